@@ -18,7 +18,7 @@ use crate::wire::Frame;
 pub const EVICTED: &str = "knot.evicted";
 const PAGE_DOCUMENTS: usize = 1_024;
 
-/// The document whose existence evicts `node`.
+/// The eviction record of `node`. The node is evicted while this document exists.
 #[must_use]
 pub fn eviction_of(node: &NodeId) -> DocumentId {
     DocumentId::from_parts(Scope::Global, EVICTED.into(), node.to_string().into())

@@ -15,7 +15,7 @@ use super::table::Entry;
 use crate::identity::{NodeId, Span};
 use crate::time::Instant;
 
-/// Ring points whose successors become neighbours. Point 0 is the node itself.
+/// The first member after each ring point becomes a neighbour. Point 0 is the node itself.
 const ZONE_POINTS: [u8; 3] = [0, 1, 2];
 const FAR_POINTS: [u8; 2] = [0, 3];
 /// Limit on pending on-demand streams.

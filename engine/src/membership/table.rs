@@ -81,7 +81,7 @@ pub(super) struct Contact {
     pub(super) last_seen: Option<Instant>,
     pub(super) rtt: Option<Duration>,
     pub(super) clock: Option<ClockOffset>,
-    /// The boot whose record came from the member itself.
+    /// The boot for which the member sent its own record, not through gossip.
     pub(super) first_hand_boot: Option<Boot>,
     /// A version that the member repudiated.
     pub(super) disowned: Option<(Incarnation, Boot)>,

@@ -49,11 +49,10 @@ use self::rate_limited::{Cause, RateLimited};
 use self::reserve::Reserve;
 use self::resolver::Resolver;
 use self::stream::{StreamError, StreamHandle};
-use crate::handle::WallClock;
-use crate::handle::{Command, ServerEngine};
+use crate::handle::{Command, ServerEngine, WallClock};
 use crate::hooks::Hooks;
 use crate::links::{Links, Pipe, SharedAddress};
-use crate::net::{Datagrams, Listener, Network};
+use crate::net::{BoxedDatagrams, BoxedListener, BoxedNetwork, Datagrams, Listener};
 use crate::storage::{SALVAGED_KEY, Storage, read_meta};
 use crate::transitions::Transitions;
 use crate::websocket::{Arrival, Dialer};
@@ -76,8 +75,8 @@ pub enum Stop {
     StorageFailed,
 }
 
-pub(crate) struct Parts<N> {
-    pub(crate) network: N,
+pub(crate) struct Parts {
+    pub(crate) network: BoxedNetwork,
     pub(crate) storage: Arc<dyn Storage>,
     pub(crate) wall: WallClock,
     pub(crate) random: Random,
@@ -99,9 +98,9 @@ pub(crate) struct SessionConfig {
     pub(crate) peer_queue_bytes: usize,
 }
 
-pub(crate) struct Driver<N: Network> {
+pub(crate) struct Driver {
     engine: ServerEngine,
-    parts: Parts<N>,
+    parts: Parts,
     origin: tokio::time::Instant,
     inputs: mpsc::Sender<Input>,
     reports: mpsc::Receiver<Input>,
@@ -110,8 +109,8 @@ pub(crate) struct Driver<N: Network> {
     committer: Committer,
     /// None in a simulation.
     loader: Option<Loader>,
-    resolver: Resolver<N>,
-    datagrams: Option<Arc<N::Datagrams>>,
+    resolver: Resolver<BoxedNetwork>,
+    datagrams: Option<Arc<BoxedDatagrams>>,
     arrived: Option<mpsc::Receiver<Bytes>>,
     identity: watch::Sender<PeerIdentity>,
     streams: HashMap<SessionId, StreamHandle>,
@@ -137,10 +136,10 @@ pub(crate) struct Driver<N: Network> {
     is_salvaged: bool,
 }
 
-impl<N: Network> Driver<N> {
+impl Driver {
     pub(crate) fn new(
         mut engine: ServerEngine,
-        parts: Parts<N>,
+        parts: Parts,
         origin: tokio::time::Instant,
         commands: mpsc::Receiver<Command>,
         feed: broadcast::Sender<knot_engine::Summary>,
@@ -185,7 +184,7 @@ impl<N: Network> Driver<N> {
     /// Starts receiving on the cluster sockets and on WebSockets from the API.
     pub(crate) fn listen(
         &mut self,
-        sockets: Option<(N::Datagrams, N::Listener)>,
+        sockets: Option<(BoxedDatagrams, BoxedListener)>,
         arrivals: mpsc::Receiver<Arrival>,
         tasks: &mut tokio::task::JoinSet<()>,
     ) {

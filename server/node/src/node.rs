@@ -50,7 +50,7 @@ pub enum OpenError {
 
 /// A recovered replica. Its handle answers after [`Node::spawn`].
 pub struct Node {
-    driver: Box<Driver<BoxedNetwork>>,
+    driver: Box<Driver>,
     handle: Handle,
     arrivals: mpsc::Sender<Arrival>,
 }

@@ -1,17 +1,15 @@
 //! The list of documents with conflicts.
 
-mod index;
-
 use askama::Template;
 use axum::Extension;
 use axum::extract::State;
 use axum::http::Uri;
 use axum::response::Response;
 use axum::routing::get;
-use knot_domain::accounts::{Caller, Permission};
+use knot_domain::accounts::{Caller, OWN_COLLECTIONS, Permission};
 use knot_engine::documents::Scope;
+use knot_node::handle::{Conflicted, Handle};
 
-pub use self::index::follow;
 use super::listing::{Column, Key, Listing};
 use super::moment::Moment;
 use super::page::{Shell, is_shown, show};
@@ -22,6 +20,11 @@ use crate::api::state::Shared;
 
 const COLUMNS: &[Column] =
     &[("document", "Document"), ("collection", "Collection"), ("places", "Fields"), ("modified", "Last modified")];
+
+/// Indexes user collections until shutdown.
+pub async fn follow(handle: Handle) {
+    let _ = handle.conflicts().maintain(&handle, |collection| !collection.starts_with(OWN_COLLECTIONS)).await;
+}
 
 pub(super) fn pages() -> Vec<Page> {
     vec![page("/conflicts", Needs::OneOf(&[Permission::ReadDocuments]), || get(list))]
@@ -71,7 +74,7 @@ async fn list(
         "modified" => Key::Number(found.modified),
         _ => Key::text(found.id.key()),
     });
-    let row = |found: index::Conflicted| Row {
+    let row = |found: Conflicted| Row {
         href: href(found.id.scope(), found.id.collection(), found.id.key()),
         key: found.id.key().to_owned(),
         collection: found.id.collection().to_owned(),

@@ -7,13 +7,12 @@ use knot_engine::{Instant, Notice};
 use super::committer::Batch;
 use super::rate_limited::Cause;
 use super::{Driver, Stop};
-use crate::net::Network;
 use crate::storage::salvaged_mark;
 
 /// By this time after a start on salvaged data, the engine has stored its list of damaged documents.
 const SALVAGE_RECORDED_AFTER: Duration = Duration::from_secs(10);
 
-impl<N: Network> Driver<N> {
+impl Driver {
     pub(super) fn report_damage(&mut self, now: Instant) {
         for (table, key) in self.parts.storage.take_damaged() {
             self.engine.handle_damage(table, &key, now);

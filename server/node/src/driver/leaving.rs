@@ -5,7 +5,6 @@ use std::time::Duration;
 use knot_engine::Instant;
 
 use super::{Driver, Stop};
-use crate::net::Network;
 use crate::transitions::Retirement;
 
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -35,7 +34,7 @@ impl Leaving {
     }
 }
 
-impl<N: Network> Driver<N> {
+impl Driver {
     pub(super) fn leave(&mut self, retire: bool) {
         let now = self.now();
         if self.leaving.has_begun() {

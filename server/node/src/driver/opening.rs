@@ -17,7 +17,7 @@ use crate::links::Pipe;
 use crate::net::Network;
 use crate::websocket;
 
-impl<N: Network> Driver<N> {
+impl Driver {
     pub(super) fn open(&mut self, session: SessionId, address: Address) {
         let Some(config) = self.parts.session.clone() else { return };
         let endpoint: Result<Endpoint, String> = address.0.parse();

@@ -8,12 +8,11 @@ use super::Driver;
 use super::committer::Batch;
 use super::stream::StreamHandle;
 use crate::links::shared_addresses;
-use crate::net::Network;
 
 const SHARE_INTERVAL: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-impl<N: Network> Driver<N> {
+impl Driver {
     pub(super) fn on_timeout(&mut self) {
         let now = self.now();
         self.engine.handle_timeout(now);

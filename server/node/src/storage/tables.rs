@@ -219,7 +219,7 @@ impl Update {
                 records.write_each(writes)?;
             }
         }
-        writes.retain(|write| write.table == Table::Meta && SPARED.contains(&&*write.key));
+        writes.retain(|write| has_spare(write.table, &write.key));
         if self.layout == Layout::Checked {
             self.open(Section::Spare)?.write_each(&writes)?;
         } else if writes.into_iter().any(ends_rollback) {
@@ -230,8 +230,7 @@ impl Update {
 
     /// Rewrites a record from its spare or from redb's cache. Removes it if there is no intact copy.
     pub(super) fn repair(&mut self, table: Table, key: &[u8]) -> Result<(), Error> {
-        let spare =
-            if table == Table::Meta && SPARED.contains(&key) { self.open(Section::Spare)?.get(key)? } else { None };
+        let spare = if has_spare(table, key) { self.open(Section::Spare)?.get(key)? } else { None };
         let mut records = self.open(Section::Rows(table))?;
         let intact = if spare.is_some() { spare } else { records.get(key)? };
         records.set(key, intact.as_deref())
@@ -350,6 +349,10 @@ fn begin_write(database: &Database) -> Result<WriteTransaction, Error> {
     let mut transaction = database.begin_write()?;
     transaction.set_quick_repair(true);
     Ok(transaction)
+}
+
+fn has_spare(table: Table, key: &[u8]) -> bool {
+    table == Table::Meta && SPARED.contains(&key)
 }
 
 fn definition(section: Section) -> TableDefinition<'static, &'static [u8], &'static [u8]> {

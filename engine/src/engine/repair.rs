@@ -214,6 +214,17 @@ impl Repair {
         Some(state.differs_since.map_or(InStep::Yes, |since| InStep::No { since }))
     }
 
+    /// When the local scope last had a root that `peer` reported in this session.
+    pub(super) fn agreed_at(&self, peer: NodeId, scope: &Scope, ours: Sum, now: Instant) -> Option<Instant> {
+        let state = self.peers.get(&peer)?.get(scope)?;
+        match state.theirs? {
+            theirs if theirs == ours => Some(now),
+            // The root history matches an empty root at any time.
+            theirs if theirs.count == 0 => None,
+            theirs => self.history.held_until(scope, &theirs, now).max(state.agreed_at),
+        }
+    }
+
     pub(super) fn active_pulls(&self) -> (usize, usize) {
         (self.pulls.len(), PULLS_MAX)
     }
@@ -584,6 +595,7 @@ struct PeerScope {
     reported_at: Instant,
     /// `theirs` is in the local root history.
     is_behind: bool,
+    agreed_at: Option<Instant>,
     announced: Option<Sum>,
     /// Ignores the brief lag of pushes in flight.
     differs_since: Option<Instant>,
@@ -598,6 +610,7 @@ impl Default for PeerScope {
             theirs: None,
             reported_at: Instant::default(),
             is_behind: false,
+            agreed_at: None,
             announced: None,
             differs_since: None,
             // A new session pulls on its first mismatch.
@@ -613,6 +626,7 @@ impl PeerScope {
         (self.theirs, self.reported_at) = (Some(theirs), now);
         self.differs_since = held
             .map_or(self.differs_since.or(Some(now)), |held| (now.since(held) >= ROOT_STABLE_AFTER).then_some(held));
+        self.agreed_at = self.agreed_at.max(held.filter(|_| theirs.count > 0));
         self.set_behind(held.is_some());
     }
 

@@ -136,6 +136,14 @@ impl<D: Document> Engine<D> {
         steps.and_then(|steps| steps.into_iter().min())
     }
 
+    /// The latest time at which this server held exactly what `peer` has reported, taking the earliest of their shared
+    /// scopes. The peer has everything that this server had then.
+    #[must_use]
+    pub fn agreed_with(&self, peer: NodeId, now: Instant) -> Option<Instant> {
+        let agreed_at = |scope| self.repair.agreed_at(peer, scope, self.replica.index().root(scope), now);
+        shared_scopes(&self.scopes, &self.membership, peer).map(agreed_at).min().flatten()
+    }
+
     /// Documents changed or deleted after `sequence`, in sequence order.
     #[must_use]
     pub fn changes_since(&self, sequence: u64, limit: usize) -> Vec<Summary> {

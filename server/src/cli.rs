@@ -1,5 +1,6 @@
 //! The command line. Data goes to stdout, diagnostics to stderr.
 
+mod check;
 pub mod client;
 mod cluster;
 mod connect;
@@ -7,6 +8,7 @@ pub mod demo;
 mod doc;
 mod error;
 mod events;
+mod init;
 mod local;
 mod login;
 mod output;
@@ -20,6 +22,7 @@ mod template;
 mod token;
 mod value;
 mod versions;
+mod wait;
 mod write_first;
 
 use std::process::ExitCode;
@@ -55,7 +58,19 @@ struct Cli {
 enum Command {
     /// Run a server
     #[command(after_help = server::after_help())]
-    Server(server::ServerArgs),
+    Server {
+        #[command(flatten)]
+        args: server::ServerArgs,
+        /// Validate the configuration, certificates and data folder, and exit
+        #[arg(long)]
+        check: bool,
+    },
+    /// Write a configuration file
+    #[command(after_help = init::EXAMPLES)]
+    Init(init::InitArgs),
+    /// Wait until a server is ready or in sync
+    #[command(after_help = wait::EXAMPLES)]
+    Wait(wait::WaitArgs),
     /// Run a local three-server demo cluster
     #[command(after_help = demo::EXAMPLES)]
     Demo(demo::DemoArgs),
@@ -171,11 +186,14 @@ pub fn main() -> ExitCode {
 
 fn run(command: Command) -> Result<(), CliError> {
     // The server logs these itself.
-    if !matches!(command, Command::Server(_) | Command::Genkey { .. } | Command::Completions { .. }) {
+    if !matches!(command, Command::Server { .. } | Command::Genkey { .. } | Command::Completions { .. }) {
         crate::config::unknown_variables().iter().for_each(|sentence| eprintln!("warning: {sentence}"));
     }
     match command {
-        Command::Server(args) => server::main(&args),
+        Command::Server { args, check: false } => server::main(&args),
+        Command::Server { args, check: true } => block_on(check::run(&args)),
+        Command::Init(args) => init::run(args),
+        Command::Wait(args) => block_on(wait::run(&args)),
         Command::Downgrade(args) => server::downgrade(&args),
         Command::Demo(args) => demo::main(&args),
         Command::Genkey { json } => {

@@ -26,6 +26,7 @@ pub use knot_node::endpoint::{Endpoint, WebSocketUrl};
 pub use knot_node::tls::{TlsConfig, Trust};
 
 pub use self::error::ConfigError;
+pub(crate) use self::keys::replace as replace_file;
 pub use self::keys::{ChangedKeys, KeyChange, KeyChangeError, change_keys};
 pub use self::retention::HISTORY;
 use self::settings::{Raw, Settings, is_set};
@@ -38,6 +39,8 @@ pub const FILE_NAME: &str = "knot.toml";
 pub const FAILED_RETENTION: Duration = Duration::from_secs(72 * 3600);
 const NAME_BYTES_MAX: usize = 128;
 const KEYS_MAX: usize = 8;
+/// systemd kills a service 90 s after the stop signal.
+const SHUTDOWN_DELAY_MAX: Duration = Duration::from_secs(60);
 
 /// A validated configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,6 +52,8 @@ pub struct Config {
     pub name: String,
     pub data_dir: PathBuf,
     pub log: LogFormat,
+    /// How long the server keeps serving after a stop signal, while readiness checks fail.
+    pub shutdown_delay: Duration,
     /// TLS of the HTTP API; `None` is plain HTTP.
     pub tls: Option<TlsConfig>,
     /// `None` for a standalone server.
@@ -212,6 +217,9 @@ fn build(
             Some(raw) => raw.check(log_format)?,
             None => LogFormat::default(),
         },
+        shutdown_delay: settings
+            .get("server.shutdown_delay")
+            .map_or(Ok(Duration::ZERO), |raw| raw.check(shutdown_delay))?,
         password_cost: password_cost(settings)?,
         reveal_tokens: settings.get("server.accounts.reveal_tokens").map_or(Ok(false), |raw| raw.flag())?,
         trusted_proxies: match settings.get("server.trusted_proxies") {
@@ -251,6 +259,11 @@ fn server_variables(settings: &Settings<'_>) -> Result<ServerVariables, ConfigEr
         variables.base_image_registry = raw.check(spaces::base_image_registry)?;
     }
     Ok(variables)
+}
+
+fn shutdown_delay(text: &str) -> Result<Duration, String> {
+    let delay = Some(parse_duration(text)?).filter(|delay| *delay <= SHUTDOWN_DELAY_MAX);
+    delay.ok_or_else(|| format!("`{text}` is out of range: write \"0s\" to \"{}s\"", SHUTDOWN_DELAY_MAX.as_secs()))
 }
 
 fn time_zone(text: &str) -> Result<String, String> {

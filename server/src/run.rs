@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use knot_domain::accounts::{Accounts, Passwords};
 use knot_domain::spaces::{Source, Spaces};
@@ -172,6 +173,7 @@ async fn run_server(
     }
     let serving = serving(&config, &platform, &spaces, &accounts, arrivals, stopped.clone());
     let http_task = tokio::spawn(serve::serve(http, serving, stopped));
+    let shutdown = drain(shutdown, handle.clone(), config.shutdown_delay);
     let _ = ready.send(Running { handle, accounts, spaces, http: http_addr, url, advertised });
     let (leave, left) = watch::channel(false);
     let driving = node.spawn(left);
@@ -184,9 +186,20 @@ async fn run_server(
     Ok(stop)
 }
 
+/// Waits for shutdown, then gives load balancers time to notice.
+async fn drain(mut shutdown: watch::Receiver<bool>, handle: Handle, delay: Duration) {
+    // A dropped sender also means shutdown.
+    let _ = shutdown.wait_for(|stop| *stop).await;
+    if !delay.is_zero() {
+        tracing::info!(?delay, "draining: /readyz fails, and requests are still served");
+        handle.drain();
+        tokio::time::sleep(delay).await;
+    }
+}
+
 /// Drains HTTP requests before the driver leaves the cluster.
 async fn stop_in_order(
-    mut shutdown: watch::Receiver<bool>,
+    shutdown: impl Future<Output = ()>,
     stopping: watch::Sender<bool>,
     mut http: JoinHandle<()>,
     leave: watch::Sender<bool>,
@@ -196,8 +209,7 @@ async fn stop_in_order(
     let stop = tokio::select! {
         biased;
         stop = &mut driving => Some(stop.map_err(panicked)?),
-        // A dropped sender also means shutdown.
-        _ = shutdown.wait_for(|stop| *stop) => None,
+        () = shutdown => None,
         ended = &mut http => return Err(RunError::Panicked(format!("the HTTP server ended: {ended:?}"))),
     };
     stopping.send_replace(true);

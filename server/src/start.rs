@@ -2,6 +2,7 @@
 
 mod limits;
 mod record;
+mod systemd;
 
 use std::io::{self, Write as _};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -51,7 +52,9 @@ pub enum StartError {
     Run(#[from] RunError),
 }
 
-/// Runs until SIGTERM or Ctrl-C, then stops within 5 s. A second signal exits immediately. SIGHUP calls `reload` and
+/// Runs until SIGTERM or Ctrl-C, then stops within 5 s of `shutdown_delay`.
+///
+/// A second signal exits immediately. SIGHUP calls `reload` and
 /// applies the cluster keys.
 pub fn start(
     config: Config,
@@ -95,6 +98,7 @@ fn stop_signals() -> io::Result<(watch::Receiver<bool>, JoinHandle<()>)> {
                 std::process::exit(1);
             }
             tracing::info!("stopping");
+            systemd::notify("STOPPING=1");
         }
     });
     Ok((shutdown, signals))
@@ -231,6 +235,7 @@ async fn run_until_stopped(
         let cluster = Some(cluster.join(", ")).filter(|addresses| !addresses.is_empty());
         let token = token_file.display().to_string();
         tracing::info!(%url, zone, cluster, token, "serving");
+        systemd::notify(&format!("READY=1\nSTATUS=serving {url}"));
         if let Some(certificate) = shown {
             warn_on_name_mismatch(&certificate, &url);
         }
@@ -275,19 +280,20 @@ async fn offer_setup(accounts: Arc<Accounts>, url: String, is_clustered: bool) {
 
 /// A self-signed certificate covers the first start's address, which changes in containers.
 fn warn_on_name_mismatch(certificate: &Certificate, url: &str) {
-    let named = || {
-        let own = CertificateDer::from_pem_file(certificate.file()).ok()?;
-        let parsed = ParsedCertificate::try_from(&own).ok()?;
-        let name = ServerName::try_from(url_host(url)?).ok()?;
-        Some(verify_server_name(&parsed, &name).is_ok())
-    };
-    if named() == Some(false) {
+    if covers(certificate, url) == Some(false) {
         tracing::warn!(
             url,
             certificate = %certificate.file().display(),
             "the certificate does not cover the host of the public URL, so clients reject it: set `url` in [server] to a covered name, or delete a self-signed certificate and its key to regenerate them"
         );
     }
+}
+
+pub(crate) fn covers(certificate: &Certificate, url: &str) -> Option<bool> {
+    let own = CertificateDer::from_pem_file(certificate.file()).ok()?;
+    let parsed = ParsedCertificate::try_from(&own).ok()?;
+    let name = ServerName::try_from(url_host(url)?).ok()?;
+    Some(verify_server_name(&parsed, &name).is_ok())
 }
 
 /// Reloads changed files and warns daily before expiry.
@@ -371,7 +377,7 @@ fn seed() -> Result<Seed, getrandom::Error> {
     Ok(seed)
 }
 
-fn wall() -> Wall {
+pub(crate) fn wall() -> Wall {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Wall(i64::try_from(since.as_millis()).unwrap_or(i64::MAX))
 }

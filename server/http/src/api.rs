@@ -29,6 +29,7 @@ mod roles;
 mod spaces;
 pub(crate) mod state;
 mod status;
+mod sync;
 mod templates;
 mod timeline;
 pub(crate) mod timestamp;
@@ -72,6 +73,7 @@ fn operations() -> Vec<Operation> {
     operations.extend(spaces::operations());
     operations.extend(documents::operations());
     operations.extend(cluster::operations());
+    operations.extend(sync::operations());
     operations.extend(recovery::operations());
     operations.extend(audit::operations());
     operations

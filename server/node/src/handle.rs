@@ -85,6 +85,7 @@ pub struct Handle {
     feed: broadcast::Sender<Summary>,
     links: Links,
     transitions: Transitions,
+    draining: Arc<OnceLock<()>>,
     rights: Rights,
     runs: Arc<OnceLock<Arc<Runs>>>,
     admin_token: Arc<watch::Sender<Option<blake3::Hash>>>,
@@ -103,6 +104,7 @@ impl Handle {
             feed: feed.clone(),
             links: Links::default(),
             transitions: Transitions::default(),
+            draining: Arc::default(),
             rights: Rights::default(),
             runs: Arc::default(),
             admin_token: Arc::default(),
@@ -110,6 +112,16 @@ impl Handle {
             conflicts: Conflicts::default(),
         };
         (handle, receiver, feed)
+    }
+
+    /// Announces a shutdown: readiness checks fail, and requests are still served.
+    pub fn drain(&self) {
+        self.draining.get_or_init(|| ());
+    }
+
+    #[must_use]
+    pub fn is_draining(&self) -> bool {
+        self.draining.get().is_some()
     }
 
     /// Returns once the edit is durable and the requested peers have acknowledged it or timed out.

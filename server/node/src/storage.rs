@@ -7,6 +7,7 @@
 //! damage, and salvage copies the intact records to a new file.
 
 mod backend;
+mod check;
 mod checksum;
 mod deferred;
 mod downgrade;
@@ -35,6 +36,7 @@ mod verify;
 pub use knot_engine::storage::{Query, Table, Write};
 
 pub use self::backend::CACHE_BYTES;
+pub use self::check::{FolderState, check_folder};
 pub use self::deferred::DeferredStart;
 pub use self::downgrade::{DowngradeError, downgrade};
 pub use self::error::{LostFile, StorageError};

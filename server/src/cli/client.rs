@@ -3,6 +3,8 @@
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -31,12 +33,15 @@ use crate::config::ConfigError;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 /// A page holds at most 4 MiB plus one document.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
+/// An overloaded server answers `/readyz` after 2 s.
+const READY_TIMEOUT: Duration = Duration::from_secs(3);
+const NONE_CHOSEN: usize = usize::MAX;
 
 /// Connection options.
 #[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = "Server")]
 pub struct ClientArgs {
-    /// Server URL [default: from the local configuration]
+    /// Server URL, or several of one cluster separated by commas [default: from the local configuration]
     #[arg(long, env = "KNOT_SERVER", value_name = "URL")]
     pub server: Option<String>,
     /// The token [default: <data_dir>/admin.token]
@@ -57,6 +62,13 @@ pub struct ClientArgs {
 }
 
 impl ClientArgs {
+    pub(super) fn ensure_one_server(&self) -> Result<(), ClientError> {
+        match &self.given().server {
+            Some(urls) if Endpoint::parse_list(urls)?.len() > 1 => Err(ClientError::SeveralServers),
+            Some(_) | None => Ok(()),
+        }
+    }
+
     /// Treats empty variables as unset.
     fn given(&self) -> Self {
         let given = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
@@ -81,6 +93,10 @@ pub enum ClientError {
     BadUrl(String),
     #[error("cannot reach {url}: {source}")]
     Unreachable { url: String, source: io::Error },
+    #[error("no response from {url}: {source}")]
+    Unanswered { url: String, source: io::Error },
+    #[error("this command acts on one server: give --server a single URL")]
+    SeveralServers,
     #[error("cannot trust {url}: {source}")]
     Untrusted { url: String, source: io::Error },
     #[error("the server at {url} does not speak {}", if url.starts_with("https:") { "TLS" } else { "HTTP" })]
@@ -102,8 +118,10 @@ pub enum ClientError {
 impl ClientError {
     pub(super) fn exit(&self) -> Exit {
         match self {
-            Self::BadUrl(_) | Self::Unsendable(_) | Self::Config(_) => Exit::Usage,
-            Self::Unreachable { .. } | Self::Untrusted { .. } | Self::WrongScheme { .. } => Exit::Unreachable,
+            Self::BadUrl(_) | Self::SeveralServers | Self::Unsendable(_) | Self::Config(_) => Exit::Usage,
+            Self::Unreachable { .. } | Self::Unanswered { .. } | Self::Untrusted { .. } | Self::WrongScheme { .. } => {
+                Exit::Unreachable
+            }
             Self::Malformed { .. } | Self::Tls(_) | Self::Token(_) => Exit::Failure,
             Self::Refused { status, .. } => match *status {
                 StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Exit::Denied,
@@ -132,7 +150,9 @@ impl ClientError {
                 Some((_, rest)) => format!("the server may require TLS: try https://{rest}"),
                 None => return None,
             }),
+            Self::Unanswered { .. } => Some("the write may have been applied, so it was not sent to another server; check before you retry".to_owned()),
             Self::BadUrl(_)
+            | Self::SeveralServers
             | Self::Malformed { .. }
             | Self::Unsendable(_)
             | Self::Tls(_)
@@ -213,26 +233,73 @@ enum Credential {
     Anonymous,
 }
 
-/// Opens one connection per request.
+/// One server, and the token that it may receive.
 #[derive(Clone, Debug)]
-pub struct Client {
+struct Target {
     endpoint: Endpoint,
     token: Option<HeaderValue>,
+}
+
+impl Target {
+    fn new(endpoint: Endpoint, token: Option<&str>) -> Result<Self, ClientError> {
+        let token = token.map(|token| HeaderValue::from_str(&format!("Bearer {token}"))).transpose();
+        let mut token = token.map_err(|_| ClientError::Unsendable("the token"))?;
+        if let Some(token) = &mut token {
+            token.set_sensitive(true);
+        }
+        Ok(Self { endpoint, token })
+    }
+
+    fn request(&self, ask: &Ask) -> Result<Request<Full<Bytes>>, ClientError> {
+        let mut request = Request::builder()
+            .method(&ask.method)
+            .uri(&ask.path)
+            .body(Full::new(ask.body.clone()))
+            .map_err(|_| ClientError::Unsendable("the path"))?;
+        *request.headers_mut() = ask.headers.clone();
+        let host = HeaderValue::from_str(self.endpoint.authority());
+        request.headers_mut().insert(HOST, host.map_err(|_| ClientError::Unsendable("the URL"))?);
+        if let Some(token) = &self.token {
+            request.headers_mut().insert(AUTHORIZATION, token.clone());
+        }
+        Ok(request)
+    }
+}
+
+/// Whether another server may receive a failed request.
+enum Failure {
+    Repeatable(ClientError),
+    Final(ClientError),
+}
+
+/// Opens one connection per request.
+///
+/// Of several servers, it uses the first ready one until that fails. It never repeats a write that may have been applied.
+#[derive(Clone, Debug)]
+pub struct Client {
+    /// Never empty.
+    targets: Vec<Target>,
+    chosen: Arc<AtomicUsize>,
     trusted: Vec<PathBuf>,
     config_error: Option<String>,
 }
 
 impl Client {
+    /// `url` may list several servers, separated by commas.
     pub fn new(url: &str, token: Option<&str>, trusted: Vec<PathBuf>) -> Result<Self, ClientError> {
-        let token = token
-            .map(|token| HeaderValue::from_str(&format!("Bearer {token}")))
-            .transpose()
-            .map_err(|_| ClientError::Unsendable("the token"))?
-            .map(|mut value| {
-                value.set_sensitive(true);
-                value
-            });
-        Ok(Self { endpoint: Endpoint::parse(url)?, token, trusted, config_error: None })
+        let targets = Endpoint::parse_list(url)?.into_iter().map(|endpoint| Target::new(endpoint, token));
+        Ok(Self::over(targets.collect::<Result<_, _>>()?, trusted, None))
+    }
+
+    fn over(targets: Vec<Target>, trusted: Vec<PathBuf>, config_error: Option<String>) -> Self {
+        let chosen = if targets.len() == 1 { 0 } else { NONE_CHOSEN };
+        Self { targets, chosen: Arc::new(chosen.into()), trusted, config_error }
+    }
+
+    /// For commands that would do harm on another server than the intended one.
+    pub(super) fn for_one_server(args: &ClientArgs) -> Result<Self, ClientError> {
+        args.ensure_one_server()?;
+        Self::from_args(args)
     }
 
     /// Builds a client from flags, environment and local configuration.
@@ -252,43 +319,63 @@ impl Client {
     fn of(args: &ClientArgs, credential: Credential) -> Result<Self, ClientError> {
         let args = &args.given();
         let local = Local::of(args)?;
-        let url = args.server.as_ref().unwrap_or(&local.url);
-        let mut endpoint = Endpoint::parse(url)?;
-        if args.server.is_none() {
-            endpoint.local = local.listen.clone();
-        }
-        if endpoint.is_local() {
-            endpoint.own_certificate = local.certificate.clone();
+        let mut targets = Vec::new();
+        for mut endpoint in Endpoint::parse_list(args.server.as_ref().unwrap_or(&local.url))? {
+            if args.server.is_none() {
+                endpoint.local = local.listen.clone();
+            }
+            if endpoint.is_local() {
+                endpoint.own_certificate = local.certificate.clone();
+            }
+            let ours = may_have_our_token(args, &endpoint);
+            let own = || if ours { read_admin_token(&local.data_dir) } else { Ok(None) };
+            let token = match (&args.token, credential) {
+                (_, Credential::Anonymous) => None,
+                (Some(token), _) => Some(token.trim().to_owned()),
+                (None, Credential::Machine) => own()?,
+                // Sessions are keyed by URL, so none leaks to another cluster.
+                (None, Credential::Login) => match sessions::saved_session(&endpoint.url) {
+                    Some(session) => Some(session),
+                    None => own()?,
+                },
+            };
+            targets.push(Target::new(endpoint, token.as_deref())?);
         }
         let mut trusted: Vec<PathBuf> = args.cacert.iter().cloned().collect();
         let own = local.data_dir.join(CERT_FILE);
-        if endpoint.tls && own.is_file() {
+        if targets.iter().any(|target| target.endpoint.tls) && own.is_file() {
             trusted.push(own);
         }
-        let ours = may_have_our_token(args, &endpoint);
-        let own = || if ours { read_admin_token(&local.data_dir) } else { Ok(None) };
-        let token = match (&args.token, credential) {
-            (_, Credential::Anonymous) => None,
-            (Some(token), _) => Some(token.trim().to_owned()),
-            (None, Credential::Machine) => own()?,
-            // Sessions are keyed by URL, so none leaks to another server.
-            (None, Credential::Login) => match sessions::saved_session(&endpoint.url) {
-                Some(session) => Some(session),
-                None => own()?,
-            },
-        };
-        let client = Self::new(url, token.as_deref(), trusted)?;
-        Ok(Self { endpoint, config_error: local.config_error, ..client })
+        Ok(Self::over(targets, trusted, local.config_error))
     }
 
     pub fn with_token(&self, token: &str) -> Result<Self, ClientError> {
-        let client = Self::new(&self.endpoint.url, Some(token), self.trusted.clone())?;
-        Ok(Self { endpoint: self.endpoint.clone(), ..client })
+        let targets = self.targets.iter().map(|target| Target::new(target.endpoint.clone(), Some(token)));
+        Ok(Self { targets: targets.collect::<Result<_, _>>()?, ..self.clone() })
     }
 
+    /// The server in use.
     #[must_use]
     pub fn url(&self) -> &str {
-        &self.endpoint.url
+        &self.target().endpoint.url
+    }
+
+    /// A client for the server in use, without failover.
+    pub(super) fn pinned(&self) -> Self {
+        self.only(self.target())
+    }
+
+    /// A client without failover for each server.
+    pub(super) fn each(&self) -> impl Iterator<Item = Self> {
+        self.targets.iter().map(|target| self.only(target))
+    }
+
+    fn only(&self, target: &Target) -> Self {
+        Self::over(vec![target.clone()], self.trusted.clone(), self.config_error.clone())
+    }
+
+    fn target(&self) -> &Target {
+        self.targets.get(self.chosen.load(Ordering::Relaxed)).unwrap_or(&self.targets[0])
     }
 
     /// Sends a request and parses the JSON response.
@@ -306,24 +393,61 @@ impl Client {
 
     /// Returns a streaming response.
     pub(super) async fn send(&self, ask: Ask) -> Result<Answer, ClientError> {
-        let mut request = Request::builder()
-            .method(ask.method)
-            .uri(ask.path)
-            .body(Full::new(ask.body))
-            .map_err(|_| ClientError::Unsendable("the path"))?;
-        *request.headers_mut() = ask.headers;
-        let host = HeaderValue::from_str(self.endpoint.authority());
-        request.headers_mut().insert(HOST, host.map_err(|_| ClientError::Unsendable("the URL"))?);
-        if let Some(token) = &self.token {
-            request.headers_mut().insert(AUTHORIZATION, token.clone());
+        let first = match self.chosen.load(Ordering::Relaxed) {
+            NONE_CHOSEN => Box::pin(self.first_ready()).await,
+            chosen => chosen,
+        };
+        let mut at = first;
+        loop {
+            self.chosen.store(at, Ordering::Relaxed);
+            let outcome = Box::pin(self.attempt(&self.targets[at], &ask)).await;
+            at = (at + 1) % self.targets.len();
+            match outcome {
+                Ok(answer) => return Ok(answer),
+                Err(Failure::Repeatable(error)) if at != first => {
+                    eprintln!("warning: {error}; trying {}", self.targets[at].endpoint.url);
+                }
+                Err(Failure::Repeatable(error) | Failure::Final(error)) => return Err(error),
+            }
         }
-        let connection = Connection::open(&self.endpoint, &self.trusted).await?;
-        let answer = connection.send(&self.endpoint, request, ask.wait).await?;
-        if answer.head.status.is_success() { Ok(answer) } else { Err(self.refusal(answer).await) }
+    }
+
+    /// Keeps writes away from servers that hang or drain. If none is ready, a draining one may still answer.
+    async fn first_ready(&self) -> usize {
+        let ask = Ask { wait: READY_TIMEOUT, ..Ask::new(Method::GET, "/readyz".to_owned()) };
+        for (at, target) in self.targets.iter().enumerate() {
+            match self.attempt(target, &ask).await {
+                Ok(_) => return at,
+                Err(Failure::Repeatable(error) | Failure::Final(error)) => {
+                    eprintln!("warning: skipping {}: {error}", target.endpoint.url);
+                }
+            }
+        }
+        0
+    }
+
+    async fn attempt(&self, target: &Target, ask: &Ask) -> Result<Answer, Failure> {
+        let is_read = ask.method.is_safe();
+        let request = target.request(ask).map_err(Failure::Final)?;
+        let connection = Connection::open(&target.endpoint, &self.trusted).await.map_err(Failure::Repeatable)?;
+        let answer = match connection.send(&target.endpoint, request, ask.wait).await {
+            Ok(answer) if answer.head.status.is_success() => return Ok(answer),
+            Ok(answer) => answer,
+            Err(error) if is_read => return Err(Failure::Repeatable(error)),
+            Err(ClientError::Unreachable { url, source }) if self.targets.len() > 1 => {
+                return Err(Failure::Final(ClientError::Unanswered { url, source }));
+            }
+            Err(error) => return Err(Failure::Final(error)),
+        };
+        let status = answer.head.status;
+        let error = self.refusal(target, answer).await;
+        // A write may have been stored despite a 503.
+        let is_repeatable = status == StatusCode::MISDIRECTED_REQUEST || (is_read && status.is_server_error());
+        Err(if is_repeatable { Failure::Repeatable(error) } else { Failure::Final(error) })
     }
 
     pub(super) fn malformed(&self, what: String) -> ClientError {
-        ClientError::Malformed { url: self.endpoint.url.clone(), what }
+        ClientError::Malformed { url: self.url().to_owned(), what }
     }
 
     async fn read(&self, answer: Answer) -> Result<Bytes, ClientError> {
@@ -335,7 +459,7 @@ impl Client {
         }
     }
 
-    async fn refusal(&self, answer: Answer) -> ClientError {
+    async fn refusal(&self, target: &Target, answer: Answer) -> ClientError {
         let status = answer.head.status;
         let body = self.read(answer).await.unwrap_or_default();
         let payload: Value = serde_json::from_slice(&body).unwrap_or_default();
@@ -344,7 +468,7 @@ impl Client {
             StatusCode::UNAUTHORIZED if payload.get("error") == Some(&Value::from("wrong name or password")) => {
                 text("hint")
             }
-            StatusCode::UNAUTHORIZED if self.token.is_none() => {
+            StatusCode::UNAUTHORIZED if target.token.is_none() => {
                 let config_error =
                     self.config_error.as_ref().map(|why| format!("; the configuration here was not used: {why}"));
                 Some(format!(
@@ -353,7 +477,7 @@ impl Client {
                 ))
             }
             StatusCode::UNAUTHORIZED => Some(format!(
-                "the token is invalid or the session has expired: run `knot login NAME` or `knot logout`; the admin token is in {ADMIN_TOKEN_FILE} in the server's data folder"
+                "the token is invalid or the session has expired: run `knot login NAME` or `knot logout`; each server has its own admin token, in {ADMIN_TOKEN_FILE} in its data folder"
             )),
             StatusCode::MISDIRECTED_REQUEST => payload.get("urls").and_then(Value::as_array).map(|urls| {
                 let urls: Vec<_> = urls.iter().filter_map(Value::as_str).map(printable).collect();
@@ -366,7 +490,7 @@ impl Client {
         };
         ClientError::Refused {
             status,
-            error: text("error").unwrap_or_else(|| format!("{} answered {status}", self.endpoint.url)),
+            error: text("error").unwrap_or_else(|| format!("{} answered {status}", target.endpoint.url)),
             hint,
         }
     }

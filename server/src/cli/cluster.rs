@@ -7,7 +7,7 @@ mod recovery;
 use std::time::{Duration, Instant};
 
 use clap::Subcommand;
-use hyper::Method;
+use hyper::{Method, StatusCode};
 use serde_json::{Map, Value, json};
 
 use self::keys::KeysCommand;
@@ -46,9 +46,12 @@ pub(super) enum ClusterCommand {
         #[command(flatten)]
         client: ClientArgs,
     },
-    /// Retire a server permanently and wait until it stops
+    /// Retire a server permanently
     #[command(after_help = LEAVE_EXAMPLES)]
     Leave {
+        /// Retry the handover for this long, then wait until the server stops answering
+        #[arg(long, value_name = "DURATION", num_args = 0..=1, default_missing_value = "10m", value_parser = crate::config::parse_duration)]
+        wait: Option<Duration>,
         #[command(flatten)]
         client: ClientArgs,
     },
@@ -116,6 +119,8 @@ impl MemberArgs {
 
 /// The server itself tries for 30 s.
 const RETIREMENT_TIMEOUT: Duration = Duration::from_secs(45);
+/// Only the last member refuses sooner, and retries cannot help it.
+const HANDOVER_MIN: Duration = Duration::from_secs(10);
 const RETIREMENT_POLL: Duration = Duration::from_millis(250);
 
 pub(super) const EXAMPLES: &str = "EXAMPLES:
@@ -137,9 +142,10 @@ const STATUS_EXAMPLES: &str = "EXAMPLES:
 Equal roots of a scope on two servers mean equal data.";
 const LEAVE_EXAMPLES: &str = "EXAMPLES:
   knot cluster leave
-  knot cluster leave --server https://knot3.internal:3000
+  knot cluster leave --wait --server https://knot3.internal:3000
 A stop by SIGTERM does not retire a server; this does. It first waits until another server has all its data, for 30 s
-at most. Exit code 0: it has left. 6: it could not hand over its data, and stays. 3: it does not answer.";
+at most, or 10 minutes with --wait.
+Exit code 0: it has left. 6: it could not hand over its data, and stays. 3: it does not answer.";
 const FORCE_LEAVE_EXAMPLES: &str = "EXAMPLES:
   knot cluster force-leave knot3
   knot cluster force-leave --id 0c8b5d2e9f1a4b6c8d7e6f5a4b3c2d1e --force
@@ -158,7 +164,7 @@ pub(super) async fn run(command: ClusterCommand) -> Result<(), CliError> {
         ClusterCommand::Members { status, client } => members(status, &client).await,
         ClusterCommand::Timeline { name, id, client } => timeline(name, id, &client).await,
         ClusterCommand::Status { client } => status(&client).await,
-        ClusterCommand::Leave { client } => leave(&client).await,
+        ClusterCommand::Leave { wait, client } => leave(wait, &client).await,
         ClusterCommand::ForceLeave { member, force, client } => {
             let mut body = member.body();
             if force {
@@ -181,15 +187,28 @@ pub(super) async fn run(command: ClusterCommand) -> Result<(), CliError> {
     }
 }
 
-async fn leave(args: &ClientArgs) -> Result<(), CliError> {
-    let client = Client::from_args(args)?;
+async fn leave(wait: Option<Duration>, args: &ClientArgs) -> Result<(), CliError> {
+    let client = Client::for_one_server(args)?;
     let ask = Ask::new(Method::POST, "/api/cluster/leave".to_owned());
     let ask = ask.body("application/json", json!({"wait": true}).to_string()).waiting(RETIREMENT_TIMEOUT);
-    let mut answer = client.ask(ask).await?.body;
+    let started = Instant::now();
+    let mut answer = loop {
+        let asked = Instant::now();
+        match client.ask(ask.clone()).await {
+            Err(error @ ClientError::Refused { status: StatusCode::CONFLICT, .. })
+                if asked.elapsed() > HANDOVER_MIN && wait.is_some_and(|wait| started.elapsed() < wait) =>
+            {
+                eprintln!("{error}; retrying");
+            }
+            outcome => break outcome?.body,
+        }
+    };
     if text(&answer, "status") == "leaving" {
         // Earlier releases do not wait.
         wait_until_stopped(&client).await?;
         answer = json!({"status": "left"});
+    } else if wait.is_some() {
+        wait_until_stopped(&client).await?;
     }
     if args.json {
         return print(answer);

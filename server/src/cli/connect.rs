@@ -37,6 +37,13 @@ pub(super) struct Endpoint {
 }
 
 impl Endpoint {
+    /// Parses one or more comma-separated URLs.
+    pub(super) fn parse_list(urls: &str) -> Result<Vec<Self>, ClientError> {
+        let listed = urls.split(',').map(str::trim).filter(|url| !url.is_empty());
+        let endpoints: Vec<Self> = listed.map(Self::parse).collect::<Result<_, _>>()?;
+        if endpoints.is_empty() { Err(ClientError::BadUrl(urls.to_owned())) } else { Ok(endpoints) }
+    }
+
     pub(super) fn parse(url: &str) -> Result<Self, ClientError> {
         let wrong = || ClientError::BadUrl(url.to_owned());
         let uri: hyper::Uri = url.parse().map_err(|_| wrong())?;

@@ -2,13 +2,17 @@
 
 use clap::Args;
 use hyper::{Method, StatusCode};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::client::{Ask, Client, ClientArgs, ClientError};
+use super::connect::Endpoint;
 use super::error::CliError;
 use super::output::{print, text};
 use super::password::PasswordArgs;
+use super::people::{get, rows};
 use super::sessions::{read, write};
+
+const MEMBERS_MAX: usize = 1_024;
 
 #[derive(Args, Debug)]
 pub(super) struct LoginArgs {
@@ -23,8 +27,8 @@ pub(super) struct LoginArgs {
 pub(super) const LOGIN_EXAMPLES: &str = "EXAMPLES:
   knot login ann --server https://knot1.internal:3000
   echo \"$PASSWORD\" | knot login ann@example.org --password-stdin
-The session is saved per server in ~/.config/knot/sessions.json, which only you can read, and used by the commands that
-follow unless a token is given. It lasts 14 days, or until `knot logout`.";
+The session is saved for each URL in --server and each member that you may see, in the private file
+~/.config/knot/sessions.json, and used unless a token is given. It lasts 14 days, or until `knot logout`.";
 pub(super) const LOGOUT_EXAMPLES: &str = "EXAMPLES:
   knot logout
   knot logout --server https://knot1.internal:3000";
@@ -35,8 +39,17 @@ pub(super) async fn login(args: &LoginArgs) -> Result<(), CliError> {
     let body = json!({"email": args.name, "password": password.reveal()});
     let ask = Ask::new(Method::POST, "/api/auth".to_owned()).body("application/json", body.to_string());
     let answer = client.ask(ask).await?.body;
+    let token = text(&answer, "token");
+    let members = member_urls(&client.pinned().with_token(&token)?).await?;
     let mut sessions = read()?;
-    sessions.insert(client.url().to_owned(), text(&answer, "token"));
+    let replaced: Vec<String> =
+        client.each().filter_map(|listed| sessions.insert(listed.url().to_owned(), token.clone())).collect();
+    for url in members {
+        // A server must not displace the session of another cluster.
+        if sessions.get(&url).is_none_or(|saved| replaced.contains(saved)) {
+            sessions.insert(url, token.clone());
+        }
+    }
     write(&sessions)?;
     if args.client.json {
         return print(json!({"url": client.url(), "user_id": text(&answer, "user_id")}));
@@ -44,12 +57,28 @@ pub(super) async fn login(args: &LoginArgs) -> Result<(), CliError> {
     print(format_args!("logged in at {}; commands without a token run as {}", client.url(), args.name))
 }
 
+/// Omits URLs that would send the session without TLS, or to this machine instead of a remote one.
+async fn member_urls(client: &Client) -> Result<Vec<String>, CliError> {
+    let used = Endpoint::parse(client.url())?;
+    // Users who may not see the members get only the URLs that they list.
+    let answer = get(client, "/api/cluster").await.unwrap_or_default();
+    let is_current = |row: &&Value| row["status"] != "evicted" && row["retired"] != true;
+    let members = rows(&answer, "data")
+        .iter()
+        .filter(is_current)
+        .take(MEMBERS_MAX)
+        .filter_map(|row| Endpoint::parse(row["url"].as_str()?).ok());
+    let is_safe = |member: &Endpoint| (member.tls || !used.tls) && (used.is_local() || !member.is_local());
+    Ok(members.filter(is_safe).map(|member| member.url).collect())
+}
+
 pub(super) async fn logout(args: &ClientArgs) -> Result<(), CliError> {
     let client = Client::anonymous(args)?;
     let mut sessions = read()?;
-    let Some(token) = sessions.remove(client.url()) else {
+    let Some(token) = client.each().find_map(|listed| sessions.get(listed.url()).cloned()) else {
         return Err(CliError::Usage(format!("not logged in at {}", client.url())));
     };
+    sessions.retain(|_, saved| *saved != token);
     let ask = Ask::new(Method::POST, "/api/auth/logout".to_owned());
     match client.with_token(&token)?.ask(ask).await {
         // Unauthorized means already expired.

@@ -153,7 +153,7 @@ fn lock(path: &Path) -> io::Result<fs::File> {
 }
 
 /// Atomic. Preserves owner and permissions.
-fn replace(path: &Path, text: &str) -> io::Result<()> {
+pub(crate) fn replace(path: &Path, text: &str) -> io::Result<()> {
     let path = fs::canonicalize(path)?;
     let before = fs::metadata(&path)?;
     write_whole(&path, text.as_bytes(), |file| {

@@ -74,6 +74,7 @@ pub const SETTINGS: &[Setting] = settings![
     "server.cluster.tls.ca_file" "KNOT_CLUSTER_TLS_CA_FILE" Text "authorities to trust at wss:// addresses, PEM",
     "server.cluster.tls.pins" "KNOT_CLUSTER_TLS_PINS" List "SHA-256 of the only certificates to trust there",
     "server.cluster.tls.skip_verify" "KNOT_CLUSTER_TLS_SKIP_VERIFY" Flag "trust any certificate there (false)",
+    "server.shutdown_delay" "KNOT_SHUTDOWN_DELAY" Text "how long /readyz fails before the server stops (0s)",
 ];
 
 #[derive(Clone, Debug)]

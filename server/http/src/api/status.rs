@@ -76,6 +76,9 @@ async fn ensure_ready(api: &Api) -> Result<(), ApiError> {
     if *api.stopping.borrow() {
         return Err(ApiError::Stopping);
     }
+    if api.handle.is_draining() {
+        return Err(ApiError::NotReady("the server is draining before it stops"));
+    }
     let state = api.handle.look(|engine, _| (engine.is_storage_failed(), engine.is_fenced(), engine.has_left()));
     match tokio::time::timeout(READY_TIMEOUT, state).await {
         Ok(state) => match state? {

@@ -25,8 +25,8 @@ pub(super) const NEW_FILE_NAME: &str = "knot.redb.new";
 pub(super) const LOCK_NAME: &str = "knot.lock";
 const PROBE_NAME: &str = "space.probe";
 /// Last line of the lock file after a clean shutdown. A running server's pid comes first.
-const CLEAN: &str = "clean";
-const LOCK_BYTES_MAX: u64 = 64;
+pub(super) const CLEAN: &str = "clean";
+pub(super) const LOCK_BYTES_MAX: u64 = 64;
 /// Free space required to retry a full disk. Each failed attempt costs a database repair.
 const PROBE_BYTES: u64 = 1 << 20;
 const FOREIGN_FILES_SHOWN: usize = 5;
@@ -289,7 +289,7 @@ impl Folder {
     }
 }
 
-fn length(path: &Path) -> Option<u64> {
+pub(super) fn length(path: &Path) -> Option<u64> {
     fs::metadata(path).ok().map(|file| file.len())
 }
 
@@ -297,7 +297,7 @@ fn no_space_or(error: io::Error, otherwise: impl FnOnce(io::Error) -> StorageErr
     if is_no_space(&error) { StorageError::Full } else { otherwise(error) }
 }
 
-fn unavailable(path: &Path, error: io::Error) -> StorageError {
+pub(super) fn unavailable(path: &Path, error: io::Error) -> StorageError {
     StorageError::Unavailable { path: path.to_owned(), source: with_remedy(path, error) }
 }
 

@@ -136,6 +136,7 @@ async fn ensure_unused(args: &ClientArgs, id: &str) -> Result<(), CliError> {
 }
 
 async fn change(args: &ClientArgs, change: KeyChange, new: Option<String>) -> Result<(), CliError> {
+    args.ensure_one_server()?;
     // Holds the lock until the reload is verified.
     let changed = change_keys(args.config.as_deref(), &change)?;
     let wanted: Vec<String> = changed.keys.iter().map(|key| key.id().to_string()).collect();

@@ -151,7 +151,7 @@ async fn post(path: &str, document: &str, change: Option<String>, client: &Clien
         None => json!({ "document": document }),
     };
     let ask = Ask::new(Method::POST, path.to_owned()).body("application/json", body.to_string());
-    Ok(Client::from_args(client)?.ask(ask).await?.body)
+    Ok(Client::for_one_server(client)?.ask(ask).await?.body)
 }
 
 async fn release(document: &str, change: Option<String>, args: &ClientArgs) -> Result<(), CliError> {

@@ -121,7 +121,7 @@ async fn dismiss(name: &str, dismissal: &Dismissal) -> Result<(), CliError> {
     if !dismissal.yes {
         return Err(CliError::Usage("dismissing cannot be undone: add --yes to confirm".to_owned()));
     }
-    let client = Client::from_args(&dismissal.client)?;
+    let client = Client::for_one_server(&dismissal.client)?;
     for number in &dismissal.numbers {
         let answer = client.ask(Ask::new(Method::DELETE, format!("/api/cluster/{name}/{number}"))).await?.body;
         if dismissal.client.json {

@@ -1,0 +1,66 @@
+groups:
+  - name: knot
+    rules:
+      - alert: KnotDown
+        expr: up{job="knot"} == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations: {summary: "{{ $labels.instance }} does not answer"}
+      - alert: KnotDiskFull
+        expr: knot_disk_full > 0
+        labels: {severity: critical}
+        annotations: {summary: "{{ $labels.instance }} rejects writes; free disk space"}
+      - alert: KnotDamagedDocuments
+        expr: knot_damaged_documents > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "{{ $labels.instance }} has damaged data; run knot cluster damaged list"}
+      - alert: KnotMemberMissing
+        expr: knot_members_missing > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} misses a member; run knot status"}
+      - alert: KnotQuarantinedChanges
+        expr: knot_quarantined_changes > 0
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} received invalid changes; run knot cluster quarantine list"}
+      - alert: KnotUnplacedEdits
+        expr: knot_unplaced_edits > 0
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} could not merge edits; run knot cluster unplaced list"}
+      - alert: KnotConflicts
+        expr: knot_conflicts > 0
+        for: 1d
+        labels: {severity: info}
+        annotations: {summary: "{{ $labels.instance }} has unresolved conflicts"}
+      - alert: KnotTrimmingBlocked
+        expr: knot_history_held_back_seconds > 86400
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} cannot trim history; run knot status"}
+      - alert: KnotCertificateExpiring
+        expr: knot_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} needs a new certificate within 14 days"}
+      - alert: KnotQueueFull
+        expr: knot_queue_depth / knot_queue_limit > 0.9
+        for: 15m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} has a nearly full queue"}
+      - alert: KnotDiskErrors
+        expr: increase(knot_healed_documents_total[1h]) > 0
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} repaired damaged data; check its disk"}
+      - alert: KnotFlapping
+        expr: increase(knot_refutations_total[15m]) > 5
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} is often suspected; check network and CPU"}
+      - alert: KnotConnectionsRefused
+        expr: rate(knot_http_connections_refused_total[5m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} is at its connection limit"}
+      - alert: KnotServerErrors
+        expr: sum by (instance) (rate(knot_http_requests_total{status=~"5..", route!="/readyz"}[5m])) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} returns 5xx responses"}

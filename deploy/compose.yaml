@@ -1,0 +1,47 @@
+# echo "KNOT_CLUSTER_KEY=$(knot genkey)" > .env && docker compose up --wait
+x-server: &server
+  image: ${IMAGE:-localhost/knot:0.1.0}
+  restart: unless-stopped
+  read_only: true
+  cap_drop: [ALL]
+  security_opt: ["no-new-privileges:true"]
+  stop_grace_period: 30s
+
+x-environment: &environment
+  KNOT_ZONE: main
+  KNOT_CLUSTER_KEY: ${KNOT_CLUSTER_KEY:?run knot genkey}
+  KNOT_CLUSTER_PEERS: knot1:3100,knot2:3100,knot3:3100
+
+services:
+  knot1:
+    <<: *server
+    hostname: knot1
+    ports: ["127.0.0.1:3000:3000"]
+    volumes: ["knot1:/var/lib/knot"]
+    environment:
+      <<: *environment
+      KNOT_URL: https://localhost:3000
+      KNOT_CLUSTER_ADVERTISE_ADDR: knot1:3100
+  knot2:
+    <<: *server
+    hostname: knot2
+    ports: ["127.0.0.1:3001:3000"]
+    volumes: ["knot2:/var/lib/knot"]
+    environment:
+      <<: *environment
+      KNOT_URL: https://localhost:3001
+      KNOT_CLUSTER_ADVERTISE_ADDR: knot2:3100
+  knot3:
+    <<: *server
+    hostname: knot3
+    ports: ["127.0.0.1:3002:3000"]
+    volumes: ["knot3:/var/lib/knot"]
+    environment:
+      <<: *environment
+      KNOT_URL: https://localhost:3002
+      KNOT_CLUSTER_ADVERTISE_ADDR: knot3:3100
+
+volumes:
+  knot1:
+  knot2:
+  knot3:

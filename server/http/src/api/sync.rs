@@ -1,0 +1,71 @@
+//! Reports when this server last held the same data as each peer.
+
+use axum::Json;
+use axum::extract::State;
+use axum::routing::get as on_get;
+use knot_engine::Instant;
+use knot_engine::membership::{Member, Record, Status};
+use knot_node::handle::ServerEngine;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::cluster::{TAG, VIEW};
+use super::error::ApiError;
+use super::operation::{Operation, get};
+use super::state::Shared;
+
+pub(super) fn operations() -> Vec<Operation> {
+    vec![
+        get("/api/cluster/sync", TAG, "Compare this server's data with its peers", VIEW, || on_get(sync))
+            .gives::<SyncStatus>(),
+    ]
+}
+
+#[derive(Serialize, JsonSchema)]
+struct SyncStatus {
+    id: String,
+    zone: String,
+    clustered: bool,
+    peers: Vec<PeerSync>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct PeerSync {
+    id: String,
+    name: String,
+    zone: String,
+    /// Stopped or failed, and expected to return.
+    down: bool,
+    connected: bool,
+    /// Time since both servers were last known to hold the same data.
+    agreed_ms_ago: Option<u64>,
+}
+
+async fn sync(State(api): State<Shared>) -> Result<Json<SyncStatus>, ApiError> {
+    let (id, peers) = api.handle.look(|engine, now| (engine.me().record.node.to_string(), peers(engine, now))).await?;
+    Ok(Json(SyncStatus { id, zone: api.zone.to_string(), clustered: api.is_clustered, peers }))
+}
+
+fn expected(engine: &ServerEngine) -> impl Iterator<Item = Member> {
+    let is_expected = |member: &Member| member.durable || member.status <= Status::Suspect;
+    engine.members().filter(is_expected).filter(|member| !engine.evicted().contains(&member.record.node))
+}
+
+fn peers(engine: &ServerEngine, now: Instant) -> Vec<PeerSync> {
+    let row = |record: &Record, down, last_seen: Option<Instant>| {
+        // A silent peer may have taken writes since its last report.
+        let agreed = engine.agreed_with(record.node, now).min(last_seen);
+        PeerSync {
+            id: record.node.to_string(),
+            name: record.name.clone(),
+            zone: record.zone.clone(),
+            down,
+            connected: engine.stream_to(record.node).is_some(),
+            agreed_ms_ago: agreed.and_then(|at| now.since(at).as_millis().try_into().ok()),
+        }
+    };
+    let listed = expected(engine).filter(|member| member.record.node != engine.me().record.node);
+    let listed = listed.map(|member| row(&member.record, member.status > Status::Suspect, member.last_seen));
+    let unlisted = engine.departures().missing().filter(|missing| engine.member(&missing.record.node).is_none());
+    listed.chain(unlisted.map(|missing| row(&missing.record, true, None))).collect()
+}

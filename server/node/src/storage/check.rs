@@ -1,0 +1,90 @@
+//! Verifies a data folder without changing it.
+
+use std::fs::{File, TryLockError};
+use std::io::{self, Read};
+use std::path::Path;
+use std::sync::Arc;
+
+use rustix::fs::Access;
+
+use super::backend::{DataFile, Watched};
+use super::error::{LostFile, StorageError};
+use super::folder::{CLEAN, LOCK_BYTES_MAX, LOCK_NAME, length, unavailable};
+use super::journal::Journal;
+use super::names::{ACCEPT_LOSS_NAME, FILE_NAME, JOURNAL_NAME, SERVER_FILE};
+use super::redb::RedbStorage;
+use super::secrets::NODE_KEY_FILE;
+use super::tables::FileState;
+use super::verify::Scratch;
+
+/// A folder that a server can use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FolderState {
+    /// No server has stored data here.
+    Unused,
+    /// A server is running, so the data was not read.
+    InUse,
+    /// The data file and the journal are intact.
+    Verified,
+    /// Data is missing or damaged, and [`ACCEPT_LOSS_NAME`] exists.
+    LossAccepted,
+}
+
+/// Checks permissions, format and checksums. No server can start on the folder meanwhile.
+///
+/// # Errors
+/// If the folder is not writable, or its data is incomplete, damaged or too new.
+pub fn check_folder(data_dir: &Path) -> Result<FolderState, StorageError> {
+    check_permissions(data_dir)?;
+    let lock_path = data_dir.join(LOCK_NAME);
+    let (lock, mut mark) = (File::open(&lock_path).ok(), String::new());
+    if let Some(lock) = &lock {
+        match lock.try_lock_shared() {
+            Ok(()) => drop(lock.take(LOCK_BYTES_MAX).read_to_string(&mut mark)),
+            Err(TryLockError::WouldBlock) => return Ok(FolderState::InUse),
+            Err(TryLockError::Error(error)) => return Err(unavailable(&lock_path, error)),
+        }
+    }
+    match check_data(data_dir, mark.lines().last() != Some(CLEAN)) {
+        Err(StorageError::Corrupt(_) | StorageError::Incomplete { .. }) if data_dir.join(ACCEPT_LOSS_NAME).exists() => {
+            Ok(FolderState::LossAccepted)
+        }
+        outcome => outcome,
+    }
+}
+
+fn check_permissions(data_dir: &Path) -> Result<(), StorageError> {
+    let allows =
+        |path: &Path, access| rustix::fs::access(path, access).map_err(|error| unavailable(path, error.into()));
+    let existing = data_dir.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."));
+    if !existing.is_dir() {
+        return Err(unavailable(existing, io::Error::other("it is a file; name a folder as data_dir")));
+    }
+    allows(existing, Access::WRITE_OK | Access::EXEC_OK)?;
+    let files = [LOCK_NAME, FILE_NAME, JOURNAL_NAME].map(|name| data_dir.join(name));
+    files.iter().filter(|file| file.exists()).try_for_each(|file| allows(file, Access::READ_OK | Access::WRITE_OK))
+}
+
+fn check_data(data_dir: &Path, unclean: bool) -> Result<FolderState, StorageError> {
+    let has = |name: &str| data_dir.join(name).exists();
+    let incomplete = |lost| Err(StorageError::Incomplete { data_dir: data_dir.to_owned(), lost });
+    let Some(data) = scratch(&data_dir.join(FILE_NAME))? else {
+        let was_used = has(NODE_KEY_FILE) || has(SERVER_FILE);
+        return if was_used { incomplete(LostFile::Data { empty: has(FILE_NAME) }) } else { Ok(FolderState::Unused) };
+    };
+    // Opened as unclean, the whole file would be rewritten into memory.
+    let FileState { journal_key, applied, .. } = RedbStorage::on_backend(data, false)?.state()?;
+    match scratch(&data_dir.join(JOURNAL_NAME))? {
+        Some(journal) => drop(Journal::open(Watched::new(journal), journal_key, applied, unclean)?),
+        None if unclean && has(NODE_KEY_FILE) => return incomplete(LostFile::Journal),
+        None => {}
+    }
+    Ok(FolderState::Verified)
+}
+
+/// `None` if the file is missing or empty.
+fn scratch(path: &Path) -> Result<Option<Arc<Scratch>>, StorageError> {
+    let Some(bytes @ 1..) = length(path) else { return Ok(None) };
+    let file = File::open(path).map_err(|error| unavailable(path, error))?;
+    Ok(Some(Arc::new(Scratch::over(&Watched::new(Arc::new(DataFile::new(file))), bytes))))
+}

@@ -1,0 +1,219 @@
+//! `knot init`: writes a commented configuration file.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::fs;
+use std::io::{self, BufRead, IsTerminal, Read};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use knot_node::storage::write_private;
+use serde_json::json;
+use toml_edit::Value;
+
+use super::error::CliError;
+use super::output::print;
+use crate::config::{ClusterKey, Config, FILE_NAME, SETTINGS, host_name, replace_file};
+use crate::genkey::generate_key;
+
+pub(super) const EXAMPLES: &str = "EXAMPLES:
+  knot init                          asks a few questions
+  knot init --zone au --new-cluster
+  KNOT_CLUSTER_KEY=... knot init --zone gb --peers knot1.internal:3100";
+
+const ANSWER_BYTES_MAX: u64 = 4 << 10;
+const OLD_FILES_MAX: u32 = 100;
+
+#[derive(Args, Debug)]
+pub(super) struct InitArgs {
+    /// The file to write
+    #[arg(long, value_name = "FILE", default_value = FILE_NAME)]
+    config: PathBuf,
+    /// Replace the file, and keep the old one as FILE.old-N
+    #[arg(long)]
+    force: bool,
+    /// Ask questions [default: on a terminal, without settings]
+    #[arg(long, short)]
+    interactive: bool,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    choices: Choices,
+}
+
+#[derive(Args, Debug, Default, PartialEq)]
+#[command(next_help_heading = "Settings")]
+struct Choices {
+    /// Server name [default: host name]
+    #[arg(long)]
+    name: Option<String>,
+    /// Zone [default: host name]
+    #[arg(long)]
+    zone: Option<String>,
+    /// HTTP address [default: 127.0.0.1:3000, or 0.0.0.0:3000 in a cluster]
+    #[arg(long, value_name = "ADDRESS")]
+    listen: Option<String>,
+    /// Public URL
+    #[arg(long)]
+    url: Option<String>,
+    /// Data folder [default: knot-data beside the file, or /var/lib/knot for a file in /etc]
+    #[arg(long, value_name = "PATH")]
+    data_dir: Option<String>,
+    /// Generate a cluster key
+    #[arg(long, conflicts_with = "key")]
+    new_cluster: bool,
+    /// Key of an existing cluster [env: KNOT_CLUSTER_KEY]
+    #[arg(long)]
+    key: Option<String>,
+    /// Seed servers, comma-separated
+    #[arg(long, value_name = "ADDRESSES")]
+    peers: Option<String>,
+    /// The address that other servers use
+    #[arg(long, value_name = "ADDRESS")]
+    advertise_addr: Option<String>,
+    /// Cluster address to bind [default: 0.0.0.0:3100]
+    #[arg(long, value_name = "ADDRESS")]
+    bind_addr: Option<String>,
+}
+
+pub(super) fn run(args: InitArgs) -> Result<(), CliError> {
+    let InitArgs { config: path, force, interactive, json, mut choices } = args;
+    let file = path.display().to_string();
+    let unwritable = |source| CliError::Io { what: format!("cannot write {file}"), source };
+    if path.exists() && !force {
+        return Err(CliError::Usage(format!("{file} exists: pass --force to replace it")));
+    }
+    let is_interactive = interactive || (io::stdin().is_terminal() && choices == Choices::default());
+    if !choices.new_cluster && choices.key.is_none() {
+        choices.key = std::env::var("KNOT_CLUSTER_KEY").ok().filter(|key| !key.trim().is_empty());
+    }
+    choices.data_dir.get_or_insert(default_data_dir(&path).map_err(unwritable)?);
+    choices.name.get_or_insert_with(host_name);
+    choices.zone.get_or_insert_with(host_name);
+    if is_interactive {
+        choices.ask()?;
+    }
+    choices.settle_key()?;
+    let text = choices.render();
+    let home: BTreeMap<_, _> = std::env::var("HOME").map(|home| ("HOME".to_owned(), home)).into_iter().collect();
+    for warning in Config::parse(Some((&path, &text)), &home, &host_name())?.warnings {
+        eprintln!("warning: {warning}");
+    }
+    write(&path, &text).map_err(unwritable)?;
+    if json {
+        return print(json!({"config": file}));
+    }
+    let advice = if choices.new_cluster { "; give its `key` to the other servers" } else { "" };
+    print(format_args!("wrote {file}{advice}\nnext: knot server --check --config {file}"))
+}
+
+impl Choices {
+    fn ask(&mut self) -> Result<(), CliError> {
+        ask("Server name", &mut self.name)?;
+        ask("Zone", &mut self.zone)?;
+        ask("Data folder", &mut self.data_dir)?;
+        if self.key.is_none() && !self.new_cluster {
+            ask("Cluster key (`new` to generate one, empty for a standalone server)", &mut self.key)?;
+            self.new_cluster = self.key.take_if(|key| key == "new").is_some();
+        }
+        if self.is_clustered() {
+            ask("Other servers (host:port, comma-separated)", &mut self.peers)?;
+            ask("This server's address for them (empty to detect it)", &mut self.advertise_addr)?;
+        }
+        self.listen = Some(self.listen().to_owned());
+        ask("HTTP address", &mut self.listen)
+    }
+
+    fn is_clustered(&self) -> bool {
+        self.new_cluster || self.key.is_some()
+    }
+
+    fn listen(&self) -> &str {
+        self.listen.as_deref().unwrap_or(if self.is_clustered() { "0.0.0.0:3000" } else { "127.0.0.1:3000" })
+    }
+
+    fn settle_key(&mut self) -> Result<(), CliError> {
+        if self.new_cluster {
+            self.key = Some(generate_key()?);
+        }
+        match &self.key {
+            Some(key) => ClusterKey::new(key.trim()).map(drop).map_err(|error| CliError::Usage(error.to_string())),
+            None if self.peers.is_some() || self.advertise_addr.is_some() || self.bind_addr.is_some() => {
+                Err(CliError::Usage("a cluster needs a key: set KNOT_CLUSTER_KEY, or pass --new-cluster".to_owned()))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// An unset key becomes a comment with an example.
+    fn render(&self) -> String {
+        let text = |value: &Option<String>| value.as_deref().map(str::trim).map(Value::from);
+        let list = |items: &str| items.split(',').map(str::trim).filter(|item| !item.is_empty()).collect::<Value>();
+        let rows = [
+            ("server", "name", text(&self.name), ""),
+            ("server", "zone", text(&self.zone), ""),
+            ("server", "data_dir", text(&self.data_dir), ""),
+            ("server", "listen", Some(self.listen().into()), ""),
+            ("server", "url", text(&self.url), r#""https://knot1.internal:3000""#),
+            ("server", "history", None, r#""30d""#),
+            ("server", "shutdown_delay", None, r#""5s""#),
+            ("server.tls", "cert_file", None, r#""/etc/knot/cert.pem""#),
+            ("server.tls", "key_file", None, r#""/etc/knot/key.pem""#),
+            ("server.cluster", "key", text(&self.key), r#""""#),
+            ("server.cluster", "peers", self.peers.as_deref().map(list), r#"["knot2.internal:3100"]"#),
+            ("server.cluster", "advertise_addr", text(&self.advertise_addr), r#""knot1.internal:3100""#),
+            ("server.cluster", "bind_addr", text(&self.bind_addr), r#""0.0.0.0:3100""#),
+        ];
+        let mut file = String::from("# Defaults are in parentheses. `knot server --help` lists all settings.\n");
+        let mut current = "";
+        for (section, key, value, example) in rows {
+            if std::mem::replace(&mut current, section) != section {
+                let _ = write!(file, "\n[{section}]");
+            }
+            let path = format!("{section}.{key}");
+            let help = SETTINGS.iter().find(|setting| setting.path == path).map_or("", |setting| setting.help);
+            let line = value.map_or_else(|| format!("#{key} = {example}"), |value| format!("{key} = {value}"));
+            let _ = writeln!(file, "\n# {help}\n{line}");
+        }
+        file
+    }
+}
+
+/// An empty answer keeps `value`.
+fn ask(question: &str, value: &mut Option<String>) -> Result<(), CliError> {
+    eprint!("{question}{}: ", value.as_ref().map(|value| format!(" [{value}]")).unwrap_or_default());
+    let mut line = String::new();
+    let read = io::stdin().lock().take(ANSWER_BYTES_MAX).read_line(&mut line);
+    read.map_err(|source| CliError::Io { what: "cannot read the answer".to_owned(), source })?;
+    if !line.ends_with('\n') {
+        return Err(CliError::Usage("the answer is incomplete or too long; nothing was written".to_owned()));
+    }
+    if !line.trim().is_empty() {
+        *value = Some(line.trim().to_owned());
+    }
+    Ok(())
+}
+
+/// Absolute, so that the server finds its data from any working directory.
+fn default_data_dir(config: &Path) -> io::Result<String> {
+    let config = std::path::absolute(config)?;
+    let data_dir = if config.starts_with("/etc") { "/var/lib/knot".into() } else { config.with_file_name("knot-data") };
+    Ok(data_dir.display().to_string())
+}
+
+fn write(path: &Path, text: &str) -> io::Result<()> {
+    if !path.exists() {
+        path.parent().map_or(Ok(()), fs::create_dir_all)?;
+        return write_private(path, text.as_bytes());
+    }
+    // The old file may hold the only copy of a cluster key.
+    let mut names = (1..=OLD_FILES_MAX).map(|number| path.with_added_extension(format!("old-{number}")));
+    let old = names.find(|old| !old.exists()).ok_or_else(|| io::Error::other("too many old copies; delete some"))?;
+    write_private(&old, &fs::read(path)?)?;
+    eprintln!("kept the old file as {}", old.display());
+    // The service's group keeps its access. Other users must not read the key.
+    fs::set_permissions(path, fs::Permissions::from_mode(fs::metadata(path)?.permissions().mode() & 0o770))?;
+    replace_file(path, text)
+}

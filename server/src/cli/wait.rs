@@ -1,0 +1,171 @@
+//! `knot wait`.
+//!
+//! Two servers are in sync once they have held the same data at some time after the wait began. Each then has all
+//! earlier writes of the other, even if new writes keep arriving.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use hyper::{Method, StatusCode};
+use serde::Deserialize;
+use serde_json::json;
+
+use super::client::{Ask, Client, ClientArgs, ClientError};
+use super::error::CliError;
+use super::output::{print, printable};
+use crate::config::parse_duration;
+
+pub(super) const EXAMPLES: &str = "EXAMPLES:
+  knot wait --timeout 30s
+  knot wait --in-sync
+  knot wait --in-sync --all --servers 3
+With several URLs in --server, it waits for each. After the timeout, the exit code is 1.
+Heavy writing on several servers at once can prevent --in-sync from ending.";
+
+const POLL: Duration = Duration::from_millis(100);
+/// A peer may take this long to report a write.
+const REPORT_DELAY: Duration = Duration::from_millis(2_500);
+/// In larger clusters a server may be connected to its neighbours only.
+const MESH_SERVERS_MAX: usize = 23;
+
+#[derive(Args, Debug)]
+pub(super) struct WaitArgs {
+    /// Also wait until the server and its live peers hold each other's earlier writes
+    #[arg(long)]
+    in_sync: bool,
+    /// Include all zones, and members that are down
+    #[arg(long, requires = "in_sync")]
+    all: bool,
+    /// Minimum number of live servers [default: 2 in a cluster]
+    #[arg(long, value_name = "COUNT", requires = "in_sync")]
+    servers: Option<usize>,
+    /// How long to wait
+    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = parse_duration)]
+    timeout: Duration,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+/// The response of `/api/cluster/sync`.
+#[derive(Deserialize)]
+struct SyncView {
+    id: String,
+    zone: String,
+    clustered: bool,
+    peers: Vec<PeerView>,
+}
+
+#[derive(Deserialize)]
+struct PeerView {
+    id: String,
+    name: String,
+    zone: String,
+    down: bool,
+    connected: bool,
+    agreed_ms_ago: Option<u64>,
+}
+
+pub(super) async fn run(args: &WaitArgs) -> Result<(), CliError> {
+    let started = Instant::now();
+    let mut reason = "the server has not answered".to_owned();
+    let waiting = async {
+        loop {
+            reason = match pending(args, started).await {
+                Ok(None) => return Ok(()),
+                Ok(Some(reason)) => printable(&reason),
+                Err(CliError::Client(error)) if is_transient(&error) => error.to_string(),
+                Err(error) => return Err(error),
+            };
+            tokio::time::sleep(POLL).await;
+        }
+    };
+    let goal = if args.in_sync { "in sync" } else { "ready" };
+    let outcome = tokio::time::timeout(args.timeout, waiting).await;
+    outcome.map_err(|_| CliError::NotSo(format!("not {goal} after {:?}: {reason}", args.timeout)))??;
+    let waited_s = started.elapsed().as_secs_f64();
+    if args.client.json {
+        return print(json!({"status": goal, "waited_s": waited_s}));
+    }
+    print(format_args!("{goal} after {waited_s:.1} s"))
+}
+
+fn is_transient(error: &ClientError) -> bool {
+    // A starting server may still replace its certificate.
+    matches!(error, ClientError::Unreachable { .. } | ClientError::Untrusted { .. })
+        || matches!(error, ClientError::Refused { status, .. } if status.is_server_error())
+}
+
+/// The reason to keep waiting.
+async fn pending(args: &WaitArgs, started: Instant) -> Result<Option<String>, CliError> {
+    // Clients are rebuilt, because a first start creates the token and the certificate.
+    for client in Client::anonymous(&args.client)?.each() {
+        client.ask(Ask::new(Method::GET, "/readyz".to_owned())).await?;
+    }
+    if !args.in_sync {
+        return Ok(None);
+    }
+    let waited = started.elapsed();
+    let mut views = Vec::new();
+    for client in Client::from_args(&args.client)?.each() {
+        let view = view(&client).await?;
+        if !view.clustered && client.ask(Ask::new(Method::GET, "/api/leaf".to_owned())).await.is_ok() {
+            return Err(CliError::Usage(format!("{} is a leaf: --in-sync compares cluster members", client.url())));
+        }
+        views.push(view);
+    }
+    let reason = views.iter().find_map(|view| view.pending(args, waited));
+    if reason.is_none() && args.all {
+        ensure_covered(&views)?;
+    }
+    Ok(reason)
+}
+
+async fn view(client: &Client) -> Result<SyncView, CliError> {
+    match client.ask(Ask::new(Method::GET, "/api/cluster/sync".to_owned())).await {
+        Ok(reply) => serde_json::from_value(reply.body).map_err(|error| client.malformed(error.to_string()).into()),
+        Err(ClientError::Refused { status: StatusCode::NOT_FOUND, .. }) => {
+            Err(CliError::Usage(format!("{} runs an earlier release: ask an upgraded server", client.url())))
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+impl SyncView {
+    fn pending(&self, args: &WaitArgs, waited: Duration) -> Option<String> {
+        let live = 1 + self.peers.iter().filter(|peer| !peer.down).count();
+        let is_partial_mesh = live > MESH_SERVERS_MAX && self.peers.iter().any(|peer| peer.connected);
+        let problem = |peer: &PeerView| {
+            let has_agreed = peer.agreed_ms_ago.is_some_and(|ms| Duration::from_millis(ms) + REPORT_DELAY <= waited);
+            let problem = match peer {
+                PeerView { down: true, .. } => args.all.then_some("is down"),
+                PeerView { connected: false, .. } => (!is_partial_mesh).then_some("is not connected"),
+                _ => (!has_agreed).then_some("has not confirmed the same data"),
+            };
+            Some(format!("{} {}", peer.name, problem?))
+        };
+        let mut problems: Vec<String> = self.peers.iter().filter_map(problem).collect();
+        // A new server knows no peers until it has joined.
+        let wanted = args.servers.unwrap_or(if self.clustered { 2 } else { 1 });
+        if live < wanted {
+            problems.push(format!("{live} of {wanted} servers alive (see --servers)"));
+        }
+        (!problems.is_empty()).then(|| problems.join(", "))
+    }
+}
+
+/// A server compares only its own scopes, and only with connected peers.
+fn ensure_covered(views: &[SyncView]) -> Result<(), CliError> {
+    let mut covered = BTreeSet::new();
+    for view in views {
+        let is_alone = |peer: &PeerView| view.peers.iter().filter(|other| other.zone == peer.zone).count() == 1;
+        let compared = view.peers.iter().filter(|peer| peer.connected && (peer.zone == view.zone || is_alone(peer)));
+        covered.extend(compared.map(|peer| &peer.id).chain([&view.id]));
+    }
+    match views.iter().flat_map(|view| &view.peers).find(|peer| !covered.contains(&peer.id)) {
+        Some(PeerView { name, zone, .. }) => Err(CliError::Usage(printable(&format!(
+            "cannot compare all data of {name} in zone {zone} from here: add its URL to --server"
+        )))),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,117 @@
+//! `knot init`, `knot server --check` and the service manager.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::net::UnixDatagram;
+
+use knot_server::config::Config;
+use serde_json::json;
+use support::authority::Authority;
+use support::{KEY, START_TIMEOUT, Server, Setup, free_port, wait_for};
+
+use super::shell::Shell;
+
+const CHECK: &str = "knot server --check";
+
+fn written(shell: &Shell) -> Config {
+    let path = shell.path("knot.toml");
+    Config::parse(Some((&path, &fs::read_to_string(&path).unwrap())), &BTreeMap::new(), "host").unwrap().config
+}
+
+#[test]
+fn init_writes_a_private_valid_file_and_keeps_the_old_one() {
+    let shell = Shell::new();
+    let addresses = format!("--listen 127.0.0.1:{} --bind-addr 127.0.0.1:{}", free_port(), free_port());
+    shell.run(&format!(r#"knot init --new-cluster --name 'a "b" \c' {addresses}"#));
+    assert_eq!(written(&shell).name, r#"a "b" \c"#);
+    shell.expect(CHECK, 0, "no data yet");
+    assert_eq!(shell.run("stat -c '%n %a' *"), "knot.toml 600\n");
+    let first = shell.run("cat knot.toml");
+    shell.expect("knot init", 2, "--force");
+    shell.expect("knot init --force --zone 'a b'", 2, "a zone is");
+    shell.expect("knot init --force --peers 127.0.0.1:1", 2, "needs a key");
+    shell.expect("echo n1 | knot init --force -i", 2, "nothing was written");
+    shell.run(&format!(r"printf 'n1\r\ngb\n\n{KEY}\n127.0.0.1:1, 127.0.0.1:2\n\n\n' | knot init --force -i"));
+    let config = written(&shell);
+    assert_eq!((&*config.name, &*config.zone, config.cluster.unwrap().peers.len()), ("n1", "gb", 2));
+    assert_eq!(shell.run("cat knot.toml.old-1"), first);
+    shell.run("knot init --force");
+    assert_eq!(written(&shell).cluster, None);
+}
+
+#[test]
+fn check_finds_damage_and_changes_nothing() {
+    let mut server = Server::start(Setup::new("n1", "au"));
+    let shell = Shell::on(&server);
+    let put = |server: &Server, key| server.client().put(&format!("/api/documents/c/{key}"), &json!({})).expect(201);
+    put(&server, "a-key-to-damage");
+    shell.expect(CHECK, 0, "in use");
+    server.kill();
+    shell.run(&format!("ln -s {:?} data", server.data_dir()));
+    let check = |code, words| {
+        let before = shell.run("cksum data/*");
+        shell.expect(CHECK, code, words);
+        assert_eq!(shell.run("cksum data/*"), before);
+    };
+    check(0, "is intact");
+    for file in ["knot.journal", "knot.redb"] {
+        shell.run(&format!("mv data/{file} ."));
+        check(1, file);
+        shell.run(&format!("mv {file} data"));
+    }
+    server.restart();
+    put(&server, "another");
+    server.stop();
+    check(0, "is intact");
+    shell.run("sed -i s/a-key-to-damage/A-KEY-TO-DAMAGE/g data/knot.redb");
+    check(1, "damaged");
+    shell.run("touch data/accept-data-loss");
+    check(0, "has lost data");
+}
+
+#[test]
+fn check_finds_wrong_certificates_ports_and_settings() {
+    let mut server = Server::prepare(Setup::new("n1", "au"));
+    let shell = Shell::on(&server);
+    let authority = Authority::new(&shell.path(""), "ca");
+    let good = authority.sign("good", "127.0.0.1", |_| {}).toml();
+    let expired = authority.sign("old", "127.0.0.1", |params| params.not_after = rcgen::date_time_ymd(2020, 1, 1));
+    for (tls, code, words) in [
+        (expired.toml(), 1, "has expired"),
+        (good.replace("good.key", "old.key"), 1, "cannot be used together"),
+        (authority.sign("other", "localhost", |_| {}).toml(), 0, "does not cover"),
+        ("use_tls = true".to_owned(), 0, "will generate"),
+        (good, 0, "good.pem"),
+    ] {
+        server.configure(|setup| setup.tls = Some(tls));
+        shell.expect(CHECK, code, words);
+    }
+    shell.expect(&format!("KNOT_SHUTDOWN_DELAY=2m {CHECK}"), 2, "out of range");
+    shell.expect(&format!("KNOT_DATA_DIR=ca.pem {CHECK} --json"), 1, r#""ok":false"#);
+    let _taken = std::net::TcpListener::bind(server.address()).unwrap();
+    shell.expect(CHECK, 1, "cannot listen");
+}
+
+#[test]
+fn a_server_notifies_systemd_and_serves_while_it_drains() {
+    let shell = Shell::new();
+    let socket = UnixDatagram::bind(shell.path("notify")).unwrap();
+    socket.set_read_timeout(Some(START_TIMEOUT)).unwrap();
+    let expect = |state: &str| {
+        let mut message = [0; 256];
+        socket.recv(&mut message).unwrap();
+        assert!(message.starts_with(state.as_bytes()), "{}", String::from_utf8_lossy(&message));
+    };
+    let mut setup = Setup::new("n1", "au");
+    setup.variables.push(("NOTIFY_SOCKET", shell.path("notify").display().to_string()));
+    setup.variables.push(("KNOT_SHUTDOWN_DELAY", "4s".to_owned()));
+    let mut server = Server::prepare(setup);
+    server.spawn();
+    expect("READY=1\n");
+    server.client().get("/readyz").expect(200);
+    server.signal("TERM");
+    expect("STOPPING=1");
+    wait_for("readiness fails", START_TIMEOUT, || (server.client().get("/readyz").status == 503).then_some(()));
+    server.client().put("/api/documents/c/k", &json!({})).expect(201);
+    assert!(server.wait_for_exit().success());
+}

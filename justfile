@@ -80,6 +80,24 @@ pictures:
 bench-accounts:
     cargo bench -p knot-server --bench accounts
 
+# Build deb, rpm, tarball and image into target/package; BINARY=FILE skips the release build
+package *formats:
+    packaging/build {{formats}}
+
+# Install, upgrade and remove those packages in clean roots; needs root and KNOT_OLD_BINARY
+package-test *formats:
+    packaging/test {{formats}}
+
+# Install those packages, import, back up, replace a server, restore and compare; needs root
+drill documents="1000000":
+    packaging/drill {{documents}}
+
+# Build the crates as published, and install the last commit with cargo
+crates:
+    packaging/crates
+    cargo install --locked --debug --force --git "file://$PWD" --rev "$(git rev-parse HEAD)" --root target/installed knot-server
+    target/installed/bin/knot --version
+
 # Three servers on this machine until Ctrl-C
 demo *args:
     cargo run --release -- demo {{args}}

@@ -1,0 +1,48 @@
+%global __os_install_post %{nil}
+%global _build_id_links none
+
+Name: knot-server
+Version: %{knot_version}
+Release: 1
+Summary: %{knot_summary}
+License: MIT OR Apache-2.0
+Requires(pre): /usr/sbin/useradd
+# Knot DNS also uses /etc/knot, /var/lib/knot and knot.service.
+Conflicts: knot
+
+%description
+%{knot_summary}.
+
+%install
+cp -a "%{knot_tree}/." "%{buildroot}"
+mkdir -p "%{buildroot}/var/lib/knot" "%{buildroot}/var/backups/knot"
+
+%pre
+getent group knot >/dev/null || groupadd --system knot
+getent passwd knot >/dev/null || useradd --system --gid knot --home-dir /var/lib/knot --shell /usr/sbin/nologin knot
+
+%preun
+if [ "$1" = 0 ] && [ -d /run/systemd/system ]; then
+  systemctl disable --now knot.service || :
+fi
+
+%postun
+[ ! -d /run/systemd/system ] || systemctl daemon-reload || :
+
+%posttrans
+if [ -d /run/systemd/system ]; then
+  systemctl daemon-reload && systemctl try-restart knot.service || :
+fi
+
+%files
+%dir %attr(750, root, knot) /etc/knot
+%config(noreplace) %attr(640, root, knot) /etc/knot/knot.toml
+%dir %attr(700, knot, knot) /var/lib/knot
+%dir %attr(700, knot, knot) /var/backups/knot
+/usr/bin/knot
+/usr/lib/systemd/system/knot.service
+/usr/share/bash-completion/completions/knot
+/usr/share/fish/vendor_completions.d/knot.fish
+/usr/share/zsh/site-functions/_knot
+/usr/share/doc/knot-server
+/usr/share/man/man1/knot*

@@ -1,0 +1,70 @@
+"""Prints a CycloneDX SBOM and writes the licence texts: sbom.py BINARY VERSION NOTICES"""
+
+import hashlib
+import json
+import re
+import subprocess
+import sys
+from collections import defaultdict
+from pathlib import Path
+
+binary, version, notices = sys.argv[1:]
+
+
+def cargo(arguments):
+    return subprocess.check_output(["cargo", *arguments.split(), "--locked"], text=True)
+
+
+def purl(name, version):
+    return f"pkg:cargo/{name}@{version.replace('+', '%2B')}"
+
+
+def component(reference, name, version, licence, sha256=None):
+    return {
+        "type": "library",
+        "bom-ref": reference,
+        "purl": reference,
+        "name": name,
+        "version": version,
+        "licenses": [{"expression": re.sub(" */ *", " OR ", licence)}],
+        "hashes": [{"alg": "SHA-256", "content": sha256}] if sha256 else [],
+    }
+
+
+# `cargo metadata` would include the features that only tests enable.
+graph, path = {}, []
+tree = cargo("tree -p knot-server --edges normal,no-proc-macro --prefix depth")
+for depth, *crate in re.findall(r"^(\d+)(\S+) v(\S+)", tree, re.M):
+    path[int(depth) :] = [purl(*crate)]
+    graph.setdefault(path[-1], set())
+    if len(path) > 1:
+        graph[path[-2]].add(path[-1])
+root = path[0]
+
+locked = re.findall(r'name = "(.*)"\nversion = "(.*)"\nsource = .*\nchecksum = "(.*)"', Path("Cargo.lock").read_text())
+checksums = {purl(*crate): checksum for *crate, checksum in locked}
+components, texts = {}, defaultdict(list)
+for crate in json.loads(cargo("metadata --format-version 1 --filter-platform host-tuple"))["packages"]:
+    reference = purl(crate["name"], crate["version"])
+    if reference in graph:
+        components[reference] = component(reference, crate["name"], crate["version"], crate["license"], checksums.get(reference))
+        for file in sorted(Path(crate["manifest_path"]).parent.iterdir()):
+            if file.is_file() and re.match("licen[cs]e|copying|notice", file.name, re.I):
+                texts[file.read_text(errors="replace")].append(crate["name"])
+Path(notices).write_text("".join(f"==== {', '.join(names)}\n\n{text}\n" for text, names in texts.items()))
+
+htmx_version = re.search(r"htmx ([\d.]+)", Path("server/http/static/htmx.js").read_text())[1]
+htmx = f"pkg:npm/htmx.org@{htmx_version}"
+components[htmx] = component(htmx, "htmx.org", htmx_version, "0BSD")
+graph[root].add(htmx)
+
+hashes = [{"alg": "SHA-256", "content": hashlib.sha256(Path(binary).read_bytes()).hexdigest()}]
+sbom = {
+    "bomFormat": "CycloneDX",
+    "specVersion": "1.5",
+    "version": 1,
+    "metadata": {"component": components.pop(root) | {"type": "application", "version": version, "hashes": hashes}},
+    "components": list(components.values()),
+    "dependencies": [{"ref": reference, "dependsOn": sorted(needed)} for reference, needed in graph.items()],
+}
+print(json.dumps(sbom, indent=2))

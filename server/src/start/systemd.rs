@@ -13,9 +13,9 @@ pub(super) fn notify(state: &str) {
 }
 
 fn send(socket: &OsStr, state: &str) -> io::Result<usize> {
-    let address: SocketAddr = match socket.as_encoded_bytes() {
+    let address = match socket.as_encoded_bytes() {
         #[cfg(target_os = "linux")]
-        [b'@', name @ ..] => std::os::linux::net::SocketAddrExt::from_abstract_name(name)?,
+        [b'@', name @ ..] => <SocketAddr as std::os::linux::net::SocketAddrExt>::from_abstract_name(name)?,
         _ => SocketAddr::from_pathname(socket)?,
     };
     UnixDatagram::unbound()?.send_to_addr(state.as_bytes(), &address)

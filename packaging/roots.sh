@@ -12,6 +12,9 @@ fail() {
 isolate() {
   if [[ $$ == 1 && -n ${ROOTS:-} ]]; then
     trap 'echo "FAILED at line $LINENO: $BASH_COMMAND" >&2' ERR
+    trap '(($? == 0)) || tail -n 10 "$ROOTS"/*.log >&3' EXIT
+    exec 3>&2
+    mount -t tmpfs tmpfs /run
     ip link set lo up
     return
   fi

@@ -61,6 +61,7 @@ fn check_proxy(program: &str, arguments: &str, config: &str, polls_readiness: bo
     }
     assert!(!config.contains(".internal"), "{config}");
     fs::write(shell.path("config"), config).unwrap();
+    shell.run("cp proxy.key proxy.pem.key");
     let _proxy = Daemon::start(&shell, &format!("{program} {arguments}"));
     let (url, token) = (format!("https://localhost:{port}"), servers[0].setup.token.clone().unwrap());
     let knot = format!("KNOT_SERVER={url} KNOT_CACERT=ca.pem KNOT_TOKEN={token} timeout 60 knot");

@@ -98,6 +98,10 @@ crates:
     cargo install --locked --debug --force --git "file://$PWD" --rev "$(git rev-parse HEAD)" --root target/installed knot-server
     target/installed/bin/knot --version
 
+# The standalone `netcheck`, statically linked, in target/release
+netcheck:
+    cargo rustc --release -p knot-netcheck --bin netcheck -- -C target-feature=+crt-static
+
 # Three servers on this machine until Ctrl-C
 demo *args:
     cargo run --release -- demo {{args}}

@@ -1,0 +1,167 @@
+//! From observations to causes.
+//!
+//! "Well" needs proof: a stream that carried data to the right server, and no finding. One working direction is only
+//! degraded, since two servers share one session.
+
+mod direction;
+mod peer;
+mod quality;
+mod reach;
+
+use std::fmt;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use self::direction::{Direction, Side};
+use crate::cause::{Cause, Finding};
+use crate::observation::{Greeting, Observation, Udp};
+use crate::pair::{Pair, Party};
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Diagnosis {
+    pub from: String,
+    pub from_zone: String,
+    pub to: String,
+    pub to_zone: String,
+    pub verdict: Verdict,
+    pub path: Option<Path>,
+    pub both_directions: bool,
+    pub round_trip_ms: Option<f64>,
+    pub loss_percent: Option<u32>,
+    pub jitter_ms: Option<f64>,
+    pub bytes_per_s: Option<u64>,
+    pub findings: Vec<Finding>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Verdict {
+    Well,
+    Degraded,
+    Unreachable,
+}
+
+/// Best first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Path {
+    Udp,
+    Tcp,
+    Wss,
+    Relayed,
+}
+
+#[must_use]
+pub fn diagnose(pair: &Pair) -> Diagnosis {
+    let mut findings = Vec::new();
+    let mut usable = Vec::new();
+    for way in Direction::all(pair) {
+        if let Some(finding) = peer::wrong_server(&way) {
+            findings.push(finding);
+            continue;
+        }
+        let mut found = [Vec::from_iter(reach::failure(&way)), peer::findings(&way), quality::findings(&way)].concat();
+        if found.is_empty() && (way.seen.is_incomplete || !way.seen.works()) && !way.is_congested() {
+            found.push(way.finding(Cause::NotChecked, Side::Neither, "the probe ended early"));
+        }
+        findings.append(&mut found);
+        usable.extend((way.seen.works() && !way.is_too_slow_to_connect()).then_some(way.seen));
+    }
+    if findings.is_empty() && usable.is_empty() {
+        findings.push(Finding::new(Cause::NotChecked, None, "no probe succeeded"));
+    }
+    findings.sort_by_key(|finding| finding.cause);
+
+    let all = || pair.forward.iter().chain(&pair.backward);
+    let is_fatal =
+        |finding: &Finding| matches!(finding.cause, Cause::OtherCluster | Cause::Evicted | Cause::IncompatibleVersion);
+    let is_busy = all().any(|seen| seen.greeting == Some(Greeting::Busy));
+    let path = usable.iter().copied().map(Path::of).min().or(pair.relayed.then_some(Path::Relayed));
+    let path = path.filter(|_| !findings.iter().any(is_fatal));
+    let verdict = match path {
+        None if !is_busy || findings.iter().any(is_fatal) => Verdict::Unreachable,
+        Some(_) if findings.is_empty() => Verdict::Well,
+        _ => Verdict::Degraded,
+    };
+    let millis = |micros: u32| f64::from(micros) / 1_000.0;
+    Diagnosis {
+        verdict,
+        path,
+        both_directions: !pair.forward.is_empty() && !pair.backward.is_empty(),
+        round_trip_ms: usable.iter().find_map(|seen| seen.round_trip_us()).map(millis),
+        loss_percent: all().filter_map(Observation::echoes).map(Udp::loss_percent).max(),
+        jitter_ms: all().filter_map(Observation::echoes).map(|udp| udp.jitter_us).max().map(millis),
+        bytes_per_s: all().filter_map(|seen| seen.bytes_per_s).min(),
+        findings,
+        ..Diagnosis::new(&pair.from, &pair.to)
+    }
+}
+
+impl Diagnosis {
+    #[must_use]
+    pub fn new(from: &Party, to: &Party) -> Self {
+        Self {
+            from: from.name.clone(),
+            from_zone: from.zone.clone(),
+            to: to.name.clone(),
+            to_zone: to.zone.clone(),
+            verdict: Verdict::Well,
+            path: None,
+            both_directions: false,
+            round_trip_ms: None,
+            loss_percent: None,
+            jitter_ms: None,
+            bytes_per_s: None,
+            findings: Vec::new(),
+        }
+    }
+
+    /// Keeps the worse verdict.
+    pub fn add(&mut self, finding: Finding, verdict: Verdict) {
+        self.findings.push(finding);
+        self.verdict = self.verdict.max(verdict);
+    }
+}
+
+impl Verdict {
+    #[must_use]
+    pub fn exit_code(self) -> u8 {
+        match self {
+            Self::Well => 0,
+            Self::Degraded => 1,
+            Self::Unreachable => 3,
+        }
+    }
+}
+
+impl Path {
+    fn of(seen: &Observation) -> Self {
+        match seen.echoes() {
+            Some(_) => Self::Udp,
+            None if seen.is_web => Self::Wss,
+            None => Self::Tcp,
+        }
+    }
+}
+
+impl fmt::Display for Verdict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Well => "well",
+            Self::Degraded => "degraded",
+            Self::Unreachable => "unreachable",
+        })
+    }
+}
+
+impl fmt::Display for Path {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Udp => "UDP+TCP",
+            Self::Tcp => "TCP",
+            Self::Wss => "WebSocket",
+            Self::Relayed => "relayed",
+        })
+    }
+}

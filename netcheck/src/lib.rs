@@ -1,0 +1,38 @@
+//! Finds out why two servers cannot connect, and what to change.
+//!
+//! 1. A [`Prober`] talks to a [`Responder`] over a [`Network`] and records an [`Observation`].
+//! 2. [`diagnose`], a pure function, turns the observations of a [`Pair`] into a verdict and its causes.
+//! 3. A [`Report`] groups the causes of many pairs.
+
+mod cause;
+mod certificate;
+mod diagnosis;
+mod identity;
+mod network;
+mod observation;
+mod pair;
+mod probe;
+mod report;
+mod responder;
+pub mod standalone;
+mod target;
+mod trust;
+mod websocket;
+mod wire;
+
+pub use futures_util::future::BoxFuture;
+
+pub use self::cause::{Cause, Finding};
+pub use self::certificate::Certificate;
+pub use self::diagnosis::{Diagnosis, Path, Verdict, diagnose};
+pub use self::identity::{Identity, Resources, Usage};
+pub use self::network::{Datagrams, Network, OsNetwork, Pipe, Segments};
+pub use self::observation::{
+    Attempt, ConnectError, Cut, Greeting, Observation, Route, Transfer, Udp, WebFailure, Welcome,
+};
+pub use self::pair::{Limits, Pair, Party};
+pub use self::probe::{HOLD_MAX, PROBE_TIMEOUT, Prober};
+pub use self::report::{Problem, Report};
+pub use self::responder::{Responder, Service};
+pub use self::target::{CLUSTER_PORT, Target, TargetError, Web};
+pub use self::wire::{Channel, DATAGRAM_BYTES_MAX, Key, MARK, REQUEST_BYTES_MAX};

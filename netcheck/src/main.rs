@@ -1,0 +1,3 @@
+fn main() -> std::process::ExitCode {
+    knot_netcheck::standalone::main()
+}

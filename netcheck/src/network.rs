@@ -1,0 +1,191 @@
+//! Sockets, names and the wall clock, which the simulator replaces.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use rustix::io::Errno;
+use socket2::{Domain, Socket, TcpKeepalive, Type};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpSocket, UdpSocket};
+
+use crate::identity::system_unix_ms;
+use crate::observation::{ConnectError, Route};
+
+/// Matches the server.
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(15);
+const SMALL_SEGMENT_BYTES: u32 = 536;
+
+pub trait Pipe: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Pipe for T {}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Segments {
+    Full,
+    /// Small enough to pass an MTU black hole.
+    Small,
+}
+
+pub trait Network: Send + Sync {
+    fn resolve<'a>(&'a self, host: &'a str, port: u16) -> BoxFuture<'a, io::Result<Vec<SocketAddr>>>;
+
+    fn route(&self, to: SocketAddr) -> Option<Route>;
+
+    fn connect(&self, to: SocketAddr, segments: Segments) -> BoxFuture<'_, Result<Box<dyn Pipe>, ConnectError>>;
+
+    fn datagrams(&self, to: SocketAddr) -> io::Result<Box<dyn Datagrams>>;
+
+    fn unix_ms(&self) -> i64;
+}
+
+pub trait Datagrams: Send {
+    fn send(&mut self, bytes: &[u8]) -> io::Result<()>;
+
+    /// Must be cancel safe.
+    fn receive<'a>(&'a mut self, buffer: &'a mut [u8]) -> BoxFuture<'a, io::Result<usize>>;
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct OsNetwork;
+
+impl Network for OsNetwork {
+    fn resolve<'a>(&'a self, host: &'a str, port: u16) -> BoxFuture<'a, io::Result<Vec<SocketAddr>>> {
+        Box::pin(async move { Ok(tokio::net::lookup_host((host, port)).await?.collect()) })
+    }
+
+    fn route(&self, to: SocketAddr) -> Option<Route> {
+        let socket = udp_socket(to).ok()?;
+        socket.connect(to).ok()?;
+        Some(Route { source: socket.local_addr().ok()?.ip(), mtu: icmp::path_mtu(&socket) })
+    }
+
+    fn connect(&self, to: SocketAddr, segments: Segments) -> BoxFuture<'_, Result<Box<dyn Pipe>, ConnectError>> {
+        Box::pin(async move {
+            let socket = tcp_socket(to, segments)?;
+            icmp::record(&socket, to, true);
+            // A failed connect consumes its descriptor, so the original keeps the error queue.
+            let connected = TcpSocket::from_std_stream(socket.try_clone()?.into()).connect(to).await;
+            let stream = connected.map_err(|error| icmp::recorded(&socket).unwrap_or_else(|| error.into()))?;
+            icmp::record(&socket, to, false);
+            Ok(Box::new(stream) as Box<dyn Pipe>)
+        })
+    }
+
+    fn datagrams(&self, to: SocketAddr) -> io::Result<Box<dyn Datagrams>> {
+        let socket = udp_socket(to)?;
+        socket.set_nonblocking(true)?;
+        Ok(Box::new(OsDatagrams { socket: UdpSocket::from_std(socket)?, to }))
+    }
+
+    fn unix_ms(&self) -> i64 {
+        system_unix_ms()
+    }
+}
+
+/// Unconnected, since a host may reply from another address. Linux sets "do not fragment" by default.
+struct OsDatagrams {
+    socket: UdpSocket,
+    to: SocketAddr,
+}
+
+impl Datagrams for OsDatagrams {
+    fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
+        // `try_send_to` fails until tokio has polled a new socket.
+        socket2::SockRef::from(&self.socket).send_to(bytes, &self.to.into()).map(drop)
+    }
+
+    fn receive<'a>(&'a mut self, buffer: &'a mut [u8]) -> BoxFuture<'a, io::Result<usize>> {
+        Box::pin(async move { Ok(self.socket.recv_from(buffer).await?.0) })
+    }
+}
+
+fn udp_socket(to: SocketAddr) -> io::Result<std::net::UdpSocket> {
+    let any: IpAddr = if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    std::net::UdpSocket::bind((any, 0))
+}
+
+fn tcp_socket(to: SocketAddr, segments: Segments) -> io::Result<Socket> {
+    let socket = Socket::new(Domain::for_address(to), Type::STREAM, None)?;
+    socket.set_nonblocking(true)?;
+    socket.set_tcp_nodelay(true)?;
+    socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE_IDLE))?;
+    if segments == Segments::Small {
+        let _ = socket.set_tcp_mss(SMALL_SEGMENT_BYTES);
+    }
+    Ok(socket)
+}
+
+impl From<io::Error> for ConnectError {
+    fn from(error: io::Error) -> Self {
+        match Errno::from_io_error(&error) {
+            Some(Errno::CONNREFUSED) => Self::Refused,
+            Some(Errno::TIMEDOUT) => Self::TimedOut,
+            Some(Errno::NETUNREACH | Errno::HOSTUNREACH | Errno::AFNOSUPPORT | Errno::ADDRNOTAVAIL) => Self::NoRoute,
+            Some(Errno::PERM | Errno::ACCESS) => Self::Denied,
+            Some(Errno::MFILE | Errno::NFILE) => Self::NoDescriptors,
+            _ => Self::Other(error.to_string()),
+        }
+    }
+}
+
+#[cfg(target_os = "linux")]
+mod icmp {
+    use std::net::{SocketAddr, UdpSocket};
+    use std::os::fd::AsRawFd;
+
+    use nix::sys::socket::{ControlMessageOwned, MsgFlags, getsockopt, recvmsg, setsockopt, sockopt};
+    use socket2::Socket;
+
+    use crate::observation::ConnectError;
+
+    pub(super) fn path_mtu(socket: &UdpSocket) -> Option<u32> {
+        getsockopt(socket, sockopt::IpMtu).ok()?.try_into().ok()
+    }
+
+    pub(super) fn record(socket: &Socket, to: SocketAddr, on: bool) {
+        let _ = match to {
+            SocketAddr::V4(_) => setsockopt(socket, sockopt::Ipv4RecvErr, &on),
+            SocketAddr::V6(_) => setsockopt(socket, sockopt::Ipv6RecvErr, &on),
+        };
+    }
+
+    /// Types and codes are those of RFC 792 and RFC 4443.
+    pub(super) fn recorded(socket: &Socket) -> Option<ConnectError> {
+        let mut control = nix::cmsg_space!(nix::libc::sock_extended_err, nix::libc::sockaddr_in6);
+        let mut data = [];
+        let received = recvmsg::<()>(socket.as_raw_fd(), &mut data, Some(&mut control), MsgFlags::MSG_ERRQUEUE).ok()?;
+        let message = received.cmsgs().ok()?.next()?;
+        if let ControlMessageOwned::Ipv4RecvErr(error, Some(sender)) = message {
+            let sender = sender.sin_addr.s_addr.to_ne_bytes().into();
+            return Some(match (error.ee_type, error.ee_code) {
+                (3, 1 | 7) => ConnectError::HostUnreachable(sender),
+                (3, 2 | 3 | 9 | 10 | 13) => ConnectError::Rejected(sender),
+                _ => ConnectError::NetworkUnreachable(sender),
+            });
+        }
+        let ControlMessageOwned::Ipv6RecvErr(error, Some(sender)) = message else { return None };
+        let sender = sender.sin6_addr.s6_addr.into();
+        Some(match (error.ee_type, error.ee_code) {
+            (1, 3) => ConnectError::HostUnreachable(sender),
+            (1, 1 | 4..=6) => ConnectError::Rejected(sender),
+            _ => ConnectError::NetworkUnreachable(sender),
+        })
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+mod icmp {
+    use super::{ConnectError, Socket, SocketAddr};
+
+    pub(super) fn path_mtu(_: &std::net::UdpSocket) -> Option<u32> {
+        None
+    }
+
+    pub(super) fn record(_: &Socket, _: SocketAddr, _: bool) {}
+
+    pub(super) fn recorded(_: &Socket) -> Option<ConnectError> {
+        None
+    }
+}

@@ -1,0 +1,322 @@
+//! The probing side. Each step is cheap on a healthy path, and measures further only after a symptom.
+
+mod echo;
+mod web;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fmt, io};
+
+use rustls::ClientConfig;
+use tokio::time::{Instant, timeout};
+
+use self::echo::Echo;
+use self::web::{Proxy, WebProbe};
+use crate::identity::Identity;
+use crate::network::{Network, OsNetwork, Pipe, Segments};
+use crate::observation::{
+    Attempt, ConnectError, Cut, Greeting, MTU_MIN, Observation, Transfer, WebFailure, Welcome, micros,
+};
+use crate::pair::Limits;
+use crate::target::Target;
+use crate::wire::{Channel, Hello, Key, Request, random};
+
+/// Excludes [`Prober::hold`].
+pub const PROBE_TIMEOUT: Duration = Duration::from_secs(60);
+pub const HOLD_MAX: Duration = Duration::from_secs(3_600);
+/// Longer than a failing ARP lookup, and shorter than the responder's wait for a hello.
+const STEP_TIMEOUT: Duration = Duration::from_secs(4);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(6);
+/// The server's WebSocket ping interval.
+const IDLE_PERIOD: Duration = Duration::from_secs(25);
+const ASSUMED_ROUND_TRIP_US: u32 = 500_000;
+const RETRANSMIT_US: u32 = 150_000;
+const ADDRESSES_MAX: usize = 4;
+const UPLOAD_BYTES: u16 = 2_400;
+const DOWNLOAD_BYTES: u16 = 1_500;
+const BANDWIDTH_BYTES: u16 = 32 << 10;
+/// Lets TCP's congestion window grow.
+const BANDWIDTH_ROUNDS: usize = 3;
+
+#[derive(Clone)]
+pub struct Prober {
+    pub network: Arc<dyn Network>,
+    /// `None` stops before the greeting.
+    pub key: Option<Key>,
+    pub identity: Identity,
+    /// `None` trusts the system's authorities.
+    pub tls: Option<Arc<ClientConfig>>,
+    pub use_proxies: bool,
+    /// Measures loss and bandwidth without a symptom.
+    pub thorough: bool,
+    /// How long to keep an idle connection open.
+    pub hold: Duration,
+    pub limits: Limits,
+}
+
+impl Prober {
+    #[must_use]
+    pub fn new(key: Option<Key>, identity: Identity) -> Self {
+        let (network, limits) = (Arc::new(OsNetwork), Limits::default());
+        Self { network, key, identity, tls: None, use_proxies: true, thorough: false, hold: Duration::ZERO, limits }
+    }
+
+    pub async fn probe(&self, target: &Target) -> (Observation, Option<Channel>) {
+        let mut probe = Probe::new(self, target);
+        let channel = timeout(PROBE_TIMEOUT + self.hold.min(HOLD_MAX), Box::pin(probe.run())).await;
+        probe.seen.is_incomplete |= channel.is_err();
+        (probe.seen, channel.ok().flatten())
+    }
+
+    /// Opens a channel for requests, without measuring.
+    pub async fn connect(&self, target: &Target) -> Option<Channel> {
+        let mut probe = Probe::new(self, target);
+        probe.resolve().await?;
+        Box::pin(probe.greet(random(), Segments::Small)).await
+    }
+
+    /// Opens a stream for another protocol.
+    pub async fn open(&self, target: &Target) -> (Observation, Option<Box<dyn Pipe>>) {
+        let mut probe = Probe::new(self, target);
+        probe.resolve().await;
+        let stream = Box::pin(probe.open(Segments::Full)).await;
+        (probe.seen, stream)
+    }
+}
+
+impl fmt::Debug for Prober {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Prober").field("identity", &self.identity).finish_non_exhaustive()
+    }
+}
+
+#[derive(Clone)]
+struct Probe<'a> {
+    prober: &'a Prober,
+    target: &'a Target,
+    proxy: Option<Proxy>,
+    addresses: Vec<SocketAddr>,
+    seen: Observation,
+}
+
+impl<'a> Probe<'a> {
+    fn new(prober: &'a Prober, target: &'a Target) -> Self {
+        let proxy = prober.use_proxies.then(|| Proxy::of_environment(target)).flatten();
+        let seen = Observation {
+            target: target.to_string(),
+            host: target.host.clone(),
+            is_web: target.web.is_some(),
+            has_token: target.web.as_ref().is_some_and(|web| web.bearer.is_some()),
+            run: u64::from_le_bytes(random()),
+            observer: prober.identity.clone(),
+            unix_s: (prober.network.unix_ms() / 1_000).try_into().unwrap_or(0),
+            proxy: proxy.as_ref().map(|proxy| proxy.address.to_string()),
+            ..Observation::default()
+        };
+        Self { prober, target, proxy, addresses: Vec::new(), seen }
+    }
+
+    async fn run(&mut self) -> Option<Channel> {
+        let mut channel = self.greet_and_ping().await;
+        if self.seen.has_timed_out() && self.seen.echoes().is_some_and(|udp| udp.answered < udp.sent) {
+            channel = self.greet(random(), Segments::Full).await;
+        }
+        if self.seen.web_failure == Some(WebFailure::TimedOut) {
+            channel = self.greet_after_stall().await;
+        }
+        let mut channel = channel?;
+        if self.seen.transfer.is_some() {
+            return Some(channel);
+        }
+        let measured = self.measure(&mut channel).await;
+        self.seen.route = self.prober.network.route(self.seen.connection()?.address);
+        if measured.is_some() { Some(channel) } else { self.reconnect(Segments::Small).await }
+    }
+
+    async fn resolve(&mut self) -> Option<SocketAddr> {
+        let next_hop = self.proxy.as_ref().map_or(self.target, |proxy| &proxy.address);
+        match timeout(TRANSFER_TIMEOUT, self.prober.network.resolve(&next_hop.host, next_hop.port)).await {
+            Ok(Ok(addresses)) if addresses.is_empty() => self.seen.resolve_error = Some("no address".to_owned()),
+            Ok(Ok(addresses)) => self.addresses = addresses.into_iter().take(ADDRESSES_MAX).collect(),
+            Ok(Err(error)) => self.seen.resolve_error = Some(error.to_string()),
+            Err(_) => self.seen.resolve_error = Some("the resolver timed out".to_owned()),
+        }
+        self.addresses.first().copied()
+    }
+
+    async fn greet_and_ping(&mut self) -> Option<Channel> {
+        let first = self.resolve().await?;
+        let run = self.seen.run.to_le_bytes();
+        let mut echo = self.echo(first);
+        let greeting = self.greet(run, Segments::Full);
+        let channel = match &mut echo {
+            Some(echo) => echo.during(greeting).await,
+            None => greeting.await,
+        };
+        let last = self.seen.attempts.last()?.clone();
+        if last.error.is_none() && last.address != first {
+            self.seen.run = u64::from_le_bytes(random());
+            echo = self.echo(last.address);
+        }
+        if let Some(echo) = echo {
+            let is_refused = last.error.is_some_and(|error| error != ConnectError::TimedOut);
+            let round_trip = if is_refused { Duration::ZERO } else { self.round_trip() };
+            let has_retransmitted = micros(round_trip).abs_diff(last.elapsed_us) > RETRANSMIT_US;
+            self.seen.udp = Some(echo.finish(round_trip, self.prober.thorough || has_retransmitted).await);
+        }
+        channel
+    }
+
+    fn echo(&mut self, address: SocketAddr) -> Option<Echo> {
+        let key = self.prober.key.clone().filter(|_| self.target.web.is_none())?;
+        let socket = self.prober.network.datagrams(address);
+        self.seen.is_incomplete = socket.is_err();
+        Some(Echo::new(socket.ok()?, address, key, self.seen.run.to_le_bytes()))
+    }
+
+    /// A TLS handshake that needs small segments proves a black hole.
+    async fn greet_after_stall(&mut self) -> Option<Channel> {
+        let channel = self.greet(random(), Segments::Small).await;
+        if self.seen.works() && self.clone().open(Segments::Full).await.is_none() {
+            self.seen.transfer = Some(Transfer::Stalled);
+        }
+        channel
+    }
+
+    /// Tries the addresses in order, as the server does.
+    async fn connect(&mut self, segments: Segments) -> Option<(Box<dyn Pipe>, SocketAddr)> {
+        self.seen.attempts.clear();
+        for &address in &self.addresses {
+            self.seen.route = self.prober.network.route(address);
+            let started = Instant::now();
+            let result = timeout(STEP_TIMEOUT, self.prober.network.connect(address, segments)).await;
+            let result = result.unwrap_or(Err(ConnectError::TimedOut));
+            let error = result.as_ref().err().cloned();
+            self.seen.attempts.push(Attempt { address, elapsed_us: micros(started.elapsed()), error });
+            if let Ok(stream) = result {
+                return Some((stream, address));
+            }
+        }
+        None
+    }
+
+    async fn open(&mut self, segments: Segments) -> Option<Box<dyn Pipe>> {
+        (self.seen.greeting, self.seen.web_failure) = (None, None);
+        let (stream, address) = self.connect(segments).await?;
+        let Some(web) = &self.target.web else { return Some(stream) };
+        let probe =
+            WebProbe { network: &*self.prober.network, address, proxy: self.proxy.as_ref(), target: self.target, web };
+        let opened = timeout(TRANSFER_TIMEOUT, Box::pin(probe.open(stream, self.prober.tls.clone()))).await;
+        opened.unwrap_or(Err(WebFailure::TimedOut)).map_err(|failure| self.seen.web_failure = Some(failure)).ok()
+    }
+
+    async fn greet(&mut self, run: [u8; 8], segments: Segments) -> Option<Channel> {
+        let stream = self.open(segments).await?;
+        let Some(key) = self.prober.key.clone() else {
+            self.seen.greeting = Some(Greeting::Skipped);
+            return None;
+        };
+        let hello = Hello { run, identity: self.prober.identity.clone() };
+        let (started, started_ms) = (Instant::now(), self.prober.network.unix_ms());
+        let result = timeout(STEP_TIMEOUT, Channel::greet(stream, key, &hello)).await.unwrap_or(Err(Greeting::Silent));
+        let (channel, admission) = result.map_err(|failure| self.seen.greeting = Some(failure)).ok()?;
+        self.seen.greeting = Some(Greeting::Welcome(Box::new(Welcome {
+            identity: admission.identity,
+            evicted: admission.evicted,
+            seen_as: admission.seen_as,
+            clock_ahead_ms: admission.unix_ms.saturating_sub(started_ms.midpoint(self.prober.network.unix_ms())),
+            round_trip_us: micros(started.elapsed()),
+        })));
+        (!admission.evicted).then_some(channel)
+    }
+
+    /// Leaves the observation unchanged.
+    async fn reconnect(&self, segments: Segments) -> Option<Channel> {
+        let mut again = Self { addresses: vec![self.seen.connection()?.address], ..self.clone() };
+        Box::pin(again.greet(random(), segments)).await
+    }
+
+    /// Returns `None` if the channel broke, as do the steps below.
+    async fn measure(&mut self, channel: &mut Channel) -> Option<()> {
+        let bytes_per_s = self.transfer(channel).await?;
+        if self.seen.udp.as_ref().is_some_and(|udp| udp.answered == 0) {
+            let request = Request::Heard { run: self.seen.run.to_le_bytes() };
+            self.seen.set_delivered(channel.call(&request, 0, STEP_TIMEOUT).await.ok()?);
+        }
+        if self.prober.thorough || bytes_per_s < self.prober.limits.bytes_per_s {
+            self.bandwidth(channel).await?;
+        }
+        self.hold(channel).await
+    }
+
+    async fn transfer(&mut self, channel: &mut Channel) -> Option<u64> {
+        let mut result = self.exchange(channel, UPLOAD_BYTES, DOWNLOAD_BYTES).await;
+        let is_explained = self.seen.echoes().is_some_and(|udp| udp.largest_packet_bytes < MTU_MIN);
+        if result.is_err()
+            && !is_explained
+            && let Some(second) = self.reconnect(Segments::Full).await
+        {
+            *channel = second;
+            result = self.exchange(channel, UPLOAD_BYTES, DOWNLOAD_BYTES).await;
+            self.seen.cut = result.is_ok().then_some(Cut { after_s: 0, when_idle: false });
+        }
+        self.seen.transfer = Some(result.err().unwrap_or(Transfer::Passed));
+        result.ok()
+    }
+
+    async fn bandwidth(&mut self, channel: &mut Channel) -> Option<()> {
+        for _ in 0..BANDWIDTH_ROUNDS {
+            let result = self.exchange(channel, BANDWIDTH_BYTES, 0).await;
+            if result == Err(Transfer::Closed) {
+                self.seen.cut = Some(Cut { after_s: 0, when_idle: false });
+                return None;
+            }
+            let upper_bound = u64::from(BANDWIDTH_BYTES) / TRANSFER_TIMEOUT.as_secs();
+            self.seen.bytes_per_s = self.seen.bytes_per_s.max(Some(result.unwrap_or(upper_bound)));
+            self.seen.is_incomplete |= result.is_err();
+            result.ok()?;
+        }
+        Some(())
+    }
+
+    async fn hold(&mut self, channel: &mut Channel) -> Option<()> {
+        let (started, hold) = (Instant::now(), self.prober.hold.min(HOLD_MAX));
+        let mut is_first = true;
+        while started.elapsed() < hold {
+            let period = IDLE_PERIOD.min(hold.saturating_sub(started.elapsed()));
+            if !self.survives(channel, period).await {
+                let after_s = started.elapsed().as_secs();
+                self.seen.cut = Some(Cut { after_s, when_idle: false });
+                if is_first && !self.survives(&mut self.reconnect(Segments::Full).await?, period).await {
+                    self.seen.cut = Some(Cut { after_s, when_idle: true });
+                }
+                return None;
+            }
+            is_first = false;
+        }
+        Some(())
+    }
+
+    async fn survives(&self, channel: &mut Channel, idle: Duration) -> bool {
+        timeout(idle, channel.ended()).await.is_err() && self.exchange(channel, 0, 0).await.is_ok()
+    }
+
+    /// Returns the upload rate in bytes per second.
+    async fn exchange(&self, channel: &mut Channel, bytes: u16, reply_bytes: u16) -> Result<u64, Transfer> {
+        let (started, round_trip) = (Instant::now(), self.round_trip());
+        let result = channel.call(&Request::Echo { reply_bytes }, bytes.into(), TRANSFER_TIMEOUT + round_trip).await;
+        let sending_us = micros(started.elapsed().saturating_sub(round_trip)).max(1_000);
+        match result {
+            Ok(()) => Ok(u64::from(bytes) * 1_000_000 / u64::from(sending_us)),
+            Err(error) if error.kind() == io::ErrorKind::TimedOut => Err(Transfer::Stalled),
+            Err(_) => Err(Transfer::Closed),
+        }
+    }
+
+    /// The lowest sample, since the others include queueing.
+    fn round_trip(&self) -> Duration {
+        let samples = [self.seen.round_trip_us(), self.seen.welcome().map(|welcome| welcome.round_trip_us)];
+        Duration::from_micros(samples.into_iter().flatten().min().unwrap_or(ASSUMED_ROUND_TRIP_US).into())
+    }
+}

@@ -1,0 +1,143 @@
+//! UDP pings: loss, round trip, jitter and path MTU.
+
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::network::Datagrams;
+use crate::observation::{MTU_MIN, Udp, micros};
+use crate::wire::{DATAGRAM_BYTES_MAX, Datagram, Key};
+
+const PING_INTERVAL: Duration = Duration::from_millis(10);
+const SMALL_PACKET_BYTES: u16 = 88;
+/// Keeps a healthy check of both directions within 50 packets.
+const FIRST_PINGS: usize = 3;
+const LOSS_PINGS: usize = 100;
+/// Enough that heavy loss does not look like a low MTU.
+const LARGE_PINGS: usize = 24;
+const MTU_STEPS: [u16; 8] = [256, 400, 576, 800, 900, 1_000, 1_100, 1_200];
+const REPLY_MARGIN: Duration = Duration::from_millis(500);
+
+pub(super) struct Echo {
+    address: SocketAddr,
+    socket: Box<dyn Datagrams>,
+    key: Key,
+    run: [u8; 8],
+    /// Packet sizes by ping number, including unsent pings.
+    planned: Vec<u16>,
+    sent: Vec<Ping>,
+    answered: usize,
+    next_at: Instant,
+    denied_locally: bool,
+}
+
+struct Ping {
+    packet_bytes: u16,
+    sent_at: Instant,
+    round_trip_us: Option<u32>,
+}
+
+impl Echo {
+    pub(super) fn new(socket: Box<dyn Datagrams>, address: SocketAddr, key: Key, run: [u8; 8]) -> Self {
+        let mut planned = vec![SMALL_PACKET_BYTES; FIRST_PINGS];
+        planned.push(MTU_MIN);
+        let next_at = Instant::now();
+        Self { address, socket, key, run, planned, sent: Vec::new(), answered: 0, next_at, denied_locally: false }
+    }
+
+    pub(super) async fn during<T>(&mut self, work: impl Future<Output = T>) -> T {
+        let mut work = Box::pin(work);
+        loop {
+            tokio::select! {
+                biased;
+                result = &mut work => return result,
+                () = self.step() => {}
+            }
+        }
+    }
+
+    /// Sends more pings only if the first ones show a problem.
+    pub(super) async fn finish(mut self, round_trip: Duration, thorough: bool) -> Udp {
+        let mut udp = self.settle(round_trip).await;
+        if thorough || self.answered < self.sent.len() || udp.jitter_us > micros(REPLY_MARGIN / 4) {
+            self.planned.extend([SMALL_PACKET_BYTES; LOSS_PINGS]);
+            udp = self.settle(round_trip).await;
+        }
+        if udp.answered > 0 && udp.largest_packet_bytes < MTU_MIN {
+            self.planned.extend([MTU_MIN; LARGE_PINGS].iter().chain(&MTU_STEPS).chain(&MTU_STEPS));
+            udp = self.settle(round_trip).await;
+        }
+        udp
+    }
+
+    async fn settle(&mut self, round_trip: Duration) -> Udp {
+        while self.sent.len() < self.planned.len() {
+            self.step().await;
+        }
+        let slowest_us = self.sent.iter().filter_map(|ping| ping.round_trip_us).max().unwrap_or(0);
+        let deadline = self.next_at + round_trip.max(Duration::from_micros(slowest_us.into())) * 3 / 2 + REPLY_MARGIN;
+        let replies = async {
+            while self.answered < self.sent.len() {
+                self.receive().await;
+            }
+        };
+        let _ = timeout_at(deadline, replies).await;
+        self.summary()
+    }
+
+    async fn step(&mut self) {
+        match self.planned.get(self.sent.len()) {
+            Some(&packet_bytes) if Instant::now() >= self.next_at => self.send(packet_bytes),
+            Some(_) => timeout_at(self.next_at, self.receive()).await.unwrap_or(()),
+            None => self.receive().await,
+        }
+    }
+
+    fn send(&mut self, packet_bytes: u16) {
+        let number = u8::try_from(self.sent.len()).expect("a run plans at most 256 pings");
+        let header_bytes = if self.address.is_ipv4() { 28 } else { 48 };
+        let ping = Datagram::Ping { run: self.run, number, got_pong: self.answered > 0 };
+        let sealed = ping.seal(&self.key, usize::from(packet_bytes - header_bytes));
+        let sent_at = Instant::now();
+        self.denied_locally |=
+            self.socket.send(&sealed).is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied);
+        self.sent.push(Ping { packet_bytes, sent_at, round_trip_us: None });
+        self.next_at = sent_at + PING_INTERVAL;
+    }
+
+    async fn receive(&mut self) {
+        let mut buffer = [0; DATAGRAM_BYTES_MAX];
+        let Ok(length) = self.socket.receive(&mut buffer).await else {
+            return sleep(PING_INTERVAL).await;
+        };
+        if let Some(Datagram::Pong { run, number }) = Datagram::open(&self.key, &buffer[..length])
+            && run == self.run
+            && let Some(ping) = self.sent.get_mut(usize::from(number))
+            && ping.round_trip_us.is_none()
+        {
+            ping.round_trip_us = Some(micros(ping.sent_at.elapsed()));
+            self.answered += 1;
+        }
+    }
+
+    fn summary(&self) -> Udp {
+        let mut udp = Udp { denied_locally: self.denied_locally, ..Udp::default() };
+        let mut times_us = Vec::new();
+        for ping in &self.sent {
+            if ping.round_trip_us.is_some() {
+                udp.largest_packet_bytes = udp.largest_packet_bytes.max(ping.packet_bytes);
+            }
+            if ping.packet_bytes == SMALL_PACKET_BYTES {
+                udp.sent += 1;
+                udp.answered += u32::from(ping.round_trip_us.is_some());
+                udp.answered_before_loss += u32::from(udp.answered == udp.sent);
+                times_us.extend(ping.round_trip_us);
+            }
+        }
+        times_us.sort_unstable();
+        let percentile = |rank: usize| times_us.get(times_us.len() * rank / 100).copied().unwrap_or(0);
+        Udp { round_trip_us: percentile(50), jitter_us: percentile(90) - percentile(10), ..udp }
+    }
+}

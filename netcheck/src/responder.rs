@@ -1,0 +1,177 @@
+//! The answering side. It never connects anywhere, and a pong is no larger than its ping.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use std::{fmt, io};
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, timeout};
+
+use crate::identity::{Identity, system_unix_ms};
+use crate::network::Pipe;
+use crate::wire::{Admission, Channel, Datagram, Key, Request};
+
+pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+const STREAMS_MAX: usize = 256;
+const REQUESTS_PER_STREAM_MAX: usize = 256;
+/// Remembered to reject replays.
+const RUNS_MAX: usize = 16_384;
+const RUN_INTERVAL: Duration = Duration::from_millis(20);
+const RUN_BURST: u32 = 256;
+
+pub trait Service: Send + Sync {
+    fn keys(&self) -> Vec<Key>;
+
+    fn identity(&self) -> Identity;
+
+    fn is_evicted(&self, _id: &str) -> bool {
+        false
+    }
+
+    fn unix_ms(&self) -> i64 {
+        system_unix_ms()
+    }
+
+    /// The caller holds a key, but its identity is only a claim.
+    fn answer<'a>(&'a self, caller: &'a Identity, from: SocketAddr, request: Vec<u8>) -> BoxFuture<'a, Vec<u8>>;
+}
+
+#[derive(Clone)]
+pub struct Responder {
+    service: Arc<dyn Service>,
+    runs: Arc<Mutex<Runs>>,
+    streams: Arc<Semaphore>,
+}
+
+/// One probe: at most one stream and 256 pings.
+#[derive(Clone, Copy)]
+pub(crate) struct Run {
+    pub(crate) from: IpAddr,
+    pub(crate) has_stream: bool,
+    pub(crate) got_pong: bool,
+    is_admitted: bool,
+    ping_bits: [u64; 4],
+}
+
+struct Runs {
+    by_id: BTreeMap<[u8; 8], Run>,
+    order: VecDeque<[u8; 8]>,
+    /// When the rate limit allows a full burst again.
+    refilled_at: Instant,
+}
+
+impl Responder {
+    #[must_use]
+    pub fn new(service: Arc<dyn Service>) -> Self {
+        let runs = Runs { by_id: BTreeMap::new(), order: VecDeque::new(), refilled_at: Instant::now() };
+        Self { service, runs: Arc::new(Mutex::new(runs)), streams: Arc::new(Semaphore::new(STREAMS_MAX)) }
+    }
+
+    /// Returns the reply for `from`.
+    #[must_use]
+    pub fn handle_datagram(&self, bytes: &[u8], from: SocketAddr) -> Option<Vec<u8>> {
+        let opened = self.service.keys().into_iter().find_map(|key| Some((Datagram::open(&key, bytes)?, key)));
+        let (Datagram::Ping { run, number, got_pong }, key) = opened? else { return None };
+        let is_due = self.runs().enter(run, from).on_ping(number, got_pong);
+        is_due.then(|| Datagram::Pong { run, number }.seal(&key, bytes.len()))
+    }
+
+    /// Drops `permit` once the caller is authenticated.
+    pub async fn serve(&self, stream: impl Pipe + 'static, from: SocketAddr, permit: impl Send) {
+        let accepted = timeout(HELLO_TIMEOUT, Channel::accept(Box::new(stream), self.service.keys())).await;
+        let Ok(Some((mut channel, hello))) = accepted else { return };
+        drop(permit);
+        let Some(is_admitted) = self.runs().enter(hello.run, from).on_stream() else { return };
+        let slot = self.streams.try_acquire().ok().filter(|_| is_admitted);
+        let admission = slot.is_some().then(|| Admission {
+            identity: self.service.identity(),
+            evicted: self.service.is_evicted(&hello.identity.id),
+            seen_as: from.ip().to_canonical(),
+            unix_ms: self.service.unix_ms(),
+        });
+        let sent = timeout(HELLO_TIMEOUT, channel.send(&admission, 0)).await;
+        if matches!(sent, Ok(Ok(()))) && admission.is_some_and(|admission| !admission.evicted) {
+            let _ = self.answer(channel, &hello.identity, from).await;
+        }
+    }
+
+    /// How many pings of a run arrived.
+    #[must_use]
+    pub fn heard(&self, run: u64) -> u32 {
+        self.runs().by_id.get(&run.to_le_bytes()).map_or(0, Run::pings)
+    }
+
+    pub(crate) fn known_runs(&self) -> Vec<Run> {
+        self.runs().by_id.values().copied().collect()
+    }
+
+    async fn answer(&self, mut channel: Channel, caller: &Identity, from: SocketAddr) -> io::Result<()> {
+        for _ in 0..REQUESTS_PER_STREAM_MAX {
+            match timeout(IDLE_TIMEOUT, channel.receive()).await?? {
+                Request::Echo { reply_bytes } => timeout(IDLE_TIMEOUT, channel.send(&(), reply_bytes.into())).await??,
+                Request::Heard { run } => {
+                    timeout(IDLE_TIMEOUT, channel.send(&self.heard(u64::from_le_bytes(run)), 0)).await??;
+                }
+                Request::Service(request) => {
+                    let reply = Bytes::from(self.service.answer(caller, from, request.into()).await);
+                    timeout(IDLE_TIMEOUT, channel.send(&reply, 0)).await??;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn runs(&self) -> MutexGuard<'_, Runs> {
+        self.runs.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl fmt::Debug for Responder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Responder").finish_non_exhaustive()
+    }
+}
+
+impl Runs {
+    /// Admits or refuses a run as a whole, so that the rate limit never looks like loss.
+    fn enter(&mut self, id: [u8; 8], from: SocketAddr) -> &mut Run {
+        if self.order.len() > RUNS_MAX
+            && let Some(oldest) = self.order.pop_front()
+        {
+            self.by_id.remove(&oldest);
+        }
+        self.by_id.entry(id).or_insert_with(|| {
+            let now = Instant::now();
+            let is_admitted = self.refilled_at < now + RUN_INTERVAL * RUN_BURST;
+            if is_admitted {
+                self.refilled_at = self.refilled_at.max(now) + RUN_INTERVAL;
+            }
+            self.order.push_back(id);
+            Run { from: from.ip().to_canonical(), has_stream: false, got_pong: false, is_admitted, ping_bits: [0; 4] }
+        })
+    }
+}
+
+impl Run {
+    pub(crate) fn pings(&self) -> u32 {
+        self.ping_bits.iter().map(|word| word.count_ones()).sum()
+    }
+
+    fn on_ping(&mut self, number: u8, got_pong: bool) -> bool {
+        let (word, bit) = (&mut self.ping_bits[usize::from(number / 64)], 1 << (number % 64));
+        let is_new = *word & bit == 0;
+        *word |= bit;
+        self.got_pong |= got_pong;
+        is_new && self.is_admitted
+    }
+
+    /// `None` for a replay.
+    fn on_stream(&mut self) -> Option<bool> {
+        (!std::mem::replace(&mut self.has_stream, true)).then_some(self.is_admitted)
+    }
+}

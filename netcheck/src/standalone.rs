@@ -1,0 +1,161 @@
+//! The `netcheck` program, for machines without knot.
+
+mod check;
+mod code;
+mod ports;
+
+use std::io::{self, BufRead, IsTerminal, Read, Write};
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::{Args, Parser, Subcommand, value_parser};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::{self, PemObject};
+
+use self::check::{CODE_LIFETIME, Listener};
+use self::code::{Code, CodeError};
+use self::ports::{BindError, Ports};
+use crate::diagnosis::{Diagnosis, Verdict};
+use crate::probe::{HOLD_MAX, Prober};
+use crate::report::Report;
+use crate::target::{CLUSTER_PORT, Target};
+use crate::trust;
+
+const WEB_PORT: u16 = 3000;
+const EXIT_USAGE: u8 = 2;
+const EXAMPLES: &str = "\
+EXAMPLES:
+  netcheck listen               on one machine; prints a code
+  netcheck HOST --code CODE     on the other
+
+EXIT CODES:
+  0 well   1 degraded   2 invalid usage   3 unreachable";
+
+/// Test the ports that knot needs between two machines
+#[derive(Parser)]
+#[command(name = "netcheck", version, after_help = EXAMPLES, arg_required_else_help = true)]
+#[command(args_conflicts_with_subcommands = true)]
+struct Cli {
+    #[command(subcommand)]
+    command: Option<Command>,
+    #[command(flatten)]
+    call: Option<CallArgs>,
+    /// The HTTP port, tested with a WebSocket
+    #[arg(long, global = true, value_name = "PORT", default_value_t = WEB_PORT)]
+    web_port: u16,
+    /// Listen on this address only
+    #[arg(long, global = true, value_name = "IP")]
+    bind: Option<IpAddr>,
+    /// Print the report as JSON
+    #[arg(long, global = true)]
+    json: bool,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// Wait for one check
+    Listen {
+        /// The cluster port, TCP and UDP
+        #[arg(long, default_value_t = CLUSTER_PORT)]
+        port: u16,
+    },
+}
+
+#[derive(Args)]
+struct CallArgs {
+    /// HOST, HOST:PORT, or a reverse proxy's URL
+    #[arg(value_parser = Target::parse)]
+    host: Target,
+    /// The listener's code (default: read from stdin)
+    #[arg(long)]
+    code: Option<Code>,
+    /// Also trust these PEM certificates
+    #[arg(long, value_name = "FILE")]
+    ca_file: Option<PathBuf>,
+    /// Always measure loss and bandwidth
+    #[arg(long)]
+    thorough: bool,
+    /// Keep a connection open to find timeouts
+    #[arg(long, value_name = "SECONDS", default_value_t = 0, value_parser = value_parser!(u64).range(..=HOLD_MAX.as_secs()))]
+    hold: u64,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum CliError {
+    #[error("{0}\nhint: choose other ports with --port and --web-port; if knot runs here, use `knot netcheck`")]
+    Bind(#[from] BindError),
+    #[error("invalid code: {0}\nhint: run `netcheck listen` on the other machine, then pass --code")]
+    Code(#[from] CodeError),
+    #[error("cannot read certificates from {path}: {source}")]
+    Certificates { path: PathBuf, source: pem::Error },
+    #[error("the code expired before a check finished\nhint: read the output on the other machine")]
+    Expired,
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+#[must_use]
+pub fn main() -> ExitCode {
+    let exit_code = run(&Cli::parse()).map(Verdict::exit_code).unwrap_or_else(|error| {
+        eprintln!("error: {error}");
+        if matches!(error, CliError::Expired) { Verdict::Unreachable.exit_code() } else { EXIT_USAGE }
+    });
+    exit_code.into()
+}
+
+fn run(cli: &Cli) -> Result<Verdict, CliError> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let diagnosis = match (&cli.command, &cli.call) {
+        (Some(Command::Listen { port }), _) => runtime.block_on(listen(cli, *port)),
+        (None, Some(arguments)) => runtime.block_on(call(cli, arguments)),
+        (None, None) => unreachable!("clap requires a host or a command"),
+    };
+    // A name lookup may still be blocked.
+    runtime.shutdown_background();
+    let report = Report::new(vec![diagnosis?]);
+    let text =
+        if cli.json { serde_json::to_string_pretty(&report).map_err(io::Error::from)? } else { report.to_string() };
+    match writeln!(io::stdout(), "{text}") {
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),
+        _ => Ok(report.verdict),
+    }
+}
+
+async fn listen(cli: &Cli, port: u16) -> Result<Diagnosis, CliError> {
+    let code = Code::generate();
+    let listener = Listener::bind(check::prober(code.key()), Ports { cluster: port, web: cli.web_port }, cli.bind)?;
+    let Ports { cluster, web } = listener.ports;
+    let port = if cluster == CLUSTER_PORT { String::new() } else { format!(":{cluster}") };
+    let web_port = if web == WEB_PORT { String::new() } else { format!(" --web-port {web}") };
+    eprintln!("Listening on {cluster} (TCP, UDP) and {web} (WebSocket) for {} minutes.", CODE_LIFETIME.as_secs() / 60);
+    eprintln!("On the other machine, run: netcheck THIS_HOST{port}{web_port} --code {code}");
+    listener.result().await.ok_or(CliError::Expired)
+}
+
+async fn call(cli: &Cli, arguments: &CallArgs) -> Result<Diagnosis, CliError> {
+    let tls = arguments.ca_file.as_deref().map(certificates).transpose()?.map(trust::verifying);
+    let code = arguments.code.clone().map_or_else(read_code, Ok)?;
+    let hold = Duration::from_secs(arguments.hold);
+    let prober = Prober { tls, thorough: arguments.thorough, hold, ..check::prober(code.key()) };
+    let ports = Ports { cluster: arguments.host.port, web: cli.web_port };
+    Ok(check::call(&prober, &arguments.host, ports, cli.bind).await)
+}
+
+fn read_code() -> Result<Code, CliError> {
+    const LINE_BYTES_MAX: u64 = 256;
+    if io::stdin().is_terminal() {
+        eprint!("Code from `netcheck listen`: ");
+    }
+    let mut line = String::new();
+    io::stdin().lock().take(LINE_BYTES_MAX).read_line(&mut line)?;
+    Ok(line.parse()?)
+}
+
+fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, CliError> {
+    CertificateDer::pem_file_iter(path)
+        .and_then(Iterator::collect::<Result<Vec<_>, _>>)
+        .and_then(|found| if found.is_empty() { Err(pem::Error::NoItemsFound) } else { Ok(found) })
+        .map_err(|source| CliError::Certificates { path: path.to_owned(), source })
+}

@@ -1,0 +1,190 @@
+//! The caller probes, asks the listener to probe back, and sends it the diagnosis.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use data_encoding::HEXLOWER;
+use futures_util::future::{BoxFuture, join_all};
+use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+
+use super::ports::{BindError, Ports};
+use crate::cause::{Cause, Finding};
+use crate::diagnosis::{Diagnosis, Verdict, diagnose};
+use crate::identity::{Identity, Resources};
+use crate::observation::Observation;
+use crate::pair::{Pair, Party};
+use crate::probe::{HOLD_MAX, PROBE_TIMEOUT, Prober};
+use crate::responder::{HELLO_TIMEOUT, Responder, Service};
+use crate::target::Target;
+use crate::wire::{Channel, Key, random};
+
+pub(super) const CODE_LIFETIME: Duration = Duration::from_secs(15 * 60);
+/// From the first ping until the caller has stopped trying TCP.
+const STREAM_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+#[derive(Serialize, Deserialize)]
+enum Step {
+    /// Names no host: the listener probes only the caller's address.
+    ProbeBack {
+        ports: Ports,
+        thorough: bool,
+    },
+    Finish(Box<Diagnosis>),
+}
+
+struct Machine {
+    prober: Prober,
+    /// `None` on the caller, which takes no requests.
+    results: Option<mpsc::Sender<Diagnosis>>,
+}
+
+pub(super) struct Listener {
+    pub(super) ports: Ports,
+    responder: Responder,
+    results: mpsc::Receiver<Diagnosis>,
+}
+
+pub(super) fn prober(key: Key) -> Prober {
+    let id = HEXLOWER.encode(&random::<8>());
+    let name = "this machine".to_owned();
+    Prober::new(Some(key), Identity { id, name, resources: Resources::of_process(), ..Identity::default() })
+}
+
+pub(super) async fn call(prober: &Prober, target: &Target, ports: Ports, bind: Option<IpAddr>) -> Diagnosis {
+    let targets = if target.web.is_some() { vec![target.clone()] } else { ports.targets(&target.host) };
+    let (forward, mut channel) = probe_all(prober, &targets).await;
+    let source = forward.iter().find_map(|seen| seen.route).map(|route| route.source);
+    let from = Party::named(&source.map_or_else(|| prober.identity.name.clone(), |ip| ip.to_string()));
+    let mut pair = Pair { from, to: Party::named(&target.host), forward, ..Pair::default() };
+    let mut obstacle = None;
+    // Behind a proxy, the listener does not see this machine's address.
+    if let Some(channel) = channel.as_mut().filter(|_| target.web.is_none()) {
+        let mut reached = pair.forward.iter().filter_map(Observation::connection).map(|tcp| tcp.address.ip());
+        let is_same_machine = reached.any(|ip| ip.is_loopback() || Some(ip) == source);
+        let (ports, bind) = if is_same_machine { (Ports { cluster: 0, web: 0 }, source) } else { (ports, bind) };
+        match probe_back(prober, channel, ports, bind).await {
+            Ok(backward) => pair.backward = backward,
+            Err((cause, evidence)) => obstacle = Some(Finding::new(cause, Some(&pair.from.name), evidence)),
+        }
+    }
+    let mut diagnosis = diagnose(&pair);
+    if let Some(finding) = obstacle {
+        diagnosis.add(finding, Verdict::Degraded);
+    }
+    if let Some(channel) = &mut channel {
+        let _ = send(channel, &Step::Finish(Box::new(diagnosis.clone())), HELLO_TIMEOUT).await;
+    }
+    diagnosis
+}
+
+async fn probe_all(prober: &Prober, targets: &[Target]) -> (Vec<Observation>, Option<Channel>) {
+    let probes = join_all(targets.iter().map(|target| prober.probe(target))).await;
+    let (observations, channels): (Vec<_>, Vec<_>) = probes.into_iter().unzip();
+    // A probe that was cut ends early, so its channel may have expired.
+    let channels =
+        channels.into_iter().zip(&observations).filter_map(|(channel, seen)| Some((channel?, seen.cut.is_some())));
+    let channel = channels.min_by_key(|(_, was_cut)| *was_cut).map(|(channel, _)| channel);
+    (observations, channel)
+}
+
+async fn probe_back(
+    prober: &Prober,
+    channel: &mut Channel,
+    ports: Ports,
+    bind: Option<IpAddr>,
+) -> Result<Vec<Observation>, (Cause, String)> {
+    let responder = Responder::new(Arc::new(Machine { prober: prober.clone(), results: None }));
+    let ports = ports.serve(bind, &responder).map_err(|error| {
+        let is_taken = error.source.kind() == io::ErrorKind::AddrInUse;
+        (if is_taken { Cause::PortTaken } else { Cause::Misconfigured }, error.to_string())
+    })?;
+    let reply =
+        send(channel, &Step::ProbeBack { ports, thorough: prober.thorough }, PROBE_TIMEOUT + HELLO_TIMEOUT).await;
+    let mut backward: Vec<Observation> = reply
+        .and_then(|reply| Ok(serde_json::from_slice(&reply)?))
+        .map_err(|error| (Cause::NotChecked, format!("the listener did not probe back: {error}")))?;
+    for seen in &mut backward {
+        seen.set_delivered(responder.heard(seen.run));
+    }
+    Ok(backward)
+}
+
+async fn send(channel: &mut Channel, step: &Step, within: Duration) -> io::Result<Vec<u8>> {
+    channel.request(serde_json::to_vec(step)?, within).await
+}
+
+impl Listener {
+    pub(super) fn bind(prober: Prober, ports: Ports, ip: Option<IpAddr>) -> Result<Self, BindError> {
+        let (sender, results) = mpsc::channel(1);
+        let responder = Responder::new(Arc::new(Machine { prober, results: Some(sender) }));
+        Ok(Self { ports: ports.serve(ip, &responder)?, responder, results })
+    }
+
+    /// `None` if the code expired.
+    pub(super) async fn result(mut self) -> Option<Diagnosis> {
+        tokio::select! {
+            diagnosis = self.results.recv() => diagnosis,
+            diagnosis = without_stream(&self.responder) => diagnosis,
+        }
+    }
+}
+
+/// Diagnoses a caller whose pings arrive but whose connections do not.
+async fn without_stream(responder: &Responder) -> Option<Diagnosis> {
+    let first_contact = async {
+        while responder.known_runs().is_empty() {
+            sleep(POLL_INTERVAL).await;
+        }
+    };
+    timeout(CODE_LIFETIME, first_contact).await.ok()?;
+    sleep(STREAM_TIMEOUT).await;
+    let runs = responder.known_runs();
+    if runs.iter().any(|run| run.has_stream) {
+        sleep(HOLD_MAX + CODE_LIFETIME).await;
+        return None;
+    }
+    let run = runs.first()?;
+    let (caller, here) = (&*run.from.to_string(), "this machine");
+    let (cause, at, peer, missing) = match run.got_pong {
+        true => (Cause::PortFiltered, here, caller, "no TCP connection did"),
+        false => (Cause::OneWay, caller, here, "their replies did not"),
+    };
+    let finding = Finding::between(cause, Some(at), peer, format!("{} pings arrived, but {missing}", run.pings()));
+    let mut diagnosis = Diagnosis::new(&Party::named(caller), &Party::named(here));
+    diagnosis.add(finding, Verdict::Unreachable);
+    Some(diagnosis)
+}
+
+impl Service for Machine {
+    fn keys(&self) -> Vec<Key> {
+        Vec::from_iter(self.prober.key.clone())
+    }
+
+    fn identity(&self) -> Identity {
+        self.prober.identity.clone()
+    }
+
+    fn answer<'a>(&'a self, _: &'a Identity, from: SocketAddr, request: Vec<u8>) -> BoxFuture<'a, Vec<u8>> {
+        Box::pin(async move {
+            let (Some(results), Ok(step)) = (&self.results, serde_json::from_slice(&request)) else {
+                return Vec::new();
+            };
+            match step {
+                Step::ProbeBack { ports, thorough } => {
+                    let prober = Prober { thorough, ..self.prober.clone() };
+                    let (seen, _) = probe_all(&prober, &ports.targets(&from.ip().to_canonical().to_string())).await;
+                    serde_json::to_vec(&seen).unwrap_or_default()
+                }
+                Step::Finish(diagnosis) => {
+                    let _ = results.try_send(*diagnosis);
+                    Vec::new()
+                }
+            }
+        })
+    }
+}

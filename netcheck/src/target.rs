@@ -1,0 +1,99 @@
+//! The address to probe.
+
+use std::fmt;
+use std::net::Ipv6Addr;
+
+pub const CLUSTER_PORT: u16 = 3100;
+pub(crate) const STREAM_PATH: &str = "/api/cluster/stream";
+const TEXT_BYTES_MAX: usize = 512;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Target {
+    /// Without brackets.
+    pub host: String,
+    pub port: u16,
+    /// `None` for TCP and UDP.
+    pub web: Option<Web>,
+}
+
+#[derive(Clone, PartialEq, Eq)]
+pub struct Web {
+    pub tls: bool,
+    pub path: String,
+    pub bearer: Option<String>,
+    /// `false` sends a plain GET.
+    pub upgrade: bool,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("invalid {0}: expected HOST, HOST:PORT or wss://HOST/PREFIX")]
+pub struct TargetError(&'static str);
+
+impl Target {
+    pub fn parse(text: &str) -> Result<Self, TargetError> {
+        if text.len() > TEXT_BYTES_MAX {
+            return Err(TargetError("length"));
+        }
+        let Some((scheme, rest)) = text.split_once("://") else { return Self::of_authority(text, CLUSTER_PORT) };
+        let (tls, port) = match scheme.to_ascii_lowercase().as_str() {
+            "wss" | "https" => (true, 443),
+            "ws" | "http" => (false, 80),
+            _ => return Err(TargetError("scheme")),
+        };
+        let (authority, prefix) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+        if !prefix.bytes().all(|byte| byte.is_ascii_graphic() && !b"?#<>`".contains(&byte)) {
+            return Err(TargetError("path"));
+        }
+        let prefix = prefix.trim_end_matches('/').trim_end_matches(STREAM_PATH);
+        Ok(Self { web: Some(Web::stream(tls, prefix)), ..Self::of_authority(authority, port)? })
+    }
+
+    fn of_authority(text: &str, default_port: u16) -> Result<Self, TargetError> {
+        let is_ipv6 = |host: &str| host.parse::<Ipv6Addr>().is_ok();
+        let (host, port) = match text.rsplit_once(':') {
+            Some((host, port)) if !is_ipv6(text) && !text.ends_with(']') => {
+                (host, port.parse().ok().filter(|port| *port > 0).ok_or(TargetError("port"))?)
+            }
+            _ => (text, default_port),
+        };
+        let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
+        let is_name = host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));
+        if host.is_empty() || !(is_name || is_ipv6(host)) {
+            return Err(TargetError("host"));
+        }
+        Ok(Self { host: host.to_owned(), port, web: None })
+    }
+
+    pub(crate) fn host_and_port(&self) -> String {
+        let Self { host, port, .. } = self;
+        if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+    }
+
+    /// Omits a URL's default port.
+    pub(crate) fn authority(&self) -> String {
+        let default = self.web.as_ref().map_or("", |web| if web.tls { ":443" } else { ":80" });
+        let full = self.host_and_port();
+        full.strip_suffix(default).unwrap_or(&full).to_owned()
+    }
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Some(web) = &self.web else { return f.write_str(&self.authority()) };
+        let scheme = if web.upgrade { "ws" } else { "http" };
+        let secure = if web.tls { "s" } else { "" };
+        write!(f, "{scheme}{secure}://{}{}", self.authority(), web.path.trim_end_matches(STREAM_PATH))
+    }
+}
+
+impl Web {
+    pub(crate) fn stream(tls: bool, prefix: &str) -> Self {
+        Self { tls, path: format!("{prefix}{STREAM_PATH}"), bearer: None, upgrade: true }
+    }
+}
+
+impl fmt::Debug for Web {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Web").field("tls", &self.tls).field("path", &self.path).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,97 @@
+//! TLS client configurations.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::verify_server_cert_signed_by_trust_anchor;
+use rustls::crypto::{WebPkiSupportedAlgorithms, aws_lc_rs, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
+use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+
+use crate::certificate::Certificate;
+
+const SYSTEM_BUNDLES: [&str; 4] = [
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+    "/etc/ssl/ca-bundle.pem",
+    "/etc/ssl/cert.pem",
+];
+
+/// Trusts the system's authorities, and `listed` as authorities or leaves, like the server's `ca_file`.
+pub(crate) fn verifying(listed: Vec<CertificateDer<'static>>) -> Arc<ClientConfig> {
+    let mut bundles =
+        std::env::var_os("SSL_CERT_FILE").map(PathBuf::from).into_iter().chain(SYSTEM_BUNDLES.map(PathBuf::from));
+    let system = bundles.find_map(|path| CertificateDer::pem_file_iter(path).ok());
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(system.into_iter().flatten().map_while(Result::ok).chain(listed.clone()));
+    config(Policy::Verify { roots, listed })
+}
+
+/// Accepts any certificate. Never send a secret with it.
+pub(crate) fn inspecting() -> Arc<ClientConfig> {
+    config(Policy::Inspect)
+}
+
+#[derive(Debug)]
+enum Policy {
+    Verify { roots: RootCertStore, listed: Vec<CertificateDer<'static>> },
+    Inspect,
+}
+
+fn config(policy: Policy) -> Arc<ClientConfig> {
+    let builder = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()));
+    let builder = builder.with_safe_default_protocol_versions().expect("the provider supports the default versions");
+    Arc::new(builder.dangerous().with_custom_certificate_verifier(Arc::new(policy)).with_no_client_auth())
+}
+
+fn algorithms() -> WebPkiSupportedAlgorithms {
+    aws_lc_rs::default_provider().signature_verification_algorithms
+}
+
+impl ServerCertVerifier for Policy {
+    fn verify_server_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        chain: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        _ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        if let Self::Verify { roots, listed } = self {
+            let certificate = Certificate::inspect(leaf, &name.to_str()).ok_or(CertificateError::BadEncoding)?;
+            if certificate.defect(now.as_secs()).is_some() {
+                return Err(CertificateError::ApplicationVerificationFailure.into());
+            }
+            if !listed.contains(leaf) {
+                let leaf = ParsedCertificate::try_from(leaf)?;
+                verify_server_cert_signed_by_trust_anchor(&leaf, roots, chain, now, algorithms().all)?;
+            }
+        }
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls12_signature(message, leaf, signed, &algorithms())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(message, leaf, signed, &algorithms())
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        algorithms().supported_schemes()
+    }
+}

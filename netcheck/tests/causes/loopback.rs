@@ -1,0 +1,130 @@
+//! The responder's guards, and invalid input.
+
+use std::net::SocketAddr;
+use std::process::Command;
+use std::sync::Arc;
+
+use knot_netcheck::{BoxFuture, Greeting, Identity, Key, Prober, Responder, Service, Target};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, UdpSocket};
+
+struct Keyed(&'static [u8]);
+
+impl Service for Keyed {
+    fn keys(&self) -> Vec<Key> {
+        vec![Key::derive(b"retired"), Key::derive(self.0)]
+    }
+
+    fn identity(&self) -> Identity {
+        Identity::default()
+    }
+
+    fn answer<'a>(&'a self, _: &'a Identity, _: SocketAddr, request: Vec<u8>) -> BoxFuture<'a, Vec<u8>> {
+        Box::pin(async { request })
+    }
+}
+
+fn prober() -> Prober {
+    Prober::new(Some(Key::derive(b"right")), Identity::default())
+}
+
+async fn listen() -> (TcpListener, Target) {
+    let address = format!("127.0.0.1:{}", support::free_port());
+    (TcpListener::bind(&address).await.unwrap(), Target::parse(&address).unwrap())
+}
+
+async fn next_hello(listener: &TcpListener) -> Vec<u8> {
+    let mut hello = Vec::with_capacity(2_048);
+    listener.accept().await.unwrap().0.read_buf(&mut hello).await.unwrap();
+    hello
+}
+
+async fn reply_bytes(responder: &Responder, hello: &[u8]) -> usize {
+    let (mut near, far) = tokio::io::duplex(4_096);
+    near.write_all(hello).await.unwrap();
+    near.shutdown().await.unwrap();
+    responder.serve(far, ([127, 0, 0, 1], 1).into(), ()).await;
+    near.read_to_end(&mut Vec::new()).await.unwrap()
+}
+
+#[tokio::test]
+async fn only_intact_fresh_messages_with_the_key_are_answered() {
+    let (listener, target) = listen().await;
+    let socket = UdpSocket::bind(listener.local_addr().unwrap()).await.unwrap();
+    tokio::spawn(async move { prober().probe(&target).await });
+    let mut ping = Vec::with_capacity(2_048);
+    let (_, from) = socket.recv_buf_from(&mut ping).await.unwrap();
+    let hello = next_hello(&listener).await;
+
+    let [right, wrong] = [b"right", b"wrong"].map(|key| Responder::new(Arc::new(Keyed(key))));
+    for message in [&ping, &hello] {
+        for at in 0..message.len() {
+            let mut flipped = message.clone();
+            flipped[at] ^= 1;
+            for damaged in [&flipped[..], &message[..at]] {
+                assert_eq!((right.handle_datagram(damaged, from), reply_bytes(&right, damaged).await), (None, 0));
+            }
+        }
+    }
+    assert_eq!(right.handle_datagram(&ping, from).unwrap().len(), ping.len());
+    assert!(reply_bytes(&right, &hello).await > 0);
+    for responder in [right, wrong] {
+        assert_eq!((responder.handle_datagram(&ping, from), reply_bytes(&responder, &hello).await), (None, 0));
+    }
+}
+
+#[tokio::test]
+async fn a_burst_of_checks_is_limited() {
+    let (listener, target) = listen().await;
+    let (prober, responder) = (prober(), Responder::new(Arc::new(Keyed(b"right"))));
+    let mut hellos = Vec::new();
+    for _ in 0..300 {
+        hellos.push(tokio::join!(next_hello(&listener), prober.connect(&target)).0);
+    }
+    tokio::time::pause();
+    let mut sizes = Vec::new();
+    for hello in &hellos {
+        sizes.push(reply_bytes(&responder, hello).await);
+    }
+    assert_eq!(sizes.iter().filter(|size| **size == sizes[0]).count(), 256, "a refusal is shorter");
+}
+
+#[tokio::test]
+async fn another_program_is_quoted() {
+    let (listener, target) = listen().await;
+    let probe = tokio::spawn(async move { prober().probe(&target).await.0 });
+    let (mut stream, _) = listener.accept().await.unwrap();
+    stream.write_all(b"SSH-2.0\x1b\r\n").await.unwrap();
+    assert_eq!(probe.await.unwrap().greeting, Some(Greeting::Foreign("SSH-2.0\\x1b".into())));
+}
+
+#[test]
+fn targets_are_normalized_or_rejected() {
+    for (text, shown) in
+        [("a", "a:3100"), ("::1", "[::1]:3100"), ("[::1]:9", "[::1]:9"), ("https://a:443/b/", "wss://a/b")]
+    {
+        assert_eq!(Target::parse(text).unwrap().to_string(), shown);
+    }
+    for text in ["", ":1", "a:0", "a:65536", "a b", "ftp://a", "wss://", "wss://a/\r\n", "wss://user@a", "[::1"] {
+        assert!(Target::parse(text).is_err(), "{text:?}");
+    }
+}
+
+#[test]
+fn invalid_usage_exits_with_2() {
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let listen = format!("listen --bind 127.0.0.1 --port {}", taken.local_addr().unwrap().port());
+    for (arguments, message) in [
+        ("--json", "HOST"),
+        ("127.0.0.1", "netcheck listen"),
+        ("127.0.0.1 --code abc", "16 letters"),
+        ("127.0.0.1 --ca-file /dev/null", "cannot read certificates"),
+        (&listen, "cannot listen on port"),
+    ] {
+        let output = Command::new(env!("CARGO_BIN_EXE_netcheck")).args(arguments.split(' ')).output().unwrap();
+        assert!(
+            output.status.code() == Some(2) && String::from_utf8_lossy(&output.stderr).contains(message),
+            "{output:?}"
+        );
+    }
+}

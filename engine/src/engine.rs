@@ -8,6 +8,7 @@ mod context;
 mod eviction;
 #[cfg(test)]
 mod fixture;
+mod leaves;
 mod push;
 mod relay;
 mod repair;
@@ -94,6 +95,7 @@ pub struct Engine<D> {
     relay: Relay,
     circuits: Circuits,
     ids: Ids,
+    transfers: leaves::Transfers,
     outputs: VecDeque<Output<D>>,
     save_members: Option<Instant>,
     sweep_at: Option<Instant>,
@@ -153,6 +155,7 @@ impl<D: Document> Engine<D> {
             relay: Relay::default(),
             circuits: Circuits::new(boot),
             ids: Ids::default(),
+            transfers: leaves::Transfers::default(),
             outputs: VecDeque::new(),
             save_members: None,
             sweep_at: None,

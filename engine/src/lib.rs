@@ -33,6 +33,12 @@ pub mod storage;
 mod time;
 pub mod wire;
 
+/// Exchanges documents with leaves.
+pub mod transfer {
+    pub use crate::replication::export::{Export, Holding, Rejection, Scan, StoredDocument};
+    pub use crate::replication::leaf::{Transfer, Unsent};
+}
+
 pub use self::api::*;
 pub use self::circuit::*;
 pub use self::config::{Config, Limits};

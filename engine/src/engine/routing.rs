@@ -151,7 +151,9 @@ impl<D: Document> Engine<D> {
     }
 
     fn on_delivered(&mut self, ticket: Ticket, complete: bool, now: Instant) {
-        if self.relay.awaits(ticket) || self.push.awaits(ticket) {
+        if self.transfers.pending.remove(&ticket) {
+            self.transfers.done.push_back((ticket.0, complete));
+        } else if self.relay.awaits(ticket) || self.push.awaits(ticket) {
             self.run_relay(relay::InEvent::Delivered { ticket, complete }, now);
             self.run_push(push::InEvent::Delivered { ticket, complete }, now);
         } else {

@@ -70,8 +70,13 @@ impl<D: Document> Replica<D> {
     fn pass_gate(&mut self, key: DocKey, header: ChangeHeader, incoming: Incoming, stats: &mut Stats) {
         let Some(log) = self.open.get(&key).and_then(|open| open.log.as_ref()) else { return };
         let faults = self.faults;
+        let is_from_leaf = incoming.origin == Origin::Leaf && incoming.from.is_some();
         match judge(log, &header) {
             Judgement::Known => self.on_duplicate(key, &incoming),
+            // The log has changed since the check. A leaf must not cause a quarantine.
+            verdict if is_from_leaf && (verdict != Judgement::Admit || log.displaces(&header)) => {
+                self.refuse(key, &incoming)
+            }
             Judgement::Admit => {
                 let why = None;
                 planted!(faults, FirstComeStands if log.displaces(&header), let why = Some(Quarantine::SequenceGap));

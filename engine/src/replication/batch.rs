@@ -19,7 +19,7 @@ use crate::storage::Write;
 #[derive(Debug)]
 pub(crate) enum Completion {
     Node,
-    /// `authored` holds the change if it is local.
+    /// `authored` holds the change if it is local or a leaf's.
     Update {
         key: DocKey,
         record: Box<DocumentRecord>,

@@ -71,6 +71,7 @@ impl<D: Document> Replica<D> {
         stats: &mut Stats,
     ) -> Result<Edited, EditError> {
         let actor = self.numbered_actor(&key, name).unwrap_or_else(|| self.hashed_actor(name));
+        let by = self.leaf.editor.as_ref().filter(|_| self.leaf.tracks(name.collection())).or(by);
         let Some(open) = self.open.get_mut(&key) else { return Err(EditError::Busy) };
         let Content::Ready(document) = &mut open.content else { return Err(EditError::Busy) };
         let created = open.record.as_ref().is_none_or(|record| record.deleted);
@@ -110,6 +111,7 @@ impl<D: Document> Replica<D> {
             open.content = Content::Absent;
             return Err(EditRefused::TooLarge.into());
         }
+        self.note_unsent(key, header.hash);
         Ok(self.append(key, &header, chunk, None, Origin::Here, stats))
     }
 
@@ -228,7 +230,7 @@ impl<D: Document> Replica<D> {
         planted!(self.faults, OrderFromIndex, let order = self.index.record(&key).map_or(0, |record| record.changes));
         self.batches.write(change_write(&key, order, quarantine, &chunk));
         self.note_restored(key, &header.hash);
-        self.stage(key, record, authored.then_some(chunk), origin);
+        self.stage(key, record, (authored || origin == Origin::Leaf).then_some(chunk), origin);
         etag
     }
 

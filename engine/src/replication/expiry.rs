@@ -79,7 +79,8 @@ impl<D: Document> Replica<D> {
             let age = retention.of(&collection).saturating_add(retention.round() * delay);
             (collection, 1..=stable.min(timeline.older_than(age)))
         };
-        state.sweep.tombstones = self.index.with_tombstones(scope).map(expired).collect();
+        let collections = self.index.with_tombstones(scope).filter(|collection| !self.leaf.tracks(collection));
+        state.sweep.tombstones = collections.map(expired).collect();
         if D::COMPACTS {
             state.sweep.long.get_or_insert(Bound::Unbounded);
         }
@@ -160,7 +161,8 @@ impl<D: Document> Replica<D> {
             // Nothing more expires in a document that is no longer edited, so it gets a last attempt.
             let backoff = if record.sequence <= position { 1 } else { 2_u32.saturating_pow(marks.attempts) };
             let may_retry = target.saturating_sub(marks.tried) >= backoff;
-            if record.quarantined == 0 && may_retry && gain > (record.changes - record.base.changes) / TRIM_SHARE {
+            let may_trim = record.quarantined == 0 && !self.leaf.tracks(record.id.collection());
+            if may_trim && may_retry && gain > (record.changes - record.base.changes) / TRIM_SHARE {
                 return Some((*key, Task::StartTrim { target }));
             }
         }

@@ -9,8 +9,8 @@ use super::batch::Completion;
 use super::open::Content;
 use super::rebuild::Cause;
 use super::records::{DocKey, change_key};
-use super::replica::{Effect, Replica};
-use crate::api::{EditError, Event, ReviewError, Summary};
+use super::replica::{Effect, Replica, Ticket};
+use crate::api::{EditError, Etag, Event, ReviewError, Summary};
 use crate::documents::Document;
 use crate::stats::Stats;
 use crate::storage::{Table, Write};
@@ -33,6 +33,10 @@ pub(super) enum Task {
     EndHealing,
     /// Also assigns a new feed position.
     RewriteRecord,
+    Forget {
+        ticket: Ticket,
+        etag: Option<Etag>,
+    },
 }
 
 impl<D: Document> Replica<D> {
@@ -54,7 +58,11 @@ impl<D: Document> Replica<D> {
         let is_ready = open.tasks.front().is_some_and(|task| match task {
             Task::Check | Task::Purge { .. } => open.log.is_some(),
             Task::EndHealing => open.incoming.is_empty(),
-            Task::StartTrim { .. } | Task::CommitTrim | Task::Rebuild(_) | Task::RewriteRecord => true,
+            Task::StartTrim { .. }
+            | Task::CommitTrim
+            | Task::Rebuild(_)
+            | Task::RewriteRecord
+            | Task::Forget { .. } => true,
         });
         is_ready || self.needs_salvage(key) || self.has_purged_actor(key)
     }
@@ -89,6 +97,7 @@ impl<D: Document> Replica<D> {
         for task in std::mem::take(&mut open.tasks) {
             match task {
                 Task::Rebuild(cause) => self.delivered(cause.ticket(), 1, false),
+                Task::Forget { ticket, .. } => self.delivered(Some(ticket), 1, false),
                 Task::CommitTrim => self.abandon_trim(),
                 Task::EndHealing => self.retained.want_sync(&scope),
                 Task::Check | Task::Purge { .. } | Task::StartTrim { .. } | Task::RewriteRecord => {}
@@ -105,6 +114,7 @@ impl<D: Document> Replica<D> {
             Some(Task::Rebuild(cause)) => self.start_rebuild(key, cause),
             Some(Task::EndHealing) => self.end_healing(key),
             Some(Task::RewriteRecord) => self.rewrite_record(key),
+            Some(Task::Forget { ticket, etag }) => self.forget(key, ticket, etag),
         }
     }
 
@@ -127,7 +137,7 @@ impl<D: Document> Replica<D> {
         self.replacing.insert(key);
         if let Some(open) = self.open.get_mut(&key) {
             open.reset();
-            open.tasks.retain(|task| matches!(task, Task::Rebuild(_) | Task::EndHealing));
+            open.tasks.retain(|task| matches!(task, Task::Rebuild(_) | Task::EndHealing | Task::Forget { .. }));
         }
     }
 

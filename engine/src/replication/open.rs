@@ -53,6 +53,7 @@ pub(crate) enum Origin {
     Here,
     Push,
     Repair,
+    Leaf,
 }
 
 #[derive(Debug)]

@@ -15,7 +15,7 @@ use crate::faults::planted;
 const ANNOUNCED_MAX: usize = 65_536;
 
 impl<D: Document> Replica<D> {
-    pub(super) fn is_purged(&self, scope: &Scope, actor: &Actor) -> bool {
+    pub(crate) fn is_purged(&self, scope: &Scope, actor: &Actor) -> bool {
         self.retained.scopes.get(scope).is_some_and(|state| state.purged.contains(actor))
     }
 
@@ -97,7 +97,10 @@ impl<D: Document> Replica<D> {
         let actors = &mut self.retained.scopes.get_mut(id.scope())?.actors;
         // A peer may be purging this tombstone now. A new actor shows that the purge did not see this edit.
         let old = || self.retained.timeline.older_than(retention.of(id.collection()) / 2);
-        let may_be_purged = open.record.as_ref().is_some_and(|record| record.deleted && record.sequence <= old());
+        let may_be_purged = open
+            .record
+            .as_ref()
+            .is_some_and(|record| record.deleted && (self.leaf.is_leaf || record.sequence <= old()));
         let used = actors.used_in(open.log.as_ref()?, self.generation).filter(|_| !may_be_purged);
         Some(used.unwrap_or_else(|| actors.unused()))
     }

@@ -11,6 +11,7 @@ use super::batch::{Batches, Completion, Flush};
 use super::compaction::Compaction;
 use super::index::Index;
 use super::job::{Job, Verdict};
+use super::leaf::LeafRole;
 use super::open::{Content, Incoming, Open, OpenDocuments, Origin, Waiter};
 use super::orphans::Orphans;
 use super::rebuild::Cause;
@@ -130,6 +131,7 @@ pub(crate) struct Replica<D> {
     pub(super) serves: Serves,
     pub(super) loads: BTreeMap<LoadId, LoadPurpose>,
     pub(super) retained: Retained,
+    pub(super) leaf: LeafRole,
     pub(super) trim: Option<Trim<D>>,
     pub(super) arriving: ArrivingBases,
     /// Documents that wait for a peer's base.
@@ -195,6 +197,7 @@ impl<D: Document> Replica<D> {
             recent: BTreeMap::new(),
             generation: 0,
             retained,
+            leaf: LeafRole::default(),
             trim: None,
             arriving: ArrivingBases::default(),
             outranked: BTreeSet::new(),

@@ -9,12 +9,13 @@ use super::actors::{ActorRange, OwnActors, PurgedActors};
 use super::batch::Completion;
 use super::damage::Damage;
 use super::expiry::{Marks, Sweep};
+use super::leaf::Unsent;
 use super::records::{Corrupt, DocKey, SNAPSHOTS, decode, encode, scope_tag};
 use super::replica::{Author, Replica};
 use super::rounds::{Report, Rounds};
 use super::timeline::Timeline;
 use super::unplaced::Entry;
-use crate::documents::{Document, Scope};
+use crate::documents::{Document, DocumentId, Scope};
 use crate::identity::NodeId;
 use crate::retention::{HistoryStatus, Notice, Retention};
 use crate::storage::{Table, Write};
@@ -27,6 +28,7 @@ const PURGED: &[u8] = b"purged/";
 pub(super) const MARKS: &[u8] = b"marks/";
 pub(super) const UNPLACED: &[u8] = b"unplaced/";
 pub(super) const DAMAGED: &[u8] = b"damaged/";
+pub(super) const UNSENT: &[u8] = b"unsent/";
 const NOTICES_MAX: usize = 1_024;
 
 #[derive(Debug)]
@@ -54,6 +56,7 @@ pub(super) struct Retained {
     pub(super) marked: u64,
     pub(super) is_marking: bool,
     pub(super) unplaced: BTreeMap<u64, Entry>,
+    pub(super) unsent: BTreeMap<DocumentId, Unsent>,
     pub(super) damaged: BTreeMap<DocKey, Damage>,
     /// The last number of an entry in `unplaced` or `damaged`.
     pub(super) entries: u64,
@@ -85,6 +88,9 @@ impl StoredRetained {
         } else if key.starts_with(PURGED) {
             let (scope, range): (Scope, ActorRange) = decode(table, value)?;
             self.purged.entry(scope).or_default().insert(range);
+        } else if key.starts_with(UNSENT) {
+            let (document, unsent) = decode(table, value)?;
+            retained.unsent.insert(document, unsent);
         } else if key.starts_with(UNPLACED) {
             let entry: Entry = decode(table, value)?;
             retained.unplaced.insert(entry.number, entry);
@@ -234,6 +240,8 @@ impl<D: Document> Replica<D> {
             self.batches.write(meta_write(key, &[], retained.marks.get(&document)));
         } else if let Some(document) = document(DAMAGED) {
             self.batches.write(meta_write(key, &[], retained.damaged.get(&document)));
+        } else if let Some(id) = document(UNSENT).and_then(|document| self.index.id(&document)) {
+            self.batches.write(meta_write(key, &[], retained.unsent.get_key_value(&id).as_ref()));
         } else if key.starts_with(SNAPSHOTS[0]) {
             self.batches.write(meta_removal(key, &[]));
         }

@@ -102,7 +102,19 @@ impl<D: Document> Replica<D> {
 
     /// Runs after a full sync.
     pub(crate) fn place_pending(&mut self, scope: &Scope, now: Instant, stats: &mut Stats) {
-        let is_due = |entry: &&Entry| entry.reason == UnplacedReason::Pending && entry.document.scope() == scope;
+        if !self.leaf.is_leaf {
+            self.place_where(scope, |id| id.scope() == scope, now, stats);
+        }
+    }
+
+    pub(crate) fn place_where(
+        &mut self,
+        scope: &Scope,
+        is_current: impl Fn(&DocumentId) -> bool,
+        now: Instant,
+        stats: &mut Stats,
+    ) {
+        let is_due = |entry: &&Entry| entry.reason == UnplacedReason::Pending && is_current(&entry.document);
         let due = self.retained.unplaced.values().filter(is_due).map(|entry| (entry.number, entry.document.clone()));
         let due: Vec<_> = due.collect();
         let room = (self.limits.waiters / 2).saturating_sub(self.waiting);

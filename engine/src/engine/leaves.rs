@@ -1,0 +1,62 @@
+//! The engine's interface for leaves: replicas that are not members. See `docs/decisions/leaves.md`.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use super::Engine;
+use crate::documents::{Actor, Document, DocumentId, Editor, Scope};
+use crate::replication::Ticket;
+use crate::time::Instant;
+use crate::transfer::{StoredDocument, Transfer, Unsent};
+
+#[derive(Debug, Default)]
+pub(super) struct Transfers {
+    pub(super) pending: BTreeSet<Ticket>,
+    pub(super) done: VecDeque<(u64, bool)>,
+}
+
+impl<D: Document> Engine<D> {
+    /// Outside system collections, a leaf tracks its edits, attributes them to `editor`, and never trims or purges.
+    pub fn become_leaf(&mut self, editor: Option<Editor>) {
+        self.replica.become_leaf(editor);
+    }
+
+    #[must_use]
+    pub fn stored(&self, document: &DocumentId) -> StoredDocument {
+        self.replica.stored(document)
+    }
+
+    #[must_use]
+    pub fn is_purged(&self, scope: &Scope, actor: &Actor) -> bool {
+        self.replica.is_purged(scope, actor)
+    }
+
+    /// Answered by [`Engine::poll_transfer`].
+    pub fn transfer(&mut self, document: DocumentId, transfer: Transfer, now: Instant) -> u64 {
+        let ticket = self.ids.next_ticket();
+        self.transfers.pending.insert(ticket);
+        self.replica.transfer(ticket, document, transfer, now, &mut self.stats);
+        self.settle(now);
+        ticket.0
+    }
+
+    /// A finished transfer, and whether all of it is durable.
+    pub fn poll_transfer(&mut self) -> Option<(u64, bool)> {
+        self.transfers.done.pop_front()
+    }
+
+    #[must_use]
+    pub fn unsent(&self) -> &BTreeMap<DocumentId, Unsent> {
+        self.replica.unsent()
+    }
+
+    /// Records that the cluster holds all of `stored`.
+    pub fn confirm(&mut self, stored: &StoredDocument) {
+        self.replica.confirm(stored);
+    }
+
+    /// Repeats a leaf's pending [unplaced](Engine::unplaced) edits on current documents.
+    pub fn place(&mut self, documents: &BTreeSet<DocumentId>, now: Instant) {
+        self.replica.place_where(&Scope::Global, |id| documents.contains(id), now, &mut self.stats);
+        self.settle(now);
+    }
+}

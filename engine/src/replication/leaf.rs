@@ -1,0 +1,143 @@
+//! Imports and removals for leaves, and a leaf's record of unsent changes.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::base::is_part;
+use super::batch::Completion;
+use super::export::StoredDocument;
+use super::index::etag;
+use super::maintenance::Task;
+use super::open::Origin;
+use super::records::DocKey;
+use super::replica::{Delivery, Replica, Ticket};
+use super::retained::{UNSENT, meta_removal, meta_write};
+use crate::api::Etag;
+use crate::documents::{Document, DocumentId, Editor};
+use crate::identity::{ChangeHash, NodeId};
+use crate::stats::Stats;
+use crate::time::Instant;
+use crate::wire::DocumentChanges;
+
+/// The sender of imports. It has no session, so the engine sends it no replies.
+const OUTSIDE: NodeId = NodeId([0; 16]);
+const SYSTEM_PREFIX: &str = "knot.";
+
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum Transfer {
+    /// Stores [checked](StoredDocument::check) changes and pushes them to peers.
+    FromLeaf(Vec<Bytes>),
+    FromCluster(Vec<Bytes>),
+    /// Removes the document without a tombstone, if it still has this etag.
+    Forget(Option<Etag>),
+}
+
+/// A leaf's unconfirmed changes of one document. Stored in the same batch as each change.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Unsent {
+    pub changes: u32,
+    /// The heads before the first change.
+    pub before: Vec<ChangeHash>,
+    pub last: ChangeHash,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct LeafRole {
+    pub(super) is_leaf: bool,
+    pub(super) editor: Option<Editor>,
+}
+
+impl LeafRole {
+    /// Only the cluster trims and purges these collections.
+    pub(super) fn tracks(&self, collection: &str) -> bool {
+        self.is_leaf && !collection.starts_with(SYSTEM_PREFIX)
+    }
+}
+
+impl<D: Document> Replica<D> {
+    pub(crate) fn become_leaf(&mut self, editor: Option<Editor>) {
+        self.leaf = LeafRole { is_leaf: true, editor };
+    }
+
+    pub(crate) fn stored(&self, id: &DocumentId) -> StoredDocument {
+        let key = self.index.key(id);
+        let record = self.index.record(&key);
+        let staged = self.open.get(&key).and_then(|open| open.record.as_ref()).map_or(0, |record| record.changes);
+        let in_flight = staged.saturating_sub(record.as_ref().map_or(0, |record| record.changes));
+        let durable = |unsent: &Unsent| Unsent { changes: unsent.changes.saturating_sub(in_flight), ..unsent.clone() };
+        let may_have_snapshot = record.as_ref().is_some_and(|record| self.may_be_cut(record));
+        StoredDocument {
+            id: id.clone(),
+            unsent: self.retained.unsent.get(id).map(durable),
+            key,
+            record,
+            may_have_snapshot,
+        }
+    }
+
+    pub(crate) fn unsent(&self) -> &std::collections::BTreeMap<DocumentId, Unsent> {
+        &self.retained.unsent
+    }
+
+    pub(crate) fn transfer(
+        &mut self,
+        ticket: Ticket,
+        document: DocumentId,
+        transfer: Transfer,
+        now: Instant,
+        stats: &mut Stats,
+    ) {
+        self.tickets.insert(ticket, Delivery { outstanding: 1, complete: true });
+        let (origin, changes) = match transfer {
+            _ if self.closed => return self.delivered(Some(ticket), 1, false),
+            Transfer::FromLeaf(changes) => (Origin::Leaf, changes),
+            Transfer::FromCluster(changes) => {
+                if changes.first().is_some_and(|chunk| is_part(chunk)) {
+                    self.note_outranked(&document);
+                }
+                (Origin::Repair, changes)
+            }
+            Transfer::Forget(etag) => {
+                let key = self.index.key(&document);
+                self.open.touch(key, &document).tasks.push_back(Task::Forget { ticket, etag });
+                return self.advance(key, now, stats);
+            }
+        };
+        self.receive(OUTSIDE, origin, vec![DocumentChanges { document, changes }], Some(ticket), now, stats);
+    }
+
+    pub(super) fn forget(&mut self, key: DocKey, ticket: Ticket, expected: Option<Etag>) {
+        let Some(open) = self.open.get(&key).filter(|_| self.index.heads(&key).map(etag) == expected) else {
+            return self.delivered(Some(ticket), 1, false);
+        };
+        self.retained.unsent.remove(&open.id);
+        self.batches.write(meta_removal(UNSENT, &key.0));
+        // The document may return without this run's latest changes, whose numbers must not be reused.
+        self.generation += 1;
+        self.clear(key);
+        self.remove_record(key, true);
+        self.end_damage(key);
+        self.batches.then(Completion::Ticket(ticket));
+    }
+
+    /// Call before appending the change.
+    pub(super) fn note_unsent(&mut self, key: DocKey, last: ChangeHash) {
+        let Some(open) = self.open.get(&key).filter(|open| self.leaf.tracks(open.id.collection())) else { return };
+        let before = open.record.as_ref().map(|record| record.heads.clone()).unwrap_or_default();
+        let unsent = self.retained.unsent.entry(open.id.clone()).or_insert(Unsent { changes: 0, before, last });
+        (unsent.changes, unsent.last) = (unsent.changes.saturating_add(1), last);
+        self.batches.write(meta_write(UNSENT, &key.0, Some(&(&open.id, unsent))));
+    }
+
+    pub(crate) fn confirm(&mut self, stored: &StoredDocument) {
+        let (Some(sent), Some(mut unsent)) = (&stored.unsent, self.retained.unsent.get(&stored.id).cloned()) else {
+            return;
+        };
+        (unsent.changes, unsent.before) = (unsent.changes.saturating_sub(sent.changes), stored.heads().to_vec());
+        let rest = (unsent.changes > 0).then(|| (stored.id.clone(), unsent));
+        self.batches.write(meta_write(UNSENT, &stored.key.0, rest.as_ref()));
+        self.retained.unsent.remove(&stored.id);
+        self.retained.unsent.extend(rest);
+    }
+}

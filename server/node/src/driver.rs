@@ -120,6 +120,7 @@ pub(crate) struct Driver {
     histories: HashMap<ReadId, oneshot::Sender<Result<Vec<HistoryEntry>, ReadError>>>,
     versions: HashMap<ReadId, oneshot::Sender<Result<VersionView, ReadError>>>,
     reviews: HashMap<ReadId, oneshot::Sender<Result<Vec<Reviewed>, ReviewError>>>,
+    transfers: HashMap<u64, oneshot::Sender<bool>>,
     log: RateLimited,
     pacing: Pacing,
     persistent: PersistentState,
@@ -170,6 +171,7 @@ impl Driver {
             histories: HashMap::new(),
             versions: HashMap::new(),
             reviews: HashMap::new(),
+            transfers: HashMap::new(),
             log: RateLimited::default(),
             pacing: Pacing::default(),
             shared: Vec::new(),
@@ -179,6 +181,10 @@ impl Driver {
             leaving: Leaving::default(),
             is_abandoned: false,
         })
+    }
+
+    pub(crate) fn become_leaf(&mut self) {
+        self.engine.become_leaf(None);
     }
 
     /// Starts receiving on the cluster sockets and on WebSockets from the API.
@@ -393,6 +399,14 @@ impl Driver {
                 self.reviews.insert(id, answer);
             }
             Command::Look(look) => look(&mut self.engine, now),
+            Command::Transfer(document, transfer, answer) => {
+                self.transfers.insert(self.engine.transfer(document, transfer, now), answer);
+            }
+            Command::Storage(job) if self.parts.simulated.is_some() => job(&*self.parts.storage),
+            Command::Storage(job) => {
+                let storage = self.parts.storage.clone();
+                tokio::task::spawn_blocking(move || job(&*storage));
+            }
             Command::SetKeys(keys) => self.set_keys(keys),
             Command::Leave(retire) => self.leave(retire),
         }
@@ -437,6 +451,9 @@ impl Driver {
                 Output::Verify(job) => self.verify(job),
                 Output::Event(event) => self.on_event(event),
             }
+        }
+        while let Some((transfer, is_durable)) = self.engine.poll_transfer() {
+            reply(self.transfers.remove(&transfer), is_durable);
         }
         while let Some(address) = self.engine.poll_unanswered() {
             self.resolver.try_another(&address);

@@ -13,6 +13,7 @@ use std::sync::{Arc, OnceLock};
 
 use knot_engine::documents::{AutomergeDocument, DocumentId, Editor};
 use knot_engine::seal::KeyRing;
+use knot_engine::transfer::Transfer;
 use knot_engine::{
     ChangeHash, DocumentView, EditError, EditRequest, Edited, Engine, HistoryEntry, ReadError, Review, ReviewError,
     Reviewed, Summary, VersionView,
@@ -43,6 +44,8 @@ const VALUES_MAX: usize = 32;
 /// A closure that runs on the driver's task.
 pub type Look = Box<dyn FnOnce(&mut ServerEngine, knot_engine::Instant) + Send>;
 
+type StorageJob = Box<dyn FnOnce(&dyn Storage) + Send>;
+
 #[doc(hidden)]
 pub enum Command {
     Edit(EditRequest, oneshot::Sender<Result<Edited, EditError>>),
@@ -53,6 +56,8 @@ pub enum Command {
     Version(DocumentId, Vec<ChangeHash>, oneshot::Sender<Result<VersionView, ReadError>>),
     Review(DocumentId, Review, oneshot::Sender<Result<Vec<Reviewed>, ReviewError>>),
     Look(Look),
+    Transfer(DocumentId, Transfer, oneshot::Sender<bool>),
+    Storage(StorageJob),
     SetKeys(KeyRing),
     /// The flag retires the server.
     Leave(bool),
@@ -68,6 +73,8 @@ impl fmt::Debug for Command {
             Self::Version(..) => "Version",
             Self::Review(..) => "Review",
             Self::Look(_) => "Look",
+            Self::Transfer(..) => "Transfer",
+            Self::Storage(_) => "Storage",
             Self::SetKeys(_) => "SetKeys",
             Self::Leave(_) => "Leave",
         })
@@ -184,6 +191,19 @@ impl Handle {
             }))
         })
         .await
+    }
+
+    /// Returns whether the whole transfer is durable.
+    pub async fn transfer(&self, id: DocumentId, transfer: Transfer) -> Result<bool, Stopped> {
+        self.ask(|answer| Command::Transfer(id, transfer, answer)).await
+    }
+
+    /// Runs `job` on a thread that may block. It must not write the engine's rows.
+    pub async fn with_storage<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(&dyn Storage) -> T + Send + 'static,
+    ) -> Result<T, Stopped> {
+        self.ask(|answer| Command::Storage(Box::new(move |storage| drop(answer.send(job(storage)))))).await
     }
 
     /// Replaces the cluster keys and closes streams that use a removed key.

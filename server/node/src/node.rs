@@ -97,6 +97,11 @@ impl Node {
         self.handle.clone()
     }
 
+    /// See [`Engine::become_leaf`].
+    pub fn become_leaf(&mut self) {
+        self.driver.become_leaf();
+    }
+
     /// Takes the WebSockets that peers open to an HTTP server.
     #[must_use]
     pub fn arrivals(&self) -> mpsc::Sender<Arrival> {

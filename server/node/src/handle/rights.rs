@@ -74,7 +74,7 @@ pub struct Right {
 
 impl Right {
     /// Waits until a check is due.
-    pub(crate) async fn changed(&mut self, now: impl Fn() -> i64) {
+    pub async fn changed(&mut self, now: impl Fn() -> i64) {
         while !self.is_stale(&now) {
             // The sender is dropped at shutdown; avoid spinning.
             if let Ok(Err(_)) = timeout(CLOCK_INTERVAL, self.counters.changed()).await {

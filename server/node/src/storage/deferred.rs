@@ -58,6 +58,10 @@ impl<S: Storage> Storage for DeferredStart<S> {
         self.inner.close()
     }
 
+    fn erase_removed(&self) -> Result<(), StorageError> {
+        self.inner.erase_removed()
+    }
+
     fn size_bytes(&self) -> u64 {
         self.inner.size_bytes()
     }

@@ -148,6 +148,16 @@ impl Journal {
         self.block = 0;
     }
 
+    /// Zeroes a checkpointed journal. The older half goes first: alone, it would look like an outdated file.
+    pub(super) fn erase(&mut self) -> Result<(), StorageError> {
+        let older = if self.block == 0 { self.half } else { 1 - self.half };
+        for half in [older, 1 - older] {
+            self.backend.write((half * HALF_BYTES) as u64, &vec![0; HALF_BYTES]).map_err(full_or_failed)?;
+            self.backend.sync_data().map_err(StorageError::Failed)?;
+        }
+        Ok(())
+    }
+
     /// Writes and syncs a record, which must fit. A copy-on-write file system may still be full; the next record then
     /// reuses the position.
     pub(super) fn append(&mut self, batches: &[&[Write]]) -> Result<(), StorageError> {

@@ -22,7 +22,7 @@ use super::journal::{JOURNAL_BYTES, Journal, payload_bytes, salvage};
 use super::maintenance::Maintenance;
 use super::merge::Recent;
 use super::names::{FILE_NAME, JOURNAL_NAME};
-use super::redb::RedbStorage;
+use super::redb::{RedbStorage, Stage};
 use super::store::{Scan, Storage, salvaged_mark};
 use super::tables::{FileState, Layout, ends_rollback};
 use crate::hooks::Defect;
@@ -33,6 +33,8 @@ const TURN_BYTES: usize = 1 << 20;
 const QUIET: Duration = Duration::from_secs(1);
 /// Applies under light load. Deletes free space only once checkpointed.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
+/// Lets checkpoints run during a rewrite.
+const ERASE_PAUSE: Duration = Duration::from_millis(1);
 /// Larger commits bypass the journal, to avoid writing twice.
 const BULK_BYTES: usize = 256 << 10;
 
@@ -258,6 +260,17 @@ impl Storage for JournaledStorage {
         }
     }
 
+    fn erase_removed(&self) -> Result<(), StorageError> {
+        let mut maintenance = self.maintenance.lock().unwrap_or_else(PoisonError::into_inner);
+        // Only one pass can run, so maintenance pauses. A closed or simulated store has none.
+        if maintenance.take().is_none() {
+            return Ok(());
+        }
+        let erased = self.shared.erase_removed().inspect_err(|_| self.shared.tree.cancel_pass());
+        *maintenance = Some(Maintenance::start(self.shared.tree.clone()).map_err(StorageError::Failed)?);
+        erased
+    }
+
     fn size_bytes(&self) -> u64 {
         self.shared.tree.size_bytes() + JOURNAL_BYTES as u64
     }
@@ -317,6 +330,20 @@ impl Shared {
         if !self.read_overlay().active.is_empty() {
             self.turn(journal)?;
             self.settle()?;
+        }
+        Ok(())
+    }
+
+    fn erase_removed(&self) -> Result<(), StorageError> {
+        let mut journal = self.journal();
+        self.tree.check()?;
+        self.resume()?;
+        self.drain(&mut journal)?;
+        journal.erase().map_err(|error| self.tree.escalate(error))?;
+        drop(journal);
+        self.tree.begin_rewrite()?;
+        while self.tree.advance_pass()? != Stage::Idle {
+            std::thread::sleep(ERASE_PAUSE);
         }
         Ok(())
     }

@@ -28,6 +28,11 @@ pub trait Storage: Send + Sync + 'static {
     /// If the clean shutdown cannot be recorded.
     fn close(&self) -> Result<(), StorageError>;
 
+    /// Erases the bytes of removed rows from the files. May rewrite the whole store.
+    fn erase_removed(&self) -> Result<(), StorageError> {
+        Ok(())
+    }
+
     /// Size on disk.
     fn size_bytes(&self) -> u64;
 

@@ -18,6 +18,7 @@ mod expiry;
 mod fields;
 mod follow;
 pub(crate) mod kinds;
+pub(crate) mod leaf_access;
 mod library;
 mod login;
 mod maintenance;

@@ -2,6 +2,7 @@
 
 pub mod accounts;
 pub mod excerpt;
+pub mod leaves;
 pub mod nearest;
 pub mod records;
 pub mod spaces;

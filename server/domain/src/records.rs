@@ -49,7 +49,7 @@ pub fn patch<T: DeserializeOwned + Serialize + Default>(document: &Value, record
 }
 
 /// A merge patch must list removed keys as null.
-fn difference(held: Option<&Value>, wanted: Value) -> Value {
+pub(crate) fn difference(held: Option<&Value>, wanted: Value) -> Value {
     let (Some(Value::Object(held)), Value::Object(wanted)) = (held, &wanted) else {
         return wanted;
     };

@@ -33,7 +33,7 @@ impl Accounts {
         Ok(edited)
     }
 
-    async fn note_edit(&self, by: &Caller, id: &DocumentId, is_delete: bool) {
+    pub(crate) async fn note_edit(&self, by: &Caller, id: &DocumentId, is_delete: bool) {
         let (event, did) = if is_delete { ("document.delete", "deleted") } else { ("document.change", "changed") };
         let (zone, within) = match id.scope() {
             Scope::Global => (String::new(), String::new()),

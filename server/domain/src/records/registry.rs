@@ -15,6 +15,7 @@ const KINDS: &[&[Kind]] = &[
     crate::accounts::kinds::KINDS,
     crate::templates::kinds::KINDS,
     crate::spaces::kinds::KINDS,
+    crate::leaves::roster::KINDS,
 ];
 
 pub fn kinds() -> impl Iterator<Item = &'static Kind> {

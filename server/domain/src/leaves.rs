@@ -1,0 +1,24 @@
+//! Leaves: servers outside the cluster that hold one user's data.
+//!
+//! The leaf's [`Uplink`] makes all requests. The cluster server's [`Hub`] answers them and announces changes. The hub
+//! stores no progress, so a leaf can continue with any server. See `docs/decisions/leaves.md`.
+
+mod catalog;
+mod hub;
+#[doc(hidden)]
+pub mod link;
+pub(crate) mod roster;
+mod selection;
+mod status;
+mod uplink;
+#[doc(hidden)]
+pub mod wire;
+
+pub use self::hub::Hub;
+pub use self::roster::{LEAVES, Leaf, LeafSpace, Report};
+pub use self::selection::{MIRRORED, Selection, SelectionError, ZONE};
+pub use self::status::{Login, LoginError, Problem, RefusedChange, Status};
+pub use self::uplink::{Dial, Origin, Uplink, check};
+
+/// The WebSocket route. The token travels in the first message.
+pub const PATH: &str = "/api/leaves/stream";

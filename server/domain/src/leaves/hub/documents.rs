@@ -1,0 +1,209 @@
+//! Answers pulls and pushes. Each document is checked against the user's current rights.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use knot_engine::documents::{Actor, AutomergeDocument, CHANGE_DEPS_MAX, DocumentId, Scope};
+use knot_engine::membership::Status;
+use knot_engine::transfer::{Export, Rejection, Scan, StoredDocument, Transfer};
+use knot_engine::{ChangeHash, Etag, NodeId, Query};
+use knot_node::handle::{ServerEngine, Stopped};
+use knot_node::storage::Storage;
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+
+use crate::accounts::{Accounts, Caller};
+use crate::leaves::selection::Selection;
+use crate::leaves::wire::{Pull, Pulled, Pushed, Response, WINDOW_BYTES, bytes_of};
+
+/// Threads for all leaves together. A user occupies at most one.
+const JOBS_MAX: usize = 2;
+/// After this time, a response covers no further items.
+pub(super) const SLICE: Duration = Duration::from_millis(100);
+const HASHES_MAX: usize = 4 * CHANGE_DEPS_MAX;
+const ACTORS_MAX: usize = 3;
+const EXPORTS_MAX: usize = 64;
+const EXPORT_BYTES_MAX: usize = 16 << 10;
+
+#[derive(Debug)]
+pub(super) struct Documents {
+    accounts: Arc<Accounts>,
+    jobs: Semaphore,
+    exports: Arc<RecentExports>,
+}
+
+/// After an announcement, all leaves request the same changes.
+#[derive(Debug, Default)]
+struct RecentExports(Mutex<VecDeque<(ExportKey, Export)>>);
+
+/// The server's etag and the leaf's heads.
+type ExportKey = (Option<Etag>, Vec<ChangeHash>);
+
+#[derive(Clone, Debug)]
+pub(super) struct Requester {
+    pub(super) caller: Caller,
+    pub(super) node: NodeId,
+    pub(super) selection: Arc<Selection>,
+}
+
+/// A response, the time that it took to compute, and the first refusal for the audit log.
+pub(super) struct Served {
+    pub(super) response: Response,
+    pub(super) work: Duration,
+    pub(super) refusal: Option<String>,
+}
+
+impl From<Response> for Served {
+    fn from(response: Response) -> Self {
+        Self { response, work: Duration::ZERO, refusal: None }
+    }
+}
+
+impl Requester {
+    fn may_read(&self, id: &DocumentId) -> bool {
+        self.selection.contains(id) && self.caller.may_read(id.collection())
+    }
+}
+
+impl Documents {
+    pub(super) fn new(accounts: Arc<Accounts>) -> Self {
+        Self { accounts, jobs: Semaphore::new(JOBS_MAX), exports: Arc::default() }
+    }
+
+    pub(super) async fn pull(&self, by: Requester, pulls: Vec<Pull>) -> Result<Served, Stopped> {
+        let forbidden = pulls.iter().find(|pull| !by.may_read(&pull.id));
+        let refusal = forbidden.map(|pull| format!("may not read {}", pull.id));
+        let look = move |engine: &mut ServerEngine, _| {
+            let found: Vec<_> = pulls.into_iter().map(|pull| (find(engine, &by, &pull), pull)).collect();
+            (found, is_complete(engine))
+        };
+        let (found, is_complete) = self.accounts.handle().look(look).await?;
+        let (exports, mut bytes) = (self.exports.clone(), 0);
+        let export = move |scan: Scan<'_>, (found, pull): (Result<StoredDocument, Pulled>, Pull)| {
+            let room = WINDOW_BYTES.checked_sub(bytes).filter(|room| *room > 0)?;
+            let stored = match found {
+                Ok(stored) => stored,
+                Err(answer) => return Some(answer),
+            };
+            let Some(export) = exports.export(scan, &stored, &pull, room) else { return Some(Pulled::Retry) };
+            bytes += bytes_of(&export.changes) + size_of_val(stored.heads());
+            Some(Pulled::Changes { heads: stored.heads().to_vec(), export })
+        };
+        let (documents, work) = self.run(found, export).await?;
+        Ok(Served { response: Response::Pulled { documents, is_complete }, work, refusal })
+    }
+
+    pub(super) async fn push(&self, by: Requester, pushes: Vec<(DocumentId, Vec<Bytes>)>) -> Result<Served, Stopped> {
+        let look = |engine: &mut ServerEngine, _| {
+            pushes.into_iter().map(|(id, changes)| (engine.stored(&id), changes)).collect()
+        };
+        let pushes: Vec<_> = self.accounts.handle().look(look).await?;
+        let caller = by.caller.clone();
+        let check = move |scan: Scan<'_>, (stored, changes): (StoredDocument, Vec<Bytes>)| {
+            let may_edit = by.may_read(&stored.id) && by.caller.may_edit(stored.id.collection());
+            let check = || stored.check::<AutomergeDocument>(scan, &changes, (by.node, by.caller.editor().as_ref()));
+            let verdict = may_edit.then(check);
+            Some((stored, changes, verdict))
+        };
+        let (checked, work) = self.run(pushes, check).await?;
+        let (mut refusal, mut imports) = (None, Vec::new());
+        for (stored, mut changes, verdict) in checked {
+            let mut refuse = |why: String| {
+                refusal.get_or_insert_with(|| format!("sent refused changes of {}: {why}", stored.id));
+                Pushed::Refused(why)
+            };
+            let verdict = match verdict {
+                None => refuse("the user may not edit this collection".to_owned()),
+                Some(Ok(count)) => {
+                    changes.truncate(count);
+                    Pushed::Stored(count)
+                }
+                Some(Err(Rejection::Outdated)) => Pushed::Retry,
+                // A purge since the leaf's pull also causes a gap.
+                Some(Err(why @ Rejection::Gap)) => {
+                    refuse(why.to_string());
+                    Pushed::Retry
+                }
+                Some(Err(why)) => refuse(why.to_string()),
+            };
+            imports.push(self.import(&caller, stored, changes, verdict));
+        }
+        Ok(Served { response: Response::Pushed(try_join_all(imports).await?), work, refusal })
+    }
+
+    async fn import(
+        &self,
+        by: &Caller,
+        before: StoredDocument,
+        changes: Vec<Bytes>,
+        verdict: Pushed,
+    ) -> Result<Pushed, Stopped> {
+        let (handle, id) = (self.accounts.handle(), before.id.clone());
+        if !matches!(verdict, Pushed::Stored(1..)) {
+            return Ok(verdict);
+        }
+        if !handle.transfer(id.clone(), Transfer::FromLeaf(changes)).await? {
+            return Ok(Pushed::Retry);
+        }
+        let after = handle.look(move |engine, _| engine.summary(&id)).await?;
+        if after.is_some_and(|after| after.deleted && Some(after.etag) != before.etag()) {
+            self.accounts.note_edit(by, &before.id, true).await;
+        }
+        Ok(verdict)
+    }
+
+    /// Maps items on a storage thread, until `work` returns `None` or the slice ends.
+    async fn run<I: Send + 'static, T: Send + 'static>(
+        &self,
+        items: Vec<I>,
+        mut work: impl FnMut(Scan<'_>, I) -> Option<T> + Send + 'static,
+    ) -> Result<(Vec<T>, Duration), Stopped> {
+        let _permit = self.jobs.acquire().await.map_err(|_| Stopped)?;
+        let job = move |storage: &dyn Storage| {
+            let (began, scan) = (Instant::now(), |query: &Query| Some(storage.scan(query).ok()?.entries));
+            let items = items.into_iter().enumerate().take_while(|(at, _)| *at == 0 || began.elapsed() < SLICE);
+            (items.map_while(|(_, item)| work(&scan, item)).collect(), began.elapsed())
+        };
+        self.accounts.handle().with_storage(job).await
+    }
+}
+
+impl RecentExports {
+    fn export(&self, scan: Scan<'_>, stored: &StoredDocument, pull: &Pull, bytes_max: usize) -> Option<Export> {
+        if let Some(first) = pull.resume.or(stored.outranks(&pull.holding).then_some(0)) {
+            return stored.export_from(scan, first, bytes_max);
+        }
+        let recent = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let key = (stored.etag(), pull.holding.heads.clone());
+        if let Some((_, export)) = recent().iter().find(|(known, _)| *known == key) {
+            return Some(export.clone());
+        }
+        let export = stored.export::<AutomergeDocument>(scan, &pull.holding, bytes_max)?;
+        if export.is_exact && export.next.is_none() && bytes_of(&export.changes) <= EXPORT_BYTES_MAX {
+            let mut recent = recent();
+            recent.push_front((key, export.clone()));
+            recent.truncate(EXPORTS_MAX);
+        }
+        Some(export)
+    }
+}
+
+fn find(engine: &ServerEngine, by: &Requester, Pull { id, holding, .. }: &Pull) -> Result<StoredDocument, Pulled> {
+    let is_damaged = engine.heads(id).is_some() && engine.summary(id).is_none();
+    let is_oversized = holding.heads.len() + holding.earlier.len() > HASHES_MAX || holding.actors.len() > ACTORS_MAX;
+    if !by.may_read(id) || is_damaged || is_oversized {
+        return Err(Pulled::Retry);
+    }
+    let is_purged = |actor: &Bytes| engine.is_purged(&Scope::Global, &Actor(actor.clone()));
+    if holding.actors.iter().any(is_purged) {
+        return Err(Pulled::Purged { with_latest_actor: holding.actors.last().is_some_and(is_purged) });
+    }
+    Ok(engine.stored(id))
+}
+
+pub(super) fn is_complete(engine: &ServerEngine) -> bool {
+    engine.lacks_nothing() && engine.members().all(|member| !member.durable || member.status == Status::Alive)
+}

@@ -1,0 +1,93 @@
+//! The system records that a user's leaf may hold. They travel as values: a history may contain former secrets.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use serde_json::{Value, json};
+
+use crate::accounts::{ADMINISTRATOR, Directory, GROUPS, Group, Permission, ROLES, Role, USERS, User};
+use crate::leaves::selection::ZONE;
+use crate::leaves::wire::{Record, Response, WINDOW_BYTES};
+use crate::templates::{TEMPLATE_VARIABLES, TEMPLATES, Template, names_in};
+use crate::zones;
+
+/// Encodes each template once for all sessions.
+#[derive(Debug, Default)]
+pub(super) struct Records(Mutex<BTreeMap<String, EncodedTemplate>>);
+
+#[derive(Debug)]
+struct EncodedTemplate {
+    template: Template,
+    record: Arc<Record>,
+    variables: Vec<String>,
+}
+
+impl Records {
+    pub(super) fn visible_to(&self, directory: &Directory, user: &str) -> Vec<Arc<Record>> {
+        let Some(user) = directory.user(user).filter(|user| user.active) else { return Vec::new() };
+        let caller = directory.caller(user, None, None);
+        let mut records = Vec::new();
+        for role in user.roles.iter().filter(|id| *id != ADMINISTRATOR).filter_map(|id| directory.role(id)) {
+            let role = Role { name: directory.role_name(&role).into_owned(), ..Role::clone(&role) };
+            records.push(record(ROLES, &role.id, &role.document()));
+        }
+        for group in user.groups.iter().filter_map(|id| directory.group(id)) {
+            let group = Group { name: directory.group_name(group).into_owned(), ..group.clone() };
+            records.push(record(GROUPS, &group.id, &group.document()));
+        }
+        let named = User { username: directory.username(user).into_owned(), ..user.clone() };
+        records.push(record(USERS, &user.id, &named.document()));
+
+        let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        cache.retain(|id, encoded| {
+            directory.template(id).is_some_and(|now| directory.named_template(now) == encoded.template)
+        });
+        let mut used = BTreeSet::new();
+        for template in directory.templates() {
+            if template.is_allowed_in(ZONE) && directory.may_see(&caller, template, ZONE) {
+                let encoded =
+                    cache.entry(template.id.clone()).or_insert_with(|| encode(directory.named_template(template)));
+                records.push(encoded.record.clone());
+                used.extend(encoded.variables.iter().cloned());
+            }
+        }
+        for variable in directory.variables() {
+            let is_shared = !(variable.protected || variable.restricted || variable.local);
+            let is_visible = caller.may(Permission::ManageVariables) || used.contains(&variable.name);
+            if is_shared && is_visible && zones::allows(&variable.zones, ZONE) {
+                records.push(record(TEMPLATE_VARIABLES, &variable.id, &json!(variable)));
+            }
+        }
+        records
+    }
+}
+
+pub(super) fn sum(records: &[Arc<Record>]) -> u64 {
+    records.iter().map(|record| record.digest).fold(0, u64::wrapping_add)
+}
+
+pub(super) fn difference(records: &[Arc<Record>], held: Vec<u64>) -> Response {
+    let mut stale = BTreeSet::from_iter(held);
+    let (mut missing, mut bytes) = (Vec::new(), 0);
+    for record in records.iter().filter(|record| !stale.remove(&record.digest)) {
+        if bytes > WINDOW_BYTES {
+            return Response::Records { missing, stale: Vec::new(), has_more: true };
+        }
+        bytes += record.json.len();
+        missing.push(Record::clone(record));
+    }
+    Response::Records { missing, stale: stale.into_iter().collect(), has_more: false }
+}
+
+fn encode(template: Template) -> EncodedTemplate {
+    let names = [&template.job, &template.volumes].into_iter().flat_map(|text| names_in(text));
+    let variables = names.filter_map(|name| name.strip_prefix("var.")).map(str::to_owned).collect();
+    EncodedTemplate { record: record(TEMPLATES, &template.id, &json!(template)), variables, template }
+}
+
+fn record(collection: &str, key: &str, value: &Value) -> Arc<Record> {
+    let json = value.to_string();
+    let hash = blake3::hash(format!("{collection}/{key}/{json}").as_bytes());
+    let digest = hash.as_bytes().first_chunk().copied().map_or(0, u64::from_le_bytes);
+    Arc::new(Record { collection: collection.to_owned(), key: key.to_owned(), json, digest })
+}

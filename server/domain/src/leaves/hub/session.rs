@@ -1,0 +1,345 @@
+//! One leaf's session. Rights are checked concurrently with requests, so a stalled leaf cannot delay its revocation.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use knot_engine::documents::DocumentId;
+use knot_engine::{ClusterId, NodeId};
+use knot_node::handle::ServerEngine;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::budget::{Budget, Budgets};
+use super::documents::{Documents, Requester, SLICE, Served, is_complete};
+use super::feed::Feed;
+use super::records::{self, Records};
+use crate::accounts::leaf_access::LeafAccess;
+use crate::accounts::{AccountError, Accounts, LoginFrom, PASSWORD_BYTES_MAX, Permission, Refusal, Secret};
+use crate::leaves::link::{Link, MESSAGE_BYTES_MAX, decode, malformed, timed_out};
+use crate::leaves::roster::{Leaf, Listing, Report};
+use crate::leaves::status::{Login, LoginError, Problem};
+use crate::leaves::wire::{
+    BATCH_MAX, Bucket, Contents, FromHub, Grant, Hello, Request, Response, VERSION, WINDOW_BYTES,
+};
+
+const HELLO_BYTES_MAX: usize = 8 << 10;
+const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
+/// A connection without a hello is closed after this many newer connections.
+const HANDSHAKES_MAX: u64 = 256;
+const DENIAL_TIMEOUT: Duration = Duration::from_millis(500);
+/// Records the token's use and the last contact.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(15 * 60);
+const SERVERS_MAX: usize = 16;
+/// Charged to the budget beside the measured time.
+const REQUEST_COST: Duration = Duration::from_micros(250);
+const WRITE_COST: Duration = Duration::from_micros(500);
+const ACCOUNT_COST: Duration = Duration::from_millis(50);
+const BYTE_COST_NS: u64 = 50;
+
+/// What all sessions share.
+#[derive(Debug)]
+pub(super) struct Services {
+    pub(super) accounts: Arc<Accounts>,
+    pub(super) feed: Feed,
+    pub(super) budgets: Budgets,
+    documents: Documents,
+    records: Records,
+    connections: watch::Sender<u64>,
+    allows_leaves: bool,
+}
+
+struct Session<'a> {
+    hub: &'a Services,
+    by: Requester,
+    from: IpAddr,
+    listing: Listing,
+    budget: Budget,
+    grant: watch::Sender<Grant>,
+}
+
+struct Progress {
+    grant: Grant,
+    servers: Vec<String>,
+    is_listed: bool,
+    is_throttled: bool,
+}
+
+impl Services {
+    pub(super) fn new(accounts: Arc<Accounts>, allows_leaves: bool) -> Self {
+        Self {
+            documents: Documents::new(accounts.clone()),
+            accounts,
+            feed: Feed::default(),
+            budgets: Budgets::new(),
+            records: Records::default(),
+            connections: watch::Sender::default(),
+            allows_leaves,
+        }
+    }
+
+    pub(super) async fn serve(&self, mut link: Link, from: IpAddr) {
+        let session = match Box::pin(self.accept(&mut link, from)).await {
+            Ok(session) => session,
+            Err(problem) => return self.deny(link, problem).await,
+        };
+        let Err(problem) = tokio::select! {
+            biased;
+            ended = session.follow_rights() => ended,
+            ended = session.converse(&mut link) => ended,
+        };
+        if matches!(problem, Problem::Protocol(_)) {
+            session.audit_refusal(&format!("caused a {problem}")).await;
+        }
+        self.deny(link, problem).await;
+        session.listing.note_contact(&self.accounts, true).await;
+    }
+
+    async fn accept(&self, link: &mut Link, from: IpAddr) -> Result<Session<'_>, Problem> {
+        self.connections.send_modify(|count| *count += 1);
+        let (last, mut connections) = (*self.connections.borrow() + HANDSHAKES_MAX, self.connections.subscribe());
+        let hello: Hello = tokio::select! {
+            biased;
+            hello = timeout(HELLO_TIMEOUT, link.receive(HELLO_BYTES_MAX)) => hello.map_err(|_| timed_out())??,
+            _ = connections.wait_for(|count| *count >= last) => return Err(Problem::Busy),
+        };
+        if !self.allows_leaves {
+            return Err(Problem::Disabled);
+        }
+        if hello.version != VERSION {
+            return Err(Problem::Version);
+        }
+        let access = self.accounts.leaf_access(&Secret::new(hello.token.0).digest()).await??;
+        let budget = self.budgets.admit(&access.token.user).ok_or(Problem::Busy)?;
+        let node = NodeId::of_public(&hello.public);
+        let look = move |engine: &mut ServerEngine, _| {
+            (engine.cluster(), engine.me().record.clone(), engine.member(&node).is_some())
+        };
+        let (cluster, me, is_member) = self.accounts.handle().look(look).await?;
+        let grant = watch::Sender::new(self.grant(cluster, &access));
+        let leaf = Leaf {
+            id: node.to_string(),
+            user_id: access.token.user,
+            token_id: access.token.id,
+            token_name: access.token.name,
+            server: me.name.clone(),
+            address: from.to_string(),
+            connected_at: self.accounts.now(),
+            ..Leaf::default()
+        };
+        let listing = Listing { leaf, session: format!("{}.{}", me.boot, self.accounts.fresh_id()) };
+        let by = Requester { caller: access.caller, node, selection: Arc::new(hello.collections) };
+        let session = Session { hub: self, by, from, listing, budget, grant };
+        if is_member {
+            session.audit_refusal("claimed the identity of a member").await;
+            return Err(Problem::Protocol("the leaf has the node key of a member".to_owned()));
+        }
+        Ok(session)
+    }
+
+    fn grant(&self, cluster: ClusterId, access: &LeafAccess) -> Grant {
+        Grant {
+            cluster,
+            user: access.token.user.clone(),
+            username: access.caller.actor().0.to_owned(),
+            password_mark: access.password_mark.clone(),
+            may_read: access.caller.may(Permission::ReadDocuments),
+            records: records::sum(&self.records.visible_to(&self.accounts.directory(), &access.token.user)),
+        }
+    }
+
+    async fn deny(&self, mut link: Link, problem: Problem) {
+        use Problem::{TokenExpired, TokenRevoked, TokenScope, TokenUnknown, TokenUnused, UserInactive};
+        tracing::debug!(%problem, "a leaf session ended");
+        let look = |engine: &mut ServerEngine, _| (engine.cluster(), is_complete(engine));
+        let Ok((cluster, is_complete)) = self.accounts.handle().look(look).await else { return };
+        let signs_out = matches!(problem, TokenRevoked | TokenExpired | TokenUnused | TokenScope | UserInactive)
+            || problem == TokenUnknown && is_complete;
+        let problem = if matches!(problem, Problem::Storage(_)) { Problem::Busy } else { problem };
+        let _ = timeout(DENIAL_TIMEOUT, link.send(&FromHub::Denied { problem, cluster, signs_out })).await;
+    }
+}
+
+impl Session<'_> {
+    async fn follow_rights(&self) -> Result<Infallible, Problem> {
+        let (accounts, leaf, cluster) = (&self.hub.accounts, &self.listing.leaf, self.grant.borrow().cluster);
+        let mut right = accounts.handle().rights().of(Some(&leaf.user_id));
+        let mut refresh_at = Instant::now() + REFRESH_INTERVAL;
+        loop {
+            if timeout_at(refresh_at, right.changed(|| accounts.now())).await.is_err() {
+                refresh_at = Instant::now() + REFRESH_INTERVAL;
+                self.listing.note_contact(accounts, false).await;
+            }
+            let check = right.begin_check();
+            let access = Box::pin(accounts.leaf_access(&leaf.token_id)).await??;
+            self.grant.send_replace(self.hub.grant(cluster, &access));
+            right.confirm(check, access.token.expires_at);
+        }
+    }
+
+    async fn converse(&self, link: &mut Link) -> Result<Infallible, Problem> {
+        let (mut recent, mut grants) = (self.hub.feed.subscribe().await, self.grant.subscribe());
+        let mut progress =
+            Progress { grant: grants.borrow().clone(), servers: Vec::new(), is_listed: false, is_throttled: false };
+        let (mut position, mut may_announce) = (recent.borrow().end, false);
+        link.send(&FromHub::Grant(progress.grant.clone())).await?;
+        loop {
+            tokio::select! {
+                biased;
+                _ = grants.changed() => {
+                    let grant = grants.borrow_and_update().clone();
+                    if std::mem::replace(&mut progress.grant, grant.clone()) != grant {
+                        link.send(&FromHub::Grant(grant)).await?;
+                    }
+                }
+                bytes = link.receive_bytes(MESSAGE_BYTES_MAX) => {
+                    let response = Box::pin(self.on_message(bytes?, &mut progress)).await?;
+                    link.send(&FromHub::Response(response)).await?;
+                    may_announce = true;
+                }
+                _ = recent.changed(), if may_announce => {}
+            }
+            if may_announce && self.requester()?.caller.may(Permission::ReadDocuments) {
+                let news = recent.borrow_and_update().announce(&mut position, &self.by.selection);
+                if let Some(news) = news {
+                    link.send(&news).await?;
+                    may_announce = false;
+                }
+            }
+        }
+    }
+
+    fn requester(&self) -> Result<Requester, Problem> {
+        let caller = self.hub.accounts.active_caller(&self.listing.leaf.user_id).ok_or(Problem::UserInactive)?;
+        Ok(Requester { caller, node: self.by.node, selection: self.by.selection.clone() })
+    }
+
+    async fn on_message(&self, bytes: Vec<u8>, progress: &mut Progress) -> Result<Response, Problem> {
+        let _turn = self.budget.turn().await;
+        self.budget.charge(REQUEST_COST + Duration::from_nanos(BYTE_COST_NS * bytes.len() as u64));
+        let Served { response, work, refusal } = self.on_request(decode(&bytes)?, progress).await?;
+        if self.budget.charge(work)
+            && !std::mem::replace(&mut progress.is_throttled, true)
+            && self.budget.take_audit_entry()
+        {
+            self.audit("leaf.throttle", "exceeded its user's budget and is slowed down").await;
+        }
+        if let Some(refusal) = refusal {
+            self.audit_refusal(&refusal).await;
+        }
+        Ok(response)
+    }
+
+    async fn on_request(&self, request: Request, progress: &mut Progress) -> Result<Served, Problem> {
+        let (hub, by, began) = (self.hub, self.requester()?, Instant::now());
+        let timed = |response: Response| Served { work: began.elapsed(), ..response.into() };
+        Ok(match request {
+            Request::Report(report) => {
+                self.on_report(&report).await;
+                progress.is_listed = true;
+                Served { work: ACCOUNT_COST, ..self.pong(progress).await?.into() }
+            }
+            _ if !progress.is_listed => return Err(malformed("the first request must be a report")),
+            Request::Ping => self.pong(progress).await?.into(),
+            Request::Login { name, password } => {
+                Served { work: ACCOUNT_COST, ..Response::Login(self.login(&name, password.0).await).into() }
+            }
+            Request::Records(held) => {
+                let records = hub.records.visible_to(&hub.accounts.directory(), &self.listing.leaf.user_id);
+                progress.grant.records = records::sum(&records);
+                timed(records::difference(&records, held))
+            }
+            Request::Compare(buckets) => timed(Response::Compared(self.compare(&by, &buckets))),
+            Request::Pull(pulls) => {
+                check_names(pulls.iter().map(|pull| &pull.id))?;
+                hub.documents.pull(by, pulls).await?
+            }
+            Request::Push(pushes) => {
+                self.budget.charge(WRITE_COST * check_names(pushes.iter().map(|(id, _)| id))?);
+                hub.documents.push(by, pushes).await?
+            }
+        })
+    }
+
+    async fn on_report(&self, report: &Report) {
+        match self.listing.report(&self.hub.accounts, report).await {
+            Ok(true) => self.audit("leaf.connect", &format!("connected from {}", self.from)).await,
+            Ok(false) => {}
+            Err(error) => tracing::debug!(%error, "cannot list a leaf"),
+        }
+    }
+
+    async fn pong(&self, progress: &mut Progress) -> Result<Response, Problem> {
+        let urls = |engine: &mut ServerEngine, _| {
+            let members = engine.members().filter(|member| member.durable);
+            members.map(|member| member.record.url.clone()).take(SERVERS_MAX).collect()
+        };
+        let servers: Vec<String> = self.hub.accounts.handle().look(urls).await?;
+        let is_news = std::mem::replace(&mut progress.servers, servers.clone()) != servers;
+        let leaves = u32::try_from(self.hub.budgets.sessions()).unwrap_or(u32::MAX);
+        Ok(Response::Pong { leaves, servers: is_news.then_some(servers) })
+    }
+
+    fn compare(&self, by: &Requester, buckets: &[(Bucket, bool)]) -> Vec<Contents> {
+        let (began, mut compared, mut bytes) = (Instant::now(), Vec::new(), 0);
+        for (bucket, is_new) in buckets.iter().take(BATCH_MAX).filter(|_| by.caller.may(Permission::ReadDocuments)) {
+            let contents = self.hub.feed.catalog().contents(&by.selection, *bucket, *is_new);
+            if let Contents::Documents(listed) = &contents {
+                bytes += listed
+                    .iter()
+                    .map(|(id, sum)| id.collection().len() + id.key().len() + size_of_val(sum))
+                    .sum::<usize>();
+            }
+            compared.push(contents);
+            // This runs on the async runtime, so it gets only part of a slice.
+            if bytes > WINDOW_BYTES || began.elapsed() > SLICE / 20 {
+                break;
+            }
+        }
+        compared
+    }
+
+    async fn login(&self, name: &str, password: String) -> Result<Login, LoginError> {
+        let (accounts, user) = (&self.hub.accounts, &self.listing.leaf.user_id);
+        if password.len() > PASSWORD_BYTES_MAX
+            || accounts.directory().find_user(name).is_none_or(|named| named.id != *user)
+        {
+            return Err(LoginError::WrongPassword);
+        }
+        let password_mark = accounts.leaf_password_mark(user).await.map_err(|_| LoginError::Offline)?;
+        let from = LoginFrom { address: self.from, agent: String::new(), session: None };
+        match accounts.authenticate(name, &Secret::new(password), &from).await {
+            Ok(user) => Ok(Login { user: user.id, password_mark }),
+            Err(AccountError::Refused(Refusal::TooManyTries { wait_s })) => Err(LoginError::TooManyTries { wait_s }),
+            Err(AccountError::Refused(_)) => Err(LoginError::WrongPassword),
+            Err(_) => Err(LoginError::Offline),
+        }
+    }
+
+    async fn audit_refusal(&self, what: &str) {
+        if self.budget.take_audit_entry() {
+            self.audit("leaf.refuse", what).await;
+        }
+    }
+
+    async fn audit(&self, event: &'static str, what: &str) {
+        let leaf = &self.listing.leaf;
+        let details = format!("a leaf with the token {:?} {what}", leaf.token_name);
+        let about = [("leaf_id", leaf.id.as_str()), ("token_id", &leaf.token_id), ("user_id", &leaf.user_id)];
+        Box::pin(self.hub.accounts.note_about(&self.by.caller, event, details, about)).await;
+    }
+}
+
+/// Returns their number. Changes of a repeated document would escape a joint check.
+fn check_names<'a>(ids: impl Iterator<Item = &'a DocumentId>) -> Result<u32, Problem> {
+    let mut seen = BTreeSet::new();
+    for id in ids {
+        id.check().map_err(malformed)?;
+        if !seen.insert(id) || seen.len() > BATCH_MAX {
+            return Err(malformed("repeated or too many documents"));
+        }
+    }
+    u32::try_from(seen.len()).map_err(malformed)
+}

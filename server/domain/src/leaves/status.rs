@@ -1,0 +1,158 @@
+//! What a leaf reports to its user. Times are Unix milliseconds.
+
+use knot_node::handle::Stopped;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::accounts::AccountError;
+use crate::accounts::leaf_access::NoAccess;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Status {
+    pub online: bool,
+    /// Nothing is left to send or fetch.
+    pub synced: bool,
+    pub server: String,
+    pub servers: Vec<String>,
+    pub offline_since: Option<i64>,
+    pub problem: Option<Problem>,
+    pub signed_out: bool,
+    pub user: Option<String>,
+    /// Changes with the user's password.
+    pub password_mark: Option<String>,
+    /// Unsent changes.
+    pub waiting: u64,
+    pub refused: u64,
+    pub bytes_sent: u64,
+    pub bytes_received: u64,
+}
+
+/// Why a leaf is offline. Part of the protocol: only append variants.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum Problem {
+    #[error("cannot reach the cluster: {0}")]
+    Unreachable(String),
+    #[error("the cluster's certificate is not valid: {0}")]
+    Certificate(String),
+    #[error("the address is not a knot server that supports leaves: {0}")]
+    NotKnot(String),
+    #[error("the proxy refused the connection: {0}")]
+    Proxy(String),
+    #[error("the cluster does not allow leaves")]
+    Disabled,
+    #[error("the server is busy, or this user has too many leaves")]
+    Busy,
+    #[error("the cluster uses another version of the leaf protocol")]
+    Version,
+    #[error("the server belongs to another cluster")]
+    OtherCluster,
+    #[error("protocol error: {0}")]
+    Protocol(String),
+    #[error("cannot read or store data: {0}")]
+    Storage(String),
+    #[error("the cluster does not know the token")]
+    TokenUnknown,
+    #[error("the token was revoked")]
+    TokenRevoked,
+    #[error("the token has expired")]
+    TokenExpired,
+    #[error("the token was removed after two weeks without use")]
+    TokenUnused,
+    #[error("the token lacks the scope \"Connect a leaf\"")]
+    TokenScope,
+    #[error("the token's user was deactivated or deleted")]
+    UserInactive,
+    #[error("this leaf was disconnected from the cluster")]
+    Disconnected,
+}
+
+impl Problem {
+    #[must_use]
+    pub fn code(&self) -> &'static str {
+        self.describe().0
+    }
+
+    #[must_use]
+    pub fn remedy(&self) -> &'static str {
+        self.describe().1
+    }
+
+    fn describe(&self) -> (&'static str, &'static str) {
+        const NEW_TOKEN: &str =
+            "run `knot leaf connect URL` or set a new `token` in [server.origin], then restart the leaf";
+        const UPGRADE: &str = "run the same version of knot as the cluster";
+        match self {
+            Self::Unreachable(_) => ("unreachable", "check the network and `server` in [server.origin]"),
+            Self::Certificate(_) => ("certificate", "renew the certificate, or set `ca_file` in [server.origin.tls]"),
+            Self::NotKnot(_) => ("not_knot", "check `server` in [server.origin], or log in to the network's portal"),
+            Self::Proxy(_) => ("proxy", "check HTTPS_PROXY and NO_PROXY"),
+            Self::Disabled => ("disabled", "ask an administrator to set `allow_leaf_nodes = true` in [server.cluster]"),
+            Self::Busy => ("busy", "wait, or stop the leaves that you do not need"),
+            Self::Version => ("version", UPGRADE),
+            Self::OtherCluster => ("other_cluster", "check `server` in [server.origin]"),
+            Self::Protocol(_) => ("protocol", UPGRADE),
+            Self::Storage(_) => ("storage", "check this machine's disk and the log"),
+            Self::TokenUnknown => ("token_unknown", NEW_TOKEN),
+            Self::TokenRevoked => ("token_revoked", NEW_TOKEN),
+            Self::TokenExpired => ("token_expired", NEW_TOKEN),
+            Self::TokenUnused => ("token_unused", NEW_TOKEN),
+            Self::TokenScope => ("token_scope", NEW_TOKEN),
+            Self::UserInactive => ("user_inactive", "ask an administrator to activate the user"),
+            Self::Disconnected => ("disconnected", NEW_TOKEN),
+        }
+    }
+}
+
+impl From<NoAccess> for Problem {
+    fn from(why: NoAccess) -> Self {
+        match why {
+            NoAccess::Unknown => Self::TokenUnknown,
+            NoAccess::Revoked => Self::TokenRevoked,
+            NoAccess::Expired => Self::TokenExpired,
+            NoAccess::Unused => Self::TokenUnused,
+            NoAccess::Scope => Self::TokenScope,
+            NoAccess::Inactive => Self::UserInactive,
+        }
+    }
+}
+
+impl From<AccountError> for Problem {
+    fn from(error: AccountError) -> Self {
+        Self::Storage(error.to_string())
+    }
+}
+
+impl From<Stopped> for Problem {
+    fn from(stopped: Stopped) -> Self {
+        Self::Unreachable(stopped.to_string())
+    }
+}
+
+/// A leaf's edits of one document that the cluster did not accept.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RefusedChange {
+    pub number: u64,
+    pub collection: String,
+    pub key: String,
+    pub reason: String,
+    pub at: i64,
+    /// A merge patch of the edited fields; null for a delete.
+    pub value: Option<Value>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Login {
+    pub user: String,
+    pub password_mark: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum LoginError {
+    #[error("the cluster is unreachable")]
+    Offline,
+    #[error("wrong name or password")]
+    WrongPassword,
+    #[error("too many failed logins")]
+    TooManyTries { wait_s: u64 },
+}

@@ -1,0 +1,274 @@
+//! The leaf's end: connects, fails over and signs out.
+
+mod connection;
+mod documents;
+mod mirror;
+mod session;
+mod store;
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use knot_engine::Random;
+use knot_node::handle::Stopped;
+use tokio::sync::{Mutex, Notify, mpsc, oneshot, watch};
+use tokio::time::{Instant, sleep, timeout};
+
+pub use self::connection::Dial;
+use self::connection::{Connection, Ended};
+use self::session::{LoginRequest, Session};
+use self::store::Store;
+use super::roster::{LeafSpace, Report};
+use super::selection::Selection;
+use super::status::{Login, LoginError, Problem, RefusedChange, Status};
+use crate::accounts::{AccountError, Accounts, Secret};
+
+const BACKOFF_MIN_MS: u64 = 500;
+const BACKOFF_MAX_MS: u64 = 30_000;
+/// Spreads the reconnects of a server's leaves.
+const BACKOFF_A_LEAF_MS: u64 = 10;
+const LOGINS_MAX: usize = 16;
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
+const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
+/// A longer step of the wall clock means that the machine slept.
+const SLEEP_MS: i64 = 20_000;
+/// A session that lasted this long resets the backoff, as does a complete sync.
+const STABLE: Duration = Duration::from_secs(30);
+
+/// The settings of `[server.origin]`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Origin {
+    pub server: String,
+    pub token: Secret,
+    pub collections: Selection,
+}
+
+/// Keeps a leaf in sync with its cluster.
+pub struct Uplink {
+    origin: Origin,
+    dial: Dial,
+    store: Store,
+    report: watch::Sender<Report>,
+    is_ready: watch::Sender<bool>,
+    logins: mpsc::Sender<LoginRequest>,
+    /// Held while connected, and by [`Uplink::disconnect`].
+    turn: Mutex<mpsc::Receiver<LoginRequest>>,
+    interrupt: Notify,
+    retry: Notify,
+}
+
+/// Tests an address and a token. Returns the user's name.
+pub async fn check(dial: &Dial, server: &str, token: &Secret) -> Result<String, Problem> {
+    let opened = Connection::open(dial, server, token, [0; 32], Selection::default()).await;
+    opened.map(|connection| connection.grant.username).map_err(|ended| ended.problem)
+}
+
+impl Uplink {
+    #[must_use]
+    pub fn new(accounts: Arc<Accounts>, origin: Origin, dial: Dial, report: Report) -> Arc<Self> {
+        let (logins, requests) = mpsc::channel(LOGINS_MAX);
+        Arc::new(Self {
+            store: Store::new(accounts, origin.collections.clone(), origin.server.clone()),
+            origin,
+            dial,
+            report: watch::Sender::new(report),
+            is_ready: watch::Sender::default(),
+            logins,
+            turn: Mutex::new(requests),
+            interrupt: Notify::new(),
+            retry: Notify::new(),
+        })
+    }
+
+    /// Spawn it once.
+    pub async fn run(self: Arc<Self>) {
+        let loaded = self.store.load(&self.origin.server, &self.origin.token.digest()).await;
+        self.is_ready.send_replace(true);
+        if let Err(error) = loaded {
+            return self.note_problem(error.into());
+        }
+        tokio::select! {
+            biased;
+            _ = self.store.follow_edits() => {}
+            _ = self.store.erase_removed() => {}
+            () = Box::pin(self.stay_connected()) => {}
+        }
+    }
+
+    /// Waits until the status reflects the stored state.
+    pub async fn ready(&self) {
+        let _ = self.is_ready.subscribe().wait_for(|is_ready| *is_ready).await;
+    }
+
+    pub fn status(&self) -> Status {
+        self.store.status.borrow().clone()
+    }
+
+    pub fn watch(&self) -> watch::Receiver<Status> {
+        self.store.status.subscribe()
+    }
+
+    pub fn set_spaces(&self, spaces: Vec<LeafSpace>) {
+        self.report.send_if_modified(|report| std::mem::replace(&mut report.spaces, spaces) != report.spaces);
+    }
+
+    pub fn retry_now(&self) {
+        self.retry.notify_one();
+    }
+
+    /// Asks the cluster to verify the password of the token's user.
+    pub async fn login(&self, name: &str, password: &Secret) -> Result<Login, LoginError> {
+        let ask = async {
+            let is_online =
+                self.watch().wait_for(|status| status.online || status.problem.is_some()).await.ok()?.online;
+            if !is_online {
+                self.retry_now();
+                return None;
+            }
+            let (answer, answered) = oneshot::channel();
+            self.logins.send(LoginRequest { name: name.to_owned(), password: password.clone(), answer }).await.ok()?;
+            answered.await.ok()
+        };
+        timeout(LOGIN_TIMEOUT, ask).await.ok().flatten().unwrap_or(Err(LoginError::Offline))
+    }
+
+    /// Lists entries numbered above `after`.
+    pub async fn refused(&self, after: u64, limit: usize) -> Result<Vec<RefusedChange>, AccountError> {
+        self.store.refused(after, limit).await
+    }
+
+    pub async fn dismiss(&self, number: u64) -> Result<bool, AccountError> {
+        self.ready().await;
+        self.store.dismiss(number).await
+    }
+
+    /// Removes the cluster's data and signs out until the token changes. Unsent changes become refused changes.
+    pub async fn disconnect(&self) -> Result<(), AccountError> {
+        self.ready().await;
+        let (_turn, ()) = tokio::join!(biased; self.turn.lock(), async { self.interrupt.notify_waiters() });
+        self.sign_out(Problem::Disconnected).await
+    }
+
+    async fn stay_connected(&self) {
+        let mut random = Random::new(blake3::hash(self.store.accounts.fresh_id().as_bytes()).as_bytes(), "uplink");
+        let mut backoff_ms = BACKOFF_MIN_MS;
+        loop {
+            let interrupted = self.interrupt.notified();
+            let mut logins = self.turn.lock().await;
+            let leaves = tokio::select! {
+                biased;
+                () = interrupted => Some(0),
+                () = self.woken() => Some(0),
+                leaves = Box::pin(self.try_servers(&mut logins, &mut random)) => leaves.unwrap_or_else(|error| {
+                    self.note_problem(error.into());
+                    None
+                }),
+            };
+            self.store.note_offline().await;
+            while logins.try_recv().is_ok() {}
+            drop(logins);
+            let spread = |leaves| BACKOFF_MIN_MS + BACKOFF_A_LEAF_MS * u64::from(leaves);
+            backoff_ms = leaves.map_or(backoff_ms * 3 / 2, spread).min(BACKOFF_MAX_MS);
+            tokio::select! {
+                biased;
+                () = self.retry.notified() => {}
+                () = self.woken() => backoff_ms = BACKOFF_MIN_MS,
+                () = sleep(Duration::from_millis(random.below(backoff_ms))) => {}
+            }
+        }
+    }
+
+    /// After a working session, returns the number of leaves on its server.
+    async fn try_servers(
+        &self,
+        logins: &mut mpsc::Receiver<LoginRequest>,
+        random: &mut Random,
+    ) -> Result<Option<u32>, AccountError> {
+        let (saved, Origin { server: first, token, collections }) = (self.store.saved(), &self.origin);
+        let is_known_token = saved.token == token.digest();
+        if let Some(why) = saved.signed_out.filter(|_| is_known_token) {
+            self.sign_out(why.clone()).await?;
+            // A lagging server might still accept the token.
+            if matches!(why, Problem::TokenRevoked | Problem::Disconnected) {
+                return Ok(None);
+            }
+        }
+        let mut servers = saved.servers;
+        servers.retain(|url| url != first && (url.starts_with("https://") || first.starts_with("http://")));
+        random.shuffle(&mut servers);
+        let public = self.store.handle().look(|engine, _| engine.identity().public).await?;
+        for server in std::iter::once(first).chain(&servers) {
+            let (ended, leaves) = match Connection::open(&self.dial, server, token, public, collections.clone()).await {
+                Ok(connection) => self.run_session(connection, server, logins).await?,
+                Err(ended) => (ended, None),
+            };
+            let saved = self.store.saved();
+            let is_known_token = saved.token == token.digest();
+            let is_foreign = ended.problem == Problem::TokenUnknown && is_known_token && ended.cluster != saved.cluster;
+            if ended.signs_out && is_known_token && !is_foreign {
+                return self.sign_out(ended.problem).await.map(|()| None);
+            }
+            if (server == first || self.status().online) && !self.status().signed_out {
+                self.note_problem(if is_foreign { Problem::OtherCluster } else { ended.problem });
+            }
+            self.store.note_offline().await;
+            if leaves.is_some() {
+                return Ok(leaves);
+            }
+        }
+        Ok(None)
+    }
+
+    async fn run_session(
+        &self,
+        connection: Connection,
+        server: &str,
+        logins: &mut mpsc::Receiver<LoginRequest>,
+    ) -> Result<(Ended, Option<u32>), AccountError> {
+        if self.store.saved().user.is_some_and(|user| user != connection.grant.user) {
+            mirror::clear(&self.store).await?;
+            self.store.hold(Selection::default(), Some("the leaf now belongs to another user")).await?;
+        }
+        let (token, origin) = (self.origin.token.digest(), self.origin.server.clone());
+        self.store.save(|saved| (saved.token, saved.origin, saved.signed_out) = (token, origin, None)).await?;
+        let (began, mut session) = (Instant::now(), Session::new(&self.store, connection).await?);
+        let Err(ended) = Box::pin(session.run(server, self.report.subscribe(), logins)).await;
+        Ok((ended, (session.has_synced || began.elapsed() > STABLE).then_some(session.leaves)))
+    }
+
+    /// Idempotent, so that the next attempt completes it after a crash.
+    async fn sign_out(&self, why: Problem) -> Result<(), AccountError> {
+        let is_final = matches!(why, Problem::TokenRevoked | Problem::UserInactive | Problem::Disconnected);
+        let token = self.origin.token.digest();
+        self.store.save(|saved| (saved.token, saved.signed_out) = (token, Some(why.clone()))).await?;
+        self.store.note_offline().await;
+        self.store.update(|status| (status.signed_out, status.user, status.password_mark) = (true, None, None));
+        self.note_problem(why.clone());
+        mirror::clear(&self.store).await?;
+        self.store.hold(Selection::default(), is_final.then(|| why.to_string()).as_deref()).await
+    }
+
+    fn note_problem(&self, problem: Problem) {
+        if self.status().problem.as_ref() != Some(&problem) && problem != Stopped.into() {
+            tracing::warn!("this leaf is offline: {problem}; {}", problem.remedy());
+        }
+        self.store.update(|status| status.problem = Some(problem));
+    }
+
+    async fn woken(&self) {
+        loop {
+            let before = self.store.accounts.now();
+            sleep(CLOCK_INTERVAL).await;
+            if self.store.accounts.now().saturating_sub(before) > SLEEP_MS {
+                return;
+            }
+        }
+    }
+}
+
+impl fmt::Debug for Uplink {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Uplink").field("origin", &self.origin).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,260 @@
+//! Syncs documents in batches: pull what the leaf lacks, then push what the server's heads do not cover.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use knot_engine::documents::{AutomergeDocument, Document, DocumentId, Edit};
+use knot_engine::transfer::{Export, Holding, StoredDocument, Transfer};
+use knot_engine::{ChangeHash, EditRequest, EtagMatch, NodeId, Precondition, Query};
+use knot_node::handle::ServerEngine;
+use knot_node::storage::Storage;
+use tokio::time::Instant;
+
+use super::connection::{Connection, Ended, unexpected};
+use super::store::{DELETED, Store, UNREADABLE};
+use crate::leaves::wire::{BATCH_MAX, Pull, Pulled, Pushed, Request, Response, WINDOW_BYTES, bytes_of};
+
+const RETRY_MIN: Duration = Duration::from_millis(500);
+const RETRY_MAX: Duration = Duration::from_secs(15);
+/// If a server with the data of all members lacks changes for this long, the cluster has lost them.
+const LOST_AFTER: Duration = Duration::from_secs(30);
+
+/// The documents that may differ. Each is queued at most once.
+pub(super) struct Backlog<'a> {
+    store: &'a Store,
+    node: NodeId,
+    queue: VecDeque<DocumentId>,
+    queued: BTreeSet<DocumentId>,
+    resume: BTreeMap<DocumentId, u32>,
+    lacking_since: BTreeMap<DocumentId, Instant>,
+    deferred: BTreeSet<DocumentId>,
+    pub(super) retry_at: Option<Instant>,
+    backoff: Duration,
+}
+
+/// Documents that the leaf has pulled completely, with the server's heads.
+type Current = Vec<(DocumentId, Vec<ChangeHash>)>;
+
+impl<'a> Backlog<'a> {
+    pub(super) fn new(store: &'a Store, node: NodeId) -> Self {
+        Self {
+            store,
+            node,
+            queue: VecDeque::new(),
+            queued: BTreeSet::new(),
+            resume: BTreeMap::new(),
+            lacking_since: BTreeMap::new(),
+            deferred: BTreeSet::new(),
+            retry_at: None,
+            backoff: RETRY_MIN,
+        }
+    }
+
+    pub(super) fn add(&mut self, id: DocumentId) {
+        if self.store.selection.contains(&id) && self.queued.insert(id.clone()) {
+            self.queue.push_back(id);
+        }
+    }
+
+    pub(super) fn defer(&mut self, id: DocumentId) {
+        self.deferred.insert(id);
+        self.retry_at.get_or_insert(Instant::now() + self.backoff);
+    }
+
+    /// Returns false if no document is due.
+    pub(super) async fn advance(&mut self, connection: &mut Connection) -> Result<bool, Ended> {
+        if self.retry_at.take_if(|at| *at <= Instant::now()).is_some() {
+            self.backoff = RETRY_MAX.min(self.backoff * 2);
+            std::mem::take(&mut self.deferred).into_iter().for_each(|id| self.add(id));
+        }
+        if self.queue.is_empty() {
+            if self.deferred.is_empty() {
+                (self.retry_at, self.backoff) = (None, RETRY_MIN);
+            }
+            return Ok(false);
+        }
+        let batch: Vec<DocumentId> = self.queue.drain(..self.queue.len().min(BATCH_MAX)).collect();
+        for id in &batch {
+            self.queued.remove(id);
+            self.deferred.remove(id);
+        }
+        if connection.grant.may_read {
+            let (current, is_complete) = self.pull(connection, batch).await?;
+            self.push(connection, current, is_complete).await?;
+        } else {
+            self.resume.clear();
+            for stored in self.store.stored(batch).await? {
+                if stored.unsent.is_some() {
+                    self.store.discard(&stored.id, UNREADABLE, false).await?;
+                }
+            }
+        }
+        Ok(true)
+    }
+
+    async fn pull(&mut self, connection: &mut Connection, batch: Vec<DocumentId>) -> Result<(Current, bool), Ended> {
+        let (store, node, stored) = (self.store, self.node, self.store.stored(batch).await?);
+        let describe = move |storage: &dyn Storage| -> Vec<_> {
+            let scan = |query: &Query| Some(storage.scan(query).ok()?.entries);
+            stored.into_iter().map(|stored| (stored.holding::<AutomergeDocument>(&scan, node), stored)).collect()
+        };
+        let (mut pulls, mut asked) = (Vec::new(), Vec::new());
+        for (holding, stored) in store.handle().with_storage(describe).await? {
+            let Some(holding) = holding else {
+                // The read makes the engine salvage a damaged log.
+                store.handle().read(stored.id.clone(), false).await?.ok();
+                self.defer(stored.id);
+                continue;
+            };
+            pulls.push(Pull { id: stored.id.clone(), holding, resume: self.resume.get(&stored.id).copied() });
+            asked.push(stored);
+        }
+        let Response::Pulled { documents, is_complete } = connection.ask(&Request::Pull(pulls)).await? else {
+            return Err(unexpected());
+        };
+        asked.drain(documents.len().min(asked.len())..).for_each(|stored| self.add(stored.id));
+        let (mut imports, mut imported, mut purged) = (Vec::new(), Vec::new(), Vec::new());
+        for (stored, pulled) in asked.into_iter().zip(documents) {
+            self.resume.remove(&stored.id);
+            match pulled {
+                Pulled::Changes { heads, export } => {
+                    imports.push(store.handle().transfer(stored.id.clone(), Transfer::FromCluster(export.changes)));
+                    imported.push((stored.id, heads, export.next));
+                }
+                Pulled::Purged { with_latest_actor } => purged.push((stored, with_latest_actor)),
+                Pulled::Retry => self.defer(stored.id),
+            }
+        }
+        let mut current = Vec::new();
+        for ((id, heads, next), is_stored) in imported.into_iter().zip(try_join_all(imports).await?) {
+            match next {
+                _ if !is_stored => self.on_failed_import(id, is_complete).await?,
+                Some(next) => {
+                    // First in line, because the engine reassembles only a few bases at once.
+                    self.resume.insert(id.clone(), next);
+                    self.queued.insert(id.clone());
+                    self.queue.push_front(id);
+                }
+                None => current.push((id, heads)),
+            }
+        }
+        for (stored, with_latest_actor) in purged {
+            self.on_purged(stored, with_latest_actor).await?;
+        }
+        Ok((current, is_complete))
+    }
+
+    /// A cluster that was restored from a backup may never accept the leaf's base.
+    async fn on_failed_import(&mut self, id: DocumentId, is_complete: bool) -> Result<(), Ended> {
+        let is_full = self.store.handle().look(|engine, _| engine.is_disk_full()).await?;
+        self.on_lacking(id, is_complete && !is_full, false).await
+    }
+
+    /// Only a new document under the purged name is written again.
+    async fn on_purged(&mut self, stored: StoredDocument, with_latest_actor: bool) -> Result<(), Ended> {
+        let (handle, id) = (self.store.handle(), stored.id);
+        let is_new = match stored.unsent.filter(|_| !with_latest_actor) {
+            Some(unsent) => handle.version(id.clone(), unsent.before).await?.is_ok_and(|before| before.deleted),
+            None => false,
+        };
+        if let Some(entry) = self.store.discard(&id, DELETED, false).await? {
+            let is_settled = match entry.value {
+                Some(value) if is_new => {
+                    let precondition = Precondition { if_none_match: Some(EtagMatch::Any), ..Precondition::default() };
+                    handle
+                        .edit(EditRequest { precondition, ..EditRequest::new(id.clone(), Edit::Put(value)) })
+                        .await?
+                        .is_ok()
+                }
+                value => value.is_none(),
+            };
+            if is_settled {
+                self.store.dismiss(entry.number).await?;
+            }
+        }
+        self.defer(id);
+        Ok(())
+    }
+
+    async fn push(&mut self, connection: &mut Connection, current: Current, is_complete: bool) -> Result<(), Ended> {
+        let (store, node) = (self.store, Some(self.node));
+        let is_own = |chunk: &Bytes| AutomergeDocument::reread(chunk).is_ok_and(|header| header.actor.node() == node);
+        let (mut confirmed, mut pushes, mut sent) = (Vec::new(), Vec::new(), Vec::new());
+        for (stored, export) in self.export(current).await? {
+            let Some(Export { changes, next, .. }) = export else {
+                self.defer(stored.id);
+                continue;
+            };
+            if !changes.iter().all(is_own) {
+                self.on_lacking(stored.id, is_complete, changes.iter().any(is_own)).await?;
+                continue;
+            }
+            self.lacking_since.remove(&stored.id);
+            if changes.is_empty() {
+                confirmed.push(stored);
+            } else {
+                let total = next.is_none().then_some(changes.len());
+                pushes.push((stored.id.clone(), changes));
+                sent.push((stored, total));
+            }
+        }
+        if !pushes.is_empty() {
+            let Response::Pushed(verdicts) = connection.ask(&Request::Push(pushes)).await? else {
+                return Err(unexpected());
+            };
+            let mut verdicts = verdicts.into_iter();
+            for (stored, total) in sent {
+                match verdicts.next() {
+                    Some(Pushed::Stored(count)) if Some(count) == total => confirmed.push(stored),
+                    Some(Pushed::Stored(_)) | None => self.add(stored.id),
+                    Some(Pushed::Retry) => self.defer(stored.id),
+                    Some(Pushed::Refused(reason)) => {
+                        // Edits from before the server became a leaf are not counted as unsent.
+                        let unsent = stored.unsent.map_or(0, |unsent| unsent.changes as usize);
+                        store.discard(&stored.id, &reason, unsent < total.unwrap_or(1)).await?;
+                        self.add(stored.id);
+                    }
+                }
+            }
+        }
+        Ok(store.handle().look(move |engine, _| confirmed.iter().for_each(|stored| engine.confirm(stored))).await?)
+    }
+
+    /// Requeues the documents that do not fit the window.
+    async fn export(&mut self, current: Current) -> Result<Vec<(StoredDocument, Option<Export>)>, Ended> {
+        let ids: Vec<DocumentId> = current.iter().map(|(id, _)| id.clone()).collect();
+        let look = move |engine: &mut ServerEngine, now| -> Vec<_> {
+            engine.place(&current.iter().map(|(id, _)| id.clone()).collect(), now);
+            current.into_iter().map(|(id, heads)| (engine.stored(&id), Holding::at(heads))).collect()
+        };
+        let current = self.store.handle().look(look).await?;
+        let export = move |storage: &dyn Storage| -> Vec<_> {
+            let (mut bytes, scan) = (0, |query: &Query| Some(storage.scan(query).ok()?.entries));
+            let export = |(stored, theirs): (StoredDocument, Holding)| {
+                let room = WINDOW_BYTES.checked_sub(bytes).filter(|room| *room > 0)?;
+                let export = stored.export::<AutomergeDocument>(&scan, &theirs, room);
+                bytes += export.as_ref().map_or(0, |export| bytes_of(&export.changes));
+                Some((stored, export))
+            };
+            current.into_iter().map_while(export).collect()
+        };
+        let exports = self.store.handle().with_storage(export).await?;
+        ids.into_iter().skip(exports.len()).for_each(|id| self.add(id));
+        Ok(exports)
+    }
+
+    /// The server lacks changes of other authors, which a leaf may not send. Usually its peers deliver them.
+    async fn on_lacking(&mut self, id: DocumentId, is_complete: bool, has_own: bool) -> Result<(), Ended> {
+        let since = self.lacking_since.remove(&id).filter(|_| is_complete).unwrap_or_else(Instant::now);
+        if since.elapsed() >= LOST_AFTER {
+            self.store.discard(&id, "the cluster has lost the changes that this edit builds on", has_own).await?;
+            self.add(id);
+        } else {
+            self.lacking_since.insert(id.clone(), since);
+            self.defer(id);
+        }
+        Ok(())
+    }
+}

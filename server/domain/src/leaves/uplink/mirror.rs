@@ -1,0 +1,71 @@
+//! The leaf's copies of system records. Records without a digest are local, and stay.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::future::try_join_all;
+use knot_engine::EditRequest;
+use knot_engine::documents::{DocumentId, Edit, Scope};
+use knot_node::handle::ServerEngine;
+use serde_json::{Map, Value};
+
+use super::connection::{Connection, Ended, unexpected};
+use super::store::Store;
+use crate::accounts::AccountError;
+use crate::leaves::link::malformed;
+use crate::leaves::selection::MIRRORED;
+use crate::leaves::wire::{BATCH_MAX, Record, Request, Response};
+
+const DIGEST: &str = "cluster_digest";
+
+pub(super) struct Mirror(BTreeMap<DocumentId, u64>);
+
+impl Mirror {
+    pub(super) async fn load(store: &Store) -> Result<Self, AccountError> {
+        let mut digests = BTreeMap::new();
+        for collection in MIRRORED {
+            let mut after = Some(String::new());
+            while let Some(key) = after.take() {
+                let list = move |engine: &mut ServerEngine, _| {
+                    engine.list(&Scope::Global, collection, "", Some(&key), BATCH_MAX)
+                };
+                for summary in store.handle().look(list).await? {
+                    after = Some(summary.id.key().to_owned());
+                    let value = store.accounts.read_in(Scope::Global, collection, summary.id.key()).await?;
+                    let digest = value.and_then(|value| value[DIGEST].as_str()?.parse().ok());
+                    digests.extend(digest.map(|digest: u64| (summary.id, digest)));
+                }
+            }
+        }
+        Ok(Self(digests))
+    }
+
+    pub(super) async fn sync(&mut self, store: &Store, connection: &mut Connection) -> Result<(), Ended> {
+        let mut is_due = self.0.values().copied().fold(0, u64::wrapping_add) != connection.grant.records;
+        while is_due {
+            let response = connection.ask(&Request::Records(self.0.values().copied().collect())).await?;
+            let Response::Records { missing, stale, has_more } = response else { return Err(unexpected()) };
+            is_due = has_more && !missing.is_empty();
+            self.0.extend(try_join_all(missing.into_iter().map(|record| write(store, record))).await?);
+            let stale = BTreeSet::from_iter(stale);
+            let stale = self.0.extract_if(.., |_, digest| stale.contains(digest)).map(|(id, _)| id).collect();
+            store.remove(stale, None).await?;
+        }
+        Ok(store.accounts.caught_up().await?)
+    }
+}
+
+pub(super) async fn clear(store: &Store) -> Result<(), AccountError> {
+    store.remove(Mirror::load(store).await?.0.into_keys().collect(), None).await?;
+    Ok(store.accounts.caught_up().await?)
+}
+
+async fn write(store: &Store, record: Record) -> Result<(DocumentId, u64), Ended> {
+    if !MIRRORED.contains(&record.collection.as_str()) {
+        return Err(unexpected());
+    }
+    let id = DocumentId::new(Scope::Global, &record.collection, &record.key).map_err(malformed)?;
+    let mut fields: Map<String, Value> = serde_json::from_str(&record.json).map_err(malformed)?;
+    fields.insert(DIGEST.to_owned(), record.digest.to_string().into());
+    store.handle().edit(EditRequest::new(id.clone(), Edit::Put(fields.into()))).await?.map_err(AccountError::from)?;
+    Ok((id, record.digest))
+}

@@ -1,0 +1,246 @@
+//! The leaf's session loop. Each turn does a bounded step of every task, so a long transfer delays no revocation.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use knot_engine::Summary;
+use knot_engine::documents::DocumentId;
+use knot_node::handle::ServerEngine;
+use tokio::sync::broadcast::error::TryRecvError;
+use tokio::sync::{broadcast, mpsc, oneshot, watch};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::connection::{Connection, Ended, unexpected};
+use super::documents::Backlog;
+use super::mirror::Mirror;
+use super::store::{Store, UNREADABLE};
+use crate::accounts::{AccountError, Secret};
+use crate::leaves::catalog::{Bucket, Catalog, fingerprint};
+use crate::leaves::link::HEARTBEAT;
+use crate::leaves::roster::Report;
+use crate::leaves::selection::Selection;
+use crate::leaves::status::{Login, LoginError};
+use crate::leaves::wire::{BATCH_MAX, Credential, Request, Response};
+
+/// After a crash, the stored last contact is at most this old.
+const CONTACT_MS: u64 = 60_000;
+/// Finds differences that no announcement reports, such as local damage.
+const COMPARE_INTERVAL: Duration = Duration::from_secs(600);
+const EDITED_MAX: usize = 8_192;
+const FORBIDDEN_PAUSE: Duration = Duration::from_millis(250);
+
+pub(super) struct LoginRequest {
+    pub(super) name: String,
+    pub(super) password: Secret,
+    pub(super) answer: oneshot::Sender<Result<Login, LoginError>>,
+}
+
+pub(super) struct Session<'a> {
+    store: &'a Store,
+    connection: Connection,
+    mirror: Mirror,
+    backlog: Backlog<'a>,
+    edits: broadcast::Receiver<Summary>,
+    /// Local updates to check for unsent changes. `None` checks all documents.
+    edited: Option<Vec<DocumentId>>,
+    comparison: Option<(Catalog, Vec<Bucket>)>,
+    compare_at: Instant,
+    ping_at: Instant,
+    pub(super) has_synced: bool,
+    pub(super) leaves: u32,
+}
+
+impl<'a> Session<'a> {
+    pub(super) async fn new(store: &'a Store, connection: Connection) -> Result<Self, AccountError> {
+        let node = store.handle().look(|engine, _| engine.me().record.node).await?;
+        Ok(Self {
+            store,
+            connection,
+            mirror: Mirror::load(store).await?,
+            backlog: Backlog::new(store, node),
+            edits: store.handle().subscribe(),
+            edited: None,
+            comparison: None,
+            compare_at: Instant::now(),
+            ping_at: Instant::now(),
+            has_synced: false,
+            leaves: 0,
+        })
+    }
+
+    pub(super) async fn run(
+        &mut self,
+        server: &str,
+        mut reports: watch::Receiver<Report>,
+        logins: &mut mpsc::Receiver<LoginRequest>,
+    ) -> Result<Infallible, Ended> {
+        self.report(&mut reports).await?;
+        self.apply_grant().await?;
+        tracing::info!(server, user = self.connection.grant.username, "this leaf is online");
+        self.store.update(|status| {
+            (status.online, status.offline_since, status.problem) = (true, None, None);
+            server.clone_into(&mut status.server);
+        });
+        loop {
+            let is_busy = self.step().await?;
+            let wake_at = self.backlog.retry_at.map_or(self.ping_at, |at| at.min(self.ping_at));
+            tokio::select! {
+                biased;
+                Some(login) = logins.recv() => self.login(login).await?,
+                Ok(()) = reports.changed() => self.report(&mut reports).await?,
+                received = self.connection.receive() => if received?.is_some() {
+                    return Err(unexpected());
+                },
+                () = std::future::ready(()), if is_busy => {}
+                edit = self.edits.recv() => self.note_edit(edit.ok()),
+                () = sleep_until(wake_at) => {}
+            }
+        }
+    }
+
+    /// Returns whether more work may be due.
+    async fn step(&mut self) -> Result<bool, Ended> {
+        if self.connection.is_grant_new {
+            self.apply_grant().await?;
+        }
+        self.collect().await?;
+        // Documents must not arrive under a grant that is not stored yet.
+        let mut has_worked = self.connection.is_grant_new || self.compare().await?;
+        has_worked |= self.connection.is_grant_new || self.backlog.advance(&mut self.connection).await?;
+        if self.connection.owes_request || self.ping_at <= Instant::now() {
+            self.ping(&Request::Ping).await?;
+        }
+        if !has_worked {
+            for id in self.store.refuse_unplaced(|_| None).await? {
+                self.backlog.defer(id);
+            }
+        }
+        self.store.count_waiting().await?;
+        let Connection { link, is_grant_new, changed, must_compare, .. } = &mut self.connection;
+        let is_busy = has_worked || *is_grant_new || *must_compare || !changed.is_empty();
+        self.has_synced |= !is_busy;
+        self.store.update(|status| {
+            status.synced = !is_busy && self.backlog.retry_at.is_none() && status.waiting == 0;
+            status.bytes_sent += std::mem::take(&mut link.bytes_sent);
+            status.bytes_received += std::mem::take(&mut link.bytes_received);
+        });
+        Ok(is_busy)
+    }
+
+    async fn apply_grant(&mut self) -> Result<(), Ended> {
+        self.connection.is_grant_new = false;
+        let (store, grant) = (self.store, self.connection.grant.clone());
+        let (user, mark) = (Some(grant.user), Some(grant.password_mark));
+        store
+            .save(|saved| {
+                (saved.cluster, saved.user, saved.password_mark) = (Some(grant.cluster), user.clone(), mark.clone())
+            })
+            .await?;
+        store.attribute_edits().await?;
+        if grant.may_read {
+            store.hold(Selection::clone(&store.selection), Some("the collection is no longer selected")).await?;
+        } else {
+            store.hold(Selection::default(), Some(UNREADABLE)).await?;
+        }
+        self.mirror.sync(store, &mut self.connection).await?;
+        store.update(|status| (status.signed_out, status.user, status.password_mark) = (false, user, mark));
+        Ok(())
+    }
+
+    fn note_edit(&mut self, edit: Option<Summary>) {
+        match (edit, &mut self.edited) {
+            (Some(summary), Some(edited)) if edited.len() < EDITED_MAX => edited.push(summary.id),
+            _ => self.edited = None,
+        }
+    }
+
+    /// Queues local edits, and announced documents that differ.
+    async fn collect(&mut self) -> Result<(), Ended> {
+        for _ in 0..self.edits.len() {
+            match self.edits.try_recv() {
+                Err(TryRecvError::Empty | TryRecvError::Closed) => break,
+                edit => self.note_edit(edit.ok()),
+            }
+        }
+        let (edited, changed) = (self.edited.replace(Vec::new()), std::mem::take(&mut self.connection.changed));
+        let due = move |engine: &mut ServerEngine, _| {
+            let mut due = edited.unwrap_or_else(|| engine.unsent().keys().cloned().collect());
+            due.retain(|id| engine.unsent().contains_key(id));
+            let ours = |id: &DocumentId| engine.summary(id).map(|summary| fingerprint(summary.etag));
+            let is_due =
+                |(id, theirs): &(DocumentId, Option<u64>)| ours(id) != *theirs || engine.unsent().contains_key(id);
+            due.extend(changed.into_iter().filter(is_due).map(|(id, _)| id));
+            due
+        };
+        self.store.handle().look(due).await?.into_iter().for_each(|id| self.backlog.add(id));
+        Ok(())
+    }
+
+    /// Returns false if no comparison is running.
+    async fn compare(&mut self) -> Result<bool, Ended> {
+        let selection = &*self.store.selection;
+        if std::mem::take(&mut self.connection.must_compare) {
+            self.compare_at = Instant::now();
+        }
+        if self.comparison.is_none() && self.compare_at <= Instant::now() {
+            self.compare_at = Instant::now() + COMPARE_INTERVAL;
+            let mut catalog = Catalog::default();
+            let add = |summary: Summary| {
+                if selection.contains(&summary.id) {
+                    catalog.set(&summary.id, Some(fingerprint(summary.etag)));
+                }
+            };
+            self.store.for_each_document(add).await?;
+            self.comparison = Some((catalog, vec![Bucket::default()]));
+        }
+        let Some((catalog, mut buckets)) = self.comparison.take().filter(|_| self.connection.grant.may_read) else {
+            return Ok(false);
+        };
+        let mut asked = buckets.split_off(buckets.len().saturating_sub(BATCH_MAX));
+        let request =
+            Request::Compare(asked.iter().map(|bucket| (*bucket, catalog.is_empty(selection, *bucket))).collect());
+        let Response::Compared(answers) = self.connection.ask(&request).await? else { return Err(unexpected()) };
+        if answers.is_empty() {
+            sleep(FORBIDDEN_PAUSE).await;
+        }
+        buckets.extend(asked.drain(answers.len().min(asked.len())..));
+        for (bucket, theirs) in asked.into_iter().zip(answers) {
+            let (children, documents) = catalog.compare(selection, bucket, theirs);
+            buckets.extend(children);
+            documents.into_iter().for_each(|id| self.backlog.add(id));
+        }
+        self.comparison = (!buckets.is_empty()).then_some((catalog, buckets));
+        Ok(true)
+    }
+
+    async fn report(&mut self, reports: &mut watch::Receiver<Report>) -> Result<(), Ended> {
+        let report = reports.borrow_and_update().clone();
+        self.ping(&Request::Report(report)).await
+    }
+
+    async fn ping(&mut self, request: &Request) -> Result<(), Ended> {
+        let Response::Pong { leaves, servers } = self.connection.ask(request).await? else { return Err(unexpected()) };
+        (self.leaves, self.ping_at) = (leaves, Instant::now() + HEARTBEAT);
+        if let Some(servers) = servers {
+            self.store.update(|status| status.servers.clone_from(&servers));
+            self.store.save(|saved| saved.servers = servers).await?;
+        }
+        let now = self.store.accounts.now();
+        if self.store.saved().last_contact.is_none_or(|at| at.abs_diff(now) > CONTACT_MS) {
+            self.store.save(|saved| saved.last_contact = Some(now)).await.ok();
+        }
+        Ok(())
+    }
+
+    async fn login(&mut self, LoginRequest { name, password, answer }: LoginRequest) -> Result<(), Ended> {
+        let request = Request::Login { name, password: Credential(password.reveal().to_owned()) };
+        let Response::Login(outcome) = self.connection.ask(&request).await? else { return Err(unexpected()) };
+        if let Ok(login) = &outcome {
+            // The grant for a new password may still be on its way.
+            self.connection.grant.password_mark.clone_from(&login.password_mark);
+            self.apply_grant().await?;
+        }
+        let _ = answer.send(outcome);
+        Ok(())
+    }
+}

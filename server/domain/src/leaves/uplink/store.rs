@@ -1,0 +1,370 @@
+//! The uplink's durable state, and the removal of cluster data. Edits are listed as refused before they are removed.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use knot_engine::documents::{DocumentId, Editor, Scope};
+use knot_engine::transfer::{StoredDocument, Transfer};
+use knot_engine::{ClusterId, EditError, ReadError, Summary, Table, Unplaced, UnplacedReason, Write};
+use knot_node::handle::{Handle, ServerEngine, Stopped};
+use knot_node::storage::{Query, Storage, StorageError, for_each_row, read_meta};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tokio::sync::{Notify, watch};
+use tokio::time::sleep;
+
+use crate::accounts::{AccountError, Accounts};
+use crate::leaves::selection::Selection;
+use crate::leaves::status::{Problem, RefusedChange, Status};
+use crate::leaves::wire::{BATCH_MAX, WINDOW_BYTES};
+use crate::records::difference;
+
+pub(super) const DELETED: &str = "the document was deleted in the cluster";
+pub(super) const UNREADABLE: &str = "the user may not read this collection";
+
+const STATE: &[u8] = b"leaf/state";
+/// Present while the files may hold removed rows.
+const ERASE: &[u8] = b"leaf/erase";
+const REFUSED: &[u8] = b"leaf/refused/";
+const COUNT_PAUSE: Duration = Duration::from_millis(50);
+const ERASE_PAUSE: Duration = Duration::from_secs(5);
+/// A concurrent edit makes a removal fail.
+const REMOVAL_TRIES: usize = 16;
+const PAGE: usize = 1_024;
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Saved {
+    /// The configured server that `servers` belong to.
+    pub(super) origin: String,
+    pub(super) servers: Vec<String>,
+    pub(super) cluster: Option<ClusterId>,
+    /// A digest.
+    pub(super) token: String,
+    pub(super) user: Option<String>,
+    pub(super) password_mark: Option<String>,
+    pub(super) signed_out: Option<Problem>,
+    pub(super) last_contact: Option<i64>,
+    /// The collections that may contain cluster data.
+    held: Selection,
+    last_refused: u64,
+}
+
+pub(super) struct Store {
+    pub(super) accounts: Arc<Accounts>,
+    pub(super) selection: Arc<Selection>,
+    pub(super) status: watch::Sender<Status>,
+    saved: Mutex<Saved>,
+    dismissing: tokio::sync::Mutex<()>,
+    has_removed: Notify,
+}
+
+impl Store {
+    pub(super) fn new(accounts: Arc<Accounts>, selection: Selection, server: String) -> Self {
+        Self {
+            status: watch::Sender::new(Status { server, offline_since: Some(accounts.now()), ..Status::default() }),
+            accounts,
+            selection: Arc::new(selection),
+            saved: Mutex::default(),
+            dismissing: tokio::sync::Mutex::default(),
+            has_removed: Notify::new(),
+        }
+    }
+
+    pub(super) fn handle(&self) -> &Handle {
+        self.accounts.handle()
+    }
+
+    pub(super) async fn load(&self, origin: &str, token: &str) -> Result<(), AccountError> {
+        let read = |storage: &dyn Storage| {
+            let (mut count, mut last) = (0, 0);
+            for_each_row(storage, (Table::Meta, refused_key(0), refused_key(u64::MAX)), |key, _| {
+                (count, last) = (count + 1, key.last_chunk().copied().map_or(0, u64::from_be_bytes));
+                Ok::<_, StorageError>(())
+            })?;
+            Ok((read_meta(storage, STATE)?, read_meta(storage, ERASE)?, count, last))
+        };
+        let (state, erase, refused, last) = self.handle().with_storage(read).await?.map_err(failed)?;
+        let state = state.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
+        let mut saved: Saved = crate::records::read(&state);
+        saved.last_refused = saved.last_refused.max(last);
+        if saved.origin != origin {
+            saved.servers.clear();
+        }
+        if erase.is_some() {
+            self.has_removed.notify_one();
+        }
+        self.update(|status| {
+            status.signed_out = saved.signed_out.is_some() && saved.token == token;
+            status.user = saved.user.clone().filter(|_| saved.signed_out.is_none());
+            status.password_mark = saved.password_mark.clone().filter(|_| saved.signed_out.is_none());
+            status.offline_since = saved.last_contact.or(status.offline_since);
+            (status.servers, status.refused) = (saved.servers.clone(), refused);
+        });
+        *self.saved.lock().unwrap_or_else(PoisonError::into_inner) = saved;
+        self.attribute_edits().await?;
+        Ok(self.count_waiting().await?)
+    }
+
+    pub(super) async fn attribute_edits(&self) -> Result<(), Stopped> {
+        let editor = self.saved().user.as_deref().and_then(Editor::new);
+        self.handle().look(|engine, _| engine.become_leaf(editor)).await
+    }
+
+    pub(super) fn saved(&self) -> Saved {
+        self.saved.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Calls must not overlap.
+    pub(super) async fn save(&self, change: impl FnOnce(&mut Saved)) -> Result<(), AccountError> {
+        let mut saved = self.saved();
+        change(&mut saved);
+        if saved != self.saved() {
+            self.write(STATE.into(), Some(json!(saved))).await?;
+            *self.saved.lock().unwrap_or_else(PoisonError::into_inner) = saved;
+        }
+        Ok(())
+    }
+
+    pub(super) fn update(&self, change: impl FnOnce(&mut Status)) {
+        self.status.send_if_modified(|status| {
+            let before = status.clone();
+            change(status);
+            *status != before
+        });
+    }
+
+    pub(super) async fn note_offline(&self) {
+        if self.status.borrow().online {
+            let now = Some(self.accounts.now());
+            self.update(|status| (status.online, status.synced, status.offline_since) = (false, false, now));
+            self.save(|saved| saved.last_contact = now).await.ok();
+        }
+    }
+
+    pub(super) async fn follow_edits(&self) -> Result<(), Stopped> {
+        loop {
+            let mut changes = self.handle().subscribe();
+            self.count_waiting().await?;
+            sleep(COUNT_PAUSE).await;
+            let _ = changes.recv().await;
+        }
+    }
+
+    pub(super) async fn count_waiting(&self) -> Result<(), Stopped> {
+        let (selection, status) = (self.selection.clone(), self.status.clone());
+        let count = move |engine: &mut ServerEngine, now| {
+            let unsent = engine.unsent().iter().filter(|(id, _)| selection.contains(id));
+            let waiting = unsent.map(|(_, unsent)| u64::from(unsent.changes)).sum::<u64>()
+                + engine.history_status(now).unplaced as u64;
+            status.send_if_modified(|status| {
+                status.synced &= waiting == 0;
+                std::mem::replace(&mut status.waiting, waiting) != waiting
+            });
+        };
+        self.handle().look(count).await
+    }
+
+    pub(super) async fn erase_removed(&self) -> Result<(), Stopped> {
+        loop {
+            self.has_removed.notified().await;
+            match self.handle().with_storage(|storage| storage.erase_removed()).await? {
+                Ok(()) => drop(self.write(ERASE.into(), None).await),
+                Err(error) => tracing::warn!(%error, "cannot erase removed data; the next start retries"),
+            }
+            sleep(ERASE_PAUSE).await;
+        }
+    }
+
+    /// Includes tombstones.
+    pub(super) async fn for_each_document(&self, mut visit: impl FnMut(Summary)) -> Result<(), Stopped> {
+        let mut after = Some(0);
+        while let Some(sequence) = after {
+            let read = move |engine: &mut ServerEngine, _| {
+                let mut page = engine.changes_since(sequence, PAGE);
+                let next = page.get(PAGE - 1).map(|last| last.sequence);
+                page.retain(|summary| !summary.deleted || engine.heads(&summary.id).is_some());
+                (page, next)
+            };
+            let (page, next) = self.handle().look(read).await?;
+            page.into_iter().for_each(&mut visit);
+            after = next;
+        }
+        Ok(())
+    }
+
+    /// Removes the cluster's documents outside `kept`. Without a reason, documents with unsent changes stay.
+    pub(super) async fn hold(&self, kept: Selection, reason: Option<&str>) -> Result<(), AccountError> {
+        let held = self.saved().held;
+        if held == kept {
+            return Ok(());
+        }
+        let is_lost = |id: &DocumentId| held.contains(id) && !kept.contains(id);
+        let mut lost = Vec::new();
+        self.for_each_document(|summary| lost.extend(Some(summary.id).filter(is_lost))).await?;
+        self.remove(lost, reason).await?;
+        if reason.is_some() {
+            self.refuse_unplaced(|id| reason.filter(|_| is_lost(id))).await?;
+            self.save(|saved| saved.held = kept).await?;
+        }
+        Ok(self.count_waiting().await?)
+    }
+
+    /// Also erases the documents from the files.
+    pub(super) async fn remove(&self, ids: Vec<DocumentId>, reason: Option<&str>) -> Result<(), AccountError> {
+        let mut has_removed = false;
+        for batch in ids.chunks(BATCH_MAX) {
+            let mut batch = self.stored(batch.to_vec()).await?;
+            batch.retain(|stored| reason.is_some() || stored.unsent.is_none());
+            if !batch.is_empty() && !std::mem::replace(&mut has_removed, true) {
+                self.write(ERASE.into(), Some(Value::Null)).await?;
+            }
+            let (clean, edited): (Vec<_>, Vec<_>) = batch.into_iter().partition(|stored| stored.unsent.is_none());
+            let forgotten = try_join_all(clean.iter().map(|stored| self.forget(stored))).await?;
+            let rest = clean.into_iter().zip(forgotten).filter(|(_, is_done)| !is_done).map(|(stored, _)| stored);
+            for stored in rest.chain(edited).collect::<Vec<_>>() {
+                self.discard(&stored.id, reason.ok_or(EditError::Busy)?, false).await?;
+            }
+        }
+        if has_removed {
+            self.has_removed.notify_one();
+        }
+        Ok(())
+    }
+
+    /// Forgets a document and returns the entry for its edits. `is_whole` lists the whole value, even without unsent changes.
+    pub(super) async fn discard(
+        &self,
+        id: &DocumentId,
+        reason: &str,
+        is_whole: bool,
+    ) -> Result<Option<RefusedChange>, AccountError> {
+        for _ in 0..REMOVAL_TRIES {
+            let stored = self.stored(vec![id.clone()]).await?.swap_remove(0);
+            let mut entry = None;
+            if stored.etag().is_some() && (is_whole || stored.unsent.is_some()) {
+                entry = Some(self.refuse(id, reason, self.edits(&stored, is_whole).await?).await?);
+            }
+            if self.forget(&stored).await? {
+                return Ok(entry);
+            }
+            if let Some(entry) = entry {
+                self.dismiss(entry.number).await?;
+            }
+        }
+        Err(EditError::Busy.into())
+    }
+
+    pub(super) async fn stored(&self, ids: Vec<DocumentId>) -> Result<Vec<StoredDocument>, Stopped> {
+        self.handle().look(move |engine, _| ids.iter().map(|id| engine.stored(id)).collect()).await
+    }
+
+    async fn forget(&self, stored: &StoredDocument) -> Result<bool, Stopped> {
+        self.handle().transfer(stored.id.clone(), Transfer::Forget(stored.etag())).await
+    }
+
+    /// Omits the unchanged fields, which the user may have lost the right to read.
+    async fn edits(&self, stored: &StoredDocument, is_whole: bool) -> Result<Option<Value>, AccountError> {
+        let version = |heads| self.handle().version(stored.id.clone(), heads);
+        if let Some(unsent) = stored.unsent.as_ref().filter(|_| !is_whole)
+            && let Ok(after) = version(vec![unsent.last]).await?
+        {
+            let before = version(unsent.before.clone()).await?.ok().filter(|before| !before.deleted);
+            return Ok((!after.deleted).then(|| difference(before.as_ref().map(|before| &before.value), after.value)));
+        }
+        self.accounts.read_in(Scope::Global, stored.id.collection(), stored.id.key()).await
+    }
+
+    /// Lists the engine's unplaced edits as refused. Returns the documents of pending edits, for which `reason` has none.
+    pub(super) async fn refuse_unplaced<'a>(
+        &self,
+        reason: impl Fn(&DocumentId) -> Option<&'a str>,
+    ) -> Result<Vec<DocumentId>, AccountError> {
+        let (mut pending, mut after) = (Vec::new(), 0);
+        while let Some(entry) = self.handle().look(move |engine, _| engine.unplaced(after, 1).pop()).await? {
+            after = entry.number;
+            let why = match reason(&entry.document) {
+                Some(reason) => reason,
+                None if entry.reason == UnplacedReason::Deleted => DELETED,
+                None if entry.reason == UnplacedReason::Conflict => {
+                    "the cluster changed the same fields and has trimmed that history"
+                }
+                None => {
+                    pending.push(entry.document);
+                    continue;
+                }
+            };
+            self.refuse(&entry.document, why, unplaced_fields(&entry)).await?;
+            self.handle().look(move |engine, now| engine.dismiss(after, now)).await?;
+        }
+        Ok(pending)
+    }
+
+    async fn refuse(&self, id: &DocumentId, reason: &str, value: Option<Value>) -> Result<RefusedChange, AccountError> {
+        self.save(|saved| saved.last_refused += 1).await?;
+        let (collection, key, reason) = (id.collection().to_owned(), id.key().to_owned(), reason.to_owned());
+        let entry = RefusedChange {
+            number: self.saved().last_refused,
+            collection,
+            key,
+            reason,
+            at: self.accounts.now(),
+            value,
+        };
+        self.write(refused_key(entry.number), Some(json!(entry))).await?;
+        tracing::warn!(document = id.to_string(), reason = entry.reason, "a change is listed as refused");
+        self.update(|status| status.refused += 1);
+        Ok(entry)
+    }
+
+    pub(super) async fn refused(&self, after: u64, limit: usize) -> Result<Vec<RefusedChange>, AccountError> {
+        let mut entries: Vec<RefusedChange> = Vec::new();
+        while entries.len() < limit {
+            let start = refused_key(entries.last().map_or(after, |last| last.number).saturating_add(1));
+            let query = Query { table: Table::Meta, start, end: refused_key(u64::MAX), bytes_max: WINDOW_BYTES };
+            let scan = self.handle().with_storage(move |storage| storage.scan(&query)).await?.map_err(failed)?;
+            for (_, bytes) in scan.entries.iter().take(limit - entries.len()) {
+                entries.push(serde_json::from_slice(bytes).map_err(|_| ReadError::Unreadable)?);
+            }
+            if scan.complete {
+                break;
+            }
+        }
+        Ok(entries)
+    }
+
+    pub(super) async fn dismiss(&self, number: u64) -> Result<bool, AccountError> {
+        let _turn = self.dismissing.lock().await;
+        let exists = self.refused(number.saturating_sub(1), 1).await?.iter().any(|entry| entry.number == number);
+        if exists {
+            self.write(refused_key(number), None).await?;
+            self.update(|status| status.refused = status.refused.saturating_sub(1));
+        }
+        Ok(exists)
+    }
+
+    async fn write(&self, key: Bytes, value: Option<Value>) -> Result<(), AccountError> {
+        let write = Write { table: Table::Meta, key, value: value.map(|value| value.to_string().into()) };
+        self.handle().with_storage(|storage| storage.commit(&[&[write]])).await?.map_err(failed)
+    }
+}
+
+fn unplaced_fields(entry: &Unplaced) -> Option<Value> {
+    let value = entry.value.as_ref()?;
+    let mut patch = if entry.fields.is_empty() { value.clone() } else { Value::Null };
+    for pointer in &entry.fields {
+        let path = pointer.split('/').skip(1).map(|name| name.replace("~1", "/").replace("~0", "~"));
+        *path.fold(&mut patch, |patch, name| &mut patch[name]) = value.pointer(pointer).cloned().unwrap_or_default();
+    }
+    Some(patch)
+}
+
+fn refused_key(number: u64) -> Bytes {
+    [REFUSED, &number.to_be_bytes()].concat().into()
+}
+
+fn failed(error: StorageError) -> AccountError {
+    if matches!(error, StorageError::Full) { EditError::DiskFull.into() } else { EditError::StorageFailed.into() }
+}

@@ -1,0 +1,144 @@
+//! The messages of the leaf protocol. A response to a list may cover only its first items.
+
+use std::fmt;
+
+use bytes::Bytes;
+use knot_engine::documents::DocumentId;
+use knot_engine::transfer::{Export, Holding};
+use knot_engine::{ChangeHash, ClusterId};
+use serde::{Deserialize, Serialize};
+
+pub use super::catalog::{Bucket, Contents};
+use super::roster::Report;
+use super::selection::Selection;
+use super::status::{Login, LoginError, Problem};
+
+pub const VERSION: u16 = 1;
+/// Documents or buckets per request.
+pub const BATCH_MAX: usize = 128;
+/// Payload per message, plus one item.
+pub const WINDOW_BYTES: usize = 256 << 10;
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Credential(pub String);
+
+impl fmt::Debug for Credential {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Credential")
+    }
+}
+
+/// The first message. Later versions may only append fields.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Hello {
+    pub version: u16,
+    pub token: Credential,
+    /// The preimage of the leaf's node id, which other leaves never see.
+    pub public: [u8; 32],
+    pub collections: Selection,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Request {
+    Ping,
+    Report(Report),
+    Login {
+        name: String,
+        password: Credential,
+    },
+    /// The digests of the leaf's records.
+    Records(Vec<u64>),
+    /// The flag marks buckets that are empty on the leaf.
+    Compare(Vec<(Bucket, bool)>),
+    Pull(Vec<Pull>),
+    Push(Vec<(DocumentId, Vec<Bytes>)>),
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub enum FromHub {
+    /// Ends the session. `signs_out` is false if another server may decide differently.
+    Denied {
+        problem: Problem,
+        cluster: ClusterId,
+        signs_out: bool,
+    },
+    Grant(Grant),
+    /// Documents and their fingerprints. At most one such message follows each request.
+    Changed(Vec<(DocumentId, Option<u64>)>),
+    /// The leaf has missed announcements and must compare.
+    Lagged,
+    Response(Response),
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Response {
+    Pong {
+        leaves: u32,
+        servers: Option<Vec<String>>,
+    },
+    Login(Result<Login, LoginError>),
+    Records {
+        missing: Vec<Record>,
+        stale: Vec<u64>,
+        has_more: bool,
+    },
+    Compared(Vec<Contents>),
+    /// `is_complete`: this server has the data of all members.
+    Pulled {
+        documents: Vec<Pulled>,
+        is_complete: bool,
+    },
+    Pushed(Vec<Pushed>),
+}
+
+/// The user's current rights.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Grant {
+    pub cluster: ClusterId,
+    pub user: String,
+    pub username: String,
+    pub password_mark: String,
+    pub may_read: bool,
+    /// The sum of the records' digests.
+    pub records: u64,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Record {
+    pub collection: String,
+    pub key: String,
+    pub json: String,
+    pub digest: u64,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Pull {
+    pub id: DocumentId,
+    pub holding: Holding,
+    pub resume: Option<u32>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Pulled {
+    Changes {
+        heads: Vec<ChangeHash>,
+        export: Export,
+    },
+    /// The leaf holds a purged document.
+    Purged {
+        with_latest_actor: bool,
+    },
+    Retry,
+}
+
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Pushed {
+    /// This many leading changes are durable.
+    Stored(usize),
+    Refused(String),
+    Retry,
+}
+
+pub(super) fn bytes_of(changes: &[Bytes]) -> usize {
+    changes.iter().map(Bytes::len).sum()
+}

@@ -53,6 +53,10 @@ soak *args="--length tiny":
 soak-servers *args:
     cargo bench -p knot-server --bench soak -- {{args}}
 
+# 1,000 leaves on one server, and a reconnect with 10,000 documents
+measure-leaves binary="target/release/knot":
+    ulimit -n 4096; LEAVES_BINARY=$(realpath {{binary}}) cargo test --workspace --test leaves scale_ -- --test-threads 1
+
 # Seeds until each planted bug is found: `just matrix --area deletes`
 matrix *args:
     cargo run --release -p knot-sim -- matrix {{args}}

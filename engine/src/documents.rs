@@ -57,6 +57,24 @@ impl Actor {
         Self(bytes.into())
     }
 
+    /// A leaf's actor: `tag (8) | salt (8) | tag (8)`. Purges identify an actor by the tag's bytes. The tag covers the
+    /// document, so a leaf cannot make one document's purge reach another.
+    #[must_use]
+    pub fn of_leaf(node: NodeId, document: &DocumentId, salt: u64) -> Self {
+        let material = [&node.0[..], &salt.to_be_bytes(), document.to_string().as_bytes()].concat();
+        let tag = blake3::derive_key("knot 2026 leaf actor", &material);
+        Self([&tag[..8], &salt.to_be_bytes(), &tag[8..16]].concat().into())
+    }
+
+    #[must_use]
+    pub fn is_of_leaf(&self, node: NodeId, document: &DocumentId) -> bool {
+        self.salt().is_some_and(|salt| *self == Self::of_leaf(node, document, salt))
+    }
+
+    pub(crate) fn salt(&self) -> Option<u64> {
+        self.node()?.0.last_chunk().copied().map(u64::from_be_bytes)
+    }
+
     /// `None` for a genesis or malformed actor.
     #[must_use]
     pub fn node(&self) -> Option<NodeId> {

@@ -6,12 +6,13 @@ use bytes::Bytes;
 
 use super::base::Rank;
 use super::damage::Damage;
+use super::leaf::Unsent;
 use super::open::Origin;
 use super::records::{DocKey, DocumentRecord};
 use super::replica::{DurableEdit, Ticket};
 use super::unplaced::Entry;
 use crate::api::{BatchId, DocumentView, ReadError, ReadId, Reviewed, Summary};
-use crate::documents::Scope;
+use crate::documents::{DocumentId, Scope};
 use crate::sometimes;
 use crate::storage::Write;
 
@@ -38,6 +39,10 @@ pub(crate) enum Completion {
         answer: Vec<Reviewed>,
     },
     Ticket(Ticket),
+    Unsent {
+        id: DocumentId,
+        previous: Option<Box<Unsent>>,
+    },
     /// `deleted` is for the change feed.
     Removed {
         key: DocKey,

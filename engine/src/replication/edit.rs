@@ -70,7 +70,8 @@ impl<D: Document> Replica<D> {
         (wall, by): (Wall, Option<&Editor>),
         stats: &mut Stats,
     ) -> Result<Edited, EditError> {
-        let actor = self.numbered_actor(&key, name).unwrap_or_else(|| self.hashed_actor(name));
+        let actor = self.leaf_actor(&key, name).or_else(|| self.numbered_actor(&key, name));
+        let actor = actor.unwrap_or_else(|| self.hashed_actor(name));
         let by = self.leaf.editor.as_ref().filter(|_| self.leaf.tracks(name.collection())).or(by);
         let Some(open) = self.open.get_mut(&key) else { return Err(EditError::Busy) };
         let Content::Ready(document) = &mut open.content else { return Err(EditError::Busy) };

@@ -106,8 +106,8 @@ impl StoredDocument {
     pub fn holding<D: Document>(&self, scan: Scan<'_>, node: NodeId) -> Option<Holding> {
         let Some(record) = &self.record else { return Some(Holding::default()) };
         let (.., log) = self.logs::<D>(scan).next()?;
-        let own = || log.actors().filter(|actor| actor.node() == Some(node));
-        let actors = [log.actors().find(|actor| actor.node() != Some(node)), own().next(), own().last()];
+        let own = || log.actors().filter(|actor| actor.is_of_leaf(node, &self.id));
+        let actors = [log.actors().find(|actor| !actor.is_of_leaf(node, &self.id)), own().next(), own().last()];
         let actors = actors.into_iter().flatten().map(|Actor(actor)| actor.clone()).collect();
         let mut earlier = log.landmarks();
         earlier.extend(self.unsent.iter().flat_map(|unsent| &unsent.before));
@@ -151,7 +151,8 @@ impl StoredDocument {
         let (mut changes, mut ops) = (Vec::new(), 0_u64);
         for chunk in chunks.iter().take(CHECKED_MAX) {
             let header = D::header(chunk)?;
-            if header.actor.node() != Some(node) || D::editor(chunk).is_some_and(|editor| Some(&editor) != user) {
+            if !header.actor.is_of_leaf(node, &self.id) || D::editor(chunk).is_some_and(|editor| Some(&editor) != user)
+            {
                 return Err(Rejection::Author);
             }
             ops = ops.saturating_add(header.ops);

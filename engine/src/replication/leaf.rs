@@ -11,9 +11,9 @@ use super::maintenance::Task;
 use super::open::Origin;
 use super::records::DocKey;
 use super::replica::{Delivery, Replica, Ticket};
-use super::retained::{UNSENT, meta_removal, meta_write};
+use super::retained::{UNSENT, meta_write};
 use crate::api::Etag;
-use crate::documents::{Document, DocumentId, Editor};
+use crate::documents::{Actor, Document, DocumentId, Editor};
 use crate::identity::{ChangeHash, NodeId};
 use crate::stats::Stats;
 use crate::time::Instant;
@@ -21,6 +21,8 @@ use crate::wire::DocumentChanges;
 
 /// The sender of imports. It has no session, so the engine sends it no replies.
 const OUTSIDE: NodeId = NodeId([0; 16]);
+/// These bits of a salt count recreations. The others identify the run.
+const RECREATIONS: u64 = 0xffff;
 const SYSTEM_PREFIX: &str = "knot.";
 
 #[derive(Debug)]
@@ -111,8 +113,7 @@ impl<D: Document> Replica<D> {
         let Some(open) = self.open.get(&key).filter(|_| self.index.heads(&key).map(etag) == expected) else {
             return self.delivered(Some(ticket), 1, false);
         };
-        self.retained.unsent.remove(&open.id);
-        self.batches.write(meta_removal(UNSENT, &key.0));
+        self.set_unsent(key, open.id.clone(), None);
         // The document may return without this run's latest changes, whose numbers must not be reused.
         self.generation += 1;
         self.clear(key);
@@ -125,19 +126,42 @@ impl<D: Document> Replica<D> {
     pub(super) fn note_unsent(&mut self, key: DocKey, last: ChangeHash) {
         let Some(open) = self.open.get(&key).filter(|open| self.leaf.tracks(open.id.collection())) else { return };
         let before = open.record.as_ref().map(|record| record.heads.clone()).unwrap_or_default();
-        let unsent = self.retained.unsent.entry(open.id.clone()).or_insert(Unsent { changes: 0, before, last });
-        (unsent.changes, unsent.last) = (unsent.changes.saturating_add(1), last);
-        self.batches.write(meta_write(UNSENT, &key.0, Some(&(&open.id, unsent))));
+        let known = self.retained.unsent.get(&open.id).cloned().unwrap_or(Unsent { changes: 0, before, last });
+        self.set_unsent(key, open.id.clone(), Some(Unsent { changes: known.changes.saturating_add(1), last, ..known }));
     }
 
     pub(crate) fn confirm(&mut self, stored: &StoredDocument) {
-        let (Some(sent), Some(mut unsent)) = (&stored.unsent, self.retained.unsent.get(&stored.id).cloned()) else {
-            return;
-        };
-        (unsent.changes, unsent.before) = (unsent.changes.saturating_sub(sent.changes), stored.heads().to_vec());
-        let rest = (unsent.changes > 0).then(|| (stored.id.clone(), unsent));
-        self.batches.write(meta_write(UNSENT, &stored.key.0, rest.as_ref()));
-        self.retained.unsent.remove(&stored.id);
-        self.retained.unsent.extend(rest);
+        let (Some(sent), Some(known)) = (&stored.unsent, self.retained.unsent.get(&stored.id)) else { return };
+        let changes = known.changes.saturating_sub(sent.changes);
+        let rest = (changes > 0).then(|| Unsent { changes, before: stored.heads().to_vec(), last: known.last });
+        self.set_unsent(stored.key, stored.id.clone(), rest);
+    }
+
+    fn set_unsent(&mut self, key: DocKey, id: DocumentId, unsent: Option<Unsent>) {
+        let entry = unsent.map(|unsent| (id.clone(), unsent));
+        self.batches.write(meta_write(UNSENT, &key.0, entry.as_ref()));
+        let previous = self.retained.unsent.remove(&id).map(Box::new);
+        self.retained.unsent.extend(entry);
+        self.batches.then(Completion::Unsent { id, previous });
+    }
+
+    pub(super) fn roll_back_unsent(&mut self, refused: &[Completion]) {
+        for done in refused.iter().rev() {
+            if let Completion::Unsent { id, previous } = done {
+                self.retained.unsent.remove(id);
+                self.retained.unsent.extend(previous.clone().map(|previous| (id.clone(), *previous)));
+            }
+        }
+    }
+
+    /// A recreation gets a new actor, which shows whether a purge has seen it.
+    pub(super) fn leaf_actor(&self, key: &DocKey, id: &DocumentId) -> Option<Actor> {
+        self.leaf.tracks(id.collection()).then_some(())?;
+        let (node, log) = (self.author.node, self.open.get(key)?.log.as_ref()?);
+        let run = u64::from_be_bytes(*Actor::new(node, &self.author.boot, id, self.generation).0.last_chunk()?)
+            & !RECREATIONS;
+        let used = log.actors().filter_map(Actor::salt).filter(|salt| salt & !RECREATIONS == run).max();
+        let count = used.map_or(0, |salt| (salt & RECREATIONS) + u64::from(log.is_deleted()));
+        Some(Actor::of_leaf(node, id, run | count.min(RECREATIONS)))
     }
 }

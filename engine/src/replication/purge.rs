@@ -97,10 +97,7 @@ impl<D: Document> Replica<D> {
         let actors = &mut self.retained.scopes.get_mut(id.scope())?.actors;
         // A peer may be purging this tombstone now. A new actor shows that the purge did not see this edit.
         let old = || self.retained.timeline.older_than(retention.of(id.collection()) / 2);
-        let may_be_purged = open
-            .record
-            .as_ref()
-            .is_some_and(|record| record.deleted && (self.leaf.is_leaf || record.sequence <= old()));
+        let may_be_purged = open.record.as_ref().is_some_and(|record| record.deleted && record.sequence <= old());
         let used = actors.used_in(open.log.as_ref()?, self.generation).filter(|_| !may_be_purged);
         Some(used.unwrap_or_else(|| actors.unused()))
     }

@@ -125,7 +125,9 @@ impl Rebuild {
             return Some(new);
         }
         let left_out = || new.left_out.iter().map(|(_, header)| header);
-        let is_own = |header: &&ChangeHeader| header.actor.node() == Some(self.node);
+        let is_own = |header: &&ChangeHeader| {
+            header.actor.node() == Some(self.node) || header.actor.is_of_leaf(self.node, &self.genesis)
+        };
         let late: BTreeSet<ChangeHash> = left_out().map(|header| header.hash).collect();
         let can_merge = base.is_some() && old.base.as_ref().is_none_or(|own| own.snapshot.cut.is_within(&new.log));
         // Merge the edits as their authors saw them. A concurrent change that arrived later may hide their values.

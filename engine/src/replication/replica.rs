@@ -497,7 +497,7 @@ impl<D: Document> Replica<D> {
                     self.on_trimmed(key, base);
                     woken.push(key);
                 }
-                Completion::Purged { .. } => {}
+                Completion::Purged { .. } | Completion::Unsent { .. } => {}
                 Completion::Unplaced { number, entry } => self.on_unplaced_saved(number, entry.map(|entry| *entry)),
                 Completion::Damage { key, damage } => self.on_damage_saved(key, damage.map(|damage| *damage)),
             }
@@ -612,10 +612,12 @@ impl<D: Document> Replica<D> {
 
     fn discard(&mut self, error: &EditError, review: &ReviewError, reads: &mut Vec<(DocKey, ReadId, bool)>) {
         self.replacing.clear();
-        for done in self.batches.refused() {
+        let refused = self.batches.refused();
+        self.roll_back_unsent(&refused);
+        for done in refused {
             match done {
                 Completion::Node => self.effects.push_back(Effect::NodeRefused),
-                Completion::Update { .. } | Completion::Removed { .. } => {}
+                Completion::Update { .. } | Completion::Removed { .. } | Completion::Unsent { .. } => {}
                 Completion::Trimmed { .. } => self.abandon_trim(),
                 Completion::Purged { scope, firsts } => {
                     if let Some(state) = self.retained.scopes.get_mut(&scope) {

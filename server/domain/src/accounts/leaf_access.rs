@@ -1,7 +1,9 @@
 //! Authenticates the token of a leaf.
 
+use knot_engine::documents::{DocumentId, Scope};
+
 use super::caller::Caller;
-use super::collections::USERS;
+use super::collections::{TOKENS, USERS};
 use super::error::AccountError;
 use super::fields::time;
 use super::secret::Secret;
@@ -18,6 +20,7 @@ pub(crate) struct LeafAccess {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum NoAccess {
     Unknown,
+    Deleted,
     Revoked,
     Expired,
     Unused,
@@ -29,7 +32,15 @@ impl Accounts {
     /// Counts as a use of the token.
     pub(crate) async fn leaf_access(&self, token_id: &str) -> Result<Result<LeafAccess, NoAccess>, AccountError> {
         self.ready().await?;
-        let Some(stored) = self.stored_token(token_id).await? else { return Ok(Err(NoAccess::Unknown)) };
+        let Some(stored) = self.stored_token(token_id).await? else {
+            let id = DocumentId::new(Scope::Global, TOKENS, token_id).ok();
+            let summary = self.handle.look(move |engine, _| engine.summary(&id?)).await?;
+            return Ok(Err(if summary.is_some_and(|summary| summary.deleted) {
+                NoAccess::Deleted
+            } else {
+                NoAccess::Unknown
+            }));
+        };
         let token = &stored.token;
         let is_unused = time(&stored.value, UNUSED).is_some() && time(&stored.value, "revoked_at").is_none();
         if token.revoked_at.is_some() && !is_unused {

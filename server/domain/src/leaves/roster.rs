@@ -56,6 +56,19 @@ pub struct Leaf {
     pub spaces: Vec<LeafSpace>,
 }
 
+impl Report {
+    pub(super) fn bounded(&self) -> Self {
+        let clean = |text: &str| text.chars().filter(|c| !c.is_control()).take(TEXT_CHARS_MAX).collect::<String>();
+        let space = |space: &LeafSpace| LeafSpace {
+            name: clean(&space.name),
+            template: clean(&space.template),
+            state: clean(&space.state),
+        };
+        let spaces = self.spaces.iter().take(SPACES_MAX).map(space).collect();
+        Self { name: clean(&self.name), version: clean(&self.version), spaces }
+    }
+}
+
 impl Leaf {
     fn key(&self) -> String {
         format!("{}.{}", self.user_id, self.id)
@@ -72,15 +85,8 @@ pub(super) struct Listing {
 
 impl Listing {
     /// Returns whether the leaf or its token is new.
-    pub(super) async fn report(&self, accounts: &Accounts, report: &Report) -> Result<bool, AccountError> {
-        let clean = |text: &str| text.chars().filter(|c| !c.is_control()).take(TEXT_CHARS_MAX).collect::<String>();
-        let space = |space: &LeafSpace| LeafSpace {
-            name: clean(&space.name),
-            template: clean(&space.template),
-            state: clean(&space.state),
-        };
-        let spaces = report.spaces.iter().take(SPACES_MAX).map(space).collect();
-        let (name, version, last_contact) = (clean(&report.name), clean(&report.version), accounts.now());
+    pub(super) async fn report(&self, accounts: &Accounts, report: Report) -> Result<bool, AccountError> {
+        let (Report { name, version, spaces }, last_contact) = (report, accounts.now());
         let mut value = json!(Leaf { name, version, spaces, last_contact, ..self.leaf.clone() });
         value["session"] = self.session.as_str().into();
         let is_new = !self.has(accounts, "token_id", &self.leaf.token_id);

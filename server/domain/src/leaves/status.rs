@@ -65,6 +65,10 @@ pub enum Problem {
     UserInactive,
     #[error("this leaf was disconnected from the cluster")]
     Disconnected,
+    #[error("the token was deleted: it was revoked, expired or unused for two weeks")]
+    TokenDeleted,
+    #[error("the server answers, but does not store this leaf's changes")]
+    Stalled,
 }
 
 impl Problem {
@@ -99,6 +103,8 @@ impl Problem {
             Self::TokenUnused => ("token_unused", NEW_TOKEN),
             Self::TokenScope => ("token_scope", NEW_TOKEN),
             Self::UserInactive => ("user_inactive", "ask an administrator to activate the user"),
+            Self::TokenDeleted => ("token_deleted", NEW_TOKEN),
+            Self::Stalled => ("stalled", "ask an administrator to run `knot status` on that server"),
             Self::Disconnected => ("disconnected", NEW_TOKEN),
         }
     }
@@ -108,6 +114,7 @@ impl From<NoAccess> for Problem {
     fn from(why: NoAccess) -> Self {
         match why {
             NoAccess::Unknown => Self::TokenUnknown,
+            NoAccess::Deleted => Self::TokenDeleted,
             NoAccess::Revoked => Self::TokenRevoked,
             NoAccess::Expired => Self::TokenExpired,
             NoAccess::Unused => Self::TokenUnused,

@@ -28,6 +28,8 @@ const BACKOFF_MIN_MS: u64 = 500;
 const BACKOFF_MAX_MS: u64 = 30_000;
 /// Spreads the reconnects of a server's leaves.
 const BACKOFF_A_LEAF_MS: u64 = 10;
+/// After a failover, the leaf tests the configured server this often.
+const RETURN_INTERVAL: Duration = Duration::from_secs(300);
 const LOGINS_MAX: usize = 16;
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
 const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
@@ -233,8 +235,13 @@ impl Uplink {
         let (token, origin) = (self.origin.token.digest(), self.origin.server.clone());
         self.store.save(|saved| (saved.token, saved.origin, saved.signed_out) = (token, origin, None)).await?;
         let (began, mut session) = (Instant::now(), Session::new(&self.store, connection).await?);
-        let Err(ended) = Box::pin(session.run(server, self.report.subscribe(), logins)).await;
-        Ok((ended, (session.has_synced || began.elapsed() > STABLE).then_some(session.leaves)))
+        let Err(ended) = tokio::select! {
+            biased;
+            ended = Box::pin(session.run(server, self.report.subscribe(), logins)) => ended,
+            () = self.origin_returns(), if server != self.origin.server => Err(Stopped.into()),
+        };
+        let has_worked = ended.problem != Problem::Stalled && (session.has_synced || began.elapsed() > STABLE);
+        Ok((ended, has_worked.then_some(session.leaves)))
     }
 
     /// Idempotent, so that the next attempt completes it after a crash.
@@ -250,10 +257,22 @@ impl Uplink {
     }
 
     fn note_problem(&self, problem: Problem) {
-        if self.status().problem.as_ref() != Some(&problem) && problem != Stopped.into() {
+        if problem == Stopped.into() {
+            return;
+        }
+        if self.status().problem.as_ref() != Some(&problem) {
             tracing::warn!("this leaf is offline: {problem}; {}", problem.remedy());
         }
         self.store.update(|status| status.problem = Some(problem));
+    }
+
+    async fn origin_returns(&self) {
+        loop {
+            sleep(RETURN_INTERVAL).await;
+            if check(&self.dial, &self.origin.server, &self.origin.token).await.is_ok() && self.status().synced {
+                return;
+            }
+        }
     }
 
     async fn woken(&self) {

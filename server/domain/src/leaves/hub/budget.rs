@@ -13,6 +13,8 @@ const SESSIONS_MAX: usize = 4_096;
 const WORK_BURST: Duration = Duration::from_secs(10);
 /// Limits a user to half of one core.
 const WORK_FACTOR: u32 = 2;
+const LISTING_COST: Duration = Duration::from_secs(60);
+const LISTING_BURST: Duration = Duration::from_secs(200 * 60);
 const AUDIT_COST: Duration = Duration::from_secs(60);
 const AUDIT_BURST: Duration = Duration::from_secs(20 * 60);
 
@@ -26,6 +28,7 @@ pub(super) struct Budgets {
 struct Usage {
     work: Debt,
     audit: Debt,
+    listing: Debt,
     turn: tokio::sync::Mutex<()>,
 }
 
@@ -56,7 +59,8 @@ impl Budgets {
             users.retain(|_, usage| Arc::strong_count(usage) > 1);
         }
         let none = || Debt(Mutex::new(Instant::now()));
-        let fresh = || Arc::new(Usage { work: none(), audit: none(), turn: tokio::sync::Mutex::default() });
+        let fresh =
+            || Arc::new(Usage { work: none(), audit: none(), listing: none(), turn: tokio::sync::Mutex::default() });
         let usage = users.entry(user.to_owned()).or_insert_with(fresh);
         (Arc::strong_count(usage) <= LEAVES_A_USER_MAX).then(|| Budget { usage: usage.clone(), _session: session })
     }
@@ -78,13 +82,21 @@ impl Budget {
     }
 
     pub(super) fn take_audit_entry(&self) -> bool {
-        let has_room = self.usage.audit.add(Duration::ZERO) < AUDIT_BURST;
-        self.usage.audit.add(AUDIT_COST * u32::from(has_room));
-        has_room
+        self.usage.audit.take(AUDIT_COST, AUDIT_BURST)
+    }
+
+    pub(super) fn take_listing(&self) -> bool {
+        self.usage.listing.take(LISTING_COST, LISTING_BURST)
     }
 }
 
 impl Debt {
+    fn take(&self, cost: Duration, burst: Duration) -> bool {
+        let has_room = self.add(Duration::ZERO) < burst;
+        self.add(cost * u32::from(has_room));
+        has_room
+    }
+
     fn add(&self, cost: Duration) -> Duration {
         let (now, mut paid_at) = (Instant::now(), self.0.lock().unwrap_or_else(PoisonError::into_inner));
         *paid_at = now.max(*paid_at) + cost;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use knot_engine::documents::{Actor, AutomergeDocument, CHANGE_DEPS_MAX, DocumentId, Scope};
+use knot_engine::documents::{Actor, AutomergeDocument, CHANGE_DEPS_MAX, Document, DocumentId, Scope};
 use knot_engine::membership::Status;
 use knot_engine::transfer::{Export, Rejection, Scan, StoredDocument, Transfer};
 use knot_engine::{ChangeHash, Etag, NodeId, Query};
@@ -145,12 +145,15 @@ impl Documents {
         if !matches!(verdict, Pushed::Stored(1..)) {
             return Ok(verdict);
         }
+        // The history cannot name the user for these, so the audit log does.
+        let is_anonymous = changes.iter().any(|change| AutomergeDocument::editor(change).is_none());
         if !handle.transfer(id.clone(), Transfer::FromLeaf(changes)).await? {
             return Ok(Pushed::Retry);
         }
         let after = handle.look(move |engine, _| engine.summary(&id)).await?;
-        if after.is_some_and(|after| after.deleted && Some(after.etag) != before.etag()) {
-            self.accounts.note_edit(by, &before.id, true).await;
+        if let Some(after) = after.filter(|after| (after.deleted || is_anonymous) && Some(after.etag) != before.etag())
+        {
+            self.accounts.note_edit(by, &before.id, after.deleted).await;
         }
         Ok(verdict)
     }

@@ -19,7 +19,7 @@ const PAGE: usize = 512;
 const RECENT_MAX: usize = 16_384;
 /// Groups changes, because each round wakes every session.
 const ROUND_PAUSE: Duration = Duration::from_millis(25);
-/// The change stream does not report purges.
+/// The change stream does not report purges. Each tombstone to check adds a millisecond.
 const PURGE_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
@@ -90,7 +90,7 @@ impl Feed {
                         changes.push((id, None));
                     }
                 }
-                purge_at = Instant::now() + PURGE_INTERVAL;
+                purge_at = Instant::now() + PURGE_INTERVAL + Duration::from_millis(tombstones.len() as u64);
             }
             self.publish(changes, !page.has_more);
             if !page.has_more {

@@ -18,6 +18,7 @@ pub(super) struct Records(Mutex<BTreeMap<String, EncodedTemplate>>);
 #[derive(Debug)]
 struct EncodedTemplate {
     template: Template,
+    name: String,
     record: Arc<Record>,
     variables: Vec<String>,
 }
@@ -40,13 +41,16 @@ impl Records {
 
         let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         cache.retain(|id, encoded| {
-            directory.template(id).is_some_and(|now| directory.named_template(now) == encoded.template)
+            directory
+                .template(id)
+                .is_some_and(|now| *now == encoded.template && directory.template_name(now) == encoded.name)
         });
         let mut used = BTreeSet::new();
         for template in directory.templates() {
             if template.is_allowed_in(ZONE) && directory.may_see(&caller, template, ZONE) {
-                let encoded =
-                    cache.entry(template.id.clone()).or_insert_with(|| encode(directory.named_template(template)));
+                let encoded = cache
+                    .entry(template.id.clone())
+                    .or_insert_with(|| encode(template.clone(), directory.named_template(template)));
                 records.push(encoded.record.clone());
                 used.extend(encoded.variables.iter().cloned());
             }
@@ -79,10 +83,10 @@ pub(super) fn difference(records: &[Arc<Record>], held: Vec<u64>) -> Response {
     Response::Records { missing, stale: stale.into_iter().collect(), has_more: false }
 }
 
-fn encode(template: Template) -> EncodedTemplate {
+fn encode(template: Template, named: Template) -> EncodedTemplate {
     let names = [&template.job, &template.volumes].into_iter().flat_map(|text| names_in(text));
     let variables = names.filter_map(|name| name.strip_prefix("var.")).map(str::to_owned).collect();
-    EncodedTemplate { record: record(TEMPLATES, &template.id, &json!(template)), variables, template }
+    EncodedTemplate { record: record(TEMPLATES, &template.id, &json!(named)), name: named.name, variables, template }
 }
 
 fn record(collection: &str, key: &str, value: &Value) -> Arc<Record> {

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use knot_engine::documents::DocumentId;
+use knot_engine::documents::{CHANGE_BYTES_MAX, DocumentId};
 use knot_engine::{ClusterId, NodeId};
 use knot_node::handle::ServerEngine;
 use tokio::sync::watch;
@@ -18,17 +18,19 @@ use super::feed::Feed;
 use super::records::{self, Records};
 use crate::accounts::leaf_access::LeafAccess;
 use crate::accounts::{AccountError, Accounts, LoginFrom, PASSWORD_BYTES_MAX, Permission, Refusal, Secret};
-use crate::leaves::link::{Link, MESSAGE_BYTES_MAX, decode, malformed, timed_out};
+use crate::leaves::link::{Link, decode, malformed, timed_out};
 use crate::leaves::roster::{Leaf, Listing, Report};
 use crate::leaves::status::{Login, LoginError, Problem};
 use crate::leaves::wire::{
     BATCH_MAX, Bucket, Contents, FromHub, Grant, Hello, Request, Response, VERSION, WINDOW_BYTES,
 };
 
+/// A window, one more change, and names.
+const REQUEST_BYTES_MAX: usize = 2 * WINDOW_BYTES + CHANGE_BYTES_MAX;
 const HELLO_BYTES_MAX: usize = 8 << 10;
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connection without a hello is closed after this many newer connections.
-const HANDSHAKES_MAX: u64 = 256;
+const HANDSHAKES_MAX: u64 = 1_024;
 const DENIAL_TIMEOUT: Duration = Duration::from_millis(500);
 /// Records the token's use and the last contact.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(15 * 60);
@@ -64,6 +66,8 @@ struct Progress {
     grant: Grant,
     servers: Vec<String>,
     is_listed: bool,
+    /// Waits for the budget.
+    report: Option<Report>,
     is_throttled: bool,
 }
 
@@ -113,6 +117,8 @@ impl Services {
         }
         let access = self.accounts.leaf_access(&Secret::new(hello.token.0).digest()).await??;
         let budget = self.budgets.admit(&access.token.user).ok_or(Problem::Busy)?;
+        drop(budget.turn().await);
+        budget.charge(ACCOUNT_COST);
         let node = NodeId::of_public(&hello.public);
         let look = move |engine: &mut ServerEngine, _| {
             (engine.cluster(), engine.me().record.clone(), engine.member(&node).is_some())
@@ -151,12 +157,13 @@ impl Services {
     }
 
     async fn deny(&self, mut link: Link, problem: Problem) {
-        use Problem::{TokenExpired, TokenRevoked, TokenScope, TokenUnknown, TokenUnused, UserInactive};
+        use Problem::{TokenDeleted, TokenExpired, TokenRevoked, TokenScope, TokenUnknown, TokenUnused, UserInactive};
         tracing::debug!(%problem, "a leaf session ended");
         let look = |engine: &mut ServerEngine, _| (engine.cluster(), is_complete(engine));
         let Ok((cluster, is_complete)) = self.accounts.handle().look(look).await else { return };
-        let signs_out = matches!(problem, TokenRevoked | TokenExpired | TokenUnused | TokenScope | UserInactive)
-            || problem == TokenUnknown && is_complete;
+        let signs_out =
+            matches!(problem, TokenDeleted | TokenRevoked | TokenExpired | TokenUnused | TokenScope | UserInactive)
+                || problem == TokenUnknown && is_complete;
         let problem = if matches!(problem, Problem::Storage(_)) { Problem::Busy } else { problem };
         let _ = timeout(DENIAL_TIMEOUT, link.send(&FromHub::Denied { problem, cluster, signs_out })).await;
     }
@@ -181,8 +188,13 @@ impl Session<'_> {
 
     async fn converse(&self, link: &mut Link) -> Result<Infallible, Problem> {
         let (mut recent, mut grants) = (self.hub.feed.subscribe().await, self.grant.subscribe());
-        let mut progress =
-            Progress { grant: grants.borrow().clone(), servers: Vec::new(), is_listed: false, is_throttled: false };
+        let mut progress = Progress {
+            grant: grants.borrow().clone(),
+            servers: Vec::new(),
+            is_listed: false,
+            report: None,
+            is_throttled: false,
+        };
         let (mut position, mut may_announce) = (recent.borrow().end, false);
         link.send(&FromHub::Grant(progress.grant.clone())).await?;
         loop {
@@ -194,7 +206,7 @@ impl Session<'_> {
                         link.send(&FromHub::Grant(grant)).await?;
                     }
                 }
-                bytes = link.receive_bytes(MESSAGE_BYTES_MAX) => {
+                bytes = link.receive_bytes(REQUEST_BYTES_MAX) => {
                     let response = Box::pin(self.on_message(bytes?, &mut progress)).await?;
                     link.send(&FromHub::Response(response)).await?;
                     may_announce = true;
@@ -237,9 +249,9 @@ impl Session<'_> {
         let timed = |response: Response| Served { work: began.elapsed(), ..response.into() };
         Ok(match request {
             Request::Report(report) => {
-                self.on_report(&report).await;
+                progress.report = Some(report.bounded());
                 progress.is_listed = true;
-                Served { work: ACCOUNT_COST, ..self.pong(progress).await?.into() }
+                self.pong(progress).await?.into()
             }
             _ if !progress.is_listed => return Err(malformed("the first request must be a report")),
             Request::Ping => self.pong(progress).await?.into(),
@@ -263,15 +275,20 @@ impl Session<'_> {
         })
     }
 
-    async fn on_report(&self, report: &Report) {
+    async fn on_report(&self, report: Report) {
         match self.listing.report(&self.hub.accounts, report).await {
-            Ok(true) => self.audit("leaf.connect", &format!("connected from {}", self.from)).await,
-            Ok(false) => {}
+            Ok(true) if self.budget.take_audit_entry() => {
+                self.audit("leaf.connect", &format!("connected from {}", self.from)).await
+            }
+            Ok(_) => {}
             Err(error) => tracing::debug!(%error, "cannot list a leaf"),
         }
     }
 
     async fn pong(&self, progress: &mut Progress) -> Result<Response, Problem> {
+        if let Some(report) = progress.report.take_if(|_| self.budget.take_listing()) {
+            self.on_report(report).await;
+        }
         let urls = |engine: &mut ServerEngine, _| {
             let members = engine.members().filter(|member| member.durable);
             members.map(|member| member.record.url.clone()).take(SERVERS_MAX).collect()

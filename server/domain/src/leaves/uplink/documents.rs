@@ -32,6 +32,8 @@ pub(super) struct Backlog<'a> {
     deferred: BTreeSet<DocumentId>,
     pub(super) retry_at: Option<Instant>,
     backoff: Duration,
+    /// When a push last succeeded, or nothing was deferred.
+    pub(super) progress_at: Instant,
 }
 
 /// Documents that the leaf has pulled completely, with the server's heads.
@@ -49,6 +51,7 @@ impl<'a> Backlog<'a> {
             deferred: BTreeSet::new(),
             retry_at: None,
             backoff: RETRY_MIN,
+            progress_at: Instant::now(),
         }
     }
 
@@ -71,7 +74,7 @@ impl<'a> Backlog<'a> {
         }
         if self.queue.is_empty() {
             if self.deferred.is_empty() {
-                (self.retry_at, self.backoff) = (None, RETRY_MIN);
+                (self.retry_at, self.backoff, self.progress_at) = (None, RETRY_MIN, Instant::now());
             }
             return Ok(false);
         }
@@ -155,11 +158,18 @@ impl<'a> Backlog<'a> {
     /// Only a new document under the purged name is written again.
     async fn on_purged(&mut self, stored: StoredDocument, with_latest_actor: bool) -> Result<(), Ended> {
         let (handle, id) = (self.store.handle(), stored.id);
-        let is_new = match stored.unsent.filter(|_| !with_latest_actor) {
+        let is_new = match stored.unsent.clone().filter(|_| !with_latest_actor) {
             Some(unsent) => handle.version(id.clone(), unsent.before).await?.is_ok_and(|before| before.deleted),
             None => false,
         };
-        if let Some(entry) = self.store.discard(&id, DELETED, false).await? {
+        // A server may have confirmed edits and then lost them.
+        self.replace(id, DELETED, !with_latest_actor && stored.unsent.is_none(), is_new).await
+    }
+
+    /// Discards a document. `is_new` then writes its value as a new document.
+    async fn replace(&mut self, id: DocumentId, reason: &str, is_whole: bool, is_new: bool) -> Result<(), Ended> {
+        let handle = self.store.handle();
+        if let Some(entry) = self.store.discard(&id, reason, is_whole).await? {
             let is_settled = match entry.value {
                 Some(value) if is_new => {
                     let precondition = Precondition { if_none_match: Some(EtagMatch::Any), ..Precondition::default() };
@@ -179,16 +189,23 @@ impl<'a> Backlog<'a> {
     }
 
     async fn push(&mut self, connection: &mut Connection, current: Current, is_complete: bool) -> Result<(), Ended> {
-        let (store, node) = (self.store, Some(self.node));
-        let is_own = |chunk: &Bytes| AutomergeDocument::reread(chunk).is_ok_and(|header| header.actor.node() == node);
+        let (store, node) = (self.store, self.node);
+        let actor = |chunk: &Bytes| AutomergeDocument::reread(chunk).ok().map(|header| header.actor);
         let (mut confirmed, mut pushes, mut sent) = (Vec::new(), Vec::new(), Vec::new());
         for (stored, export) in self.export(current).await? {
             let Some(Export { changes, next, .. }) = export else {
                 self.defer(stored.id);
                 continue;
             };
-            if !changes.iter().all(is_own) {
-                self.on_lacking(stored.id, is_complete, changes.iter().any(is_own)).await?;
+            let actors: Vec<_> = changes.iter().filter_map(actor).collect();
+            if actors.iter().any(|actor| actor.node() == Some(node)) {
+                self.replace(stored.id, "the document was written before this server became a leaf", true, true)
+                    .await?;
+                continue;
+            }
+            let own = actors.iter().filter(|actor| actor.is_of_leaf(node, &stored.id)).count();
+            if own < changes.len() {
+                self.on_lacking(stored.id, is_complete, own > 0).await?;
                 continue;
             }
             self.lacking_since.remove(&stored.id);
@@ -207,11 +224,14 @@ impl<'a> Backlog<'a> {
             let mut verdicts = verdicts.into_iter();
             for (stored, total) in sent {
                 match verdicts.next() {
-                    Some(Pushed::Stored(count)) if Some(count) == total => confirmed.push(stored),
+                    Some(Pushed::Stored(count)) if Some(count) == total => {
+                        self.progress_at = Instant::now();
+                        confirmed.push(stored);
+                    }
                     Some(Pushed::Stored(_)) | None => self.add(stored.id),
                     Some(Pushed::Retry) => self.defer(stored.id),
                     Some(Pushed::Refused(reason)) => {
-                        // Edits from before the server became a leaf are not counted as unsent.
+                        // Changes that a server confirmed and then lost do not count as unsent.
                         let unsent = stored.unsent.map_or(0, |unsent| unsent.changes as usize);
                         store.discard(&stored.id, &reason, unsent < total.unwrap_or(1)).await?;
                         self.add(stored.id);

@@ -19,13 +19,15 @@ use crate::leaves::catalog::{Bucket, Catalog, fingerprint};
 use crate::leaves::link::HEARTBEAT;
 use crate::leaves::roster::Report;
 use crate::leaves::selection::Selection;
-use crate::leaves::status::{Login, LoginError};
+use crate::leaves::status::{Login, LoginError, Problem};
 use crate::leaves::wire::{BATCH_MAX, Credential, Request, Response};
 
 /// After a crash, the stored last contact is at most this old.
 const CONTACT_MS: u64 = 60_000;
 /// Finds differences that no announcement reports, such as local damage.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(600);
+const COUNT_INTERVAL: Duration = Duration::from_millis(500);
+const STALLED_AFTER: Duration = Duration::from_secs(90);
 const EDITED_MAX: usize = 8_192;
 const FORBIDDEN_PAUSE: Duration = Duration::from_millis(250);
 
@@ -46,6 +48,7 @@ pub(super) struct Session<'a> {
     comparison: Option<(Catalog, Vec<Bucket>)>,
     compare_at: Instant,
     ping_at: Instant,
+    count_at: Instant,
     pub(super) has_synced: bool,
     pub(super) leaves: u32,
 }
@@ -63,6 +66,7 @@ impl<'a> Session<'a> {
             comparison: None,
             compare_at: Instant::now(),
             ping_at: Instant::now(),
+            count_at: Instant::now(),
             has_synced: false,
             leaves: 0,
         })
@@ -83,6 +87,10 @@ impl<'a> Session<'a> {
         });
         loop {
             let is_busy = self.step().await?;
+            if !is_busy && self.backlog.progress_at.elapsed() > STALLED_AFTER && self.store.status.borrow().waiting > 0
+            {
+                return Err(Problem::Stalled.into());
+            }
             let wake_at = self.backlog.retry_at.map_or(self.ping_at, |at| at.min(self.ping_at));
             tokio::select! {
                 biased;
@@ -115,7 +123,10 @@ impl<'a> Session<'a> {
                 self.backlog.defer(id);
             }
         }
-        self.store.count_waiting().await?;
+        if !has_worked || self.count_at <= Instant::now() {
+            self.count_at = Instant::now() + COUNT_INTERVAL;
+            self.store.count_waiting().await?;
+        }
         let Connection { link, is_grant_new, changed, must_compare, .. } = &mut self.connection;
         let is_busy = has_worked || *is_grant_new || *must_compare || !changed.is_empty();
         self.has_synced |= !is_busy;

@@ -1,5 +1,6 @@
 //! The uplink's durable state, and the removal of cluster data. Edits are listed as refused before they are removed.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -59,6 +60,8 @@ pub(super) struct Store {
     saved: Mutex<Saved>,
     dismissing: tokio::sync::Mutex<()>,
     has_removed: Notify,
+    /// Rises before and after each batch of removals.
+    removals: AtomicU64,
 }
 
 impl Store {
@@ -70,6 +73,7 @@ impl Store {
             saved: Mutex::default(),
             dismissing: tokio::sync::Mutex::default(),
             has_removed: Notify::new(),
+            removals: AtomicU64::new(0),
         }
     }
 
@@ -170,7 +174,9 @@ impl Store {
     pub(super) async fn erase_removed(&self) -> Result<(), Stopped> {
         loop {
             self.has_removed.notified().await;
+            let removals = self.removals.load(Ordering::Relaxed);
             match self.handle().with_storage(|storage| storage.erase_removed()).await? {
+                Ok(()) if removals != self.removals.load(Ordering::Relaxed) => {}
                 Ok(()) => drop(self.write(ERASE.into(), None).await),
                 Err(error) => tracing::warn!(%error, "cannot erase removed data; the next start retries"),
             }
@@ -219,7 +225,7 @@ impl Store {
             let mut batch = self.stored(batch.to_vec()).await?;
             batch.retain(|stored| reason.is_some() || stored.unsent.is_none());
             if !batch.is_empty() && !std::mem::replace(&mut has_removed, true) {
-                self.write(ERASE.into(), Some(Value::Null)).await?;
+                self.note_removal().await?;
             }
             let (clean, edited): (Vec<_>, Vec<_>) = batch.into_iter().partition(|stored| stored.unsent.is_none());
             let forgotten = try_join_all(clean.iter().map(|stored| self.forget(stored))).await?;
@@ -229,6 +235,7 @@ impl Store {
             }
         }
         if has_removed {
+            self.note_removal().await?;
             self.has_removed.notify_one();
         }
         Ok(())
@@ -259,6 +266,11 @@ impl Store {
 
     pub(super) async fn stored(&self, ids: Vec<DocumentId>) -> Result<Vec<StoredDocument>, Stopped> {
         self.handle().look(move |engine, _| ids.iter().map(|id| engine.stored(id)).collect()).await
+    }
+
+    async fn note_removal(&self) -> Result<(), AccountError> {
+        self.removals.fetch_add(1, Ordering::Relaxed);
+        self.write(ERASE.into(), Some(Value::Null)).await
     }
 
     async fn forget(&self, stored: &StoredDocument) -> Result<bool, Stopped> {

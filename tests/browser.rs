@@ -6,11 +6,12 @@ use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::{LazyLock, Mutex, PoisonError};
 
 use serde_json::json;
-use support::{Setup, cluster, say};
+use support::{Server, Setup, cluster, say};
 
-const FILES: [&str; 10] = [
+const FILES: [&str; 11] = [
     "package.json",
     "package-lock.json",
     "main.mjs",
@@ -21,6 +22,7 @@ const FILES: [&str; 10] = [
     "templates.mjs",
     "cluster.mjs",
     "looks.mjs",
+    "leaf.mjs",
 ];
 /// In order of preference.
 const BROWSERS: [&str; 4] = ["chromium", "chromium-browser", "google-chrome", "google-chrome-stable"];
@@ -56,15 +58,32 @@ fn prepare() -> Result<PathBuf, String> {
 
 #[test]
 fn people_use_the_pages() {
+    drive("main.mjs", || cluster::start(Setup::cluster(&["au", "gb", "us"])));
+}
+
+#[test]
+fn a_developer_works_on_a_leaf() {
+    drive("leaf.mjs", || {
+        let mut servers = cluster::start(Setup::cluster(&["au"]));
+        let token = servers[0].setup.token.clone();
+        servers.push(Server::prepare(Setup { token, ..Setup::new("laptop", "leaf") }));
+        servers
+    });
+}
+
+fn drive(script: &str, start: fn() -> Vec<Server>) {
+    // One browser at a time, because the scripts measure latency.
+    static SCRIPTS: LazyLock<Mutex<Result<PathBuf, String>>> = LazyLock::new(|| Mutex::new(prepare()));
     let browser = BROWSERS.iter().find_map(|name| find(name));
     let (Some(browser), Some(node)) = (browser, find("node")) else {
         return say("SKIPPED the pages in a browser: there is no Chromium here, or no Node.js");
     };
-    let scripts = match prepare() {
+    let prepared = SCRIPTS.lock().unwrap_or_else(PoisonError::into_inner);
+    let scripts = match &*prepared {
         Ok(scripts) => scripts,
         Err(why) => return say(&format!("SKIPPED the pages in a browser: {why}").replace('\n', " ")),
     };
-    let mut servers = cluster::start(Setup::cluster(&["au", "gb", "us"]));
+    let mut servers = start();
     let urls: Vec<String> = servers.iter().map(|server| server.setup.url()).collect();
     let asked = json!({
         "servers": urls,
@@ -73,7 +92,7 @@ fn people_use_the_pages() {
         "screenshots": std::env::var(SCREENSHOTS).ok(),
     });
     let mut child = Command::new(node)
-        .arg(scripts.join("main.mjs"))
+        .arg(scripts.join(script))
         .arg(asked.to_string())
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -95,6 +114,12 @@ fn people_use_the_pages() {
             }
             ["ask", "restart", server] => {
                 servers[server.parse::<usize>().unwrap()].restart();
+                String::new()
+            }
+            ["ask", "leaf", token] => {
+                let origin = format!("[server.origin]\nserver = {:?}\ntoken = {token:?}\n", urls[0]);
+                servers[1].configure(|setup| setup.extra = origin + "collections = ['plans']\n");
+                servers[1].restart();
                 String::new()
             }
             ["say", ..] => {

@@ -127,6 +127,7 @@ fn every_command_has_help_with_examples() {
         "cluster status",
         "cluster leave",
         "cluster force-leave",
+        "leaf",
     ] {
         let mut arguments: Vec<&str> = command.split_whitespace().collect();
         arguments.push("--help");

@@ -9,6 +9,7 @@ mod doc;
 mod error;
 mod events;
 mod init;
+mod leaf;
 mod local;
 mod login;
 mod output;
@@ -132,6 +133,9 @@ enum Command {
     /// Manage spaces
     #[command(subcommand, after_help = space::EXAMPLES)]
     Space(space::SpaceCommand),
+    /// Connect and manage leaves
+    #[command(subcommand, after_help = leaf::EXAMPLES)]
+    Leaf(leaf::LeafCommand),
     /// Manage your API tokens
     #[command(subcommand, after_help = token::TOKEN_EXAMPLES)]
     Token(token::TokenCommand),
@@ -217,6 +221,7 @@ fn run(command: Command) -> Result<(), CliError> {
         Command::Role(command) => block_on(people::role(command)),
         Command::Template(command) => block_on(template::run(command)),
         Command::Space(command) => block_on(space::run(command)),
+        Command::Leaf(command) => block_on(leaf::run(command)),
         Command::Token(command) => block_on(token::token(command)),
         Command::Audit(args) => block_on(token::audit(&args)),
         Command::Completions { shell } => {

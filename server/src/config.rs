@@ -2,6 +2,7 @@
 
 mod error;
 mod keys;
+mod origin;
 mod reach;
 mod retention;
 mod settings;
@@ -15,6 +16,7 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use knot_domain::accounts::{PasswordCost, time_zones};
+use knot_domain::leaves;
 use knot_domain::nearest::nearest;
 use knot_domain::spaces::{self, ServerVariables, Sockets};
 use knot_engine::Retention;
@@ -28,6 +30,7 @@ pub use knot_node::tls::{TlsConfig, Trust};
 pub use self::error::ConfigError;
 pub(crate) use self::keys::replace as replace_file;
 pub use self::keys::{ChangedKeys, KeyChange, KeyChangeError, change_keys};
+pub use self::origin::OriginConfig;
 pub use self::retention::HISTORY;
 use self::settings::{Raw, Settings, is_set};
 pub use self::settings::{SETTINGS, Setting};
@@ -58,6 +61,10 @@ pub struct Config {
     pub tls: Option<TlsConfig>,
     /// `None` for a standalone server.
     pub cluster: Option<ClusterConfig>,
+    /// `Some` for a leaf.
+    pub origin: Option<OriginConfig>,
+    /// Also applies to a standalone server.
+    pub allow_leaf_nodes: bool,
     pub password_cost: PasswordCost,
     /// Allows storing tokens encrypted with the user's password.
     pub reveal_tokens: bool,
@@ -140,8 +147,10 @@ impl Config {
         let settings = Settings::gather(file, variables, &mut warnings)?;
         let home = variables.get("HOME").map(PathBuf::from);
         let config = build(&settings, home.as_deref(), host, &mut warnings)?;
-        let host_defaults =
-            HostDefaults { zone: settings.get("server.zone").is_none(), name: settings.get("server.name").is_none() };
+        let host_defaults = HostDefaults {
+            zone: settings.get("server.zone").is_none() && config.origin.is_none(),
+            name: settings.get("server.name").is_none(),
+        };
         Ok(Loaded { config, source: file.map(|(path, _)| path.to_owned()), warnings, host_defaults })
     }
 
@@ -203,11 +212,14 @@ fn build(
         None => Ok(host.to_owned()),
     };
     let path = |path: &str| settings.get(path).map(|raw| raw.check(|text| file_path(text, home))).transpose();
+    let origin = origin::read(settings, path("server.origin.tls.ca_file")?, warnings)?;
     Ok(Config {
         tls: tls(settings, &listen, path("server.tls.cert_file")?, path("server.tls.key_file")?, warnings)?,
         cluster: cluster(settings, &listen, path("server.cluster.tls.ca_file")?, warnings)?,
         url: settings.get("server.url").map(|raw| raw.check(reach::web_url)).transpose()?,
-        zone: label("server.zone", "zone")?,
+        zone: if origin.is_some() { leaves::ZONE.to_owned() } else { label("server.zone", "zone")? },
+        origin,
+        allow_leaf_nodes: settings.get("server.cluster.allow_leaf_nodes").map_or(Ok(true), Raw::flag)?,
         name: match settings.get("server.name") {
             Some(raw) => raw.check(node_name)?,
             None => host.to_owned(),

@@ -8,7 +8,7 @@ pub mod run;
 pub mod simulated;
 pub mod start;
 
-pub use knot_domain::{accounts, records, spaces, templates, zones};
+pub use knot_domain::{accounts, leaves, records, spaces, templates, zones};
 pub use knot_http::{api, metrics, serve};
 pub use knot_node::{Stop, handle, links, net, storage, tls, transitions, websocket};
 

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use knot_domain::accounts::{Accounts, Passwords};
+use knot_domain::leaves::{self, Hub, Origin, Report, Uplink};
 use knot_domain::spaces::{Source, Spaces};
 use knot_engine::{Address, Corrupt, Limits, NodeKey, Seed, membership};
-use knot_http::api::{self, ApiState};
+use knot_http::api::{self, ApiState, LeafRole};
 pub use knot_http::api::{Reload, Reloaded};
 use knot_http::metrics::Metrics;
 use knot_http::serve::{self, Serving};
@@ -22,7 +23,7 @@ use knot_node::{Node, NodeOptions, OpenError};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::{JoinHandle, JoinSet};
 
-use crate::config::{self, ClusterConfig, Config, Endpoint, HostPort};
+use crate::config::{self, ClusterConfig, Config, Endpoint, HostPort, OriginConfig};
 use crate::simulated::Simulated;
 
 /// A server's environment.
@@ -158,7 +159,10 @@ async fn run_server(
         hooks: platform.simulated.as_ref().map(Simulated::hooks),
     };
     let mut tasks = JoinSet::new();
-    let node = Node::open(options, &mut tasks)?;
+    let mut node = Node::open(options, &mut tasks)?;
+    if config.origin.is_some() {
+        node.become_leaf();
+    }
     let (handle, arrivals) = (node.handle(), node.arrivals());
     let (stopping, stopped) = watch::channel(false);
     let accounts = accounts(&config, &platform, &handle)?;
@@ -171,7 +175,8 @@ async fn run_server(
     if let Some(source) = source(&config, &platform) {
         tasks.spawn(spaces.clone().host(source, cluster_name(&config), config.cluster.is_none()));
     }
-    let serving = serving(&config, &platform, &spaces, &accounts, arrivals, stopped.clone());
+    let leaf_role = start_leaf_role(&config, &platform, &spaces, &accounts, &mut tasks);
+    let serving = serving(&config, &platform, &spaces, &accounts, leaf_role, arrivals, stopped.clone());
     let http_task = tokio::spawn(serve::serve(http, serving, stopped));
     let shutdown = drain(shutdown, handle.clone(), config.shutdown_delay);
     let _ = ready.send(Running { handle, accounts, spaces, http: http_addr, url, advertised });
@@ -330,6 +335,29 @@ fn accounts<N>(config: &Config, platform: &Platform<N>, handle: &Handle) -> Resu
     Ok(Arc::new(accounts.revealing_tokens(config.reveal_tokens).with(defect)))
 }
 
+fn start_leaf_role(
+    config: &Config,
+    platform: &Platform<BoxedNetwork>,
+    spaces: &Arc<Spaces>,
+    accounts: &Arc<Accounts>,
+    tasks: &mut JoinSet<()>,
+) -> LeafRole {
+    let Some(OriginConfig { server, token, collections, offline_login, .. }) = config.origin.clone() else {
+        let is_allowed = config.allow_leaf_nodes && config.cluster.iter().all(|cluster| cluster.allow_leaf_nodes);
+        let hub = Hub::new(accounts.clone(), is_allowed);
+        tasks.spawn(hub.clone().run());
+        return LeafRole::Hub(hub);
+    };
+    let origin = Origin { server: server.to_string(), token, collections: collections.clone() };
+    let dial = leaves::dial(platform.dialer.clone(), platform.network.clone());
+    let report =
+        Report { name: config.name.clone(), version: env!("CARGO_PKG_VERSION").to_owned(), spaces: Vec::new() };
+    let uplink = Uplink::new(accounts.clone(), origin, dial, report);
+    tasks.spawn(leaves::attach(uplink.clone(), accounts.clone(), spaces.clone(), offline_login));
+    tasks.spawn(uplink.clone().run());
+    LeafRole::Leaf { uplink, collections }
+}
+
 fn source<N>(config: &Config, platform: &Platform<N>) -> Option<Source> {
     let Some(simulated) = &platform.simulated else {
         return Some(Source::Runtime(config.spaces.clone(), config.data_dir.clone()));
@@ -342,6 +370,7 @@ fn serving<N>(
     platform: &Platform<N>,
     spaces: &Arc<Spaces>,
     accounts: &Arc<Accounts>,
+    leaf_role: LeafRole,
     arrivals: mpsc::Sender<Arrival>,
     stopping: watch::Receiver<bool>,
 ) -> Serving {
@@ -351,7 +380,7 @@ fn serving<N>(
         stream_prefixes.extend([String::new(), url.prefix.clone()]);
     }
     let metrics = Arc::new(Metrics::default());
-    let router = api::router(ApiState {
+    let state = ApiState {
         handle: accounts.handle().clone(),
         accounts: accounts.clone(),
         spaces: spaces.clone(),
@@ -369,7 +398,8 @@ fn serving<N>(
         stream_prefixes,
         is_clustered: config.cluster.is_some(),
         limits: api::Limits::default(),
-    });
+    };
+    let router = api::router_as(leaf_role, state);
     Serving {
         router,
         tls: platform.tls.as_ref().map(|tls| tls.config.clone()),

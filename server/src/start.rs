@@ -44,6 +44,8 @@ pub enum StartError {
     Secret(#[from] SecretError),
     #[error(transparent)]
     Tls(#[from] TlsError),
+    #[error("{0}, or set another `data_dir` in [server]")]
+    WrongRole(&'static str),
     #[error("no randomness: {0}")]
     Random(#[from] getrandom::Error),
     #[error("cannot start the runtime: {0}")]
@@ -163,6 +165,9 @@ async fn open_and_run(
     let (reload_sender, reload_requests) = mpsc::channel(1);
     let outcome = async {
         let node_key = storage::node_key(folder.path())?;
+        if let Some(why) = record::role_conflict(&config, &*storage)? {
+            return Err(StartError::WrongRole(why));
+        }
         let record = ServerRecord::settle(&mut config, host_defaults, &node_key.node_id().to_string(), &*storage)?;
         let platform = Platform {
             network: OsNetwork,
@@ -356,7 +361,8 @@ fn tls(config: &Config) -> Result<Option<ServerTls>, TlsError> {
 }
 
 fn dialer(config: &Config) -> Result<Dialer, TlsError> {
-    let trust = config.cluster.as_ref().map(|cluster| cluster.trust.clone()).unwrap_or_default();
+    let of_origin = config.origin.as_ref().map(|origin| &origin.trust);
+    let trust = config.cluster.as_ref().map(|cluster| &cluster.trust).or(of_origin).cloned().unwrap_or_default();
     if trust.skip_verify {
         tracing::warn!(
             "`skip_verify` in [server.cluster.tls] is on: wss:// certificates are not checked, so an attacker on the path can disconnect this server; sessions stay encrypted"

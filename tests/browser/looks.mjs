@@ -24,7 +24,7 @@ export function camera(page) {
   };
 }
 
-async function look(page, name, found) {
+export async function look(page, name, found) {
   for (const colorScheme of COLOURS) {
     await page.emulateMedia({ colorScheme });
     for (const violation of await violations(page)) found.push(`${name}, ${colorScheme}: ${violation}`);

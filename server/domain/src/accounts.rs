@@ -23,6 +23,7 @@ mod library;
 mod login;
 mod maintenance;
 mod names;
+pub(crate) mod on_leaf;
 mod operations;
 mod password;
 pub(crate) mod permission;

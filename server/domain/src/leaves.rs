@@ -4,9 +4,11 @@
 //! stores no progress, so a leaf can continue with any server. See `docs/decisions/leaves.md`.
 
 mod catalog;
+mod dial;
 mod hub;
 #[doc(hidden)]
 pub mod link;
+mod local;
 pub(crate) mod roster;
 mod selection;
 mod status;
@@ -14,7 +16,9 @@ mod uplink;
 #[doc(hidden)]
 pub mod wire;
 
+pub use self::dial::dial;
 pub use self::hub::Hub;
+pub use self::local::attach;
 pub use self::roster::{LEAVES, Leaf, LeafSpace, Report};
 pub use self::selection::{MIRRORED, Selection, SelectionError, ZONE};
 pub use self::status::{Login, LoginError, Problem, RefusedChange, Status};

@@ -15,6 +15,7 @@ pub(crate) mod eviction;
 pub(crate) mod guard;
 mod history;
 mod ingress;
+pub(crate) mod leaves;
 pub(crate) mod limits;
 mod list;
 pub(crate) mod member_status;
@@ -58,6 +59,7 @@ pub use self::reload::{Reload, Reloaded};
 pub use self::state::ApiState;
 use self::state::{Api, Shared};
 pub use self::timestamp::rfc3339;
+pub use crate::leaf_role::LeafRole;
 use crate::web;
 
 fn operations() -> Vec<Operation> {
@@ -71,6 +73,7 @@ fn operations() -> Vec<Operation> {
     operations.extend(roles::operations());
     operations.extend(templates::operations());
     operations.extend(spaces::operations());
+    operations.extend(leaves::operations());
     operations.extend(documents::operations());
     operations.extend(cluster::operations());
     operations.extend(sync::operations());
@@ -85,11 +88,16 @@ async fn describe(State(api): State<Shared>) -> axum::Json<Value> {
 
 /// Builds the router for the API and pages.
 pub fn router(state: ApiState) -> Router {
+    router_as(LeafRole::None, state)
+}
+
+/// Like [`router`], for a leaf or a server that accepts leaves.
+pub fn router_as(leaf_role: LeafRole, state: ApiState) -> Router {
     let operations: Vec<Arc<Operation>> = operations().into_iter().map(Arc::new).collect();
     let openapi = openapi::document(&operations, &state.version);
     let streams: BTreeSet<String> =
         state.stream_prefixes.iter().map(|prefix| format!("{prefix}{}", websocket::PATH)).collect();
-    let api: Shared = Arc::new(Api::new(state, openapi));
+    let api: Shared = Arc::new(Api::new(state, openapi, leaf_role));
     // No guard: peers authenticate inside the stream.
     let router =
         streams.iter().fold(Router::new(), |router, path| router.route(path, axum::routing::get(cluster::stream)));
@@ -100,6 +108,7 @@ pub fn router(state: ApiState) -> Router {
         router.route(&operation.path.replace("{key}", "{*key}"), guarded)
     });
     router
+        .route(websocket::LEAF_PATH, axum::routing::get(leaves::stream))
         .merge(web::router(&api))
         .fallback(ingress::not_found)
         .method_not_allowed_fallback(async || ApiError::WrongMethod)

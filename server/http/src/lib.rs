@@ -3,6 +3,7 @@
 pub mod api;
 pub mod differences;
 pub mod json;
+mod leaf_role;
 pub mod metrics;
 pub mod serve;
 mod trimming;

@@ -14,6 +14,7 @@ use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::{Registry, Unit};
 
 use crate::api::member_status::status_name;
+use crate::leaf_role::LeafRole;
 use crate::trimming::Trimming;
 
 const LATENCY_BUCKETS_S: [f64; 12] =
@@ -135,6 +136,7 @@ pub struct EngineSample {
     quarantined: u64,
     sequence: u64,
     disk_full: bool,
+    leaf_role: LeafRole,
     trimming: Trimming,
 }
 
@@ -180,8 +182,13 @@ impl EngineSample {
             quarantined: engine.quarantined_changes(),
             sequence: engine.sequence(),
             disk_full: engine.is_disk_full(),
+            leaf_role: LeafRole::None,
             trimming: Trimming::default(),
         }
+    }
+
+    pub(crate) fn with_leaves(self, leaf_role: &LeafRole) -> Self {
+        Self { leaf_role: leaf_role.clone(), ..self }
     }
 
     pub(crate) fn with_trimming(self, trimming: Trimming) -> Self {
@@ -225,7 +232,21 @@ impl EngineSample {
         gauge(registry, "quarantined_changes", "Changes in quarantine", self.quarantined);
         gauge(registry, "sequence", "Document updates persisted on this server", self.sequence);
         gauge(registry, "disk_full", "1 if the disk is full", u64::from(self.disk_full));
+        register_leaves(registry, &self.leaf_role);
         register_trimming(registry, self.trimming);
+    }
+}
+
+fn register_leaves(registry: &mut Registry, role: &LeafRole) {
+    if let Ok(hub) = role.hub() {
+        gauge(registry, "leaves_connected", "Leaves connected to this server", wide(hub.connected()));
+    }
+    if let Ok(status) = role.uplink().map(|uplink| uplink.status()) {
+        gauge(registry, "leaf_online", "1 if this leaf is connected", u64::from(status.online));
+        gauge(registry, "leaf_waiting_changes", "Changes waiting for the cluster", status.waiting);
+        gauge(registry, "leaf_refused_changes", "Changes that the cluster refused", status.refused);
+        counter(registry, "leaf_sent_bytes", "Bytes sent to the cluster", status.bytes_sent);
+        counter(registry, "leaf_received_bytes", "Bytes received from the cluster", status.bytes_received);
     }
 }
 

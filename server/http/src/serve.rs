@@ -24,7 +24,7 @@ use hyper::service::{Service, service_fn};
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use knot_node::net::{BoxedFuture, BoxedListener, Listener};
-use knot_node::websocket::{Arrival, Switched};
+use knot_node::websocket::{Arrival, LeafUpgrade, Switched};
 use rustix::io::Errno;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{mpsc, watch};
@@ -268,6 +268,9 @@ where
                 } else if activity.has_switched() {
                     let parts = connection.into_parts();
                     let stream = parts.io.into_inner().into_inner();
+                    if let Some(leaf) = activity.leaf.get() {
+                        return leaf.complete(Box::new(stream), &parts.read_buf).await;
+                    }
                     return hand_over(stream, parts.read_buf, peer, serving).await;
                 }
                 return;
@@ -308,6 +311,9 @@ fn service(
             let answer = router.call(request).await?;
             if answer.extensions().get::<Switched>().is_some() {
                 activity.on_switch();
+            }
+            if let Some(leaf) = answer.extensions().get::<LeafUpgrade>() {
+                activity.leaf.get_or_init(|| leaf.clone());
             }
             if !is_event_stream(answer.headers()) {
                 return Ok(answer.map(|body| ResponseBody::new(body, activity)));

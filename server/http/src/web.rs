@@ -14,6 +14,7 @@ mod groups;
 mod guard;
 mod health;
 mod home;
+mod leaves;
 mod listing;
 mod live;
 mod login;
@@ -53,6 +54,7 @@ fn pages() -> Vec<Page> {
         tokens::pages(),
         cluster::pages(),
         live::pages(),
+        leaves::pages(),
         users::pages(),
         groups::pages(),
         roles::pages(),

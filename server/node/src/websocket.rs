@@ -8,10 +8,12 @@ mod dial;
 mod frames;
 
 pub use self::accept::{Arrival, Pipe};
-pub use self::accept::{Switched, switch};
+pub use self::accept::{LeafUpgrade, Switched, switch, switch_to_leaf};
 pub use self::dial::Dialer;
+pub use self::dial::origin::{OriginError, OriginUrl};
 pub(crate) use self::dial::{DialError, connect};
 pub use self::frames::WebSocket;
 
 /// Follows the prefix of the advertised address.
 pub const PATH: &str = "/api/cluster/stream";
+pub const LEAF_PATH: &str = "/api/leaves/stream";

@@ -135,7 +135,7 @@ impl Connection {
         Self::over(endpoint, stream).await
     }
 
-    async fn over(
+    pub(super) async fn over(
         endpoint: &Endpoint,
         stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     ) -> Result<Self, ClientError> {

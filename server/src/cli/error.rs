@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use knot_domain::leaves::Problem;
+
 use super::client::ClientError;
 use crate::config::{ConfigError, KeyChangeError};
 
@@ -37,6 +39,8 @@ pub enum CliError {
     Config(#[from] ConfigError),
     #[error("{0}")]
     Usage(String),
+    #[error(transparent)]
+    Origin(#[from] Problem),
     /// No object has this name.
     #[error("{0}")]
     Absent(String),
@@ -76,6 +80,14 @@ impl CliError {
     pub(super) fn exit(&self) -> Exit {
         match self {
             Self::Client(error) => error.exit(),
+            Self::Origin(
+                Problem::Unreachable(_)
+                | Problem::Certificate(_)
+                | Problem::NotKnot(_)
+                | Problem::Proxy(_)
+                | Problem::Busy,
+            ) => Exit::Unreachable,
+            Self::Origin(_) => Exit::Denied,
             Self::Config(_) | Self::Usage(_) | Self::Logging(_) | Self::Keys(_) => Exit::Usage,
             Self::Untold { source, .. } => source.exit(),
             Self::Absent(_) => Exit::NotFound,
@@ -93,6 +105,7 @@ impl CliError {
     pub(super) fn hint(&self) -> Option<String> {
         match self {
             Self::Client(error) => error.hint(),
+            Self::Origin(problem) => Some(problem.remedy().to_owned()),
             Self::NotReplicated { .. } => {
                 Some("the write replicates when the other servers are reachable; nothing is lost".to_owned())
             }

@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use super::client::{Client, ClientArgs};
 use super::cluster::{shared_address, status_label};
 use super::error::CliError;
+use super::leaf;
 use super::output::{print, print_table, table, text};
 use super::people::{get, rows};
 
@@ -44,6 +45,7 @@ pub(super) async fn run(args: &ClientArgs) -> Result<bool, CliError> {
     for (label, name) in [("server", "name"), ("zone", "zone"), ("version", "version"), ("up, s", "uptime_s")] {
         shown.add_row([label.to_owned(), text(&status, name)]);
     }
+    shown.add_rows(status.get("leaf").into_iter().flat_map(leaf::details));
     for scope in rows(&status, "scopes") {
         let [name, documents, deleted] = ["scope", "documents", "deleted"].map(|name| text(scope, name));
         shown.add_row([name, format!("{documents} documents, {deleted} deleted")]);
@@ -69,6 +71,7 @@ pub(super) async fn run(args: &ClientArgs) -> Result<bool, CliError> {
     print("")?;
     print(match findings.first() {
         Some(found) => format!("next: {}", found.next),
+        None if status.get("leaf").is_some() => "next: knot leaf status".to_owned(),
         None => "next: knot cluster members".to_owned(),
     })?;
     Ok(is_healthy)
@@ -118,6 +121,9 @@ fn findings(status: &Value, members: &Value) -> Vec<Finding> {
             "this server was evicted from the cluster: the others refuse it".to_owned(),
             "knot cluster readmit, on another server",
         );
+    }
+    for (says, next) in status.get("leaf").into_iter().flat_map(leaf::problems) {
+        find(says, &next);
     }
     for state in ["failed", "suspect", "stopped"] {
         let names = missing(members, state);

@@ -75,6 +75,12 @@ pub const SETTINGS: &[Setting] = settings![
     "server.cluster.tls.pins" "KNOT_CLUSTER_TLS_PINS" List "SHA-256 of the only certificates to trust there",
     "server.cluster.tls.skip_verify" "KNOT_CLUSTER_TLS_SKIP_VERIFY" Flag "trust any certificate there (false)",
     "server.shutdown_delay" "KNOT_SHUTDOWN_DELAY" Text "how long /readyz fails before the server stops (0s)",
+    "server.origin.server" "KNOT_ORIGIN_SERVER" Text "a cluster server's URL; makes this server a leaf",
+    "server.origin.token" "KNOT_ORIGIN_TOKEN" Text "your API token there",
+    "server.origin.collections" "KNOT_ORIGIN_COLLECTIONS" List "collections to sync, such as settings,inventory.* (none)",
+    "server.origin.offline_login" "KNOT_ORIGIN_OFFLINE_LOGIN" Text "how long an online login allows offline logins (14d)",
+    "server.origin.tls.ca_file" "KNOT_ORIGIN_TLS_CA_FILE" Text "extra authorities to trust, PEM",
+    "server.origin.tls.pins" "KNOT_ORIGIN_TLS_PINS" List "SHA-256 of the only certificates to trust",
 ];
 
 #[derive(Clone, Debug)]
@@ -219,13 +225,6 @@ impl<'a> Settings<'a> {
             let name = key.get_ref().as_ref();
             let path = if prefix.is_empty() { name.to_owned() } else { format!("{prefix}.{name}") };
             let location = whole.at(key.span());
-            if path == "server.origin" {
-                return Err(location.refuse(
-                    "server.origin",
-                    "leaves do not exist yet in this version",
-                    Some("remove [server.origin] to run a standalone server".to_owned()),
-                ));
-            }
             if let Some(setting) = SETTINGS.iter().find(|setting| setting.path == path) {
                 self.read_value(setting, value, whole)?;
             } else if is_section(&path) {
@@ -331,7 +330,6 @@ fn unknown(prefix: &str, name: &str, location: &Location<'_>) -> ConfigError {
     let siblings = SETTINGS
         .iter()
         .map(|setting| setting.path)
-        .chain(["server.origin"])
         .filter_map(|path| path.strip_prefix(inside.as_str()))
         .filter_map(|rest| rest.split('.').next());
     let section = if prefix.is_empty() { "at the top".to_owned() } else { format!("in [{prefix}]") };

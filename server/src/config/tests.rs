@@ -145,12 +145,6 @@ fn missing_key_suggests_genkey() {
     assert_eq!(parse("[server.cluster]\npeers = []").expect("nothing is asked for").config.cluster, None);
 }
 
-#[test]
-fn origin_section_is_rejected() {
-    let origin = refusal("[server.origin]\nserver = 'https://x'\ntoken = 't'");
-    assert!(origin.contains("server.origin") && origin.contains("do not exist yet"), "{origin}");
-}
-
 /// Verbatim from the cluster page.
 const SEED_HTTPS: &str = "[server]
 zone = 'au'

@@ -7,6 +7,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use data_encoding::HEXLOWER;
+use knot_domain::leaves::MIRRORED;
 use knot_engine::documents::{Scope, ZONE_BYTES_MAX, is_label};
 use knot_node::handle::Handle;
 use knot_node::storage::{
@@ -20,6 +21,10 @@ const HEADER: &str = "# Written by knot at each start. `zone` and `name` in [ser
 const EARLIER_ZONES_MAX: usize = 16;
 /// Record prefix (layout, scope) of a zoned document. The length-prefixed zone follows.
 const ZONE_PREFIX: [u8; 2] = [1, 1];
+/// The same for a global document. The length-prefixed collection follows.
+const GLOBAL_PREFIX: [u8; 2] = [1, 0];
+/// The uplink writes this row before it stores cluster data.
+const LEAF_STATE: &[u8] = b"leaf/state";
 
 /// The contents of [`SERVER_FILE`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -158,6 +163,24 @@ impl ServerRecord {
     }
 }
 
+/// A leaf would delete a server's own accounts, and a member would replicate a leaf's stale copies.
+pub(super) fn role_conflict(config: &Config, storage: &dyn Storage) -> Result<Option<&'static str>, StorageError> {
+    match (read_meta(storage, LEAF_STATE)?.is_some(), &config.origin) {
+        (true, None) => Ok(Some("the data folder belongs to a leaf: restore [server.origin]")),
+        (false, Some(_)) => {
+            let mut has_own = false;
+            for_each_row::<StorageError>(storage, (Table::Documents, Bytes::new(), Bytes::new()), |_, record| {
+                has_own |= label(&record, GLOBAL_PREFIX).is_some_and(|collection| MIRRORED.contains(&collection));
+                Ok(())
+            })?;
+            Ok(has_own.then_some(
+                "the data folder has its own users or templates, which a leaf would delete: remove [server.origin]",
+            ))
+        }
+        _ => Ok(None),
+    }
+}
+
 fn read(path: &Path) -> Option<ServerRecord> {
     let text = std::fs::read(path).ok()?;
     let found = knot_node::text::decode(&text).ok().and_then(|text| toml::from_str::<ServerRecord>(&text).ok());
@@ -181,7 +204,7 @@ fn from_data(storage: &dyn Storage, given: &str) -> Result<Option<ServerRecord>,
 fn zones(storage: &dyn Storage) -> Result<BTreeMap<String, usize>, StorageError> {
     let mut zones = BTreeMap::new();
     for_each_row::<StorageError>(storage, (Table::Documents, Bytes::new(), Bytes::new()), |_, record| {
-        if let Some(zone) = zone(&record) {
+        if let Some(zone) = label(&record, ZONE_PREFIX) {
             *zones.entry(zone.to_owned()).or_default() += 1;
         }
         Ok(())
@@ -189,7 +212,7 @@ fn zones(storage: &dyn Storage) -> Result<BTreeMap<String, usize>, StorageError>
     Ok(zones)
 }
 
-fn zone(record: &[u8]) -> Option<&str> {
-    let (length, rest) = record.strip_prefix(&ZONE_PREFIX)?.split_first()?;
-    std::str::from_utf8(rest.get(..usize::from(*length))?).ok().filter(|zone| is_label(zone, ZONE_BYTES_MAX))
+fn label(record: &[u8], prefix: [u8; 2]) -> Option<&str> {
+    let (length, rest) = record.strip_prefix(&prefix)?.split_first()?;
+    std::str::from_utf8(rest.get(..usize::from(*length))?).ok().filter(|label| is_label(label, ZONE_BYTES_MAX))
 }

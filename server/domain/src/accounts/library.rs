@@ -55,6 +55,7 @@ impl Accounts {
         id: Option<&str>,
         change: impl FnOnce(Template) -> Result<Template, Refusal>,
     ) -> Result<String, AccountError> {
+        self.refuse_on_leaf()?;
         let (_turn, by) = &self.take_turn(by).await?;
         let is_new = id.is_none();
         let old = self.known(id, "template", |directory, id| directory.template(id).cloned())?;
@@ -84,6 +85,7 @@ impl Accounts {
 
     /// Existing spaces are kept.
     pub async fn delete_template(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
+        self.refuse_on_leaf()?;
         let (_turn, by) = &self.take_turn(by).await?;
         let template = self.directory().template(id).cloned().ok_or(Refusal::Unknown("template"))?;
         self.merge(TEMPLATES, id, deletion(self.now())).await?;
@@ -100,6 +102,7 @@ impl Accounts {
         id: Option<&str>,
         change: impl FnOnce(TemplateVariable) -> Result<TemplateVariable, Refusal>,
     ) -> Result<String, AccountError> {
+        self.refuse_on_leaf()?;
         let (_turn, by) = &self.take_turn(by).await?;
         let is_new = id.is_none();
         let old = self.known(id, "variable", |directory, id| directory.variable(id).cloned())?.unwrap_or_default();
@@ -131,6 +134,7 @@ impl Accounts {
     }
 
     pub async fn delete_variable(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
+        self.refuse_on_leaf()?;
         let (_turn, by) = &self.take_turn(by).await?;
         let variable = self.directory().variable(id).cloned().ok_or(Refusal::Unknown("variable"))?;
         self.merge(TEMPLATE_VARIABLES, id, json!({"deleted_at": self.now(), "value": null})).await?;

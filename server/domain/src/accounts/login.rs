@@ -71,6 +71,9 @@ impl Accounts {
             return Err(Refusal::WrongPassword.into());
         }
         self.tries.count_host(hosts::host(from.address), now)?;
+        if let Some(verified) = self.verify_in_cluster(name, password).await? {
+            return Ok(verified);
+        }
         let user = self.directory().find_user(name).cloned();
         let account = self.throttle_key(user.as_ref(), name, from.session.as_ref()).await?;
         let elsewhere = match &user {

@@ -61,7 +61,7 @@ impl Accounts {
             return Ok(());
         }
         let misnamed: Vec<String> = self.directory().misnamed().map(|user| user.id.clone()).collect();
-        for id in misnamed {
+        for id in misnamed.into_iter().filter(|_| !self.is_leaf()) {
             match self.rename(&id).await {
                 Err(AccountError::Stopped) => return Err(AccountError::Stopped),
                 Err(error) => tracing::warn!(%error, user = id, "cannot rename a user"),

@@ -121,6 +121,7 @@ impl UserChange {
 impl Accounts {
     /// Returns the user's id.
     pub async fn create_user(&self, by: &Caller, new: NewUser) -> Result<String, AccountError> {
+        self.refuse_on_leaf()?;
         let (_turn, by) = &self.take_turn(by).await?;
         self.create_user_in_turn(by, new).await
     }
@@ -154,6 +155,7 @@ impl Accounts {
         id: &str,
         change: impl FnOnce(&Directory, &User) -> Result<UserChange, Refusal> + Send,
     ) -> Result<(), AccountError> {
+        self.refuse_on_leaf()?;
         let (_turn, by) = &self.take_turn(by).await?;
         let own = by.user() == Some(id);
         let is_manager = by.may(Permission::ManageUsers);
@@ -199,6 +201,7 @@ impl Accounts {
 
     /// Also ends the user's tokens and sessions.
     pub async fn delete_user(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
+        self.refuse_on_leaf()?;
         let (_turn, by) = &self.take_turn(by).await?;
         let (user, tokens) = {
             let directory = self.directory();
@@ -228,6 +231,7 @@ impl Accounts {
         id: Option<&str>,
         change: impl FnOnce(Role) -> Result<Role, Refusal>,
     ) -> Result<String, AccountError> {
+        self.refuse_on_leaf()?;
         let (_turn, by) = &self.take_turn(by).await?;
         let old = self.known(id, "role", |directory, id| directory.role(id).map(Cow::into_owned))?;
         let id = id.map_or_else(|| self.fresh_id(), str::to_owned);
@@ -245,6 +249,7 @@ impl Accounts {
     }
 
     pub async fn delete_role(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
+        self.refuse_on_leaf()?;
         let (_turn, by) = &self.take_turn(by).await?;
         let role = self.directory().role(id).ok_or(Refusal::Unknown("role"))?.into_owned();
         self.directory().check_role_deletion(by.permissions, &role)?;
@@ -260,6 +265,7 @@ impl Accounts {
         id: Option<&str>,
         change: impl FnOnce(Group) -> Result<Group, Refusal>,
     ) -> Result<String, AccountError> {
+        self.refuse_on_leaf()?;
         let (_turn, by) = &self.take_turn(by).await?;
         let old = self.known(id, "group", |directory, id| directory.group(id).cloned())?;
         let id = id.map_or_else(|| self.fresh_id(), str::to_owned);
@@ -277,6 +283,7 @@ impl Accounts {
     }
 
     pub async fn delete_group(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
+        self.refuse_on_leaf()?;
         let (_turn, by) = &self.take_turn(by).await?;
         let group = self.directory().group(id).ok_or(Refusal::Unknown("group"))?.clone();
         self.merge(GROUPS, id, deletion(self.now())).await?;

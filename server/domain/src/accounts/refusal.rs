@@ -48,6 +48,16 @@ pub enum Refusal {
     RevealsNone,
     #[error("this token cannot be shown again: it was not stored, or the password has changed")]
     NotSealed,
+    #[error("users, roles, groups, templates and variables are read-only on a leaf")]
+    ReadOnlyOnLeaf,
+    #[error("this leaf is offline, and you have not logged in on it recently")]
+    NeedsCluster,
+    #[error("this leaf is signed out of its cluster")]
+    LeafSignedOut,
+    #[error("this server is not a leaf")]
+    NotALeaf,
+    #[error("this server has no leaves of its own")]
+    ServesNoLeaves,
     #[error("the limit of {max} {kind} has been reached")]
     TooMany { kind: &'static str, max: usize },
 }

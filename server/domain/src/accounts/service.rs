@@ -1,6 +1,6 @@
 //! The state and document access shared by all account operations.
 
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 
 use data_encoding::HEXLOWER;
@@ -19,6 +19,7 @@ use super::collections::AUDIT;
 use super::directory::Directory;
 use super::elapsed;
 use super::error::AccountError;
+use super::on_leaf::OnLeaf;
 use super::password::Passwords;
 use super::refusal::Refusal;
 use super::secret::Secret;
@@ -40,6 +41,7 @@ pub struct Accounts {
     pub(super) is_awaited: Notify,
     pub(super) passwords: Passwords,
     pub(super) tries: Tries,
+    pub(super) leaf: OnceLock<OnLeaf>,
     pub(super) setup: Mutex<Option<Setup>>,
     /// Serializes read-modify-write operations.
     pub(super) turn: tokio::sync::Mutex<()>,
@@ -76,6 +78,7 @@ impl Accounts {
             is_awaited: Notify::new(),
             passwords,
             tries: Tries::default(),
+            leaf: OnceLock::new(),
             setup: Mutex::default(),
             turn: tokio::sync::Mutex::default(),
             random: Mutex::new(Random::new(seed, "accounts")),

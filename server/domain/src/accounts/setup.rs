@@ -23,7 +23,7 @@ impl Accounts {
     /// Issues a single-use code that replaces any previous one. `None` if users exist.
     pub async fn open_setup(&self) -> Result<Option<Secret>, AccountError> {
         self.ready().await?;
-        if self.directory().users().len() > 0 {
+        if self.is_leaf() || self.directory().users().len() > 0 {
             return Ok(None);
         }
         let code = self.fresh_secret();

@@ -84,7 +84,7 @@ impl Spaces {
             let directory = self.accounts.directory();
             let owner = owner(by, &directory, new.user_id.as_deref())?;
             let template = directory.template(&new.template_id).ok_or(Refusal::Unknown("template"))?;
-            let home = Some(owner.zone.clone()).filter(|zone| !zone.is_empty());
+            let home = Some(owner.zone.clone()).filter(|zone| !zone.is_empty() && !self.accounts.is_leaf());
             let zone = new.zone.or(home).unwrap_or_else(|| self.zone.to_string());
             let is_theirs = by.may(Permission::ManageSpaces) || directory.may_use(by, template, &zone);
             check_zone(template, &zone, &servers)?;

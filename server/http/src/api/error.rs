@@ -252,7 +252,7 @@ impl ApiError {
             Self::Member(error) => member::describe(error),
             Self::NoWebSocket(why) => parts(
                 StatusCode::UPGRADE_REQUIRED,
-                format!("this endpoint only accepts WebSockets from cluster members: {why}"),
+                format!("this endpoint only accepts WebSockets from cluster members and leaves: {why}"),
                 "see docs/http-api.md for the client API",
             ),
             Self::Request(error) => request::describe(error),

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use super::limits::Limits;
 use super::reload::Reload;
+use crate::leaf_role::LeafRole;
 use crate::metrics::Metrics;
 use crate::trimming::Trimming;
 
@@ -68,11 +69,12 @@ pub(crate) struct Api {
     /// Hash of the admin token.
     pub(super) token: blake3::Hash,
     pub(crate) openapi: Value,
+    pub(crate) leaf_role: LeafRole,
 }
 
 impl Api {
-    pub(super) fn new(state: ApiState, openapi: Value) -> Self {
-        Self { token: blake3::hash(state.token.as_bytes()), openapi, state }
+    pub(super) fn new(state: ApiState, openapi: Value, leaf_role: LeafRole) -> Self {
+        Self { token: blake3::hash(state.token.as_bytes()), openapi, leaf_role, state }
     }
 
     pub(crate) async fn trimming(&self) -> Result<Trimming, Stopped> {

@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use tokio::sync::oneshot;
 
 use super::error::ApiError;
+use super::leaves::LeafStatus;
 use super::member_status::{EVICTED, status_name};
 use super::operation::{Needs, Operation, get};
 use super::query::{self, NoQuery};
@@ -96,6 +97,7 @@ pub(super) async fn status(State(api): State<Shared>, uri: Uri) -> Result<Respon
     let mut status = api.handle.look(|engine, _| describe(engine)).await?;
     if let Some(status) = status.as_object_mut() {
         status.insert("uptime_s".to_owned(), api.started.elapsed().as_secs().into());
+        status.extend(LeafStatus::of(&api).map(|leaf| ("leaf".to_owned(), json!(leaf))));
         status.insert("history".to_owned(), json!(api.trimming().await?));
         status.insert("tls".to_owned(), api.certificate.as_deref().map(certificate).into());
     }
@@ -166,7 +168,7 @@ pub(super) async fn metrics(State(api): State<Shared>) -> Result<Response, ApiEr
     let sample = api.handle.look(|engine, _| EngineSample::of(engine)).await?.with_trimming(api.trimming().await?);
     let expires_s = api.certificate.as_ref().and_then(|certificate| certificate.identity().expires_s);
     api.metrics.set_conflicts(api.handle.conflicts().count(|_, _| true));
-    let text = api.metrics.encode(sample, expires_s);
+    let text = api.metrics.encode(sample.with_leaves(&api.leaf_role), expires_s);
     let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";
     Ok(([(header::CONTENT_TYPE, kind)], text).into_response())
 }

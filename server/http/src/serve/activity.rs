@@ -2,11 +2,12 @@
 
 use std::io;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use knot_node::websocket::LeafUpgrade;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
@@ -51,6 +52,7 @@ pub(super) struct Activity {
     blocked_ms: AtomicU64,
     /// Upgraded to a WebSocket.
     switched: AtomicBool,
+    pub(super) leaf: OnceLock<LeafUpgrade>,
     half_closed: AtomicBool,
 }
 
@@ -62,6 +64,7 @@ impl Activity {
             since_ms: AtomicU64::new(0),
             blocked_ms: AtomicU64::new(UNBLOCKED),
             switched: AtomicBool::new(false),
+            leaf: OnceLock::new(),
             half_closed: AtomicBool::new(false),
         }
     }

@@ -19,6 +19,7 @@ use knot_node::handle::ServerEngine;
 use knot_node::links::{Links, Pipe, SharedAddress, settled_addresses, shared_addresses};
 
 use self::history::HistorySection;
+use super::leaves::LeafTable;
 use super::moment::{Moment, format_duration, milliseconds};
 use super::page::{LOGIN, PageError, Shell, show};
 use super::route::{Page, page};
@@ -247,6 +248,7 @@ struct Overview {
     sync: Sync,
     versions: Vec<String>,
     rows: Vec<Row>,
+    leaves: LeafTable,
     map: Map,
     uptime: String,
     documents: u64,
@@ -294,6 +296,7 @@ async fn overview(
         }
     }
     let history = HistorySection::read(&api, &by).await?;
+    let leaves = LeafTable::section(&api, &by, None).await?;
     let places = api.spaces.places().await?;
     let wall = (api.wall)().0;
     let mut rows: Vec<Row> = rows.into_iter().map(|row| row.with(&places, wall)).collect();
@@ -307,6 +310,7 @@ async fn overview(
         zones: rows.iter().map(|row| &row.zone).filter(|zone| !zone.is_empty()).collect::<BTreeSet<_>>().len(),
         sync: Sync::of(&rows),
         versions: versions(&rows),
+        leaves,
         map: map(&api.zone, &rows),
         rows,
         uptime: format_duration(api.started.elapsed()),

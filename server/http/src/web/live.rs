@@ -1,6 +1,6 @@
 //! Server-sent events that tell open pages to refresh. They carry no data, so each page's guard still controls access.
 //!
-//! The events are `page` (watched data changed), `cluster` (membership changed) and `gone` (access lost). The
+//! The events are `page` (watched data changed), `cluster` (membership or uplink changed) and `gone` (access lost). The
 //! parameters `run`, `since` and `seen` identify the rendered state.
 
 use std::time::Duration;
@@ -13,6 +13,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use futures_util::stream;
 use knot_domain::accounts::{Caller, OWN_COLLECTIONS, Permission};
+use knot_domain::leaves::Status;
 use knot_domain::records::kind::Topic;
 use knot_domain::records::registry;
 use knot_engine::Summary;
@@ -129,6 +130,18 @@ impl Events {
     }
 }
 
+/// Follows the part of a leaf's status that pages show.
+struct UplinkWatch(Option<(watch::Receiver<Status>, Status)>);
+
+impl UplinkWatch {
+    async fn changed(&mut self) -> Option<()> {
+        let (statuses, seen) = self.0.as_mut()?;
+        let shown = |status: &Status| Status { bytes_sent: 0, bytes_received: 0, ..status.clone() };
+        *seen = statuses.wait_for(|status| shown(status) != shown(seen)).await.ok()?.clone();
+        Some(())
+    }
+}
+
 struct Feed {
     api: Shared,
     caller: Caller,
@@ -142,6 +155,7 @@ struct Feed {
     quiet_until: Instant,
     changes: ChangeStream,
     transitions: watch::Receiver<u64>,
+    uplink: UplinkWatch,
     stopping: watch::Receiver<bool>,
 }
 
@@ -150,6 +164,7 @@ impl Feed {
         Self {
             changes: api.handle.changes(fields.get("since").parse().unwrap_or(0)),
             transitions: api.handle.transitions().watch(),
+            uplink: UplinkWatch(api.leaf_role.uplink().ok().map(|uplink| (uplink.watch(), uplink.status()))),
             stopping: api.stopping.clone(),
             reader: Reader::new(api.handle.rights().of(caller.user()), api.limits.heartbeat, api.stopping.clone()),
             caller,
@@ -191,7 +206,7 @@ impl Feed {
         let page = is_old
             || missed.has_more
             || missed.changes.iter().any(|change| self.watched.is_about(change, &self.caller));
-        let cluster = is_old || *self.transitions.borrow_and_update() != self.seen;
+        let cluster = is_old || *self.transitions.borrow_and_update() != self.seen || self.uplink.0.is_some();
         Some(Events { page, cluster, gone: false, keepalive: true })
     }
 
@@ -212,6 +227,7 @@ impl Feed {
                     changed.ok()?;
                     events.cluster = true;
                 }
+                Some(()) = self.uplink.changed() => events.cluster = true,
                 first = self.changes.recv() => match first {
                     Ok(summary) => self.on_change(&summary, &mut events),
                     Err(RecvError::Lagged(_)) => events.page = true,

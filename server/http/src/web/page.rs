@@ -11,16 +11,19 @@ use knot_node::handle::ServerEngine;
 
 use super::assets::{ADDRESSES, Addresses};
 use super::form::Fields;
+use super::moment::Moment;
 use super::{health, live};
 use crate::api::error::ApiError;
+use crate::api::leaves::{LeafStatus, SEES_ALL};
 use crate::api::operation::Needs;
 use crate::api::path::encode;
 use crate::api::state::{Api, Shared};
 
 /// Flash messages by `?done=` key.
-const FLASH_MESSAGES: [(&str, &str); 35] = [
+const FLASH_MESSAGES: &[(&str, &str)] = &[
     ("welcome", "Welcome. Your admin account is ready."),
     ("token-revoked", "Token revoked."),
+    ("leaf-disconnected", "Leaf disconnected and its token revoked."),
     ("user-created", "User created."),
     ("user-changed", "User updated."),
     ("user-deleted", "User deleted. Their sessions and tokens have been revoked."),
@@ -65,6 +68,29 @@ pub(super) struct Entry {
     pub(super) is_current: bool,
 }
 
+/// These show records that only the cluster can change.
+const READ_ONLY_ON_LEAF: [&str; 6] = ["/templates", "/variables", "/users", "/groups", "/roles", "/profile"];
+
+#[derive(Clone, Debug)]
+pub(super) struct LeafBanner {
+    pub(super) status: LeafStatus,
+    pub(super) offline_since: Option<Moment>,
+    pub(super) problem: String,
+}
+
+impl LeafBanner {
+    pub(super) fn syncs(&self, collection: &str) -> bool {
+        self.status.selection.matches(collection)
+    }
+
+    fn of(api: &Api) -> Option<Arc<Self>> {
+        let status = LeafStatus::of(api)?;
+        let offline_since = status.offline_since_ms.map(|at| Moment::of(at, api.accounts.now()));
+        let problem = status.problem.as_ref().map(|it| format!("{} {}", sentence(&it.error), sentence(it.hint)));
+        Some(Arc::new(Self { status, offline_since, problem: problem.unwrap_or_default() }))
+    }
+}
+
 /// Layout data for every page.
 #[derive(Clone, Debug)]
 pub(super) struct Shell {
@@ -79,6 +105,8 @@ pub(super) struct Shell {
     pub(super) live: Option<String>,
     pub(super) done: Option<&'static str>,
     pub(super) banner: Option<String>,
+    pub(super) leaf: Option<Arc<LeafBanner>>,
+    pub(super) is_read_only: bool,
     pub(super) assets: &'static Addresses,
 }
 
@@ -103,7 +131,9 @@ impl Shell {
             Who::Machine => "this machine".to_owned(),
             Who::User { username, .. } => username.clone(),
         });
-        shell.menu = menu(caller, api.is_clustered, uri.path());
+        let is_leaf = shell.leaf.is_some();
+        shell.menu = menu(caller, api.is_clustered, is_leaf, uri.path());
+        shell.is_read_only = is_leaf && READ_ONLY_ON_LEAF.iter().any(|page| uri.path().starts_with(page));
         for entry in shell.menu.iter_mut().filter(|entry| entry.href == "/conflicts") {
             entry.count = api.handle.conflicts().count(|scope, collection| is_shown(api, caller, scope, collection));
         }
@@ -124,6 +154,8 @@ impl Shell {
             live: None,
             done: None,
             banner: None,
+            leaf: LeafBanner::of(api),
+            is_read_only: false,
             assets: &ADDRESSES,
         }
     }
@@ -157,16 +189,17 @@ pub(super) fn is_shown(api: &Api, caller: &Caller, scope: &Scope, collection: &s
     is_here && caller.may_read(collection)
 }
 
-fn menu(caller: &Caller, is_clustered: bool, path: &str) -> Vec<Entry> {
+fn menu(caller: &Caller, is_clustered: bool, is_leaf: bool, path: &str) -> Vec<Entry> {
     const CLUSTER: &[Permission] = &[Permission::ClusterInfo, Permission::ManageCluster];
     const DOCUMENTS: &[Permission] = &[Permission::ReadDocuments];
     const TEMPLATES: &[Permission] = &[Permission::UseSpaces, Permission::ManageTemplates];
-    let entries: [(&str, &str, &[Permission]); 13] = [
+    let entries: [(&str, &str, &[Permission]); _] = [
         ("/", "Dashboard", &[]),
         ("/spaces", "Spaces", &[Permission::UseSpaces, Permission::ManageSpaces]),
         ("/templates", "Templates", TEMPLATES),
         ("/variables", "Variables", &[Permission::ManageVariables]),
         ("/cluster-info", "Cluster Info", CLUSTER),
+        if is_leaf { ("/leaf", "This leaf", &[]) } else { ("/leaves", "Leaves", SEES_ALL) },
         ("/documents", "Documents", DOCUMENTS),
         ("/conflicts", "Conflicts", DOCUMENTS),
         ("/api-tokens", "API Tokens", &[Permission::UseTokens]),
@@ -316,14 +349,15 @@ mod tests {
     #[test]
     fn menu_follows_permissions() {
         let titles = |caller: &Caller, is_clustered| {
-            menu(caller, is_clustered, "/users/1").iter().map(|entry| entry.title).collect::<Vec<_>>()
+            menu(caller, is_clustered, false, "/users/1").iter().map(|entry| entry.title).collect::<Vec<_>>()
         };
         let machine = Caller::machine();
-        assert_eq!(titles(&machine, true).len(), 13);
+        assert_eq!(titles(&machine, true).len(), 14);
         assert!(!titles(&machine, false).contains(&"Cluster Info"));
         let nobody = Caller { permissions: knot_domain::accounts::Permissions::default(), ..machine.clone() };
         assert_eq!(titles(&nobody, true), ["Dashboard", "API"]);
-        let current: Vec<_> = menu(&machine, true, "/users/1").into_iter().filter(|entry| entry.is_current).collect();
+        let current: Vec<_> =
+            menu(&machine, true, false, "/users/1").into_iter().filter(|entry| entry.is_current).collect();
         assert_eq!(current.iter().map(|entry| entry.href).collect::<Vec<_>>(), ["/users"]);
     }
 

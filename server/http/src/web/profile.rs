@@ -10,6 +10,7 @@ use axum::routing::{get, post};
 use knot_domain::accounts::{Caller, Directory, PASSWORD_CHARS_MIN, Refusal, Session, User, UserChange, time_zones};
 
 use super::form::Fields;
+use super::leaves::LeafTable;
 use super::listing::{Column, Key, Listing};
 use super::merge::{Baseline, Merged, Values, chosen, to_values, with};
 use super::moment::Moment;
@@ -55,6 +56,7 @@ struct Profile {
     roles: Vec<String>,
     list: Listing,
     rows: Vec<Row>,
+    leaves: LeafTable,
     password_min: usize,
     /// Serialized baseline.
     was: String,
@@ -91,9 +93,10 @@ impl Profile {
         });
         let rows = rows.into_iter().map(row).collect();
         let shell = shell.watching(&[("watch", "own")]);
+        let leaves = LeafTable::section(api, by, Some(id)).await?;
         let was = Baseline::of(&shown(&user)).text();
         let (password_min, theirs) = (PASSWORD_CHARS_MIN, Values::new());
-        Ok(Self { shell, problem: None, username, user, roles, list, rows, password_min, was, theirs })
+        Ok(Self { shell, problem: None, username, user, roles, list, rows, leaves, password_min, was, theirs })
     }
 
     fn mine(&self, field: &str) -> String {

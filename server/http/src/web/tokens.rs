@@ -90,6 +90,7 @@ struct Form {
     name: String,
     name_max: usize,
     reads: bool,
+    connects_leaf: bool,
     collections: String,
     expiry: u32,
     expiries: [(u32, &'static str); 5],
@@ -157,6 +158,7 @@ impl Form {
             name: String::new(),
             name_max: TOKEN_NAME_BYTES_MAX,
             reads: false,
+            connects_leaf: false,
             collections: String::new(),
             expiry: 0,
             expiries: EXPIRIES,
@@ -178,6 +180,7 @@ async fn create(
     let form = Form {
         name: fields.text("name"),
         reads: fields.has("read"),
+        connects_leaf: fields.has("leaf"),
         collections: fields.text("collections"),
         expiry: u32::deserialize(fields.count("expiry")).map_err(invalid_field)?,
         ..Form::new(&api, shell.clone())
@@ -209,7 +212,8 @@ async fn create(
 
 impl Form {
     fn scopes(&self) -> BTreeSet<String> {
-        let marked = self.reads.then(|| "read".to_owned()).into_iter();
+        let marked =
+            self.reads.then(|| "read".to_owned()).into_iter().chain(self.connects_leaf.then(|| "leaf".to_owned()));
         let names = self.collections.split([' ', ',']).filter(|name| !name.is_empty());
         marked.chain(names.map(|name| format!("documents:{name}"))).collect()
     }

@@ -8,7 +8,7 @@ use axum::http::Uri;
 use axum::response::Response;
 use axum::routing::get;
 use knot_domain::accounts::Permission;
-use knot_domain::zones;
+use knot_domain::{leaves, zones};
 use knot_engine::membership::Status;
 use knot_node::handle::Stopped;
 
@@ -43,7 +43,9 @@ impl ZonePreview {
             };
             engine.members().filter(is_here).map(|member| member.record.zone.clone()).collect::<BTreeSet<String>>()
         });
-        let known: Vec<String> = known.await?.into_iter().collect();
+        let mut known = known.await?;
+        known.insert(leaves::ZONE.to_owned());
+        let known: Vec<String> = known.into_iter().collect();
         let zone = |name: &String| Zone {
             is_allowed: zones::allows(list, name),
             is_here: **name == *api.zone,

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use axum::body::Body;
 use axum::http::Request;
@@ -11,6 +12,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_tungstenite::tungstenite::handshake::server::create_response;
 
 use super::WebSocket;
+use crate::net::BoxedStream;
 
 pub trait Pipe: AsyncRead + AsyncWrite + Send + Unpin {}
 
@@ -49,4 +51,30 @@ pub fn switch(request: &Request<Body>) -> Result<Response, String> {
     let (mut head, ()) = create_response(&asked).map_err(|error| error.to_string())?.into_parts();
     head.extensions.insert(Switched);
     Ok(Response::from_parts(head, Body::empty()))
+}
+
+/// Marks an upgrade response whose stream goes to a callback instead of the engine.
+#[derive(Clone)]
+pub struct LeafUpgrade(Arc<dyn Fn(BoxedStream) + Send + Sync>);
+
+impl fmt::Debug for LeafUpgrade {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("LeafUpgrade")
+    }
+}
+
+impl LeafUpgrade {
+    pub async fn complete(&self, stream: BoxedStream, early: &[u8]) {
+        let stream = WebSocket::accepted_leaf(stream, early).await;
+        (self.0)(Box::new(stream));
+    }
+}
+
+pub fn switch_to_leaf(
+    request: &Request<Body>,
+    serve: impl Fn(BoxedStream) + Send + Sync + 'static,
+) -> Result<Response, String> {
+    let mut response = switch(request)?;
+    response.extensions_mut().insert(LeafUpgrade(Arc::new(serve)));
+    Ok(response)
 }

@@ -1,5 +1,7 @@
 //! Dials TCP, an optional proxy, TLS and the WebSocket upgrade.
 
+pub(super) mod origin;
+
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;

@@ -19,11 +19,16 @@ const MESSAGE_BYTES: usize = 64 << 10;
 const MESSAGE_BYTES_MAX: usize = 256 << 10;
 const WRITE_BYTES: usize = 128 << 10;
 const WRITE_BYTES_MAX: usize = 1 << 20;
+/// Buffers never shrink, so small messages keep an idle leaf cheap.
+const LEAF_MESSAGE_BYTES: usize = 8 << 10;
+const LEAF_MESSAGE_BYTES_MAX: usize = 32 << 10;
+const LEAF_READ_BYTES: usize = 4 << 10;
 /// Keeps proxies from closing idle streams (nginx: 60 s).
 const PING_INTERVAL: Duration = Duration::from_secs(25);
 
 pub struct WebSocket<S> {
     inner: WebSocketStream<S>,
+    message_bytes: usize,
     /// Unread rest of the last message.
     arrived: Bytes,
     pings: Interval,
@@ -51,16 +56,34 @@ pub(super) fn limits() -> WebSocketConfig {
         .max_write_buffer_size(WRITE_BYTES_MAX)
 }
 
+pub(super) fn leaf_limits() -> WebSocketConfig {
+    WebSocketConfig::default()
+        .max_message_size(Some(LEAF_MESSAGE_BYTES_MAX))
+        .max_frame_size(Some(LEAF_MESSAGE_BYTES_MAX))
+        .read_buffer_size(LEAF_READ_BYTES)
+        .write_buffer_size(0)
+        .max_write_buffer_size(LEAF_MESSAGE_BYTES_MAX)
+}
+
 impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
     pub(super) async fn accepted(stream: S, early: Bytes) -> Self {
         Self::new(WebSocketStream::from_partially_read(stream, early.into(), Role::Server, Some(limits())).await)
+    }
+
+    pub(super) async fn accepted_leaf(stream: S, early: &[u8]) -> Self {
+        let limits = Some(leaf_limits());
+        Self::of_leaf(WebSocketStream::from_partially_read(stream, early.to_vec(), Role::Server, limits).await)
+    }
+
+    pub(super) fn of_leaf(inner: WebSocketStream<S>) -> Self {
+        Self { message_bytes: LEAF_MESSAGE_BYTES, ..Self::new(inner) }
     }
 
     pub(super) fn new(inner: WebSocketStream<S>) -> Self {
         let mut pings = interval(PING_INTERVAL);
         pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
         pings.reset();
-        Self { inner, arrived: Bytes::new(), pings, ping: Ping::Idle }
+        Self { inner, message_bytes: MESSAGE_BYTES, arrived: Bytes::new(), pings, ping: Ping::Idle }
     }
 
     fn poll_ping(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
@@ -109,7 +132,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for WebSocket<S> {
 
 impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for WebSocket<S> {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        let taken = bytes.len().min(MESSAGE_BYTES);
+        let taken = bytes.len().min(self.message_bytes);
         if let Err(error) = ready!(Pin::new(&mut self.inner).poll_ready(context)) {
             return Poll::Ready(io_error(error).and(Err(io::ErrorKind::BrokenPipe.into())));
         }

@@ -68,7 +68,11 @@ impl Spaces {
         let user = directory.user(&record.user_id)?;
         let text =
             |complaints: Vec<Complaint>| complaints.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
-        Some(container(template, &self.facts(directory, template, user, record)).map_err(text))
+        let spec = container(template, &self.facts(directory, template, user, record)).map_err(text);
+        Some(spec.map_err(|why| {
+            let may_be_protected = self.accounts.is_leaf() && why.contains("`.var.");
+            if may_be_protected { format!("{why}; leaves do not receive protected variables") } else { why }
+        }))
     }
 
     fn facts(&self, directory: &Directory, template: &Template, user: &User, record: &SpaceRecord) -> templates::Facts {

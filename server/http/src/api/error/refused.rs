@@ -9,6 +9,7 @@ use super::{ErrorParts, parts};
 
 pub(super) fn describe(error: &Refusal) -> ErrorParts {
     let (status, hint) = match error {
+        Refusal::Unknown("leaf") => (StatusCode::NOT_FOUND, "list the leaves to find the id".into()),
         Refusal::Unknown(kind) => (StatusCode::NOT_FOUND, format!("list the {kind}s to find the id").into()),
         Refusal::Taken { .. } => (StatusCode::CONFLICT, Cow::from("choose a different value, or change the existing record first")),
         Refusal::Invalid { .. } | Refusal::Unfit(_) | Refusal::Complaints(_) => (StatusCode::BAD_REQUEST, "nothing was changed".into()),
@@ -42,6 +43,11 @@ pub(super) fn describe(error: &Refusal) -> ErrorParts {
             "set `reveal_tokens = true` in [server.accounts] and restart the server; this only applies to new tokens".into(),
         ),
         Refusal::NotSealed => (StatusCode::CONFLICT, "revoke it and create a new token".into()),
+        Refusal::ReadOnlyOnLeaf => (StatusCode::CONFLICT, "change them on a cluster server".into()),
+        Refusal::NeedsCluster => (StatusCode::SERVICE_UNAVAILABLE, "log in once while it is online; see `knot leaf status`".into()),
+        Refusal::LeafSignedOut => (StatusCode::FORBIDDEN, "`knot leaf status` shows the reason and the remedy".into()),
+        Refusal::NotALeaf => (StatusCode::CONFLICT, "use a server with [server.origin]; `knot leaf list` shows this cluster's leaves".into()),
+        Refusal::ServesNoLeaves => (StatusCode::CONFLICT, "use a cluster server; on a leaf, see `knot leaf status`".into()),
         Refusal::TooMany { .. } => (StatusCode::CONFLICT, "delete some first".into()),
         Refusal::Unplaceable(_) => (StatusCode::CONFLICT, "nothing was changed".into()),
         Refusal::RunsElsewhere(_) => (StatusCode::CONFLICT, "stop it there first".into()),

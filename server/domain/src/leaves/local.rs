@@ -1,0 +1,86 @@
+//! Connects a leaf's logins and spaces to its uplink.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use knot_node::net::BoxedFuture;
+use tokio::sync::broadcast::error::RecvError;
+
+use super::{LeafSpace, Login, LoginError, Uplink};
+use crate::accounts::on_leaf::{ClusterLogin, OnLeaf};
+use crate::accounts::{Accounts, Caller, Refusal, Secret};
+use crate::spaces::{SPACE_STATES, SPACES, Spaces, View};
+
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Switches `accounts` to leaf mode before it returns. Spawn the returned task.
+pub fn attach(
+    uplink: Arc<Uplink>,
+    accounts: Arc<Accounts>,
+    spaces: Arc<Spaces>,
+    offline_login: Duration,
+) -> BoxedFuture<'static, ()> {
+    accounts.become_leaf(OnLeaf { cluster: Box::new(Arc::downgrade(&uplink)), offline_login });
+    Box::pin(async move {
+        tokio::join!(follow_password(&uplink, &accounts), report_spaces(&uplink, &accounts, &spaces));
+    })
+}
+
+/// Weak, because the uplink owns the accounts.
+impl ClusterLogin for Weak<Uplink> {
+    fn verify<'a>(
+        &'a self,
+        name: &'a str,
+        password: &'a Secret,
+    ) -> BoxedFuture<'a, Result<Option<(String, String)>, Refusal>> {
+        Box::pin(async move {
+            let Some(uplink) = self.upgrade() else { return Ok(None) };
+            uplink.ready().await;
+            match uplink.login(name, password).await {
+                Ok(Login { user, password_mark }) => Ok(Some((user, password_mark))),
+                Err(LoginError::Offline) if uplink.status().signed_out => Err(Refusal::LeafSignedOut),
+                Err(LoginError::Offline) => Ok(None),
+                Err(LoginError::WrongPassword) => Err(Refusal::WrongPassword),
+                Err(LoginError::TooManyTries { wait_s }) => Err(Refusal::TooManyTries { wait_s }),
+            }
+        })
+    }
+}
+
+/// A new cluster password or a sign-out ends the leaf's sessions.
+async fn follow_password(uplink: &Uplink, accounts: &Accounts) {
+    uplink.ready().await;
+    let mut statuses = uplink.watch();
+    loop {
+        let status = statuses.borrow_and_update().clone();
+        if status.signed_out || status.password_mark.is_some() {
+            let current = status.password_mark.as_deref().filter(|_| !status.signed_out);
+            if let Err(error) = accounts.revoke_verifiers_except(current).await {
+                tracing::debug!(%error, "cannot revoke the offline login; will retry");
+                tokio::time::sleep(RETRY_INTERVAL).await;
+                continue;
+            }
+        }
+        let changed =
+            statuses.wait_for(|new| new.password_mark != status.password_mark || new.signed_out != status.signed_out);
+        if changed.await.is_err() {
+            return;
+        }
+    }
+}
+
+async fn report_spaces(uplink: &Uplink, accounts: &Accounts, spaces: &Spaces) {
+    let mut changes = accounts.handle().subscribe();
+    while let Ok(views) = spaces.list(&Caller::machine()).await {
+        let describe =
+            |view: View| LeafSpace { state: view.state().to_owned(), name: view.record.name, template: view.template };
+        uplink.set_spaces(views.here.into_iter().map(describe).collect());
+        loop {
+            match changes.recv().await {
+                Ok(summary) if ![SPACES, SPACE_STATES].contains(&summary.id.collection()) => {}
+                Ok(_) | Err(RecvError::Lagged(_)) => break,
+                Err(RecvError::Closed) => return,
+            }
+        }
+    }
+}

@@ -1,0 +1,221 @@
+//! `/api/leaves` on a cluster server, and `/api/leaf` on a leaf.
+
+use std::io;
+
+use axum::body::Body;
+use axum::extract::{Path, Request, State};
+use axum::http::{Uri, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{delete as on_delete, get as on_get, post as on_post};
+use axum::{Extension, Json};
+use knot_domain::accounts::{Caller, Permission, Refusal};
+use knot_domain::leaves::{Leaf, RefusedChange, Selection};
+use knot_engine::Wall;
+use knot_node::websocket;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::error::ApiError;
+use super::operation::{Needs, Operation, delete, get, post};
+use super::state::{Api, Shared};
+use super::timestamp::rfc3339;
+use super::users::{DONE, Done};
+use super::{guard, query};
+use crate::leaf_role::LeafRole;
+
+pub(crate) const SEES_ALL: &[Permission] =
+    &[Permission::ClusterInfo, Permission::ManageCluster, Permission::ManageUsers];
+/// An entry holds up to 1 MiB.
+const REFUSED_PAGE: usize = 50;
+const JSON_LINES: &str = "application/x-ndjson";
+
+pub(super) fn operations() -> Vec<Operation> {
+    const TAG: &str = "Leaves";
+    const LOGIN: Needs = Needs::Login;
+    vec![
+        get("/api/leaves", TAG, "List the leaves that you may see", LOGIN, || on_get(list)).gives::<LeafList>(),
+        delete("/api/leaves/{leaf_id}", TAG, "Disconnect a leaf and revoke its token", LOGIN, || on_delete(revoke))
+            .gives::<Done>(),
+        get("/api/leaf", TAG, "Get this leaf's status", LOGIN, || on_get(status)).gives::<LeafStatus>(),
+        post("/api/leaf/retry", TAG, "Reconnect this leaf now", LOGIN, || on_post(retry)).gives::<Done>(),
+        post("/api/leaf/disconnect", TAG, "Sign this leaf out and remove cluster data", LOGIN, || on_post(disconnect))
+            .gives::<Done>(),
+        get("/api/leaf/refused", TAG, "List refused changes", LOGIN, || on_get(refused))
+            .query::<RefusedQuery>()
+            .gives::<RefusedPage>(),
+        get("/api/leaf/refused.jsonl", TAG, "Export all refused changes", LOGIN, || on_get(export))
+            .gives_as::<String>(JSON_LINES),
+        delete("/api/leaf/refused/{number}", TAG, "Dismiss a refused change", LOGIN, || on_delete(dismiss))
+            .gives::<Done>(),
+    ]
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+struct LeafList {
+    data: Vec<Leaf>,
+}
+
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+pub(crate) struct LeafStatus {
+    /// `connecting`, `online`, `offline` or `signed_out`.
+    pub(crate) state: &'static str,
+    pub(crate) connected: bool,
+    /// Connected, with nothing left to transfer.
+    pub(crate) synced: bool,
+    pub(crate) signed_out: bool,
+    pub(crate) server: String,
+    pub(crate) servers: Vec<String>,
+    username: Option<String>,
+    pub(crate) collections: Vec<String>,
+    #[serde(skip)]
+    pub(crate) selection: Selection,
+    offline_since: Option<String>,
+    #[serde(skip)]
+    pub(crate) offline_since_ms: Option<i64>,
+    /// Changes that the cluster has not acknowledged.
+    pub(crate) waiting: u64,
+    pub(crate) refused: u64,
+    bytes_sent: u64,
+    bytes_received: u64,
+    pub(crate) problem: Option<LeafProblem>,
+}
+
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+pub(crate) struct LeafProblem {
+    code: &'static str,
+    pub(crate) error: String,
+    pub(crate) hint: &'static str,
+}
+
+impl LeafStatus {
+    pub(crate) fn of(api: &Api) -> Option<Self> {
+        let LeafRole::Leaf { uplink, collections } = &api.leaf_role else { return None };
+        let status = uplink.status();
+        Some(Self {
+            state: match status.problem {
+                _ if status.online => "online",
+                _ if status.signed_out => "signed_out",
+                Some(_) => "offline",
+                None => "connecting",
+            },
+            connected: status.online,
+            synced: status.synced,
+            signed_out: status.signed_out,
+            server: status.server,
+            servers: status.servers,
+            username: status.user.map(|id| api.accounts.editor_name(&id)),
+            collections: collections.patterns().to_vec(),
+            selection: collections.clone(),
+            offline_since: status.offline_since.map(|at| rfc3339(Wall(at))),
+            offline_since_ms: status.offline_since,
+            waiting: status.waiting,
+            refused: status.refused,
+            bytes_sent: status.bytes_sent,
+            bytes_received: status.bytes_received,
+            problem: status.problem.map(|problem| LeafProblem {
+                code: problem.code(),
+                error: problem.to_string(),
+                hint: problem.remedy(),
+            }),
+        })
+    }
+}
+
+#[derive(Debug, Default, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct RefusedQuery {
+    /// `next` of the previous page.
+    after: Option<u64>,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+pub(crate) struct RefusedPage {
+    pub(crate) data: Vec<RefusedChange>,
+    pub(crate) next: Option<u64>,
+}
+
+impl RefusedPage {
+    pub(crate) async fn read(api: &Api, after: u64) -> Result<Self, ApiError> {
+        let mut data = api.leaf_role.uplink()?.refused(after, REFUSED_PAGE + 1).await?;
+        let has_more = data.len() > REFUSED_PAGE;
+        data.truncate(REFUSED_PAGE);
+        Ok(Self { next: data.last().filter(|_| has_more).map(|change| change.number), data })
+    }
+}
+
+/// No guard: the leaf sends its token inside the stream.
+pub(super) async fn stream(State(api): State<Shared>, request: Request) -> Result<Response, ApiError> {
+    let hub = api.leaf_role.hub()?.clone();
+    let from = guard::origin(&api, request.extensions().get(), request.headers());
+    let serve = move |stream| drop(tokio::spawn(hub.clone().serve(stream, from)));
+    websocket::switch_to_leaf(&request, serve).map_err(ApiError::NoWebSocket)
+}
+
+/// Connected leaves come first.
+pub(crate) async fn visible(api: &Api, by: &Caller) -> Result<Vec<Leaf>, ApiError> {
+    let LeafRole::Hub(hub) = &api.leaf_role else { return Ok(Vec::new()) };
+    let sees_all = SEES_ALL.iter().any(|permission| by.may(*permission));
+    let mut leaves = hub.leaves().await?;
+    leaves.retain(|leaf| sees_all || by.user() == Some(&leaf.user_id));
+    leaves.sort_by_cached_key(|leaf| (!leaf.connected, leaf.name.to_lowercase()));
+    Ok(leaves)
+}
+
+async fn list(State(api): State<Shared>, Extension(by): Extension<Caller>) -> Result<Json<LeafList>, ApiError> {
+    api.leaf_role.hub()?;
+    Ok(Json(LeafList { data: visible(&api, &by).await? }))
+}
+
+async fn revoke(
+    State(api): State<Shared>,
+    Extension(by): Extension<Caller>,
+    Path(id): Path<String>,
+) -> Result<Json<Done>, ApiError> {
+    api.leaf_role.hub()?.disconnect(&by, &id).await?;
+    Ok(DONE)
+}
+
+async fn status(State(api): State<Shared>) -> Result<Json<LeafStatus>, ApiError> {
+    api.leaf_role.uplink()?.ready().await;
+    Ok(Json(LeafStatus::of(&api).ok_or(Refusal::NotALeaf)?))
+}
+
+async fn retry(State(api): State<Shared>) -> Result<Json<Done>, ApiError> {
+    api.leaf_role.uplink()?.retry_now();
+    Ok(DONE)
+}
+
+async fn disconnect(State(api): State<Shared>) -> Result<Json<Done>, ApiError> {
+    api.leaf_role.uplink()?.disconnect().await?;
+    Ok(DONE)
+}
+
+async fn refused(State(api): State<Shared>, uri: Uri) -> Result<Json<RefusedPage>, ApiError> {
+    let RefusedQuery { after } = query::parse(&uri)?;
+    Ok(Json(RefusedPage::read(&api, after.unwrap_or(0)).await?))
+}
+
+async fn export(State(api): State<Shared>) -> Result<Response, ApiError> {
+    api.leaf_role.uplink()?;
+    let pages = futures_util::stream::try_unfold((api, Some(0)), |(api, after)| async move {
+        let Some(after) = after else { return io::Result::Ok(None) };
+        let page = RefusedPage::read(&api, after).await.map_err(|error| io::Error::other(error.parts().1))?;
+        let lines: String = page.data.iter().map(|change| json!(change).to_string() + "\n").collect();
+        Ok(Some((lines, (api, page.next))))
+    });
+    let headers = [(header::CONTENT_TYPE, JSON_LINES), (header::CONTENT_DISPOSITION, "attachment")];
+    Ok((headers, Body::from_stream(pages)).into_response())
+}
+
+async fn dismiss(State(api): State<Shared>, Path(number): Path<String>) -> Result<Json<Done>, ApiError> {
+    dismiss_refused(&api, &number).await.map(|()| DONE)
+}
+
+pub(crate) async fn dismiss_refused(api: &Api, number: &str) -> Result<(), ApiError> {
+    let uplink = api.leaf_role.uplink()?;
+    match number.parse() {
+        Ok(number) if uplink.dismiss(number).await? => Ok(()),
+        _ => Err(Refusal::Unknown("refused change").into()),
+    }
+}

@@ -1,0 +1,28 @@
+//! Which end of the leaf protocol a server runs.
+
+use std::sync::Arc;
+
+use knot_domain::accounts::Refusal;
+use knot_domain::leaves::{Hub, Selection, Uplink};
+
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub enum LeafRole {
+    #[default]
+    None,
+    Hub(Arc<Hub>),
+    Leaf {
+        uplink: Arc<Uplink>,
+        collections: Selection,
+    },
+}
+
+impl LeafRole {
+    pub(crate) fn hub(&self) -> Result<&Arc<Hub>, Refusal> {
+        if let Self::Hub(hub) = self { Ok(hub) } else { Err(Refusal::ServesNoLeaves) }
+    }
+
+    pub(crate) fn uplink(&self) -> Result<&Arc<Uplink>, Refusal> {
+        if let Self::Leaf { uplink, .. } = self { Ok(uplink) } else { Err(Refusal::NotALeaf) }
+    }
+}

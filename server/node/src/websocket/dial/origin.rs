@@ -1,0 +1,144 @@
+//! Dials a leaf's origin, and tells apart the failures that need different remedies.
+
+use std::str::FromStr;
+use std::{fmt, io};
+
+use hyper::header::LOCATION;
+use hyper::{Response, StatusCode, Uri};
+use rustls::pki_types::ServerName;
+use tokio_rustls::TlsConnector;
+use tokio_tungstenite::client_async_with_config;
+use tokio_tungstenite::tungstenite::error::{Error, ProtocolError};
+
+use super::{DialError, Dialer, Proxy, connect};
+use crate::address::HostPort;
+use crate::endpoint::{Endpoint, WebSocketUrl};
+use crate::net::{BoxedStream, Network};
+use crate::websocket::LEAF_PATH;
+use crate::websocket::frames::{WebSocket, leaf_limits};
+
+/// The base URL of a server's HTTP API.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OriginUrl {
+    pub is_tls: bool,
+    pub at: WebSocketUrl,
+}
+
+impl OriginUrl {
+    /// Omits the scheme's default port.
+    #[must_use]
+    pub fn authority(&self) -> String {
+        let text = self.at.host.to_string();
+        text.strip_suffix(if self.is_tls { ":443" } else { ":80" }).unwrap_or(&text).to_owned()
+    }
+}
+
+impl FromStr for OriginUrl {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let invalid = || format!("`{text}` is not a server's URL such as https://knot1.internal:3000");
+        let (is_tls, port, rest) = match text.trim().split_once("://") {
+            Some(("https", rest)) => (true, 443, rest),
+            Some(("http", rest)) => (false, 80, rest),
+            _ => return Err(invalid()),
+        };
+        let Ok(Endpoint::WebSocket(at)) = format!("https://{rest}").parse() else { return Err(invalid()) };
+        let host = HostPort::parse(rest.split('/').next().unwrap_or(rest), port).map_err(|_| invalid())?;
+        Ok(Self { is_tls, at: WebSocketUrl { host, ..at } })
+    }
+}
+
+impl fmt::Display for OriginUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}://{}{}", if self.is_tls { "https" } else { "http" }, self.authority(), self.at.prefix)
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum OriginError {
+    #[error("{0}")]
+    Unreachable(String),
+    #[error("{0}")]
+    Proxy(String),
+    #[error("{0}")]
+    Certificate(String),
+    #[error("{0}")]
+    NotKnot(String),
+}
+
+impl Dialer {
+    /// Opens a leaf's WebSocket. The caller sets the deadline.
+    pub async fn dial_origin<N: Network>(&self, network: &N, url: &OriginUrl) -> Result<BoxedStream, OriginError> {
+        let stream = self.connect_origin(network, url).await?;
+        let scheme = if url.is_tls { "wss" } else { "ws" };
+        let uri = format!("{scheme}://{}{}{LEAF_PATH}", url.authority(), url.at.prefix);
+        match client_async_with_config(uri, stream, Some(leaf_limits())).await {
+            Ok((stream, _)) => Ok(Box::new(WebSocket::of_leaf(stream))),
+            Err(Error::Http(response)) => Err(explain_response(&response)),
+            Err(Error::Io(error)) => Err(OriginError::Unreachable(error.to_string())),
+            Err(Error::Protocol(ProtocolError::HandshakeIncomplete)) => {
+                Err(OriginError::Unreachable("the connection was closed".to_owned()))
+            }
+            Err(_) if !url.is_tls => Err(OriginError::NotKnot("it does not speak plain HTTP, try https://".to_owned())),
+            Err(error) => Err(OriginError::NotKnot(error.to_string())),
+        }
+    }
+
+    /// Opens a connection for HTTP. Only TLS goes through a proxy.
+    pub async fn connect_origin<N: Network>(&self, network: &N, url: &OriginUrl) -> Result<BoxedStream, OriginError> {
+        let host = &url.at.host;
+        let uri = url.to_string().parse::<Uri>().ok().filter(|_| url.is_tls);
+        let stream: BoxedStream = match uri.and_then(|uri| self.proxies.as_ref()?.intercept(&uri)) {
+            Some(intercept) => {
+                let tunnel = async {
+                    let proxy = Proxy::of(intercept)?;
+                    let failed = |source| DialError::ProxyUnreachable { proxy: proxy.name.clone(), source };
+                    let (stream, _) = connect(network, &proxy.name).await.map_err(failed)?;
+                    proxy.tunnel(stream, host).await
+                };
+                Box::new(tunnel.await.map_err(|error| OriginError::Proxy(error.to_string()))?)
+            }
+            None => {
+                let connected = connect(network, &host.to_string()).await;
+                Box::new(connected.map_err(|error| OriginError::Unreachable(error.to_string()))?.0)
+            }
+        };
+        if !url.is_tls {
+            return Ok(stream);
+        }
+        let name =
+            ServerName::try_from(host.host().to_owned()).map_err(|error| OriginError::NotKnot(error.to_string()))?;
+        Ok(Box::new(TlsConnector::from(self.tls.clone()).connect(name, stream).await.map_err(explain_tls)?))
+    }
+}
+
+fn explain_tls(error: io::Error) -> OriginError {
+    match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        Some(rustls::Error::InvalidCertificate(_)) => {
+            let why = DialError::of_tls(error).to_string().replacen("its certificate", "it", 1);
+            OriginError::Certificate(why.replace("[server.cluster.tls]", "[server.origin.tls]"))
+        }
+        Some(rustls::Error::InvalidMessage(_)) => OriginError::NotKnot("it does not speak TLS".to_owned()),
+        _ => OriginError::Unreachable(error.to_string()),
+    }
+}
+
+fn explain_response<B>(response: &Response<B>) -> OriginError {
+    let status = response.status();
+    let target = response.headers().get(LOCATION).and_then(|target| target.to_str().ok()?.parse::<Uri>().ok());
+    OriginError::NotKnot(match status {
+        _ if status.is_redirection() => {
+            let host = target.as_ref().and_then(Uri::host).unwrap_or("another page");
+            format!("it redirects to {host:.253}, as a captive portal does")
+        }
+        StatusCode::OK | StatusCode::NETWORK_AUTHENTICATION_REQUIRED => {
+            "it sends a web page, as a captive portal does".to_owned()
+        }
+        StatusCode::UPGRADE_REQUIRED => "a reverse proxy does not forward WebSockets".to_owned(),
+        StatusCode::UNAUTHORIZED => format!("HTTP {status}, as from a knot version without leaves"),
+        StatusCode::CONFLICT => "it is a leaf itself".to_owned(),
+        _ if status.is_server_error() => return OriginError::Unreachable(format!("HTTP {status}")),
+        _ => format!("HTTP {status}"),
+    })
+}

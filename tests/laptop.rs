@@ -1,0 +1,317 @@
+//! A leaf as its user sees it: setup, login, error messages, commands and spaces.
+
+#![expect(clippy::unwrap_used, reason = "in a test a panic is the report")]
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{BufRead, BufReader, Write};
+use std::net::{TcpListener, TcpStream};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use knot_server::config::Config;
+use serde_json::{Value, json};
+use support::authority::Authority;
+use support::between::Between;
+use support::podman::{BUSYBOX, IMAGE, Podman};
+use support::{Client, Reply, Server, Setup, cluster, free_port, wait_for};
+
+const PASSWORD: &str = "correct horse battery";
+const TIMEOUT: Duration = Duration::from_secs(60);
+const CHEAP_HASHES: &str = "\n[server.accounts]\nargon2_memory_kib = 64\n";
+/// Use Spaces, Read Documents, Use API Tokens.
+const PERMISSIONS: [u16; 3] = [7, 1001, 1003];
+
+fn post(client: &Client, path: &str, body: &Value) -> Reply {
+    client.request("POST", path, &[], Some(body.to_string().as_bytes()))
+}
+
+fn create(client: &Client, path: &str, body: &Value, field: &str) -> String {
+    post(client, path, body).expect(201).json()[field].as_str().unwrap().to_owned()
+}
+
+fn try_login(server: &Server, name: &str, password: &str) -> Reply {
+    let body = json!({"email": format!("{name}@example.org"), "password": password});
+    post(&server.client().with_token(None), "/api/auth", &body)
+}
+
+fn login(server: &Server, name: &str) -> Client {
+    server.client().with_token(try_login(server, name, PASSWORD).expect(200).json()["token"].as_str())
+}
+
+/// Returns the user's id and a token without scopes.
+fn user(server: &Server, name: &str) -> (String, String) {
+    let role = create(&server.client(), "/api/roles", &json!({"name": name, "permissions": PERMISSIONS}), "role_id");
+    let email = format!("{name}@example.org");
+    let body = json!({"username": name, "email": email, "password": PASSWORD, "roles": [role], "zone": "au"});
+    let id = create(&server.client(), "/api/users", &body, "user_id");
+    (id, create(&login(server, name), "/api/tokens", &json!({"name": "Leaf Test"}), "token"))
+}
+
+fn standalone(name: &str) -> Setup {
+    Setup { extra: CHEAP_HASHES.to_owned(), ..Setup::new(name, "au") }
+}
+
+fn leaf_of(url: &str, token: &str, more: &str) -> Setup {
+    let mut setup = standalone("laptop");
+    setup.extra += &format!("[server.origin]\nserver = {url:?}\ntoken = {token:?}\n{more}\n");
+    setup.variables.push(("NO_PROXY", "127.0.0.1".to_owned()));
+    setup
+}
+
+fn wait_until(client: &Client, path: &str, pointer: &str, wanted: impl Into<Value>) -> Value {
+    let wanted = wanted.into();
+    wait_for(&format!("{pointer} of {path} is {wanted}"), TIMEOUT, || {
+        Some(client.get(path).json()).filter(|found| found.pointer(pointer) == Some(&wanted))
+    })
+}
+
+fn synced(leaf: Server) -> Server {
+    wait_until(&leaf.client(), "/api/leaf", "/synced", true);
+    leaf
+}
+
+/// Runs in the server's folder with the password on standard input. Returns the output, or the errors without any.
+#[track_caller]
+fn knot(server: &Server, arguments: &str, exit: i32) -> String {
+    let folder = server.config().parent().unwrap().to_owned();
+    let mut command = Command::new(support::knot());
+    command.args(arguments.split(' ')).env_clear().env("HOME", &folder).envs(server.setup.variables.clone());
+    command.current_dir(folder).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = command.spawn().unwrap();
+    let _ = writeln!(child.stdin.take().unwrap(), "{PASSWORD}");
+    let output = child.wait_with_output().unwrap();
+    assert_eq!(output.status.code(), Some(exit), "{output:?}");
+    String::from_utf8(if output.stdout.is_empty() { output.stderr } else { output.stdout }).unwrap()
+}
+
+#[track_caller]
+fn assert_has(text: &str, words: &str) {
+    assert!(text.contains(words), "{words:?} is not in {text}");
+}
+
+#[test]
+fn the_origin_section_is_validated() {
+    const TOKEN: &str = "token = \"dp2IlH_wQWIA_ad_UApHjAGYLZMcvn4vsH383N-AB2I=\"";
+    const SERVER: &str = "server = \"https://knot-server.internal\"";
+    let parse = |lines: &[&str]| {
+        let text = format!("[server.origin]\n{}", lines.join("\n"));
+        Config::parse(Some((Path::new("knot.toml"), &text)), &BTreeMap::new(), "laptop")
+    };
+    let config = parse(&[SERVER, TOKEN]).unwrap().config;
+    assert_eq!((config.zone.as_str(), config.origin.unwrap().server.at.host.port()), ("leaf", 443));
+    assert_has(&parse(&["server = 'http://knot1'", TOKEN]).unwrap().warnings[0], "not encrypted");
+    for (lines, words) in [
+        (&[SERVER][..], "needs `token`"),
+        (&[TOKEN], "needs `server`"),
+        (&["server = 'knot1'", TOKEN], "not a server's URL"),
+        (&[SERVER, "token = ''"], "not an API token"),
+        (&[SERVER, TOKEN, "collections = ['a b']"], "`collections`"),
+        (&[SERVER, TOKEN, "[server.cluster]", "key = 'x'"], "cannot be a cluster member"),
+    ] {
+        let error = parse(lines).unwrap_err().to_string();
+        assert!(error.contains(words) && !error.contains("dp2IlH"), "{error}");
+    }
+}
+
+#[test]
+fn login_follows_the_cluster_password_and_works_offline() {
+    let mut origin = Server::start(standalone("origin"));
+    let ((ann, token), _) = (user(&origin, "ann"), user(&origin, "bob"));
+    let mut leaf = Server::start(leaf_of(&origin.setup.url(), &token, ""));
+    let session = login(&leaf, "ann");
+    try_login(&leaf, "bob", PASSWORD).expect(401);
+    try_login(&leaf, "ann", "wrong password").expect(401);
+    let (path, new) = (format!("/api/users/{ann}"), json!({"password": "another password"}));
+    leaf.client().put(&path, &new).expect_error(409, "read-only on a leaf");
+    for path in ["/api/roles", "/api/groups", "/api/templates", "/api/templatevars"] {
+        post(&leaf.client(), path, &json!({"name": "local"})).expect_error(409, "read-only on a leaf");
+    }
+
+    origin.kill();
+    leaf.kill();
+    leaf.restart();
+    login(&leaf, "ann");
+    try_login(&leaf, "ann", "wrong password").expect(401);
+    session.get("/api/leaf").expect(200);
+
+    origin.restart();
+    origin.client().put(&path, &new).expect(200);
+    wait_for("the session ends", TIMEOUT, || (session.get("/api/leaf").status == 401).then_some(()));
+    origin.kill();
+    try_login(&leaf, "ann", PASSWORD).expect_error(503, "log in once while it is online");
+    assert!(!leaf.log().contains("/setup") && !leaf.log().contains(&token));
+}
+
+#[test]
+fn offline_login_expires() {
+    let mut origin = Server::start(standalone("origin"));
+    let leaf = synced(Server::start(leaf_of(&origin.setup.url(), &user(&origin, "ann").1, "offline_login = '1s'")));
+    login(&leaf, "ann");
+    origin.kill();
+    wait_for("the verifier expires", TIMEOUT, || (try_login(&leaf, "ann", PASSWORD).status == 503).then_some(()));
+}
+
+fn captive_portal() -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let redirect = |mut stream: TcpStream| {
+        BufReader::new(&stream).lines().map_while(Result::ok).find(String::is_empty);
+        let _ = stream.write_all(b"HTTP/1.1 302 Found\r\nlocation: http://localhost/wifi\r\ncontent-length: 0\r\n\r\n");
+    };
+    std::thread::spawn(move || listener.incoming().map_while(Result::ok).for_each(redirect));
+    url
+}
+
+#[test]
+fn each_failure_has_its_own_sentence_in_log_status_and_pages() {
+    let origin = Server::start(standalone("origin"));
+    let extra = format!("{CHEAP_HASHES}[server.cluster]\nallow_leaf_nodes = false\n");
+    let closed = Server::start(Setup { extra, ..standalone("closed") });
+    let (url, (_, token)) = (origin.setup.url(), user(&origin, "ann"));
+    let reader = create(&login(&origin, "ann"), "/api/tokens", &json!({"name": "r", "scopes": ["read"]}), "token");
+    let folder = tempfile::tempdir().unwrap();
+    let (ours, theirs) = (Authority::new(folder.path(), "ours"), Authority::new(folder.path(), "theirs"));
+    let expired = ours.sign("old", "127.0.0.1", |params| params.not_after = rcgen::date_time_ymd(2020, 1, 1));
+    let [expired, unknown] = [expired, theirs.sign("other", "127.0.0.1", |_| {})]
+        .map(|signed| Between::ending_tls(&signed, "", origin.address()));
+    for (url, token, code, words) in [
+        (format!("http://127.0.0.1:{}", free_port()), &token, "unreachable", "refused"),
+        (format!("{url}/wrong"), &token, "not_knot", "404"),
+        (url.replace("http", "https"), &token, "not_knot", "does not speak TLS"),
+        (captive_portal(), &token, "not_knot", "redirects to localhost"),
+        (format!("https://{}", expired.address), &token, "certificate", "has expired"),
+        (format!("https://{}", unknown.address), &token, "certificate", "unknown issuer"),
+        (closed.setup.url(), &user(&closed, "ann").1, "disabled", "allow_leaf_nodes"),
+        (url.clone(), &"mistyped".to_owned(), "token_unknown", "token"),
+        (url.clone(), &reader, "token_scope", "scope"),
+    ] {
+        let leaf = Server::start(leaf_of(&url, token, &format!("tls.ca_file = {:?}", ours.file)));
+        let problem = wait_until(&leaf.client(), "/api/leaf", "/problem/code", code)["problem"].take();
+        println!("{problem}");
+        let status = knot(&leaf, "status", 1);
+        assert_has(&status, words);
+        assert_has(&status, problem["hint"].as_str().unwrap());
+        assert_has(&leaf.client().with_token(None).get("/login").text(), words);
+        wait_for(words, TIMEOUT, || leaf.log().contains(words).then_some(()));
+    }
+}
+
+#[test]
+fn commands_connect_through_a_proxy_list_and_disconnect() {
+    let setups = Setup::cluster(&["au", "gb"]).into_iter();
+    let servers = cluster::start(setups.map(|setup| Setup { extra: CHEAP_HASHES.to_owned(), ..setup }).collect());
+    user(&servers[0], "ann");
+    user(&servers[0], "bob");
+    let folder = tempfile::tempdir().unwrap();
+    let authority = Authority::new(folder.path(), "ca");
+    let front = Between::ending_tls(&authority.sign("front", "127.0.0.1", |_| {}), "/knot", servers[0].address());
+    let proxy = Between::connecting();
+    let mut setup = standalone("laptop");
+    setup.extra += "# my comment\n";
+    setup.variables.extend([("HTTPS_PROXY", format!("http://{}", proxy.address)), ("NO_PROXY", "none".to_owned())]);
+    let mut leaf = Server::prepare(setup);
+
+    let before = fs::read_to_string(leaf.config()).unwrap();
+    let connect = format!("leaf connect https://{}/knot --collection notes", front.address);
+    assert_has(&knot(&leaf, &format!("{connect} --user ann"), 3), "unknown issuer");
+    let connect = format!("{connect} --cacert {}", authority.file.display());
+    assert_has(&knot(&leaf, &format!("{connect} --user eve"), 4), "wrong name or password");
+    knot(&leaf, &format!("{connect} --token mistyped"), 4);
+    assert_eq!(fs::read_to_string(leaf.config()).unwrap(), before);
+    assert_has(&knot(&leaf, &format!("{connect} --user ann --json"), 0), r#""username":"ann""#);
+    assert_has(&fs::read_to_string(leaf.config()).unwrap(), "# my comment");
+    assert_eq!(fs::metadata(leaf.config()).unwrap().permissions().mode() & 0o777, 0o600);
+
+    proxy.seen.lock().unwrap().clear();
+    leaf.restart();
+    let leaf = synced(leaf);
+    assert!(proxy.seen.lock().unwrap().len() > 1_000);
+    assert_has(&knot(&leaf, "leaf status", 0), "online");
+    assert_has(&knot(&leaf, "status", 0), "healthy");
+    assert_has(&leaf.client().get("/metrics").text(), "knot_leaf_online 1");
+    assert_has(&servers[0].client().get("/metrics").text(), "knot_leaves_connected 1");
+
+    let listed = wait_until(&servers[1].client(), "/api/leaves", "/data/0/connected", true);
+    assert_has(&knot(&servers[1], "leaf list", 0), "laptop  ann   online");
+    assert_has(&servers[1].client().get("/cluster-info").text(), "laptop");
+    let bob = login(&servers[0], "bob");
+    assert_eq!(bob.get("/api/leaves").json()["data"], json!([]));
+    bob.delete(&format!("/api/leaves/{}", listed["data"][0]["id"].as_str().unwrap())).expect(404);
+
+    let session = login(&leaf, "ann");
+    knot(&servers[1], "leaf disconnect laptop", 0);
+    wait_until(&leaf.client(), "/api/leaf", "/state", "signed_out");
+    assert_has(&knot(&leaf, "leaf status --json", 1), "token_revoked");
+    wait_for("the session ends", TIMEOUT, || (session.get("/api/leaf").status == 401).then_some(()));
+    try_login(&leaf, "ann", PASSWORD).expect_error(403, "signed out");
+}
+
+#[test]
+fn refused_changes_are_exported_after_a_disconnect() {
+    const CHANGES: usize = 55;
+    let origin = Server::start(standalone("origin"));
+    let leaf = synced(Server::start(leaf_of(&origin.setup.url(), &user(&origin, "ann").1, "collections = ['notes']")));
+    for number in 0..CHANGES {
+        leaf.client().put(&format!("/api/documents/notes/{number}"), &json!({"text": "mine"})).expect(201);
+    }
+    wait_until(&leaf.client(), "/api/leaf", "/refused", CHANGES);
+    knot(&leaf, "leaf disconnect", 0);
+    wait_until(&leaf.client(), "/api/users", "/users", json!([]));
+    let exported = knot(&leaf, "leaf refused --json", 0);
+    assert_eq!(exported.lines().filter(|line| line.contains("mine")).count(), CHANGES);
+    assert_eq!(leaf.client().get("/api/leaf/refused.jsonl").text(), exported);
+    let first: Value = serde_json::from_str(exported.lines().next().unwrap()).unwrap();
+    let dismiss = format!("leaf refused --dismiss {}", first["number"]);
+    knot(&leaf, &dismiss, 0);
+    knot(&leaf, &dismiss, 5);
+}
+
+#[test]
+fn a_data_folder_keeps_its_role() {
+    let mut origin = Server::start(standalone("origin"));
+    let mut leaf = synced(Server::start(leaf_of(&origin.setup.url(), &user(&origin, "ann").1, "")));
+    std::mem::swap(&mut origin.setup.extra, &mut leaf.setup.extra);
+    for (mut server, words) in [(leaf, "belongs to a leaf"), (origin, "has its own users")] {
+        assert!(server.stop().success());
+        server.configure(|_| {});
+        server.spawn();
+        assert!(!server.wait_for_exit().success());
+        assert_has(&server.log(), words);
+    }
+}
+
+#[test]
+fn spaces_from_cluster_templates_run_on_the_leaf() {
+    let mut origin = Server::start(standalone("origin"));
+    let admin = origin.client();
+    post(&admin, "/api/templatevars", &json!({"name": "word", "value": "hello"})).expect(201);
+    let script = format!("trap 'exit 0' TERM; while true; do {BUSYBOX} sleep 0.1; done");
+    let job = format!("image: {IMAGE}\nnetwork: none\ncommand: [{BUSYBOX}, sh, -c, {script:?}]\n")
+        + "environment:\n  - WORD=${{ .var.word }}\n";
+    let [local, _, _] = [("local", "leaf"), ("remote", "!leaf"), ("sydney", "au")].map(|(name, zone)| {
+        let body = json!({"name": name, "platform": "container", "job": job, "zones": [zone]});
+        create(&admin, "/api/templates", &body, "template_id")
+    });
+    let podman = Podman::start();
+    let mut setup = leaf_of(&origin.setup.url(), &user(&origin, "ann").1, "");
+    setup.variables.extend(podman.iter().map(|podman| ("KNOT_SPACES_RUNTIME", podman.socket().display().to_string())));
+    let leaf = synced(Server::start(setup));
+    wait_until(&leaf.client(), "/api/templates", "/count", 1);
+    let (ann, web) = (login(&leaf, "ann"), json!({"name": "web", "template_id": local}));
+    post(&login(&origin, "ann"), "/api/spaces", &web).expect_error(409, "not allowed in zone au");
+    let space = format!("/api/spaces/{}", create(&ann, "/api/spaces", &web, "space_id"));
+    wait_until(&admin, "/api/leaves", "/data/0/spaces/0/name", "web");
+    assert_eq!(admin.get("/api/spaces").json()["spaces"], json!([]));
+
+    let Some(podman) = &podman else { return };
+    origin.kill();
+    wait_for("a start", TIMEOUT, || (post(&ann, &format!("{space}/start"), &json!({})).status < 300).then_some(()));
+    wait_until(&ann, &space, "/state", "running");
+    assert_has(&podman.run(&["exec", &podman.run(&["ps", "--quiet"]), BUSYBOX, "env"]), "WORD=hello");
+    origin.restart();
+    post(&ann, "/api/leaf/retry", &json!({})).expect(200);
+    wait_until(&admin, "/api/leaves", "/data/0/spaces/0/state", "running");
+}

@@ -111,6 +111,7 @@ fn every_command_has_help_with_examples() {
         "demo",
         "genkey",
         "ping",
+        "netcheck",
         "completions",
         "doc",
         "doc get",

@@ -12,6 +12,7 @@ mod init;
 mod leaf;
 mod local;
 mod login;
+mod netcheck;
 mod output;
 mod password;
 mod people;
@@ -109,6 +110,9 @@ enum Command {
         #[command(flatten)]
         client: ClientArgs,
     },
+    /// Find out why servers cannot connect
+    #[command(after_help = netcheck::EXAMPLES)]
+    Netcheck(netcheck::NetcheckArgs),
     /// Log in and save the session
     #[command(after_help = login::LOGIN_EXAMPLES)]
     Login(login::LoginArgs),
@@ -177,6 +181,7 @@ pub fn main() -> ExitCode {
     match run(cli.command) {
         Ok(()) => Exit::Ok.into(),
         Err(CliError::Unwell) => Exit::Failure.into(),
+        Err(CliError::PeerUnreachable) => Exit::Unreachable.into(),
         Err(CliError::Io { source, .. }) if source.kind() == std::io::ErrorKind::BrokenPipe => Exit::Ok.into(),
         Err(error) => {
             eprintln!("error: {error}");
@@ -214,6 +219,7 @@ fn run(command: Command) -> Result<(), CliError> {
                 Err(CliError::Unwell)
             }
         }
+        Command::Netcheck(args) => block_on(netcheck::run(&args)),
         Command::Login(args) => block_on(login::login(&args)),
         Command::Logout { client } => block_on(login::logout(&client)),
         Command::User(command) => block_on(people::user(command)),

@@ -237,7 +237,7 @@ pub(crate) async fn check_addresses<N: Network>(network: &N, config: &Config) ->
     Ok(())
 }
 
-async fn listen<N: Network>(network: &N, at: &HostPort) -> std::io::Result<N::Listener> {
+pub(crate) async fn listen<N: Network>(network: &N, at: &HostPort) -> std::io::Result<N::Listener> {
     let mut failure = std::io::Error::new(std::io::ErrorKind::NotFound, "the name has no address");
     for address in addresses(network, at).await? {
         match network.listen(address).await {
@@ -249,7 +249,7 @@ async fn listen<N: Network>(network: &N, at: &HostPort) -> std::io::Result<N::Li
 }
 
 /// Port 0 selects a port that is free for both TCP and UDP.
-async fn bind_cluster<N: Network>(
+pub(crate) async fn bind_cluster<N: Network>(
     network: &N,
     bind_addr: &HostPort,
 ) -> std::io::Result<(N::Datagrams, N::Listener, SocketAddr)> {
@@ -282,7 +282,7 @@ async fn addresses<N: Network>(network: &N, of: &HostPort) -> std::io::Result<Ve
     }
 }
 
-fn advertise(cluster: &ClusterConfig, bound: Option<SocketAddr>) -> Vec<Address> {
+pub(crate) fn advertise(cluster: &ClusterConfig, bound: Option<SocketAddr>) -> Vec<Address> {
     let configured: Vec<Address> = cluster.advertise_addr.iter().map(Address::from).collect();
     let Some(bound) = bound.filter(|_| configured.is_empty()) else { return configured };
     let ip = if bound.ip().is_unspecified() { config::first_address() } else { bound.ip() };

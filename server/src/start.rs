@@ -1,6 +1,7 @@
 //! The server process: data folder, secrets, runtime and signals.
 
 mod limits;
+pub(crate) mod preflight;
 mod record;
 mod systemd;
 

@@ -53,7 +53,7 @@ async function pages() {
   const { roles } = await (await api(0, "GET", "/api/roles")).json();
   return [
     ["dashboard", "/"], ["tokens", "/api-tokens"], ["token-new", "/api-tokens/new"],
-    ["cluster", "/cluster-info"], ["server", `/cluster-info/${data.find(({ name }) => name === "n2").id}`],
+    ["cluster", "/cluster-info"], ["network", "/cluster-info/network"], ["server", `/cluster-info/${data.find(({ name }) => name === "n2").id}`],
     ["users", "/users"], ["user-new", "/users/new"], ["user", `/users/${users.find(({ username }) => username === "bob").user_id}`],
     ["groups", "/groups"], ["group-new", "/groups/new"],
     ["roles", "/roles"], ["role", `/roles/${roles.find(({ name }) => name === "Reader").role_id}`],

@@ -12,6 +12,7 @@ pub const CLUSTER_KEY_CHARACTERS: usize = 32;
 const KEY_ID_CONTEXT: &str = "knot 2026-11-21 cluster key id v1";
 const CLUSTER_ID_CONTEXT: &str = "knot 2026-11-21 cluster id v1";
 const REPLICATION_CONTEXT: &str = "knot 2026-11-21 replication secret v1";
+const NETCHECK_CONTEXT: &str = "knot 2026-12-25 netcheck secret v1";
 
 /// A cluster's shared secret. `Debug` prints only its id.
 #[derive(Clone, PartialEq, Eq)]
@@ -68,6 +69,12 @@ impl ClusterKey {
     #[must_use]
     pub fn replication_secret(&self, name: &str) -> [u8; 32] {
         self.derive(REPLICATION_CONTEXT, &[name.as_bytes()])
+    }
+
+    /// Authenticates network checks. Omits the cluster name, so that a check can report a wrong one.
+    #[must_use]
+    pub fn netcheck_secret(&self) -> [u8; 32] {
+        self.derive(NETCHECK_CONTEXT, &[])
     }
 
     /// Only the last of `parts` may vary in length.

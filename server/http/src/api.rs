@@ -19,6 +19,7 @@ pub(crate) mod leaves;
 pub(crate) mod limits;
 mod list;
 pub(crate) mod member_status;
+mod netcheck;
 mod openapi;
 pub(crate) mod operation;
 pub mod path;
@@ -77,6 +78,7 @@ fn operations() -> Vec<Operation> {
     operations.extend(documents::operations());
     operations.extend(cluster::operations());
     operations.extend(sync::operations());
+    operations.extend(netcheck::operations());
     operations.extend(recovery::operations());
     operations.extend(audit::operations());
     operations

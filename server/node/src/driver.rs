@@ -5,6 +5,7 @@
 
 mod acceptor;
 mod answered;
+mod checks;
 mod circuit;
 mod committer;
 mod damage;
@@ -35,9 +36,11 @@ use knot_engine::{
     Address, ClusterId, EditError, EditId, Edited, Event, HistoryEntry, Instant, LoadId, NodeId, Output, PeerIdentity,
     Query, Random, ReadError, ReadId, ReviewError, Reviewed, SessionEvent, SessionId, Step, StorageEvent, VersionView,
 };
+use knot_netcheck::{MARK, Responder};
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 
 use self::acceptor::Acceptor;
+use self::checks::Checks;
 use self::circuit::CircuitHandle;
 use self::committer::{Batch, Committer};
 use self::input::Input;
@@ -125,6 +128,7 @@ pub(crate) struct Driver {
     pacing: Pacing,
     persistent: PersistentState,
     reserve: Reserve,
+    checks: Option<Checks>,
     /// Addresses that several servers advertise, as last logged.
     shared: Vec<SharedAddress>,
     check_at: Instant,
@@ -153,6 +157,7 @@ impl Driver {
             resolver: Resolver::new(parts.network.clone(), inputs.clone()),
             persistent: PersistentState::restore(&*parts.storage, &mut engine),
             reserve: Reserve::default(),
+            checks: None,
             is_salvaged: matches!(read_meta(&*parts.storage, SALVAGED_KEY), Ok(Some(_))),
             engine,
             parts,
@@ -202,14 +207,23 @@ impl Driver {
         }
         let answered = self.persistent.answered.clone();
         let reserve = self.reserve.clone();
-        let acceptor = Acceptor::new(config, self.identity.subscribe(), self.inputs.clone(), random, answered, reserve);
+        let probes = self.checks.as_ref().map(|checks| checks.checker.responder.clone());
+        let acceptor = Acceptor::new(
+            config,
+            self.identity.subscribe(),
+            self.inputs.clone(),
+            random,
+            answered,
+            reserve,
+            probes.clone(),
+        );
         if let Some((datagrams, listener)) = sockets {
             self.resolver.bound_to(listener.local_addr().ok());
             let datagrams = Arc::new(datagrams);
             let (arrivals, arrived) = mpsc::channel(DATAGRAMS_MAX);
             self.arrived = Some(arrived);
             self.datagrams = Some(datagrams.clone());
-            tasks.spawn(receive(datagrams, arrivals));
+            tasks.spawn(receive(datagrams, arrivals, probes));
             tasks.spawn(acceptor.clone().listen(listener));
         }
         tasks.spawn(acceptor.take_arrivals(arrivals));
@@ -314,6 +328,7 @@ impl Driver {
             // Late event of a closed stream.
             Input::Session(session, ..) if !self.streams.contains_key(&session) => {}
             Input::Session(_, SessionEvent::Frame(frame), _) if self.persistent.answered.handle_frame(&frame) => {}
+            Input::Session(session, SessionEvent::Frame(frame), _) if self.on_check_frame(session, &frame) => {}
             Input::Session(session, event, _room) => {
                 if let (SessionEvent::Opened(peer), Some(stream)) = (&event, self.streams.get_mut(&session)) {
                     stream.peer = Some(peer.node());
@@ -339,6 +354,7 @@ impl Driver {
                 self.engine.handle_storage(event, now);
             }
             Input::Verdict(verdict) => self.engine.handle_verdict(*verdict, now),
+            Input::Check(call) => self.on_check_call(call),
             Input::Resolved(address, found) => self.resolver.resolved(&address, found),
         }
     }
@@ -669,13 +685,16 @@ async fn next(arrived: &mut Option<mpsc::Receiver<Bytes>>) -> Option<Bytes> {
     }
 }
 
-async fn receive<T: Datagrams>(datagrams: Arc<T>, arrivals: mpsc::Sender<Bytes>) {
+async fn receive<T: Datagrams>(datagrams: Arc<T>, arrivals: mpsc::Sender<Bytes>, probes: Option<Responder>) {
     let mut buffer = [0; DATAGRAM_BYTES_MAX];
     loop {
         match datagrams.receive(&mut buffer).await {
-            Ok((len, _)) => {
+            Ok((len, from)) => {
                 let bytes = Bytes::copy_from_slice(buffer.get(..len).unwrap_or_default());
-                if let Err(mpsc::error::TrySendError::Closed(_)) = arrivals.try_send(bytes) {
+                let probes = probes.as_ref().filter(|_| bytes.first() == Some(&MARK));
+                if let Some(pong) = probes.and_then(|probes| probes.handle_datagram(&bytes, from)) {
+                    datagrams.send(&pong, from);
+                } else if let Err(mpsc::error::TrySendError::Closed(_)) = arrivals.try_send(bytes) {
                     return;
                 }
             }

@@ -27,6 +27,7 @@ pub use self::positions::{Position, Runs};
 pub use self::reader::{Interrupt, Outbox, Reader};
 pub use self::rights::Rights;
 use crate::links::Links;
+use crate::netcheck::Netcheck;
 use crate::storage::Storage;
 use crate::transitions::Transitions;
 
@@ -91,6 +92,7 @@ pub struct Handle {
     commands: mpsc::Sender<Command>,
     feed: broadcast::Sender<Summary>,
     links: Links,
+    netcheck: Netcheck,
     transitions: Transitions,
     draining: Arc<OnceLock<()>>,
     rights: Rights,
@@ -110,6 +112,7 @@ impl Handle {
             commands,
             feed: feed.clone(),
             links: Links::default(),
+            netcheck: Netcheck::default(),
             transitions: Transitions::default(),
             draining: Arc::default(),
             rights: Rights::default(),
@@ -225,6 +228,11 @@ impl Handle {
     #[must_use]
     pub fn links(&self) -> &Links {
         &self.links
+    }
+
+    #[must_use]
+    pub fn netcheck(&self) -> &Netcheck {
+        &self.netcheck
     }
 
     #[must_use]

@@ -9,6 +9,7 @@ pub mod hooks;
 pub mod hosts;
 pub mod links;
 pub mod net;
+pub mod netcheck;
 mod node;
 pub mod quiet;
 pub mod storage;

@@ -73,7 +73,7 @@ impl Node {
         engine.retain(options.retention, Instant::ZERO);
         handle.record_run(&*storage, &engine);
         if session.is_some() {
-            engine.join(options.peers, Instant::ZERO);
+            engine.join(options.peers.clone(), Instant::ZERO);
         }
         let parts = Parts {
             network: options.network,
@@ -88,6 +88,7 @@ impl Node {
         };
         let mut driver = Box::new(Driver::new(engine, parts, origin, commands, feed).map_err(OpenError::Thread)?);
         let (arrivals, arrived) = mpsc::channel(ARRIVALS_MAX);
+        driver.enable_checks(handle.netcheck(), options.peers);
         driver.listen(options.sockets, arrived, tasks);
         Ok(Self { driver, handle, arrivals })
     }

@@ -50,6 +50,8 @@ pub enum CliError {
     /// `knot status` found problems.
     #[error("problems were found")]
     Unwell,
+    #[error("a peer is unreachable")]
+    PeerUnreachable,
     #[error(transparent)]
     Keys(#[from] KeyChangeError),
     /// The file was updated, but the reload failed.
@@ -91,7 +93,7 @@ impl CliError {
             Self::Config(_) | Self::Usage(_) | Self::Logging(_) | Self::Keys(_) => Exit::Usage,
             Self::Untold { source, .. } => source.exit(),
             Self::Absent(_) => Exit::NotFound,
-            Self::WatchEnded { .. } => Exit::Unreachable,
+            Self::WatchEnded { .. } | Self::PeerUnreachable => Exit::Unreachable,
             Self::Io { .. }
             | Self::Start(_)
             | Self::Downgrade(_)
@@ -118,6 +120,7 @@ impl CliError {
             | Self::Absent(_)
             | Self::NotSo(_)
             | Self::Unwell
+            | Self::PeerUnreachable
             | Self::Io { .. }
             | Self::Logging(_)
             | Self::Start(_)

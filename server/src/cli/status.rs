@@ -130,10 +130,13 @@ fn findings(status: &Value, members: &Value) -> Vec<Finding> {
         let Some((_, first)) = names.first() else { continue };
         let shown: Vec<&str> = names.iter().map(|(shown, _)| shown.as_str()).collect();
         let next = match state {
-            "failed" | "stopped" => {
+            "failed" => format!(
+                "knot netcheck {first}; restart it; if it is permanently lost: knot cluster force-leave {first}"
+            ),
+            "stopped" => {
                 format!("restart it; if it is permanently lost: knot cluster force-leave {first}")
             }
-            _ => "knot cluster members".to_owned(),
+            _ => format!("knot netcheck {first}"),
         };
         find(format!("{state}: {}", shown.join(", ")), &next);
     }
@@ -156,10 +159,10 @@ fn findings(status: &Value, members: &Value) -> Vec<Finding> {
         if rows(members, "data").len() == 1 {
             find(
                 format!("{} knows no other server; {says}", text(status, "name")),
-                "compare `peers`, `key` and `name` in [server.cluster] with those of the other servers",
+                "knot netcheck; compare `peers`, `key` and `name` in [server.cluster] with those of the other servers",
             );
         } else {
-            find(says, "knot cluster members");
+            find(says, "knot netcheck");
         }
     }
     findings.extend(status.get("history").into_iter().flat_map(history_findings));

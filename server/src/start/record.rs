@@ -81,6 +81,13 @@ impl ServerRecord {
         Ok(now)
     }
 
+    /// Applies the stored values without writing, and returns the stored id.
+    pub(super) fn recall(config: &mut Config, defaults: HostDefaults) -> Option<knot_engine::NodeId> {
+        let record = read(&config.data_dir.join(SERVER_FILE))?;
+        record.apply(config, defaults);
+        record.node.parse().ok().filter(|_| config.data_dir.join(knot_node::storage::NODE_KEY_FILE).exists())
+    }
+
     /// Applies the stored values to a reloaded configuration.
     pub(super) fn apply(&self, config: &mut Config, defaults: HostDefaults) {
         if defaults.zone {

@@ -1,6 +1,7 @@
 //! The Cluster Info pages.
 
 mod history;
+mod network;
 mod server;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,6 +43,7 @@ pub(super) fn pages() -> Vec<Page> {
     vec![
         page("/banner", LOGIN, || get(banner)),
         page("/cluster-info", VIEW, || get(overview)),
+        page("/cluster-info/network", VIEW, || get(network::show_network)),
         page("/cluster-info/{id}", VIEW, || get(server::show_one)),
         page("/cluster-info/{id}/{act}", MANAGE, || post(server::act)),
         page("/cluster-info/unplaced/{number}", VIEW, || get(history::show_unplaced)),

@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use knot_engine::session::Role;
 use knot_engine::{PeerIdentity, Random, SessionId};
-use tokio::io::{AsyncRead, AsyncWrite};
+use knot_netcheck::{MARK, Responder};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, BufReader};
 use tokio::sync::{mpsc, watch};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use super::SessionConfig;
 use super::answered::Answered;
@@ -23,6 +24,8 @@ use crate::net::Listener;
 use crate::websocket::Arrival;
 
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Larger reads bypass this buffer.
+const PEEK_BYTES: usize = 2_048;
 
 #[derive(Clone)]
 pub(super) struct Acceptor {
@@ -34,6 +37,7 @@ pub(super) struct Acceptor {
     behind_proxies: HalfOpen,
     answered: Answered,
     reserve: Reserve,
+    probes: Option<Responder>,
     /// Incoming streams have odd ids.
     next: Arc<AtomicU64>,
 }
@@ -46,6 +50,7 @@ impl Acceptor {
         random: Random,
         answered: Answered,
         reserve: Reserve,
+        probes: Option<Responder>,
     ) -> Self {
         Self {
             config,
@@ -56,6 +61,7 @@ impl Acceptor {
             behind_proxies: HalfOpen::behind_proxies(),
             answered,
             reserve,
+            probes,
             next: Arc::new(AtomicU64::new(1)),
         }
     }
@@ -94,9 +100,17 @@ impl Acceptor {
         let (handle, outbox) = StreamHandle::new(self.config.peer_queue_bytes, pipe, from.ip().to_string());
         let config = self.config.clone().with(self.identity.borrow().clone());
         let machine = responder(config, self.random.bytes(), &self.answered);
-        let inputs = self.inputs.clone();
+        let (inputs, probes) = (self.inputs.clone(), self.probes.clone());
         let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
         tokio::spawn(async move {
+            let mut stream = BufReader::with_capacity(PEEK_BYTES, stream);
+            if let Some(probes) = probes
+                && let Ok(Ok([MARK, ..])) = timeout_at(deadline, stream.fill_buf()).await
+            {
+                // Port 0 marks a possible proxy, which must not be probed back.
+                let from = if pipe == Pipe::Tcp { from } else { SocketAddr::new(from.ip(), 0) };
+                return probes.serve(stream, from, permit).await;
+            }
             if inputs.send(Input::Accepted(handle, session)).await.is_err() {
                 return;
             }

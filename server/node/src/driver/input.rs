@@ -9,6 +9,7 @@ use knot_engine::{Address, SessionEvent, SessionId, Step, StorageEvent, Verdict}
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::stream::{StreamError, StreamHandle};
+use crate::netcheck::Call;
 
 #[derive(Debug)]
 pub(super) enum Input {
@@ -22,5 +23,6 @@ pub(super) enum Input {
     Agreed(SessionId, KeyId),
     Storage(StorageEvent),
     Verdict(Box<Verdict<AutomergeDocument>>),
+    Check(Call),
     Resolved(Address, Vec<SocketAddr>),
 }

@@ -7,6 +7,7 @@ use super::stream::StreamError;
 
 /// Higher first bytes belong to other protocols, such as HTTP or TLS.
 const VERSIONS_END: u8 = 16;
+const HINT: &str = "run `knot netcheck`";
 
 pub(super) fn is_knot(version: u8) -> bool {
     (1..VERSIONS_END).contains(&version)
@@ -38,10 +39,12 @@ impl RateLimited {
                 });
             }
             StreamError::HandshakeEof | StreamError::HandshakeTimeout if role == Role::Initiator => {
-                self.report(Cause::Handshake, host, |suppressed| tracing::warn!(peer, suppressed, "{error}"));
+                self.report(Cause::Handshake, host, |suppressed| {
+                    tracing::warn!(peer, suppressed, hint = HINT, "{error}")
+                });
             }
             StreamError::Dial(error) => {
-                self.report(Cause::Dial, host, |suppressed| tracing::warn!(peer, suppressed, "{error}"));
+                self.report(Cause::Dial, host, |suppressed| tracing::warn!(peer, suppressed, hint = HINT, "{error}"));
             }
             // Unauthenticated peers can cause these.
             StreamError::Session(_) | StreamError::Stalled | StreamError::WriteStalled => {
@@ -49,8 +52,10 @@ impl RateLimited {
                     tracing::warn!(peer, %error, suppressed, "closed a stream");
                 });
             }
-            StreamError::Connect(_)
-            | StreamError::Io(_)
+            StreamError::Connect(_) => {
+                self.report(Cause::Dial, host, |suppressed| tracing::info!(peer, suppressed, hint = HINT, "{error}"));
+            }
+            StreamError::Io(_)
             | StreamError::Eof
             | StreamError::HandshakeEof
             | StreamError::HandshakeTimeout

@@ -23,6 +23,7 @@ impl Driver {
         if self.share_at <= now {
             self.share_at = now + SHARE_INTERVAL;
             self.share_answered();
+            self.publish_standing();
             self.report_damage(now);
         }
         if self.check_at <= now {

@@ -14,6 +14,7 @@ use hyper::header::{HOST, HeaderValue, PROXY_AUTHORIZATION};
 use hyper::{Request, StatusCode, Uri};
 use hyper_util::client::proxy::matcher::{Intercept, Matcher};
 use hyper_util::rt::TokioIo;
+use knot_netcheck::{Identity, Key, Prober};
 use rustls::pki_types::ServerName;
 use rustls::{CertificateError, ClientConfig, OtherError};
 use tokio::time::{Duration, Instant, timeout, timeout_at};
@@ -92,6 +93,12 @@ impl Dialer {
     /// Uses no proxy.
     pub fn new(trust: &Trust) -> Result<Self, TlsError> {
         Ok(Self { tls: tls::peer_tls(trust)?, proxies: None })
+    }
+
+    /// A prober with this dialer's trust and proxies.
+    #[must_use]
+    pub fn prober(&self, key: Option<Key>, identity: Identity) -> Prober {
+        Prober { tls: Some(self.tls.clone()), use_proxies: self.proxies.is_some(), ..Prober::new(key, identity) }
     }
 
     /// Honours `HTTPS_PROXY`, `ALL_PROXY` and `NO_PROXY`, in upper or lower case.

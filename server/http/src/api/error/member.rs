@@ -1,6 +1,7 @@
 //! Errors of membership operations.
 
 use axum::http::StatusCode;
+use knot_node::netcheck::CheckError;
 
 use super::{ErrorParts, parts};
 
@@ -14,10 +15,22 @@ pub(crate) enum MemberError {
     /// No peer has all of this server's data.
     OnlyReplica,
     NotEvicted,
+    Check(CheckError),
 }
 
 pub(super) fn describe(error: &MemberError) -> ErrorParts {
     match error {
+        MemberError::Check(error) => {
+            let (status, hint) = match error {
+                CheckError::NoCluster => {
+                    (StatusCode::CONFLICT, "configure [server.cluster], or use the `netcheck` program")
+                }
+                CheckError::Busy => (StatusCode::TOO_MANY_REQUESTS, "retry in a few seconds"),
+                CheckError::Unknown => (StatusCode::FORBIDDEN, "other addresses require the permission Manage Cluster"),
+                CheckError::BadTarget(_) => (StatusCode::BAD_REQUEST, "`knot cluster members` lists the names"),
+            };
+            parts(status, error.to_string(), hint)
+        }
         MemberError::Unknown => parts(
             StatusCode::NOT_FOUND,
             "no such member",

@@ -1,0 +1,77 @@
+//! Network checks.
+
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::{HeaderMap, Uri};
+use axum::{Extension, Json};
+use knot_domain::accounts::{Caller, Permission};
+use knot_netcheck::{HOLD_MAX, Report};
+use knot_node::netcheck::{Depth, Selection};
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use super::body;
+use super::cluster::{MANAGE, TAG, VIEW};
+use super::error::{ApiError, MemberError, RequestError};
+use super::operation::{Operation, post};
+use super::query::{self, NoQuery};
+use super::state::{Shared, stopped};
+
+pub(super) fn operations() -> Vec<Operation> {
+    vec![
+        post("/api/cluster/netcheck", TAG, "Check the network", VIEW, || axum::routing::post(check))
+            .takes::<NetcheckRequest>()
+            .gives::<Report>(),
+    ]
+}
+
+/// `thorough`, `hold_s` and addresses outside the cluster require Manage Cluster.
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+struct NetcheckRequest {
+    /// A member's name or id, or an address. Defaults to all peers.
+    target: Option<String>,
+    /// Collect every server's checks.
+    all: bool,
+    /// Measure loss and bandwidth precisely.
+    thorough: bool,
+    /// Keep idle connections open this long.
+    #[schemars(range(max = HOLD_MAX.as_secs()))]
+    hold_s: u64,
+}
+
+async fn check(
+    State(api): State<Shared>,
+    Extension(caller): Extension<Caller>,
+    uri: Uri,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Json<Report>, ApiError> {
+    let NoQuery {} = query::parse(&uri)?;
+    let NetcheckRequest { target, all, thorough, hold_s } = body::form_or_default(&api, &headers, body).await?;
+    let (depth, may_manage) =
+        (Depth { thorough, hold: Duration::from_secs(hold_s) }, caller.may(Permission::ManageCluster));
+    if depth.hold > HOLD_MAX {
+        return Err(RequestError::InvalidFields(format!("`hold_s` exceeds {}", HOLD_MAX.as_secs())).into());
+    }
+    if all && (target.is_some() || hold_s > 0) {
+        return Err(RequestError::InvalidFields("`all` excludes `target` and `hold_s`".to_owned()).into());
+    }
+    if depth != Depth::default() && !may_manage {
+        return Err(ApiError::Forbidden(MANAGE));
+    }
+    let selection = match target {
+        Some(target) if may_manage => Selection::Any(target),
+        Some(target) => Selection::Known(target),
+        None if all => Selection::All,
+        None => Selection::Peers,
+    };
+    let mut stopping = api.stopping.clone();
+    tokio::select! {
+        biased;
+        () = stopped(&mut stopping) => Err(ApiError::Stopping),
+        report = api.handle.netcheck().run(&selection, depth) => Ok(Json(report.map_err(MemberError::Check)?)),
+    }
+}

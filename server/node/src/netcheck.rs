@@ -1,0 +1,116 @@
+//! Network checks between servers, on the probes and diagnosis of `knot-netcheck`.
+//!
+//! Probes share the cluster's ports but never reach the engine, so they cannot change sessions or membership.
+
+mod checker;
+mod handshake;
+mod local;
+mod preflight;
+mod requests;
+mod survey;
+mod view;
+
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+
+use knot_netcheck::{Diagnosis, Report};
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+
+pub(crate) use self::checker::Checker;
+pub use self::local::Depth;
+pub(crate) use self::local::{Local, Standing};
+pub use self::preflight::Preflight;
+pub(crate) use self::requests::Call;
+pub use self::survey::{CheckError, Selection};
+pub(crate) use self::view::View;
+use crate::net::BoxedFuture;
+
+const RUNS_MAX: usize = 4;
+const REFRESH_MIN: Duration = Duration::from_secs(10);
+/// Caps the traffic of an open page.
+const REFRESH_PER_PAIR: Duration = Duration::from_millis(200);
+
+pub type OriginCheck = Box<dyn Fn() -> BoxedFuture<'static, Diagnosis> + Send + Sync>;
+
+/// Runs a server's checks. Cheap to clone.
+#[derive(Clone)]
+pub struct Netcheck(Arc<State>);
+
+struct State {
+    role: OnceLock<Role>,
+    runs: Semaphore,
+    matrix: Mutex<Matrix>,
+}
+
+enum Role {
+    Member(Arc<Checker>),
+    Leaf(OriginCheck),
+}
+
+#[derive(Default)]
+struct Matrix {
+    latest: Option<(Arc<Report>, Instant)>,
+    is_refreshing: bool,
+}
+
+impl Netcheck {
+    pub async fn run(&self, selection: &Selection, depth: Depth) -> Result<Report, CheckError> {
+        let _permit = self.0.runs.try_acquire().map_err(|_| CheckError::Busy)?;
+        let pairs = match (self.0.role.get(), selection) {
+            (Some(Role::Member(checker)), _) => survey::run(checker, selection, depth).await?,
+            (Some(Role::Leaf(check)), Selection::Peers | Selection::All) => vec![check().await],
+            _ => return Err(CheckError::NoCluster),
+        };
+        Ok(Report::new(pairs))
+    }
+
+    /// The last report on all servers, and its age. Refreshes a stale report in the background.
+    #[must_use]
+    pub fn latest(&self) -> Option<(Arc<Report>, Duration)> {
+        let mut matrix = self.matrix();
+        let latest = matrix.latest.as_ref().map(|(report, at)| (report.clone(), at.elapsed()));
+        let is_fresh = latest.as_ref().is_some_and(|(report, age)| {
+            *age < REFRESH_MIN.max(REFRESH_PER_PAIR * report.pairs.len().try_into().unwrap_or(u32::MAX))
+        });
+        if !is_fresh && !std::mem::replace(&mut matrix.is_refreshing, true) {
+            tokio::spawn(self.clone().refresh());
+        }
+        latest
+    }
+
+    /// Makes this server check its origin, as a leaf does.
+    pub fn set_origin(&self, check: OriginCheck) {
+        let _ = self.0.role.set(Role::Leaf(check));
+    }
+
+    pub(crate) fn set_checker(&self, checker: Arc<Checker>) {
+        let _ = self.0.role.set(Role::Member(checker));
+    }
+
+    async fn refresh(self) {
+        let report = self.run(&Selection::All, Depth::default()).await;
+        let mut matrix = self.matrix();
+        matrix.is_refreshing = false;
+        if let Ok(report) = report {
+            matrix.latest = Some((Arc::new(report), Instant::now()));
+        }
+    }
+
+    fn matrix(&self) -> MutexGuard<'_, Matrix> {
+        self.0.matrix.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Default for Netcheck {
+    fn default() -> Self {
+        Self(Arc::new(State { role: OnceLock::new(), runs: Semaphore::new(RUNS_MAX), matrix: Mutex::default() }))
+    }
+}
+
+impl fmt::Debug for Netcheck {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Netcheck").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,144 @@
+//! This server's credentials, and the probes that it sends with them.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use knot_engine::documents::AutomergeDocument;
+use knot_engine::membership::ADDRESSES_MAX;
+use knot_engine::seal::{ClusterKey, KeyRing};
+use knot_engine::wire::WIRE_VERSION;
+use knot_engine::{Address, ClusterId, Engine, NodeId, PeerIdentity};
+use knot_netcheck::{Channel, Greeting, Identity, Key, Observation, Prober, Resources, Target, Usage, Welcome};
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+use super::handshake;
+use crate::websocket::Dialer;
+
+const WIRE_VERSION_MIN: u16 = 1;
+/// Stands for the version, which a handshake does not reveal.
+const EARLIER_RELEASE: &str = "an earlier release";
+
+/// Optional measurements, as in [`Prober`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Depth {
+    pub thorough: bool,
+    pub hold: Duration,
+}
+
+pub(crate) struct Local {
+    pub(crate) node: NodeId,
+    pub(crate) name: String,
+    pub(crate) cluster: String,
+    pub(crate) keys: watch::Receiver<KeyRing>,
+    pub(crate) standing: watch::Sender<Standing>,
+    pub(crate) dialer: Dialer,
+}
+
+/// Copied from the engine, so that a greeting never waits for it.
+#[derive(Default)]
+pub(crate) struct Standing {
+    cluster: Option<ClusterId>,
+    evicted: BTreeSet<NodeId>,
+    sessions: Option<Usage>,
+}
+
+impl Standing {
+    pub(crate) fn of(engine: &Engine<AutomergeDocument>) -> Self {
+        let identity = engine.identity();
+        let sessions = engine.queues().into_iter().find(|queue| queue.name == "sessions");
+        Self {
+            cluster: (!identity.empty).then_some(identity.cluster),
+            evicted: engine.evicted().clone(),
+            sessions: sessions.map(|queue| Usage { used: queue.depth as u64, limit: queue.limit as u64 }),
+        }
+    }
+}
+
+impl Local {
+    pub(super) fn accepted_keys(&self) -> Vec<Key> {
+        self.keys.borrow().iter().map(probe_key).collect()
+    }
+
+    pub(super) fn identity(&self) -> Identity {
+        let resources = Resources::of_process();
+        let standing = self.standing.borrow();
+        Identity {
+            id: self.node.to_string(),
+            name: self.name.clone(),
+            cluster_name: self.cluster.clone(),
+            cluster_id: standing.cluster.map(|id| id.to_string()),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            wire_min: WIRE_VERSION_MIN,
+            wire_max: WIRE_VERSION,
+            resources: Resources { connections: standing.sessions, ..resources },
+        }
+    }
+
+    pub(super) fn is_evicted(&self, id: &str) -> bool {
+        id.parse::<NodeId>().is_ok_and(|node| self.standing.borrow().evicted.contains(&node))
+    }
+
+    pub(super) async fn probe(&self, addresses: &[Address], depth: Depth) -> Vec<(Observation, Option<Channel>)> {
+        let prober = Prober { thorough: depth.thorough, hold: depth.hold, ..self.prober() };
+        join_all(targets(addresses).into_iter().map(|target| self.probe_target(&prober, target))).await
+    }
+
+    pub(super) async fn connect(&self, addresses: &[Address]) -> Option<Channel> {
+        let prober = self.prober();
+        for target in targets(addresses) {
+            if let Some(channel) = prober.connect(&target).await {
+                return Some(channel);
+            }
+        }
+        None
+    }
+
+    fn prober(&self) -> Prober {
+        let key = probe_key(self.keys.borrow().first());
+        self.dialer.prober(Some(key), self.identity())
+    }
+
+    async fn probe_target(&self, prober: &Prober, target: Target) -> (Observation, Option<Channel>) {
+        let (mut seen, channel) = prober.probe(&target).await;
+        let keys = self.keys.borrow().clone();
+        if seen.greeting == Some(Greeting::Closed)
+            && seen.udp.as_ref().is_none_or(|udp| udp.answered == 0)
+            && let (_, Some(stream)) = prober.open(&target).await
+            && let Some(peer) = Box::pin(handshake::identify(stream, keys, &self.cluster)).await
+            && let Some(welcome) = self.welcome(&peer, &seen)
+        {
+            (seen.greeting, seen.udp) = (Some(Greeting::Welcome(Box::new(welcome))), None);
+        }
+        (seen, channel)
+    }
+
+    /// Leaves neutral what a handshake does not reveal.
+    fn welcome(&self, peer: &PeerIdentity, seen: &Observation) -> Option<Welcome> {
+        let identity = Identity {
+            id: peer.node().to_string(),
+            name: seen.target.clone(),
+            cluster_name: self.cluster.clone(),
+            cluster_id: (!peer.empty).then(|| peer.cluster.to_string()),
+            version: EARLIER_RELEASE.to_owned(),
+            wire_min: WIRE_VERSION_MIN,
+            wire_max: peer.wire,
+            resources: Resources::default(),
+        };
+        let round_trip_us = seen.attempts.last()?.elapsed_us;
+        Some(Welcome { identity, evicted: false, seen_as: seen.route?.source, clock_ahead_ms: 0, round_trip_us })
+    }
+}
+
+pub(super) fn is_earlier_release(peer: &Identity) -> bool {
+    peer.version == EARLIER_RELEASE
+}
+
+fn probe_key(key: &ClusterKey) -> Key {
+    Key::derive(&key.netcheck_secret())
+}
+
+fn targets(addresses: &[Address]) -> Vec<Target> {
+    addresses.iter().take(ADDRESSES_MAX).filter_map(|address| Target::parse(&address.0).ok()).collect()
+}

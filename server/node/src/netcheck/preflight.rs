@@ -1,0 +1,90 @@
+//! Checks the peers of a server that is not running, and answers their probes on its ports meanwhile.
+
+use std::sync::Arc;
+
+use knot_engine::seal::KeyRing;
+use knot_engine::{Address, NodeId};
+use knot_netcheck::{DATAGRAM_BYTES_MAX, Diagnosis, Party, Responder, Verdict};
+use tokio::net::UdpSocket;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use super::checker::Checker;
+use super::local::{Depth, Local};
+use super::requests::Call;
+use super::survey::{self, CheckError, Selection};
+use super::view::{Server, View};
+use crate::net::{Listener, OsListener};
+use crate::websocket::Dialer;
+
+const STREAMS_MAX: usize = 128;
+
+#[derive(Debug)]
+pub struct Preflight {
+    pub node: NodeId,
+    pub party: Party,
+    pub cluster: String,
+    pub keys: KeyRing,
+    pub advertised: Vec<Address>,
+    pub peers: Vec<Address>,
+    pub dialer: Dialer,
+    pub sockets: Option<(Arc<UdpSocket>, OsListener)>,
+}
+
+impl Preflight {
+    /// Adds findings about the server's own addresses to `own`.
+    pub async fn run(
+        self,
+        selection: &Selection,
+        depth: Depth,
+        own: &mut Diagnosis,
+    ) -> Result<Vec<Diagnosis>, CheckError> {
+        let Self { node, party, cluster, keys, mut advertised, mut peers, dialer, sockets } = self;
+        peers.retain(|peer| !advertised.contains(peer));
+        advertised.retain(|address| sockets.is_some() && address.takes_datagrams());
+        let (keys, standing) = (watch::channel(keys).1, watch::Sender::default());
+        let local = Local { node, name: party.name.clone(), cluster, keys, standing, dialer };
+        let me = Server::new(Party { id: Some(node.to_string()), ..party }, advertised);
+        let view = View { me, seeds: peers, ..View::default() };
+        let fixed = view.clone();
+        let checker = Checker::new(local, move |call| {
+            if let Call::View(sender) = call {
+                let _ = sender.send(fixed.clone());
+            }
+        });
+        let mut tasks = JoinSet::new();
+        if let Some((datagrams, listener)) = sockets {
+            tasks.spawn(answer_datagrams(datagrams, checker.responder.clone()));
+            tasks.spawn(answer_streams(listener, checker.responder.clone()));
+        }
+        let pairs = survey::run(&checker, selection, depth).await?;
+        // A peer's probe is better evidence: behind a NAT, a server may not reach its own address.
+        if !view.me.addresses.is_empty() && !pairs.iter().any(|pair| pair.both_directions) {
+            let outcomes = checker.check_all(&view, vec![view.me.clone()], Depth::default()).await;
+            let findings = outcomes.into_iter().flat_map(|outcome| outcome.diagnosis.findings);
+            findings.for_each(|finding| own.add(finding, Verdict::Degraded));
+        }
+        tasks.shutdown().await;
+        Ok(pairs)
+    }
+}
+
+async fn answer_datagrams(socket: Arc<UdpSocket>, responder: Responder) {
+    let mut buffer = [0; DATAGRAM_BYTES_MAX];
+    while let Ok((length, from)) = socket.recv_from(&mut buffer).await {
+        if let Some(reply) = responder.handle_datagram(&buffer[..length], from) {
+            let _ = socket.send_to(&reply, from).await;
+        }
+    }
+}
+
+async fn answer_streams(mut listener: OsListener, responder: Responder) {
+    let mut streams = JoinSet::new();
+    while let Ok((stream, from)) = listener.accept().await {
+        if streams.len() >= STREAMS_MAX {
+            streams.join_next().await;
+        }
+        let responder = responder.clone();
+        streams.spawn(async move { responder.serve(stream, from, ()).await });
+    }
+}

@@ -1,0 +1,144 @@
+//! Selects the pairs to check, and collects the matrix from other servers.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::{join, join_all};
+use knot_engine::{Address, NodeId};
+use knot_netcheck::{Cause, Diagnosis, Finding, Verdict};
+use tokio::sync::Semaphore;
+
+use super::checker::{Checker, MATRIX_SERVERS_MAX};
+use super::local::Depth;
+use super::requests::{Envelope, Reply, Request};
+use super::view::{Server, View};
+use crate::endpoint::Endpoint;
+
+const ROWS_AT_ONCE: usize = 8;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Selection {
+    /// Members and configured peers.
+    Peers,
+    /// Also the pairs among other members.
+    All,
+    /// A member or configured peer, by name, id or address.
+    Known(String),
+    /// Like `Known`, or any other address.
+    Any(String),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CheckError {
+    #[error("this server is not a member of a cluster")]
+    NoCluster,
+    #[error("this server is busy with other checks")]
+    Busy,
+    #[error("the target is neither a member nor a configured peer")]
+    Unknown,
+    #[error("no member has this name, and {0}")]
+    BadTarget(String),
+}
+
+pub(super) async fn run(checker: &Checker, selection: &Selection, depth: Depth) -> Result<Vec<Diagnosis>, CheckError> {
+    let view = checker.requests.view().await.ok_or(CheckError::Busy)?;
+    let mut pairs = match selection {
+        Selection::Peers => own_row(checker, &view, depth).await,
+        Selection::All => {
+            let (own, others) = join(own_row(checker, &view, depth), other_rows(checker, &view, depth)).await;
+            [own, others].concat()
+        }
+        Selection::Known(target) | Selection::Any(target) => {
+            let servers = find(&view, target, matches!(selection, Selection::Any(_)))?;
+            checker.check_all(&view, servers, depth).await.into_iter().map(|outcome| outcome.diagnosis).collect()
+        }
+    };
+    pairs.sort_by(|one, other| (&one.from, &one.to).cmp(&(&other.from, &other.to)));
+    Ok(pairs)
+}
+
+fn find(view: &View, target: &str, allows_any: bool) -> Result<Vec<Server>, CheckError> {
+    let everyone = || view.members.values().chain([&view.me]);
+    let is_named = |server: &&Server| server.party.name == target || server.party.id.as_deref() == Some(target);
+    let mut found: Vec<Server> = everyone().filter(is_named).cloned().collect();
+    if !found.is_empty() {
+        return Ok(found);
+    }
+    let address = Address::from(&target.parse::<Endpoint>().map_err(CheckError::BadTarget)?);
+    found.extend(everyone().filter(|server| server.addresses.contains(&address)).cloned());
+    found.iter_mut().for_each(|server| server.addresses = vec![address.clone()]);
+    if found.is_empty() && (allows_any || view.seeds.contains(&address)) {
+        found.push(Server::at(&address));
+    }
+    if found.is_empty() { Err(CheckError::Unknown) } else { Ok(found) }
+}
+
+async fn own_row(checker: &Checker, view: &View, depth: Depth) -> Vec<Diagnosis> {
+    let servers = view.members.values().cloned().chain(view.seeds.iter().map(Server::at)).collect();
+    let mut members = checker.check_all(view, servers, depth).await;
+    let mut seeds = members.split_off(view.members.len());
+    // A seed may be another name of a member.
+    let is_member = |node: NodeId| node == checker.local.node || view.members.contains_key(&node);
+    seeds.retain(|seed| !seed.answered_by.is_some_and(is_member));
+    members.into_iter().chain(seeds).map(|outcome| outcome.diagnosis).collect()
+}
+
+async fn other_rows(checker: &Checker, view: &View, depth: Depth) -> Vec<Diagnosis> {
+    let (sample, slots) = (&sample(view), &Semaphore::new(ROWS_AT_ONCE));
+    let live: Vec<NodeId> = sample.iter().copied().filter(|node| view.members[node].is_alive).collect();
+    let rows = live.into_iter().map(|node| async move {
+        let _slot = slots.acquire().await;
+        let members = [&sample[..], &[checker.local.node]].concat();
+        let request = Envelope::new(node, Request::Check { members, thorough: depth.thorough });
+        row(checker, view, request).await.unwrap_or_else(|| vec![missing_row(&view.members[&node])])
+    });
+    let mut pairs = join_all(rows).await.concat();
+    if sample.len() < view.members.len() {
+        let evidence = format!("{MATRIX_SERVERS_MAX} of {} servers checked each other", view.members.len() + 1);
+        let finding = Finding {
+            summary: "the matrix is a sample across zones".to_owned(),
+            remedy: "run `knot netcheck` on a server to check all of its paths".to_owned(),
+            ..Finding::new(Cause::NotChecked, None, evidence)
+        };
+        pairs.push(note(&view.me, finding, Verdict::Well));
+    }
+    pairs
+}
+
+/// Takes members from each zone in turn.
+fn sample(view: &View) -> Vec<NodeId> {
+    let mut taken: BTreeMap<&str, usize> = BTreeMap::new();
+    let mut ranked = Vec::new();
+    for (node, server) in &view.members {
+        let rank = taken.entry(&server.party.zone).or_default();
+        *rank += 1;
+        ranked.push((!server.is_alive, *rank, *node));
+    }
+    ranked.sort_unstable();
+    ranked.into_iter().take(MATRIX_SERVERS_MAX - 1).map(|(.., node)| node).collect()
+}
+
+async fn row(checker: &Checker, view: &View, request: Envelope) -> Option<Vec<Diagnosis>> {
+    let server = view.members.get(&request.to)?;
+    let route = match checker.requests.direct(&checker.local, server).await {
+        Some(route) => route,
+        None => checker.requests.relay(view, server).await?,
+    };
+    let Reply::Checked(pairs) = checker.requests.send(route, request).await? else { return None };
+    (pairs.len() <= MATRIX_SERVERS_MAX).then_some(pairs)
+}
+
+fn missing_row(server: &Server) -> Diagnosis {
+    let name = &server.party.name;
+    let finding = Finding {
+        summary: format!("the paths from {name} are unchecked"),
+        remedy: format!("run `knot netcheck` on {name}; upgrade it if it lacks the command"),
+        ..Finding::new(Cause::NotChecked, Some(name), format!("{name} sent no results"))
+    };
+    note(server, finding, Verdict::Degraded)
+}
+
+fn note(server: &Server, finding: Finding, verdict: Verdict) -> Diagnosis {
+    let mut diagnosis = Diagnosis::new(&server.party, &server.party);
+    diagnosis.add(finding, verdict);
+    diagnosis
+}

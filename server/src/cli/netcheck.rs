@@ -1,0 +1,123 @@
+//! `knot netcheck`.
+
+use std::io::IsTerminal;
+use std::time::Duration;
+
+use clap::Args;
+use hyper::{Method, StatusCode};
+use knot_http::api::rfc3339;
+use knot_netcheck::{HOLD_MAX, Report, Verdict};
+use knot_node::netcheck::{Depth, Selection};
+use knot_node::storage::NODE_KEY_FILE;
+use serde_json::json;
+
+use super::client::{Ask, Client, ClientArgs, ClientError};
+use super::error::CliError;
+use super::local::Local;
+use super::output::print;
+use crate::config::Config;
+use crate::start::{preflight, wall};
+
+pub(super) const EXAMPLES: &str = "EXAMPLES:
+  knot netcheck                      every member and peer, or a leaf's origin
+  knot netcheck knot2
+  knot netcheck wss://knot2.internal
+  knot netcheck --all --watch
+  knot netcheck --config knot.toml   also works before the first start
+The exit code is 0 if well, 1 if degraded, and 3 if unreachable.";
+
+const WATCH_PAUSE: Duration = Duration::from_secs(5);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(900);
+const CLEAR_SCREEN: &str = "\x1b[H\x1b[2J";
+
+#[derive(Args, Debug)]
+pub(super) struct NetcheckArgs {
+    /// A member's name or id, HOST:PORT or a WebSocket URL
+    target: Option<String>,
+    /// Collect the checks of every server
+    #[arg(long, conflicts_with_all = ["target", "hold"])]
+    all: bool,
+    /// Repeat until interrupted
+    #[arg(long)]
+    watch: bool,
+    /// Measure loss and bandwidth precisely
+    #[arg(long)]
+    thorough: bool,
+    /// Keep idle connections open, to find timeouts on the path
+    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(..=HOLD_MAX.as_secs()))]
+    hold: Option<u64>,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+pub(super) async fn run(args: &NetcheckArgs) -> Result<(), CliError> {
+    let report = check(args).await?;
+    show(args, &report)?;
+    match report.verdict {
+        _ if args.watch => watch(args).await,
+        Verdict::Well => Ok(()),
+        Verdict::Degraded => Err(CliError::Unwell),
+        Verdict::Unreachable => Err(CliError::PeerUnreachable),
+    }
+}
+
+/// Outlasts a restart of the server.
+async fn watch(args: &NetcheckArgs) -> Result<(), CliError> {
+    loop {
+        tokio::time::sleep(WATCH_PAUSE).await;
+        match check(args).await {
+            Ok(report) => show(args, &report)?,
+            Err(error) => eprintln!("error: {error}"),
+        }
+    }
+}
+
+fn show(args: &NetcheckArgs, report: &Report) -> Result<(), CliError> {
+    if args.client.json {
+        print(json!(report))
+    } else if args.watch {
+        let clear = if std::io::stdout().is_terminal() { CLEAR_SCREEN } else { "" };
+        print(format_args!("{clear}{}\n{report}\n", rfc3339(wall())))
+    } else {
+        print(report)
+    }
+}
+
+async fn check(args: &NetcheckArgs) -> Result<Report, CliError> {
+    let depth = Depth { thorough: args.thorough, hold: Duration::from_secs(args.hold.unwrap_or(0)) };
+    let is_local = args.client.server.as_deref().is_none_or(str::is_empty);
+    let Some(file) = args.client.config.as_deref().filter(|_| is_local && !args.all) else {
+        return Ok(ask_server(args, depth).await?);
+    };
+    let data_dir = Local::of(&args.client)?.data_dir;
+    if data_dir.join(NODE_KEY_FILE).try_exists().unwrap_or(true) {
+        match ask_server(args, depth).await {
+            Err(ClientError::Unreachable { .. } | ClientError::Malformed { .. }) => {}
+            result => return Ok(result?),
+        }
+    }
+    let mut loaded = Config::load(Some(file))?;
+    loaded.config.data_dir = data_dir;
+    eprintln!("The server is not running: checking {}", file.display());
+    loaded.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+    let selection = args.target.clone().map_or(Selection::Peers, Selection::Any);
+    // A watch must not hold the ports while the operator starts the server.
+    let checked = Box::pin(preflight::check(loaded, &selection, depth, !args.watch)).await;
+    checked.map_err(|error| CliError::Usage(error.to_string()))
+}
+
+async fn ask_server(args: &NetcheckArgs, depth: Depth) -> Result<Report, ClientError> {
+    let client = Client::for_one_server(&args.client)?;
+    let body =
+        json!({"target": args.target, "all": args.all, "thorough": depth.thorough, "hold_s": depth.hold.as_secs()});
+    let ask = Ask::new(Method::POST, "/api/cluster/netcheck".to_owned()).body("application/json", body.to_string());
+    match client.ask(ask.waiting(REPORT_TIMEOUT + depth.hold)).await {
+        Ok(reply) => serde_json::from_value(reply.body).map_err(|error| client.malformed(error.to_string())),
+        Err(ClientError::Refused { status: status @ StatusCode::NOT_FOUND, .. }) => Err(ClientError::Refused {
+            status,
+            error: format!("{} does not support netcheck", client.url()),
+            hint: Some("upgrade that server, or check it from an upgraded one".to_owned()),
+        }),
+        Err(error) => Err(error),
+    }
+}

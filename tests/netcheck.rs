@@ -1,0 +1,238 @@
+//! `knot netcheck` against real servers.
+
+#![allow(clippy::unwrap_used, reason = "tests panic on failure")]
+
+#[cfg(target_os = "linux")]
+#[path = "netcheck/firewalls.rs"]
+mod firewalls;
+
+use std::io::{BufRead, BufReader};
+use std::net::TcpListener;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use knot_engine::NodeId;
+use knot_engine::seal::ClusterKey;
+use knot_netcheck::{Cause, Identity, Key, Path, Prober, Report, Target, Verdict};
+use knot_server::accounts::Permission;
+use serde_json::{Value, json};
+use support::authority::Authority;
+use support::between::Between;
+use support::cluster::{self, JOIN_TIMEOUT};
+use support::{Client, Cluster, Reply, Server, Setup, free_port, say, wait_for};
+
+const ROUTE: &str = "/api/cluster/netcheck";
+const OTHER_KEY: &str = "NDJuIFxrRbWLp6tKhVzyqNs5H5fCK1Cl";
+const PASSWORD: &str = "correct horse battery";
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
+
+fn knot(server: &Server, arguments: &[&str]) -> Command {
+    let mut command = Command::new(support::knot());
+    command.args(arguments).arg("--config").arg(server.config());
+    command
+}
+
+fn netcheck(server: &Server, arguments: &[&str]) -> Report {
+    let output = knot(server, &["netcheck", "--json"]).args(arguments).output().unwrap();
+    let report: Report = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"));
+    println!("{}$ knot netcheck {}\n{report}\n", server.setup.name, arguments.join(" "));
+    assert_eq!(output.status.code(), Some(report.verdict.exit_code().into()));
+    report
+}
+
+/// Waits for exactly these causes and blamed servers. An overloaded machine adds true findings, such as `slow`.
+#[track_caller]
+fn expect(server: &Server, arguments: &[&str], verdict: Verdict, causes: &[(Cause, &str)]) -> Report {
+    wait_for(&format!("{verdict} with {causes:?}"), SETTLE_TIMEOUT, || {
+        let report = netcheck(server, arguments);
+        assert!(verdict == Verdict::Well || report.verdict != Verdict::Well, "a false well:\n{report}");
+        let found = report.problems.iter().map(|problem| (problem.cause, problem.servers.join(" ")));
+        let is_expected = found.eq(causes.iter().map(|(cause, at)| (*cause, (*at).to_owned())));
+        (is_expected && report.verdict == verdict).then_some(report)
+    })
+}
+
+fn post(client: &Client, path: &str, body: &Value) -> Reply {
+    client.request("POST", path, &[], Some(body.to_string().as_bytes()))
+}
+
+fn settings(setup: &mut Setup) -> &mut Cluster {
+    setup.cluster.as_mut().unwrap()
+}
+
+fn address(server: &Server) -> &str {
+    &server.setup.cluster.as_ref().unwrap().address
+}
+
+/// A running `n0` without peers, and an unstarted `n1` that lists it.
+fn running_and_new() -> (Server, Server) {
+    let [mut running, new] = Setup::cluster(&["au", "gb"]).try_into().unwrap();
+    settings(&mut running).peers.clear();
+    (Server::start(running), Server::prepare(new))
+}
+
+fn log_in(server: &Server, role: &Value) -> Client {
+    post(&server.client(), "/api/users", &json!({"username": "ann", "password": PASSWORD, "roles": [role]}))
+        .expect(201);
+    let session = post(&server.client(), "/api/auth", &json!({"email": "ann", "password": PASSWORD})).expect(200);
+    server.client().with_token(session.json()["token"].as_str())
+}
+
+#[test]
+fn a_healthy_cluster_is_well_until_a_server_dies() {
+    let mut servers = cluster::start(Setup::cluster(&["au", "gb", "gb"]));
+    for (arguments, pairs) in [(&[][..], 2), (&["--all"], 6), (&["n1", "--thorough"], 1), (&[address(&servers[2])], 1)]
+    {
+        let report = expect(&servers[0], arguments, Verdict::Well, &[]);
+        assert_eq!(report.pairs.len(), pairs);
+        assert!(report.pairs.iter().all(|pair| pair.both_directions && pair.path == Some(Path::Udp)));
+    }
+    let mut watch = knot(&servers[0], &["netcheck", "--watch", "--json"]).stdout(Stdio::piped()).spawn().unwrap();
+    let lines = BufReader::new(watch.stdout.take().unwrap()).lines();
+    let mut verdicts = lines.map(|line| serde_json::from_str::<Report>(&line.unwrap()).unwrap().verdict);
+    let before = verdicts.next();
+    servers[2].kill();
+    let after = verdicts.next();
+    watch.kill().unwrap();
+    watch.wait().unwrap();
+    assert!(before < after && after == Some(Verdict::Unreachable), "{before:?}, then {after:?}");
+
+    cluster::wait_for_status(&servers[0], "n2", "failed", JOIN_TIMEOUT);
+    expect(&servers[0], &["--all"], Verdict::Unreachable, &[(Cause::PortClosed, "n2")]);
+    let status = String::from_utf8(knot(&servers[0], &["status"]).output().unwrap().stdout).unwrap();
+    assert!(status.contains("next: knot netcheck n2"), "{status}");
+    wait_for("the log has a hint", JOIN_TIMEOUT, || servers[0].log().find("knot netcheck"));
+}
+
+#[test]
+fn a_configuration_is_checked_without_joining() {
+    let (running, mut new) = running_and_new();
+    let good = new.setup.clone();
+    assert!(expect(&new, &[], Verdict::Well, &[]).pairs[1].both_directions);
+
+    let taken = TcpListener::bind(address(&new)).unwrap();
+    expect(&new, &[], Verdict::Unreachable, &[(Cause::PortTaken, "n1")]);
+    drop(taken);
+
+    let dir = tempfile::tempdir().unwrap();
+    let authority = Authority::new(dir.path(), "authority");
+    let misnamed = authority.sign("misnamed", "other.test", |_| {});
+    let expired = authority.sign("expired", "127.0.0.1", |params| params.not_after = rcgen::date_time_ymd(2001, 1, 1));
+    let mut check = |change: &dyn Fn(&mut Setup), verdict, cause, at| {
+        new.setup = good.clone();
+        new.configure(change);
+        expect(&new, &[], verdict, &[(cause, at)]);
+    };
+    check(&|setup| settings(setup).keys = vec![OTHER_KEY.to_owned()], Verdict::Unreachable, Cause::WrongKey, "");
+    check(&|setup| setup.extra = "name = \"other\"\n".to_owned(), Verdict::Unreachable, Cause::OtherCluster, "");
+    check(&|setup| setup.tls = Some(misnamed.toml()), Verdict::Degraded, Cause::TlsWrongName, "n1");
+    check(&|setup| setup.tls = Some(expired.toml()), Verdict::Degraded, Cause::TlsExpired, "n1");
+    let copied = address(&running).to_owned();
+    check(&|setup| settings(setup).advertised = Some(copied.clone()), Verdict::Degraded, Cause::DuplicateAddress, "n1");
+
+    assert_eq!(cluster::members(&running.client()).unwrap().len(), 1);
+    assert_eq!(std::fs::read_dir(new.data_dir()).unwrap().count(), 1, "only the test's token");
+}
+
+#[test]
+fn both_sides_name_an_eviction() {
+    let mut servers = cluster::start(Setup::cluster(&["au", "gb"]));
+    post(&servers[0].client(), "/api/cluster/evict", &json!({"name": "n1"})).expect(200);
+    expect(&servers[0], &[address(&servers[1])], Verdict::Unreachable, &[(Cause::Evicted, "n1")]);
+    expect(&servers[1], &[], Verdict::Unreachable, &[(Cause::Evicted, "n1")]);
+    servers[1].kill();
+    expect(&servers[1], &[], Verdict::Unreachable, &[(Cause::Evicted, "n1")]);
+}
+
+#[test]
+fn websocket_peers_are_checked_through_their_proxies() {
+    let dir = tempfile::tempdir().unwrap();
+    let authority = Authority::new(dir.path(), "authority");
+    let mut setups = Setup::cluster(&["au", "gb", "us"]);
+    let gate = |(setup, host): (&Setup, &str)| {
+        Between::ending_tls(&authority.sign(&setup.name, host, |_| {}), "", (setup.host, setup.port).into())
+    };
+    let gates: Vec<Between> = setups.iter().zip(["127.0.0.1", "127.0.0.1", "other.test"]).map(gate).collect();
+    let urls: Vec<String> = gates.iter().map(|gate| format!("wss://{}", gate.address)).collect();
+    for (setup, url) in setups.iter_mut().zip(&urls) {
+        setup.extra = format!("[server.cluster.tls]\nca_file = {:?}\n", authority.file);
+        (settings(setup).address, settings(setup).peers) = (url.clone(), urls.clone());
+    }
+    let servers = cluster::start(setups);
+    let pair = expect(&servers[0], &[&urls[1]], Verdict::Well, &[]).pairs.remove(0);
+    assert_eq!((pair.to.as_str(), pair.path, pair.both_directions), ("n1", Some(Path::Wss), true));
+    expect(&servers[0], &["--all"], Verdict::Degraded, &[(Cause::TlsWrongName, "n2")]);
+}
+
+#[test]
+fn an_earlier_release_gets_a_partial_verdict() {
+    let Some(old) = std::env::var_os("KNOT_OLD_BINARY").filter(|name| !name.is_empty()) else {
+        return say("SKIPPED: netcheck of an earlier release, as KNOT_OLD_BINARY names none");
+    };
+    let mut setups = Setup::cluster(&["au", "gb"]);
+    setups[1].binary = Some(old.into());
+    let servers = cluster::start(setups);
+    let report = expect(&servers[0], &[], Verdict::Well, &[(Cause::NotChecked, "n1")]);
+    assert!(!report.pairs[0].both_directions && report.problems[0].remedy.contains("upgrade n1"));
+    expect(&servers[0], &["--all"], Verdict::Degraded, &[(Cause::NotChecked, "n1"); 2]);
+    servers[0].client().put("/api/documents/after/check?w=1", &json!({})).expect(201);
+}
+
+#[tokio::test]
+async fn a_server_probes_only_the_caller_and_limits_its_rate() {
+    let (server, _) = running_and_new();
+    let third = TcpListener::bind("127.0.0.2:0").unwrap();
+    third.set_nonblocking(true).unwrap();
+    let third_address = third.local_addr().unwrap();
+    let id: NodeId = server.client().get("/api/cluster/status").json()["id"].as_str().unwrap().parse().unwrap();
+    let connect = async |key| {
+        let key = Key::derive(&ClusterKey::new(key).unwrap().netcheck_secret());
+        let prober = Prober::new(Some(key), Identity { id: "0".repeat(32), ..Identity::default() });
+        prober.connect(&Target::parse(address(&server)).unwrap()).await
+    };
+    assert!(connect(OTHER_KEY).await.is_none());
+    let ask = async |requests: Vec<Value>| {
+        let (mut channel, mut replies) = (connect(support::KEY).await.unwrap(), Vec::<Value>::new());
+        for request in requests {
+            let reply = channel.request(json!({"to": id, "request": request}).to_string().into(), SETTLE_TIMEOUT).await;
+            replies.push(serde_json::from_slice(&reply.unwrap()).unwrap());
+        }
+        replies
+    };
+    let addresses = json!([third_address, format!("wss://{third_address}")]);
+    let probe_back = json!({"ProbeBack": {"addresses": addresses, "runs": [], "thorough": false}});
+    let replies = ask(vec![probe_back, json!({"Check": {"members": [], "thorough": false}}), json!(7)]).await;
+    assert_eq!(replies[0]["ProbedBack"], json!({"seen": [], "heard": [], "skipped": addresses}));
+    assert_eq!(replies[1..], ["Refused", "Refused"]);
+    assert!(third.accept().is_err());
+
+    let replies = futures_util::future::join_all((0..4).map(|_| ask(vec![json!("Ping"); 200]))).await.concat();
+    assert!(replies.contains(&json!("Pong")) && replies.contains(&json!("Refused")));
+}
+
+#[test]
+fn viewers_see_the_page_but_check_only_the_cluster() {
+    let mut setups = Setup::cluster(&["au", "gb"]);
+    setups[1].name = "<i>n1".to_owned();
+    let servers = cluster::start(setups);
+    let admin = servers[0].client();
+    let role = post(&admin, "/api/roles", &json!({"name": "Viewer", "permissions": [Permission::ClusterInfo as u8]}))
+        .expect(201)
+        .json();
+    let viewer = log_in(&servers[0], &role["role_id"]);
+    post(&viewer, ROUTE, &json!({"target": "<i>n1"})).expect(200);
+    post(&viewer, ROUTE, &json!({"target": format!("127.0.0.1:{}", free_port())})).expect(403);
+    post(&viewer, ROUTE, &json!({"hold_s": 1})).expect(403);
+    for body in
+        [json!({"target": "a b"}), json!({"target": "n0", "all": true}), json!({"hold_s": 3_601}), json!({"x": 1})]
+    {
+        post(&admin, ROUTE, &body).expect(400);
+    }
+    let cookie = format!("__Host-knot={}", viewer.token().unwrap());
+    let page = |path| viewer.with_token(None).request("GET", path, &[("cookie", &cookie)], None).expect(200).text();
+    let matrix = wait_for("the matrix", SETTLE_TIMEOUT, || {
+        Some(page("/cluster-info/network")).filter(|page| page.contains("0% loss"))
+    });
+    assert!(matrix.contains("n1</th>") && !matrix.contains("<i>"), "{matrix}");
+    assert!(page("/cluster-info/network?by=zone").contains(">gb</th>"));
+}

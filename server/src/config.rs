@@ -71,6 +71,8 @@ pub struct Config {
     /// Proxies trusted to report the client address.
     pub trusted_proxies: Vec<IpNet>,
     pub spaces: Sockets,
+    /// Whether this server may run coordinated tasks.
+    pub coordinator: bool,
     pub server_variables: ServerVariables,
     /// How long changes and deleted documents are kept.
     pub retention: Retention,
@@ -242,6 +244,7 @@ fn build(
             Some(raw) => raw.check(sockets)?,
             None => Sockets::Usual,
         },
+        coordinator: settings.get("server.coordinator").map_or(Ok(true), Raw::flag)?,
         server_variables: server_variables(settings)?,
         retention: retention::read(settings)?,
         login_history: retention::setting(settings, "server.accounts.login_history")?,

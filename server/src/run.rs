@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use knot_domain::accounts::{Accounts, Passwords};
+use knot_domain::coordinator::{Task, coordinate};
 use knot_domain::leaves::{self, Hub, Origin, Report, Uplink};
 use knot_domain::spaces::{Source, Spaces};
 use knot_engine::{Address, Corrupt, Limits, NodeKey, Seed, membership};
@@ -168,6 +169,7 @@ async fn run_server(
     let accounts = accounts(&config, &platform, &handle)?;
     tasks.spawn(accounts.clone().follow());
     tasks.spawn(accounts.clone().keep());
+    tasks.spawn(coordinate(accounts.clone(), config.coordinator, coordinated(&config, &accounts)));
     tasks.spawn(knot_http::web::follow_conflicts(handle.clone()));
     let node_id = platform.node_key.node_id().to_string();
     let spaces = Spaces::new(accounts.clone(), node_id, &config.zone, &url, platform.wall.clone());
@@ -356,6 +358,10 @@ fn start_leaf_role(
     tasks.spawn(leaves::attach(uplink.clone(), accounts.clone(), spaces.clone(), offline_login));
     tasks.spawn(uplink.clone().run());
     LeafRole::Leaf { uplink, collections }
+}
+
+fn coordinated(_config: &Config, _accounts: &Arc<Accounts>) -> Vec<Arc<dyn Task>> {
+    Vec::new()
 }
 
 fn source<N>(config: &Config, platform: &Platform<N>) -> Option<Source> {

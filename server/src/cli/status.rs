@@ -56,6 +56,12 @@ pub(super) async fn run(args: &ClientArgs) -> Result<bool, CliError> {
         let state = if state == "left" { status_label(member) } else { state };
         shown.add_row([format!("member {name}"), format!("{state}, zone {zone}{rtt}")]);
     }
+    if let Some(coordinator) = status.get("coordinator") {
+        shown.add_row(["coordinator".to_owned(), text(coordinator, "server")]);
+        for task in rows(coordinator, "tasks") {
+            shown.add_row([format!("task {}", text(task, "name")), last_run(task)]);
+        }
+    }
     if let Some(history) = status.get("history") {
         let [trimmed, purged] = ["trimmed_changes", "purged_documents"].map(|name| text(history, name));
         shown.add_row([
@@ -166,7 +172,30 @@ fn findings(status: &Value, members: &Value) -> Vec<Finding> {
         }
     }
     findings.extend(status.get("history").into_iter().flat_map(history_findings));
+    findings.extend(rows(&status["coordinator"], "tasks").iter().filter_map(task_finding));
     findings
+}
+
+fn last_run(task: &Value) -> String {
+    let last = &task["last"];
+    if last.is_null() {
+        return "has not run".to_owned();
+    }
+    let [at, server, outcome] = ["at", "server", "outcome"].map(|name| text(last, name));
+    format!("{} on {server} at {at}: {outcome}", if last["failed"] == true { "failed" } else { "ran" })
+}
+
+fn task_finding(task: &Value) -> Option<Finding> {
+    let (problem, next) = if task["configured"] != true {
+        return None;
+    } else if task["server"].is_null() {
+        ("has no coordinator".to_owned(), "remove `coordinator = false` on a server that has the task, and restart it")
+    } else if task["last"]["failed"] == true {
+        (last_run(task), "fix the cause; the server retries within a minute")
+    } else {
+        return None;
+    };
+    Some(Finding { says: format!("task {} {problem}", text(task, "name")), next: next.to_owned() })
 }
 
 fn history_findings(history: &Value) -> Vec<Finding> {

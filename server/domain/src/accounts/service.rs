@@ -49,7 +49,9 @@ pub struct Accounts {
     pub(super) clock: clock::Clock,
     pub(super) elapsed: elapsed::Elapsed,
     pub(super) recent_uses: unused::RecentUses,
-    pub(super) zone: Arc<str>,
+    pub(crate) zone: Arc<str>,
+    /// Whether this server may coordinate, and its tasks.
+    pub(crate) offered: OnceLock<(bool, Vec<String>)>,
     pub(super) reveals_tokens: bool,
     pub(super) retention: Retention,
     /// Overrides `retention` for login entries.
@@ -86,6 +88,7 @@ impl Accounts {
             elapsed: elapsed::Elapsed::default(),
             recent_uses: unused::RecentUses::default(),
             zone: zone.into(),
+            offered: OnceLock::new(),
             reveals_tokens: false,
             retention: Retention::new(Duration::MAX),
             login_history: None,
@@ -215,7 +218,7 @@ impl Accounts {
     }
 
     /// Reads a document, and treats a damaged one as absent. Not for documents whose absence grants access.
-    pub(super) async fn read_intact(&self, collection: &str, key: &str) -> Result<Option<Value>, AccountError> {
+    pub(crate) async fn read_intact(&self, collection: &str, key: &str) -> Result<Option<Value>, AccountError> {
         match self.read(collection, key).await {
             Err(AccountError::Read(ReadError::Unreadable)) => Ok(None),
             outcome => outcome,

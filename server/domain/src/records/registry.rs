@@ -16,6 +16,7 @@ const KINDS: &[&[Kind]] = &[
     crate::templates::kinds::KINDS,
     crate::spaces::kinds::KINDS,
     crate::leaves::roster::KINDS,
+    crate::coordinator::run::KINDS,
 ];
 
 pub fn kinds() -> impl Iterator<Item = &'static Kind> {

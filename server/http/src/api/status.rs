@@ -7,6 +7,7 @@ use axum::extract::State;
 use axum::http::{Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get as on_get;
+use knot_domain::coordinator::{Coordination, Run, TaskStatus};
 use knot_engine::Wall;
 use knot_node::handle::ServerEngine;
 use knot_node::tls::{Certificate, Identity};
@@ -98,6 +99,7 @@ pub(super) async fn status(State(api): State<Shared>, uri: Uri) -> Result<Respon
     if let Some(status) = status.as_object_mut() {
         status.insert("uptime_s".to_owned(), api.started.elapsed().as_secs().into());
         status.extend(LeafStatus::of(&api).map(|leaf| ("leaf".to_owned(), json!(leaf))));
+        status.insert("coordinator".to_owned(), api.accounts.coordination().await.ok().map(coordinator).into());
         status.insert("history".to_owned(), json!(api.trimming().await?));
         status.insert("tls".to_owned(), api.certificate.as_deref().map(certificate).into());
     }
@@ -113,6 +115,19 @@ pub(super) async fn reload(State(api): State<Shared>, uri: Uri) -> Result<Respon
     let reloaded = answered.await.map_err(|_| ApiError::Stopping)?.map_err(ApiError::BadConfig)?;
     let keys = api.handle.look(|engine, _| key_ids(engine)).await?;
     Ok(axum::Json(json!({"keys": keys, "needs_restart": reloaded == Reloaded::Keys})).into_response())
+}
+
+fn coordinator(coordination: Coordination) -> Value {
+    let run = |Run { at, server, failed, outcome, .. }| {
+        let at = timestamp::rfc3339(Wall(at));
+        json!({"at": at, "server": server, "failed": failed, "outcome": outcome})
+    };
+    let task = |(name, task): (String, TaskStatus)| {
+        let last = task.last.map(run);
+        json!({"name": name, "server": task.server, "configured": task.is_configured, "last": last})
+    };
+    let tasks: Vec<Value> = coordination.tasks.into_iter().map(task).collect();
+    json!({"server": coordination.server, "tasks": tasks})
 }
 
 fn key_ids(engine: &ServerEngine) -> Vec<String> {

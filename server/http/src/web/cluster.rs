@@ -13,6 +13,7 @@ use axum::extract::State;
 use axum::response::Response;
 use axum::routing::{get, post};
 use knot_domain::accounts::{Caller, Permission};
+use knot_domain::coordinator::{Coordination, Run};
 use knot_domain::spaces::Place;
 use knot_engine::membership::{ClockOffset, Member, Missing};
 use knot_engine::{InStep, Instant, NodeId};
@@ -249,6 +250,8 @@ struct Overview {
     zones: usize,
     sync: Sync,
     versions: Vec<String>,
+    coordination: Coordination,
+    now_ms: i64,
     rows: Vec<Row>,
     leaves: LeafTable,
     map: Map,
@@ -262,6 +265,12 @@ struct Overview {
     evicted: Vec<(String, String, String)>,
     history: HistorySection,
     may_manage: bool,
+}
+
+impl Overview {
+    fn start_of(&self, run: &Run) -> Moment {
+        Moment::of(run.at, self.now_ms)
+    }
 }
 
 async fn overview(
@@ -299,6 +308,7 @@ async fn overview(
     }
     let history = HistorySection::read(&api, &by).await?;
     let leaves = LeafTable::section(&api, &by, None).await?;
+    let coordination = api.accounts.coordination().await.map_err(ApiError::from)?;
     let places = api.spaces.places().await?;
     let wall = (api.wall)().0;
     let mut rows: Vec<Row> = rows.into_iter().map(|row| row.with(&places, wall)).collect();
@@ -313,6 +323,8 @@ async fn overview(
         sync: Sync::of(&rows),
         versions: versions(&rows),
         leaves,
+        coordination,
+        now_ms: wall,
         map: map(&api.zone, &rows),
         rows,
         uptime: format_duration(api.started.elapsed()),

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use super::{Host, Hosting, SIZES_INTERVAL, Source};
 use crate::accounts::AccountError;
+use crate::coordinator::offer;
 use crate::records;
 use crate::spaces::index::{Facts, SERVERS};
 use crate::spaces::service::Spaces;
@@ -65,7 +66,12 @@ impl Spaces {
         let scope = Scope::Global;
         let held = self.accounts.read_in(scope.clone(), SERVERS, &self.node_id).await?;
         match records::patch(&held.unwrap_or_else(|| json!({})), facts) {
-            Some(patch) => self.accounts.merge_in(scope, SERVERS, &self.node_id, patch).await,
+            Some(mut patch) => {
+                if let Some(offer) = self.accounts.own_offer().await? {
+                    patch[offer::FIELD] = json!(offer);
+                }
+                self.accounts.merge_in(scope, SERVERS, &self.node_id, patch).await
+            }
             None => Ok(()),
         }
     }

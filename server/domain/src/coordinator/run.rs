@@ -1,0 +1,22 @@
+//! The replicated record of a task's last run.
+
+use serde::{Deserialize, Serialize};
+
+use crate::accounts::permission::Permission;
+use crate::records::kind::Kind;
+
+/// By task, as `name` or `name/zone`.
+pub const TASKS: &str = "knot.tasks";
+
+pub(crate) const KINDS: &[Kind] = &[Kind { read: Some(Permission::ClusterInfo), ..Kind::new(TASKS) }];
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Run {
+    /// The start, in Unix milliseconds.
+    pub at: i64,
+    pub server: String,
+    pub failed: bool,
+    pub outcome: String,
+}

@@ -1,0 +1,135 @@
+//! Runs each task while this server is its coordinator.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use knot_engine::InStep;
+use knot_engine::documents::Scope;
+use knot_node::handle::ServerEngine;
+use knot_node::net::BoxedFuture;
+use serde_json::json;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use super::offer::live_members;
+use super::run::{Run, TASKS};
+use crate::accounts::{AccountError, Accounts};
+use crate::records;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(60);
+/// A missing member must not block tasks for ever.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
+
+pub trait Task: Send + Sync {
+    fn name(&self) -> &'static str;
+
+    /// Whether each zone has its own coordinator.
+    fn is_zonal(&self) -> bool {
+        false
+    }
+
+    /// The pause between calls of [`Task::run`].
+    fn interval(&self) -> Duration;
+
+    /// Returns the outcome to record, or `None` if nothing was due.
+    fn run(&self, last: Option<Run>) -> BoxedFuture<'_, Result<Option<String>, String>>;
+}
+
+/// Offers `tasks` and returns the future that runs them. Call it before the server publishes its facts.
+pub fn coordinate(
+    accounts: Arc<Accounts>,
+    is_allowed: bool,
+    tasks: Vec<Arc<dyn Task>>,
+) -> impl Future<Output = ()> + Send {
+    let key = |task: &Arc<dyn Task>| match task.is_zonal() {
+        true => format!("{}/{}", task.name(), accounts.zone),
+        false => task.name().to_owned(),
+    };
+    let keys: Vec<String> = tasks.iter().map(key).collect();
+    accounts.offered.get_or_init(|| (is_allowed, keys.clone()));
+    let schedule = |(task, key)| Schedule { accounts: accounts.clone(), task, key }.run();
+    let schedules: Vec<_> = tasks.into_iter().zip(keys).filter(|_| is_allowed).map(schedule).collect();
+    async move {
+        JoinSet::from_iter(schedules).join_all().await;
+    }
+}
+
+struct Schedule {
+    accounts: Arc<Accounts>,
+    task: Arc<dyn Task>,
+    key: String,
+}
+
+impl Schedule {
+    async fn run(self) {
+        let started = Instant::now();
+        loop {
+            sleep(POLL_INTERVAL).await;
+            let is_overdue = started.elapsed() >= CATCH_UP_TIMEOUT;
+            let is_ready = move |engine: &mut ServerEngine, _| may_write(engine) && (is_overdue || is_current(engine));
+            match self.accounts.handle().look(is_ready).await {
+                Ok(true) => break,
+                Ok(false) => {}
+                Err(_) => return,
+            }
+        }
+        loop {
+            let pause = match self.advance().await {
+                Ok(pause) => pause,
+                Err(AccountError::Stopped) => return,
+                Err(error) => {
+                    tracing::warn!(%error, task = self.key, "cannot read or record the task's last run; will retry");
+                    RETRY_INTERVAL_MAX
+                }
+            };
+            sleep(pause).await;
+        }
+    }
+
+    async fn advance(&self) -> Result<Duration, AccountError> {
+        let Some(server) = self.own_name_if_chosen().await? else { return Ok(POLL_INTERVAL) };
+        let last: Option<Run> = self.accounts.read_intact(TASKS, &self.key).await?.as_ref().map(records::read);
+        let had_failed = last.as_ref().is_some_and(|last| last.failed);
+        let (at, interval) = (self.accounts.now(), self.task.interval());
+        let (failed, outcome) = match self.task.run(last).await {
+            Ok(None) if !had_failed => return Ok(interval),
+            Ok(outcome) => (false, outcome.unwrap_or_else(|| "nothing to do".to_owned())),
+            Err(error) => (true, error),
+        };
+        if failed {
+            tracing::error!(task = self.key, "the task failed: {outcome}");
+        } else {
+            tracing::info!(task = self.key, "{outcome}");
+        }
+        self.accounts.merge_in(Scope::Global, TASKS, &self.key, json!(Run { at, server, failed, outcome })).await?;
+        Ok(if failed { interval.min(RETRY_INTERVAL_MAX) } else { interval })
+    }
+
+    async fn own_name_if_chosen(&self) -> Result<Option<String>, AccountError> {
+        let look = |engine: &mut ServerEngine, _| (engine.me().record.clone(), live_members(engine));
+        let (me, members) = self.accounts.handle().look(look).await?;
+        for member in members {
+            if member.node == me.node {
+                return Ok(Some(me.name.clone()));
+            }
+            if self.task.is_zonal() && member.zone != me.zone {
+                continue;
+            }
+            let offer = self.accounts.offer_of(&member).await?;
+            if offer.is_some_and(|offer| offer.allowed && offer.tasks.contains(&self.key)) {
+                break;
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// A new member can adopt its cluster's identity only while it is empty.
+fn may_write(engine: &ServerEngine) -> bool {
+    engine.key_ids().is_empty() || engine.sequence() > 0
+}
+
+fn is_current(engine: &ServerEngine) -> bool {
+    engine.lacks_nothing() || engine.members().any(|member| engine.step_with(member.record.node) == Some(InStep::Yes))
+}

@@ -46,7 +46,7 @@ pub use self::engine::{EVICTED, Engine, TimerKind, eviction_of};
 pub use self::faults::{Area, Fault, Faults};
 pub use self::identity::*;
 pub use self::random::{Random, Seed};
-pub use self::replication::{Corrupt, Job, Recovered, Sum, Verdict};
+pub use self::replication::{Corrupt, Job, Recovered, Sum, Verdict, archive};
 pub use self::retention::{Damaged, HistoryStatus, Notice, Retention, Unplaced, UnplacedReason};
 pub use self::stats::{Queue, Stats, Traffic};
 pub use self::storage::{Query, Table, Write};

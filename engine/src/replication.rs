@@ -12,6 +12,7 @@
 
 pub(crate) mod actors;
 mod admit;
+pub mod archive;
 pub(crate) mod base;
 pub(crate) mod batch;
 mod compaction;

@@ -1,5 +1,6 @@
 //! The command line. Data goes to stdout, diagnostics to stderr.
 
+mod backup;
 mod check;
 pub mod client;
 mod cluster;
@@ -98,6 +99,12 @@ enum Command {
         #[command(subcommand)]
         command: doc::DocCommand,
     },
+    /// Create, verify and restore backups
+    #[command(subcommand, after_help = backup::EXAMPLES)]
+    Backup(backup::BackupCommand),
+    /// Get or replace all data as one JSON file
+    #[command(subcommand, after_help = backup::state::EXAMPLES)]
+    State(backup::state::StateCommand),
     /// Manage the cluster
     #[command(after_help = cluster::EXAMPLES)]
     Cluster {
@@ -211,6 +218,8 @@ fn run(command: Command) -> Result<(), CliError> {
         }
         Command::Ping { client } => block_on(cluster::ping(&client)),
         Command::Doc { command } => block_on(doc::run(command)),
+        Command::Backup(command) => backup::run(command),
+        Command::State(command) => backup::state::run(command),
         Command::Cluster { command } => block_on(cluster::run(command)),
         Command::Status { client } => {
             if block_on(status::run(&client))? {

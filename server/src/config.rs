@@ -1,5 +1,6 @@
 //! Parses and validates `knot.toml`. Environment variables override the file, and every error names its source.
 
+mod backup;
 mod error;
 mod keys;
 mod origin;
@@ -27,6 +28,7 @@ pub use knot_node::address::{CLUSTER_PORT, HTTP_PORT, HostPort, first_address};
 pub use knot_node::endpoint::{Endpoint, WebSocketUrl};
 pub use knot_node::tls::{TlsConfig, Trust};
 
+pub use self::backup::BackupConfig;
 pub use self::error::ConfigError;
 pub(crate) use self::keys::replace as replace_file;
 pub use self::keys::{ChangedKeys, KeyChange, KeyChangeError, change_keys};
@@ -73,6 +75,7 @@ pub struct Config {
     pub spaces: Sockets,
     /// Whether this server may run coordinated tasks.
     pub coordinator: bool,
+    pub backup: Option<BackupConfig>,
     pub server_variables: ServerVariables,
     /// How long changes and deleted documents are kept.
     pub retention: Retention,
@@ -244,6 +247,7 @@ fn build(
             Some(raw) => raw.check(sockets)?,
             None => Sockets::Usual,
         },
+        backup: backup::read(settings, path("server.backup.dir")?, path("server.backup.passphrase_file")?)?,
         coordinator: settings.get("server.coordinator").map_or(Ok(true), Raw::flag)?,
         server_variables: server_variables(settings)?,
         retention: retention::read(settings)?,

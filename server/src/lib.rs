@@ -1,5 +1,6 @@
 //! The knot server: engine driver, storage, HTTP API and command line.
 
+mod backups;
 pub mod cli;
 pub mod config;
 pub mod genkey;

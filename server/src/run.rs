@@ -24,6 +24,7 @@ use knot_node::{Node, NodeOptions, OpenError};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::{JoinHandle, JoinSet};
 
+use crate::backups::ScheduledBackup;
 use crate::config::{self, ClusterConfig, Config, Endpoint, HostPort, OriginConfig};
 use crate::simulated::Simulated;
 
@@ -360,8 +361,12 @@ fn start_leaf_role(
     LeafRole::Leaf { uplink, collections }
 }
 
-fn coordinated(_config: &Config, _accounts: &Arc<Accounts>) -> Vec<Arc<dyn Task>> {
-    Vec::new()
+fn coordinated(config: &Config, accounts: &Arc<Accounts>) -> Vec<Arc<dyn Task>> {
+    let mut tasks: Vec<Arc<dyn Task>> = Vec::new();
+    if let Some(config) = config.backup.clone() {
+        tasks.push(Arc::new(ScheduledBackup { config, accounts: accounts.clone() }));
+    }
+    tasks
 }
 
 fn source<N>(config: &Config, platform: &Platform<N>) -> Option<Source> {

@@ -96,6 +96,11 @@ impl<D: Document> Engine<D> {
         self.record.cluster
     }
 
+    #[must_use]
+    pub fn cluster_name(&self) -> &str {
+        &self.config.cluster_name
+    }
+
     /// Primary key first.
     #[must_use]
     pub fn key_ids(&self) -> Vec<KeyId> {

@@ -41,7 +41,7 @@ pub(crate) struct Damage {
     detached: Vec<Bytes>,
     is_salvaged: bool,
     is_lost: bool,
-    is_readable: bool,
+    pub(super) is_readable: bool,
 }
 
 /// Row count and end index per document in a salvaged store.

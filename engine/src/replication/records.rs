@@ -286,7 +286,7 @@ pub(crate) struct NodeRecord {
     pub(crate) starts: u32,
 }
 
-const NODE_KEY: &[u8] = b"node";
+pub(super) const NODE_KEY: &[u8] = b"node";
 const MEMBERS_KEY: &[u8] = b"members";
 
 impl NodeRecord {

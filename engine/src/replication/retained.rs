@@ -23,8 +23,8 @@ use crate::time::Instant;
 
 const HISTORY: &[u8] = b"history";
 /// The greatest removed sequence number. Exists after the first trim or purge.
-const TRIMMED: &[u8] = b"trimmed";
-const PURGED: &[u8] = b"purged/";
+pub(super) const TRIMMED: &[u8] = b"trimmed";
+pub(super) const PURGED: &[u8] = b"purged/";
 pub(super) const MARKS: &[u8] = b"marks/";
 pub(super) const UNPLACED: &[u8] = b"unplaced/";
 pub(super) const DAMAGED: &[u8] = b"damaged/";

@@ -1,6 +1,7 @@
 //! Accounts, templates, spaces and zones: typed records on top of replicated documents.
 
 pub mod accounts;
+pub mod backup;
 pub mod coordinator;
 pub mod excerpt;
 pub mod leaves;

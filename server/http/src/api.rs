@@ -5,6 +5,7 @@
 
 mod audit;
 pub(crate) mod auth;
+mod backup;
 pub(crate) mod body;
 mod changes;
 pub(crate) mod cluster;
@@ -48,6 +49,7 @@ use axum::response::IntoResponse;
 use knot_node::websocket;
 use serde_json::Value;
 
+pub use self::backup::RESTORES_MAX;
 use self::error::{ApiError, RequestError};
 pub(crate) use self::guard::Peer;
 use self::guard::admit;
@@ -80,6 +82,7 @@ fn operations() -> Vec<Operation> {
     operations.extend(sync::operations());
     operations.extend(netcheck::operations());
     operations.extend(recovery::operations());
+    operations.extend(backup::operations());
     operations.extend(audit::operations());
     operations
 }

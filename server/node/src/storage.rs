@@ -22,6 +22,7 @@ mod new_file;
 mod pack;
 mod pages;
 mod redb;
+mod restore;
 mod salvage;
 mod scrub;
 mod secrets;
@@ -45,10 +46,11 @@ pub use self::journaled::JournaledStorage;
 pub(crate) use self::names::SALVAGED_KEY;
 pub use self::names::{ACCEPT_LOSS_NAME, FILE_NAME, FORMAT_VERSION, JOURNAL_NAME, NODE_KEY, SERVER_FILE};
 pub use self::redb::RedbStorage;
+pub use self::restore::restore;
 pub use self::salvage::salvage;
 pub use self::secrets::{
     ADMIN_TOKEN_FILE, NODE_KEY_FILE, SecretError, admin_token, node_key, read_admin_token, report_readers,
     write_private, write_whole,
 };
 pub(crate) use self::store::salvaged_mark;
-pub use self::store::{Scan, Storage, for_each_row, read_meta};
+pub use self::store::{Scan, Storage, StoreSnapshot, for_each_row, read_meta};

@@ -82,6 +82,10 @@ pub const SETTINGS: &[Setting] = settings![
     "server.origin.tls.ca_file" "KNOT_ORIGIN_TLS_CA_FILE" Text "extra authorities to trust, PEM",
     "server.origin.tls.pins" "KNOT_ORIGIN_TLS_PINS" List "SHA-256 of the only certificates to trust",
     "server.coordinator" "KNOT_COORDINATOR" Flag "may run tasks for the cluster, such as backups (true)",
+    "server.backup.dir" "KNOT_BACKUP_DIR" Text "folder of scheduled backups (none)",
+    "server.backup.interval" "KNOT_BACKUP_INTERVAL" Text "time between backups (24h)",
+    "server.backup.keep" "KNOT_BACKUP_KEEP" Number "backups to keep (7)",
+    "server.backup.passphrase_file" "KNOT_BACKUP_PASSPHRASE_FILE" Text "encrypts backups (none)",
 ];
 
 #[derive(Clone, Debug)]

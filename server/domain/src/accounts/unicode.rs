@@ -10,7 +10,7 @@ const NFD: DecomposingNormalizerBorrowed<'static> = DecomposingNormalizerBorrowe
 
 /// `OpaqueString` of RFC 8265: ASCII spaces and NFC. Preserves case and width.
 #[must_use]
-pub(super) fn prepared_password(typed: &str) -> String {
+pub(crate) fn prepared_password(typed: &str) -> String {
     let spaces: String = typed.chars().map(|c| if is_space(c) { ' ' } else { c }).collect();
     NFC.normalize(&spaces).into_owned()
 }

@@ -19,7 +19,8 @@ use crate::records;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// A missing member must not block tasks for ever.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
+const ALONE_TIMEOUT: Duration = Duration::from_secs(30);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
 pub trait Task: Send + Sync {
     fn name(&self) -> &'static str;
@@ -66,8 +67,11 @@ impl Schedule {
         let started = Instant::now();
         loop {
             sleep(POLL_INTERVAL).await;
-            let is_overdue = started.elapsed() >= CATCH_UP_TIMEOUT;
-            let is_ready = move |engine: &mut ServerEngine, _| may_write(engine) && (is_overdue || is_current(engine));
+            let waited = started.elapsed();
+            let is_ready = move |engine: &mut ServerEngine, _| {
+                let timeout = if engine.streams() == 0 { ALONE_TIMEOUT } else { CATCH_UP_TIMEOUT };
+                may_write(engine) && (waited >= timeout || is_current(engine))
+            };
             match self.accounts.handle().look(is_ready).await {
                 Ok(true) => break,
                 Ok(false) => {}

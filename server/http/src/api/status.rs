@@ -99,7 +99,9 @@ pub(super) async fn status(State(api): State<Shared>, uri: Uri) -> Result<Respon
     if let Some(status) = status.as_object_mut() {
         status.insert("uptime_s".to_owned(), api.started.elapsed().as_secs().into());
         status.extend(LeafStatus::of(&api).map(|leaf| ("leaf".to_owned(), json!(leaf))));
-        status.insert("coordinator".to_owned(), api.accounts.coordination().await.ok().map(coordinator).into());
+        if !status.contains_key("leaf") {
+            status.insert("coordinator".to_owned(), api.accounts.coordination().await.ok().map(coordinator).into());
+        }
         status.insert("history".to_owned(), json!(api.trimming().await?));
         status.insert("tls".to_owned(), api.certificate.as_deref().map(certificate).into());
     }

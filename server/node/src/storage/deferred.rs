@@ -9,7 +9,7 @@ use bytes::Bytes;
 use knot_engine::storage::{Query, Table, Write};
 
 use super::error::StorageError;
-use super::store::{Scan, Storage};
+use super::store::{Scan, Storage, StoreSnapshot};
 
 #[derive(Debug)]
 pub struct DeferredStart<S> {
@@ -52,6 +52,10 @@ impl<S: Storage> Storage for DeferredStart<S> {
 
     fn scan(&self, query: &Query) -> Result<Scan, StorageError> {
         self.inner.scan(query)
+    }
+
+    fn snapshot(&self) -> Result<Box<dyn StoreSnapshot>, StorageError> {
+        self.inner.snapshot()
     }
 
     fn close(&self) -> Result<(), StorageError> {

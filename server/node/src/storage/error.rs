@@ -55,6 +55,9 @@ pub enum StorageError {
     /// The store is closed.
     #[error("the store is closed")]
     Closed,
+    /// The limit of concurrent snapshots is reached.
+    #[error("too many backups are running")]
+    TooManySnapshots,
 }
 
 /// A file missing from a used data folder.

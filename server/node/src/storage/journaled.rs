@@ -22,8 +22,8 @@ use super::journal::{JOURNAL_BYTES, Journal, payload_bytes, salvage};
 use super::maintenance::Maintenance;
 use super::merge::Recent;
 use super::names::{FILE_NAME, JOURNAL_NAME};
-use super::redb::{RedbStorage, Stage};
-use super::store::{Scan, Storage, salvaged_mark};
+use super::redb::{Pinned, RedbStorage, Stage};
+use super::store::{Scan, Storage, StoreSnapshot, salvaged_mark};
 use super::tables::{FileState, Layout, ends_rollback};
 use crate::hooks::Defect;
 
@@ -60,7 +60,7 @@ struct Shared {
     threaded: bool,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Overlay {
     active: Writes,
     /// Includes overwritten values.
@@ -250,6 +250,14 @@ impl Storage for JournaledStorage {
         })
     }
 
+    fn snapshot(&self) -> Result<Box<dyn StoreSnapshot>, StorageError> {
+        let (tree, overlay) = self.shared.tree.pin(|database| {
+            let overlay = self.shared.read_overlay();
+            Ok((database.begin_read()?, overlay.clone()))
+        })?;
+        Ok(Box::new(JournaledSnapshot { tree, overlay }))
+    }
+
     fn close(&self) -> Result<(), StorageError> {
         self.stop_maintenance();
         self.shared.tree.check()?;
@@ -288,6 +296,18 @@ impl Storage for JournaledStorage {
             may_be_pack || !(overlay.active.contains_key(row) || overlay.frozen.contains_key(row))
         });
         damaged
+    }
+}
+
+#[derive(Debug)]
+struct JournaledSnapshot {
+    tree: Pinned,
+    overlay: Overlay,
+}
+
+impl StoreSnapshot for JournaledSnapshot {
+    fn scan(&self, query: &Query) -> Result<Scan, StorageError> {
+        self.tree.scan(query, self.overlay.range(query))
     }
 }
 

@@ -97,6 +97,7 @@ impl Schedule {
         let layout = tree.layout();
         let previous = std::mem::replace(&mut self.stage, tree.advance_pass()?);
         match self.stage {
+            Stage::Rewriting if tree.is_pinned() => return Ok(IDLE_INTERVAL),
             // Checkpoints get the other half of the time.
             Stage::Rewriting => return Ok(now.elapsed()),
             Stage::Scrubbing => return Ok(SCRUB_PAUSE),

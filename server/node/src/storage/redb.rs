@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 use std::time::Instant;
 
@@ -34,6 +34,7 @@ use crate::quiet;
 const FORMAT_VERSION_MIN: u32 = 1;
 
 const ATTEMPTS_MAX: usize = 4;
+const PINS_MAX: usize = 4;
 /// More unreported damaged rows are fatal.
 const DAMAGED_ROWS_MAX: usize = 4_096;
 /// Free space required for a rewrite, relative to live bytes.
@@ -46,6 +47,8 @@ pub struct RedbStorage {
     file: Mutex<(Watched, Layout)>,
     /// Every commit takes this lock first.
     pass: Mutex<Option<Pass>>,
+    /// Raised only under the lock of `pass`.
+    pins: AtomicUsize,
     damaged_rows: Mutex<BTreeSet<(Table, Bytes)>>,
     /// `None` when closed or awaiting a reopen.
     database: RwLock<Option<Opened>>,
@@ -122,6 +125,7 @@ impl RedbStorage {
         let mut store = Self {
             file: Mutex::new((backend, Layout::Checked)),
             pass: Mutex::default(),
+            pins: AtomicUsize::new(0),
             damaged_rows: Mutex::default(),
             database: RwLock::new(None),
             failed: OnceLock::new(),
@@ -264,6 +268,23 @@ impl RedbStorage {
         })
     }
 
+    pub(super) fn pin<T>(
+        self: &Arc<Self>,
+        begin: impl Fn(&Database) -> Result<(ReadTransaction, T), redb::Error>,
+    ) -> Result<(Pinned, T), StorageError> {
+        let _pass = lock(&self.pass);
+        if self.pins.load(Ordering::Acquire) >= PINS_MAX {
+            return Err(StorageError::TooManySnapshots);
+        }
+        let (transaction, taken) = self.with(Access::Read, begin)?;
+        self.pins.fetch_add(1, Ordering::AcqRel);
+        Ok((Pinned { transaction, store: self.clone() }, taken))
+    }
+
+    pub(super) fn is_pinned(&self) -> bool {
+        self.pins.load(Ordering::Acquire) > 0
+    }
+
     fn report(&self, rows: DamagedRows) {
         let mut damaged = lock(&self.damaged_rows);
         if damaged.len() + rows.len() > DAMAGED_ROWS_MAX {
@@ -304,6 +325,9 @@ impl RedbStorage {
     pub(super) fn advance_pass(&self) -> Result<Stage, StorageError> {
         let mut slot = lock(&self.pass);
         let Some(pass) = &mut *slot else { return Ok(Stage::Idle) };
+        if pass.is_copying() && self.is_pinned() {
+            return Ok(Stage::Rewriting);
+        }
         // Reopening writes to the file, and a database in memory differs from it.
         let database = self.database.read().unwrap_or_else(PoisonError::into_inner);
         if database.as_ref().is_none_or(|opened| opened.is_read_only) {
@@ -492,6 +516,30 @@ impl Storage for RedbStorage {
 
     fn take_damaged(&self) -> Vec<(Table, Bytes)> {
         std::mem::take(&mut *lock(&self.damaged_rows)).into_iter().collect()
+    }
+}
+
+/// A long read. It pauses rewrites, which would close its file.
+#[derive(Debug)]
+pub(super) struct Pinned {
+    transaction: ReadTransaction,
+    store: Arc<RedbStorage>,
+}
+
+impl Pinned {
+    pub(super) fn scan(&self, query: &Query, recent: Recent) -> Result<Scan, StorageError> {
+        self.store.check()?;
+        let mut merge = Merge::new(recent, query.bytes_max);
+        let scan = || self.store.layout().scan(&self.transaction, query, |key, value| merge.push_stored(key, value));
+        let scanned = quiet::catch(scan).ok_or_else(redb_panicked)?;
+        self.store.report(scanned.map_err(|error| StorageError::Failed(io::Error::other(error.to_string())))?);
+        Ok(merge.finish())
+    }
+}
+
+impl Drop for Pinned {
+    fn drop(&mut self) {
+        self.store.pins.fetch_sub(1, Ordering::AcqRel);
     }
 }
 

@@ -43,6 +43,16 @@ pub trait Storage: Send + Sync + 'static {
     fn take_damaged(&self) -> Vec<(Table, Bytes)> {
         Vec::new()
     }
+
+    /// Captures all commits so far. Overwritten rows occupy disk space until the snapshot is dropped.
+    fn snapshot(&self) -> Result<Box<dyn StoreSnapshot>, StorageError> {
+        Err(StorageError::Failed(std::io::ErrorKind::Unsupported.into()))
+    }
+}
+
+pub trait StoreSnapshot: Send + std::fmt::Debug {
+    /// Like [`Storage::scan`]. Fails once the store has closed or reopened its file.
+    fn scan(&self, query: &Query) -> Result<Scan, StorageError>;
 }
 
 pub fn read_meta(storage: &dyn Storage, key: &'static [u8]) -> Result<Option<Bytes>, StorageError> {

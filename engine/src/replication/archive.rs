@@ -1,0 +1,213 @@
+//! Converts a store's rows to entries that do not depend on the node or cluster, and back.
+//!
+//! Members and trimming rounds are left out. A restored store starts its retention period again.
+
+use std::collections::VecDeque;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::base::Rank;
+use super::damage::Damage;
+use super::records::{
+    DocKey, DocumentRecord, NODE_KEY, NodeRecord, SNAPSHOTS, Snapshot, change_key, decode, prefix_end,
+};
+use super::retained::{DAMAGED, PURGED, TRIMMED, UNPLACED};
+use super::stored::{Chunks, Stored, content_at};
+use crate::documents::{Document, DocumentId};
+use crate::faults::Faults;
+use crate::identity::ClusterId;
+use crate::storage::{Query, Table, Write};
+
+const PAGE_BYTES: usize = 1 << 20;
+
+type Row = (Bytes, Bytes);
+
+/// The encoding is stored in backups: only append variants.
+#[derive(Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum ArchiveEntry {
+    /// Comes first.
+    Cluster(ClusterIdentity),
+    Meta(Bytes, Bytes),
+    Document(Box<ArchivedDocument>),
+    /// Stands for a document that was left out.
+    Damaged(Option<DocumentId>),
+}
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub struct ClusterIdentity {
+    pub id: ClusterId,
+    /// Keys the hashes of document names.
+    pub secret: [u8; 32],
+}
+
+/// A document or tombstone with its retained history.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ArchivedDocument {
+    record: DocumentRecord,
+    base: Rank,
+    snapshot: Option<Snapshot>,
+    log: Vec<Bytes>,
+}
+
+/// Visits every entry of a store, which must not change between calls of `scan`.
+pub fn export<E>(
+    scan: &dyn Fn(&Query) -> Result<Vec<Row>, E>,
+    visit: &mut dyn FnMut(ArchiveEntry) -> Result<(), E>,
+) -> Result<(), E> {
+    let meta = |prefix| Cursor::new(scan, Table::Meta, prefix);
+    if let Some(Ok(NodeRecord { cluster, secret, .. })) =
+        meta(NODE_KEY).seek(&[])?.map(|row| decode(Table::Meta, &row.1))
+    {
+        visit(ArchiveEntry::Cluster(ClusterIdentity { id: cluster, secret }))?;
+    }
+    for mut rows in [TRIMMED, PURGED, UNPLACED].map(meta) {
+        while let Some((key, value)) = rows.next_if(|_| true)? {
+            visit(ArchiveEntry::Meta(key, value))?;
+        }
+    }
+    let [mut records, mut changes] = [Table::Documents, Table::Changes].map(|table| Cursor::new(scan, table, &[]));
+    let [mut snapshots, mut damages] = [SNAPSHOTS[0], DAMAGED].map(meta);
+    // Changes without a record belong to a damaged document.
+    while let Some(key) = records.peek_document()?.into_iter().chain(changes.peek_document()?).min() {
+        let record = records.next_if(|row| row.starts_with(&key.0))?;
+        let mut rows = Vec::new();
+        while let Some(row) = changes.next_if(|row| row.starts_with(&key.0))? {
+            rows.push(row);
+        }
+        let Some((_, record)) = record.and_then(|(key, value)| DocumentRecord::read(&key, &value).ok()) else {
+            visit(ArchiveEntry::Damaged(None))?;
+            continue;
+        };
+        let is_readable = |(_, value): Row| decode(Table::Meta, &value).is_ok_and(|damage: Damage| damage.is_readable);
+        let expected = (record.base.rows().start..record.changes).map(|order| change_key(&key, order));
+        let is_whole = expected.eq(rows.iter().map(|(key, _)| &key[..]));
+        if !is_whole || !damages.seek(&key.0)?.is_none_or(is_readable) {
+            visit(ArchiveEntry::Damaged(Some(record.id)))?;
+            continue;
+        }
+        let snapshot = Snapshot::read(&key, snapshots.seek(&key.0)?.as_slice()).filter(|found| found.fits(&record));
+        let log = rows.into_iter().map(|(_, value)| value).collect();
+        visit(ArchiveEntry::Document(Box::new(ArchivedDocument { base: record.base, record, snapshot, log })))?;
+    }
+    Ok(())
+}
+
+impl ArchiveEntry {
+    pub fn encode(&self, to: &mut Vec<u8>) {
+        postcard::to_io(self, to).expect("writing to memory cannot fail");
+    }
+
+    /// Also returns the remaining bytes.
+    #[must_use]
+    pub fn decode(bytes: &[u8]) -> Option<(Self, &[u8])> {
+        let (entry, rest) = postcard::take_from_bytes(bytes).ok()?;
+        let is_valid = !matches!(&entry, Self::Document(document) if document.id().check().is_err());
+        is_valid.then_some((entry, rest))
+    }
+
+    /// The rows of this entry in a store of `cluster`.
+    #[must_use]
+    pub fn into_writes(self, cluster: &ClusterIdentity) -> Vec<Write> {
+        match self {
+            Self::Cluster(_) => vec![NodeRecord { cluster: cluster.id, secret: cluster.secret, starts: 0 }.write()],
+            Self::Meta(key, value) => vec![Write { table: Table::Meta, key, value: Some(value) }],
+            Self::Damaged(_) => Vec::new(),
+            Self::Document(mut document) => {
+                let key = DocKey::of(&cluster.secret, document.id());
+                document.record.base = document.base;
+                let snapshot = document.snapshot.as_ref().map(|snapshot| snapshot.write(&key, 0));
+                let log =
+                    document.rows(key, 0).map(|(key, value)| Write { table: Table::Changes, key, value: Some(value) });
+                log.chain(snapshot).chain([document.record.write(&key)]).collect()
+            }
+        }
+    }
+}
+
+impl ArchivedDocument {
+    #[must_use]
+    pub fn id(&self) -> &DocumentId {
+        &self.record.id
+    }
+
+    #[must_use]
+    pub fn is_deleted(&self) -> bool {
+        self.record.deleted
+    }
+
+    /// `None` if the changes do not lead to the recorded heads.
+    #[must_use]
+    pub fn value<D: Document>(&self) -> Option<Value> {
+        let build = |snapshot| catch_unwind(AssertUnwindSafe(|| self.build::<D>(snapshot))).ok().flatten();
+        let snapshot = self.snapshot.as_ref().filter(|_| self.record.quarantined == 0);
+        snapshot.and_then(|snapshot| build(Some(snapshot))).or_else(|| build(None))
+    }
+
+    fn build<D: Document>(&self, snapshot: Option<&Snapshot>) -> Option<Value> {
+        let from = snapshot.map_or(0, |snapshot| snapshot.cut.changes());
+        let rows: Vec<Row> = self.rows(DocKey(Default::default()), from).collect();
+        let stored = Stored::read::<D>(&rows, snapshot, &D::genesis_hash(self.id()), Faults::default())?;
+        let log = stored.log.as_ref().filter(|log| log.heads() == self.record.heads)?;
+        let applied = stored.changes.iter().filter(|change| log.quarantined(change.order as usize).is_none());
+        let chunks = Chunks::of(applied, self.record.verified);
+        let trial = match snapshot {
+            Some(_) => chunks.apply_to(content_at(self.id(), snapshot).ok()?),
+            None => chunks.build::<D>(self.id(), stored.base_snapshot()),
+        };
+        Some(trial.ok()?.document.value())
+    }
+
+    fn rows(&self, key: DocKey, from: u32) -> impl Iterator<Item = Row> {
+        let rows = (self.base.rows().start..self.record.changes).zip(&self.log);
+        rows.filter(move |(order, _)| *order >= from)
+            .map(move |(order, value)| (change_key(&key, order), value.clone()))
+    }
+}
+
+impl std::fmt::Debug for ClusterIdentity {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ClusterIdentity").field("id", &self.id).finish_non_exhaustive()
+    }
+}
+
+struct Cursor<'a, E> {
+    scan: &'a dyn Fn(&Query) -> Result<Vec<Row>, E>,
+    prefix_bytes: usize,
+    next_page: Option<Query>,
+    page: VecDeque<Row>,
+}
+
+impl<'a, E> Cursor<'a, E> {
+    fn new(scan: &'a dyn Fn(&Query) -> Result<Vec<Row>, E>, table: Table, prefix: &'static [u8]) -> Self {
+        let end = prefix_end(prefix).unwrap_or_default().into();
+        let next_page = Some(Query { table, start: prefix.into(), end, bytes_max: PAGE_BYTES });
+        Self { scan, prefix_bytes: prefix.len(), next_page, page: VecDeque::new() }
+    }
+
+    /// The next key, without the prefix.
+    fn peek(&mut self) -> Result<Option<&[u8]>, E> {
+        if let Some(query) = self.next_page.take_if(|_| self.page.is_empty()) {
+            self.page = (self.scan)(&query)?.into();
+            self.next_page =
+                self.page.back().map(|(last, _)| Query { start: [&last[..], &[0]].concat().into(), ..query });
+        }
+        Ok(self.page.front().and_then(|(key, _)| key.get(self.prefix_bytes..)))
+    }
+
+    fn peek_document(&mut self) -> Result<Option<DocKey>, E> {
+        Ok(self.peek()?.and_then(<[u8]>::first_chunk).copied().map(DocKey))
+    }
+
+    fn next_if(&mut self, is_wanted: impl Fn(&[u8]) -> bool) -> Result<Option<Row>, E> {
+        Ok(if self.peek()?.is_some_and(is_wanted) { self.page.pop_front() } else { None })
+    }
+
+    fn seek(&mut self, key: &[u8]) -> Result<Option<Row>, E> {
+        while self.next_if(|next| next < key)?.is_some() {}
+        self.next_if(|next| next == key)
+    }
+}

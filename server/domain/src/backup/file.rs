@@ -1,0 +1,212 @@
+//! A manifest, compressed blocks of entries, and totals. Memory is bounded by one block plus one document's history.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::io::{Read, Write};
+
+use flate2::Compression;
+use flate2::bufread::{DeflateDecoder, DeflateEncoder};
+use knot_engine::archive::{self, ArchiveEntry};
+use knot_node::handle::ServerEngine;
+use knot_node::storage::StoreSnapshot;
+use serde::{Deserialize, Serialize};
+
+use super::error::BackupError;
+use super::frames::{Encryption, FRAME_BYTES_MAX, FrameReader, FrameWriter};
+use crate::accounts::{Accounts, Secret};
+
+const BLOCK_BYTES: usize = 256 << 10;
+const BLOCK_BYTES_MAX: usize = FRAME_BYTES_MAX / 2;
+const COMPRESSION: Compression = Compression::new(2);
+const DAMAGED_NAMES_MAX: usize = 20;
+
+const MANIFEST: u8 = 0;
+const BLOCK: u8 = 1;
+const END: u8 = 2;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Manifest {
+    pub created_ms: i64,
+    pub version: String,
+    pub server: String,
+    pub zone: String,
+    /// Their documents are not included.
+    pub other_zones: BTreeSet<String>,
+    pub cluster: String,
+    pub cluster_name: String,
+    pub key_ids: Vec<String>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Contents {
+    pub documents: u64,
+    pub deleted: u64,
+    /// Left out because they were damaged on the server.
+    pub damaged: u64,
+    pub damaged_names: Vec<String>,
+}
+
+/// A server's durable state at one instant.
+#[derive(Debug)]
+pub struct Backup {
+    manifest: Manifest,
+    snapshot: Box<dyn StoreSnapshot>,
+}
+
+impl Backup {
+    pub async fn begin(accounts: &Accounts) -> Result<Self, BackupError> {
+        let (handle, now) = (accounts.handle(), accounts.now());
+        let manifest = handle.look(move |engine, _| Manifest::of(engine, now)).await?;
+        let snapshot = handle.with_storage(|storage| storage.snapshot()).await??;
+        Ok(Self { manifest, snapshot })
+    }
+
+    /// Blocks until done.
+    pub fn write(self, to: &mut dyn Write, encryption: Option<Encryption>) -> Result<Contents, BackupError> {
+        let mut frames = FrameWriter::new(to, encryption)?;
+        frames.write(json_frame(MANIFEST, &self.manifest))?;
+        let (mut contents, mut block) = (Contents::default(), Vec::new());
+        archive::export(&|query| Ok(self.snapshot.scan(query)?.entries), &mut |entry| {
+            contents.count(&entry);
+            entry.encode(&mut block);
+            if let (ArchiveEntry::Document(document), true) = (&entry, block.len() > BLOCK_BYTES_MAX) {
+                return Err(BackupError::TooLarge(document.id().to_string()));
+            }
+            if block.len() >= BLOCK_BYTES {
+                frames.write(block_frame(&block)?)?;
+                block.clear();
+            }
+            Ok(())
+        })?;
+        frames.write(block_frame(&block)?)?;
+        frames.write(json_frame(END, &contents))?;
+        Ok(contents)
+    }
+}
+
+pub struct BackupReader<'a> {
+    frames: FrameReader<'a>,
+    manifest: Manifest,
+    contents: Option<Contents>,
+    block: Vec<u8>,
+    unread_bytes: usize,
+}
+
+impl<'a> BackupReader<'a> {
+    /// Calls `passphrase` only for an encrypted backup.
+    pub fn open(from: Box<dyn Read + 'a>, passphrase: &mut dyn FnMut() -> Option<Secret>) -> Result<Self, BackupError> {
+        let mut frames = FrameReader::new(from, passphrase)?;
+        let manifest = frames.read()?.strip_prefix(&[MANIFEST]).and_then(|json| serde_json::from_slice(json).ok());
+        let manifest = manifest.ok_or_else(|| frames.damaged())?;
+        Ok(Self { frames, manifest, contents: None, block: Vec::new(), unread_bytes: 0 })
+    }
+
+    pub fn manifest(&self) -> &Manifest {
+        &self.manifest
+    }
+
+    /// Known after the last entry.
+    pub fn contents(&self) -> Option<&Contents> {
+        self.contents.as_ref()
+    }
+
+    pub fn is_encrypted(&self) -> bool {
+        self.frames.is_encrypted()
+    }
+
+    pub fn bytes_read(&self) -> u64 {
+        self.frames.position
+    }
+
+    /// `None` proves that the backup was complete.
+    pub fn next_entry(&mut self) -> Result<Option<ArchiveEntry>, BackupError> {
+        while self.unread_bytes == 0 {
+            let Some(frame) = self.next_block()? else { return Ok(None) };
+            self.block.clear();
+            let inflated =
+                DeflateDecoder::new(&frame[1..]).take(BLOCK_BYTES_MAX as u64 + 1).read_to_end(&mut self.block);
+            let bytes = inflated.ok().filter(|bytes| *bytes <= BLOCK_BYTES_MAX);
+            self.unread_bytes = bytes.ok_or_else(|| self.frames.damaged())?;
+        }
+        let unread = &self.block[self.block.len() - self.unread_bytes..];
+        let (entry, rest) = ArchiveEntry::decode(unread).ok_or_else(|| self.frames.damaged())?;
+        self.unread_bytes = rest.len();
+        Ok(Some(entry))
+    }
+
+    /// Checks and copies an unread backup, without decompressing it.
+    pub fn copy(&mut self, to: &mut dyn Write, encryption: Option<Encryption>) -> Result<(), BackupError> {
+        let mut frames = FrameWriter::new(to, encryption)?;
+        frames.write(json_frame(MANIFEST, &self.manifest))?;
+        while let Some(frame) = self.next_block()? {
+            frames.write(frame)?;
+        }
+        frames.write(json_frame(END, &self.contents))
+    }
+
+    fn next_block(&mut self) -> Result<Option<Vec<u8>>, BackupError> {
+        if self.contents.is_some() {
+            return Ok(None);
+        }
+        let frame = self.frames.read()?;
+        match frame.split_first() {
+            Some((&BLOCK, _)) => Ok(Some(frame)),
+            Some((&END, json)) => {
+                self.frames.expect_end()?;
+                self.contents = Some(serde_json::from_slice(json).map_err(|_| self.frames.damaged())?);
+                Ok(None)
+            }
+            Some(_) | None => Err(self.frames.damaged()),
+        }
+    }
+}
+
+impl fmt::Debug for BackupReader<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("BackupReader").field("manifest", &self.manifest).finish_non_exhaustive()
+    }
+}
+
+impl Manifest {
+    fn of(engine: &ServerEngine, created_ms: i64) -> Self {
+        let me = &engine.me().record;
+        let zones = engine.members().filter(|member| member.durable).map(|member| member.record.zone.clone());
+        Self {
+            created_ms,
+            version: me.version.clone(),
+            server: me.name.clone(),
+            zone: me.zone.clone(),
+            other_zones: zones.filter(|zone| *zone != me.zone).collect(),
+            cluster: engine.cluster().to_string(),
+            cluster_name: engine.cluster_name().to_owned(),
+            key_ids: engine.key_ids().iter().map(ToString::to_string).collect(),
+        }
+    }
+}
+
+impl Contents {
+    fn count(&mut self, entry: &ArchiveEntry) {
+        if let ArchiveEntry::Document(document) = entry {
+            self.documents += u64::from(!document.is_deleted());
+            self.deleted += u64::from(document.is_deleted());
+        } else if let ArchiveEntry::Damaged(id) = entry {
+            self.damaged += 1;
+            self.damaged_names.extend(id.as_ref().map(ToString::to_string));
+            self.damaged_names.truncate(DAMAGED_NAMES_MAX);
+        }
+    }
+}
+
+fn json_frame(kind: u8, value: &impl Serialize) -> Vec<u8> {
+    let mut frame = vec![kind];
+    serde_json::to_writer(&mut frame, value).expect("writing to memory cannot fail");
+    frame
+}
+
+fn block_frame(block: &[u8]) -> Result<Vec<u8>, BackupError> {
+    let mut frame = vec![BLOCK];
+    DeflateEncoder::new(block, COMPRESSION).read_to_end(&mut frame).map_err(BackupError::Write)?;
+    Ok(frame)
+}

@@ -1,0 +1,153 @@
+//! Streams backups and writes restored values.
+
+use std::io;
+
+use axum::Extension;
+use axum::body::{Body, Bytes};
+use axum::extract::State;
+use axum::http::{HeaderMap, Uri, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::post as on_post;
+use knot_domain::accounts::{Caller, Permission, Refusal};
+use knot_domain::backup::{Backup, BackupError};
+use knot_engine::documents::{DocumentId, Scope};
+use knot_node::storage::StorageError;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+
+use super::body;
+use super::cluster::{MANAGE, TAG};
+use super::error::ApiError;
+use super::operation::{Operation, post};
+use super::query::{self, NoQuery};
+use super::state::Shared;
+
+/// Documents per request.
+pub const RESTORES_MAX: usize = 1_000;
+const MEDIA_TYPE: &str = "application/octet-stream";
+const CHUNKS_MAX: usize = 8;
+const CHUNK_BYTES_MAX: usize = 256 << 10;
+
+pub(super) fn operations() -> Vec<Operation> {
+    vec![
+        post("/api/backup", TAG, "Stream a backup of this server", MANAGE, || on_post(create))
+            .gives_as::<String>(MEDIA_TYPE),
+        post("/api/restore", TAG, "Write saved documents and records", MANAGE, || on_post(restore))
+            .takes::<RestoreRequest>()
+            .gives::<RestoreOutcome>(),
+    ]
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct RestoreRequest {
+    documents: Vec<SavedDocument>,
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct SavedDocument {
+    zone: Option<String>,
+    collection: String,
+    key: String,
+    value: Option<Map<String, Value>>,
+    #[serde(default)]
+    delete: bool,
+}
+
+#[derive(Debug, Default, Serialize, JsonSchema)]
+struct RestoreOutcome {
+    changed: usize,
+    failed: Vec<String>,
+}
+
+async fn create(State(api): State<Shared>, Extension(by): Extension<Caller>, uri: Uri) -> Result<Response, ApiError> {
+    let NoQuery {} = query::parse(&uri)?;
+    ensure_administrator(&by)?;
+    let backup = Backup::begin(&api.accounts).await.map_err(|error| {
+        tracing::warn!(%error, "cannot start a backup");
+        let is_busy = matches!(error, BackupError::Storage(StorageError::TooManySnapshots));
+        ApiError::NotReady(if is_busy { "too many backups are running" } else { "cannot read this server's data" })
+    })?;
+    api.accounts.note_about(&by, "backup.create", format!("read all data of {}", api.name), []).await;
+    let (sender, mut chunks) = mpsc::channel(CHUNKS_MAX);
+    tokio::task::spawn_blocking(move || {
+        let mut body = BodyWriter(sender);
+        if let Err(error) = backup.write(&mut body, None) {
+            tracing::warn!(%error, "a backup ended early");
+            let _ = body.0.blocking_send(Err(error));
+        }
+    });
+    let body = Body::from_stream(futures_util::stream::poll_fn(move |context| chunks.poll_recv(context)));
+    Ok(([(header::CONTENT_TYPE, MEDIA_TYPE), (header::CACHE_CONTROL, "no-store")], body).into_response())
+}
+
+async fn restore(
+    State(api): State<Shared>,
+    Extension(by): Extension<Caller>,
+    uri: Uri,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<axum::Json<RestoreOutcome>, ApiError> {
+    let NoQuery {} = query::parse(&uri)?;
+    let RestoreRequest { documents } = body::form(&api, &headers, body).await?;
+    ensure_administrator(&by)?;
+    if documents.len() > RESTORES_MAX {
+        return Err(Refusal::Unfit(format!("more than {RESTORES_MAX} documents")).into());
+    }
+    let documents: Vec<_> = documents.into_iter().map(SavedDocument::check).collect::<Result<_, _>>()?;
+    let mut writes = JoinSet::new();
+    for (id, value) in documents {
+        let (accounts, by) = (api.accounts.clone(), by.clone());
+        writes.spawn(async move { (accounts.restore(&by, id.clone(), value).await, id) });
+    }
+    let (mut outcome, mut example) = (RestoreOutcome::default(), None);
+    for (written, id) in writes.join_all().await {
+        match written {
+            Ok(true) => (outcome.changed, example) = (outcome.changed + 1, Some(id)),
+            Ok(false) => {}
+            Err(error) => outcome.failed.push(format!("{id}: {error}")),
+        }
+    }
+    if let Some(id) = example {
+        let details = format!("restored {id} and {} more", outcome.changed - 1);
+        api.accounts.note_about(&by, "backup.restore", details, []).await;
+    }
+    api.accounts.caught_up().await?;
+    Ok(axum::Json(outcome))
+}
+
+/// Both routes reach password hashes and roles, so any lesser right could be escalated.
+fn ensure_administrator(by: &Caller) -> Result<(), Refusal> {
+    let missing: Vec<Permission> = Permission::ALL.iter().copied().filter(|needed| !by.may(*needed)).collect();
+    if missing.is_empty() { Ok(()) } else { Err(Refusal::AboveYou(missing)) }
+}
+
+impl SavedDocument {
+    fn check(self) -> Result<(DocumentId, Option<Value>), ApiError> {
+        let scope = self.zone.map_or(Scope::Global, |zone| Scope::Zone(zone.into()));
+        let id = DocumentId::new(scope, &self.collection, &self.key)?;
+        if self.delete == self.value.is_some() {
+            return Err(Refusal::Unfit(format!("{id} needs either `value` or `delete`")).into());
+        }
+        Ok((id, self.value.map(Value::Object)))
+    }
+}
+
+/// The connection's write timeout bounds each wait.
+struct BodyWriter(mpsc::Sender<Result<Bytes, BackupError>>);
+
+impl io::Write for BodyWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let chunk = &bytes[..bytes.len().min(CHUNK_BYTES_MAX)];
+        let sent = self.0.blocking_send(Ok(Bytes::copy_from_slice(chunk)));
+        sent.map(|()| chunk.len()).map_err(|_| io::Error::other("the client disconnected"))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

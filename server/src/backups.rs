@@ -1,0 +1,184 @@
+//! Backup files on disk, and their schedule.
+
+use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
+use std::io::{self, Read};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use knot_domain::accounts::{Accounts, Secret};
+use knot_domain::backup::{Backup, Encryption};
+use knot_domain::coordinator::{Run, Task};
+use knot_engine::Wall;
+use knot_http::api::rfc3339;
+use knot_node::handle::ServerEngine;
+use knot_node::net::BoxedFuture;
+use knot_node::text;
+use tokio::task::spawn_blocking;
+
+use crate::config::BackupConfig;
+
+const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(30);
+const PASSPHRASE_BYTES_MAX: usize = 4_096;
+const EXTENSION: &str = ".backup";
+const PARTIAL: &str = ".partial";
+
+/// Writes one backup per zone in each interval since the Unix epoch.
+pub(crate) struct ScheduledBackup {
+    pub(crate) config: BackupConfig,
+    pub(crate) accounts: Arc<Accounts>,
+}
+
+impl Task for ScheduledBackup {
+    fn name(&self) -> &'static str {
+        "backup"
+    }
+
+    fn is_zonal(&self) -> bool {
+        true
+    }
+
+    fn interval(&self) -> Duration {
+        CHECK_INTERVAL_MAX.min(self.config.interval / 4)
+    }
+
+    fn run(&self, last: Option<Run>) -> BoxedFuture<'_, Result<Option<String>, String>> {
+        let explain = |error| format!("cannot back up to {}: {error}", self.config.dir.display());
+        Box::pin(async move { self.run_if_due(last).await.map_err(explain) })
+    }
+}
+
+impl ScheduledBackup {
+    async fn run_if_due(&self, last: Option<Run>) -> io::Result<Option<String>> {
+        let now = self.accounts.now();
+        let interval_ms = i64::try_from(self.config.interval.as_millis()).unwrap_or(i64::MAX);
+        let due = now - now.rem_euclid(interval_ms);
+        if last.is_some_and(|last| !last.failed && (due..due.saturating_add(interval_ms)).contains(&last.at)) {
+            return Ok(None);
+        }
+        let prefix = |engine: &mut ServerEngine, _| {
+            let cluster = engine.cluster().to_string();
+            format!("knot-{cluster:.8}-{}-", engine.me().record.zone)
+        };
+        let prefix = self.accounts.handle().look(prefix).await.map_err(io::Error::other)?;
+        let series = Series { config: self.config.clone(), prefix };
+        let backup = Backup::begin(&self.accounts).await.map_err(io::Error::other)?;
+        spawn_blocking(move || series.add(backup, due, now)).await?
+    }
+}
+
+/// The files of one cluster and zone. Other files in the folder are never touched.
+struct Series {
+    config: BackupConfig,
+    prefix: String,
+}
+
+impl Series {
+    fn add(&self, backup: Backup, due_ms: i64, now_ms: i64) -> io::Result<Option<String>> {
+        let BackupConfig { dir, keep, passphrase_file, .. } = &self.config;
+        DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+        let (earlier, path) = (self.list(EXTENSION)?, self.path(now_ms));
+        // A full data disk can prevent recording a run.
+        if earlier.iter().any(|file| (&self.path(due_ms)..=&path).contains(&file)) {
+            return Ok(None);
+        }
+        self.list(&format!("{EXTENSION}{PARTIAL}"))?.iter().try_for_each(|partial| remove_leftover(partial))?;
+        let passphrase = passphrase_file.as_deref().map(read_passphrase).transpose()?;
+        let mut output = PartialFile::create(&path)?;
+        let contents = backup.write(&mut output.file, encryption(passphrase)?).map_err(io::Error::other)?;
+        output.finish()?;
+        let outcome = format!("wrote {} documents to {}", contents.documents, path.display());
+        if contents.damaged > 0 {
+            return Ok(Some(format!("{outcome}; left out {} damaged, so older files are kept", contents.damaged)));
+        }
+        earlier.iter().rev().skip(*keep as usize - 1).try_for_each(fs::remove_file)?;
+        Ok(Some(outcome))
+    }
+
+    fn path(&self, at_ms: i64) -> PathBuf {
+        let time = rfc3339(Wall(at_ms)).replace(['-', ':'], "");
+        self.config.dir.join(format!("{}{time:.15}Z{EXTENSION}", self.prefix))
+    }
+
+    /// Oldest first.
+    fn list(&self, suffix: &str) -> io::Result<Vec<PathBuf>> {
+        let mut files = Vec::new();
+        for entry in fs::read_dir(&self.config.dir)? {
+            let path = entry?.path();
+            let time =
+                path.file_name().and_then(|name| name.to_str()?.strip_prefix(&self.prefix)?.strip_suffix(suffix));
+            if time.is_some_and(|time| time.replace(|c: char| c.is_ascii_digit(), "0") == "00000000T000000Z") {
+                files.push(path);
+            }
+        }
+        files.sort();
+        Ok(files)
+    }
+}
+
+/// A private file that gets its name only when it is complete and durable.
+pub(crate) struct PartialFile {
+    pub(crate) file: File,
+    partial: PathBuf,
+    path: PathBuf,
+}
+
+impl PartialFile {
+    pub(crate) fn create(path: &Path) -> io::Result<Self> {
+        if fs::symlink_metadata(path).is_ok_and(|found| !found.is_file()) {
+            return Err(io::Error::other("it is not a regular file; name a file, or - for standard output"));
+        }
+        let path = std::path::absolute(path)?;
+        let mut partial = path.clone();
+        partial.as_mut_os_string().push(PARTIAL);
+        remove_leftover(&partial)?;
+        let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&partial)?;
+        // Some network file systems have no locks.
+        let _ = file.try_lock();
+        Ok(Self { file, partial, path })
+    }
+
+    pub(crate) fn finish(mut self) -> io::Result<()> {
+        self.file.sync_all()?;
+        fs::rename(&self.partial, &self.path)?;
+        self.partial.clear();
+        self.path.parent().map_or(Ok(()), |folder| File::open(folder)?.sync_all())
+    }
+}
+
+impl Drop for PartialFile {
+    fn drop(&mut self) {
+        let _ = fs::remove_file(&self.partial);
+    }
+}
+
+fn remove_leftover(partial: &Path) -> io::Result<()> {
+    match File::open(partial).map(|file| file.try_lock()) {
+        Ok(Err(TryLockError::WouldBlock)) => {
+            Err(io::Error::other(format!("another process is writing {}", partial.display())))
+        }
+        Ok(_) => fs::remove_file(partial),
+        Err(_) => Ok(()),
+    }
+}
+
+pub(crate) fn read_passphrase(path: &Path) -> io::Result<Secret> {
+    let read = || {
+        let mut bytes = Vec::new();
+        File::open(path)?.take(PASSPHRASE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
+        let text = text::decode(&bytes).map_err(io::Error::other)?;
+        let passphrase = text.trim_end_matches(['\r', '\n']);
+        if passphrase.is_empty() || bytes.len() > PASSPHRASE_BYTES_MAX {
+            return Err(io::Error::other(format!("it must hold 1 to {PASSPHRASE_BYTES_MAX} bytes of text")));
+        }
+        Ok(Secret::new(passphrase))
+    };
+    read().map_err(|error| io::Error::other(format!("cannot read the passphrase in {}: {error}", path.display())))
+}
+
+pub(crate) fn encryption(passphrase: Option<Secret>) -> io::Result<Option<Encryption>> {
+    let mut salt = [0; 16];
+    getrandom::fill(&mut salt).map_err(io::Error::other)?;
+    Ok(passphrase.map(|passphrase| Encryption { passphrase, salt }))
+}

@@ -1,0 +1,140 @@
+//! `knot backup`.
+
+mod files;
+mod remote;
+mod restore;
+pub(super) mod state;
+
+use std::path::{Path, PathBuf};
+
+use clap::Subcommand;
+use knot_domain::accounts::Secret;
+use knot_domain::backup::{BackupError, BackupReader};
+use knot_engine::Wall;
+use knot_http::api::rfc3339;
+use serde_json::json;
+
+use self::files::{Source, ensure_undamaged, failure, is_standard, next_document, read_from, value_of, write_to};
+use self::remote::Remote;
+use super::client::ClientArgs;
+use super::error::CliError;
+use super::output::{print, printable};
+use crate::backups::{encryption, read_passphrase};
+
+pub(super) const EXAMPLES: &str = "EXAMPLES:
+  knot backup create today.backup --encrypt
+  knot backup verify today.backup
+  knot backup restore today.backup --document users/ann
+  knot backup restore today.backup --new-cluster --config knot.toml";
+
+#[derive(Debug, Subcommand)]
+pub(super) enum BackupCommand {
+    /// Back up a running server: global documents and its zone
+    #[command(after_help = EXAMPLES)]
+    Create {
+        /// The backup, or - for standard output
+        file: PathBuf,
+        /// Ask for a passphrase and encrypt
+        #[arg(long)]
+        encrypt: bool,
+        /// Encrypt with this passphrase
+        #[arg(long, value_name = "FILE")]
+        passphrase_file: Option<PathBuf>,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
+    /// Rebuild every document of a backup, without a server
+    #[command(after_help = EXAMPLES)]
+    Verify {
+        #[command(flatten)]
+        source: Source,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Restore documents or a cluster
+    #[command(after_help = EXAMPLES)]
+    Restore(restore::RestoreArgs),
+}
+
+pub(super) fn run(command: BackupCommand) -> Result<(), CliError> {
+    match command {
+        BackupCommand::Create { file, encrypt, passphrase_file, client } => {
+            let passphrase = match passphrase_file {
+                Some(path) => Some(read_passphrase(&path).map_err(failure)?),
+                None => encrypt.then(ask_new_passphrase).transpose()?,
+            };
+            create(&file, passphrase, &client)
+        }
+        BackupCommand::Verify { mut source, json } => {
+            let mut backup = source.open()?;
+            while let Some(document) = next_document(&mut backup)? {
+                value_of(&document)?;
+            }
+            print(describe("verified", &backup, backup.is_encrypted(), json))?;
+            ensure_undamaged(&backup)
+        }
+        BackupCommand::Restore(args) => restore::run(args),
+    }
+}
+
+fn create(file: &Path, passphrase: Option<Secret>, client: &ClientArgs) -> Result<(), CliError> {
+    if is_standard(file) && std::io::IsTerminal::is_terminal(&std::io::stdout()) {
+        return Err(CliError::Usage("a backup is binary: redirect standard output, or name a file".to_owned()));
+    }
+    let replaces = !is_standard(file) && file.metadata().is_ok_and(|found| found.is_file() && found.len() > 0);
+    if replaces && matches!(BackupReader::open(read_from(file)?, &mut || None), Err(BackupError::NotABackup)) {
+        return Err(CliError::Usage(format!("{} exists and is not a backup; choose another name", file.display())));
+    }
+    let (remote, is_encrypted) = (Remote::new(client)?, passphrase.is_some());
+    let mut backup = remote.backup()?;
+    write_to(file, |to| {
+        backup.copy(to, encryption(passphrase).map_err(failure)?).map_err(failure)?;
+        match ensure_undamaged(&backup) {
+            Err(error) if replaces => Err(failure(format!("kept the earlier backup, so choose another name: {error}"))),
+            Ok(()) | Err(_) => Ok(()),
+        }
+    })?;
+    let report = describe("saved", &backup, is_encrypted, client.json);
+    if is_standard(file) {
+        eprintln!("{report}");
+    } else {
+        print(report)?;
+    }
+    ensure_undamaged(&backup)
+}
+
+fn ask_new_passphrase() -> Result<Secret, CliError> {
+    let no_terminal = |_| CliError::Usage("cannot ask for a passphrase; pass --passphrase-file".to_owned());
+    let passphrase = rpassword::prompt_password("Passphrase: ").map_err(no_terminal)?;
+    if passphrase.is_empty() || rpassword::prompt_password("Confirm passphrase: ").map_err(no_terminal)? != passphrase {
+        return Err(CliError::Usage("the passphrases are empty or do not match".to_owned()));
+    }
+    Ok(Secret::new(passphrase))
+}
+
+fn describe(verb: &str, backup: &BackupReader<'_>, is_encrypted: bool, as_json: bool) -> String {
+    let (manifest, contents) = (backup.manifest(), backup.contents().cloned().unwrap_or_default());
+    let created = rfc3339(Wall(manifest.created_ms));
+    if as_json {
+        let report = json!({
+            "created": created, "server": manifest.server, "zone": manifest.zone, "other_zones": manifest.other_zones,
+            "cluster": manifest.cluster, "documents": contents.documents, "deleted": contents.deleted,
+            "damaged": contents.damaged, "bytes": backup.bytes_read(), "encrypted": is_encrypted,
+        });
+        return report.to_string();
+    }
+    let mut text = format!(
+        "{verb} {} documents of {} (zone {}) as of {created}: {}, {}",
+        contents.documents,
+        manifest.server,
+        manifest.zone,
+        indicatif::DecimalBytes(backup.bytes_read()),
+        if is_encrypted { "encrypted" } else { "not encrypted" }
+    );
+    if !manifest.other_zones.is_empty() {
+        let zones: Vec<&str> = manifest.other_zones.iter().map(String::as_str).collect();
+        text.push_str(&format!("; other zones need their own backup: {}", zones.join(", ")));
+    }
+    printable(&text)
+}

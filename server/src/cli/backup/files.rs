@@ -1,0 +1,108 @@
+//! Input and output of the backup and state commands.
+
+use std::fmt::Display;
+use std::fs::File;
+use std::io::{self, IsTerminal, Read, Write};
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use knot_domain::accounts::Secret;
+use knot_domain::backup::BackupReader;
+use knot_engine::archive::{ArchiveEntry, ArchivedDocument};
+use knot_engine::documents::AutomergeDocument;
+use serde_json::Value;
+
+use crate::backups::{PartialFile, read_passphrase};
+use crate::cli::error::CliError;
+use crate::cli::output::printable;
+
+#[derive(Args, Debug)]
+pub(in crate::cli) struct Source {
+    /// The backup, or - for standard input
+    file: PathBuf,
+    /// Decrypt with this passphrase [default: ask]
+    #[arg(long, value_name = "FILE")]
+    passphrase_file: Option<PathBuf>,
+    #[arg(skip)]
+    passphrase: Option<Secret>,
+}
+
+impl Source {
+    pub(super) fn open(&mut self) -> Result<BackupReader<'static>, CliError> {
+        if let Some(path) = self.passphrase_file.take() {
+            self.passphrase = Some(read_passphrase(&path).map_err(failure)?);
+        }
+        let mut passphrase = || {
+            if self.passphrase.is_none() && io::stderr().is_terminal() {
+                self.passphrase = rpassword::prompt_password("Passphrase: ").ok().map(Secret::new);
+            }
+            self.passphrase.clone()
+        };
+        let backup = BackupReader::open(read_from(&self.file)?, &mut passphrase).map_err(failure)?;
+        // The passphrase also authenticates, so a substituted plain file must not pass.
+        if self.passphrase.is_some() && !backup.is_encrypted() {
+            return Err(failure("the backup is not encrypted; if you expect that, omit --passphrase-file"));
+        }
+        Ok(backup)
+    }
+
+    pub(super) fn can_reopen(&self) -> bool {
+        !is_standard(&self.file) && self.file.is_file()
+    }
+}
+
+pub(super) fn is_standard(path: &Path) -> bool {
+    path == Path::new("-")
+}
+
+pub(super) fn read_from(path: &Path) -> Result<Box<dyn Read>, CliError> {
+    if !is_standard(path) {
+        let file = File::open(path).map_err(|error| failure(format!("cannot read {}: {error}", path.display())))?;
+        return Ok(Box::new(file));
+    }
+    if io::stdin().is_terminal() {
+        return Err(CliError::Usage("name a file, or redirect standard input".to_owned()));
+    }
+    Ok(Box::new(io::stdin().lock()))
+}
+
+pub(super) fn write_to(
+    path: &Path,
+    write: impl FnOnce(&mut dyn Write) -> Result<(), CliError>,
+) -> Result<(), CliError> {
+    let unwritable = |error| failure(format!("cannot write {}: {error}", path.display()));
+    if is_standard(path) {
+        write(&mut io::stdout().lock())?;
+        return io::stdout().flush().map_err(unwritable);
+    }
+    let mut output = PartialFile::create(path).map_err(unwritable)?;
+    write(&mut output.file)?;
+    output.finish().map_err(unwritable)
+}
+
+/// Skips tombstones.
+pub(super) fn next_document(backup: &mut BackupReader<'_>) -> Result<Option<Box<ArchivedDocument>>, CliError> {
+    while let Some(entry) = backup.next_entry().map_err(failure)? {
+        if let ArchiveEntry::Document(document) = entry
+            && !document.is_deleted()
+        {
+            return Ok(Some(document));
+        }
+    }
+    Ok(None)
+}
+
+pub(super) fn value_of(document: &ArchivedDocument) -> Result<Value, CliError> {
+    document.value::<AutomergeDocument>().ok_or_else(|| failure(format!("cannot rebuild {}", document.id())))
+}
+
+pub(super) fn ensure_undamaged(backup: &BackupReader<'_>) -> Result<(), CliError> {
+    let Some(contents) = backup.contents().filter(|contents| contents.damaged > 0) else { return Ok(()) };
+    let (count, names) = (contents.damaged, contents.damaged_names.join(", "));
+    Err(failure(format!("{count} documents were damaged on the server and are missing; the rest is intact: {names}")))
+}
+
+/// Unlike `CliError::Io`, fails on a broken pipe too.
+pub(super) fn failure(error: impl Display) -> CliError {
+    CliError::NotSo(printable(&error.to_string()))
+}

@@ -1,0 +1,165 @@
+//! Blocking access to a server's backup and restore routes.
+
+use std::io::{self, Read};
+use std::time::Duration;
+
+use bytes::{Buf, Bytes};
+use http_body_util::BodyExt;
+use hyper::Method;
+use knot_domain::accounts::OWN_COLLECTIONS;
+use knot_domain::backup::BackupReader;
+use knot_engine::documents::{DocumentId, Scope};
+use knot_http::api::{BODY_BYTES_MAX, RESTORES_MAX};
+use serde_json::{Value, json};
+use tokio::runtime::Runtime;
+
+use super::files::failure;
+use crate::cli::client::{Ask, Client, ClientArgs};
+use crate::cli::connect::Answer;
+use crate::cli::error::CliError;
+use crate::cli::output::{print, printable, text};
+use crate::cli::people::{get, rows};
+
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(120);
+const BATCH_BYTES_MAX: usize = BODY_BYTES_MAX - r#"{"documents":[]}"#.len();
+
+pub(super) struct Remote {
+    client: Client,
+    pub(super) zone: String,
+    runtime: Runtime,
+    as_json: bool,
+}
+
+impl Remote {
+    pub(super) fn new(args: &ClientArgs) -> Result<Self, CliError> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failure)?;
+        let client = Client::from_args(args)?;
+        let zone = text(&runtime.block_on(get(&client, "/api/ping"))?, "zone");
+        Ok(Self { client: client.pinned(), zone, runtime, as_json: args.json })
+    }
+
+    pub(super) fn backup(&self) -> Result<BackupReader<'_>, CliError> {
+        let answer = self.runtime.block_on(self.client.send(Ask::new(Method::POST, "/api/backup".to_owned())))?;
+        let download = Download { runtime: &self.runtime, answer, unread: Bytes::new() };
+        BackupReader::open(Box::new(download), &mut || None).map_err(failure)
+    }
+
+    pub(super) fn upload(&self, is_dry_run: bool) -> Upload<'_> {
+        let (batch, records) = (Vec::new(), Vec::new());
+        Upload { remote: self, is_dry_run, batch, batch_bytes: 0, records, totals: Totals::default() }
+    }
+
+    fn ask(&self, ask: Ask) -> Result<Value, CliError> {
+        Ok(self.runtime.block_on(self.client.ask(ask))?.body)
+    }
+}
+
+struct Download<'a> {
+    runtime: &'a Runtime,
+    answer: Answer,
+    unread: Bytes,
+}
+
+impl Read for Download<'_> {
+    fn read(&mut self, to: &mut [u8]) -> io::Result<usize> {
+        while self.unread.is_empty() {
+            let next = async { tokio::time::timeout(SILENCE_TIMEOUT, self.answer.body.frame()).await };
+            let Some(frame) = self.runtime.block_on(next)? else { return Ok(0) };
+            let frame = frame.map_err(|_| io::Error::other("the connection ended early; see the server's log"))?;
+            self.unread = frame.into_data().unwrap_or_default();
+        }
+        (&mut self.unread).reader().read(to)
+    }
+}
+
+pub(super) struct Upload<'a> {
+    remote: &'a Remote,
+    is_dry_run: bool,
+    batch: Vec<String>,
+    batch_bytes: usize,
+    /// System records go last, because they can end the caller's access.
+    records: Vec<String>,
+    totals: Totals,
+}
+
+#[derive(Default, serde::Serialize)]
+struct Totals {
+    writes: u64,
+    deletes: u64,
+    changed: u64,
+    failed: u64,
+}
+
+impl Upload<'_> {
+    /// `None` deletes.
+    pub(super) fn push(&mut self, id: &DocumentId, value: Option<&Value>) -> Result<(), CliError> {
+        self.totals.writes += u64::from(value.is_some());
+        self.totals.deletes += u64::from(value.is_none());
+        match encode(id, value) {
+            Err(error) => self.report_failure(&format!("{id}: {error}")),
+            Ok(_) if self.is_dry_run && self.remote.as_json => {}
+            Ok(_) if self.is_dry_run => print(format_args!("{} {id}", value.map_or("delete", |_| "write")))?,
+            Ok(item) if id.collection().starts_with(OWN_COLLECTIONS) => self.records.push(item),
+            Ok(item) => self.add(item)?,
+        }
+        Ok(())
+    }
+
+    pub(super) fn has_succeeded_so_far(&mut self) -> Result<bool, CliError> {
+        self.flush().map(|()| self.totals.failed == 0)
+    }
+
+    pub(super) fn finish(mut self) -> Result<(), CliError> {
+        self.flush()?;
+        std::mem::take(&mut self.records).into_iter().try_for_each(|item| self.add(item))?;
+        self.flush()?;
+        let Totals { writes, deletes, changed, failed } = self.totals;
+        print(match (self.remote.as_json, self.is_dry_run) {
+            (true, _) => json!(self.totals).to_string(),
+            (false, true) => format!("{writes} to write, {deletes} to delete; nothing was changed"),
+            (false, false) => {
+                let kept = (writes + deletes).saturating_sub(changed + failed);
+                format!("{writes} to write, {deletes} to delete: {changed} changed, {kept} unchanged")
+            }
+        })?;
+        if failed == 0 { Ok(()) } else { Err(failure(format!("{failed} failed; it is safe to repeat the command"))) }
+    }
+
+    fn add(&mut self, item: String) -> Result<(), CliError> {
+        if self.batch.len() == RESTORES_MAX || self.batch_bytes + item.len() > BATCH_BYTES_MAX {
+            self.flush()?;
+        }
+        self.batch_bytes += item.len() + 1;
+        self.batch.push(item);
+        Ok(())
+    }
+
+    fn flush(&mut self) -> Result<(), CliError> {
+        if self.batch.is_empty() {
+            return Ok(());
+        }
+        let body = format!(r#"{{"documents":[{}]}}"#, self.batch.join(","));
+        (self.batch, self.batch_bytes) = (Vec::new(), 0);
+        let ask = Ask::new(Method::POST, "/api/restore".to_owned()).body("application/json", body);
+        let outcome = self.remote.ask(ask.waiting(SILENCE_TIMEOUT)).inspect_err(|_| {
+            eprintln!("stopped after {} confirmed changes; it is safe to repeat the command", self.totals.changed);
+        })?;
+        self.totals.changed += outcome["changed"].as_u64().unwrap_or_default();
+        rows(&outcome, "failed").iter().filter_map(Value::as_str).for_each(|why| self.report_failure(why));
+        Ok(())
+    }
+
+    fn report_failure(&mut self, why: &str) {
+        self.totals.failed += 1;
+        eprintln!("{}", printable(why));
+    }
+}
+
+pub(super) fn encode(id: &DocumentId, value: Option<&Value>) -> Result<String, String> {
+    let mut item = json!({"collection": id.collection(), "key": id.key(), "value": value, "delete": value.is_none()});
+    if let Scope::Zone(zone) = id.scope() {
+        item["zone"] = json!(zone);
+    }
+    let item = Some(item.to_string()).filter(|item| item.len() <= BATCH_BYTES_MAX);
+    item.ok_or_else(|| format!("larger than one request of {BODY_BYTES_MAX} bytes"))
+}

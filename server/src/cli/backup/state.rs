@@ -1,0 +1,230 @@
+//! `knot state`: all current values as one sorted JSON file.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Read;
+use std::path::{Path, PathBuf};
+
+use clap::Subcommand;
+use knot_domain::accounts::{OWN_COLLECTIONS, PORTABLE, is_portable, portable_value};
+use knot_engine::documents::{Actor, AutomergeDocument, Document, DocumentId, Edit, Scope};
+use knot_engine::{Boot, NodeId, Wall};
+use knot_http::json;
+use serde::Serialize;
+use serde_json::{Map, Value};
+
+use super::files::{ensure_undamaged, failure, next_document, read_from, value_of, write_to};
+use super::remote::{Remote, encode};
+use crate::cli::client::ClientArgs;
+use crate::cli::error::CliError;
+use crate::cli::output::printable;
+
+const FORMAT: u32 = 1;
+/// Both commands hold the state in memory.
+const STATE_BYTES_MAX: usize = 256 << 20;
+
+pub(in crate::cli) const EXAMPLES: &str = "EXAMPLES:
+  knot state get --out state.json
+  knot state set --file state.json --dry-run
+  knot state set < state.json";
+
+#[derive(Debug, Subcommand)]
+pub(in crate::cli) enum StateCommand {
+    /// Print all documents, accounts and templates, including secrets
+    #[command(after_help = EXAMPLES)]
+    Get {
+        /// Write a private file instead
+        #[arg(short, long, value_name = "FILE", default_value = "-")]
+        out: PathBuf,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
+    /// Replace the state, deleting what the input lacks
+    #[command(after_help = EXAMPLES)]
+    Set {
+        /// The state, or - for standard input
+        #[arg(short, long, default_value = "-")]
+        file: PathBuf,
+        /// List the changes only
+        #[arg(long)]
+        dry_run: bool,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
+}
+
+pub(in crate::cli) fn run(command: StateCommand) -> Result<(), CliError> {
+    match command {
+        StateCommand::Get { out, client } => get(&Remote::new(&client)?, &out),
+        StateCommand::Set { file, dry_run, client } => set(&Remote::new(&client)?, Wanted::read(&file)?, dry_run),
+    }
+}
+
+type Collections = BTreeMap<String, BTreeMap<String, Value>>;
+
+#[derive(Default, Serialize)]
+struct StateFile {
+    knot_state: u32,
+    documents: Collections,
+    zones: BTreeMap<String, Collections>,
+    system: Collections,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Section {
+    Documents,
+    Zone(String),
+    System,
+}
+
+impl Section {
+    fn of(id: &DocumentId) -> Self {
+        match id.scope() {
+            _ if id.collection().starts_with(OWN_COLLECTIONS) => Self::System,
+            Scope::Global => Self::Documents,
+            Scope::Zone(zone) => Self::Zone(zone.to_string()),
+        }
+    }
+}
+
+fn get(remote: &Remote, out: &Path) -> Result<(), CliError> {
+    let mut backup = remote.backup()?;
+    let zone = backup.manifest().zone.clone();
+    let zones = BTreeMap::from([(zone.clone(), Collections::new())]);
+    let (mut state, mut bytes) = (StateFile { knot_state: FORMAT, zones, ..StateFile::default() }, 0);
+    while let Some(document) = next_document(&mut backup)? {
+        let id = document.id();
+        if !is_portable(id) || !id.scope().is_held_in(&zone) {
+            continue;
+        }
+        let Some(value) = portable_value(id, value_of(&document)?) else { continue };
+        bytes += id.key().len() + value.to_string().len();
+        ensure_fits(bytes)?;
+        let collections = match Section::of(id) {
+            Section::Documents => &mut state.documents,
+            Section::Zone(zone) => state.zones.entry(zone).or_default(),
+            Section::System => &mut state.system,
+        };
+        collections.entry(id.collection().to_owned()).or_default().insert(id.key().to_owned(), value);
+    }
+    // Setting an incomplete state would delete the missing documents.
+    ensure_undamaged(&backup)?;
+    let text = serde_json::to_string_pretty(&state).map_err(failure)? + "\n";
+    ensure_fits(text.len())?;
+    let unwritable = |source| CliError::Io { what: "cannot write the state".to_owned(), source };
+    write_to(out, |to| to.write_all(text.as_bytes()).map_err(unwritable))
+}
+
+fn set(remote: &Remote, mut wanted: Wanted, is_dry_run: bool) -> Result<(), CliError> {
+    let mut backup = remote.backup()?;
+    let zone = backup.manifest().zone.clone();
+    if let Some(id) = wanted.values.keys().find(|id| !id.scope().is_held_in(&zone)) {
+        return Err(invalid(&format!(
+            "{id}: this server is in zone {zone}; use a server in that zone, or rename it in `zones`"
+        )));
+    }
+    let mut surplus = BTreeSet::new();
+    while let Some(document) = next_document(&mut backup)? {
+        let id = document.id();
+        if !is_portable(id) || !id.scope().is_held_in(&zone) || !wanted.sections.contains(&Section::of(id)) {
+            continue;
+        }
+        let Some(held) = portable_value(id, value_of(&document)?) else { continue };
+        if !wanted.values.contains_key(id) {
+            surplus.insert(id.clone());
+        } else if wanted.values.get(id) == Some(&held) {
+            wanted.values.remove(id);
+        }
+    }
+    for (id, value) in &wanted.values {
+        check_writable(id, value).map_err(|why| invalid(&format!("{id}: {why}")))?;
+    }
+    let mut upload = remote.upload(is_dry_run);
+    wanted.values.iter().try_for_each(|(id, value)| upload.push(id, Some(value)))?;
+    // A renamed document must keep one copy.
+    if upload.has_succeeded_so_far()? {
+        surplus.iter().try_for_each(|id| upload.push(id, None))?;
+    }
+    upload.finish()
+}
+
+fn check_writable(id: &DocumentId, value: &Value) -> Result<(), String> {
+    if [id.collection(), id.key()].iter().any(|name| matches!(*name, "." | "..")) {
+        return Err("`.` and `..` are not valid names".to_owned());
+    }
+    let actor = Actor::new(NodeId([0; 16]), &Boot([0; 16]), id, 0);
+    let trial = AutomergeDocument::new(id).edit(&actor, &Edit::Put(value.clone()), false, Wall(0));
+    trial.map_err(|error| error.to_string())?;
+    encode(id, Some(value)).map(drop)
+}
+
+#[derive(Default)]
+struct Wanted {
+    /// Absent sections stay as they are.
+    sections: BTreeSet<Section>,
+    values: BTreeMap<DocumentId, Value>,
+}
+
+impl Wanted {
+    fn read(file: &Path) -> Result<Self, CliError> {
+        let mut bytes = Vec::new();
+        let read = read_from(file)?.take(STATE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes);
+        ensure_fits(read.map_err(|error| failure(format!("cannot read {}: {error}", file.display())))?)?;
+        let state = json::read(&bytes).map_err(|error| format!("the state is not valid JSON: {error}; {}", error.hint));
+        state.and_then(Self::parse).map_err(|why| invalid(&why))
+    }
+
+    fn parse(state: Value) -> Result<Self, String> {
+        if state["knot_state"].as_f64() != Some(FORMAT.into()) {
+            return Err(format!("expected the output of `knot state get`, an object with \"knot_state\": {FORMAT}"));
+        }
+        let mut wanted = Self::default();
+        for (name, value) in object(state, "state")? {
+            match name.as_str() {
+                "knot_state" => {}
+                "documents" => wanted.add(Section::Documents, &Scope::Global, object(value, &name)?)?,
+                "system" => wanted.add(Section::System, &Scope::Global, object(value, &name)?)?,
+                "zones" => {
+                    for (zone, value) in object(value, &name)? {
+                        let (scope, collections) = (Scope::Zone(zone.as_str().into()), object(value, &zone)?);
+                        wanted.add(Section::Zone(zone), &scope, collections)?;
+                    }
+                }
+                _ => return Err(format!("unknown field `{name}`: expected `documents`, `zones` or `system`")),
+            }
+        }
+        Ok(wanted)
+    }
+
+    fn add(&mut self, section: Section, scope: &Scope, collections: Map<String, Value>) -> Result<(), String> {
+        for (collection, documents) in collections {
+            for (key, value) in object(documents, &collection)? {
+                let id = DocumentId::new(scope.clone(), &collection, &key);
+                let id = id.map_err(|error| format!("{scope}/{collection}/{key}: {error}"))?;
+                if Section::of(&id) != section || !is_portable(&id) {
+                    return Err(format!(
+                        "{id}: `knot.` collections belong in `system`, which takes only {}",
+                        PORTABLE.join(", ")
+                    ));
+                }
+                self.values.insert(id, value);
+            }
+        }
+        self.sections.insert(section);
+        Ok(())
+    }
+}
+
+fn object(value: Value, name: &str) -> Result<Map<String, Value>, String> {
+    if let Value::Object(fields) = value { Ok(fields) } else { Err(format!("`{name}` must be a JSON object")) }
+}
+
+fn ensure_fits(bytes: usize) -> Result<(), CliError> {
+    if bytes > STATE_BYTES_MAX {
+        return Err(failure(format!("the state exceeds {} MiB; use `knot backup`", STATE_BYTES_MAX >> 20)));
+    }
+    Ok(())
+}
+
+fn invalid(why: &str) -> CliError {
+    CliError::Usage(format!("nothing was changed: {}", printable(why)))
+}

@@ -1,0 +1,46 @@
+//! `[server.backup]`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use super::error::ConfigError;
+use super::settings::Settings;
+use super::value::parse_duration;
+
+const INTERVAL: Duration = Duration::from_secs(86_400);
+const INTERVAL_MIN: Duration = Duration::from_secs(1);
+const INTERVAL_MAX: Duration = Duration::from_secs(365 * 86_400);
+const KEEP: u32 = 7;
+const KEEP_MAX: u32 = 10_000;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BackupConfig {
+    pub dir: PathBuf,
+    pub interval: Duration,
+    pub keep: u32,
+    pub passphrase_file: Option<PathBuf>,
+}
+
+pub(super) fn read(
+    settings: &Settings<'_>,
+    dir: Option<PathBuf>,
+    passphrase_file: Option<PathBuf>,
+) -> Result<Option<BackupConfig>, ConfigError> {
+    let Some(dir) = dir else {
+        let others = ["server.backup.interval", "server.backup.keep", "server.backup.passphrase_file"];
+        let given = others.into_iter().find(|path| settings.get(path).is_some());
+        return given.map_or(Ok(None), |path| Err(settings.incomplete(path, "requires `dir`")));
+    };
+    if settings.get("server.origin.server").is_some() {
+        return Err(settings.incomplete("server.backup.dir", "is not available on a leaf: back up its cluster"));
+    }
+    let interval = settings.get("server.backup.interval").map_or(Ok(INTERVAL), |raw| raw.check(interval))?;
+    let keep = settings.get("server.backup.keep").map_or(Ok(KEEP), |raw| raw.number(1..=KEEP_MAX))?;
+    Ok(Some(BackupConfig { dir, interval, keep, passphrase_file }))
+}
+
+fn interval(text: &str) -> Result<Duration, String> {
+    let interval = Some(parse_duration(text)?).filter(|interval| (INTERVAL_MIN..=INTERVAL_MAX).contains(interval));
+    interval.ok_or_else(|| format!("`{text}` is out of range: write \"1s\" to \"365d\""))
+}

@@ -1,0 +1,428 @@
+//! Backups, restores, the state file and the coordinator.
+
+#![expect(clippy::unwrap_used, reason = "in a test a panic is the report")]
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output, Stdio};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use knot_server::storage::{JournaledStorage, Query, Storage, StorageError, Table, Write, for_each_row};
+use serde_json::{Value, json};
+use support::cluster::{self, documents, wait_until_alive, wait_until_equal, wait_until_reads};
+use support::{Client, Reply, Server, Setup, say, wait_for};
+
+const TIMEOUT: Duration = Duration::from_secs(90);
+const PASSWORD: &str = "correct horse battery";
+const ANN: &str = "/api/documents/users/ann";
+
+/// The working folder of the commands.
+struct Shell(tempfile::TempDir);
+
+impl Shell {
+    fn new() -> Self {
+        Self(tempfile::tempdir().unwrap())
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    fn run(&self, server: &Server, line: &str) -> Output {
+        let (line, input) = line
+            .split_once(" < ")
+            .map_or((line, Stdio::null()), |(line, file)| (line, fs::File::open(self.path(file)).unwrap().into()));
+        let mut command = Command::new(support::knot());
+        command.env_clear().env("KNOT_CONFIG", server.config()).env("HOME", self.0.path());
+        command.args(line.split(' ')).arg("--json").current_dir(self.0.path()).stdin(input).output().unwrap()
+    }
+
+    fn ok(&self, server: &Server, line: &str) -> Value {
+        let output = self.run(server, line);
+        assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
+        serde_json::from_slice(&output.stdout).unwrap_or_default()
+    }
+
+    fn fails(&self, server: &Server, line: &str, code: i32, words: &str) {
+        let output = self.run(server, line);
+        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        assert!(output.status.code() == Some(code) && text.contains(words), "{line}: {}: {text}", output.status);
+    }
+}
+
+fn standalone() -> (Server, Client) {
+    let server = Server::start(Setup::new("one", "au"));
+    let client = server.client();
+    (server, client)
+}
+
+fn post(client: &Client, path: &str, body: &Value) -> Reply {
+    client.request("POST", path, &[], Some(body.to_string().as_bytes()))
+}
+
+fn create_user(client: &Client, name: &str, role: &str) -> Client {
+    post(client, "/api/users", &json!({"username": name, "password": PASSWORD, "roles": [role]})).expect(201);
+    client.with_token(login(client, name).expect(200).json()["token"].as_str())
+}
+
+fn create_admin(client: &Client, name: &str) -> Client {
+    create_user(client, name, &"0".repeat(32))
+}
+
+fn login(client: &Client, name: &str) -> Reply {
+    post(client, "/api/auth", &json!({"email": name, "password": PASSWORD}))
+}
+
+fn status(server: &Server) -> Value {
+    server.client().get("/api/cluster/status").expect(200).json()
+}
+
+fn files(dir: &Path) -> Vec<PathBuf> {
+    let paths = fs::read_dir(dir).into_iter().flatten().map(|entry| entry.unwrap().path());
+    paths.filter(|path| path.extension().is_some_and(|extension| extension == "backup")).collect()
+}
+
+#[test]
+fn a_backup_under_load_shows_one_instant() {
+    const KEYS: u64 = 50;
+    let (shell, (server, client)) = (Shell::new(), standalone());
+    let ballast = json!({"text": "compressible ".repeat(8_000)});
+    (0..40).for_each(|key| drop(client.put(&format!("/api/documents/ballast/{key}"), &ballast).expect(201)));
+    let (acknowledged, is_done) = (AtomicU64::new(0), AtomicBool::new(false));
+    let before = std::thread::scope(|scope| {
+        scope.spawn(|| {
+            for n in (0..20_000).take_while(|_| !is_done.load(Ordering::SeqCst)) {
+                assert!(client.put(&format!("/api/documents/ring/{}", n % KEYS), &json!({"n": n})).status < 300);
+                acknowledged.store(n, Ordering::SeqCst);
+            }
+        });
+        let before =
+            wait_for("writes run", TIMEOUT, || Some(acknowledged.load(Ordering::SeqCst)).filter(|n| *n > KEYS));
+        fs::write(shell.path("b"), shell.run(&server, "backup create -").stdout).unwrap();
+        is_done.store(true, Ordering::SeqCst);
+        before
+    });
+    assert!(shell.ok(&server, "backup verify - < b")["bytes"].as_u64().unwrap() < 2_000_000);
+    let mut copy = Server::prepare(Setup::new("copy", "au"));
+    shell.ok(&copy, "backup restore - --new-cluster < b");
+    copy.restart();
+    let mut ring: Vec<u64> =
+        documents(&copy.client(), "ring").values().map(|value| value["n"].as_u64().unwrap()).collect();
+    ring.sort_unstable();
+    assert!(ring.iter().copied().eq(ring[0]..ring[0] + KEYS) && ring[0] + KEYS > before, "{ring:?}");
+    assert_eq!(documents(&copy.client(), "ballast").len(), 40);
+    assert_ne!(status(&copy)["cluster"], status(&server)["cluster"]);
+}
+
+#[test]
+fn a_snapshot_outlasts_deletes_and_a_due_rewrite() {
+    let shell = Shell::new();
+    let store = JournaledStorage::open(&shell.path("data")).unwrap();
+    let write = |key: u8, bytes: Option<usize>| Write {
+        table: Table::Documents,
+        key: vec![key].into(),
+        value: bytes.map(|bytes| vec![key; bytes].into()),
+    };
+    store.commit(&[&[write(1, Some(1 << 20))]]).unwrap();
+    store.commit(&[&[write(2, Some(1))]]).unwrap();
+    let query = Query { table: Table::Documents, start: "".into(), end: "".into(), bytes_max: usize::MAX };
+    let (snapshot, rows) = (store.snapshot().unwrap(), store.scan(&query).unwrap());
+    store.commit(&[&[write(1, None), write(2, None), write(3, Some(1))]]).unwrap();
+    let rewrite = shell.path("data/knot.redb.new");
+    wait_for("a rewrite begins", TIMEOUT, || rewrite.exists().then_some(()));
+    assert!(snapshot.scan(&query).unwrap() == rows && rows.entries.len() == 2);
+    let others: Vec<_> = (0..8).map_while(|_| store.snapshot().ok()).collect();
+    assert_eq!(others.len(), 3);
+    drop((snapshot, others));
+    wait_for("the rewrite ends", TIMEOUT, || (!rewrite.exists()).then_some(()));
+}
+
+#[test]
+fn bad_files_and_passphrases_restore_nothing() {
+    let (shell, (mut server, client)) = (Shell::new(), standalone());
+    client.put(ANN, &json!({"name": "Ann"})).expect(201);
+    for (name, text) in [("unix", "open sesame\n"), ("windows", "\u{feff}open sesame\r\n"), ("wrong", "open barley")] {
+        fs::write(shell.path(name), text).unwrap();
+    }
+    shell.fails(&server, "backup create unix", 2, "not a backup");
+    shell.ok(&server, "backup create plain");
+    shell.ok(&server, "backup create sealed --passphrase-file unix");
+    assert_eq!(fs::metadata(shell.path("plain")).unwrap().permissions().mode() & 0o777, 0o600);
+    let is_legible = |name| String::from_utf8_lossy(&fs::read(shell.path(name)).unwrap()).contains("cluster_name");
+    assert!(is_legible("plain") && !is_legible("sealed"));
+    client.delete(ANN).expect(200);
+    let (good, empty) = (fs::read(shell.path("plain")).unwrap(), Server::prepare(Setup::new("new", "au")));
+    let mut flipped = good.clone();
+    flipped[good.len() - 150] ^= 1;
+    let (short, long) = (good[..good.len() - 1].to_vec(), [&good[..], b"\n"].concat());
+    for (bytes, words) in [(flipped, "damaged"), (short, "incomplete"), (long, "damaged"), (Vec::new(), "not a knot")] {
+        fs::write(shell.path("bad"), bytes).unwrap();
+        shell.fails(&empty, "backup verify bad", 1, words);
+        shell.fails(&empty, "backup restore bad --new-cluster", 1, words);
+        shell.fails(&server, "backup restore bad --all", 1, words);
+    }
+    client.get(ANN).expect(410);
+    server.stop();
+    shell.fails(&server, "backup create plain", 3, "cannot reach");
+    assert_eq!(fs::read(shell.path("plain")).unwrap(), good);
+    shell.fails(&server, "backup verify sealed", 1, "--passphrase-file");
+    shell.fails(&server, "backup verify sealed --passphrase-file wrong", 1, "wrong passphrase");
+    shell.fails(&server, "backup verify plain --passphrase-file unix", 1, "not encrypted");
+    shell.fails(&server, "backup restore plain --new-cluster", 1, "unused folder");
+    shell.ok(&empty, "backup restore sealed --new-cluster --passphrase-file windows");
+}
+
+#[test]
+fn a_damaged_document_is_named_and_the_rest_is_saved() {
+    let (shell, (mut server, client)) = (Shell::new(), standalone());
+    client.put(ANN, &json!({"name": "doomed"})).expect(201);
+    client.put("/api/documents/users/bob", &json!({"name": "Bob"})).expect(201);
+    server.stop();
+    let store = JournaledStorage::open(&server.data_dir()).unwrap();
+    let lose = |key, value: bytes::Bytes| match String::from_utf8_lossy(&value).contains("doomed") {
+        true => store.commit(&[&[Write { table: Table::Changes, key, value: None }]]),
+        false => Ok(()),
+    };
+    for_each_row::<StorageError>(&store, (Table::Changes, "".into(), "".into()), lose).unwrap();
+    store.close().unwrap();
+    drop(store);
+    server.restart();
+    for line in ["backup create b", "backup verify b", "state get"] {
+        shell.fails(&server, line, 1, "global/users/ann");
+    }
+    assert_eq!(shell.ok(&server, "backup restore b --collection users")["writes"], 1);
+}
+
+#[test]
+fn a_document_or_collection_returns_and_nothing_else_changes() {
+    let (shell, (server, client)) = (Shell::new(), standalone());
+    let paths = [ANN, "/api/documents/users/b/c", "/api/zones/au/documents/users/ann", "/api/documents/other/ann"];
+    let write = |n: u64| paths.iter().for_each(|path| assert!(client.put(path, &json!({"n": n})).status < 300));
+    let read = || paths.map(|path| client.get(path).json()["n"].as_u64().unwrap_or(0));
+    write(1);
+    shell.ok(&server, "backup create b");
+    write(2);
+    client.delete(ANN).expect(200);
+    client.put("/api/documents/users/later", &json!({})).expect(201);
+    for (selection, expected) in [
+        ("--all --dry-run", [0, 2, 2, 2]),
+        ("--document users/ann", [1, 2, 2, 2]),
+        ("--collection users", [1, 1, 2, 2]),
+        ("--collection users --zone au", [1, 1, 1, 2]),
+        ("--all", [1, 1, 1, 1]),
+    ] {
+        shell.ok(&server, &format!("backup restore b {selection}"));
+        assert_eq!(read(), expected, "{selection}");
+    }
+    client.get("/api/documents/users/later").expect(200);
+    assert_eq!(shell.ok(&server, "backup restore b --all")["changed"], 0);
+    shell.fails(&server, "backup restore b --document users/later", 5, "has no global/users/later");
+}
+
+#[test]
+fn trimmed_and_long_histories_are_restored() {
+    let (shell, mut setup) = (Shell::new(), Setup::new("one", "au"));
+    setup.variables.push(("KNOT_COLLECTION_HISTORY", "users=1s".to_owned()));
+    let server = Server::start(setup);
+    let paths = [ANN, "/api/documents/long/one"];
+    let add = |server: &Server, path| {
+        let by_one = json!({"pointer": "/n", "by": 1});
+        assert!(server.client().patch(path, "application/vnd.knot.increment+json", &by_one).status < 300);
+    };
+    paths.iter().cycle().take(1_200).for_each(|path| add(&server, path));
+    wait_for("history is trimmed", TIMEOUT, || (status(&server)["history"]["trimmed_changes"] != 0).then_some(()));
+    let expected = json!({"users": {"ann": {"n": 600}}, "long": {"one": {"n": 600}}});
+    assert_eq!(shell.ok(&server, "state get")["documents"], expected);
+    shell.ok(&server, "backup create b");
+    let mut copy = Server::prepare(Setup::new("copy", "au"));
+    shell.ok(&copy, "backup restore b --new-cluster");
+    copy.restart();
+    for path in paths {
+        assert_eq!(copy.client().get(path).etag(), server.client().get(path).etag());
+        add(&copy, path);
+        assert_eq!(copy.client().get(path).json(), json!({"n": 601}));
+    }
+}
+
+#[test]
+fn a_cluster_returns_with_its_zones_and_stays_separate() {
+    let (shell, mut old) = (Shell::new(), cluster::start(Setup::cluster(&["au", "gb"])));
+    let local = |server: &Server| format!("/api/zones/{}/documents/local/one", server.setup.zone);
+    create_admin(&old[0].client(), "ann");
+    for server in &old {
+        let value = json!({"zone": server.setup.zone});
+        server.client().put(&local(server), &value).expect(201);
+        server.client().put(ANN, &value);
+        wait_until_equal(&old, TIMEOUT);
+        shell.ok(server, &format!("backup create {}", server.setup.zone));
+    }
+    let etag = old[0].client().get(ANN).etag();
+    old[0].client().put(ANN, &json!({"later": true})).expect(200);
+
+    let mut new: Vec<Server> = Setup::cluster(&["au", "gb", "au"]).into_iter().map(Server::prepare).collect();
+    shell.fails(&new[0], "backup restore au --new-cluster", 2, "would merge");
+    let old_address = old[0].setup.cluster.clone().unwrap().address;
+    for server in &mut new {
+        server.configure(|setup| {
+            setup.extra = "name = \"restored\"\n".to_owned();
+            setup.cluster.as_mut().unwrap().peers.push(old_address.clone());
+        });
+    }
+    shell.fails(&new[0], "backup restore gb --new-cluster", 1, "zone gb");
+    shell.ok(&new[0], "backup restore au --new-cluster");
+    shell.ok(&new[1], "backup restore gb --new-cluster");
+    new.iter_mut().rev().for_each(Server::restart);
+    wait_until_alive(&new);
+    wait_until_equal(&new, TIMEOUT);
+    for server in &new {
+        assert_eq!(server.client().get(&local(server)).json(), json!({"zone": server.setup.zone}));
+        assert_eq!(server.client().get(ANN).etag(), etag);
+    }
+    login(&new[1].client(), "ann").expect(200);
+
+    // Even the old name and key do not merge the data.
+    new.truncate(1);
+    new[0].stop();
+    new[0].configure(|setup| setup.extra.clear());
+    new[0].restart();
+    let id = status(&old[0])["cluster"].as_str().unwrap().to_owned();
+    wait_for("the old cluster is refused", TIMEOUT, || new[0].log().contains(&id).then_some(()));
+    assert_eq!(new[0].client().get(ANN).etag(), etag);
+
+    old[1] = Server::prepare(old[1].setup.clone());
+    shell.ok(&old[1], "backup restore gb --same-cluster");
+    old[1].restart();
+    wait_until_equal(&old, TIMEOUT);
+    wait_until_reads(&old, ANN, &json!({"later": true}));
+    old[1].client().get(&local(&old[1])).expect(200);
+}
+
+#[test]
+fn a_state_file_replaces_the_state() {
+    let (shell, (from, source), (to, target)) = (Shell::new(), standalone(), standalone());
+    let ann = create_admin(&source, "ann");
+    let token = post(&ann, "/api/tokens", &json!({"name": "ci"})).expect(201).json();
+    source.put(ANN, &json!({"name": "Zoë", "big": u64::MAX, "list": [0.1, null], "deleted_at": 1})).expect(201);
+    source.put("/api/zones/au/documents/local/one", &json!({})).expect(201);
+    let bob = create_admin(&target, "bob");
+    target.put("/api/documents/surplus/one", &json!({})).expect(201);
+    let before = shell.ok(&to, "state get");
+    for (state, words) in [
+        (json!({}), "knot_state"),
+        (json!({"knot_state": 1, "document": {}}), "unknown field"),
+        (json!({"knot_state": 1, "documents": null}), "must be a JSON object"),
+        (json!({"knot_state": 1, "documents": {"a": {"good": {}, "bad": 1}}}), "global/a/bad"),
+        (json!({"knot_state": 1, "system": {"knot.evicted": {"a": {}}}}), "takes only"),
+        (json!({"knot_state": 1, "zones": {"gb": {"a": {"b": {}}}}}), "is in zone au"),
+    ] {
+        fs::write(shell.path("bad"), state.to_string()).unwrap();
+        shell.fails(&to, "state set < bad", 2, words);
+    }
+    shell.ok(&from, "state get --out state.json");
+    assert_eq!(shell.ok(&to, "state set --file state.json --dry-run")["deletes"], 3);
+    assert_eq!(shell.ok(&to, "state get"), before);
+    shell.ok(&to, "state set < state.json");
+    assert_eq!(shell.run(&to, "state get").stdout, fs::read(shell.path("state.json")).unwrap());
+    assert_eq!(shell.ok(&to, "state set -f state.json")["writes"], 0);
+    let with_token = target.with_token(token["token"].as_str());
+    assert_eq!(with_token.get(ANN).json(), source.get(ANN).json());
+    login(&target, "ann").expect(200);
+    login(&target, "bob").expect(401);
+
+    // Users return, but ended sessions and revoked tokens do not.
+    fs::write(shell.path("before"), before.to_string()).unwrap();
+    shell.ok(&to, "state set < before");
+    login(&target, "bob").expect(200);
+    bob.get(ANN).expect(401);
+    shell.ok(&to, "state set < state.json");
+    with_token.get(ANN).expect(401);
+}
+
+#[test]
+fn only_administrators_back_up_and_restore() {
+    let (_server, client) = standalone();
+    let role = post(&client, "/api/roles", &json!({"name": "Ops", "permissions": [1000, 1001, 1002]})).expect(201);
+    let (ann, operator) =
+        (create_admin(&client, "ann"), create_user(&client, "bob", role.json()["role_id"].as_str().unwrap()));
+    let token = post(&ann, "/api/tokens", &json!({"name": "ci", "scopes": ["read"]})).expect(201).json();
+    for path in ["/api/backup", "/api/restore"] {
+        for (caller, status) in [(&operator, 403), (&client.with_token(token["token"].as_str()), 403), (&ann, 200)] {
+            post(caller, path, &json!({"documents": []})).expect(status);
+        }
+    }
+    assert_eq!(client.get("/api/audit-logs?event=backup.create").json()["items"][0]["actor"], "ann");
+}
+
+#[test]
+fn scheduled_backups_follow_the_coordinator_and_expire() {
+    let (shell, mut setups) = (Shell::new(), Setup::cluster(&["au", "au", "au"]));
+    for setup in &mut setups {
+        setup.extra = format!("[server.backup]\ndir = {:?}\ninterval = \"1s\"\nkeep = 2\n", shell.path(&setup.name));
+    }
+    setups[0].variables.push(("KNOT_COORDINATOR", "false".to_owned()));
+    let mut servers = cluster::start(setups);
+    let excluded = servers.remove(0);
+    servers.sort_by_key(|server| status(server)["id"].to_string());
+    let ann = create_admin(&excluded.client(), "ann");
+    for server in &mut servers {
+        let (name, dir) = (server.setup.name.clone(), shell.path(&server.setup.name));
+        wait_for("the lowest id backs up", TIMEOUT, || {
+            let shown = &status(&excluded)["coordinator"];
+            (shown["server"] == name && shown["tasks"][0]["last"]["server"] == name).then_some(())
+        });
+        let cookie = format!("knot-loopback={}", ann.token().unwrap());
+        let page = ann.with_token(None).request("GET", "/cluster-info", &[("cookie", &cookie)], None).text();
+        assert!(page.contains(&format!("<strong>{name}</strong> coordinates")) && page.contains("backup/au"), "{page}");
+        let first = files(&dir).into_iter().max().unwrap();
+        let foreign = first.with_extension("mine.backup");
+        fs::write(&foreign, "").unwrap();
+        wait_for("old files expire", TIMEOUT, || (!first.exists() && files(&dir).len() == 3).then_some(()));
+        server.stop();
+        assert!(foreign.exists());
+        shell.ok(server, &format!("backup verify {}", files(&dir).iter().max().unwrap().display()));
+    }
+    wait_for("no coordinator", TIMEOUT, || status(&excluded)["coordinator"]["server"].is_null().then_some(()));
+    shell.fails(&excluded, "status", 1, "task backup/au has no coordinator");
+    assert!(!shell.path("n0").exists());
+}
+
+#[test]
+fn a_failed_backup_shows_in_the_status_and_is_retried() {
+    let (shell, mut setup) = (Shell::new(), Setup::new("one", "au"));
+    let (dir, secret) = (shell.path("backups"), shell.path("secret"));
+    setup.extra = format!("[server.backup]\ndir = {dir:?}\ninterval = \"4s\"\npassphrase_file = {secret:?}\n");
+    let mut server = Server::start(setup);
+    let has_failed =
+        |failed: bool| (status(&server)["coordinator"]["tasks"][0]["last"]["failed"] == failed).then_some(());
+    wait_for("the backup fails", TIMEOUT, || has_failed(true));
+    shell.fails(&server, "status", 1, "cannot read the passphrase");
+    fs::write(secret, "open sesame").unwrap();
+    wait_for("the backup succeeds", TIMEOUT, || has_failed(false));
+    server.stop();
+    shell.ok(&server, &format!("backup verify {} --passphrase-file secret", files(&dir)[0].display()));
+}
+
+#[test]
+fn a_server_of_the_previous_release_never_coordinates() {
+    let Some(old) = std::env::var_os("KNOT_OLD_BINARY").filter(|name| !name.is_empty()) else {
+        return say("SKIPPED: the coordinator beside an earlier release, as KNOT_OLD_BINARY names none");
+    };
+    if Command::new(&old).args(["backup", "--help"]).output().unwrap().status.success() {
+        return say("SKIPPED: the coordinator beside an earlier release, as KNOT_OLD_BINARY can coordinate");
+    }
+    let mut servers = cluster::start(Setup::cluster(&["au", "au"]));
+    servers.sort_by_key(|server| status(server)["id"].to_string());
+    let coordinator = |server: &Server| status(server)["coordinator"]["server"].clone();
+    wait_for("the lowest id coordinates", TIMEOUT, || {
+        (coordinator(&servers[1]) == servers[0].setup.name).then_some(())
+    });
+    servers[0].stop();
+    Shell::new().ok(&servers[0], "downgrade");
+    servers[0].configure(|setup| setup.binary = Some(old.into()));
+    servers[0].restart();
+    wait_until_alive(&servers);
+    wait_until_equal(&servers, TIMEOUT);
+    assert_eq!(coordinator(&servers[1]), servers[1].setup.name);
+}

@@ -112,6 +112,8 @@ pub(super) struct OpenDocuments<D> {
 }
 
 const EVICTIONS_TRIED: usize = 16;
+/// In a larger cache, an oldest document that is still in use indicates a burst, so searching on is futile.
+const BURST_DOCUMENTS: usize = 2_048;
 
 impl<D: Document> OpenDocuments<D> {
     pub(super) fn new(log_weight_max: usize, content_weight_max: usize) -> Self {
@@ -180,7 +182,11 @@ impl<D: Document> OpenDocuments<D> {
             }
             let Some((&used, &oldest)) = self.order.iter().find(|(_, other)| *other != key) else { return };
             self.order.remove(&used);
+            let documents = self.documents.len();
             self.evict(oldest, &pending);
+            if self.documents.len() == documents && documents > BURST_DOCUMENTS {
+                return;
+            }
         }
     }
 

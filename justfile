@@ -73,6 +73,10 @@ fuzz seconds="60":
 bench:
     cargo bench -p knot-server --bench cluster
 
+# Bulk writes against single writes, etcd and CouchDB
+bench-bulk binary="target/release/knot" *args:
+    server/benches/bulk.py {{binary}} {{args}}
+
 # Update the screenshots of docs/pages.md; needs Chromium, Node and pngquant
 pictures:
     rm -rf target/pictures docs/images/pages && mkdir -p docs/images/pages

@@ -1,6 +1,7 @@
 //! The command line. Data goes to stdout, diagnostics to stderr.
 
 mod backup;
+mod bulk;
 mod check;
 pub mod client;
 mod cluster;

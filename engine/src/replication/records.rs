@@ -314,6 +314,12 @@ pub struct Recovered {
 }
 
 impl Recovered {
+    /// The document that a row of [`Table::Documents`] describes.
+    #[must_use]
+    pub fn document_id(key: &[u8], value: &[u8]) -> Option<DocumentId> {
+        DocumentRecord::read(key, value).ok().map(|(_, record)| record.id)
+    }
+
     /// `unclean` means that the previous run did not close storage, so its last writes may be unsynced.
     #[must_use]
     pub fn new(unclean: bool) -> Self {

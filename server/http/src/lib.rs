@@ -2,6 +2,7 @@
 
 pub mod api;
 pub mod differences;
+pub mod import;
 pub mod json;
 mod leaf_role;
 pub mod metrics;

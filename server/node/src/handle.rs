@@ -3,9 +3,11 @@
 mod admin_token;
 mod changes;
 mod conflicts;
+mod groups;
 mod positions;
 mod reader;
 mod rights;
+mod sizes;
 
 use std::fmt;
 use std::ops::Range;
@@ -23,9 +25,11 @@ use tokio::sync::{Semaphore, SemaphorePermit, broadcast, mpsc, oneshot, watch};
 pub use self::admin_token::follow_admin_token;
 pub use self::changes::ChangeStream;
 pub use self::conflicts::{Conflicted, Conflicts};
+pub use self::groups::{GROUP_BYTES, GROUP_EDITS, GroupOutcomes};
 pub use self::positions::{Position, Runs};
 pub use self::reader::{Interrupt, Outbox, Reader};
 pub use self::rights::Rights;
+pub use self::sizes::CollectionSizes;
 use crate::links::Links;
 use crate::netcheck::Netcheck;
 use crate::storage::Storage;
@@ -99,6 +103,8 @@ pub struct Handle {
     runs: Arc<OnceLock<Arc<Runs>>>,
     admin_token: Arc<watch::Sender<Option<blake3::Hash>>>,
     values: Arc<Semaphore>,
+    window: Arc<Semaphore>,
+    meter: Arc<OnceLock<sizes::Meter>>,
     conflicts: Conflicts,
 }
 
@@ -119,6 +125,8 @@ impl Handle {
             runs: Arc::default(),
             admin_token: Arc::default(),
             values: Arc::new(Semaphore::new(VALUES_MAX)),
+            window: Arc::new(Semaphore::new(groups::WINDOW_SLOTS.into())),
+            meter: Arc::default(),
             conflicts: Conflicts::default(),
         };
         (handle, receiver, feed)

@@ -12,6 +12,7 @@ use knot_http::api::path::encode;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
+use super::bulk::{self, BulkCommand, collection_path};
 use super::client::{Ask, Client, ClientArgs, Reply, with_query};
 use super::error::CliError;
 use super::events::{Event, Reader};
@@ -77,11 +78,17 @@ pub(super) enum DocCommand {
         #[command(flatten)]
         client: ClientArgs,
     },
-    /// Delete a document
+    /// Delete a document, or all with a key prefix
     #[command(after_help = DELETE_EXAMPLES)]
     Delete {
+        /// The document; with --prefix, the collection
+        #[arg(value_name = "COLLECTION/KEY")]
+        name: String,
+        /// Use this zone's documents
+        #[arg(long)]
+        zone: Option<String>,
         #[command(flatten)]
-        document: Document,
+        many: bulk::delete::PrefixArgs,
         #[command(flatten)]
         options: WriteOptions,
         #[command(flatten)]
@@ -155,6 +162,8 @@ pub(super) enum DocCommand {
         #[command(flatten)]
         client: ClientArgs,
     },
+    #[command(flatten)]
+    Bulk(BulkCommand),
 }
 
 pub(super) const EXAMPLES: &str = "EXAMPLES:
@@ -180,6 +189,7 @@ const PATCH_EXAMPLES: &str = "EXAMPLES:
   knot doc patch users/ann --increment '{\"pointer\": \"/visits\", \"by\": 1}'";
 const DELETE_EXAMPLES: &str = "EXAMPLES:
   knot doc delete users/ann
+  knot doc delete users --prefix test-
   knot doc delete users/ann --if-match 5f0c9a...";
 const LIST_EXAMPLES: &str = "EXAMPLES:
   knot doc list users
@@ -242,7 +252,12 @@ pub(super) async fn run(command: DocCommand) -> Result<(), CliError> {
             let body = if is_whole { json_body(patch)? } else { document_body(patch, false)? };
             write(Method::PATCH, Some((kind, body)), &document, &options, &client).await
         }
-        DocCommand::Delete { document, options, client } => {
+        DocCommand::Bulk(command) => bulk::run(command).await,
+        DocCommand::Delete { name, zone, many, options, client } if many.prefix.is_some() => {
+            bulk::delete::run((zone, name), &many, &options.query(), &client).await
+        }
+        DocCommand::Delete { name, zone, options, client, .. } => {
+            let document = Document { name: document_name(&name).map_err(CliError::Usage)?, zone };
             write(Method::DELETE, None, &document, &options, &client).await
         }
         DocCommand::List { collection, prefix, after, limit, zone, client } => {
@@ -293,10 +308,7 @@ async fn write(
     args: &ClientArgs,
 ) -> Result<(), CliError> {
     let deleting = method == Method::DELETE;
-    let path = with_query(
-        &document.path(),
-        &[("w", options.replicas.map(|w| w.to_string())), ("timeout", options.timeout.map(|ms| ms.to_string()))],
-    );
+    let path = with_query(&document.path(), &options.query());
     let mut ask = Ask::new(method, path)
         .header("if-match", options.if_match.as_deref().map(quoted).as_deref())?
         .header("if-none-match", options.if_none_match.as_deref().map(quoted).as_deref())?
@@ -496,16 +508,15 @@ fn ended(reason: String, last: &Option<String>) -> CliError {
     CliError::WatchEnded { reason, last: last.as_deref().map(printable) }
 }
 
-impl Document {
-    fn path(&self) -> String {
-        format!("{}/{}", collection_path(self.zone.as_deref(), &self.name.collection), encode(&self.name.key))
+impl WriteOptions {
+    fn query(&self) -> [(&'static str, Option<String>); 2] {
+        [("w", self.replicas.map(|w| w.to_string())), ("timeout", self.timeout.map(|ms| ms.to_string()))]
     }
 }
 
-fn collection_path(zone: Option<&str>, collection: &str) -> String {
-    match zone {
-        Some(zone) => format!("/api/zones/{}/documents/{}", encode(zone), encode(collection)),
-        None => format!("/api/documents/{}", encode(collection)),
+impl Document {
+    fn path(&self) -> String {
+        format!("{}/{}", collection_path(self.zone.as_deref(), &self.name.collection), encode(&self.name.key))
     }
 }
 

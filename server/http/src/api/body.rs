@@ -16,7 +16,7 @@ use crate::json;
 /// error.
 const DISCARD_BYTES_MAX: usize = 8 << 20;
 
-pub(crate) async fn read(api: &Api, headers: &HeaderMap, body: Body) -> Result<Bytes, ApiError> {
+pub(super) fn ensure_plain(headers: &HeaderMap) -> Result<(), ApiError> {
     let is_encoded = |coding: &HeaderValue| !coding.as_bytes().trim_ascii().eq_ignore_ascii_case(b"identity");
     if headers.get_all(header::CONTENT_ENCODING).iter().any(is_encoded) {
         return Err(RequestError::ContentEncoding.into());
@@ -24,6 +24,11 @@ pub(crate) async fn read(api: &Api, headers: &HeaderMap, body: Body) -> Result<B
     if headers.contains_key(header::CONTENT_RANGE) {
         return Err(RequestError::ContentRange.into());
     }
+    Ok(())
+}
+
+pub(crate) async fn read(api: &Api, headers: &HeaderMap, body: Body) -> Result<Bytes, ApiError> {
+    ensure_plain(headers)?;
     let limit = api.limits.body_timeout;
     match tokio::time::timeout(limit, collect(headers, body)).await {
         Ok(result) => result,

@@ -148,7 +148,7 @@ async fn edit(
     Ok(edited(api.accounts.edit_as(caller, request).await??))
 }
 
-fn durability(query: EditQuery) -> Result<(usize, Duration), ApiError> {
+pub(super) fn durability(query: EditQuery) -> Result<(usize, Duration), ApiError> {
     let replicas = query.w.unwrap_or(0);
     if replicas > MEMBERS_MAX {
         return Err(RequestError::BadQuery(format!("w must be at most {MEMBERS_MAX}")).into());
@@ -162,21 +162,24 @@ fn durability(query: EditQuery) -> Result<(usize, Duration), ApiError> {
     Ok((replicas, timeout))
 }
 
-fn edited(edited: Edited) -> Response {
-    let status = if !edited.replicated {
+pub(super) fn status(edited: &Edited) -> StatusCode {
+    if !edited.replicated {
         StatusCode::ACCEPTED
     } else if edited.created {
         StatusCode::CREATED
     } else {
         StatusCode::OK
-    };
+    }
+}
+
+fn edited(edited: Edited) -> Response {
     let answer = EditAnswer {
         etag: edited.etag.to_string(),
         created: edited.created,
         changed: edited.changed,
         held_by: edited.held_by,
     };
-    (status, [(header::ETAG, etag::header(edited.etag))], axum::Json(answer)).into_response()
+    (status(&edited), [(header::ETAG, etag::header(edited.etag))], axum::Json(answer)).into_response()
 }
 
 async fn read(api: &Api, id: DocumentId, uri: &Uri, headers: &HeaderMap) -> Result<Response, ApiError> {

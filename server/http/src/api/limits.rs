@@ -12,6 +12,8 @@ pub const HEADERS_MAX: usize = 64;
 pub const HEADER_BYTES_MAX: usize = 32 << 10;
 /// Maximum items per page of documents, history or audit entries.
 pub(super) const LIMIT_MAX: usize = 1_000;
+/// Unread answers to bulk writes, across all requests.
+pub(super) const BULK_ANSWER_BYTES_MAX: usize = 128 << 20;
 /// Upper bound of `?timeout=`.
 pub const REPLICAS_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 /// Default of `?timeout=`.

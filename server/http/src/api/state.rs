@@ -10,10 +10,10 @@ use knot_engine::Wall;
 use knot_node::handle::{Handle, Stopped};
 use knot_node::tls::Certificate;
 use serde_json::Value;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
-use super::limits::Limits;
+use super::limits::{BULK_ANSWER_BYTES_MAX, Limits};
 use super::reload::Reload;
 use crate::leaf_role::LeafRole;
 use crate::metrics::Metrics;
@@ -70,11 +70,13 @@ pub(crate) struct Api {
     pub(super) token: blake3::Hash,
     pub(crate) openapi: Value,
     pub(crate) leaf_role: LeafRole,
+    pub(super) bulk_answers: Arc<Semaphore>,
 }
 
 impl Api {
     pub(super) fn new(state: ApiState, openapi: Value, leaf_role: LeafRole) -> Self {
-        Self { token: blake3::hash(state.token.as_bytes()), openapi, leaf_role, state }
+        let bulk_answers = Arc::new(Semaphore::new(BULK_ANSWER_BYTES_MAX));
+        Self { token: blake3::hash(state.token.as_bytes()), openapi, leaf_role, bulk_answers, state }
     }
 
     pub(crate) async fn trimming(&self) -> Result<Trimming, Stopped> {

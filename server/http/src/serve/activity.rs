@@ -115,6 +115,9 @@ impl Activity {
     }
 
     pub(super) fn on_body(&self, is_ready: bool) {
+        // A client may finish its upload before it reads.
+        let restart = |blocked| (is_ready && blocked != UNBLOCKED).then(|| self.now_ms());
+        let _ = self.blocked_ms.fetch_update(Ordering::Relaxed, Ordering::Relaxed, restart);
         match (self.phase.load(Ordering::Relaxed), is_ready) {
             (BUSY, false) => self.enter(BODY),
             (BODY, true) => self.enter(BUSY),

@@ -204,7 +204,7 @@ impl Row {
     }
 }
 
-fn format_bytes(bytes: u64) -> String {
+pub(super) fn format_bytes(bytes: u64) -> String {
     const UNITS: [(u64, &str); 3] = [(1_000_000_000, "GB"), (1_000_000, "MB"), (1_000, "kB")];
     let fits = UNITS.into_iter().find(|(unit, _)| bytes >= *unit);
     fits.map_or_else(

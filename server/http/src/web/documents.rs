@@ -5,6 +5,8 @@ mod merge;
 mod save;
 mod versions;
 
+use std::time::Duration;
+
 use askama::Template;
 use axum::Extension;
 use axum::body::Body;
@@ -16,6 +18,7 @@ use knot_domain::accounts::{Caller, OWN_COLLECTIONS, Permission};
 use knot_engine::documents::{COLLECTION_BYTES_MAX, DocumentId, Edit, Scope, is_label};
 use knot_engine::{EditRequest, EtagMatch, Precondition, Summary};
 
+use super::cluster::format_bytes;
 use super::form::Fields;
 use super::listing::{Column, Key, Listing, PAGE_ROWS};
 use super::moment::Moment;
@@ -29,6 +32,7 @@ use crate::api::state::Shared;
 const PAGE: usize = PAGE_ROWS;
 /// Larger collections can only be sorted by key.
 const ORDERED_MAX: usize = 5_000;
+const SIZES_TIMEOUT: Duration = Duration::from_millis(300);
 const COLUMNS: &[Column] = &[("key", "Key"), ("modified", "Last modified"), ("changes", "Changes")];
 
 pub(super) fn pages() -> Vec<Page> {
@@ -64,6 +68,7 @@ struct Collection {
     href: String,
     name: String,
     count: usize,
+    size: String,
     conflicts: usize,
 }
 
@@ -90,6 +95,8 @@ async fn collections(
     let found =
         api.handle.look(move |engine, _| [engine.collections(&Scope::Global), engine.collections(&zone)]).await?;
     let [global, zone] = found;
+    let sizes = api.handle.collection_sizes(SIZES_TIMEOUT).await?;
+    let size = |at: &str, name: &str| sizes.bytes(&scope_of(&api, at).ok()?, name).map(format_bytes);
     let conflicts = |at: &str, name: &str| {
         let is_match =
             |scope: &Scope, collection: &str| (*scope == Scope::Global) == (at == "global") && collection == name;
@@ -101,6 +108,7 @@ async fn collections(
             href: format!("/documents/{scope}/{}", encode(name)),
             name: name.to_string(),
             count: *count,
+            size: size(scope, name).unwrap_or_else(|| "not measured yet".to_owned()),
             conflicts: conflicts(scope, name),
         };
         wanted.map(collection).collect::<Vec<_>>()

@@ -6,6 +6,7 @@ use axum::http::StatusCode;
 
 use super::{ErrorParts, PATCH_TYPES, parts};
 use crate::api::limits::{BODY_BYTES_MAX, HEADER_BYTES_MAX, HEADERS_MAX, URI_BYTES_MAX};
+use crate::import::Problem;
 use crate::json::JsonError;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -19,6 +20,7 @@ pub(crate) enum RequestError {
     BodyBroken,
     /// Invalid JSON, or JSON that cannot be stored exactly.
     Json(JsonError),
+    Import(Problem),
     /// Valid JSON of the wrong shape. Holds the hint.
     BadBody(&'static str),
     InvalidFields(String),
@@ -42,6 +44,7 @@ pub(crate) enum RequestError {
 pub(super) fn describe(error: &RequestError) -> ErrorParts {
     let (status, error, hint) = match error {
         RequestError::Json(error) => return parts(StatusCode::BAD_REQUEST, error.to_string(), error.hint.clone()),
+        RequestError::Import(Problem { error, hint }) => return (StatusCode::BAD_REQUEST, error.clone(), hint.clone()),
         RequestError::UriTooLong => (
             StatusCode::URI_TOO_LONG,
             format!("the path and query exceed {URI_BYTES_MAX} bytes"),

@@ -1,0 +1,185 @@
+//! Bulk writes. One loop parses the body and submits groups of edits, while another answers them in order.
+
+mod answers;
+mod dry_run;
+mod options;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Extension;
+use axum::body::{Body, Bytes};
+use axum::extract::{Request, State};
+use axum::http::{HeaderMap, Method};
+use axum::response::Response;
+use axum::routing::post;
+use futures_util::FutureExt;
+use http_body_util::BodyExt;
+use knot_domain::accounts::Caller;
+use knot_engine::documents::Edit;
+use knot_node::handle::{GROUP_BYTES, GROUP_EDITS};
+use serde_json::{Map, Value};
+use tokio::sync::{Notify, mpsc};
+use tokio::time::{Instant, timeout};
+
+use self::answers::{Answers, Group, Line};
+use self::options::{BulkQuery, Target};
+use super::documents::ensure_held;
+use super::error::{ApiError, RequestError};
+use super::operation::{self as op, Needs, Operation};
+use super::state::{Shared, stopped};
+use super::{body, guard, query};
+use crate::import::{Counts, Parser, Record};
+
+/// Unanswered groups per request.
+const GROUPS_MAX: usize = 128;
+/// A client that pauses this long may be waiting for answers.
+const PAUSE: Duration = Duration::from_millis(250);
+const REAUTHORIZE_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(super) fn operations() -> [Operation; 2] {
+    ["/api/documents/{collection}", "/api/zones/{zone}/documents/{collection}"].map(|path| {
+        op::post(path, "Documents", "Write many documents", Needs::Collection, || post(write))
+            .query::<BulkQuery>()
+            .takes::<Vec<Map<String, Value>>>()
+            .takes_as::<String>(answers::MEDIA_TYPE)
+            .takes_as::<String>("text/csv")
+            .gives_as::<String>(answers::MEDIA_TYPE)
+    })
+}
+
+async fn write(
+    State(api): State<Shared>,
+    Extension(caller): Extension<Caller>,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let (parts, body) = request.into_parts();
+    let query: BulkQuery = query::parse(&parts.uri)?;
+    let target = Target::new(parts.uri.path(), &query)?;
+    ensure_held(&api, &target.scope).await?;
+    body::ensure_plain(&parts.headers)?;
+    let parser = Parser::new(query.parsing(&parts.headers)?);
+    let respond = Arc::new(Notify::new());
+    let (answers, response) = Answers::new(&query, api.bulk_answers.clone(), respond.clone());
+    let (headers, authorized_at) = (parts.headers, Instant::now());
+    tokio::spawn(Upload { api, caller, headers, authorized_at, target, parser, respond }.run(body, answers));
+    response.await
+}
+
+struct Upload {
+    api: Shared,
+    caller: Caller,
+    headers: HeaderMap,
+    authorized_at: Instant,
+    target: Target,
+    parser: Parser,
+    /// Starts the response.
+    respond: Arc<Notify>,
+}
+
+impl Upload {
+    async fn run(mut self, mut body: Body, mut answers: Answers) {
+        let (groups, submitted) = mpsc::channel(GROUPS_MAX);
+        let (read, answered) = tokio::join!(self.read(&mut body, groups), answers.write_all(submitted));
+        self.audit(answers.counts()).await;
+        answers.finish(answered.and(read), &self.parser.take_warnings());
+        // A client that reads only after sending would otherwise see a reset.
+        let discard = async { while let Some(Ok(_)) = body.frame().await {} };
+        let _ = timeout(self.api.limits.body_timeout, discard).await;
+    }
+
+    async fn read(&mut self, body: &mut Body, groups: mpsc::Sender<Group>) -> Result<(), ApiError> {
+        let mut stopping = self.api.stopping.clone();
+        loop {
+            let chunk = tokio::select! {
+                biased;
+                () = stopped(&mut stopping) => return Err(ApiError::Stopping),
+                () = groups.closed() => return Ok(()),
+                chunk = self.next_chunk(body) => chunk?,
+            };
+            self.parser.handle_input(chunk.as_deref());
+            loop {
+                let mut records = Vec::new();
+                let has_more = self.fill(&mut records);
+                if !records.is_empty() {
+                    // Reserve first, so that every submitted edit is answered.
+                    let Ok(slot) = groups.reserve().await else { return Ok(()) };
+                    self.reauthorize().await?;
+                    slot.send(self.submit(records).await?);
+                }
+                tokio::task::yield_now().await;
+                if !has_more? {
+                    break;
+                }
+            }
+            if chunk.is_none() {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn next_chunk(&self, body: &mut Body) -> Result<Option<Bytes>, RequestError> {
+        let frame = match timeout(PAUSE, body.frame()).await {
+            Ok(frame) => frame,
+            Err(_) => {
+                if !self.headers.contains_key("x-forwarded-for") {
+                    self.respond.notify_one();
+                }
+                let limit = self.api.limits.body_timeout;
+                timeout(limit, body.frame()).await.map_err(|_| RequestError::BodyTimeout(limit))?
+            }
+        };
+        let frame = frame.transpose().map_err(|_| RequestError::BodyBroken)?;
+        Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
+    }
+
+    /// Returns whether the group is full.
+    fn fill(&mut self, records: &mut Vec<Record>) -> Result<bool, RequestError> {
+        let mut bytes = 0;
+        while records.len() < GROUP_EDITS && bytes < GROUP_BYTES {
+            let Some(record) = self.parser.poll_record().map_err(RequestError::Import)? else { return Ok(false) };
+            bytes += record.bytes;
+            records.push(record);
+        }
+        Ok(true)
+    }
+
+    async fn reauthorize(&mut self) -> Result<(), ApiError> {
+        if self.authorized_at.elapsed() >= REAUTHORIZE_INTERVAL {
+            let caller = guard::identify(&self.api, &Method::POST, &self.headers).await?;
+            if !caller.ok_or(ApiError::Unauthorized)?.may_edit(&self.target.collection) {
+                return Err(ApiError::Forbidden(Needs::Collection));
+            }
+            self.authorized_at = Instant::now();
+        }
+        Ok(())
+    }
+
+    async fn submit(&self, records: Vec<Record>) -> Result<Group, ApiError> {
+        let bytes = records.iter().map(|record| record.bytes).sum();
+        let (mut lines, mut edits) = (Vec::with_capacity(records.len()), Vec::with_capacity(records.len()));
+        for Record { line, entry, .. } in records {
+            let request = entry.and_then(|entry| self.target.request(entry));
+            let is_delete = request.as_ref().is_ok_and(|request| request.edit == Edit::Delete);
+            let document = request.as_ref().map(|request| request.document.clone()).map_err(Clone::clone);
+            lines.push(Line { number: line, document, is_delete });
+            edits.extend(request.ok());
+        }
+        let outcomes = if self.target.is_dry_run {
+            std::future::ready(dry_run::predict(&self.api.handle, edits).await).boxed()
+        } else {
+            self.api.handle.edit_group(self.caller.editor(), edits, bytes).await?
+        };
+        Ok(Group { lines, outcomes })
+    }
+
+    /// Follows the rule for single edits, with one entry per request.
+    async fn audit(&self, Counts { created, changed, deleted, .. }: Counts) {
+        let (by, Target { scope, collection, is_dry_run, .. }) = (&self.caller, &self.target);
+        if !is_dry_run && (by.session().is_some() && created + changed > 0 || by.user().is_some() && deleted > 0) {
+            let details =
+                format!("created {created}, changed {changed} and deleted {deleted} documents in {scope}/{collection}");
+            self.api.accounts.note_about(by, "document.bulk", details, [("collection", collection)]).await;
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! The response to a bulk write: one line per record, then a summary.
+//!
+//! Many clients read only after sending, and proxies stop forwarding a request once its response begins. So answers
+//! wait in memory until the body ends, a direct client pauses, or the server's budget is used up.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::http::header;
+use axum::response::{IntoResponse, Response};
+use futures_util::future::BoxFuture;
+use futures_util::stream;
+use knot_engine::documents::DocumentId;
+use knot_engine::{EditError, Edited};
+use knot_node::handle::GroupOutcomes;
+use serde::Serialize;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+
+use super::options::BulkQuery;
+use crate::api::error::{ApiError, RequestError};
+use crate::import::{Counts, Problem};
+
+pub(super) const MEDIA_TYPE: &str = "application/x-ndjson";
+
+pub(super) struct Group {
+    pub(super) lines: Vec<Line>,
+    /// One for each line with a document.
+    pub(super) outcomes: BoxFuture<'static, GroupOutcomes>,
+}
+
+pub(super) struct Line {
+    pub(super) number: u64,
+    pub(super) document: Result<DocumentId, Problem>,
+    pub(super) is_delete: bool,
+}
+
+#[derive(Default, Serialize)]
+struct Answer<'a> {
+    line: u64,
+    index: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key: Option<&'a str>,
+    status: u16,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    etag: Option<String>,
+    #[serde(flatten)]
+    problem: Option<Problem>,
+}
+
+#[derive(Serialize)]
+struct LastLine<'a> {
+    done: bool,
+    #[serde(flatten)]
+    counts: Counts,
+    warnings: &'a [String],
+    #[serde(flatten)]
+    problem: Option<Problem>,
+}
+
+pub(super) struct Answers {
+    counts: Counts,
+    errors_only: bool,
+    has_etags: bool,
+    /// Bounded by the permits.
+    chunks: mpsc::UnboundedSender<(Vec<u8>, Option<OwnedSemaphorePermit>)>,
+    budget_bytes: Arc<Semaphore>,
+    /// One chunk, so that other clients cannot block this request.
+    reserve: Arc<Semaphore>,
+    respond: Arc<Notify>,
+    refusal: oneshot::Sender<ApiError>,
+}
+
+impl Answers {
+    pub(super) fn new(
+        query: &BulkQuery,
+        budget_bytes: Arc<Semaphore>,
+        respond: Arc<Notify>,
+    ) -> (Self, impl Future<Output = Result<Response, ApiError>> + use<>) {
+        let ((chunks, mut waiting), (refusal, refused)) = (mpsc::unbounded_channel(), oneshot::channel());
+        let answers = Self {
+            counts: Counts::default(),
+            errors_only: query.errors_only,
+            has_etags: !query.dry_run,
+            chunks,
+            budget_bytes,
+            reserve: Arc::new(Semaphore::new(1)),
+            respond: respond.clone(),
+            refusal,
+        };
+        let response = async move {
+            tokio::select! {
+                biased;
+                refused = refused => refused.map_or(Ok(()), Err)?,
+                () = respond.notified() => {}
+            }
+            let chunks = stream::poll_fn(move |context| {
+                waiting.poll_recv(context).map(|next| next.map(|(chunk, _permit)| Ok::<_, Infallible>(chunk)))
+            });
+            Ok(([(header::CONTENT_TYPE, MEDIA_TYPE)], Body::from_stream(chunks)).into_response())
+        };
+        (answers, response)
+    }
+
+    pub(super) fn counts(&self) -> Counts {
+        self.counts
+    }
+
+    /// If the server stops accepting edits, closes `groups` and answers those already submitted.
+    pub(super) async fn write_all(&mut self, mut groups: mpsc::Receiver<Group>) -> Result<(), ApiError> {
+        let mut result = Ok(());
+        while let Some(Group { lines, outcomes }) = groups.recv().await {
+            let outcomes = outcomes.await?;
+            if let Some(error) = outcomes.iter().find_map(|outcome| outcome.as_ref().err().filter(|e| affects_all(e))) {
+                result = Err(error.clone().into());
+            }
+            let (mut outcomes, mut chunk) = (outcomes.into_iter(), Vec::new());
+            for line in &lines {
+                let answer = self.answer(line, &mut outcomes);
+                if !self.errors_only || answer.problem.is_some() {
+                    write_line(&mut chunk, &answer);
+                }
+            }
+            if !chunk.is_empty() {
+                result = result.and(self.send(chunk).await);
+            }
+            if result.is_err() {
+                groups.close();
+            }
+        }
+        result
+    }
+
+    /// An error before the first record sets the status instead.
+    pub(super) fn finish(self, result: Result<(), ApiError>, warnings: &[String]) {
+        let problem = result.as_ref().err().map(ApiError::parts).map(|(_, error, hint)| Problem { error, hint });
+        let mut chunk = Vec::new();
+        write_line(&mut chunk, &LastLine { done: result.is_ok(), counts: self.counts, warnings, problem });
+        let _ = self.chunks.send((chunk, None));
+        if let (Err(error), 0) = (result, self.counts.total()) {
+            let _ = self.refusal.send(error);
+        }
+    }
+
+    fn answer<'a>(
+        &mut self,
+        line: &'a Line,
+        outcomes: &mut impl Iterator<Item = Result<Edited, EditError>>,
+    ) -> Answer<'a> {
+        let (counts, key) = (&mut self.counts, line.document.as_ref().ok().map(DocumentId::key));
+        let mut answer = Answer { line: line.number, index: counts.total(), key, status: 200, ..Answer::default() };
+        match line.document.as_ref().map(|_| outcomes.next().expect("each edit has an outcome")) {
+            Err(problem) => (answer.status, answer.problem) = (400, Some(problem.clone())),
+            // Repeating a request must be harmless.
+            Ok(Err(EditError::NotFound | EditError::Gone)) if line.is_delete => counts.unchanged += 1,
+            Ok(Err(EditError::Precondition { .. })) => {
+                answer.status = 412;
+                counts.unchanged += 1;
+            }
+            Ok(Err(error)) => {
+                let (status, error, hint) = ApiError::Edit(error).parts();
+                (answer.status, answer.problem) = (status.as_u16(), Some(Problem { error, hint }));
+            }
+            Ok(Ok(edited)) => {
+                match edited {
+                    Edited { changed: false, .. } => counts.unchanged += 1,
+                    _ if line.is_delete => counts.deleted += 1,
+                    Edited { created: true, .. } => counts.created += 1,
+                    _ => counts.changed += 1,
+                }
+                counts.unreplicated += u64::from(!edited.replicated);
+                answer.status = crate::api::documents::status(&edited).as_u16();
+                answer.etag = (self.has_etags && !self.errors_only).then(|| edited.etag.to_string());
+            }
+        }
+        counts.failed += u64::from(answer.problem.is_some());
+        answer
+    }
+
+    async fn send(&self, mut chunk: Vec<u8>) -> Result<(), ApiError> {
+        chunk.shrink_to_fit();
+        let bytes = u32::try_from(chunk.len()).unwrap_or(u32::MAX);
+        let mut permit = self.budget_bytes.clone().try_acquire_many_owned(bytes).ok();
+        if permit.is_none() {
+            self.respond.notify_one();
+            permit = self.reserve.clone().acquire_owned().await.ok();
+        }
+        self.chunks.send((chunk, permit)).map_err(|_| RequestError::BodyBroken.into())
+    }
+}
+
+fn affects_all(error: &EditError) -> bool {
+    matches!(error, EditError::DiskFull | EditError::Busy | EditError::StorageFailed | EditError::Left)
+}
+
+fn write_line(chunk: &mut Vec<u8>, line: &impl Serialize) {
+    serde_json::to_writer(&mut *chunk, line).expect("answers have string keys");
+    chunk.push(b'\n');
+}

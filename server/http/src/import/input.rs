@@ -1,0 +1,151 @@
+//! Unparsed input. Converts UTF-16 to UTF-8, and all line ends to `\n`.
+
+use std::borrow::Cow;
+use std::mem;
+
+use serde::Serialize;
+use serde_json::Value;
+
+/// Room for the largest document with its key and escapes.
+pub(super) const RECORD_BYTES_MAX: usize = 2 << 20;
+const FIRST_LINE_BYTES: usize = 64;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, thiserror::Error)]
+#[error("{error}; {hint}")]
+pub struct Problem {
+    pub error: Cow<'static, str>,
+    pub hint: Cow<'static, str>,
+}
+
+impl Problem {
+    pub(super) fn new(error: impl Into<Cow<'static, str>>, hint: &'static str) -> Self {
+        Self { error: error.into(), hint: hint.into() }
+    }
+
+    pub(super) fn no_key(error: String) -> Self {
+        Self::new(error, "name the key with --key (?key=), or use --generate-keys (?generate_keys=true)")
+    }
+
+    pub(super) fn too_long() -> Self {
+        Self::new(format!("the record exceeds {RECORD_BYTES_MAX} bytes"), "split it, or close its quotes and brackets")
+    }
+
+    pub(super) fn at(self, line: u64) -> Self {
+        Self { error: format!("line {line}: {}", self.error).into(), ..self }
+    }
+}
+
+pub(super) struct Item {
+    pub(super) line: u64,
+    pub(super) bytes: usize,
+    pub(super) value: Result<Value, Problem>,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Encoding {
+    Bytes,
+    Utf16(fn([u8; 2]) -> u16),
+    Invalid,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Input {
+    encoding: Option<Encoding>,
+    undecoded: Vec<u8>,
+    follows_return: bool,
+    text: Vec<u8>,
+    taken_bytes: usize,
+    taken_lines: u64,
+    has_ended: bool,
+}
+
+impl Input {
+    pub(super) fn push(&mut self, bytes: Option<&[u8]>) {
+        self.text.drain(..mem::take(&mut self.taken_bytes));
+        let mut raw = mem::take(&mut self.undecoded);
+        raw.extend_from_slice(bytes.unwrap_or_default());
+        if self.encoding.is_none() && (raw.len() >= 3 || bytes.is_none()) {
+            let (encoding, mark_bytes) = match raw[..] {
+                [0xEF, 0xBB, 0xBF, ..] => (Encoding::Bytes, 3),
+                [0xFF, 0xFE, ..] => (Encoding::Utf16(u16::from_le_bytes), 2),
+                [0xFE, 0xFF, ..] => (Encoding::Utf16(u16::from_be_bytes), 2),
+                [1..0x80, 0, ..] => (Encoding::Utf16(u16::from_le_bytes), 0),
+                [0, 1..0x80, ..] => (Encoding::Utf16(u16::from_be_bytes), 0),
+                _ => (Encoding::Bytes, 0),
+            };
+            self.encoding = Some(encoding);
+            raw.drain(..mark_bytes);
+        }
+        match self.encoding {
+            None => self.undecoded = raw,
+            Some(Encoding::Bytes) => self.append(&raw),
+            Some(Encoding::Utf16(unit)) => {
+                let units = raw.as_chunks().0.iter().map(|pair| unit(*pair));
+                let text: String = char::decode_utf16(units).map_while(Result::ok).collect();
+                self.append(text.as_bytes());
+                self.undecoded = raw.split_off(2 * text.encode_utf16().count());
+                // Up to three bytes may begin a surrogate pair.
+                if self.undecoded.len() > bytes.map_or(0, |_| 3) {
+                    self.encoding = Some(Encoding::Invalid);
+                }
+            }
+            Some(Encoding::Invalid) => {}
+        }
+        self.has_ended = bytes.is_none() && self.check().is_ok();
+    }
+
+    fn append(&mut self, bytes: &[u8]) {
+        if !self.follows_return && !bytes.contains(&b'\r') {
+            return self.text.extend_from_slice(bytes);
+        }
+        for &byte in bytes {
+            match (byte, mem::replace(&mut self.follows_return, byte == b'\r')) {
+                (b'\n', true) => {}
+                (b'\r', _) => self.text.push(b'\n'),
+                _ => self.text.push(byte),
+            }
+        }
+    }
+
+    pub(super) fn check(&self) -> Result<(), Problem> {
+        if matches!(self.encoding, Some(Encoding::Invalid)) {
+            let line = self.line() + line_ends(self.rest());
+            return Err(Problem::new("the text is not valid UTF-16", "save it as UTF-8").at(line));
+        }
+        Ok(())
+    }
+
+    pub(super) fn rest(&self) -> &[u8] {
+        &self.text[self.taken_bytes..]
+    }
+
+    pub(super) fn line(&self) -> u64 {
+        self.taken_lines + 1
+    }
+
+    pub(super) fn has_ended(&self) -> bool {
+        self.has_ended
+    }
+
+    /// Enough of the line to detect the format.
+    pub(super) fn first_line(&self) -> Option<&[u8]> {
+        let start = self.rest().chunks(FIRST_LINE_BYTES).next()?;
+        let line = start.split(|byte| *byte == b'\n').next()?;
+        (self.has_ended || line.len() < start.len() || line.len() == FIRST_LINE_BYTES).then(|| line.trim_ascii())
+    }
+
+    pub(super) fn take(&mut self, bytes: usize) -> &[u8] {
+        let taken = &self.text[self.taken_bytes..][..bytes];
+        self.taken_bytes += bytes;
+        self.taken_lines += line_ends(taken);
+        taken
+    }
+
+    pub(super) fn skip_while(&mut self, is_skipped: impl Fn(u8) -> bool) {
+        self.take(self.rest().iter().take_while(|byte| is_skipped(**byte)).count());
+    }
+}
+
+fn line_ends(text: &[u8]) -> u64 {
+    memchr::memchr_iter(b'\n', text).count() as u64
+}

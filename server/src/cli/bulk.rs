@@ -1,0 +1,56 @@
+//! The `knot doc` commands for many documents.
+
+mod batches;
+mod checkpoint;
+mod collection;
+pub(super) mod delete;
+mod export;
+mod import;
+
+use clap::Subcommand;
+use hyper::Method;
+use indicatif::DecimalBytes;
+
+pub(super) use self::collection::collection_path;
+use super::client::{Ask, Client, ClientArgs};
+use super::error::CliError;
+use super::output::{number, print, print_table, table, text};
+
+#[derive(Debug, Subcommand)]
+pub(super) enum BulkCommand {
+    /// Import JSON Lines, a JSON array or CSV
+    #[command(after_help = import::EXAMPLES)]
+    Import(import::ImportArgs),
+    /// Print documents as JSON Lines
+    #[command(after_help = export::EXAMPLES)]
+    Export(export::ExportArgs),
+    /// List collections with counts and sizes
+    #[command(after_help = "EXAMPLES:\n  knot doc collections")]
+    Collections(ClientArgs),
+}
+
+pub(super) async fn run(command: BulkCommand) -> Result<(), CliError> {
+    match command {
+        BulkCommand::Import(args) => import::run(&args).await,
+        BulkCommand::Export(args) => export::run(&args).await,
+        BulkCommand::Collections(args) => collections(&args).await,
+    }
+}
+
+async fn collections(args: &ClientArgs) -> Result<(), CliError> {
+    let body = Client::from_args(args)?.ask(Ask::new(Method::GET, "/api/collections".to_owned())).await?.body;
+    if args.json {
+        return print(body);
+    }
+    let mut shown = table(&["COLLECTION", "ZONE", "DOCUMENTS", "SIZE"]);
+    for row in body["data"].as_array().into_iter().flatten() {
+        let size = row["bytes"].as_u64().map_or_else(|| "-".to_owned(), |bytes| DecimalBytes(bytes).to_string());
+        shown.add_row([
+            text(row, "name").into(),
+            text(row, "zone").into(),
+            number(text(row, "documents")),
+            number(size),
+        ]);
+    }
+    print_table(shown)
+}

@@ -1,0 +1,79 @@
+//! `knot doc delete --prefix`. Deletes only the keys that the preview counted.
+
+use std::io::{IsTerminal, stdin};
+
+use clap::Args;
+use knot_http::import::Counts;
+use serde_json::json;
+
+use super::batches::BATCH_RECORDS;
+use super::collection::{Collection, Listed, ensure_complete};
+use crate::cli::client::{Client, ClientArgs};
+use crate::cli::error::CliError;
+use crate::cli::output::{print, printable};
+
+const PREVIEW_KEYS: usize = 10;
+
+#[derive(Args, Debug)]
+pub(in crate::cli) struct PrefixArgs {
+    /// Delete all keys with this prefix, after a preview
+    #[arg(long, conflicts_with_all = ["if_match", "if_none_match"])]
+    pub(in crate::cli) prefix: Option<String>,
+    /// Do not ask
+    #[arg(long, requires = "prefix", conflicts_with_all = ["if_match", "if_none_match"])]
+    yes: bool,
+    /// Only show the preview
+    #[arg(long, requires = "prefix", conflicts_with_all = ["if_match", "if_none_match"])]
+    dry_run: bool,
+}
+
+pub(in crate::cli) async fn run(
+    (zone, name): (Option<String>, String),
+    args: &PrefixArgs,
+    query: &[(&str, Option<String>)],
+    connection: &ClientArgs,
+) -> Result<(), CliError> {
+    let (client, collection) = (Client::from_args(connection)?, Collection { zone, name });
+    let (prefix, mut keys) = (args.prefix.as_deref().unwrap_or_default(), Vec::new());
+    let gather = |page: Vec<Listed>| {
+        keys.extend(page.into_iter().map(|listed| listed.key));
+        Ok(())
+    };
+    let damaged = collection.list(&client, prefix, false, gather).await?;
+    keys.extend(damaged);
+    let (preview, rest) = keys.split_at(keys.len().min(PREVIEW_KEYS));
+    eprintln!("documents in {collection} with the prefix {prefix:?}: {}", keys.len());
+    preview.iter().for_each(|key| eprintln!("  {}", printable(key)));
+    if !rest.is_empty() {
+        eprintln!("  and {} more", rest.len());
+    }
+    let mut counts = Counts::default();
+    if !args.dry_run && !keys.is_empty() {
+        if !args.yes && !is_confirmed() {
+            return Err(CliError::Usage("nothing was deleted: confirm with --yes".to_owned()));
+        }
+        for keys in keys.chunks(BATCH_RECORDS) {
+            let lines: Vec<String> = keys.iter().map(|key| json!({"key": key, "deleted": true}).to_string()).collect();
+            let written = collection.write(&client, query, lines.join("\n").into_bytes()).await?;
+            counts += written.counts;
+            for (index, message) in written.failures {
+                eprintln!("{}: {message}", printable(keys.get(index).map_or("", String::as_str)));
+            }
+        }
+    }
+    if connection.json {
+        print(json!({"matched": keys.len(), "preview": preview, "deleted": counts.deleted, "failed": counts.failed}))?;
+    } else {
+        print(format_args!("{} deleted", counts.deleted))?;
+    }
+    ensure_complete(&counts)
+}
+
+fn is_confirmed() -> bool {
+    if !stdin().is_terminal() {
+        return false;
+    }
+    eprint!("Delete them on all servers? [y/N] ");
+    let mut answer = String::new();
+    stdin().read_line(&mut answer).is_ok() && matches!(answer.trim().to_lowercase().as_str(), "y" | "yes")
+}

@@ -1,0 +1,73 @@
+//! `knot doc export`. Equal documents give equal bytes.
+
+use std::collections::BTreeSet;
+
+use clap::Args;
+use hyper::Method;
+use serde_json::json;
+
+use super::collection::{Collection, Listed, typed};
+use crate::cli::client::{Ask, Client, ClientArgs};
+use crate::cli::error::CliError;
+use crate::cli::output::{print, printable, text};
+
+pub(super) const EXAMPLES: &str = "EXAMPLES:
+  knot doc export users > users.jsonl
+  knot doc export --all | gzip > all.jsonl.gz";
+
+#[derive(Args, Debug)]
+pub(in crate::cli) struct ExportArgs {
+    /// The collection
+    #[arg(required_unless_present = "all")]
+    collection: Option<String>,
+    /// All collections on this server, except knot.*
+    #[arg(long, conflicts_with_all = ["collection", "zone"])]
+    all: bool,
+    /// Filter by key prefix
+    #[arg(long)]
+    prefix: Option<String>,
+    /// Use this zone's documents
+    #[arg(long)]
+    zone: Option<String>,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+pub(super) async fn run(args: &ExportArgs) -> Result<(), CliError> {
+    let client = Client::from_args(&args.client)?;
+    let collections = match &args.collection {
+        Some(name) => vec![Collection { zone: args.zone.clone(), name: name.clone() }],
+        None => all_collections(&client).await?,
+    };
+    let (mut exported, mut damaged) = (0, 0);
+    for collection in &collections {
+        let zone = collection.zone.as_ref().map(|zone| format!("\"zone\":{},", json!(zone))).unwrap_or_default();
+        let source = format!("{zone}\"collection\":{}", json!(collection.name));
+        let line = |Listed { key, value }| format!("{{{source},\"key\":{},\"value\":{value}}}", json!(key));
+        let visit = |page: Vec<Listed>| {
+            exported += page.len();
+            if page.is_empty() { Ok(()) } else { print(page.into_iter().map(line).collect::<Vec<_>>().join("\n")) }
+        };
+        for key in collection.list(&client, args.prefix.as_deref().unwrap_or_default(), true, visit).await? {
+            damaged += 1;
+            eprintln!("{}", printable(&format!("{key} in {collection} is damaged on this server")));
+        }
+    }
+    if damaged > 0 {
+        return Err(CliError::NotSo(format!("{damaged} documents are missing: export from another server")));
+    }
+    eprintln!("documents exported: {exported}");
+    Ok(())
+}
+
+async fn all_collections(client: &Client) -> Result<Vec<Collection>, CliError> {
+    let get = |path: &str| client.ask(Ask::new(Method::GET, path.to_owned()));
+    let collections = typed(client, get("/api/collections?sizes=false").await?.body["data"].clone())?;
+    // The caller may lack the permission to see members.
+    let members = get("/api/cluster").await.map(|reply| reply.body).unwrap_or_default();
+    let zones = members["data"].as_array().into_iter().flatten().map(|member| text(member, "zone"));
+    if zones.collect::<BTreeSet<_>>().len() > 1 {
+        eprintln!("warning: documents of other zones are not included: export them from a server in each zone");
+    }
+    Ok(collections)
+}

@@ -1,0 +1,212 @@
+//! `knot doc import`.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use knot_engine::documents::{COLLECTION_BYTES_MAX, is_label};
+use knot_http::import::{Counts, Decimal, Format, Options, Parser};
+use serde_json::json;
+
+use super::batches::{Batch, Batcher, Destination};
+use super::checkpoint::{Checkpoint, CheckpointFile};
+use super::collection::ensure_complete;
+use crate::cli::client::{Client, ClientArgs};
+use crate::cli::error::CliError;
+use crate::cli::output::{print, printable};
+
+pub(super) const EXAMPLES: &str = "EXAMPLES:
+  knot doc import users.csv --key email --dry-run
+  gzip -dc all.jsonl.gz | knot doc import - --resume";
+
+const TERMINAL_FAILURES_MAX: u64 = 20;
+/// Between progress lines, without a terminal.
+const LOG_INTERVAL: Duration = Duration::from_secs(5);
+
+#[derive(Args, Debug)]
+pub(in crate::cli) struct ImportArgs {
+    /// The file, or - for stdin
+    file: PathBuf,
+    /// The collection [default: from the export, or the file name]
+    #[arg(long, value_name = "NAME")]
+    collection: Option<String>,
+    /// Use this zone's documents
+    #[arg(long)]
+    zone: Option<String>,
+    /// The field that holds the key [default: key, id or _id]
+    #[arg(long, value_name = "FIELD")]
+    key: Option<String>,
+    /// Derive keys from the content
+    #[arg(long, conflicts_with = "key")]
+    generate_keys: bool,
+    /// `create` skips existing documents, and `merge` patches them
+    #[arg(long, default_value = "replace", value_parser = ["replace", "create", "merge"])]
+    mode: String,
+    /// CSV columns that stay text, or '*'
+    #[arg(long, value_name = "COLUMNS", value_delimiter = ',')]
+    text: Vec<String>,
+    /// The decimal separator in CSV
+    #[arg(long, value_parser = ["point", "comma"])]
+    decimal: Option<String>,
+    /// Check and count without writing
+    #[arg(long)]
+    dry_run: bool,
+    /// Continue an interrupted import
+    #[arg(long, conflicts_with = "dry_run")]
+    resume: bool,
+    /// Wait for W other servers
+    #[arg(long, value_name = "W")]
+    replicas: Option<usize>,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+struct Import<'a> {
+    args: &'a ImportArgs,
+    client: Client,
+    counts: Counts,
+    collections: BTreeSet<String>,
+    checkpoints: Option<CheckpointFile>,
+    bar: ProgressBar,
+    logged_at: Instant,
+}
+
+pub(super) async fn run(args: &ImportArgs) -> Result<(), CliError> {
+    let client = Client::from_args(&args.client)?;
+    let unreadable = |source| CliError::Io { what: format!("cannot read {}", args.file.display()), source };
+    let (input, length) = args.open().map_err(unreadable)?;
+    let identity = (client.url(), std::path::absolute(&args.file).ok(), &args.collection, &args.zone, &args.mode);
+    let checkpoints = CheckpointFile::of(&format!("{identity:?}")).filter(|_| !args.dry_run);
+    let resumed = checkpoints.as_ref().filter(|_| args.resume).and_then(CheckpointFile::read).unwrap_or_default();
+    let counts = resumed.counts;
+    if args.resume {
+        eprintln!("resuming after {} records", counts.total());
+    }
+    let (batcher, mut batches) = Batcher::new(Parser::new(args.parsing()), args.destination(), resumed);
+    // Unlike a blocking task, a thread that waits for stdin does not delay the exit.
+    let reading = std::thread::spawn(move || batcher.run(input));
+    let (bar, logged_at) = (progress_bar(length), Instant::now());
+    let mut import = Import { args, client, counts, collections: BTreeSet::new(), checkpoints, bar, logged_at };
+    let sending = async {
+        while let Some(batch) = batches.recv().await {
+            import.send(batch).await?;
+        }
+        reading.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    };
+    let result = sending.await;
+    import.bar.finish_and_clear();
+    if result.is_err() && import.counts != counts && import.checkpoints.is_some() {
+        eprintln!("stopped after {} records: continue with --resume", import.counts.total());
+    }
+    result.and_then(|()| import.finish())
+}
+
+impl Import<'_> {
+    async fn send(&mut self, batch: Batch) -> Result<(), CliError> {
+        let Batch { collection, body, lines, mut failures, warnings, digest, read_bytes } = batch;
+        warnings.iter().for_each(|warning| self.log(&format!("warning: {warning}")));
+        let mut counts = Counts { failed: failures.len() as u64, ..Counts::default() };
+        if let Some(collection) = collection {
+            let query = [
+                ("mode", Some(self.args.mode.clone())),
+                ("dry_run", Some(self.args.dry_run.to_string())),
+                ("w", self.args.replicas.map(|replicas| replicas.to_string())),
+            ];
+            let written = collection.write(&self.client, &query, body).await?;
+            counts += written.counts;
+            failures.extend(written.failures.into_iter().filter_map(|(index, why)| Some((*lines.get(index)?, why))));
+            self.collections.insert(collection.to_string());
+        }
+        failures.sort_by_key(|(line, _)| *line);
+        for (earlier, (line, message)) in (self.counts.failed..).zip(failures) {
+            if self.bar.is_hidden() || earlier < TERMINAL_FAILURES_MAX {
+                self.log(&format!("line {line}: {message}"));
+            } else if earlier == TERMINAL_FAILURES_MAX {
+                self.log("more records failed: redirect stderr to a file to list all");
+            }
+        }
+        self.counts += counts;
+        if let Some(Err(error)) =
+            self.checkpoints.as_ref().map(|file| file.write(&Checkpoint { counts: self.counts, digest }))
+        {
+            self.log(&format!("warning: cannot save the progress for --resume: {error}; set XDG_STATE_HOME"));
+            self.checkpoints = None;
+        }
+        self.bar.set_message(format!("{} records", self.counts.total()));
+        self.bar.set_position(read_bytes);
+        if self.bar.is_hidden() && self.logged_at.elapsed() >= LOG_INTERVAL {
+            self.logged_at = Instant::now();
+            self.log(&self.bar.message());
+        }
+        Ok(())
+    }
+
+    fn finish(self) -> Result<(), CliError> {
+        self.checkpoints.iter().for_each(CheckpointFile::remove);
+        if self.counts.total() == 0 {
+            eprintln!("warning: the input has no records");
+        }
+        if self.args.client.json {
+            print(json!(self.counts))?;
+        } else {
+            let Counts { created, changed, unchanged, deleted, failed, .. } = self.counts;
+            let target = match self.collections.first() {
+                Some(only) if self.collections.len() == 1 => only.clone(),
+                _ => format!("{} collections", self.collections.len()),
+            };
+            let note = if self.args.dry_run { " (dry run: nothing was written)" } else { "" };
+            print(format_args!(
+                "{target}: {created} created, {changed} changed, {unchanged} unchanged, {deleted} deleted, {failed} failed{note}"
+            ))?;
+        }
+        ensure_complete(&self.counts)
+    }
+
+    fn log(&self, message: &str) {
+        self.bar.suspend(|| eprintln!("{}", printable(message)));
+    }
+}
+
+impl ImportArgs {
+    fn open(&self) -> io::Result<(Box<dyn Read + Send>, Option<u64>)> {
+        if self.file == Path::new("-") {
+            return Ok((Box::new(io::stdin()), None));
+        }
+        let file = File::open(&self.file)?;
+        let length = Some(file.metadata()?.len()).filter(|length| *length > 0);
+        Ok((Box::new(file), length))
+    }
+
+    fn parsing(&self) -> Options {
+        let format = match self.file.extension().unwrap_or_default().to_ascii_lowercase().to_str() {
+            Some("csv" | "tsv") => Some(Format::Csv),
+            Some("json" | "jsonl" | "ndjson") => Some(Format::Json),
+            _ => None,
+        };
+        Options {
+            format,
+            key: self.key.clone(),
+            generate_keys: self.generate_keys,
+            text: self.text.clone(),
+            decimal: self.decimal.as_ref().map(|name| if name == "comma" { Decimal::Comma } else { Decimal::Point }),
+            allows_several_collections: self.collection.is_none() && self.zone.is_none(),
+        }
+    }
+
+    fn destination(&self) -> Destination {
+        // Requiring an extension excludes `-` and `/dev/fd/63`.
+        let stem = self.file.extension().and(self.file.file_stem()).and_then(|stem| stem.to_str());
+        let file_stem = stem.filter(|stem| is_label(stem, COLLECTION_BYTES_MAX)).map(str::to_owned);
+        Destination { collection: self.collection.clone(), zone: self.zone.clone(), file_stem }
+    }
+}
+
+fn progress_bar(length: Option<u64>) -> ProgressBar {
+    let template = if length.is_some() { "{bar:30} {percent}%  {msg}, {eta} left" } else { "{msg} in {elapsed}" };
+    let style = ProgressStyle::with_template(template).expect("the template is valid");
+    ProgressBar::with_draw_target(length, ProgressDrawTarget::stderr()).with_style(style)
+}

@@ -1,0 +1,93 @@
+use knot_http::import::{Options, Parser};
+use serde_json::{Value, json};
+
+/// Returns documents and messages, which must not depend on the chunk size.
+fn read(input: &[u8]) -> (Value, String) {
+    let [whole, split] = [input.len(), 1 + input.len() / 1_000].map(|size| {
+        let (mut parser, mut documents, mut messages) = (Parser::new(Options::default()), Vec::new(), Vec::new());
+        'input: for chunk in input.chunks(size).map(Some).chain([None]) {
+            parser.handle_input(chunk);
+            while let Some(record) = parser.poll_record().transpose() {
+                match record.map(|record| (record.line, record.entry)) {
+                    Ok((_, Ok(entry))) => documents.push(entry.value),
+                    Ok((line, Err(problem))) => messages.push(format!("line {line}: {problem}")),
+                    Err(problem) => {
+                        messages.push(format!("stopped: {problem}"));
+                        break 'input;
+                    }
+                }
+            }
+        }
+        (json!(documents), [messages, parser.take_warnings()].concat().join("\n"))
+    });
+    assert_eq!(whole, split, "{}", input.escape_ascii());
+    whole
+}
+
+#[test]
+fn every_way_of_saving_gives_the_same_documents() {
+    let expected = json!([
+        {"id": "1", "name": "Zoë \"Z\",\n🙂]", "zip": "01234", "sum": 1234.5, "ok": true},
+        {"id": "2", "zip": "75001", "sum": -2, "ok": false},
+    ]);
+    let name = "\"Zoë \"\"Z\"\",\n🙂]\"";
+    for text in [
+        format!("id,name,zip,sum,ok\n1,{name},01234,1234.5,true\n2,,75001,-2,false\n"),
+        format!("sep=;\nid;name;zip;sum;ok;\n1;{name};01234;1.234,5;TRUE;\n;;;;;\n2;;75001;-2,0;FALSE;"),
+        format!("Report\n\nid , name, zip, sum, ok\n1, {name} , 01234, \"1,234.50\", true\n \n2,,75001,-2E+00,false"),
+        format!("id\tname\tzip\tsum\tok\n1\t{name}\t01234\t1234.5\ttrue\n2\t\t75001\t-2\tfalse\n\n"),
+        format!("{expected}"),
+        format!("{expected:#}\n"),
+        format!("{}\n\n{}", expected[0], expected[1]),
+        format!("{:#}\n{:#}\n", expected[0], expected[1]),
+    ] {
+        for text in ["\n", "\r\n", "\r"].map(|end| text.replace('\n', end)) {
+            let marked = format!("\u{FEFF}{text}");
+            let little = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+            let big = text.encode_utf16().flat_map(u16::to_be_bytes).collect();
+            for bytes in [text.clone().into_bytes(), marked.into_bytes(), little, big] {
+                assert_eq!(read(&bytes).0, expected, "{text}");
+            }
+        }
+    }
+    assert_eq!(read(b"id\nZo\xEB \x80").0, json!([{"id": "Zoë €"}]));
+}
+
+#[test]
+fn doubtful_input_is_reported_with_its_cause() {
+    let long = format!("{{\"id\":\"{}\"}}\n{{\"id\":1}}", "x".repeat(2 << 20));
+    let cases: [(&[u8], usize, &str); 14] = [
+        (b"{\"id\":1}\n{\"id\":\n{\"id\":3}", 2, "line 2: "),
+        (long.as_bytes(), 1, "line 1: the record exceeds"),
+        (b"[{\"id\":1},\n7,{\"id\":2}]", 2, "line 2: the record is not a JSON object"),
+        (b"[{\"id\":1},\n{\"id\":2", 1, "stopped: line 2: a bracket"),
+        (b"[{\"id\":1,\"a\":]},{\"id\":2}]}]", 0, "stopped: line 1"),
+        (b"id;n\na;1.234", 0, "--decimal"),
+        (b"id,n\na,1\nb,2\nc,(3)", 3, "line 4: `(3)` in column `n`"),
+        (b"id,n\na,1,2\nb,2", 1, "line 2: the row has 3 cells"),
+        (b"id,n\na,\"1\nb,2", 0, "stopped: line 2: a quote"),
+        (b"id,n,n\na,1,2", 0, "two columns are named `n`"),
+        (b"city,state\nBoise,ID\nReno,NV", 0, "--key"),
+        (b"id\n\xCF\xF0\xE8\xE2\xE5\xF2", 0, "CSV UTF-8"),
+        (b"id\nZo\xEB", 1, "Windows-1252"),
+        (b"PK\x03\x04", 0, "workbook"),
+    ];
+    for (input, count, words) in cases {
+        let (documents, messages) = read(input);
+        assert!(documents.as_array().unwrap().len() == count && messages.contains(words), "{words}: {messages}");
+    }
+}
+
+#[test]
+fn mangled_input_reads_alike_in_any_chunks() {
+    for sample in ["id;n\r\n\"a\"\"\";1,5\nb;2", "[{\"id\":\"a\\\"\"},\r\n{\"id\":[2]}]", "{\"id\":1}\r\n{\"id\":2}"] {
+        for at in 0..sample.len() {
+            for byte in *b"\",;\n\r\t []{}\\\xFF" {
+                let mut mangled = sample.as_bytes().to_vec();
+                mangled[at] = byte;
+                read(&mangled);
+                read(&mangled[..=at]);
+            }
+        }
+    }
+}

@@ -67,9 +67,9 @@ fn answered_writes_are_durable_and_replicated() {
 fn a_client_may_send_everything_before_it_reads() {
     let server = Server::start(Setup::new("one", "au"));
     // Both directions exceed the socket buffers, and the records exceed the window.
-    let body: String = (0..12_000).map(|number| format!("{{\"id\":\"{number:0500}\"}}\n")).collect();
+    let body: String = (0..12_000).map(|number| format!("{{\"key\":\"{number:0500}\",\"deleted\":true}}\n")).collect();
     let (answers, summary) = write(&server.client(), "", &body);
-    assert_eq!(summary["created"], 12_000);
+    assert_eq!(summary["unchanged"], 12_000);
     assert!(answers.iter().map(|answer| answer["line"].as_u64().unwrap()).eq(1..=12_000));
 }
 

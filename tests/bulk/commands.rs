@@ -19,6 +19,9 @@ fn an_export_recreates_every_collection() {
     save(&old, "users.csv", "email,age\na@x,3\n,4\n..,5\nb@x,6\n");
     assert!(knot(&old, "doc import users.csv --key email --dry-run", 1).0.contains("users: 2 created"));
     assert_eq!(knot(&old, "doc export --all", 0).0, "");
+    knot(&old, "doc export users", 5);
+    save(&old, "twice.csv", "id\na\na");
+    assert!(knot(&old, "doc import twice.csv --dry-run", 0).1.contains("line 3 repeats"));
     let (_, errors) = knot(&old, "doc import users.csv --key email", 1);
     assert!(errors.contains("line 3: the key column") && errors.contains("line 4: a key"), "{errors}");
     old.client().put("/api/zones/au/documents/odd/a%2Fb", &json!({"key": "k", "deleted": true})).expect(201);

@@ -104,7 +104,7 @@ pub struct Handle {
     admin_token: Arc<watch::Sender<Option<blake3::Hash>>>,
     values: Arc<Semaphore>,
     window: Arc<Semaphore>,
-    meter: Arc<OnceLock<sizes::Meter>>,
+    meter: Arc<sizes::Meter>,
     conflicts: Conflicts,
 }
 

@@ -60,7 +60,6 @@ impl Node {
     pub fn open(options: NodeOptions, tasks: &mut JoinSet<()>) -> Result<Self, OpenError> {
         let NodeOptions { engine: config, storage, seed, hooks, .. } = options;
         let (handle, commands, feed) = Handle::new();
-        handle.measure_in(&storage, hooks.is_some());
         let origin = tokio::time::Instant::now();
         let session = config.cluster_keys.clone().map(|keys| SessionConfig {
             keys: watch::Sender::new(keys),

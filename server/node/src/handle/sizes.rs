@@ -1,7 +1,7 @@
 //! Measures collections on demand by scanning storage, so that writes and the index pay nothing.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -29,49 +29,35 @@ impl CollectionSizes {
     }
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Meter {
-    storage: Weak<dyn Storage>,
-    is_simulated: bool,
     /// The last scan's sequence number and the end of its rest. Locked during a scan.
     scanned: Arc<Mutex<Option<(u64, Instant)>>>,
     latest: watch::Sender<Arc<CollectionSizes>>,
 }
 
 impl Handle {
-    pub(crate) fn measure_in(&self, storage: &Arc<dyn Storage>, is_simulated: bool) {
-        let (storage, latest) = (Arc::downgrade(storage), watch::Sender::default());
-        self.meter.get_or_init(|| Meter { storage, is_simulated, scanned: Arc::default(), latest });
-    }
-
     /// Returns earlier sizes if a scan takes longer than `wait`.
     pub async fn collection_sizes(&self, wait: Duration) -> Result<Arc<CollectionSizes>, Stopped> {
-        let sequence = self.look(|engine, _| engine.sequence()).await?;
-        let Some(meter) = self.meter.get() else { return Ok(Arc::default()) };
-        let _ = timeout(wait, meter.refresh(sequence)).await;
-        Ok(meter.latest.borrow().clone())
+        timeout(wait, self.refresh_sizes()).await.unwrap_or(Ok(()))?;
+        Ok(self.meter.latest.borrow().clone())
     }
-}
 
-impl Meter {
-    async fn refresh(&self, sequence: u64) {
-        let mut scanned = self.scanned.clone().lock_owned().await;
-        let begun = Instant::now();
-        let is_due = scanned.is_none_or(|(seen, rest_until)| seen < sequence && rest_until <= begun);
-        let Some(storage) = self.storage.upgrade().filter(|_| is_due) else { return };
-        let latest = self.latest.clone();
-        let mut scan = move || match measure(&*storage) {
+    async fn refresh_sizes(&self) -> Result<(), Stopped> {
+        let sequence = self.look(|engine, _| engine.sequence()).await?;
+        let mut scanned = self.meter.scanned.clone().lock_owned().await;
+        let (begun, latest) = (Instant::now(), self.meter.latest.clone());
+        if scanned.is_some_and(|(seen, rest_until)| seen >= sequence || begun < rest_until) {
+            return Ok(());
+        }
+        self.with_storage(move |storage| match measure(storage) {
             Ok(sizes) => {
                 latest.send_replace(Arc::new(sizes));
                 *scanned = Some((sequence, begun + begun.elapsed().saturating_sub(QUICK) * REST));
             }
             Err(error) => tracing::debug!(%error, "cannot measure the collections"),
-        };
-        if self.is_simulated {
-            scan();
-        } else {
-            let _ = tokio::task::spawn_blocking(scan).await;
-        }
+        })
+        .await
     }
 }
 

@@ -1,5 +1,6 @@
 //! Parses an import into requests, on a thread that runs ahead of the server.
 
+use std::collections::HashSet;
 use std::io::{BufRead, BufReader, Read};
 use std::mem;
 
@@ -31,6 +32,7 @@ pub(super) struct Batch {
     pub(super) warnings: Vec<String>,
     pub(super) digest: [u8; 32],
     pub(super) read_bytes: u64,
+    keys: HashSet<String>,
 }
 
 /// Flags override an export's own names, which override the file name.
@@ -121,6 +123,9 @@ impl Batcher {
         if self.batch.collection.as_ref().is_some_and(|current| *current != collection) {
             self.flush();
         }
+        if !self.batch.keys.insert(key.clone()) && self.batch.warnings.is_empty() {
+            self.batch.warnings.push(format!("line {line} repeats the key {key:?}: such records write one document"));
+        }
         let envelope = match value {
             Some(value) => Envelope::Put { key, value },
             None => Envelope::Delete { key, deleted: true },
@@ -135,8 +140,9 @@ impl Batcher {
     }
 
     fn flush(&mut self) {
-        let (warnings, digest) = (self.parser.take_warnings(), self.hasher.finalize().into());
-        let batch = Batch { warnings, digest, read_bytes: self.read_bytes, ..mem::take(&mut self.batch) };
+        self.batch.warnings.extend(self.parser.take_warnings());
+        let digest = self.hasher.finalize().into();
+        let batch = Batch { digest, read_bytes: self.read_bytes, ..mem::take(&mut self.batch) };
         let _ = self.batches.blocking_send(batch);
         self.batch_records = BATCH_RECORDS.min(2 * self.batch_records);
     }

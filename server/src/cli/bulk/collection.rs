@@ -62,7 +62,7 @@ impl Collection {
         with_values: bool,
         mut visit: impl FnMut(Vec<Listed>) -> Result<(), CliError>,
     ) -> Result<Vec<String>, CliError> {
-        let (mut after, mut damaged) = (None, Vec::new());
+        let (mut client, mut after, mut damaged) = (client.clone(), None, Vec::new());
         loop {
             let path = self.path(&[
                 ("prefix", Some(prefix.to_owned())),
@@ -70,7 +70,9 @@ impl Collection {
                 ("limit", Some(PAGE_DOCUMENTS.to_string())),
                 ("values", Some(with_values.to_string())),
             ]);
-            let page: Page = typed(client, client.ask(Ask::new(Method::GET, path)).await?.body)?;
+            let page: Page = typed(&client, client.ask(Ask::new(Method::GET, path)).await?.body)?;
+            // Another server may lag behind.
+            client = client.pinned();
             visit(page.data)?;
             damaged.extend(page.damaged);
             after = match page.next {

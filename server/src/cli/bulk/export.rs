@@ -56,6 +56,9 @@ pub(super) async fn run(args: &ExportArgs) -> Result<(), CliError> {
     if damaged > 0 {
         return Err(CliError::NotSo(format!("{damaged} documents are missing: export from another server")));
     }
+    if let (0, Some(name), None) = (exported, &args.collection, &args.prefix) {
+        return Err(CliError::Absent(format!("{name} has no documents: see `knot doc collections`")));
+    }
     eprintln!("documents exported: {exported}");
     Ok(())
 }

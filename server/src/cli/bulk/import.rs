@@ -107,7 +107,7 @@ pub(super) async fn run(args: &ImportArgs) -> Result<(), CliError> {
 
 impl Import<'_> {
     async fn send(&mut self, batch: Batch) -> Result<(), CliError> {
-        let Batch { collection, body, lines, mut failures, warnings, digest, read_bytes } = batch;
+        let Batch { collection, body, lines, mut failures, warnings, digest, read_bytes, .. } = batch;
         warnings.iter().for_each(|warning| self.log(&format!("warning: {warning}")));
         let mut counts = Counts { failed: failures.len() as u64, ..Counts::default() };
         if let Some(collection) = collection {

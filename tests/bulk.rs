@@ -4,6 +4,8 @@
 
 #[path = "bulk/api.rs"]
 mod api;
+#[path = "bulk/certificate.rs"]
+mod certificate;
 #[path = "bulk/commands.rs"]
 mod commands;
 #[path = "bulk/formats.rs"]

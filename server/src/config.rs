@@ -61,6 +61,8 @@ pub struct Config {
     pub shutdown_delay: Duration,
     /// TLS of the HTTP API; `None` is plain HTTP.
     pub tls: Option<TlsConfig>,
+    /// Takes effect with TLS in a cluster.
+    pub shared_certificate: bool,
     /// `None` for a standalone server.
     pub cluster: Option<ClusterConfig>,
     /// `Some` for a leaf.
@@ -220,6 +222,7 @@ fn build(
     let origin = origin::read(settings, path("server.origin.tls.ca_file")?, warnings)?;
     Ok(Config {
         tls: tls(settings, &listen, path("server.tls.cert_file")?, path("server.tls.key_file")?, warnings)?,
+        shared_certificate: settings.get("server.tls.shared").map_or(Ok(false), Raw::flag)?,
         cluster: cluster(settings, &listen, path("server.cluster.tls.ca_file")?, warnings)?,
         url: settings.get("server.url").map(|raw| raw.check(reach::web_url)).transpose()?,
         zone: if origin.is_some() { leaves::ZONE.to_owned() } else { label("server.zone", "zone")? },

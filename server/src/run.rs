@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use knot_domain::accounts::{Accounts, Passwords};
+use knot_domain::certificates::SharedCertificate;
 use knot_domain::coordinator::{Task, coordinate};
 use knot_domain::leaves::{self, Hub, Origin, Report, Uplink};
 use knot_domain::spaces::{Source, Spaces};
@@ -170,7 +171,12 @@ async fn run_server(
     let accounts = accounts(&config, &platform, &handle)?;
     tasks.spawn(accounts.clone().follow());
     tasks.spawn(accounts.clone().keep());
-    tasks.spawn(coordinate(accounts.clone(), config.coordinator, coordinated(&config, &accounts)));
+    let mut coordinated = coordinated(&config, &accounts);
+    if let Some(certificate) = shared_certificate(&config, platform.tls.as_ref(), &accounts) {
+        tasks.spawn(certificate.clone().follow());
+        coordinated.push(certificate);
+    }
+    tasks.spawn(coordinate(accounts.clone(), config.coordinator, coordinated));
     tasks.spawn(knot_http::web::follow_conflicts(handle.clone()));
     let node_id = platform.node_key.node_id().to_string();
     let spaces = Spaces::new(accounts.clone(), node_id, &config.zone, &url, platform.wall.clone());
@@ -323,6 +329,21 @@ fn engine_config<N>(config: &Config, platform: &Platform<N>, url: &str, advertis
         (simulated.tune)(&mut tuned);
     }
     tuned
+}
+
+fn shared_certificate(
+    config: &Config,
+    tls: Option<&ServerTls>,
+    accounts: &Arc<Accounts>,
+) -> Option<Arc<SharedCertificate>> {
+    if !config.shared_certificate {
+        return None;
+    }
+    let (Some(tls), Some(source), Some(_)) = (tls, config.tls.clone(), &config.cluster) else {
+        tracing::warn!("`shared` in [server.tls] has no effect: it requires TLS and a cluster key");
+        return None;
+    };
+    Some(Arc::new(SharedCertificate::new(accounts.clone(), source, config.data_dir.clone(), tls.certificate.clone())))
 }
 
 fn cluster_name(config: &Config) -> String {

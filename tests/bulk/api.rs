@@ -79,7 +79,7 @@ fn an_open_upload_is_answered_until_its_session_ends() {
     let server = Server::start(Setup { extra, ..Setup::new("one", "au") });
     let (machine, password) = (server.client(), "correct horse battery");
     let account = json!({"code": server.setup_code(), "username": "ann", "password": password});
-    let ann = machine.with_token(post(&machine, "setup", &account.to_string()).json()["token"].as_str());
+    let ann = machine.with_token(post(&machine, "auth/setup", &account.to_string()).json()["token"].as_str());
     let mut stream = ann.connect().unwrap();
     write!(stream, "{}\r\n", ann.head("POST", "/api/documents/things", &[("content-length", "1000000")])).unwrap();
     let mut lines = BufReader::new(stream.try_clone().unwrap()).lines().map(Result::unwrap);

@@ -107,6 +107,13 @@ impl<D: Document> Engine<D> {
         self.config.cluster_keys.iter().flat_map(KeyRing::iter).map(ClusterKey::id).collect()
     }
 
+    /// A secret for `purpose` from each cluster key, primary first.
+    #[must_use]
+    pub fn derive_secrets(&self, purpose: &str) -> Vec<(KeyId, [u8; 32])> {
+        let keys = self.config.cluster_keys.iter().flat_map(KeyRing::iter);
+        keys.map(|key| (key.id(), key.derive("knot 2026-12-25 application secret v1", &[purpose.as_bytes()]))).collect()
+    }
+
     /// Includes deleted documents.
     #[must_use]
     pub fn summary(&self, id: &DocumentId) -> Option<Summary> {

@@ -2,6 +2,7 @@
 
 pub mod accounts;
 pub mod backup;
+pub mod certificates;
 pub mod coordinator;
 pub mod excerpt;
 pub mod leaves;

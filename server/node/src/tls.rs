@@ -1,5 +1,6 @@
 //! TLS setup. Only peers may skip verification, since their sessions are encrypted end to end.
 
+mod bundle;
 mod certificate;
 mod exact;
 mod peers;
@@ -17,6 +18,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
+pub use self::bundle::{Authority, Bundle};
 pub use self::certificate::{Certificate, Identity, WARNED_BEFORE};
 use self::exact::Exact;
 pub(crate) use self::peers::peer_tls;

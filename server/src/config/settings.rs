@@ -86,6 +86,7 @@ pub const SETTINGS: &[Setting] = settings![
     "server.backup.interval" "KNOT_BACKUP_INTERVAL" Text "time between backups (24h)",
     "server.backup.keep" "KNOT_BACKUP_KEEP" Number "backups to keep (7)",
     "server.backup.passphrase_file" "KNOT_BACKUP_PASSPHRASE_FILE" Text "encrypts backups (none)",
+    "server.tls.shared" "KNOT_TLS_SHARED" Flag "use one certificate for the cluster (false)",
 ];
 
 #[derive(Clone, Debug)]

@@ -1,0 +1,90 @@
+//! Stores each bundle once per cluster key, in `knot.sealed`, which no release lets clients read.
+
+use chacha20poly1305::aead::Aead;
+use chacha20poly1305::{KeyInit, XChaCha20Poly1305};
+use data_encoding::BASE64;
+use knot_engine::documents::{DocumentId, Edit, Scope};
+use knot_engine::seal::KeyId;
+use knot_engine::{EditError, EditRequest, ReadError, Summary};
+use knot_node::handle::{Handle, ServerEngine};
+use knot_node::tls::Bundle;
+use serde_json::{Value, json};
+
+use crate::accounts::{AccountError, SEALED};
+
+const PREFIX: &str = "certificate.";
+const RECORDS_MAX: usize = 256;
+const NONCE_BYTES: usize = 24;
+
+/// The records and keys at one moment.
+#[derive(Default, PartialEq)]
+pub(super) struct Vault {
+    secrets: Vec<(KeyId, [u8; 32])>,
+    records: Vec<Summary>,
+    /// A new server can adopt its cluster's identity only while it is empty.
+    is_writable: bool,
+}
+
+impl Vault {
+    pub(super) fn of(engine: &ServerEngine) -> Self {
+        Self {
+            secrets: engine.derive_secrets("certificate"),
+            records: engine.list(&Scope::Global, SEALED, PREFIX, None, RECORDS_MAX),
+            is_writable: engine.sequence() > 0,
+        }
+    }
+
+    /// Skips records that no current key opens.
+    pub(super) async fn bundles(&self, handle: &Handle) -> Result<Vec<Bundle>, AccountError> {
+        let mut bundles = Vec::new();
+        for record in &self.records {
+            let value = match handle.read(record.id.clone(), false).await? {
+                Err(ReadError::Unreadable | ReadError::NotFound | ReadError::Gone { .. }) => continue,
+                view => view?.value,
+            };
+            bundles.extend(self.secrets.iter().find_map(|(_, secret)| open(secret, &value)));
+        }
+        bundles.dedup();
+        Ok(bundles)
+    }
+
+    /// Writes the missing copies.
+    pub(super) async fn store(&self, handle: &Handle, bundle: &Bundle) -> Result<(), AccountError> {
+        for (key, secret) in self.secrets.iter().filter(|_| self.is_writable) {
+            let id = DocumentId::new(Scope::Global, SEALED, &format!("{}{key}", prefix(bundle))).expect("a valid name");
+            if self.records.iter().all(|record| record.id != id) {
+                handle.edit(EditRequest::new(id, Edit::Put(seal(secret, bundle)))).await??;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn delete(&self, handle: &Handle, bundle: &Bundle) -> Result<(), AccountError> {
+        for record in self.records.iter().filter(|record| record.id.key().starts_with(&prefix(bundle))) {
+            match handle.edit(EditRequest::new(record.id.clone(), Edit::Delete)).await? {
+                Ok(_) | Err(EditError::Gone) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(())
+    }
+}
+
+fn prefix(bundle: &Bundle) -> String {
+    format!("{PREFIX}{:.32}.", blake3::hash(bundle.chain.as_bytes()).to_hex().as_str())
+}
+
+/// The nonce is a hash of the secret plaintext, so concurrent writers agree.
+fn seal(secret: &[u8; 32], bundle: &Bundle) -> Value {
+    let (plain, mut nonce) = (json!(bundle).to_string(), [0; NONCE_BYTES]);
+    blake3::Hasher::new().update(plain.as_bytes()).finalize_xof().fill(&mut nonce);
+    let text = XChaCha20Poly1305::new(&(*secret).into()).encrypt(&nonce.into(), plain.as_bytes());
+    json!({"bundle": BASE64.encode(&[&nonce[..], &text.expect("a bundle is short")].concat())})
+}
+
+fn open(secret: &[u8; 32], record: &Value) -> Option<Bundle> {
+    let sealed = BASE64.decode(record["bundle"].as_str()?.as_bytes()).ok()?;
+    let (nonce, text) = sealed.split_first_chunk::<NONCE_BYTES>()?;
+    let plain = XChaCha20Poly1305::new(&(*secret).into()).decrypt(&(*nonce).into(), text).ok()?;
+    serde_json::from_slice(&plain).ok()
+}

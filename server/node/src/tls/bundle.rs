@@ -1,0 +1,137 @@
+//! A certificate with its keys, as servers share it.
+
+use std::path::Path;
+use std::time::Duration;
+use std::{fmt, fs};
+
+use data_encoding::BASE64;
+use rcgen::{
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
+};
+use rustls::client::verify_server_name;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::server::ParsedCertificate;
+use rustls::sign::CertifiedKey;
+use serde::{Deserialize, Serialize};
+use x509_cert::der::Decode;
+
+use super::{CERT_FILE, KEY_FILE, TlsError, certificates, provider};
+use crate::storage::write_private;
+
+/// 64 characters of Base64.
+const PEM_LINE_BYTES: usize = 48;
+
+/// All texts are PEM.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Bundle {
+    pub chain: String,
+    key: String,
+    /// `None` for an operator's files.
+    pub authority: Option<Authority>,
+}
+
+/// Outlives renewals, so that clients need to trust it only once. Ordered by age.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Authority {
+    created_s: u64,
+    certificate: String,
+    key: String,
+}
+
+impl Bundle {
+    pub fn read(cert: &Path, key: &Path) -> Result<Self, TlsError> {
+        // Encoded again, because the file may also hold the private key.
+        let encode = |der: &CertificateDer<'_>| {
+            let lines: Vec<String> = der.chunks(PEM_LINE_BYTES).map(|line| BASE64.encode(line)).collect();
+            format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"))
+        };
+        let key = fs::read_to_string(key).map_err(|source| TlsError::File { path: key.to_owned(), source })?;
+        Ok(Self { chain: certificates(cert)?.iter().map(encode).collect(), key, authority: None })
+    }
+
+    /// The first and last valid second, in Unix time. `None` if the key does not match.
+    #[must_use]
+    pub fn validity_s(&self) -> Option<(u64, u64)> {
+        let leaf = CertificateDer::from_pem_slice(self.chain.as_bytes()).ok()?;
+        let parsed = x509_cert::Certificate::from_der(&leaf).ok()?;
+        CertifiedKey::from_der(vec![leaf], PrivateKeyDer::from_pem_slice(self.key.as_bytes()).ok()?, &provider())
+            .ok()?;
+        let validity = parsed.tbs_certificate().validity();
+        Some((validity.not_before.to_unix_duration().as_secs(), validity.not_after.to_unix_duration().as_secs()))
+    }
+
+    /// The valid host names and addresses that the certificate does not cover.
+    #[must_use]
+    pub fn uncovered<'a>(&self, names: &'a [String]) -> Vec<&'a str> {
+        let leaf = CertificateDer::from_pem_slice(self.chain.as_bytes()).ok();
+        let parsed = leaf.as_ref().and_then(|leaf| ParsedCertificate::try_from(leaf).ok());
+        let is_covered = |name| parsed.as_ref().is_some_and(|parsed| verify_server_name(parsed, &name).is_ok());
+        names
+            .iter()
+            .map(String::as_str)
+            .filter(|name| ServerName::try_from(*name).is_ok_and(|name| !is_covered(name)))
+            .collect()
+    }
+
+    /// Replaces the data folder's certificate. Returns whether it differed.
+    pub fn install(&self, data_dir: &Path) -> Result<bool, TlsError> {
+        let (cert, key) = (data_dir.join(CERT_FILE), data_dir.join(KEY_FILE));
+        if fs::read(&cert).is_ok_and(|installed| installed == self.chain.as_bytes()) {
+            return Ok(false);
+        }
+        let (next_cert, next_key) = (cert.with_extension("next"), key.with_extension("next"));
+        let replace = || {
+            write_private(&next_cert, self.chain.as_bytes())?;
+            write_private(&next_key, self.key.as_bytes())?;
+            // After a crash, the server starts without a key, but not with a mismatched one.
+            let _ = fs::remove_file(&key);
+            fs::rename(&next_cert, &cert)?;
+            fs::rename(&next_key, &key)
+        };
+        replace().map(|()| true).map_err(|source| TlsError::File { path: cert, source })
+    }
+}
+
+impl Authority {
+    pub fn generate(created_s: u64) -> Result<Self, TlsError> {
+        let key = KeyPair::generate()?;
+        let certificate = authority_params(created_s).self_signed(&key)?.pem();
+        Ok(Self { created_s, certificate, key: key.serialize_pem() })
+    }
+
+    /// Skips invalid names.
+    pub fn issue(self, names: &[String], from_s: u64, lifetime: Duration) -> Result<Bundle, TlsError> {
+        let names = names.iter().filter(|name| ServerName::try_from(name.as_str()).is_ok());
+        let mut params = CertificateParams::new(names.cloned().collect::<Vec<_>>())?;
+        params.distinguished_name.push(DnType::CommonName, "knot cluster");
+        params.not_before = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(from_s);
+        params.not_after = params.not_before + lifetime;
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+        params.use_authority_key_identifier_extension = true;
+        let issuer = Issuer::new(authority_params(self.created_s), KeyPair::from_pem(&self.key)?);
+        let key = KeyPair::generate()?;
+        let chain = params.signed_by(&key, &issuer)?.pem() + &self.certificate;
+        Ok(Bundle { chain, key: key.serialize_pem(), authority: Some(self) })
+    }
+}
+
+fn authority_params(created_s: u64) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    params.distinguished_name.push(DnType::CommonName, format!("knot cluster authority {created_s}"));
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
+    params
+}
+
+impl fmt::Debug for Bundle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Bundle").field("chain", &self.chain).finish_non_exhaustive()
+    }
+}
+
+impl fmt::Debug for Authority {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Authority").field("created_s", &self.created_s).finish_non_exhaustive()
+    }
+}

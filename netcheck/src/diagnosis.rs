@@ -77,7 +77,11 @@ pub fn diagnose(pair: &Pair) -> Diagnosis {
     let is_fatal =
         |finding: &Finding| matches!(finding.cause, Cause::OtherCluster | Cause::Evicted | Cause::IncompatibleVersion);
     let is_busy = all().any(|seen| seen.greeting == Some(Greeting::Busy));
-    let path = usable.iter().copied().map(Path::of).min().or(pair.relayed.then_some(Path::Relayed));
+    // Servers acknowledge to the advertised address, so UDP must pass both ways.
+    let has_udp = [&pair.forward, &pair.backward]
+        .iter()
+        .all(|way| way.is_empty() || way.iter().any(|seen| seen.echoes().is_some()));
+    let path = usable.iter().map(|seen| Path::of(seen, has_udp)).min().or(pair.relayed.then_some(Path::Relayed));
     let path = path.filter(|_| !findings.iter().any(is_fatal));
     let verdict = match path {
         None if !is_busy || findings.iter().any(is_fatal) => Verdict::Unreachable,
@@ -136,11 +140,11 @@ impl Verdict {
 }
 
 impl Path {
-    fn of(seen: &Observation) -> Self {
-        match seen.echoes() {
-            Some(_) => Self::Udp,
-            None if seen.is_web => Self::Wss,
-            None => Self::Tcp,
+    fn of(seen: &Observation, has_udp: bool) -> Self {
+        match (seen.is_web, has_udp) {
+            (true, _) => Self::Wss,
+            (false, true) => Self::Udp,
+            (false, false) => Self::Tcp,
         }
     }
 }

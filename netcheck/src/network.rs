@@ -111,6 +111,9 @@ fn tcp_socket(to: SocketAddr, segments: Segments) -> io::Result<Socket> {
     socket.set_nonblocking(true)?;
     socket.set_tcp_nodelay(true)?;
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE_IDLE))?;
+    // Saves packets: acknowledgements travel with the next request.
+    #[cfg(target_os = "linux")]
+    socket.set_tcp_quickack(false)?;
     if segments == Segments::Small {
         let _ = socket.set_tcp_mss(SMALL_SEGMENT_BYTES);
     }

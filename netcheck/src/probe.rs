@@ -261,6 +261,10 @@ impl<'a> Probe<'a> {
             result = self.exchange(channel, UPLOAD_BYTES, DOWNLOAD_BYTES).await;
             self.seen.cut = result.is_ok().then_some(Cut { after_s: 0, when_idle: false });
         }
+        if result.is_ok_and(|rate| rate < self.prober.limits.bytes_per_s) {
+            // One slow sample is usually a busy CPU.
+            result = self.exchange(channel, UPLOAD_BYTES, 0).await;
+        }
         self.seen.transfer = Some(result.err().unwrap_or(Transfer::Passed));
         result.ok()
     }
@@ -286,7 +290,7 @@ impl<'a> Probe<'a> {
         while started.elapsed() < hold {
             let period = IDLE_PERIOD.min(hold.saturating_sub(started.elapsed()));
             if !self.survives(channel, period).await {
-                let after_s = started.elapsed().as_secs();
+                let after_s = (started.elapsed() + Duration::from_millis(500)).as_secs();
                 self.seen.cut = Some(Cut { after_s, when_idle: false });
                 if is_first && !self.survives(&mut self.reconnect(Segments::Full).await?, period).await {
                     self.seen.cut = Some(Cut { after_s, when_idle: true });

@@ -130,7 +130,7 @@ fn netcheck(net: &Net, node: u8) -> Command {
     command
 }
 
-fn run(line: &str) -> String {
+pub(crate) fn run(line: &str) -> String {
     let mut words = line.split(' ');
     let output = Command::new(words.next().unwrap()).args(words).output().unwrap();
     assert!(output.status.success(), "{line}: {output:?}");

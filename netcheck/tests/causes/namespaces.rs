@@ -12,7 +12,7 @@ use rcgen::date_time_ymd;
 use support::authority::Authority;
 use support::netns::Net;
 
-use crate::lab::{CALLER, GATEWAY, LISTENER, Lab, nft};
+use crate::lab::{CALLER, GATEWAY, LISTENER, Lab, nft, run};
 
 const URL: &str = "wss://10.77.1.1";
 const PASS: &str = "proxy_pass http://10.77.2.2:3000;";
@@ -23,20 +23,9 @@ type Case = (&'static str, fn(&mut Lab));
 
 const FIREWALLS: &[Case] = &[
     ("healthy", |lab| {
-        for node in [0, 1] {
-            lab.on(node, "ip link set client gso_max_segs 1");
-        }
-        lab.filter("meta l4proto { tcp, udp } ct original proto-dst 3100 counter");
-        let started = Instant::now();
         let report = lab.call(LISTENER);
-        let elapsed = started.elapsed();
         assert!(report.verdict == Well && report.pairs[0].both_directions);
         assert_eq!(lab.listeners_report(), report);
-        let rules = String::from_utf8(Command::new("nft").args(["list", "ruleset"]).output().unwrap().stdout).unwrap();
-        let count =
-            |unit| rules.split_whitespace().skip_while(|word| *word != unit).nth(1).unwrap().parse::<u32>().unwrap();
-        println!("healthy: {elapsed:?}, {} packets, {} bytes", count("packets"), count("bytes"));
-        assert!((20..=50).contains(&count("packets")) && count("bytes") <= 40_000, "{rules}");
         lab.finds(LISTENER, Unreachable, PortClosed, &[LISTENER]);
     }),
     ("dropped UDP", |lab| {
@@ -126,6 +115,11 @@ const PROXIES: &[Case] = &[
         let signed = lab.authority.sign("leaf", "hotel.example", |_| {});
         lab.nginx(&signed, "return 302 http://hotel.example/;").finds(URL, Unreachable, CaptivePortal, &[CALLER]);
     }),
+    ("black hole before nginx", |lab| {
+        nginx(lab, &[PASS, UPGRADE]).rule("filter", "input", "iif wire0 meta length > 1000 drop");
+        lab.on(0, "ip link set client gso_max_segs 1");
+        lab.finds(URL, Unreachable, MtuBlackHole, &[]);
+    }),
     ("stripped upgrade", |lab| _ = nginx(lab, &[PASS]).finds(URL, Unreachable, ProxyStripsUpgrade, &[GATEWAY])),
     ("idle cut", |lab| {
         nginx(lab, &[PASS, UPGRADE, "proxy_read_timeout 3s;"]).finds(
@@ -159,6 +153,18 @@ const PROXIES: &[Case] = &[
     }),
 ];
 
+/// Takes the lowest of five samples, since a busy CPU is a symptom that prompts more probes.
+#[test]
+fn a_healthy_check_is_cheap() {
+    run_all(
+        "nft",
+        &[("traffic", |_| {
+            let [packets, bytes] = (0..5).map(|_| callers_traffic(&Lab::new())).min().unwrap();
+            assert!((16..=50).contains(&packets) && bytes <= 40_000, "{packets} packets, {bytes} bytes");
+        })],
+    );
+}
+
 #[test]
 fn firewalls_are_diagnosed() {
     run_all("nft", FIREWALLS);
@@ -171,8 +177,11 @@ fn proxies_are_diagnosed() {
 
 /// In parallel, since the cases mostly wait for timeouts.
 fn run_all(program: &str, cases: &[Case]) {
-    let installed = Command::new(program).arg("-v").output().map_err(|error| error.to_string());
-    if let Err(why) = installed.and_then(|_| Net::new(0)) {
+    let installed = ["nft", program]
+        .iter()
+        .try_for_each(|name| Command::new(name).arg("-v").output().map(drop))
+        .map_err(|error| error.to_string());
+    if let Err(why) = installed.and_then(|()| Net::new(0)) {
         return support::say(&format!("SKIPPED netcheck with {program} in network namespaces: {why}"));
     }
     thread::scope(|scope| {
@@ -180,6 +189,19 @@ fn run_all(program: &str, cases: &[Case]) {
             thread::Builder::new().name((*name).to_owned()).spawn_scoped(scope, || case(&mut Lab::new())).unwrap();
         }
     });
+}
+
+fn callers_traffic(lab: &Lab) -> [u32; 2] {
+    for node in [0, 1] {
+        lab.on(node, "ip link set client gso_max_segs 1");
+        lab.filter(&format!("iif wire{node} meta l4proto {{ tcp, udp }} ct original proto-dst 3100 counter"));
+    }
+    let started = Instant::now();
+    assert_eq!(lab.call(LISTENER).verdict, Well);
+    let (elapsed, rules) = (started.elapsed(), run("nft list ruleset"));
+    println!("took {elapsed:?}\n{rules}");
+    ["packets", "bytes"]
+        .map(|unit| rules.split_whitespace().skip_while(|word| *word != unit).nth(1).unwrap().parse().unwrap())
 }
 
 fn masquerade(lab: &Lab) -> &Lab {

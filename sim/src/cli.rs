@@ -7,6 +7,8 @@ mod explain;
 mod failure;
 mod list;
 mod matrix;
+#[cfg(feature = "l2")]
+mod netcheck;
 mod output;
 mod plan;
 mod progress;
@@ -159,6 +161,10 @@ enum Command {
     /// Plant each known bug and count the seeds until it is found
     #[command(after_help = matrix::EXAMPLES)]
     Matrix(matrix::MatrixArgs),
+    /// Compare netcheck's diagnoses with injected faults
+    #[cfg(feature = "l2")]
+    #[command(after_help = netcheck::EXAMPLES)]
+    Netcheck(netcheck::NetcheckArgs),
     /// Print a completion script for a shell
     #[command(after_help = COMPLETIONS_EXAMPLES)]
     Completions {
@@ -209,6 +215,8 @@ fn perform(command: Command) -> Result<Exit, CliError> {
         Command::Scenario(args) => scenario::perform(&args),
         Command::Trace(args) => trace::perform(&args),
         Command::Matrix(args) => matrix::perform(&args),
+        #[cfg(feature = "l2")]
+        Command::Netcheck(args) => netcheck::perform(&args),
         Command::Completions { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Cli::command(), "knot-sim", &mut script);

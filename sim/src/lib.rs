@@ -29,6 +29,8 @@ mod ledger;
 pub mod level;
 pub mod library;
 pub mod matrix;
+#[cfg(feature = "l2")]
+mod netcheck;
 mod network;
 mod node;
 pub mod parts;

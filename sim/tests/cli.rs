@@ -322,3 +322,11 @@ fn unsupported_features_are_named() {
     let stderr = usage_error(&["run", "--seeds", "0..2", "--level", "2", "--require-marks"]);
     assert!(stderr.contains("--require-marks") && stderr.contains("remove --level"), "{stderr}");
 }
+
+#[cfg(feature = "l2")]
+#[test]
+fn netcheck_names_the_injected_faults_reproducibly() {
+    let table = printed(&["netcheck", "--runs", "190"], 0);
+    assert!(table.contains("one_way 10") && table.contains(" 0 falsely well"), "{table}");
+    assert_eq!(printed(&["netcheck", "--runs", "190"], 0), table);
+}

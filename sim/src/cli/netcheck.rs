@@ -1,0 +1,42 @@
+//! `knot-sim netcheck`.
+
+use clap::Args;
+use comfy_table::Cell;
+
+use super::arguments::{jobs, jobs_by_number};
+use super::output::{number, print, table, text_of};
+use super::{CliError, Exit};
+use crate::netcheck::{Tally, campaign};
+
+const RIGHT_PERCENT_MIN: u64 = 95;
+
+pub(super) const EXAMPLES: &str = "EXAMPLES:
+  knot-sim netcheck --runs 10000";
+
+#[derive(Debug, Args)]
+pub(super) struct NetcheckArgs {
+    /// Number of seeds, from 0
+    #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..))]
+    runs: u64,
+    /// Probe without --thorough
+    #[arg(long)]
+    quick: bool,
+    /// Parallel runs (default: number of CPUs)
+    #[arg(long, value_name = "J", value_parser = jobs_by_number)]
+    jobs: Option<usize>,
+}
+
+pub(super) fn perform(args: &NetcheckArgs) -> Result<Exit, CliError> {
+    let tallies = campaign(0..args.runs, !args.quick, jobs(args.jobs));
+    let mut rows = table(&["FAULT", "RUNS", "RIGHT", "FIRST CAUSE NAMED"]);
+    for (fault, tally) in &tallies {
+        let causes: Vec<_> = tally.first_causes.iter().map(|(cause, count)| format!("{cause} {count}")).collect();
+        rows.add_row([Cell::new(fault), number(tally.runs), number(tally.right), Cell::new(causes.join(", "))]);
+    }
+    let total = |count: fn(&Tally) -> u64| tallies.values().map(count).sum::<u64>();
+    let (right, false_well) = (total(|tally| tally.right), total(|tally| tally.false_well));
+    let wrong_side = total(|tally| tally.wrong_side);
+    print(text_of(rows))?;
+    print(format!("\n{right} of {} right, {false_well} falsely well, {wrong_side} on the wrong side", args.runs))?;
+    Ok(Exit::held(right * 100 >= args.runs * RIGHT_PERCENT_MIN && false_well == 0 && wrong_side == 0))
+}

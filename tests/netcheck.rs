@@ -6,7 +6,7 @@
 #[path = "netcheck/firewalls.rs"]
 mod firewalls;
 
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -14,7 +14,6 @@ use std::time::Duration;
 use knot_engine::NodeId;
 use knot_engine::seal::ClusterKey;
 use knot_netcheck::{Cause, Identity, Key, Path, Prober, Report, Target, Verdict};
-use knot_server::accounts::Permission;
 use serde_json::{Value, json};
 use support::authority::Authority;
 use support::between::Between;
@@ -24,11 +23,12 @@ use support::{Client, Cluster, Reply, Server, Setup, free_port, say, wait_for};
 const ROUTE: &str = "/api/cluster/netcheck";
 const OTHER_KEY: &str = "NDJuIFxrRbWLp6tKhVzyqNs5H5fCK1Cl";
 const PASSWORD: &str = "correct horse battery";
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
+const VIEW_CLUSTER_INFO: u8 = 12;
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(40);
 
 fn knot(server: &Server, arguments: &[&str]) -> Command {
     let mut command = Command::new(support::knot());
-    command.args(arguments).arg("--config").arg(server.config());
+    command.args(arguments).arg("--config").arg(server.config()).envs(server.setup.variables.clone());
     command
 }
 
@@ -216,9 +216,8 @@ fn viewers_see_the_page_but_check_only_the_cluster() {
     setups[1].name = "<i>n1".to_owned();
     let servers = cluster::start(setups);
     let admin = servers[0].client();
-    let role = post(&admin, "/api/roles", &json!({"name": "Viewer", "permissions": [Permission::ClusterInfo as u8]}))
-        .expect(201)
-        .json();
+    let role =
+        post(&admin, "/api/roles", &json!({"name": "Viewer", "permissions": [VIEW_CLUSTER_INFO]})).expect(201).json();
     let viewer = log_in(&servers[0], &role["role_id"]);
     post(&viewer, ROUTE, &json!({"target": "<i>n1"})).expect(200);
     post(&viewer, ROUTE, &json!({"target": format!("127.0.0.1:{}", free_port())})).expect(403);
@@ -235,4 +234,53 @@ fn viewers_see_the_page_but_check_only_the_cluster() {
     });
     assert!(matrix.contains("n1</th>") && !matrix.contains("<i>"), "{matrix}");
     assert!(page("/cluster-info/network?by=zone").contains(">gb</th>"));
+}
+
+/// Redirects a few requests to a login page.
+fn captive_portal() -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().take(8).flatten() {
+            BufReader::new(&stream).lines().map_while(Result::ok).find(String::is_empty);
+            let _ = stream.write_all(b"HTTP/1.1 302 Found\r\nlocation: http://127.0.0.3/login\r\n\r\n");
+        }
+    });
+    url
+}
+
+#[test]
+fn a_leaf_checks_proxy_portal_certificate_and_token() {
+    let origin = Server::start(Setup::new("origin", "au"));
+    post(&origin.client(), ROUTE, &json!({})).expect(409);
+    let ann = log_in(&origin, &json!("0".repeat(32)));
+    let [token, unfit] = ["leaf", "read"].map(|scope| {
+        post(&ann, "/api/tokens", &json!({"name": scope, "scopes": [scope]})).expect(201).json()["token"].clone()
+    });
+    let dir = tempfile::tempdir().unwrap();
+    let authority = Authority::new(dir.path(), "authority");
+    let gate = Between::ending_tls(&authority.sign("gate", "127.0.0.1", |_| {}), "", origin.address());
+    let (url, trust) =
+        (format!("https://{}", gate.address), format!("[server.origin.tls]\nca_file = {:?}\n", authority.file));
+    let leaf = |url: &str, token: &Value, trust: &str| {
+        let extra = format!("[server.origin]\nserver = {url:?}\ntoken = {token}\n{trust}");
+        Server::prepare(Setup { extra, ..Setup::new("laptop", "home") })
+    };
+    let mut proxied = leaf(&url, &token, &trust);
+    proxied
+        .setup
+        .variables
+        .extend([("HTTPS_PROXY", format!("http://127.0.0.1:{}", free_port())), ("NO_PROXY", String::new())]);
+    for (broken, cause) in [
+        (proxied, Cause::ProxyUnreachable),
+        (leaf(&captive_portal(), &token, ""), Cause::CaptivePortal),
+        (leaf(&url, &token, ""), Cause::TlsUnknownAuthority),
+        (leaf(&url, &unfit, &trust), Cause::TokenRejected),
+    ] {
+        expect(&broken, &[], Verdict::Unreachable, &[(cause, "laptop")]);
+    }
+    let mut good = leaf(&url, &token, &trust);
+    expect(&good, &[], Verdict::Well, &[]);
+    good.restart();
+    assert_eq!(expect(&good, &[], Verdict::Well, &[]).pairs[0].path, Some(Path::Wss));
 }

@@ -5,6 +5,7 @@ pub mod cli;
 pub mod config;
 pub mod genkey;
 pub mod logging;
+mod origin_check;
 pub mod run;
 pub mod simulated;
 pub mod start;

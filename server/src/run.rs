@@ -27,6 +27,7 @@ use tokio::task::{JoinHandle, JoinSet};
 
 use crate::backups::ScheduledBackup;
 use crate::config::{self, ClusterConfig, Config, Endpoint, HostPort, OriginConfig};
+use crate::origin_check;
 use crate::simulated::Simulated;
 
 /// A server's environment.
@@ -167,6 +168,9 @@ async fn run_server(
         node.become_leaf();
     }
     let (handle, arrivals) = (node.handle(), node.arrivals());
+    if let Some(check) = origin_check::of(&config, &platform.dialer).filter(|_| platform.simulated.is_none()) {
+        handle.netcheck().set_origin(check);
+    }
     let (stopping, stopped) = watch::channel(false);
     let accounts = accounts(&config, &platform, &handle)?;
     tasks.spawn(accounts.clone().follow());

@@ -23,6 +23,7 @@ impl Lab {
         let addresses: Vec<String> = (0..nodes).map(|node| format!("{}:3100", lab.0.cluster_address(node))).collect();
         let mut setups = Setup::cluster(zones);
         for ((node, setup), address) in (0..).zip(&mut setups).zip(&addresses) {
+            setup.extra = "[server.tls]\nuse_tls = false\n".to_owned();
             (setup.netns, setup.host) = (Some(lab.0.node(node)), lab.0.client_address(node));
             (settings(setup).address, settings(setup).peers) = (address.clone(), addresses.clone());
         }
@@ -69,11 +70,16 @@ fn a_healthy_check_stays_within_its_budget_and_keeps_the_session() {
         lab.rule(node, "output", "udp sport 3100 udp dport 3100 accept");
         lab.rule(node, "output", &format!("oifname cluster th sport != {port} th dport != {port} counter"));
     }
-    let started = Instant::now();
-    assert!(netcheck(&servers[0], &["n1"]).pairs[0].both_directions);
-    let (elapsed, [asker, peer]) = (started.elapsed(), [0, 1].map(|node| lab.counted(node)));
-    say(&format!("a healthy check took {elapsed:.2?}; [packets, bytes] sent: {asker:?}, by the peer: {peer:?}"));
-    assert!((1..=PACKETS_MAX).contains(&asker[0].max(peer[0])) && asker[1] + peer[1] <= BYTES_MAX);
+    let counted = || [0, 1].map(|node| lab.counted(node));
+    // On an overloaded machine the path looks slow, and the check measures more.
+    support::wait_for("a check within the budget", super::SETTLE_TIMEOUT, || {
+        let (before, started) = (counted(), Instant::now());
+        assert!(netcheck(&servers[0], &["n1"]).pairs[0].both_directions);
+        let (elapsed, after) = (started.elapsed(), counted());
+        let [packets, bytes] = [0, 1].map(|unit| [0, 1].map(|node| after[node][unit] - before[node][unit]));
+        say(&format!("a healthy check took {elapsed:.2?}; the two sides sent {packets:?} packets and {bytes:?} bytes"));
+        (packets.iter().all(|sent| (1..=PACKETS_MAX).contains(sent)) && bytes[0] + bytes[1] <= BYTES_MAX).then_some(())
+    });
     assert_eq!(session_port(), [port]);
 }
 

@@ -8,12 +8,14 @@ use knot_netcheck::{Cause, Certificate, Diagnosis, Finding, Party, Report, Verdi
 use knot_node::net::{Network, OsNetwork};
 use knot_node::netcheck::{CheckError, Depth, Preflight, Selection};
 use knot_node::tls;
+use knot_node::websocket::Dialer;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
 use super::record::ServerRecord;
 use super::{dialer, seed, url_host, wall};
 use crate::config::{ClusterConfig, Config, Endpoint, HostPort, Loaded, TlsConfig};
+use crate::origin_check;
 use crate::run::{advertise, bind_cluster, listen};
 
 /// With `holds_ports`, peers probe back to the cluster port.
@@ -42,6 +44,10 @@ pub(crate) async fn check(
         }
     } else if *selection != Selection::Peers {
         return Err(CheckError::NoCluster);
+    } else if let Some(check) = checked_dialer(&config, &mut own).and_then(|dialer| origin_check::of(&config, &dialer))
+    {
+        drop(http);
+        pairs.push(check().await);
     }
     pairs.insert(0, own);
     Ok(Report::new(pairs))
@@ -66,8 +72,6 @@ async fn prepare(
             add(own, Cause::NameUnresolved, format!("`advertise_addr` {}: {error}", url.host), Verdict::Degraded);
         }
     }
-    let dialer =
-        dialer(config).map_err(|error| add(own, Cause::Misconfigured, error.to_string(), Verdict::Unreachable));
     Some(Preflight {
         node: node.unwrap_or_else(|| NodeId::of_public(&seed().unwrap_or_default())),
         party,
@@ -75,9 +79,13 @@ async fn prepare(
         keys: cluster.keys.clone(),
         advertised: advertise(cluster, bound),
         peers: cluster.peers.iter().map(Address::from).collect(),
-        dialer: dialer.ok()?,
+        dialer: checked_dialer(config, own)?,
         sockets,
     })
+}
+
+fn checked_dialer(config: &Config, own: &mut Diagnosis) -> Option<Dialer> {
+    dialer(config).map_err(|error| add(own, Cause::Misconfigured, error.to_string(), Verdict::Unreachable)).ok()
 }
 
 fn cannot_bind(own: &mut Diagnosis, key: &str, address: &HostPort, error: &io::Error) {

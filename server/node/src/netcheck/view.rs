@@ -1,4 +1,4 @@
-//! A snapshot of the membership, and what it adds to a diagnosis.
+//! A membership snapshot, used to cross-check diagnoses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

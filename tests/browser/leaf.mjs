@@ -79,6 +79,7 @@ await office.locator("#document").getByText("Oslo").waitFor();
 
 console.log("step refused");
 await api(CLUSTER, "PUT", `/api/roles/${role_id}`, { permissions: [USE_SPACES, READ, USE_TOKENS] });
+await until("the leaf knows", async () => !(await json(LEAF, "GET", `/api/roles/${role_id}`)).permissions.includes(EDIT));
 await api(LEAF, "PUT", TRIP, { to: "<b>Paris</b>" });
 await laptop.getByText("The cluster refused 1 change").waitFor();
 await laptop.getByText("<b>Paris</b>").waitFor();

@@ -300,6 +300,39 @@ fn a_cluster_returns_with_its_zones_and_stays_separate() {
 }
 
 #[test]
+fn a_restored_cluster_opens_its_sealed_certificate() {
+    let prepare = |setup| Server::prepare(Setup { tls: Some("use_tls = true\nshared = true".to_owned()), ..setup });
+    let authority = |server: &Server| {
+        wait_for("the shared certificate is installed", TIMEOUT, || {
+            let chain = fs::read_to_string(server.data_dir().join("cert.pem")).ok()?;
+            chain.split("BEGIN CERTIFICATE").nth(2).map(str::to_owned)
+        })
+    };
+    let (shell, mut old) = (Shell::new(), Setup::cluster(&["au", "au"]).into_iter().map(prepare).collect::<Vec<_>>());
+    old.iter_mut().for_each(Server::spawn);
+    let issued = wait_for("a backup holds the certificate", TIMEOUT, || {
+        let issued = authority(&old[0]);
+        let is_saved = issued == authority(&old[1]) && shell.run(&old[0], "backup create b").status.success();
+        is_saved.then_some(issued)
+    });
+    let mut new = prepare(Setup { extra: "name = \"restored\"\n".to_owned(), ..Setup::cluster(&["au"]).remove(0) });
+    shell.ok(&new, "backup restore b --new-cluster");
+    new.spawn();
+    assert_eq!(authority(&new), issued);
+}
+
+#[test]
+fn a_leaf_refuses_backups() {
+    let (origin, client) = standalone();
+    let token = post(&create_admin(&client, "ann"), "/api/tokens", &json!({"name": "laptop"})).expect(201).json();
+    let extra = format!("[server.origin]\nserver = {:?}\ntoken = {}\n", origin.setup.url(), token["token"]);
+    let leaf = Server::start(Setup { extra, ..Setup::new("laptop", "home") });
+    for path in ["/api/backup", "/api/restore"] {
+        post(&leaf.client(), path, &json!({"documents": []})).expect_error(409, "a leaf cannot");
+    }
+}
+
+#[test]
 fn a_state_file_replaces_the_state() {
     let (shell, (from, source), (to, target)) = (Shell::new(), standalone(), standalone());
     let ann = create_admin(&source, "ann");

@@ -56,6 +56,8 @@ pub enum Refusal {
     LeafSignedOut,
     #[error("this server is not a leaf")]
     NotALeaf,
+    #[error("a leaf cannot back up or restore")]
+    NoBackupOnLeaf,
     #[error("this server has no leaves of its own")]
     ServesNoLeaves,
     #[error("the limit of {max} {kind} has been reached")]

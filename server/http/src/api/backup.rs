@@ -23,7 +23,7 @@ use super::cluster::{MANAGE, TAG};
 use super::error::ApiError;
 use super::operation::{Operation, post};
 use super::query::{self, NoQuery};
-use super::state::Shared;
+use super::state::{Api, Shared};
 
 /// Documents per request.
 pub const RESTORES_MAX: usize = 1_000;
@@ -66,7 +66,7 @@ struct RestoreOutcome {
 
 async fn create(State(api): State<Shared>, Extension(by): Extension<Caller>, uri: Uri) -> Result<Response, ApiError> {
     let NoQuery {} = query::parse(&uri)?;
-    ensure_administrator(&by)?;
+    ensure_allowed(&api, &by)?;
     let backup = Backup::begin(&api.accounts).await.map_err(|error| {
         tracing::warn!(%error, "cannot start a backup");
         let is_busy = matches!(error, BackupError::Storage(StorageError::TooManySnapshots));
@@ -94,7 +94,7 @@ async fn restore(
 ) -> Result<axum::Json<RestoreOutcome>, ApiError> {
     let NoQuery {} = query::parse(&uri)?;
     let RestoreRequest { documents } = body::form(&api, &headers, body).await?;
-    ensure_administrator(&by)?;
+    ensure_allowed(&api, &by)?;
     if documents.len() > RESTORES_MAX {
         return Err(Refusal::Unfit(format!("more than {RESTORES_MAX} documents")).into());
     }
@@ -121,7 +121,10 @@ async fn restore(
 }
 
 /// Both routes reach password hashes and roles, so any lesser right could be escalated.
-fn ensure_administrator(by: &Caller) -> Result<(), Refusal> {
+fn ensure_allowed(api: &Api, by: &Caller) -> Result<(), Refusal> {
+    if api.leaf_role.uplink().is_ok() {
+        return Err(Refusal::NoBackupOnLeaf);
+    }
     let missing: Vec<Permission> = Permission::ALL.iter().copied().filter(|needed| !by.may(*needed)).collect();
     if missing.is_empty() { Ok(()) } else { Err(Refusal::AboveYou(missing)) }
 }

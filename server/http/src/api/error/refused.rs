@@ -46,6 +46,7 @@ pub(super) fn describe(error: &Refusal) -> ErrorParts {
         Refusal::ReadOnlyOnLeaf => (StatusCode::CONFLICT, "change them on a cluster server".into()),
         Refusal::NeedsCluster => (StatusCode::SERVICE_UNAVAILABLE, "log in once while it is online; see `knot leaf status`".into()),
         Refusal::LeafSignedOut => (StatusCode::FORBIDDEN, "`knot leaf status` shows the reason and the remedy".into()),
+        Refusal::NoBackupOnLeaf => (StatusCode::CONFLICT, "use a cluster server".into()),
         Refusal::NotALeaf => (StatusCode::CONFLICT, "use a server with [server.origin]; `knot leaf list` shows this cluster's leaves".into()),
         Refusal::ServesNoLeaves => (StatusCode::CONFLICT, "use a cluster server; on a leaf, see `knot leaf status`".into()),
         Refusal::TooMany { .. } => (StatusCode::CONFLICT, "delete some first".into()),

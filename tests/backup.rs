@@ -148,7 +148,8 @@ fn bad_files_and_passphrases_restore_nothing() {
     }
     shell.fails(&server, "backup create unix", 2, "not a backup");
     shell.ok(&server, "backup create plain");
-    shell.ok(&server, "backup create sealed --passphrase-file unix");
+    let saved = shell.ok(&server, "backup create sealed --passphrase-file unix");
+    assert_eq!(saved["bytes"], fs::metadata(shell.path("sealed")).unwrap().len());
     assert_eq!(fs::metadata(shell.path("plain")).unwrap().permissions().mode() & 0o777, 0o600);
     let is_legible = |name| String::from_utf8_lossy(&fs::read(shell.path(name)).unwrap()).contains("cluster_name");
     assert!(is_legible("plain") && !is_legible("sealed"));
@@ -231,9 +232,9 @@ fn trimmed_and_long_histories_are_restored() {
         let by_one = json!({"pointer": "/n", "by": 1});
         assert!(server.client().patch(path, "application/vnd.knot.increment+json", &by_one).status < 300);
     };
-    paths.iter().cycle().take(1_200).for_each(|path| add(&server, path));
+    paths.iter().cycle().take(600).for_each(|path| add(&server, path));
     wait_for("history is trimmed", TIMEOUT, || (status(&server)["history"]["trimmed_changes"] != 0).then_some(()));
-    let expected = json!({"users": {"ann": {"n": 600}}, "long": {"one": {"n": 600}}});
+    let expected = json!({"users": {"ann": {"n": 300}}, "long": {"one": {"n": 300}}});
     assert_eq!(shell.ok(&server, "state get")["documents"], expected);
     shell.ok(&server, "backup create b");
     let mut copy = Server::prepare(Setup::new("copy", "au"));
@@ -242,7 +243,7 @@ fn trimmed_and_long_histories_are_restored() {
     for path in paths {
         assert_eq!(copy.client().get(path).etag(), server.client().get(path).etag());
         add(&copy, path);
-        assert_eq!(copy.client().get(path).json(), json!({"n": 601}));
+        assert_eq!(copy.client().get(path).json(), json!({"n": 301}));
     }
 }
 

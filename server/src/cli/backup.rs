@@ -8,6 +8,7 @@ pub(super) mod state;
 use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
+use indicatif::{DecimalBytes, ProgressBar, ProgressStyle};
 use knot_domain::accounts::Secret;
 use knot_domain::backup::{BackupError, BackupReader};
 use knot_engine::Wall;
@@ -71,7 +72,7 @@ pub(super) fn run(command: BackupCommand) -> Result<(), CliError> {
             while let Some(document) = next_document(&mut backup)? {
                 value_of(&document)?;
             }
-            print(describe("verified", &backup, backup.is_encrypted(), json))?;
+            print(describe("verified", &backup, backup.bytes_read(), backup.is_encrypted(), json))?;
             ensure_undamaged(&backup)
         }
         BackupCommand::Restore(args) => restore::run(args),
@@ -88,14 +89,17 @@ fn create(file: &Path, passphrase: Option<Secret>, client: &ClientArgs) -> Resul
     }
     let (remote, is_encrypted) = (Remote::new(client)?, passphrase.is_some());
     let mut backup = remote.backup()?;
+    let progress = ProgressBar::no_length()
+        .with_style(ProgressStyle::with_template("{decimal_bytes} in {elapsed}").map_err(failure)?);
     write_to(file, |to| {
-        backup.copy(to, encryption(passphrase).map_err(failure)?).map_err(failure)?;
+        backup.copy(&mut progress.wrap_write(to), encryption(passphrase).map_err(failure)?).map_err(failure)?;
         match ensure_undamaged(&backup) {
             Err(error) if replaces => Err(failure(format!("kept the earlier backup, so choose another name: {error}"))),
             Ok(()) | Err(_) => Ok(()),
         }
     })?;
-    let report = describe("saved", &backup, is_encrypted, client.json);
+    let report = describe("saved", &backup, progress.position(), is_encrypted, client.json);
+    progress.finish_and_clear();
     if is_standard(file) {
         eprintln!("{report}");
     } else {
@@ -113,14 +117,14 @@ fn ask_new_passphrase() -> Result<Secret, CliError> {
     Ok(Secret::new(passphrase))
 }
 
-fn describe(verb: &str, backup: &BackupReader<'_>, is_encrypted: bool, as_json: bool) -> String {
+fn describe(verb: &str, backup: &BackupReader<'_>, bytes: u64, is_encrypted: bool, as_json: bool) -> String {
     let (manifest, contents) = (backup.manifest(), backup.contents().cloned().unwrap_or_default());
     let created = rfc3339(Wall(manifest.created_ms));
     if as_json {
         let report = json!({
             "created": created, "server": manifest.server, "zone": manifest.zone, "other_zones": manifest.other_zones,
             "cluster": manifest.cluster, "documents": contents.documents, "deleted": contents.deleted,
-            "damaged": contents.damaged, "bytes": backup.bytes_read(), "encrypted": is_encrypted,
+            "damaged": contents.damaged, "bytes": bytes, "encrypted": is_encrypted,
         });
         return report.to_string();
     }
@@ -129,7 +133,7 @@ fn describe(verb: &str, backup: &BackupReader<'_>, is_encrypted: bool, as_json: 
         contents.documents,
         manifest.server,
         manifest.zone,
-        indicatif::DecimalBytes(backup.bytes_read()),
+        DecimalBytes(bytes),
         if is_encrypted { "encrypted" } else { "not encrypted" }
     );
     if !manifest.other_zones.is_empty() {

@@ -20,7 +20,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 SECONDS = 4
-START_SECONDS = 10
+START_SECONDS = 20
 ETCD_TRANSACTION = 128  # etcd's default limit
 COUCHDB_BATCH = 1000
 TOKEN = os.urandom(16).hex()
@@ -156,7 +156,7 @@ def etcd(binary, documents):
 
 def couchdb(release, documents):
     def launch(folder, port):
-        (folder / "vm.args").write_text("-noinput\n")
+        (folder / "vm.args").write_text("+SDio 16\n+Bd -noinput\n")
         (folder / "local.ini").write_text(
             f"[couchdb]\nsingle_node = true\ndatabase_dir = {folder}\nview_index_dir = {folder}\n"
             f"[chttpd]\nbind_address = 127.0.0.1\nport = {port}\n[admins]\nadmin = {TOKEN}\n"
@@ -177,7 +177,7 @@ def main():
     parser.add_argument("binary", type=Path)
     parser.add_argument("--documents", type=int, default=100_000)
     parser.add_argument("--etcd", default=shutil.which("etcd"), metavar="BINARY")
-    parser.add_argument("--couchdb", type=Path, metavar="RELEASE_FOLDER")
+    parser.add_argument("--couchdb", type=Path, metavar="FOLDER", help="lib/couchdb of the conda-forge package")
     args = parser.parse_args()
     random.seed(1)
     documents = [document(number) for number in range(args.documents)]

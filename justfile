@@ -106,9 +106,10 @@ crates:
     cargo install --locked --debug --force --git "file://$PWD" --rev "$(git rev-parse HEAD)" --root target/installed knot-server
     target/installed/bin/knot --version
 
-# The standalone `netcheck`, statically linked, in target/release
+# The standalone `netcheck`, statically linked, in target/small; fails above 5 MB
 netcheck:
-    cargo rustc --release -p knot-netcheck --bin netcheck -- -C target-feature=+crt-static
+    cargo rustc --profile small -p knot-netcheck --bin netcheck -- -C target-feature=+crt-static
+    test "$(wc -c < target/small/netcheck)" -le 5000000
 
 # Three servers on this machine until Ctrl-C
 demo *args:

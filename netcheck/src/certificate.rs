@@ -41,7 +41,6 @@ impl Certificate {
         })
     }
 
-    /// Checks the dates and the name, and returns the evidence.
     #[must_use]
     pub fn defect(&self, now_unix_s: u64) -> Option<(Cause, String)> {
         if now_unix_s > self.not_after_s {

@@ -121,7 +121,6 @@ impl Diagnosis {
         }
     }
 
-    /// Keeps the worse verdict.
     pub fn add(&mut self, finding: Finding, verdict: Verdict) {
         self.findings.push(finding);
         self.verdict = self.verdict.max(verdict);

@@ -33,7 +33,6 @@ pub struct Usage {
 }
 
 impl Resources {
-    /// Leaves `connections` to the caller.
     #[must_use]
     pub fn of_process() -> Self {
         Self { descriptors: descriptors(), connections: None, tracked_connections: tracked_connections() }

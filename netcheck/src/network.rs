@@ -24,7 +24,6 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Pipe for T {}
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Segments {
     Full,
-    /// Small enough to pass an MTU black hole.
     Small,
 }
 
@@ -154,7 +153,6 @@ mod icmp {
         };
     }
 
-    /// Types and codes are those of RFC 792 and RFC 4443.
     pub(super) fn recorded(socket: &Socket) -> Option<ConnectError> {
         let mut control = nix::cmsg_space!(nix::libc::sock_extended_err, nix::libc::sockaddr_in6);
         let mut data = [];

@@ -26,7 +26,6 @@ pub struct Observation {
     /// If set, `resolve_error` and `attempts` concern this outbound proxy.
     pub proxy: Option<String>,
     pub resolve_error: Option<String>,
-    /// In order, up to the first success.
     pub attempts: Vec<Attempt>,
     pub route: Option<Route>,
     pub web_failure: Option<WebFailure>,
@@ -38,7 +37,6 @@ pub struct Observation {
     pub is_incomplete: bool,
 }
 
-/// A TCP connection attempt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attempt {
     pub address: SocketAddr,
@@ -71,7 +69,6 @@ pub enum ConnectError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Route {
     pub source: IpAddr,
-    /// Includes what the kernel learned from ICMP.
     pub mtu: Option<u32>,
 }
 
@@ -91,9 +88,7 @@ pub enum Greeting {
     Closed,
     Silent,
     Busy,
-    /// The first bytes of another protocol.
     Foreign(String),
-    /// The prober has no key.
     Skipped,
 }
 
@@ -125,7 +120,6 @@ pub struct Udp {
     pub largest_packet_bytes: u16,
 }
 
-/// The result of sending full-size segments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Transfer {
     Passed,
@@ -146,7 +140,6 @@ impl Observation {
         self.welcome().map(|welcome| &welcome.identity)
     }
 
-    /// Whether a stream carried data, regardless of which server answered.
     #[must_use]
     pub fn works(&self) -> bool {
         matches!(self.greeting, Some(Greeting::Welcome(_) | Greeting::Skipped))

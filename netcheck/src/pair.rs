@@ -9,9 +9,7 @@ use crate::observation::Observation;
 pub struct Pair {
     pub from: Party,
     pub to: Party,
-    /// One observation per address.
     pub forward: Vec<Observation>,
-    /// Empty if `to` did not probe back.
     pub backward: Vec<Observation>,
     /// Whether other servers reach `to`.
     pub alive: Option<bool>,
@@ -23,7 +21,6 @@ pub struct Pair {
 pub struct Party {
     pub name: String,
     pub zone: String,
-    /// The id that must answer.
     pub id: Option<String>,
 }
 

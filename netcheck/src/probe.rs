@@ -36,7 +36,6 @@ const ADDRESSES_MAX: usize = 4;
 const UPLOAD_BYTES: u16 = 2_400;
 const DOWNLOAD_BYTES: u16 = 1_500;
 const BANDWIDTH_BYTES: u16 = 32 << 10;
-/// Lets TCP's congestion window grow.
 const BANDWIDTH_ROUNDS: usize = 3;
 
 #[derive(Clone)]
@@ -48,9 +47,7 @@ pub struct Prober {
     /// `None` trusts the system's authorities.
     pub tls: Option<Arc<ClientConfig>>,
     pub use_proxies: bool,
-    /// Measures loss and bandwidth without a symptom.
     pub thorough: bool,
-    /// How long to keep an idle connection open.
     pub hold: Duration,
     pub limits: Limits,
 }
@@ -69,14 +66,12 @@ impl Prober {
         (probe.seen, channel.ok().flatten())
     }
 
-    /// Opens a channel for requests, without measuring.
     pub async fn connect(&self, target: &Target) -> Option<Channel> {
         let mut probe = Probe::new(self, target);
         probe.resolve().await?;
         Box::pin(probe.greet(random(), Segments::Small)).await
     }
 
-    /// Opens a stream for another protocol.
     pub async fn open(&self, target: &Target) -> (Observation, Option<Box<dyn Pipe>>) {
         let mut probe = Probe::new(self, target);
         probe.resolve().await;
@@ -175,7 +170,6 @@ impl<'a> Probe<'a> {
         Some(Echo::new(socket.ok()?, address, key, self.seen.run.to_le_bytes()))
     }
 
-    /// A TLS handshake that needs small segments proves a black hole.
     async fn greet_after_stall(&mut self) -> Option<Channel> {
         let channel = self.greet(random(), Segments::Small).await;
         if self.seen.works() && self.clone().open(Segments::Full).await.is_none() {
@@ -184,7 +178,6 @@ impl<'a> Probe<'a> {
         channel
     }
 
-    /// Tries the addresses in order, as the server does.
     async fn connect(&mut self, segments: Segments) -> Option<(Box<dyn Pipe>, SocketAddr)> {
         self.seen.attempts.clear();
         for &address in &self.addresses {
@@ -231,7 +224,6 @@ impl<'a> Probe<'a> {
         (!admission.evicted).then_some(channel)
     }
 
-    /// Leaves the observation unchanged.
     async fn reconnect(&self, segments: Segments) -> Option<Channel> {
         let mut again = Self { addresses: vec![self.seen.connection()?.address], ..self.clone() };
         Box::pin(again.greet(random(), segments)).await
@@ -306,7 +298,6 @@ impl<'a> Probe<'a> {
         timeout(idle, channel.ended()).await.is_err() && self.exchange(channel, 0, 0).await.is_ok()
     }
 
-    /// Returns the upload rate in bytes per second.
     async fn exchange(&self, channel: &mut Channel, bytes: u16, reply_bytes: u16) -> Result<u64, Transfer> {
         let (started, round_trip) = (Instant::now(), self.round_trip());
         let result = channel.call(&Request::Echo { reply_bytes }, bytes.into(), TRANSFER_TIMEOUT + round_trip).await;

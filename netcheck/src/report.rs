@@ -21,7 +21,6 @@ pub struct Report {
     pub problems: Vec<Problem>,
 }
 
-/// The findings with one cause in one zone.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "NetcheckProblem")]
 pub struct Problem {
@@ -146,7 +145,6 @@ impl fmt::Display for Problem {
     }
 }
 
-/// Keeps a peer's text from controlling the terminal.
 fn printable(text: &str) -> String {
     text.replace(char::is_control, "\u{fffd}")
 }

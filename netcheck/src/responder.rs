@@ -19,7 +19,6 @@ pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 const STREAMS_MAX: usize = 256;
 const REQUESTS_PER_STREAM_MAX: usize = 256;
-/// Remembered to reject replays.
 const RUNS_MAX: usize = 16_384;
 const RUN_INTERVAL: Duration = Duration::from_millis(20);
 const RUN_BURST: u32 = 256;
@@ -61,7 +60,6 @@ pub(crate) struct Run {
 struct Runs {
     by_id: BTreeMap<[u8; 8], Run>,
     order: VecDeque<[u8; 8]>,
-    /// When the rate limit allows a full burst again.
     refilled_at: Instant,
 }
 
@@ -72,7 +70,6 @@ impl Responder {
         Self { service, runs: Arc::new(Mutex::new(runs)), streams: Arc::new(Semaphore::new(STREAMS_MAX)) }
     }
 
-    /// Returns the reply for `from`.
     #[must_use]
     pub fn handle_datagram(&self, bytes: &[u8], from: SocketAddr) -> Option<Vec<u8>> {
         let opened = self.service.keys().into_iter().find_map(|key| Some((Datagram::open(&key, bytes)?, key)));
@@ -81,7 +78,6 @@ impl Responder {
         is_due.then(|| Datagram::Pong { run, number }.seal(&key, bytes.len()))
     }
 
-    /// Drops `permit` once the caller is authenticated.
     pub async fn serve(&self, stream: impl Pipe + 'static, from: SocketAddr, permit: impl Send) {
         let accepted = timeout(HELLO_TIMEOUT, Channel::accept(Box::new(stream), self.service.keys())).await;
         let Ok(Some((mut channel, hello))) = accepted else { return };
@@ -100,7 +96,6 @@ impl Responder {
         }
     }
 
-    /// How many pings of a run arrived.
     #[must_use]
     pub fn heard(&self, run: u64) -> u32 {
         self.runs().by_id.get(&run.to_le_bytes()).map_or(0, Run::pings)

@@ -36,7 +36,7 @@ EXIT CODES:
 /// Test the ports that knot needs between two machines
 #[derive(Parser)]
 #[command(name = "netcheck", version, after_help = EXAMPLES, arg_required_else_help = true)]
-#[command(args_conflicts_with_subcommands = true)]
+#[command(subcommand_negates_reqs = true)]
 struct Cli {
     #[command(subcommand)]
     command: Option<Command>,

@@ -9,7 +9,6 @@ const TEXT_BYTES_MAX: usize = 512;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {
-    /// Without brackets.
     pub host: String,
     pub port: u16,
     /// `None` for TCP and UDP.
@@ -69,7 +68,6 @@ impl Target {
         if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
     }
 
-    /// Omits a URL's default port.
     pub(crate) fn authority(&self) -> String {
         let default = self.web.as_ref().map_or("", |web| if web.tls { ":443" } else { ":80" });
         let full = self.host_and_port();

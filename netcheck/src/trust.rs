@@ -20,7 +20,6 @@ const SYSTEM_BUNDLES: [&str; 4] = [
     "/etc/ssl/cert.pem",
 ];
 
-/// Trusts the system's authorities, and `listed` as authorities or leaves, like the server's `ca_file`.
 pub(crate) fn verifying(listed: Vec<CertificateDer<'static>>) -> Arc<ClientConfig> {
     let mut bundles =
         std::env::var_os("SSL_CERT_FILE").map(PathBuf::from).into_iter().chain(SYSTEM_BUNDLES.map(PathBuf::from));

@@ -25,7 +25,6 @@ use crate::identity::Identity;
 use crate::network::Pipe;
 use crate::observation::{Greeting, excerpt};
 
-/// The first byte of every stream and datagram.
 pub const MARK: u8 = b'N';
 pub const DATAGRAM_BYTES_MAX: usize = 1_252;
 pub const REQUEST_BYTES_MAX: usize = 4 << 20;
@@ -108,7 +107,6 @@ impl Datagram {
 }
 
 impl Channel {
-    /// Calls the peer's [`Service::answer`](crate::Service::answer).
     pub async fn request(&mut self, request: Vec<u8>, within: Duration) -> io::Result<Vec<u8>> {
         self.call::<Bytes>(&Request::Service(request.into()), 0, within).await.map(Vec::from)
     }
@@ -154,7 +152,6 @@ impl Channel {
         self.read(FRAME_BYTES_MAX).await
     }
 
-    /// Waits until the peer closes the stream or speaks out of turn.
     pub(crate) async fn ended(&mut self) {
         let _ = self.stream.fill_buf().await;
     }

@@ -21,7 +21,6 @@ const HOLD: Duration = Duration::from_secs(60);
 const ROUND_TRIP_LIMIT_MS: u32 = 500;
 const CASES: u64 = 19;
 
-/// The diagnoses of one kind of fault.
 #[derive(Debug, Default)]
 pub(crate) struct Tally {
     pub(crate) runs: u64,
@@ -34,7 +33,6 @@ pub(crate) struct Tally {
 struct Truth {
     name: &'static str,
     fault: Option<FaultKind>,
-    /// `None` if the fault is harmless.
     cause: Option<Cause>,
 }
 
@@ -51,7 +49,6 @@ pub(crate) fn campaign(seeds: Range<u64>, thorough: bool, jobs: usize) -> BTreeM
 }
 
 impl Truth {
-    /// Harmful faults clearly exceed the limits.
     fn of(seed: u64) -> Self {
         let mut draw = Draw::new(seed, "netcheck fault");
         let node = draw.index(2);
@@ -98,7 +95,6 @@ impl Truth {
         }
     }
 
-    /// The node that a one-sided fault must not be attributed to.
     fn innocent(&self) -> Option<usize> {
         match &self.fault {
             Some(FaultKind::Partition { left, one_way: true, .. }) => left.first().copied(),
@@ -171,7 +167,6 @@ fn faulty_network(seed: u64, fault: Option<FaultKind>) -> Arc<Fabric> {
     };
     let fabric = Fabric::new(Links::new(seed, &spec, &["0", "1", "2"].map(|name| NodeSpec::new(name, "zone"))));
     match fault {
-        // These faults affect only open streams.
         Some(fault @ (FaultKind::Reset { .. } | FaultKind::HalfOpen { .. })) => {
             let (fabric, delay) = (fabric.clone(), Duration::from_millis(draw.between(1_000, 55_000)));
             tokio::spawn(async move {

@@ -7,7 +7,6 @@ use crate::cause::{Cause, Finding};
 use crate::observation::Observation;
 use crate::pair::{Limits, Pair, Party};
 
-/// The server's connect timeout.
 const CONNECT_TIMEOUT_US: u32 = 2_000_000;
 const CONGESTED_LOSS_PERCENT: u32 = 20;
 
@@ -15,7 +14,6 @@ pub(super) struct Direction<'a> {
     pub(super) from: &'a Party,
     pub(super) to: &'a Party,
     pub(super) seen: &'a Observation,
-    /// All observations in this direction, including `seen`.
     pub(super) parallel: &'a [Observation],
     pub(super) opposite: &'a [Observation],
     pub(super) alive: Option<bool>,
@@ -61,14 +59,12 @@ impl<'a> Direction<'a> {
         self.seen.round_trip_us() > Some(CONNECT_TIMEOUT_US)
     }
 
-    /// Whether loss or delay explains a timeout.
     pub(super) fn is_congested(&self) -> bool {
         let loss_percent = CONGESTED_LOSS_PERCENT.max(self.limits.loss_percent);
         let mut echoes = self.parallel.iter().chain(self.opposite).filter_map(Observation::echoes);
         echoes.any(|udp| udp.loss_percent() >= loss_percent || udp.round_trip_us > CONNECT_TIMEOUT_US)
     }
 
-    /// Names dropped traffic by its receiver, unless the sender's own firewall refused it.
     pub(super) fn dropped(&self, cause: Cause, receiver: Side, evidence: impl Display) -> Finding {
         let (sender, sent) = match receiver {
             Side::Prober => (Side::Target, self.opposite),

@@ -4,7 +4,6 @@ use super::direction::{Direction, Side};
 use crate::cause::{Cause, Finding};
 use crate::observation::{Attempt, ConnectError, Greeting, Observation, WebFailure};
 
-/// Issuers of common TLS inspection products.
 const INTERCEPTORS: [&str; 6] = ["zscaler", "fortinet", "netskope", "cisco umbrella", "sophos", "mitmproxy"];
 
 pub(super) fn failure(way: &Direction<'_>) -> Option<Finding> {
@@ -17,7 +16,6 @@ pub(super) fn failure(way: &Direction<'_>) -> Option<Finding> {
         ));
     }
     if seen.connection().is_none() && seen.greeting.is_none() {
-        // A missing route for one family says least.
         let attempt = seen.attempts.iter().min_by_key(|attempt| attempt.error == Some(ConnectError::NoRoute))?;
         return connect_failure(way, attempt);
     }
@@ -71,7 +69,6 @@ fn connect_failure(way: &Direction<'_>, attempt: &Attempt) -> Option<Finding> {
     Some(way.finding(cause, side, evidence))
 }
 
-/// Compares the dialed address with the target's own connection in the opposite direction.
 fn wrong_address(way: &Direction<'_>, attempt: &Attempt, evidence: &str) -> Option<Finding> {
     let mut direct = way.opposite.iter().filter(|seen| !seen.is_web);
     let (source, seen_as) = direct.find_map(|seen| Some((seen.route?.source, seen.welcome()?.seen_as)))?;

@@ -25,7 +25,6 @@ pub(super) struct Echo {
     socket: Box<dyn Datagrams>,
     key: Key,
     run: [u8; 8],
-    /// Packet sizes by ping number, including unsent pings.
     planned: Vec<u16>,
     sent: Vec<Ping>,
     answered: usize,
@@ -58,7 +57,6 @@ impl Echo {
         }
     }
 
-    /// Sends more pings only if the first ones show a problem.
     pub(super) async fn finish(mut self, round_trip: Duration, thorough: bool) -> Udp {
         let mut udp = self.settle(round_trip).await;
         if thorough || self.answered < self.sent.len() || udp.jitter_us > micros(REPLY_MARGIN / 4) {

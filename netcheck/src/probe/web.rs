@@ -114,7 +114,6 @@ impl WebProbe<'_> {
         }
         let response = send(stream, request).await.map_err(WebFailure::NotHttp)?;
         let field = |name| response.headers().get(name).map_or(&[][..], HeaderValue::as_bytes);
-        // The API never answers with HTML, but a login page does.
         if !self.web.upgrade && response.status().is_success() && !field(header::CONTENT_TYPE).starts_with(b"text/html")
         {
             return Ok(Box::new(tokio::io::empty()));

@@ -39,7 +39,6 @@ enum Step {
 
 struct Machine {
     prober: Prober,
-    /// `None` on the caller, which takes no requests.
     results: Option<mpsc::Sender<Diagnosis>>,
 }
 
@@ -125,7 +124,6 @@ impl Listener {
         Ok(Self { ports: ports.serve(ip, &responder)?, responder, results })
     }
 
-    /// `None` if the code expired.
     pub(super) async fn result(mut self) -> Option<Diagnosis> {
         tokio::select! {
             diagnosis = self.results.recv() => diagnosis,
@@ -134,7 +132,6 @@ impl Listener {
     }
 }
 
-/// Diagnoses a caller whose pings arrive but whose connections do not.
 async fn without_stream(responder: &Responder) -> Option<Diagnosis> {
     let first_contact = async {
         while responder.known_runs().is_empty() {

@@ -42,7 +42,6 @@ impl Ports {
         vec![target(self.cluster, None), target(self.web, Some(Web::stream(false, "")))]
     }
 
-    /// Serves until the runtime stops. Returns the bound ports.
     pub(super) fn serve(self, ip: Option<IpAddr>, responder: &Responder) -> Result<Self, BindError> {
         let failed = |port| move |source| BindError { port, source };
         let (streams, cluster) = listen(ip, self.cluster).map_err(failed(self.cluster))?;

@@ -13,7 +13,6 @@ use tempfile::TempDir;
 
 pub(crate) const CALLER: &str = "10.77.1.2";
 pub(crate) const LISTENER: &str = "10.77.2.2";
-/// The router's address on the caller's side, where proxies run.
 pub(crate) const GATEWAY: &str = "10.77.1.1";
 
 pub(crate) struct Lab {

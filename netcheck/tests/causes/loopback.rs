@@ -113,7 +113,7 @@ fn targets_are_normalized_or_rejected() {
 #[test]
 fn invalid_usage_exits_with_2() {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let listen = format!("listen --bind 127.0.0.1 --port {}", taken.local_addr().unwrap().port());
+    let listen = format!("--json listen --bind 127.0.0.1 --port {}", taken.local_addr().unwrap().port());
     for (arguments, message) in [
         ("--json", "HOST"),
         ("127.0.0.1", "netcheck listen"),

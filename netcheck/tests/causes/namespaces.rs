@@ -175,7 +175,6 @@ fn proxies_are_diagnosed() {
     run_all("nginx", PROXIES);
 }
 
-/// In parallel, since the cases mostly wait for timeouts.
 fn run_all(program: &str, cases: &[Case]) {
     let installed = ["nft", program]
         .iter()

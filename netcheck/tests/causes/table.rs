@@ -14,10 +14,8 @@ const A: Option<&str> = Some("a");
 const B: Option<&str> = Some("b");
 const FULL: Option<Usage> = Some(Usage { used: 1_000, limit: 1_024 });
 
-/// The cause, the server at fault, and the symptom that a sees when it probes b.
 type Row = (Cause, Option<&'static str>, fn(&mut Observation));
 
-/// Symptoms that end a probe.
 const BLOCKING: &[Row] = &[
     (NameUnresolved, A, |seen| *seen = Observation { resolve_error: Some("unknown".into()), ..Default::default() }),
     (NameLoopback, A, |seen| {
@@ -90,7 +88,6 @@ const BUSY: Row = (NotChecked, B, |seen| greet(seen, Greeting::Busy));
 
 type Context = (Cause, Option<&'static str>, Verdict, fn(&mut Pair));
 
-/// What explains a timeout from a to b.
 const SILENCES: &[Context] = &[
     (NoAnswer, None, Unreachable, |pair| (pair.alive, pair.backward) = (None, Vec::new())),
     (HostDown, B, Unreachable, |pair| (pair.alive, pair.backward) = (Some(false), Vec::new())),
@@ -191,7 +188,6 @@ fn well_needs_proof() {
 #[test]
 fn every_cause_is_tested_and_documented() {
     let manual = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/netcheck.md")).unwrap();
-    // Only callers report `Misconfigured`.
     let tested: Vec<_> =
         rows().map(|row| row.0).chain(SILENCES.iter().map(|row| row.0)).chain([Misconfigured]).collect();
     for cause in Cause::ALL {

@@ -58,9 +58,9 @@ pub(crate) use self::content::leak_in;
 pub use self::convergence::settle_bound;
 pub(crate) use self::convergence::{REST, Replica, Seen, root_gap};
 pub(crate) use self::counters::Tally;
-#[cfg(any(feature = "l2", feature = "l3"))]
-pub(crate) use self::edited::Past;
 pub(crate) use self::edited::Shown;
+#[cfg(any(feature = "l2", feature = "l3"))]
+pub(crate) use self::edited::{Past, etag_of};
 pub use self::fenced::FENCED_WITHIN;
 pub(crate) use self::idle::Sent;
 pub use self::idle::{

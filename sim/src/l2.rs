@@ -10,6 +10,7 @@ mod host;
 mod network;
 mod panics;
 mod play;
+mod watched;
 mod wires;
 
 use std::io;

@@ -67,7 +67,6 @@ impl Level {
         let any = |is_so: fn(&NodeSpec) -> bool| scenario.nodes.iter().any(is_so);
         let knobs = [
             ("bounds", not_simulated && scenario.bounds != Bounds::default()),
-            ("force_leave_after_ms", not_engines && scenario.bounds.force_leave_after_ms.is_some()),
             ("hasty", not_simulated && scenario.hasty),
             ("core", not_simulated && !scenario.core.is_empty()),
             ("clock_offset_s", not_simulated && any(|node| node.clock_offset_s != 0)),
@@ -116,7 +115,6 @@ impl Level {
         scenario.tenants = self == Self::Servers && Draw::new(scenario.seed, "tenants come").chance(300);
         if self != Self::Engines {
             scenario.disk.batches_max = 0;
-            scenario.bounds.force_leave_after_ms = None;
         }
         let missing = self.cannot_play(&scenario);
         scenario.faults.retain(|fault| !missing.contains(&fault.kind.name()));

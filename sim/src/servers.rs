@@ -2,6 +2,7 @@
 
 mod accuracy;
 mod administrators;
+mod archive;
 mod clients;
 mod fencing;
 mod inspector;

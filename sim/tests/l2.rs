@@ -112,14 +112,25 @@ fn cluster_adoption_is_durable() {
 
 #[test]
 fn servers_trim_and_purge_without_losing_or_reviving_anything() {
-    let mut away = scenario(named("trimmed-while-away").expect("it is in the library").text);
-    away.bounds.force_leave_after_ms = None;
+    let away = scenario(named("trimmed-while-away").expect("it is in the library").text);
     let report = run(away.clone(), Planted::default());
     assert_passes("trimmed-while-away", &report);
+    assert!(report.counts.faults > away.faults.len() as u64, "no server was force-left");
     let drops = &report.counts.drops;
     assert!(drops["expired change"] > 100 && drops["expired tombstone"] > 10, "{drops:?}");
     let violations = run(away, Planted { faults: Fault::UnplacedDropped.into(), ..Planted::default() }).violations;
     assert!(violations.iter().any(|violation| violation.invariant == Invariant::AcknowledgedKept), "{violations:#?}");
+}
+
+#[test]
+fn trimmed_documents_equal_their_full_history() {
+    const REWRITTEN: &str = "
+        quiet_at_ms = 5000
+        bounds = { history_ms = 1000, versions = 1 }
+        nodes = [{ name = 'a', zone = 'gb' }, { name = 'b', zone = 'us' }]
+        clients = [{ every_ms = 50, from_ms = 1000, collection = 'jobs', keys = 1, actions = ['put', 'put', 'delete', 'read'] }]
+    ";
+    assert_text_holds_unless("rewritten", REWRITTEN, &[(Fault::DeletedStillShown, Invariant::ReplayEqual)]);
 }
 
 #[test]

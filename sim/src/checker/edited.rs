@@ -339,7 +339,7 @@ fn check_conflict(value: &Value, conflict: &Conflict) -> Result<(), String> {
 }
 
 /// `heads` must be sorted.
-pub(super) fn etag_of(heads: &[ChangeHash]) -> Etag {
+pub(crate) fn etag_of(heads: &[ChangeHash]) -> Etag {
     let mut hasher = blake3::Hasher::new_derive_key(ETAG_CONTEXT);
     hasher.update(&EPOCH.to_le_bytes());
     for head in heads {

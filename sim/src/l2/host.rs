@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use knot_engine::{Instant, NodeKey, Wall, membership};
+use knot_engine::{Instant, NodeKey, Wall, Write, membership};
 use knot_server::config::{Config, Trust};
 use knot_server::simulated::{self, Simulated};
 use knot_server::spaces::Containers;
@@ -18,6 +18,7 @@ use tokio::sync::{oneshot, watch};
 use super::containers::SimContainers;
 use super::disk::{CrashDisk, File};
 use super::network::SimNetwork;
+use super::watched::WatchedStorage;
 use super::wires::Wires;
 use super::{Planted, damages};
 use crate::checker::Invariant;
@@ -265,9 +266,15 @@ impl Host {
         let seed = self.machine.get().randomness.bytes();
         let mut key = Draw::new(self.scenario.seed, &self.key());
         let machine = self.machine.clone();
+        let findings = self.scenario.bounds.history_ms.map(|_| self.findings.clone());
+        let on_commit = move |writes: &[Write]| {
+            if let Some(findings) = &findings {
+                findings.get().archive.get_or_insert_default().on_commit(writes);
+            }
+        };
         Platform {
             network: SimNetwork { process, names: self.names.clone(), wires: self.wires.clone() },
-            storage: Arc::new(storage),
+            storage: Arc::new(WatchedStorage { storage, on_commit }),
             node_key: NodeKey::from_bytes(key.bytes()),
             token: TOKEN.into(),
             tls: None,

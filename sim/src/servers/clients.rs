@@ -11,6 +11,7 @@ use tokio::task::JoinSet;
 
 use super::accuracy;
 use super::administrators::Administrators;
+use super::archive::Archive;
 use super::fencing::{FenceMonitor, Fenced};
 use super::inspector::Inspector;
 use super::operator::Operator;
@@ -49,6 +50,8 @@ pub(crate) struct Findings {
     pub(super) fenced: Vec<Fenced>,
     /// None unless the run has a retention.
     pub(super) expired: Option<Expired>,
+    pub(crate) archive: Option<Archive>,
+    pub(super) force_leaves: u64,
     /// Ends the run early.
     pub(crate) is_over: bool,
 }
@@ -109,12 +112,14 @@ pub(crate) async fn clients<R: Transport>(
     let watcher = FenceMonitor::new(&transport, &scenario, &findings);
     let inspector = Inspector::new(&transport, &scenario, &findings);
     let accuracy = accuracy::watch(transport.clone(), scenario.clone(), findings.clone());
+    let force_leaves = retention::force_leave_overdue(transport.clone(), scenario.clone(), findings.clone());
     tokio::select! {
         biased;
         never = operator.work() => match never {},
         never = watcher.work() => match never {},
         never = inspector.work() => match never {},
         never = accuracy => match never {},
+        never = force_leaves => match never {},
         () = run_workload(transport, scenario, findings, runtimes) => {}
     }
 }

@@ -7,6 +7,7 @@ use knot_engine::{ChangeHash, EditError, Edited, Etag, Instant};
 use serde_json::Value;
 
 use super::Transport;
+use super::archive::Served;
 use super::clients::{Findings, shown};
 use super::report::last_rollback;
 use super::request::{Answer, Request, path};
@@ -31,6 +32,12 @@ pub(super) struct Observation {
     asked: Instant,
     at: Instant,
     seen: Seen,
+}
+
+impl Observation {
+    pub(super) fn served(&self) -> Served<'_> {
+        Served { node: self.node, target: &self.target, at: self.at, seen: &self.seen, has_conflicts: true }
+    }
 }
 
 /// Reads, edits and reads again. Gives up if the first read fails.

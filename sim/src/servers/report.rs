@@ -18,7 +18,7 @@ use crate::watch::{Observed, Observer};
 
 pub(crate) fn report(
     scenario: &Scenario,
-    findings: Findings,
+    mut findings: Findings,
     (ended, elapsed): (Result<(), String>, Duration),
     mut recording: Recording,
 ) -> Report {
@@ -29,8 +29,12 @@ pub(crate) fn report(
     checkers.ledger.loss_allowed = scenario.loss_allowed;
     checkers.trimmed = Trimmed::of(scenario);
     let end = Instant::ZERO + elapsed;
+    if let Some(trimmed) = &mut checkers.trimmed {
+        trimmed.has_outsider |= findings.force_leaves > 0;
+    }
+    super::retention::check_full_histories(scenario, &mut findings, &mut checkers, end);
     let began = |fault: &Fault| fault.begins_at_ms().count() as u64;
-    let faults = scenario.faults.iter().map(began).sum();
+    let faults = scenario.faults.iter().map(began).sum::<u64>() + findings.force_leaves;
     let mut counts = Counts { faults, ..Counts::default() };
     record(scenario, &findings, end, &mut recording);
     let mut reads = Vec::new();

@@ -1,0 +1,37 @@
+//! Shows a server's commits to a checker.
+
+use bytes::Bytes;
+use knot_server::storage::{JournaledStorage, Query, Scan, Storage, StorageError, Table, Write};
+
+pub(super) struct WatchedStorage<F> {
+    pub(super) storage: JournaledStorage,
+    /// Runs before the commit, since a failed commit may still be durable.
+    pub(super) on_commit: F,
+}
+
+impl<F: Fn(&[Write]) + Send + Sync + 'static> Storage for WatchedStorage<F> {
+    fn commit(&self, batches: &[&[Write]]) -> Result<(), StorageError> {
+        batches.iter().for_each(|writes| (self.on_commit)(writes));
+        self.storage.commit(batches)
+    }
+
+    fn scan(&self, query: &Query) -> Result<Scan, StorageError> {
+        self.storage.scan(query)
+    }
+
+    fn close(&self) -> Result<(), StorageError> {
+        self.storage.close()
+    }
+
+    fn size_bytes(&self) -> u64 {
+        self.storage.size_bytes()
+    }
+
+    fn damage(&self) -> Option<StorageError> {
+        self.storage.damage()
+    }
+
+    fn take_damaged(&self) -> Vec<(Table, Bytes)> {
+        self.storage.take_damaged()
+    }
+}

@@ -5,6 +5,8 @@ mod arguments;
 mod diff;
 mod explain;
 mod failure;
+#[cfg(feature = "l2")]
+mod leaves;
 mod list;
 mod matrix;
 #[cfg(feature = "l2")]
@@ -131,6 +133,10 @@ enum Command {
     /// Run many seeds and check every invariant
     #[command(after_help = run::EXAMPLES)]
     Run(run::RunArgs),
+    /// Run a cluster with leaves under many seeds
+    #[cfg(feature = "l2")]
+    #[command(after_help = leaves::EXAMPLES)]
+    Leaves(leaves::LeavesArgs),
     /// Replay one run, optionally with a log, a state dump or an HTML page
     #[command(after_help = replay::EXAMPLES)]
     Replay(replay::ReplayArgs),
@@ -205,6 +211,8 @@ pub fn main() -> ExitCode {
 fn perform(command: Command) -> Result<Exit, CliError> {
     match command {
         Command::Run(args) => run::perform(&args),
+        #[cfg(feature = "l2")]
+        Command::Leaves(args) => leaves::perform(&args),
         Command::Replay(args) => replay::perform(&args),
         Command::Diff(args) => diff::perform(&args),
         Command::Shrink(args) => shrink::perform(&args),

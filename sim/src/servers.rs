@@ -27,6 +27,11 @@ pub(crate) use self::report::{report, report_leak};
 pub(crate) use self::request::{HTTP_PORT, TOKEN};
 pub(crate) use self::runtimes::Runtimes;
 pub(crate) use self::schedule::{Command, Schedule};
+#[cfg(feature = "l2")]
+pub(crate) use self::{
+    request::{Answer, Request, path},
+    retention::rows,
+};
 use crate::scenario::{FaultKind, Scenario};
 
 pub(crate) const CLUSTER_PORT: u16 = 3_100;

@@ -9,7 +9,7 @@ use knot_engine::{Instant, NodeKey, Wall, Write, membership};
 use knot_server::config::{Config, Trust};
 use knot_server::simulated::{self, Simulated};
 use knot_server::spaces::Containers;
-use knot_server::storage::{JournaledStorage, RedbStorage, StorageError, salvage};
+use knot_server::storage::{JournaledStorage, RedbStorage, Storage, StorageError, salvage};
 use knot_server::websocket::Dialer;
 use knot_server::{Platform, RunError, run as serve};
 use redb::StorageBackend;
@@ -17,6 +17,7 @@ use tokio::sync::{oneshot, watch};
 
 use super::containers::SimContainers;
 use super::disk::{CrashDisk, File};
+use super::laptop::Laptop;
 use super::network::SimNetwork;
 use super::watched::WatchedStorage;
 use super::wires::Wires;
@@ -37,6 +38,7 @@ const WALL_ORIGIN_MS: i64 = 1_800_000_000_000;
 pub(super) struct Host {
     pub(super) node: usize,
     pub(super) disk: CrashDisk,
+    pub(super) laptop: Option<Shared<Laptop>>,
     scenario: Arc<Scenario>,
     names: Arc<[String]>,
     wires: Wires,
@@ -78,6 +80,7 @@ impl Host {
         Self {
             node,
             disk: CrashDisk::new(draw("crash disk")),
+            laptop: None,
             scenario: scenario.clone(),
             names: scenario.nodes.iter().map(|node| node.name.clone()).collect(),
             wires: wires.clone(),
@@ -253,6 +256,7 @@ impl Host {
         let name = &self.scenario.nodes[self.node].name;
         let address = self.wires.get().address(self.node).to_string();
         let text = config(&self.scenario, self.node, &address, |seed| self.scenario.nodes[seed].name.clone(), "");
+        let text = self.laptop.as_ref().and_then(|laptop| laptop.get().config.clone()).unwrap_or(text);
         let file = std::path::Path::new("knot.toml");
         let mut config =
             Config::parse(Some((file, &text)), &BTreeMap::new(), name).expect("the configuration is right").config;
@@ -266,15 +270,9 @@ impl Host {
         let seed = self.machine.get().randomness.bytes();
         let mut key = Draw::new(self.scenario.seed, &self.key());
         let machine = self.machine.clone();
-        let findings = self.scenario.bounds.history_ms.map(|_| self.findings.clone());
-        let on_commit = move |writes: &[Write]| {
-            if let Some(findings) = &findings {
-                findings.get().archive.get_or_insert_default().on_commit(writes);
-            }
-        };
         Platform {
             network: SimNetwork { process, names: self.names.clone(), wires: self.wires.clone() },
-            storage: Arc::new(WatchedStorage { storage, on_commit }),
+            storage: self.watched(storage),
             node_key: NodeKey::from_bytes(key.bytes()),
             token: TOKEN.into(),
             tls: None,
@@ -288,6 +286,25 @@ impl Host {
             reload: None,
             simulated: Some(self.simulated()),
         }
+    }
+
+    fn watched(&self, storage: JournaledStorage) -> Arc<dyn Storage> {
+        let findings = self.scenario.bounds.history_ms.map(|_| self.findings.clone());
+        let laptop = self.laptop.clone();
+        let on_commit = move |writes: &[Write]| {
+            if let Some(laptop) = &laptop {
+                for value in writes.iter().flat_map(|write| &write.value) {
+                    laptop.get().committed.extend_from_slice(value);
+                }
+            } else if let Some(findings) = &findings {
+                findings.get().archive.get_or_insert_default().on_commit(writes);
+            }
+        };
+        let storage: Arc<dyn Storage> = Arc::new(WatchedStorage { storage, on_commit });
+        if let Some(laptop) = &self.laptop {
+            laptop.get().storage = Some(Arc::downgrade(&storage));
+        }
+        storage
     }
 
     fn simulated(&self) -> Simulated {

@@ -1,4 +1,4 @@
-//! A server's sockets: [`Wires`] to peers, turmoil's TCP to clients.
+//! A server's sockets: [`Wires`] to peers and leaves, turmoil's TCP to clients.
 
 use std::future::poll_fn;
 use std::io;
@@ -12,6 +12,7 @@ use turmoil::net::{TcpListener, TcpStream};
 
 use super::wires::{End, Wires};
 use crate::network::Process;
+use crate::servers::{CLUSTER_PORT, HTTP_PORT};
 
 #[derive(Clone, Debug)]
 pub(super) struct SimNetwork {
@@ -24,7 +25,7 @@ pub(super) struct SimNetwork {
 pub(super) struct SimDatagrams(SimNetwork);
 
 pub(super) enum SimListener {
-    Http(TcpListener),
+    Http(SimNetwork, TcpListener),
     Cluster(SimNetwork, SocketAddr),
 }
 
@@ -54,6 +55,13 @@ impl std::fmt::Debug for SimStream {
     }
 }
 
+impl SimNetwork {
+    async fn accept(&self, port: u16) -> (SimStream, SocketAddr) {
+        let (end, from) = poll_fn(|context| self.wires.get().poll_accept(self.process, port, context)).await;
+        (SimStream::Cluster(Wire { end, wires: self.wires.clone() }), from)
+    }
+}
+
 impl Network for SimNetwork {
     type Datagrams = SimDatagrams;
     type Listener = SimListener;
@@ -64,7 +72,7 @@ impl Network for SimNetwork {
     }
 
     async fn listen(&self, on: SocketAddr) -> io::Result<SimListener> {
-        TcpListener::bind(on).await.map(SimListener::Http)
+        TcpListener::bind(on).await.map(|listener| SimListener::Http(self.clone(), listener))
     }
 
     async fn listen_for_servers(&self, on: SocketAddr) -> io::Result<SimListener> {
@@ -80,9 +88,9 @@ impl Network for SimNetwork {
     }
 
     async fn resolve(&self, address: &str) -> io::Result<Vec<SocketAddr>> {
-        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+        let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
         let node = self.names.iter().position(|name| name == host).ok_or(io::ErrorKind::NotFound)?;
-        Ok(vec![self.wires.get().address(node)])
+        Ok(vec![SocketAddr::new(self.wires.get().address(node).ip(), port.parse().unwrap_or(CLUSTER_PORT))])
     }
 }
 
@@ -103,21 +111,18 @@ impl Listener for SimListener {
 
     async fn accept(&mut self) -> io::Result<(SimStream, SocketAddr)> {
         match self {
-            Self::Http(listener) => {
-                let (stream, from) = listener.accept().await?;
-                Ok((SimStream::Http(stream), from))
-            }
-            Self::Cluster(network, _) => {
-                let accept = poll_fn(|context| network.wires.get().poll_accept(network.process, context));
-                let (end, from) = accept.await;
-                Ok((SimStream::Cluster(Wire { end, wires: network.wires.clone() }), from))
-            }
+            Self::Http(network, listener) => tokio::select! {
+                biased;
+                leaf = network.accept(HTTP_PORT) => Ok(leaf),
+                client = listener.accept() => client.map(|(stream, from)| (SimStream::Http(stream), from)),
+            },
+            Self::Cluster(network, _) => Ok(network.accept(CLUSTER_PORT).await),
         }
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
         match self {
-            Self::Http(listener) => listener.local_addr(),
+            Self::Http(_, listener) => listener.local_addr(),
             Self::Cluster(_, on) => Ok(*on),
         }
     }

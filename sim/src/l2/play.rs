@@ -6,7 +6,7 @@ use std::time::Duration;
 use knot_engine::Instant;
 use turmoil::Sim;
 
-use super::Host;
+use super::host::Host;
 use super::wires::Wires;
 use crate::scenario::{Ailments, FaultKind, RESTART_AFTER, Scenario};
 use crate::servers::{Command, Schedule};

@@ -23,6 +23,10 @@ impl<F: Fn(&[Write]) + Send + Sync + 'static> Storage for WatchedStorage<F> {
         self.storage.close()
     }
 
+    fn erase_removed(&self) -> Result<(), StorageError> {
+        self.storage.erase_removed()
+    }
+
     fn size_bytes(&self) -> u64 {
         self.storage.size_bytes()
     }

@@ -18,7 +18,7 @@ use crate::draw::Draw;
 use crate::network::{Delivery, Links, Plan, Process, Streams, arrivals};
 use crate::recording::{Fate, Message, Recording};
 use crate::scenario::{FaultKind, Scenario};
-use crate::servers::CLUSTER_PORT;
+use crate::servers::{CLUSTER_PORT, HTTP_PORT};
 use crate::shared::Shared;
 use crate::watch::{self, Kind, Observed, Observer};
 
@@ -27,6 +27,8 @@ const DATAGRAMS_MAX: usize = 1_024;
 const SEND_BUFFER_BYTES: usize = 256 << 10;
 /// Rate of short reads and writes.
 const SHORT_PER_MILLE: u64 = 50;
+/// Longer than any canary.
+const OVERLAP_BYTES: usize = 128;
 
 pub(super) type End = (Process, SessionId);
 
@@ -45,6 +47,8 @@ pub(super) struct Network {
     trace: blake3::Hasher,
     /// The sender and text of the first plaintext leak.
     leak: Option<(usize, &'static str)>,
+    /// The traffic of leaves, by recipient and stream.
+    received: BTreeMap<usize, BTreeMap<End, Vec<u8>>>,
     pub(super) recording: Recording,
 }
 
@@ -56,15 +60,22 @@ struct Host {
     moves: u32,
     streams: u64,
     datagrams: VecDeque<Bytes>,
-    /// The accept queue.
-    arrivals: VecDeque<SessionId>,
     waits_for_datagrams: Option<Waker>,
-    waits_for_arrivals: Option<Waker>,
+    /// By port.
+    listeners: BTreeMap<u16, AcceptQueue>,
+}
+
+#[derive(Debug, Default)]
+struct AcceptQueue {
+    arrivals: VecDeque<SessionId>,
+    waiter: Option<Waker>,
 }
 
 #[derive(Debug)]
 struct Socket {
     peer: usize,
+    /// The port that was dialled.
+    port: u16,
     open: bool,
     arrived: BytesMut,
     /// Bytes in the send buffer.
@@ -75,8 +86,8 @@ struct Socket {
 }
 
 impl Socket {
-    fn new(peer: usize) -> Self {
-        Self { peer, open: false, arrived: BytesMut::new(), queued: 0, ended: None, reader: None, writer: None }
+    fn new(peer: usize, port: u16) -> Self {
+        Self { peer, port, open: false, arrived: BytesMut::new(), queued: 0, ended: None, reader: None, writer: None }
     }
 
     fn wake(&mut self) {
@@ -97,6 +108,7 @@ impl Network {
             short: Draw::new(scenario.seed, "short reads and writes"),
             trace: blake3::Hasher::new(),
             leak: None,
+            received: BTreeMap::new(),
             recording: Recording::default(),
         }
     }
@@ -110,6 +122,16 @@ impl Network {
         self.leak
     }
 
+    /// Overlaps the previous result, so that no canary is split.
+    pub(super) fn take_received(&mut self, node: usize) -> Vec<u8> {
+        let mut all = Vec::new();
+        for stream in self.received.entry(node).or_default().values_mut() {
+            all.extend_from_slice(stream);
+            stream.drain(..stream.len().saturating_sub(OVERLAP_BYTES));
+        }
+        all
+    }
+
     pub(super) fn counts(&self) -> crate::network::Counts {
         self.links.counts
     }
@@ -120,7 +142,7 @@ impl Network {
     }
 
     fn at(&self, address: SocketAddr) -> Option<usize> {
-        (0..self.hosts.len()).find(|node| self.address(*node) == address)
+        (0..self.hosts.len()).find(|node| self.address(*node).ip() == address.ip())
     }
 
     /// Gives a server a new address.
@@ -217,11 +239,11 @@ impl Network {
                 }
             }
             Delivery::Connect(attempt) => {
-                if self.sockets.contains_key(&(attempt.from, attempt.session))
+                if let Some(&Socket { port, .. }) = self.sockets.get(&(attempt.from, attempt.session))
                     && let Some(taker) = Streams::on_connect(&mut self.links, &attempt, now, &mut plan)
                 {
                     let end = (taker, self.next_stream(taker.node));
-                    self.sockets.insert(end, Socket::new(attempt.from.node));
+                    self.sockets.insert(end, Socket::new(attempt.from.node, port));
                     self.streams.open(&mut self.links, (attempt.from, attempt.session), end, now, &mut plan);
                 }
             }
@@ -274,9 +296,9 @@ impl Network {
         socket.open = true;
         socket.wake();
         if side == 1 {
-            let host = &mut self.hosts[end.0.node];
-            host.arrivals.push_back(end.1);
-            host.waits_for_arrivals.take().into_iter().for_each(Waker::wake);
+            let queue = self.hosts[end.0.node].listeners.entry(socket.port).or_default();
+            queue.arrivals.push_back(end.1);
+            queue.waiter.take().into_iter().for_each(Waker::wake);
         }
     }
 
@@ -336,10 +358,15 @@ impl Network {
         }
     }
 
-    pub(super) fn poll_accept(&mut self, process: Process, context: &mut Context<'_>) -> Poll<(End, SocketAddr)> {
-        let host = &mut self.hosts[process.node];
-        let Some(session) = host.arrivals.pop_front() else {
-            host.waits_for_arrivals = Some(context.waker().clone());
+    pub(super) fn poll_accept(
+        &mut self,
+        process: Process,
+        port: u16,
+        context: &mut Context<'_>,
+    ) -> Poll<(End, SocketAddr)> {
+        let queue = self.hosts[process.node].listeners.entry(port).or_default();
+        let Some(session) = queue.arrivals.pop_front() else {
+            queue.waiter = Some(context.waker().clone());
             return Poll::Pending;
         };
         let end = (process, session);
@@ -349,8 +376,8 @@ impl Network {
 
     pub(super) fn connect(&mut self, process: Process, to: SocketAddr) -> End {
         let end = (process, self.next_stream(process.node));
-        let to = self.at(to);
-        self.sockets.insert(end, Socket::new(to.unwrap_or(process.node)));
+        let (port, to) = (to.port(), self.at(to));
+        self.sockets.insert(end, Socket::new(to.unwrap_or(process.node), port));
         let mut plan = Plan::new();
         let now = self.local_now();
         self.streams.connect(&mut self.links, end, to, now, &mut plan);
@@ -399,9 +426,15 @@ impl Network {
         }
         let len = shortened(bytes.len().min(room), &mut self.short);
         socket.queued += len;
-        let to = socket.peer;
+        let (to, port) = (socket.peer, socket.port);
         let taken = Bytes::copy_from_slice(&bytes[..len]);
-        self.tap(end.0.node, &taken);
+        if port == HTTP_PORT {
+            // WebSocket keys and masks do not come from the seed.
+            self.tap(end.0.node, &(len as u64).to_le_bytes());
+            self.received.entry(to).or_default().entry(end).or_default().extend_from_slice(&taken);
+        } else {
+            self.tap(end.0.node, &taken);
+        }
         let mut plan = Plan::new();
         let now = self.local_now();
         if let Some(far) = self.streams.far_end(end.0, end.1) {

@@ -17,15 +17,15 @@ pub(crate) const TOKEN: &str = "a-token-of-more-than-thirty-two-characters";
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug)]
-pub(super) struct Answer {
-    pub(super) status: u16,
-    pub(super) etag: Option<String>,
+pub(crate) struct Answer {
+    pub(crate) status: u16,
+    pub(crate) etag: Option<String>,
     /// A string if the body is not valid JSON.
-    pub(super) body: Value,
+    pub(crate) body: Value,
 }
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Request {
+pub(crate) struct Request {
     method: &'static str,
     path: String,
     headers: String,
@@ -35,26 +35,26 @@ pub(super) struct Request {
 }
 
 impl Request {
-    pub(super) fn get(path: &str) -> Self {
+    pub(crate) fn get(path: &str) -> Self {
         Self { method: "GET", path: path.to_owned(), ..Self::default() }
     }
 
-    pub(super) fn json(method: &'static str, path: &str, body: &Value) -> Self {
+    pub(crate) fn json(method: &'static str, path: &str, body: &Value) -> Self {
         Self { method, path: path.to_owned(), body: body.to_string(), ..Self::default() }
     }
 
-    pub(super) fn by(self, token: &str) -> Self {
+    pub(crate) fn by(self, token: &str) -> Self {
         Self { token: Some(token.to_owned()), ..self }
     }
 
-    pub(super) fn of(operation: &Operation) -> Self {
+    pub(crate) fn of(operation: &Operation) -> Self {
         match workload::request(operation) {
             Some(request) => Self::edit(&operation.target, request),
             None => Self::get(&path(&operation.target)),
         }
     }
 
-    pub(super) fn edit(target: &Target, request: EditRequest) -> Self {
+    pub(crate) fn edit(target: &Target, request: EditRequest) -> Self {
         let mut path = path(target);
         let Precondition { if_match, if_none_match } = &request.precondition;
         let mut headers = [("if-match", if_match), ("if-none-match", if_none_match)]
@@ -79,7 +79,7 @@ impl Request {
     }
 
     /// Sends the request on a new connection.
-    pub(super) async fn ask<R: Transport>(&self, transport: &R, node: usize) -> io::Result<Answer> {
+    pub(crate) async fn ask<R: Transport>(&self, transport: &R, node: usize) -> io::Result<Answer> {
         let answer = tokio::time::timeout(TIMEOUT, self.exchange(transport, node)).await;
         answer.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
     }
@@ -126,7 +126,7 @@ fn dechunk(mut chunks: &str) -> Option<String> {
 }
 
 /// The body of a successful GET.
-pub(super) async fn body<R: Transport>(transport: &R, node: usize, path: &str) -> Option<Value> {
+pub(crate) async fn body<R: Transport>(transport: &R, node: usize, path: &str) -> Option<Value> {
     match Request::get(path).ask(transport, node).await {
         Ok(Answer { status: 200, body, .. }) => Some(body),
         Ok(_) | Err(_) => None,
@@ -140,7 +140,7 @@ fn listed(states: &EtagMatch) -> String {
     }
 }
 
-pub(super) fn path(target: &Target) -> String {
+pub(crate) fn path(target: &Target) -> String {
     let Target { zone, collection, key } = target;
     match zone {
         Some(zone) => format!("/api/zones/{zone}/documents/{collection}/{key}"),

@@ -127,6 +127,6 @@ pub(super) fn check_full_histories(
     archive.check(findings.observations.iter().map(Observation::served).chain(reads), checkers);
 }
 
-fn rows(list: &Value) -> impl Iterator<Item = &Value> {
+pub(crate) fn rows(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }

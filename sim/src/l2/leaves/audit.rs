@@ -41,7 +41,7 @@ pub(super) async fn audit(
     let losses = cluster.findings.get().losses().to_vec();
     let mut account = Account::default();
     for job in purged.iter().filter(|job| present.contains_key(job)) {
-        cluster.violation(Invariant::DeletedStaysDeleted, 0, format!("{} was purged and is back", job.id()));
+        cluster.violation(Invariant::DeletedStaysDeleted, 0, format!("{} was deleted and is back", job.id()));
     }
     for Attempt { id, node, target, deletes, asked, acknowledged } in attempts {
         let Some(at) = *acknowledged else { continue };

@@ -88,7 +88,7 @@ pub(super) async fn set_up(cluster: &Cluster, canaries: &Shared<Canaries>) -> Re
 }
 
 fn config(cluster: &Cluster, leaf: usize, token: &str) -> Option<String> {
-    let jobs = if cluster.has(Sabotage::CollectionIgnored) { "" } else { "'jobs'" };
+    let jobs = if leaf != AWAY && cluster.has(Sabotage::CollectionIgnored) { "" } else { "'jobs'" };
     let config = format!(
         "[server]\nlisten = '0.0.0.0:{HTTP_PORT}'\nurl = 'http://n{leaf}:{HTTP_PORT}'\n\
          [server.tls]\nuse_tls = false\n[server.accounts]\nargon2_memory_kib = 8\n\

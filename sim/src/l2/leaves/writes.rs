@@ -19,7 +19,7 @@ const WRITE_INTERVAL_MS: usize = 250;
 const NOTES: usize = 3;
 /// More than any run keeps.
 const VERSIONS: u32 = 12;
-/// The cluster deletes these jobs while a leaf is away. That leaf edits the first.
+/// The cluster deletes these jobs while a leaf is away. That leaf edits the first, and is the only author of the second.
 const EXPIRING: [&str; 2] = ["edited", "untouched"];
 
 /// A write that may have been applied.
@@ -92,11 +92,12 @@ async fn attempt(cluster: Arc<Cluster>, (id, node): (u32, usize), step: Step, ta
     Some(Attempt { id, node, target, deletes, asked, acknowledged })
 }
 
-/// Checks that the servers trim and purge what the absent leaf has not seen. Returns the purged documents.
+/// Checks that the servers trim and purge what the absent leaf has not seen. Returns the jobs that must stay deleted.
 pub(super) async fn expire(cluster: &Cluster) -> Result<Vec<Target>, String> {
     let (jobs, versions) = (EXPIRING.map(|key| target("jobs", key)), target("notes", "versions"));
-    for target in jobs.iter().chain([&versions]) {
-        cluster.send("PUT", &path(target), json!({ "version": 0 })).await?;
+    cluster.sleep_until_ms(LEAVES_START_MS + 500).await;
+    for (node, target) in [(0, &versions), (0, &jobs[0]), (AWAY, &jobs[1])] {
+        cluster.until(node, &Request::json("PUT", &path(target), &json!({ "version": 0 })), is_success).await?;
     }
     cluster.sleep_until_ms(CALM_MS.start).await;
     for job in &jobs {
@@ -106,7 +107,7 @@ pub(super) async fn expire(cluster: &Cluster) -> Result<Vec<Target>, String> {
         cluster.send("PUT", &path(&versions), json!({ "version": version })).await?;
     }
     if cluster.scenario.bounds.history_ms.is_none() {
-        return Ok(Vec::new());
+        return Ok(jobs[1..].into());
     }
     cluster.sleep_until_ms(CALM_MS.end - 1_000).await;
     for server in SERVERS {
@@ -116,7 +117,7 @@ pub(super) async fn expire(cluster: &Cluster) -> Result<Vec<Target>, String> {
             let detail =
                 format!("while a leaf is away, history starts at {start:?} and a deleted job gives {status:?}");
             cluster.violation(Invariant::HistoryBounded, server, detail);
-            return Ok(Vec::new());
+            return Ok(jobs[1..].into());
         }
     }
     Ok(jobs.into())

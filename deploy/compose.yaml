@@ -9,6 +9,7 @@ x-server: &server
 
 x-environment: &environment
   KNOT_ZONE: main
+  KNOT_TLS_SHARED: "true"
   KNOT_CLUSTER_KEY: ${KNOT_CLUSTER_KEY:?run knot genkey}
   KNOT_CLUSTER_PEERS: knot1:3100,knot2:3100,knot3:3100
 

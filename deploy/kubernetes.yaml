@@ -41,7 +41,8 @@ spec:
               valueFrom:
                 secretKeyRef: {name: knot, key: key}
             - {name: KNOT_ZONE, value: main}
-            - {name: KNOT_URL, value: "https://$(KNOT_NAME).knot-peers:3000"}
+            - {name: KNOT_URL, value: "https://knot:3000"}
+            - {name: KNOT_TLS_SHARED, value: "true"}
             - {name: KNOT_CLUSTER_ADVERTISE_ADDR, value: "$(KNOT_NAME).knot-peers:3100"}
             - {name: KNOT_CLUSTER_PEERS, value: "knot-0.knot-peers:3100,knot-1.knot-peers:3100,knot-2.knot-peers:3100"}
             - {name: KNOT_SHUTDOWN_DELAY, value: 10s}

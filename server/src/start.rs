@@ -361,7 +361,7 @@ fn tls(config: &Config) -> Result<Option<ServerTls>, TlsError> {
     Ok(Some(tls))
 }
 
-fn dialer(config: &Config) -> Result<Dialer, TlsError> {
+pub(crate) fn dialer(config: &Config) -> Result<Dialer, TlsError> {
     let of_origin = config.origin.as_ref().map(|origin| &origin.trust);
     let trust = config.cluster.as_ref().map(|cluster| &cluster.trust).or(of_origin).cloned().unwrap_or_default();
     if trust.skip_verify {

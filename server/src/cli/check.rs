@@ -6,15 +6,15 @@ use knot_node::net::OsNetwork;
 use knot_node::quiet;
 use knot_node::storage::{self, ACCEPT_LOSS_NAME, FolderState, NODE_KEY_FILE};
 use knot_node::tls::{CERT_FILE, KEY_FILE, TlsConfig, WARNED_BEFORE, server_tls};
-use knot_node::websocket::Dialer;
 use serde_json::json;
 
 use super::error::CliError;
 use super::output::{print, print_table, table};
 use super::server::ServerArgs;
+use crate::backups::read_passphrase;
 use crate::config::{Config, Loaded};
 use crate::run::check_addresses;
-use crate::start::{StartError, covers, wall};
+use crate::start::{StartError, covers, dialer, wall};
 
 enum Outcome {
     Passed(String),
@@ -36,13 +36,15 @@ pub(super) async fn run(args: &ServerArgs) -> Result<(), CliError> {
         checks.push(("ports", bound.map_or_else(failed, |()| Outcome::Passed("free".to_owned()))));
     }
     checks.push(("data", folder.map_or_else(failed, |state| describe(&config.data_dir, state))));
+    let passphrase_file = config.backup.as_ref().and_then(|backup| backup.passphrase_file.as_deref());
+    if let Some(Err(error)) = passphrase_file.map(read_passphrase) {
+        checks.push(("backups", Outcome::Failed(error.to_string())));
+    }
     report(&checks, args.json)
 }
 
 fn certificates(config: &Config) -> Result<Outcome, StartError> {
-    if let Some(cluster) = &config.cluster {
-        Dialer::new(&cluster.trust)?;
-    }
+    dialer(config)?;
     let Some(tls) = &config.tls else { return Ok(Outcome::Passed("TLS is off".to_owned())) };
     if *tls == TlsConfig::SelfSigned && ![CERT_FILE, KEY_FILE].iter().all(|name| config.data_dir.join(name).exists()) {
         return Ok(Outcome::Passed("the server will generate a self-signed certificate".to_owned()));
@@ -52,6 +54,9 @@ fn certificates(config: &Config) -> Result<Outcome, StartError> {
     let left = certificate.identity().left(u64::try_from(wall().0 / 1_000).unwrap_or_default());
     let uncovered = config.url.as_ref().filter(|url| covers(&certificate, url) == Some(false));
     Ok(match (left, uncovered) {
+        (Some(left), _) if left.is_zero() && config.shared_certificate && *tls == TlsConfig::SelfSigned => {
+            Outcome::Warning(format!("{file} has expired, and the cluster will replace it"))
+        }
         (Some(left), _) if left.is_zero() => Outcome::Failed(format!("{file} has expired")),
         (Some(left), _) if left < WARNED_BEFORE => {
             Outcome::Warning(format!("{file} expires in {} hours", left.as_secs() / 3_600))

@@ -161,6 +161,8 @@ impl Choices {
             ("server", "shutdown_delay", None, r#""5s""#),
             ("server.tls", "cert_file", None, r#""/etc/knot/cert.pem""#),
             ("server.tls", "key_file", None, r#""/etc/knot/key.pem""#),
+            ("server.tls", "shared", None, "true"),
+            ("server.backup", "dir", None, r#""/var/backups/knot""#),
             ("server.cluster", "key", text(&self.key), r#""""#),
             ("server.cluster", "peers", self.peers.as_deref().map(list), r#"["knot2.internal:3100"]"#),
             ("server.cluster", "advertise_addr", text(&self.advertise_addr), r#""knot1.internal:3100""#),

@@ -43,7 +43,7 @@ pub struct Planted {
 pub fn run(scenario: Scenario, planted: Planted) -> Report {
     let missing = Level::Servers.cannot_play(&scenario);
     assert!(missing.is_empty(), "level 2 does not play {}", missing.join(", "));
-    let simulation = Simulation::new(scenario, |_| planted);
+    let simulation = Simulation::new(scenario, planted);
     let Simulation { scenario, findings, runtimes, .. } = &simulation;
     let clients =
         servers::clients(Turmoil(scenario.clone()), scenario.clone(), findings.clone(), Some(runtimes.clone()));

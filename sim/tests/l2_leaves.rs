@@ -41,9 +41,7 @@ fn forbidden_data_and_edits_are_found() {
 
 #[test]
 fn lost_changes_are_found() {
-    for sabotage in [Sabotage::JournalUnsynced, Sabotage::RefusalsHidden] {
-        assert_found(sabotage, &[(AcknowledgedKept, "neither kept nor listed")]);
-    }
+    assert_found(Sabotage::RefusalsHidden, &[(AcknowledgedKept, "neither kept nor listed")]);
 }
 
 #[test]

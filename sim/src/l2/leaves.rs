@@ -12,14 +12,14 @@ mod writes;
 
 use std::sync::Arc;
 
-use knot_engine::{Fault, Instant};
+use knot_engine::{Fault, Faults, Instant};
 
 use self::cluster::Cluster;
 pub use self::cluster::Sabotage;
+use self::faults::LEAVES;
 pub use self::faults::scenario;
-use self::faults::{AWAY, LEAVES};
+use super::Planted;
 use super::simulation::{Simulation, Turmoil};
-use super::{Defect, Planted};
 use crate::checker::Invariant;
 use crate::level::caught;
 use crate::report::Report;
@@ -33,13 +33,9 @@ pub fn run(seed: u64, sabotage: Option<Sabotage>) -> Report {
 }
 
 fn play(scenario: Scenario, sabotage: Option<Sabotage>) -> Report {
-    let mut simulation = Simulation::new(scenario, |node| match sabotage {
-        Some(Sabotage::JournalUnsynced) if node == AWAY => {
-            Planted { defect: Some(Defect::JournalUnsynced), ..Planted::default() }
-        }
-        Some(Sabotage::PurgeForgotten) => Planted { faults: Fault::PurgeForgotten.into(), ..Planted::default() },
-        _ => Planted::default(),
-    });
+    let faults =
+        if sabotage == Some(Sabotage::PurgeForgotten) { Fault::PurgeForgotten.into() } else { Faults::default() };
+    let mut simulation = Simulation::new(scenario, Planted { faults, defect: None });
     let cluster = Arc::new(Cluster {
         transport: Turmoil(simulation.scenario.clone()),
         scenario: simulation.scenario.clone(),

@@ -31,13 +31,13 @@ pub(super) struct Simulation {
 }
 
 impl Simulation {
-    pub(super) fn new(scenario: Scenario, planted: impl Fn(usize) -> Planted) -> Self {
+    pub(super) fn new(scenario: Scenario, planted: Planted) -> Self {
         let scenario = Arc::new(scenario.expanded());
         let findings = Shared::new(Findings::default());
         let wires = Wires::new(Network::new(&scenario));
         let runtimes = Shared::new(Runtimes::default());
         let hosts: Vec<Host> = (0..scenario.nodes.len())
-            .map(|node| Host::new(node, &scenario, &wires, &findings, &runtimes, planted(node)))
+            .map(|node| Host::new(node, &scenario, &wires, &findings, &runtimes, planted))
             .collect();
         Self { scenario, findings, wires, runtimes, hosts }
     }

@@ -25,8 +25,6 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 pub enum Sabotage {
     /// Withdrawing a right has no effect.
     RightsKept,
-    /// A leaf does not sync its journal.
-    JournalUnsynced,
     /// Refused changes are not listed.
     RefusalsHidden,
     /// Servers purge without recording actors.

@@ -50,7 +50,7 @@ macro_rules! hex_id {
     };
 }
 
-fn words<const BYTES: usize>(id: &[u8; BYTES]) -> impl Iterator<Item = u64> {
+pub(crate) fn words<const BYTES: usize>(id: &[u8; BYTES]) -> impl Iterator<Item = u64> {
     const { assert!(BYTES.is_multiple_of(size_of::<u64>()), "the last bytes would not count") };
     id.as_chunks().0.iter().map(|word| u64::from_be_bytes(*word))
 }

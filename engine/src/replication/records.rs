@@ -1,5 +1,6 @@
 //! The on-disk layout. Every value begins with [`FORMAT`].
 
+use std::cmp::Ordering;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -10,7 +11,7 @@ use super::base::Rank;
 use super::damage::RowCounts;
 use super::retained::StoredRetained;
 use crate::documents::{CHANGE_BYTES_MAX, Cut, DocumentId, Quarantine, Scope};
-use crate::identity::{ChangeHash, ClusterId};
+use crate::identity::{ChangeHash, ClusterId, words};
 use crate::membership::{Record, Status};
 use crate::storage::{Query, Table, Write};
 use crate::time::Wall;
@@ -31,11 +32,25 @@ pub enum Corrupt {
 }
 
 /// `scope tag (8) | name hash (16)`.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct DocKey(pub(crate) [u8; DOC_KEY_BYTES]);
 
 pub(crate) const DOC_KEY_BYTES: usize = 24;
 pub(crate) const SCOPE_TAG_BYTES: usize = 8;
+
+impl Ord for DocKey {
+    /// Byte order, without a call to `memcmp`.
+    #[inline]
+    fn cmp(&self, other: &Self) -> Ordering {
+        words(&self.0).cmp(words(&other.0))
+    }
+}
+
+impl PartialOrd for DocKey {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
 
 impl DocKey {
     pub(crate) fn of(secret: &[u8; 32], id: &DocumentId) -> Self {

@@ -243,6 +243,7 @@ impl Figure {
 /// Runs one window. Memory and disk are medians of one sample a second.
 fn measure(servers: &mut [Server], loads: &[Load], window: Duration) -> Vec<Figure> {
     let began = Instant::now();
+    let cpu_before = cpu_ticks(servers);
     servers[2].kill();
     sleep(OUTAGE);
     servers[2].restart();
@@ -255,6 +256,10 @@ fn measure(servers: &mut [Server], loads: &[Load], window: Duration) -> Vec<Figu
         }
     }
     let mut figures = Vec::new();
+    // The clients' work per request is constant, so this ratio shows growth even where the machine's speed varies.
+    let (serving, loading) = cpu_ticks(servers);
+    let cpu_ratio = (serving - cpu_before.0) / (loading - cpu_before.1);
+    figures.push(Figure::cost("n0+n1 CPU / client CPU".to_owned(), cpu_ratio, 1.15, 0.0));
     for (server, (memory, disk)) in servers.iter().zip(&mut samples) {
         let name = &server.setup.name;
         figures.push(Figure::cost(format!("{name} memory MB"), percentile(memory, 50), 1.15, 5.0));
@@ -292,6 +297,16 @@ fn compare(baseline: &[Figure], last: &[Figure]) -> bool {
 fn percentile(values: &mut [f64], percent: usize) -> f64 {
     values.sort_by(f64::total_cmp);
     values.get(values.len() * percent / 100).copied().unwrap_or(f64::NAN)
+}
+
+/// The processor time of the two servers that are never killed, and of this process.
+fn cpu_ticks(servers: &[Server]) -> (f64, f64) {
+    let of = |process: &str| -> f64 {
+        let stat = fs::read_to_string(format!("/proc/{process}/stat")).unwrap();
+        let user_and_system = stat.rsplit_once(") ").unwrap().1.split(' ').skip(11).take(2);
+        user_and_system.map(|ticks| ticks.parse::<f64>().unwrap()).sum()
+    };
+    (servers[..2].iter().map(|server| of(&server.pid().to_string())).sum(), of("self"))
 }
 
 fn memory_mb(server: &Server) -> f64 {

@@ -52,8 +52,8 @@ pub struct AutomergeDocument {
     id: DocumentId,
     /// Boxed because it is 3.5 kB and documents move by value.
     doc: Option<Box<Automerge>>,
-    /// The first change, while `doc` is `None`.
-    creation: Option<Bytes>,
+    /// The changes so far, while `doc` is `None`: a creation, and possibly its delete.
+    unopened: Vec<Bytes>,
     applied_bytes: usize,
     view: View,
     /// Present if `doc` begins at a cut.
@@ -85,7 +85,7 @@ impl Document for AutomergeDocument {
     }
 
     fn new(id: &DocumentId) -> Self {
-        Self { id: id.clone(), doc: None, creation: None, applied_bytes: 0, view: View::Unknown, shallow: None }
+        Self { id: id.clone(), doc: None, unopened: Vec::new(), applied_bytes: 0, view: View::Unknown, shallow: None }
     }
 
     fn apply(&mut self, changes: &[Bytes]) -> Result<(), Quarantine> {
@@ -130,11 +130,14 @@ impl Document for AutomergeDocument {
             if deleted {
                 return Ok(authored);
             }
+            if let Some(authored) = self.delete_unopened(actor, wall, editor) {
+                return Ok(authored);
+            }
             if editor.is_some() {
                 authored.extend(self.edit_opened(actor, None, deleted, (wall, editor))?);
             }
         }
-        let is_unwritten = self.doc.is_none() && self.creation.is_none();
+        let is_unwritten = self.doc.is_none() && self.unopened.is_empty();
         if is_unwritten && let Target::Value(fields) = target(edit, Map::new)? {
             authored.extend(self.create(actor, &fields, deleted, (wall, editor))?);
         } else {
@@ -187,15 +190,15 @@ impl Document for AutomergeDocument {
         };
         let (doc, shallow) = catch_unwind(load).ok()??;
         let (applied_bytes, doc, shallow) = (kept.len(), Some(doc), Some(shallow));
-        Some(Self { id: id.clone(), doc, creation: None, applied_bytes, view: View::Unknown, shallow })
+        Some(Self { id: id.clone(), doc, unopened: Vec::new(), applied_bytes, view: View::Unknown, shallow })
     }
 }
 
 impl AutomergeDocument {
     /// A panic here leaves `self` unchanged.
     fn open(&mut self) -> &mut Automerge {
-        let doc = self.doc.get_or_insert_with(|| first(&self.id, self.creation.as_ref()));
-        self.creation = None;
+        let doc = self.doc.get_or_insert_with(|| first(&self.id, &self.unopened));
+        self.unopened = Vec::new();
         doc
     }
 
@@ -253,7 +256,7 @@ impl AutomergeDocument {
         (reads_as(&copy, doc) && is_joined_alike).then_some(())?;
         let (doc, shallow) = (Some(Box::new(copy)), Some(Box::new(shallow)));
         let view = self.view.clone();
-        Some((Self { id: self.id.clone(), doc, creation: None, applied_bytes, view, shallow }, kept))
+        Some((Self { id: self.id.clone(), doc, unopened: Vec::new(), applied_bytes, view, shallow }, kept))
     }
 
     fn create(
@@ -268,8 +271,22 @@ impl AutomergeDocument {
         }
         let authored = encode::creation(Self::genesis_hash(&self.id), actor, fields, wall, editor)?;
         self.applied_bytes = authored.chunk.len();
-        self.creation = Some(authored.chunk.clone());
+        self.unopened = vec![authored.chunk.clone()];
         Ok(Some(authored))
+    }
+
+    /// Deletes a document that `actor` has only created, as a work queue does.
+    fn delete_unopened(&mut self, actor: &Actor, wall: Wall, editor: Option<&Editor>) -> Option<Vec<Authored>> {
+        let [creation] = &self.unopened[..] else { return None };
+        let created = chunk::reread(creation).ok().filter(|created| created.actor == *actor)?;
+        let named = editor.map(|editor| encode::empty(&created, wall, &editor.message()));
+        let delete = encode::empty(named.as_ref().map_or(&created, |named| &named.header), wall, DELETE_MESSAGE);
+        let authored: Vec<Authored> = named.into_iter().chain([delete]).collect();
+        for Authored { chunk, .. } in &authored {
+            self.applied_bytes += chunk.len();
+            self.unopened.push(chunk.clone());
+        }
+        Some(authored)
     }
 
     /// Without `edit`, commits an empty change that names the editor.
@@ -351,9 +368,9 @@ fn amend_with_deletes(
     hash
 }
 
-fn first(id: &DocumentId, creation: Option<&Bytes>) -> Box<Automerge> {
+fn first(id: &DocumentId, unopened: &[Bytes]) -> Box<Automerge> {
     let (genesis, _) = genesis(id);
-    let chunks = std::iter::once(&genesis[..]).chain(creation.map(|chunk| &chunk[..]));
+    let chunks = std::iter::once(&genesis[..]).chain(unopened.iter().map(|chunk| &chunk[..]));
     let changes = chunks.map(|chunk| Change::try_from(chunk).expect("the chunk was encoded locally"));
     let mut doc = Box::new(Automerge::new());
     doc.apply_changes(changes).expect("they apply to an empty document");

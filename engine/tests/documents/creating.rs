@@ -1,8 +1,9 @@
-//! The fast path that encodes a document's first change matches Automerge byte for byte.
+//! The fast path that encodes a document's first change and its delete matches Automerge byte for byte.
 
 use automerge::Change;
 use knot_engine::documents::{
-    Actor, Authored, AutomergeDocument, CHANGE_BYTES_MAX, Document, Edit, EditRefused, JSON_DEPTH_MAX, JSON_NODES_MAX,
+    Actor, Authored, AutomergeDocument, CHANGE_BYTES_MAX, Document, Edit, EditRefused, Editor, JSON_DEPTH_MAX,
+    JSON_NODES_MAX,
 };
 use knot_engine::{Boot, NodeId, Wall};
 use knot_testkit::replica::id;
@@ -136,6 +137,22 @@ fn a_created_document_is_the_change_that_automerge_makes() {
         merge || elsewhere.value() == value
     }
     QuickCheck::new().tests(CASES).quickcheck(holds as fn(Creation) -> bool);
+}
+
+#[test]
+fn deleting_a_created_document_gives_the_changes_that_automerge_makes() {
+    fn holds(Creation { value, wall, .. }: Creation, has_editor: bool, is_same_actor: bool) {
+        let editor = Editor::new("ann").filter(|_| has_editor);
+        let deleter = Actor::new(NodeId([1; 16]), &Boot([2; 16]), &id(), (!is_same_actor).into());
+        let run = |mut document: AutomergeDocument| {
+            let created = document.edit(&actor(), &Edit::Put(value.clone()), true, Wall(0));
+            let deleted = document.edit_by(&deleter, &Edit::Delete, false, Wall(wall), editor.as_ref());
+            let recreated = document.edit(&actor(), &Edit::Put(json!({"again": true})), true, Wall(1));
+            (created, deleted, recreated, document.value())
+        };
+        assert_eq!(run(AutomergeDocument::new(&id())), run(opened()));
+    }
+    QuickCheck::new().tests(CASES / 10).quickcheck(holds as fn(Creation, bool, bool));
 }
 
 #[test]

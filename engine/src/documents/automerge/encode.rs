@@ -1,4 +1,4 @@
-//! Encodes a document's first change without an Automerge instance.
+//! Encodes a document's first change, and empty changes, without an Automerge instance.
 //!
 //! Operations follow the JSON breadth first, in key order. A test checks that the bytes equal Automerge 0.12's. Format:
 //! <https://automerge.org/automerge-binary-format-spec/>.
@@ -10,7 +10,7 @@ use serde_json::{Map, Number, Value};
 
 use super::chunk::{
     ACTION, CHECKSUM_BYTES, CHUNK_CHANGE, INSERT, KEY_ACTOR, KEY_COUNTER, KEY_TEXT, MAGIC, OBJECT_ACTOR,
-    OBJECT_COUNTER, PREDECESSOR_COUNT, VALUE, VALUE_META, hash,
+    OBJECT_COUNTER, PREDECESSOR_COUNT, VALUE, VALUE_META, hash, own_header,
 };
 use crate::documents::{
     Actor, Authored, CHANGE_BYTES_MAX, CHANGE_OPS_MAX, ChangeHeader, ChangeKind, EditRefused, Editor,
@@ -55,15 +55,7 @@ pub(super) fn creation(
     let columns = Columns::of(&operations);
 
     let mut body = Vec::with_capacity(PRELUDE_BYTES + columns.data.len());
-    unsigned(&mut body, 1);
-    body.extend(genesis.0);
-    prefixed(&mut body, &actor.0);
-    unsigned(&mut body, SEQ);
-    unsigned(&mut body, START_OP);
-    signed(&mut body, wall.0);
-    prefixed(&mut body, editor.map(Editor::message).unwrap_or_default().as_bytes());
-    let other_actors = 0;
-    body.push(other_actors);
+    prelude(&mut body, genesis, actor, (SEQ, START_OP), wall, &editor.map(Editor::message).unwrap_or_default());
     unsigned(&mut body, columns.lengths.len() as u64);
     for (column, length) in columns.lengths {
         unsigned(&mut body, column);
@@ -91,6 +83,29 @@ pub(super) fn creation(
         refers_to: Vec::new(),
     };
     Ok(Authored { chunk: chunk.into(), header })
+}
+
+/// A change without operations that follows `last`, by the same actor.
+pub(super) fn empty(last: &ChangeHeader, wall: Wall, message: &str) -> Authored {
+    let mut body = Vec::with_capacity(PRELUDE_BYTES);
+    prelude(&mut body, last.hash, &last.actor, (last.seq + 1, last.start_op + last.ops), wall, message);
+    let columns = 0;
+    body.push(columns);
+    let (chunk, hash) = seal(&body);
+    let header = own_header(&chunk, hash).expect("the chunk was just encoded");
+    Authored { chunk: chunk.into(), header }
+}
+
+fn prelude(body: &mut Vec<u8>, dep: ChangeHash, actor: &Actor, (seq, start_op): (u64, u64), wall: Wall, message: &str) {
+    let (deps, other_actors) = (1, 0);
+    body.push(deps);
+    body.extend(dep.0);
+    prefixed(body, &actor.0);
+    unsigned(body, seq);
+    unsigned(body, start_op);
+    signed(body, wall.0);
+    prefixed(body, message.as_bytes());
+    body.push(other_actors);
 }
 
 /// Adds the chunk header.

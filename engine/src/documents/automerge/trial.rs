@@ -16,10 +16,10 @@ use crate::documents::{Quarantine, Trial};
 use crate::identity::ChangeHash;
 
 pub(super) fn run(document: AutomergeDocument, candidates: &[Bytes]) -> Result<Trial<AutomergeDocument>, Quarantine> {
-    let AutomergeDocument { id, doc, creation, applied_bytes, mut shallow, .. } = document;
+    let AutomergeDocument { id, doc, unopened, applied_bytes, mut shallow, .. } = document;
     let doc = match doc {
         Some(doc) => doc,
-        None => catch_unwind(|| first(&id, creation.as_ref())).map_err(|_panic| Quarantine::Panic)?,
+        None => catch_unwind(|| first(&id, &unopened)).map_err(|_panic| Quarantine::Panic)?,
     };
     let is_shallow = shallow.is_some();
     let mut verifier = Verifier { applied_bytes, doc: *doc, is_shallow, refused: BTreeMap::new() };
@@ -55,7 +55,7 @@ pub(super) fn run(document: AutomergeDocument, candidates: &[Bytes]) -> Result<T
     let refused = order.into_iter().filter_map(|hash| refused.remove(&hash).map(|reason| (hash, reason))).collect();
     let doc = Some(Box::new(doc));
     let view = View::Unknown;
-    let mut document = AutomergeDocument { id, doc, creation: None, applied_bytes, view, shallow };
+    let mut document = AutomergeDocument { id, doc, unopened: Vec::new(), applied_bytes, view, shallow };
     document.joined();
     Ok(Trial { document, refused })
 }

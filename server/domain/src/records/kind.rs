@@ -102,7 +102,7 @@ impl OwnedBy {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Topic {
     pub name: &'static str,
-    /// An open page closes when its viewer loses all of these. Not checked on subscribing: events carry no data.
+    /// A viewer needs one of these to get events. An open page closes when its viewer loses all of them.
     pub permissions: &'static [Permission],
     /// Ignore records if their key names another user. Applies only to `Key` and `KeyPrefix`.
     pub is_personal: bool,

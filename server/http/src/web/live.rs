@@ -83,7 +83,8 @@ impl Watched {
         match self {
             Self::Nothing => false,
             Self::Topic(topic) => {
-                registry::kind(collection).is_some_and(|kind| kind.notifies(topic, key, caller.user()))
+                topic.is_open_to(caller.permissions)
+                    && registry::kind(collection).is_some_and(|kind| kind.notifies(topic, key, caller.user()))
             }
             Self::Documents => !collection.starts_with(OWN_COLLECTIONS),
             Self::Collection(scope, name) => {
@@ -329,6 +330,7 @@ mod tests {
         }
         let nobody = Caller { permissions: Permissions::default(), ..ann };
         assert!(!watched("watch=documents&collection=plans").is_about(&change("plans", "trip"), &nobody));
+        assert!(!watched("watch=audit").is_about(&change(AUDIT, "1"), &nobody));
     }
 
     #[test]

@@ -2,6 +2,9 @@
 //!
 //! The run is divided into equal windows, three of them up to the baseline. Each begins with a kill of the third server,
 //! so all windows are comparable. The other two servers run throughout, so that a leak shows.
+//!
+//! Latencies follow the speed of the machine, which can drift by half within a run. So a new cluster runs beside the old
+//! one at the end, until it has the age of the baseline, and their latencies are compared in the same window.
 
 #![expect(clippy::unwrap_used, reason = "in a test a panic is the report")]
 
@@ -69,31 +72,60 @@ fn main() -> ExitCode {
         eprintln!("--baseline must be at least 12s, and --duration at least a third longer");
         return ExitCode::from(2);
     }
-    let mut servers = start(&options);
-    let loads = [
-        Load::start(&servers[..options.writers.into()], "write", options.writes, 4, write),
-        Load::start(&servers, "create+delete", options.keys, 12, create_and_delete),
-        Load::start(&servers, "read", 30, 1, |connection, _| drop(connection.ask("GET", HOT, ""))),
-        Load::start(&servers, "list", 6, 1, |connection, _| {
-            drop(connection.ask("GET", "/api/documents/queue?limit=5", ""))
-        }),
-        Load::start(&servers, "login+logout", 3, 1, log_in_and_out),
-    ];
-    let (mut baseline, mut last) = (Vec::new(), Vec::new());
+    let mut run = Run::start(&options);
+    let (mut baseline, mut last) = (Figures::default(), Figures::default());
     for number in (1..).take_while(|number| window * *number <= options.duration) {
-        last = measure(&mut servers, &loads, window);
-        let figures: Vec<String> = last.iter().map(|figure| format!("{} {:.1}", figure.name, figure.value)).collect();
+        last = measure(&mut run, window);
+        let figures = last.resources.iter().chain(&last.requests);
+        let figures: Vec<String> = figures.map(|figure| format!("{} {:.1}", figure.name, figure.value)).collect();
         println!("{} s: {}", (window * number).as_secs(), figures.join("; "));
         if number == WINDOWS_TO_BASELINE {
             baseline.clone_from(&last);
         }
     }
-    let is_steady = compare(&baseline, &last);
-    loads.iter().for_each(|load| load.progress.is_stopped.store(true, Ordering::Relaxed));
-    loads.into_iter().flat_map(|load| load.workers).for_each(|worker| worker.join().unwrap());
-    check_data(&servers);
+    let mut is_steady = compare(("baseline", &baseline.resources), ("end", &last.resources));
+
+    let mut control = Run::start(&options);
+    let (mut new, mut old) = (Figures::default(), Figures::default());
+    for _ in 0..WINDOWS_TO_BASELINE {
+        std::thread::scope(|scope| {
+            scope.spawn(|| new = measure(&mut control, window));
+            old = measure(&mut run, window);
+        });
+    }
+    is_steady &= compare(("new", &new.requests), ("old", &old.requests));
+    control.finish();
+    run.finish();
     println!("{}", if is_steady { "passed" } else { "FAILED" });
     ExitCode::from(u8::from(!is_steady))
+}
+
+/// A cluster under load.
+struct Run {
+    servers: Vec<Server>,
+    loads: [Load; 5],
+}
+
+impl Run {
+    fn start(options: &Options) -> Self {
+        let servers = start(options);
+        let loads = [
+            Load::start(&servers[..options.writers.into()], "write", options.writes, 4, write),
+            Load::start(&servers, "create+delete", options.keys, 12, create_and_delete),
+            Load::start(&servers, "read", 30, 1, |connection, _| drop(connection.ask("GET", HOT, ""))),
+            Load::start(&servers, "list", 6, 1, |connection, _| {
+                drop(connection.ask("GET", "/api/documents/queue?limit=5", ""))
+            }),
+            Load::start(&servers, "login+logout", 3, 1, log_in_and_out),
+        ];
+        Self { servers, loads }
+    }
+
+    fn finish(self) {
+        self.loads.iter().for_each(|load| load.progress.is_stopped.store(true, Ordering::Relaxed));
+        self.loads.into_iter().flat_map(|load| load.workers).for_each(|worker| worker.join().unwrap());
+        check_data(&self.servers);
+    }
 }
 
 fn start(options: &Options) -> Vec<Server> {
@@ -226,6 +258,12 @@ impl Load {
     }
 }
 
+#[derive(Clone, Default)]
+struct Figures {
+    resources: Vec<Figure>,
+    requests: Vec<Figure>,
+}
+
 /// A measured value, and the range in which a later one counts as the same.
 #[derive(Clone)]
 struct Figure {
@@ -241,7 +279,7 @@ impl Figure {
 }
 
 /// Runs one window. Memory and disk are medians of one sample a second.
-fn measure(servers: &mut [Server], loads: &[Load], window: Duration) -> Vec<Figure> {
+fn measure(Run { servers, loads }: &mut Run, window: Duration) -> Figures {
     let began = Instant::now();
     let cpu_before = cpu_ticks(servers);
     servers[2].kill();
@@ -255,34 +293,34 @@ fn measure(servers: &mut [Server], loads: &[Load], window: Duration) -> Vec<Figu
             disk.push(disk_mb(server));
         }
     }
-    let mut figures = Vec::new();
+    let mut figures = Figures::default();
     // The clients' work per request is constant, so this ratio shows growth even where the machine's speed varies.
     let (serving, loading) = cpu_ticks(servers);
     let cpu_ratio = (serving - cpu_before.0) / (loading - cpu_before.1);
-    figures.push(Figure::cost("n0+n1 CPU / client CPU".to_owned(), cpu_ratio, 1.15, 0.0));
+    figures.resources.push(Figure::cost("n0+n1 CPU / client CPU".to_owned(), cpu_ratio, 1.15, 0.0));
     for (server, (memory, disk)) in servers.iter().zip(&mut samples) {
         let name = &server.setup.name;
-        figures.push(Figure::cost(format!("{name} memory MB"), percentile(memory, 50), 1.15, 5.0));
-        figures.push(Figure::cost(format!("{name} disk MB"), percentile(disk, 50), 1.15, 5.0));
+        figures.resources.push(Figure::cost(format!("{name} memory MB"), percentile(memory, 50), 1.15, 5.0));
+        figures.resources.push(Figure::cost(format!("{name} disk MB"), percentile(disk, 50), 1.15, 5.0));
     }
     for Load { name, per_second, progress, workers } in loads {
         assert!(!workers.iter().any(JoinHandle::is_finished), "a request of `{name}` failed");
         let mut latencies = mem::take(&mut *progress.latencies_ms.lock().unwrap());
         let value = latencies.len() as f64 / began.elapsed().as_secs_f64();
-        figures.push(Figure {
+        figures.requests.push(Figure {
             name: format!("{name}/s (of {per_second})"),
             value,
             allowed: value * 0.85..=f64::INFINITY,
         });
-        figures.push(Figure::cost(format!("{name} p50 ms"), percentile(&mut latencies, 50), 1.5, 1.0));
-        figures.push(Figure::cost(format!("{name} p99 ms"), percentile(&mut latencies, 99), 2.0, 20.0));
+        figures.requests.push(Figure::cost(format!("{name} p50 ms"), percentile(&mut latencies, 50), 1.5, 1.0));
+        figures.requests.push(Figure::cost(format!("{name} p99 ms"), percentile(&mut latencies, 99), 2.0, 20.0));
     }
     figures
 }
 
 /// Prints both sets of figures, and returns whether the last ones are within the allowed ranges.
-fn compare(baseline: &[Figure], last: &[Figure]) -> bool {
-    println!("\n{:<28}{:>10}{:>10}  allowed", "", "baseline", "end");
+fn compare((first, baseline): (&str, &[Figure]), (second, last): (&str, &[Figure])) -> bool {
+    println!("\n{:<28}{first:>10}{second:>10}  allowed", "");
     let mut is_steady = true;
     for (Figure { name, value, allowed }, end) in baseline.iter().zip(last) {
         let is_allowed = allowed.contains(&end.value);

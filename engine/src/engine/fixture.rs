@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use super::context::{Context, context};
-use crate::documents::ModelDocument;
-use crate::documents::{DocumentId, Edit, Scope};
+use crate::documents::{DocumentId, Edit, ModelDocument, Scope};
 use crate::membership::{self, Record};
 use crate::wire::Frame;
 use crate::{

@@ -20,13 +20,12 @@ use super::relay::Broadcast;
 use super::repair::Repair;
 use crate::api::{EditId, Edited, Event};
 use crate::documents::{Document, DocumentId, Scope};
-use crate::drain;
 use crate::faults::{Faults, planted};
 use crate::identity::{NodeId, SessionId};
 use crate::replication::{DurableEdit, Ticket};
-use crate::sometimes;
 use crate::time::Instant;
 use crate::wire::{DocumentChanges, Frame, Root, name_bytes};
+use crate::{drain, sometimes};
 
 /// Per frame; a larger change travels alone.
 const PUSH_BYTES: usize = 256 << 10;

@@ -18,12 +18,11 @@ use super::suspicion::Suspicion;
 use super::table::{Entry, MemberState, Table, bucket, state_hash};
 use super::timers::Timers;
 use super::{MEMBERS_MAX, Member, Record, STARTS_MAX, STARTS_SKIPPED_MAX, Status};
-use crate::drain;
 use crate::faults::Faults;
 use crate::identity::{Address, Boot, Incarnation, NodeId};
 use crate::random::Random;
-use crate::sometimes;
 use crate::time::Instant;
+use crate::{drain, sometimes};
 
 /// Capacity of the action queue. Overflow is dropped and counted; gossip and sync repair the loss.
 pub const ACTIONS_MAX: usize = 4 * MEMBERS_MAX;

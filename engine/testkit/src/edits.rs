@@ -8,8 +8,7 @@ mod patch;
 mod refusals;
 mod values;
 
-use knot_engine::documents::Edit;
-use knot_engine::documents::EditRefused;
+use knot_engine::documents::{Edit, EditRefused};
 use knot_engine::{EditError, Etag, EtagMatch, Precondition};
 use serde_json::{Map, Value, json};
 

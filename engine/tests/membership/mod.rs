@@ -8,8 +8,7 @@ mod world;
 use std::time::Duration;
 
 use knot_engine::membership::{ForceLeaveError, Message, STARTS_SKIPPED_MAX, Standing, Status, Update, Via};
-use knot_engine::{Address, Boot, Incarnation, Instant};
-use knot_engine::{Fault, Faults};
+use knot_engine::{Address, Boot, Fault, Faults, Incarnation, Instant};
 
 use self::world::{Change, World};
 

@@ -21,5 +21,4 @@ pub use self::record::{
 };
 pub use self::values::{Bind, Device, PortMapping, Protocol};
 pub(crate) use self::values::{bind, cpus, device, memory, port_mapping};
-pub use self::variables::names_in;
-pub use self::variables::{Facts, Known, NAMES};
+pub use self::variables::{Facts, Known, NAMES, names_in};

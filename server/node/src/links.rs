@@ -8,8 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use knot_engine::seal::KeyId;
 use knot_engine::{NodeId, SessionId, Wall};
 
-pub use self::addresses::SharedAddress;
-pub use self::addresses::{settled_addresses, shared_addresses};
+pub use self::addresses::{SharedAddress, settled_addresses, shared_addresses};
 
 const TROUBLES_MAX: usize = 64;
 /// A problem expires unless it recurs. Retries are at most minutes apart.

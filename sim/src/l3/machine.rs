@@ -1,11 +1,10 @@
 //! One server process with its folder and namespace.
 
-use std::fs;
-use std::io;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
+use std::{fs, io};
 
 use knot_server::storage::{ACCEPT_LOSS_NAME, ADMIN_TOKEN_FILE, node_key};
 use rustix::process::{Pid, Signal, kill_process};

@@ -1,8 +1,7 @@
 //! Host errors at level 3.
 
-use std::fmt;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fmt, io};
 
 /// The host cannot start or finish a run. This implies nothing about the servers.
 #[derive(Debug, thiserror::Error)]

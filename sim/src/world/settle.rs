@@ -10,7 +10,6 @@ use serde_json::Value;
 
 use super::World;
 use super::unchanged::Asked;
-use crate::application;
 use crate::checker::{
     Clocks, IDLE_AFTER, IDLE_AFTER_LARGE, IDLE_DATAGRAM_BYTES_MIN, IDLE_FOR, IDLE_FOR_LARGE, Invariant, Replica, Seen,
     Sent, TrafficUse, root_gap, settle_bound,
@@ -19,7 +18,7 @@ use crate::ledger::{Outcome, Write};
 use crate::network::{Process, RETRANSMIT};
 use crate::node::{ReadFor, Running};
 use crate::scenario::{FaultKind, Target};
-use crate::workload;
+use crate::{application, workload};
 
 /// Earlier versions are audited for one document in this many.
 const VERSIONS_OF_EVERY: usize = 4;

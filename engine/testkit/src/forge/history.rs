@@ -9,9 +9,8 @@ use knot_engine::documents::{
 use knot_engine::{ChangeHash, NodeId};
 
 use super::{Content, Draft, encode, unbound};
-use crate::Backend;
 use crate::draw::Draw;
-use crate::rules;
+use crate::{Backend, rules};
 
 /// Few, so that one author often writes on two branches.
 const AUTHORS: u8 = 3;

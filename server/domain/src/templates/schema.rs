@@ -4,9 +4,8 @@ use std::ops::Range;
 
 use serde_json::Map;
 
-use super::lookalike;
 use super::tree::{Fault, Node, Value};
-use super::variables;
+use super::{lookalike, variables};
 use crate::nearest::nearest;
 
 /// Errors have the form `message: hint`.

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use knot_engine::documents::{COLLECTION_BYTES_MAX, KEY_BYTES_MAX, ZONE_BYTES_MAX};
 use schemars::generate::SchemaSettings;
 use schemars::{Schema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
 use super::operation::{Needs, Operation};
-use knot_engine::documents::{COLLECTION_BYTES_MAX, KEY_BYTES_MAX, ZONE_BYTES_MAX};
 
 pub(super) fn document(operations: &[impl AsRef<Operation>], version: &str) -> Value {
     let settings =

@@ -2,9 +2,8 @@
 //!
 //! The key sum covers table and key, and the record sum adds the value. A valid key sum identifies a damaged record.
 
-use twox_hash::XxHash3_128;
-
 use knot_engine::storage::Table;
+use twox_hash::XxHash3_128;
 
 const KEY_SUM_BYTES: usize = 4;
 

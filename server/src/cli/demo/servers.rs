@@ -1,11 +1,10 @@
 //! The demo's processes and their folders.
 
-use std::fs;
-use std::io;
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
 use knot_node::storage::{ADMIN_TOKEN_FILE, admin_token, write_private};
 use serde_json::json;

@@ -312,7 +312,7 @@ fn stored_tokens_can_be_revealed() {
     let form = client.request("GET", "/api-tokens/new", &headers, None).expect(200).text();
     assert!(form.contains("autocomplete=\"current-password\""), "{form}");
     let secret = |page: &str| {
-        let (_, rest) = page.split_once("<code id=\"token\">").unwrap_or_else(|| panic!("{page}"));
+        let (_, rest) = page.split_once("<code id=\"token\" data-copy=\"token\">").unwrap_or_else(|| panic!("{page}"));
         rest.split('<').next().unwrap().to_owned()
     };
     let made = post(&client, "/api-tokens", &headers, "name=kept&password=correct+horse").expect(201).text();

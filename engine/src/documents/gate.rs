@@ -299,7 +299,10 @@ impl Log {
             (None, _) => false,
             (Some(_), Ancestors::All) => true,
             (Some(author), ancestors @ Ancestors::Marked(_)) => {
-                (1..).zip(&self.entries).any(|(position, entry)| entry.author == author && ancestors.has(position))
+                // A cut omits the edges between its changes. A change that is concurrent with the cut has passed this
+                // rule on the full log.
+                let is_ancestor = |position: u32| position as usize <= self.kept || ancestors.has(position);
+                (1..).zip(&self.entries).any(|(position, entry)| entry.author == author && is_ancestor(position))
             }
         };
         if header.refers_to.iter().all(knows) { None } else { Some(Quarantine::UnknownActor) }

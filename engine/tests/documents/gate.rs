@@ -53,6 +53,23 @@ fn refused(log: &Log, change: &ChangeHeader, reason: Quarantine) {
 }
 
 #[test]
+fn a_change_concurrent_with_a_cut_may_refer_to_actors_before_it() {
+    let concurrent = ChangeHeader { refers_to: vec![actor(1)], ..change(4, 3, 1, 3, &[2]) };
+    let changes = [
+        change(1, 1, 1, 1, &[0]),
+        change(2, 2, 1, 2, &[1]),
+        change(3, 2, 2, 3, &[2]),
+        concurrent.clone(),
+        change(5, 2, 3, 4, &[3]),
+        change(6, 3, 2, 4, &[3, 4]),
+        change(7, 3, 3, 5, &[6]),
+    ];
+    let cut = log_of(&changes).cut(1).unwrap();
+    assert_eq!(cut.changes(), 3);
+    assert_eq!(judge(&log_of(&changes[..3]).since(&cut), &concurrent), Judgement::Admit);
+}
+
+#[test]
 fn known_and_orphaned_changes_are_recognized() {
     let log = forked();
     assert_eq!(judge(&log, &change(2, 1, 2, 2, &[1])), Judgement::Known);

@@ -13,6 +13,8 @@ const FAVOURED: [Class; 5] =
 const FAVOURED_TIMES: usize = 4;
 /// When the burst of concurrent list edits ends.
 const BURST_ENDS_MS: u64 = 2_000;
+/// How long all servers increment one counter before a late join.
+const COUNTING_MS: u64 = 5_000;
 /// This many operations of the usual workload are drawn each second. Those on documents of a zone are kept.
 const ZONE_DRAWS_PER_SECOND: u64 = 3;
 
@@ -34,7 +36,8 @@ pub(super) fn generate(seed: u64, shape: &Shape) -> Scenario {
     faults.classes.extend(FAVOURED.repeat(FAVOURED_TIMES));
     faults.classes.retain(|class| has_outsiders || !matches!(class, Class::Restore | Class::DiskLost));
     scenario.faults = faults.generate(FAULTS_BEGIN_MS, GAPS_MS);
-    if has_outsiders && draw.chance(500) {
+    let has_joiner = has_outsiders && draw.chance(500);
+    if has_joiner {
         // The last server takes writes before it reaches the cluster.
         let (last, at_ms) = (scenario.nodes.len() - 1, draw.between(end_ms / 4, end_ms * 3 / 4));
         let kind = FaultKind::Partition { left: vec![last], right: (0..last).collect(), one_way: false };
@@ -69,5 +72,16 @@ pub(super) fn generate(seed: u64, shape: &Shape) -> Scenario {
         client("notes", 1, 700, &[Action::Merge, nest, Action::Increment, Action::Read]),
         client("jobs", 6, 350, &[Action::Put, Action::Merge, Action::Delete, Action::Delete, Action::Read]),
     ];
+    if has_joiner {
+        // The joiner adopts a base with concurrent changes.
+        let last = scenario.nodes.len() - 1;
+        let joins_at_ms = scenario.nodes[last].start_at_ms;
+        scenario.clients.push(ClientSpec {
+            nodes: (0..last).collect(),
+            from_ms: joins_at_ms.saturating_sub(COUNTING_MS).max(BEGIN_MS),
+            until_ms: Some(joins_at_ms.max(BURST_ENDS_MS).min(end_ms)),
+            ..client("counters", 1, 60, &[Action::Increment])
+        });
+    }
     scenario
 }

@@ -13,6 +13,8 @@ mod id;
 mod json;
 mod model;
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use serde_json::Value;
 
@@ -292,6 +294,11 @@ pub trait Document: Sized + Send + std::fmt::Debug + 'static {
     fn value(&mut self) -> Value;
 
     fn conflicts(&mut self) -> Vec<Conflict>;
+
+    /// JSON pointers to the fields that are counters.
+    fn counters(&mut self) -> BTreeSet<String> {
+        BTreeSet::new()
+    }
 
     /// Approximate heap bytes, for the cache limit.
     fn weight(&self) -> usize;

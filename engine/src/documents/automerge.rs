@@ -164,6 +164,10 @@ impl Document for AutomergeDocument {
         }
     }
 
+    fn counters(&mut self) -> BTreeSet<String> {
+        counters::within(&*self.open(), &ObjId::Root)
+    }
+
     fn weight(&self) -> usize {
         let joined = if matches!(self.view, View::Joined(_)) { self.applied_bytes } else { 0 };
         let names = self.shallow.as_ref().map_or(0, |shallow| shallow.weight());

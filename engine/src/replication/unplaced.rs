@@ -136,14 +136,16 @@ impl<D: Document> Replica<D> {
         let (Some(open), Some(state)) = (self.open.get_mut(&key), self.retained.scopes.get(&scope)) else { return };
         let Content::Ready(document) = &mut open.content else { return };
         let exists = open.record.as_ref().is_some_and(|record| !record.deleted);
-        let Ok(present) = catch_unwind(AssertUnwindSafe(|| exists.then(|| document.value()))) else { return };
+        let read = || (exists.then(|| document.value()), document.counters());
+        let Ok((present, counters)) = catch_unwind(AssertUnwindSafe(read)) else { return };
         let edits = &entry.edits;
         let mut actors = edits.actors.iter().chain(&edits.recreated_by);
         let repeats = edits.repeats && !actors.any(|actor| state.purged.covers((*actor, *actor)));
         let may_create = edits.recreated_by.is_some() && open.record.is_none();
-        let Plan { edit, mut conflicts, changed } = plan(edits, present, may_create);
-        if let Some(edit) = edit {
-            if repeats && self.make_edit(key, &entry.document, &edit, (edits.modified, None), stats).is_ok() {
+        let Plan { steps, mut conflicts, changed, .. } = plan(edits, present, counters, may_create);
+        if !steps.is_empty() {
+            let mut write = |edit| self.make_edit(key, &entry.document, edit, (edits.modified, None), stats).is_ok();
+            if repeats && steps.iter().all(&mut write) {
                 self.retained.notify(Notice::Repeated { document: entry.document.clone() });
                 // Keeps a restored backup from recreating the document again.
                 if let Some(actor) = edits.recreated_by {
@@ -183,19 +185,23 @@ impl<D: Document> Replica<D> {
 /// Fields are JSON pointers; the empty pointer is the whole document.
 #[derive(Debug, Default)]
 struct Plan {
-    edit: Option<Edit>,
+    steps: Vec<Edit>,
+    /// The counters of the present document.
+    counters: BTreeSet<String>,
     changed: Vec<String>,
     conflicts: Vec<String>,
 }
 
-fn plan(edits: &Edits, present: Option<Value>, may_create: bool) -> Plan {
+fn plan(edits: &Edits, present: Option<Value>, counters: BTreeSet<String>, may_create: bool) -> Plan {
     let whole = || vec![String::new()];
-    let replace = |edit: Edit| Plan { edit: Some(edit), changed: whole(), conflicts: Vec::new() };
+    let replace = |edit: Edit| Plan { steps: vec![edit], changed: whole(), ..Plan::default() };
     match (parsed(edits.before.as_ref()), parsed(edits.value.as_ref()), present) {
         (Some(Value::Object(before)), Some(Value::Object(ours)), Some(Value::Object(mut theirs))) => {
-            let mut plan = Plan::default();
+            let mut plan = Plan { counters, ..Plan::default() };
             plan.merge("", [&before, &ours], &mut theirs, edits.repeats);
-            plan.edit = (!plan.changed.is_empty()).then_some(Edit::Put(Value::Object(theirs)));
+            if plan.changed.len() > plan.steps.len() {
+                plan.steps.insert(0, Edit::Put(Value::Object(theirs)));
+            }
             plan
         }
         (_, ours, theirs) if ours == theirs => Plan::default(),
@@ -229,10 +235,13 @@ impl Plan {
                     );
                 }
                 (before, ours, present) if before == present.as_deref() => {
-                    match ours {
-                        Some(value) => theirs.insert(field.clone(), value.clone()),
-                        None => theirs.remove(field),
-                    };
+                    let by = || ours?.as_i64()?.checked_sub(before?.as_i64()?);
+                    match (by().filter(|_| self.counters.contains(&pointer)), ours) {
+                        // Writing the total would turn the counter into a plain number.
+                        (Some(by), _) => self.steps.push(Edit::Increment { pointer: pointer.clone(), by }),
+                        (None, Some(value)) => drop(theirs.insert(field.clone(), value.clone())),
+                        (None, None) => drop(theirs.remove(field)),
+                    }
                     self.changed.push(pointer);
                 }
                 // Equal integers may be the results of different increments.

@@ -242,6 +242,28 @@ fn two_sides_that_retired_each_other_converge_and_list_what_they_give_up() {
 }
 
 #[test]
+fn a_replayed_increment_keeps_the_counter() {
+    let (mut cluster, ann) = (Cluster::new(3), named("ann"));
+    let increment = |by| Edit::Increment { pointer: "/visits".into(), by };
+    cluster.edit(0, &ann, increment(10)).unwrap();
+    cluster.converge();
+    cluster.partition(&[2]);
+    cluster.edit(2, &ann, increment(5)).unwrap();
+    cluster.patch(2, &ann, json!({"name": "Ann"}));
+    cluster.run(60_000);
+    cluster.force_leave(0, 2);
+    cluster.count_to(0, &ann, 50);
+    cluster.run(EXPIRY_MS);
+    cluster.converge();
+    cluster.partition(&[2]);
+    for node in [0, 2] {
+        cluster.edit(node, &ann, increment(1)).unwrap();
+    }
+    cluster.converge();
+    cluster.assert_all_read(&ann, &Ok(json!({"visits": 17, "name": "Ann", "count": 49})));
+}
+
+#[test]
 fn a_late_edit_that_has_lost_a_conflict_is_listed() {
     let (mut cluster, ann) = (Cluster::new(3), named("ann"));
     cluster.patch(0, &ann, json!({"name": "Ann"}));

@@ -272,8 +272,10 @@ fn removing_a_live_server_requires_force() {
     force_leave(&client, &json!({"name": name})).expect(200);
     for server in &servers[..2] {
         wait_for_status(server, &name, "left", SPREAD_TIMEOUT);
-        let steps = timeline(&server.client(), &name);
-        let last = steps.last().unwrap();
+        // The timeline follows the status.
+        let last = wait_for("the timeline has the removal", SPREAD_TIMEOUT, || {
+            timeline(&server.client(), &name).pop().filter(|last| last["to"] == "left")
+        });
         let asked = &servers[0].setup.name;
         assert_eq!((&last["evidence"], &last["by"]["name"]), (&json!("taken_out"), &json!(asked)), "{last:#}");
         assert_eq!(last["why"], json!(format!("removed by {asked}")));

@@ -6,6 +6,7 @@
 mod fixture;
 
 use std::fs;
+use std::net::TcpListener;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -115,11 +116,13 @@ fn a_leaf_holds_only_what_its_user_may_read() {
     let variable = |body| create(&admin, "templatevars", "templatevar_id", &body);
     variable(json!({"name": "key", "value": "hidden-key", "protected": true}));
     variable(json!({"name": "unused", "value": "hidden-unused"}));
+    variable(json!({"name": "db", "value": "hidden-overridden"}));
+    variable(json!({"name": "db", "value": "hidden-override", "protected": true, "zones": ["leaf"]}));
     let tag = variable(json!({"name": "tag", "value": "hidden-former", "protected": true}));
     admin
         .put(&format!("/api/templatevars/{tag}"), &json!({"name": "tag", "value": "shown-tag", "protected": false}))
         .expect(200);
-    let job = "image: php:${{ .var.tag }}${{ .var.key }}";
+    let job = "image: php:${{ .var.tag }}${{ .var.key }}${{ .var.db }}";
     create(&admin, "templates", "template_id", &json!({"name": "hidden-template", "job": job, "zones": ["!leaf"]}));
     let template = create(&admin, "templates", "template_id", &json!({"name": "php", "job": job, "groups": ["team"]}));
     merge(&cluster.servers[0], "other/a", &json!({"text": "hidden-collection"}));
@@ -154,6 +157,32 @@ fn a_leaf_holds_only_what_its_user_may_read() {
     wait_for_code(&leaf, "notes/a", 200);
     merge(&leaf, "notes/a", &json!({"text": "again"}));
     wait_for_value(&[&leaf, &cluster.servers[0]], "notes/a", &json!({"text": "again"}));
+}
+
+#[test]
+fn a_server_with_an_empty_disk_does_not_sign_leaves_out() {
+    let mut cluster = Cluster::start(1, "30d");
+    merge(&cluster.servers[0], "notes/a", &json!({"n": 1}));
+    let leaf = cluster.leaf(&cluster.user("ann"));
+    cluster.servers[0].kill();
+    fs::remove_dir_all(cluster.servers[0].data_dir()).unwrap();
+    cluster.servers[0].restart();
+    wait_for_status(&leaf, "problem/code", "token_unknown");
+    wait_for_status(&leaf, "state", "offline");
+    leaf.client().get(&path("notes/a")).expect(200);
+}
+
+#[test]
+fn a_silent_server_does_not_prolong_an_outage() {
+    let mut cluster = Cluster::start(2, "30d");
+    let leaf = cluster.leaf(&cluster.user("ann"));
+    wait_until("the leaf knows both servers", || leaf.client().get("/api/leaf").json()["servers"][1].is_string());
+    cluster.cut();
+    let silent = support::wait_for("the port is free", TIMEOUT, || TcpListener::bind(cluster.addresses[1]).ok());
+    let (_attempt, began) = (silent.accept().unwrap(), Instant::now());
+    cluster.connect(0);
+    wait_for_status(&leaf, "synced", true);
+    assert!(began.elapsed().as_secs() < 14, "the leaf waited for its timeout of 15 s");
 }
 
 #[test]
@@ -199,6 +228,22 @@ fn a_leaf_returns_after_the_retention() {
     wait_for_code(&cluster.servers[0], "notes/recreated", 404);
     cluster.connect(0);
     wait_for_value(&[&leaf, &cluster.servers[0]], "notes/recreated", &json!({"new": 1}));
+}
+
+#[test]
+fn a_leaf_that_returns_long_after_its_revocation_keeps_no_cluster_data() {
+    let mut cluster = Cluster::start(1, "1s");
+    let (admin, ann) = (cluster.admin(), cluster.user("ann"));
+    merge(&cluster.servers[0], "notes/a", &json!({"text": "shown-note"}));
+    let leaf = cluster.leaf(&ann);
+    cluster.cut();
+    merge(&leaf, "notes/a", &json!({"mine": 1}));
+    admin.delete(&format!("/api/tokens/{}", ann.token_id)).expect(200);
+    wait_for_code(&cluster.servers[0], &format!("knot.tokens/{}", ann.token_id), 404);
+    cluster.connect(0);
+    wait_for_code(&leaf, "notes/a", 404);
+    assert_eq!(refused(&leaf), json!({"a": {"mine": 1}}));
+    wait_until("the files are erased", || !is_on_disk(&leaf, "shown-"));
 }
 
 fn changes(id: &DocumentId, public: [u8; 32], editor: &str, values: &[u32]) -> Vec<Bytes> {

@@ -24,7 +24,7 @@ const PASSWORD: &str = "correct horse battery";
 pub(crate) struct Cluster {
     pub(crate) servers: Vec<Server>,
     pub(crate) lines: Vec<Option<Between>>,
-    addresses: Vec<SocketAddr>,
+    pub(crate) addresses: Vec<SocketAddr>,
 }
 
 pub(crate) struct User {

@@ -107,7 +107,7 @@ impl CliError {
     pub(super) fn hint(&self) -> Option<String> {
         match self {
             Self::Client(error) => error.hint(),
-            Self::Origin(problem) => Some(problem.remedy().to_owned()),
+            Self::Origin(problem) => Some(connect_hint(problem).to_owned()),
             Self::NotReplicated { .. } => {
                 Some("the write replicates when the other servers are reachable; nothing is lost".to_owned())
             }
@@ -127,5 +127,16 @@ impl CliError {
             | Self::Downgrade(_)
             | Self::Random(_) => None,
         }
+    }
+}
+
+/// A running leaf's remedies name configuration keys, but `knot leaf connect` takes arguments.
+fn connect_hint(problem: &Problem) -> &'static str {
+    match problem.code() {
+        "unreachable" => "check the network and the URL",
+        "not_knot" => "check the URL, or log in to the network's portal",
+        "certificate" => "check the server's certificate; to trust a private one, pass --cacert FILE",
+        code if code.starts_with("token_") => "omit --token to log in and create a new token",
+        _ => problem.remedy(),
     }
 }

@@ -54,6 +54,8 @@ pub enum Refusal {
     NeedsCluster,
     #[error("this leaf is signed out of its cluster")]
     LeafSignedOut,
+    #[error("the space's template is no longer available on this leaf")]
+    TemplateWithdrawn,
     #[error("this server is not a leaf")]
     NotALeaf,
     #[error("a leaf cannot back up or restore")]

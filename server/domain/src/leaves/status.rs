@@ -88,7 +88,7 @@ impl Problem {
         const UPGRADE: &str = "run the same version of knot as the cluster";
         match self {
             Self::Unreachable(_) => ("unreachable", "check the network and `server` in [server.origin]"),
-            Self::Certificate(_) => ("certificate", "renew the certificate, or set `ca_file` in [server.origin.tls]"),
+            Self::Certificate(_) => ("certificate", "check the server's certificate and [server.origin.tls]"),
             Self::NotKnot(_) => ("not_knot", "check `server` in [server.origin], or log in to the network's portal"),
             Self::Proxy(_) => ("proxy", "check HTTPS_PROXY and NO_PROXY"),
             Self::Disabled => ("disabled", "ask an administrator to set `allow_leaf_nodes = true` in [server.cluster]"),
@@ -102,7 +102,9 @@ impl Problem {
             Self::TokenExpired => ("token_expired", NEW_TOKEN),
             Self::TokenUnused => ("token_unused", NEW_TOKEN),
             Self::TokenScope => ("token_scope", NEW_TOKEN),
-            Self::UserInactive => ("user_inactive", "ask an administrator to activate the user"),
+            Self::UserInactive => {
+                ("user_inactive", "ask an administrator to activate the user, or connect as another user")
+            }
             Self::TokenDeleted => ("token_deleted", NEW_TOKEN),
             Self::Stalled => ("stalled", "ask an administrator to run `knot status` on that server"),
             Self::Disconnected => ("disconnected", NEW_TOKEN),

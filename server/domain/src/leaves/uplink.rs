@@ -30,6 +30,8 @@ const BACKOFF_MAX_MS: u64 = 30_000;
 const BACKOFF_A_LEAF_MS: u64 = 10;
 /// After a failover, the leaf tests the configured server this often.
 const RETURN_INTERVAL: Duration = Duration::from_secs(300);
+/// While another server does not answer, the leaf tests the configured server this often.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(3);
 const LOGINS_MAX: usize = 16;
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
 const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
@@ -192,7 +194,7 @@ impl Uplink {
         if let Some(why) = saved.signed_out.filter(|_| is_known_token) {
             self.sign_out(why.clone()).await?;
             // A lagging server might still accept the token.
-            if matches!(why, Problem::TokenRevoked | Problem::Disconnected) {
+            if matches!(why, Problem::TokenRevoked | Problem::TokenDeleted | Problem::Disconnected) {
                 return Ok(None);
             }
         }
@@ -201,7 +203,13 @@ impl Uplink {
         random.shuffle(&mut servers);
         let public = self.store.handle().look(|engine, _| engine.identity().public).await?;
         for server in std::iter::once(first).chain(&servers) {
-            let (ended, leaves) = match Connection::open(&self.dial, server, token, public, collections.clone()).await {
+            let opened = tokio::select! {
+                biased;
+                opened = Box::pin(Connection::open(&self.dial, server, token, public, collections.clone())) => opened,
+                // Each server behind a firewall would otherwise prolong the outage by one timeout.
+                () = Box::pin(self.origin_answers()), if server != first => return Ok(Some(0)),
+            };
+            let (ended, leaves) = match opened {
                 Ok(connection) => self.run_session(connection, server, logins).await?,
                 Err(ended) => (ended, None),
             };
@@ -246,7 +254,8 @@ impl Uplink {
 
     /// Idempotent, so that the next attempt completes it after a crash.
     async fn sign_out(&self, why: Problem) -> Result<(), AccountError> {
-        let is_final = matches!(why, Problem::TokenRevoked | Problem::UserInactive | Problem::Disconnected);
+        // A deleted or unknown token may have been revoked: the cluster keeps a revocation for only one day.
+        let is_final = !matches!(why, Problem::TokenExpired | Problem::TokenUnused | Problem::TokenScope);
         let token = self.origin.token.digest();
         self.store.save(|saved| (saved.token, saved.signed_out) = (token, Some(why.clone()))).await?;
         self.store.note_offline().await;
@@ -264,6 +273,15 @@ impl Uplink {
             tracing::warn!("this leaf is offline: {problem}; {}", problem.remedy());
         }
         self.store.update(|status| status.problem = Some(problem));
+    }
+
+    async fn origin_answers(&self) {
+        loop {
+            let _ = timeout(RECHECK_INTERVAL, self.retry.notified()).await;
+            if check(&self.dial, &self.origin.server, &self.origin.token).await.is_ok() {
+                return;
+            }
+        }
     }
 
     async fn origin_returns(&self) {

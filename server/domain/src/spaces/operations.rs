@@ -150,8 +150,12 @@ impl Spaces {
         let (mut record, access) = self.accessible(by, id).await?;
         let node_id = {
             let directory = self.accounts.directory();
-            let template = directory.template(&record.template_id).ok_or(Refusal::Unknown("template"))?;
-            let may_know = by.may(Permission::ClusterInfo) || by.may(Permission::ManageSpaces);
+            let missing =
+                if self.accounts.is_leaf() { Refusal::TemplateWithdrawn } else { Refusal::Unknown("template") };
+            let template = directory.template(&record.template_id).ok_or(missing)?;
+            // The only server that a leaf can name is the user's own machine.
+            let may_know =
+                by.may(Permission::ClusterInfo) || by.may(Permission::ManageSpaces) || self.accounts.is_leaf();
             let bound = target_server(&directory, &record, template, start, &servers);
             let bound = bound.map_err(|refusal| if may_know { refusal } else { without_names(refusal) });
             let Some(requested) = bound? else { return Ok(()) };

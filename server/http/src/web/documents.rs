@@ -116,12 +116,20 @@ async fn collections(
     let groups = vec![
         Group {
             title: "Global".to_owned(),
-            help: "Replicated to every server.",
+            help: if api.accounts.is_leaf() {
+                "Selected collections sync with the cluster."
+            } else {
+                "Replicated to every server."
+            },
             collections: readable("global", &global, false),
         },
         Group {
             title: format!("In zone {}", api.zone),
-            help: "Replicated only within this zone.",
+            help: if api.accounts.is_leaf() {
+                "Stored only on this leaf."
+            } else {
+                "Replicated only within this zone."
+            },
             collections: readable("zone", &zone, false),
         },
         Group {

@@ -55,10 +55,14 @@ impl Records {
                 used.extend(encoded.variables.iter().cloned());
             }
         }
-        for variable in directory.variables() {
+        let applying = || directory.variables().filter(|variable| zones::allows(&variable.zones, ZONE));
+        // A space must not fall back to the global value that a protected zone variable overrides.
+        let overriding = applying().filter(|variable| variable.protected && !variable.zones.is_empty());
+        let overridden: BTreeSet<&str> = overriding.map(|variable| variable.name.as_str()).collect();
+        for variable in applying().filter(|variable| !overridden.contains(variable.name.as_str())) {
             let is_shared = !(variable.protected || variable.restricted || variable.local);
             let is_visible = caller.may(Permission::ManageVariables) || used.contains(&variable.name);
-            if is_shared && is_visible && zones::allows(&variable.zones, ZONE) {
+            if is_shared && is_visible {
                 records.push(record(TEMPLATE_VARIABLES, &variable.id, &json!(variable)));
             }
         }

@@ -161,9 +161,11 @@ impl Services {
         tracing::debug!(%problem, "a leaf session ended");
         let look = |engine: &mut ServerEngine, _| (engine.cluster(), is_complete(engine));
         let Ok((cluster, is_complete)) = self.accounts.handle().look(look).await else { return };
+        // A new server knows no members yet, and would count as complete.
+        let has_users = self.accounts.directory().users().len() > 0;
         let signs_out =
             matches!(problem, TokenDeleted | TokenRevoked | TokenExpired | TokenUnused | TokenScope | UserInactive)
-                || problem == TokenUnknown && is_complete;
+                || problem == TokenUnknown && is_complete && has_users;
         let problem = if matches!(problem, Problem::Storage(_)) { Problem::Busy } else { problem };
         let _ = timeout(DENIAL_TIMEOUT, link.send(&FromHub::Denied { problem, cluster, signs_out })).await;
     }

@@ -9,6 +9,7 @@ use super::{ErrorParts, parts};
 
 pub(super) fn describe(error: &Refusal) -> ErrorParts {
     let (status, hint) = match error {
+        Refusal::Unknown("refused change") => (StatusCode::NOT_FOUND, "`knot leaf refused` lists the numbers".into()),
         Refusal::Unknown("leaf") => (StatusCode::NOT_FOUND, "list the leaves to find the id".into()),
         Refusal::Unknown(kind) => (StatusCode::NOT_FOUND, format!("list the {kind}s to find the id").into()),
         Refusal::Taken { .. } => (StatusCode::CONFLICT, Cow::from("choose a different value, or change the existing record first")),
@@ -46,6 +47,7 @@ pub(super) fn describe(error: &Refusal) -> ErrorParts {
         Refusal::ReadOnlyOnLeaf => (StatusCode::CONFLICT, "change them on a cluster server".into()),
         Refusal::NeedsCluster => (StatusCode::SERVICE_UNAVAILABLE, "log in once while it is online; see `knot leaf status`".into()),
         Refusal::LeafSignedOut => (StatusCode::FORBIDDEN, "`knot leaf status` shows the reason and the remedy".into()),
+        Refusal::TemplateWithdrawn => (StatusCode::CONFLICT, "ask an administrator to activate it and give you access".into()),
         Refusal::NoBackupOnLeaf => (StatusCode::CONFLICT, "use a cluster server".into()),
         Refusal::NotALeaf => (StatusCode::CONFLICT, "use a server with [server.origin]; `knot leaf list` shows this cluster's leaves".into()),
         Refusal::ServesNoLeaves => (StatusCode::CONFLICT, "use a cluster server; on a leaf, see `knot leaf status`".into()),

@@ -87,6 +87,7 @@ fn a_healthy_cluster_is_well_until_a_server_dies() {
         assert_eq!(report.pairs.len(), pairs);
         assert!(report.pairs.iter().all(|pair| pair.both_directions && pair.path == Some(Path::Udp)));
     }
+    assert_eq!(knot(&servers[0], &["netcheck", "a b"]).output().unwrap().status.code(), Some(2));
     let mut watch = knot(&servers[0], &["netcheck", "--watch", "--json"]).stdout(Stdio::piped()).spawn().unwrap();
     let lines = BufReader::new(watch.stdout.take().unwrap()).lines();
     let mut verdicts = lines.map(|line| serde_json::from_str::<Report>(&line.unwrap()).unwrap().verdict);
@@ -132,6 +133,14 @@ fn a_configuration_is_checked_without_joining() {
 
     assert_eq!(cluster::members(&running.client()).unwrap().len(), 1);
     assert_eq!(std::fs::read_dir(new.data_dir()).unwrap().count(), 1, "only the test's token");
+}
+
+#[test]
+fn a_copy_of_a_server_is_not_well() {
+    let (running, mut copy) = running_and_new();
+    std::fs::copy(running.data_dir().join("node.key"), copy.data_dir().join("node.key")).unwrap();
+    copy.restart();
+    expect(&copy, &[], Verdict::Unreachable, &[(Cause::Misconfigured, "n1")]);
 }
 
 #[test]
@@ -282,5 +291,10 @@ fn a_leaf_checks_proxy_portal_certificate_and_token() {
     let mut good = leaf(&url, &token, &trust);
     expect(&good, &[], Verdict::Well, &[]);
     good.restart();
-    assert_eq!(expect(&good, &[], Verdict::Well, &[]).pairs[0].path, Some(Path::Wss));
+    post(&good.client(), ROUTE, &json!({"thorough": true})).expect(400);
+    assert_eq!(expect(&good, &["--hold", "1"], Verdict::Well, &[]).pairs[0].path, Some(Path::Wss));
+
+    let cutting = Between::cutting_after(Duration::from_secs(4), origin.address());
+    let cut = leaf(&format!("http://{}", cutting.address), &token, "");
+    expect(&cut, &["--hold", "10"], Verdict::Degraded, &[(Cause::IdleCut, "")]);
 }

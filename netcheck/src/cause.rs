@@ -81,7 +81,7 @@ causes! {
     LocalFirewall "local_firewall": "the firewall of {at} blocks outgoing traffic"
         => "allow outgoing TCP and UDP to this port on {at}",
     HostDown "host_down": "{at} is down or off the network"
-        => "start {at}, or correct its address",
+        => "start {at}; if it runs, check its address, link and firewall",
     NoAnswer "no_answer": "no answer from {at}: it is down, or a firewall drops everything"
         => "check that {at} runs, then run netcheck there",
     Partitioned "partitioned": "both servers run, but no packet passes between them"
@@ -126,12 +126,12 @@ causes! {
         => "forward the Upgrade and Connection headers over HTTP/1.1",
     ProxyBuffers "proxy_buffers": "a proxy in front of {at} buffers the stream"
         => "turn off buffering for this path",
-    WrongPath "wrong_path": "the URL of {at} is not a knot endpoint"
-        => "correct the scheme, the path prefix or the proxy's routes",
+    WrongPath "wrong_path": "the URL does not lead to a knot endpoint"
+        => "correct the scheme, the path prefix or the proxy's routes; on a guest network, log in to its portal",
     TokenRejected "token_rejected": "the token of {at} is rejected"
         => "create a new API token and configure it on {at}",
-    WrongKey "wrong_key": "the keys differ"
-        => "use the same cluster key, or one-time code, on both sides",
+    WrongKey "wrong_key": "the peer closes the connection, probably because the keys differ"
+        => "use the same cluster key, or one-time code; if they match, check port forwarders and the peer's log",
     OtherCluster "other_cluster": "the servers belong to different clusters"
         => "correct `peers` or the cluster name, or join with an empty data folder",
     Evicted "evicted": "the cluster has evicted {at}"

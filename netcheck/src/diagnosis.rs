@@ -29,6 +29,8 @@ pub struct Diagnosis {
     pub both_directions: bool,
     pub round_trip_ms: Option<f64>,
     pub loss_percent: Option<u32>,
+    /// The sample behind `loss_percent`.
+    pub pings: Option<u32>,
     pub jitter_ms: Option<f64>,
     pub bytes_per_s: Option<u64>,
     pub findings: Vec<Finding>,
@@ -89,12 +91,14 @@ pub fn diagnose(pair: &Pair) -> Diagnosis {
         _ => Verdict::Degraded,
     };
     let millis = |micros: u32| f64::from(micros) / 1_000.0;
+    let lossiest = all().filter_map(Observation::echoes).max_by_key(|udp| (udp.loss_percent(), udp.sent));
     Diagnosis {
         verdict,
         path,
         both_directions: !pair.forward.is_empty() && !pair.backward.is_empty(),
         round_trip_ms: usable.iter().find_map(|seen| seen.round_trip_us()).map(millis),
-        loss_percent: all().filter_map(Observation::echoes).map(Udp::loss_percent).max(),
+        loss_percent: lossiest.map(Udp::loss_percent),
+        pings: lossiest.map(|udp| udp.sent),
         jitter_ms: all().filter_map(Observation::echoes).map(|udp| udp.jitter_us).max().map(millis),
         bytes_per_s: all().filter_map(|seen| seen.bytes_per_s).min(),
         findings,
@@ -115,10 +119,17 @@ impl Diagnosis {
             both_directions: false,
             round_trip_ms: None,
             loss_percent: None,
+            pings: None,
             jitter_ms: None,
             bytes_per_s: None,
             findings: Vec::new(),
         }
+    }
+
+    /// Names the sample, since a few pings can miss moderate loss.
+    #[must_use]
+    pub fn loss(&self) -> Option<String> {
+        Some(format!("{}% loss in {} pings", self.loss_percent?, self.pings?))
     }
 
     pub fn add(&mut self, finding: Finding, verdict: Verdict) {

@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
     pub id: String,
+    /// Random per process. Tells a server from a copy of its data.
+    pub boot: u64,
     pub name: String,
     pub cluster_name: String,
     /// `None` while the server is empty and can join any cluster.

@@ -146,6 +146,12 @@ impl Observation {
             && matches!(self.transfer, None | Some(Transfer::Passed))
     }
 
+    /// Whether another process answered with the observer's id.
+    #[must_use]
+    pub fn has_reached_copy(&self) -> bool {
+        self.peer().is_some_and(|peer| peer.id == self.observer.id && peer.boot != self.observer.boot)
+    }
+
     pub fn set_delivered(&mut self, pings: u32) {
         if let Some(udp) = &mut self.udp {
             udp.delivered = Some(pings);

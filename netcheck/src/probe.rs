@@ -262,6 +262,7 @@ impl<'a> Probe<'a> {
     }
 
     async fn bandwidth(&mut self, channel: &mut Channel) -> Option<()> {
+        let mut rates = Vec::new();
         for _ in 0..BANDWIDTH_ROUNDS {
             let result = self.exchange(channel, BANDWIDTH_BYTES, 0).await;
             if result == Err(Transfer::Closed) {
@@ -269,7 +270,10 @@ impl<'a> Probe<'a> {
                 return None;
             }
             let upper_bound = u64::from(BANDWIDTH_BYTES) / TRANSFER_TIMEOUT.as_secs();
-            self.seen.bytes_per_s = self.seen.bytes_per_s.max(Some(result.unwrap_or(upper_bound)));
+            rates.push(result.unwrap_or(upper_bound));
+            rates.sort_unstable();
+            // The median, since a token bucket passes the first round and a busy CPU delays any one.
+            self.seen.bytes_per_s = Some(rates[(rates.len() - 1) / 2]);
             self.seen.is_incomplete |= result.is_err();
             result.ok()?;
         }

@@ -124,7 +124,7 @@ impl fmt::Display for Diagnosis {
         let details = [
             self.path.map(|path| path.to_string()),
             self.round_trip_ms.map(|millis| format!("{millis:.1} ms")),
-            self.loss_percent.map(|percent| format!("{percent}% loss")),
+            self.loss(),
             self.bytes_per_s.map(|rate| format!("{} kB/s", rate.div_ceil(1_000))),
             self.findings.first().map(|finding| finding.cause.code().to_owned()),
         ];

@@ -1,5 +1,8 @@
 //! Checks a leaf's path to its origin, and its token.
 
+use std::time::Duration;
+
+use knot_domain::leaves::link::HEARTBEAT;
 use knot_domain::leaves::{self, Problem};
 use knot_netcheck::{Cause, Diagnosis, Finding, Identity, Pair, Party, Target, Verdict, Web, diagnose};
 use knot_node::net::{BoxedNetwork, OsNetwork};
@@ -11,10 +14,10 @@ use crate::config::{Config, OriginConfig};
 /// `None` unless the server is a leaf.
 pub(crate) fn of(config: &Config, dialer: &Dialer) -> Option<OriginCheck> {
     let (origin, name, dialer) = (config.origin.clone()?, config.name.clone(), dialer.clone());
-    Some(Box::new(move || Box::pin(check(origin.clone(), name.clone(), dialer.clone()))))
+    Some(Box::new(move |hold| Box::pin(check(origin.clone(), name.clone(), dialer.clone(), hold))))
 }
 
-async fn check(origin: OriginConfig, name: String, dialer: Dialer) -> Diagnosis {
+async fn check(origin: OriginConfig, name: String, dialer: Dialer, hold: Duration) -> Diagnosis {
     let (url, at) = (origin.server.to_string(), &origin.server.at);
     let web =
         Web { tls: origin.server.is_tls, path: format!("{}{}", at.prefix, leaves::PATH), bearer: None, upgrade: true };
@@ -27,10 +30,17 @@ async fn check(origin: OriginConfig, name: String, dialer: Dialer) -> Diagnosis 
         finding.remedy = format!("upgrade the cluster, or exempt {} from the login", leaves::PATH);
     }
     let dial = leaves::dial(dialer, BoxedNetwork::new(OsNetwork));
-    if diagnosis.verdict != Verdict::Unreachable
-        && let Err(problem) = leaves::check(&dial, &url, &origin.token).await
-    {
-        diagnosis.add(refusal(&problem, &name, &url), Verdict::Unreachable);
+    if diagnosis.verdict == Verdict::Unreachable {
+        return diagnosis;
+    }
+    match leaves::hold(&dial, &url, &origin.token, hold).await {
+        Ok(None) => {}
+        Ok(Some(after)) => {
+            let cause = if after < HEARTBEAT { Cause::IdleCut } else { Cause::ConnectionCut };
+            let evidence = format!("{name} -> {url}: cut after {:.0} s", after.as_secs_f64());
+            diagnosis.add(Finding::new(cause, None, evidence), Verdict::Degraded);
+        }
+        Err(problem) => diagnosis.add(refusal(&problem, &name, &url), Verdict::Unreachable),
     }
     diagnosis
 }

@@ -113,6 +113,32 @@ fn a_one_way_drop_is_found_through_a_third_server() {
 }
 
 #[test]
+fn an_isolated_server_does_not_blame_its_peers() {
+    let Some((lab, setups)) = Lab::new(&["au", "gb", "gb"]) else { return };
+    let servers = cluster::start(setups);
+    lab.rule(0, "input", "iifname cluster drop");
+    expect(&servers[0], &[], Verdict::Unreachable, &[(Cause::NoAnswer, "n0")]);
+}
+
+#[test]
+fn a_partitioned_zone_is_not_called_down() {
+    let Some((lab, setups)) = Lab::new(&["au", "au", "gb"]) else { return };
+    let servers = cluster::start(setups);
+    lab.rule(2, "input", "iifname cluster drop");
+    cluster::wait_for_status(&servers[0], "n2", "failed", super::SETTLE_TIMEOUT);
+    expect(&servers[0], &["n2"], Verdict::Unreachable, &[(Cause::NoAnswer, "")]);
+}
+
+#[test]
+fn a_burst_does_not_hide_a_traffic_limit() {
+    let Some((lab, setups)) = Lab::new(&["au", "gb"]) else { return };
+    let servers = cluster::start(setups);
+    let limit: Vec<_> = "tc qdisc add dev cluster root tbf rate 80kbit burst 48kb limit 200kb".split(' ').collect();
+    lab.run(0, &limit).unwrap();
+    expect(&servers[0], &["n1", "--thorough"], Verdict::Degraded, &[(Cause::Bandwidth, "")]);
+}
+
+#[test]
 fn a_nat_needs_a_forwarded_port() {
     const PRIVATE: &str = "192.168.7.2";
     let Some((lab, mut setups)) = Lab::new(&["au", "gb"]) else { return };

@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::BufReader;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject;
@@ -66,6 +67,13 @@ impl Between {
     /// A plain TCP forwarder.
     pub fn passing(at: SocketAddr, to: SocketAddr) -> Self {
         Self::run_at(at, move |near, seen| async move { copy(near, TcpStream::connect(to).await.ok()?, seen).await })
+    }
+
+    /// A TCP forwarder that closes each connection at this age.
+    pub fn cutting_after(age: Duration, to: SocketAddr) -> Self {
+        Self::run(move |near, seen| async move {
+            tokio::time::timeout(age, copy(near, TcpStream::connect(to).await.ok()?, seen)).await.ok()?
+        })
     }
 
     fn run<F>(each: impl Fn(TcpStream, Arc<Mutex<Vec<u8>>>) -> F + Send + 'static) -> Self

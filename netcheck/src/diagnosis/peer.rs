@@ -6,6 +6,15 @@ use crate::identity::{Resources, Usage};
 
 pub(super) fn wrong_server(way: &Direction<'_>) -> Option<Finding> {
     let peer = way.seen.peer()?;
+    if way.seen.has_reached_copy() {
+        let finding =
+            way.finding(Cause::Misconfigured, Side::Prober, format!("{} answered with the same id", peer.name));
+        return Some(Finding {
+            summary: format!("{} and {} run on copies of one data folder", way.from.name, peer.name),
+            remedy: "stop the copy, delete its node.key, and start it again".to_owned(),
+            ..finding
+        });
+    }
     let is_itself = !peer.id.is_empty() && peer.id == way.seen.observer.id;
     let is_wrong = way.to.id.as_ref().map_or(is_itself, |expected| *expected != peer.id);
     let is_remote = way.opposite.iter().filter_map(|seen| seen.welcome()).any(|back| !back.seen_as.is_loopback());

@@ -22,7 +22,20 @@ fn family(way: &Direction<'_>) -> Option<Finding> {
 fn udp_blocked(way: &Direction<'_>) -> Option<Finding> {
     let udp = way.seen.udp.as_ref().filter(|udp| udp.answered == 0 && way.seen.welcome().is_some())?;
     Some(if udp.delivered > Some(0) {
-        way.dropped(Cause::UdpBlocked, Side::Prober, "pings arrive, but their replies do not")
+        let finding = way.dropped(Cause::UdpBlocked, Side::Prober, "pings arrive, but their replies do not");
+        let mut back = way.opposite.iter().filter_map(|seen| seen.udp.as_ref());
+        if !back.any(|udp| udp.answered > 0 || udp.delivered > Some(0)) {
+            return Some(finding);
+        }
+        // Both cluster ports are open. A stateless firewall drops only the replies to the prober's ephemeral port.
+        let (from, to) = (&way.from.name, &way.to.name);
+        Finding {
+            summary: format!("UDP replies from {to} to {from} are dropped"),
+            remedy: format!(
+                "allow UDP from the cluster port of {to} to any port of {from}, unless `knot cluster members` there shows tcp+udp"
+            ),
+            ..finding
+        }
     } else {
         way.dropped(Cause::UdpBlocked, Side::Target, format!("0 of {} pings answered", udp.sent))
     })

@@ -150,6 +150,8 @@ fn web_failure(way: &Direction<'_>, failure: &WebFailure) -> Finding {
                 401 | 403 | 407 => (Cause::ProxyRefused, Side::Neither),
                 429 => (Cause::RateLimited, Side::Neither),
                 502..=504 => (Cause::ProxyUpstream, Side::Target),
+                // Some captive portals answer with their page instead of a redirect.
+                200 => (Cause::WrongPath, Side::Neither),
                 _ => (Cause::WrongPath, Side::Target),
             };
             way.finding(cause, side, format!("HTTP {code}"))

@@ -24,6 +24,7 @@ const BLOCKING: &[Row] = &[
     }),
     (WrongMachine, A, |seen| (seen.host, welcome(seen).identity.id) = ("b.example".into(), "c".into())),
     (DuplicateAddress, B, |seen| welcome(seen).identity.id = "c".into()),
+    (Misconfigured, A, |seen| welcome(seen).identity = Identity { boot: 7, ..seen.observer.clone() }),
     (NoRoute, A, |seen| _ = fail(seen, ConnectError::NetworkUnreachable(ip(9)))),
     (LocalFirewall, A, |seen| _ = fail(seen, ConnectError::Denied)),
     (PortClosed, B, |seen| _ = fail(seen, ConnectError::Refused)),
@@ -188,8 +189,7 @@ fn well_needs_proof() {
 #[test]
 fn every_cause_is_tested_and_documented() {
     let manual = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/netcheck.md")).unwrap();
-    let tested: Vec<_> =
-        rows().map(|row| row.0).chain(SILENCES.iter().map(|row| row.0)).chain([Misconfigured]).collect();
+    let tested: Vec<_> = rows().map(|row| row.0).chain(SILENCES.iter().map(|row| row.0)).collect();
     for cause in Cause::ALL {
         assert!(tested.contains(cause) && manual.contains(&format!("`{}`", cause.code())), "{cause:?}");
     }
@@ -287,7 +287,8 @@ fn the_json_format_is_stable() {
         "format": 1, "verdict": "degraded",
         "pairs": [{
             "from": "a", "from_zone": "", "to": "b", "to_zone": "", "verdict": "degraded", "path": "udp",
-            "both_directions": true, "round_trip_ms": 0.9, "loss_percent": 0, "jitter_ms": 0.0, "bytes_per_s": null,
+            "both_directions": true, "round_trip_ms": 0.9, "loss_percent": 0, "pings": 100, "jitter_ms": 0.0,
+            "bytes_per_s": null,
             "findings": [{"cause": "idle_cut", "at": null, "summary": summary, "evidence": evidence, "remedy": remedy}],
         }],
         "problems": [{"cause": "idle_cut", "servers": [], "summary": summary, "evidence": [evidence], "remedy": remedy}],

@@ -22,7 +22,7 @@ pub use self::local::attach;
 pub use self::roster::{LEAVES, Leaf, LeafSpace, Report};
 pub use self::selection::{MIRRORED, Selection, SelectionError, ZONE};
 pub use self::status::{Login, LoginError, Problem, RefusedChange, Status};
-pub use self::uplink::{Dial, Origin, Uplink, check};
+pub use self::uplink::{Dial, Origin, Uplink, check, hold};
 
 /// The WebSocket route. The token travels in the first message.
 pub const PATH: &str = "/api/leaves/stream";

@@ -32,7 +32,8 @@ const REFRESH_MIN: Duration = Duration::from_secs(10);
 /// Caps the traffic of an open page.
 const REFRESH_PER_PAIR: Duration = Duration::from_millis(200);
 
-pub type OriginCheck = Box<dyn Fn() -> BoxedFuture<'static, Diagnosis> + Send + Sync>;
+/// Takes how long to hold the connection.
+pub type OriginCheck = Box<dyn Fn(Duration) -> BoxedFuture<'static, Diagnosis> + Send + Sync>;
 
 /// Runs a server's checks. Cheap to clone.
 #[derive(Clone)]
@@ -60,8 +61,11 @@ impl Netcheck {
         let _permit = self.0.runs.try_acquire().map_err(|_| CheckError::Busy)?;
         let pairs = match (self.0.role.get(), selection) {
             (Some(Role::Member(checker)), _) => survey::run(checker, selection, depth).await?,
-            (Some(Role::Leaf(check)), Selection::Peers | Selection::All) => vec![check().await],
-            _ => return Err(CheckError::NoCluster),
+            (Some(Role::Leaf(check)), Selection::Peers | Selection::All) if !depth.thorough => {
+                vec![check(depth.hold).await]
+            }
+            (Some(Role::Leaf(_)), _) => return Err(CheckError::Leaf),
+            (None, _) => return Err(CheckError::NoCluster),
         };
         Ok(Report::new(pairs))
     }

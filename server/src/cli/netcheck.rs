@@ -51,7 +51,15 @@ pub(super) struct NetcheckArgs {
 }
 
 pub(super) async fn run(args: &NetcheckArgs) -> Result<(), CliError> {
-    let report = check(args).await?;
+    let report = check(args).await.map_err(|error| match error {
+        // Exit code 1 would mean "degraded".
+        CliError::Client(ClientError::Refused { status: StatusCode::BAD_REQUEST, error, .. }) => CliError::Usage(error),
+        error @ CliError::Client(ClientError::Unreachable { .. }) => {
+            eprintln!("To check a stopped server, run `knot netcheck --config FILE`.");
+            error
+        }
+        error => error,
+    })?;
     show(args, &report)?;
     match report.verdict {
         _ if args.watch => watch(args).await,
@@ -93,6 +101,10 @@ async fn check(args: &NetcheckArgs) -> Result<Report, CliError> {
     if data_dir.join(NODE_KEY_FILE).try_exists().unwrap_or(true) {
         match ask_server(args, depth).await {
             Err(ClientError::Unreachable { .. } | ClientError::Malformed { .. }) => {}
+            Ok(report) if !args.watch => {
+                eprintln!("The server is running: checking its active settings, not later edits of {}", file.display());
+                return Ok(report);
+            }
             result => return Ok(result?),
         }
     }

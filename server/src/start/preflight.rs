@@ -42,12 +42,14 @@ pub(crate) async fn check(
             preflight.sockets.take_if(|_| !holds_ports);
             pairs = preflight.run(selection, depth, &mut own).await?;
         }
+    } else if config.origin.is_some() && (*selection != Selection::Peers || depth.thorough) {
+        return Err(CheckError::Leaf);
     } else if *selection != Selection::Peers {
         return Err(CheckError::NoCluster);
     } else if let Some(check) = checked_dialer(&config, &mut own).and_then(|dialer| origin_check::of(&config, &dialer))
     {
         drop(http);
-        pairs.push(check().await);
+        pairs.push(check(depth.hold).await);
     }
     pairs.insert(0, own);
     Ok(Report::new(pairs))

@@ -19,9 +19,11 @@ pub use self::connection::Dial;
 use self::connection::{Connection, Ended};
 use self::session::{LoginRequest, Session};
 use self::store::Store;
+use super::link::HEARTBEAT;
 use super::roster::{LeafSpace, Report};
 use super::selection::Selection;
 use super::status::{Login, LoginError, Problem, RefusedChange, Status};
+use super::wire::Request;
 use crate::accounts::{AccountError, Accounts, Secret};
 
 const BACKOFF_MIN_MS: u64 = 500;
@@ -66,6 +68,20 @@ pub struct Uplink {
 pub async fn check(dial: &Dial, server: &str, token: &Secret) -> Result<String, Problem> {
     let opened = Connection::open(dial, server, token, [0; 32], Selection::default()).await;
     opened.map(|connection| connection.grant.username).map_err(|ended| ended.problem)
+}
+
+/// Like [`check`], but keeps the connection as an idle leaf does. Returns when it was cut, if it was.
+pub async fn hold(dial: &Dial, server: &str, token: &Secret, duration: Duration) -> Result<Option<Duration>, Problem> {
+    let opened = Connection::open(dial, server, token, [0; 32], Selection::default()).await;
+    let (mut connection, began) = (opened.map_err(|ended| ended.problem)?, Instant::now());
+    while began.elapsed() < duration {
+        let ended = async { while connection.receive().await.is_ok() {} };
+        let idle = HEARTBEAT.min(duration.saturating_sub(began.elapsed()));
+        if timeout(idle, ended).await.is_ok() || connection.ask(&Request::Ping).await.is_err() {
+            return Ok(Some(began.elapsed()));
+        }
+    }
+    Ok(None)
 }
 
 impl Uplink {

@@ -17,6 +17,7 @@ use tokio::time::{Instant, timeout};
 
 use super::local::{Depth, Local, is_earlier_release};
 use super::requests::{Call, Envelope, Incoming, ProbedBack, Reply, Request, Requests, Route, encode};
+use super::survey::check_row;
 use super::view::{Server, View};
 
 pub(super) const MATRIX_SERVERS_MAX: usize = 32;
@@ -100,7 +101,7 @@ impl Checker {
                 Some(id) => *id == found.id,
                 None => found.id != seen.observer.id || !is_foreign_name_on_loopback(&seen),
             };
-            if let Some(found) = seen.peer().filter(is_expected) {
+            if let Some(found) = seen.peer().filter(is_expected).filter(|_| !seen.has_reached_copy()) {
                 (peer, channel) = (Some(found.clone()), channel.or(stream));
             }
             forward.push(seen);
@@ -122,7 +123,7 @@ impl Checker {
             let skipped = self.request_probe_back(view, route, to, &mut pair, depth).await;
             gaps = unchecked(&pair, skipped);
         }
-        if server.node.is_some() && !server.is_alive && self.has_witness(view).await {
+        if server.node.is_some() && !server.is_alive && self.has_witness(view, &server).await {
             pair.alive = Some(false);
         }
         let mut diagnosis = diagnose(&pair);
@@ -145,9 +146,13 @@ impl Checker {
         Outcome { diagnosis, answered_by }
     }
 
-    /// Without a live third server, a partition looks like a failure.
-    async fn has_witness(&self, view: &View) -> bool {
-        let Some(witness) = view.members.values().find(|other| other.is_alive && other.has_session) else {
+    /// A partition looks like a failure, unless a majority is alive and a witness has a different path to `server`.
+    async fn has_witness(&self, view: &View, server: &Server) -> bool {
+        let alive = || view.members.values().filter(|other| other.is_alive);
+        let has_majority = (alive().count() + 1) * 2 > view.members.len() + 1;
+        let has_other_path =
+            |other: &Server| other.party.zone == server.party.zone || other.party.zone != view.me.party.zone;
+        let Some(witness) = alive().find(|other| has_majority && other.has_session && has_other_path(other)) else {
             return false;
         };
         self.requests.session(witness).await.is_some()
@@ -214,8 +219,7 @@ impl Checker {
             }
             Request::Check { members, thorough } if member.is_some() && members.len() <= MATRIX_SERVERS_MAX => {
                 let servers = members.iter().filter_map(|node| view.members.get(node).cloned()).collect();
-                let outcomes = self.check_all(&view, servers, Depth { thorough, ..Depth::default() }).await;
-                Reply::Checked(outcomes.into_iter().map(|outcome| outcome.diagnosis).collect())
+                Reply::Checked(check_row(self, &view, servers, Depth { thorough, ..Depth::default() }).await)
             }
             Request::Check { .. } => Reply::Refused,
         })

@@ -1,6 +1,7 @@
 //! This server's credentials, and the probes that it sends with them.
 
 use std::collections::BTreeSet;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -19,6 +20,8 @@ use crate::websocket::Dialer;
 const WIRE_VERSION_MIN: u16 = 1;
 /// Stands for the version, which a handshake does not reveal.
 const EARLIER_RELEASE: &str = "an earlier release";
+
+static BOOT: LazyLock<u64> = LazyLock::new(|| getrandom::u64().unwrap_or(1));
 
 /// Optional measurements, as in [`Prober`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,6 +69,7 @@ impl Local {
         let standing = self.standing.borrow();
         Identity {
             id: self.node.to_string(),
+            boot: *BOOT,
             name: self.name.clone(),
             cluster_name: self.cluster.clone(),
             cluster_id: standing.cluster.map(|id| id.to_string()),
@@ -118,6 +122,7 @@ impl Local {
     fn welcome(&self, peer: &PeerIdentity, seen: &Observation) -> Option<Welcome> {
         let identity = Identity {
             id: peer.node().to_string(),
+            boot: 0,
             name: seen.target.clone(),
             cluster_name: self.cluster.clone(),
             cluster_id: (!peer.empty).then(|| peer.cluster.to_string()),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use knot_engine::seal::KeyRing;
 use knot_engine::{Address, NodeId};
-use knot_netcheck::{DATAGRAM_BYTES_MAX, Diagnosis, Party, Responder, Verdict};
+use knot_netcheck::{Cause, DATAGRAM_BYTES_MAX, Diagnosis, Finding, Party, Responder, Verdict};
 use tokio::net::UdpSocket;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -41,6 +41,18 @@ impl Preflight {
     ) -> Result<Vec<Diagnosis>, CheckError> {
         let Self { node, party, cluster, keys, mut advertised, mut peers, dialer, sockets } = self;
         peers.retain(|peer| !advertised.contains(peer));
+        for address in advertised.iter().filter(|address| !address.takes_datagrams()) {
+            let finding = Finding {
+                summary: format!("the advertised address of {} is unverified", party.name),
+                remedy: "run `knot netcheck` after the server has started".to_owned(),
+                ..Finding::new(
+                    Cause::NotChecked,
+                    Some(&party.name),
+                    format!("only a running server answers at {address}"),
+                )
+            };
+            own.add(finding, Verdict::Well);
+        }
         advertised.retain(|address| sockets.is_some() && address.takes_datagrams());
         let (keys, standing) = (watch::channel(keys).1, watch::Sender::default());
         let local = Local { node, name: party.name.clone(), cluster, keys, standing, dialer };
@@ -57,12 +69,19 @@ impl Preflight {
             tasks.spawn(answer_datagrams(datagrams, checker.responder.clone()));
             tasks.spawn(answer_streams(listener, checker.responder.clone()));
         }
-        let pairs = survey::run(&checker, selection, depth).await?;
+        let mut pairs = survey::run(&checker, selection, depth).await?;
         // A peer's probe is better evidence: behind a NAT, a server may not reach its own address.
         if !view.me.addresses.is_empty() && !pairs.iter().any(|pair| pair.both_directions) {
             let outcomes = checker.check_all(&view, vec![view.me.clone()], Depth::default()).await;
             let findings = outcomes.into_iter().flat_map(|outcome| outcome.diagnosis.findings);
             findings.for_each(|finding| own.add(finding, Verdict::Degraded));
+        }
+        let me = &view.me.party.name;
+        for finding in pairs.iter_mut().flat_map(|pair| &mut pair.findings).chain(&mut own.findings) {
+            // This check listens on the port, so the usual remedy, starting the server, would not help.
+            if finding.cause == Cause::PortClosed && finding.at.as_ref() == Some(me) {
+                finding.remedy = format!("make `advertise_addr` of {me} lead to its `bind_addr`");
+            }
         }
         tasks.shutdown().await;
         Ok(pairs)

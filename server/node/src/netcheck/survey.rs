@@ -14,6 +14,8 @@ use super::view::{Server, View};
 use crate::endpoint::Endpoint;
 
 const ROWS_AT_ONCE: usize = 8;
+/// The sampled members, and as many configured peers.
+const ROW_PAIRS_MAX: usize = 2 * MATRIX_SERVERS_MAX;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Selection {
@@ -31,6 +33,8 @@ pub enum Selection {
 pub enum CheckError {
     #[error("this server is not a member of a cluster")]
     NoCluster,
+    #[error("a leaf checks only its origin, without a target or `thorough`")]
+    Leaf,
     #[error("this server is busy with other checks")]
     Busy,
     #[error("the target is neither a member nor a configured peer")]
@@ -49,7 +53,16 @@ pub(super) async fn run(checker: &Checker, selection: &Selection, depth: Depth) 
         }
         Selection::Known(target) | Selection::Any(target) => {
             let servers = find(&view, target, matches!(selection, Selection::Any(_)))?;
-            checker.check_all(&view, servers, depth).await.into_iter().map(|outcome| outcome.diagnosis).collect()
+            let is_stranger = servers.iter().all(|server| server.node.is_none());
+            let outcomes = checker.check_all(&view, servers, depth).await;
+            let mut pairs: Vec<_> = outcomes.into_iter().map(|outcome| outcome.diagnosis).collect();
+            for finding in pairs.iter_mut().flat_map(|pair| &mut pair.findings) {
+                if finding.cause == Cause::NameUnresolved && is_stranger && !target.contains(['.', ':']) {
+                    finding.summary = "no member has this name, and it does not resolve".to_owned();
+                    finding.remedy = "`knot cluster members` lists the names".to_owned();
+                }
+            }
+            pairs
         }
     };
     pairs.sort_by(|one, other| (&one.from, &one.to).cmp(&(&other.from, &other.to)));
@@ -73,13 +86,42 @@ fn find(view: &View, target: &str, allows_any: bool) -> Result<Vec<Server>, Chec
 }
 
 async fn own_row(checker: &Checker, view: &View, depth: Depth) -> Vec<Diagnosis> {
-    let servers = view.members.values().cloned().chain(view.seeds.iter().map(Server::at)).collect();
+    check_row(checker, view, view.members.values().cloned().collect(), depth).await
+}
+
+/// Checks `servers` and the configured peers.
+pub(super) async fn check_row(
+    checker: &Checker,
+    view: &View,
+    mut servers: Vec<Server>,
+    depth: Depth,
+) -> Vec<Diagnosis> {
+    let count = servers.len();
+    servers.extend(view.seeds.iter().map(Server::at));
     let mut members = checker.check_all(view, servers, depth).await;
-    let mut seeds = members.split_off(view.members.len());
+    let mut seeds = members.split_off(count);
     // A seed may be another name of a member.
     let is_member = |node: NodeId| node == checker.local.node || view.members.contains_key(&node);
     seeds.retain(|seed| !seed.answered_by.is_some_and(is_member));
-    members.into_iter().chain(seeds).map(|outcome| outcome.diagnosis).collect()
+    let mut row: Vec<_> = members.into_iter().chain(seeds).map(|outcome| outcome.diagnosis).collect();
+    note_isolation(&view.me.party.name, &mut row);
+    row
+}
+
+/// If several peers are all silent, this server's own network is the likeliest cause.
+fn note_isolation(me: &str, row: &mut [Diagnosis]) {
+    let is_silence = |finding: &Finding| matches!(finding.cause, Cause::HostDown | Cause::NoAnswer);
+    let is_silent = |pair: &Diagnosis| pair.verdict == Verdict::Unreachable && pair.findings.iter().all(is_silence);
+    if row.len() < 2 || !row.iter().all(is_silent) {
+        return;
+    }
+    for finding in row.iter_mut().flat_map(|pair| &mut pair.findings) {
+        *finding = Finding {
+            summary: format!("{me} reaches no other server"),
+            remedy: format!("check the link, routes and firewall of {me}, then that the other servers run"),
+            ..Finding::new(Cause::NoAnswer, Some(me), finding.evidence.clone())
+        };
+    }
 }
 
 async fn other_rows(checker: &Checker, view: &View, depth: Depth) -> Vec<Diagnosis> {
@@ -123,8 +165,9 @@ async fn row(checker: &Checker, view: &View, request: Envelope) -> Option<Vec<Di
         Some(route) => route,
         None => checker.requests.relay(view, server).await?,
     };
-    let Reply::Checked(pairs) = checker.requests.send(route, request).await? else { return None };
-    (pairs.len() <= MATRIX_SERVERS_MAX).then_some(pairs)
+    let Reply::Checked(mut pairs) = checker.requests.send(route, request).await? else { return None };
+    pairs.truncate(ROW_PAIRS_MAX);
+    Some(pairs)
 }
 
 fn missing_row(server: &Server) -> Diagnosis {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use knot_engine::documents::AutomergeDocument;
-use knot_engine::membership::{Member, Status};
+use knot_engine::membership::{Member, Missing, Record, Status};
 use knot_engine::{Address, Engine, Instant, NodeId};
 use knot_netcheck::{Cause, Diagnosis, Finding, Party, Path, Verdict};
 
@@ -44,18 +44,21 @@ impl Server {
         Self::new(Party::named(&address.0), vec![address.clone()])
     }
 
+    fn of_record(record: &Record) -> Self {
+        let party = Party { name: record.name.clone(), zone: record.zone.clone(), id: Some(record.node.to_string()) };
+        Self { node: Some(record.node), ..Self::new(party, record.addresses.clone()) }
+    }
+
     fn of(engine: &Engine<AutomergeDocument>, member: &Member, now: Instant) -> Self {
-        let (record, node) = (&member.record, member.record.node);
+        let node = member.record.node;
         let has_session = engine.stream_to(node).is_some();
         Self {
-            party: Party { name: record.name.clone(), zone: record.zone.clone(), id: Some(node.to_string()) },
-            addresses: record.addresses.clone(),
-            node: Some(node),
             is_alive: member.status <= Status::Suspect,
             has_session,
             is_relayed: has_session && !engine.is_direct_to(node),
             has_datagrams: member.datagrams,
             status_age: now.since(member.since),
+            ..Self::of_record(&member.record)
         }
     }
 }
@@ -63,13 +66,22 @@ impl Server {
 impl View {
     pub(crate) fn of(engine: &Engine<AutomergeDocument>, seeds: &[Address], now: Instant) -> Self {
         let me = engine.me();
-        let mut known: BTreeSet<Address> = engine.departures().vacated().cloned().collect();
+        let mut known: BTreeSet<Address> = BTreeSet::new();
         let mut members = BTreeMap::new();
         for member in engine.members() {
             known.extend(member.record.addresses.iter().cloned());
             if member.record.node != me.record.node && (member.durable || member.status != Status::Left) {
                 members.insert(member.record.node, Server::of(engine, &member, now));
             }
+        }
+        // The engine stops listing a member after `failed_retention`, but `knot status` still reports it.
+        for Missing { record, .. } in engine.departures().missing() {
+            known.extend(record.addresses.iter().cloned());
+            members.entry(record.node).or_insert_with(|| Server::of_record(record));
+        }
+        // A server without members has only its seeds, and a copy's former address belongs to the original.
+        if !members.is_empty() {
+            known.extend(engine.departures().vacated().cloned());
         }
         let seeds = seeds.iter().filter(|seed| !known.contains(seed)).cloned().collect();
         Self { me: Server::of(engine, me, now), members, seeds, is_fenced: engine.is_fenced() }

@@ -211,7 +211,7 @@ impl Session<'_> {
                 bytes = link.receive_bytes(REQUEST_BYTES_MAX) => {
                     let response = Box::pin(self.on_message(bytes?, &mut progress)).await?;
                     link.send(&FromHub::Response(response)).await?;
-                    may_announce = true;
+                    may_announce = progress.is_listed;
                 }
                 _ = recent.changed(), if may_announce => {}
             }
@@ -255,8 +255,9 @@ impl Session<'_> {
                 progress.is_listed = true;
                 self.pong(progress).await?.into()
             }
-            _ if !progress.is_listed => return Err(malformed("the first request must be a report")),
+            // netcheck only pings, and is not listed as a leaf.
             Request::Ping => self.pong(progress).await?.into(),
+            _ if !progress.is_listed => return Err(malformed("the first request must be a report")),
             Request::Login { name, password } => {
                 Served { work: ACCOUNT_COST, ..Response::Login(self.login(&name, password.0).await).into() }
             }

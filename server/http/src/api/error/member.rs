@@ -25,6 +25,7 @@ pub(super) fn describe(error: &MemberError) -> ErrorParts {
                 CheckError::NoCluster => {
                     (StatusCode::CONFLICT, "configure [server.cluster], or use the `netcheck` program")
                 }
+                CheckError::Leaf => (StatusCode::BAD_REQUEST, "run `knot netcheck` without them"),
                 CheckError::Busy => (StatusCode::TOO_MANY_REQUESTS, "retry in a few seconds"),
                 CheckError::Unknown => (StatusCode::FORBIDDEN, "other addresses require the permission Manage Cluster"),
                 CheckError::BadTarget(_) => (StatusCode::BAD_REQUEST, "`knot cluster members` lists the names"),

@@ -86,7 +86,7 @@ impl<'a> Matrix<'a> {
         let figures = [
             pair.path.map(|path| path.to_string()),
             pair.round_trip_ms.map(|millis| format!("{millis:.1} ms")),
-            pair.loss_percent.map(|percent| format!("{percent}% loss")),
+            pair.loss(),
         ];
         figures.into_iter().flatten().collect::<Vec<_>>().join(" · ")
     }

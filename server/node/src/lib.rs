@@ -11,6 +11,7 @@ pub mod links;
 pub mod net;
 pub mod netcheck;
 mod node;
+pub mod ordered;
 pub mod quiet;
 pub mod storage;
 pub mod text;

@@ -8,9 +8,9 @@ use knot_engine::documents::{DocumentId, Scope};
 use knot_engine::{ReadError, Summary};
 use knot_node::handle::{ChangeStream, ServerEngine, Stopped};
 use knot_node::hooks::Defect;
+use knot_node::ordered;
 use serde_json::Value;
 use tokio::sync::broadcast::error::RecvError;
-use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::caller::Caller;
@@ -28,11 +28,11 @@ const BUSY_PAUSE: Duration = Duration::from_millis(10);
 const JUST_EXPIRED_MS: i64 = 1_000;
 
 /// Wakes waiters when the task ends for any reason.
-struct StopGuard<'a>(&'a watch::Sender<Progress>);
+struct StopGuard<'a>(&'a ordered::Sender<Progress>);
 
 impl Drop for StopGuard<'_> {
     fn drop(&mut self) {
-        self.0.send_replace(Progress::Stopped);
+        self.0.send(Progress::Stopped);
     }
 }
 
@@ -51,7 +51,7 @@ impl Accounts {
                 after = Some(from);
             }
         }
-        self.progress.send_replace(Progress::Ready);
+        self.progress.send(Progress::Ready);
         for (scope, collection) in self.indexed_collections(true) {
             let mut after = None;
             while let Some(from) = self.load_page(&scope, collection, after.take()).await? {
@@ -62,7 +62,7 @@ impl Accounts {
         }
         loop {
             self.catch_up(&mut changes).await?;
-            self.progress.send_replace(Progress::UpTo(changes.cursor()));
+            self.progress.send(Progress::UpTo(changes.cursor()));
             loop {
                 let received = tokio::select! {
                     biased;
@@ -72,7 +72,7 @@ impl Accounts {
                 match received {
                     Ok(summary) => {
                         self.apply_changes(&[summary]).await?;
-                        self.progress.send_replace(Progress::UpTo(changes.cursor()));
+                        self.progress.send(Progress::UpTo(changes.cursor()));
                     }
                     Err(RecvError::Lagged(_)) => break,
                     Err(RecvError::Closed) => return Ok(()),
@@ -223,7 +223,7 @@ impl Accounts {
     async fn wait_for_progress(&self, is_enough: impl Fn(&Progress) -> bool) -> Result<(), Stopped> {
         let mut progress = self.progress.subscribe();
         let known = progress.wait_for(|known| *known == Progress::Stopped || is_enough(known)).await;
-        if known.is_ok_and(|known| *known != Progress::Stopped) { Ok(()) } else { Err(Stopped) }
+        if known.is_ok() && *progress.borrow() != Progress::Stopped { Ok(()) } else { Err(Stopped) }
     }
 
     /// Waits for the initial load, except for deferred kinds.

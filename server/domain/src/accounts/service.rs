@@ -8,8 +8,9 @@ use knot_engine::documents::{DocumentId, Edit, Scope};
 use knot_engine::{DocumentView, EditRequest, EtagMatch, Precondition, Random, ReadError, Retention, Seed};
 use knot_node::handle::{Handle, WallClock};
 use knot_node::hooks::Defect;
+use knot_node::ordered;
 use serde_json::{Map, Value};
-use tokio::sync::{MutexGuard, Notify, watch};
+use tokio::sync::{MutexGuard, Notify};
 use tokio::time::Instant;
 
 use super::audit::{self, AuditEntry};
@@ -36,7 +37,7 @@ pub(super) const NEVER_MS: i64 = (1 << 53) - 1;
 pub struct Accounts {
     pub(super) handle: Handle,
     directory: RwLock<Directory>,
-    pub(super) progress: watch::Sender<Progress>,
+    pub(super) progress: ordered::Sender<Progress>,
     /// Forces an index read, because updates of damaged documents send no event.
     pub(super) is_awaited: Notify,
     pub(super) passwords: Passwords,
@@ -76,7 +77,7 @@ impl Accounts {
         Self {
             handle,
             directory: RwLock::default(),
-            progress: watch::Sender::new(Progress::Loading),
+            progress: ordered::Sender::new(Progress::Loading),
             is_awaited: Notify::new(),
             passwords,
             tries: Tries::default(),

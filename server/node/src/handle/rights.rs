@@ -5,8 +5,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use crate::ordered;
 
 /// The user id of the admin token.
 pub(super) const MACHINE: &str = "";
@@ -22,11 +23,11 @@ const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
 type Counters = [u64; BUCKETS];
 
 #[derive(Clone, Debug)]
-pub struct Rights(Arc<watch::Sender<Counters>>);
+pub struct Rights(Arc<ordered::Sender<Counters>>);
 
 impl Default for Rights {
     fn default() -> Self {
-        Self(Arc::new(watch::Sender::new([0; BUCKETS])))
+        Self(Arc::new(ordered::Sender::new([0; BUCKETS])))
     }
 }
 
@@ -53,7 +54,7 @@ fn bucket(user: &str) -> usize {
     user.bytes().fold(0_usize, |sum, byte| sum.wrapping_mul(31).wrapping_add(byte.into())) % BUCKETS
 }
 
-fn current(counters: &mut watch::Receiver<Counters>, bucket: usize) -> u64 {
+fn current(counters: &mut ordered::Receiver<Counters>, bucket: usize) -> u64 {
     counters.borrow_and_update().get(bucket).copied().unwrap_or_default()
 }
 
@@ -64,7 +65,7 @@ pub struct Check(u64);
 /// Schedules the checks of one reader. Wall times are Unix milliseconds.
 #[derive(Debug)]
 pub struct Right {
-    counters: watch::Receiver<Counters>,
+    counters: ordered::Receiver<Counters>,
     bucket: usize,
     /// The bucket's counter at the last successful check.
     seen: u64,

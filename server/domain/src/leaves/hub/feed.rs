@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use knot_engine::documents::{DocumentId, Scope};
 use knot_node::handle::Stopped;
+use knot_node::ordered;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -25,7 +26,7 @@ const PURGE_INTERVAL: Duration = Duration::from_secs(2);
 #[derive(Debug, Default)]
 pub(super) struct Feed {
     catalog: RwLock<Catalog>,
-    recent: watch::Sender<Recent>,
+    recent: ordered::Sender<Recent>,
     is_wanted: Notify,
     is_stopped: watch::Sender<bool>,
 }
@@ -46,7 +47,7 @@ impl Drop for StopGuard<'_> {
 }
 
 impl Feed {
-    pub(super) async fn subscribe(&self) -> watch::Receiver<Recent> {
+    pub(super) async fn subscribe(&self) -> ordered::Receiver<Recent> {
         self.is_wanted.notify_one();
         let mut recent = self.recent.subscribe();
         let _ = recent.wait_for(|recent| recent.is_loaded).await;

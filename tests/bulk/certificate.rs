@@ -110,6 +110,21 @@ fn files_on_one_server_reach_the_others() {
 }
 
 #[test]
+fn removing_the_files_restores_the_authority() {
+    let (dir, mut servers) = (tempfile::tempdir().unwrap(), prepare(&["au", "uk"]));
+    servers.iter_mut().for_each(Server::spawn);
+    let first = wait_until_shared(&servers, "");
+    let files = Authority::new(dir.path(), "company").sign("knot", "127.0.0.1", |_| {});
+    let chain = fs::read_to_string(&files.chain).unwrap();
+    for (tls, trusted) in [(files.toml() + "\nshared = true", &chain), (SHARED.to_owned(), &first)] {
+        servers[0].stop();
+        servers[0].configure(|setup| setup.tls = Some(tls));
+        servers[0].spawn();
+        servers.iter().for_each(|server| wait_until_trusted(server, trusted));
+    }
+}
+
+#[test]
 fn the_coordinator_renews_30_days_before_expiry() {
     let (mut servers, ahead_ms) = (prepare(&["au", "uk"]), Arc::new(AtomicI64::new(0)));
     let (runtime, (_stop, stopped)) = (tokio::runtime::Runtime::new().unwrap(), watch::channel(false));

@@ -99,10 +99,15 @@ impl SharedCertificate {
                 spawn_blocking(move || Candidate::new(Bundle::read(&cert, &key).ok()?)).await.map_err(|_| Stopped)?
             }
         };
-        let (now_s, candidates) = (self.now_s(), state.stored.iter().chain(&state.current).chain(&own));
+        if own.is_some() || self.config == TlsConfig::SelfSigned {
+            state.vault.withdraw(handle, own.as_ref().map(|own| &own.bundle)).await?;
+        }
+        // Files count only while their records exist.
+        let remembered = state.current.iter().filter(|current| current.bundle.authority.is_some());
+        let (now_s, candidates) = (self.now_s(), state.stored.iter().chain(remembered).chain(&own));
         state.current = candidates.max_by_key(|candidate| candidate.rank(now_s)).cloned();
         let Some(Candidate { bundle, .. }) = state.current.clone() else { return Ok(()) };
-        state.vault.store(handle, &bundle).await?;
+        state.vault.store(handle, &bundle, own.is_some_and(|own| own.bundle.chain == bundle.chain)).await?;
         if self.config == TlsConfig::SelfSigned {
             let (data_dir, served) = (self.data_dir.clone(), self.served.clone());
             let install = move || if bundle.install(&data_dir)? { served.renew() } else { Ok(None) };
@@ -121,8 +126,10 @@ impl SharedCertificate {
         let valid = state.current.as_ref().filter(|current| current.is_valid(now_s));
         if let Some(current) = valid.filter(|current| !current.is_due(&names, now_s)) {
             for old in state.stored.iter().filter(|old| old.bundle.chain != current.bundle.chain) {
+                // Clients still trust the authority when the files are withdrawn.
+                let is_fallback = old.bundle.authority.is_some() && current.bundle.authority.is_none();
                 // A server with a faster clock may already use it.
-                if old.from_s + BACKDATE_S <= now_s {
+                if old.from_s + BACKDATE_S <= now_s && !is_fallback {
                     state.vault.delete(handle, &old.bundle).await?;
                 }
             }
@@ -133,7 +140,7 @@ impl SharedCertificate {
         let authority = authority.map_or_else(|| Authority::generate(now_s), Ok)?;
         let from_s = now_s.saturating_sub(BACKDATE_S).max(valid.map_or(0, |current| current.from_s + 1));
         let bundle = authority.issue(&names, from_s, LIFETIME)?;
-        state.vault.store(handle, &bundle).await?;
+        state.vault.store(handle, &bundle, false).await?;
         Ok(Candidate { bundle, from_s, until_s: from_s + LIFETIME.as_secs() }.describe(&names, now_s))
     }
 

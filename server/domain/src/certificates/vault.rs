@@ -1,4 +1,7 @@
 //! Stores each bundle once per cluster key, in `knot.sealed`, which no release lets clients read.
+//!
+//! A record's key is `certificate.HASH.KEY_ID`. For certificate files, `.NODE_ID` follows, so that the server that
+//! published them can withdraw them.
 
 use chacha20poly1305::aead::Aead;
 use chacha20poly1305::{KeyInit, XChaCha20Poly1305};
@@ -19,6 +22,7 @@ const NONCE_BYTES: usize = 24;
 /// The records and keys at one moment.
 #[derive(Default, PartialEq)]
 pub(super) struct Vault {
+    node: String,
     secrets: Vec<(KeyId, [u8; 32])>,
     records: Vec<Summary>,
     /// A new server can adopt its cluster's identity only while it is empty.
@@ -28,6 +32,7 @@ pub(super) struct Vault {
 impl Vault {
     pub(super) fn of(engine: &ServerEngine) -> Self {
         Self {
+            node: engine.me().record.node.to_string(),
             secrets: engine.derive_secrets("certificate"),
             records: engine.list(&Scope::Global, SEALED, PREFIX, None, RECORDS_MAX),
             is_writable: engine.sequence() > 0,
@@ -48,10 +53,14 @@ impl Vault {
         Ok(bundles)
     }
 
-    /// Writes the missing copies.
-    pub(super) async fn store(&self, handle: &Handle, bundle: &Bundle) -> Result<(), AccountError> {
+    /// Writes the missing copies. `is_own` marks this server's files.
+    pub(super) async fn store(&self, handle: &Handle, bundle: &Bundle, is_own: bool) -> Result<(), AccountError> {
+        let stored = self.records.iter().filter(|record| record.id.key().starts_with(&prefix(bundle)));
+        let publisher = if is_own { Some(self.node.as_str()) } else { stored.filter_map(publisher).next() };
+        let suffix = publisher.map(|node| format!(".{node}")).unwrap_or_default();
         for (key, secret) in self.secrets.iter().filter(|_| self.is_writable) {
-            let id = DocumentId::new(Scope::Global, SEALED, &format!("{}{key}", prefix(bundle))).expect("a valid name");
+            let key = format!("{}{key}{suffix}", prefix(bundle));
+            let id = DocumentId::new(Scope::Global, SEALED, &key).expect("a valid name");
             if self.records.iter().all(|record| record.id != id) {
                 handle.edit(EditRequest::new(id, Edit::Put(seal(secret, bundle)))).await??;
             }
@@ -60,7 +69,18 @@ impl Vault {
     }
 
     pub(super) async fn delete(&self, handle: &Handle, bundle: &Bundle) -> Result<(), AccountError> {
-        for record in self.records.iter().filter(|record| record.id.key().starts_with(&prefix(bundle))) {
+        self.delete_where(handle, |record| record.id.key().starts_with(&prefix(bundle))).await
+    }
+
+    /// Deletes the files that this server has published, other than `kept`.
+    pub(super) async fn withdraw(&self, handle: &Handle, kept: Option<&Bundle>) -> Result<(), AccountError> {
+        let is_kept = |record: &Summary| kept.is_some_and(|kept| record.id.key().starts_with(&prefix(kept)));
+        self.delete_where(handle, |record| publisher(record) == Some(&self.node) && !is_kept(record)).await
+    }
+
+    async fn delete_where(&self, handle: &Handle, is_due: impl Fn(&Summary) -> bool) -> Result<(), AccountError> {
+        let due: Vec<&Summary> = self.records.iter().filter(|record| is_due(record)).collect();
+        for record in due {
             match handle.edit(EditRequest::new(record.id.clone(), Edit::Delete)).await? {
                 Ok(_) | Err(EditError::Gone) => {}
                 Err(error) => return Err(error.into()),
@@ -72,6 +92,10 @@ impl Vault {
 
 fn prefix(bundle: &Bundle) -> String {
     format!("{PREFIX}{:.32}.", blake3::hash(bundle.chain.as_bytes()).to_hex().as_str())
+}
+
+fn publisher(record: &Summary) -> Option<&str> {
+    record.id.key().split('.').nth(3)
 }
 
 /// The nonce is a hash of the secret plaintext, so concurrent writers agree.

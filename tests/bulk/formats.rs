@@ -56,7 +56,9 @@ fn every_way_of_saving_gives_the_same_documents() {
 #[test]
 fn doubtful_input_is_reported_with_its_cause() {
     let long = format!("{{\"id\":\"{}\"}}\n{{\"id\":1}}", "x".repeat(2 << 20));
-    let cases: [(&[u8], usize, &str); 14] = [
+    let late = format!("id;kg\n{}b;1,250\n", "a;1\n".repeat(1_000));
+    let cases: [(&[u8], usize, &str); 15] = [
+        (late.as_bytes(), 1_000, "line 1002: `1,250` in column `kg`"),
         (b"{\"id\":1}\n{\"id\":\n{\"id\":3}", 2, "line 2: "),
         (long.as_bytes(), 1, "line 1: the record exceeds"),
         (b"[{\"id\":1},\n7,{\"id\":2}]", 2, "line 2: the record is not a JSON object"),
@@ -76,6 +78,27 @@ fn doubtful_input_is_reported_with_its_cause() {
         let (documents, messages) = read(input);
         assert!(documents.as_array().unwrap().len() == count && messages.contains(words), "{words}: {messages}");
     }
+}
+
+#[test]
+fn the_header_is_found_without_a_key_column() {
+    for text in ["lat;lon\n48,85;2,35\n52,52;13,4\n", "Places,\nlat,lon\n48.85,2.35\n52.52,13.4\n"] {
+        let mut parser = Parser::new(Options { generate_keys: true, ..Options::default() });
+        parser.handle_input(Some(text.as_bytes()));
+        parser.handle_input(None);
+        let first = parser.poll_record().unwrap().unwrap().entry.unwrap().value;
+        assert_eq!(first, Some(json!({"lat": 48.85, "lon": 2.35})), "{text}");
+    }
+}
+
+#[test]
+fn part_numbers_stay_text_and_a_repeated_header_is_skipped() {
+    let mut parser = Parser::new(Options::default());
+    parser.handle_input(Some(b"id,part\na,12E3\nid,part\nb,7E2\n"));
+    parser.handle_input(None);
+    let records = std::iter::from_fn(|| parser.poll_record().unwrap());
+    let parts: Vec<_> = records.map(|record| record.entry.unwrap().value.unwrap()["part"].clone()).collect();
+    assert_eq!(parts, ["12E3", "7E2"]);
 }
 
 #[test]

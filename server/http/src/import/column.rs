@@ -23,6 +23,8 @@ pub(super) enum ColumnType {
     Text,
     Boolean,
     Number(Decimal),
+    /// Numbers whose sample did not show the decimal separator. Holds the cell separator.
+    UndecidedNumber(u8),
 }
 
 impl ColumnType {
@@ -39,15 +41,22 @@ impl ColumnType {
             None => point,
         };
         let kind = [number, Self::Boolean].into_iter().find(|kind| 2 * count(*kind) > cells.len());
-        if kind == Some(point)
-            && given.is_none()
-            && count(comma) == count(point)
-            && let Some(cell) = cells.iter().find(|cell| is_ambiguous(cell, separator))
-        {
-            let error = format!("`{cell}` in column `{name}` may have a decimal or a thousands separator");
-            return Err(Problem::new(error, "pass --decimal point or --decimal comma (?decimal=)"));
+        if kind == Some(point) && given.is_none() && count(comma) == count(point) {
+            let cell = cells.iter().find(|cell| is_ambiguous(cell, separator));
+            return cell.map_or(Ok(Self::UndecidedNumber(separator)), |cell| Err(ambiguous(name, cell)));
         }
         Ok(kind.unwrap_or(Self::Text))
+    }
+
+    /// Rejects a cell after the sample that could be either of two numbers.
+    pub(super) fn check(self, name: &str, cell: &str) -> Result<(), Problem> {
+        let Self::UndecidedNumber(separator) = self else { return Ok(()) };
+        let is_number = |decimal| number(cell, decimal).is_some();
+        let has_two_readings = cell.contains(['.', ',']) && is_number(Decimal::Point) && is_number(Decimal::Comma);
+        if has_two_readings && is_ambiguous(cell, separator) {
+            return Err(ambiguous(name, cell));
+        }
+        Ok(())
     }
 
     /// `None` keeps the text.
@@ -56,14 +65,23 @@ impl ColumnType {
             Self::Text => None,
             Self::Boolean => cell.to_ascii_lowercase().parse().ok().map(Value::Bool),
             Self::Number(decimal) => number(cell, decimal),
+            Self::UndecidedNumber(_) => number(cell, Decimal::Point),
         }
     }
+}
+
+fn ambiguous(name: &str, cell: &str) -> Problem {
+    let error = format!("`{cell}` in column `{name}` may have a decimal or a thousands separator");
+    Problem::new(error, "pass --decimal point or --decimal comma (?decimal=)")
 }
 
 /// Digits that a number would not preserve.
 fn is_code(cell: &str) -> bool {
     let digits = cell.strip_prefix('+').unwrap_or(cell);
-    digits.bytes().all(|byte| byte.is_ascii_digit()) && number(cell, Decimal::Point).is_none()
+    let is_digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
+    // Spreadsheets write an exponent with its sign, so `12E3` is a part number.
+    let has_letter = cell.split_once('E').is_some_and(|(head, tail)| is_digits(head) && is_digits(tail));
+    has_letter && number(cell, Decimal::Point).is_some() || is_digits(digits) && number(cell, Decimal::Point).is_none()
 }
 
 /// Spreadsheets separate with semicolons where the decimal separator is a comma.

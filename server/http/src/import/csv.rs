@@ -56,9 +56,9 @@ impl Csv {
         }
         let headers = separators.into_iter().filter_map(|separator| {
             let rows = sample(input, separator, TITLE_ROWS_MAX);
-            find_header(&rows, keys).map(|index| (rows[index].filled_cells(), separator, index))
+            find_header(&rows, keys).map(|index| (table_rank(&rows[index..]), separator, index))
         });
-        let Some((_, separator, index)) = headers.max_by_key(|(width, ..)| *width) else {
+        let Some((_, separator, index)) = headers.max_by_key(|(rank, ..)| *rank) else {
             let found = String::from_utf8_lossy(input.first_line().unwrap_or_default());
             return Err(Problem::no_key(format!("the CSV header {found:?} has no column `{}`", keys.join("` or `"))));
         };
@@ -67,7 +67,7 @@ impl Csv {
         let mut csv = Self {
             rows: Rows::new(separator),
             columns: Vec::new(),
-            cells_min: header.cells.iter().rposition(|name| !name.is_empty()).map_or(0, |last| last + 1),
+            cells_min: header.width(),
             key_column: key_column(header, keys),
             charset: Charset::Ascii,
             totals_line: None,
@@ -102,7 +102,7 @@ impl Csv {
             if row.has_bad_quotes && spans_lines {
                 return Err(bad_quotes().at(line));
             }
-            if row.filled_cells() > 0 || row.has_bad_quotes {
+            if (row.filled_cells() > 0 || row.has_bad_quotes) && !self.repeats_header(&row) {
                 let names: usize = self.columns.iter().take(row.cells.len()).map(|column| column.name.len()).sum();
                 return Ok(Some(Item { line, bytes: row.bytes + names, value: self.document(row, line) }));
             }
@@ -115,6 +115,12 @@ impl Csv {
 
     pub(super) fn take_warnings(&mut self) -> Vec<String> {
         mem::take(&mut self.warnings)
+    }
+
+    /// As in concatenated files. A single column is too little evidence.
+    fn repeats_header(&self, row: &Row) -> bool {
+        let cells = row.cells.iter().map(|cell| cell.trim_start_matches('\u{feff}').trim());
+        self.columns.len() > 1 && cells.eq(self.columns.iter().map(|column| column.name.as_str()))
     }
 
     fn note_charset(&mut self, row: &Row) -> Result<(), Problem> {
@@ -148,6 +154,7 @@ impl Csv {
         let mut fields = Map::new();
         for (column, cell) in self.columns.iter_mut().zip(row.cells).filter(|(_, cell)| !cell.is_empty()) {
             let Column { name, kind, has_warned } = column;
+            kind.check(name, &cell)?;
             let value = kind.read(&cell);
             if value.is_none() && *kind != ColumnType::Text && !mem::replace(has_warned, true) {
                 let expected = if *kind == ColumnType::Boolean { "true or false" } else { "a plain number" };
@@ -171,11 +178,18 @@ fn sample(input: &Input, separator: u8, rows_max: usize) -> Vec<Row> {
 /// Titles are narrower than the header. This also rules out a data row that contains `ID`.
 fn find_header(rows: &[Row], keys: &[&str]) -> Option<usize> {
     if keys.is_empty() {
-        let widest = rows.iter().map(Row::filled_cells).max()?;
-        return rows.iter().position(|row| 2 * row.filled_cells() >= widest);
+        let widest = rows.iter().map(Row::width).max()?;
+        return rows.iter().position(|row| 2 * row.width() > widest || widest == 0);
     }
     let index = rows.iter().position(|row| key_column(row, keys).is_some())?;
     rows[..index].iter().all(|title| title.filled_cells() < rows[index].filled_cells()).then_some(index)
+}
+
+/// Ranks a separator by the rows that it yields, header first. Decimal commas also split rows, but not the header.
+fn table_rank(rows: &[Row]) -> (bool, usize, usize) {
+    let header = &rows[0];
+    let regular_rows = rows.iter().filter(|row| (header.width()..=header.cells.len()).contains(&row.cells.len()));
+    (header.filled_cells() > 1, regular_rows.count(), header.filled_cells())
 }
 
 fn key_column(header: &Row, keys: &[&str]) -> Option<usize> {

@@ -12,6 +12,8 @@ pub(super) struct Checkpoint {
     pub(super) counts: Counts,
     /// A hash of the counted records, to detect changed input.
     pub(super) digest: [u8; 32],
+    /// The URL of the server that acknowledged the latest batch.
+    pub(super) server: Option<String>,
 }
 
 pub(super) struct CheckpointFile(PathBuf);

@@ -69,6 +69,7 @@ struct Import<'a> {
     args: &'a ImportArgs,
     client: Client,
     counts: Counts,
+    server: Option<String>,
     collections: BTreeSet<String>,
     checkpoints: Option<CheckpointFile>,
     bar: ProgressBar,
@@ -82,7 +83,7 @@ pub(super) async fn run(args: &ImportArgs) -> Result<(), CliError> {
     let identity = (client.url(), std::path::absolute(&args.file).ok(), &args.collection, &args.zone, &args.mode);
     let checkpoints = CheckpointFile::of(&format!("{identity:?}")).filter(|_| !args.dry_run);
     let resumed = checkpoints.as_ref().filter(|_| args.resume).and_then(CheckpointFile::read).unwrap_or_default();
-    let counts = resumed.counts;
+    let (counts, server) = (resumed.counts, resumed.server.clone());
     if args.resume {
         eprintln!("resuming after {} records", counts.total());
     }
@@ -90,7 +91,8 @@ pub(super) async fn run(args: &ImportArgs) -> Result<(), CliError> {
     // Unlike a blocking task, a thread that waits for stdin does not delay the exit.
     let reading = std::thread::spawn(move || batcher.run(input));
     let (bar, logged_at) = (progress_bar(length), Instant::now());
-    let mut import = Import { args, client, counts, collections: BTreeSet::new(), checkpoints, bar, logged_at };
+    let collections = BTreeSet::new();
+    let mut import = Import { args, client, counts, server, collections, checkpoints, bar, logged_at };
     let sending = async {
         while let Some(batch) = batches.recv().await {
             import.send(batch).await?;
@@ -117,6 +119,7 @@ impl Import<'_> {
                 ("w", self.args.replicas.map(|replicas| replicas.to_string())),
             ];
             let written = collection.write(&self.client, &query, body).await?;
+            self.note_server();
             counts += written.counts;
             failures.extend(written.failures.into_iter().filter_map(|(index, why)| Some((*lines.get(index)?, why))));
             self.collections.insert(collection.to_string());
@@ -130,9 +133,8 @@ impl Import<'_> {
             }
         }
         self.counts += counts;
-        if let Some(Err(error)) =
-            self.checkpoints.as_ref().map(|file| file.write(&Checkpoint { counts: self.counts, digest }))
-        {
+        let checkpoint = Checkpoint { counts: self.counts, digest, server: self.server.clone() };
+        if let Some(Err(error)) = self.checkpoints.as_ref().map(|file| file.write(&checkpoint)) {
             self.log(&format!("warning: cannot save the progress for --resume: {error}; set XDG_STATE_HOME"));
             self.checkpoints = None;
         }
@@ -143,6 +145,16 @@ impl Import<'_> {
             self.log(&self.bar.message());
         }
         Ok(())
+    }
+
+    /// After a failover, acknowledged records may exist only on the server that failed.
+    fn note_server(&mut self) {
+        let previous = self.server.replace(self.client.url().to_owned());
+        if let Some(previous) = previous.filter(|previous| previous != self.client.url() && !self.args.dry_run) {
+            self.log(&format!(
+                "warning: earlier records may exist only on {previous}; if it is lost, repeat the import without --resume"
+            ));
+        }
     }
 
     fn finish(self) -> Result<(), CliError> {

@@ -138,6 +138,7 @@ fn a_configuration_is_checked_without_joining() {
 #[test]
 fn a_copy_of_a_server_is_not_well() {
     let (running, mut copy) = running_and_new();
+    std::fs::write(copy.data_dir().join("accept-data-loss"), "").unwrap();
     std::fs::copy(running.data_dir().join("node.key"), copy.data_dir().join("node.key")).unwrap();
     copy.restart();
     expect(&copy, &[], Verdict::Unreachable, &[(Cause::Misconfigured, "n1")]);

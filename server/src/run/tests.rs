@@ -7,9 +7,10 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use knot_domain::accounts::{Accounts, AuditFilter, Caller, LoginFrom, NewUser, SESSIONS, Secret, TOKENS, Token, USES};
+use knot_domain::leaves::{self, Dial, Hub, Problem};
 use knot_engine::documents::{DocumentId, Edit, Scope};
 use knot_engine::{EditRequest, Faults, NodeKey, Wall};
-use knot_node::net::OsNetwork;
+use knot_node::net::{BoxedStream, OsNetwork};
 use knot_node::storage::RedbStorage;
 use knot_node::websocket::Dialer;
 use redb::backends::InMemoryBackend;
@@ -147,6 +148,24 @@ async fn tokens_are_removed_after_two_weeks_without_use_whatever_the_clock_shows
     assert!(server.accepts(&unused).await);
     server.accounts().caught_up().await.unwrap();
     assert_eq!(server.tokens_of(&ann).len(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leaf_keeps_its_token_in_use_and_learns_that_it_was_unused() {
+    let server = Server::start().await;
+    let (ann, hub) = (server.make_user("ann").await, Hub::new(server.accounts().clone(), true));
+    tokio::spawn(hub.clone().run());
+    let dial: Dial = Arc::new(move |_| {
+        let (near, far) = tokio::io::duplex(4_096);
+        tokio::spawn(hub.clone().serve(Box::new(far), [127, 0, 0, 1].into()));
+        Box::pin(async { Ok(Box::new(near) as BoxedStream) })
+    });
+    let [(_, used), (_, unused)] = [server.make_token(&ann, "used").await, server.make_token(&ann, "unused").await];
+    for day in 0..16 {
+        assert_eq!(leaves::check(&dial, "", &used).await.as_deref(), Ok("ann"), "day {day}");
+        pass_a_day().await;
+    }
+    assert_eq!(leaves::check(&dial, "", &unused).await, Err(Problem::TokenUnused));
 }
 
 #[tokio::test(start_paused = true)]

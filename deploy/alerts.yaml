@@ -20,6 +20,11 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} misses a member; run knot status"}
+      - alert: KnotTaskFailing
+        expr: knot_tasks_failing > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} reports a failing backup or certificate task; run knot status"}
       - alert: KnotQuarantinedChanges
         expr: knot_quarantined_changes > 0
         labels: {severity: warning}

@@ -172,6 +172,9 @@ fn bad_files_and_passphrases_restore_nothing() {
     shell.fails(&server, "backup verify sealed --passphrase-file wrong", 1, "wrong passphrase");
     shell.fails(&server, "backup verify plain --passphrase-file unix", 1, "not encrypted");
     shell.fails(&server, "backup restore plain --new-cluster", 1, "unused folder");
+    // As after a restore that was killed.
+    fs::write(empty.data_dir().join("restore-unfinished"), "").unwrap();
+    shell.fails(&empty, "server --check", 1, "a restore was interrupted");
     shell.ok(&empty, "backup restore sealed --new-cluster --passphrase-file windows");
 }
 
@@ -349,6 +352,8 @@ fn a_state_file_replaces_the_state() {
         (json!({"knot_state": 1, "documents": null}), "must be a JSON object"),
         (json!({"knot_state": 1, "documents": {"a": {"good": {}, "bad": 1}}}), "global/a/bad"),
         (json!({"knot_state": 1, "system": {"knot.evicted": {"a": {}}}}), "takes only"),
+        (json!({"knot_state": 1, "system": {"knot.users": {"a": {"username": 5}}}}), "`username` must be text"),
+        (json!({"knot_state": 1, "system": {"knot.passwords": {"a": {"password": "x"}}}}), "`hash` must be text"),
         (json!({"knot_state": 1, "zones": {"gb": {"a": {"b": {}}}}}), "is in zone au"),
     ] {
         fs::write(shell.path("bad"), state.to_string()).unwrap();
@@ -432,6 +437,7 @@ fn a_failed_backup_shows_in_the_status_and_is_retried() {
         |failed: bool| (status(&server)["coordinator"]["tasks"][0]["last"]["failed"] == failed).then_some(());
     wait_for("the backup fails", TIMEOUT, || has_failed(true));
     shell.fails(&server, "status", 1, "cannot read the passphrase");
+    assert!(server.client().get("/metrics").text().contains("\nknot_tasks_failing 1\n"));
     fs::write(secret, "open sesame").unwrap();
     wait_for("the backup succeeds", TIMEOUT, || has_failed(false));
     server.stop();

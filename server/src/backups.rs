@@ -15,6 +15,7 @@ use knot_http::api::rfc3339;
 use knot_node::handle::ServerEngine;
 use knot_node::net::BoxedFuture;
 use knot_node::text;
+use rustix::fs::Access;
 use tokio::task::spawn_blocking;
 
 use crate::config::BackupConfig;
@@ -161,6 +162,17 @@ fn remove_leftover(partial: &Path) -> io::Result<()> {
         Ok(_) => fs::remove_file(partial),
         Err(_) => Ok(()),
     }
+}
+
+/// Checks that this user can write to `dir` or create it, and writes nothing.
+pub(crate) fn check_writable(dir: &Path) -> io::Result<()> {
+    let existing = dir.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."));
+    let outcome = if existing.is_dir() {
+        rustix::fs::access(existing, Access::WRITE_OK | Access::EXEC_OK).map_err(io::Error::from)
+    } else {
+        Err(io::ErrorKind::NotADirectory.into())
+    };
+    outcome.map_err(|error| io::Error::other(format!("cannot back up to {}: {error}", dir.display())))
 }
 
 pub(crate) fn read_passphrase(path: &Path) -> io::Result<Secret> {

@@ -89,6 +89,7 @@ fn check_finds_wrong_certificates_ports_and_settings() {
     shell.expect(&format!("KNOT_SHUTDOWN_DELAY=2m {CHECK}"), 2, "out of range");
     shell.expect(&format!("KNOT_DATA_DIR=ca.pem {CHECK} --json"), 1, r#""ok":false"#);
     shell.expect(&format!("KNOT_BACKUP_DIR=b KNOT_BACKUP_PASSPHRASE_FILE=absent {CHECK}"), 1, "passphrase");
+    shell.expect(&format!("KNOT_BACKUP_DIR=ca.pem/b {CHECK}"), 1, "cannot back up to");
     let _taken = std::net::TcpListener::bind(server.address()).unwrap();
     shell.expect(CHECK, 1, "cannot listen");
 }

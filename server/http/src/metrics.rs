@@ -51,6 +51,7 @@ pub struct Metrics {
     connections: Gauge,
     refused: Counter,
     conflicts: Gauge,
+    failing_tasks: Gauge,
 }
 
 impl Default for Metrics {
@@ -61,6 +62,7 @@ impl Default for Metrics {
             connections: Gauge::default(),
             refused: Counter::default(),
             conflicts: Gauge::default(),
+            failing_tasks: Gauge::default(),
         }
     }
 }
@@ -80,6 +82,11 @@ impl Metrics {
     /// Sets the conflicted document count.
     pub fn set_conflicts(&self, documents: usize) {
         self.conflicts.set(i64::try_from(documents).unwrap_or(i64::MAX));
+    }
+
+    /// Sets the count of tasks that failed or have no coordinator.
+    pub fn set_failing_tasks(&self, tasks: usize) {
+        self.failing_tasks.set(i64::try_from(tasks).unwrap_or(i64::MAX));
     }
 
     /// Counts a refused connection.
@@ -117,6 +124,8 @@ impl Metrics {
         registry.register("http_connections_refused", "HTTP connections refused at the limit", self.refused.clone());
         let help = "Documents with unresolved conflicts";
         registry.register("conflicts", help, self.conflicts.clone());
+        let help = "Configured tasks, such as backups, that failed or have no coordinator";
+        registry.register("tasks_failing", help, self.failing_tasks.clone());
         if let Some(bytes) = resident_bytes() {
             gauge(registry, "process_resident_memory_bytes", "Resident memory size", bytes);
         }

@@ -11,7 +11,7 @@ use serde_json::json;
 use super::error::CliError;
 use super::output::{print, print_table, table};
 use super::server::ServerArgs;
-use crate::backups::read_passphrase;
+use crate::backups::{check_writable, read_passphrase};
 use crate::config::{Config, Loaded};
 use crate::run::check_addresses;
 use crate::start::{StartError, covers, dialer, wall};
@@ -36,9 +36,13 @@ pub(super) async fn run(args: &ServerArgs) -> Result<(), CliError> {
         checks.push(("ports", bound.map_or_else(failed, |()| Outcome::Passed("free".to_owned()))));
     }
     checks.push(("data", folder.map_or_else(failed, |state| describe(&config.data_dir, state))));
-    let passphrase_file = config.backup.as_ref().and_then(|backup| backup.passphrase_file.as_deref());
-    if let Some(Err(error)) = passphrase_file.map(read_passphrase) {
-        checks.push(("backups", Outcome::Failed(error.to_string())));
+    if let Some(backup) = &config.backup {
+        let passphrase = backup.passphrase_file.as_deref().map(read_passphrase).transpose();
+        let outcome = match passphrase.and_then(|_| check_writable(&backup.dir)) {
+            Ok(()) => Outcome::Passed(backup.dir.display().to_string()),
+            Err(error) => Outcome::Failed(error.to_string()),
+        };
+        checks.push(("backups", outcome));
     }
     report(&checks, args.json)
 }

@@ -23,6 +23,7 @@ pub(super) const EXAMPLES: &str = "EXAMPLES:
 With several URLs in --server, it waits for each. After the timeout, the exit code is 1.
 Heavy writing on several servers at once can prevent --in-sync from ending.";
 
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(100);
 /// A peer may take this long to report a write.
 const REPORT_DELAY: Duration = Duration::from_millis(2_500);
@@ -70,6 +71,7 @@ pub(super) async fn run(args: &WaitArgs) -> Result<(), CliError> {
     let started = Instant::now();
     let mut reason = "the server has not answered".to_owned();
     let waiting = async {
+        let mut reported = started;
         loop {
             reason = match pending(args, started).await {
                 Ok(None) => return Ok(()),
@@ -77,6 +79,10 @@ pub(super) async fn run(args: &WaitArgs) -> Result<(), CliError> {
                 Err(CliError::Client(error)) if is_transient(&error) => error.to_string(),
                 Err(error) => return Err(error),
             };
+            if reported.elapsed() >= REPORT_INTERVAL {
+                reported = Instant::now();
+                eprintln!("waiting: {reason}");
+            }
             tokio::time::sleep(POLL).await;
         }
     };

@@ -67,10 +67,10 @@ impl Schedule {
         let started = Instant::now();
         loop {
             sleep(POLL_INTERVAL).await;
-            let waited = started.elapsed();
+            let (waited, is_zonal) = (started.elapsed(), self.task.is_zonal());
             let is_ready = move |engine: &mut ServerEngine, _| {
                 let timeout = if engine.streams() == 0 { ALONE_TIMEOUT } else { CATCH_UP_TIMEOUT };
-                may_write(engine) && (waited >= timeout || is_current(engine))
+                may_write(engine) && (waited >= timeout || is_current(engine, is_zonal))
             };
             match self.accounts.handle().look(is_ready).await {
                 Ok(true) => break,
@@ -134,6 +134,13 @@ fn may_write(engine: &ServerEngine) -> bool {
     engine.key_ids().is_empty() || engine.sequence() > 0
 }
 
-fn is_current(engine: &ServerEngine) -> bool {
-    engine.lacks_nothing() || engine.members().any(|member| engine.step_with(member.record.node) == Some(InStep::Yes))
+/// A server of another zone proves nothing about this zone's documents, unless this zone has no other live server.
+fn is_current(engine: &ServerEngine, is_zonal: bool) -> bool {
+    let me = &engine.me().record;
+    let mut peers = live_members(engine);
+    peers.retain(|peer| peer.node != me.node);
+    if is_zonal && peers.iter().any(|peer| peer.zone == me.zone) {
+        peers.retain(|peer| peer.zone == me.zone);
+    }
+    engine.lacks_nothing() || peers.iter().any(|peer| engine.step_with(peer.node) == Some(InStep::Yes))
 }

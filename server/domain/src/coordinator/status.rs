@@ -29,6 +29,13 @@ pub struct TaskStatus {
     pub last: Option<Run>,
 }
 
+impl TaskStatus {
+    #[must_use]
+    pub fn is_failing(&self) -> bool {
+        self.is_configured && (self.server.is_none() || self.last.as_ref().is_some_and(|last| last.failed))
+    }
+}
+
 impl Accounts {
     pub async fn coordination(&self) -> Result<Coordination, AccountError> {
         let look = |engine: &mut ServerEngine, _| {

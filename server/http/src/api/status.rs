@@ -185,6 +185,9 @@ pub(super) async fn metrics(State(api): State<Shared>) -> Result<Response, ApiEr
     let sample = api.handle.look(|engine, _| EngineSample::of(engine)).await?.with_trimming(api.trimming().await?);
     let expires_s = api.certificate.as_ref().and_then(|certificate| certificate.identity().expires_s);
     api.metrics.set_conflicts(api.handle.conflicts().count(|_, _| true));
+    if let Ok(coordination) = api.accounts.coordination().await {
+        api.metrics.set_failing_tasks(coordination.tasks.values().filter(|task| task.is_failing()).count());
+    }
     let text = api.metrics.encode(sample.with_leaves(&api.leaf_role), expires_s);
     let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";
     Ok(([(header::CONTENT_TYPE, kind)], text).into_response())

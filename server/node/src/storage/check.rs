@@ -9,7 +9,7 @@ use rustix::fs::Access;
 
 use super::backend::{DataFile, Watched};
 use super::error::{LostFile, StorageError};
-use super::folder::{CLEAN, LOCK_BYTES_MAX, LOCK_NAME, length, unavailable};
+use super::folder::{CLEAN, LOCK_BYTES_MAX, LOCK_NAME, length, refuse_unfinished_restore, unavailable};
 use super::journal::Journal;
 use super::names::{ACCEPT_LOSS_NAME, FILE_NAME, JOURNAL_NAME, SERVER_FILE};
 use super::redb::RedbStorage;
@@ -69,6 +69,7 @@ fn check_data(data_dir: &Path, unclean: bool) -> Result<FolderState, StorageErro
     let has = |name: &str| data_dir.join(name).exists();
     let incomplete = |lost| Err(StorageError::Incomplete { data_dir: data_dir.to_owned(), lost });
     let Some(data) = scratch(&data_dir.join(FILE_NAME))? else {
+        refuse_unfinished_restore(data_dir)?;
         let was_used = has(NODE_KEY_FILE) || has(SERVER_FILE);
         return if was_used { incomplete(LostFile::Data { empty: has(FILE_NAME) }) } else { Ok(FolderState::Unused) };
     };

@@ -23,6 +23,8 @@ use super::tables::Layout;
 
 pub(super) const NEW_FILE_NAME: &str = "knot.redb.new";
 pub(super) const LOCK_NAME: &str = "knot.lock";
+/// Exists while a restore fills the folder.
+pub(super) const RESTORING_NAME: &str = "restore-unfinished";
 const PROBE_NAME: &str = "space.probe";
 /// Last line of the lock file after a clean shutdown. A running server's pid comes first.
 pub(super) const CLEAN: &str = "clean";
@@ -125,6 +127,7 @@ impl Folder {
         let bytes = length(&path);
         let existed = bytes.is_some_and(|bytes| bytes > 0);
         if !existed {
+            refuse_unfinished_restore(&self.path)?;
             let was_used = self.has_key() || self.path.join(SERVER_FILE).exists();
             if was_used && !self.accepts_loss() {
                 return Err(self.incomplete(LostFile::Data { empty: bytes.is_some() }));
@@ -287,6 +290,15 @@ impl Folder {
         let _ = fs::remove_file(&path);
         !probed.is_err_and(|error| is_no_space(&error))
     }
+}
+
+/// Without this check, a server would start empty after a restore was killed.
+pub(super) fn refuse_unfinished_restore(data_dir: &Path) -> Result<(), StorageError> {
+    if !data_dir.join(RESTORING_NAME).exists() {
+        return Ok(());
+    }
+    let why = format!("a restore was interrupted; repeat it, or delete {RESTORING_NAME} to start with no data");
+    Err(unavailable(data_dir, io::Error::other(why)))
 }
 
 pub(super) fn length(path: &Path) -> Option<u64> {

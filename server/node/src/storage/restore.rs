@@ -8,7 +8,7 @@ use std::path::Path;
 use knot_engine::storage::Write;
 
 use super::error::StorageError;
-use super::folder::{Folder, LOCK_NAME, NEW_FILE_NAME};
+use super::folder::{Folder, LOCK_NAME, NEW_FILE_NAME, RESTORING_NAME};
 use super::names::{FILE_NAME, JOURNAL_NAME, SERVER_FILE};
 use super::new_file::NewFile;
 use super::secrets::NODE_KEY_FILE;
@@ -23,7 +23,9 @@ pub fn restore<E: From<StorageError>>(
     mut next: impl FnMut() -> Result<Option<Vec<Write>>, E>,
 ) -> Result<(), E> {
     let folder = claim_unused(data_dir)?;
+    let mark = data_dir.join(RESTORING_NAME);
     let mut fill = || {
+        fs::write(&mark, "").map_err(|source| StorageError::Unavailable { path: mark.clone(), source })?;
         let file = folder.new_file()?;
         inherit_owner(data_dir, NEW_FILE_NAME)?;
         let mut file = NewFile::create(file, Layout::Checked)?.with_transactions_of(TRANSACTION_BYTES);
@@ -34,7 +36,10 @@ pub fn restore<E: From<StorageError>>(
         folder.install_new_file()?;
         Ok(folder.end().map_err(StorageError::Failed)?)
     };
-    fill().inspect_err(|_| folder.remove_new_file())
+    let filled = fill().inspect_err(|_| folder.remove_new_file());
+    // Beside a data file, the mark has no effect.
+    let _ = fs::remove_file(&mark);
+    filled
 }
 
 fn claim_unused(data_dir: &Path) -> Result<Folder, StorageError> {

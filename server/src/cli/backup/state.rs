@@ -5,7 +5,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
-use knot_domain::accounts::{OWN_COLLECTIONS, PORTABLE, is_portable, portable_value};
+use knot_domain::accounts::{GROUPS, OWN_COLLECTIONS, PASSWORDS, PORTABLE, ROLES, USERS, is_portable, portable_value};
 use knot_engine::documents::{Actor, AutomergeDocument, Document, DocumentId, Edit, Scope};
 use knot_engine::{Boot, NodeId, Wall};
 use knot_http::json;
@@ -150,6 +150,15 @@ fn set(remote: &Remote, mut wanted: Wanted, is_dry_run: bool) -> Result<(), CliE
 fn check_writable(id: &DocumentId, value: &Value) -> Result<(), String> {
     if [id.collection(), id.key()].iter().any(|name| matches!(*name, "." | "..")) {
         return Err("`.` and `..` are not valid names".to_owned());
+    }
+    let required = match id.collection() {
+        USERS => Some("username"),
+        ROLES | GROUPS => Some("name"),
+        PASSWORDS => Some("hash"),
+        _ => None,
+    };
+    if let Some(field) = required.filter(|field| value[*field].as_str().is_none_or(str::is_empty)) {
+        return Err(format!("`{field}` must be text, as `knot state get` prints it"));
     }
     let actor = Actor::new(NodeId([0; 16]), &Boot([0; 16]), id, 0);
     let trial = AutomergeDocument::new(id).edit(&actor, &Edit::Put(value.clone()), false, Wall(0));

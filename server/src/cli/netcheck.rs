@@ -51,15 +51,17 @@ pub(super) struct NetcheckArgs {
 }
 
 pub(super) async fn run(args: &NetcheckArgs) -> Result<(), CliError> {
-    let report = check(args).await.map_err(|error| match error {
+    let report = match check(args).await {
         // Exit code 1 would mean "degraded".
-        CliError::Client(ClientError::Refused { status: StatusCode::BAD_REQUEST, error, .. }) => CliError::Usage(error),
-        error @ CliError::Client(ClientError::Unreachable { .. }) => {
-            eprintln!("To check a stopped server, run `knot netcheck --config FILE`.");
-            error
+        Err(CliError::Client(ClientError::Refused { status: StatusCode::BAD_REQUEST, error, .. })) => {
+            return Err(CliError::Usage(error));
         }
-        error => error,
-    })?;
+        Err(error @ CliError::Client(ClientError::Unreachable { .. })) => {
+            eprintln!("To check a stopped server, run `knot netcheck --config FILE`.");
+            return Err(error);
+        }
+        checked => checked?,
+    };
     show(args, &report)?;
     match report.verdict {
         _ if args.watch => watch(args).await,

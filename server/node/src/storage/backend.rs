@@ -16,7 +16,7 @@ use crate::quiet;
 /// redb's cache, sized to keep the process under 100 MB with 100,000 documents.
 pub const CACHE_BYTES: usize = 8 << 20;
 const REWRITE_BYTES: usize = 256 << 10;
-/// Bounds how long a journal sync waits behind checkpoint writes.
+/// The size of one of the [`SyncSteps`].
 const UNSYNCED_WRITES_MAX: usize = 128;
 
 #[derive(Debug)]
@@ -135,18 +135,48 @@ impl StorageBackend for Watched {
     }
 }
 
+/// Makes files sync in small steps, so that a journal sync does not wait behind a whole checkpoint.
+///
+/// The steps cost throughput, so they pause while no journal sync can be waiting.
+#[derive(Clone, Debug, Default)]
+pub(super) struct SyncSteps {
+    pauses: Arc<AtomicUsize>,
+}
+
+/// Lasts until it is dropped.
+#[derive(Debug)]
+pub(super) struct StepsPause(SyncSteps);
+
+impl SyncSteps {
+    pub(super) fn pause(&self) -> StepsPause {
+        self.pauses.fetch_add(1, Ordering::Relaxed);
+        StepsPause(self.clone())
+    }
+
+    fn is_due(&self, unsynced_writes: usize) -> bool {
+        unsynced_writes >= UNSYNCED_WRITES_MAX && self.pauses.load(Ordering::Relaxed) == 0
+    }
+}
+
+impl Drop for StepsPause {
+    fn drop(&mut self) {
+        self.0.pauses.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
 /// Takes no file lock, since the folder is locked.
 #[derive(Debug)]
 pub(super) struct DataFile {
     file: File,
+    steps: SyncSteps,
     unsynced_writes: AtomicUsize,
     /// The kernel reports a failed sync only once.
     failed_sync: Mutex<Option<io::Error>>,
 }
 
 impl DataFile {
-    pub(super) fn new(file: File) -> Self {
-        Self { file, unsynced_writes: AtomicUsize::new(0), failed_sync: Mutex::default() }
+    pub(super) fn new(file: File, steps: SyncSteps) -> Self {
+        Self { file, steps, unsynced_writes: AtomicUsize::new(0), failed_sync: Mutex::default() }
     }
 }
 
@@ -171,7 +201,7 @@ impl StorageBackend for DataFile {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        if self.unsynced_writes.fetch_add(1, Ordering::Relaxed) >= UNSYNCED_WRITES_MAX {
+        if self.steps.is_due(self.unsynced_writes.fetch_add(1, Ordering::Relaxed)) {
             // The next explicit sync reports any failure.
             let _ = self.sync_data();
         }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use rustix::fs::Access;
 
-use super::backend::{DataFile, Watched};
+use super::backend::{DataFile, SyncSteps, Watched};
 use super::error::{LostFile, StorageError};
 use super::folder::{CLEAN, LOCK_BYTES_MAX, LOCK_NAME, length, refuse_unfinished_restore, unavailable};
 use super::journal::Journal;
@@ -87,5 +87,5 @@ fn check_data(data_dir: &Path, unclean: bool) -> Result<FolderState, StorageErro
 fn scratch(path: &Path) -> Result<Option<Arc<Scratch>>, StorageError> {
     let Some(bytes @ 1..) = length(path) else { return Ok(None) };
     let file = File::open(path).map_err(|error| unavailable(path, error))?;
-    Ok(Some(Arc::new(Scratch::over(&Watched::new(Arc::new(DataFile::new(file))), bytes))))
+    Ok(Some(Arc::new(Scratch::over(&Watched::new(Arc::new(DataFile::new(file, SyncSteps::default()))), bytes))))
 }

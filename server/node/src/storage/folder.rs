@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use rustix::fs::FallocateFlags;
 use rustix::io::Errno;
 
-use super::backend::{DataFile, is_no_space};
+use super::backend::{DataFile, SyncSteps, is_no_space};
 use super::error::{LostFile, StorageError};
 use super::journal::JOURNAL_BYTES;
 use super::names::{ACCEPT_LOSS_NAME, FILE_NAME, JOURNAL_NAME, SERVER_FILE};
@@ -40,6 +40,7 @@ pub struct Folder {
     path: PathBuf,
     lock: File,
     was_clean: AtomicBool,
+    pub(super) steps: SyncSteps,
 }
 
 impl Folder {
@@ -56,7 +57,7 @@ impl Folder {
         let mut options = OpenOptions::new();
         let opened = options.read(true).write(true).create(true).truncate(false).mode(0o600).open(&lock_path);
         let lock = opened.map_err(|error| no_space_or(error, |error| unavailable(&lock_path, error)))?;
-        let folder = Self { path: path.to_owned(), lock, was_clean: false.into() };
+        let folder = Self { path: path.to_owned(), lock, was_clean: false.into(), steps: SyncSteps::default() };
         let text = folder.read_lock_file();
         match folder.lock.try_lock() {
             Ok(()) => {}
@@ -257,7 +258,7 @@ impl Folder {
                 |error| tracing::warn!(%error, "cannot give the new data file the owner of the old one"),
             );
         }
-        Ok(Arc::new(DataFile::new(file)))
+        Ok(Arc::new(DataFile::new(file, self.steps.clone())))
     }
 
     /// Atomic and durable.

@@ -227,6 +227,7 @@ impl Storage for JournaledStorage {
         let raises_format =
             self.shared.tree.layout() == Layout::Plain && batches.iter().copied().flatten().any(ends_rollback);
         if bytes >= BULK_BYTES || raises_format {
+            let _pause = self.shared.tree.pause_sync_steps();
             self.shared.drain(&mut journal)?;
             return self.shared.tree.commit(batches);
         }
@@ -407,6 +408,7 @@ impl Shared {
 
     /// Waits for the running checkpoint.
     fn settle(&self) -> Result<(), StorageError> {
+        let _pause = self.tree.pause_sync_steps();
         let mut work = self.work();
         while work.state == State::Busy && !work.stop {
             work = self.changed.wait(work).unwrap_or_else(PoisonError::into_inner);

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use knot_engine::storage::{Query, Table, Write};
 use redb::{Builder, Database, ReadTransaction, ReadableDatabase, StorageBackend};
 
-use super::backend::{CACHE_BYTES, DataFile, Fault, Watched, copy};
+use super::backend::{CACHE_BYTES, DataFile, Fault, StepsPause, Watched, copy};
 use super::error::{StorageError, plain, redb_panicked};
 use super::folder::Folder;
 use super::merge::{Merge, Recent};
@@ -86,9 +86,9 @@ impl RedbStorage {
     }
 
     pub(super) fn open_in(folder: Arc<Folder>) -> Result<Self, StorageError> {
-        let (file, existed) = folder.data_file()?;
+        let (_pause, (file, existed)) = (folder.steps.pause(), folder.data_file()?);
         let unclean = existed && !folder.was_clean();
-        let file = Arc::new(DataFile::new(file));
+        let file = Arc::new(DataFile::new(file, folder.steps.clone()));
         match Self::start(file.clone(), unclean, Some(folder.clone())) {
             Err(StorageError::Corrupt(why)) => tracing::warn!("{FILE_NAME} is damaged ({why}): salvaging its records"),
             opened => return opened,
@@ -97,7 +97,7 @@ impl RedbStorage {
             .inspect_err(|_| folder.remove_new_file())?;
         folder.keep_damaged_data();
         folder.install_new_file()?;
-        Self::start(Arc::new(DataFile::new(folder.data_file()?.0)), unclean, Some(folder))
+        Self::start(Arc::new(DataFile::new(folder.data_file()?.0, folder.steps.clone())), unclean, Some(folder))
     }
 
     /// Opens the store on a custom backend.
@@ -185,6 +185,11 @@ impl RedbStorage {
         open_database(self.backend(), &self.backend())
     }
 
+    /// For a caller that holds the journal's lock.
+    pub(super) fn pause_sync_steps(&self) -> Option<StepsPause> {
+        self.folder.as_ref().map(|folder| folder.steps.pause())
+    }
+
     pub(super) fn was_unclean(&self) -> bool {
         self.unclean
     }
@@ -203,7 +208,7 @@ impl RedbStorage {
 
     pub(super) fn journal_file(&self, folder: &Folder) -> Result<Watched, StorageError> {
         let file = folder.journal_file(self.unclean && self.had_journal && folder.has_key())?;
-        Ok(Watched::new(Arc::new(DataFile::new(file))))
+        Ok(Watched::new(Arc::new(DataFile::new(file, folder.steps.clone()))))
     }
 
     pub(super) fn state(&self) -> Result<FileState, StorageError> {

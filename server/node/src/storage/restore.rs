@@ -23,7 +23,7 @@ pub fn restore<E: From<StorageError>>(
     mut next: impl FnMut() -> Result<Option<Vec<Write>>, E>,
 ) -> Result<(), E> {
     let folder = claim_unused(data_dir)?;
-    let mark = data_dir.join(RESTORING_NAME);
+    let (mark, _pause) = (data_dir.join(RESTORING_NAME), folder.steps.pause());
     let mut fill = || {
         fs::write(&mark, "").map_err(|source| StorageError::Unavailable { path: mark.clone(), source })?;
         let file = folder.new_file()?;

@@ -134,6 +134,12 @@ fn planted_bugs_in_trimming_are_found() {
 }
 
 #[test]
+fn a_late_edit_that_the_cluster_also_made_is_not_called_lost() {
+    let replay = knot_sim(&["replay", "61", "--profile", "trimming", "--document", "automerge"]);
+    assert!(replay.status.success(), "{}", String::from_utf8_lossy(&replay.stdout));
+}
+
+#[test]
 fn a_failing_seed_prints_the_line_that_replays_it() {
     let planted = ["--plant", "ack_before_persist"];
     let campaign = knot_sim(&[&["run", "--seeds", "0..5", "--jobs", "1"][..], &planted].concat());

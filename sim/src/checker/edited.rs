@@ -94,6 +94,14 @@ impl Checkers {
         self.edits.asked.insert(id, PendingEdit { base, drawn, document });
     }
 
+    /// Changes that gave the same value as one that `is_present` selects. Replaying them changes nothing.
+    pub(super) fn twins_of(&self, is_present: impl Fn(&ChangeHash) -> bool) -> Vec<&ChangeHash> {
+        let edits = self.edits.children.values().flatten().filter(|child| child.value.is_some() && !child.counts);
+        let (present, absent): (Vec<&Child>, Vec<&Child>) = edits.partition(|child| is_present(&child.change));
+        let twins = absent.into_iter().filter(|child| present.iter().any(|other| other.value == child.value));
+        twins.map(|child| &child.change).collect()
+    }
+
     /// The target of a pending checked edit.
     pub(crate) fn edits(&self, id: u32) -> Option<Target> {
         self.edits.asked.contains_key(&id).then(|| self.ledger.get(id).map(|write| write.operation.target.clone()))?

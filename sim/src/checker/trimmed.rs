@@ -116,8 +116,9 @@ impl Checkers {
         let changes: Vec<_> = changes.collect();
         let overwrites = changes.iter().filter(|(_, change, asked)| change.is_delete || asked.action == Action::Put);
         let repeats = changes.iter().filter(|(number, _, asked)| self.tap.number_of_write(asked.id) != Some(*number));
+        let twins = self.twins_of(|hash| self.tap.number_of(hash).is_some_and(|number| present.contains(&number)));
         let fate = Fate {
-            overwritten: self.ancestry(overwrites.flat_map(|(_, change, _)| &change.deps)),
+            overwritten: self.ancestry(overwrites.flat_map(|(_, change, _)| &change.deps).chain(twins)),
             repeats: repeats.map(|(number, ..)| *number).collect(),
             unplaced: unplaced.iter().filter(|entry| entry.document == id).collect(),
             present,
@@ -179,7 +180,7 @@ struct Fate<'a> {
     present: BTreeSet<ChangeNo>,
     /// The writes visible in its final value.
     fields: Vec<u32>,
-    /// The changes that a later put or delete has seen.
+    /// The changes that a later put or delete has seen, or that led to a value that the cluster also wrote.
     overwritten: BTreeSet<ChangeNo>,
     /// The changes in which a server repeated earlier edits.
     repeats: Vec<ChangeNo>,

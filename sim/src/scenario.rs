@@ -278,6 +278,7 @@ impl Target {
 /// The suffix of grow-only collections.
 pub const GROWING: &str = "notes";
 /// The prefix of zone-scoped collections, followed by the zone and a dot. Checkers scan frames for it to detect leaks.
+// No other name or value may contain it.
 pub const ZONE_MARK: &str = "only-in-";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -36,6 +36,7 @@ const PATCHED_AGE_US: u64 = 1_500_000;
 const PATCHED_LARGE_PER_MILLE: u64 = 8;
 
 /// Clock offsets are rounded to this step, leaving the low bits for the write id.
+// Must be at least `OPERATIONS_MAX`, or write ids wrap around.
 const WALL_STEP_MS: i64 = 1 << 20;
 
 /// Encodes a write id as a timestamp.

@@ -28,6 +28,7 @@ impl Excerpt {
             path: path.to_owned(),
             line: before.matches('\n').count() + 1,
             column: text[line_start..start].chars().count() + 1,
+            // The excerpt may end up in a log.
             source_line: redact(text[line_start..line_end].trim_end_matches('\r')),
             width: text[start..end].chars().count().max(1),
             message,

@@ -9,6 +9,7 @@ use super::client::ClientError;
 use crate::config::{ConfigError, KeyChangeError};
 
 /// Process exit codes.
+// Each kind of failure has its own code, so that scripts need not parse messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Exit {

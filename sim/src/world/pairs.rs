@@ -246,6 +246,7 @@ impl<D: Document> World<D> {
 
     /// A server must not reject a running process's stream in favour of one from its previous run.
     pub(super) fn on_close(&mut self, from: Process, session: SessionId) {
+        // A previous run's stream that opens late may replace a newer one until the peer reconnects.
         if self.pairs.opening != Some((from, session)) {
             return;
         }

@@ -64,6 +64,7 @@ impl<D: Document> Default for Queue<D> {
 
 impl<D: Document> Queue<D> {
     pub(super) fn insert(&mut self, at: Instant, what: SimEvent<D>) {
+        // Simultaneous events must run in insertion order.
         self.inserted += 1;
         self.order.push(Reverse((at, self.inserted, self.waiting.insert(what))));
     }

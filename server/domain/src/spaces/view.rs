@@ -58,11 +58,13 @@ impl View {
         if let Shown::Failed { error } = &self.shown { Some(error) } else { None }
     }
 
+    // Unix milliseconds.
     #[must_use]
     pub fn silent_since(&self) -> Option<i64> {
         if let Shown::Unreachable { since } = self.shown { since } else { None }
     }
 
+    // Unix milliseconds.
     #[must_use]
     pub fn started_at(&self) -> Option<i64> {
         let runs = matches!(self.shown, Shown::Running | Shown::Unreachable { .. });

@@ -43,6 +43,7 @@ pub(super) fn body(spec: &ContainerSpec, labels: Value) -> Value {
 }
 
 /// Omits empty values, which would override the image's defaults.
+// For example, `Entrypoint: []` disables the entry point.
 fn object<const COUNT: usize>(fields: [(&str, Value); COUNT]) -> Value {
     let is_set = |value: &Value| match value {
         Value::Null => false,

@@ -22,7 +22,7 @@ use super::open::Origin;
 use super::records::{DocKey, DocumentRecord, Snapshot, StoredChange, change_write, changes_of};
 use super::replica::{Effect, LoadPurpose, Replica, Ticket};
 use super::stored::{Chunks, Stored, content_at, extend_log, log_at};
-use super::unplaced::Edits;
+use super::unplaced::{Authors, Edits};
 use crate::api::LoadId;
 use crate::documents::{Actor, ChangeHeader, ChangeKind, Document, DocumentId, Judgement, Log, judge};
 use crate::faults::Faults;
@@ -145,12 +145,18 @@ impl Rebuild {
                 is_first_edit && !purged.contains(&header.actor) && header.deps.iter().all(|dep| log.is_delete(dep))
             };
             if let Some(header) = left_out().rfind(recreates) {
-                edits.set_before(Value::Object(serde_json::Map::new()), is_own(&header));
+                let authors = if is_own(&header) { Authors::ThisNode } else { Authors::Peers };
+                edits.set_before(Value::Object(serde_json::Map::new()), authors);
                 edits.recreated_by = number_of(&header.actor);
             }
         } else if can_merge {
             let before = self.value::<D>(&old, |hash| seen.contains(hash) && !late.contains(hash))?;
-            edits.set_before(before, left_out().any(|header| is_own(&header)));
+            let authors = match left_out().filter(is_own).count() {
+                0 => Authors::Peers,
+                own if own < new.left_out.len() => Authors::Mixed,
+                _ => Authors::ThisNode,
+            };
+            edits.set_before(before, authors);
             edits.actors = log.actors().filter_map(number_of).collect();
         }
         new.edits = Some(edits);

@@ -31,8 +31,7 @@ pub(super) struct Edits {
     value: Option<String>,
     /// None if the node cannot tell which of its changes the cluster has seen.
     before: Option<String>,
-    /// Whether this node made some of the edits, and has yet to repeat them.
-    repeats: bool,
+    authors: Authors,
     /// The actor that recreated the document during a purge.
     pub(super) recreated_by: Option<u128>,
     /// If one of these actors is purged, the edits belong to an earlier document of the same name.
@@ -40,14 +39,23 @@ pub(super) struct Edits {
     modified: Wall,
 }
 
+/// Only an author repeats edits. Stored: only append variants.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Authors {
+    #[default]
+    Peers,
+    Mixed,
+    ThisNode,
+}
+
 impl Edits {
     pub(super) fn new(value: Option<Value>, modified: Wall) -> Self {
         let value = value.map(|value| value.to_string());
-        Self { value, before: None, repeats: false, recreated_by: None, actors: Vec::new(), modified }
+        Self { value, before: None, authors: Authors::Peers, recreated_by: None, actors: Vec::new(), modified }
     }
 
-    pub(super) fn set_before(&mut self, before: Value, is_author: bool) {
-        (self.before, self.repeats) = (Some(before.to_string()), is_author);
+    pub(super) fn set_before(&mut self, before: Value, authors: Authors) {
+        (self.before, self.authors) = (Some(before.to_string()), authors);
     }
 }
 
@@ -140,7 +148,8 @@ impl<D: Document> Replica<D> {
         let Ok((present, counters)) = catch_unwind(AssertUnwindSafe(read)) else { return };
         let edits = &entry.edits;
         let mut actors = edits.actors.iter().chain(&edits.recreated_by);
-        let repeats = edits.repeats && !actors.any(|actor| state.purged.covers((*actor, *actor)));
+        let is_author = edits.authors != Authors::Peers;
+        let repeats = is_author && !actors.any(|actor| state.purged.covers((*actor, *actor)));
         let may_create = edits.recreated_by.is_some() && open.record.is_none();
         let Plan { steps, mut conflicts, changed, .. } = plan(edits, present, counters, may_create);
         if !steps.is_empty() {
@@ -159,7 +168,7 @@ impl<D: Document> Replica<D> {
             self.save_unplaced(number, None);
             return;
         }
-        entry.checks_left = if edits.repeats { 0 } else { entry.checks_left.saturating_sub(1) };
+        entry.checks_left = if is_author { 0 } else { entry.checks_left.saturating_sub(1) };
         if entry.checks_left == 0 {
             entry.reason = if exists { UnplacedReason::Conflict } else { UnplacedReason::Deleted };
             entry.fields = conflicts.into_iter().filter(|pointer| !pointer.is_empty()).collect();
@@ -188,6 +197,7 @@ struct Plan {
     steps: Vec<Edit>,
     /// The counters of the present document.
     counters: BTreeSet<String>,
+    authors: Authors,
     changed: Vec<String>,
     conflicts: Vec<String>,
 }
@@ -197,8 +207,8 @@ fn plan(edits: &Edits, present: Option<Value>, counters: BTreeSet<String>, may_c
     let replace = |edit: Edit| Plan { steps: vec![edit], changed: whole(), ..Plan::default() };
     match (parsed(edits.before.as_ref()), parsed(edits.value.as_ref()), present) {
         (Some(Value::Object(before)), Some(Value::Object(ours)), Some(Value::Object(mut theirs))) => {
-            let mut plan = Plan { counters, ..Plan::default() };
-            plan.merge("", [&before, &ours], &mut theirs, edits.repeats);
+            let mut plan = Plan { counters, authors: edits.authors, ..Plan::default() };
+            plan.merge("", [&before, &ours], &mut theirs);
             if plan.changed.len() > plan.steps.len() {
                 plan.steps.insert(0, Edit::Put(Value::Object(theirs)));
             }
@@ -213,30 +223,24 @@ fn plan(edits: &Edits, present: Option<Value>, counters: BTreeSet<String>, may_c
 
 impl Plan {
     /// Three-way merge into `theirs`. Arrays are atomic.
-    fn merge(
-        &mut self,
-        at: &str,
-        [before, ours]: [&Map<String, Value>; 2],
-        theirs: &mut Map<String, Value>,
-        is_author: bool,
-    ) {
-        let empty = Map::new();
+    fn merge(&mut self, at: &str, [before, ours]: [&Map<String, Value>; 2], theirs: &mut Map<String, Value>) {
+        let (empty, is_author) = (Map::new(), self.authors != Authors::Peers);
         for field in before.keys().chain(ours.keys()).collect::<BTreeSet<_>>() {
             let mut pointer = at.to_owned();
             pointer_push(&mut pointer, field);
             match (before.get(field), ours.get(field), theirs.get_mut(field)) {
                 (before, ours, _) if before == ours => {}
                 (before, Some(Value::Object(ours)), Some(Value::Object(theirs))) => {
-                    self.merge(
-                        &pointer,
-                        [before.and_then(Value::as_object).unwrap_or(&empty), ours],
-                        theirs,
-                        is_author,
-                    );
+                    self.merge(&pointer, [before.and_then(Value::as_object).unwrap_or(&empty), ours], theirs);
                 }
                 (before, ours, present) if before == present.as_deref() => {
                     let by = || ours?.as_i64()?.checked_sub(before?.as_i64()?);
                     match (by().filter(|_| self.counters.contains(&pointer)), ours) {
+                        // Every author would add the whole difference.
+                        (Some(_), _) if self.authors == Authors::Mixed => {
+                            self.conflicts.push(pointer);
+                            continue;
+                        }
                         // Writing the total would turn the counter into a plain number.
                         (Some(by), _) => self.steps.push(Edit::Increment { pointer: pointer.clone(), by }),
                         (None, Some(value)) => drop(theirs.insert(field.clone(), value.clone())),

@@ -264,6 +264,26 @@ fn a_replayed_increment_keeps_the_counter() {
 }
 
 #[test]
+fn an_increment_that_two_late_authors_hold_is_listed_and_not_counted_twice() {
+    let (mut cluster, ann) = (Cluster::new(3), named("ann"));
+    let increment = |by| Edit::Increment { pointer: "/visits".into(), by };
+    cluster.edit(0, &ann, increment(10)).unwrap();
+    cluster.converge();
+    cluster.partition(&[1, 2]);
+    cluster.edit(1, &ann, increment(5)).unwrap();
+    cluster.patch(2, &ann, json!({"name": "Ann"}));
+    cluster.run(60_000);
+    cluster.force_leave(0, 1);
+    cluster.force_leave(0, 2);
+    cluster.count_to(0, &ann, 50);
+    cluster.run(EXPIRY_MS);
+    cluster.converge();
+    cluster.assert_all_read(&ann, &Ok(json!({"visits": 10, "name": "Ann", "count": 49})));
+    let listed = (UnplacedReason::Conflict, Some(json!({"visits": 15, "name": "Ann"})), vec!["/visits".to_owned()]);
+    assert_eq!(unplaced(&cluster, 1), [listed]);
+}
+
+#[test]
 fn a_late_edit_that_has_lost_a_conflict_is_listed() {
     let (mut cluster, ann) = (Cluster::new(3), named("ann"));
     cluster.patch(0, &ann, json!({"name": "Ann"}));

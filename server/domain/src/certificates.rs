@@ -108,6 +108,9 @@ impl SharedCertificate {
         state.current = candidates.max_by_key(|candidate| candidate.rank(now_s)).cloned();
         let Some(Candidate { bundle, .. }) = state.current.clone() else { return Ok(()) };
         state.vault.store(handle, &bundle, own.is_some_and(|own| own.bundle.chain == bundle.chain)).await?;
+        if let Some(fallback) = state.self_signed().filter(|_| bundle.authority.is_none()) {
+            state.vault.store(handle, &fallback.bundle, false).await?;
+        }
         if self.config == TlsConfig::SelfSigned {
             let (data_dir, served) = (self.data_dir.clone(), self.served.clone());
             let install = move || if bundle.install(&data_dir)? { served.renew() } else { Ok(None) };
@@ -136,7 +139,7 @@ impl SharedCertificate {
             let text = current.describe(&names, now_s);
             return if current.expires_soon(now_s) { Err(CertificateError::Expiring(text)) } else { Ok(text) };
         }
-        let authority = state.current.as_ref().and_then(|current| current.bundle.authority.clone());
+        let authority = state.self_signed().and_then(|found| found.bundle.authority.clone());
         let authority = authority.map_or_else(|| Authority::generate(now_s), Ok)?;
         let from_s = now_s.saturating_sub(BACKDATE_S).max(valid.map_or(0, |current| current.from_s + 1));
         let bundle = authority.issue(&names, from_s, LIFETIME)?;
@@ -165,6 +168,16 @@ impl Task for SharedCertificate {
             let outcome = self.renew().await.map_err(|error| error.to_string())?;
             Ok(last.is_none_or(|last| last.outcome != outcome).then_some(outcome))
         })
+    }
+}
+
+impl State {
+    /// The certificate in use, or else the latest one of the oldest authority.
+    fn self_signed(&self) -> Option<&Candidate> {
+        let has_authority = |candidate: &&Candidate| candidate.bundle.authority.is_some();
+        let stored = self.stored.iter().filter(has_authority);
+        let fallback = stored.max_by_key(|candidate| (Reverse(&candidate.bundle.authority), candidate.from_s));
+        self.current.as_ref().filter(has_authority).or(fallback)
     }
 }
 

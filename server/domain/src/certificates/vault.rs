@@ -75,7 +75,12 @@ impl Vault {
     /// Deletes the files that this server has published, other than `kept`.
     pub(super) async fn withdraw(&self, handle: &Handle, kept: Option<&Bundle>) -> Result<(), AccountError> {
         let is_kept = |record: &Summary| kept.is_some_and(|kept| record.id.key().starts_with(&prefix(kept)));
-        self.delete_where(handle, |record| publisher(record) == Some(&self.node) && !is_kept(record)).await
+        let is_due = |record: &Summary| publisher(record) == Some(&self.node) && !is_kept(record);
+        // Peers would fall back to the self-signed certificate in between.
+        if let Some(kept) = kept.filter(|_| self.records.iter().any(is_due)) {
+            self.store(handle, kept, true).await?;
+        }
+        self.delete_where(handle, is_due).await
     }
 
     async fn delete_where(&self, handle: &Handle, is_due: impl Fn(&Summary) -> bool) -> Result<(), AccountError> {

@@ -82,12 +82,16 @@ fn doubtful_input_is_reported_with_its_cause() {
 
 #[test]
 fn the_header_is_found_without_a_key_column() {
-    for text in ["lat;lon\n48,85;2,35\n52,52;13,4\n", "Places,\nlat,lon\n48.85,2.35\n52.52,13.4\n"] {
+    for (text, expected) in [
+        ("lat;lon\n48,85;2,35\n52,52;13,4\n", json!({"lat": 48.85, "lon": 2.35})),
+        ("Places,\nlat,lon\n48.85,2.35\n52.52,13.4\n", json!({"lat": 48.85, "lon": 2.35})),
+        ("name\nAnn\nSmith, John\nBob\n", json!({"name": "Ann"})),
+    ] {
         let mut parser = Parser::new(Options { generate_keys: true, ..Options::default() });
         parser.handle_input(Some(text.as_bytes()));
         parser.handle_input(None);
         let first = parser.poll_record().unwrap().unwrap().entry.unwrap().value;
-        assert_eq!(first, Some(json!({"lat": 48.85, "lon": 2.35})), "{text}");
+        assert_eq!(first, Some(expected), "{text}");
     }
 }
 

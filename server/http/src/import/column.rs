@@ -64,6 +64,7 @@ impl ColumnType {
         match self {
             Self::Text => None,
             Self::Boolean => cell.to_ascii_lowercase().parse().ok().map(Value::Bool),
+            Self::Number(_) | Self::UndecidedNumber(_) if is_code(cell) => None,
             Self::Number(decimal) => number(cell, decimal),
             Self::UndecidedNumber(_) => number(cell, Decimal::Point),
         }

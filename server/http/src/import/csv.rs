@@ -179,7 +179,9 @@ fn sample(input: &Input, separator: u8, rows_max: usize) -> Vec<Row> {
 fn find_header(rows: &[Row], keys: &[&str]) -> Option<usize> {
     if keys.is_empty() {
         let widest = rows.iter().map(Row::width).max()?;
-        return rows.iter().position(|row| 2 * row.width() > widest || widest == 0);
+        // A title is padded with empty cells, unlike the header of a single column.
+        let is_header = |row: &Row| 2 * row.width() > widest || 2 * row.width() == widest && row.cells.len() < widest;
+        return rows.iter().position(|row| is_header(row) || widest == 0);
     }
     let index = rows.iter().position(|row| key_column(row, keys).is_some())?;
     rows[..index].iter().all(|title| title.filled_cells() < rows[index].filled_cells()).then_some(index)

@@ -24,8 +24,10 @@ pub fn restore<E: From<StorageError>>(
 ) -> Result<(), E> {
     let folder = claim_unused(data_dir)?;
     let (mark, _pause) = (data_dir.join(RESTORING_NAME), folder.steps.pause());
+    let is_retry = mark.exists();
     let mut fill = || {
-        fs::write(&mark, "").map_err(|source| StorageError::Unavailable { path: mark.clone(), source })?;
+        let marked = fs::write(&mark, "").and_then(|()| fs::File::open(data_dir)?.sync_all());
+        marked.map_err(|source| StorageError::Unavailable { path: mark.clone(), source })?;
         let file = folder.new_file()?;
         inherit_owner(data_dir, NEW_FILE_NAME)?;
         let mut file = NewFile::create(file, Layout::Checked)?.with_transactions_of(TRANSACTION_BYTES);
@@ -37,8 +39,10 @@ pub fn restore<E: From<StorageError>>(
         Ok(folder.end().map_err(StorageError::Failed)?)
     };
     let filled = fill().inspect_err(|_| folder.remove_new_file());
-    // Beside a data file, the mark has no effect.
-    let _ = fs::remove_file(&mark);
+    if filled.is_ok() || !is_retry {
+        // Beside a data file, the mark has no effect.
+        let _ = fs::remove_file(&mark);
+    }
     filled
 }
 

@@ -104,7 +104,10 @@ pub(super) async fn check_row(
     let is_member = |node: NodeId| node == checker.local.node || view.members.contains_key(&node);
     seeds.retain(|seed| !seed.answered_by.is_some_and(is_member));
     let mut row: Vec<_> = members.into_iter().chain(seeds).map(|outcome| outcome.diagnosis).collect();
-    note_isolation(&view.me.party.name, &mut row);
+    // A silent seed may be the only member under another name.
+    if count != 1 {
+        note_isolation(&view.me.party.name, &mut row);
+    }
     row
 }
 

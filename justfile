@@ -55,7 +55,7 @@ soak-servers *args:
 
 # 1,000 leaves on one server, and a reconnect with 10,000 documents
 measure-leaves binary="target/release/knot":
-    ulimit -n 4096; LEAVES_BINARY=$(realpath {{binary}}) cargo test --workspace --test leaves scale_ -- --test-threads 1
+    ulimit -n 4096; LEAVES_BINARY=$(realpath {{binary}}) cargo test --workspace --test server leaves::scale_ -- --test-threads 1
 
 # Seeds until each planted bug is found: `just matrix --area deletes`
 matrix *args:
@@ -80,7 +80,7 @@ bench-bulk binary="target/release/knot" *args:
 # Update the screenshots of docs/pages.md; needs Chromium, Node and pngquant
 pictures:
     rm -rf target/pictures docs/images/pages && mkdir -p docs/images/pages
-    KNOT_SCREENSHOTS=$PWD/target/pictures cargo test -p knot-server --test browser
+    KNOT_SCREENSHOTS=$PWD/target/pictures cargo test -p knot-server --test server browser::
     for name in $(grep -o 'images/pages/[a-z0-9-]*.png' docs/pages.md | sort -u); do \
         pngquant --speed 1 --strip --output "docs/$name" 32 "target/pictures/$(basename "$name")"; done
 

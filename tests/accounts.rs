@@ -1,7 +1,5 @@
 //! Users, roles, tokens and sessions over HTTP.
 
-#![allow(clippy::unwrap_used, reason = "a test ends where what it needs is not there")]
-
 use std::collections::BTreeSet;
 use std::io::Write;
 use std::process::{Command, Stdio};

@@ -1,7 +1,5 @@
 //! Runs `tests/browser` in headless Chromium against three servers.
 
-#![expect(clippy::unwrap_used, reason = "in a test a panic is the report")]
-
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};

@@ -1,14 +1,8 @@
 //! Bulk writes, import and export, and the shared certificate.
 
-#![allow(clippy::unwrap_used, reason = "tests panic on failure")]
-
-#[path = "bulk/api.rs"]
 mod api;
-#[path = "bulk/certificate.rs"]
 mod certificate;
-#[path = "bulk/commands.rs"]
 mod commands;
-#[path = "bulk/formats.rs"]
 mod formats;
 
 use std::process::{Command, Stdio};

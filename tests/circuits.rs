@@ -1,7 +1,5 @@
 //! Relaying between servers without a direct route.
 
-#![allow(clippy::unwrap_used, reason = "tests panic on failure")]
-
 use std::fs;
 use std::time::{Duration, Instant};
 

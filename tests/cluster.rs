@@ -1,7 +1,5 @@
 //! Replication and membership of real servers on loopback.
 
-#![allow(clippy::unwrap_used, reason = "tests panic on failure")]
-
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};

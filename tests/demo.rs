@@ -1,7 +1,5 @@
 //! `knot demo`, in a folder with shell metacharacters.
 
-#![allow(clippy::unwrap_used, reason = "tests panic on failure")]
-
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
 use std::path::Path;

@@ -1,8 +1,5 @@
 //! Locked, full and failing disks.
 
-#![allow(clippy::unwrap_used, reason = "tests panic on failure")]
-
-#[path = "disk/damage.rs"]
 mod damage;
 
 use std::fs::{self, File};

@@ -1,7 +1,5 @@
 //! Forms preserve input across logins and concurrent edits, without JavaScript.
 
-#![expect(clippy::unwrap_used, reason = "in a test a panic is the report")]
-
 use serde_json::{Value, json};
 use support::{Client, Reply, Server, Setup};
 

@@ -1,7 +1,5 @@
 //! Eviction and readmission.
 
-#![allow(clippy::unwrap_used, reason = "tests panic on failure")]
-
 use std::time::Duration;
 
 use serde_json::{Value, json};

@@ -1,7 +1,5 @@
 //! The change feed: positions, memory use and access revocation.
 
-#![allow(clippy::unwrap_used, reason = "a test ends where what it needs is not there")]
-
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{BufRead, BufReader, Write};

@@ -1,7 +1,5 @@
 //! Bounded history on real servers with a retention of one second: trimming, purging, and servers that return.
 
-#![expect(clippy::unwrap_used, reason = "in a test a panic is the report")]
-
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;

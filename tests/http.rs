@@ -1,7 +1,5 @@
 //! Black-box tests of one server's HTTP API.
 
-#![allow(clippy::unwrap_used, reason = "a test ends where what it needs is not there")]
-
 use std::io::{BufReader, Read, Write};
 use std::process::Command;
 use std::time::{Duration, Instant};

@@ -1,7 +1,5 @@
 //! Unusual bodies, headers and connections from real clients and proxies.
 
-#![allow(clippy::unwrap_used, reason = "a test ends where what it needs is not there")]
-
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpStream};
 

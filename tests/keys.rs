@@ -1,7 +1,5 @@
 //! Key rotation on running servers.
 
-#![allow(clippy::unwrap_used, reason = "tests panic on failure")]
-
 use std::io::Write;
 use std::process::{Command, Output, Stdio};
 use std::sync::Arc;

@@ -1,7 +1,5 @@
 //! A leaf as its user sees it: setup, login, error messages, commands and spaces.
 
-#![expect(clippy::unwrap_used, reason = "in a test a panic is the report")]
-
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{BufRead, BufReader, Write};

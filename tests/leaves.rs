@@ -1,8 +1,5 @@
 //! Leaves and their cluster as real processes. `just measure-leaves` runs the `scale_` tests at full size.
 
-#![expect(clippy::unwrap_used, reason = "in a test a panic is the report")]
-
-#[path = "leaves/fixture.rs"]
 mod fixture;
 
 use std::fs;

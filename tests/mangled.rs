@@ -1,7 +1,5 @@
 //! Servers reconnect and converge after a proxy corrupts their streams.
 
-#![allow(clippy::unwrap_used, reason = "tests panic on failure")]
-
 use std::time::Duration;
 
 use serde_json::json;

@@ -1,7 +1,5 @@
 //! Reports about stopped, retired, replaced and misconfigured servers.
 
-#![allow(clippy::unwrap_used, reason = "tests panic on failure")]
-
 use std::fs;
 use std::io::Read;
 use std::net::{SocketAddr, TcpStream};

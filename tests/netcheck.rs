@@ -1,9 +1,6 @@
 //! `knot netcheck` against real servers.
 
-#![allow(clippy::unwrap_used, reason = "tests panic on failure")]
-
 #[cfg(target_os = "linux")]
-#[path = "netcheck/firewalls.rs"]
 mod firewalls;
 
 use std::io::{BufRead, BufReader, Write};

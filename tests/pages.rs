@@ -1,7 +1,5 @@
 //! Tests the pages over HTTP, without a browser.
 
-#![expect(clippy::unwrap_used, reason = "in a test a panic is the report")]
-
 use serde_json::json;
 use support::{Client, Reply, Server, Setup};
 

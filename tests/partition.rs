@@ -1,7 +1,6 @@
 //! Partitions between network namespaces. Skipped without root and `ip`.
 
 #![cfg(target_os = "linux")]
-#![allow(clippy::unwrap_used, reason = "tests panic on failure")]
 
 use std::time::{Duration, Instant};
 

@@ -1,7 +1,5 @@
 //! Runs the `sh` blocks of the README and the HTTP API manual against real servers.
 
-#![expect(clippy::unwrap_used, reason = "in a test a panic is the report")]
-
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::path::Path;

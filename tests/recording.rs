@@ -1,7 +1,5 @@
 //! Recorded traffic reveals nothing, and replaying it has no effect.
 
-#![allow(clippy::unwrap_used, reason = "tests panic on failure")]
-
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{ErrorKind, Read, Write};

@@ -1,9 +1,7 @@
 //! Container runtimes: real Podman if available, and a mock Docker.
 
 #![cfg(target_os = "linux")]
-#![allow(clippy::unwrap_used, reason = "tests panic on failure")]
 
-#[path = "runtime/docker.rs"]
 mod docker;
 
 use std::collections::{BTreeMap, BTreeSet};

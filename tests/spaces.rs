@@ -1,7 +1,5 @@
 //! The lifecycle of spaces over HTTP, with Podman if available.
 
-#![allow(clippy::unwrap_used, reason = "tests panic on failure")]
-
 use std::fs;
 use std::process::{Command, Stdio};
 use std::time::Duration;

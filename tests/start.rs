@@ -1,7 +1,5 @@
 //! Startup with missing or damaged files.
 
-#![allow(clippy::unwrap_used, reason = "tests panic on failure")]
-
 use std::fs::{self, File};
 use std::net::TcpListener;
 

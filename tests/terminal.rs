@@ -1,7 +1,5 @@
 //! The CLI against a local server.
 
-#![expect(clippy::unwrap_used, reason = "in a test a panic is the report")]
-
 use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::TcpListener;

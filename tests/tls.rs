@@ -1,7 +1,5 @@
 //! The CLI against clusters with self-signed and CA-signed certificates.
 
-#![allow(clippy::unwrap_used, reason = "tests panic on failure")]
-
 use std::ops::Add;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};

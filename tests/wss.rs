@@ -1,7 +1,5 @@
 //! WebSocket peers, proxies and certificate errors.
 
-#![allow(clippy::unwrap_used, reason = "tests panic on failure")]
-
 use std::process::Command;
 use std::time::Duration;
 

@@ -1,0 +1,42 @@
+//! Black-box tests of `knot`. They share one binary, so that waiting tests overlap.
+//!
+//! `flood.rs` compares latencies, so it runs alone.
+
+#![expect(clippy::unwrap_used, reason = "tests panic on failure")]
+
+mod accounts;
+mod arrays;
+mod backup;
+mod browser;
+mod bulk;
+mod circuits;
+mod cli;
+mod cluster;
+mod demo;
+mod disk;
+mod drafts;
+mod evict;
+mod feed;
+mod history;
+mod hostile;
+mod http;
+mod input;
+mod keys;
+mod laptop;
+mod leaves;
+mod mangled;
+mod members;
+mod netcheck;
+mod operate;
+mod pages;
+mod partition;
+mod readme;
+mod recording;
+mod runtime;
+mod spaces;
+mod start;
+mod terminal;
+mod tidy;
+mod tls;
+mod upgrade;
+mod wss;

@@ -14,8 +14,7 @@ use knot_engine::Wall;
 use knot_http::api::rfc3339;
 use knot_node::handle::ServerEngine;
 use knot_node::net::BoxedFuture;
-use knot_node::text;
-use rustix::fs::Access;
+use knot_node::{storage, text};
 use tokio::task::spawn_blocking;
 
 use crate::config::BackupConfig;
@@ -164,15 +163,9 @@ fn remove_leftover(partial: &Path) -> io::Result<()> {
     }
 }
 
-/// Checks that this user can write to `dir` or create it, and writes nothing.
 pub(crate) fn check_writable(dir: &Path) -> io::Result<()> {
-    let existing = dir.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."));
-    let outcome = if existing.is_dir() {
-        rustix::fs::access(existing, Access::WRITE_OK | Access::EXEC_OK).map_err(io::Error::from)
-    } else {
-        Err(io::ErrorKind::NotADirectory.into())
-    };
-    outcome.map_err(|error| io::Error::other(format!("cannot back up to {}: {error}", dir.display())))
+    storage::check_writable(dir)
+        .map_err(|(_, error)| io::Error::other(format!("cannot back up to {}: {error}", dir.display())))
 }
 
 pub(crate) fn read_passphrase(path: &Path) -> io::Result<Secret> {

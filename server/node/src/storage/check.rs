@@ -53,16 +53,27 @@ pub fn check_folder(data_dir: &Path) -> Result<FolderState, StorageError> {
     }
 }
 
-fn check_permissions(data_dir: &Path) -> Result<(), StorageError> {
-    let allows =
-        |path: &Path, access| rustix::fs::access(path, access).map_err(|error| unavailable(path, error.into()));
-    let existing = data_dir.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."));
+/// Checks that this user can write to `dir` or create it, and writes nothing.
+///
+/// # Errors
+/// With the nearest existing path.
+pub fn check_writable(dir: &Path) -> Result<(), (&Path, io::Error)> {
+    let existing = dir.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."));
     if !existing.is_dir() {
-        return Err(unavailable(existing, io::Error::other("it is a file; name a folder as data_dir")));
+        return Err((existing, io::ErrorKind::NotADirectory.into()));
     }
-    allows(existing, Access::WRITE_OK | Access::EXEC_OK)?;
+    rustix::fs::access(existing, Access::WRITE_OK | Access::EXEC_OK).map_err(|error| (existing, error.into()))
+}
+
+fn check_permissions(data_dir: &Path) -> Result<(), StorageError> {
+    check_writable(data_dir).map_err(|(path, error)| {
+        let is_file = error.kind() == io::ErrorKind::NotADirectory;
+        unavailable(path, if is_file { io::Error::other("it is a file; name a folder as data_dir") } else { error })
+    })?;
     let files = [LOCK_NAME, FILE_NAME, JOURNAL_NAME].map(|name| data_dir.join(name));
-    files.iter().filter(|file| file.exists()).try_for_each(|file| allows(file, Access::READ_OK | Access::WRITE_OK))
+    files.iter().filter(|file| file.exists()).try_for_each(|file| {
+        rustix::fs::access(file, Access::READ_OK | Access::WRITE_OK).map_err(|error| unavailable(file, error.into()))
+    })
 }
 
 fn check_data(data_dir: &Path, unclean: bool) -> Result<FolderState, StorageError> {

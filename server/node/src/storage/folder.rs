@@ -278,7 +278,7 @@ impl Folder {
             .is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) < bytes + PROBE_BYTES)
     }
 
-    fn sync(&self) -> io::Result<()> {
+    pub(super) fn sync(&self) -> io::Result<()> {
         File::open(&self.path)?.sync_all()
     }
 

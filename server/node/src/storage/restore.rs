@@ -26,7 +26,7 @@ pub fn restore<E: From<StorageError>>(
     let (mark, _pause) = (data_dir.join(RESTORING_NAME), folder.steps.pause());
     let is_retry = mark.exists();
     let mut fill = || {
-        let marked = fs::write(&mark, "").and_then(|()| fs::File::open(data_dir)?.sync_all());
+        let marked = fs::write(&mark, "").and_then(|()| folder.sync());
         marked.map_err(|source| StorageError::Unavailable { path: mark.clone(), source })?;
         let file = folder.new_file()?;
         inherit_owner(data_dir, NEW_FILE_NAME)?;

@@ -17,7 +17,6 @@ use tokio::time::{Instant, timeout};
 
 use super::local::{Depth, Local, is_earlier_release};
 use super::requests::{Call, Envelope, Incoming, ProbedBack, Reply, Request, Requests, Route, encode};
-use super::survey::check_row;
 use super::view::{Server, View};
 
 pub(super) const MATRIX_SERVERS_MAX: usize = 32;
@@ -92,6 +91,23 @@ impl Checker {
             });
             join_all(checks).await
         })
+    }
+
+    /// Checks `servers` and the configured peers.
+    pub(super) async fn check_row(&self, view: &View, mut servers: Vec<Server>, depth: Depth) -> Vec<Diagnosis> {
+        let count = servers.len();
+        servers.extend(view.seeds.iter().map(Server::at));
+        let mut members = self.check_all(view, servers, depth).await;
+        let mut seeds = members.split_off(count);
+        // A seed may be another name of a member.
+        let is_member = |node: NodeId| node == self.local.node || view.members.contains_key(&node);
+        seeds.retain(|seed| !seed.answered_by.is_some_and(is_member));
+        let mut row: Vec<_> = members.into_iter().chain(seeds).map(|outcome| outcome.diagnosis).collect();
+        // A silent seed may be the only member under another name.
+        if count != 1 {
+            note_isolation(&view.me.party.name, &mut row);
+        }
+        row
     }
 
     async fn check(&self, view: &View, mut server: Server, depth: Depth) -> Outcome {
@@ -219,7 +235,7 @@ impl Checker {
             }
             Request::Check { members, thorough } if member.is_some() && members.len() <= MATRIX_SERVERS_MAX => {
                 let servers = members.iter().filter_map(|node| view.members.get(node).cloned()).collect();
-                Reply::Checked(check_row(self, &view, servers, Depth { thorough, ..Depth::default() }).await)
+                Reply::Checked(self.check_row(&view, servers, Depth { thorough, ..Depth::default() }).await)
             }
             Request::Check { .. } => Reply::Refused,
         })
@@ -246,6 +262,22 @@ impl Service for Answering {
             checker.answer(caller.id.parse().ok()?, Some(from).filter(|from| from.port() != 0), &request).await
         };
         Box::pin(async move { encode(&reply.await.unwrap_or(Reply::Refused)) })
+    }
+}
+
+/// If several peers are all silent, this server's own network is the likeliest cause.
+fn note_isolation(me: &str, row: &mut [Diagnosis]) {
+    let is_silence = |finding: &Finding| matches!(finding.cause, Cause::HostDown | Cause::NoAnswer);
+    let is_silent = |pair: &Diagnosis| pair.verdict == Verdict::Unreachable && pair.findings.iter().all(is_silence);
+    if row.len() < 2 || !row.iter().all(is_silent) {
+        return;
+    }
+    for finding in row.iter_mut().flat_map(|pair| &mut pair.findings) {
+        *finding = Finding {
+            summary: format!("{me} reaches no other server"),
+            remedy: format!("check the link, routes and firewall of {me}, then that the other servers run"),
+            ..Finding::new(Cause::NoAnswer, Some(me), finding.evidence.clone())
+        };
     }
 }
 

@@ -86,45 +86,7 @@ fn find(view: &View, target: &str, allows_any: bool) -> Result<Vec<Server>, Chec
 }
 
 async fn own_row(checker: &Checker, view: &View, depth: Depth) -> Vec<Diagnosis> {
-    check_row(checker, view, view.members.values().cloned().collect(), depth).await
-}
-
-/// Checks `servers` and the configured peers.
-pub(super) async fn check_row(
-    checker: &Checker,
-    view: &View,
-    mut servers: Vec<Server>,
-    depth: Depth,
-) -> Vec<Diagnosis> {
-    let count = servers.len();
-    servers.extend(view.seeds.iter().map(Server::at));
-    let mut members = checker.check_all(view, servers, depth).await;
-    let mut seeds = members.split_off(count);
-    // A seed may be another name of a member.
-    let is_member = |node: NodeId| node == checker.local.node || view.members.contains_key(&node);
-    seeds.retain(|seed| !seed.answered_by.is_some_and(is_member));
-    let mut row: Vec<_> = members.into_iter().chain(seeds).map(|outcome| outcome.diagnosis).collect();
-    // A silent seed may be the only member under another name.
-    if count != 1 {
-        note_isolation(&view.me.party.name, &mut row);
-    }
-    row
-}
-
-/// If several peers are all silent, this server's own network is the likeliest cause.
-fn note_isolation(me: &str, row: &mut [Diagnosis]) {
-    let is_silence = |finding: &Finding| matches!(finding.cause, Cause::HostDown | Cause::NoAnswer);
-    let is_silent = |pair: &Diagnosis| pair.verdict == Verdict::Unreachable && pair.findings.iter().all(is_silence);
-    if row.len() < 2 || !row.iter().all(is_silent) {
-        return;
-    }
-    for finding in row.iter_mut().flat_map(|pair| &mut pair.findings) {
-        *finding = Finding {
-            summary: format!("{me} reaches no other server"),
-            remedy: format!("check the link, routes and firewall of {me}, then that the other servers run"),
-            ..Finding::new(Cause::NoAnswer, Some(me), finding.evidence.clone())
-        };
-    }
+    checker.check_row(view, view.members.values().cloned().collect(), depth).await
 }
 
 async fn other_rows(checker: &Checker, view: &View, depth: Depth) -> Vec<Diagnosis> {

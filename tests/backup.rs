@@ -173,6 +173,9 @@ fn bad_files_and_passphrases_restore_nothing() {
     // As after a restore that was killed.
     fs::write(empty.data_dir().join("restore-unfinished"), "").unwrap();
     shell.fails(&empty, "server --check", 1, "a restore was interrupted");
+    fs::write(shell.path("bad"), &good[..good.len() - 1]).unwrap();
+    assert!(!shell.run(&empty, "backup restore bad --new-cluster").status.success());
+    shell.fails(&empty, "server --check", 1, "a restore was interrupted");
     shell.ok(&empty, "backup restore sealed --new-cluster --passphrase-file windows");
 }
 

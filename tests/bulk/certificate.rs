@@ -21,11 +21,16 @@ use super::{command, knot};
 const TIMEOUT: Duration = Duration::from_secs(90);
 const SHARED: &str = "use_tls = true\nshared = true";
 const NEW_KEY: &str = "vutsrqponmlkjihgfedcba9876543210";
+const ROTATION: [&[&str]; 2] = [&[NEW_KEY, KEY], &[NEW_KEY]];
 const DAY_S: u64 = 24 * 3_600;
 
 fn prepare(zones: &[&str]) -> Vec<Server> {
     let shared = |setup| Server::prepare(Setup { tls: Some(SHARED.to_owned()), ..setup });
     Setup::cluster(zones).into_iter().map(shared).collect()
+}
+
+fn set_keys(server: &mut Server, keys: &[&str]) {
+    server.configure(|setup| setup.cluster.as_mut().unwrap().keys = keys.iter().map(|&key| key.into()).collect());
 }
 
 fn chain(data_dir: &Path) -> String {
@@ -67,11 +72,8 @@ fn the_authority_survives_key_rotation_and_covers_new_servers() {
     wait_until_trusted(&servers[0], &first);
     knot(&servers[0], "doc list knot.sealed", 4);
 
-    for keys in [&[NEW_KEY, KEY][..], &[NEW_KEY]] {
-        for server in &mut servers {
-            server
-                .configure(|setup| setup.cluster.as_mut().unwrap().keys = keys.iter().map(|&key| key.into()).collect());
-        }
+    for keys in ROTATION {
+        servers.iter_mut().for_each(|server| set_keys(server, keys));
         for server in &mut servers[..2] {
             server.stop();
             fs::remove_file(server.data_dir().join("cert.pem")).unwrap();
@@ -110,18 +112,30 @@ fn files_on_one_server_reach_the_others() {
 }
 
 #[test]
-fn removing_the_files_restores_the_authority() {
+fn removing_the_files_restores_the_authority_even_after_key_rotation() {
     let (dir, mut servers) = (tempfile::tempdir().unwrap(), prepare(&["au", "uk"]));
     servers.iter_mut().for_each(Server::spawn);
     let first = wait_until_shared(&servers, "");
     let files = Authority::new(dir.path(), "company").sign("knot", "127.0.0.1", |_| {});
     let chain = fs::read_to_string(&files.chain).unwrap();
-    for (tls, trusted) in [(files.toml() + "\nshared = true", &chain), (SHARED.to_owned(), &first)] {
+    let switch = |servers: &mut [Server], tls: String, trusted: &str| {
         servers[0].stop();
         servers[0].configure(|setup| setup.tls = Some(tls));
         servers[0].spawn();
         servers.iter().for_each(|server| wait_until_trusted(server, trusted));
+    };
+    switch(&mut servers, files.toml() + "\nshared = true", &chain);
+    for keys in ROTATION {
+        for server in &mut servers {
+            server.stop();
+            set_keys(server, keys);
+        }
+        // The second server writes the file only after it has resealed the records.
+        fs::remove_file(servers[1].data_dir().join("cert.pem")).unwrap();
+        servers.iter_mut().for_each(Server::spawn);
+        servers.iter().for_each(|server| wait_until_trusted(server, &chain));
     }
+    switch(&mut servers, SHARED.to_owned(), &first);
 }
 
 #[test]

@@ -121,10 +121,25 @@ fn an_isolated_server_does_not_blame_its_peers() {
 }
 
 #[test]
+fn one_silent_member_with_two_addresses_does_not_mean_isolation() {
+    let Some((lab, mut setups)) = Lab::new(&["au", "gb"]) else { return };
+    settings(&mut setups[0]).peers.push(format!("{}:3101", lab.0.cluster_address(1)));
+    let servers = cluster::start(setups);
+    lab.rule(1, "input", "iifname cluster drop");
+    let report = netcheck(&servers[0], &[]);
+    assert!(
+        report.pairs.len() == 2 && report.pairs.iter().all(|pair| pair.verdict == Verdict::Unreachable),
+        "{report}"
+    );
+    assert!(!report.to_string().contains("reaches no other server"), "{report}");
+}
+
+#[test]
 fn a_partitioned_zone_is_not_called_down() {
     let Some((lab, setups)) = Lab::new(&["au", "au", "gb"]) else { return };
     let servers = cluster::start(setups);
     lab.rule(2, "input", "iifname cluster drop");
+    (0..2).for_each(|node| lab.rule(node, "input", "ip saddr 10.77.0.3 drop"));
     cluster::wait_for_status(&servers[0], "n2", "failed", super::SETTLE_TIMEOUT);
     expect(&servers[0], &["n2"], Verdict::Unreachable, &[(Cause::NoAnswer, "")]);
 }

@@ -24,7 +24,6 @@ const FILES: [&str; 11] = [
 ];
 /// In order of preference.
 const BROWSERS: [&str; 4] = ["chromium", "chromium-browser", "google-chrome", "google-chrome-stable"];
-/// Names a folder for screenshots.
 const SCREENSHOTS: &str = "KNOT_SCREENSHOTS";
 
 fn find(name: &str) -> Option<PathBuf> {

@@ -4,12 +4,19 @@ use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use support::{Client, wait_for};
 
 const DEMO_TIMEOUT: Duration = Duration::from_secs(90);
+
+/// Concurrent demos race for ports.
+pub(crate) fn lock_ports() -> MutexGuard<'static, ()> {
+    static PORTS: Mutex<()> = Mutex::new(());
+    PORTS.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 /// Terminates on drop, so that no servers leak.
 struct Demo(Child);
@@ -59,9 +66,9 @@ fn assert_gone(info: &Value) {
     }
 }
 
-// A single test, since concurrent demos race for ports.
 #[test]
 fn demo_stops_its_servers_keeps_data_and_locks_its_folder() {
+    let _ports = lock_ports();
     let folder = tempfile::tempdir().unwrap();
     let hard = "it's a \"folder\" $HOME";
     let mut first = Demo::spawn(&["--nodes", "2", "--dir", hard, "--json"], folder.path());

@@ -16,7 +16,6 @@ const DEMO_TIMEOUT: Duration = Duration::from_secs(90);
 const TOUR_TIMEOUT: Duration = Duration::from_secs(120);
 const DOCUMENTED_URLS: [&str; 3] = ["http://127.0.0.1:3000", "http://127.0.0.1:3001", "http://127.0.0.1:3002"];
 
-/// Stops the process on drop.
 struct ChildGuard(Child);
 
 impl Drop for ChildGuard {
@@ -80,6 +79,7 @@ fn demo(folder: &Path) -> (ChildGuard, Vec<String>) {
 
 #[test]
 fn readme_tour_runs() {
+    let _ports = crate::demo::lock_ports();
     let folder = tempfile::tempdir().unwrap();
     let (_demo, urls) = demo(folder.path());
     assert_eq!(urls.len(), DOCUMENTED_URLS.len(), "{urls:?}");

@@ -245,7 +245,6 @@ impl Server {
         command
     }
 
-    /// Polls `/readyz`.
     pub fn wait_until_ready(&mut self) {
         let address = self.address();
         wait_for("the server is ready", START_TIMEOUT, || {

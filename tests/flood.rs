@@ -52,7 +52,6 @@ fn cluster_address(server: &Server) -> SocketAddr {
     server.setup.cluster.as_ref().unwrap().address.parse().unwrap()
 }
 
-/// Connects from `127.0.0.{from}`.
 fn connect(from: u8, to: SocketAddr) -> Option<TcpStream> {
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
     socket.bind(&SocketAddr::from((Ipv4Addr::new(127, 0, 0, from), 0)).into()).unwrap();

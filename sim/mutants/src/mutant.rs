@@ -62,7 +62,6 @@ struct Listed {
 }
 
 impl Span {
-    /// The byte range in `text`.
     pub(crate) fn of(self, text: &str) -> Range<usize> {
         let offset = |place: Place| {
             let before: usize = text.split_inclusive('\n').take(place.line - 1).map(str::len).sum();

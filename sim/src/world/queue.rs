@@ -23,7 +23,6 @@ pub(super) enum SimEvent<D: Document> {
     Load(Process, LoadId, Query),
     Verdict(Process, Box<Verdict<D>>),
     Operation(usize),
-    /// A read of a forged document.
     ForgedRead(usize, Target),
     /// A client arrives from another server.
     Arrives(usize, Box<Carried>),

@@ -216,7 +216,6 @@ impl Run<'_> {
     }
 }
 
-/// Pairs modified elements.
 fn pair_modified(old: Run<'_>, new: Run<'_>, pairs: &mut Vec<Pair>) {
     if old.elements.is_empty() || new.elements.is_empty() {
         return;

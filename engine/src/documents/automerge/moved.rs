@@ -346,7 +346,6 @@ fn operation(id: &ObjId) -> Option<OpId> {
     }
 }
 
-/// A three-way merge.
 struct ThreeWayMerge {
     pointer: String,
     /// Conflicts: pointer, ours (which wins) and theirs.

@@ -33,7 +33,6 @@ const LONG_FORMS_KIB_MAX: usize = 64 << 10;
 
 /// The field with a carried form's target path.
 pub(super) const RESUME: &str = "resume";
-/// Prefix of carried fields.
 const CARRIED_PREFIX: &str = "kept:";
 const SECRETS: [&str; 4] = ["password", "again", "present", "code"];
 const INTERNAL_FIELDS: [&str; 7] = ["action", "base", "etag", "was", "template", "next", "kind"];

@@ -19,7 +19,6 @@ const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(500);
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(15);
 const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A change counter per bucket.
 type Counters = [u64; BUCKETS];
 
 #[derive(Clone, Debug)]

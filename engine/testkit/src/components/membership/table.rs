@@ -166,7 +166,6 @@ impl Server {
         Update::Brief { node: record.node, boot: record.boot, incarnation: record.incarnation, standing }
     }
 
-    /// Applies an update to the model.
     fn apply_to_model(&mut self, update: &Update, now: Instant) {
         let standing = update.standing();
         let (incarnation, boot) = update.version();

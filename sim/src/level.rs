@@ -247,7 +247,7 @@ fn processes_play(kind: &FaultKind) -> bool {
 }
 
 /// Silences Automerge's panics on forged changes, which the engine catches. An uncaught one is still a violation.
-fn hush_automerge() {
+pub(crate) fn hush_automerge() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
         let usual = take_hook();

@@ -26,6 +26,8 @@ impl PanicWatch {
     pub(super) fn begin(spares_libraries: bool) -> Self {
         static HOOKED: Once = Once::new();
         HOOKED.call_once(|| {
+            // Concurrent installations would lose a hook.
+            crate::level::hush_automerge();
             let usual = take_hook();
             set_hook(Box::new(move |info| {
                 record(info);

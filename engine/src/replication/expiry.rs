@@ -32,8 +32,7 @@ pub(super) struct Marks {
     /// The target of the last trim.
     #[serde(skip)]
     pub(super) tried: u32,
-    /// Consecutive fruitless trims, for exponential backoff. Each doubles the number of changes that must expire before
-    /// the next trim.
+    /// Consecutive fruitless trims. Each doubles how many changes must expire before the next.
     #[serde(skip)]
     pub(super) attempts: u32,
 }
@@ -50,10 +49,12 @@ impl Marks {
             return false;
         }
         self.marks.retain(|(_, changes)| *changes > record.base.changes);
-        if self.marks.len() >= MARKS_MAX {
-            self.marks.remove(1);
-        }
         self.marks.push((record.sequence, record.changes));
+        if self.marks.len() > MARKS_MAX {
+            // Thin evenly: after slow rounds, only old marks are stable.
+            let gap = |at: &usize| self.marks[at + 1].1.saturating_sub(self.marks[at - 1].1);
+            self.marks.remove((1..MARKS_MAX).min_by_key(gap).unwrap_or(1));
+        }
         true
     }
 }

@@ -77,12 +77,16 @@ impl Cluster {
         self.close_streams(|one, other| nodes.contains(&one) != nodes.contains(&other));
     }
 
-    /// Heals, waits and asserts equal roots.
-    #[track_caller]
-    pub(super) fn converge(&mut self) {
+    pub(super) fn heal(&mut self) {
         self.partition(&[]);
         let all: Vec<Address> = (0..self.nodes.len()).map(address).collect();
         self.nodes.iter_mut().for_each(|node| node.engine.join(all.clone(), self.now));
+    }
+
+    /// Heals, waits and asserts equal roots.
+    #[track_caller]
+    pub(super) fn converge(&mut self) {
+        self.heal();
         self.run(60_000);
         for node in &self.nodes {
             assert_eq!(node.engine.scopes(), self.nodes[0].engine.scopes(), "{:?}", node.engine.stats().drops);

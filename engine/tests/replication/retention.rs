@@ -60,6 +60,26 @@ fn a_document_that_is_written_all_the_time_stays_short() {
 }
 
 #[test]
+fn trimming_continues_when_rounds_become_slower_than_the_retention() {
+    let (mut cluster, ann) = (Cluster::new(2), named("ann"));
+    let write_for_20_s = |cluster: &mut Cluster| {
+        for _ in 0..100 {
+            cluster.edit(0, &ann, Edit::Increment { pointer: "/count".into(), by: 1 }).unwrap();
+            cluster.run(200);
+        }
+    };
+    write_for_20_s(&mut cluster);
+    for _ in 0..14 {
+        cluster.partition(&[1]);
+        write_for_20_s(&mut cluster);
+        cluster.heal();
+        cluster.run(200);
+    }
+    let rows = cluster.rows(0, Table::Changes);
+    assert!(rows < 500, "{rows} of 1,500 changes remain");
+}
+
+#[test]
 fn a_late_change_of_a_long_document_loads_only_the_end_of_its_log() {
     let (mut cluster, ann) = (Cluster::keeping(2, Duration::MAX), named("ann"));
     cluster.patch(0, &ann, json!({"tags": ["a", "b"]}));

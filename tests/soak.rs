@@ -48,7 +48,7 @@ struct Options {
     /// The servers' retention; it must be much shorter than the baseline
     #[arg(long, default_value = "10s")]
     history: String,
-    /// The absolute path of the `knot` to run, instead of the one that cargo has built
+    /// The absolute path of another `knot` to run
     #[arg(long)]
     binary: Option<PathBuf>,
     /// Writes a second to the one document
@@ -303,6 +303,10 @@ fn measure(Run { servers, loads }: &mut Run, window: Duration) -> Figures {
         figures.resources.push(Figure::cost(format!("{name} memory MB"), percentile(memory, 50), 1.15, 5.0));
         figures.resources.push(Figure::cost(format!("{name} disk MB"), percentile(disk, 50), 1.15, 5.0));
     }
+    // History compresses too well for the disk to show a stall.
+    let status = servers[2].client().get("/api/cluster/status").json();
+    let value = status["history"]["trimmed_changes"].as_f64().unwrap();
+    figures.requests.push(Figure { name: "n2 trimmed changes".into(), value, allowed: value * 0.5..=f64::INFINITY });
     for Load { name, per_second, progress, workers } in loads {
         assert!(!workers.iter().any(JoinHandle::is_finished), "a request of `{name}` failed");
         let mut latencies = mem::take(&mut *progress.latencies_ms.lock().unwrap());
@@ -318,7 +322,7 @@ fn measure(Run { servers, loads }: &mut Run, window: Duration) -> Figures {
     figures
 }
 
-/// Prints both sets of figures, and returns whether the last ones are within the allowed ranges.
+/// Prints both sets, and returns whether the second is within bounds.
 fn compare((first, baseline): (&str, &[Figure]), (second, last): (&str, &[Figure])) -> bool {
     println!("\n{:<28}{first:>10}{second:>10}  allowed", "");
     let mut is_steady = true;
@@ -337,7 +341,7 @@ fn percentile(values: &mut [f64], percent: usize) -> f64 {
     values.get(values.len() * percent / 100).copied().unwrap_or(f64::NAN)
 }
 
-/// The processor time of the two servers that are never killed, and of this process.
+/// CPU time of the two undisturbed servers, and of this process.
 fn cpu_ticks(servers: &[Server]) -> (f64, f64) {
     let of = |process: &str| -> f64 {
         let stat = fs::read_to_string(format!("/proc/{process}/stat")).unwrap();

@@ -38,6 +38,21 @@ pub const JSON_DEPTH_MAX: usize = 32;
 /// Limit on fields and elements at all levels of a document.
 pub const JSON_NODES_MAX: usize = 50_000;
 
+/// A document remembers at least this many of its latest [`IdempotencyKey`]s.
+pub const IDEMPOTENCY_KEYS_KEPT: usize = 10_000;
+
+/// A client's name for one request, so that a retry is recognised. It is scoped to a document and an [`Editor`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct IdempotencyKey([u8; 16]);
+
+impl IdempotencyKey {
+    /// Hashes the client's key, which may have any length.
+    #[must_use]
+    pub fn new(key: &[u8]) -> Self {
+        Self(blake3::derive_key("knot 2026 idempotency key", key).first_chunk().copied().unwrap_or_default())
+    }
+}
+
 /// A change's author: `node id (16) | suffix (8)`. The suffix depends on the boot, so a restored or cloned node never
 /// reuses an actor.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -170,7 +185,7 @@ pub enum Edit {
     MergePatch(Value),
     /// RFC 6902.
     JsonPatch(Value),
-    /// Adds to the counter at an RFC 6901 pointer. A number or missing field becomes a counter.
+    /// Adds to the counter at an RFC 6901 pointer. An integer or missing field becomes a counter.
     Increment {
         pointer: String,
         by: i64,
@@ -199,14 +214,16 @@ pub enum EditRefused {
     /// Fits neither a 64-bit integer nor a double.
     #[error("number out of range at {0}")]
     Number(String),
+    #[error("the idempotency key was used for a different edit of this document")]
+    KeyReused,
 }
 
-/// Concurrent values at one location.
+/// Writes to one location that cannot all be shown.
 #[derive(Clone, Debug, PartialEq, serde::Serialize)]
 pub struct Conflict {
     /// RFC 6901.
     pub pointer: String,
-    /// Reads return the first.
+    /// Reads return the first. It is null if the field or element was removed.
     pub values: Vec<ConflictValue>,
 }
 
@@ -284,6 +301,29 @@ pub trait Document: Sized + Send + std::fmt::Debug + 'static {
         self.edit(actor, edit, deleted, wall).map(|authored| authored.into_iter().collect())
     }
 
+    /// Like [`Document::edit_by`], but also records `key`. Call [`Document::has_applied`] first.
+    fn edit_once(
+        &mut self,
+        actor: &Actor,
+        edit: &Edit,
+        deleted: bool,
+        wall: Wall,
+        editor: Option<&Editor>,
+        key: IdempotencyKey,
+    ) -> Result<Vec<Authored>, EditRefused> {
+        let _ = key;
+        self.edit_by(actor, edit, deleted, wall, editor)
+    }
+
+    /// Whether a change has recorded `key` for this edit and editor.
+    ///
+    /// # Errors
+    /// If the key was recorded for a different edit.
+    fn has_applied(&self, edit: &Edit, editor: Option<&Editor>, key: IdempotencyKey) -> Result<bool, EditRefused> {
+        let _ = (edit, editor, key);
+        Ok(false)
+    }
+
     /// The editor recorded in a change.
     fn editor(bytes: &Bytes) -> Option<Editor> {
         let _ = bytes;
@@ -313,5 +353,12 @@ pub trait Document: Sized + Send + std::fmt::Debug + 'static {
     fn resume(id: &DocumentId, cut: &Cut, kept: &Bytes) -> Option<Self> {
         let _ = (id, cut, kept);
         None
+    }
+
+    /// False for a snapshot that an earlier release wrote, and that may lack part of what its changes mean. The engine
+    /// loads the changes instead, as long as it has them.
+    fn is_complete_snapshot(kept: &Bytes) -> bool {
+        let _ = kept;
+        true
     }
 }

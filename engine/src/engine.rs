@@ -27,7 +27,7 @@ use bytes::Bytes;
 
 use crate::api::{EditId, EditRequest, Event, Output, ReadId, Review, SessionEvent, StorageEvent};
 use crate::config::{Config, FULL_BACKOFF, MEMBERS_SAVE};
-use crate::documents::{Document, DocumentId, Editor, Scope};
+use crate::documents::{Document, DocumentId, Editor, IdempotencyKey, Scope};
 use crate::drain;
 use crate::faults::{Faults, planted};
 use crate::identity::{Address, Boot, ChangeHash, ClusterId, Incarnation, NodeId, SessionId};
@@ -339,10 +339,32 @@ impl<D: Document> Engine<D> {
 
     /// Like [`Engine::edit`], recording `editor` in the history.
     pub fn edit_by(&mut self, request: EditRequest, editor: Option<Editor>, wall: Wall, now: Instant) -> EditId {
+        self.start_edit((request, editor, None), wall, now)
+    }
+
+    /// Like [`Engine::edit_by`], for a request that the client may send again, to any node. If this node holds the first
+    /// attempt, the edit succeeds without a change, and its preconditions are not checked again.
+    pub fn edit_once(
+        &mut self,
+        request: EditRequest,
+        editor: Option<Editor>,
+        key: IdempotencyKey,
+        wall: Wall,
+        now: Instant,
+    ) -> EditId {
+        self.start_edit((request, editor, Some(key)), wall, now)
+    }
+
+    fn start_edit(
+        &mut self,
+        edit: (EditRequest, Option<Editor>, Option<IdempotencyKey>),
+        wall: Wall,
+        now: Instant,
+    ) -> EditId {
         self.last_request += 1;
         let id = EditId(self.last_request);
         self.stats.edits += 1;
-        self.replica.edit(id, (request, editor), wall, now, &mut self.stats);
+        self.replica.edit(id, edit, wall, now, &mut self.stats);
         self.settle(now);
         id
     }

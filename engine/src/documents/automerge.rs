@@ -1,79 +1,99 @@
-//! JSON documents on Automerge 0.12.
+//! JSON documents whose changes are Automerge changes, and which merge by the laws in `docs/merging.md`.
 //!
-//! Automerge panics on hostile input, so bytes reach it only through [`chunk`] and remote changes only through
-//! [`trial`]. Every edit sets the actor, because clones and forks randomise it. Chunks are never compressed.
+//! The rule is: decide when writing, record the decision in the change, and never guess when reading.
+//!
+//! ```text
+//!   request --edit--> view --write--> operations + note --state--> merged tree --read--> view --> JSON, conflicts
+//!                      ^                                     |          |
+//!                      '------------------read---------------|----------'
+//!                                                            '-----> plain tree, as Automerge would read it
+//! ```
+//!
+//! | Module | Job |
+//! |---|---|
+//! | [`chunk`], [`op`], [`encode`] | validate, decode and encode changes |
+//! | [`history`] | who has seen what, and the creations of the document |
+//! | [`tree`], [`state`] | hold and apply operations |
+//! | [`read`], [`view`] | choose winners, unite equal writes, list conflicts |
+//! | [`edit`], [`align`], [`retries`] | decide what a request means |
+//! | [`write`](mod@write), [`note`], [`identity`] | record that decision |
+//! | [`source`], [`snapshot`] | replace old changes |
+//! | [`legacy`] | the changes of earlier releases |
+//!
+//! The Automerge library encodes and decodes the changes. It panics on hostile input, so bytes reach it only through
+//! [`chunk`]. Chunks are never compressed.
 
 mod align;
-mod ancestry;
 mod chunk;
-mod counters;
+mod edit;
 mod encode;
-mod joined;
-mod live;
-mod moved;
+mod history;
+mod identity;
+mod legacy;
+mod note;
+mod op;
 mod read;
-mod shallow;
-mod trial;
+mod retries;
+mod snapshot;
+mod source;
+mod state;
+mod tree;
+mod view;
 mod write;
 
-use std::borrow::Cow;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU64;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use automerge::legacy::{Key, ObjectId, Op, OpId, OpType};
-use automerge::transaction::{CommitOptions, Transactable};
-use automerge::{ActorId, Automerge, Change, ExpandedChange, ObjId, ReadDoc};
+use automerge::ActorId;
 use bytes::Bytes;
 use serde_json::{Map, Value};
 
-use self::joined::Joined;
-use self::live::ConcurrentRefs;
-use self::shallow::Shallow;
-use self::write::Rival;
+use self::edit::Editing;
+use self::legacy::Joined;
+use self::op::{Envelope, Id, Op};
+use self::retries::Receipt;
+use self::source::{Applied, Decoded, Source};
+use self::state::{Invalid, State};
+use self::view::Object;
 use super::gate::OPERATION_COUNTER_MAX;
 use super::{
     Actor, Authored, CHANGE_DEPS_MAX, CHANGE_OPS_MAX, ChangeHeader, Conflict, Cut, Document, DocumentId, Edit,
-    EditRefused, Editor, Malformed, Quarantine, Trial, json,
+    EditRefused, Editor, IdempotencyKey, Malformed, Quarantine, Trial, json,
 };
 use crate::identity::ChangeHash;
 use crate::time::Wall;
 
 /// Marks an empty change as a delete.
 const DELETE_MESSAGE: &str = "delete";
-const WEIGHT_EMPTY: usize = 13_200;
-const WEIGHT_UNOPENED: usize = 128;
+/// The smallest allocations of a state's maps.
+const WEIGHT_OPEN: usize = 9_000;
 
-/// A JSON document backed by Automerge.
+/// A JSON document whose changes are Automerge changes.
 ///
-/// The Automerge instance is created lazily: it costs 13 kB and most of a write's time, and many documents are written
-/// only once.
+/// Its state is built on first use, because many documents are written only once.
 #[derive(Clone, Debug)]
 pub struct AutomergeDocument {
-    id: DocumentId,
-    /// Boxed because it is 3.5 kB and documents move by value.
-    doc: Option<Box<Automerge>>,
-    /// The changes so far, while `doc` is `None`: a creation, and possibly its delete.
-    unopened: Vec<Bytes>,
-    applied_bytes: usize,
-    view: View,
-    /// Present if `doc` begins at a cut.
-    shallow: Option<Box<Shallow>>,
+    /// While `state` is `None`, it holds at most a creation and its delete.
+    source: Source,
+    state: Option<Box<State>>,
+    /// Present while reads follow the rules of an earlier release.
+    joined: Option<Box<Joined>>,
 }
 
-/// The cached result of [`joined::join`].
-#[derive(Clone, Debug, Default)]
-enum View {
-    #[default]
-    Unknown,
-    Native,
-    Joined(Box<Joined>),
+/// Who makes a change, and when.
+#[derive(Clone, Copy)]
+struct Signature<'a> {
+    actor: &'a Actor,
+    wall: Wall,
+    editor: Option<&'a Editor>,
 }
 
 impl Document for AutomergeDocument {
     const COMPACTS: bool = true;
 
     fn genesis_hash(id: &DocumentId) -> ChangeHash {
-        genesis(id).1
+        genesis(id)
     }
 
     fn header(bytes: &Bytes) -> Result<ChangeHeader, Malformed> {
@@ -85,32 +105,32 @@ impl Document for AutomergeDocument {
     }
 
     fn new(id: &DocumentId) -> Self {
-        Self { id: id.clone(), doc: None, unopened: Vec::new(), applied_bytes: 0, view: View::Unknown, shallow: None }
+        Self { source: Source::new(genesis(id)), state: None, joined: None }
     }
 
     fn apply(&mut self, changes: &[Bytes]) -> Result<(), Quarantine> {
         if changes.is_empty() {
             return Ok(());
         }
-        let parsed = changes
-            .iter()
-            .map(|bytes| chunk::parse(bytes).map(|(change, _)| change))
-            .collect::<Result<Vec<_>, _>>()
-            .map_err(|_| Quarantine::Apply)?;
-        let taken = match &mut self.shallow {
-            Some(shallow) => parsed.iter().map(|change| shallow.take(change)).collect::<Option<Vec<_>>>(),
-            None => Some(parsed),
-        };
-        let taken = taken.ok_or(Quarantine::Apply)?;
-        catch_unwind(AssertUnwindSafe(|| trial::apply(self.open(), taken))).map_err(|_panic| Quarantine::Panic)??;
-        self.applied_bytes += changes.iter().map(Bytes::len).sum::<usize>();
-        self.view = View::Unknown;
-        self.joined();
+        catch_unwind(AssertUnwindSafe(|| self.apply_trusted(changes))).map_err(|_panic| Quarantine::Panic)??;
+        self.rejoin();
         Ok(())
     }
 
-    fn trial(self, candidates: &[Bytes]) -> Result<Trial<Self>, Quarantine> {
-        trial::run(self, candidates)
+    fn trial(mut self, candidates: &[Bytes]) -> Result<Trial<Self>, Quarantine> {
+        let mut refused = Vec::new();
+        let mut hashes = BTreeSet::new();
+        for candidate in candidates {
+            if let Some((hash, why)) = self.try_out(candidate, &hashes)? {
+                // The failure may be due to the history that the snapshot replaces.
+                if self.source.has_snapshot() {
+                    return Err(Quarantine::Apply);
+                }
+                refused.extend(hashes.insert(hash).then_some((hash, why)));
+            }
+        }
+        self.rejoin();
+        Ok(Trial { document: self, refused })
     }
 
     fn edit(&mut self, actor: &Actor, edit: &Edit, deleted: bool, wall: Wall) -> Result<Option<Authored>, EditRefused> {
@@ -125,25 +145,23 @@ impl Document for AutomergeDocument {
         wall: Wall,
         editor: Option<&Editor>,
     ) -> Result<Vec<Authored>, EditRefused> {
-        let mut authored = Vec::new();
-        if matches!(edit, Edit::Delete) {
-            if deleted {
-                return Ok(authored);
-            }
-            if let Some(authored) = self.delete_unopened(actor, wall, editor) {
-                return Ok(authored);
-            }
-            if editor.is_some() {
-                authored.extend(self.edit_opened(actor, None, deleted, (wall, editor))?);
-            }
-        }
-        let is_unwritten = self.doc.is_none() && self.unopened.is_empty();
-        if is_unwritten && let Target::Value(fields) = target(edit, Map::new)? {
-            authored.extend(self.create(actor, &fields, deleted, (wall, editor))?);
-        } else {
-            authored.extend(self.edit_opened(actor, Some(edit), deleted, (wall, editor))?);
-        }
-        Ok(authored)
+        self.author(Signature { actor, wall, editor }, edit, deleted, None)
+    }
+
+    fn edit_once(
+        &mut self,
+        actor: &Actor,
+        edit: &Edit,
+        deleted: bool,
+        wall: Wall,
+        editor: Option<&Editor>,
+        key: IdempotencyKey,
+    ) -> Result<Vec<Authored>, EditRefused> {
+        self.author(Signature { actor, wall, editor }, edit, deleted, Some(Receipt::new(key, editor, edit)))
+    }
+
+    fn has_applied(&self, edit: &Edit, editor: Option<&Editor>, key: IdempotencyKey) -> Result<bool, EditRefused> {
+        self.state.as_ref().map_or(Ok(false), |state| state.receipts.contains(&Receipt::new(key, editor, edit)))
     }
 
     fn editor(bytes: &Bytes) -> Option<Editor> {
@@ -151,328 +169,238 @@ impl Document for AutomergeDocument {
     }
 
     fn value(&mut self) -> Value {
-        match self.joined() {
-            Some(joined) => Value::Object(joined.value.clone()),
-            None => Value::Object(fields(self.open())),
-        }
+        Value::Object(match &self.joined {
+            Some(joined) => joined.value.clone(),
+            None => self.view().value(),
+        })
     }
 
     fn conflicts(&mut self) -> Vec<Conflict> {
-        match self.joined() {
+        match &self.joined {
             Some(joined) => joined.conflicts.clone(),
-            None => read::Conflicts::of(&*self.open()),
+            None => self.view().conflicts(),
         }
     }
 
     fn counters(&mut self) -> BTreeSet<String> {
-        counters::within(&*self.open(), &ObjId::Root)
+        self.view().counters()
     }
 
     fn weight(&self) -> usize {
-        let joined = if matches!(self.view, View::Joined(_)) { self.applied_bytes } else { 0 };
-        let names = self.shallow.as_ref().map_or(0, |shallow| shallow.weight());
-        match &self.doc {
-            Some(_) => WEIGHT_EMPTY + self.applied_bytes + self.applied_bytes / 2 + joined + names,
-            None => WEIGHT_UNOPENED + self.applied_bytes,
-        }
+        // Texts are stored again in the state, and in the joined value.
+        let copies = 1 + usize::from(self.state.is_some()) + usize::from(self.joined.is_some());
+        copies * self.source.weight() + self.state.as_ref().map_or(0, |state| WEIGHT_OPEN + state.weight())
     }
 
     fn compact(&mut self, cut: &Cut) -> Option<Bytes> {
-        self.joined();
-        catch_unwind(AssertUnwindSafe(|| self.compacted(cut))).unwrap_or_default().map(|(document, kept)| {
-            *self = document;
-            kept
-        })
+        let (document, kept) = catch_unwind(AssertUnwindSafe(|| self.compacted(cut))).ok()??;
+        *self = document;
+        Some(kept)
     }
 
     fn resume(id: &DocumentId, cut: &Cut, kept: &Bytes) -> Option<Self> {
-        let load = || {
-            let first = live::decode(kept)?;
-            let mut doc = Box::new(Automerge::new());
-            doc.apply_changes(first.iter().cloned()).ok()?;
-            Some((doc, Box::new(Shallow::new(genesis(id).1, &first, cut)?)))
-        };
-        let (doc, shallow) = catch_unwind(load).ok()??;
-        let (applied_bytes, doc, shallow) = (kept.len(), Some(doc), Some(shallow));
-        Some(Self { id: id.clone(), doc, unopened: Vec::new(), applied_bytes, view: View::Unknown, shallow })
+        Self::after(genesis(id), cut, kept)
+    }
+
+    fn is_complete_snapshot(kept: &Bytes) -> bool {
+        snapshot::has_notes(kept)
     }
 }
 
 impl AutomergeDocument {
-    /// A panic here leaves `self` unchanged.
-    fn open(&mut self) -> &mut Automerge {
-        let doc = self.doc.get_or_insert_with(|| first(&self.id, &self.unopened));
-        self.unopened = Vec::new();
-        doc
+    fn after(genesis: ChangeHash, cut: &Cut, kept: &Bytes) -> Option<Self> {
+        let source = Source::after(genesis, cut, kept);
+        let state = catch_unwind(AssertUnwindSafe(|| source.replay(|_| true))).ok()?.ok()?;
+        Some(Self { source, state: Some(Box::new(state)), joined: None })
     }
 
-    fn joined(&mut self) -> Option<&Joined> {
-        if matches!(self.view, View::Unknown) {
-            // Verified changes may still be hostile.
-            let joined = self
-                .doc
-                .as_ref()
-                .and_then(|doc| catch_unwind(AssertUnwindSafe(|| joined::join(doc))).unwrap_or_default());
-            self.view = joined.map_or(View::Native, |joined| View::Joined(Box::new(joined)));
+    fn open(&mut self) -> (&mut Source, &mut State) {
+        let Self { source, state, .. } = self;
+        let state = state.get_or_insert_with(|| {
+            let state;
+            (*source, state) = source.rebuilt(|_| true).expect("the changes were encoded locally");
+            Box::new(state)
+        });
+        (source, state)
+    }
+
+    fn view(&mut self) -> Object {
+        read::document(self.open().1)
+    }
+
+    fn rejoin(&mut self) {
+        let Self { source, state, joined } = self;
+        let join = || legacy::joined(source, state.as_deref()?).map(Box::new);
+        *joined = catch_unwind(AssertUnwindSafe(join)).unwrap_or_default();
+    }
+
+    fn apply_trusted(&mut self, changes: &[Bytes]) -> Result<(), Quarantine> {
+        let (source, state) = self.open();
+        for chunk in changes {
+            let change = Decoded::of(chunk).map_err(|_| Quarantine::Apply)?;
+            if state.knows(&change.header.hash) {
+                continue;
+            }
+            match source.apply(state, change) {
+                Ok(()) => {}
+                // An earlier release accepted some useless operations. After a snapshot, the cause may be the snapshot.
+                Err(Invalid::Operations(_)) if !source.has_snapshot() => {}
+                Err(Invalid::Operations(_) | Invalid::Header) => return Err(Quarantine::Apply),
+            }
         }
-        match &self.view {
-            View::Joined(joined) => Some(joined),
-            View::Unknown | View::Native => None,
+        Ok(())
+    }
+
+    /// Applies an untrusted change, or returns why not.
+    fn try_out(
+        &mut self,
+        chunk: &Bytes,
+        refused: &BTreeSet<ChangeHash>,
+    ) -> Result<Option<(ChangeHash, Quarantine)>, Quarantine> {
+        let change = match Decoded::of(chunk) {
+            Ok(change) => change,
+            Err(hash) => return Ok(Some((hash.unwrap_or(ChangeHash([0; 32])), Quarantine::Apply))),
+        };
+        let (hash, (source, state)) = (change.header.hash, self.open());
+        if state.knows(&hash) {
+            return Ok(None);
         }
+        if change.header.deps.iter().any(|dep| refused.contains(dep)) {
+            return Ok(Some((hash, Quarantine::Ancestor)));
+        }
+        let why = match catch_unwind(AssertUnwindSafe(|| source.apply(state, change))) {
+            Ok(Ok(())) => return Ok(None),
+            Ok(Err(Invalid::Header)) => return Ok(Some((hash, Quarantine::Apply))),
+            Ok(Err(Invalid::Operations(_))) => {
+                source.pop();
+                Quarantine::Apply
+            }
+            Err(_panic) => Quarantine::Panic,
+        };
+        *state = catch_unwind(AssertUnwindSafe(|| source.replay(|_| true))).map_err(|_panic| Quarantine::Panic)??;
+        Ok(Some((hash, why)))
     }
 
     /// Returns the compacted document and its snapshot, unless compaction would alter reads.
-    fn compacted(&self, cut: &Cut) -> Option<(Self, Bytes)> {
-        let doc = self.doc.as_deref()?;
-        let name = |hash: &ChangeHash| match &self.shallow {
-            Some(shallow) => shallow.name(hash),
-            None => Some(automerge::ChangeHash(hash.0)),
-        };
-        let heads = cut.heads().map(name).collect::<Option<Vec<_>>>()?;
-        let then = doc.fork_at(&heads).ok()?;
-        let originals = self.shallow.as_ref().map(|shallow| shallow.originals());
-        let original = |hash: &automerge::ChangeHash| match &originals {
-            Some(originals) => originals.get(hash).copied(),
-            None => Some(ChangeHash(hash.0)),
-        };
-        let after = doc.get_changes(&heads);
-        let hashes: Vec<automerge::ChangeHash> = after.iter().map(Change::hash).collect();
-        let bytes: usize = after.iter().map(|change| change.raw_bytes().len()).sum();
-        let after: Vec<ExpandedChange> = after.iter().map(Change::decode).collect();
-        let first = live::changes(&then, cut.last_op(), &ConcurrentRefs::of(&after, &hashes, &heads));
-        let mut copy = Automerge::new();
-        copy.apply_changes(first.iter().cloned()).ok()?;
-        reads_as(&copy, &then).then_some(())?;
-        let kept = live::encode(&first);
-        let mut shallow = Shallow::new(genesis(&self.id).1, &first, cut)?;
-        let mut later = Vec::with_capacity(after.len());
-        for (change, hash) in after.into_iter().zip(hashes) {
-            let deps: Vec<ChangeHash> = change.deps.iter().filter_map(original).collect();
-            later.push(shallow.carry(change, original(&hash)?, &deps));
+    fn compacted(&mut self, cut: &Cut) -> Option<(Self, Bytes)> {
+        let mut sequences: BTreeMap<&[u8], u64> = BTreeMap::new();
+        for kept in cut.kept() {
+            sequences.entry(&kept.actor).and_modify(|seq| *seq = kept.seq.max(*seq)).or_insert(kept.seq);
         }
-        let applied_bytes = kept.len() + bytes;
-        copy.apply_changes(later).ok()?;
-        let is_joined_alike = match (&self.view, joined::join(&copy)) {
-            (View::Joined(known), Some(found)) => **known == found,
-            (View::Native, None) => true,
-            (_, _) => false,
-        };
-        (reads_as(&copy, doc) && is_joined_alike).then_some(())?;
-        let (doc, shallow) = (Some(Box::new(copy)), Some(Box::new(shallow)));
-        let view = self.view.clone();
-        Some((Self { id: self.id.clone(), doc, unopened: Vec::new(), applied_bytes, view, shallow }, kept))
+        let is_before =
+            |header: &ChangeHeader| sequences.get(&header.actor.0[..]).is_some_and(|seq| header.seq <= *seq);
+        let later: Vec<&Applied> = self.source.changes().iter().filter(|change| !is_before(&change.header)).collect();
+        (!legacy::forbids_cut(cut, &later)).then_some(())?;
+        let (source, state) = self.source.rebuilt(is_before).ok()?;
+        let is_at_cut = state.history.heads().iter().collect::<BTreeSet<_>>() == cut.heads().collect();
+        (is_at_cut && legacy::joined(&source, &state).is_none()).then_some(())?;
+        let kept = snapshot::encode(&state, &later.iter().map(|change| &change.header).collect::<Vec<_>>())?;
+        let mut document = Self::after(self.source.genesis(), cut, &kept)?;
+        document.apply(&later.iter().map(|change| change.chunk.clone()).collect::<Vec<_>>()).ok()?;
+        (document.value() == self.value() && document.conflicts() == self.conflicts()).then_some((document, kept))
     }
 
-    fn create(
+    fn author(
         &mut self,
-        actor: &Actor,
-        fields: &Map<String, Value>,
+        by: Signature<'_>,
+        edit: &Edit,
         deleted: bool,
-        (wall, editor): (Wall, Option<&Editor>),
-    ) -> Result<Option<Authored>, EditRefused> {
+        receipt: Option<Receipt>,
+    ) -> Result<Vec<Authored>, EditRefused> {
+        let is_unwritten = self.source.changes().is_empty() && !self.source.has_snapshot();
+        let created = match edit {
+            Edit::Delete if deleted => return Ok(Vec::new()),
+            Edit::Delete => return self.delete(by),
+            _ if !is_unwritten || receipt.is_some() => None,
+            Edit::Put(value) => Some(self.create(by, value, deleted)),
+            Edit::MergePatch(patch) => Some(self.create(by, &json::merge_patch(Map::new().into(), patch)?, deleted)),
+            Edit::JsonPatch(_) | Edit::Increment { .. } => None,
+        };
+        let authored = created.unwrap_or_else(|| self.change(by, edit, deleted, receipt))?;
+        Ok(authored.into_iter().collect())
+    }
+
+    fn create(&mut self, by: Signature<'_>, value: &Value, deleted: bool) -> Result<Option<Authored>, EditRefused> {
+        let fields = json::fields(value)?;
         if fields.is_empty() && !deleted {
             return Ok(None);
         }
-        let authored = encode::creation(Self::genesis_hash(&self.id), actor, fields, wall, editor)?;
-        self.applied_bytes = authored.chunk.len();
-        self.unopened = vec![authored.chunk.clone()];
+        let authored = encode::creation(self.source.genesis(), by.actor, fields, by.wall, by.editor)?;
+        self.state = None;
+        self.source.push_unapplied(authored.chunk.clone(), authored.header.clone());
         Ok(Some(authored))
     }
 
-    /// Deletes a document that `actor` has only created, as a work queue does.
-    fn delete_unopened(&mut self, actor: &Actor, wall: Wall, editor: Option<&Editor>) -> Option<Vec<Authored>> {
-        let [creation] = &self.unopened[..] else { return None };
-        let created = chunk::reread(creation).ok().filter(|created| created.actor == *actor)?;
-        let named = editor.map(|editor| encode::empty(&created, wall, &editor.message()));
-        let delete = encode::empty(named.as_ref().map_or(&created, |named| &named.header), wall, DELETE_MESSAGE);
-        let authored: Vec<Authored> = named.into_iter().chain([delete]).collect();
-        for Authored { chunk, .. } in &authored {
-            self.applied_bytes += chunk.len();
-            self.unopened.push(chunk.clone());
+    /// A delete cannot name its editor, so an empty change precedes it.
+    fn delete(&mut self, by: Signature<'_>) -> Result<Vec<Authored>, EditRefused> {
+        let messages = by.editor.map(Editor::message).into_iter().chain([DELETE_MESSAGE.to_owned()]);
+        let mut authored = Vec::new();
+        for message in messages {
+            // A work queue deletes documents that it has only created, and never reads them.
+            let own =
+                self.source.changes().last().filter(|last| self.state.is_none() && last.header.actor == *by.actor);
+            authored.push(match own {
+                Some(last) => {
+                    let empty = encode::empty(&last.header, by.wall, &message);
+                    self.source.push_unapplied(empty.chunk.clone(), empty.header.clone());
+                    empty
+                }
+                None => self.commit(by, Some(message), Vec::new())?,
+            });
         }
-        Some(authored)
+        Ok(authored)
     }
 
-    /// Without `edit`, commits an empty change that names the editor.
-    fn edit_opened(
+    fn change(
         &mut self,
-        actor: &Actor,
-        edit: Option<&Edit>,
+        by: Signature<'_>,
+        edit: &Edit,
         deleted: bool,
-        (wall, editor): (Wall, Option<&Editor>),
+        receipt: Option<Receipt>,
     ) -> Result<Option<Authored>, EditRefused> {
-        let is_unwritten = self.applied_bytes == 0;
-        let joined = self.joined().cloned();
-        let doc = self.open();
-        let heads = doc.get_heads();
-        if heads.len() >= CHANGE_DEPS_MAX {
-            return Err(EditRefused::TooLarge);
+        let (mut root, mut editing) = (if deleted { Object::default() } else { self.view() }, Editing::default());
+        if let Some(joined) = self.joined.as_ref().filter(|_| !deleted) {
+            editing.adopt(&mut root, &joined.value, &joined.conflicts);
         }
-        doc.set_actor(ActorId::from(&actor.0[..]));
-        let options = CommitOptions::default().with_time(wall.0);
-        let options = match editor {
-            Some(editor) => options.with_message(editor.message()),
-            None => options,
-        };
-        let hash = match edit {
-            None => Some(doc.empty_commit(options)),
-            Some(Edit::Delete) => Some(doc.empty_commit(options.with_message(DELETE_MESSAGE))),
-            Some(edit @ (Edit::Put(_) | Edit::MergePatch(_) | Edit::JsonPatch(_) | Edit::Increment { .. })) => {
-                let mut rivals = BTreeSet::new();
-                let written = write(doc, edit, State { is_unwritten, deleted, joined }, options, &mut rivals)?;
-                written.map(|hash| if rivals.is_empty() { hash } else { amend_with_deletes(doc, &heads, hash, rivals) })
+        editing.apply(&mut root, edit, receipt.as_ref())?;
+        if !editing.is_changed && !deleted {
+            return Ok(None);
+        }
+        let author = op::author(&by.actor.0).ok_or(EditRefused::TooLarge)?;
+        let first = Id { counter: self.open().1.history.last_op() + 1, author };
+        let mut attempt = |updates_plain: bool| {
+            let written = write::document(self.open().1, &root, &editing.overwritten, first, updates_plain);
+            if !written.has_effect && !deleted {
+                return Ok(None);
             }
+            self.commit(by, by.editor.map(Editor::message), written.with_note(first, deleted, receipt)).map(Some)
         };
-        let Some(hash) = hash else { return Ok(None) };
-        let copy = doc.get_change_by_hash(&hash).expect("the change was just committed");
-        let original = self.shallow.as_ref().map(|shallow| shallow.original(&copy));
-        let change = original.as_ref().unwrap_or(&copy);
-        let chunk = Bytes::copy_from_slice(change.raw_bytes());
-        let header = chunk::own_header(&chunk, ChangeHash(change.hash().0))
-            .ok()
-            .filter(|header| header.start_op.saturating_add(header.ops) <= OPERATION_COUNTER_MAX);
-        let Some(header) = header else {
-            let doc = self.open();
-            *doc = doc.fork_at(&heads).expect("these are former heads");
+        attempt(true).or_else(|_too_large| attempt(false))
+    }
+
+    /// Encodes a local change and applies it. On error, the document is unchanged.
+    fn commit(&mut self, by: Signature<'_>, message: Option<String>, ops: Vec<Op>) -> Result<Authored, EditRefused> {
+        let (source, state) = self.open();
+        let (seq, deps) = state.history.next(&op::author(&by.actor.0).ok_or(EditRefused::TooLarge)?);
+        let start_op = NonZeroU64::MIN.saturating_add(state.history.last_op().into());
+        let count = ops.len() as u64;
+        if count > CHANGE_OPS_MAX || deps.len() > CHANGE_DEPS_MAX || start_op.get() + count > OPERATION_COUNTER_MAX {
             return Err(EditRefused::TooLarge);
-        };
-        if let (Some(shallow), Some(original)) = (&mut self.shallow, &original) {
-            shallow.record_local(original, &copy);
         }
-        self.applied_bytes += chunk.len();
-        self.view = View::Native;
-        Ok(Some(Authored { chunk, header }))
+        let deps = deps.into_iter().map(|dep| automerge::ChangeHash(dep.0)).collect();
+        let actor = ActorId::from(&by.actor.0[..]);
+        let change = Envelope { actor, seq, start_op, deps, time: by.wall.0, message }.seal(&ops);
+        let chunk = Bytes::copy_from_slice(change.raw_bytes());
+        let header = chunk::own_header(&chunk, ChangeHash(change.hash().0)).map_err(|_| EditRefused::TooLarge)?;
+        let applied = source.apply(state, Decoded { chunk: chunk.clone(), header: header.clone(), ops });
+        assert_eq!(applied, Ok(()), "a local change is valid");
+        self.joined = None;
+        Ok(Authored { chunk, header })
     }
 }
 
-/// Amends the last change to delete `rivals`, and returns its new hash.
-fn amend_with_deletes(
-    doc: &mut Automerge,
-    heads: &[automerge::ChangeHash],
-    hash: automerge::ChangeHash,
-    rivals: BTreeSet<Rival>,
-) -> automerge::ChangeHash {
-    let change = doc.get_change_by_hash(&hash).expect("the change was just committed");
-    let mut change = change.decode();
-    let operation = |id: &ObjId| match id {
-        ObjId::Root => None,
-        ObjId::Id(counter, actor, _) => Some(OpId(*counter, actor.clone())),
-    };
-    change.operations.extend(rivals.into_iter().map(|Rival { container, key, id }| Op {
-        action: OpType::Delete,
-        obj: operation(&container).map_or(ObjectId::Root, ObjectId::Id),
-        key: Key::from(key),
-        pred: operation(&id).into_iter().collect(),
-        insert: false,
-    }));
-    let change = Change::from(change);
-    let hash = change.hash();
-    *doc = doc.fork_at(heads).expect("these are former heads");
-    doc.apply_changes([change]).expect("the change was created at these heads");
-    hash
-}
-
-fn first(id: &DocumentId, unopened: &[Bytes]) -> Box<Automerge> {
-    let (genesis, _) = genesis(id);
-    let chunks = std::iter::once(&genesis[..]).chain(unopened.iter().map(|chunk| &chunk[..]));
-    let changes = chunks.map(|chunk| Change::try_from(chunk).expect("the chunk was encoded locally"));
-    let mut doc = Box::new(Automerge::new());
-    doc.apply_changes(changes).expect("they apply to an empty document");
-    doc
-}
-
-fn reads_as(one: &Automerge, other: &Automerge) -> bool {
-    match (read::document(one), read::document(other)) {
-        (Ok(a), Ok(b)) => a == b && read::Conflicts::of(one) == read::Conflicts::of(other),
-        (_, _) => false,
-    }
-}
-
-struct State {
-    is_unwritten: bool,
-    deleted: bool,
-    joined: Option<Joined>,
-}
-
-/// Commits an edit other than a delete. Rolls back on error.
-fn write(
-    doc: &mut Automerge,
-    edit: &Edit,
-    state: State,
-    options: CommitOptions,
-    rivals: &mut BTreeSet<Rival>,
-) -> Result<Option<automerge::ChangeHash>, EditRefused> {
-    let State { is_unwritten, deleted, joined } = state;
-    let present = fields(doc);
-    let shown = joined.as_ref().map_or(&present, |joined| &joined.value);
-    let target = target(edit, || if deleted { Map::new() } else { shown.clone() })?;
-    if matches!(&target, Target::Value(fields) if !deleted && **fields == *shown) {
-        return Ok(None);
-    }
-    let mut tx = doc.transaction();
-    let adopted = joined.as_ref().map_or(Ok(()), |joined| write::adopt(&mut tx, &present, joined, rivals));
-    let mut written = adopted.and_then(|()| match &target {
-        Target::Value(fields) if is_unwritten => write::create(&mut tx, fields),
-        Target::Value(fields) => write::put(&mut tx, shown, fields, rivals),
-        Target::Increment { tokens, by } => {
-            let cleared = if deleted { write::put(&mut tx, shown, &Map::new(), rivals) } else { Ok(()) };
-            cleared
-                .and_then(|()| write::increment(&mut tx, tokens, *by))
-                .and_then(|()| read::document(&tx).map_err(|_| EditRefused::TooDeep))
-                .and_then(|fields| json::check(&Value::Object(fields)))
-        }
-        Target::Nothing => Ok(()),
-    });
-    let ops = tx.pending_ops();
-    if written.is_ok() && (ops + rivals.len()) as u64 > CHANGE_OPS_MAX {
-        written = Err(EditRefused::TooLarge);
-    }
-    match (written, ops) {
-        (Err(refused), _) => {
-            tx.rollback();
-            Err(refused)
-        }
-        (Ok(()), 0) => {
-            tx.rollback();
-            Ok(deleted.then(|| doc.empty_commit(options)))
-        }
-        (Ok(()), _) => Ok(tx.commit_with(options).0),
-    }
-}
-
-fn fields(doc: &Automerge) -> Map<String, Value> {
-    read::document(doc).unwrap_or_default()
-}
-
-enum Target<'a> {
-    Value(Cow<'a, Map<String, Value>>),
-    Increment { tokens: Vec<String>, by: i64 },
-    Nothing,
-}
-
-fn target(edit: &Edit, base: impl FnOnce() -> Map<String, Value>) -> Result<Target<'_>, EditRefused> {
-    let value = match edit {
-        Edit::Put(value) => Cow::Borrowed(value),
-        Edit::MergePatch(patch) => Cow::Owned(json::merge_patch(Value::Object(base()), patch)?),
-        Edit::JsonPatch(patch) => Cow::Owned(json::json_patch(Value::Object(base()), patch)?),
-        Edit::Increment { pointer, by } => {
-            let tokens = json::pointer_tokens(pointer)
-                .ok_or_else(|| EditRefused::Increment("the path is not a JSON pointer".to_owned()))?;
-            return Ok(Target::Increment { tokens, by: *by });
-        }
-        Edit::Delete => return Ok(Target::Nothing),
-    };
-    json::check(&value)?;
-    match value {
-        Cow::Borrowed(Value::Object(fields)) => Ok(Target::Value(Cow::Borrowed(fields))),
-        Cow::Owned(Value::Object(fields)) => Ok(Target::Value(Cow::Owned(fields))),
-        Cow::Borrowed(other) => Err(EditRefused::NotAnObject(json::kind(other))),
-        Cow::Owned(other) => Err(EditRefused::NotAnObject(json::kind(&other))),
-    }
-}
-
-/// The empty first change. Its actor is a hash of the document id.
-fn genesis(id: &DocumentId) -> (Vec<u8>, ChangeHash) {
+/// The hash of the empty first change. Its actor is a hash of the document id.
+fn genesis(id: &DocumentId) -> ChangeHash {
     const LAYOUT: &str = "knot 2026 automerge genesis, layout 1";
     const ACTOR_LEN: u8 = 16;
     let hash = blake3::derive_key(LAYOUT, id.to_string().as_bytes());
@@ -480,5 +408,5 @@ fn genesis(id: &DocumentId) -> (Vec<u8>, ChangeHash) {
     body.extend(hash.iter().take(ACTOR_LEN.into()));
     let (seq, start_op, time, message, other_actors, columns) = (1, 1, 0, 0, 0, 0);
     body.extend([seq, start_op, time, message, other_actors, columns]);
-    encode::seal(&body)
+    encode::seal(&body).1
 }

@@ -6,10 +6,13 @@ use serde_json::{Map, Value};
 use super::{CHANGE_BYTES_MAX, EditRefused, JSON_DEPTH_MAX, JSON_NODES_MAX};
 
 pub(super) fn check(value: &Value) -> Result<(), EditRefused> {
-    if !value.is_object() {
-        return Err(EditRefused::NotAnObject(kind(value)));
-    }
-    check_part(value, 0)
+    fields(value).map(drop)
+}
+
+/// The fields of a valid document.
+pub(super) fn fields(value: &Value) -> Result<&Map<String, Value>, EditRefused> {
+    let fields = value.as_object().ok_or_else(|| EditRefused::NotAnObject(kind(value)))?;
+    check_part(value, 0).map(|()| fields)
 }
 
 fn check_part(value: &Value, level: usize) -> Result<(), EditRefused> {
@@ -107,9 +110,13 @@ pub(super) fn array_index(token: &str) -> Option<usize> {
 
 pub(super) fn merge_patch(target: Value, patch: &Value) -> Result<Value, EditRefused> {
     check_part(patch, 0)?;
-    let mut result = target;
-    merge(&mut result, patch);
-    Ok(result)
+    Ok(merged(target, patch))
+}
+
+/// The patch's depth must already be checked.
+pub(super) fn merged(mut target: Value, patch: &Value) -> Value {
+    merge(&mut target, patch);
+    target
 }
 
 fn merge(target: &mut Value, patch: &Value) {

@@ -29,6 +29,10 @@ const PLACE_INTERVAL: Duration = Duration::from_secs(1);
 const ORPHAN_LIFETIME: Duration = Duration::from_secs(10);
 /// Lets reports cross a partial mesh within one round.
 const REPORTS_PER_ROUND: u32 = 8;
+/// A report entry that says that the sender's bases keep the notes of changes. Release 4847fd2 ignores it.
+///
+/// That release would trim the notes away, so it gets no rounds, and nobody trims until it is upgraded.
+const KEEPS_NOTES: (NodeId, u64) = (NodeId([0; 16]), 0);
 
 pub(super) enum InEvent {
     Enable(Retention),
@@ -90,6 +94,8 @@ struct Announcement {
 struct Peer {
     /// The latest report, possibly not counted yet.
     report: Report,
+    /// Its reports carry [`KEEPS_NOTES`].
+    keeps_notes: bool,
     /// The scope's `syncs_wanted` when the last complete sync began.
     synced: u64,
     failures: u32,
@@ -135,7 +141,7 @@ impl Retainer {
             let Some(session) = cx.sessions.of(peer) else { continue };
             match cx.membership.record(&peer).map(|record| record.zone == cx.config.zone) {
                 None => drop(self.unknown_zone.insert(peer)),
-                Some(true) => send_progress(cx, &cx.scopes[1], &[(peer, session)]),
+                Some(true) => self.send_progress(cx, &cx.scopes[1], &[(peer, session)]),
                 Some(false) => {}
             }
         }
@@ -178,7 +184,7 @@ impl Retainer {
         if is_due(&mut self.report_at) {
             for scope in cx.scopes.clone() {
                 let peers = cx.holders(&scope);
-                send_progress(cx, &scope, &peers);
+                self.send_progress(cx, &scope, &peers);
             }
         }
         if is_due(&mut self.sweep_at) {
@@ -212,7 +218,7 @@ impl Retainer {
             cx.replica.scope_state_mut(&scope).map(|state| state.uncompared.remove(&peer));
             self.peers.remove(&(scope, peer));
         }
-        send_progress(cx, &Scope::Global, &[(peer, session)]);
+        self.send_progress(cx, &Scope::Global, &[(peer, session)]);
         self.unknown_zone.insert(peer);
     }
 
@@ -230,7 +236,12 @@ impl Retainer {
             return;
         }
         match message {
-            HistoryMessage::Progress { root, report, purged } => {
+            HistoryMessage::Progress { root, mut report, purged } => {
+                let keeps_notes = report.pop_if(|last| *last == KEEPS_NOTES).is_some();
+                let known = self.peers.entry((scope.clone(), peer)).or_default();
+                if !std::mem::replace(&mut known.keeps_notes, keeps_notes) && keeps_notes {
+                    self.send_progress(cx, &scope, &[from]);
+                }
                 if cx.replica.scope_state(&scope).is_some_and(|state| ![0, state.purged.digest()].contains(&purged)) {
                     want_purged(cx, from, &scope, None);
                 } else {
@@ -371,18 +382,23 @@ impl Retainer {
         }
     }
 
+    fn send_progress(&self, cx: &mut Context<'_, impl Document>, scope: &Scope, peers: &[(NodeId, SessionId)]) {
+        let Some(state) = cx.replica.scope_state(scope) else { return };
+        let rounds = if cx.replica.is_healing() { Report::new() } else { state.rounds.report(cx.node) };
+        let (root, purged) = (cx.replica.index().root(scope), state.purged.digest());
+        let keeps_notes = |node: NodeId| self.peers.get(&(scope.clone(), node)).is_some_and(|peer| peer.keeps_notes);
+        let (current, others): (Vec<_>, Vec<_>) = peers.iter().partition(|(node, _)| keeps_notes(*node));
+        for (peers, mut report) in [(current, rounds), (others, Report::new())] {
+            report.push(KEEPS_NOTES);
+            send_history(cx, &peers, scope, &HistoryMessage::Progress { root, report, purged });
+        }
+    }
+
     fn announce(&mut self, to: Option<NodeId>, scope: Scope, ranges: Vec<ActorRange>, documents: Vec<DocKey>) {
         let known = self.announcements.entry((to, scope)).or_default();
         known.ranges.extend(ranges);
         known.documents.extend(documents);
     }
-}
-
-fn send_progress(cx: &mut Context<'_, impl Document>, scope: &Scope, peers: &[(NodeId, SessionId)]) {
-    let Some(state) = cx.replica.scope_state(scope) else { return };
-    let report = if cx.replica.is_healing() { Report::new() } else { state.rounds.report(cx.node) };
-    let (root, purged) = (cx.replica.index().root(scope), state.purged.digest());
-    send_history(cx, peers, scope, &HistoryMessage::Progress { root, report, purged });
 }
 
 fn send_history(

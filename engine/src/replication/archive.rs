@@ -143,7 +143,8 @@ impl ArchivedDocument {
     #[must_use]
     pub fn value<D: Document>(&self) -> Option<Value> {
         let build = |snapshot| catch_unwind(AssertUnwindSafe(|| self.build::<D>(snapshot))).ok().flatten();
-        let snapshot = self.snapshot.as_ref().filter(|_| self.record.quarantined == 0);
+        let snapshot = self.snapshot.as_ref().filter(|snapshot| D::is_complete_snapshot(&snapshot.kept));
+        let snapshot = snapshot.filter(|_| self.record.quarantined == 0);
         snapshot.and_then(|snapshot| build(Some(snapshot))).or_else(|| build(None))
     }
 

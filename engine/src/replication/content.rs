@@ -124,7 +124,8 @@ impl<D: Document> Replica<D> {
         // A log in memory may have admitted changes that do not follow a later snapshot.
         let before = open.log.as_ref().map(|log| log.start() + 1).or(open.start_before).unwrap_or(usize::MAX);
         let fits = |snapshot: &Snapshot| {
-            record.as_ref().is_some_and(|record| snapshot.fits(record)) && (snapshot.cut.changes() as usize) < before
+            record.as_ref().is_some_and(|record| snapshot.is_usable::<D>(record))
+                && (snapshot.cut.changes() as usize) < before
         };
         let mut usable = Vec::new();
         for entry in entries {
@@ -418,8 +419,8 @@ impl<D: Document> Replica<D> {
             Waiter::Read { id, .. } if self.index.is_hidden(&key) => self.answer_read(id, Err(ReadError::Unreadable)),
             Waiter::Place(number) if self.failed || self.index.is_hidden(&key) => self.retry_unplaced(number),
             Waiter::Place(number) => self.place(key, number, stats),
-            Waiter::Edit { id, request, editor, wall } => {
-                self.perform_edit(key, id, (*request, editor), wall, stats);
+            Waiter::Edit { id, request, editor, once, wall } => {
+                self.perform_edit(key, id, (*request, editor, once), wall, stats);
             }
             Waiter::Read { id, conflicts } => self.perform_read(key, id, conflicts, stats),
             Waiter::Review { id, review, tried, .. } => self.end_review(key, id, review, &tried),

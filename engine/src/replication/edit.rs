@@ -15,10 +15,11 @@ use crate::api::{
 };
 use crate::documents::gate::{Judgement, judge};
 use crate::documents::{
-    Actor, Authored, ChangeHeader, ChangeKind, Document, DocumentId, Edit, EditRefused, Editor, Quarantine,
+    Actor, Authored, ChangeHeader, ChangeKind, Document, DocumentId, Edit, EditRefused, Editor, IdempotencyKey,
+    Quarantine,
 };
 use crate::faults::planted;
-use crate::identity::Boot;
+use crate::identity::{Boot, ChangeHash};
 use crate::sometimes;
 use crate::stats::Stats;
 use crate::time::Wall;
@@ -28,7 +29,7 @@ impl<D: Document> Replica<D> {
         &mut self,
         key: DocKey,
         id: EditId,
-        (request, by): (EditRequest, Option<Editor>),
+        (request, by, once): (EditRequest, Option<Editor>, Option<IdempotencyKey>),
         wall: Wall,
         stats: &mut Stats,
     ) {
@@ -44,8 +45,10 @@ impl<D: Document> Replica<D> {
         }
         let before = self.open.get(&key).and_then(|open| open.state().cloned());
         planted!(self.faults, PreconditionOnIndex, let before = self.index.record(&key));
-        let made = may_edit(before.as_ref(), &edit, &precondition)
-            .and_then(|()| self.make_edit(key, &name, &edit, (wall, by.as_ref()), stats));
+        let made = self.first_attempt(&key, &edit, by.as_ref(), once).transpose().unwrap_or_else(|| {
+            may_edit(before.as_ref(), &edit, &precondition)?;
+            self.make_edit(key, &name, &edit, (wall, by.as_ref(), once), stats)
+        });
         if is_damaged && matches!(made, Ok(_) | Err(EditError::NotFound | EditError::Gone)) {
             self.end_damage(key);
             self.open.touch(key, &name).tasks.push_back(Task::RewriteRecord);
@@ -62,29 +65,46 @@ impl<D: Document> Replica<D> {
         }
     }
 
+    /// Answers a retry, whose preconditions the first attempt has already passed.
+    fn first_attempt(
+        &self,
+        key: &DocKey,
+        edit: &Edit,
+        by: Option<&Editor>,
+        once: Option<IdempotencyKey>,
+    ) -> Result<Option<Edited>, EditError> {
+        let (Some(once), Some(open)) = (once, self.open.get(key)) else { return Ok(None) };
+        let (Content::Ready(document), Some(record)) = (&open.content, &open.record) else { return Ok(None) };
+        let is_repeated = document.has_applied(edit, self.leaf.editor_of(&open.id).or(by), once)?;
+        Ok(is_repeated.then(|| unchanged(&record.heads)))
+    }
+
     pub(super) fn make_edit(
         &mut self,
         key: DocKey,
         name: &DocumentId,
         edit: &Edit,
-        (wall, by): (Wall, Option<&Editor>),
+        (wall, by, once): (Wall, Option<&Editor>, Option<IdempotencyKey>),
         stats: &mut Stats,
     ) -> Result<Edited, EditError> {
         let actor = self.leaf_actor(&key, name).or_else(|| self.numbered_actor(&key, name));
         let actor = actor.unwrap_or_else(|| self.hashed_actor(name));
-        let by = self.leaf.editor.as_ref().filter(|_| self.leaf.tracks(name.collection())).or(by);
+        let by = self.leaf.editor_of(name).or(by);
         let Some(open) = self.open.get_mut(&key) else { return Err(EditError::Busy) };
         let Content::Ready(document) = &mut open.content else { return Err(EditError::Busy) };
         let created = open.record.as_ref().is_none_or(|record| record.deleted);
         sometimes!("recreated", created && open.record.is_some());
-        let Ok(made) = catch_unwind(AssertUnwindSafe(|| document.edit_by(&actor, edit, created, wall, by))) else {
+        let make = || match once {
+            Some(once) => document.edit_once(&actor, edit, created, wall, by, once),
+            None => document.edit_by(&actor, edit, created, wall, by),
+        };
+        let Ok(made) = catch_unwind(AssertUnwindSafe(make)) else {
             // The content is undefined after a panic.
             stats.dropped("edit panicked");
             open.content = Content::Absent;
             return Err(EditError::Unreadable);
         };
-        let etag = etag(open.record.as_ref().map_or(&[], |record| &record.heads));
-        let mut edited = Edited { etag, created: false, changed: false, held_by: 0, replicated: true };
+        let mut edited = unchanged(open.record.as_ref().map_or(&[], |record| &record.heads));
         for authored in made? {
             edited = Edited { etag: self.author(key, authored, stats)?, created, changed: true, ..edited };
             if let Some(state) = self.retained.scopes.get_mut(name.scope()) {
@@ -243,6 +263,10 @@ impl<D: Document> Replica<D> {
             open.batch = Some(batch);
         }
     }
+}
+
+fn unchanged(heads: &[ChangeHash]) -> Edited {
+    Edited { etag: etag(heads), created: false, changed: false, held_by: 0, replicated: true }
 }
 
 /// Only for a planted bug.

@@ -208,7 +208,8 @@ impl StoredDocument {
     /// Lazily reads the log after the latest snapshot, then the whole log.
     fn logs<D: Document>(&self, scan: Scan<'_>) -> impl Iterator<Item = (Option<Snapshot>, Stored, Log)> {
         let latest = self.record.as_ref().filter(|_| self.may_have_snapshot).and_then(|record| {
-            Snapshot::read(&self.key, &scan(&Snapshot::of(&self.key))?).filter(|snapshot| snapshot.fits(record))
+            Snapshot::read(&self.key, &scan(&Snapshot::of(&self.key))?)
+                .filter(|snapshot| snapshot.is_usable::<D>(record))
         });
         latest.map(Some).into_iter().chain([None]).filter_map(move |snapshot| {
             let first = snapshot.as_ref().map_or(0, |snapshot| snapshot.cut.changes());

@@ -55,6 +55,11 @@ impl LeafRole {
     pub(super) fn tracks(&self, collection: &str) -> bool {
         self.is_leaf && !collection.starts_with(SYSTEM_PREFIX)
     }
+
+    /// The cluster accepts a leaf's changes only in the name of its user.
+    pub(super) fn editor_of(&self, id: &DocumentId) -> Option<&Editor> {
+        self.editor.as_ref().filter(|_| self.tracks(id.collection()))
+    }
 }
 
 impl<D: Document> Replica<D> {

@@ -10,7 +10,7 @@ use super::records::{DocKey, DocumentRecord};
 use super::replica::Ticket;
 use crate::api::{BatchId, EditId, EditRequest, LoadId, ReadId, Review};
 use crate::documents::gate::Log;
-use crate::documents::{Document, DocumentId, Editor};
+use crate::documents::{Document, DocumentId, Editor, IdempotencyKey};
 use crate::identity::{ChangeHash, NodeId};
 use crate::sometimes;
 use crate::storage::Write;
@@ -23,6 +23,7 @@ pub(super) enum Waiter {
         id: EditId,
         request: Box<EditRequest>,
         editor: Option<Editor>,
+        once: Option<IdempotencyKey>,
         wall: Wall,
     },
     Read {

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::base::Rank;
 use super::damage::RowCounts;
 use super::retained::StoredRetained;
-use crate::documents::{CHANGE_BYTES_MAX, Cut, DocumentId, Quarantine, Scope};
+use crate::documents::{CHANGE_BYTES_MAX, Cut, Document, DocumentId, Quarantine, Scope};
 use crate::identity::{ChangeHash, ClusterId, words};
 use crate::membership::{Record, Status};
 use crate::storage::{Query, Table, Write};
@@ -252,6 +252,10 @@ impl Snapshot {
 
     pub(crate) fn fits(&self, record: &DocumentRecord) -> bool {
         record.base.changes < self.cut.changes() && self.cut.changes() <= record.verified
+    }
+
+    pub(crate) fn is_usable<D: Document>(&self, record: &DocumentRecord) -> bool {
+        self.fits(record) && D::is_complete_snapshot(&self.kept)
     }
 
     pub(crate) fn read(key: &DocKey, entries: &[(Bytes, Bytes)]) -> Option<Self> {

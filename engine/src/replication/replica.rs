@@ -26,7 +26,7 @@ use crate::api::{
 };
 use crate::config::Limits;
 use crate::documents::gate::Log;
-use crate::documents::{Document, DocumentId, Editor, Scope};
+use crate::documents::{Document, DocumentId, Editor, IdempotencyKey, Scope};
 use crate::faults::{Faults, planted};
 use crate::identity::{Boot, ChangeHash, NodeId, SessionId};
 use crate::sometimes;
@@ -313,7 +313,7 @@ impl<D: Document> Replica<D> {
     pub(crate) fn edit(
         &mut self,
         id: EditId,
-        (request, editor): (EditRequest, Option<Editor>),
+        (request, editor, once): (EditRequest, Option<Editor>, Option<IdempotencyKey>),
         wall: Wall,
         now: Instant,
         stats: &mut Stats,
@@ -325,7 +325,7 @@ impl<D: Document> Replica<D> {
         let key = self.index.key(&request.document);
         let document = request.document.clone();
         let open = self.open.touch(key, &document);
-        open.waiters.push_back(Waiter::Edit { id, request: Box::new(request), editor, wall });
+        open.waiters.push_back(Waiter::Edit { id, request: Box::new(request), editor, once, wall });
         self.waiting += 1;
         self.advance(key, now, stats);
     }

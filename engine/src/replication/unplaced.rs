@@ -153,7 +153,8 @@ impl<D: Document> Replica<D> {
         let may_create = edits.recreated_by.is_some() && open.record.is_none();
         let Plan { steps, mut conflicts, changed, .. } = plan(edits, present, counters, may_create);
         if !steps.is_empty() {
-            let mut write = |edit| self.make_edit(key, &entry.document, edit, (edits.modified, None), stats).is_ok();
+            let mut write =
+                |edit| self.make_edit(key, &entry.document, edit, (edits.modified, None, None), stats).is_ok();
             if repeats && steps.iter().all(&mut write) {
                 self.retained.notify(Notice::Repeated { document: entry.document.clone() });
                 // Keeps a restored backup from recreating the document again.

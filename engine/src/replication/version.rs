@@ -103,7 +103,8 @@ impl<D: Document> Replica<D> {
     }
 
     pub(super) fn load_version(&mut self, mut version: Box<Version>, snapshot_rows: &[(Bytes, Bytes)]) {
-        version.snapshot = Snapshot::read(&version.key, snapshot_rows).filter(|found| found.fits(&version.record));
+        version.snapshot =
+            Snapshot::read(&version.key, snapshot_rows).filter(|found| found.is_usable::<D>(&version.record));
         let from = version.snapshot.as_ref().map_or(0, |snapshot| snapshot.cut.changes());
         self.load(
             changes_between(&version.key, from, version.record.changes, ROW_BYTES_MAX),

@@ -70,7 +70,7 @@ impl HistoryMessage {
         let are_valid = |ranges: &[ActorRange]| ranges.len() <= RANGES_MAX && ranges.iter().all(is_of_one_node);
         match self {
             Self::Progress { report, .. } => {
-                report.len() <= MEMBERS_MAX + MISSING_MAX + 1 && report.iter().all(|(_, round)| *round <= ROUND_MAX)
+                report.len() <= MEMBERS_MAX + MISSING_MAX + 2 && report.iter().all(|(_, round)| *round <= ROUND_MAX)
             }
             Self::CompareAll { prefix, sums, .. } => prefix.len() < PREFIX_BYTES_MAX && sums.len() == FANOUT,
             Self::Purged { ranges, documents } => are_valid(ranges) && documents.len() <= RANGES_MAX,

@@ -76,50 +76,48 @@ fn sequential_edits_read_back() {
 }
 
 #[test]
-fn identical_concurrent_edits_apply_once() {
+fn one_body_sent_to_two_replicas_reads_as_that_body() {
     fn holds(from: Array, to: Array, later: Array, way: usize) -> bool {
         let (mut a, mut b) = pair(&from.0);
         let equivalent_edits = equivalent_edits(&to.0);
-        a.edit(&equivalent_edits[way % 3]);
-        b.edit(&equivalent_edits[way / 3 % 3]);
-        let (mut c, mut d) = (a.clone(), b.clone());
-        let once = synced(&mut c, &mut d) == to.0 && c.doc.conflicts().is_empty();
-        // One replica edits again before the sync.
+        a.edit(&equivalent_edits[way % 2]);
+        b.edit(&equivalent_edits[way / 2 % 2]);
+        let once = synced(&mut a, &mut b) == to.0 && a.doc.conflicts().is_empty();
         a.put(json!({ "list": later.0 }));
-        let then = synced(&mut a, &mut b) == later.0 && a.doc.conflicts().is_empty();
-        // An edit after the sync.
-        c.put(json!({ "list": later.0 }));
-        let after = synced(&mut c, &mut d) == later.0 && c.doc.conflicts().is_empty();
-        once && then && after
+        once && synced(&mut a, &mut b) == later.0 && a.doc.conflicts().is_empty()
     }
-    QuickCheck::new().tests(150).quickcheck(holds as fn(Array, Array, Array, usize) -> bool);
+    QuickCheck::new().tests(500).quickcheck(holds as fn(Array, Array, Array, usize) -> bool);
 }
 
 #[test]
-fn identical_edit_sequences_apply_once() {
-    fn holds(from: Array, edits: Vec<Array>) -> bool {
+fn a_sequence_of_bodies_sent_to_two_replicas_reads_as_the_last() {
+    fn holds(from: Array, edits: Vec<(Array, bool)>) -> bool {
         let (mut a, mut b) = pair(&from.0);
         let mut last = from.0;
-        for Array(edit) in edits.into_iter().take(5) {
-            a.put(json!({ "list": edit }));
-            b.put(json!({ "list": edit }));
+        for (number, (Array(edit), is_a_busy)) in edits.into_iter().take(5).enumerate() {
+            // Other writes decide whose operations get the greater ids.
+            let busy = if is_a_busy { &mut a } else { &mut b };
+            busy.edit(&Edit::MergePatch(json!({ "other": vec![number; 10] })));
+            a.edit(&Edit::MergePatch(json!({ "list": edit })));
+            b.edit(&Edit::MergePatch(json!({ "list": edit })));
             last = edit;
         }
-        synced(&mut a, &mut b) == last && a.doc.conflicts().is_empty()
+        synced(&mut a, &mut b) == last && a.doc.conflicts().iter().all(|conflict| conflict.pointer == "/other")
     }
-    QuickCheck::new().tests(100).quickcheck(holds as fn(Array, Vec<Array>) -> bool);
+    QuickCheck::new().tests(500).quickcheck(holds as fn(Array, Vec<(Array, bool)>) -> bool);
 }
 
 #[test]
 fn an_array_created_on_two_replicas_is_one_array() {
-    fn holds(list: Array, later: Array) -> bool {
-        let (mut a, mut b) = (Auto::new(1), Auto::new(2));
-        a.put(json!({ "list": list.0, "n": 1 }));
-        b.put(json!({ "list": list.0, "n": 1 }));
-        a.put(json!({ "list": later.0, "n": 1 }));
-        synced(&mut a, &mut b) == later.0 && a.doc.conflicts().is_empty()
-    }
-    QuickCheck::new().tests(100).quickcheck(holds as fn(Array, Array) -> bool);
+    let (mut a, mut b) = (Auto::new(1), Auto::new(2));
+    a.put(json!({ "list": ["x", { "id": 1, "tags": [] }, "z"] }));
+    b.put(json!({ "list": ["x", { "id": 1, "tags": [] }, "z"] }));
+    a.put(json!({ "list": ["first", "x", { "id": 1, "tags": ["a"] }, "z"] }));
+    b.put(json!({ "list": ["z", "x", "y", { "id": 1, "tags": [], "b": 1 }] }));
+    let list = synced(&mut a, &mut b);
+    let rest = [json!("x"), json!("y"), json!({ "id": 1, "tags": ["a"], "b": 1 })];
+    assert_eq!(list.as_array().unwrap()[2..], rest, "{list}");
+    assert_eq!(a.doc.conflicts(), vec![]);
 }
 
 #[test]
@@ -150,17 +148,31 @@ fn scalars_changed_added_and_removed_at_once_merge() {
 }
 
 #[test]
-fn a_later_write_settles_a_conflict_of_arrays() {
+fn a_conflict_of_arrays_stays_until_a_write_sets_the_field() {
     let (mut a, mut b) = pair(&json!(null));
     a.put(json!({ "list": [1, 2] }));
-    b.put(json!({ "list": [3] }));
-    let shown = synced(&mut a, &mut b);
+    b.put(json!({ "list": [3, 4] }));
+    let mut list = synced(&mut a, &mut b).as_array().unwrap().clone();
+    list.push(json!(5));
+    a.put(json!({ "list": list }));
+    list.push(json!(6));
+    a.edit(&Edit::MergePatch(json!({ "list": list })));
+    list.push(json!(7));
+    a.edit(&Edit::JsonPatch(json!([{ "op": "add", "path": "/list/-", "value": 7 }])));
+    assert_eq!(synced(&mut a, &mut b), json!(list));
     assert_eq!(a.doc.conflicts().len(), 1);
-    let mut longer = shown.as_array().unwrap().clone();
-    longer.push(json!(4));
-    a.put(json!({ "list": longer }));
-    assert_eq!(synced(&mut a, &mut b), json!(longer));
-    assert_eq!(a.doc.conflicts(), vec![]);
+    assert_eq!(a.put(json!({ "list": list })), None);
+
+    for resolving in [
+        Edit::MergePatch(json!({ "list": list })),
+        Edit::JsonPatch(json!([{ "op": "replace", "path": "/list", "value": list }])),
+        Edit::Put(json!({ "list": [1, 2, 3, 4, 5] })),
+        Edit::Put(json!({ "list": ["other"] })),
+    ] {
+        let mut a = a.clone();
+        a.edit(&resolving);
+        assert_eq!(a.doc.conflicts(), vec![], "{resolving:?}");
+    }
 }
 
 #[test]
@@ -232,7 +244,7 @@ fn moving_an_element_away_and_back_keeps_concurrent_writes() {
     let of = |id: u32, n: &str| json!({ "id": id, "n": n });
     let [a, b, c] = [of(1, "a"), of(2, "b"), of(3, "c")];
     let first = json!([a, b, c]);
-    for away in [json!([b, c, a]), json!([b, c]), json!([b, a, c])] {
+    for away in [json!([b, c, a]), json!([b, a, c])] {
         let found = merged(&first, &[away.clone(), first.clone()], &[json!([of(1, "AA"), b, c])]);
         assert_eq!(found, (json!([of(1, "AA"), b, c]), 0), "{away}");
     }

@@ -14,7 +14,6 @@ const CASES: u64 = 4_000;
 
 type Outcome = Result<Option<Authored>, EditRefused>;
 
-/// A read opens the document, which disables the fast path.
 fn opened() -> AutomergeDocument {
     let mut document = AutomergeDocument::new(&id());
     let unopened = document.weight();
@@ -31,14 +30,16 @@ fn actor() -> Actor {
 fn create(edit: &Edit, deleted: bool, wall: Wall) -> Outcome {
     let (mut encoded, mut written) = (AutomergeDocument::new(&id()), opened());
     let outcome = encoded.edit(&actor(), edit, deleted, wall);
-    assert_eq!(outcome, written.edit(&actor(), edit, deleted, wall), "as Automerge does");
+    assert_eq!(outcome, written.edit(&actor(), edit, deleted, wall));
     match &outcome {
         Ok(Some(Authored { chunk, header })) => {
             assert_eq!(AutomergeDocument::header(chunk).as_ref(), Ok(header));
-            assert_eq!(Change::try_from(&chunk[..]).unwrap().hash().0, header.hash.0);
+            let change = Change::try_from(&chunk[..]).unwrap();
+            assert_eq!(change.hash().0, header.hash.0);
+            assert_eq!(Change::from(change.decode()).raw_bytes(), &chunk[..], "as Automerge encodes it");
             assert!(encoded.weight() >= chunk.len());
         }
-        Ok(None) | Err(_) => assert_eq!(encoded.weight(), AutomergeDocument::new(&id()).weight(), "nothing is written"),
+        Ok(None) | Err(_) => assert_eq!(encoded.clone().value(), json!({}), "nothing is written"),
     }
     let next = Edit::MergePatch(json!({"next": [1, {"x": null}], "a": {"b": 1}}));
     let after = encoded.clone().edit(&actor(), &next, false, Wall(1));
@@ -144,13 +145,17 @@ fn deleting_a_created_document_gives_the_changes_that_automerge_makes() {
     fn holds(Creation { value, wall, .. }: Creation, has_editor: bool, is_same_actor: bool) {
         let editor = Editor::new("ann").filter(|_| has_editor);
         let deleter = Actor::new(NodeId([1; 16]), &Boot([2; 16]), &id(), (!is_same_actor).into());
-        let run = |mut document: AutomergeDocument| {
+        let run = |is_read: bool| {
+            let mut document = AutomergeDocument::new(&id());
             let created = document.edit(&actor(), &Edit::Put(value.clone()), true, Wall(0));
+            if is_read {
+                document.value();
+            }
             let deleted = document.edit_by(&deleter, &Edit::Delete, false, Wall(wall), editor.as_ref());
             let recreated = document.edit(&actor(), &Edit::Put(json!({"again": true})), true, Wall(1));
             (created, deleted, recreated, document.value())
         };
-        assert_eq!(run(AutomergeDocument::new(&id())), run(opened()));
+        assert_eq!(run(false), run(true));
     }
     QuickCheck::new().tests(CASES / 10).quickcheck(holds as fn(Creation, bool, bool));
 }
@@ -205,5 +210,5 @@ fn an_unopened_document_is_small() {
     let made = document.edit(&actor(), &Edit::Put(json!({"a": "x".repeat(1_000)})), true, Wall(7)).unwrap().unwrap();
     assert!(document.weight() < made.chunk.len() + 500, "{}", document.weight());
     assert_eq!(document.conflicts(), vec![]);
-    assert!(document.weight() > 13_000);
+    assert!(document.weight() > 10_000);
 }

@@ -11,8 +11,9 @@ use serde_json::{Value, json};
 
 type Auto = Replica<AutomergeDocument>;
 
+/// Leaves out the two operations that carry the change's note.
 fn ops(bytes: &Option<Bytes>) -> u64 {
-    AutomergeDocument::header(bytes.as_ref().unwrap()).unwrap().ops
+    AutomergeDocument::header(bytes.as_ref().unwrap()).unwrap().ops - 2
 }
 
 #[test]

@@ -266,7 +266,7 @@ fn a_culprit_in_a_long_chain_is_found() {
     let mut a = Replica::<AutomergeDocument>::new(1);
     let mut chain: Vec<_> = (0..20).filter_map(|n| a.put(json!({"k": n}))).collect();
     let honest = a.clone().put(json!({"k": 99})).unwrap();
-    chain.push(with_start_op(&honest, 21, u64::from(u32::MAX)));
+    chain.push(with_start_op(&honest, 59, u64::from(u32::MAX)));
     let mut trial = AutomergeDocument::new(&id()).trial(&chain).unwrap();
     assert_eq!(trial.refused.len(), 1);
     assert_eq!(trial.document.value(), json!({"k": 19}));

@@ -1,58 +1,147 @@
-//! Array diff.
+//! Decides which old element each element of a new array is.
 //!
-//! Equal elements are paired by Myers' algorithm ("An O(ND) Difference Algorithm and Its Variations", 1986). The rest
-//! are paired by identifying field, position or similarity.
+//! Two elements are the same if they have the same unique identifier, or are equal. Myers' algorithm ("An O(ND)
+//! Difference Algorithm and Its Variations", 1986) finds the most that can stay where they are. Nothing is paired for
+//! being similar: a wrong guess would send a concurrent edit to another element.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use serde_json::Value;
 
 /// Bounds the edit distance D; the search costs O(D² + ND).
 const DIFFERENCES_MAX: usize = 1_024;
-const COMPARISONS_MAX: usize = 4_096;
 /// In order of priority.
-const IDENTIFYING_FIELDS: [&str; 3] = ["id", "key", "name"];
+const IDENTIFYING_FIELDS: [&str; 5] = ["id", "_id", "key", "uuid", "name"];
 
 /// Old and new index.
 pub(super) type Pair = (usize, usize);
 
-/// Both indexes ascend. Unpaired elements are deleted or inserted.
-pub(super) fn pairs(old: &[Value], new: &[Value]) -> Vec<Pair> {
-    let equal = equal(old, new);
-    let [old_run, new_run] = [old, new].map(|elements| Run { start: 0, elements });
-    let mut pairs = Vec::with_capacity(equal.len());
-    let (mut from, mut to) = (0, 0);
-    for (i, j) in equal.into_iter().chain([(old.len(), new.len())]) {
-        pair_modified(old_run.part(from, i), new_run.part(to, j), &mut pairs);
-        if i < old.len() {
-            pairs.push((i, j));
+/// Where a new element comes from. The number is an old index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Source {
+    Stays(usize),
+    Moves(usize),
+    Replaces(usize),
+    New,
+}
+
+/// The elements that may replace each other.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Scalar,
+    Array,
+    AnonymousObject,
+}
+
+impl Source {
+    pub(super) const fn index(self) -> Option<usize> {
+        match self {
+            Self::Stays(index) | Self::Moves(index) | Self::Replaces(index) => Some(index),
+            Self::New => None,
         }
+    }
+}
+
+/// One source for each new element. Old elements that are no source are removed.
+pub(super) fn sources(old: &[Value], new: &[Value]) -> Vec<Source> {
+    let [old_names, new_names] = names(old, new);
+    let [old_numbers, new_numbers] = numbered([(old, &old_names), (new, &new_names)].map(|(values, names)| {
+        values.iter().zip(names).map(|(value, name)| name.clone().unwrap_or_else(|| value.to_string()))
+    }));
+    let stays = common_subsequence(&old_numbers, &new_numbers);
+    let mut sources: BTreeMap<usize, Source> = stays.iter().map(|(from, to)| (*to, Source::Stays(*from))).collect();
+
+    let mut left: BTreeMap<usize, VecDeque<usize>> = BTreeMap::new();
+    for (from, number) in old_numbers.iter().enumerate() {
+        if stays.binary_search_by_key(&from, |(from, _)| *from).is_err() {
+            left.entry(*number).or_default().push_back(from);
+        }
+    }
+    for (to, number) in new_numbers.iter().enumerate() {
+        if !sources.contains_key(&to) {
+            sources.extend(left.get_mut(number).and_then(VecDeque::pop_front).map(|from| (to, Source::Moves(from))));
+        }
+    }
+
+    let kind = |values: &[Value], names: &[Option<String>], index: usize| match values.get(index)? {
+        Value::Object(_) => names.get(index)?.is_none().then_some((index, Kind::AnonymousObject)),
+        Value::Array(_) => Some((index, Kind::Array)),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => Some((index, Kind::Scalar)),
+    };
+    let removed: BTreeMap<usize, Kind> =
+        left.into_values().flatten().filter_map(|at| kind(old, &old_names, at)).collect();
+    let added = (0..new.len()).filter(|to| !sources.contains_key(to));
+    let added: BTreeMap<usize, Kind> = added.filter_map(|at| kind(new, &new_names, at)).collect();
+    let (mut from, mut to) = (0, 0);
+    for (i, j) in stays.into_iter().chain([(old.len(), new.len())]) {
+        let replaced =
+            replacements(&removed.range(from..i).collect::<Vec<_>>(), &added.range(to..j).collect::<Vec<_>>());
+        sources.extend(replaced.into_iter().map(|(from, to)| (to, Source::Replaces(from))));
         (from, to) = (i + 1, j + 1);
     }
-    pairs
+    (0..new.len()).map(|to| sources.get(&to).copied().unwrap_or(Source::New)).collect()
 }
 
-pub(super) fn has_same_identity(a: &Value, b: &Value) -> bool {
-    identity(a).is_some_and(|a| identity(b) == Some(a))
+/// Whether `all` holds each element of `part` at least as often.
+pub(super) fn includes(all: &[Value], part: &[Value]) -> bool {
+    let mut counts: BTreeMap<String, usize> = BTreeMap::new();
+    all.iter().for_each(|value| *counts.entry(value.to_string()).or_default() += 1);
+    part.iter()
+        .all(|value| counts.get_mut(&value.to_string()).filter(|count| **count > 0).map(|count| *count -= 1).is_some())
 }
 
-fn equal(old: &[Value], new: &[Value]) -> Vec<Pair> {
+/// Gives equal texts equal numbers.
+pub(super) fn numbered(texts: [impl Iterator<Item = String>; 2]) -> [Vec<usize>; 2] {
+    let mut numbers = BTreeMap::new();
+    let mut number = |text: String| {
+        let next = numbers.len();
+        *numbers.entry(text).or_insert(next)
+    };
+    texts.map(|texts| texts.map(&mut number).collect())
+}
+
+/// Both indexes ascend.
+pub(super) fn common_subsequence(old: &[usize], new: &[usize]) -> Vec<Pair> {
     let head = old.iter().zip(new).take_while(|(a, b)| a == b).count();
     let rest = old.len().min(new.len()) - head;
     let tail = old.iter().rev().zip(new.iter().rev()).take(rest).take_while(|(a, b)| a == b).count();
-    let middle = |all: &[Value]| head..all.len() - tail;
-    let mut numbers = BTreeMap::new();
-    let mut number = |value: &Value| {
-        let next = numbers.len();
-        *numbers.entry(value.to_string()).or_insert(next)
-    };
-    let numbered = [old, new].map(|all| all.get(middle(all)).unwrap_or_default().iter().map(&mut number).collect());
+    let [a, b] = [old, new].map(|numbers| Numbers { start: 0, numbers }.part(head, numbers.len() - tail));
     let mut pairs: Vec<Pair> = (0..head).map(|index| (index, index)).collect();
-    let [a, b]: &[Vec<usize>; 2] = &numbered;
-    let numbers = |numbers| Numbers { start: 0, numbers };
-    common(&numbers(a), &numbers(b), &mut |i, j| pairs.push((head + i, head + j)));
+    common(&a, &b, &mut |i, j| pairs.push((i, j)));
     pairs.extend((1..=tail).rev().map(|back| (old.len() - back, new.len() - back)));
     pairs
+}
+
+/// Each element's identifier, unless another element of either array has it too. No JSON text equals a name.
+fn names(old: &[Value], new: &[Value]) -> [Vec<Option<String>>; 2] {
+    let name = |value: &Value| {
+        IDENTIFYING_FIELDS.into_iter().find_map(|field| {
+            value.get(field).filter(|id| id.is_string() || id.is_number()).map(|id| format!("{field} {id}"))
+        })
+    };
+    let names: [Vec<Option<String>>; 2] = [old, new].map(|values| values.iter().map(name).collect());
+    let mut repeated: Vec<String> = Vec::new();
+    for names in &names {
+        let mut sorted: Vec<&String> = names.iter().flatten().collect();
+        sorted.sort_unstable();
+        repeated.extend(sorted.iter().zip(sorted.iter().skip(1)).filter(|(a, b)| a == b).map(|(a, _)| (*a).clone()));
+    }
+    repeated.sort_unstable();
+    names.map(|names| names.into_iter().map(|name| name.filter(|name| repeated.binary_search(name).is_err())).collect())
+}
+
+/// Pairs the removed and added elements between two that stay.
+fn replacements(removed: &[(&usize, &Kind)], added: &[(&usize, &Kind)]) -> Vec<Pair> {
+    let mut pairs = Vec::new();
+    for kind in [Kind::Scalar, Kind::Array, Kind::AnonymousObject] {
+        let [from, to]: [Vec<usize>; 2] =
+            [removed, added].map(|all| all.iter().filter(|(_, of)| **of == kind).map(|(at, _)| **at).collect());
+        if kind != Kind::Scalar || from.len() == to.len() {
+            pairs.extend(from.into_iter().zip(to));
+        }
+    }
+    pairs.sort_unstable();
+    ascending(&pairs)
 }
 
 /// A slice of interned elements.
@@ -171,7 +260,7 @@ fn walk_back(rounds: &[Vec<usize>], zero: usize, (mut x, mut y): Pair) -> Vec<Pa
 }
 
 /// Longest increasing subsequence by second index.
-fn ascending(pairs: &[Pair]) -> Vec<Pair> {
+pub(super) fn ascending(pairs: &[Pair]) -> Vec<Pair> {
     // The lowest tail for each length.
     let mut ends: Vec<usize> = Vec::new();
     let mut previous = Vec::with_capacity(pairs.len());
@@ -192,81 +281,4 @@ fn ascending(pairs: &[Pair]) -> Vec<Pair> {
     }
     longest.reverse();
     longest
-}
-
-#[derive(Clone, Copy)]
-struct Run<'a> {
-    start: usize,
-    elements: &'a [Value],
-}
-
-impl Run<'_> {
-    fn part(&self, from: usize, to: usize) -> Self {
-        Self { start: self.start + from, elements: self.elements.get(from..to).unwrap_or_default() }
-    }
-
-    fn identities(&self) -> BTreeMap<String, usize> {
-        let mut places: BTreeMap<String, Option<usize>> = BTreeMap::new();
-        for (place, element) in self.elements.iter().enumerate() {
-            if let Some((field, value)) = identity(element) {
-                places.entry(format!("{field} {value}")).and_modify(|place| *place = None).or_insert(Some(place));
-            }
-        }
-        places.into_iter().filter_map(|(identity, place)| Some((identity, place?))).collect()
-    }
-}
-
-fn pair_modified(old: Run<'_>, new: Run<'_>, pairs: &mut Vec<Pair>) {
-    if old.elements.is_empty() || new.elements.is_empty() {
-        return;
-    }
-    let identities = new.identities();
-    let mut same: Vec<Pair> =
-        old.identities().into_iter().filter_map(|(identity, i)| Some((i, *identities.get(&identity)?))).collect();
-    same.sort_unstable();
-    let (mut from, mut to) = (0, 0);
-    for (i, j) in ascending(&same).into_iter().chain([(old.elements.len(), new.elements.len())]) {
-        pair_similar(old.part(from, i), new.part(to, j), pairs);
-        if i < old.elements.len() {
-            pairs.push((old.start + i, new.start + j));
-        }
-        (from, to) = (i + 1, j + 1);
-    }
-}
-
-fn pair_similar(old: Run<'_>, new: Run<'_>, pairs: &mut Vec<Pair>) {
-    if old.elements.len() == new.elements.len() {
-        for (index, (a, b)) in old.elements.iter().zip(new.elements).enumerate() {
-            let are_distinct = identity(a).is_some() && identity(b).is_some() && !shares_most_fields(a, b);
-            if !are_distinct {
-                pairs.push((old.start + index, new.start + index));
-            }
-        }
-        return;
-    }
-    if old.elements.len().saturating_mul(new.elements.len()) > COMPARISONS_MAX {
-        return;
-    }
-    let mut next = 0;
-    for (i, a) in old.elements.iter().enumerate() {
-        let found = new.elements.iter().enumerate().skip(next).find(|(_, b)| shares_most_fields(a, b));
-        if let Some((j, _)) = found {
-            pairs.push((old.start + i, new.start + j));
-            next = j + 1;
-        }
-    }
-}
-
-fn identity(value: &Value) -> Option<(&'static str, &Value)> {
-    let fields = value.as_object()?;
-    IDENTIFYING_FIELDS.into_iter().find_map(|field| {
-        let value = fields.get(field).filter(|value| value.is_string() || value.is_number())?;
-        Some((field, value))
-    })
-}
-
-fn shares_most_fields(a: &Value, b: &Value) -> bool {
-    let (Some(a), Some(b)) = (a.as_object(), b.as_object()) else { return false };
-    let shared = a.iter().filter(|(key, value)| b.get(*key) == Some(value)).count();
-    2 * shared > a.len().max(b.len())
 }

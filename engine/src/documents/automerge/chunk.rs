@@ -31,8 +31,8 @@ pub(super) const ACTION: u64 = 0x42;
 pub(super) const VALUE_META: u64 = 0x56;
 pub(super) const VALUE: u64 = 0x57;
 pub(super) const PREDECESSOR_COUNT: u64 = 0x70;
-const PREDECESSOR_ACTOR: u64 = 0x71;
-const PREDECESSOR_COUNTER: u64 = 0x73;
+pub(super) const PREDECESSOR_ACTOR: u64 = 0x71;
+pub(super) const PREDECESSOR_COUNTER: u64 = 0x73;
 const COLUMNS: [u64; 12] = [
     OBJECT_ACTOR,
     OBJECT_COUNTER,

@@ -1,4 +1,4 @@
-//! Encodes a document's first change, and empty changes, without an Automerge instance.
+//! Encodes a document's first change, and empty changes, without building its state.
 //!
 //! Operations follow the JSON breadth first, in key order. A test checks that the bytes equal Automerge 0.12's. Format:
 //! <https://automerge.org/automerge-binary-format-spec/>.
@@ -10,8 +10,9 @@ use serde_json::{Map, Number, Value};
 
 use super::chunk::{
     ACTION, CHECKSUM_BYTES, CHUNK_CHANGE, INSERT, KEY_ACTOR, KEY_COUNTER, KEY_TEXT, MAGIC, OBJECT_ACTOR,
-    OBJECT_COUNTER, PREDECESSOR_COUNT, VALUE, VALUE_META, hash, own_header,
+    OBJECT_COUNTER, PREDECESSOR_ACTOR, PREDECESSOR_COUNT, PREDECESSOR_COUNTER, VALUE, VALUE_META, hash, own_header,
 };
+use super::note;
 use crate::documents::{
     Actor, Authored, CHANGE_BYTES_MAX, CHANGE_OPS_MAX, ChangeHeader, ChangeKind, EditRefused, Editor,
 };
@@ -23,7 +24,6 @@ const SEQ: u64 = 1;
 /// The author's index in the actor table.
 const AUTHOR: u64 = 0;
 const LIST_HEAD: u64 = 0;
-const NO_PREDECESSORS: u64 = 0;
 /// Capacity hints.
 const PRELUDE_BYTES: usize = 192;
 const CHUNK_HEADER_BYTES: usize = 16;
@@ -31,6 +31,7 @@ const CHUNK_HEADER_BYTES: usize = 16;
 const MAKE_MAP: u64 = 0;
 const SET: u64 = 1;
 const MAKE_LIST: u64 = 2;
+const DELETE: u64 = 3;
 
 const NULL: u64 = 0;
 const FALSE: u64 = 1;
@@ -47,7 +48,11 @@ pub(super) fn creation(
     wall: Wall,
     editor: Option<&Editor>,
 ) -> Result<Authored, EditRefused> {
-    let operations = Operations::of(fields)?;
+    let mut operations = Operations::of(fields)?;
+    // Without arrays, a creation means the same to every release.
+    if operations.rows.iter().any(|row| row.action == MAKE_LIST) {
+        operations.push_empty_note();
+    }
     let ops = operations.rows.len() as u64;
     if ops > CHANGE_OPS_MAX {
         return Err(EditRefused::TooLarge);
@@ -210,6 +215,13 @@ impl<'a> Operations<'a> {
         Ok(counter)
     }
 
+    fn push_empty_note(&mut self) {
+        self.values.extend_from_slice(note::EMPTY.as_bytes());
+        for (action, value_meta) in [(SET, (note::EMPTY.len() as u64) << 4 | TEXT), (DELETE, NULL)] {
+            self.rows.push(Operation { container: None, place: Place::Field(""), action, value_meta });
+        }
+    }
+
     fn push_number(&mut self, number: &Number) -> Option<u64> {
         if let Some(n) = number.as_i64() {
             signed(&mut self.values, n);
@@ -276,7 +288,15 @@ impl Columns {
         columns.add(ACTION, |out| runs(out, rows, |row| Some(row.action), unsigned));
         columns.add(VALUE_META, |out| runs(out, rows, |row| Some(row.value_meta), unsigned));
         columns.add(VALUE, |out| out.extend_from_slice(values));
-        columns.add(PREDECESSOR_COUNT, |out| runs(out, rows, |_| Some(NO_PREDECESSORS), unsigned));
+        columns.add(PREDECESSOR_COUNT, |out| runs(out, rows, |row| Some(u64::from(row.action == DELETE)), unsigned));
+        // The only delete is that of the note, which precedes it.
+        if let [.., last] = &rows[..]
+            && last.action == DELETE
+        {
+            let last = std::slice::from_ref(last);
+            columns.add(PREDECESSOR_ACTOR, |out| runs(out, last, |_| Some(AUTHOR), unsigned));
+            columns.add(PREDECESSOR_COUNTER, |out| runs(out, last, |_| Some(count(rows.len() - 1)), signed));
+        }
         columns
     }
 

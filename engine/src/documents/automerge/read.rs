@@ -1,242 +1,261 @@
-//! Reads an Automerge document as JSON.
+//! Reads the merged tree as a [view](super::view).
 //!
-//! Of concurrent values, the greatest operation id wins. If the winner is a map, all concurrent maps read as their
-//! union, recursively.
+//! These rules look only at live values and uncovered writes, which every snapshot keeps:
+//!
+//! - The live values of a field or element form groups that [unite](Kinship). The group with the greatest id wins, and
+//!   the others are rivals.
+//! - An overwritten value with an uncovered write inside is a rival too.
+//! - Insertions with one identity are one element. It is shown at the first of its markers in list order, or else at the
+//!   first of its insertions. Taking the first keeps every order that all the writers agree on.
 
-use std::collections::BTreeSet;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use automerge::{ObjId, ObjType, Prop, ReadDoc, ScalarValue, ScalarValueRef, Value as Stored, ValueRef};
-use serde_json::{Map, Number, Value};
+use super::identity::Digest;
+use super::op::{Atom, Id};
+use super::state::State;
+use super::tree::{Node, Position, Tree};
+use super::view::{Array, Content, Element, Item, Object, Origin, Rival, Seat};
 
-use crate::documents::json::pointer_push;
-use crate::documents::{Conflict, ConflictValue, JSON_DEPTH_MAX};
-use crate::identity::NodeId;
-
-#[derive(Debug)]
-pub(super) struct TooDeep;
-
-/// One of the concurrent values at a location.
-#[derive(Clone, Debug)]
-pub(super) struct Candidate {
-    pub(super) id: ObjId,
-    pub(super) container: ObjId,
-    pub(super) content: Content,
+pub(super) fn document(state: &State) -> Object {
+    let (history, tree, lives) = (&state.history, &state.merged, state.lives());
+    let replacing = |life| lives.iter().filter(move |other| history.replaces(other, life));
+    let shown = lives.iter().rev().filter(|life| replacing(life).next().is_none());
+    let mut object = Reader { tree, hidden: &|_| false }.object(&shown.map(|life| life.root).collect::<Vec<_>>());
+    for life in lives.iter().rev() {
+        let Some(removed_by) = replacing(life).map(|other| other.root).max() else { continue };
+        let hidden = |id: Id| replacing(life).any(|other| history.sees(&other.clock, id));
+        let reader = Reader { tree, hidden: &hidden };
+        for (key, values) in tree.fields(life.root) {
+            let rivals = descending(values).into_iter().filter_map(|id| {
+                let written_by = tree.uncovered_at(id, true, &hidden)?;
+                Some(reader.rival(&[id], written_by, Some(removed_by)))
+            });
+            object.add_rivals(key, rivals.collect());
+        }
+    }
+    object
 }
 
-#[derive(Clone, Debug)]
-pub(super) enum Content {
+impl Object {
+    fn add_rivals(&mut self, key: &Arc<str>, rivals: Vec<Rival>) {
+        match self.fields.get_mut(key) {
+            Some(item) => item.rivals.extend(rivals),
+            None if rivals.is_empty() => {}
+            None => self.removed.entry(Arc::clone(key)).or_default().extend(rivals),
+        }
+    }
+}
+
+/// Concurrent values with equal kinship read as one.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Kinship {
+    /// Objects in one field.
     Map,
-    List,
-    Text,
-    Counter(i64),
-    Scalar(Value),
+    /// Arrays, and objects in one element, that were created equal.
+    Shape(Digest),
+    /// Numbers with this start, if one of them is a counter.
+    Start(i64),
+    /// Counters that began in a missing field.
+    Missing,
+    Alone(Id),
 }
 
-pub(super) fn document(doc: &impl ReadDoc) -> Result<Map<String, Value>, TooDeep> {
-    map(doc, &[ObjId::Root], 0)
+struct Reader<'a> {
+    tree: &'a Tree,
+    /// Writes that count as covered, because a recreation of the document has seen them.
+    hidden: &'a dyn Fn(Id) -> bool,
 }
 
-/// All values at `prop`, winner last.
-pub(super) fn place(doc: &impl ReadDoc, containers: &[ObjId], prop: &Prop) -> Vec<Candidate> {
-    let mut held: Vec<Candidate> = containers
-        .iter()
-        .flat_map(|container| {
-            let values = doc.get_all(container, prop.clone()).unwrap_or_default();
-            values.into_iter().map(|(value, id)| Candidate {
-                content: content(&value),
-                container: container.clone(),
-                id,
-            })
-        })
-        .collect();
-    held.sort_by(|a, b| a.id.cmp(&b.id));
-    held
+/// An element while its list is read.
+#[derive(Default)]
+struct Gathered {
+    values: Vec<Id>,
+    insertions: Vec<Id>,
+    markers: Vec<Id>,
+    /// The index in the sequence of the position that shows it.
+    shown_at: Option<usize>,
 }
 
-pub(super) fn maps_of(place: &[Candidate]) -> Vec<ObjId> {
-    place.iter().filter(|held| matches!(held.content, Content::Map)).map(|held| held.id.clone()).collect()
-}
-
-pub(super) fn keys(doc: &impl ReadDoc, maps: &[ObjId]) -> BTreeSet<String> {
-    maps.iter().flat_map(|map| doc.keys(map)).collect()
-}
-
-pub(super) fn list(doc: &impl ReadDoc, list: &ObjId, level: usize) -> Result<Vec<Value>, TooDeep> {
-    doc.list_range(list, ..)
-        .map(|item| {
-            if item.conflict {
-                let place = place(doc, std::slice::from_ref(list), &Prop::Seq(item.index));
-                shown(doc, &place, level + 1)
-            } else {
-                open(doc, &item.value, || item.id(), level + 1)
+impl Reader<'_> {
+    /// `maps` unite, and the greatest is first.
+    fn object(&self, maps: &[Id]) -> Object {
+        let mut object = Object::default();
+        let mut read = |key: &Arc<str>, values: &[Id]| match self.place(values, false) {
+            Ok(item) => drop(object.fields.insert(Arc::clone(key), item)),
+            Err(rivals) => object.add_rivals(key, rivals),
+        };
+        if let [map] = maps {
+            self.tree.fields(*map).for_each(|(key, values)| read(key, values));
+        } else {
+            let mut united: BTreeMap<&Arc<str>, Vec<Id>> = BTreeMap::new();
+            for (key, values) in maps.iter().flat_map(|map| self.tree.fields(*map)) {
+                united.entry(key).or_default().extend(values);
             }
-        })
-        .collect()
-}
-
-pub(super) fn map(doc: &impl ReadDoc, maps: &[ObjId], level: usize) -> Result<Map<String, Value>, TooDeep> {
-    if level >= JSON_DEPTH_MAX {
-        return Err(TooDeep);
-    }
-    match maps {
-        [one] => doc
-            .map_range(one, ..)
-            .map(|item| {
-                let value = if item.conflict {
-                    let place = place(doc, maps, &Prop::Map(item.key.to_string()));
-                    shown(doc, &place, level + 1)?
-                } else {
-                    open(doc, &item.value, || item.id(), level + 1)?
-                };
-                Ok((item.key.into_owned(), value))
-            })
-            .collect(),
-        several => keys(doc, several)
-            .into_iter()
-            .map(|key| {
-                let place = place(doc, several, &Prop::Map(key.clone()));
-                Ok((key, shown(doc, &place, level + 1)?))
-            })
-            .collect(),
-    }
-}
-
-pub(super) fn shown(doc: &impl ReadDoc, place: &[Candidate], level: usize) -> Result<Value, TooDeep> {
-    let Some(winner) = place.last() else {
-        return Ok(Value::Null);
-    };
-    match &winner.content {
-        Content::Map => map(doc, &maps_of(place), level).map(Value::Object),
-        Content::List => list_value(doc, &winner.id, level),
-        Content::Text => Ok(text(doc, &winner.id)),
-        Content::Counter(counter) => Ok(Value::from(*counter)),
-        Content::Scalar(value) => Ok(value.clone()),
-    }
-}
-
-fn list_value(doc: &impl ReadDoc, id: &ObjId, level: usize) -> Result<Value, TooDeep> {
-    if level >= JSON_DEPTH_MAX {
-        return Err(TooDeep);
-    }
-    list(doc, id, level).map(Value::Array)
-}
-
-fn text(doc: &impl ReadDoc, id: &ObjId) -> Value {
-    Value::String(doc.text(id).unwrap_or_default())
-}
-
-fn open(doc: &impl ReadDoc, value: &ValueRef<'_>, id: impl FnOnce() -> ObjId, level: usize) -> Result<Value, TooDeep> {
-    match value {
-        ValueRef::Object(ObjType::Map | ObjType::Table) => map(doc, &[id()], level).map(Value::Object),
-        ValueRef::Object(ObjType::List) => list_value(doc, &id(), level),
-        ValueRef::Object(ObjType::Text) => Ok(text(doc, &id())),
-        ValueRef::Scalar(scalar) => Ok(match scalar {
-            ScalarValueRef::Str(text) => Value::String(text.to_string()),
-            ScalarValueRef::Int(n) | ScalarValueRef::Counter(n) | ScalarValueRef::Timestamp(n) => Value::from(*n),
-            ScalarValueRef::Uint(n) => Value::from(*n),
-            ScalarValueRef::F64(n) => float(*n),
-            ScalarValueRef::Boolean(yes) => Value::Bool(*yes),
-            ScalarValueRef::Null | ScalarValueRef::Bytes(_) | ScalarValueRef::Unknown { .. } => Value::Null,
-        }),
-    }
-}
-
-fn content(value: &Stored<'_>) -> Content {
-    match value {
-        Stored::Object(ObjType::Map | ObjType::Table) => Content::Map,
-        Stored::Object(ObjType::List) => Content::List,
-        Stored::Object(ObjType::Text) => Content::Text,
-        Stored::Scalar(scalar) => match scalar.as_ref() {
-            ScalarValue::Counter(counter) => Content::Counter(i64::from(counter)),
-            ScalarValue::Str(text) => Content::Scalar(Value::String(text.to_string())),
-            ScalarValue::Int(n) | ScalarValue::Timestamp(n) => Content::Scalar(Value::from(*n)),
-            ScalarValue::Uint(n) => Content::Scalar(Value::from(*n)),
-            ScalarValue::F64(n) => Content::Scalar(float(*n)),
-            ScalarValue::Boolean(yes) => Content::Scalar(Value::Bool(*yes)),
-            ScalarValue::Null | ScalarValue::Bytes(_) | ScalarValue::Unknown { .. } => Content::Scalar(Value::Null),
-        },
-    }
-}
-
-/// Only a hostile author writes non-finite numbers.
-fn float(number: f64) -> Value {
-    Number::from_f64(number).map_or(Value::Null, Value::Number)
-}
-
-pub(super) struct Conflicts<'a, R> {
-    doc: &'a R,
-    pointer: String,
-    found: Vec<Conflict>,
-}
-
-impl<'a, R: ReadDoc> Conflicts<'a, R> {
-    pub(super) fn of(doc: &'a R) -> Vec<Conflict> {
-        let mut conflicts = Self { doc, pointer: String::new(), found: Vec::new() };
-        conflicts.walk_maps(&[ObjId::Root], 0);
-        conflicts.found
-    }
-
-    fn walk_maps(&mut self, maps: &[ObjId], level: usize) {
-        for key in keys(self.doc, maps) {
-            let place = place(self.doc, maps, &Prop::Map(key.clone()));
-            self.walk_place(&key, &place, level);
+            united.into_iter().for_each(|(key, values)| read(key, &values));
         }
+        object
     }
 
-    fn walk_place(&mut self, token: &str, place: &[Candidate], level: usize) {
-        if level >= JSON_DEPTH_MAX {
-            return;
+    /// `lists` unite, and the greatest is first.
+    fn array(&self, lists: &[Id]) -> Array {
+        let mut sequence: Vec<(Id, &Position)> = lists.iter().flat_map(|list| self.tree.sequence(*list)).collect();
+        if lists.len() > 1 {
+            sequence.sort_by_key(|(_, position)| position.segment);
         }
-        let parent = self.pointer.len();
-        pointer_push(&mut self.pointer, token);
-        if place.len() > 1 {
-            self.note(place, level + 1);
+        let mut gathered: BTreeMap<Digest, Gathered> = BTreeMap::new();
+        for (index, (id, position)) in sequence.iter().enumerate().filter(|(_, (_, at))| !at.values.is_empty()) {
+            let element = gathered.entry(position.identity).or_default();
+            element.values.extend(&position.values);
+            if position.values.iter().any(|value| self.tree.node(*value).is_some_and(Node::is_live)) {
+                element.insertions.push(*id);
+                element.shown_at.get_or_insert(index);
+            }
         }
-        if let Some(winner) = place.last() {
-            match winner.content {
-                Content::Map => self.walk_maps(&maps_of(place), level + 1),
-                Content::List => {
-                    for index in 0..self.doc.length(&winner.id) {
-                        let list = std::slice::from_ref(&winner.id);
-                        let element = self::place(self.doc, list, &Prop::Seq(index));
-                        self.walk_place(&index.to_string(), &element, level + 1);
-                    }
+        for (index, (id, marker)) in sequence.iter().enumerate() {
+            let is_live = !marker.moves.is_empty() && marker.superseded_by.is_empty();
+            let Some(element) = gathered.get_mut(&marker.identity).filter(|_| is_live) else { continue };
+            let Some(moved) = element.insertions.iter().position(|insertion| marker.moves.contains(insertion)) else {
+                continue;
+            };
+            if element.markers.is_empty() {
+                element.insertions.swap(0, moved);
+                element.shown_at = Some(index);
+            }
+            element.markers.push(*id);
+        }
+        let mut gathered: Vec<(Digest, Gathered)> = gathered.into_iter().collect();
+        gathered.sort_by_key(|(_, element)| element.shown_at);
+        let mut array = Array::default();
+        for (identity, Gathered { values, insertions, markers, shown_at }) in gathered {
+            match (self.place(&values, true), shown_at.and_then(|index| sequence.get(index))) {
+                (Ok(item), Some((id, position))) => {
+                    let (position, values) = ((*id, position.list), item.stored.clone());
+                    let seat = Seat { identity, position, insertions, markers, values, is_moved: false };
+                    array.elements.push(Element { item, origin: Origin::Stored(Box::new(seat)) });
                 }
-                Content::Text | Content::Counter(_) | Content::Scalar(_) => {}
+                (Ok(_), None) => unreachable!("an element with a live value has a position"),
+                (Err(rivals), _) => array.removed.extend(rivals),
             }
         }
-        self.pointer.truncate(parent);
+        array.removed.sort_by_key(|rival| rival.item.stored.first().copied());
+        array
     }
 
-    fn note(&mut self, place: &[Candidate], level: usize) {
-        let mut maps_shown = false;
-        let values: Vec<_> = place
-            .iter()
-            .rev()
-            .filter_map(|held| {
-                let alone = std::slice::from_ref(held);
-                let value = match held.content {
-                    Content::Map if std::mem::replace(&mut maps_shown, true) => return None,
-                    Content::Map => map(self.doc, &maps_of(place), level).map(Value::Object),
-                    Content::List | Content::Text | Content::Counter(_) | Content::Scalar(_) => {
-                        shown(self.doc, alone, level)
-                    }
-                };
-                Some(ConflictValue { value: value.unwrap_or(Value::Null), node: author(&held.id) })
-            })
-            .collect();
-        let differ = values.iter().zip(values.iter().skip(1)).any(|(a, b)| a.value != b.value);
-        if differ {
-            self.found.push(Conflict { pointer: self.pointer.clone(), values });
+    /// Reads all values of a field or element. Returns only rivals if none is live.
+    fn place(&self, values: &[Id], is_element: bool) -> Result<Item, Vec<Rival>> {
+        let (mut live, mut stranded) = (Vec::new(), Vec::new());
+        for (id, node) in values.iter().filter_map(|id| Some((*id, self.tree.node(*id)?))) {
+            if node.is_live() {
+                live.push((id, node));
+            } else if let Some(written_by) = self.tree.stranded_in(id, self.hidden) {
+                stranded.push(self.rival(&[id], written_by, node.overwritten_by.iter().map(|by| by.id).max()));
+            }
         }
+        stranded.sort_by_key(|rival| Reverse(rival.item.stored.first().copied()));
+        let mut item = match &live[..] {
+            [] => return Err(stranded),
+            [(only, _)] => self.item(&[*only]),
+            _ => {
+                let mut groups = groups(live, is_element).into_iter();
+                let mut item = self.item(&groups.next().unwrap_or_default());
+                item.rivals.extend(groups.filter_map(|group| Some(self.rival(&group, *group.first()?, None))));
+                item
+            }
+        };
+        item.rivals.extend(stranded);
+        if !item.rivals.is_empty() {
+            let value = item.value();
+            item.rivals.iter_mut().for_each(|rival| rival.was_equal = rival.item.equals(&value));
+        }
+        Ok(item)
+    }
+
+    fn rival(&self, group: &[Id], written_by: Id, removed_by: Option<Id>) -> Rival {
+        let is_current = group.iter().any(|id| self.tree.uncovered_at(*id, false, self.hidden).is_some());
+        Rival { item: self.item(group), written_by, removed_by, is_current, was_equal: false }
+    }
+
+    /// `group` unites, and the greatest is first.
+    fn item(&self, group: &[Id]) -> Item {
+        let nodes = || group.iter().filter_map(|id| self.tree.node(*id));
+        let content = match nodes().next().map_or(&Atom::Null, |node| &node.atom) {
+            Atom::Map => Content::Object(self.object(group)),
+            Atom::List => Content::Array(self.array(group)),
+            Atom::Integer(_) | Atom::Counter(_) if nodes().any(is_counter) => {
+                // The numbers of a group share their start, which counts once.
+                let start = nodes().find_map(start).unwrap_or(0);
+                let added = nodes().map(|node| node.total().unwrap_or(0).wrapping_sub(self::start(node).unwrap_or(0)));
+                Content::Scalar(Atom::Counter(added.fold(start, i64::wrapping_add)))
+            }
+            scalar @ (Atom::Null
+            | Atom::Bool(_)
+            | Atom::Integer(_)
+            | Atom::Unsigned(_)
+            | Atom::Float(_)
+            | Atom::Text(_)
+            | Atom::Counter(_)) => Content::Scalar(scalar.clone()),
+        };
+        Item { content, stored: group.to_vec(), rivals: Vec::new() }
     }
 }
 
-pub(super) fn author(id: &ObjId) -> String {
-    match id {
-        ObjId::Id(_, actor, _) => {
-            actor.to_bytes().first_chunk().map(|node| NodeId(*node).to_string()).unwrap_or_default()
+/// Sorts concurrent values into groups that unite. The winner is first.
+fn groups(mut live: Vec<(Id, &Node)>, is_element: bool) -> Vec<Vec<Id>> {
+    live.sort_by_key(|(id, _)| Reverse(*id));
+    let counted: BTreeSet<i64> =
+        live.iter().filter(|(_, node)| is_counter(node)).filter_map(|(_, n)| start(n)).collect();
+    let kinship = |id: Id, node: &Node| match (&node.atom, node.shape) {
+        (Atom::Map, _) if !is_element || node.is_legacy => Kinship::Map,
+        (Atom::Map | Atom::List, Some(shape)) => Kinship::Shape(shape),
+        (Atom::Integer(start), _) if counted.contains(start) => Kinship::Start(*start),
+        // An earlier release did not record a counter's start.
+        (Atom::Counter(_), _) if !node.is_legacy => Kinship::Missing,
+        (_, _) => Kinship::Alone(id),
+    };
+    let mut kinships: Vec<Kinship> = live.iter().map(|(id, node)| kinship(*id, node)).collect();
+    let has_missing = kinships.contains(&Kinship::Missing);
+    let is_host = |(kinship, (_, node)): &(&Kinship, &(Id, &Node))| {
+        **kinship != Kinship::Missing && (matches!(kinship, Kinship::Start(_)) || is_counter(node))
+    };
+    let host = kinships.iter().zip(&live).find(is_host).map_or(Kinship::Start(0), |(kinship, _)| *kinship);
+    for (kinship, (_, node)) in kinships.iter_mut().zip(&live).filter(|_| has_missing) {
+        if *kinship == Kinship::Missing || host == Kinship::Start(0) && node.atom == Atom::Integer(0) {
+            *kinship = host;
         }
-        ObjId::Root => String::new(),
     }
+    let mut indexes: BTreeMap<Kinship, usize> = BTreeMap::new();
+    let mut groups: Vec<Vec<Id>> = Vec::new();
+    for (kinship, (id, _)) in kinships.iter().zip(&live) {
+        match groups.get_mut(*indexes.entry(*kinship).or_insert(usize::MAX)) {
+            Some(group) => group.push(*id),
+            None => {
+                indexes.insert(*kinship, groups.len());
+                groups.push(vec![*id]);
+            }
+        }
+    }
+    // If a plain number won, its first increment would also bring in the counters without a start.
+    if has_missing
+        && live.first().is_some_and(|(_, winner)| start(winner).is_some())
+        && let Some(before) = indexes.get(&host).and_then(|index| groups.get_mut(..=*index))
+    {
+        before.rotate_right(1);
+    }
+    groups
+}
+
+const fn is_counter(node: &Node) -> bool {
+    node.tally.is_some() || matches!(node.atom, Atom::Counter(_))
+}
+
+const fn start(node: &Node) -> Option<i64> {
+    if let Atom::Integer(start) = node.atom { Some(start) } else { None }
+}
+
+fn descending(values: &[Id]) -> Vec<Id> {
+    let mut values = values.to_vec();
+    values.sort_unstable_by_key(|id| Reverse(*id));
+    values
 }

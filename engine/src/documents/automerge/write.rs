@@ -1,360 +1,344 @@
-//! Writes JSON into an Automerge document as a minimal diff. On error, callers must roll back.
+//! Turns an edited [view](super::view) into operations and their [note](super::note).
 //!
-//! In a union of maps, a field is written to the map with the greatest id and removed from the rest.
+//! The writer walks the view beside the plain tree, and makes the plain tree read as the view. Usually the two differ
+//! only by the edit, and each operation means what it says. After a move, or a merge that Automerge would read
+//! differently, the writer also deletes and copies plain values. The note marks those operations as copies.
+//!
+//! If the copies do not fit into one change, the writer leaves the plain tree alone and puts the edit's values into the
+//! scratch field. Earlier releases then miss the edit until a later change has room for it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use automerge::hydrate::{Map as StoredMap, MapValue, Value as Stored};
-use automerge::transaction::{Transactable, Transaction};
-use automerge::{AutomergeError, ObjId, ObjType, Prop, ReadDoc, ScalarValue};
-use serde_json::{Map, Number, Value};
+use super::align::ascending;
+use super::identity::Digest;
+use super::note::{Note, Role};
+use super::op::{Action, Atom, Id, Op, Place, Target};
+use super::retries::Receipt;
+use super::state::State;
+use super::tree::Node;
+use super::view::{Array, Content, Element, Item, Object, Origin, Seat};
 
-use super::joined::Joined;
-use super::read::{self, Candidate, Content};
-use super::{align, counters};
-use crate::documents::EditRefused;
-use crate::documents::json::{array_index, pointer_push, pointer_tokens};
-
-/// Bounds counters and increments. Exact as a double, and far from 64-bit overflow, where Automerge panics.
-pub(super) const COUNTER_MAX: i64 = 1 << 53;
-
-/// A losing value to delete. Automerge's API can only delete all values of a key.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Rival {
-    pub(super) container: ObjId,
-    pub(super) key: String,
-    pub(super) id: ObjId,
+/// A change before its note is attached.
+#[derive(Debug)]
+pub(super) struct Written {
+    ops: Vec<Op>,
+    note: Note,
+    /// The operations in the scratch field.
+    scratch: Vec<Id>,
+    /// False if the operations only concern the plain tree.
+    pub(super) has_effect: bool,
 }
 
-/// Collects the losing values that the caller must delete in `rivals`.
-pub(super) fn put(
-    tx: &mut Transaction<'_>,
-    present: &Map<String, Value>,
-    fields: &Map<String, Value>,
-    rivals: &mut BTreeSet<Rival>,
-) -> Result<(), EditRefused> {
-    let mut writer = Writer::new(tx, Some(rivals));
-    writer.map(&[ObjId::Root], present, fields)
+/// `first` is the id of the first operation. Without `updates_plain`, all values go into the scratch field.
+pub(super) fn document(state: &State, root: &Object, overwritten: &[Id], first: Id, updates_plain: bool) -> Written {
+    let written = Written { ops: Vec::new(), note: Note::default(), scratch: Vec::new(), has_effect: false };
+    let mut writer = Writer { state, first, written, overwritten: overwritten.iter().copied().collect() };
+    writer.object(root, Id::ROOT, if updates_plain { &[Id::ROOT] } else { &[] });
+    let Writer { mut written, mut overwritten, .. } = writer;
+    written.has_effect |= !overwritten.is_empty();
+    let overwriting = written.ops.iter().filter(|op| !matches!(op.action, Action::Increment(_)));
+    let preds: BTreeSet<Id> = overwriting.flat_map(|op| &op.preds).copied().collect();
+    written.note.ignores_preds = !preds.is_subset(&overwritten);
+    overwritten.retain(|id| written.note.ignores_preds || !preds.contains(id));
+    written.note.overwrites = overwritten.into_iter().collect();
+    written.note.roles.sort_by_key(|(index, _)| *index);
+    written
 }
 
-/// Materialises the deduplicated view, including its conflicts.
-pub(super) fn adopt(
-    tx: &mut Transaction<'_>,
-    present: &Map<String, Value>,
-    shown: &Joined,
-    rivals: &mut BTreeSet<Rival>,
-) -> Result<(), EditRefused> {
-    let mut writer = Writer::new(tx, None);
-    writer.map(&[ObjId::Root], present, &shown.value)?;
-    let is_shown = |pointer: &String| shown.conflicts.iter().any(|conflict| conflict.pointer == *pointer);
-    for conflict in read::Conflicts::of(&*tx).into_iter().filter(|conflict| !is_shown(&conflict.pointer)) {
-        let tokens = pointer_tokens(&conflict.pointer).unwrap_or_default();
-        let Some((last, parents)) = tokens.split_last() else { continue };
-        let containers = containers(tx, parents)?;
-        let prop = prop(tx, &containers, last)?;
-        let place = read::place(tx, &containers, &prop);
-        let mut writer = Writer::new(tx, Some(&mut *rivals));
-        if !writer.resolve_conflict(&prop, &place)
-            && let Some(chosen) = conflict.values.first()
-        {
-            writer.replace(&containers, &prop, &place, |writer, container| {
-                writer.write(container, &prop, &chosen.value)
-            })?;
+impl Written {
+    pub(super) fn with_note(self, first: Id, recreates: bool, receipt: Option<Receipt>) -> Vec<Op> {
+        let Self { mut ops, note, scratch, .. } = self;
+        ops.extend(Note { recreates, receipt, ..note }.ops(id_after(first, &ops), scratch));
+        ops
+    }
+}
+
+struct Writer<'a> {
+    state: &'a State,
+    first: Id,
+    written: Written,
+    overwritten: BTreeSet<Id>,
+}
+
+/// A field or element in both trees.
+struct Spot {
+    merged: Target,
+    /// `None` for the scratch field.
+    plain: Option<Target>,
+    /// The live plain values, the winner last.
+    held: Vec<Id>,
+}
+
+/// The end of the part of an array that is written.
+struct Cursor {
+    list: Id,
+    after: Option<Id>,
+    identity: Digest,
+    plain_after: Option<Id>,
+}
+
+impl Writer<'_> {
+    /// `hosts` are the plain maps that show the object, the greatest last.
+    fn object(&mut self, object: &Object, map: Id, hosts: &[Id]) {
+        let mut held: BTreeMap<&Arc<str>, Vec<Id>> = BTreeMap::new();
+        for (key, values) in hosts.iter().flat_map(|host| self.state.plain.fields(*host)) {
+            held.entry(key).or_default().extend(values);
+        }
+        for (key, item) in &object.fields {
+            let held = self.live(&held.remove(key).unwrap_or_default());
+            let plain = hosts.last().map(|host| Target::field(*host, key));
+            self.item(item, &Spot { merged: Target::field(map, key), plain, held });
+        }
+        for values in held.into_values() {
+            self.delete(&self.live(&values));
         }
     }
-    Ok(())
-}
 
-/// Like [`put`] for one container.
-pub(super) fn refill(
-    tx: &mut Transaction<'_>,
-    container: &ObjId,
-    present: &Value,
-    value: &Value,
-) -> Result<(), EditRefused> {
-    let mut writer = Writer::new(tx, None);
-    match (present, value) {
-        (Value::Object(present), Value::Object(fields)) => writer.map(std::slice::from_ref(container), present, fields),
-        (Value::Array(present), Value::Array(elements)) => writer.list(container, present, elements),
-        (_, _) => Ok(()),
-    }
-}
-
-pub(super) fn create(tx: &mut Transaction<'_>, fields: &Map<String, Value>) -> Result<(), EditRefused> {
-    let mut writer = Writer::new(tx, None);
-    let map = writer.stored_map(fields)?;
-    writer.apply(|tx| tx.init_root_from_hydrate(&map));
-    Ok(())
-}
-
-pub(super) fn increment(tx: &mut Transaction<'_>, tokens: &[String], by: i64) -> Result<(), EditRefused> {
-    let Some((last, parents)) = tokens.split_last() else {
-        return Err(refuse("the document itself is not a number"));
-    };
-    let containers = containers(tx, parents)?;
-    let prop = prop(tx, &containers, last)?;
-    let place = read::place(tx, &containers, &prop);
-    let present = match place.last().map(|winner| &winner.content) {
-        None => 0,
-        Some(Content::Counter(counter)) => *counter,
-        Some(Content::Scalar(value)) => value.as_i64().ok_or_else(|| refuse("the value is not an integer"))?,
-        Some(Content::Map | Content::List | Content::Text) => {
-            return Err(refuse("the value is not an integer"));
+    /// `host` is the plain list that shows the array.
+    fn array(&mut self, array: &Array, list: Id, host: Option<Id>) {
+        let sequence = host.map(|host| self.state.plain.sequence(host)).unwrap_or_default();
+        let mut held: Vec<(Id, Vec<Id>)> = sequence.into_iter().map(|(id, at)| (id, self.live(&at.values))).collect();
+        held.retain(|(_, values)| !values.is_empty());
+        let mut shown = self.shown_in_order(array, &held).into_iter().peekable();
+        let mut taken: BTreeSet<Digest> = BTreeSet::new();
+        if !self.is_own(list) && array.elements.iter().any(|element| seat(element).is_none()) {
+            taken.extend(array.elements.iter().filter_map(seat).map(|seat| seat.identity));
         }
-    };
-    let sum = present
-        .checked_add(by)
-        .filter(|sum| sum.unsigned_abs() <= COUNTER_MAX.unsigned_abs())
-        .filter(|_| by.unsigned_abs() <= COUNTER_MAX.unsigned_abs())
-        .ok_or_else(|| refuse("the sum is not within 2^53"))?;
-    let mut writer = Writer::new(tx, None);
-    match place.last() {
-        Some(Candidate { content: Content::Counter(_), container, .. }) => {
-            writer.apply(|tx| tx.increment(container, prop, by))
-        }
-        Some(_) | None => writer.replace(&containers, &prop, &place, |writer, container| {
-            writer.apply(|tx| tx.put(container, prop.clone(), ScalarValue::counter(sum)));
-            Ok(())
-        })?,
-    }
-    Ok(())
-}
-
-fn refuse(why: &str) -> EditRefused {
-    EditRefused::Increment(why.to_owned())
-}
-
-/// Resolves a path to a union of maps or one list.
-fn containers(tx: &Transaction<'_>, tokens: &[String]) -> Result<Vec<ObjId>, EditRefused> {
-    let mut containers = vec![ObjId::Root];
-    for token in tokens {
-        let place = read::place(tx, &containers, &prop(tx, &containers, token)?);
-        containers = match place.last() {
-            Some(winner) => match winner.content {
-                Content::Map => read::maps_of(&place),
-                Content::List => vec![winner.id.clone()],
-                Content::Text | Content::Counter(_) | Content::Scalar(_) => Vec::new(),
-            },
-            None => Vec::new(),
-        };
-    }
-    if containers.is_empty() { Err(refuse("the parent is not an object or array")) } else { Ok(containers) }
-}
-
-fn prop(tx: &Transaction<'_>, containers: &[ObjId], token: &str) -> Result<Prop, EditRefused> {
-    let Some(list) = containers.first().filter(|first| matches!(tx.object_type(first), Ok(ObjType::List))) else {
-        return Ok(Prop::Map(token.to_owned()));
-    };
-    array_index(token)
-        .filter(|index| *index < tx.length(list))
-        .map(Prop::Seq)
-        .ok_or_else(|| refuse("the array has no such index"))
-}
-
-struct Writer<'a, 'b> {
-    tx: &'a mut Transaction<'b>,
-    pointer: String,
-    /// `None` preserves conflicts.
-    rivals: Option<&'a mut BTreeSet<Rival>>,
-    /// Computed lazily, before anything is deleted.
-    counters: Option<counters::CounterFields>,
-}
-
-impl<'a, 'b> Writer<'a, 'b> {
-    fn new(tx: &'a mut Transaction<'b>, rivals: Option<&'a mut BTreeSet<Rival>>) -> Self {
-        Self { tx, pointer: String::new(), rivals, counters: None }
-    }
-
-    fn map(
-        &mut self,
-        maps: &[ObjId],
-        present: &Map<String, Value>,
-        fields: &Map<String, Value>,
-    ) -> Result<(), EditRefused> {
-        for (key, value) in fields {
-            let parent = self.pointer.len();
-            pointer_push(&mut self.pointer, key);
-            let prop = Prop::Map(key.clone());
-            match present.get(key) {
-                Some(shown) => self.update(maps, &prop, shown, value)?,
-                None => {
-                    if let Some(map) = maps.last() {
-                        self.write(map, &prop, value)?;
-                    }
+        let mut cursor = Cursor { list, after: None, identity: Digest::default(), plain_after: None };
+        for (index, element) in array.elements.iter().enumerate() {
+            let id = self.next();
+            let kept = shown.next_if(|(at, _)| *at == index).and_then(|(_, at)| held.get_mut(at));
+            let kept = kept.map(|(position, values)| (*position, std::mem::take(values)));
+            let place =
+                kept.as_ref().map_or(Place::After(cursor.plain_after), |(position, _)| Place::Element(*position));
+            let plain = host.map(|container| Target { container, place });
+            let (position, held) = kept.unwrap_or((id, Vec::new()));
+            cursor.plain_after = Some(position);
+            let after = Target { container: cursor.list, place: Place::After(cursor.after) };
+            let Some(seat) = seat(element) else {
+                self.item(&element.item, &Spot { merged: after, plain, held });
+                cursor.after = Some(id);
+                if !self.is_own(list) {
+                    cursor.identity = self.identify(id, element, cursor.identity, &mut taken);
                 }
-            }
-            self.pointer.truncate(parent);
-        }
-        // Delete last, so that moved counters are still found.
-        for key in present.keys().filter(|key| !fields.contains_key(*key)) {
-            let prop = Prop::Map(key.clone());
-            let place = read::place(self.tx, maps, &prop);
-            self.clear(&place, &prop, None);
-        }
-        Ok(())
-    }
-
-    /// Updates paired elements in place, so that concurrent edits merge.
-    fn list(&mut self, list: &ObjId, present: &[Value], elements: &[Value]) -> Result<(), EditRefused> {
-        let (mut shown, mut written) = (0, 0);
-        for (from, to) in align::pairs(present, elements).into_iter().chain([(present.len(), elements.len())]) {
-            let removed = from - shown;
-            let added = elements.get(written..to).unwrap_or_default();
-            if removed > 0 || !added.is_empty() {
-                self.find_counters();
-                let added = added.iter().map(|element| self.stored(element)).collect::<Result<Vec<_>, _>>()?;
-                let removed = isize::try_from(removed).map_err(|_| EditRefused::TooLarge)?;
-                self.apply(|tx| tx.splice(list, written, removed, added));
-            }
-            if let (Some(shown), Some(element)) = (present.get(from), elements.get(to))
-                && shown != element
-            {
-                let parent = self.pointer.len();
-                pointer_push(&mut self.pointer, &to.to_string());
-                self.update(std::slice::from_ref(list), &Prop::Seq(to), shown, element)?;
-                self.pointer.truncate(parent);
-            }
-            (shown, written) = (from + 1, to + 1);
-        }
-        Ok(())
-    }
-
-    fn update(&mut self, containers: &[ObjId], prop: &Prop, shown: &Value, value: &Value) -> Result<(), EditRefused> {
-        if shown == value {
-            return Ok(());
-        }
-        let place = read::place(self.tx, containers, prop);
-        match (shown, value, place.last()) {
-            (Value::Object(present), Value::Object(fields), _) => self.map(&read::maps_of(&place), present, fields),
-            (Value::Array(present), Value::Array(elements), Some(list)) if self.resolve_conflict(prop, &place) => {
-                self.list(&list.id, present, elements)
-            }
-            (_, _, Some(Candidate { content: Content::Counter(_), .. }))
-                if self.rivals.is_none()
-                    && let Some(sum) = value.as_i64() =>
-            {
-                // A merged sum stays a counter.
-                self.replace(containers, prop, &place, |writer, container| {
-                    writer.apply(|tx| tx.put(container, prop.clone(), ScalarValue::counter(sum)));
-                    Ok(())
-                })
-            }
-            (_, _, _) => {
-                self.replace(containers, prop, &place, |writer, container| writer.write(container, prop, value))
-            }
-        }
-    }
-
-    /// Queues the losing values for deletion. Returns false for a conflict in a list, which only an overwrite resolves.
-    fn resolve_conflict(&mut self, prop: &Prop, place: &[Candidate]) -> bool {
-        let Some((winner, others)) = place.split_last() else { return true };
-        let Some(rivals) = &mut self.rivals else { return true };
-        let is_union = matches!(winner.content, Content::Map);
-        let mut others = others.iter().filter(|held| !(is_union && matches!(held.content, Content::Map))).peekable();
-        match prop {
-            Prop::Seq(_) => others.peek().is_none(),
-            Prop::Map(key) => {
-                rivals.extend(others.map(|held| Rival {
-                    container: held.container.clone(),
-                    key: key.clone(),
-                    id: held.id.clone(),
-                }));
-                true
-            }
-        }
-    }
-
-    fn replace(
-        &mut self,
-        containers: &[ObjId],
-        prop: &Prop,
-        place: &[Candidate],
-        write: impl FnOnce(&mut Self, &ObjId) -> Result<(), EditRefused>,
-    ) -> Result<(), EditRefused> {
-        if let Some(container) = containers.last() {
-            write(self, container)?;
-            self.clear(place, prop, Some(container));
-        }
-        Ok(())
-    }
-
-    fn clear(&mut self, place: &[Candidate], prop: &Prop, keep: Option<&ObjId>) {
-        let mut holders: Vec<&ObjId> = place.iter().map(|held| &held.container).collect();
-        holders.sort();
-        holders.dedup();
-        for holder in holders {
-            if Some(holder) != keep {
-                self.apply(|tx| tx.delete(holder, prop.clone()));
-            }
-        }
-    }
-
-    fn find_counters(&mut self) {
-        if self.counters.is_none() {
-            self.counters = Some(counters::CounterFields::of(&*self.tx));
-        }
-    }
-
-    fn write(&mut self, container: &ObjId, prop: &Prop, value: &Value) -> Result<(), EditRefused> {
-        if value.is_object() || value.is_array() {
-            self.find_counters();
-        }
-        match self.stored(value)? {
-            Stored::Scalar(scalar) => self.apply(|tx| tx.put(container, prop.clone(), scalar)),
-            stored @ (Stored::Map(_) | Stored::List(_) | Stored::Text(_)) => {
-                self.apply(|tx| tx.batch_create_object(container, prop.clone(), &stored, false));
-            }
-        }
-        Ok(())
-    }
-
-    fn stored(&self, value: &Value) -> Result<Stored, EditRefused> {
-        match value {
-            Value::Object(fields) => self.stored_map(fields).map(Stored::Map),
-            Value::Array(elements) => {
-                let list: Vec<_> = elements.iter().map(|element| self.stored(element)).collect::<Result<_, _>>()?;
-                Ok(Stored::List(list.into()))
-            }
-            Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {
-                self.scalar(value).map(Stored::Scalar)
-            }
-        }
-    }
-
-    fn stored_map(&self, fields: &Map<String, Value>) -> Result<StoredMap, EditRefused> {
-        let mut map = StoredMap::default();
-        let counters = self.counters.as_ref().and_then(|counters| counters.fields(fields));
-        for (key, field) in fields {
-            let value = match field.as_i64().filter(|_| counters.is_some_and(|names| names.contains(key))) {
-                Some(sum) => Stored::Scalar(ScalarValue::counter(sum)),
-                None => self.stored(field)?,
+                continue;
             };
-            let conflict = false;
-            map.insert(key.clone(), MapValue { value, conflict });
+            if seat.is_moved {
+                if host.is_none() {
+                    self.put(None, Atom::Null, &[]);
+                    self.role(id, Role::Copy(Vec::new()));
+                }
+                let (insertions, supersedes) = (seat.insertions.clone(), seat.markers.clone());
+                self.role(id, Role::Move { insertions, supersedes, to: after });
+                self.written.has_effect = true;
+                cursor.after = Some(id);
+            } else {
+                if host.is_some() && held.is_empty() {
+                    self.role(id, Role::Shows(seat.position.0));
+                }
+                (cursor.after, cursor.list) = (Some(seat.position.0), seat.position.1);
+            }
+            cursor.identity = seat.identity;
+            self.item(&element.item, &Spot { merged: self.element_target(seat), plain, held });
         }
-        Ok(map)
+        held.iter().for_each(|(_, values)| self.delete(values));
     }
 
-    fn scalar(&self, value: &Value) -> Result<ScalarValue, EditRefused> {
-        match value {
-            Value::Bool(yes) => Ok(ScalarValue::Boolean(*yes)),
-            Value::String(text) => Ok(ScalarValue::Str(text.as_str().into())),
-            Value::Number(number) => number_value(number).ok_or_else(|| EditRefused::Number(self.pointer.clone())),
-            Value::Null | Value::Array(_) | Value::Object(_) => Ok(ScalarValue::Null),
+    /// Pairs the most unmoved elements with plain elements that show them. Both indexes ascend.
+    fn shown_in_order(&self, array: &Array, held: &[(Id, Vec<Id>)]) -> Vec<(usize, usize)> {
+        let winners = held.iter().enumerate().filter_map(|(at, (_, values))| Some((*values.last()?, at)));
+        let places: BTreeMap<Id, usize> = winners.map(|(id, at)| (self.state.copies.origin(id), at)).collect();
+        let pairs = array.elements.iter().enumerate().filter_map(|(index, element)| {
+            let seat = seat(element).filter(|seat| !seat.is_moved)?;
+            seat.values.iter().find_map(|value| places.get(value)).map(|at| (index, *at))
+        });
+        ascending(&pairs.collect::<Vec<_>>())
+    }
+
+    fn element_target(&self, seat: &Seat) -> Target {
+        let insertion = seat.insertions.first().copied().unwrap_or_default();
+        let container = self.state.merged.position(insertion).map(|position| position.list).unwrap_or_default();
+        Target { container, place: Place::Element(insertion) }
+    }
+
+    /// Chooses an identity that no other element of the array has.
+    fn identify(&mut self, id: Id, element: &Element, neighbour: Digest, taken: &mut BTreeSet<Digest>) -> Digest {
+        let (identity, role) = match element.origin {
+            Origin::Differed => {
+                let shape = element.item.shape();
+                let mut attempts = (0..).map(|attempt| (Digest::following(neighbour, shape, attempt), attempt));
+                let (identity, attempt) = attempts.find(|(identity, _)| !taken.contains(identity)).unwrap_or_default();
+                (identity, Role::Follows(attempt))
+            }
+            Origin::Given(reason) => {
+                let mut attempts = (0..).map(|attempt| Digest::given(reason.bytes(), attempt));
+                let identity = attempts.find(|identity| !taken.contains(identity)).unwrap_or_default();
+                (identity, Role::Identity(identity))
+            }
+            Origin::Added | Origin::Stored(_) => return Digest::unique(id),
+        };
+        taken.insert(identity);
+        self.role(id, role);
+        identity
+    }
+
+    fn item(&mut self, item: &Item, spot: &Spot) {
+        let Some(stored) = item.stored.first().copied() else { return self.new_item(item, spot) };
+        // An equal container that does not unite with the winner would become a conflict once the winner is edited.
+        let outdated = item.rivals.iter().filter(|rival| {
+            let is_twin = rival.was_equal && rival.removed_by.is_none() && rival.item.atom().is_container();
+            is_twin && !rival.item.has_conflicts() && !item.equals(&rival.item.value())
+        });
+        self.overwritten.extend(outdated.flat_map(|rival| &rival.item.stored));
+        let losers = item.rivals.iter().filter(|rival| rival.removed_by.is_none()).flat_map(|rival| &rival.item.stored);
+        let losers = losers.filter(|id| !self.overwritten.contains(id));
+        let values: Vec<Id> = item.stored.iter().chain(losers).copied().collect();
+
+        let id = self.next();
+        let hosts = match (&spot.plain, self.hosts(item, &values, &spot.held)) {
+            (None, _) => Vec::new(),
+            (Some(_), Some((hosts, surplus))) => {
+                if let (Content::Incremented { by, .. }, Some(host)) = (&item.content, hosts.last()) {
+                    self.increment(*host, *by);
+                }
+                self.delete(&surplus);
+                hosts
+            }
+            (Some(plain), None) => {
+                self.put(Some(plain), item.atom(), &spot.held);
+                self.role(id, Role::Copy(values));
+                vec![id]
+            }
+        };
+        if let Content::Incremented { by, .. } = item.content {
+            self.written.has_effect = true;
+            if spot.plain.is_none() {
+                self.put(None, Atom::Null, &[]);
+            }
+            if hosts != [stored] {
+                self.role(id, Role::Increment { counter: stored, by });
+            }
+        }
+        self.contents(item, stored, &hosts);
+    }
+
+    fn new_item(&mut self, item: &Item, spot: &Spot) {
+        self.written.has_effect = true;
+        // The winner needs the greater id. An insertion has no rivals.
+        for rival in item.rivals.iter().filter(|_| matches!(spot.merged.place, Place::Field(_))) {
+            self.new_item(&rival.item, &Spot { merged: spot.merged.clone(), plain: None, held: Vec::new() });
+        }
+        let id = self.next();
+        let atom = if let Content::Incremented { from, .. } = item.content { Atom::Integer(from) } else { item.atom() };
+        self.put(spot.plain.as_ref(), atom, &spot.held);
+        if spot.plain.as_ref() != Some(&spot.merged) {
+            self.role(id, Role::Put(spot.merged.clone()));
+        }
+        // The edit adds to a number that only the rules of an earlier release gave.
+        if let Content::Incremented { by, .. } = item.content {
+            let (copy, target) = (self.next(), spot.plain.clone().map(|target| target.written_by(id)));
+            match target {
+                Some(target) => self.push(target, Action::Set(item.atom()), vec![id]),
+                None => self.put(None, Atom::Null, &[]),
+            }
+            self.role(copy, Role::Copy(vec![id]));
+            self.role(copy, Role::Increment { counter: id, by });
+        }
+        self.contents(item, id, &[id]);
+    }
+
+    fn contents(&mut self, item: &Item, container: Id, hosts: &[Id]) {
+        match &item.content {
+            Content::Object(object) => self.object(object, container, hosts),
+            Content::Array(array) => self.array(array, container, hosts.last().copied()),
+            Content::Scalar(_) | Content::Incremented { .. } => {}
         }
     }
 
-    fn apply<T>(&mut self, write: impl FnOnce(&mut Transaction<'b>) -> Result<T, AutomergeError>) -> T {
-        write(self.tx).expect("a location that was just read is writable")
+    /// Splits the plain values of a place into those that show the item and those that must go. `None` if they do not
+    /// show it, or if overwriting them would miss one of its `values`.
+    fn hosts(&self, item: &Item, values: &[Id], held: &[Id]) -> Option<(Vec<Id>, Vec<Id>)> {
+        let State { plain, copies, .. } = self.state;
+        let winner = *held.last()?;
+        let node = plain.node(winner).filter(|_| item.stored.contains(&copies.origin(winner)))?;
+        let reads_alike = match &item.content {
+            Content::Incremented { from, .. } => matches!(node.atom, Atom::Counter(_)) && node.total() == Some(*from),
+            Content::Scalar(Atom::Integer(total) | Atom::Counter(total)) => node.total() == Some(*total),
+            Content::Scalar(_) | Content::Object(_) | Content::Array(_) => true,
+        };
+        let (mut hosts, mut surplus, mut stays) = (Vec::new(), Vec::new(), Vec::new());
+        for id in held {
+            let origin = copies.origin(*id);
+            // Earlier releases unite all concurrent maps.
+            let unites = node.atom == Atom::Map && plain.node(*id).is_some_and(|other| other.atom == Atom::Map);
+            if *id == winner || unites && item.stored.contains(&origin) {
+                hosts.push(*id);
+            } else if unites || item.stored.contains(&origin) || !values.contains(&origin) {
+                surplus.push(*id);
+                continue;
+            }
+            stays.extend(copies.origins(id));
+        }
+        (reads_alike && values.iter().all(|value| stays.contains(value))).then_some((hosts, surplus))
+    }
+
+    /// Sets a plain value and overwrites `held`, which may lie in several united maps.
+    fn put(&mut self, target: Option<&Target>, atom: Atom, held: &[Id]) {
+        let id = self.next();
+        let is_there = |value: &Id| self.state.plain.node(*value).map(|node| &node.target) == target;
+        let (preds, elsewhere): (Vec<Id>, Vec<Id>) = held.iter().partition(|value| is_there(value));
+        if target.is_none() {
+            self.written.scratch.push(id);
+        }
+        self.push(target.cloned().unwrap_or_else(Target::scratch), Action::Set(atom), preds);
+        self.delete(&elsewhere);
+    }
+
+    fn increment(&mut self, counter: Id, by: i64) {
+        if let Some(node) = self.state.plain.node(counter) {
+            self.push(node.target.clone(), Action::Increment(by), vec![counter]);
+        }
+    }
+
+    /// The values belong to one element, or to one field of united maps.
+    fn delete(&mut self, values: &[Id]) {
+        let mut by_container: BTreeMap<Id, (&Target, Vec<Id>)> = BTreeMap::new();
+        for (id, node) in values.iter().filter_map(|id| Some((*id, self.state.plain.node(*id)?))) {
+            by_container.entry(node.target.container).or_insert((&node.target, Vec::new())).1.push(id);
+        }
+        by_container.into_values().for_each(|(target, preds)| self.push(target.clone(), Action::Delete, preds));
+    }
+
+    fn push(&mut self, target: Target, action: Action, preds: Vec<Id>) {
+        self.written.ops.push(Op { id: self.next(), target, action, preds });
+    }
+
+    fn role(&mut self, id: Id, role: Role) {
+        self.written.note.roles.push((id.counter - self.first.counter, role));
+    }
+
+    /// The live ones of these plain values, ascending.
+    fn live(&self, values: &[Id]) -> Vec<Id> {
+        let is_live = |id: &Id| self.state.plain.node(*id).is_some_and(Node::is_live);
+        let mut live: Vec<Id> = values.iter().copied().filter(is_live).collect();
+        live.sort_unstable();
+        live
+    }
+
+    fn next(&self) -> Id {
+        id_after(self.first, &self.written.ops)
+    }
+
+    fn is_own(&self, id: Id) -> bool {
+        id >= self.first
     }
 }
 
-fn number_value(number: &Number) -> Option<ScalarValue> {
-    if let Some(n) = number.as_i64() {
-        Some(ScalarValue::Int(n))
-    } else if let Some(n) = number.as_u64() {
-        Some(ScalarValue::Uint(n))
-    } else {
-        number.as_f64().filter(|n| n.is_finite()).map(ScalarValue::F64)
-    }
+fn id_after(first: Id, ops: &[Op]) -> Id {
+    Id { counter: first.counter + u32::try_from(ops.len()).expect("a view has far fewer than 2^31 values"), ..first }
+}
+
+fn seat(element: &Element) -> Option<&Seat> {
+    if let Origin::Stored(seat) = &element.origin { Some(seat) } else { None }
 }

@@ -39,13 +39,14 @@ const KEPT_MAX: usize = 16_384;
 const LANDMARKS_MAX: usize = 256;
 const CHANGES_MAX: u32 = 1 << 31;
 
+/// A change before the cut that later changes may name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Kept {
-    hash: ChangeHash,
-    actor: Bytes,
-    seq: u64,
-    last_op: u64,
-    deletes: bool,
+pub(crate) struct Kept {
+    pub(crate) hash: ChangeHash,
+    pub(crate) actor: Bytes,
+    pub(crate) seq: u64,
+    pub(crate) last_op: u64,
+    pub(crate) deletes: bool,
     is_head: bool,
 }
 
@@ -62,6 +63,10 @@ impl Cut {
 
     pub(crate) fn known(&self) -> impl Iterator<Item = (&Bytes, u64, &ChangeHash)> {
         self.kept.iter().map(|kept| (&kept.actor, kept.seq, &kept.hash))
+    }
+
+    pub(crate) fn kept(&self) -> &[Kept] {
+        &self.kept
     }
 
     pub(crate) fn covers(&self, actor: &Actor, seq: u64) -> bool {
@@ -86,10 +91,6 @@ impl Cut {
             && (1..=super::CHANGE_DEPS_MAX).contains(&self.heads().count())
             && self.landmarks.len() <= LANDMARKS_MAX
             && self.landmarks.iter().all(|landmark| landmark.changes <= self.changes)
-    }
-
-    pub(crate) fn last_op(&self) -> u64 {
-        self.kept.iter().map(|kept| kept.last_op).max().unwrap_or_default()
     }
 }
 

@@ -2,40 +2,22 @@
 //!
 //! If two servers insert the same element, Automerge keeps both. Here, equal concurrent operations form a class,
 //! represented by its lowest id. Reads use a temporary document with references rewritten; stored changes are
-//! untouched. The next edit makes the result permanent.
-//!
-//! The result depends only on the set of changes, so replicas agree.
+//! untouched.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
 
 use automerge::legacy::{ElementId, Key, ObjectId, Op, OpId, OpType};
 use automerge::{ActorId, Automerge, Change, ChangeHash, ExpandedChange, ScalarValue};
-use serde_json::{Map, Value};
 
 use super::moved::{self, Move, Moves};
-use super::read;
-use crate::documents::Conflict;
+use super::{Joined, read};
 
-/// Beyond these limits, reads skip deduplication.
-const CHANGES_MAX: usize = 8_192;
-const OPERATIONS_MAX: usize = 200_000;
-
-#[derive(Clone, Debug, PartialEq)]
-pub(super) struct Joined {
-    pub(super) value: Map<String, Value>,
-    pub(super) conflicts: Vec<Conflict>,
-}
-
-/// Returns `None` if Automerge's own view applies.
-pub(super) fn join(doc: &Automerge) -> Option<Joined> {
-    if doc.get_heads().len() < 2 {
-        return None;
-    }
-    let graph = Graph::of(doc);
-    let common = graph.common();
-    let base = graph.heads_of(&common);
-    let region = Region::of(doc, &base)?;
+/// `doc` holds the changes up to `base` and the divergent ones. `originals` maps the hashes of the divergent changes to
+/// those that all servers know. Returns `None` if there is nothing to deduplicate or carry.
+pub(super) fn join(doc: &Automerge, base: ChangeHash, originals: &BTreeMap<ChangeHash, [u8; 32]>) -> Option<Joined> {
+    let base = [base];
+    let region = Region::of(doc, &base, originals)?;
     let mut copies = Copies::default();
     let mut finder = Moves::new(doc);
     let mut moves = Vec::new();
@@ -50,7 +32,9 @@ pub(super) fn join(doc: &Automerge) -> Option<Joined> {
     }
     let mut joined = if has_copies {
         let mut joined = doc.fork_at(&base).ok()?;
-        joined.apply_changes(copies.rewritten(&region, &base, graph.sequences(&common))).ok()?;
+        let sequences = joined.get_changes_meta(&[]).into_iter().map(|change| (change.actor.into_owned(), change.seq));
+        let sequences = sequences.collect();
+        joined.apply_changes(copies.rewritten(&region, &base, sequences)).ok()?;
         joined
     } else {
         doc.clone()
@@ -65,94 +49,6 @@ pub(super) fn join(doc: &Automerge) -> Option<Joined> {
     Some(Joined { value, conflicts })
 }
 
-/// All changes in causal order.
-struct Graph {
-    hashes: Vec<ChangeHash>,
-    authors: Vec<(ActorId, u64)>,
-    deps: Vec<Vec<usize>>,
-    heads: Vec<usize>,
-}
-
-impl Graph {
-    fn of(doc: &Automerge) -> Self {
-        let changes = doc.get_changes_meta(&[]);
-        let places: BTreeMap<ChangeHash, usize> =
-            changes.iter().enumerate().map(|(index, change)| (change.hash, index)).collect();
-        let places_of = |hashes: &[ChangeHash]| hashes.iter().filter_map(|hash| places.get(hash).copied()).collect();
-        Self {
-            hashes: changes.iter().map(|change| change.hash).collect(),
-            authors: changes.iter().map(|change| (change.actor.clone().into_owned(), change.seq)).collect(),
-            deps: changes.iter().map(|change| places_of(&change.deps)).collect(),
-            heads: places_of(&doc.get_heads()),
-        }
-    }
-
-    /// Marks the ancestors shared by all heads and all divergent changes.
-    fn common(&self) -> Vec<bool> {
-        let heads: Vec<[usize; 1]> = self.heads.iter().map(|head| [*head]).collect();
-        let seen = self.seen_by_all(heads.iter().map(<[usize; 1]>::as_slice));
-        let is_seen = |change: &usize| seen.get(*change) == Some(&true);
-        let mut first: Vec<&[usize]> = self
-            .deps
-            .iter()
-            .enumerate()
-            .filter(|(index, deps)| !is_seen(index) && deps.iter().all(is_seen))
-            .map(|(_, deps)| deps.as_slice())
-            .collect();
-        first.sort_unstable();
-        first.dedup();
-        self.seen_by_all(first.into_iter())
-    }
-
-    fn seen_by_all<'a>(&self, sets: impl Iterator<Item = &'a [usize]>) -> Vec<bool> {
-        let mut by_all = vec![true; self.deps.len()];
-        for set in sets {
-            let mut seen = vec![false; self.deps.len()];
-            mark(&mut seen, set);
-            for (index, deps) in self.deps.iter().enumerate().rev() {
-                if seen.get(index) == Some(&true) {
-                    mark(&mut seen, deps);
-                }
-            }
-            by_all.iter_mut().zip(seen).for_each(|(all, seen)| *all &= seen);
-        }
-        by_all
-    }
-
-    /// `part` must be closed under dependencies.
-    fn heads_of(&self, part: &[bool]) -> Vec<ChangeHash> {
-        let mut is_head = part.to_vec();
-        for (deps, _) in self.deps.iter().zip(part).filter(|(_, held)| **held) {
-            for dep in deps {
-                if let Some(is_head) = is_head.get_mut(*dep) {
-                    *is_head = false;
-                }
-            }
-        }
-        let mut heads: Vec<ChangeHash> =
-            self.hashes.iter().zip(is_head).filter_map(|(hash, is_head)| is_head.then_some(*hash)).collect();
-        heads.sort_unstable();
-        heads
-    }
-
-    fn sequences(&self, part: &[bool]) -> BTreeMap<ActorId, u64> {
-        let mut sequences = BTreeMap::new();
-        for ((actor, seq), _) in self.authors.iter().zip(part).filter(|(_, held)| **held) {
-            let greatest = sequences.entry(actor.clone()).or_default();
-            *greatest = (*seq).max(*greatest);
-        }
-        sequences
-    }
-}
-
-fn mark(marks: &mut [bool], changes: &[usize]) {
-    for change in changes {
-        if let Some(mark) = marks.get_mut(*change) {
-            *mark = true;
-        }
-    }
-}
-
 /// The changes after a common base, in a canonical causal order.
 struct Region {
     changes: Vec<ExpandedChange>,
@@ -161,11 +57,8 @@ struct Region {
 }
 
 impl Region {
-    fn of(doc: &Automerge, base: &[ChangeHash]) -> Option<Self> {
+    fn of(doc: &Automerge, base: &[ChangeHash], originals: &BTreeMap<ChangeHash, [u8; 32]>) -> Option<Self> {
         let changes = doc.get_changes(base);
-        if changes.len() > CHANGES_MAX || changes.iter().map(Change::len).sum::<usize>() > OPERATIONS_MAX {
-            return None;
-        }
         // Empty changes use no counter, so depth breaks ties.
         let mut levels: BTreeMap<ChangeHash, usize> = BTreeMap::new();
         for change in &changes {
@@ -174,11 +67,13 @@ impl Region {
         }
         let mut changes: Vec<_> = changes
             .iter()
-            .map(|change| ((change.start_op(), levels.get(&change.hash()).copied(), change.hash()), change))
-            .collect();
+            .map(|change| {
+                Some(((change.start_op(), levels.get(&change.hash()), originals.get(&change.hash())?), change))
+            })
+            .collect::<Option<_>>()?;
         changes.sort_unstable_by_key(|(order, _)| *order);
         let places: BTreeMap<ChangeHash, usize> =
-            changes.iter().enumerate().map(|(index, ((_, _, hash), _))| (*hash, index)).collect();
+            changes.iter().enumerate().map(|(index, (_, change))| (change.hash(), index)).collect();
         let mut seen: Vec<Vec<u64>> = Vec::with_capacity(changes.len());
         for (index, (_, change)) in changes.iter().enumerate() {
             let mut bits = vec![0_u64; index / 64 + 1];
@@ -471,14 +366,10 @@ pub(super) fn id_of(change: &ExpandedChange, number: usize) -> OpId {
 }
 
 /// First id, time and consecutive operations of one author.
-pub(super) type Part = (OpId, i64, Vec<Op>);
+type Part = (OpId, i64, Vec<Op>);
 
 /// Builds a chain of changes on `deps`. `sequences` holds each author's last sequence number.
-pub(super) fn chained(
-    parts: Vec<Part>,
-    mut deps: Vec<ChangeHash>,
-    mut sequences: BTreeMap<ActorId, u64>,
-) -> Vec<Change> {
+fn chained(parts: Vec<Part>, mut deps: Vec<ChangeHash>, mut sequences: BTreeMap<ActorId, u64>) -> Vec<Change> {
     let changes = parts.into_iter().filter_map(|(first, time, operations)| {
         let seq = sequences.entry(first.1.clone()).or_default();
         *seq += 1;

@@ -10,7 +10,7 @@ use automerge::{ActorId, Automerge, ChangeHash, ExpandedChange, ObjId, ObjType, 
 use serde_json::Value;
 
 use super::joined::id_of;
-use super::{align, counters, read, write};
+use super::{align, counters, read, refill};
 use crate::documents::json::pointer_push;
 use crate::documents::{Conflict, ConflictValue};
 
@@ -254,7 +254,7 @@ fn ends_of(from: &OpId, moved: &BTreeMap<OpId, Moved<'_>>) -> BTreeSet<OpId> {
 fn refill(doc: &mut Automerge, id: &OpId, ours: &Value, merged: &Value) -> bool {
     doc.set_actor(id.1.clone());
     let mut tx = doc.transaction();
-    if write::refill(&mut tx, &object(id), ours, merged).is_err() {
+    if refill::refill(&mut tx, &object(id), ours, merged).is_err() {
         tx.rollback();
         return false;
     }

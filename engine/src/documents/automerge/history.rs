@@ -1,0 +1,248 @@
+//! Which change has seen which, and which creation of the document each change continues.
+//!
+//! A vector clock for every change would cost changes times authors. Most changes have seen everything that was applied
+//! before them, so a [`Clock`] stores its index in the order of application and only the exceptions.
+//!
+//! Each creation of the document starts a [`Life`] with its own top-level map. An edit continues the lives of the edits
+//! that it follows, and a delete ends them. The document shows the lives of its heads, so a concurrent edit revives a
+//! deleted life, while a concurrent creation does not.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::op::{Author, Id, author};
+use crate::documents::Cut;
+use crate::identity::ChangeHash;
+
+#[derive(Clone, Debug)]
+pub(super) struct History {
+    /// `None` for a change before the cut that later changes name only beside one of its descendants.
+    stamps: BTreeMap<ChangeHash, Option<Arc<Stamp>>>,
+    authors: BTreeMap<Author, Authorship>,
+    /// Authors by the index of their latest change.
+    recent: BTreeSet<(u32, Author)>,
+    heads: Vec<ChangeHash>,
+    applied: u32,
+    last_op: u32,
+}
+
+#[derive(Clone, Debug)]
+struct Authorship {
+    /// The index of each change, and the progress that it made.
+    changes: Vec<(u32, Progress)>,
+    latest: ChangeHash,
+}
+
+/// A prefix of one author's changes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct Progress {
+    pub(super) seq: u64,
+    pub(super) last_op: u32,
+}
+
+/// A set of changes: those up to `index`, except that it holds only a prefix of the authors in `behind`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Clock {
+    /// Changes before a cut share index 0.
+    #[serde(skip)]
+    index: u32,
+    behind: BTreeMap<Author, Progress>,
+}
+
+/// What later changes need to know of a change.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Stamp {
+    pub(super) author: Author,
+    pub(super) progress: Progress,
+    /// The change and its ancestors.
+    pub(super) clock: Clock,
+    /// Ascending by root.
+    pub(super) lives: Vec<Arc<Life>>,
+    pub(super) is_delete: bool,
+}
+
+/// One creation of the document.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Life {
+    /// The top-level map. It is greater than the roots of the lives that the creator had seen.
+    pub(super) root: Id,
+    /// The sequence number of the creation.
+    pub(super) seq: u64,
+    pub(super) clock: Clock,
+}
+
+/// The stamps that a snapshot keeps.
+pub(super) type Stamps = Vec<(ChangeHash, Stamp)>;
+
+impl History {
+    pub(super) fn new(genesis: ChangeHash) -> Self {
+        Self {
+            stamps: BTreeMap::from([(genesis, Some(Arc::default()))]),
+            authors: BTreeMap::new(),
+            recent: BTreeSet::new(),
+            heads: vec![genesis],
+            applied: 0,
+            last_op: 0,
+        }
+    }
+
+    /// `stamps` come from [`History::stamps_at_cut`].
+    pub(super) fn after(genesis: ChangeHash, cut: &Cut, stamps: Stamps) -> Option<Self> {
+        let mut history = Self::new(genesis);
+        history.stamps.insert(genesis, None);
+        for kept in cut.kept() {
+            let progress = Progress { seq: kept.seq, last_op: u32::try_from(kept.last_op).ok()? };
+            let author = author(&kept.actor)?;
+            if history.latest(&author) < progress {
+                history.authors.insert(author, Authorship { changes: vec![(0, progress)], latest: kept.hash });
+            }
+            history.stamps.insert(kept.hash, None);
+            history.last_op = history.last_op.max(progress.last_op);
+        }
+        history.stamps.extend(stamps.into_iter().map(|(hash, stamp)| (hash, Some(Arc::new(stamp)))));
+        history.heads = cut.heads().copied().collect();
+        history.heads.iter().all(|head| history.stamp(head).is_some()).then_some(history)
+    }
+
+    pub(super) fn contains(&self, hash: &ChangeHash) -> bool {
+        self.stamps.contains_key(hash)
+    }
+
+    pub(super) fn heads(&self) -> &[ChangeHash] {
+        &self.heads
+    }
+
+    pub(super) const fn last_op(&self) -> u32 {
+        self.last_op
+    }
+
+    /// The sequence number and dependencies of this author's next change.
+    pub(super) fn next(&self, author: &Author) -> (u64, Vec<ChangeHash>) {
+        let own = self.authors.get(author).map(|authorship| authorship.latest);
+        let deps: BTreeSet<ChangeHash> = self.heads.iter().copied().chain(own).collect();
+        (self.latest(author).seq + 1, deps.into_iter().collect())
+    }
+
+    /// The dependencies that no other dependency has seen. `None` if one is unknown.
+    pub(super) fn parents(&self, deps: &[ChangeHash]) -> Option<Vec<Arc<Stamp>>> {
+        deps.iter().all(|dep| self.contains(dep)).then_some(())?;
+        let stamps: Vec<&Arc<Stamp>> = deps.iter().filter_map(|dep| self.stamp(dep)).collect();
+        let has_seen = |one: &Stamp, other: &Stamp| self.progress(&one.clock, &other.author).seq >= other.progress.seq;
+        let is_parent = |stamp: &Stamp| !stamps.iter().any(|other| has_seen(other, stamp) && !has_seen(stamp, other));
+        let parents: Vec<_> = stamps.iter().filter(|stamp| is_parent(stamp)).map(|stamp| Arc::clone(stamp)).collect();
+        (!parents.is_empty()).then_some(parents)
+    }
+
+    /// The clock of the next change to be applied, if it follows `parents`.
+    pub(super) fn clock_after(&self, parents: &[Arc<Stamp>]) -> Clock {
+        let mut behind = BTreeMap::new();
+        if let Some(latest) = parents.iter().map(|parent| &parent.clock).max_by_key(|clock| clock.index) {
+            for author in self.unseen_authors(latest) {
+                let seen = parents.iter().map(|parent| self.progress(&parent.clock, author)).max().unwrap_or_default();
+                if seen.seq < self.latest(author).seq {
+                    behind.insert(*author, seen);
+                }
+            }
+        }
+        Clock { index: self.applied + 1, behind }
+    }
+
+    /// Whether a change with this clock and sequence number continues its author's changes.
+    pub(super) fn is_next(&self, clock: &Clock, author: &Author, seq: u64) -> bool {
+        self.latest(author).seq + 1 == seq && !clock.behind.contains_key(author)
+    }
+
+    /// The stamp's clock must come from [`History::clock_after`].
+    pub(super) fn push(&mut self, hash: ChangeHash, deps: &[ChangeHash], stamp: Arc<Stamp>) {
+        self.applied += 1;
+        assert_eq!(stamp.clock.index, self.applied, "no change was applied since the clock was computed");
+        let authorship = self.authors.entry(stamp.author).or_insert(Authorship { changes: Vec::new(), latest: hash });
+        if let Some((index, _)) = authorship.changes.last() {
+            self.recent.remove(&(*index, stamp.author));
+        }
+        authorship.changes.push((self.applied, stamp.progress));
+        authorship.latest = hash;
+        self.recent.insert((self.applied, stamp.author));
+        self.heads.retain(|head| !deps.contains(head));
+        self.heads.push(hash);
+        self.last_op = self.last_op.max(stamp.progress.last_op);
+        self.stamps.insert(hash, Some(stamp));
+    }
+
+    /// Whether the clock includes an applied operation.
+    pub(super) fn sees(&self, clock: &Clock, id: Id) -> bool {
+        // A snapshot of an earlier release holds operations whose author has no change.
+        !self.authors.contains_key(&id.author) || self.progress(clock, &id.author).last_op >= id.counter
+    }
+
+    /// Whether `life` was created after a delete of `earlier`.
+    pub(super) fn replaces(&self, life: &Life, earlier: &Life) -> bool {
+        let is_recreation = life.root.counter > 0 && life.root > earlier.root;
+        is_recreation && self.progress(&life.clock, &earlier.root.author).seq >= earlier.seq
+    }
+
+    pub(super) fn head_stamps(&self) -> Vec<Arc<Stamp>> {
+        self.heads.iter().filter_map(|head| self.stamp(head).cloned()).collect()
+    }
+
+    /// The stamps of the heads and of `deps`, for a cut after the last applied change.
+    pub(super) fn stamps_at_cut(&self, deps: &BTreeSet<ChangeHash>) -> Stamps {
+        let at_cut = |clock: &Clock| Clock {
+            index: 0,
+            behind: self.unseen_authors(clock).map(|author| (*author, self.progress(clock, author))).collect(),
+        };
+        let hashes: BTreeSet<&ChangeHash> = self.heads.iter().chain(deps).collect();
+        let kept = |hash: &ChangeHash| {
+            let stamp = self.stamp(hash)?;
+            let life = |life: &Arc<Life>| Arc::new(Life { clock: at_cut(&life.clock), ..**life });
+            let lives = stamp.lives.iter().map(life).collect();
+            Some((*hash, Stamp { clock: at_cut(&stamp.clock), lives, ..**stamp }))
+        };
+        hashes.into_iter().filter_map(kept).collect()
+    }
+
+    pub(super) fn weight(&self) -> usize {
+        const CHANGE_BYTES: usize = 240;
+        const AUTHOR_BYTES: usize = 200;
+        self.stamps.len() * CHANGE_BYTES + self.authors.len() * AUTHOR_BYTES
+    }
+
+    fn stamp(&self, hash: &ChangeHash) -> Option<&Arc<Stamp>> {
+        self.stamps.get(hash)?.as_ref()
+    }
+
+    /// The authors of applied changes that the clock may lack. An author can appear twice.
+    fn unseen_authors<'a>(&'a self, clock: &'a Clock) -> impl Iterator<Item = &'a Author> {
+        let later = self.recent.range((clock.index + 1, Author::default())..).map(|(_, author)| author);
+        clock.behind.keys().chain(later)
+    }
+
+    fn progress(&self, clock: &Clock, author: &Author) -> Progress {
+        let by_index = || {
+            let changes = &self.authors.get(author)?.changes;
+            let seen = changes.partition_point(|(index, _)| *index <= clock.index);
+            changes.get(seen.checked_sub(1)?).map(|(_, progress)| *progress)
+        };
+        clock.behind.get(author).copied().or_else(by_index).unwrap_or_default()
+    }
+
+    fn latest(&self, author: &Author) -> Progress {
+        let latest = self.authors.get(author).and_then(|authorship| authorship.changes.last());
+        latest.map(|(_, progress)| *progress).unwrap_or_default()
+    }
+}
+
+/// The lives that these concurrent changes leave. If all of them are deletes, the lives that they ended.
+pub(super) fn lives_left(stamps: &[Arc<Stamp>]) -> Vec<Arc<Life>> {
+    let is_deleted = stamps.iter().all(|stamp| stamp.is_delete);
+    lives_of(stamps.iter().filter(|stamp| is_deleted || !stamp.is_delete))
+}
+
+pub(super) fn lives_of<'a>(stamps: impl Iterator<Item = &'a Arc<Stamp>>) -> Vec<Arc<Life>> {
+    let mut lives: Vec<Arc<Life>> = stamps.flat_map(|stamp| &stamp.lives).cloned().collect();
+    lives.sort_by_key(|life| life.root);
+    lives.dedup_by_key(|life| life.root);
+    lives
+}

@@ -1,0 +1,94 @@
+//! The hashes that decide which concurrent writes are the same write. Stored changes depend on them, so they can
+//! never change.
+
+use serde::{Deserialize, Serialize};
+
+use super::op::{Atom, Id};
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct Digest([u8; 8]);
+
+/// The first byte of each hash's input.
+#[derive(Clone, Copy)]
+enum Kind {
+    Scalar = 0,
+    Map = 1,
+    List = 2,
+    Unique = 3,
+    Initial = 4,
+    Following = 5,
+    Given = 6,
+}
+
+impl Digest {
+    /// The shape of a value that is not a container.
+    pub(super) fn of_scalar(atom: &Atom) -> Self {
+        Self::of(Kind::Scalar, |hasher| {
+            match atom {
+                Atom::Null | Atom::Map | Atom::List => hasher.update(&[0]),
+                Atom::Bool(yes) => hasher.update(&[1, u8::from(*yes)]),
+                Atom::Integer(number) | Atom::Counter(number) => hasher.update(&[2]).update(&number.to_le_bytes()),
+                Atom::Unsigned(number) => hasher.update(&[3]).update(&number.to_le_bytes()),
+                Atom::Float(number) => hasher.update(&[4]).update(&number.to_le_bytes()),
+                Atom::Text(text) => hasher.update(&[5]).update(text.as_bytes()),
+            };
+        })
+    }
+
+    /// The shape of a map, from the shapes of its fields in key order.
+    pub(super) fn of_map<'a>(fields: impl Iterator<Item = (&'a str, Self)>) -> Self {
+        Self::of(Kind::Map, |hasher| {
+            for (key, shape) in fields {
+                hasher.update(&(key.len() as u64).to_le_bytes()).update(key.as_bytes()).update(&shape.0);
+            }
+        })
+    }
+
+    /// The shape of a list.
+    pub(super) fn of_list(elements: impl Iterator<Item = Self>) -> Self {
+        Self::of(Kind::List, |hasher| {
+            for shape in elements {
+                hasher.update(&shape.0);
+            }
+        })
+    }
+
+    /// The identity of an element that equals no other.
+    pub(super) fn unique(id: Id) -> Self {
+        Self::of(Kind::Unique, |hasher| {
+            hasher.update(&id.counter.to_le_bytes()).update(&id.author);
+        })
+    }
+
+    /// The identity of an element that its list was created with.
+    pub(super) fn initial(index: u32) -> Self {
+        Self::of(Kind::Initial, |hasher| {
+            hasher.update(&index.to_le_bytes());
+        })
+    }
+
+    /// The identity of an element that a difference inserted. `attempt` makes it new in its list.
+    pub(super) fn following(neighbour: Self, shape: Self, attempt: u32) -> Self {
+        Self::of(Kind::Following, |hasher| {
+            hasher.update(&neighbour.0).update(&shape.0).update(&attempt.to_le_bytes());
+        })
+    }
+
+    /// The identity of an element that several servers may insert for one reason.
+    pub(super) fn given(reason: &[u8], number: usize) -> Self {
+        Self::of(Kind::Given, |hasher| {
+            hasher.update(&(number as u64).to_le_bytes()).update(reason);
+        })
+    }
+
+    pub(super) const fn bytes(&self) -> &[u8] {
+        &self.0
+    }
+
+    fn of(kind: Kind, write: impl FnOnce(&mut blake3::Hasher)) -> Self {
+        let mut hasher = blake3::Hasher::new();
+        hasher.update(&[kind as u8]);
+        write(&mut hasher);
+        Self(hasher.finalize().as_bytes().first_chunk().copied().unwrap_or_default())
+    }
+}

@@ -1,0 +1,129 @@
+//! Everything that only the changes of earlier releases reach. Those changes have no [note](super::note).
+//!
+//! - [`Translation`] applies such a change to the merged tree. Its operations mean what they mean in Automerge.
+//! - [`joined`](joined()) keeps what 4847fd2 stored reading the same. That release recorded no intent, and guessed it when
+//!   reading concurrent changes: equal operations counted once, and edits followed elements that looked moved. Its
+//!   guesses apply only while all the concurrent changes are legacy ones. The next edit writes the result down.
+//!
+//! The submodules are the code of that release. Correcting them would change what stored documents read.
+
+mod align;
+mod counters;
+mod joined;
+mod moved;
+mod read;
+mod refill;
+mod translation;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use automerge::{ActorId, Automerge, Change, ExpandedChange};
+use serde_json::{Map, Value};
+
+pub(super) use self::translation::Translation;
+use super::snapshot;
+use super::source::{Applied, Source};
+use super::state::{Rules, State};
+use crate::documents::{Conflict, Cut};
+use crate::identity::ChangeHash;
+
+/// Beyond these limits, 4847fd2 did not guess.
+const CHANGES_MAX: usize = 8_192;
+const OPERATIONS_MAX: u64 = 200_000;
+
+/// What 4847fd2 reads.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Joined {
+    pub(super) value: Map<String, Value>,
+    pub(super) conflicts: Vec<Conflict>,
+}
+
+/// `None` if the merged tree applies. May panic on hostile changes.
+pub(super) fn joined(source: &Source, state: &State) -> Option<Joined> {
+    let heads = state.history.heads();
+    if heads.len() < 2 || !source.changes().iter().any(|change| change.rules == Rules::Legacy) {
+        return None;
+    }
+    // Earlier releases also show a deleted document if a server that never saw it creates the key.
+    (super::history::lives_of(state.history.head_stamps().iter()).len() == state.lives().len()).then_some(())?;
+    let graph = Graph::of(source.changes());
+    let shared = graph.seen_by_all(heads.iter().map(std::slice::from_ref));
+    let concurrent = || source.changes().iter().filter(|change| !shared.contains(&change.header.hash));
+    let has_guesses = concurrent().any(|change| change.rules == Rules::Legacy && !change.only_increments);
+    (has_guesses && concurrent().all(|change| change.rules != Rules::Current)).then_some(())?;
+
+    let is_first = |change: &&Applied| change.header.deps.iter().all(|dep| shared.contains(dep) || !graph.holds(dep));
+    let first: BTreeSet<&[ChangeHash]> = concurrent().filter(is_first).map(|change| &change.header.deps[..]).collect();
+    let common = graph.seen_by_all(first.into_iter());
+    let region: Vec<&Applied> =
+        source.changes().iter().filter(|change| !common.contains(&change.header.hash)).collect();
+    (region.len() <= CHANGES_MAX && region.iter().map(|change| change.header.ops).sum::<u64>() <= OPERATIONS_MAX)
+        .then_some(())?;
+    let base = snapshot::plain_changes(&source.replay(|header| common.contains(&header.hash)).ok()?);
+    join(base, &region)
+}
+
+/// Whether a snapshot would hide part of the history that [`joined`] needs.
+pub(super) fn forbids_cut(cut: &Cut, later: &[&Applied]) -> bool {
+    let heads: BTreeSet<&ChangeHash> = cut.heads().collect();
+    let mut seen: BTreeMap<&ChangeHash, BTreeSet<&ChangeHash>> = BTreeMap::new();
+    later.iter().any(|change| change.rules == Rules::Legacy)
+        && later.iter().any(|Applied { header, rules, .. }| {
+            let inherited = header.deps.iter().filter_map(|dep| seen.get(dep)).flatten().copied();
+            let known: BTreeSet<_> = inherited.chain(header.deps.iter().filter(|dep| heads.contains(dep))).collect();
+            let is_concurrent = known.len() < heads.len();
+            seen.insert(&header.hash, known);
+            is_concurrent && *rules != Rules::Current
+        })
+}
+
+/// Automerge needs an unbroken history, so the divergent changes are copied onto the `base` changes.
+fn join(base: Vec<Change>, region: &[&Applied]) -> Option<Joined> {
+    let last = base.last()?.hash();
+    let mut sequences: BTreeMap<ActorId, u64> =
+        base.iter().map(|change| (change.actor_id().clone(), change.seq())).collect();
+    let (mut copies, mut originals) = (BTreeMap::new(), BTreeMap::new());
+    let mut changes = base;
+    for Applied { chunk, header, .. } in region {
+        let change = Change::try_from(&chunk[..]).ok()?.decode();
+        let mut deps: Vec<_> = header.deps.iter().filter_map(|dep| copies.get(dep)).copied().collect();
+        if deps.is_empty() {
+            deps.push(last);
+        }
+        let seq = *sequences.entry(change.actor_id.clone()).and_modify(|seq| *seq += 1).or_insert(1);
+        let copy = Change::from(ExpandedChange { seq, deps, hash: None, ..change });
+        copies.insert(header.hash, copy.hash());
+        originals.insert(copy.hash(), header.hash.0);
+        changes.push(copy);
+    }
+    let mut doc = Automerge::new();
+    doc.apply_changes(changes).ok()?;
+    joined::join(&doc, last, &originals)
+}
+
+/// The dependencies of the changes after the snapshot.
+struct Graph<'a>(BTreeMap<&'a ChangeHash, &'a [ChangeHash]>);
+
+impl<'a> Graph<'a> {
+    fn of(changes: &'a [Applied]) -> Self {
+        Self(changes.iter().map(|change| (&change.header.hash, &change.header.deps[..])).collect())
+    }
+
+    fn holds(&self, hash: &ChangeHash) -> bool {
+        self.0.contains_key(hash)
+    }
+
+    /// The changes that each of the sets includes or descends from.
+    fn seen_by_all(&self, sets: impl Iterator<Item = &'a [ChangeHash]>) -> BTreeSet<&'a ChangeHash> {
+        let seen = sets.map(|set| {
+            let (mut seen, mut next) = (BTreeSet::new(), set.iter().collect::<Vec<_>>());
+            while let Some(hash) = next.pop() {
+                if seen.insert(hash) {
+                    next.extend(self.0.get(hash).copied().unwrap_or_default());
+                }
+            }
+            seen
+        });
+        seen.reduce(|all, seen| &all & &seen).unwrap_or_default()
+    }
+}

@@ -1,0 +1,109 @@
+//! The array difference of 4847fd2, which pairs unequal elements by identifying field, position or similarity.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+
+use crate::documents::automerge::align::{Pair, ascending, common_subsequence, numbered};
+
+const COMPARISONS_MAX: usize = 4_096;
+/// In order of priority.
+const IDENTIFYING_FIELDS: [&str; 3] = ["id", "key", "name"];
+
+/// Both indexes ascend. Unpaired elements are deleted or inserted.
+pub(super) fn pairs(old: &[Value], new: &[Value]) -> Vec<Pair> {
+    let [old_numbers, new_numbers] = numbered([old, new].map(|values| values.iter().map(Value::to_string)));
+    let equal = common_subsequence(&old_numbers, &new_numbers);
+    let [old_run, new_run] = [old, new].map(|elements| Run { start: 0, elements });
+    let mut pairs = Vec::with_capacity(equal.len());
+    let (mut from, mut to) = (0, 0);
+    for (i, j) in equal.into_iter().chain([(old.len(), new.len())]) {
+        pair_modified(old_run.part(from, i), new_run.part(to, j), &mut pairs);
+        if i < old.len() {
+            pairs.push((i, j));
+        }
+        (from, to) = (i + 1, j + 1);
+    }
+    pairs
+}
+
+pub(super) fn has_same_identity(a: &Value, b: &Value) -> bool {
+    identity(a).is_some_and(|a| identity(b) == Some(a))
+}
+
+#[derive(Clone, Copy)]
+struct Run<'a> {
+    start: usize,
+    elements: &'a [Value],
+}
+
+impl Run<'_> {
+    fn part(&self, from: usize, to: usize) -> Self {
+        Self { start: self.start + from, elements: self.elements.get(from..to).unwrap_or_default() }
+    }
+
+    fn identities(&self) -> BTreeMap<String, usize> {
+        let mut places: BTreeMap<String, Option<usize>> = BTreeMap::new();
+        for (place, element) in self.elements.iter().enumerate() {
+            if let Some((field, value)) = identity(element) {
+                places.entry(format!("{field} {value}")).and_modify(|place| *place = None).or_insert(Some(place));
+            }
+        }
+        places.into_iter().filter_map(|(identity, place)| Some((identity, place?))).collect()
+    }
+}
+
+fn pair_modified(old: Run<'_>, new: Run<'_>, pairs: &mut Vec<Pair>) {
+    if old.elements.is_empty() || new.elements.is_empty() {
+        return;
+    }
+    let identities = new.identities();
+    let mut same: Vec<Pair> =
+        old.identities().into_iter().filter_map(|(identity, i)| Some((i, *identities.get(&identity)?))).collect();
+    same.sort_unstable();
+    let (mut from, mut to) = (0, 0);
+    for (i, j) in ascending(&same).into_iter().chain([(old.elements.len(), new.elements.len())]) {
+        pair_similar(old.part(from, i), new.part(to, j), pairs);
+        if i < old.elements.len() {
+            pairs.push((old.start + i, new.start + j));
+        }
+        (from, to) = (i + 1, j + 1);
+    }
+}
+
+fn pair_similar(old: Run<'_>, new: Run<'_>, pairs: &mut Vec<Pair>) {
+    if old.elements.len() == new.elements.len() {
+        for (index, (a, b)) in old.elements.iter().zip(new.elements).enumerate() {
+            let are_distinct = identity(a).is_some() && identity(b).is_some() && !shares_most_fields(a, b);
+            if !are_distinct {
+                pairs.push((old.start + index, new.start + index));
+            }
+        }
+        return;
+    }
+    if old.elements.len().saturating_mul(new.elements.len()) > COMPARISONS_MAX {
+        return;
+    }
+    let mut next = 0;
+    for (i, a) in old.elements.iter().enumerate() {
+        let found = new.elements.iter().enumerate().skip(next).find(|(_, b)| shares_most_fields(a, b));
+        if let Some((j, _)) = found {
+            pairs.push((old.start + i, new.start + j));
+            next = j + 1;
+        }
+    }
+}
+
+fn identity(value: &Value) -> Option<(&'static str, &Value)> {
+    let fields = value.as_object()?;
+    IDENTIFYING_FIELDS.into_iter().find_map(|field| {
+        let value = fields.get(field).filter(|value| value.is_string() || value.is_number())?;
+        Some((field, value))
+    })
+}
+
+fn shares_most_fields(a: &Value, b: &Value) -> bool {
+    let (Some(a), Some(b)) = (a.as_object(), b.as_object()) else { return false };
+    let shared = a.iter().filter(|(key, value)| b.get(*key) == Some(value)).count();
+    2 * shared > a.len().max(b.len())
+}

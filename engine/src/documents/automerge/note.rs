@@ -1,0 +1,134 @@
+//! The note in which a change records what its author meant.
+//!
+//! Automerge has no move, no tag and no way to say "this is a new document". Earlier releases would quarantine an
+//! operation that they do not know, and must keep reading the right value. So a change holds ordinary operations, which
+//! give a plain Automerge reader the new value, and a note that says what each of them means where that differs. A move,
+//! for example, is a delete and a copy for Automerge. Its note says that the copy is only a copy, and that its position
+//! is the element's new position.
+//!
+//! The note is a string that the last but one operation sets and the last one deletes.
+
+use data_encoding::BASE64_NOPAD;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::identity::Digest;
+use super::op::{Action, Atom, Id, Op, Target};
+use super::retries::Receipt;
+
+/// Starts every note, and is the whole of an empty one. A reader ignores notes of other versions.
+pub(super) const EMPTY: &str = "k1";
+/// The operations that carry a note.
+const OPS: usize = 2;
+/// A note has a few ids for each operation.
+const UNPACKED_BYTES_MAX: usize = 32 << 20;
+/// LZ4 cannot compress further.
+const COMPRESSION_MAX: usize = 255;
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Note {
+    /// The document was deleted, and the change creates it again.
+    pub(super) recreates: bool,
+    /// Predecessors are not overwritten, unless they are in `overwrites`.
+    pub(super) ignores_preds: bool,
+    pub(super) overwrites: Vec<Id>,
+    /// Ascending by the index of the operation. An operation can have several.
+    pub(super) roles: Vec<(u32, Role)>,
+    pub(super) receipt: Option<Receipt>,
+}
+
+/// An operation means what it means in Automerge, unless it has one of the first three roles.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) enum Role {
+    /// The value belongs to this target.
+    Put(Target),
+    /// The value only shows these values to Automerge readers, the winner first.
+    Copy(Vec<Id>),
+    Increment {
+        counter: Id,
+        by: i64,
+    },
+    /// The operation's id becomes a marker at `to` for the element with these insertions.
+    Move {
+        insertions: Vec<Id>,
+        supersedes: Vec<Id>,
+        to: Target,
+    },
+    /// The inserted position only shows this position to Automerge readers.
+    Shows(Id),
+    /// The element's identity is [`Digest::following`], with this attempt.
+    Follows(u32),
+    Identity(Digest),
+}
+
+/// A change carries a note that cannot be read.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Unreadable;
+
+impl Note {
+    /// Removes the note from a change's operations, and returns it with the id of its operation.
+    pub(super) fn take(ops: &mut Vec<Op>) -> Result<Option<(Id, Self)>, Unreadable> {
+        let [.., set, delete] = &mut ops[..] else { return Ok(None) };
+        let (Action::Set(Atom::Text(text)), Action::Delete) = (&set.action, &delete.action) else { return Ok(None) };
+        let is_note = set.preds.is_empty() && delete.preds.contains(&set.id) && set.target == Target::scratch();
+        let Some(packed) = text.strip_prefix(EMPTY).filter(|_| is_note) else { return Ok(None) };
+        let note =
+            if packed.is_empty() { Self::default() } else { unpack(packed, UNPACKED_BYTES_MAX).ok_or(Unreadable)? };
+        let id = set.id;
+        delete.preds.retain(|pred| *pred != id);
+        let has_other_preds = !delete.preds.is_empty();
+        ops.remove(ops.len() - OPS);
+        if !has_other_preds {
+            ops.pop();
+        }
+        Ok(Some((id, note)))
+    }
+
+    /// The operations that carry this note from `id` on. They also delete the `scratch` operations.
+    pub(super) fn ops(&self, id: Id, mut scratch: Vec<Id>) -> [Op; OPS] {
+        let text = if *self == Self::default() { EMPTY.to_owned() } else { format!("{EMPTY}{}", pack(self)) };
+        scratch.push(id);
+        let next = Id { counter: id.counter + 1, ..id };
+        [
+            Op { id, target: Target::scratch(), action: Action::Set(Atom::Text(text.into())), preds: Vec::new() },
+            Op { id: next, target: Target::scratch(), action: Action::Delete, preds: scratch },
+        ]
+    }
+
+    pub(super) fn references(&self) -> impl Iterator<Item = Id> {
+        self.overwrites.iter().copied().chain(self.roles.iter().flat_map(|(_, role)| role.references()))
+    }
+}
+
+impl Role {
+    pub(super) const fn replaces_meaning(&self) -> bool {
+        matches!(self, Self::Put(_) | Self::Copy(_) | Self::Increment { .. })
+    }
+
+    fn references(&self) -> Vec<Id> {
+        match self {
+            Self::Put(target) => target.references().collect(),
+            Self::Copy(values) => values.clone(),
+            Self::Increment { counter: id, .. } | Self::Shows(id) => vec![*id],
+            Self::Move { insertions, supersedes, to } => {
+                insertions.iter().chain(supersedes).copied().chain(to.references()).collect()
+            }
+            Self::Follows(_) | Self::Identity(_) => Vec::new(),
+        }
+    }
+}
+
+/// Encodes a value as text, which is all that earlier releases accept. Compression removes the repeated authors of ids.
+pub(super) fn pack(value: &impl Serialize) -> String {
+    let bytes = postcard::to_stdvec(value).expect("the types have no maps of unknown length");
+    BASE64_NOPAD.encode(&lz4_flex::compress_prepend_size(&bytes))
+}
+
+/// The text is untrusted.
+pub(super) fn unpack<T: DeserializeOwned>(text: &str, bytes_max: usize) -> Option<T> {
+    let packed = BASE64_NOPAD.decode(text.as_bytes()).ok()?;
+    let (size, block) = lz4_flex::block::uncompressed_size(&packed).ok()?;
+    (size <= bytes_max.min(block.len().saturating_mul(COMPRESSION_MAX))).then_some(())?;
+    let bytes = lz4_flex::decompress(block, size).ok()?;
+    postcard::take_from_bytes(&bytes).ok().filter(|(_, rest)| rest.is_empty()).map(|(value, _)| value)
+}

@@ -1,0 +1,271 @@
+//! Operations, and their conversion from and to Automerge changes.
+
+use std::num::NonZeroU64;
+use std::sync::Arc;
+
+use automerge::legacy::{self, ElementId, Key, ObjectId, OpId, OpType};
+use automerge::{ActorId, ExpandedChange, ObjType, ScalarValue};
+use serde::{Deserialize, Serialize};
+use serde_json::{Number, Value};
+
+use crate::documents::ACTOR_BYTES;
+use crate::identity::NodeId;
+
+/// An [`Actor`](crate::documents::Actor) that is cheap to copy.
+pub(super) type Author = [u8; ACTOR_BYTES];
+
+/// Names an operation, and the value or position that it created. An id is greater than all ids that its author had
+/// seen.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct Id {
+    pub(super) counter: u32,
+    pub(super) author: Author,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Op {
+    pub(super) id: Id,
+    pub(super) target: Target,
+    pub(super) action: Action,
+    /// Automerge's predecessors: the values that this operation replaces, removes or increments.
+    pub(super) preds: Vec<Id>,
+}
+
+/// Where an operation writes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Target {
+    pub(super) container: Id,
+    pub(super) place: Place,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Place {
+    Field(Arc<str>),
+    /// The element that this operation inserted.
+    Element(Id),
+    /// A new element after this position, or at the start.
+    After(Option<Id>),
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum Action {
+    Set(Atom),
+    Delete,
+    Increment(i64),
+}
+
+/// The value of one operation. A map or list starts empty.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) enum Atom {
+    Null,
+    Bool(bool),
+    Integer(i64),
+    Unsigned(u64),
+    Float(f64),
+    Text(Arc<str>),
+    Counter(i64),
+    Map,
+    List,
+}
+
+/// The fields of a change other than its operations.
+#[derive(Clone, Debug)]
+pub(super) struct Envelope {
+    pub(super) actor: ActorId,
+    pub(super) seq: u64,
+    pub(super) start_op: NonZeroU64,
+    pub(super) deps: Vec<automerge::ChangeHash>,
+    pub(super) time: i64,
+    pub(super) message: Option<String>,
+}
+
+impl Id {
+    /// The top-level map.
+    pub(super) const ROOT: Self = Self { counter: 0, author: [0; ACTOR_BYTES] };
+
+    /// The author's node id in hexadecimal.
+    pub(super) fn node(&self) -> String {
+        self.author.first_chunk().map(|node| NodeId(*node).to_string()).unwrap_or_default()
+    }
+
+    fn decode(OpId(counter, actor): &OpId) -> Option<Self> {
+        let counter = u32::try_from(*counter).ok().filter(|counter| *counter > 0)?;
+        Some(Self { counter, author: author(actor.to_bytes())? })
+    }
+
+    fn encode(self) -> OpId {
+        OpId(self.counter.into(), ActorId::from(&self.author[..]))
+    }
+}
+
+/// Pads the shorter actors that only snapshots use.
+pub(super) fn author(actor: &[u8]) -> Option<Author> {
+    let mut author = [0; ACTOR_BYTES];
+    author.get_mut(..actor.len())?.copy_from_slice(actor);
+    Some(author)
+}
+
+impl Target {
+    pub(super) fn field(container: Id, key: &Arc<str>) -> Self {
+        Self { container, place: Place::Field(Arc::clone(key)) }
+    }
+
+    /// Where a change puts operations that it deletes again, so that no Automerge reader shows them.
+    pub(super) fn scratch() -> Self {
+        Self::field(Id::ROOT, &Arc::from(""))
+    }
+
+    /// The field or element that an operation with this target has written.
+    pub(super) fn written_by(self, id: Id) -> Self {
+        if matches!(self.place, Place::After(_)) { Self { place: Place::Element(id), ..self } } else { self }
+    }
+
+    pub(super) fn references(&self) -> impl Iterator<Item = Id> + use<> {
+        let position = match self.place {
+            Place::Element(id) | Place::After(Some(id)) => Some(id),
+            Place::Field(_) | Place::After(None) => None,
+        };
+        Some(self.container).filter(|container| *container != Id::ROOT).into_iter().chain(position)
+    }
+}
+
+impl Op {
+    /// `None` if the change uses something that knot never writes.
+    pub(super) fn decode_all(change: &ExpandedChange) -> Option<Vec<Self>> {
+        let author = author(change.actor_id.to_bytes())?;
+        let counters = change.start_op.get()..;
+        let decode = |(op, counter)| Self::decode(op, Id { counter: u32::try_from(counter).ok()?, author });
+        change.operations.iter().zip(counters).map(decode).collect()
+    }
+
+    fn decode(op: &legacy::Op, id: Id) -> Option<Self> {
+        let container = match &op.obj {
+            ObjectId::Root => Id::ROOT,
+            ObjectId::Id(container) => Id::decode(container)?,
+        };
+        let place = match (&op.key, op.insert) {
+            (Key::Map(key), false) => Place::Field(key.as_str().into()),
+            (Key::Seq(ElementId::Id(element)), false) => Place::Element(Id::decode(element)?),
+            (Key::Seq(ElementId::Id(position)), true) => Place::After(Some(Id::decode(position)?)),
+            (Key::Seq(ElementId::Head), true) => Place::After(None),
+            (Key::Map(_), true) | (Key::Seq(ElementId::Head), false) => return None,
+        };
+        let action = match &op.action {
+            OpType::Make(ObjType::Map) => Action::Set(Atom::Map),
+            OpType::Make(ObjType::List) => Action::Set(Atom::List),
+            OpType::Put(scalar) => Action::Set(Atom::decode(scalar)?),
+            OpType::Delete => Action::Delete,
+            OpType::Increment(by) => Action::Increment(*by),
+            OpType::Make(ObjType::Text | ObjType::Table) | OpType::MarkBegin(_) | OpType::MarkEnd(_) => return None,
+        };
+        let preds = op.pred.iter().map(Id::decode).collect::<Option<_>>()?;
+        Some(Self { id, target: Target { container, place }, action, preds })
+    }
+
+    fn encode(&self) -> legacy::Op {
+        let Target { container, place } = &self.target;
+        let key = match place {
+            Place::Field(key) => Key::Map(key.as_ref().into()),
+            Place::Element(id) | Place::After(Some(id)) => Key::Seq(ElementId::Id(id.encode())),
+            Place::After(None) => Key::Seq(ElementId::Head),
+        };
+        legacy::Op {
+            action: match &self.action {
+                Action::Set(atom) => atom.encode(),
+                Action::Delete => OpType::Delete,
+                Action::Increment(by) => OpType::Increment(*by),
+            },
+            obj: if *container == Id::ROOT { ObjectId::Root } else { ObjectId::Id(container.encode()) },
+            key,
+            pred: self.preds.iter().map(|pred| pred.encode()).collect(),
+            insert: matches!(place, Place::After(_)),
+        }
+    }
+
+    /// The ids that this operation refers to.
+    pub(super) fn references(&self) -> impl Iterator<Item = Id> {
+        self.target.references().chain(self.preds.iter().copied())
+    }
+}
+
+impl Envelope {
+    /// `ops` must be consecutive from `start_op`.
+    pub(super) fn seal(self, ops: &[Op]) -> automerge::Change {
+        let Self { actor, seq, start_op, deps, time, message } = self;
+        automerge::Change::from(ExpandedChange {
+            operations: ops.iter().map(Op::encode).collect(),
+            actor_id: actor,
+            hash: None,
+            seq,
+            start_op,
+            time,
+            message,
+            deps,
+            extra_bytes: Vec::new(),
+            author: None,
+        })
+    }
+}
+
+impl Atom {
+    /// Leaves out the contents of an object or array.
+    pub(super) fn of(value: &Value) -> Self {
+        match value {
+            Value::Null => Self::Null,
+            Value::Bool(yes) => Self::Bool(*yes),
+            Value::Number(number) => match (number.as_i64(), number.as_u64()) {
+                (Some(integer), _) => Self::Integer(integer),
+                (None, Some(unsigned)) => Self::Unsigned(unsigned),
+                (None, None) => number.as_f64().map_or(Self::Null, Self::Float),
+            },
+            Value::String(text) => Self::Text(text.as_str().into()),
+            Value::Array(_) => Self::List,
+            Value::Object(_) => Self::Map,
+        }
+    }
+
+    pub(super) fn value(&self) -> Value {
+        match self {
+            Self::Null => Value::Null,
+            Self::Bool(yes) => Value::Bool(*yes),
+            Self::Integer(number) | Self::Counter(number) => Value::from(*number),
+            Self::Unsigned(number) => Value::from(*number),
+            // Only a hostile author writes a number that is not finite.
+            Self::Float(number) => Number::from_f64(*number).map_or(Value::Null, Value::Number),
+            Self::Text(text) => Value::from(text.as_ref()),
+            Self::Map => Value::Object(serde_json::Map::new()),
+            Self::List => Value::Array(Vec::new()),
+        }
+    }
+
+    pub(super) const fn is_container(&self) -> bool {
+        matches!(self, Self::Map | Self::List)
+    }
+
+    fn decode(scalar: &ScalarValue) -> Option<Self> {
+        Some(match scalar {
+            ScalarValue::Null => Self::Null,
+            ScalarValue::Boolean(yes) => Self::Bool(*yes),
+            ScalarValue::Int(number) => Self::Integer(*number),
+            ScalarValue::Uint(number) => i64::try_from(*number).map_or(Self::Unsigned(*number), Self::Integer),
+            ScalarValue::F64(number) => Self::Float(*number),
+            ScalarValue::Str(text) => Self::Text(text.as_str().into()),
+            ScalarValue::Counter(counter) => Self::Counter(i64::from(counter)),
+            ScalarValue::Bytes(_) | ScalarValue::Timestamp(_) | ScalarValue::Unknown { .. } => return None,
+        })
+    }
+
+    fn encode(&self) -> OpType {
+        OpType::Put(match self {
+            Self::Null => ScalarValue::Null,
+            Self::Bool(yes) => ScalarValue::Boolean(*yes),
+            Self::Integer(number) => ScalarValue::Int(*number),
+            Self::Unsigned(number) => ScalarValue::Uint(*number),
+            Self::Float(number) => ScalarValue::F64(*number),
+            Self::Text(text) => ScalarValue::Str(text.as_ref().into()),
+            Self::Counter(number) => ScalarValue::counter(*number),
+            Self::Map => return OpType::Make(ObjType::Map),
+            Self::List => return OpType::Make(ObjType::List),
+        })
+    }
+}

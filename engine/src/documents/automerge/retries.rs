@@ -1,0 +1,116 @@
+//! Remembers idempotency keys, so that a retried request counts once.
+//!
+//! A server that holds the first attempt finds its [`Receipt`] and writes nothing. Two servers that have not heard of
+//! each other both write. Their insertions then share an identity, and of their increments only the one with the lowest
+//! id counts.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::identity::Digest;
+use super::op::Id;
+use crate::documents::{Edit, EditRefused, Editor, IDEMPOTENCY_KEYS_KEPT, IdempotencyKey};
+
+/// Hashes of a request's key and of its edit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Receipt {
+    key: [u8; 12],
+    edit: [u8; 4],
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Receipts {
+    attempts: BTreeMap<[u8; 12], Vec<Attempt>>,
+    recorded: u64,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Attempt {
+    edit: [u8; 4],
+    /// The local order of arrival.
+    number: u64,
+    /// Kept while a concurrent attempt may still arrive.
+    increment: Option<Increment>,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct Increment {
+    pub(super) id: Id,
+    pub(super) counter: Id,
+    /// Zero once it is withdrawn.
+    pub(super) by: i64,
+}
+
+impl Receipt {
+    pub(super) fn new(key: IdempotencyKey, editor: Option<&Editor>, edit: &Edit) -> Self {
+        let editor = editor.map(Editor::message).unwrap_or_default();
+        let key = blake3::Hasher::new().update(&key.0).update(editor.as_bytes()).finalize();
+        let text = match edit {
+            Edit::Put(value) => format!("put {value}"),
+            Edit::MergePatch(patch) => format!("merge {patch}"),
+            Edit::JsonPatch(patch) => format!("patch {patch}"),
+            Edit::Increment { pointer, by } => format!("add {by} {pointer}"),
+            Edit::Delete => "delete".to_owned(),
+        };
+        let edit = blake3::hash(text.as_bytes());
+        Self {
+            key: key.as_bytes().first_chunk().copied().unwrap_or_default(),
+            edit: edit.as_bytes().first_chunk().copied().unwrap_or_default(),
+        }
+    }
+
+    /// The identity of the element that a JSON Patch inserts with this operation.
+    pub(super) fn insertion(&self, operation: usize) -> Digest {
+        Digest::given(&[&self.key[..], &self.edit].concat(), operation)
+    }
+}
+
+impl Receipts {
+    pub(super) fn contains(&self, receipt: &Receipt) -> Result<bool, EditRefused> {
+        match self.attempts.get(&receipt.key) {
+            None => Ok(false),
+            Some(attempts) if attempts.iter().any(|attempt| attempt.edit == receipt.edit) => Ok(true),
+            Some(_) => Err(EditRefused::KeyReused),
+        }
+    }
+
+    /// Records an attempt. Returns the increments to withdraw, which may include its own.
+    pub(super) fn record(
+        &mut self,
+        receipt: &Receipt,
+        mut increment: Option<Increment>,
+        seen: &impl Fn(Id) -> bool,
+    ) -> Vec<Increment> {
+        let attempts = self.attempts.entry(receipt.key).or_default();
+        let mut withdrawn = Vec::new();
+        if let Some(own) = &mut increment {
+            let same = attempts.iter_mut().filter(|attempt| attempt.edit == receipt.edit);
+            for other in same.filter_map(|attempt| attempt.increment.as_mut()).filter(|other| !seen(other.id)) {
+                let repeated = if other.id > own.id { other } else { &mut *own };
+                withdrawn.push(*repeated);
+                repeated.by = 0;
+            }
+        }
+        self.recorded += 1;
+        attempts.push(Attempt { edit: receipt.edit, number: self.recorded, increment });
+        withdrawn
+    }
+
+    /// Forgets old keys. An increment stays until all later changes have seen it, or the sum would depend on snapshots.
+    pub(super) fn prune(&mut self, is_settled: &impl Fn(Id) -> bool) {
+        let oldest = self.recorded.saturating_sub(IDEMPOTENCY_KEYS_KEPT as u64);
+        self.attempts.retain(|_, attempts| {
+            attempts.retain_mut(|attempt| {
+                attempt.increment.take_if(|increment| is_settled(increment.id));
+                attempt.number > oldest || attempt.increment.is_some()
+            });
+            !attempts.is_empty()
+        });
+    }
+
+    pub(super) fn weight(&self) -> usize {
+        const ATTEMPT_BYTES: usize = 160;
+        self.attempts.len() * ATTEMPT_BYTES
+    }
+}

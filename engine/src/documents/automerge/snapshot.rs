@@ -1,0 +1,313 @@
+//! Reduces a state to what later changes can still need, and encodes it.
+//!
+//! A snapshot is a chain of Automerge changes that rebuild the plain tree, so earlier releases can load it as a base.
+//! The last change is empty, and its message holds the rest of the state.
+//!
+//! Some later changes may be concurrent with the cut. An operation is *settled* if all of them have seen it. A value
+//! is dropped only if all operations that overwrote it are settled, so no later change can tell the difference.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU64;
+use std::sync::Arc;
+
+use automerge::legacy::{Key, ObjectId, OpId, OpType};
+use automerge::{ActorId, Change, ExpandedChange, ScalarValue};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::chunk;
+use super::history::{History, Life, Progress, Stamp, Stamps};
+use super::legacy::Translation;
+use super::note::{pack, unpack};
+use super::op::{Action, Atom, Envelope, Id, Op, Place, author};
+use super::retries::Receipts;
+use super::state::{Copies, State, apply_plain};
+use super::tree::{Node, Position, Tree};
+use crate::documents::{CHANGE_OPS_MAX, ChangeHeader, Cut, JSON_NODES_MAX};
+use crate::identity::ChangeHash;
+
+/// Starts the message of the last change.
+const MARK: &str = "knot state 1 ";
+/// The author of the changes that hold no values.
+const FILLER: [u8; 16] = [0; 16];
+const OPERATIONS_MAX: u64 = 20 * JSON_NODES_MAX as u64;
+const UNPACKED_BYTES_MAX: usize = 256 << 20;
+
+/// The part of a state that Automerge changes cannot express.
+#[derive(Serialize, Deserialize)]
+struct Rest {
+    stamps: Stamps,
+    merged: Pruned,
+    /// Texts are left out of `merged` if the plain tree has them.
+    shared_texts: Vec<Id>,
+    copies: Copies,
+    receipts: Receipts,
+    may_lack_notes: bool,
+}
+
+/// The kept parts of a tree. Each part refers only to lower ids, or to the position with its own id.
+#[derive(Default, Serialize, Deserialize)]
+struct Pruned {
+    nodes: BTreeMap<Id, Node>,
+    positions: BTreeMap<Id, Position>,
+}
+
+/// `state` holds exactly the changes before the cut, and `later` are the known changes after it.
+pub(super) fn encode(state: &State, later: &[&ChangeHeader]) -> Option<Bytes> {
+    let history = &state.history;
+    let first = later.iter().filter(|header| header.deps.iter().all(|dep| history.contains(dep)));
+    let clock = |header: &&ChangeHeader| history.parents(&header.deps).map(|parents| history.clock_after(&parents));
+    let clocks = first.map(clock).collect::<Option<Vec<_>>>()?;
+    let is_settled = |id: Id| clocks.iter().all(|clock| history.sees(clock, id));
+
+    let plain = Pruning::plain(&state.plain, &is_settled);
+    let mut copies = state.copies.clone();
+    copies.values.retain(|id, _| plain.nodes.contains_key(id));
+    copies.positions.retain(|id, _| plain.positions.contains_key(id));
+    // An earlier release can still write to these.
+    let shown = plain.nodes.iter().filter(|(_, node)| node.overwritten_by.iter().all(|by| !is_settled(by.id)));
+    let values = shown.flat_map(|(id, _)| copies.origins(id)).copied();
+    let pinned = values.chain(copies.positions.values().copied()).collect();
+
+    let stamps = history.stamps_at_cut(&later.iter().flat_map(|header| &header.deps).copied().collect());
+    let mut pruning = Pruning { tree: &state.merged, is_settled: &is_settled, pinned, kept: Pruned::default() };
+    roots(&stamps).into_iter().for_each(|root| pruning.contents(root, false));
+    let mut merged = pruning.kept;
+    let mut shared_texts = Vec::new();
+    for (id, node) in &mut merged.nodes {
+        if matches!(node.atom, Atom::Text(_)) && plain.nodes.get(id).is_some_and(|other| other.atom == node.atom) {
+            node.atom = Atom::Null;
+            shared_texts.push(*id);
+        }
+    }
+    let mut receipts = state.receipts.clone();
+    receipts.prune(&is_settled);
+    let rest = Rest { stamps, merged, shared_texts, copies, receipts, may_lack_notes: state.may_lack_notes };
+    let changes = changes(plain.ops(), history.last_op(), Some(format!("{MARK}{}", pack(&rest))));
+    Some(changes.iter().flat_map(Change::raw_bytes).copied().collect())
+}
+
+/// The plain tree's live values as Automerge changes. The last one descends from all others.
+pub(super) fn plain_changes(state: &State) -> Vec<Change> {
+    changes(Pruning::plain(&state.plain, &|_| true).ops(), state.history.last_op(), None)
+}
+
+/// The bytes are untrusted.
+pub(super) fn decode(genesis: ChangeHash, cut: &Cut, bytes: &[u8]) -> Option<State> {
+    let (mut ops, mut room, mut rest) = (Vec::new(), OPERATIONS_MAX, None);
+    for change in chunks(bytes) {
+        let change = change?;
+        room = room.checked_sub(chunk::operations(change)?)?;
+        ops.extend(Op::decode_all(&Change::try_from(change).ok()?.decode())?);
+        rest = packed_rest(change);
+    }
+    (!bytes.is_empty()).then_some(())?;
+    let Some(rest) = rest else { return from_earlier_release(genesis, cut, ops) };
+    let Rest { stamps, mut merged, shared_texts, copies, receipts, may_lack_notes } = unpack(rest, UNPACKED_BYTES_MAX)?;
+    let roots = roots(&stamps);
+    let mut state = State { copies, receipts, may_lack_notes, ..State::new(History::after(genesis, cut, stamps)?) };
+    ops.iter().try_for_each(|op| apply_plain(&mut state.plain, op))?;
+    for id in shared_texts {
+        merged.nodes.get_mut(&id)?.atom = state.plain.node(id)?.atom.clone();
+    }
+    roots.into_iter().for_each(|root| state.merged.add_root(root));
+    merged.restore(&mut state.merged)?;
+    Some(state)
+}
+
+/// Whether this release wrote the snapshot.
+pub(super) fn has_notes(bytes: &[u8]) -> bool {
+    chunks(bytes).last().flatten().and_then(packed_rest).is_some()
+}
+
+/// Such a snapshot holds only the plain tree, and no clocks. Covering by the wrong clock does no harm, because legacy
+/// writes inside values that legacy writes removed are never shown.
+fn from_earlier_release(genesis: ChangeHash, cut: &Cut, mut ops: Vec<Op>) -> Option<State> {
+    let lives = vec![Arc::new(Life::default())];
+    let stamps = cut.kept().iter().map(|kept| {
+        let progress = Progress { seq: kept.seq, last_op: u32::try_from(kept.last_op).ok()? };
+        let (author, lives, is_delete) = (author(&kept.actor)?, lives.clone(), kept.deletes);
+        Some((kept.hash, Stamp { author, progress, lives, is_delete, ..Stamp::default() }))
+    });
+    let stamps = stamps.chain([Some((genesis, Stamp::default()))]).collect::<Option<_>>()?;
+    let mut state = State { may_lack_notes: true, ..State::new(History::after(genesis, cut, stamps)?) };
+    ops.retain(|op| apply_plain(&mut state.plain, op).is_some());
+    let State { merged, plain, copies, .. } = &mut state;
+    merged.add_root(Id::ROOT);
+    Translation { merged, plain, copies, root: Id::ROOT, seen: &|_| true }.apply(&ops);
+    Some(state)
+}
+
+/// Ends with `None` if the bytes end within a chunk.
+fn chunks(mut bytes: &[u8]) -> impl Iterator<Item = Option<&[u8]>> {
+    std::iter::from_fn(move || {
+        let all = Some(std::mem::take(&mut bytes)).filter(|all| !all.is_empty())?;
+        Some(chunk::length(all).and_then(|length| all.split_at_checked(length)).map(|(change, rest)| {
+            bytes = rest;
+            change
+        }))
+    })
+}
+
+fn packed_rest(change: &[u8]) -> Option<&str> {
+    std::str::from_utf8(chunk::message(change)?).ok()?.strip_prefix(MARK)
+}
+
+fn roots(stamps: &Stamps) -> BTreeSet<Id> {
+    stamps.iter().flat_map(|(_, stamp)| &stamp.lives).map(|life| life.root).collect()
+}
+
+/// Chains sorted operations into as few changes as possible. The last changes raise the operation counter to `last_op`
+/// and carry the message.
+fn changes(ops: Vec<Op>, last_op: u32, message: Option<String>) -> Vec<Change> {
+    let mut changes: Vec<Change> = Vec::new();
+    let mut sequences: BTreeMap<ActorId, u64> = BTreeMap::new();
+    let mut envelope = |changes: &[Change], actor: &[u8], counter: u32| {
+        let (actor, deps) = (ActorId::from(actor), changes.last().map(Change::hash).into_iter().collect());
+        let seq = *sequences.entry(actor.clone()).and_modify(|seq| *seq += 1).or_insert(1);
+        let start_op = NonZeroU64::new(counter.into()).unwrap_or(NonZeroU64::MIN);
+        Envelope { actor, seq, start_op, deps, time: 0, message: None }
+    };
+    let runs = ops.chunk_by(|op, next| next.id == Id { counter: op.id.counter + 1, ..op.id });
+    for run in runs.flat_map(|run| run.chunks(usize::try_from(CHANGE_OPS_MAX).unwrap_or(usize::MAX))) {
+        let Some(first) = run.first() else { continue };
+        changes.push(envelope(&changes, &first.id.author, first.id.counter).seal(run));
+    }
+    if ops.last().map_or(0, |op| op.id.counter) < last_op {
+        // `last_op` exceeds 1 here, since a sole operation is live.
+        changes.push(filler(envelope(&changes, &FILLER, last_op.saturating_sub(1).max(1))));
+    }
+    changes.push(Envelope { message, ..envelope(&changes, &FILLER, last_op + 1) }.seal(&[]));
+    changes
+}
+
+/// Sets and deletes the scratch field.
+fn filler(envelope: Envelope) -> Change {
+    let op = |action: OpType, pred: Vec<OpId>| automerge::legacy::Op {
+        action,
+        obj: ObjectId::Root,
+        key: Key::from(String::new()),
+        pred: pred.into(),
+        insert: false,
+    };
+    let set = OpId(envelope.start_op.get(), envelope.actor.clone());
+    let operations = vec![op(OpType::Put(ScalarValue::Null), Vec::new()), op(OpType::Delete, vec![set])];
+    Change::from(ExpandedChange { operations, ..envelope.seal(&[]).decode() })
+}
+
+struct Pruning<'a> {
+    tree: &'a Tree,
+    is_settled: &'a dyn Fn(Id) -> bool,
+    /// Values and positions that stay in any case.
+    pinned: BTreeSet<Id>,
+    kept: Pruned,
+}
+
+impl Pruning<'_> {
+    /// Automerge has no position without an insertion, so those of kept positions stay too, emptied.
+    fn plain(tree: &Tree, is_settled: &dyn Fn(Id) -> bool) -> Pruned {
+        let mut pruning = Pruning { tree, is_settled, pinned: BTreeSet::new(), kept: Pruned::default() };
+        pruning.contents(Id::ROOT, false);
+        let Pruned { mut nodes, positions } = pruning.kept;
+        for (id, node) in positions.keys().filter_map(|id| Some((*id, tree.node(*id)?))) {
+            nodes.entry(id).or_insert_with(|| {
+                let mut emptied = node.alone();
+                (emptied.atom, emptied.tally) = (Atom::Null, None);
+                emptied
+            });
+        }
+        Pruned { nodes, positions }
+    }
+
+    /// With `keeps_all`, the container is overwritten by an unsettled operation, which may have covered writes that
+    /// a later change still sees as conflicts.
+    fn contents(&mut self, container: Id, keeps_all: bool) {
+        for (id, node) in self.tree.children(container).filter_map(|id| Some((id, self.tree.node(id)?))) {
+            let is_unsettled = node.overwritten_by.iter().any(|by| !(self.is_settled)(by.id));
+            let is_needed = node.is_live() || is_unsettled || keeps_all || self.pinned.contains(&id);
+            if is_needed || self.tree.stranded_in(id, &|_| false).is_some() {
+                self.keep(id, node);
+                self.contents(id, keeps_all || is_unsettled);
+            }
+        }
+        self.positions(container);
+    }
+
+    fn keep(&mut self, id: Id, node: &Node) {
+        let mut node = node.alone();
+        // A write that covers one settled increment covers all of them.
+        if let Some(tally) = &mut node.tally {
+            let settled = || tally.uncovered.values().filter(|by| (self.is_settled)(by.id));
+            let latest = [true, false].map(|is_legacy| settled().filter(|by| by.is_legacy == is_legacy).max().copied());
+            tally.uncovered.retain(|_, by| !(self.is_settled)(by.id) || latest.contains(&Some(*by)));
+        }
+        self.kept.nodes.insert(id, node);
+    }
+
+    fn positions(&mut self, list: Id) {
+        let has_values = |position: &Position| position.values.iter().any(|id| self.kept.nodes.contains_key(id));
+        let is_kept = |id: &Id| self.tree.position(*id).is_some_and(has_values);
+        let mut kept: Vec<(Id, Position)> = Vec::new();
+        for (id, position) in self.tree.sequence(list).into_iter().rev() {
+            let is_current =
+                position.superseded_by.is_empty() || position.superseded_by.iter().any(|by| !(self.is_settled)(*by));
+            // The element of a marker can be in a united list that is not pruned yet.
+            let is_marker = is_current
+                && position.moves.iter().any(|insertion| is_kept(insertion) || self.is_elsewhere(*insertion, list));
+            // A concurrent insertion passes greater ids until it meets a lower one, which may be this one.
+            let bounds_unsettled =
+                !(self.is_settled)(id) || kept.last().is_some_and(|(next, _)| !(self.is_settled)(*next));
+            if has_values(position) || is_marker || bounds_unsettled || self.pinned.contains(&id) {
+                kept.push((id, Position { values: Vec::new(), ..position.clone() }));
+            }
+        }
+        // Following the nearest earlier position with a lower id keeps the order.
+        let mut before: Vec<Id> = Vec::new();
+        for (id, position) in kept.into_iter().rev() {
+            before.truncate(before.partition_point(|earlier| *earlier < id));
+            self.kept.positions.insert(id, Position { after: before.last().copied(), ..position });
+            before.push(id);
+        }
+    }
+
+    fn is_elsewhere(&self, insertion: Id, list: Id) -> bool {
+        self.tree.position(insertion).is_some_and(|position| position.list != list)
+    }
+}
+
+impl Pruned {
+    /// The operations that rebuild these parts of a plain tree, ascending.
+    fn ops(&self) -> Vec<Op> {
+        let mut ops: BTreeMap<Id, Op> = BTreeMap::new();
+        for (id, node) in &self.nodes {
+            let mut target = node.target.clone();
+            if let Some(position) = self.positions.get(id) {
+                target.place = Place::After(position.after);
+            }
+            let atom = match (&node.atom, node.total()) {
+                (Atom::Counter(_), Some(total)) => Atom::Counter(total),
+                (atom, _) => atom.clone(),
+            };
+            ops.insert(*id, Op { id: *id, target, action: Action::Set(atom), preds: Vec::new() });
+        }
+        for (id, node) in &self.nodes {
+            for by in &node.overwritten_by {
+                let delete =
+                    || Op { id: by.id, target: node.target.clone(), action: Action::Delete, preds: Vec::new() };
+                ops.entry(by.id).or_insert_with(delete).preds.push(*id);
+            }
+        }
+        ops.into_values().collect()
+    }
+
+    fn restore(self, tree: &mut Tree) -> Option<()> {
+        let mut positions = self.positions.into_iter().peekable();
+        for (id, node) in self.nodes {
+            while let Some((id, position)) = positions.next_if(|(position, _)| *position <= id) {
+                tree.add_position(id, position)?;
+            }
+            tree.add(id, node)?;
+        }
+        positions.try_for_each(|(id, position)| tree.add_position(id, position))
+    }
+}

@@ -1,0 +1,331 @@
+//! Applies changes.
+//!
+//! Each change goes into two trees. The *merged* tree holds what the authors meant, and is what reads show. The *plain*
+//! tree holds the operations as Automerge understands them. It validates changes, and tells the next writer what an
+//! earlier release would read.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::history::{History, Life, Progress, Stamp, lives_left, lives_of};
+use super::identity::Digest;
+use super::legacy;
+use super::note::{Note, Role};
+use super::op::{Action, Atom, Id, Op, Place, Target, author};
+use super::retries::{Increment, Receipts};
+use super::tree::{Node, Position, Tree, Writer};
+use crate::documents::{ACTOR_BYTES, ChangeHeader, ChangeKind, OPERATION_COUNTER_MAX};
+use crate::identity::ChangeHash;
+
+#[derive(Clone, Debug)]
+pub(super) struct State {
+    pub(super) history: History,
+    pub(super) merged: Tree,
+    pub(super) plain: Tree,
+    pub(super) copies: Copies,
+    pub(super) receipts: Receipts,
+    /// The state began at a base of an earlier release, which drops notes. Later notes may name what it lacks.
+    pub(super) may_lack_notes: bool,
+}
+
+/// What the operations of the plain tree stand for in the merged tree, where that is not themselves.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Copies {
+    pub(super) values: BTreeMap<Id, Vec<Id>>,
+    pub(super) positions: BTreeMap<Id, Id>,
+}
+
+/// Which rules a change was written for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Rules {
+    /// It has a note.
+    Current,
+    /// An edit by an earlier release.
+    Legacy,
+    /// Every release writes it alike: a first creation, an empty change or a delete.
+    Either,
+}
+
+/// Why a change is invalid. The verdict depends only on the change and its ancestors.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Invalid {
+    /// The state is unchanged.
+    Header,
+    /// The change is applied without its invalid operations.
+    Operations(Rules),
+}
+
+impl Copies {
+    /// The merged values that a plain value stands for, the winner first.
+    pub(super) fn origins<'a>(&'a self, id: &'a Id) -> &'a [Id] {
+        self.values.get(id).map_or(std::slice::from_ref(id), Vec::as_slice)
+    }
+
+    pub(super) fn origin(&self, id: Id) -> Id {
+        self.origins(&id).first().copied().unwrap_or(id)
+    }
+
+    pub(super) fn position(&self, id: Id) -> Id {
+        self.positions.get(&id).copied().unwrap_or(id)
+    }
+}
+
+impl State {
+    pub(super) fn new(history: History) -> Self {
+        let mut plain = Tree::default();
+        plain.add_root(Id::ROOT);
+        let (merged, copies, receipts) = Default::default();
+        Self { history, merged, plain, copies, receipts, may_lack_notes: false }
+    }
+
+    pub(super) fn apply(&mut self, header: &ChangeHeader, mut ops: Vec<Op>) -> Result<Rules, Invalid> {
+        let note = Note::take(&mut ops).map_err(|_| Invalid::Header)?;
+        let (stamp, rules) = self.stamp(header, note.as_ref()).ok_or(Invalid::Header)?;
+        self.history.push(header.hash, &header.deps, Arc::clone(&stamp));
+        let root = stamp.lives.last().map_or(Id::ROOT, |life| life.root);
+        self.merged.add_root(root);
+
+        let Self { history, merged, plain, copies, receipts, may_lack_notes } = self;
+        let seen = |id: Id| history.sees(&stamp.clock, id);
+        let count = ops.len();
+        ops.retain(|op| op.references().all(|id| id < op.id && seen(id)) && apply_plain(plain, op).is_some());
+        let first = Id { counter: u32::try_from(header.start_op).unwrap_or(u32::MAX), author: stamp.author };
+        let mut merging = Merging { tree: merged, copies, root, first, seen: &seen, increment: None };
+        let note = note.map(|(_, note)| note);
+        let is_valid = match note.as_ref().filter(|note| !*may_lack_notes || merging.can_follow(note)) {
+            Some(note) => merging.apply(&ops, note).is_some(),
+            None => {
+                legacy::Translation { merged: merging.tree, plain, copies: merging.copies, root, seen: &seen }
+                    .apply(&ops);
+                true
+            }
+        };
+        if let Some(receipt) = note.and_then(|note| note.receipt) {
+            for withdrawn in receipts.record(&receipt, merging.increment, &seen) {
+                merging.tree.increment(withdrawn.counter, withdrawn.by.wrapping_neg(), None);
+            }
+        }
+        if is_valid && ops.len() == count { Ok(rules) } else { Err(Invalid::Operations(rules)) }
+    }
+
+    /// The lives that the document shows or has conflicts in.
+    pub(super) fn lives(&self) -> Vec<Arc<Life>> {
+        lives_left(&self.history.head_stamps())
+    }
+
+    pub(super) fn knows(&self, hash: &ChangeHash) -> bool {
+        self.history.contains(hash)
+    }
+
+    pub(super) fn weight(&self) -> usize {
+        const COPY_BYTES: usize = 120;
+        let copies = (self.copies.values.len() + self.copies.positions.len()) * COPY_BYTES;
+        self.history.weight() + self.merged.weight() + self.plain.weight() + self.receipts.weight() + copies
+    }
+
+    /// `None` if the change does not follow the applied ones.
+    fn stamp(&self, header: &ChangeHeader, note: Option<&(Id, Note)>) -> Option<(Arc<Stamp>, Rules)> {
+        let author = author(&header.actor.0).filter(|_| header.actor.0.len() == ACTOR_BYTES)?;
+        let parents = self.history.parents(&header.deps).filter(|_| !self.knows(&header.hash))?;
+        let clock = self.history.clock_after(&parents);
+        let before = parents.iter().map(|parent| u64::from(parent.progress.last_op)).max()?;
+        let last_op = Some(before + header.ops).filter(|last_op| *last_op <= OPERATION_COUNTER_MAX)?;
+        (header.start_op == before + 1 && self.history.is_next(&clock, &author, header.seq)).then_some(())?;
+
+        let is_first = parents.iter().all(|parent| parent.lives.is_empty());
+        let rules = match note {
+            Some(_) => Rules::Current,
+            None if is_first || header.ops == 0 => Rules::Either,
+            None => Rules::Legacy,
+        };
+        let new = |root: Id| vec![Arc::new(Life { root, seq: header.seq, clock: clock.clone() })];
+        let lives = match (note, rules) {
+            _ if is_first => new(Id { counter: 0, author }),
+            (Some((id, Note { recreates: true, .. })), _) => new(*id),
+            // An earlier release reads deleted lives as part of the document, and builds on their values.
+            (_, Rules::Legacy) => lives_of(parents.iter()),
+            (_, Rules::Current | Rules::Either) => lives_left(&parents),
+        };
+        let progress = Progress { seq: header.seq, last_op: u32::try_from(last_op).ok()? };
+        let is_delete = header.kind == ChangeKind::Delete;
+        Some((Arc::new(Stamp { author, progress, clock, lives, is_delete }), rules))
+    }
+}
+
+/// Applies an operation as Automerge does. `None` leaves the tree unchanged.
+pub(super) fn apply_plain(tree: &mut Tree, op: &Op) -> Option<()> {
+    op.preds.iter().all(|pred| tree.node(*pred).is_some_and(|node| node.target == op.target)).then_some(())?;
+    match &op.action {
+        Action::Set(atom) => tree.add(op.id, Node::new(op.target.clone(), atom.clone(), true))?,
+        Action::Delete | Action::Increment(_) => op.preds.first().map(drop)?,
+    }
+    for pred in &op.preds {
+        match op.action {
+            Action::Increment(by) if is_counter(tree, *pred) => tree.increment(*pred, by, None),
+            Action::Increment(_) | Action::Set(_) | Action::Delete => {
+                tree.overwrite(*pred, Writer { id: op.id, is_legacy: true })
+            }
+        };
+    }
+    Some(())
+}
+
+pub(super) fn is_counter(tree: &Tree, id: Id) -> bool {
+    tree.node(id).is_some_and(|node| matches!(node.atom, Atom::Counter(_)))
+}
+
+/// Applies a change with a note to the merged tree.
+struct Merging<'a, S> {
+    tree: &'a mut Tree,
+    copies: &'a mut Copies,
+    /// The map that the change's top-level fields go into.
+    root: Id,
+    /// The id of the change's first operation.
+    first: Id,
+    seen: &'a S,
+    increment: Option<Increment>,
+}
+
+impl<S: Fn(Id) -> bool> Merging<'_, S> {
+    fn apply(&mut self, ops: &[Op], note: &Note) -> Option<()> {
+        note.references().all(self.seen).then_some(())?;
+        let by = Writer { id: self.first, is_legacy: false };
+        let counted = ops.iter().filter(|op| !note.ignores_preds && !matches!(op.action, Action::Increment(_)));
+        let preds = counted.flat_map(|op| &op.preds).filter(|pred| !self.is_own(**pred));
+        for id in preds.chain(&note.overwrites).copied().collect::<BTreeSet<Id>>() {
+            self.tree.overwrite(id, by)?;
+            self.tree.cover(id, self.seen);
+        }
+        let mut left = note.roles.as_slice();
+        let mut inserted = Vec::new();
+        for (index, op) in (0..).zip(ops) {
+            let roles;
+            (roles, left) = left.split_at(left.iter().take_while(|(at, _)| *at == index).count());
+            self.op(op, roles)?;
+            if self.tree.position(op.id).is_some() {
+                inserted.push((op.id, roles));
+            }
+        }
+        ops.iter().for_each(|op| self.set_shapes(op.id));
+        inserted.into_iter().try_for_each(|(id, roles)| self.identify(id, roles))?;
+        left.is_empty().then_some(())
+    }
+
+    fn op(&mut self, op: &Op, roles: &[(u32, Role)]) -> Option<()> {
+        if !roles.iter().any(|(_, role)| role.replaces_meaning()) {
+            match op.action {
+                Action::Set(_) => self.put(op, &op.target)?,
+                Action::Increment(by) => self.add(op.id, *op.preds.first()?, by)?,
+                Action::Delete => {}
+            }
+        }
+        for (_, role) in roles {
+            match role {
+                Role::Put(target) => self.put(op, target)?,
+                Role::Copy(values) => drop(self.copies.values.insert(op.id, values.clone())),
+                Role::Shows(position) => drop(self.copies.positions.insert(op.id, *position)),
+                Role::Increment { counter, by } => self.add(op.id, *counter, *by)?,
+                Role::Move { insertions, supersedes, to } => self.mark(op.id, insertions, supersedes, to)?,
+                Role::Follows(_) | Role::Identity(_) => {}
+            }
+        }
+        Some(())
+    }
+
+    fn put(&mut self, op: &Op, target: &Target) -> Option<()> {
+        let Action::Set(atom) = &op.action else { return None };
+        let container = if target.container == Id::ROOT { self.root } else { target.container };
+        let target = Target { container, place: target.place.clone() };
+        self.tree.add(op.id, Node::new(target, atom.clone(), false))?;
+        if let Atom::Counter(by) = atom {
+            self.increment = Some(Increment { id: op.id, counter: op.id, by: *by });
+        }
+        let index = u32::try_from(self.tree.positions(container).len()).ok()?;
+        if self.is_own(container)
+            && let Some(position) = self.tree.position_mut(op.id)
+        {
+            position.segment = index;
+        }
+        Some(())
+    }
+
+    fn add(&mut self, id: Id, counter: Id, by: i64) -> Option<()> {
+        self.increment = Some(Increment { id, counter, by });
+        self.tree.increment(counter, by, Some(Writer { id, is_legacy: false }))
+    }
+
+    fn mark(&mut self, id: Id, insertions: &[Id], supersedes: &[Id], to: &Target) -> Option<()> {
+        let Place::After(after) = to.place else { return None };
+        let identity = self.tree.position(*insertions.first()?)?.identity;
+        let marker =
+            Position { list: to.container, after, identity, moves: insertions.to_vec(), ..Position::default() };
+        self.tree.add_position(id, marker)?;
+        supersedes.iter().try_for_each(|earlier| self.tree.position_mut(*earlier).map(|at| at.superseded_by.push(id)))
+    }
+
+    /// Hashes a new list or element, and everything in it.
+    fn set_shapes(&mut self, id: Id) {
+        let is_due = |node: &Node| {
+            let is_element = node.atom == Atom::Map && matches!(node.target.place, Place::Element(_));
+            node.shape.is_none() && (node.atom == Atom::List || is_element)
+        };
+        if self.tree.node(id).is_some_and(is_due) {
+            self.shape(id);
+        }
+    }
+
+    fn shape(&mut self, id: Id) -> Digest {
+        let Some(node) = self.tree.node(id) else { return Digest::default() };
+        if let Some(shape) = node.shape.or_else(|| (!node.atom.is_container()).then(|| Digest::of_scalar(&node.atom))) {
+            return shape;
+        }
+        let shape = if node.atom == Atom::Map {
+            let fields = self.tree.fields(id).flat_map(|(key, values)| values.iter().map(|id| (Arc::clone(key), *id)));
+            let fields: Vec<_> = fields.collect();
+            Digest::of_map(fields.iter().map(|(key, id)| (key.as_ref(), self.shape(*id))))
+        } else {
+            let elements: Vec<Id> = self.tree.children(id).collect();
+            Digest::of_list(elements.into_iter().map(|id| self.shape(id)))
+        };
+        self.tree.set_shape(id, shape);
+        shape
+    }
+
+    /// Gives an inserted element its identity. The position before it already has one.
+    fn identify(&mut self, id: Id, roles: &[(u32, Role)]) -> Option<()> {
+        let Position { list, after, segment, moves, .. } = self.tree.position(id)?;
+        if !moves.is_empty() {
+            return Some(());
+        }
+        let neighbour = after.and_then(|after| self.tree.position(after)).map(|before| before.identity);
+        let mut identity = if self.is_own(*list) { Digest::initial(*segment) } else { Digest::unique(id) };
+        for (_, role) in roles {
+            if let Role::Follows(attempt) = role {
+                identity = Digest::following(neighbour.unwrap_or_default(), self.shape(id), *attempt);
+            } else if let Role::Identity(given) = role {
+                identity = *given;
+            }
+        }
+        self.tree.position_mut(id).map(|position| position.identity = identity)
+    }
+
+    /// Whether the tree holds what the note names, as its author saw it.
+    fn can_follow(&self, note: &Note) -> bool {
+        let exists = |id: Id| self.is_own(id) || self.tree.node(id).is_some() || self.tree.position(id).is_some();
+        let is_live =
+            |id: &Id| self.tree.node(*id).is_none_or(|node| !node.overwritten_by.iter().any(|by| (self.seen)(by.id)));
+        let writes_to_live = |role: &Role| match role {
+            Role::Put(target) => is_live(&target.container),
+            Role::Copy(values) => values.iter().all(is_live),
+            Role::Increment { counter, .. } => is_live(counter),
+            Role::Move { .. } | Role::Shows(_) | Role::Follows(_) | Role::Identity(_) => true,
+        };
+        note.references().all(exists) && note.roles.iter().all(|(_, role)| writes_to_live(role))
+    }
+
+    fn is_own(&self, id: Id) -> bool {
+        id.author == self.first.author && id.counter >= self.first.counter
+    }
+}

@@ -1,0 +1,314 @@
+//! The values of a document, overwritten ones included, as a tree of operations.
+//!
+//! A field or element holds every value that was written to it. A value is *live* until an operation overwrites it.
+//! Overwriting a container also *covers* what its author had seen inside, so whatever is still uncovered in there was
+//! written concurrently.
+//!
+//! A list is a tree of *positions* (RGA): each follows the position that its author saw before it, and of two that
+//! follow the same one, the greater id comes first. An insertion creates a position that holds the element's values. A
+//! move creates a *marker*: a position that only names the element (Kleppmann, "Moving Elements in List CRDTs", 2020).
+//!
+//! All mutations commute, and each costs a few lookups, apart from covering. Order is computed when reading.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::identity::Digest;
+use super::op::{Atom, Author, Id, Place, Target};
+use crate::documents::JSON_DEPTH_MAX;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Tree {
+    roots: BTreeMap<Id, Fields>,
+    nodes: BTreeMap<Id, Node>,
+    positions: BTreeMap<Id, Position>,
+}
+
+pub(super) type Fields = BTreeMap<Arc<str>, Vec<Id>>;
+
+/// One written value.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Node {
+    /// Never [`Place::After`].
+    pub(super) target: Target,
+    pub(super) atom: Atom,
+    pub(super) overwritten_by: Vec<Writer>,
+    pub(super) is_covered: bool,
+    /// Written without a [note](super::note).
+    pub(super) is_legacy: bool,
+    /// A hash of what a container held when it was created, if that decides what it unites with.
+    pub(super) shape: Option<Digest>,
+    pub(super) tally: Option<Box<Tally>>,
+    #[serde(skip)]
+    children: Children,
+    #[serde(skip)]
+    depth: u8,
+}
+
+/// An operation that overwrote or incremented a value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct Writer {
+    pub(super) id: Id,
+    pub(super) is_legacy: bool,
+}
+
+/// The increments of a number.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Tally {
+    pub(super) sum: i64,
+    /// Each author's latest increment, unless it is covered.
+    pub(super) uncovered: BTreeMap<Author, Writer>,
+}
+
+#[derive(Clone, Debug, Default)]
+enum Children {
+    #[default]
+    None,
+    Fields(Fields),
+    Positions(Vec<Id>),
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Position {
+    pub(super) list: Id,
+    pub(super) after: Option<Id>,
+    /// Insertions with one identity are one element.
+    pub(super) identity: Digest,
+    /// How many of the list's first elements precede this position, itself included. It aligns lists that unite.
+    pub(super) segment: u32,
+    /// For a marker, the insertions of the element that it moves.
+    pub(super) moves: Vec<Id>,
+    /// The later moves of a marker's element.
+    pub(super) superseded_by: Vec<Id>,
+    #[serde(skip)]
+    pub(super) values: Vec<Id>,
+}
+
+impl Node {
+    pub(super) fn new(target: Target, atom: Atom, is_legacy: bool) -> Self {
+        let (overwritten_by, children) = (Vec::new(), Children::None);
+        Self {
+            target,
+            atom,
+            overwritten_by,
+            is_covered: false,
+            is_legacy,
+            shape: None,
+            tally: None,
+            children,
+            depth: 0,
+        }
+    }
+
+    /// The same value without its children.
+    pub(super) fn alone(&self) -> Self {
+        Self {
+            overwritten_by: self.overwritten_by.clone(),
+            is_covered: self.is_covered,
+            shape: self.shape,
+            tally: self.tally.clone(),
+            ..Self::new(self.target.clone(), self.atom.clone(), self.is_legacy)
+        }
+    }
+
+    pub(super) fn is_live(&self) -> bool {
+        self.overwritten_by.is_empty()
+    }
+
+    /// The value of an integer or counter, with its increments.
+    pub(super) fn total(&self) -> Option<i64> {
+        let (Atom::Integer(start) | Atom::Counter(start)) = self.atom else { return None };
+        Some(start.wrapping_add(self.tally.as_ref().map_or(0, |tally| tally.sum)))
+    }
+}
+
+impl Tree {
+    pub(super) fn add_root(&mut self, root: Id) {
+        self.roots.entry(root).or_default();
+    }
+
+    /// Adds a value. [`Place::After`] also creates its position. `None` if the target does not exist.
+    pub(super) fn add(&mut self, id: Id, mut node: Node) -> Option<()> {
+        let container = node.target.container;
+        node.depth = if self.roots.contains_key(&container) { 1 } else { self.nodes.get(&container)?.depth + 1 };
+        let is_too_deep = node.atom.is_container() && usize::from(node.depth) >= JSON_DEPTH_MAX;
+        (!is_too_deep && !self.nodes.contains_key(&id) && !self.roots.contains_key(&id)).then_some(())?;
+        if let Place::After(after) = node.target.place {
+            self.add_position(id, Position { list: container, after, ..Position::default() })?;
+            node.target.place = Place::Element(id);
+        }
+        match &node.target.place {
+            Place::Field(key) => self.fields_mut(container)?.entry(Arc::clone(key)).or_default().push(id),
+            Place::Element(element) => {
+                let position = self.positions.get_mut(element)?;
+                (position.list == container && position.moves.is_empty()).then(|| position.values.push(id))?;
+            }
+            Place::After(_) => return None,
+        }
+        node.children = match node.atom {
+            Atom::Map => Children::Fields(Fields::new()),
+            Atom::List => Children::Positions(Vec::new()),
+            Atom::Null
+            | Atom::Bool(_)
+            | Atom::Integer(_)
+            | Atom::Unsigned(_)
+            | Atom::Float(_)
+            | Atom::Text(_)
+            | Atom::Counter(_) => Children::None,
+        };
+        self.nodes.insert(id, node);
+        Some(())
+    }
+
+    /// `None` if the list or the preceding position does not exist.
+    pub(super) fn add_position(&mut self, id: Id, mut position: Position) -> Option<()> {
+        if let Some(after) = position.after {
+            let before = self.positions.get(&after).filter(|before| before.list == position.list && after < id)?;
+            position.segment = position.segment.max(before.segment);
+        }
+        let Children::Positions(positions) = &mut self.nodes.get_mut(&position.list)?.children else { return None };
+        (!self.positions.contains_key(&id)).then(|| positions.push(id))?;
+        self.positions.insert(id, position);
+        Some(())
+    }
+
+    pub(super) fn overwrite(&mut self, id: Id, by: Writer) -> Option<()> {
+        self.nodes.get_mut(&id).map(|node| node.overwritten_by.push(by))
+    }
+
+    /// Covers the values and increments inside `id` that are `seen`.
+    pub(super) fn cover(&mut self, id: Id, seen: &impl Fn(Id) -> bool) {
+        let mut next = vec![id];
+        while let Some(inner) = next.pop() {
+            next.extend(self.children(inner).filter(|child| seen(*child)));
+            let Some(node) = self.nodes.get_mut(&inner) else { continue };
+            node.is_covered |= inner != id;
+            node.tally.iter_mut().for_each(|tally| tally.uncovered.retain(|_, increment| !seen(increment.id)));
+        }
+    }
+
+    /// `None` unless `id` is an integer or counter.
+    pub(super) fn increment(&mut self, id: Id, amount: i64, by: Option<Writer>) -> Option<()> {
+        let node = self.nodes.get_mut(&id).filter(|node| node.total().is_some())?;
+        let tally = node.tally.get_or_insert_default();
+        tally.sum = tally.sum.wrapping_add(amount);
+        tally.uncovered.extend(by.map(|by| (by.id.author, by)));
+        Some(())
+    }
+
+    pub(super) fn node(&self, id: Id) -> Option<&Node> {
+        self.nodes.get(&id)
+    }
+
+    pub(super) fn position(&self, id: Id) -> Option<&Position> {
+        self.positions.get(&id)
+    }
+
+    pub(super) fn position_mut(&mut self, id: Id) -> Option<&mut Position> {
+        self.positions.get_mut(&id)
+    }
+
+    pub(super) fn set_shape(&mut self, id: Id, shape: Digest) {
+        self.nodes.entry(id).and_modify(|node| node.shape = Some(shape));
+    }
+
+    /// The values of each field of a map.
+    pub(super) fn fields(&self, map: Id) -> impl Iterator<Item = (&Arc<str>, &Vec<Id>)> {
+        self.fields_of(map).into_iter().flatten()
+    }
+
+    /// All values of a field or element.
+    pub(super) fn values(&self, Target { container, place }: &Target) -> &[Id] {
+        let values = match place {
+            Place::Field(key) => self.fields_of(*container).and_then(|fields| fields.get(key)),
+            Place::Element(element) => self.positions.get(element).map(|position| &position.values),
+            Place::After(_) => None,
+        };
+        values.map_or(&[], Vec::as_slice)
+    }
+
+    /// The positions of a list in the order of their application.
+    pub(super) fn positions(&self, list: Id) -> &[Id] {
+        match self.nodes.get(&list).map(|node| &node.children) {
+            Some(Children::Positions(positions)) => positions,
+            Some(Children::Fields(_) | Children::None) | None => &[],
+        }
+    }
+
+    /// The positions of a list in list order, those of removed elements included.
+    pub(super) fn sequence(&self, list: Id) -> Vec<(Id, &Position)> {
+        let mut edges: Vec<(Id, &Position)> =
+            self.positions(list).iter().filter_map(|id| Some((*id, self.positions.get(id)?))).collect();
+        edges.sort_by_key(|(id, position)| (position.after, *id));
+        let followers = |after: Option<Id>| {
+            let first = edges.partition_point(|(_, position)| position.after < after);
+            edges.get(first..).unwrap_or_default().iter().take_while(move |(_, position)| position.after == after)
+        };
+        let mut order = Vec::with_capacity(edges.len());
+        let mut next: Vec<_> = followers(None).collect();
+        while let Some((id, position)) = next.pop() {
+            order.push((*id, *position));
+            next.extend(followers(Some(*id)));
+        }
+        order
+    }
+
+    /// All values directly inside a container.
+    pub(super) fn children(&self, container: Id) -> impl Iterator<Item = Id> {
+        let elements = self.positions(container).iter().filter_map(|id| self.positions.get(id));
+        let fields = self.fields(container).flat_map(|(_, values)| values);
+        fields.chain(elements.flat_map(|position| &position.values)).copied()
+    }
+
+    /// The greatest uncovered write inside `id` that is not `hidden`. Legacy writes count only if `counts_legacy`.
+    pub(super) fn uncovered_in(&self, id: Id, counts_legacy: bool, hidden: &dyn Fn(Id) -> bool) -> Option<Id> {
+        let counts = |by: &Writer| (counts_legacy || !by.is_legacy) && !hidden(by.id);
+        let tally = self.nodes.get(&id)?.tally.iter().flat_map(|tally| tally.uncovered.values());
+        let increments = tally.filter(|by| counts(by)).map(|by| by.id);
+        let inner = self.children(id).filter_map(|child| self.uncovered_at(child, counts_legacy, hidden));
+        increments.chain(inner).max()
+    }
+
+    /// Like [`Tree::uncovered_in`], but counts the value itself too.
+    pub(super) fn uncovered_at(&self, id: Id, counts_legacy: bool, hidden: &dyn Fn(Id) -> bool) -> Option<Id> {
+        let node = self.nodes.get(&id)?;
+        if !node.is_live() {
+            return self.stranded_in(id, hidden);
+        }
+        let counts = !node.is_covered && (counts_legacy || !node.is_legacy) && !hidden(id);
+        self.uncovered_in(id, counts_legacy, hidden).or(counts.then_some(id))
+    }
+
+    /// The greatest write inside an overwritten value that no overwrite has seen.
+    ///
+    /// Earlier releases trim such writes if both sides are theirs, so those never count.
+    pub(super) fn stranded_in(&self, id: Id, hidden: &dyn Fn(Id) -> bool) -> Option<Id> {
+        let node = self.nodes.get(&id).filter(|node| node.atom.is_container() || node.tally.is_some())?;
+        self.uncovered_in(id, node.overwritten_by.iter().any(|by| !by.is_legacy), hidden)
+    }
+
+    /// Approximate heap bytes, without text.
+    pub(super) fn weight(&self) -> usize {
+        const NODE_BYTES: usize = 360;
+        const POSITION_BYTES: usize = 280;
+        self.nodes.len() * NODE_BYTES + self.positions.len() * POSITION_BYTES
+    }
+
+    fn fields_of(&self, map: Id) -> Option<&Fields> {
+        match self.nodes.get(&map).map(|node| &node.children) {
+            Some(Children::Fields(fields)) => Some(fields),
+            Some(Children::Positions(_) | Children::None) => None,
+            None => self.roots.get(&map),
+        }
+    }
+
+    fn fields_mut(&mut self, map: Id) -> Option<&mut Fields> {
+        match self.nodes.get_mut(&map).map(|node| &mut node.children) {
+            Some(Children::Fields(fields)) => Some(fields),
+            Some(Children::Positions(_) | Children::None) => None,
+            None => self.roots.get_mut(&map),
+        }
+    }
+}

@@ -1,0 +1,301 @@
+//! A document as JSON that remembers where each part is stored.
+//!
+//! [`read`](super::read) builds a view, [`edit`](super::edit) changes it, and [`write`](super::write) turns the changed
+//! view into operations.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde_json::{Map, Value};
+
+use super::identity::Digest;
+use super::op::{Atom, Id};
+use crate::documents::json::pointer_push;
+use crate::documents::{Conflict, ConflictValue};
+
+/// The value of a field or element.
+#[derive(Clone, Debug)]
+pub(super) struct Item {
+    pub(super) content: Content,
+    /// The stored values that read as this one, the greatest first. Empty if the edit wrote it.
+    pub(super) stored: Vec<Id>,
+    pub(super) rivals: Vec<Rival>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum Content {
+    /// [`Atom::Counter`] holds the total.
+    Scalar(Atom),
+    /// A stored number that the edit adds to.
+    Incremented {
+        from: i64,
+        by: i64,
+    },
+    Object(Object),
+    Array(Array),
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Object {
+    pub(super) fields: BTreeMap<Arc<str>, Item>,
+    /// The rivals of fields that no longer exist.
+    pub(super) removed: BTreeMap<Arc<str>, Vec<Rival>>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Array {
+    pub(super) elements: Vec<Element>,
+    /// The rivals of elements that no longer exist.
+    pub(super) removed: Vec<Rival>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Element {
+    pub(super) item: Item,
+    pub(super) origin: Origin,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum Origin {
+    Stored(Box<Seat>),
+    /// Inserted by the edit, as an element that equals no other.
+    Added,
+    /// Inserted by a difference. An equal insertion after the same element is the same element.
+    Differed,
+    /// Inserted by the edit. An insertion for the same reason is the same element.
+    Given(Digest),
+}
+
+/// Where a stored element is.
+#[derive(Clone, Debug)]
+pub(super) struct Seat {
+    pub(super) identity: Digest,
+    /// The position that shows the element, and its list.
+    pub(super) position: (Id, Id),
+    /// The insertions with live values. The first one belongs to `position`.
+    pub(super) insertions: Vec<Id>,
+    /// The live markers.
+    pub(super) markers: Vec<Id>,
+    /// The values that it showed before the edit.
+    pub(super) values: Vec<Id>,
+    pub(super) is_moved: bool,
+}
+
+/// A write that is neither shown nor overwritten.
+#[derive(Clone, Debug)]
+pub(super) struct Rival {
+    pub(super) item: Item,
+    pub(super) written_by: Id,
+    /// `None` for a value that lost against a concurrent one. Otherwise the write went into a removed value.
+    pub(super) removed_by: Option<Id>,
+    /// It holds an uncovered write that has a note.
+    pub(super) is_current: bool,
+    /// It read like the winner before the edit.
+    pub(super) was_equal: bool,
+}
+
+impl Item {
+    /// A value that the edit writes.
+    pub(super) fn new(value: &Value) -> Self {
+        Self::of(match value {
+            Value::Object(fields) => Content::Object(Object {
+                fields: fields.iter().map(|(key, value)| (key.as_str().into(), Self::new(value))).collect(),
+                removed: BTreeMap::new(),
+            }),
+            Value::Array(elements) => Content::Array(Array {
+                elements: elements
+                    .iter()
+                    .map(|value| Element { item: Self::new(value), origin: Origin::Added })
+                    .collect(),
+                removed: Vec::new(),
+            }),
+            Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => Content::Scalar(Atom::of(value)),
+        })
+    }
+
+    pub(super) const fn of(content: Content) -> Self {
+        Self { content, stored: Vec::new(), rivals: Vec::new() }
+    }
+
+    pub(super) fn value(&self) -> Value {
+        match &self.content {
+            Content::Object(object) => Value::Object(object.value()),
+            Content::Array(array) => array.elements.iter().map(|element| element.item.value()).collect(),
+            Content::Scalar(_) | Content::Incremented { .. } => self.atom().value(),
+        }
+    }
+
+    /// The value without its contents.
+    pub(super) fn atom(&self) -> Atom {
+        match &self.content {
+            Content::Scalar(atom) => atom.clone(),
+            Content::Incremented { from, by } => Atom::Counter(from + by),
+            Content::Object(_) => Atom::Map,
+            Content::Array(_) => Atom::List,
+        }
+    }
+
+    pub(super) fn equals(&self, value: &Value) -> bool {
+        match (&self.content, value) {
+            (Content::Object(Object { fields, .. }), Value::Object(others)) => {
+                let is_equal =
+                    |(key, item): (&Arc<str>, &Self)| others.get(&**key).is_some_and(|other| item.equals(other));
+                fields.len() == others.len() && fields.iter().all(is_equal)
+            }
+            (Content::Array(Array { elements, .. }), Value::Array(others)) => {
+                elements.len() == others.len() && elements.iter().zip(others).all(|(one, other)| one.item.equals(other))
+            }
+            (Content::Scalar(Atom::Text(text)), Value::String(other)) => **text == **other,
+            (Content::Object(_) | Content::Array(_), _) => false,
+            (Content::Scalar(_) | Content::Incremented { .. }, _) => self.atom().value() == *value,
+        }
+    }
+
+    /// The hash that a reader computes from the operations of this value.
+    pub(super) fn shape(&self) -> Digest {
+        match &self.content {
+            Content::Object(object) => Digest::of_map(object.fields.iter().map(|(key, item)| (&**key, item.shape()))),
+            Content::Array(array) => Digest::of_list(array.elements.iter().map(|element| element.item.shape())),
+            Content::Scalar(_) | Content::Incremented { .. } => Digest::of_scalar(&self.atom()),
+        }
+    }
+
+    /// Whether this field or element has a conflict of its own.
+    pub(super) fn is_contested(&self) -> bool {
+        !self.rivals.is_empty() && conflict(Some(self), &self.rivals).is_some()
+    }
+
+    /// Whether it has a conflict at any level.
+    pub(super) fn has_conflicts(&self) -> bool {
+        let mut found = false;
+        self.visit(&mut Vec::new(), &mut |_, shown, rivals| found |= conflict(shown, rivals).is_some());
+        found
+    }
+
+    fn visit<'a>(&'a self, path: &mut Vec<Step<'a>>, found: &mut Found<'a, '_>) {
+        if !self.rivals.is_empty() {
+            found(path, Some(self), &self.rivals);
+        }
+        match &self.content {
+            Content::Object(object) => object.visit(path, found),
+            Content::Array(Array { elements, removed }) => {
+                for (index, element) in elements.iter().enumerate() {
+                    within(path, Step::Index(index), |path| element.item.visit(path, found));
+                }
+                // Each removed element is a conflict of its own.
+                for rival in removed {
+                    within(path, Step::End, |path| found(path, None, std::slice::from_ref(rival)));
+                }
+            }
+            Content::Scalar(_) | Content::Incremented { .. } => {}
+        }
+    }
+
+    fn find_counters(&self, pointer: &mut String, counters: &mut BTreeSet<String>) {
+        match &self.content {
+            Content::Scalar(Atom::Counter(_)) => drop(counters.insert(pointer.clone())),
+            Content::Object(object) => object.find_counters(pointer, counters),
+            Content::Array(array) => {
+                for (index, element) in array.elements.iter().enumerate() {
+                    below(pointer, &index.to_string(), |pointer| element.item.find_counters(pointer, counters));
+                }
+            }
+            Content::Scalar(_) | Content::Incremented { .. } => {}
+        }
+    }
+}
+
+impl Object {
+    pub(super) fn value(&self) -> Map<String, Value> {
+        self.fields.iter().map(|(key, item)| (key.to_string(), item.value())).collect()
+    }
+
+    pub(super) fn conflicts(&self) -> Vec<Conflict> {
+        let mut conflicts = Vec::new();
+        self.visit(&mut Vec::new(), &mut |path, shown, rivals| {
+            conflicts.extend(conflict(shown, rivals).map(|values| Conflict { pointer: pointer(path), values }));
+        });
+        conflicts
+    }
+
+    pub(super) fn counters(&self) -> BTreeSet<String> {
+        let mut counters = BTreeSet::new();
+        self.find_counters(&mut String::new(), &mut counters);
+        counters
+    }
+
+    fn visit<'a>(&'a self, path: &mut Vec<Step<'a>>, found: &mut Found<'a, '_>) {
+        for (key, item) in &self.fields {
+            within(path, Step::Field(key), |path| item.visit(path, found));
+        }
+        for (key, rivals) in &self.removed {
+            within(path, Step::Field(key), |path| found(path, None, rivals));
+        }
+    }
+
+    fn find_counters(&self, pointer: &mut String, counters: &mut BTreeSet<String>) {
+        for (key, item) in &self.fields {
+            below(pointer, key, |pointer| item.find_counters(pointer, counters));
+        }
+    }
+}
+
+/// Receives each place with rivals: its path, the value that it shows, and the rivals.
+type Found<'a, 'f> = dyn FnMut(&[Step<'a>], Option<&'a Item>, &'a [Rival]) + 'f;
+
+#[derive(Clone, Copy)]
+enum Step<'a> {
+    Field(&'a str),
+    Index(usize),
+    End,
+}
+
+fn within<'a>(path: &mut Vec<Step<'a>>, step: Step<'a>, visit: impl FnOnce(&mut Vec<Step<'a>>)) {
+    path.push(step);
+    visit(path);
+    path.pop();
+}
+
+fn below(pointer: &mut String, token: &str, visit: impl FnOnce(&mut String)) {
+    let parent = pointer.len();
+    pointer_push(pointer, token);
+    visit(pointer);
+    pointer.truncate(parent);
+}
+
+fn pointer(path: &[Step<'_>]) -> String {
+    let mut pointer = String::new();
+    for step in path {
+        match step {
+            Step::Field(key) => pointer_push(&mut pointer, key),
+            Step::Index(index) => pointer_push(&mut pointer, &index.to_string()),
+            Step::End => pointer_push(&mut pointer, "-"),
+        }
+    }
+    pointer
+}
+
+/// The values of a conflict, unless they are all equal.
+fn conflict(shown: Option<&Item>, rivals: &[Rival]) -> Option<Vec<ConflictValue>> {
+    let (value, by) = match shown {
+        Some(item) => (item.value(), item.stored.first().copied()),
+        None => (Value::Null, rivals.iter().filter_map(|rival| rival.removed_by).max()),
+    };
+    let mut values = vec![ConflictValue { value, node: by.unwrap_or_default().node() }];
+    rivals.iter().for_each(|rival| list(rival, &[], &mut values));
+    values.iter().zip(values.iter().skip(1)).any(|(one, next)| one.value != next.value).then_some(values)
+}
+
+/// Lists a rival. Conflicts inside it have no pointer of their own, so their losers follow, each inside the objects and
+/// arrays that lead to it.
+fn list<'a>(rival: &'a Rival, path: &[Step<'a>], values: &mut Vec<ConflictValue>) {
+    let value = path.iter().rev().fold(rival.item.value(), |inner, step| match step {
+        Step::Field(key) => Value::Object(Map::from_iter([((*key).to_owned(), inner)])),
+        Step::Index(_) | Step::End => Value::Array(vec![inner]),
+    });
+    values.push(ConflictValue { value, node: rival.written_by.node() });
+    rival.item.visit(&mut path.to_vec(), &mut |path, _, rivals| {
+        let is_hidden = |inner: &&Rival| inner.is_current && (!inner.was_equal || inner.item.has_conflicts());
+        rivals.iter().filter(is_hidden).for_each(|inner| list(inner, path, values));
+    });
+}

@@ -1,11 +1,13 @@
 //! Upgrades and downgrades. Tests that need the previous release are skipped unless `KNOT_OLD_BINARY` names it.
 
+mod fixtures;
+
 use std::path::PathBuf;
 use std::process::{Command, Output};
 
 use serde_json::{Value, json};
 use support::cluster::{self, SPREAD_TIMEOUT, wait_until_alive, wait_until_equal, wait_until_reads};
-use support::{START_TIMEOUT, Server, Setup, say, wait_for};
+use support::{Client, START_TIMEOUT, Server, Setup, say, wait_for};
 
 const MERGE: &str = "application/merge-patch+json";
 const INCREMENT: &str = "application/vnd.knot.increment+json";
@@ -25,14 +27,44 @@ fn create_user(server: &Server) {
     server.client().request("POST", "/api/users", &[], Some(ann.to_string().as_bytes())).expect(201);
 }
 
-/// Writes as a user, so that new servers record an editor.
-fn write(server: &Server, by: &str) {
+fn log_in(server: &Server) -> Client {
     let login = json!({"email": "ann", "password": PASSWORD}).to_string();
     let session = wait_for("ann logs in", SPREAD_TIMEOUT, || {
         let reply = server.client().request("POST", "/api/auth", &[], Some(login.as_bytes()));
         (reply.status == 200).then(|| reply.json())
     });
-    let client = server.client().with_token(session["token"].as_str());
+    server.client().with_token(session["token"].as_str())
+}
+
+fn create_leaf_token(server: &Server) -> String {
+    let wanted = json!({"name": "leaf", "scopes": ["leaf"]}).to_string();
+    let reply = log_in(server).request("POST", "/api/tokens", &[], Some(wanted.as_bytes())).expect(201);
+    reply.json()["token"].as_str().unwrap().to_owned()
+}
+
+fn leaf_setup(origin: &Setup, token: &str, collections: &[&str]) -> Setup {
+    let url = origin.url();
+    let extra = format!("\n[server.origin]\nserver = '{url}'\ntoken = '{token}'\ncollections = {collections:?}\n");
+    Setup { extra, ..Setup::new("leaf", "leaf") }
+}
+
+/// Also asserts that the cluster has refused none of the leaf's changes.
+fn wait_until_synced(leaf: &Server) {
+    let status = wait_for("the leaf is synced", START_TIMEOUT, || {
+        Some(leaf.client().get("/api/leaf").json()).filter(|status| status["synced"] == true)
+    });
+    assert_eq!(status["refused"], 0, "{}", leaf.client().get("/api/leaf/refused").text());
+}
+
+#[track_caller]
+fn assert_nothing_is_quarantined(server: &Server) {
+    let status = server.client().get("/api/cluster/status").expect(200).json();
+    assert_eq!(status["quarantined"], json!([]), "on {}", server.setup.name);
+}
+
+/// Writes as a user, so that new servers record an editor.
+fn write(server: &Server, by: &str) {
+    let client = log_in(server);
     let path = |key: &str| format!("/api/documents/things/{by}-{key}");
     client
         .put(&path("map"), &json!({"name": by, "tags": ["a", "b"], "nested": {"list": [{"n": 1}, 2.5, null]}}))

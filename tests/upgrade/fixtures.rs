@@ -1,0 +1,166 @@
+//! Data that release 4847fd2 wrote must read as it did there. `tests/fixtures/4847fd2/make` describes the documents.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use knot_server::storage::{JournaledStorage, StorageError, Table, for_each_row};
+use serde_json::{Value, json};
+use support::{Client, START_TIMEOUT, Server, Setup, wait_for};
+
+use super::{MERGE, leaf_setup, wait_until_synced};
+
+/// The collections `long` and `forked` have eight documents each.
+const SNAPSHOTS_MIN: usize = 16;
+
+fn fixture(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fixtures/4847fd2").join(name)
+}
+
+/// Copies a data folder into a server that has not started yet.
+fn unpack(name: &str, setup: Setup) -> Server {
+    let server = Server::prepare(setup);
+    for file in fs::read_dir(fixture(name).join("data")).unwrap() {
+        let packed = file.unwrap().path();
+        let bytes = lz4_flex::decompress_size_prepended(&fs::read(&packed).unwrap()).unwrap();
+        fs::write(server.data_dir().join(packed.file_stem().unwrap()), bytes).unwrap();
+    }
+    server
+}
+
+fn recorded_answers(name: &str) -> Vec<Value> {
+    let lines = fs::read_to_string(fixture(name).join("answers.jsonl")).unwrap();
+    lines.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+}
+
+fn path(answer: &Value) -> String {
+    format!("/api/documents/{}", answer["document"].as_str().unwrap())
+}
+
+/// Today's answer for the document of a recorded one. Later releases may add fields to a response.
+fn answer_today(client: &Client, recorded: &Value) -> Value {
+    let path = path(recorded);
+    let reply = client.get(&format!("{path}?conflicts=true"));
+    let (etag, read) = if reply.status == 200 {
+        let body = reply.json();
+        let read = json!({"value": body["value"], "conflicts": body["conflicts"], "revived": body["revived"]});
+        (json!(reply.etag().trim_matches('"')), read)
+    } else {
+        (Value::Null, Value::Null)
+    };
+    let history = client.get(&format!("{path}/history")).json();
+    let history = json!({"trimmed": history["start"], "kept": history["data"].as_array().map(Vec::len)});
+    json!({"document": recorded["document"], "status": reply.status, "etag": etag, "history": history, "read": read})
+}
+
+/// Reports all differences at once, because their pattern shows which rule is broken.
+#[track_caller]
+fn assert_all_equal<'a>(when: &str, pairs: impl Iterator<Item = (&'a Value, Value, Value)>) {
+    let differences: Vec<String> = pairs
+        .filter(|(_, expected, found)| expected != found)
+        .map(|(answer, expected, found)| format!("{}\n  expected {expected}\n  found    {found}", answer["document"]))
+        .collect();
+    assert!(differences.is_empty(), "{} documents differ {when}:\n{}", differences.len(), differences.join("\n"));
+}
+
+#[track_caller]
+fn assert_answers(server: &Server, answers: &[Value]) {
+    let client = server.client();
+    assert_all_equal("as stored", answers.iter().map(|answer| (answer, answer.clone(), answer_today(&client, answer))));
+    super::assert_nothing_is_quarantined(server);
+}
+
+/// Adds a field to every document, and checks that the rest of its value stays, also after a crash.
+#[track_caller]
+fn assert_values_survive_a_write(server: &mut Server, answers: &[Value]) {
+    let live = || answers.iter().filter(|answer| answer["status"] == 200);
+    let client = server.client();
+    for answer in live() {
+        client.patch(&path(answer), MERGE, &json!({"unrelated": 1})).expect(200);
+    }
+    let values = || {
+        live().map(|answer| {
+            let mut expected = answer["read"]["value"].clone();
+            expected["unrelated"] = json!(1);
+            (answer, expected, client.get(&path(answer)).json())
+        })
+    };
+    assert_all_equal("after a write", values());
+    server.kill();
+    server.restart();
+    assert_all_equal("after a write and a restart", values());
+    super::assert_nothing_is_quarantined(server);
+}
+
+#[test]
+fn the_data_of_a_server_reads_as_in_4847fd2() {
+    let (mut server, answers) = (unpack("server", Setup::new("a", "au")), recorded_answers("server"));
+    server.restart();
+    assert_answers(&server, &answers);
+    assert_values_survive_a_write(&mut server, &answers);
+}
+
+#[test]
+fn the_server_fixture_has_snapshots_and_trimmed_histories() {
+    let server = unpack("server", Setup::new("a", "au"));
+    let storage = JournaledStorage::open(&server.data_dir()).unwrap();
+    let mut snapshots = 0;
+    for_each_row::<StorageError>(&storage, (Table::Meta, "snapshot/".into(), "snapshot0".into()), |_, _| {
+        snapshots += 1;
+        Ok(())
+    })
+    .unwrap();
+    assert!(snapshots >= SNAPSHOTS_MIN, "{snapshots}");
+    assert!(recorded_answers("server").iter().any(|answer| answer["history"]["trimmed"] != 0));
+}
+
+#[test]
+fn a_backup_restores_as_in_4847fd2() {
+    let (mut server, answers) = (Server::prepare(Setup::new("copy", "au")), recorded_answers("backup"));
+    for arguments in [&["verify"][..], &["restore", "--new-cluster"]] {
+        let mut command = Command::new(support::knot());
+        command.env_clear().env("KNOT_CONFIG", server.config()).arg("backup").args(arguments);
+        let output = command.arg(fixture("backup/knot.backup")).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
+    server.restart();
+    assert_answers(&server, &answers);
+    assert_values_survive_a_write(&mut server, &answers);
+}
+
+const LEAF_COLLECTIONS: [&str; 3] = ["merged", "trimmed", "notes"];
+
+#[test]
+fn the_data_of_a_leaf_reads_as_in_4847fd2() {
+    let absent = Setup::new("a", "au");
+    let mut leaf = unpack("leaf", leaf_setup(&absent, "a-token-that-no-server-sees", &LEAF_COLLECTIONS));
+    let answers = recorded_answers("leaf");
+    leaf.restart();
+    assert_answers(&leaf, &answers);
+    assert_values_survive_a_write(&mut leaf, &answers);
+}
+
+#[test]
+fn a_leaf_delivers_the_changes_that_4847fd2_left_unsent() {
+    let mut server = unpack("server", Setup::new("a", "au"));
+    server.restart();
+    // The fixture's own token expires when it is unused for two weeks.
+    let token = super::create_leaf_token(&server);
+    let mut leaf = unpack("leaf", leaf_setup(&server.setup, &token, &LEAF_COLLECTIONS));
+    leaf.restart();
+    let expected = json!({
+        "shared": {"title": "Trip", "items": ["a", "b", "c"], "owner": "ann", "visits": 16},
+        "sorted": {"tasks": [{"id": 3, "done": true}, {"id": 1}, {"id": 2}]},
+        "new": {"written": "offline"},
+    });
+    for holder in [&server, &leaf] {
+        wait_for(&format!("{} holds {expected}", holder.setup.name), START_TIMEOUT, || {
+            (json!(support::cluster::documents(&holder.client(), "notes")) == expected).then_some(())
+        });
+    }
+    wait_until_synced(&leaf);
+    server.client().get("/api/documents/scratch/local").expect(404);
+    let mut answers = recorded_answers("leaf");
+    answers.retain(|answer| !path(answer).contains("/notes/"));
+    assert_answers(&leaf, &answers);
+}

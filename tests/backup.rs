@@ -10,7 +10,8 @@ use std::time::Duration;
 use knot_server::storage::{JournaledStorage, Query, Storage, StorageError, Table, Write, for_each_row};
 use serde_json::{Value, json};
 use support::cluster::{self, documents, wait_until_alive, wait_until_equal, wait_until_reads};
-use support::{Client, Reply, Server, Setup, say, wait_for};
+use support::releases::{self, Commit, Release};
+use support::{Client, Reply, Server, Setup, wait_for};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 const PASSWORD: &str = "correct horse battery";
@@ -446,13 +447,11 @@ fn a_failed_backup_shows_in_the_status_and_is_retried() {
 }
 
 #[test]
-fn a_server_of_the_previous_release_never_coordinates() {
-    let Some(old) = std::env::var_os("KNOT_OLD_BINARY").filter(|name| !name.is_empty()) else {
-        return say("SKIPPED: the coordinator beside an earlier release, as KNOT_OLD_BINARY names none");
-    };
-    if Command::new(&old).args(["backup", "--help"]).output().unwrap().status.success() {
-        return say("SKIPPED: the coordinator beside an earlier release, as KNOT_OLD_BINARY can coordinate");
-    }
+fn an_old_server_coordinates_only_if_its_release_can() {
+    releases::with_each("the coordinator beside an earlier release", roll_back_the_coordinator);
+}
+
+fn roll_back_the_coordinator(old: &Release) {
     let mut servers = cluster::start(Setup::cluster(&["au", "au"]));
     servers.sort_by_key(|server| status(server)["id"].to_string());
     let coordinator = |server: &Server| status(server)["coordinator"]["server"].clone();
@@ -461,9 +460,14 @@ fn a_server_of_the_previous_release_never_coordinates() {
     });
     servers[0].stop();
     Shell::new().ok(&servers[0], "downgrade");
-    servers[0].configure(|setup| setup.binary = Some(old.into()));
+    servers[0].configure(|setup| setup.binary = Some(old.binary.clone()));
     servers[0].restart();
     wait_until_alive(&servers);
     wait_until_equal(&servers, TIMEOUT);
-    assert_eq!(coordinator(&servers[1]), servers[1].setup.name);
+    match old.commit {
+        Commit::C4524b05 => assert_eq!(coordinator(&servers[1]), servers[1].setup.name),
+        Commit::C4847fd2 => wait_for("the old server coordinates", TIMEOUT, || {
+            servers.iter().all(|server| coordinator(server) == servers[0].setup.name).then_some(())
+        }),
+    }
 }

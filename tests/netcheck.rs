@@ -15,7 +15,8 @@ use serde_json::{Value, json};
 use support::authority::Authority;
 use support::between::Between;
 use support::cluster::{self, JOIN_TIMEOUT};
-use support::{Client, Cluster, Reply, Server, Setup, free_port, say, wait_for};
+use support::releases::{self, Commit};
+use support::{Client, Cluster, Reply, Server, Setup, free_port, wait_for};
 
 const ROUTE: &str = "/api/cluster/netcheck";
 const OTHER_KEY: &str = "NDJuIFxrRbWLp6tKhVzyqNs5H5fCK1Cl";
@@ -172,12 +173,20 @@ fn websocket_peers_are_checked_through_their_proxies() {
 }
 
 #[test]
-fn an_earlier_release_gets_a_partial_verdict() {
-    let Some(old) = std::env::var_os("KNOT_OLD_BINARY").filter(|name| !name.is_empty()) else {
-        return say("SKIPPED: netcheck of an earlier release, as KNOT_OLD_BINARY names none");
-    };
+fn a_release_with_netcheck_gets_a_full_verdict() {
+    let Some(old) = releases::binary(Commit::C4847fd2, "netcheck between releases") else { return };
     let mut setups = Setup::cluster(&["au", "gb"]);
-    setups[1].binary = Some(old.into());
+    setups[1].binary = Some(old);
+    let servers = cluster::start(setups);
+    assert!(expect(&servers[0], &[], Verdict::Well, &[]).pairs[0].both_directions);
+    expect(&servers[0], &["--all"], Verdict::Well, &[]);
+}
+
+#[test]
+fn a_release_without_netcheck_gets_a_partial_verdict() {
+    let Some(old) = releases::binary(Commit::C4524b05, "netcheck of a release without it") else { return };
+    let mut setups = Setup::cluster(&["au", "gb"]);
+    setups[1].binary = Some(old);
     let servers = cluster::start(setups);
     let report = expect(&servers[0], &[], Verdict::Well, &[(Cause::NotChecked, "n1")]);
     assert!(!report.pairs[0].both_directions && report.problems[0].remedy.contains("upgrade n1"));

@@ -1,25 +1,17 @@
-//! Upgrades and downgrades. Tests that need the previous release are skipped unless `KNOT_OLD_BINARY` names it.
+//! Upgrades and downgrades. Tests that run an earlier release are skipped unless `KNOT_OLD_BINARY` names it.
 
 mod fixtures;
+mod mixed;
 
-use std::path::PathBuf;
 use std::process::{Command, Output};
 
 use serde_json::{Value, json};
 use support::cluster::{self, SPREAD_TIMEOUT, wait_until_alive, wait_until_equal, wait_until_reads};
-use support::{Client, START_TIMEOUT, Server, Setup, say, wait_for};
+use support::releases::{self, Commit, Release};
+use support::{Client, START_TIMEOUT, Server, Setup, wait_for};
 
 const MERGE: &str = "application/merge-patch+json";
 const INCREMENT: &str = "application/vnd.knot.increment+json";
-
-fn old_binary() -> Option<PathBuf> {
-    let named = std::env::var_os("KNOT_OLD_BINARY").filter(|name| !name.is_empty()).map(PathBuf::from);
-    if named.is_none() {
-        say("SKIPPED: servers of an earlier release beside those of today, as KNOT_OLD_BINARY names none");
-    }
-    named
-}
-
 const PASSWORD: &str = "correct horse battery";
 
 fn create_user(server: &Server) {
@@ -93,9 +85,12 @@ fn check<'a>(servers: impl IntoIterator<Item = &'a Server> + Clone, by: &str) {
 
 #[test]
 fn a_cluster_is_upgraded_one_server_after_another() {
-    let Some(old) = old_binary() else { return };
+    releases::with_each("a rolling upgrade", upgrade_one_after_another);
+}
+
+fn upgrade_one_after_another(old: &Release) {
     let mut setups = Setup::cluster(&["au", "au", "gb"]);
-    setups.iter_mut().for_each(|setup| setup.binary = Some(old.clone()));
+    setups.iter_mut().for_each(|setup| setup.binary = Some(old.binary.clone()));
     let mut servers = cluster::start(setups);
     create_user(&servers[0]);
     write(&servers[0], "before");
@@ -117,9 +112,12 @@ fn a_cluster_is_upgraded_one_server_after_another() {
 
 #[test]
 fn old_data_survives_upgrade_and_downgrade() {
-    let Some(old) = old_binary() else { return };
+    releases::with_each("an upgrade and a downgrade", upgrade_and_downgrade);
+}
+
+fn upgrade_and_downgrade(old: &Release) {
     let mut setup = Setup::new("one", "au");
-    setup.binary = Some(old.clone());
+    setup.binary = Some(old.binary.clone());
     let mut server = Server::start(setup);
     create_user(&server);
     write(&server, "old");
@@ -128,16 +126,21 @@ fn old_data_survives_upgrade_and_downgrade() {
     server.restart();
     check([&server], "old");
     write(&server, "new");
-    wait_for_conversion(&server);
+    let has_format_2 = old.commit == Commit::C4524b05;
+    if has_format_2 {
+        wait_for_conversion(&server);
+    }
     assert!(String::from_utf8_lossy(&downgrade(&server).stderr).contains("in use by another knot server"));
     write(&server, "converted");
     server.kill();
-    server.setup.binary = Some(old);
-    server.spawn();
-    assert!(!server.wait_for_exit().success());
-    assert!(server.log().contains("the data has format 3"));
-    let output = downgrade(&server);
-    assert!(output.status.success(), "{output:?}");
+    server.setup.binary = Some(old.binary.clone());
+    if has_format_2 {
+        server.spawn();
+        assert!(!server.wait_for_exit().success());
+        assert!(server.log().contains("the data has format 3"));
+        let output = downgrade(&server);
+        assert!(output.status.success(), "{output:?}");
+    }
     server.restart();
     check([&server], "old");
     check([&server], "new");

@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde_json::json;
 use support::cluster::{self, JOIN_TIMEOUT, documents, wait_for_status, wait_until_equal};
 use support::load::{Bounds, Load};
+use support::releases::{self, Commit, Release};
 use support::{START_TIMEOUT, Server, Setup, say, wait_for};
 
 use super::shell::Shell;
@@ -73,9 +74,10 @@ fn run_block(block: &str, server: &mut Server, shell: &Shell, old: &Path) {
 
 #[test]
 fn the_documented_upgrade_and_rollback_keep_all_writes() {
-    let Some(old) = std::env::var_os("KNOT_OLD_BINARY").and_then(|path| std::fs::canonicalize(path).ok()) else {
-        return say("SKIPPED docs/upgrade.md: KNOT_OLD_BINARY names no earlier release");
-    };
+    releases::with_each("docs/upgrade.md", upgrade_and_roll_back);
+}
+
+fn upgrade_and_roll_back(Release { commit, binary: old }: &Release) {
     let mut servers: Vec<Server> = Setup::cluster(&["au"; 2]).into_iter().map(Server::prepare).collect();
     let shells: Vec<Shell> = servers.iter().map(Shell::on).collect();
     for (server, shell) in servers.iter_mut().zip(&shells) {
@@ -88,9 +90,11 @@ fn the_documented_upgrade_and_rollback_keep_all_writes() {
     for (step, (block, binary)) in blocks.into_iter().zip([support::knot(), old.clone()]).enumerate() {
         for (at, (server, shell)) in servers.iter_mut().zip(&shells).enumerate() {
             shell.run(&format!("knot doc put c/{step}-{at} {{}}"));
-            run_block(block, server, shell, &old);
+            run_block(block, server, shell, old);
             shell.run(&format!("cmp /proc/{}/exe {binary:?}", server.pid()));
-            wait_for("the data is converted", START_TIMEOUT, || server.log().find("converted the data"));
+            if *commit == Commit::C4524b05 {
+                wait_for("the data is converted", START_TIMEOUT, || server.log().find("converted the data"));
+            }
         }
     }
     wait_until_equal(&servers, JOIN_TIMEOUT);

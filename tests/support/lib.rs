@@ -14,6 +14,7 @@ pub mod netns;
 #[cfg(target_os = "linux")]
 pub mod podman;
 pub mod proxy;
+pub mod releases;
 
 use std::fmt::Write as _;
 use std::fs::{self, File};

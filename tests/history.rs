@@ -1,14 +1,15 @@
 //! Bounded history on real servers with a retention of one second: trimming, purging, and servers that return.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
 use knot_server::storage::{JournaledStorage, Query, Storage, Table, Write};
 use serde_json::{Value, json};
 use support::cluster::{self, documents, wait_until_equal};
-use support::{Client, Reply, Server, Setup, say, wait_for};
+use support::releases::{self, Commit, Release};
+use support::{Client, Reply, Server, Setup, wait_for};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const HOT: &str = "/api/documents/things/hot";
@@ -282,13 +283,17 @@ fn a_stopped_server_holds_trimming_back_until_it_returns_with_its_writes() {
 
 #[test]
 fn an_old_server_holds_trimming_back_until_it_is_upgraded() {
-    let Some(old) = std::env::var_os("KNOT_OLD_BINARY").filter(|name| !name.is_empty()) else {
-        return say("SKIPPED: trimming beside a server of an earlier release, as KNOT_OLD_BINARY names none");
-    };
+    releases::with_each("trimming beside an earlier release", hold_trimming_back);
+}
+
+fn hold_trimming_back(old: &Release) {
     let mut setups = setups();
     let new = setups[2].clone();
-    setups[2].binary = Some(PathBuf::from(old));
-    setups[2].variables.retain(|(name, _)| !name.contains("HISTORY"));
+    setups[2].binary = Some(old.binary.clone());
+    // 4524b05 lacks these settings. 4847fd2 keeps them, or its own retention would be what holds trimming back.
+    if old.commit == Commit::C4524b05 {
+        setups[2].variables.retain(|(name, _)| !name.contains("HISTORY"));
+    }
     let mut servers = start(setups);
     churn(&servers[2]);
     assert_has(wait_until_held_back(&servers[0])["remedy"].as_str().unwrap(), "upgrade n2");

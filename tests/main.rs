@@ -39,4 +39,5 @@ mod terminal;
 mod tidy;
 mod tls;
 mod upgrade;
+mod version;
 mod wss;

@@ -30,6 +30,7 @@ mod wait;
 mod write_first;
 
 use std::process::ExitCode;
+use std::sync::LazyLock;
 
 use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
@@ -50,9 +51,13 @@ EXAMPLES:
   knot doc put users/ann '{\"name\": \"Ann\"}'
   knot status                        check health";
 
+/// Scripts take the second word of `knot --version` for the version, so the commit follows it.
+static VERSION: LazyLock<String> =
+    LazyLock::new(|| format!("{} (commit {})", env!("CARGO_PKG_VERSION"), crate::build::commit().unwrap_or("unknown")));
+
 /// Replicated JSON documents, writable on every server, with no leader.
 #[derive(Debug, Parser)]
-#[command(name = "knot", version, after_help = EXIT_CODES)]
+#[command(name = "knot", version = VERSION.as_str(), after_help = EXIT_CODES)]
 struct Cli {
     #[command(subcommand)]
     command: Command,

@@ -11,7 +11,7 @@ pub mod simulated;
 pub mod start;
 
 pub use knot_domain::{accounts, leaves, records, spaces, templates, zones};
-pub use knot_http::{api, metrics, serve};
+pub use knot_http::{api, build, metrics, serve};
 pub use knot_node::{Stop, handle, links, net, storage, tls, transitions, websocket};
 
 pub use self::run::{Platform, Reload, Reloaded, RunError, Running, run};

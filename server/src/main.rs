@@ -8,5 +8,8 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    if let Some(commit) = knot_commit::commit!() {
+        knot_server::build::set_commit(commit);
+    }
     knot_server::cli::main()
 }

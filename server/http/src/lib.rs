@@ -1,6 +1,7 @@
 //! The HTTP API, the pages and the metrics.
 
 pub mod api;
+pub mod build;
 pub mod differences;
 pub mod import;
 pub mod json;

@@ -351,7 +351,7 @@ async fn status(args: &ClientArgs) -> Result<(), CliError> {
         return print(answer);
     }
     let mut shown = table(&[]);
-    for name in ["name", "id", "zone", "cluster", "version", "uptime_s", "sequence", "disk_full"] {
+    for name in ["name", "id", "zone", "cluster", "version", "commit", "uptime_s", "sequence", "disk_full"] {
         shown.add_row([name.replace('_', " "), text(&answer, name)]);
     }
     if let Some(tls) = answer.get("tls").filter(|tls| tls.is_object()) {

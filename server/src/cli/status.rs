@@ -42,7 +42,9 @@ pub(super) async fn run(args: &ClientArgs) -> Result<bool, CliError> {
     findings.iter().skip(1).try_for_each(|found| print(format_args!("  {}", found.says)))?;
     print("")?;
     let mut shown = table(&[]);
-    for (label, name) in [("server", "name"), ("zone", "zone"), ("version", "version"), ("up, s", "uptime_s")] {
+    let fields =
+        [("server", "name"), ("zone", "zone"), ("version", "version"), ("commit", "commit"), ("up, s", "uptime_s")];
+    for (label, name) in fields {
         shown.add_row([label.to_owned(), text(&status, name)]);
     }
     shown.add_rows(status.get("leaf").into_iter().flat_map(leaf::details));

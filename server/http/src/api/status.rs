@@ -169,6 +169,7 @@ fn describe(engine: &ServerEngine) -> Value {
         "cluster": engine.cluster().to_string(),
         "keys": key_ids(engine),
         "version": me.version,
+        "commit": crate::build::commit(),
         "scopes": engine.scopes(),
         "members": members,
         "missing": cluster::missing(engine),

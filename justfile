@@ -16,6 +16,10 @@ lint:
 docs:
     .ci/run docs
 
+# Compare the Rust API with the last release
+semver:
+    .ci/run semver
+
 # Licences, bans, sources and advisories of dependencies
 deny:
     .ci/run deny

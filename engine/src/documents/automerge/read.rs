@@ -104,31 +104,31 @@ impl Reader<'_> {
         if lists.len() > 1 {
             sequence.sort_by_key(|(_, position)| position.segment);
         }
-        let mut gathered: BTreeMap<Digest, Gathered> = BTreeMap::new();
+        let mut gathered: BTreeMap<(Digest, bool), Gathered> = BTreeMap::new();
         for (index, (id, position)) in sequence.iter().enumerate().filter(|(_, (_, at))| !at.values.is_empty()) {
-            let element = gathered.entry(position.identity).or_default();
+            let element = gathered.entry(position.key()).or_default();
             element.values.extend(&position.values);
             if position.values.iter().any(|value| self.tree.node(*value).is_some_and(Node::is_live)) {
                 element.insertions.push(*id);
                 element.shown_at.get_or_insert(index);
             }
         }
-        for (index, (id, marker)) in sequence.iter().enumerate() {
-            let is_live = !marker.moves.is_empty() && marker.superseded_by.is_empty();
-            let Some(element) = gathered.get_mut(&marker.identity).filter(|_| is_live) else { continue };
-            let Some(moved) = element.insertions.iter().position(|insertion| marker.moves.contains(insertion)) else {
-                continue;
-            };
-            if element.markers.is_empty() {
-                element.insertions.swap(0, moved);
-                element.shown_at = Some(index);
+        for (index, (id, marker)) in sequence.iter().enumerate().filter(|(_, (_, at))| at.superseded_by.is_empty()) {
+            for (insertion, position) in marker.moves.iter().filter_map(|id| Some((id, self.tree.position(*id)?))) {
+                let Some(element) = gathered.get_mut(&position.key()) else { continue };
+                let Some(moved) = element.insertions.iter().position(|live| live == insertion) else { continue };
+                if element.markers.is_empty() {
+                    element.insertions.swap(0, moved);
+                    element.shown_at = Some(index);
+                }
+                element.markers.push(*id);
+                break;
             }
-            element.markers.push(*id);
         }
-        let mut gathered: Vec<(Digest, Gathered)> = gathered.into_iter().collect();
+        let mut gathered: Vec<_> = gathered.into_iter().collect();
         gathered.sort_by_key(|(_, element)| element.shown_at);
         let mut array = Array::default();
-        for (identity, Gathered { values, insertions, markers, shown_at }) in gathered {
+        for ((identity, _), Gathered { values, insertions, markers, shown_at }) in gathered {
             match (self.place(&values, true), shown_at.and_then(|index| sequence.get(index))) {
                 (Ok(item), Some((id, position))) => {
                     let (position, values) = ((*id, position.list), item.stored.clone());

@@ -300,15 +300,15 @@ impl<S: Fn(Id) -> bool> Merging<'_, S> {
             return Some(());
         }
         let neighbour = after.and_then(|after| self.tree.position(after)).map(|before| before.identity);
-        let mut identity = if self.is_own(*list) { Digest::initial(*segment) } else { Digest::unique(id) };
-        for (_, role) in roles {
-            if let Role::Follows(attempt) = role {
-                identity = Digest::following(neighbour.unwrap_or_default(), self.shape(id), *attempt);
-            } else if let Role::Identity(given) = role {
-                identity = *given;
+        let identity = if self.is_own(*list) { Digest::initial(*segment) } else { Digest::unique(id) };
+        match roles.iter().map(|(_, role)| role).find(|role| matches!(role, Role::Follows(_) | Role::Identity(_))) {
+            Some(Role::Follows(attempt)) => {
+                let tag = Digest::following(neighbour.unwrap_or_default(), self.shape(id), *attempt);
+                self.tree.tag(id, tag, self.seen)
             }
+            Some(Role::Identity(tag)) => self.tree.tag(id, *tag, self.seen),
+            Some(_) | None => self.tree.position_mut(id).map(|position| position.identity = identity),
         }
-        self.tree.position_mut(id).map(|position| position.identity = identity)
     }
 
     /// Whether the tree holds what the note names, as its author saw it.

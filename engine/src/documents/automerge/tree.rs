@@ -24,6 +24,8 @@ pub(super) struct Tree {
     roots: BTreeMap<Id, Fields>,
     nodes: BTreeMap<Id, Node>,
     positions: BTreeMap<Id, Position>,
+    /// The positions with [`Tag::Current`], by list and identity.
+    tagged: BTreeMap<(Id, Digest), Vec<Id>>,
 }
 
 pub(super) type Fields = BTreeMap<Arc<str>, Vec<Id>>;
@@ -76,6 +78,7 @@ pub(super) struct Position {
     pub(super) after: Option<Id>,
     /// Insertions with one identity are one element.
     pub(super) identity: Digest,
+    pub(super) tag: Tag,
     /// How many of the list's first elements precede this position, itself included. It aligns lists that unite.
     pub(super) segment: u32,
     /// For a marker, the insertions of the element that it moves.
@@ -84,6 +87,25 @@ pub(super) struct Position {
     pub(super) superseded_by: Vec<Id>,
     #[serde(skip)]
     pub(super) values: Vec<Id>,
+}
+
+/// Whether another insertion can have a position's identity.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Tag {
+    /// Only in a list that unites with this one.
+    #[default]
+    None,
+    Current,
+    /// A writer saw this element removed and gave its identity to a new one. If a concurrent replacement brings this
+    /// element back, it is a separate one.
+    Retired,
+}
+
+impl Position {
+    /// Insertions with equal keys are one element.
+    pub(super) fn key(&self) -> (Digest, bool) {
+        (self.identity, self.tag == Tag::Retired)
+    }
 }
 
 impl Node {
@@ -170,7 +192,22 @@ impl Tree {
         }
         let Children::Positions(positions) = &mut self.nodes.get_mut(&position.list)?.children else { return None };
         (!self.positions.contains_key(&id)).then(|| positions.push(id))?;
+        if position.tag == Tag::Current {
+            self.tagged.entry((position.list, position.identity)).or_default().push(id);
+        }
         self.positions.insert(id, position);
+        Some(())
+    }
+
+    /// Gives a new position an identity that concurrent insertions can share, and retires the `seen` ones that had it.
+    pub(super) fn tag(&mut self, id: Id, identity: Digest, seen: &impl Fn(Id) -> bool) -> Option<()> {
+        let position = self.positions.get_mut(&id)?;
+        (position.identity, position.tag) = (identity, Tag::Current);
+        let tagged = self.tagged.entry((position.list, identity)).or_default();
+        for earlier in tagged.extract_if(.., |earlier| seen(*earlier)) {
+            self.positions.entry(earlier).and_modify(|earlier| earlier.tag = Tag::Retired);
+        }
+        tagged.push(id);
         Some(())
     }
 

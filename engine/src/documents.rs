@@ -22,6 +22,7 @@ pub use self::automerge::AutomergeDocument;
 pub use self::editor::Editor;
 pub use self::gate::{Cut, Judgement, Log, OPERATION_COUNTER_MAX, judge};
 pub use self::id::{COLLECTION_BYTES_MAX, DocumentId, KEY_BYTES_MAX, NameError, Scope, ZONE_BYTES_MAX, is_label};
+pub use self::json::element_identifier;
 pub(crate) use self::json::pointer_push;
 pub use self::model::ModelDocument;
 use crate::identity::{ChangeHash, NodeId};

@@ -294,7 +294,7 @@ impl AutomergeDocument {
         let (source, state) = self.source.rebuilt(is_before).ok()?;
         let is_at_cut = state.history.heads().iter().collect::<BTreeSet<_>>() == cut.heads().collect();
         (is_at_cut && legacy::joined(&source, &state).is_none()).then_some(())?;
-        let kept = snapshot::encode(&state, &later.iter().map(|change| &change.header).collect::<Vec<_>>())?;
+        let kept = snapshot::encode(&state, &later)?;
         let mut document = Self::after(self.source.genesis(), cut, &kept)?;
         document.apply(&later.iter().map(|change| change.chunk.clone()).collect::<Vec<_>>()).ok()?;
         (document.value() == self.value() && document.conflicts() == self.conflicts()).then_some((document, kept))

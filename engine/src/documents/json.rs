@@ -5,6 +5,16 @@ use serde_json::{Map, Value};
 
 use super::{CHANGE_BYTES_MAX, EditRefused, JSON_DEPTH_MAX, JSON_NODES_MAX};
 
+/// In order of priority.
+const IDENTIFYING_FIELDS: [&str; 5] = ["id", "_id", "key", "uuid", "name"];
+
+/// The field and value by which a PUT recognises an object in an array, if no other element has them.
+#[must_use]
+pub fn element_identifier(element: &Value) -> Option<(&'static str, &Value)> {
+    let identifier = |field| element.get(field).filter(|id| id.is_string() || id.is_number()).map(|id| (field, id));
+    IDENTIFYING_FIELDS.into_iter().find_map(identifier)
+}
+
 pub(super) fn check(value: &Value) -> Result<(), EditRefused> {
     fields(value).map(drop)
 }

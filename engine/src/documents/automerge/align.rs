@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, VecDeque};
 
 use serde_json::Value;
 
+use crate::documents::element_identifier;
+
 /// Bounds the edit distance D; the search costs O(D² + ND).
 const DIFFERENCES_MAX: usize = 1_024;
-/// In order of priority.
-const IDENTIFYING_FIELDS: [&str; 5] = ["id", "_id", "key", "uuid", "name"];
 
 /// Old and new index.
 pub(super) type Pair = (usize, usize);
@@ -114,11 +114,7 @@ pub(super) fn common_subsequence(old: &[usize], new: &[usize]) -> Vec<Pair> {
 
 /// Each element's identifier, unless another element of either array has it too. No JSON text equals a name.
 fn names(old: &[Value], new: &[Value]) -> [Vec<Option<String>>; 2] {
-    let name = |value: &Value| {
-        IDENTIFYING_FIELDS.into_iter().find_map(|field| {
-            value.get(field).filter(|id| id.is_string() || id.is_number()).map(|id| format!("{field} {id}"))
-        })
-    };
+    let name = |value: &Value| element_identifier(value).map(|(field, id)| format!("{field} {id}"));
     let names: [Vec<Option<String>>; 2] = [old, new].map(|values| values.iter().map(name).collect());
     let mut repeated: Vec<String> = Vec::new();
     for names in &names {

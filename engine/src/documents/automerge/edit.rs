@@ -138,8 +138,8 @@ impl Editing {
         let mut elements: Vec<Option<Element>> = std::mem::take(&mut array.elements).into_iter().map(Some).collect();
         for (source, value) in sources.into_iter().zip(values) {
             let Some(mut element) = source.index().and_then(|index| elements.get_mut(index)?.take()) else {
-                self.is_changed = true;
-                array.elements.push(Element { item: Item::new(value), origin: Origin::Differed });
+                let element = self.new_element(array, value, Origin::Differed);
+                array.elements.push(element);
                 continue;
             };
             match source {
@@ -196,11 +196,20 @@ impl Editing {
         match parent(root, path)? {
             (Parent::Object(object), key) => self.set_field(object, key, value),
             (Parent::Array(array), token) => {
-                self.is_changed = true;
-                array.elements.insert(insertion_index(array, token)?, Element { item: Item::new(value), origin });
+                let element = self.new_element(array, value, origin);
+                array.elements.insert(insertion_index(array, token)?, element);
             }
         }
         Some(())
+    }
+
+    /// Restoring a removed element resolves its conflict.
+    fn new_element(&mut self, array: &mut Array, value: &Value, origin: Origin) -> Element {
+        self.is_changed = true;
+        if let Some(restored) = array.removed.iter().position(|rival| rival.item.equals(value)) {
+            self.discard(array.removed.remove(restored).item);
+        }
+        Element { item: Item::new(value), origin }
     }
 
     /// Returns the removed value and its greatest stored id.

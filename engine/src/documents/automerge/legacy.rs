@@ -52,15 +52,16 @@ pub(super) fn joined(source: &Source, state: &State) -> Option<Joined> {
     let has_guesses = concurrent().any(|change| change.rules == Rules::Legacy && !change.only_increments);
     (has_guesses && concurrent().all(|change| change.rules != Rules::Current)).then_some(())?;
 
-    let is_first = |change: &&Applied| change.header.deps.iter().all(|dep| shared.contains(dep) || !graph.holds(dep));
-    let first: BTreeSet<&[ChangeHash]> = concurrent().filter(is_first).map(|change| &change.header.deps[..]).collect();
-    let common = graph.seen_by_all(first.into_iter());
-    let region: Vec<&Applied> =
-        source.changes().iter().filter(|change| !common.contains(&change.header.hash)).collect();
-    (region.len() <= CHANGES_MAX && region.iter().map(|change| change.header.ops).sum::<u64>() <= OPERATIONS_MAX)
-        .then_some(())?;
-    let base = snapshot::plain_changes(&source.replay(|header| common.contains(&header.hash)).ok()?);
-    join(base, &region)
+    // The guesses compare the changes after `common`, and read the document as each of them saw it.
+    let common = graph.seen_by_all_except(&shared);
+    let compared = || source.changes().iter().filter(|change| !common.contains(&change.header.hash));
+    let ops: u64 = compared().map(|change| change.header.ops).sum();
+    (compared().count() <= CHANGES_MAX && ops <= OPERATIONS_MAX).then_some(())?;
+    let earlier = graph.seen_by_all_except(&common);
+    let later: Vec<&Applied> =
+        source.changes().iter().filter(|change| !earlier.contains(&change.header.hash)).collect();
+    let base = source.replay(|header| earlier.contains(&header.hash)).ok()?;
+    join(snapshot::plain_changes(&base, &later)?, &later, &common)
 }
 
 /// Whether a snapshot would hide part of the history that [`joined`] needs.
@@ -77,14 +78,14 @@ pub(super) fn forbids_cut(cut: &Cut, later: &[&Applied]) -> bool {
         })
 }
 
-/// Automerge needs an unbroken history, so the divergent changes are copied onto the `base` changes.
-fn join(base: Vec<Change>, region: &[&Applied]) -> Option<Joined> {
+/// Automerge needs an unbroken history, so the `later` changes are copied onto the `base` changes.
+fn join(base: Vec<Change>, later: &[&Applied], common: &BTreeSet<&ChangeHash>) -> Option<Joined> {
     let last = base.last()?.hash();
     let mut sequences: BTreeMap<ActorId, u64> =
         base.iter().map(|change| (change.actor_id().clone(), change.seq())).collect();
     let (mut copies, mut originals) = (BTreeMap::new(), BTreeMap::new());
-    let mut changes = base;
-    for Applied { chunk, header, .. } in region {
+    let (mut changes, mut common_heads) = (base, vec![last]);
+    for Applied { chunk, header, .. } in later {
         let change = Change::try_from(&chunk[..]).ok()?.decode();
         let mut deps: Vec<_> = header.deps.iter().filter_map(|dep| copies.get(dep)).copied().collect();
         if deps.is_empty() {
@@ -92,13 +93,18 @@ fn join(base: Vec<Change>, region: &[&Applied]) -> Option<Joined> {
         }
         let seq = *sequences.entry(change.actor_id.clone()).and_modify(|seq| *seq += 1).or_insert(1);
         let copy = Change::from(ExpandedChange { seq, deps, hash: None, ..change });
+        if common.contains(&header.hash) {
+            common_heads.retain(|head| !copy.deps().contains(head));
+            common_heads.push(copy.hash());
+        }
         copies.insert(header.hash, copy.hash());
         originals.insert(copy.hash(), header.hash.0);
         changes.push(copy);
     }
     let mut doc = Automerge::new();
     doc.apply_changes(changes).ok()?;
-    joined::join(&doc, last, &originals)
+    common_heads.sort_unstable();
+    joined::join(&doc, &common_heads, &originals)
 }
 
 /// The dependencies of the changes after the snapshot.
@@ -109,8 +115,11 @@ impl<'a> Graph<'a> {
         Self(changes.iter().map(|change| (&change.header.hash, &change.header.deps[..])).collect())
     }
 
-    fn holds(&self, hash: &ChangeHash) -> bool {
-        self.0.contains_key(hash)
+    /// The changes that every change outside `part` has seen. `part` must include its ancestors.
+    fn seen_by_all_except(&self, part: &BTreeSet<&ChangeHash>) -> BTreeSet<&'a ChangeHash> {
+        let is_outside = |hash: &ChangeHash| self.0.contains_key(hash) && !part.contains(hash);
+        let first = self.0.iter().filter(|(hash, deps)| is_outside(hash) && !deps.iter().any(is_outside));
+        self.seen_by_all(first.map(|(_, deps)| *deps).collect::<BTreeSet<_>>().into_iter())
     }
 
     /// The changes that each of the sets includes or descends from.

@@ -59,6 +59,8 @@ pub(super) enum Role {
     /// The element's identity is [`Digest::following`], with this attempt.
     Follows(u32),
     Identity(Digest),
+    /// The container is overwritten as soon as it is written, so it is a conflict and unites with nothing.
+    Loses,
 }
 
 /// A change carries a note that cannot be read.
@@ -113,7 +115,7 @@ impl Role {
             Self::Move { insertions, supersedes, to } => {
                 insertions.iter().chain(supersedes).copied().chain(to.references()).collect()
             }
-            Self::Follows(_) | Self::Identity(_) => Vec::new(),
+            Self::Follows(_) | Self::Identity(_) | Self::Loses => Vec::new(),
         }
     }
 }

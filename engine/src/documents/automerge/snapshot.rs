@@ -21,9 +21,10 @@ use super::legacy::Translation;
 use super::note::{pack, unpack};
 use super::op::{Action, Atom, Envelope, Id, Op, Place, author};
 use super::retries::Receipts;
+use super::source::Applied;
 use super::state::{Copies, State, apply_plain};
 use super::tree::{Node, Position, Tree};
-use crate::documents::{CHANGE_OPS_MAX, ChangeHeader, Cut, JSON_NODES_MAX};
+use crate::documents::{CHANGE_OPS_MAX, Cut, JSON_NODES_MAX};
 use crate::identity::ChangeHash;
 
 /// Starts the message of the last change.
@@ -53,13 +54,8 @@ struct Pruned {
 }
 
 /// `state` holds exactly the changes before the cut, and `later` are the known changes after it.
-pub(super) fn encode(state: &State, later: &[&ChangeHeader]) -> Option<Bytes> {
-    let history = &state.history;
-    let first = later.iter().filter(|header| header.deps.iter().all(|dep| history.contains(dep)));
-    let clock = |header: &&ChangeHeader| history.parents(&header.deps).map(|parents| history.clock_after(&parents));
-    let clocks = first.map(clock).collect::<Option<Vec<_>>>()?;
-    let is_settled = |id: Id| clocks.iter().all(|clock| history.sees(clock, id));
-
+pub(super) fn encode(state: &State, later: &[&Applied]) -> Option<Bytes> {
+    let (history, is_settled) = (&state.history, settled(&state.history, later)?);
     let plain = Pruning::plain(&state.plain, &is_settled);
     let mut copies = state.copies.clone();
     copies.values.retain(|id, _| plain.nodes.contains_key(id));
@@ -69,7 +65,7 @@ pub(super) fn encode(state: &State, later: &[&ChangeHeader]) -> Option<Bytes> {
     let values = shown.flat_map(|(id, _)| copies.origins(id)).copied();
     let pinned = values.chain(copies.positions.values().copied()).collect();
 
-    let stamps = history.stamps_at_cut(&later.iter().flat_map(|header| &header.deps).copied().collect());
+    let stamps = history.stamps_at_cut(&later.iter().flat_map(|change| &change.header.deps).copied().collect());
     let mut pruning = Pruning { tree: &state.merged, is_settled: &is_settled, pinned, kept: Pruned::default() };
     roots(&stamps).into_iter().for_each(|root| pruning.contents(root, false));
     let mut merged = pruning.kept;
@@ -87,9 +83,19 @@ pub(super) fn encode(state: &State, later: &[&ChangeHeader]) -> Option<Bytes> {
     Some(changes.iter().flat_map(Change::raw_bytes).copied().collect())
 }
 
-/// The plain tree's live values as Automerge changes. The last one descends from all others.
-pub(super) fn plain_changes(state: &State) -> Vec<Change> {
-    changes(Pruning::plain(&state.plain, &|_| true).ops(), state.history.last_op(), None)
+/// Like [`encode`], but only the changes that rebuild the plain tree. The last one descends from all others.
+pub(super) fn plain_changes(state: &State, later: &[&Applied]) -> Option<Vec<Change>> {
+    let plain = Pruning::plain(&state.plain, &settled(&state.history, later)?);
+    Some(changes(plain.ops(), state.history.last_op(), None))
+}
+
+/// Tests whether all `later` changes have seen an operation. Each descends from one that has only applied dependencies.
+fn settled<'a>(history: &'a History, later: &[&Applied]) -> Option<impl Fn(Id) -> bool + use<'a>> {
+    let deps = later.iter().map(|change| &change.header.deps);
+    let first: BTreeSet<_> = deps.filter(|deps| deps.iter().all(|dep| history.contains(dep))).collect();
+    let clocks = first.into_iter().map(|deps| Some(history.clock_after(&history.parents(deps)?)));
+    let clocks = clocks.collect::<Option<Vec<_>>>()?;
+    Some(move |id: Id| clocks.iter().all(|clock| history.sees(clock, id)))
 }
 
 /// The bytes are untrusted.

@@ -228,6 +228,7 @@ impl<S: Fn(Id) -> bool> Merging<'_, S> {
                 Role::Shows(position) => drop(self.copies.positions.insert(op.id, *position)),
                 Role::Increment { counter, by } => self.add(op.id, *counter, *by)?,
                 Role::Move { insertions, supersedes, to } => self.mark(op.id, insertions, supersedes, to)?,
+                Role::Loses => self.tree.overwrite(op.id, Writer { id: op.id, is_legacy: false })?,
                 Role::Follows(_) | Role::Identity(_) => {}
             }
         }
@@ -320,7 +321,7 @@ impl<S: Fn(Id) -> bool> Merging<'_, S> {
             Role::Put(target) => is_live(&target.container),
             Role::Copy(values) => values.iter().all(is_live),
             Role::Increment { counter, .. } => is_live(counter),
-            Role::Move { .. } | Role::Shows(_) | Role::Follows(_) | Role::Identity(_) => true,
+            Role::Move { .. } | Role::Shows(_) | Role::Follows(_) | Role::Identity(_) | Role::Loses => true,
         };
         note.references().all(exists) && note.roles.iter().all(|(_, role)| writes_to_live(role))
     }

@@ -225,9 +225,12 @@ impl Writer<'_> {
 
     fn new_item(&mut self, item: &Item, spot: &Spot) {
         self.written.has_effect = true;
-        // The winner needs the greater id. An insertion has no rivals.
-        for rival in item.rivals.iter().filter(|_| matches!(spot.merged.place, Place::Field(_))) {
-            self.new_item(&rival.item, &Spot { merged: spot.merged.clone(), plain: None, held: Vec::new() });
+        // Only a conflict that an earlier release found gives a new value rivals. The winner needs the greater id.
+        let (containers, scalars): (Vec<&Item>, Vec<&Item>) =
+            item.rivals.iter().map(|rival| &rival.item).partition(|loser| loser.atom().is_container());
+        let beside = Spot { merged: spot.merged.clone(), plain: None, held: Vec::new() };
+        for loser in scalars.into_iter().filter(|_| matches!(spot.merged.place, Place::Field(_))) {
+            self.new_item(loser, &beside);
         }
         let id = self.next();
         let atom = if let Content::Incremented { from, .. } = item.content { Atom::Integer(from) } else { item.atom() };
@@ -246,6 +249,10 @@ impl Writer<'_> {
             self.role(copy, Role::Increment { counter: id, by });
         }
         self.contents(item, id, &[id]);
+        for loser in containers {
+            self.role(self.next(), Role::Loses);
+            self.new_item(loser, &beside);
+        }
     }
 
     fn contents(&mut self, item: &Item, container: Id, hosts: &[Id]) {

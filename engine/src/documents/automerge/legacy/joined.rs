@@ -15,9 +15,8 @@ use super::{Joined, read};
 
 /// `doc` holds the changes up to `base` and the divergent ones. `originals` maps the hashes of the divergent changes to
 /// those that all servers know. Returns `None` if there is nothing to deduplicate or carry.
-pub(super) fn join(doc: &Automerge, base: ChangeHash, originals: &BTreeMap<ChangeHash, [u8; 32]>) -> Option<Joined> {
-    let base = [base];
-    let region = Region::of(doc, &base, originals)?;
+pub(super) fn join(doc: &Automerge, base: &[ChangeHash], originals: &BTreeMap<ChangeHash, [u8; 32]>) -> Option<Joined> {
+    let region = Region::of(doc, base, originals)?;
     let mut copies = Copies::default();
     let mut finder = Moves::new(doc);
     let mut moves = Vec::new();
@@ -31,15 +30,15 @@ pub(super) fn join(doc: &Automerge, base: ChangeHash, originals: &BTreeMap<Chang
         return None;
     }
     let mut joined = if has_copies {
-        let mut joined = doc.fork_at(&base).ok()?;
+        let mut joined = doc.fork_at(base).ok()?;
         let sequences = joined.get_changes_meta(&[]).into_iter().map(|change| (change.actor.into_owned(), change.seq));
         let sequences = sequences.collect();
-        joined.apply_changes(copies.rewritten(&region, &base, sequences)).ok()?;
+        joined.apply_changes(copies.rewritten(&region, base, sequences)).ok()?;
         joined
     } else {
         doc.clone()
     };
-    let carried = moved::carry(&mut joined, &moves, &finder.common(&base, &moves), |id| copies.representative(id));
+    let carried = moved::carry(&mut joined, &moves, &finder.common(base, &moves), |id| copies.representative(id));
     if !has_copies && carried.is_none() {
         return None;
     }

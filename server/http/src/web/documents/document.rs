@@ -39,6 +39,8 @@ struct Side {
 
 struct Dispute {
     pointer: String,
+    /// The first side removed the field or element.
+    is_removed: bool,
     sides: Vec<Side>,
 }
 
@@ -188,7 +190,7 @@ impl Document {
             is_revived: summary.revived,
             changes: summary.changes,
             modified: Moment::of(summary.modified.0, now),
-            disputes: read.into_iter().flat_map(|view| view.conflicts).map(|found| dispute(found, &name)).collect(),
+            disputes: read.map(|view| disputes(view, &name)).unwrap_or_default(),
             lines: history.into_iter().rev().map(line).collect(),
             earlier,
             start,
@@ -220,13 +222,18 @@ impl Document {
     }
 }
 
-fn dispute(conflict: Conflict, name: &impl Fn(&str) -> String) -> Dispute {
+fn disputes(view: DocumentView, name: &impl Fn(&str) -> String) -> Vec<Dispute> {
     let side = |(index, value): (usize, knot_engine::documents::ConflictValue)| Side {
         index,
         text: pretty(&value.value),
         by: name(&value.node),
     };
-    Dispute { pointer: conflict.pointer, sides: conflict.values.into_iter().enumerate().map(side).collect() }
+    let dispute = |Conflict { pointer, values }: Conflict| Dispute {
+        is_removed: view.value.pointer(&pointer).is_none(),
+        pointer,
+        sides: values.into_iter().enumerate().map(side).collect(),
+    };
+    view.conflicts.into_iter().map(dispute).collect()
 }
 
 pub(super) async fn read(
@@ -313,21 +320,34 @@ async fn decided(api: &Shared, id: &DocumentId, fields: &Fields) -> Vec<Choice> 
     asked.into_iter().map(choice).collect()
 }
 
-/// Resolves a conflict. Rewriting the current winner would be a no-op, so choosing it first writes another value.
+/// Resolves a conflict with the chosen value.
 async fn pick(api: &Shared, by: &Caller, id: &DocumentId, fields: &Fields) -> Result<(), Refused> {
     let view = api.handle.read(id.clone(), true).await??;
-    let conflict = view.conflicts.iter().find(|conflict| conflict.pointer == fields.get("pointer"));
-    let index = fields.get("index").parse::<usize>().ok();
-    let chosen = conflict.zip(index).and_then(|(conflict, index)| conflict.values.get(index));
-    let (Some(conflict), Some(chosen)) = (conflict, chosen) else { return Err(changed().into()) };
-    let replace = |value: &Value| Edit::JsonPatch(json!([{"op": "replace", "path": conflict.pointer, "value": value}]));
-    let mut etag = fields.get("etag").to_owned();
-    let is_shown = index == Some(0);
-    if let Some(other) = conflict.values.iter().find(|other| other.value != chosen.value).filter(|_| is_shown) {
-        etag = edit(api, by, id, replace(&other.value), &etag).await?.to_string();
-    }
-    edit(api, by, id, replace(&chosen.value), &etag).await?;
+    let number = |name: &str| fields.get(name).parse::<usize>().ok();
+    // The conflicts of removed elements share a pointer.
+    let mut conflicts = view.conflicts.iter().skip(number("conflict").unwrap_or(0));
+    let conflict = conflicts.find(|conflict| conflict.pointer == fields.get("pointer"));
+    let patch = conflict.zip(number("index")).and_then(|(conflict, index)| resolution(&view.value, conflict, index));
+    edit(api, by, id, Edit::JsonPatch(patch.ok_or_else(changed)?), fields.get("etag")).await?;
     Ok(())
+}
+
+/// The JSON Patch that resolves one conflict and no other.
+fn resolution(document: &Value, Conflict { pointer, values }: &Conflict, index: usize) -> Option<Value> {
+    let chosen = &values.get(index)?.value;
+    if document.pointer(pointer).is_some() {
+        return Some(json!([{"op": "replace", "path": pointer, "value": chosen}]));
+    }
+    // Restoring a removed value resolves its conflict, even if the same patch removes it again.
+    let mut patch = vec![json!({"op": "add", "path": pointer, "value": values.get(1)?.value})];
+    let (parent, _) = pointer.rsplit_once('/')?;
+    let array = document.pointer(parent)?.as_array();
+    let added = array.map_or_else(|| pointer.clone(), |array| format!("{parent}/{}", array.len()));
+    patch.push(match index {
+        0 => json!({"op": "remove", "path": added}),
+        _ => json!({"op": "replace", "path": added, "value": chosen}),
+    });
+    Some(patch.into())
 }
 
 /// The parent version as a query value. Multiple hashes are abbreviated to fit the URL limit.

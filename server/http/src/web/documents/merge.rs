@@ -1,6 +1,9 @@
 //! Three-way merge of editor input with a concurrent save. Fields that both sides changed differently are disputes for
 //! the user to resolve.
 
+use std::collections::BTreeMap;
+
+use knot_engine::documents::element_identifier;
 use serde_json::{Map, Value};
 
 /// Beyond this, the whole document is one dispute.
@@ -72,14 +75,12 @@ fn merge_objects(pointer: &str, sides: [&Map<String, Value>; 3], disputes: &mut 
     names.filter_map(field).collect::<Map<_, _>>().into()
 }
 
-/// Merges equal-length arrays by index. Otherwise the changed ranges must not overlap.
+/// Merges equal-length arrays by index, unless an index names different elements. Otherwise the changed ranges must not
+/// overlap.
 fn merge_arrays(pointer: &str, sides: [&Vec<Value>; 3], disputes: &mut Vec<Dispute>) -> Option<Value> {
     let [base, mine, theirs] = sides;
     if mine.len() == base.len() && theirs.len() == base.len() {
-        let element = |at: usize| {
-            merge_at(&format!("{pointer}/{at}"), sides.map(|side| side.get(at)), disputes).unwrap_or_default()
-        };
-        return Some((0..base.len()).map(element).collect());
+        return merge_by_index(pointer, sides, disputes);
     }
     let (my_begin, my_end) = changed(base, mine);
     let (their_begin, their_end) = changed(base, theirs);
@@ -104,6 +105,39 @@ fn merge_arrays(pointer: &str, sides: [&Vec<Value>; 3], disputes: &mut Vec<Dispu
     }
     merged.extend_from_slice(base.get(kept..)?);
     Some(merged.into())
+}
+
+fn merge_by_index(pointer: &str, sides: [&Vec<Value>; 3], disputes: &mut Vec<Dispute>) -> Option<Value> {
+    let names = sides.map(|side| side.iter().map(name).collect::<Vec<_>>());
+    let counts = names.each_ref().map(|names| {
+        let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+        names.iter().for_each(|name| *counts.entry(name).or_default() += 1);
+        counts
+    });
+    let count = |side: usize, name: &str| counts.get(side).and_then(|counts| counts.get(name)).copied().unwrap_or(0);
+    let (mut merged, mut found) = (Vec::new(), Vec::new());
+    for at in 0..sides[0].len() {
+        let (here, values @ [base, mine, theirs]) = (format!("{pointer}/{at}"), sides.map(|side| side.get(at)));
+        let [was, my_name, their_name] = names.each_ref().map(|names| names.get(at).map_or("", String::as_str));
+        let is_one_element = was == my_name && was == their_name && (0..3).all(|side| count(side, was) == 1);
+        let has_moved = |side: usize, name: &str| name != was && (count(0, name) > 0 || count(side, was) > 0);
+        if mine == base || theirs == base || mine == theirs || is_one_element {
+            merged.extend(merge_at(&here, values, &mut found));
+        } else if has_moved(1, my_name) || has_moved(2, their_name) {
+            return None;
+        } else {
+            // Their element may be another one, so my edits of its fields must not reach it.
+            found.push(Dispute { pointer: here, mine: mine.cloned(), theirs: theirs.cloned() });
+            merged.extend(mine.cloned());
+        }
+    }
+    disputes.extend(found);
+    Some(merged.into())
+}
+
+/// An object's identifier, or else the element's text.
+fn name(element: &Value) -> String {
+    element_identifier(element).map_or_else(|| element.to_string(), |(field, id)| format!("{field} {id}"))
 }
 
 /// The range of `base` from the first difference to the last.
@@ -177,7 +211,11 @@ mod tests {
             (json!({"a": 1}), json!({}), json!({"a": 3}), "/a"),
             (json!({"a/b": {"c~": 1}}), json!({"a/b": {"c~": 2}}), json!({"a/b": {"c~": [1]}}), "/a~1b/c~0"),
             (json!({"l": [1, 2]}), json!({"l": [1, 3]}), json!({"l": [1]}), "/l"),
-            (json!({"l": [{"n": 1}]}), json!({"l": [{"n": 2}]}), json!({"l": [{"n": 3}]}), "/l/0/n"),
+            (json!({"l": [{"n": 1}]}), json!({"l": [{"n": 2}]}), json!({"l": [{"n": 3}]}), "/l/0"),
+            (json!([{"id": 1, "n": 1}]), json!([{"id": 1, "n": 2}]), json!([{"id": 1, "n": 3}]), "/0/n"),
+            // An edit never reaches the element that has replaced or passed its own.
+            (json!([{"u": "ann", "r": 0}]), json!([{"u": "ann", "r": 9}]), json!([{"u": "bob", "r": 0}]), "/0"),
+            (json!([{"id": 1}, {"id": 2}]), json!([{"id": 1, "r": 9}, {"id": 2}]), json!([{"id": 2}, {"id": 1}]), ""),
         ] {
             assert_eq!(merged(&base, &mine, &theirs), (mine, vec![pointer.to_owned()]), "{base} {theirs}");
         }

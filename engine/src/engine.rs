@@ -3,6 +3,7 @@
 //! A driver calls the `handle_*` methods, drains [`Engine::poll_output`], then sleeps until [`Engine::poll_timeout`].
 //! Bad input from a peer results in a counter, a closed session or an event, never an error.
 
+mod causal;
 mod circuits;
 mod context;
 mod eviction;

@@ -14,6 +14,7 @@
 //! It is deterministic: the same seed and calls produce the same bytes in any process.
 
 mod api;
+pub mod causal;
 mod circuit;
 mod config;
 pub mod documents;

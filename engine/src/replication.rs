@@ -15,6 +15,7 @@ mod admit;
 pub mod archive;
 pub(crate) mod base;
 pub(crate) mod batch;
+mod causal;
 mod compaction;
 mod content;
 mod damage;

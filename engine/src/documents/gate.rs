@@ -15,6 +15,7 @@
 //! may not have run the trial.
 
 mod cut;
+mod dots;
 
 use std::collections::BTreeSet;
 

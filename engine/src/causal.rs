@@ -1,0 +1,156 @@
+//! Causal tokens: a client's latest writes, in a form that every server of the cluster can check.
+//!
+//! Etags have no order, and feed positions belong to one server. A *dot*, the actor and sequence number of a change,
+//! means the same everywhere: a log that has the dot has the change and all its ancestors. A trimmed log keeps each
+//! actor's greatest number, and a purge records the actors, so a dot stays checkable after its change is gone.
+//!
+//! ```text
+//!   server A   edit --> Engine::cover --> Engine::seal_token --.
+//!                                                              | the client
+//!   server B   Engine::open_token <----------------------------'
+//!              Engine::remove_held, until the token is empty --> serve the request
+//! ```
+//!
+//! A token names documents by keyed hashes and is signed with the cluster key. A server therefore checks only what the
+//! cluster has issued, and can do so before it knows the client. `docs/protocol.md` has the format.
+
+use data_encoding::BASE64URL_NOPAD;
+use serde::{Deserialize, Serialize};
+
+/// Maximum length of a token's text.
+pub const TOKEN_BYTES_MAX: usize = 1_000;
+/// A full token drops older documents before this many of the latest.
+pub const DOCUMENTS_COVERED: usize = 16;
+
+/// Further heads of a document are not covered.
+pub(crate) const DOTS_MAX: usize = 32;
+pub(crate) const NAME_BYTES: usize = 6;
+
+const VERSION: u8 = 1;
+const SIGNATURE_BYTES: usize = 12;
+/// What Base64 leaves after the version, issuer, key id, entry count and signature.
+const ENTRIES_BYTES_MAX: usize = TOKEN_BYTES_MAX / 4 * 3 - (1 + 4 + 4 + 1 + SIGNATURE_BYTES);
+
+/// The document states that a client has written or relied on.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct CausalToken {
+    /// Oldest first.
+    pub(crate) entries: Vec<CoveredState>,
+}
+
+/// Why a server cannot check a token.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum InvalidToken {
+    #[error("the causal token is malformed")]
+    Malformed,
+    #[error("the causal token belongs to another cluster, standalone server or leaf")]
+    Foreign,
+}
+
+/// One state of one document.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct CoveredState {
+    /// `None` for the global scope.
+    pub(crate) zone: Option<Tag>,
+    /// A prefix of the name hash. Documents that share it are told apart by their actors.
+    pub(crate) name: [u8; NAME_BYTES],
+    pub(crate) is_system: bool,
+    /// A server whose etag begins like this holds the state, and need not load the log.
+    pub(crate) etag: Tag,
+    /// The state's heads.
+    pub(crate) dots: Vec<Dot>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Dot {
+    /// The actor's number in the set of purged actors, big-endian.
+    pub(crate) actor: [u8; 16],
+    pub(crate) seq: u64,
+}
+
+/// The first bytes of an id or hash.
+pub(crate) type Tag = [u8; 4];
+
+/// A decoded token whose signature has not been checked.
+pub(crate) struct Envelope {
+    pub(crate) issuer: Tag,
+    pub(crate) key: Tag,
+    bytes: Vec<u8>,
+}
+
+impl CausalToken {
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// Whether it covers a document of a `knot.` collection, such as a session.
+    #[must_use]
+    pub fn has_system_documents(&self) -> bool {
+        self.entries.iter().any(|entry| entry.is_system)
+    }
+
+    /// Adds what `later` covers.
+    pub fn merge(&mut self, later: Self) {
+        self.entries.retain(|entry| !later.entries.contains(entry));
+        self.entries.extend(later.entries);
+    }
+
+    /// `state` must include the states of its document that the token covered so far.
+    pub(crate) fn replace(&mut self, state: CoveredState) {
+        self.entries.retain(|entry| (entry.zone, entry.name) != (state.zone, state.name));
+        self.entries.push(state);
+    }
+
+    pub(crate) fn seal(&self, issuer: Tag, key: Tag, secret: &[u8; 32]) -> String {
+        let mut bytes = [&[VERSION][..], &issuer, &key, &encode(&self.fitting())].concat();
+        bytes.extend(signature(secret, &bytes));
+        BASE64URL_NOPAD.encode(&bytes)
+    }
+
+    /// Beyond the latest documents, system documents go last: every request depends on the client's session.
+    fn fitting(&self) -> Vec<&CoveredState> {
+        let mut kept: Vec<&CoveredState> = self.entries.iter().collect();
+        let mut bytes: usize = kept.iter().map(|entry| encode(entry).len()).sum();
+        while bytes > ENTRIES_BYTES_MAX {
+            let older = kept.len().saturating_sub(DOCUMENTS_COVERED);
+            let dropped = kept.iter().take(older).position(|entry| !entry.is_system).unwrap_or(0);
+            bytes -= encode(kept.remove(dropped)).len();
+        }
+        kept
+    }
+}
+
+impl Envelope {
+    pub(crate) fn decode(text: &str) -> Option<Self> {
+        (text.len() <= TOKEN_BYTES_MAX).then_some(())?;
+        let bytes = BASE64URL_NOPAD.decode(text.as_bytes()).ok()?;
+        let (issuer, rest) = bytes.strip_prefix(&[VERSION])?.split_first_chunk()?;
+        let (key, rest) = rest.split_first_chunk()?;
+        let (issuer, key, is_whole) = (*issuer, *key, rest.len() > SIGNATURE_BYTES);
+        is_whole.then_some(Self { issuer, key, bytes })
+    }
+
+    /// `None` unless `secret` signed the token.
+    pub(crate) fn open(&self, secret: &[u8; 32]) -> Option<CausalToken> {
+        let (signed, found) = self.bytes.split_last_chunk::<SIGNATURE_BYTES>()?;
+        // Hashes compare in constant time.
+        (blake3::hash(found) == blake3::hash(&signature(secret, signed))).then_some(())?;
+        let (entries, rest) = postcard::take_from_bytes(signed.get(1 + 2 * size_of::<Tag>()..)?).ok()?;
+        rest.is_empty().then_some(CausalToken { entries })
+    }
+}
+
+/// Pads with zeros.
+pub(crate) fn prefix<const N: usize>(bytes: &[u8]) -> [u8; N] {
+    std::array::from_fn(|at| bytes.get(at).copied().unwrap_or(0))
+}
+
+fn signature(secret: &[u8; 32], signed: &[u8]) -> [u8; SIGNATURE_BYTES] {
+    prefix(blake3::keyed_hash(secret, signed).as_bytes())
+}
+
+fn encode(value: &impl Serialize) -> Vec<u8> {
+    postcard::to_stdvec(value).expect("entries have known lengths")
+}

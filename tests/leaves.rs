@@ -1,6 +1,6 @@
 //! Leaves and their cluster as real processes. `just measure-leaves` runs the `scale_` tests at full size.
 
-mod fixture;
+pub(crate) mod fixture;
 
 use std::fs;
 use std::net::TcpListener;

@@ -9,6 +9,7 @@ mod arrays;
 mod backup;
 mod browser;
 mod bulk;
+mod causal;
 mod circuits;
 mod cli;
 mod cluster;

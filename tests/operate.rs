@@ -4,4 +4,4 @@ mod deploy;
 mod failover;
 mod rolling;
 mod setup;
-mod shell;
+pub(crate) mod shell;

@@ -2,6 +2,7 @@
 
 mod backup;
 mod bulk;
+mod causal;
 mod check;
 pub mod client;
 mod cluster;

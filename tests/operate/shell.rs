@@ -5,25 +5,25 @@ use std::process::Command;
 
 use support::Server;
 
-pub(super) struct Shell(tempfile::TempDir);
+pub(crate) struct Shell(tempfile::TempDir);
 
 impl Shell {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self(tempfile::tempdir().unwrap())
     }
 
     /// On the server's machine, where `knot` finds its configuration.
-    pub(super) fn on(server: &Server) -> Self {
+    pub(crate) fn on(server: &Server) -> Self {
         let shell = Self::new();
         std::os::unix::fs::symlink(server.config(), shell.path("knot.toml")).unwrap();
         shell
     }
 
-    pub(super) fn path(&self, name: &str) -> PathBuf {
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.0.path().join(name)
     }
 
-    pub(super) fn command(&self, line: &str) -> Command {
+    pub(crate) fn command(&self, line: &str) -> Command {
         let (home, built) = (self.0.path(), support::knot().with_file_name(""));
         let path = format!("{}:{}:{}:/usr/sbin", home.display(), built.display(), std::env::var("PATH").unwrap());
         let mut command = Command::new("bash");
@@ -33,12 +33,12 @@ impl Shell {
 
     /// Returns stdout.
     #[track_caller]
-    pub(super) fn run(&self, line: &str) -> String {
+    pub(crate) fn run(&self, line: &str) -> String {
         self.expect(line, 0, "")
     }
 
     #[track_caller]
-    pub(super) fn expect(&self, line: &str, code: i32, words: &str) -> String {
+    pub(crate) fn expect(&self, line: &str, code: i32, words: &str) -> String {
         let output = self.command(line).output().unwrap();
         let [out, err] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
         assert_eq!(output.status.code(), Some(code), "{line}\n{out}{err}");
@@ -46,7 +46,7 @@ impl Shell {
         out
     }
 
-    pub(super) fn has(&self, program: &str) -> bool {
+    pub(crate) fn has(&self, program: &str) -> bool {
         let has = self.command(&format!("command -v {program}")).output().unwrap().status.success();
         if !has {
             support::say(&format!("SKIPPED a test of deploy/: there is no {program}"));

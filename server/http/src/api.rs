@@ -8,6 +8,7 @@ pub(crate) mod auth;
 mod backup;
 pub(crate) mod body;
 mod bulk;
+pub(crate) mod causal;
 mod changes;
 pub(crate) mod cluster;
 mod collections;

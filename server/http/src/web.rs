@@ -6,6 +6,7 @@
 mod apidocs;
 mod assets;
 mod audit;
+mod causal;
 mod cluster;
 mod conflicts;
 mod documents;

@@ -1,6 +1,7 @@
 //! The client side of the driver, the task that owns the engine.
 
 mod admin_token;
+mod causal;
 mod changes;
 mod conflicts;
 mod groups;
@@ -23,6 +24,7 @@ use knot_engine::{
 use tokio::sync::{Semaphore, SemaphorePermit, broadcast, mpsc, oneshot, watch};
 
 pub use self::admin_token::follow_admin_token;
+pub use self::causal::{CausalContext, CausalError, IssuedToken};
 pub use self::changes::ChangeStream;
 pub use self::conflicts::{Conflicted, Conflicts};
 pub use self::groups::{GROUP_BYTES, GROUP_EDITS, GroupOutcomes};
@@ -106,6 +108,7 @@ pub struct Handle {
     window: Arc<Semaphore>,
     meter: Arc<sizes::Meter>,
     conflicts: Conflicts,
+    causal_waiters: Arc<Semaphore>,
 }
 
 impl Handle {
@@ -128,6 +131,7 @@ impl Handle {
             window: Arc::new(Semaphore::new(groups::WINDOW_SLOTS.into())),
             meter: Arc::default(),
             conflicts: Conflicts::default(),
+            causal_waiters: Arc::new(Semaphore::new(causal::WAITERS_MAX)),
         };
         (handle, receiver, feed)
     }
@@ -144,7 +148,7 @@ impl Handle {
 
     /// Returns once the edit is durable and the requested peers have acknowledged it or timed out.
     pub async fn edit(&self, request: EditRequest) -> Result<Result<Edited, EditError>, Stopped> {
-        self.ask(|answer| Command::Edit(request, answer)).await
+        self.edit_by(None, request).await
     }
 
     /// Like [`Handle::edit`], but records `editor` in the history.
@@ -153,10 +157,12 @@ impl Handle {
         editor: Option<Editor>,
         request: EditRequest,
     ) -> Result<Result<Edited, EditError>, Stopped> {
-        match editor {
-            Some(editor) => self.ask(|answer| Command::EditBy(editor, request, answer)).await,
-            None => self.edit(request).await,
-        }
+        let document = request.document.clone();
+        let command = |answer| match editor {
+            Some(editor) => Command::EditBy(editor, request, answer),
+            None => Command::Edit(request, answer),
+        };
+        self.ask(command).await.inspect(|outcome| CausalContext::record_edit(&document, outcome))
     }
 
     pub async fn read(&self, id: DocumentId, conflicts: bool) -> Result<Result<DocumentView, ReadError>, Stopped> {

@@ -22,6 +22,7 @@ use knot_node::tls::{CERT_FILE, TlsError};
 use rustls::CertificateError;
 use serde_json::Value;
 
+use super::causal::{self, CausalTokens};
 use super::connect::{Answer, Connection, Endpoint};
 use super::error::Exit;
 use super::local::{Local, may_have_our_token};
@@ -270,11 +271,23 @@ impl Target {
 enum Failure {
     Repeatable(ClientError),
     Final(ClientError),
+    /// The server lacks the writes of the causal token, and did nothing.
+    Behind(ClientError),
+    /// The server cannot check the causal token, and did nothing.
+    InvalidToken(ClientError),
+}
+
+impl Failure {
+    fn into_error(self) -> ClientError {
+        let (Self::Repeatable(error) | Self::Final(error) | Self::Behind(error) | Self::InvalidToken(error)) = self;
+        error
+    }
 }
 
 /// Opens one connection per request.
 ///
 /// Of several servers, it uses the first ready one until that fails. It never repeats a write that may have been applied.
+/// Each request carries the causal token of the latest write, so that no server answers from an earlier state.
 #[derive(Clone, Debug)]
 pub struct Client {
     /// Never empty.
@@ -282,6 +295,7 @@ pub struct Client {
     chosen: Arc<AtomicUsize>,
     trusted: Vec<PathBuf>,
     config_error: Option<String>,
+    causal: Arc<CausalTokens>,
 }
 
 impl Client {
@@ -293,7 +307,7 @@ impl Client {
 
     fn over(targets: Vec<Target>, trusted: Vec<PathBuf>, config_error: Option<String>) -> Self {
         let chosen = if targets.len() == 1 { 0 } else { NONE_CHOSEN };
-        Self { targets, chosen: Arc::new(chosen.into()), trusted, config_error }
+        Self { targets, chosen: Arc::new(chosen.into()), trusted, config_error, causal: Arc::default() }
     }
 
     /// For commands that would do harm on another server than the intended one.
@@ -346,7 +360,8 @@ impl Client {
         if targets.iter().any(|target| target.endpoint.tls) && own.is_file() {
             trusted.push(own);
         }
-        Ok(Self::over(targets, trusted, local.config_error))
+        let causal = Arc::new(CausalTokens::load(targets.iter().map(|target| target.endpoint.url.as_str())));
+        Ok(Self { causal, ..Self::over(targets, trusted, local.config_error) })
     }
 
     pub fn with_token(&self, token: &str) -> Result<Self, ClientError> {
@@ -362,10 +377,14 @@ impl Client {
 
     /// A client for the server in use, without failover.
     pub(super) fn pinned(&self) -> Self {
-        self.only(self.target())
+        Self { causal: self.causal.clone(), ..self.only(self.target()) }
     }
 
-    /// A client without failover for each server.
+    pub(super) fn causal_tokens(&self) -> &CausalTokens {
+        &self.causal
+    }
+
+    /// A client without failover or causal token for each server.
     pub(super) fn each(&self) -> impl Iterator<Item = Self> {
         self.targets.iter().map(|target| self.only(target))
     }
@@ -397,41 +416,65 @@ impl Client {
             NONE_CHOSEN => Box::pin(self.first_ready()).await,
             chosen => chosen,
         };
-        let mut at = first;
+        let (mut at, mut is_behind, mut token) = (first, false, self.causal.header());
         loop {
             self.chosen.store(at, Ordering::Relaxed);
-            let outcome = Box::pin(self.attempt(&self.targets[at], &ask)).await;
-            at = (at + 1) % self.targets.len();
-            match outcome {
+            let next = (at + 1) % self.targets.len();
+            let error = match Box::pin(self.attempt(&self.targets[at], &ask, token.clone())).await {
                 Ok(answer) => return Ok(answer),
-                Err(Failure::Repeatable(error)) if at != first => {
-                    eprintln!("warning: {error}; trying {}", self.targets[at].endpoint.url);
+                // The URL belongs to another cluster now.
+                Err(Failure::InvalidToken(_)) if token.is_some() => {
+                    self.causal.forget();
+                    token = None;
+                    continue;
                 }
-                Err(Failure::Repeatable(error) | Failure::Final(error)) => return Err(error),
+                Err(Failure::Final(error) | Failure::InvalidToken(error)) => return Err(error),
+                Err(Failure::Repeatable(error)) => error,
+                Err(Failure::Behind(error)) => {
+                    is_behind = true;
+                    error
+                }
+            };
+            if next == first {
+                return Err(if is_behind { self.give_up_token() } else { error });
             }
+            eprintln!("warning: {error}; trying {}", self.targets[next].endpoint.url);
+            at = next;
         }
+    }
+
+    /// The writes may never arrive, so only one command fails for them.
+    fn give_up_token(&self) -> ClientError {
+        let hint = if self.causal.forget() {
+            "run the command again to continue without waiting for them".to_owned()
+        } else {
+            let folder = sessions::folder().unwrap_or_default().join("causal");
+            format!("to continue without waiting for them, remove {}", folder.display())
+        };
+        let error = "no reachable server holds your latest writes: they are delayed, or were lost in a restore";
+        ClientError::Refused { status: StatusCode::SERVICE_UNAVAILABLE, error: error.to_owned(), hint: Some(hint) }
     }
 
     /// Keeps writes away from servers that hang or drain. If none is ready, a draining one may still answer.
     async fn first_ready(&self) -> usize {
         let ask = Ask { wait: READY_TIMEOUT, ..Ask::new(Method::GET, "/readyz".to_owned()) };
         for (at, target) in self.targets.iter().enumerate() {
-            match self.attempt(target, &ask).await {
+            match self.attempt(target, &ask, None).await {
                 Ok(_) => return at,
-                Err(Failure::Repeatable(error) | Failure::Final(error)) => {
-                    eprintln!("warning: skipping {}: {error}", target.endpoint.url);
-                }
+                Err(failure) => eprintln!("warning: skipping {}: {}", target.endpoint.url, failure.into_error()),
             }
         }
         0
     }
 
-    async fn attempt(&self, target: &Target, ask: &Ask) -> Result<Answer, Failure> {
+    async fn attempt(&self, target: &Target, ask: &Ask, token: Option<HeaderValue>) -> Result<Answer, Failure> {
         let is_read = ask.method.is_safe();
-        let request = target.request(ask).map_err(Failure::Final)?;
+        let mut request = target.request(ask).map_err(Failure::Final)?;
+        if let Some(token) = token {
+            request.headers_mut().insert(causal::HEADER, token);
+        }
         let connection = Connection::open(&target.endpoint, &self.trusted).await.map_err(Failure::Repeatable)?;
         let answer = match connection.send(&target.endpoint, request, ask.wait).await {
-            Ok(answer) if answer.head.status.is_success() => return Ok(answer),
             Ok(answer) => answer,
             Err(error) if is_read => return Err(Failure::Repeatable(error)),
             Err(ClientError::Unreachable { url, source }) if self.targets.len() > 1 => {
@@ -440,10 +483,24 @@ impl Client {
             Err(error) => return Err(Failure::Final(error)),
         };
         let status = answer.head.status;
-        let error = self.refusal(target, answer).await;
+        // After a 5xx, the saved token stays as it is, and so still expires.
+        if let Some(token) = answer.head.headers.get(causal::HEADER).filter(|_| !status.is_server_error()) {
+            self.causal.replace(token.to_str().unwrap_or_default());
+        }
+        if status.is_success() {
+            return Ok(answer);
+        }
+        let payload: Value = serde_json::from_slice(&self.read(answer).await.unwrap_or_default()).unwrap_or_default();
+        let error = self.refusal(target, status, &payload);
         // A write may have been stored despite a 503.
         let is_repeatable = status == StatusCode::MISDIRECTED_REQUEST || (is_read && status.is_server_error());
-        Err(if is_repeatable { Failure::Repeatable(error) } else { Failure::Final(error) })
+        Err(match payload["causal"].as_str() {
+            Some("behind") => Failure::Behind(error),
+            Some("invalid") => Failure::InvalidToken(error),
+            Some(_) => Failure::Repeatable(error),
+            None if is_repeatable => Failure::Repeatable(error),
+            None => Failure::Final(error),
+        })
     }
 
     pub(super) fn malformed(&self, what: String) -> ClientError {
@@ -459,10 +516,7 @@ impl Client {
         }
     }
 
-    async fn refusal(&self, target: &Target, answer: Answer) -> ClientError {
-        let status = answer.head.status;
-        let body = self.read(answer).await.unwrap_or_default();
-        let payload: Value = serde_json::from_slice(&body).unwrap_or_default();
+    fn refusal(&self, target: &Target, status: StatusCode, payload: &Value) -> ClientError {
         let text = |name: &str| payload.get(name).and_then(Value::as_str).map(printable);
         let hint = match status {
             StatusCode::UNAUTHORIZED if payload.get("error") == Some(&Value::from("wrong name or password")) => {

@@ -47,6 +47,7 @@ pub(super) async fn login(args: &LoginArgs) -> Result<(), CliError> {
     for url in members {
         // A server must not displace the session of another cluster.
         if sessions.get(&url).is_none_or(|saved| replaced.contains(saved)) {
+            client.causal_tokens().share_with(&url);
             sessions.insert(url, token.clone());
         }
     }

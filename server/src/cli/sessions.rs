@@ -13,10 +13,15 @@ pub(super) fn saved_session(url: &str) -> Option<String> {
     read().ok()?.remove(url)
 }
 
-fn file() -> Option<PathBuf> {
+/// Where the CLI keeps its files.
+pub(super) fn folder() -> Option<PathBuf> {
     let set = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     let folder = set("XDG_CONFIG_HOME").or_else(|| Some(set("HOME")?.join(".config")))?;
-    Some(folder.join("knot/sessions.json"))
+    Some(folder.join("knot"))
+}
+
+fn file() -> Option<PathBuf> {
+    Some(folder()?.join("sessions.json"))
 }
 
 pub(super) fn read() -> Result<BTreeMap<String, String>, CliError> {

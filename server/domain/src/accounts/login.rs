@@ -130,6 +130,9 @@ impl Accounts {
         let by = self.directory().caller(user, None, None);
         let about = about([("session_id", &session.id), ("address", &session.address)]);
         let key = session.key();
+        // Another server accepts the session only if it also has the user and this password.
+        Self::depend_on(super::collections::USERS, &user.id);
+        Self::depend_on(PASSWORDS, &user.id);
         let (made, ()) = tokio::join!(
             self.create(SESSIONS, &key, session.document()),
             self.note(&by, LOGIN, format!("logged in from {}", session.address), about)

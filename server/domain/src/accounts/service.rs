@@ -6,7 +6,7 @@ use std::time::Duration;
 use data_encoding::HEXLOWER;
 use knot_engine::documents::{DocumentId, Edit, Scope};
 use knot_engine::{DocumentView, EditRequest, EtagMatch, Precondition, Random, ReadError, Retention, Seed};
-use knot_node::handle::{Handle, WallClock};
+use knot_node::handle::{CausalContext, Handle, WallClock};
 use knot_node::hooks::Defect;
 use knot_node::ordered;
 use serde_json::{Map, Value};
@@ -238,6 +238,13 @@ impl Accounts {
         }
     }
 
+    /// Makes the request's causal token cover a record that the request has only read.
+    pub(super) fn depend_on(collection: &str, key: &str) {
+        if let Ok(document) = document(Scope::Global, collection, key) {
+            CausalContext::depend_on(&document);
+        }
+    }
+
     pub async fn note_about<const N: usize>(
         &self,
         by: &Caller,
@@ -262,7 +269,7 @@ impl Accounts {
             details,
             properties,
         };
-        if let Err(error) = self.create(AUDIT, &entry.id, entry.document()).await {
+        if let Err(error) = CausalContext::untracked(self.create(AUDIT, &entry.id, entry.document())).await {
             let AuditEntry { actor, details, .. } = entry;
             tracing::error!(%error, actor, event, details, "cannot write to the audit log");
         }

@@ -11,6 +11,7 @@ use axum::routing::post as on_post;
 use knot_domain::accounts::{Caller, Permission, Refusal};
 use knot_domain::backup::{Backup, BackupError};
 use knot_engine::documents::{DocumentId, Scope};
+use knot_node::handle::CausalContext;
 use knot_node::storage::StorageError;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -102,7 +103,8 @@ async fn restore(
     let mut writes = JoinSet::new();
     for (id, value) in documents {
         let (accounts, by) = (api.accounts.clone(), by.clone());
-        writes.spawn(async move { (accounts.restore(&by, id.clone(), value).await, id) });
+        let write = async move { (accounts.restore(&by, id.clone(), value).await, id) };
+        writes.spawn(CausalContext::current().scope(write));
     }
     let (mut outcome, mut example) = (RestoreOutcome::default(), None);
     for (written, id) in writes.join_all().await {

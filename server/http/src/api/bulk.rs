@@ -17,7 +17,7 @@ use futures_util::FutureExt;
 use http_body_util::BodyExt;
 use knot_domain::accounts::Caller;
 use knot_engine::documents::Edit;
-use knot_node::handle::{GROUP_BYTES, GROUP_EDITS};
+use knot_node::handle::{CausalContext, GROUP_BYTES, GROUP_EDITS};
 use serde_json::{Map, Value};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, timeout};
@@ -62,7 +62,8 @@ async fn write(
     let respond = Arc::new(Notify::new());
     let (answers, response) = Answers::new(&query, api.bulk_answers.clone(), respond.clone());
     let (headers, authorized_at) = (parts.headers, Instant::now());
-    tokio::spawn(Upload { api, caller, headers, authorized_at, target, parser, respond }.run(body, answers));
+    let upload = Upload { api, caller, headers, authorized_at, target, parser, respond };
+    tokio::spawn(CausalContext::current().scope(upload.run(body, answers)));
     response.await
 }
 
@@ -82,7 +83,8 @@ impl Upload {
         let (groups, submitted) = mpsc::channel(GROUPS_MAX);
         let (read, answered) = tokio::join!(self.read(&mut body, groups), answers.write_all(submitted));
         self.audit(answers.counts()).await;
-        answers.finish(answered.and(read), &self.parser.take_warnings());
+        let token = self.api.handle.issue_token(&CausalContext::current()).await.ok();
+        answers.finish(answered.and(read), &self.parser.take_warnings(), token.map(|token| token.text));
         // A client that reads only after sending would otherwise see a reset.
         let discard = async { while let Some(Ok(_)) = body.frame().await {} };
         let _ = timeout(self.api.limits.body_timeout, discard).await;

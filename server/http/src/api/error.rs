@@ -1,5 +1,6 @@
 //! Maps errors to HTTP statuses, messages and hints.
 
+mod causal;
 mod member;
 mod refused;
 mod request;
@@ -11,7 +12,7 @@ use axum::response::{IntoResponse, Response};
 use knot_domain::accounts::{AccountError, Permission, Refusal};
 use knot_engine::documents::{EditRefused, JSON_DEPTH_MAX, JSON_NODES_MAX, NameError};
 use knot_engine::{EditError, Etag, ReadError, ReviewError};
-use knot_node::handle::Stopped;
+use knot_node::handle::{CausalError, Stopped};
 use serde_json::json;
 
 pub(crate) use self::member::MemberError;
@@ -52,6 +53,9 @@ pub(crate) enum ApiError {
     /// `If-Match` failed on a GET.
     PreconditionFailed(Etag),
     Member(MemberError),
+    Causal(CausalError),
+    /// Like [`CausalError::Behind`], for a page that removes the token's cookie.
+    PageBehind,
     /// Unknown unplaced edit or damaged document.
     NoEntry,
     EntryInProgress,
@@ -73,6 +77,12 @@ impl From<RequestError> for ApiError {
 impl From<MemberError> for ApiError {
     fn from(error: MemberError) -> Self {
         Self::Member(error)
+    }
+}
+
+impl From<CausalError> for ApiError {
+    fn from(error: CausalError) -> Self {
+        if error == CausalError::Stopped { Self::Stopping } else { Self::Causal(error) }
     }
 }
 
@@ -250,6 +260,8 @@ impl ApiError {
                 "close unused change feeds and browser tabs, or use another server",
             ),
             Self::Member(error) => member::describe(error),
+            Self::Causal(error) => causal::describe(*error),
+            Self::PageBehind => causal::page_behind(),
             Self::NoWebSocket(why) => parts(
                 StatusCode::UPGRADE_REQUIRED,
                 format!("this endpoint only accepts WebSockets from cluster members and leaves: {why}"),
@@ -263,6 +275,9 @@ impl ApiError {
     fn detail(&self) -> Option<(&'static str, serde_json::Value)> {
         if let Self::Misdirected { urls, .. } = self {
             return Some(("urls", json!(urls)));
+        }
+        if let Self::Causal(error) = self {
+            return Some(("causal", json!(causal::code(*error))));
         }
         self.current_etag().map(|state| ("etag", json!(state.map(|etag| etag.to_string()))))
     }
@@ -303,7 +318,14 @@ impl ApiError {
         ) {
             add(header::CONNECTION, "close");
         }
-        if matches!(self, Self::Edit(EditError::Busy) | Self::Read(ReadError::Busy) | Self::Review(ReviewError::Busy)) {
+        if matches!(
+            self,
+            Self::Edit(EditError::Busy)
+                | Self::Read(ReadError::Busy)
+                | Self::Review(ReviewError::Busy)
+                | Self::Causal(CausalError::Behind | CausalError::Busy)
+                | Self::PageBehind
+        ) {
             add(header::RETRY_AFTER, "1");
         } else if status == StatusCode::INSUFFICIENT_STORAGE {
             add(header::RETRY_AFTER, "30");

@@ -12,11 +12,12 @@ use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use knot_domain::accounts::{Caller, Permission, Secret, SessionKey};
+use knot_node::handle::CausalContext;
 
 use super::error::ApiError;
 use super::operation::{Needs, Operation};
-use super::path;
 use super::state::{Api, Shared};
+use super::{causal, path};
 
 /// The `__Host-` prefix restricts the cookie to this host, over TLS or loopback.
 pub(super) const SESSION_COOKIE: &str = "__Host-knot";
@@ -31,13 +32,15 @@ pub(crate) struct Peer(pub(crate) SocketAddr);
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RouteLabel(pub(crate) &'static str);
 
-/// Authenticates and authorizes the caller.
+/// Waits for the request's causal tokens, then authenticates and authorizes the caller.
 pub(super) async fn admit(
     State((api, operation)): State<(Shared, Arc<Operation>)>,
     mut request: Request,
     next: Next,
 ) -> Response {
+    let (context, is_write) = (CausalContext::default(), !is_safe(request.method()));
     let admitted = async {
+        causal::await_header(&api, &context, request.headers()).await?;
         if operation.needs == Needs::Nothing {
             // Prevent login CSRF.
             let has_origin = ["sec-fetch-site", "origin"].iter().any(|name| request.headers().contains_key(*name));
@@ -52,25 +55,28 @@ pub(super) async fn admit(
     };
     let mut response = match admitted.await {
         Ok(may_see_servers) => {
-            let response = run(request, next).await;
+            let response = run(&context, request, next).await;
             let is_elsewhere =
                 operation.needs == Needs::Collection && response.status() == StatusCode::MISDIRECTED_REQUEST;
             if is_elsewhere && !may_see_servers { ApiError::HeldElsewhere.into_response() } else { response }
         }
         Err(error) => error.into_response(),
     };
+    if is_write {
+        causal::add_token(&api, &context, &mut response).await;
+    }
     response.extensions_mut().insert(RouteLabel(operation.path));
     // Disable heuristic caching.
     response.headers_mut().entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static("no-cache"));
     response
 }
 
-/// Runs the handler. Writes complete even if the client disconnects.
-pub(crate) async fn run(request: Request, next: Next) -> Response {
+/// Runs the handler. Writes complete even if the client disconnects, and `context` records them.
+pub(crate) async fn run(context: &CausalContext, request: Request, next: Next) -> Response {
     if is_safe(request.method()) {
         return next.run(request).await;
     }
-    let done = tokio::spawn(next.run(request)).await;
+    let done = tokio::spawn(context.clone().scope(next.run(request))).await;
     done.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
 }
 
@@ -128,12 +134,14 @@ pub(crate) async fn identify(api: &Api, method: &Method, headers: &HeaderMap) ->
 
 /// Parses the session cookie without validating it.
 pub(super) fn session_from_cookie(headers: &HeaderMap) -> Option<SessionKey> {
-    let shown = |wanted: &str| {
-        let cookies = headers.get_all(header::COOKIE).iter().filter_map(|value| value.to_str().ok());
-        let mut pairs = cookies.flat_map(|cookies| cookies.split(';')).filter_map(|pair| pair.trim().split_once('='));
-        pairs.find(|(name, _)| *name == wanted).and_then(|(_, value)| SessionKey::parse(value))
-    };
+    let shown = |name: &str| cookie(headers, name).and_then(SessionKey::parse);
     shown(SESSION_COOKIE).or_else(|| is_loopback(headers).then(|| shown(LOOPBACK_COOKIE)).flatten())
+}
+
+pub(crate) fn cookie<'a>(headers: &'a HeaderMap, wanted: &str) -> Option<&'a str> {
+    let cookies = headers.get_all(header::COOKIE).iter().filter_map(|value| value.to_str().ok());
+    let mut pairs = cookies.flat_map(|cookies| cookies.split(';')).filter_map(|pair| pair.trim().split_once('='));
+    pairs.find(|(name, _)| *name == wanted).map(|(_, value)| value)
 }
 
 /// Whether the `Host` header is a loopback name or address.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use knot_engine::causal::TOKEN_BYTES_MAX;
 use knot_engine::documents::{COLLECTION_BYTES_MAX, KEY_BYTES_MAX, ZONE_BYTES_MAX};
 use schemars::generate::SchemaSettings;
 use schemars::{Schema, SchemaGenerator};
@@ -30,6 +31,10 @@ pub(super) fn document(operations: &[impl AsRef<Operation>], version: &str) -> V
             "hint": {"type": "string"},
             "urls": {"type": "array", "items": {"type": "string"}, "description": "With 421: servers of the zone."},
             "etag": {"type": ["string", "null"], "description": "With 410 and 412: the document's current ETag."},
+            "causal": {
+                "enum": ["invalid", "behind", "busy"],
+                "description": "With 400 and 503: the request was refused for its Knot-Causal header, and had no effect.",
+            },
         },
         "required": ["error", "hint"],
     });
@@ -107,6 +112,13 @@ fn parameters(operation: &Operation, schemas: &mut SchemaGenerator) -> Vec<Value
     let names = operation.path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
     let in_path = |name: &str| json!({"name": name, "in": "path", "required": true, "schema": name_in_path(name)});
     let mut parameters: Vec<Value> = names.map(in_path).collect();
+    parameters.push(json!({
+        "name": "Knot-Causal",
+        "in": "header",
+        "required": false,
+        "description": "The token of an earlier response, or up to 8 separated by commas. The server first waits until it holds their writes.",
+        "schema": {"type": "string"},
+    }));
     let Some(query) = operation.query else { return parameters };
     let schema = resolved(query(schemas), schemas);
     let required: Vec<Value> = schema.get("required").and_then(Value::as_array).cloned().unwrap_or_default();
@@ -195,6 +207,12 @@ fn responses(operation: &Operation, schemas: &mut SchemaGenerator) -> Value {
     let mut done = json!({"description": "Success."});
     if let (Some((media, schema)), Some(object)) = (operation.answer, done.as_object_mut()) {
         object.insert("content".to_owned(), json!({media: {"schema": schema(schemas)}}));
+    }
+    if !operation.method.is_safe() {
+        done["headers"] = json!({"Knot-Causal": {
+            "description": "An opaque token that covers this write and the request's tokens. Send it with later requests.",
+            "schema": {"type": "string", "maxLength": TOKEN_BYTES_MAX},
+        }});
     }
     let mut responses = Map::from_iter([("4XX".to_owned(), refused.clone()), ("5XX".to_owned(), refused)]);
     for status in &operation.statuses {

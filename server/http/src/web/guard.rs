@@ -9,12 +9,13 @@ use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Redirect, Response};
 use knot_domain::accounts::Caller;
+use knot_node::handle::CausalContext;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::form::{Fields, FormBudget, collect};
 use super::page::{PageError, Shell};
 use super::route::Page;
-use super::{home, login};
+use super::{causal, home, login};
 use crate::api::error::ApiError;
 use crate::api::guard::{RouteLabel, check, identify, is_safe, is_same_origin, run};
 use crate::api::operation::Needs;
@@ -40,7 +41,10 @@ pub(super) struct Gate {
 
 /// Runs the handler, or responds with an error or login page.
 pub(super) async fn admit(State(gate): State<Gate>, mut request: Request, next: Next) -> Response {
-    let admitted = Box::pin(authorize(&gate.api, &gate.page, &mut request)).await;
+    let context = CausalContext::default();
+    let (is_write, is_https) = (!is_safe(request.method()), causal::is_https(request.headers()));
+    let admitted = Box::pin(authorize(&gate.api, &gate.page, &context, &mut request)).await;
+    let is_behind = matches!(admitted, Err(Refused(ApiError::PageBehind, _)));
     let form = match &admitted {
         // Never read cross-site forms.
         Err(Refused(ApiError::CrossSite, _)) => Ok(BufferedForm::default()),
@@ -48,7 +52,7 @@ pub(super) async fn admit(State(gate): State<Gate>, mut request: Request, next: 
     };
     let mut response = match (admitted, form) {
         (Ok(Some(shell)), Ok(form)) => {
-            let mut response = run(request, next).await;
+            let mut response = run(&context, request, next).await;
             match response.extensions_mut().remove::<PageError>() {
                 Some(PageError(error)) => shell.refuse(&error, form.fields()),
                 None => response,
@@ -65,6 +69,11 @@ pub(super) async fn admit(State(gate): State<Gate>, mut request: Request, next: 
             shell.refuse(&error, form.map(|form| form.fields()).unwrap_or_default())
         }
     };
+    if is_behind {
+        causal::forget(is_https, &mut response);
+    } else if is_write {
+        causal::remember(&gate.api, &context, is_https, &mut response).await;
+    }
     response.extensions_mut().insert(RouteLabel(gate.page.path));
     response
 }
@@ -110,9 +119,15 @@ impl From<ApiError> for Refused {
 }
 
 /// Adds the shell and caller to the request. Returns `None` if a login is required.
-async fn authorize(api: &Shared, page: &Page, request: &mut Request) -> Result<Option<Shell>, Refused> {
+async fn authorize(
+    api: &Shared,
+    page: &Page,
+    context: &CausalContext,
+    request: &mut Request,
+) -> Result<Option<Shell>, Refused> {
     let (method, uri) = (request.method().clone(), request.uri().clone());
     let headers = request.headers().clone();
+    causal::wait(api, context, &headers).await?;
     let caller = identify(api, &method, &headers).await?;
     let shell = Shell::new(api, caller.as_ref(), &headers, &uri).await?;
     request.extensions_mut().insert(shell.clone());

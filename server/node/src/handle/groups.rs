@@ -4,11 +4,12 @@
 //! per document.
 
 use futures_util::future::BoxFuture;
+use knot_engine::causal::DOCUMENTS_COVERED;
 use knot_engine::documents::Editor;
 use knot_engine::{EditError, EditRequest, Edited};
 use tokio::sync::oneshot;
 
-use super::{Command, Handle, Stopped};
+use super::{CausalContext, Command, Handle, Stopped};
 
 /// A group is full at this many edits, or at [`GROUP_BYTES`].
 pub const GROUP_EDITS: usize = 128;
@@ -39,6 +40,9 @@ impl Handle {
         let slots = requests.len().max(bytes / SLOT_BYTES) + loads * LOAD_SLOTS;
         let slots = u16::try_from(slots).unwrap_or(u16::MAX).min(WINDOW_SLOTS);
         let room = self.window.clone().acquire_many_owned(slots.into()).await.map_err(|_| Stopped)?;
+        for request in requests.iter().skip(requests.len().saturating_sub(DOCUMENTS_COVERED)) {
+            CausalContext::depend_on(&request.document);
+        }
         let mut pending = Vec::with_capacity(requests.len());
         for request in requests {
             let (answer, answered) = oneshot::channel();

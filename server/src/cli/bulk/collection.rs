@@ -100,6 +100,7 @@ impl Collection {
         let mut answers = answers.map_err(|error| client.malformed(error.to_string()))?;
         let message = |answer: &Value| format!("{}; {}", text(answer, "error"), text(answer, "hint"));
         let summary = answers.pop().unwrap_or_default();
+        client.causal_tokens().replace(summary["causal"].as_str().unwrap_or_default());
         if summary["done"] == false {
             return Err(CliError::NotSo(message(&summary)));
         }

@@ -54,6 +54,9 @@ struct LastLine<'a> {
     #[serde(flatten)]
     counts: Counts,
     warnings: &'a [String],
+    /// The causal token. The header's token lacks the later records if the response began early.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    causal: Option<String>,
     #[serde(flatten)]
     problem: Option<Problem>,
 }
@@ -132,10 +135,10 @@ impl Answers {
     }
 
     /// An error before the first record sets the status instead.
-    pub(super) fn finish(self, result: Result<(), ApiError>, warnings: &[String]) {
+    pub(super) fn finish(self, result: Result<(), ApiError>, warnings: &[String], causal: Option<String>) {
         let problem = result.as_ref().err().map(ApiError::parts).map(|(_, error, hint)| Problem { error, hint });
         let mut chunk = Vec::new();
-        write_line(&mut chunk, &LastLine { done: result.is_ok(), counts: self.counts, warnings, problem });
+        write_line(&mut chunk, &LastLine { done: result.is_ok(), counts: self.counts, warnings, causal, problem });
         let _ = self.chunks.send((chunk, None));
         if let (Err(error), 0) = (result, self.counts.total()) {
             let _ = self.refusal.send(error);

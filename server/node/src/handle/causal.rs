@@ -1,0 +1,182 @@
+//! Ties [causal tokens](knot_engine::causal) to requests.
+//!
+//! A request has one [`CausalContext`]. [`Handle::await_tokens`] fills it with what the client sent, and waits until
+//! this server holds that. Inside [`CausalContext::scope`], every edit through a [`Handle`] adds its document, so no
+//! route can forget one. [`Handle::issue_token`] then returns the token for the response.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use knot_engine::causal::{CausalToken, DOCUMENTS_COVERED, InvalidToken};
+use knot_engine::documents::DocumentId;
+use knot_engine::{EditError, Edited, Etag};
+use tokio::time::{Instant, sleep};
+
+use super::{Handle, ServerEngine, Stopped};
+
+/// Requests that wait at once. Further requests fail without waiting, so waiters cannot occupy all connections.
+pub(super) const WAITERS_MAX: usize = 256;
+/// Covers a push, and the repair that replaces a lost push.
+const WAIT_MAX: Duration = Duration::from_secs(5);
+/// Waiters poll. Following the change feed would wake each of them for every write of a busy server.
+const PAUSE_MIN: Duration = Duration::from_millis(1);
+const PAUSE_MAX: Duration = Duration::from_millis(100);
+
+tokio::task_local! {
+    static CURRENT: Option<CausalContext>;
+}
+
+/// What one request has been told and has written. Clones share their state.
+#[derive(Clone, Debug, Default)]
+pub struct CausalContext(Arc<Mutex<State>>);
+
+#[derive(Clone, Debug, Default)]
+struct State {
+    received: CausalToken,
+    /// The latest documents, oldest first, each with the etag that its edit returned.
+    written: VecDeque<(DocumentId, Option<Etag>)>,
+}
+
+/// Why a request with a token is not served.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum CausalError {
+    #[error(transparent)]
+    Invalid(#[from] InvalidToken),
+    #[error("this server does not hold the writes of the causal token yet")]
+    Behind,
+    #[error("too many requests are waiting for the writes of their causal tokens")]
+    Busy,
+    #[error("the server is shutting down")]
+    Stopped,
+}
+
+/// A token for a response.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct IssuedToken {
+    pub text: String,
+    /// It covers nothing, like every token of a standalone server or leaf.
+    pub is_empty: bool,
+}
+
+impl CausalContext {
+    /// The context of the enclosing [`CausalContext::scope`], or a new one. Pass it on to spawned tasks.
+    #[must_use]
+    pub fn current() -> Self {
+        CURRENT.try_with(Clone::clone).ok().flatten().unwrap_or_default()
+    }
+
+    /// Runs `work`, and records its edits here.
+    pub fn scope<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
+        CURRENT.scope(Some(self), work)
+    }
+
+    /// Runs `work` without recording its edits, so that bookkeeping does not displace the client's documents.
+    pub fn untracked<F: Future>(work: F) -> impl Future<Output = F::Output> {
+        CURRENT.scope(None, work)
+    }
+
+    /// Makes the current request's token cover a document, in the state that it has when the token is issued.
+    pub fn depend_on(document: &DocumentId) {
+        Self::record(document, None);
+    }
+
+    /// Whether the client's tokens cover a document of a `knot.` collection.
+    #[must_use]
+    pub fn has_system_documents(&self) -> bool {
+        self.state().received.has_system_documents()
+    }
+
+    /// A refused edit counts too: the client acts on the state that caused the refusal.
+    pub(super) fn record_edit(document: &DocumentId, outcome: &Result<Edited, EditError>) {
+        Self::record(document, outcome.as_ref().ok().map(|edited| edited.etag));
+    }
+
+    fn record(document: &DocumentId, etag: Option<Etag>) {
+        let _ = CURRENT.try_with(|context| {
+            let Some(context) = context else { return };
+            let written = &mut context.state().written;
+            written.retain(|(known, _)| known != document);
+            if written.len() == DOCUMENTS_COVERED {
+                written.pop_front();
+            }
+            written.push_back((document.clone(), etag));
+        });
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Handle {
+    /// Adds `tokens` to `context`, and waits up to five seconds until this server durably holds what they cover.
+    pub async fn await_tokens(&self, context: &CausalContext, tokens: Vec<String>) -> Result<(), CausalError> {
+        let began = Instant::now();
+        let open = move |engine: &mut ServerEngine, now| {
+            let mut received = CausalToken::default();
+            for text in &tokens {
+                received.merge(engine.open_token(text)?);
+            }
+            let mut missing = received.clone();
+            engine.remove_held(&mut missing, now);
+            Ok::<_, InvalidToken>((received, missing))
+        };
+        let (received, mut missing) = self.look(open).await??;
+        context.state().received = received;
+        if missing.is_empty() {
+            return Ok(());
+        }
+        let _waiter = self.causal_waiters.try_acquire().map_err(|_| CausalError::Busy)?;
+        while !missing.is_empty() {
+            if !pause(began).await {
+                return Err(CausalError::Behind);
+            }
+            let check = move |engine: &mut ServerEngine, now| {
+                engine.remove_held(&mut missing, now);
+                missing
+            };
+            missing = self.look(check).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns a token that covers the tokens and the finished edits of `context`.
+    pub async fn issue_token(&self, context: &CausalContext) -> Result<IssuedToken, Stopped> {
+        let (began, mut state, mut is_late) = (Instant::now(), context.state().clone(), false);
+        loop {
+            let cover = move |engine: &mut ServerEngine, now| {
+                let State { received: token, written } = &mut state;
+                written.retain(|(document, etag)| !engine.cover(token, document, *etag, now));
+                let text = (written.is_empty() || is_late).then(|| engine.seal_token(token));
+                (state, text)
+            };
+            let text;
+            (state, text) = self.look(cover).await?;
+            if let Some(text) = text {
+                if let Some((document, _)) = state.written.front() {
+                    tracing::warn!(%document, "a causal token omits a document whose history does not load");
+                }
+                return Ok(IssuedToken { text, is_empty: state.received.is_empty() });
+            }
+            is_late = !pause(began).await;
+        }
+    }
+}
+
+impl From<Stopped> for CausalError {
+    fn from(_: Stopped) -> Self {
+        Self::Stopped
+    }
+}
+
+/// Sleeps for a quarter of the time waited so far. Returns false instead once the wait is over.
+async fn pause(began: Instant) -> bool {
+    let waited = began.elapsed();
+    if waited < WAIT_MAX {
+        sleep((waited / 4).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+    }
+    waited < WAIT_MAX
+}

@@ -1,0 +1,93 @@
+//! The client's causal tokens, saved by server URL between commands.
+//!
+//! Saving is best effort: without a writable home folder, a token lasts for one command. Each URL has its own file, so
+//! concurrent commands for different clusters do not overwrite each other's tokens.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use hyper::header::{HeaderName, HeaderValue};
+use knot_engine::causal::TOKEN_BYTES_MAX;
+
+use super::sessions;
+
+pub(super) const HEADER: HeaderName = HeaderName::from_static("knot-causal");
+/// What a server accepts in one request.
+const TOKENS_MAX: usize = 8;
+/// Counted from the latest write. The URL may belong to a reinstalled cluster by then.
+const SAVED_FOR: Duration = Duration::from_secs(3_600);
+
+/// The tokens of one command.
+#[derive(Debug, Default)]
+pub(super) struct CausalTokens {
+    /// Several if earlier commands used the listed servers separately.
+    tokens: Mutex<Vec<String>>,
+    files: Vec<PathBuf>,
+}
+
+impl CausalTokens {
+    pub(super) fn load<'a>(urls: impl Iterator<Item = &'a str>) -> Self {
+        let files: Vec<PathBuf> = urls.filter_map(file_of).collect();
+        let mut tokens: Vec<String> = files.iter().flat_map(|file| read(file)).collect();
+        tokens.sort_unstable();
+        tokens.dedup();
+        tokens.truncate(TOKENS_MAX);
+        Self { tokens: Mutex::new(tokens), files }
+    }
+
+    pub(super) fn header(&self) -> Option<HeaderValue> {
+        HeaderValue::from_str(&self.tokens().join(",")).ok().filter(|list| !list.is_empty())
+    }
+
+    /// A response's token covers the tokens of its request.
+    pub(super) fn replace(&self, token: &str) {
+        if is_token(token) {
+            *self.tokens() = vec![token.to_owned()];
+            self.files.iter().for_each(|file| write(file, token));
+        }
+    }
+
+    /// Also saves the tokens for another server of the cluster, beside that server's own.
+    pub(super) fn share_with(&self, url: &str) {
+        if let Some(file) = file_of(url) {
+            let tokens: Vec<String> = read(&file).into_iter().take(1).chain(self.tokens().clone()).collect();
+            write(&file, &tokens.join(","));
+        }
+    }
+
+    /// Returns false if a file remains, and would stop the next command too.
+    pub(super) fn forget(&self) -> bool {
+        self.tokens().clear();
+        self.files.iter().filter(|file| fs::remove_file(file).is_err() && file.exists()).count() == 0
+    }
+
+    fn tokens(&self) -> MutexGuard<'_, Vec<String>> {
+        self.tokens.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn file_of(url: &str) -> Option<PathBuf> {
+    Some(sessions::folder()?.join("causal").join(&blake3::hash(url.as_bytes()).to_hex()[..32]))
+}
+
+fn read(file: &Path) -> Vec<String> {
+    let modified = fs::metadata(file).and_then(|metadata| metadata.modified());
+    let is_current = modified.is_ok_and(|at| at.elapsed().unwrap_or_default() < SAVED_FOR);
+    let list = fs::read_to_string(file).unwrap_or_default();
+    list.split(',').filter(|token| is_current && is_token(token)).map(str::to_owned).collect()
+}
+
+/// Renames, so that a concurrent command reads a whole token. Does not sync, which would slow down every write.
+fn write(file: &Path, list: &str) {
+    let new = file.with_extension(std::process::id().to_string());
+    let written = file.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| fs::write(&new, list));
+    if written.and_then(|()| fs::rename(&new, file)).is_err() {
+        let _ = fs::remove_file(&new);
+    }
+}
+
+fn is_token(text: &str) -> bool {
+    (1..=TOKEN_BYTES_MAX).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic() && byte != b',')
+}

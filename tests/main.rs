@@ -33,6 +33,7 @@ mod pages;
 mod partition;
 mod readme;
 mod recording;
+mod retries;
 mod runtime;
 mod spaces;
 mod start;

@@ -137,7 +137,15 @@ fn http_api_examples_run() {
         .unwrap();
     let (output, trace) = (String::from_utf8_lossy(&examples.stdout), String::from_utf8_lossy(&examples.stderr));
     assert!(examples.status.success(), "{trace}\n{output}");
-    for shown in ["HTTP/1.1 201", "\"seq\":8", "\"kind\":\"delete\"", "snapshot-end", "\"status\":\"leaving\""] {
+    for shown in [
+        "HTTP/1.1 201",
+        "\"seq\":8",
+        "\"kind\":\"delete\"",
+        "{\"on\":true}",
+        "{\"visits\":1}",
+        "snapshot-end",
+        "\"status\":\"leaving\"",
+    ] {
         assert!(output.contains(shown), "the examples do not show {shown}:\n{output}\n{trace}");
     }
     // Expected errors: one failed precondition, three requests for the unknown n3.

@@ -18,6 +18,7 @@ mod etag;
 pub(crate) mod eviction;
 pub(crate) mod guard;
 mod history;
+mod idempotency;
 mod ingress;
 pub(crate) mod leaves;
 pub(crate) mod limits;

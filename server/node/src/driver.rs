@@ -52,7 +52,7 @@ use self::rate_limited::{Cause, RateLimited};
 use self::reserve::Reserve;
 use self::resolver::Resolver;
 use self::stream::{StreamError, StreamHandle};
-use crate::handle::{Command, ServerEngine, WallClock};
+use crate::handle::{Command, KeyedEdit, ServerEngine, WallClock};
 use crate::hooks::Hooks;
 use crate::links::{Links, Pipe, SharedAddress};
 use crate::net::{BoxedDatagrams, BoxedListener, BoxedNetwork, Datagrams, Listener};
@@ -108,6 +108,7 @@ pub(crate) struct Driver {
     inputs: mpsc::Sender<Input>,
     reports: mpsc::Receiver<Input>,
     commands: mpsc::Receiver<Command>,
+    keyed_edits: mpsc::Receiver<KeyedEdit>,
     feed: broadcast::Sender<knot_engine::Summary>,
     committer: Committer,
     /// None in a simulation.
@@ -147,6 +148,7 @@ impl Driver {
         parts: Parts,
         origin: tokio::time::Instant,
         commands: mpsc::Receiver<Command>,
+        keyed_edits: mpsc::Receiver<KeyedEdit>,
         feed: broadcast::Sender<knot_engine::Summary>,
     ) -> std::io::Result<Self> {
         let (inputs, reports) = mpsc::channel(INPUTS_MAX);
@@ -165,6 +167,7 @@ impl Driver {
             inputs,
             reports,
             commands,
+            keyed_edits,
             feed,
             datagrams: None,
             arrived: None,
@@ -267,6 +270,11 @@ impl Driver {
                         self.leave(false);
                     }
                 },
+                Some(edit) = self.keyed_edits.recv() => {
+                    self.on_keyed_edit(edit);
+                    self.take_commands();
+                    self.take_datagrams();
+                }
                 Some(bytes) = next(&mut self.arrived) => self.on_datagrams(bytes),
             }
         }
@@ -305,6 +313,10 @@ impl Driver {
                 Ok(command) => self.on_command(command),
                 Err(_) => break,
             }
+        }
+        for _ in 1..INPUTS_AT_ONCE {
+            let Ok(edit) = self.keyed_edits.try_recv() else { break };
+            self.on_keyed_edit(edit);
         }
     }
 
@@ -426,6 +438,13 @@ impl Driver {
             Command::SetKeys(keys) => self.set_keys(keys),
             Command::Leave(retire) => self.leave(retire),
         }
+    }
+
+    fn on_keyed_edit(&mut self, KeyedEdit { request, editor, key, answer }: KeyedEdit) {
+        let now = self.now();
+        let id = self.engine.edit_once(request, editor, key, (self.parts.wall)(), now);
+        self.edits.insert(id, answer);
+        self.pacing.handle_edit(now);
     }
 
     fn perform(&mut self) {

@@ -7,6 +7,7 @@ mod conflicts;
 mod groups;
 mod positions;
 mod reader;
+mod retries;
 mod rights;
 mod sizes;
 
@@ -30,6 +31,7 @@ pub use self::conflicts::{Conflicted, Conflicts};
 pub use self::groups::{GROUP_BYTES, GROUP_EDITS, GroupOutcomes};
 pub use self::positions::{Position, Runs};
 pub use self::reader::{Interrupt, Outbox, Reader};
+pub(crate) use self::retries::KeyedEdit;
 pub use self::rights::Rights;
 pub use self::sizes::CollectionSizes;
 use crate::links::Links;
@@ -96,6 +98,8 @@ pub struct Stopped;
 #[derive(Clone, Debug)]
 pub struct Handle {
     commands: mpsc::Sender<Command>,
+    /// `None` without a driver.
+    keyed_edits: Option<mpsc::Sender<KeyedEdit>>,
     feed: broadcast::Sender<Summary>,
     links: Links,
     netcheck: Netcheck,
@@ -119,6 +123,7 @@ impl Handle {
         let (feed, _) = broadcast::channel(FEED_EVENTS_MAX);
         let handle = Self {
             commands,
+            keyed_edits: None,
             feed: feed.clone(),
             links: Links::default(),
             netcheck: Netcheck::default(),

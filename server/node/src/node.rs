@@ -59,7 +59,8 @@ impl Node {
     /// Reads the index from storage, and spawns the socket listeners into `tasks`.
     pub fn open(options: NodeOptions, tasks: &mut JoinSet<()>) -> Result<Self, OpenError> {
         let NodeOptions { engine: config, storage, seed, hooks, .. } = options;
-        let (handle, commands, feed) = Handle::new();
+        let (mut handle, commands, feed) = Handle::new();
+        let keyed_edits = handle.open_keyed_edits();
         let origin = tokio::time::Instant::now();
         let session = config.cluster_keys.clone().map(|keys| SessionConfig {
             keys: watch::Sender::new(keys),
@@ -86,7 +87,8 @@ impl Node {
             transitions: handle.transitions().clone(),
             simulated: hooks,
         };
-        let mut driver = Box::new(Driver::new(engine, parts, origin, commands, feed).map_err(OpenError::Thread)?);
+        let driver = Driver::new(engine, parts, origin, commands, keyed_edits, feed);
+        let mut driver = Box::new(driver.map_err(OpenError::Thread)?);
         let (arrivals, arrived) = mpsc::channel(ARRIVALS_MAX);
         driver.enable_checks(handle.netcheck(), options.peers);
         driver.listen(options.sockets, arrived, tasks);

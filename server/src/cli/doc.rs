@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use super::bulk::{self, BulkCommand, collection_path};
-use super::client::{Ask, Client, ClientArgs, Reply, with_query};
+use super::client::{Ask, Client, ClientArgs, IDEMPOTENCY_KEY, Reply, with_query};
 use super::error::CliError;
 use super::events::{Event, Reader};
 use super::output::{number, print, print_pretty, print_table, printable, shortened, table, text, time};
@@ -52,6 +52,9 @@ pub(super) enum DocCommand {
         /// Do not unwrap `knot doc get --json` output
         #[arg(long)]
         as_is: bool,
+        /// Name this write, so that repeating the command applies it once
+        #[arg(long, value_name = "KEY")]
+        idempotency_key: Option<String>,
         #[command(flatten)]
         options: WriteOptions,
         #[command(flatten)]
@@ -73,6 +76,9 @@ pub(super) enum DocCommand {
         /// Apply an increment: {"pointer": "/visits", "by": 1}
         #[arg(long, conflicts_with = "json_patch")]
         increment: bool,
+        /// Name this write, so that repeating the command applies it once [default: random]
+        #[arg(long, value_name = "KEY")]
+        idempotency_key: Option<String>,
         #[command(flatten)]
         options: WriteOptions,
         #[command(flatten)]
@@ -238,11 +244,11 @@ pub(super) struct WriteOptions {
 pub(super) async fn run(command: DocCommand) -> Result<(), CliError> {
     match command {
         DocCommand::Get { document, conflicts, at, client } => get(&document, conflicts, at, &client).await,
-        DocCommand::Put { document, value, as_is, options, client } => {
+        DocCommand::Put { document, value, as_is, idempotency_key, options, client } => {
             let body = document_body(value.as_deref(), as_is)?;
-            write(Method::PUT, Some(("application/json", body)), &document, &options, &client).await
+            write(Method::PUT, Some(("application/json", body)), idempotency_key, &document, &options, &client).await
         }
-        DocCommand::Patch { document, patch, as_is, json_patch, increment, options, client } => {
+        DocCommand::Patch { document, patch, as_is, json_patch, increment, idempotency_key, options, client } => {
             let (kind, is_whole) = match (json_patch, increment) {
                 (true, _) => ("application/json-patch+json", true),
                 (false, true) => ("application/vnd.knot.increment+json", true),
@@ -250,7 +256,8 @@ pub(super) async fn run(command: DocCommand) -> Result<(), CliError> {
             };
             let patch = patch.as_deref();
             let body = if is_whole { json_body(patch)? } else { document_body(patch, false)? };
-            write(Method::PATCH, Some((kind, body)), &document, &options, &client).await
+            let key = idempotency_key.or_else(random_key);
+            write(Method::PATCH, Some((kind, body)), key, &document, &options, &client).await
         }
         DocCommand::Bulk(command) => bulk::run(command).await,
         DocCommand::Delete { name, zone, many, options, client } if many.prefix.is_some() => {
@@ -258,7 +265,7 @@ pub(super) async fn run(command: DocCommand) -> Result<(), CliError> {
         }
         DocCommand::Delete { name, zone, options, client, .. } => {
             let document = Document { name: document_name(&name).map_err(CliError::Usage)?, zone };
-            write(Method::DELETE, None, &document, &options, &client).await
+            write(Method::DELETE, None, None, &document, &options, &client).await
         }
         DocCommand::List { collection, prefix, after, limit, zone, client } => {
             let path = collection_path(zone.as_deref(), &collection);
@@ -303,6 +310,7 @@ async fn get(document: &Document, conflicts: bool, at: Option<String>, args: &Cl
 async fn write(
     method: Method,
     body: Option<(&'static str, String)>,
+    idempotency_key: Option<String>,
     document: &Document,
     options: &WriteOptions,
     args: &ClientArgs,
@@ -310,6 +318,7 @@ async fn write(
     let deleting = method == Method::DELETE;
     let path = with_query(&document.path(), &options.query());
     let mut ask = Ask::new(method, path)
+        .header(IDEMPOTENCY_KEY, idempotency_key.as_deref())?
         .header("if-match", options.if_match.as_deref().map(quoted).as_deref())?
         .header("if-none-match", options.if_none_match.as_deref().map(quoted).as_deref())?
         .waiting(Duration::from_millis(options.timeout.unwrap_or(0)));
@@ -329,6 +338,12 @@ async fn write(
         });
     }
     Ok(())
+}
+
+/// Without randomness, the write has no key and is not repeated.
+fn random_key() -> Option<String> {
+    let mut bytes = [0; 16];
+    getrandom::fill(&mut bytes).ok().map(|()| data_encoding::HEXLOWER.encode(&bytes))
 }
 
 fn written(document: &Document, deleting: bool, reply: &Reply) -> String {

@@ -1,6 +1,6 @@
 //! Attributes document edits to users.
 
-use knot_engine::documents::{DocumentId, Edit, Editor, Scope};
+use knot_engine::documents::{DocumentId, Edit, Editor, IdempotencyKey, Scope};
 use knot_engine::{EditError, EditRequest, Edited};
 use knot_node::handle::Stopped;
 
@@ -24,8 +24,21 @@ impl Accounts {
     /// Audits deletes and session edits. Edits by API tokens can be thousands a minute, so they appear only in the
     /// document's history.
     pub async fn edit_as(&self, by: &Caller, request: EditRequest) -> Result<Result<Edited, EditError>, Stopped> {
+        self.edit_once_as(by, request, None).await
+    }
+
+    /// Like [`Accounts::edit_as`]. With a key, a repeated request changes nothing and is not audited again.
+    pub async fn edit_once_as(
+        &self,
+        by: &Caller,
+        request: EditRequest,
+        key: Option<IdempotencyKey>,
+    ) -> Result<Result<Edited, EditError>, Stopped> {
         let (id, is_delete) = (request.document.clone(), request.edit == Edit::Delete);
-        let edited = self.handle.edit_by(by.editor(), request).await?;
+        let edited = match key {
+            Some(key) => self.handle.edit_once(by.editor(), request, key).await?,
+            None => self.handle.edit_by(by.editor(), request).await?,
+        };
         let has_changed = edited.as_ref().is_ok_and(|edited| edited.changed);
         if has_changed && (by.session().is_some() || (is_delete && by.user().is_some())) {
             self.note_edit(by, &id, is_delete).await;

@@ -22,7 +22,7 @@ use super::operation::{self as op, Needs, Operation};
 use super::path::{Resource, ensure_addressable, resource};
 use super::query::{self, ChangesQuery, EditQuery, ListQuery, ReadQuery};
 use super::state::{Api, Shared};
-use super::{body, changes, etag, history, list};
+use super::{body, changes, etag, history, idempotency, list};
 
 const TAG: &str = "Documents";
 
@@ -47,12 +47,14 @@ pub(super) fn operations() -> Vec<Operation> {
                 .gives::<Map<String, Value>>()
                 .also(304),
             op::put(document, TAG, "Create or replace a document", C, || on_put(put))
+                .takes_idempotency_key()
                 .query::<EditQuery>()
                 .takes::<Map<String, Value>>()
                 .gives::<EditAnswer>()
                 .also(201)
                 .also(202),
             op::patch(document, TAG, "Patch a document", C, || on_patch(patch))
+                .takes_idempotency_key()
                 .query::<EditQuery>()
                 .takes_as::<Map<String, Value>>("application/merge-patch+json")
                 .takes_as::<Vec<Map<String, Value>>>("application/json-patch+json")
@@ -134,9 +136,12 @@ async fn edit(
         return Err(ApiError::HistoryIsReadOnly);
     };
     ensure_held(api, document.scope()).await?;
-    if parts.method != Method::DELETE {
+    let key = if parts.method == Method::DELETE {
+        None
+    } else {
         ensure_addressable(&document)?;
-    }
+        idempotency::key(&parts.headers)?
+    };
     let (replicas, timeout) = durability(query::parse(&parts.uri)?)?;
     let precondition = match etag::precondition(&parts.headers)? {
         _ if parts.method == Method::PATCH && api.accounts.has(Defect::ConditionUnchecked) => Precondition::default(),
@@ -145,7 +150,7 @@ async fn edit(
     let edit = form(api, &parts.headers, body).await?;
     let request = EditRequest { document, edit, precondition, replicas, timeout };
     let Some(caller) = parts.extensions.get::<Caller>() else { return Err(ApiError::Unauthorized) };
-    Ok(edited(api.accounts.edit_as(caller, request).await??))
+    Ok(edited(api.accounts.edit_once_as(caller, request, key).await??))
 }
 
 pub(super) fn durability(query: EditQuery) -> Result<(usize, Duration), ApiError> {

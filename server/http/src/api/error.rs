@@ -475,6 +475,9 @@ fn edit_refused(refused: &EditRefused) -> ErrorParts {
         EditRefused::Increment(_) => {
             (StatusCode::BAD_REQUEST, "the pointer (RFC 6901) must refer to a number or a new object field".into())
         }
+        EditRefused::KeyReused => {
+            (StatusCode::UNPROCESSABLE_ENTITY, "the document is unchanged; use a new key for each edit".into())
+        }
         EditRefused::Number(_) => {
             (StatusCode::BAD_REQUEST, "write it as a string, or keep it within 64 bits or a double".into())
         }

@@ -8,6 +8,7 @@ use schemars::generate::SchemaSettings;
 use schemars::{Schema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
+use super::idempotency;
 use super::operation::{Needs, Operation};
 
 pub(super) fn document(operations: &[impl AsRef<Operation>], version: &str) -> Value {
@@ -119,6 +120,15 @@ fn parameters(operation: &Operation, schemas: &mut SchemaGenerator) -> Vec<Value
         "description": "The token of an earlier response, or up to 8 separated by commas. The server first waits until it holds their writes.",
         "schema": {"type": "string"},
     }));
+    if operation.takes_idempotency_key {
+        parameters.push(json!({
+            "name": idempotency::HEADER,
+            "in": "header",
+            "required": false,
+            "description": "A unique name for this edit, such as a UUID. A retry with the same key counts once; a different edit gets 422.",
+            "schema": {"type": "string", "pattern": format!("^[!-~]{{1,{}}}$", idempotency::KEY_BYTES_MAX)},
+        }));
+    }
     let Some(query) = operation.query else { return parameters };
     let schema = resolved(query(schemas), schemas);
     let required: Vec<Value> = schema.get("required").and_then(Value::as_array).cloned().unwrap_or_default();

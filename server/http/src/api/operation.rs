@@ -29,6 +29,7 @@ pub(super) struct Operation {
     pub(super) summary: &'static str,
     pub(super) needs: Needs,
     pub(super) query: Option<SchemaOf>,
+    pub(super) takes_idempotency_key: bool,
     /// Accepted media types and their schemas.
     pub(super) bodies: Vec<(&'static str, SchemaOf)>,
     pub(super) required: &'static [&'static str],
@@ -56,6 +57,7 @@ impl Operation {
             summary,
             needs,
             query: None,
+            takes_idempotency_key: false,
             bodies: Vec::new(),
             required: &[],
             statuses: vec![200],
@@ -66,6 +68,11 @@ impl Operation {
 
     pub(super) fn query<T: JsonSchema>(mut self) -> Self {
         self.query = Some(SchemaGenerator::subschema_for::<T>);
+        self
+    }
+
+    pub(super) fn takes_idempotency_key(mut self) -> Self {
+        self.takes_idempotency_key = true;
         self
     }
 

@@ -1,0 +1,119 @@
+//! `Idempotency-Key`: a repeated edit counts once.
+
+use std::io::{self, BufReader, Write};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::thread;
+
+use serde_json::{Value, json};
+use support::client::read_reply;
+use support::cluster::{self, SPREAD_TIMEOUT, wait_until_equal, wait_until_reads};
+use support::{Client, Reply, Server, Setup};
+
+use crate::operate::shell::Shell;
+
+const DOC: &str = "/api/documents/c/k";
+const INCREMENT: &str = "application/vnd.knot.increment+json";
+const PATCH: &str = "application/json-patch+json";
+
+fn patch(client: &Client, kind: &str, key: &str, body: &Value) -> Reply {
+    let headers = [("content-type", kind), ("idempotency-key", key)];
+    client.request("PATCH", DOC, &headers, Some(body.to_string().as_bytes()))
+}
+
+fn increment(client: &Client, key: &str, by: i64) -> Reply {
+    patch(client, INCREMENT, key, &json!({"pointer": "/n", "by": by}))
+}
+
+#[test]
+fn a_repeated_edit_changes_nothing() {
+    let mut server = Server::start(Setup::new("n1", "au"));
+    let client = server.client();
+    let create = || client.request("PUT", DOC, &[("idempotency-key", "new"), ("if-none-match", "*")], Some(b"{}"));
+    create().expect(201);
+    let first = increment(&client, r#"a"b"#, 1).expect(200);
+    server.kill();
+    server.restart();
+    for again in [increment(&client, r#"a"b"#, 1), increment(&client, r#""a\"b""#, 1), create()] {
+        let again = again.expect(200);
+        assert_eq!((&again.json()["changed"], again.etag()), (&json!(false), first.etag()));
+    }
+    increment(&client, r#"a"b"#, 2).expect_error(422, "new key");
+    increment(&client, &"k".repeat(255), 1).expect(200);
+    assert_eq!(client.get(DOC).json(), json!({"n": 2}));
+}
+
+#[test]
+fn invalid_keys_are_refused() {
+    let server = Server::start(Setup::new("n1", "au"));
+    let client = server.client();
+    for key in ["", "\"\"", "\"", "\"open", "\"a\"b\"", "\"a\\b\"", "two words", "é", &"k".repeat(256)] {
+        increment(&client, key, 1).expect_error(400, "Idempotency-Key");
+    }
+    let twice = [("idempotency-key", "a"), ("idempotency-key", "b")];
+    client.request("PUT", DOC, &twice, Some(b"{}")).expect_error(400, "Idempotency-Key");
+    client.get(DOC).expect(404);
+
+    let openapi = client.get("/api/openapi.json").json();
+    let document = &openapi["paths"]["/api/documents/{collection}/{key}"];
+    let takes_key = |method: &str| document[method]["parameters"].to_string().contains("Idempotency-Key");
+    assert_eq!(["put", "patch", "delete"].map(takes_key), [true, true, false]);
+}
+
+#[test]
+fn a_retry_counts_once_on_any_server() {
+    let [mut a, mut b]: [Server; 2] = cluster::start(Setup::cluster(&["au", "au"])).try_into().unwrap();
+    a.client().put(DOC, &json!({"n": 0, "list": []})).expect(201);
+    let causal = increment(&a.client(), "held", 10).expect(200).header("knot-causal").unwrap().to_owned();
+    assert_eq!(b.client().request("GET", DOC, &[("knot-causal", &causal)], None).json()["n"], 10);
+    assert_eq!(increment(&b.client(), "held", 10).expect(200).json()["changed"], false);
+
+    let attempt = |server: &Server| {
+        increment(&server.client(), "count", 1).expect(200);
+        patch(&server.client(), PATCH, "add", &json!([{"op": "add", "path": "/list/-", "value": "milk"}])).expect(200);
+    };
+    b.kill();
+    attempt(&a);
+    a.kill();
+    b.restart();
+    attempt(&b);
+    a.restart();
+    wait_until_equal([&a, &b], SPREAD_TIMEOUT);
+    wait_until_reads([&a, &b], DOC, &json!({"n": 11, "list": ["milk"]}));
+}
+
+/// Reports that it is ready, then passes one request on to `server` and drops the response.
+fn losing_the_response(server: SocketAddr) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    thread::spawn(move || {
+        for response in [&b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n"[..], b""] {
+            let ((mut client, _), upstream) = (listener.accept().unwrap(), TcpStream::connect(server).unwrap());
+            let (mut from, mut to) = (client.try_clone().unwrap(), upstream.try_clone().unwrap());
+            thread::spawn(move || io::copy(&mut from, &mut to));
+            read_reply(&mut BufReader::new(upstream), "GET").unwrap();
+            client.write_all(response).unwrap();
+            let _ = client.shutdown(Shutdown::Both);
+        }
+    });
+    url
+}
+
+#[test]
+fn the_cli_repeats_a_patch_on_the_next_server() {
+    let server = Server::start(Setup::new("n1", "au"));
+    let (shell, client) = (Shell::on(&server), server.client());
+    let increment = r#"knot doc patch c/k --increment '{"pointer": "/n", "by": 1}'"#;
+    let failing_over = |to: &str| {
+        let (token, lossy) = (client.token().unwrap(), losing_the_response(server.address()));
+        format!("KNOT_TOKEN={token} {increment} --server {lossy},{to}")
+    };
+    shell.expect(&failing_over(&server.setup.url()), 0, "trying");
+    assert_eq!(client.get(DOC).json()["n"], 1);
+    shell.expect(&failing_over(&format!("http://127.0.0.1:{}", support::free_port())), 3, "may have been applied");
+    assert_eq!(client.get(DOC).json()["n"], 2);
+
+    shell.run(&format!("{increment} --idempotency-key order-7"));
+    shell.expect(&format!("{increment} --idempotency-key order-7"), 0, "unchanged");
+    shell.expect("knot doc put c/k {} --idempotency-key order-7", 1, "different edit");
+    assert_eq!(client.get(DOC).json()["n"], 3);
+}

@@ -60,6 +60,8 @@ pub(super) struct Stamp {
     pub(super) clock: Clock,
     /// Ascending by root.
     pub(super) lives: Vec<Arc<Life>>,
+    /// Deleted lives whose values an earlier release still reads, because no change with a note has removed them.
+    pub(super) lingering: Vec<Arc<Life>>,
     pub(super) is_delete: bool,
 }
 
@@ -197,8 +199,8 @@ impl History {
         let kept = |hash: &ChangeHash| {
             let stamp = self.stamp(hash)?;
             let life = |life: &Arc<Life>| Arc::new(Life { clock: at_cut(&life.clock), ..**life });
-            let lives = stamp.lives.iter().map(life).collect();
-            Some((*hash, Stamp { clock: at_cut(&stamp.clock), lives, ..**stamp }))
+            let [lives, lingering] = [&stamp.lives, &stamp.lingering].map(|lives| lives.iter().map(life).collect());
+            Some((*hash, Stamp { clock: at_cut(&stamp.clock), lives, lingering, ..**stamp }))
         };
         hashes.into_iter().filter_map(kept).collect()
     }
@@ -237,11 +239,16 @@ impl History {
 /// The lives that these concurrent changes leave. If all of them are deletes, the lives that they ended.
 pub(super) fn lives_left(stamps: &[Arc<Stamp>]) -> Vec<Arc<Life>> {
     let is_deleted = stamps.iter().all(|stamp| stamp.is_delete);
-    lives_of(stamps.iter().filter(|stamp| is_deleted || !stamp.is_delete))
+    ascending(stamps.iter().filter(|stamp| is_deleted || !stamp.is_delete).flat_map(|stamp| &stamp.lives))
 }
 
-pub(super) fn lives_of<'a>(stamps: impl Iterator<Item = &'a Arc<Stamp>>) -> Vec<Arc<Life>> {
-    let mut lives: Vec<Arc<Life>> = stamps.flat_map(|stamp| &stamp.lives).cloned().collect();
+/// The lives that an earlier release reads after these changes. It does not tell them apart.
+pub(super) fn all_lives(stamps: &[Arc<Stamp>]) -> Vec<Arc<Life>> {
+    ascending(stamps.iter().flat_map(|stamp| stamp.lives.iter().chain(&stamp.lingering)))
+}
+
+fn ascending<'a>(lives: impl Iterator<Item = &'a Arc<Life>>) -> Vec<Arc<Life>> {
+    let mut lives: Vec<Arc<Life>> = lives.cloned().collect();
     lives.sort_by_key(|life| life.root);
     lives.dedup_by_key(|life| life.root);
     lives

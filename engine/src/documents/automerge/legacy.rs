@@ -21,6 +21,7 @@ use automerge::{ActorId, Automerge, Change, ExpandedChange};
 use serde_json::{Map, Value};
 
 pub(super) use self::translation::Translation;
+use super::history::all_lives;
 use super::snapshot;
 use super::source::{Applied, Source};
 use super::state::{Rules, State};
@@ -45,7 +46,7 @@ pub(super) fn joined(source: &Source, state: &State) -> Option<Joined> {
         return None;
     }
     // Earlier releases also show a deleted document if a server that never saw it creates the key.
-    (super::history::lives_of(state.history.head_stamps().iter()).len() == state.lives().len()).then_some(())?;
+    (all_lives(&state.history.head_stamps()).len() == state.lives().len()).then_some(())?;
     let graph = Graph::of(source.changes());
     let shared = graph.seen_by_all(heads.iter().map(std::slice::from_ref));
     let concurrent = || source.changes().iter().filter(|change| !shared.contains(&change.header.hash));

@@ -160,7 +160,7 @@ fn packed_rest(change: &[u8]) -> Option<&str> {
 }
 
 fn roots(stamps: &Stamps) -> BTreeSet<Id> {
-    stamps.iter().flat_map(|(_, stamp)| &stamp.lives).map(|life| life.root).collect()
+    stamps.iter().flat_map(|(_, stamp)| stamp.lives.iter().chain(&stamp.lingering)).map(|life| life.root).collect()
 }
 
 /// Chains sorted operations into as few changes as possible. The last changes raise the operation counter to `last_op`

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::history::{History, Life, Progress, Stamp, lives_left, lives_of};
+use super::history::{History, Life, Progress, Stamp, all_lives, lives_left};
 use super::identity::Digest;
 use super::legacy;
 use super::note::{Note, Role};
@@ -145,12 +145,14 @@ impl State {
             _ if is_first => new(Id { counter: 0, author }),
             (Some((id, Note { recreates: true, .. })), _) => new(*id),
             // An earlier release reads deleted lives as part of the document, and builds on their values.
-            (_, Rules::Legacy) => lives_of(parents.iter()),
+            (_, Rules::Legacy) => all_lives(&parents),
             (_, Rules::Current | Rules::Either) => lives_left(&parents),
         };
+        let mut lingering = if rules == Rules::Either { all_lives(&parents) } else { Vec::new() };
+        lingering.retain(|life| lives.iter().all(|continued| continued.root != life.root));
         let progress = Progress { seq: header.seq, last_op: u32::try_from(last_op).ok()? };
         let is_delete = header.kind == ChangeKind::Delete;
-        Some((Arc::new(Stamp { author, progress, clock, lives, is_delete }), rules))
+        Some((Arc::new(Stamp { author, progress, clock, lives, lingering, is_delete }), rules))
     }
 }
 

@@ -33,7 +33,11 @@ pub(super) struct Written {
 /// `first` is the id of the first operation. Without `updates_plain`, all values go into the scratch field.
 pub(super) fn document(state: &State, root: &Object, overwritten: &[Id], first: Id, updates_plain: bool) -> Written {
     let written = Written { ops: Vec::new(), note: Note::default(), scratch: Vec::new(), has_effect: false };
-    let mut writer = Writer { state, first, written, overwritten: overwritten.iter().copied().collect() };
+    // A patch can edit inside a value that it later removes. A conflict must show that value without half of the edit.
+    let all: BTreeSet<Id> = overwritten.iter().copied().collect();
+    let container = |id: &Id| state.merged.node(*id).map(|node| node.target.container);
+    let is_outermost = |id: &Id| !std::iter::successors(container(id), container).any(|outer| all.contains(&outer));
+    let mut writer = Writer { state, first, written, overwritten: all.iter().copied().filter(is_outermost).collect() };
     writer.object(root, Id::ROOT, if updates_plain { &[Id::ROOT] } else { &[] });
     let Writer { mut written, mut overwritten, .. } = writer;
     written.has_effect |= !overwritten.is_empty();
@@ -225,13 +229,13 @@ impl Writer<'_> {
 
     fn new_item(&mut self, item: &Item, spot: &Spot) {
         self.written.has_effect = true;
-        // Only a conflict that an earlier release found gives a new value rivals. The winner needs the greater id.
-        let (containers, scalars): (Vec<&Item>, Vec<&Item>) =
-            item.rivals.iter().map(|rival| &rival.item).partition(|loser| loser.atom().is_container());
+        // Only a conflict that an earlier release found gives a new value rivals. The winner needs the greater id. But a
+        // map would unite with it, and an element has no place before it is inserted.
+        let is_field = matches!(spot.merged.place, Place::Field(_));
+        let (before, after): (Vec<&Item>, Vec<&Item>) =
+            item.rivals.iter().map(|rival| &rival.item).partition(|loser| is_field && loser.atom() != Atom::Map);
         let beside = Spot { merged: spot.merged.clone(), plain: None, held: Vec::new() };
-        for loser in scalars.into_iter().filter(|_| matches!(spot.merged.place, Place::Field(_))) {
-            self.new_item(loser, &beside);
-        }
+        before.into_iter().for_each(|loser| self.new_item(loser, &beside));
         let id = self.next();
         let atom = if let Content::Incremented { from, .. } = item.content { Atom::Integer(from) } else { item.atom() };
         self.put(spot.plain.as_ref(), atom, &spot.held);
@@ -249,9 +253,10 @@ impl Writer<'_> {
             self.role(copy, Role::Increment { counter: id, by });
         }
         self.contents(item, id, &[id]);
-        for loser in containers {
-            self.role(self.next(), Role::Loses);
+        for loser in after.into_iter().filter(|_| !matches!(spot.merged.place, Place::After(_))) {
+            let id = self.next();
             self.new_item(loser, &beside);
+            self.role(id, Role::Loses);
         }
     }
 

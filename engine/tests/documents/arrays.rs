@@ -354,3 +354,32 @@ fn repeated_reordering_does_not_duplicate() {
     }
     QuickCheck::new().tests(100).quickcheck(holds as fn(Vec<(Vec<u8>, Vec<u8>)>) -> bool);
 }
+
+#[test]
+fn the_rules_hold_beyond_ten_thousand_concurrent_changes() {
+    let (mut a, mut b) = pair(&json!([{ "id": 1 }, { "id": 2 }]));
+    a.put(json!({ "list": [{ "id": 2 }, { "id": 1 }, "milk"] }));
+    b.put(json!({ "list": [{ "id": 1, "done": true }, { "id": 2 }, "milk"] }));
+    let from = b.changes.len() - 1;
+    for _ in 0..10_000 {
+        b.increment("/n", 1);
+    }
+    let mut value = a.doc.trial(&b.changes[from..]).unwrap().document.value();
+    assert_eq!(value["n"], 10_000);
+    value["list"].as_array_mut().unwrap().sort_by_key(Value::to_string);
+    assert_eq!(value["list"], json!(["milk", { "id": 1, "done": true }, { "id": 2 }]));
+}
+
+#[test]
+fn restoring_a_removed_element_resolves_only_its_conflict() {
+    let (mut a, mut b) = pair(&json!([{ "id": 1 }, { "id": 2 }]));
+    a.put(json!({ "list": [] }));
+    b.put(json!({ "list": [{ "id": 1, "n": 1 }, { "id": 2, "n": 2 }] }));
+    assert_eq!(synced(&mut a, &mut b), json!([]));
+    let listed = |a: &mut Auto| {
+        a.doc.conflicts().iter().map(|found| json!([found.pointer, found.values[1].value])).collect::<Value>()
+    };
+    assert_eq!(listed(&mut a), json!([["/list/-", { "id": 1, "n": 1 }], ["/list/-", { "id": 2, "n": 2 }]]));
+    a.put(json!({ "list": [{ "id": 2, "n": 2 }] }));
+    assert_eq!(listed(&mut a), json!([["/list/-", { "id": 1, "n": 1 }]]));
+}

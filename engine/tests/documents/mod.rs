@@ -9,3 +9,5 @@ mod gate;
 mod genesis;
 mod hostile;
 mod merging;
+mod plain;
+mod retries;

@@ -108,6 +108,19 @@ impl History {
         history.heads.iter().all(|head| history.stamp(head).is_some()).then_some(history)
     }
 
+    /// Like [`History::after`] for a cut without stamps. Its changes count as one life, and as having seen each other.
+    pub(super) fn after_unstamped(genesis: ChangeHash, cut: &Cut) -> Option<Self> {
+        let (life, mut stamps, mut first) = (Arc::new(Life::default()), Stamps::new(), Stamp::default());
+        for kept in cut.kept() {
+            let progress = Progress { seq: kept.seq, last_op: u32::try_from(kept.last_op).ok()? };
+            let (author, lives, is_delete) = (author(&kept.actor)?, vec![Arc::clone(&life)], kept.deletes);
+            stamps.push((kept.hash, Stamp { author, progress, lives, is_delete, ..Stamp::default() }));
+            first.clock.behind.insert(author, Progress::default());
+        }
+        stamps.push((genesis, first));
+        Self::after(genesis, cut, stamps)
+    }
+
     pub(super) fn contains(&self, hash: &ChangeHash) -> bool {
         self.stamps.contains_key(hash)
     }
@@ -118,6 +131,11 @@ impl History {
 
     pub(super) const fn last_op(&self) -> u32 {
         self.last_op
+    }
+
+    /// The greatest operation counter of these changes and their ancestors.
+    pub(super) fn last_op_of(&self, deps: &[ChangeHash]) -> u32 {
+        deps.iter().filter_map(|dep| self.stamp(dep)).map(|stamp| stamp.progress.last_op).max().unwrap_or(0)
     }
 
     /// The sequence number and dependencies of this author's next change.

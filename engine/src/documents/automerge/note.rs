@@ -59,7 +59,7 @@ pub(super) enum Role {
     /// The element's identity is [`Digest::following`], with this attempt.
     Follows(u32),
     Identity(Digest),
-    /// The container is overwritten as soon as it is written, so it is a conflict and unites with nothing.
+    /// The value overwrites itself, so it is listed as a conflict but never wins or unites.
     Loses,
 }
 

@@ -8,7 +8,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
-use std::sync::Arc;
 
 use automerge::legacy::{Key, ObjectId, OpId, OpType};
 use automerge::{ActorId, Change, ExpandedChange, ScalarValue};
@@ -16,10 +15,10 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::chunk;
-use super::history::{History, Life, Progress, Stamp, Stamps};
+use super::history::{History, Stamps};
 use super::legacy::Translation;
 use super::note::{pack, unpack};
-use super::op::{Action, Atom, Envelope, Id, Op, Place, author};
+use super::op::{Action, Atom, Envelope, Id, Op, Place};
 use super::retries::Receipts;
 use super::source::Applied;
 use super::state::{Copies, State, apply_plain};
@@ -129,14 +128,7 @@ pub(super) fn has_notes(bytes: &[u8]) -> bool {
 /// Such a snapshot holds only the plain tree, and no clocks. Covering by the wrong clock does no harm, because legacy
 /// writes inside values that legacy writes removed are never shown.
 fn from_earlier_release(genesis: ChangeHash, cut: &Cut, mut ops: Vec<Op>) -> Option<State> {
-    let lives = vec![Arc::new(Life::default())];
-    let stamps = cut.kept().iter().map(|kept| {
-        let progress = Progress { seq: kept.seq, last_op: u32::try_from(kept.last_op).ok()? };
-        let (author, lives, is_delete) = (author(&kept.actor)?, lives.clone(), kept.deletes);
-        Some((kept.hash, Stamp { author, progress, lives, is_delete, ..Stamp::default() }))
-    });
-    let stamps = stamps.chain([Some((genesis, Stamp::default()))]).collect::<Option<_>>()?;
-    let mut state = State { may_lack_notes: true, ..State::new(History::after(genesis, cut, stamps)?) };
+    let mut state = State { may_lack_notes: true, ..State::new(History::after_unstamped(genesis, cut)?) };
     ops.retain(|op| apply_plain(&mut state.plain, op).is_some());
     let State { merged, plain, copies, .. } = &mut state;
     merged.add_root(Id::ROOT);

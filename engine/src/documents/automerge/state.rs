@@ -130,7 +130,7 @@ impl State {
         let author = author(&header.actor.0).filter(|_| header.actor.0.len() == ACTOR_BYTES)?;
         let parents = self.history.parents(&header.deps).filter(|_| !self.knows(&header.hash))?;
         let clock = self.history.clock_after(&parents);
-        let before = parents.iter().map(|parent| u64::from(parent.progress.last_op)).max()?;
+        let before = u64::from(self.history.last_op_of(&header.deps));
         let last_op = Some(before + header.ops).filter(|last_op| *last_op <= OPERATION_COUNTER_MAX)?;
         (header.start_op == before + 1 && self.history.is_next(&clock, &author, header.seq)).then_some(())?;
 

@@ -318,11 +318,16 @@ impl Tree {
         self.uncovered_in(id, counts_legacy, hidden).or(counts.then_some(id))
     }
 
-    /// The greatest write inside an overwritten value that no overwrite has seen.
+    /// The greatest write inside an overwritten value that no overwrite has seen, or a value that
+    /// [lost](super::note::Role::Loses) from the start.
     ///
     /// Earlier releases trim such writes if both sides are theirs, so those never count.
     pub(super) fn stranded_in(&self, id: Id, hidden: &dyn Fn(Id) -> bool) -> Option<Id> {
-        let node = self.nodes.get(&id).filter(|node| node.atom.is_container() || node.tally.is_some())?;
+        let node = self.nodes.get(&id)?;
+        if matches!(node.overwritten_by[..], [by] if by.id == id) && !node.is_covered && !hidden(id) {
+            return Some(id);
+        }
+        (node.atom.is_container() || node.tally.is_some()).then_some(())?;
         self.uncovered_in(id, node.overwritten_by.iter().any(|by| !by.is_legacy), hidden)
     }
 

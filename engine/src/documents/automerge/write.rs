@@ -229,13 +229,6 @@ impl Writer<'_> {
 
     fn new_item(&mut self, item: &Item, spot: &Spot) {
         self.written.has_effect = true;
-        // Only a conflict that an earlier release found gives a new value rivals. The winner needs the greater id. But a
-        // map would unite with it, and an element has no place before it is inserted.
-        let is_field = matches!(spot.merged.place, Place::Field(_));
-        let (before, after): (Vec<&Item>, Vec<&Item>) =
-            item.rivals.iter().map(|rival| &rival.item).partition(|loser| is_field && loser.atom() != Atom::Map);
-        let beside = Spot { merged: spot.merged.clone(), plain: None, held: Vec::new() };
-        before.into_iter().for_each(|loser| self.new_item(loser, &beside));
         let id = self.next();
         let atom = if let Content::Incremented { from, .. } = item.content { Atom::Integer(from) } else { item.atom() };
         self.put(spot.plain.as_ref(), atom, &spot.held);
@@ -253,9 +246,11 @@ impl Writer<'_> {
             self.role(copy, Role::Increment { counter: id, by });
         }
         self.contents(item, id, &[id]);
-        for loser in after.into_iter().filter(|_| !matches!(spot.merged.place, Place::After(_))) {
+        // Only a conflict that an earlier release found gives a new value rivals.
+        for loser in &item.rivals {
+            let beside = Spot { merged: spot.merged.clone().written_by(id), plain: None, held: Vec::new() };
             let id = self.next();
-            self.new_item(loser, &beside);
+            self.new_item(&loser.item, &beside);
             self.role(id, Role::Loses);
         }
     }

@@ -1,0 +1,245 @@
+//! Changes stay ordinary Automerge changes. The Automerge library stands in for an earlier release here; the black-box
+//! tests run the released binaries.
+
+use std::num::NonZeroU64;
+
+use automerge::transaction::{CommitOptions, Transactable};
+use automerge::{ActorId, AutoCommit, Change, ExpandedChange, ObjId, ObjType, Prop, ROOT, ReadDoc, ScalarValue};
+use bytes::Bytes;
+use knot_engine::documents::{AutomergeDocument, Document, Edit, Judgement};
+use knot_testkit::draw::Draw;
+use knot_testkit::replica::{Replica, exchange, id};
+use serde_json::{Value, json};
+
+type Auto = Replica<AutomergeDocument>;
+
+/// A replica that knows nothing of notes.
+struct Plain(AutoCommit);
+
+impl Plain {
+    fn new(number: u8, changes: &[Bytes]) -> Self {
+        let actor = blake3::derive_key("knot 2026 automerge genesis, layout 1", id().to_string().as_bytes());
+        let genesis = Change::from(ExpandedChange {
+            operations: Vec::new(),
+            actor_id: ActorId::from(&actor[..16]),
+            hash: None,
+            seq: 1,
+            start_op: NonZeroU64::MIN,
+            time: 0,
+            message: None,
+            deps: Vec::new(),
+            extra_bytes: Vec::new(),
+            author: None,
+        });
+        let mut plain = Self(AutoCommit::new().with_actor(ActorId::from(&[number; 24][..])));
+        plain.0.apply_changes([genesis]).unwrap();
+        plain.receive(changes);
+        plain
+    }
+
+    fn receive(&mut self, changes: &[Bytes]) {
+        self.0.apply_changes(changes.iter().map(|bytes| Change::try_from(&bytes[..]).unwrap())).unwrap();
+    }
+
+    fn send(&mut self, to: &mut Auto) {
+        for change in self.0.get_changes(&[]).iter().filter(|change| !change.deps().is_empty()) {
+            let verdict = to.receive(&Bytes::copy_from_slice(change.raw_bytes()));
+            assert!(matches!(verdict, Judgement::Admit | Judgement::Known), "{verdict:?}");
+        }
+    }
+
+    fn delete_document(&mut self) {
+        self.0.commit();
+        self.0.empty_change(CommitOptions::default().with_message("delete"));
+    }
+
+    fn at(&self, container: &ObjId, prop: impl Into<Prop>) -> ObjId {
+        self.0.get(container, prop).unwrap().unwrap().1
+    }
+
+    fn value(&self) -> Value {
+        self.map(&[ROOT])
+    }
+
+    /// Every release reads concurrent maps as their union.
+    fn map(&self, maps: &[ObjId]) -> Value {
+        let keys = maps.iter().flat_map(|map| self.0.keys(map));
+        keys.map(|key| (key.clone(), self.place(maps, &key.into()))).collect()
+    }
+
+    fn place(&self, containers: &[ObjId], prop: &Prop) -> Value {
+        let mut held: Vec<_> = containers.iter().flat_map(|id| self.0.get_all(id, prop.clone()).unwrap()).collect();
+        held.sort_by(|(_, one), (_, other)| one.cmp(other));
+        let is_map = |value: &automerge::Value<'_>| value.to_objtype() == Some(ObjType::Map);
+        match held.last().unwrap() {
+            (winner, _) if is_map(winner) => {
+                self.map(&held.iter().filter(|(value, _)| is_map(value)).map(|(_, id)| id.clone()).collect::<Vec<_>>())
+            }
+            (automerge::Value::Object(_), list) => {
+                (0..self.0.length(list)).map(|index| self.place(std::slice::from_ref(list), &index.into())).collect()
+            }
+            (automerge::Value::Scalar(scalar), _) => serde_json::to_value(scalar).unwrap(),
+        }
+    }
+}
+
+fn patch(operation: Value) -> Edit {
+    Edit::JsonPatch(json!([operation]))
+}
+
+fn tasks() -> Auto {
+    let mut a = Auto::new(1);
+    a.put(json!({"l": [{"id": 1, "n": 0, "tags": ["x"]}, {"id": 2, "n": 0, "tags": []}]}));
+    a
+}
+
+fn any_edit(draw: &mut Draw, mut value: Value) -> Edit {
+    let length = value["l"].as_array().map_or(0, Vec::len);
+    let (at, to, number) = (draw.index(length.max(1)), draw.index(length.max(1)), draw.index(4));
+    let element = json!({"id": number, "n": 0, "tags": []});
+    match draw.index(if length == 0 { 1 } else { 11 }) {
+        0 => Edit::Put(json!({"l": [element]})),
+        1 | 2 => patch(json!({"op": "move", "from": format!("/l/{at}"), "path": format!("/l/{to}")})),
+        3 => patch(json!({"op": "remove", "path": format!("/l/{at}")})),
+        4 => patch(json!({"op": "replace", "path": format!("/l/{at}"), "value": element})),
+        5 => patch(json!({"op": "add", "path": format!("/l/{at}/tags/-"), "value": number})),
+        6 => Edit::Increment { pointer: format!("/l/{at}/n"), by: 1 },
+        7 => Edit::Increment { pointer: "/visits".to_owned(), by: 1 },
+        8 => Edit::Delete,
+        _ => {
+            value["l"].as_array_mut().unwrap().insert(at, element);
+            Edit::Put(value)
+        }
+    }
+}
+
+#[test]
+fn automerge_reads_the_same_value_after_every_write() {
+    for seed in 0..150 {
+        let mut draw = Draw::new(seed, "plain");
+        let mut replicas = [tasks(), Auto::new(2), Auto::new(3)];
+        for _ in 0..16 {
+            let (other, on) = (replicas[draw.index(3)].clone(), &mut replicas[draw.index(3)]);
+            on.pull(&other);
+            let edit = any_edit(&mut draw, if on.log.is_deleted() { json!({}) } else { on.doc.value() });
+            if on.edit(&edit).is_some() && edit != Edit::Delete {
+                assert_eq!(Plain::new(9, &on.changes).value(), on.doc.value(), "seed {seed}");
+            }
+        }
+        let [last, ..] = &mut replicas;
+        let mut whole = Plain::new(9, &last.changes);
+        assert_eq!(Plain(AutoCommit::load(&whole.0.save()).unwrap()).value(), whole.value(), "seed {seed}");
+        let kept = last.doc.compact(&last.log.cut(0).unwrap()).unwrap();
+        assert_eq!(Plain(AutoCommit::load(&kept).unwrap()).value(), whole.value(), "a base, seed {seed}");
+    }
+}
+
+#[test]
+fn an_earlier_release_edits_a_moved_element() {
+    let mut a = tasks();
+    let mut b = Auto::new(2);
+    b.pull(&a);
+    a.edit(&patch(json!({"op": "move", "from": "/l/0", "path": "/l/1"})));
+    a.increment("/l/1/n", 1);
+    b.increment("/l/0/n", 10);
+
+    let mut plain = Plain::new(9, &a.changes);
+    let list = plain.at(&ROOT, "l");
+    let moved = plain.at(&list, 1);
+    plain.0.increment(&moved, "n", 100).unwrap();
+    plain.0.put(&moved, "done", true).unwrap();
+    plain.0.insert(plain.at(&moved, "tags"), 1, "y").unwrap();
+    plain.send(&mut a);
+    exchange(&mut a, &mut b);
+    assert_eq!(a.doc.value()["l"][1], json!({"id": 1, "n": 111, "done": true, "tags": ["x", "y"]}));
+
+    plain.receive(&a.changes);
+    plain.0.delete(&list, 1).unwrap();
+    plain.send(&mut a);
+    assert_eq!(a.doc.value(), json!({"l": [{"id": 2, "n": 0, "tags": []}]}));
+}
+
+#[test]
+fn deleting_one_copy_of_an_element_that_moved_twice_keeps_the_element() {
+    let mut a = Auto::new(1);
+    a.put(json!({"l": ["x", "y", "z"]}));
+    let mut b = Auto::new(2);
+    b.pull(&a);
+    a.edit(&patch(json!({"op": "move", "from": "/l/0", "path": "/l/1"})));
+    b.edit(&patch(json!({"op": "move", "from": "/l/0", "path": "/l/2"})));
+    exchange(&mut a, &mut b);
+    let mut plain = Plain::new(9, &a.changes);
+    assert_eq!(plain.value(), json!({"l": ["y", "x", "z", "x"]}));
+    plain.0.delete(plain.at(&ROOT, "l"), 1).unwrap();
+    plain.send(&mut a);
+    assert_eq!(a.doc.value(), json!({"l": ["y", "z", "x"]}));
+}
+
+#[test]
+fn an_earlier_release_builds_on_a_creation_that_was_deleted() {
+    let (mut one, mut other, mut a) = (Plain::new(8, &[]), Plain::new(9, &[]), Auto::new(1));
+    one.0.put(ROOT, "x", 1).unwrap();
+    one.delete_document();
+    other.0.put(ROOT, "y", 1).unwrap();
+    one.send(&mut a);
+    other.send(&mut a);
+    assert_eq!(a.doc.value(), json!({"y": 1}));
+    // Such a release recreates a document by writing only what differs.
+    one.receive(&a.changes);
+    one.delete_document();
+    one.0.delete(ROOT, "y").unwrap();
+    one.send(&mut a);
+    assert_eq!(a.doc.value(), json!({"x": 1}));
+}
+
+#[test]
+fn a_conflict_that_an_earlier_release_guessed_survives_the_next_write() {
+    let mut a = Auto::new(1);
+    a.put(json!({"l": [{"id": 1}, "z"]}));
+    let (mut mover, mut editor) = (Plain::new(8, &a.changes), Plain::new(9, &a.changes));
+    let list = mover.at(&ROOT, "l");
+    mover.0.delete(&list, 0).unwrap();
+    let copy = mover.0.insert_object(&list, 1, ObjType::Map).unwrap();
+    mover.0.put(&copy, "id", 1).unwrap();
+    let edited = editor.at(&list, 0);
+    for (plain, element, by) in [(&mut mover, copy, "mover"), (&mut editor, edited, "editor")] {
+        let owner = plain.0.put_object(&element, "owner", ObjType::List).unwrap();
+        plain.0.insert(&owner, 0, by).unwrap();
+        plain.0.put(&element, by, ScalarValue::counter(1)).unwrap();
+        plain.send(&mut a);
+    }
+    let listed = |a: &mut Auto| {
+        let conflicts = a.doc.conflicts();
+        let values =
+            conflicts.iter().flat_map(|found| found.values.iter().map(|side| json!([found.pointer, side.value])));
+        values.collect::<Vec<_>>()
+    };
+    let expected = [json!(["/l/1/owner", ["mover"]]), json!(["/l/1/owner", ["editor"]])];
+    assert_eq!(listed(&mut a), expected);
+    let mut b = Auto::new(2);
+    b.pull(&a);
+    a.increment("/l/1/editor", 1);
+    b.increment("/l/1/editor", 1);
+    assert_eq!(listed(&mut a), expected);
+    exchange(&mut a, &mut b);
+    assert_eq!(a.doc.value()["l"], json!(["z", {"id": 1, "owner": ["mover"], "mover": 1, "editor": 3}]));
+    a.edit(&patch(json!({"op": "replace", "path": "/l/1/owner", "value": ["mover"]})));
+    assert_eq!(a.doc.conflicts(), []);
+}
+
+#[test]
+fn an_element_too_large_to_copy_still_moves_and_takes_edits() {
+    let mut a = tasks();
+    for field in ["a", "b"] {
+        a.edit(&patch(json!({"op": "add", "path": format!("/l/0/{field}"), "value": "x".repeat(600_000)})));
+    }
+    a.edit(&patch(json!({"op": "move", "from": "/l/0", "path": "/l/1"})));
+    a.increment("/l/1/n", 2);
+    a.edit(&patch(json!({"op": "add", "path": "/l/1/tags/0", "value": {"new": [1]}})));
+    a.edit(&patch(json!({"op": "remove", "path": "/l/1/a"})));
+    let mut b = Auto::new(2);
+    b.pull(&a);
+    let value = b.doc.value();
+    assert_eq!((&value["l"][1]["n"], &value["l"][1]["tags"]), (&json!(2), &json!([{"new": [1]}, "x"])));
+    assert!(Plain::new(9, &a.changes).value() == value, "the last change had room for the copy");
+}

@@ -1,0 +1,69 @@
+//! A request with an idempotency key counts once.
+
+use knot_engine::Wall;
+use knot_engine::documents::{
+    AutomergeDocument, Document, Edit, EditRefused, Editor, IDEMPOTENCY_KEYS_KEPT, IdempotencyKey,
+};
+use knot_testkit::replica::{Replica, exchange, id};
+use serde_json::json;
+
+type Auto = Replica<AutomergeDocument>;
+
+fn key(number: usize) -> IdempotencyKey {
+    IdempotencyKey::new(&number.to_be_bytes())
+}
+
+fn visit() -> Edit {
+    Edit::Increment { pointer: "/n".to_owned(), by: 1 }
+}
+
+fn send(to: &mut Auto, edit: &Edit, number: usize) {
+    if to.doc.has_applied(edit, None, key(number)).unwrap() {
+        return;
+    }
+    for made in to.doc.edit_once(&to.actor, edit, to.log.is_deleted(), Wall(0), None, key(number)).unwrap() {
+        to.log.push(&made.header, None);
+        to.changes.push(made.chunk);
+    }
+}
+
+#[test]
+fn attempts_on_replicas_that_have_not_met_count_once() {
+    let append = Edit::JsonPatch(json!([{"op": "add", "path": "/l/-", "value": {"item": "milk"}}]));
+    let [mut a, mut b, mut c] = [1, 2, 3].map(Auto::new);
+    a.put(json!({"l": []}));
+    b.pull(&a);
+    c.pull(&a);
+    b.put(json!({"l": ["tea"]}));
+    for replica in [&mut a, &mut b, &mut c] {
+        for _ in 0..2 {
+            send(replica, &append, 0);
+            send(replica, &visit(), 1);
+            send(replica, &visit(), 2);
+        }
+    }
+    send(&mut c, &append, 3);
+    exchange(&mut c, &mut b);
+    exchange(&mut a, &mut b);
+    let value = a.doc.value();
+    assert_eq!((value["l"].as_array().unwrap().len(), &value["n"]), (3, &json!(2)), "{value}");
+    assert_eq!(a.doc.conflicts(), []);
+}
+
+#[test]
+fn a_key_belongs_to_one_edit_and_one_editor() {
+    let mut a = Auto::new(1);
+    send(&mut a, &visit(), 0);
+    assert_eq!(a.doc.has_applied(&Edit::Put(json!({})), None, key(0)), Err(EditRefused::KeyReused));
+    assert_eq!(a.doc.has_applied(&visit(), Editor::new("ann").as_ref(), key(0)), Ok(false));
+}
+
+#[test]
+fn a_snapshot_keeps_the_latest_keys() {
+    let mut a = Auto::new(1);
+    (0..=IDEMPOTENCY_KEYS_KEPT).for_each(|number| send(&mut a, &visit(), number));
+    let cut = a.log.cut(0).unwrap();
+    let mut resumed = AutomergeDocument::resume(&id(), &cut, &a.doc.compact(&cut).unwrap()).unwrap();
+    assert_eq!([0, 1].map(|number| resumed.has_applied(&visit(), None, key(number))), [Ok(false), Ok(true)]);
+    assert_eq!(resumed.value(), json!({"n": IDEMPOTENCY_KEYS_KEPT + 1}));
+}

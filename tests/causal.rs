@@ -289,6 +289,14 @@ fn the_cli_keeps_its_token_between_commands() {
     shell.expect(&format!("{knot} doc get c/k"), 1, "run the command again");
     shell.expect(&format!("{knot} doc list c"), 0, "");
 
+    // A server that the user names on its own is waited for too, and then used with a warning.
+    let at = |server: &Server| format!("KNOT_TOKEN={admin} KNOT_SERVER={} knot", server.setup.url());
+    let at_b = at(&b);
+    a.restart();
+    missed_by(&mut a, &mut b, |_| shell.run(&format!("{at_b} doc put c/alone {{}}")));
+    shell.expect(&format!("{} doc list c", at(&a)), 0, "lacks your latest writes");
+    b.restart();
+
     for home in ["HOME=", "HOME=/dev/null"] {
         shell.run(&format!("{home} {knot} doc put c/homeless {{}}"));
     }

@@ -481,3 +481,35 @@ fn conflicts_are_counted_and_listed_also_after_a_restart() {
         page.contains("No conflicts.").then_some(())
     });
 }
+
+#[test]
+fn the_page_resolves_each_conflict_of_a_removed_value_on_its_own() {
+    let mut servers = support::cluster::start(Setup::cluster(&["au", "gb"]));
+    let path = "/api/documents/plans/trip";
+    let plan = |n: u8| json!({"car": {"n": n}, "stops": [{"id": 1, "n": n}, {"id": 2, "n": n}]});
+    servers[0].client().put(path, &plan(0)).expect(201);
+    support::cluster::wait_until_equal(&servers, std::time::Duration::from_secs(60));
+    servers[1].stop();
+    servers[0].client().put(path, &json!({"stops": []})).expect(200);
+    servers[0].stop();
+    servers[1].restart();
+    servers[1].client().put(path, &plan(1)).expect(200);
+    servers[0].restart();
+    support::cluster::wait_until_equal(&servers, std::time::Duration::from_secs(60));
+    let (machine, client) = (servers[0].client(), servers[0].client().with_token(None));
+    let body = json!({"username": "ann", "password": "correct horse", "roles": ["0".repeat(32)]}).to_string();
+    machine.request("POST", "/api/users", &[], Some(body.as_bytes())).expect(201);
+    let login = post(&client, "/login", &[SAME], "email=ann&password=correct+horse").expect(303);
+    let cookie = login.header("set-cookie").unwrap().split(';').next().unwrap().to_owned();
+    let page = "/documents/global/plans/trip";
+    assert_eq!(get(&client, &cookie, page).expect(200).text().matches("Keep it removed").count(), 3);
+
+    for (choice, left) in [("/stops/-&conflict=1&index=1", 2), ("/stops/-&conflict=0&index=0", 1), ("/car&index=1", 0)]
+    {
+        let etag = machine.get(path).header("etag").unwrap().trim_matches('"').to_owned();
+        let form = format!("action=pick&etag={etag}&pointer={choice}");
+        post(&client, page, &[SAME, ("cookie", &cookie)], &form).expect(303);
+        assert_eq!(machine.get(&format!("{path}?conflicts=true")).json()["conflicts"].as_array().unwrap().len(), left);
+    }
+    assert_eq!(machine.get(path).json(), json!({"car": {"n": 1}, "stops": [{"id": 2, "n": 1}]}));
+}

@@ -99,21 +99,14 @@ fn losing_the_response(server: SocketAddr) -> String {
 }
 
 #[test]
-fn the_cli_repeats_a_patch_on_the_next_server() {
+fn a_command_with_a_key_can_be_repeated_after_a_lost_response() {
     let server = Server::start(Setup::new("n1", "au"));
     let (shell, client) = (Shell::on(&server), server.client());
     let increment = r#"knot doc patch c/k --increment '{"pointer": "/n", "by": 1}'"#;
-    let failing_over = |to: &str| {
-        let (token, lossy) = (client.token().unwrap(), losing_the_response(server.address()));
-        format!("KNOT_TOKEN={token} {increment} --server {lossy},{to}")
-    };
-    shell.expect(&failing_over(&server.setup.url()), 0, "trying");
-    assert_eq!(client.get(DOC).json()["n"], 1);
-    shell.expect(&failing_over(&format!("http://127.0.0.1:{}", support::free_port())), 3, "may have been applied");
-    assert_eq!(client.get(DOC).json()["n"], 2);
-
-    shell.run(&format!("{increment} --idempotency-key order-7"));
+    let (token, lossy, url) = (client.token().unwrap(), losing_the_response(server.address()), server.setup.url());
+    let unanswered = format!("KNOT_TOKEN={token} {increment} --idempotency-key order-7 --server {lossy},{url}");
+    shell.expect(&unanswered, 3, "may have been applied");
     shell.expect(&format!("{increment} --idempotency-key order-7"), 0, "unchanged");
     shell.expect("knot doc put c/k {} --idempotency-key order-7", 1, "different edit");
-    assert_eq!(client.get(DOC).json()["n"], 3);
+    assert_eq!(client.get(DOC).json()["n"], 1);
 }

@@ -28,6 +28,7 @@ const SAMPLES: usize = 50;
 const DATAGRAM_BYTES: usize = 200;
 const FRAME_BYTES: usize = 500;
 const LOG_CHANGES: usize = 1_000;
+const HISTORY_CHANGES: [usize; 2] = [5_000, 200_000];
 
 fn main() -> ExitCode {
     // `cargo test --all-targets` runs benches without this flag.
@@ -36,6 +37,7 @@ fn main() -> ExitCode {
     }
     println!("{:<44} {:>9}  {:<38} {:>9}  times the floor", "operation", "ns", "floor", "ns");
     documents();
+    long_histories();
     change_log();
     datagrams();
     frames();
@@ -85,7 +87,7 @@ fn create(document: &mut AutomergeDocument) -> Bytes {
     made.expect("a new document changes").chunk
 }
 
-/// Forces the lazy Automerge instance.
+/// Builds the lazy state.
 fn opened() -> AutomergeDocument {
     let mut document = AutomergeDocument::new(&id());
     keep(document.value());
@@ -101,12 +103,6 @@ fn documents() {
     let new = time(|| (), |()| keep(opened()));
     let floor = time(|| (), |()| keep(AutoCommit::new()));
     row("a document with its genesis, made and dropped", new, "Automerge alone, empty", floor);
-
-    let put = Edit::Put(user());
-    let whole = |mut document: AutomergeDocument| keep(document.edit(&actor(), &put, true, Wall(0)));
-    let encoded = time(|| (), |()| whole(AutomergeDocument::new(&id())));
-    let written = time(|| (), |()| whole(opened()));
-    row("a document created and dropped, 12 fields", encoded, "the same, written by Automerge", written);
 
     let fields = user();
     let plain = |document: &mut AutoCommit, note: &str| {
@@ -129,8 +125,9 @@ fn documents() {
     );
 
     let created = || {
-        let mut document = opened();
+        let mut document = AutomergeDocument::new(&id());
         create(&mut document);
+        keep(document.value());
         document
     };
     let written = || {
@@ -153,6 +150,43 @@ fn documents() {
     let apply = |document: &mut AutomergeDocument| keep(document.apply(std::slice::from_ref(&change)));
     let floor = time(opened, apply);
     row("trial of that change", time(|| Some(opened()), trial), "apply it", floor);
+}
+
+/// Verifying a history costs the same for each change, however long it is.
+fn long_histories() {
+    let increment = |_| Edit::Increment { pointer: "/visits".to_owned(), by: 1 };
+    let queue = |number: usize| {
+        let add = json!({"op": "add", "path": "/jobs/-", "value": {"id": number}});
+        Edit::JsonPatch(
+            json!([add, {"op": "move", "from": "/jobs/1", "path": "/jobs/0"}, {"op": "remove", "path": "/jobs/1"}]),
+        )
+    };
+    let edits: [(&str, &dyn Fn(usize) -> Edit); 2] = [("increments", &increment), ("queue edits", &queue)];
+    for (name, edit) in edits {
+        let (mut document, mut log) =
+            (AutomergeDocument::new(&id()), Log::new(&AutomergeDocument::genesis_hash(&id())));
+        let mut changes = Vec::new();
+        for edit in [Edit::Put(json!({"jobs": [0]}))].into_iter().chain((0..HISTORY_CHANGES[1]).map(edit)) {
+            let made = document.edit(&actor(), &edit, false, Wall(0)).expect("a valid edit").expect("a difference");
+            log.push(&made.header, None);
+            changes.push(made.chunk);
+            if let Some(cut) = (changes.len() % 128 == 0).then(|| log.cut(0)).flatten() {
+                document.compact(&cut).expect("a snapshot");
+                log = log.since(&cut);
+            }
+        }
+        let [short, long] = HISTORY_CHANGES.map(|count| {
+            let start = Instant::now();
+            keep(AutomergeDocument::new(&id()).trial(&changes[..count]).expect("valid changes").document.value());
+            start.elapsed().as_secs_f64() * 1e9 / count as f64
+        });
+        row(
+            &format!("first read, each of {} {name}", HISTORY_CHANGES[1]),
+            long,
+            &format!("each of {}", HISTORY_CHANGES[0]),
+            short,
+        );
+    }
 }
 
 fn change_log() {

@@ -2,6 +2,9 @@
 //!
 //! Saving is best effort: without a writable home folder, a token lasts for one command. Each URL has its own file, so
 //! concurrent commands for different clusters do not overwrite each other's tokens.
+//!
+//! The client cannot know which URLs belong to one cluster. So a command also *borrows* the token of the latest write
+//! to any other URL, and drops it if the server calls it foreign or does not receive its writes.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -24,6 +27,7 @@ const SAVED_FOR: Duration = Duration::from_secs(3_600);
 pub(super) struct CausalTokens {
     /// Several if earlier commands used the listed servers separately.
     tokens: Mutex<Vec<String>>,
+    borrowed: Mutex<Option<String>>,
     files: Vec<PathBuf>,
 }
 
@@ -33,20 +37,37 @@ impl CausalTokens {
         let mut tokens: Vec<String> = files.iter().flat_map(|file| read(file)).collect();
         tokens.sort_unstable();
         tokens.dedup();
-        tokens.truncate(TOKENS_MAX);
-        Self { tokens: Mutex::new(tokens), files }
+        tokens.truncate(TOKENS_MAX - 1);
+        let borrowed = latest_file().and_then(|file| read(&file).pop()).filter(|latest| !tokens.contains(latest));
+        Self { tokens: Mutex::new(tokens), borrowed: Mutex::new(borrowed), files }
     }
 
     pub(super) fn header(&self) -> Option<HeaderValue> {
-        HeaderValue::from_str(&self.tokens().join(",")).ok().filter(|list| !list.is_empty())
+        let all: Vec<String> = self.tokens().iter().chain(&*self.borrowed()).cloned().collect();
+        HeaderValue::from_str(&all.join(",")).ok().filter(|list| !list.is_empty())
     }
 
     /// A response's token covers the tokens of its request.
     pub(super) fn replace(&self, token: &str) {
         if is_token(token) {
             *self.tokens() = vec![token.to_owned()];
-            self.files.iter().for_each(|file| write(file, token));
+            self.drop_borrowed();
+            self.files.iter().chain(&latest_file()).for_each(|file| write(file, token));
         }
+    }
+
+    /// Returns false if there was none.
+    pub(super) fn drop_borrowed(&self) -> bool {
+        self.borrowed().take().is_some()
+    }
+
+    /// Like [`CausalTokens::drop_borrowed`], but later commands do not wait for it either.
+    pub(super) fn give_up_borrowed(&self) -> bool {
+        let had_one = self.drop_borrowed();
+        if let Some(file) = latest_file().filter(|_| had_one) {
+            let _ = fs::remove_file(file);
+        }
+        had_one
     }
 
     /// Also saves the tokens for another server of the cluster, beside that server's own.
@@ -60,12 +81,21 @@ impl CausalTokens {
     /// Returns false if a file remains, and would stop the next command too.
     pub(super) fn forget(&self) -> bool {
         self.tokens().clear();
+        let _ = latest_file().map(fs::remove_file);
         self.files.iter().filter(|file| fs::remove_file(file).is_err() && file.exists()).count() == 0
     }
 
     fn tokens(&self) -> MutexGuard<'_, Vec<String>> {
         self.tokens.lock().unwrap_or_else(PoisonError::into_inner)
     }
+
+    fn borrowed(&self) -> MutexGuard<'_, Option<String>> {
+        self.borrowed.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn latest_file() -> Option<PathBuf> {
+    Some(sessions::folder()?.join("causal").join("latest"))
 }
 
 fn file_of(url: &str) -> Option<PathBuf> {

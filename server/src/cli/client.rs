@@ -37,7 +37,6 @@ const ANSWER_BYTES_MAX: usize = 64 << 20;
 /// An overloaded server answers `/readyz` after 2 s.
 const READY_TIMEOUT: Duration = Duration::from_secs(3);
 const NONE_CHOSEN: usize = usize::MAX;
-pub(super) const IDEMPOTENCY_KEY: &str = "idempotency-key";
 
 /// Connection options.
 #[derive(Args, Clone, Debug, Default)]
@@ -152,7 +151,7 @@ impl ClientError {
                 Some((_, rest)) => format!("the server may require TLS: try https://{rest}"),
                 None => return None,
             }),
-            Self::Unanswered { .. } => Some("the write may have been applied; check before you retry".to_owned()),
+            Self::Unanswered { .. } => Some("the write may have been applied, so it was not sent to another server; check before you retry".to_owned()),
             Self::BadUrl(_)
             | Self::SeveralServers
             | Self::Malformed { .. }
@@ -272,8 +271,6 @@ impl Target {
 enum Failure {
     Repeatable(ClientError),
     Final(ClientError),
-    /// The write may have been applied, but its idempotency key makes it repeatable.
-    Uncertain(ClientError),
     /// The server lacks the writes of the causal token, and did nothing.
     Behind(ClientError),
     /// The server cannot check the causal token, and did nothing.
@@ -282,19 +279,14 @@ enum Failure {
 
 impl Failure {
     fn into_error(self) -> ClientError {
-        let (Self::Repeatable(error)
-        | Self::Final(error)
-        | Self::Uncertain(error)
-        | Self::Behind(error)
-        | Self::InvalidToken(error)) = self;
+        let (Self::Repeatable(error) | Self::Final(error) | Self::Behind(error) | Self::InvalidToken(error)) = self;
         error
     }
 }
 
 /// Opens one connection per request.
 ///
-/// Of several servers, it uses the first ready one until that fails. It repeats a write that may have been applied
-/// only if that has an `Idempotency-Key`.
+/// Of several servers, it uses the first ready one until that fails. It never repeats a write that may have been applied.
 /// Each request carries the causal token of the latest write, so that no server answers from an earlier state.
 #[derive(Clone, Debug)]
 pub struct Client {
@@ -425,36 +417,36 @@ impl Client {
             chosen => chosen,
         };
         let (mut at, mut is_behind, mut token) = (first, false, self.causal.header());
-        // Outranks later errors, which would suggest that nothing was written.
-        let mut uncertain = None;
         loop {
             self.chosen.store(at, Ordering::Relaxed);
             let next = (at + 1) % self.targets.len();
             let failure = match Box::pin(self.attempt(&self.targets[at], &ask, token.clone())).await {
                 Ok(answer) => return Ok(answer),
+                // The latest write went to another cluster.
+                Err(Failure::InvalidToken(_)) if self.causal.drop_borrowed() => {
+                    token = self.causal.header();
+                    continue;
+                }
                 // The URL belongs to another cluster now.
                 Err(Failure::InvalidToken(_)) if token.is_some() => {
                     self.causal.forget();
                     token = None;
                     continue;
                 }
+                // The user chose this server, and may know that it is partitioned.
+                Err(Failure::Behind(_)) if next == first && self.causal.give_up_borrowed() => {
+                    eprintln!("warning: this server lacks your latest writes to another one; continuing without them");
+                    token = self.causal.header();
+                    continue;
+                }
                 Err(failure) => failure,
             };
             is_behind |= matches!(failure, Failure::Behind(_));
             let is_final = matches!(failure, Failure::Final(_) | Failure::InvalidToken(_));
-            let (is_uncertain, error) = (matches!(failure, Failure::Uncertain(_)), failure.into_error());
             if is_final || next == first {
-                return Err(match uncertain {
-                    Some(earlier) => {
-                        eprintln!("warning: {error}");
-                        earlier
-                    }
-                    None if is_behind && !is_final && !is_uncertain => self.give_up_token(),
-                    None => error,
-                });
+                return Err(if is_behind && !is_final { self.give_up_token() } else { failure.into_error() });
             }
-            eprintln!("warning: {error}; trying {}", self.targets[next].endpoint.url);
-            uncertain = uncertain.or(is_uncertain.then_some(error));
+            eprintln!("warning: {}; trying {}", failure.into_error(), self.targets[next].endpoint.url);
             at = next;
         }
     }
@@ -485,7 +477,6 @@ impl Client {
 
     async fn attempt(&self, target: &Target, ask: &Ask, token: Option<HeaderValue>) -> Result<Answer, Failure> {
         let is_read = ask.method.is_safe();
-        let maybe_applied = if ask.headers.contains_key(IDEMPOTENCY_KEY) { Failure::Uncertain } else { Failure::Final };
         let mut request = target.request(ask).map_err(Failure::Final)?;
         if let Some(token) = token {
             request.headers_mut().insert(causal::HEADER, token);
@@ -495,7 +486,7 @@ impl Client {
             Ok(answer) => answer,
             Err(error) if is_read => return Err(Failure::Repeatable(error)),
             Err(ClientError::Unreachable { url, source }) if self.targets.len() > 1 => {
-                return Err(maybe_applied(ClientError::Unanswered { url, source }));
+                return Err(Failure::Final(ClientError::Unanswered { url, source }));
             }
             Err(error) => return Err(Failure::Final(error)),
         };
@@ -516,7 +507,6 @@ impl Client {
             Some("invalid") => Failure::InvalidToken(error),
             Some(_) => Failure::Repeatable(error),
             None if is_repeatable => Failure::Repeatable(error),
-            None if status.is_server_error() => maybe_applied(error),
             None => Failure::Final(error),
         })
     }

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use super::bulk::{self, BulkCommand, collection_path};
-use super::client::{Ask, Client, ClientArgs, IDEMPOTENCY_KEY, Reply, with_query};
+use super::client::{Ask, Client, ClientArgs, Reply, with_query};
 use super::error::CliError;
 use super::events::{Event, Reader};
 use super::output::{number, print, print_pretty, print_table, printable, shortened, table, text, time};
@@ -76,7 +76,7 @@ pub(super) enum DocCommand {
         /// Apply an increment: {"pointer": "/visits", "by": 1}
         #[arg(long, conflicts_with = "json_patch")]
         increment: bool,
-        /// Name this write, so that repeating the command applies it once [default: random]
+        /// Name this write, so that repeating the command applies it once
         #[arg(long, value_name = "KEY")]
         idempotency_key: Option<String>,
         #[command(flatten)]
@@ -256,8 +256,7 @@ pub(super) async fn run(command: DocCommand) -> Result<(), CliError> {
             };
             let patch = patch.as_deref();
             let body = if is_whole { json_body(patch)? } else { document_body(patch, false)? };
-            let key = idempotency_key.or_else(random_key);
-            write(Method::PATCH, Some((kind, body)), key, &document, &options, &client).await
+            write(Method::PATCH, Some((kind, body)), idempotency_key, &document, &options, &client).await
         }
         DocCommand::Bulk(command) => bulk::run(command).await,
         DocCommand::Delete { name, zone, many, options, client } if many.prefix.is_some() => {
@@ -318,7 +317,7 @@ async fn write(
     let deleting = method == Method::DELETE;
     let path = with_query(&document.path(), &options.query());
     let mut ask = Ask::new(method, path)
-        .header(IDEMPOTENCY_KEY, idempotency_key.as_deref())?
+        .header("idempotency-key", idempotency_key.as_deref())?
         .header("if-match", options.if_match.as_deref().map(quoted).as_deref())?
         .header("if-none-match", options.if_none_match.as_deref().map(quoted).as_deref())?
         .waiting(Duration::from_millis(options.timeout.unwrap_or(0)));
@@ -338,12 +337,6 @@ async fn write(
         });
     }
     Ok(())
-}
-
-/// Without randomness, the write has no key and is not repeated.
-fn random_key() -> Option<String> {
-    let mut bytes = [0; 16];
-    getrandom::fill(&mut bytes).ok().map(|()| data_encoding::HEXLOWER.encode(&bytes))
 }
 
 fn written(document: &Document, deleting: bool, reply: &Reply) -> String {

@@ -32,7 +32,7 @@ spec:
             matchLabels: {app: knot}
       containers:
         - name: knot
-          image: localhost/knot:0.1.0
+          image: localhost/knot:0.1.1
           env:
             - name: KNOT_NAME
               valueFrom:

@@ -145,6 +145,9 @@ impl Reader<'_> {
 
     /// Reads all values of a field or element. Returns only rivals if none is live.
     fn place(&self, values: &[Id], is_element: bool) -> Result<Item, Vec<Rival>> {
+        if matches!(values, [only] if self.tree.node(*only).is_some_and(Node::is_live)) {
+            return Ok(self.item(values));
+        }
         let (mut live, mut stranded) = (Vec::new(), Vec::new());
         for (id, node) in values.iter().filter_map(|id| Some((*id, self.tree.node(*id)?))) {
             if node.is_live() {

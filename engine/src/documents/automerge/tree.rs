@@ -162,10 +162,10 @@ impl Tree {
             node.target.place = Place::Element(id);
         }
         match &node.target.place {
-            Place::Field(key) => self.fields_mut(container)?.entry(Arc::clone(key)).or_default().push(id),
+            Place::Field(key) => push(self.fields_mut(container)?.entry(Arc::clone(key)).or_default(), id),
             Place::Element(element) => {
                 let position = self.positions.get_mut(element)?;
-                (position.list == container && position.moves.is_empty()).then(|| position.values.push(id))?;
+                (position.list == container && position.moves.is_empty()).then(|| push(&mut position.values, id))?;
             }
             Place::After(_) => return None,
         }
@@ -212,7 +212,7 @@ impl Tree {
     }
 
     pub(super) fn overwrite(&mut self, id: Id, by: Writer) -> Option<()> {
-        self.nodes.get_mut(&id).map(|node| node.overwritten_by.push(by))
+        self.nodes.get_mut(&id).map(|node| push(&mut node.overwritten_by, by))
     }
 
     /// Covers the values and increments inside `id` that are `seen`.
@@ -278,6 +278,9 @@ impl Tree {
     pub(super) fn sequence(&self, list: Id) -> Vec<(Id, &Position)> {
         let mut edges: Vec<(Id, &Position)> =
             self.positions(list).iter().filter_map(|id| Some((*id, self.positions.get(id)?))).collect();
+        if edges.is_sorted_by(|(id, _), (_, next)| next.after == Some(*id)) {
+            return edges;
+        }
         edges.sort_by_key(|(id, position)| (position.after, *id));
         let followers = |after: Option<Id>| {
             let first = edges.partition_point(|(_, position)| position.after < after);
@@ -353,4 +356,12 @@ impl Tree {
             None => self.roots.get_mut(&map),
         }
     }
+}
+
+/// Most of these lists hold one item, and a `Vec` would reserve four.
+fn push<T>(list: &mut Vec<T>, item: T) {
+    if list.is_empty() {
+        list.reserve_exact(1);
+    }
+    list.push(item);
 }

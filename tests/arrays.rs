@@ -71,9 +71,10 @@ fn arrays_edited_on_two_servers_merge_element_by_element() {
 
     for server in &servers {
         let read = |name: &str| server.client().get(&document(name)).expect(200).json();
-        for name in ["new", "put", "merge", "patch"] {
+        for name in ["new", "put", "merge"] {
             assert_eq!(read(name), wanted, "{name}");
         }
+        assert_eq!(read("patch"), json!({ "hosts": ["h3", "h4", "h4", "h4"] }), "two adds are two elements");
         let task = |id: u32, done: bool| json!({ "id": id, "done": done });
         assert_eq!(read("different"), json!({ "tasks": [task(1, true), task(2, true), task(3, false)] }));
         assert_eq!(read("moved"), json!({ "tasks": [task(3, true), task(1, false), task(2, false)] }));

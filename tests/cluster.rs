@@ -381,7 +381,7 @@ fn concurrent_increments_add_up() {
 }
 
 #[test]
-fn concurrently_created_counters_conflict() {
+fn concurrently_created_counters_add_up() {
     let mut servers = three();
     let path = "/api/documents/counters/visits";
     // Each server creates the counter in isolation.
@@ -396,14 +396,9 @@ fn concurrently_created_counters_conflict() {
     wait_until_alive(&servers);
     wait_until_equal(&servers, SPREAD_TIMEOUT);
     let shown = servers[0].client().get(&format!("{path}?conflicts=true")).expect(200).json();
-    let mut values: Vec<i64> =
-        shown["conflicts"][0]["values"].as_array().unwrap().iter().map(|v| v["value"].as_i64().unwrap()).collect();
-    values.sort_unstable();
-    assert_eq!(values, [1, 10, 100]);
-    // Later increments apply to all conflicting counters.
+    assert_eq!((&shown["value"], &shown["conflicts"]), (&json!({"n": 111}), &json!([])));
     add_everywhere(&servers, path, [1_000, 10_000, 100_000]);
-    let sum = shown["value"]["n"].as_i64().unwrap() + 111_000;
-    wait_until_reads(&servers, path, &json!({ "n": sum }));
+    wait_until_reads(&servers, path, &json!({"n": 111_111}));
 }
 
 #[test]

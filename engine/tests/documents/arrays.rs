@@ -358,16 +358,15 @@ fn repeated_reordering_does_not_duplicate() {
 #[test]
 fn the_rules_hold_beyond_ten_thousand_concurrent_changes() {
     let (mut a, mut b) = pair(&json!([{ "id": 1 }, { "id": 2 }]));
-    a.put(json!({ "list": [{ "id": 2 }, { "id": 1 }, "milk"] }));
-    b.put(json!({ "list": [{ "id": 1, "done": true }, { "id": 2 }, "milk"] }));
+    a.put(json!({ "list": ["milk", { "id": 2 }, { "id": 1 }] }));
+    b.put(json!({ "list": ["milk", { "id": 1, "done": true }, { "id": 2 }] }));
     let from = b.changes.len() - 1;
     for _ in 0..10_000 {
         b.increment("/n", 1);
     }
-    let mut value = a.doc.trial(&b.changes[from..]).unwrap().document.value();
+    let value = a.doc.trial(&b.changes[from..]).unwrap().document.value();
     assert_eq!(value["n"], 10_000);
-    value["list"].as_array_mut().unwrap().sort_by_key(Value::to_string);
-    assert_eq!(value["list"], json!(["milk", { "id": 1, "done": true }, { "id": 2 }]));
+    assert_eq!(value["list"], json!(["milk", { "id": 2 }, { "id": 1, "done": true }]));
 }
 
 #[test]

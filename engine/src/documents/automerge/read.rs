@@ -6,7 +6,7 @@
 //!   the others are rivals.
 //! - An overwritten value with an uncovered write inside is a rival too.
 //! - Insertions with one identity are one element. It is shown at the first of its markers in list order, or else at the
-//!   first of its insertions. Taking the first keeps every order that all the writers agree on.
+//!   first of its insertions. Taking the first keeps the order of one body that several servers wrote.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -51,6 +51,46 @@ fn attempts_on_replicas_that_have_not_met_count_once() {
 }
 
 #[test]
+fn a_retry_brings_back_nothing_of_an_element_that_was_edited_or_removed() {
+    let append = Edit::JsonPatch(json!([{"op": "add", "path": "/l/-", "value": {"state": "new", "tags": ["x"]}}]));
+    for (later, expected) in [
+        (json!({"op": "remove", "path": "/l/0"}), json!([])),
+        (json!({"op": "remove", "path": "/l/0/tags/0"}), json!([{"state": "new", "tags": []}])),
+        (json!({"op": "replace", "path": "/l/0/state", "value": "done"}), json!([{"state": "done", "tags": ["x"]}])),
+    ] {
+        let [mut a, mut b] = [1, 2].map(Auto::new);
+        a.put(json!({"l": []}));
+        b.pull(&a);
+        send(&mut a, &append, 0);
+        a.edit(&Edit::JsonPatch(json!([later])));
+        send(&mut b, &append, 0);
+        exchange(&mut a, &mut b);
+        for replica in [&mut a, &mut b] {
+            assert_eq!((replica.doc.value(), replica.doc.conflicts()), (json!({"l": expected}), Vec::new()));
+        }
+    }
+}
+
+#[test]
+fn a_retry_on_a_replica_that_lags_takes_no_increment_away() {
+    let [mut a, mut b] = [1, 2].map(Auto::new);
+    a.put(json!({"n": 10}));
+    b.pull(&a);
+    a.put(json!({"n": 0}));
+    send(&mut a, &visit(), 0);
+    send(&mut b, &visit(), 0);
+    exchange(&mut a, &mut b);
+    assert_eq!(a.doc.value(), json!({"n": 1}));
+    let mut c = a.clone();
+    c.actor = Auto::new(3).actor;
+    send(&mut a, &visit(), 1);
+    send(&mut c, &visit(), 1);
+    exchange(&mut a, &mut c);
+    a.doc.compact(&a.log.cut(0).unwrap()).unwrap();
+    assert_eq!(a.doc.value(), json!({"n": 2}));
+}
+
+#[test]
 fn a_key_belongs_to_one_edit_and_one_editor() {
     let mut a = Auto::new(1);
     send(&mut a, &visit(), 0);

@@ -88,6 +88,11 @@ impl Id {
         self.author.first_chunk().map(|node| NodeId(*node).to_string()).unwrap_or_default()
     }
 
+    /// The id of a later operation in the same change.
+    pub(super) fn plus(self, operations: u32) -> Option<Self> {
+        Some(Self { counter: self.counter.checked_add(operations)?, author: self.author })
+    }
+
     fn decode(OpId(counter, actor): &OpId) -> Option<Self> {
         let counter = u32::try_from(*counter).ok().filter(|counter| *counter > 0)?;
         Some(Self { counter, author: author(actor.to_bytes())? })

@@ -190,7 +190,10 @@ impl Reader<'_> {
                 // The numbers of a group share their start, which counts once.
                 let start = nodes().find_map(start).unwrap_or(0);
                 let added = nodes().map(|node| node.total().unwrap_or(0).wrapping_sub(self::start(node).unwrap_or(0)));
-                Content::Scalar(Atom::Counter(added.fold(start, i64::wrapping_add)))
+                let repeats = nodes().flat_map(|node| &node.tally).flat_map(|tally| tally.repeats.values());
+                let repeats = repeats.filter(|(_, originals)| originals.iter().any(|id| group.contains(id)));
+                let total = added.chain(repeats.map(|(by, _)| by.wrapping_neg())).fold(start, i64::wrapping_add);
+                Content::Scalar(Atom::Counter(total))
             }
             scalar @ (Atom::Null
             | Atom::Bool(_)

@@ -1,8 +1,8 @@
 //! Remembers idempotency keys, so that a retried request counts once.
 //!
 //! A server that holds the first attempt finds its [`Receipt`] and writes nothing. Two servers that have not heard of
-//! each other both write. Their insertions then share an identity, and of their increments only the one with the lowest
-//! id counts.
+//! each other both write. Their insertions are then one element, and their increments count once if they went to one
+//! counter.
 
 use std::collections::BTreeMap;
 
@@ -38,7 +38,6 @@ struct Attempt {
 pub(super) struct Increment {
     pub(super) id: Id,
     pub(super) counter: Id,
-    /// Zero once it is withdrawn.
     pub(super) by: i64,
 }
 
@@ -75,26 +74,24 @@ impl Receipts {
         }
     }
 
-    /// Records an attempt. Returns the increments to withdraw, which may include its own.
+    /// Records an attempt. Returns each increment that now repeats one with a lower id, with the counter of that one.
     pub(super) fn record(
         &mut self,
         receipt: &Receipt,
-        mut increment: Option<Increment>,
+        increment: Option<Increment>,
         seen: &impl Fn(Id) -> bool,
-    ) -> Vec<Increment> {
+    ) -> Vec<(Increment, Id)> {
         let attempts = self.attempts.entry(receipt.key).or_default();
-        let mut withdrawn = Vec::new();
-        if let Some(own) = &mut increment {
-            let same = attempts.iter_mut().filter(|attempt| attempt.edit == receipt.edit);
-            for other in same.filter_map(|attempt| attempt.increment.as_mut()).filter(|other| !seen(other.id)) {
-                let repeated = if other.id > own.id { other } else { &mut *own };
-                withdrawn.push(*repeated);
-                repeated.by = 0;
-            }
-        }
+        let same = attempts.iter().filter(|attempt| attempt.edit == receipt.edit);
+        let concurrent =
+            same.filter_map(|attempt| attempt.increment.zip(increment)).filter(|(other, _)| !seen(other.id));
+        let ordered = |(one, other): (Increment, Increment)| {
+            if one.id > other.id { (one, other.counter) } else { (other, one.counter) }
+        };
+        let repeats = concurrent.map(ordered).collect();
         self.recorded += 1;
         attempts.push(Attempt { edit: receipt.edit, number: self.recorded, increment });
-        withdrawn
+        repeats
     }
 
     /// Forgets old keys. An increment stays until all later changes have seen it, or the sum would depend on snapshots.

@@ -166,7 +166,7 @@ fn changes(ops: Vec<Op>, last_op: u32, message: Option<String>) -> Vec<Change> {
         let start_op = NonZeroU64::new(counter.into()).unwrap_or(NonZeroU64::MIN);
         Envelope { actor, seq, start_op, deps, time: 0, message: None }
     };
-    let runs = ops.chunk_by(|op, next| next.id == Id { counter: op.id.counter + 1, ..op.id });
+    let runs = ops.chunk_by(|op, next| op.id.plus(1) == Some(next.id));
     for run in runs.flat_map(|run| run.chunks(usize::try_from(CHANGE_OPS_MAX).unwrap_or(usize::MAX))) {
         let Some(first) = run.first() else { continue };
         changes.push(envelope(&changes, &first.id.author, first.id.counter).seal(run));
@@ -238,6 +238,12 @@ impl Pruning<'_> {
             let settled = || tally.uncovered.values().filter(|by| (self.is_settled)(by.id));
             let latest = [true, false].map(|is_legacy| settled().filter(|by| by.is_legacy == is_legacy).max().copied());
             tally.uncovered.retain(|_, by| !(self.is_settled)(by.id) || latest.contains(&Some(*by)));
+            // A repeat on this very counter never counts.
+            let is_final = |attempt: &Id, (_, originals): &mut (i64, Vec<Id>)| {
+                (self.is_settled)(*attempt) && originals.contains(&id)
+            };
+            tally.sum =
+                tally.repeats.extract_if(.., is_final).fold(tally.sum, |sum, (_, (by, _))| sum.wrapping_sub(by));
         }
         self.kept.nodes.insert(id, node);
     }

@@ -103,8 +103,8 @@ impl State {
             }
         };
         if let Some(receipt) = note.and_then(|note| note.receipt) {
-            for withdrawn in receipts.record(&receipt, merging.increment, &seen) {
-                merging.tree.increment(withdrawn.counter, withdrawn.by.wrapping_neg(), None);
+            for (repeated, original) in receipts.record(&receipt, merging.increment, &seen) {
+                merging.tree.repeat(repeated, original);
             }
         }
         if is_valid && ops.len() == count { Ok(rules) } else { Err(Invalid::Operations(rules)) }
@@ -211,7 +211,12 @@ impl<S: Fn(Id) -> bool> Merging<'_, S> {
             }
         }
         ops.iter().for_each(|op| self.set_shapes(op.id));
-        inserted.into_iter().try_for_each(|(id, roles)| self.identify(id, roles))?;
+        for (id, roles) in inserted {
+            self.identify(id, roles)?;
+            if note.receipt.is_some() && roles.iter().any(|(_, role)| matches!(role, Role::Identity(_))) {
+                self.tree.pair_with_attempts(id);
+            }
+        }
         left.is_empty().then_some(())
     }
 

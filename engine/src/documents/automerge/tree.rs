@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::identity::Digest;
 use super::op::{Atom, Author, Id, Place, Target};
+use super::retries::Increment;
 use crate::documents::JSON_DEPTH_MAX;
 
 #[derive(Clone, Debug, Default)]
@@ -43,6 +44,8 @@ pub(super) struct Node {
     /// A hash of what a container held when it was created, if that decides what it unites with.
     pub(super) shape: Option<Digest>,
     pub(super) tally: Option<Box<Tally>>,
+    /// The same value as other attempts of one request wrote it. They are overwritten and covered together.
+    twins: Box<[Id]>,
     #[serde(skip)]
     children: Children,
     #[serde(skip)]
@@ -62,6 +65,9 @@ pub(super) struct Tally {
     pub(super) sum: i64,
     /// Each author's latest increment, unless it is covered.
     pub(super) uncovered: BTreeMap<Author, Writer>,
+    /// Increments that repeat another attempt of their request: the amount, and the counters that the other attempts
+    /// went to. They do not count where this counter unites with one of those.
+    pub(super) repeats: BTreeMap<Id, (i64, Vec<Id>)>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -119,6 +125,7 @@ impl Node {
             is_legacy,
             shape: None,
             tally: None,
+            twins: Box::default(),
             children,
             depth: 0,
         }
@@ -131,6 +138,7 @@ impl Node {
             is_covered: self.is_covered,
             shape: self.shape,
             tally: self.tally.clone(),
+            twins: self.twins.clone(),
             ..Self::new(self.target.clone(), self.atom.clone(), self.is_legacy)
         }
     }
@@ -212,7 +220,39 @@ impl Tree {
     }
 
     pub(super) fn overwrite(&mut self, id: Id, by: Writer) -> Option<()> {
-        self.nodes.get_mut(&id).map(|node| push(&mut node.overwritten_by, by))
+        for id in self.nodes.get(&id)?.twins.clone().into_iter().chain([id]) {
+            self.nodes.entry(id).and_modify(|node| push(&mut node.overwritten_by, by));
+        }
+        Some(())
+    }
+
+    /// Makes a new element the twin of the concurrent insertions with its tag, value by value.
+    pub(super) fn pair_with_attempts(&mut self, id: Id) -> Option<()> {
+        let (mut values, mut done) = (vec![id], 0);
+        while let Some(value) = values.get(done).copied() {
+            values.extend(self.children(value));
+            done += 1;
+        }
+        let position = self.positions.get(&id)?;
+        let attempts = self.tagged.get(&(position.list, position.identity))?.clone();
+        for attempt in attempts.into_iter().filter(|attempt| *attempt != id) {
+            // Equal values are written by equal runs of operations.
+            let twin = |value: &Id| {
+                let twin = attempt.plus(value.counter.checked_sub(id.counter)?)?;
+                let (node, other) = (self.nodes.get(value)?, self.nodes.get(&twin)?);
+                (node.atom == other.atom && node.shape == other.shape).then_some((*value, twin))
+            };
+            for (value, twin) in values.iter().map(twin).collect::<Option<Vec<_>>>().unwrap_or_default() {
+                let other = self.nodes.get_mut(&twin)?;
+                other.twins = [&other.twins[..], &[value]].concat().into();
+                let (overwritten_by, is_covered) = (other.overwritten_by.clone(), other.is_covered);
+                let node = self.nodes.get_mut(&value)?;
+                node.twins = [&node.twins[..], &[twin]].concat().into();
+                node.overwritten_by.extend(overwritten_by);
+                node.is_covered |= is_covered;
+            }
+        }
+        Some(())
     }
 
     /// Covers the values and increments inside `id` that are `seen`.
@@ -223,6 +263,9 @@ impl Tree {
             let Some(node) = self.nodes.get_mut(&inner) else { continue };
             node.is_covered |= inner != id;
             node.tally.iter_mut().for_each(|tally| tally.uncovered.retain(|_, increment| !seen(increment.id)));
+            for twin in node.twins.clone().into_iter().filter(|_| inner != id) {
+                self.nodes.entry(twin).and_modify(|twin| twin.is_covered = true);
+            }
         }
     }
 
@@ -233,6 +276,13 @@ impl Tree {
         tally.sum = tally.sum.wrapping_add(amount);
         tally.uncovered.extend(by.map(|by| (by.id.author, by)));
         Some(())
+    }
+
+    /// Records that an increment repeats one of the counter `original`.
+    pub(super) fn repeat(&mut self, Increment { id, counter, by }: Increment, original: Id) {
+        if let Some(node) = self.nodes.get_mut(&counter) {
+            node.tally.get_or_insert_default().repeats.entry(id).or_insert((by, Vec::new())).1.push(original);
+        }
     }
 
     pub(super) fn node(&self, id: Id) -> Option<&Node> {

@@ -61,6 +61,11 @@ soak-servers *args:
 measure-leaves binary="target/release/knot":
     ulimit -n 4096; LEAVES_BINARY=$(realpath {{binary}}) cargo test --workspace --test server leaves::scale_ -- --test-threads 1
 
+# Every history of up to five edits against the reference model of merging; also `just laws moves 4`, `just laws random 30 0 1000`
+laws *args:
+    cargo build --workspace --example laws
+    "${CARGO_TARGET_DIR:-target}/debug/examples/laws" {{args}}
+
 # Seeds until each planted bug is found: `just matrix --area deletes`
 matrix *args:
     cargo run --release -p knot-sim -- matrix {{args}}

@@ -25,6 +25,7 @@ mod histories;
 mod honest;
 mod identity;
 mod idle;
+mod laws;
 mod membership;
 mod needless_repair;
 mod phantom;
@@ -166,7 +167,9 @@ impl Invariant {
             Self::ReadsOwnWrites => "A server's reads include the writes that it has acknowledged.",
             Self::HonestAccepted => "An honest server's changes are never quarantined.",
             Self::ForgedJudged => "All servers judge forged changes by the same rules, in any arrival order.",
-            Self::EditedAsAsked => "Edits follow RFC 6902, RFC 7396 and the limits; an etag denotes one state.",
+            Self::EditedAsAsked => {
+                "Edits follow RFC 6902, RFC 7396, the limits and the laws of merging; an etag denotes one state."
+            }
             Self::PreconditionHeld => "A conditional edit applies exactly when its precondition holds.",
             Self::NotFenced => "A process is fenced only if it has a duplicate.",
             Self::OneStepsBack => "Exactly one of two duplicate processes is fenced, in bounded time.",
@@ -284,6 +287,7 @@ pub(crate) struct Checkers {
     needless: needless_repair::Needless,
     asked: push_acks::PendingPushes,
     edits: edited::Edits,
+    laws: laws::Laws,
     genesis: BTreeSet<ChangeHash>,
     node_ids: Vec<knot_engine::NodeId>,
     /// Ids of replaced machines.
@@ -299,6 +303,8 @@ pub(crate) struct Checkers {
     pub(crate) promises: Promises,
     /// Whether values come from the built-in workload, where each field identifies its write.
     pub(crate) values_are_own: bool,
+    /// Whether concurrently created counters add up. Those of model documents do not.
+    pub(crate) counters_add_up: bool,
     /// None unless the run has a retention.
     pub(crate) trimmed: Option<Trimmed>,
 }
@@ -322,6 +328,7 @@ impl Checkers {
             needless: needless_repair::Needless::default(),
             asked: push_acks::PendingPushes::default(),
             edits: edited::Edits::default(),
+            laws: laws::Laws::default(),
             genesis,
             by_id: node_ids.iter().copied().zip(0..).collect(),
             node_ids,
@@ -332,6 +339,7 @@ impl Checkers {
             zones,
             promises: Promises::default(),
             values_are_own: true,
+            counters_add_up: false,
             trimmed: None,
         }
     }

@@ -1,9 +1,10 @@
 //! Read-modify-write clients: they draw an edit from the value just read and send it with `If-Match`.
 
-use knot_engine::EditRequest;
+use knot_engine::{EditRequest, EtagMatch, Precondition};
 use knot_testkit::Backend;
-use knot_testkit::edits::draw;
 pub(crate) use knot_testkit::edits::{Base, Drawn, Expected, merged};
+use knot_testkit::edits::{draw, predict};
+use knot_testkit::laws::board;
 
 use crate::draw::Draw;
 use crate::scenario::{Bounds, DocumentKind, Operation, Scenario};
@@ -12,6 +13,9 @@ use crate::workload;
 /// The collection for these edits. Elsewhere, each write has its own field and is never overwritten.
 pub(crate) const LISTS: &str = "lists";
 
+/// The collection in which an operation's id selects its edit.
+pub(crate) const BOARDS: &str = "boards";
+
 /// Key prefix of documents that are edited near the size limits.
 pub(crate) const LARGE: &str = "large";
 
@@ -19,11 +23,24 @@ pub(crate) const LARGE: &str = "large";
 const ROOMY_BYTES_PER_S: u64 = 10_000_000;
 
 pub(crate) fn of_operation(scenario: &Scenario, operation: &Operation, base: &Base, document: DocumentKind) -> Drawn {
+    if operation.target.collection == BOARDS {
+        return of_board(operation.id, base, document);
+    }
     let large = operation.target.key.starts_with(LARGE) && is_roomy(scenario);
     // Every fourth edit reuses the previous draw, to produce identical concurrent edits.
     let is_repeated = document == DocumentKind::Automerge && operation.id % 4 == 3;
     let drawn = operation.id - u32::from(is_repeated);
     draw(&mut Draw::new(scenario.seed, &format!("patch {drawn}")), base, document.into(), large)
+}
+
+fn of_board(id: u32, base: &Base, document: DocumentKind) -> Drawn {
+    let (value, if_match, if_none_match) = match base {
+        Base::Present(etag, value) => (Some(value), Some(EtagMatch::OneOf(vec![*etag])), None),
+        Base::Nothing | Base::Deleted(_) => (None, None, Some(EtagMatch::Any)),
+    };
+    let edit = board::numbered(id as usize, value);
+    let expected = predict(value, &edit, document.into());
+    Drawn { edit, precondition: Precondition { if_match, if_none_match }, expected }
 }
 
 /// Whether servers and links have room for the largest changes.

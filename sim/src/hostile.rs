@@ -20,7 +20,7 @@ pub(crate) use knot_testkit::rules;
 
 pub(crate) use self::names::is_name;
 use crate::draw::Draw;
-use crate::edits::LISTS;
+use crate::edits::{BOARDS, LISTS};
 use crate::scenario::{DocumentKind, Target, ZONE_MARK};
 use crate::tap::ReadHeader;
 
@@ -190,7 +190,7 @@ impl Hostile {
         let of = &changes[self.draw.index(changes.len())];
         let own = self.own.keys().any(|target| target.id() == of.document);
         // Etags include quarantined changes, and the edit checker needs each etag to name a known state.
-        let by_etag = of.document.collection().ends_with(LISTS);
+        let by_etag = [LISTS, BOARDS].iter().any(|name| of.document.collection().ends_with(name));
         if own || by_etag || of.changes.is_empty() || self.forged.len() >= FORGED_MAX {
             return None;
         }

@@ -3,6 +3,8 @@
 //! Each write encodes its id in the value and the change's timestamp, so that checkers can find it in reads and
 //! histories.
 
+pub(crate) mod boards;
+
 use std::ops::Range;
 use std::time::Duration;
 
@@ -134,6 +136,9 @@ pub(crate) fn generate(
     }
     let mut operations = generator.operations;
     operations.sort_by_key(|operation| operation.at_us);
+    if document == DocumentKind::Automerge && !sparse {
+        boards::add(seed, nodes.len(), time_ms, &mut operations);
+    }
     operations
 }
 
@@ -197,7 +202,7 @@ impl Generator<'_> {
         }
     }
 
-    /// Read-modify-write clients, often concurrent: the oracle can predict the merge of two edits.
+    /// Read-modify-write clients, often concurrent.
     fn patches(&mut self, mut draw: Draw, begin_us: u64, until_us: u64, every_us: u64) {
         std::mem::swap(&mut self.draw, &mut draw);
         let mut at_us = begin_us + self.draw.between(0, every_us);

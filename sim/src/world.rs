@@ -187,6 +187,7 @@ impl<D: Document> World<D> {
         };
         world.checkers.ledger.loss_allowed = world.scenario.loss_allowed;
         world.checkers.promises = world.scenario.promises.clone();
+        world.checkers.counters_add_up = world.scenario.document == DocumentKind::Automerge;
         world.checkers.trimmed = Trimmed::of(&world.scenario);
         world.checkers.tap.trims = world.checkers.trimmed.is_some();
         world.schedule_scenario();

@@ -100,6 +100,20 @@ pub fn draw(draw: &mut Draw, base: &Base, document: Backend, large: bool) -> Dra
     Drawn { edit, precondition, expected }
 }
 
+/// The outcome of any edit of `base`. An absent document counts as empty.
+pub fn predict(base: Option<&Value>, edit: &Edit, document: Backend) -> Expected {
+    let empty = Value::Object(Map::new());
+    let base = base.unwrap_or(&empty);
+    match edit {
+        Edit::Put(value) => oracle::checked(value.clone()),
+        Edit::MergePatch(patch) => oracle::merged(base, patch),
+        Edit::JsonPatch(Value::Array(operations)) => oracle::patched(base, operations),
+        Edit::JsonPatch(_) => Expected::Refused(Refusal::Patch),
+        Edit::Increment { pointer, by } => oracle::increased(base, pointer, *by, document),
+        Edit::Delete => Expected::Deleted,
+    }
+}
+
 /// A JSON Patch, invalid half of the time.
 pub fn patch_of(draw: &mut Draw, base: &Value) -> (Edit, Expected) {
     if draw.chance(500) {

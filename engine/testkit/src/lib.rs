@@ -1,12 +1,14 @@
 //! Test support for `knot-engine`, shared by its tests, the simulator and the fuzz targets.
 //!
 //! To test engine behaviour, drive a [`TestNode`]. To test merging alone, use a [`replica::Replica`].
+//! [`laws`] holds the reference model of merging.
 
 pub mod components;
 pub mod disk;
 pub mod draw;
 pub mod edits;
 pub mod forge;
+pub mod laws;
 pub mod node;
 pub mod replica;
 pub mod rules;

@@ -8,6 +8,7 @@ mod editing;
 mod gate;
 mod genesis;
 mod hostile;
+mod laws;
 mod merging;
 mod plain;
 mod retries;

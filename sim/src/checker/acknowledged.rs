@@ -1,6 +1,7 @@
 //! An acknowledged write is never lost.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 use knot_engine::Instant;
 use serde_json::Value;
@@ -32,7 +33,7 @@ impl Checkers {
         }
     }
 
-    fn check_seen(&mut self, node: usize, target: &Target, seen: &Seen, now: Instant) {
+    pub(super) fn check_seen(&mut self, node: usize, target: &Target, seen: &Seen, now: Instant) {
         let Some(etag) = seen.etag else { return };
         let shown =
             Shown { etag, value: seen.value.as_ref(), revived: Some(seen.revived), conflicts: Some(&seen.conflicts) };
@@ -59,7 +60,7 @@ impl Checkers {
                     self.check_shown(*node, other, &kept, now);
                     let asked = self.ledger.writes_to(target).filter(|write| write.may_show_in(target));
                     let count = asked.map(incremented).sum();
-                    self.check_count(*node, target, other, count, now);
+                    self.check_count(*node, target, other, 0..=count, now);
                 }
                 self.check_equal(target, (*first, one), (*node, other), now);
             }
@@ -122,16 +123,16 @@ impl Checkers {
                 format!("{write} is in the history and not in the value")
             });
         }
-        self.check_count(node, target, seen, count, now);
+        let least = if self.counters_add_up { count } else { 0 };
+        self.check_count(node, target, seen, least..=count, now);
     }
 
-    /// Only one of several concurrently created counters is visible, so the sum is just an upper bound.
-    fn check_count(&mut self, node: usize, target: &Target, seen: &Seen, count: i64, now: Instant) {
+    fn check_count(&mut self, node: usize, target: &Target, seen: &Seen, sum: RangeInclusive<i64>, now: Instant) {
         let value = seen.value.as_ref().unwrap_or(&Value::Null);
         let shown = value.get("count").map_or(Some(0), Value::as_i64);
-        if shown.is_none_or(|shown| !(0..=count).contains(&shown)) {
+        if shown.is_none_or(|shown| !sum.contains(&shown)) {
             self.report(Invariant::NoPhantom, now, node, || {
-                format!("{} counts {shown:?} where its increments add up to {count}", target.id())
+                format!("{} counts {shown:?} where its increments add up to {sum:?}", target.id())
             });
         }
     }

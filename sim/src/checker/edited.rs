@@ -1,7 +1,7 @@
 //! An edit follows the RFCs and applies only to the state in its precondition.
 //!
 //! The dependencies of the resulting change must match `If-Match`. [`crate::edits`] predicts the new value. An etag
-//! must denote the same value at any time on any server.
+//! must denote the same value at any time on any server. [`super::laws`] judges the merges of Automerge documents.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,7 +29,7 @@ pub(super) struct Edits {
     asked: BTreeMap<u32, PendingEdit>,
     states: BTreeMap<Etag, State>,
     children: BTreeMap<Etag, Vec<Child>>,
-    /// Merges of two concurrent edits that no read has verified yet.
+    /// Merges of two concurrent edits of a model document that no read has verified yet.
     pairs: BTreeMap<Etag, Pair>,
     pub(super) histories: Told,
 }
@@ -91,6 +91,9 @@ impl<'a> Shown<'a> {
 
 impl Checkers {
     pub(crate) fn ask_edit(&mut self, id: u32, base: Base, drawn: Drawn, document: DocumentKind) {
+        if document == DocumentKind::Automerge {
+            self.laws.on_asked(id, &drawn);
+        }
         self.edits.asked.insert(id, PendingEdit { base, drawn, document });
     }
 
@@ -109,6 +112,9 @@ impl Checkers {
 
     pub(crate) fn check_edit(&mut self, node: usize, id: u32, answer: &Result<Edited, EditError>, now: Instant) {
         let Some(asked) = self.edits.asked.remove(&id) else { return };
+        if let Ok(edited) = answer {
+            self.laws.on_answer(id, *edited);
+        }
         let checked = match answer {
             Ok(edited) if edited.changed => self.check_applied(id, &asked, edited),
             Ok(edited) => asked.check_unchanged(edited),
@@ -123,7 +129,7 @@ impl Checkers {
 
     fn check_applied(&mut self, id: u32, asked: &PendingEdit, edited: &Edited) -> Result<(), (Invariant, String)> {
         // Another checker reports a missing change.
-        let Some((hash, change)) = self.change_of(id, edited) else { return Ok(()) };
+        let Some((hash, change)) = self.change_of(id, Some(edited)) else { return Ok(()) };
         let heads = self.heads_of(&change.deps);
         let parent = etag_of(&heads);
         let existed = heads.iter().any(|head| self.past(head).is_some_and(|past| !past.is_delete));
@@ -154,26 +160,27 @@ impl Checkers {
             Expected::Refused(refusal) => return wrong(format!("applied, but expected a refusal: {refusal:?}")),
             Expected::Stale => return Ok(()),
         };
-        if matches!((&asked.base, &value), (Base::Present(_, base), Some(value)) if base == value) {
+        // A patch of an Automerge document may resolve a conflict, or remove and add equal values.
+        let may_record = asked.document == DocumentKind::Automerge && !matches!(asked.drawn.edit, Edit::Put(_));
+        if !may_record && matches!((&asked.base, &value), (Base::Present(_, base), Some(value)) if base == value) {
             return wrong("a no-op edit created a change".to_owned());
         }
         let state = State { value: value.clone(), revived: value.is_some().then_some(false), conflicts: None };
         self.edits.states.insert(edited.etag, state);
         if let Some((parent, base)) = base {
             let counts = matches!(asked.drawn.edit, Edit::Increment { .. });
-            let deep = asked.document == DocumentKind::Automerge;
-            self.edits.add_child(parent, &base, Child { change: hash, value, counts }, deep);
+            self.edits.add_child(parent, &base, Child { change: hash, value, counts }, asked.document);
         }
         Ok(())
     }
 
-    fn change_of(&self, id: u32, edited: &Edited) -> Option<(ChangeHash, Past)> {
+    pub(super) fn change_of(&self, id: u32, edited: Option<&Edited>) -> Option<(ChangeHash, Past)> {
         let tapped = self.tap.number_of_write(id).map(|number| self.tap.change(number).hash);
-        let hash = tapped.or_else(|| self.edits.histories.change_at(edited.etag))?;
+        let hash = tapped.or_else(|| self.edits.histories.change_at(edited?.etag))?;
         Some((hash, self.past(&hash)?))
     }
 
-    fn past(&self, hash: &ChangeHash) -> Option<Past> {
+    pub(super) fn past(&self, hash: &ChangeHash) -> Option<Past> {
         let tapped = self.tap.number_of(hash).map(|number| {
             let change = self.tap.change(number);
             Past { deps: change.deps.clone(), is_delete: change.is_delete }
@@ -182,7 +189,7 @@ impl Checkers {
     }
 
     /// Filters out dependencies that were not heads: a change also depends on its author's previous change.
-    fn heads_of(&self, deps: &[ChangeHash]) -> Vec<ChangeHash> {
+    pub(super) fn heads_of(&self, deps: &[ChangeHash]) -> Vec<ChangeHash> {
         let parents = |hash: &ChangeHash| self.past(hash).map(|past| past.deps).unwrap_or_default();
         let mut heads = deps.to_vec();
         if deps.len() > 1 {
@@ -204,6 +211,7 @@ impl Checkers {
         if !self.edits.targets.contains(target) {
             return;
         }
+        self.laws.on_read(node, target, shown);
         if let Err(why) = self.edits.check_read(shown) {
             let value = shown.value.map(short);
             self.report(Invariant::EditedAsAsked, now, node, || {
@@ -227,15 +235,15 @@ impl Checkers {
 
 impl Edits {
     /// Records an edit of `parent` and predicts its merges with its siblings.
-    fn add_child(&mut self, parent: Etag, base: &Value, child: Child, deep: bool) {
+    fn add_child(&mut self, parent: Etag, base: &Value, child: Child, document: DocumentKind) {
         let siblings = self.children.entry(parent).or_default();
         for sibling in siblings.iter() {
             let mut heads = [sibling.change, child.change];
             heads.sort_unstable();
             let etag = etag_of(&heads);
             match (&sibling.value, &child.value) {
-                (Some(one), Some(other)) if !sibling.counts && !child.counts => {
-                    let pair = Pair { base: base.clone(), one: one.clone(), other: other.clone(), deep };
+                (Some(one), Some(other)) if document == DocumentKind::Model && !sibling.counts && !child.counts => {
+                    let pair = Pair { base: base.clone(), one: one.clone(), other: other.clone(), deep: false };
                     self.pairs.insert(etag, pair);
                 }
                 (Some(value), None) | (None, Some(value)) => {
@@ -331,18 +339,15 @@ impl PendingEdit {
     }
 }
 
-/// Conflicting values differ, and reads return the first.
+/// A conflict lists what reads return, or `null` for something removed, and then the losers.
 fn check_conflict(value: &Value, conflict: &Conflict) -> Result<(), String> {
-    let shown = value.pointer(&conflict.pointer);
+    let shown = value.pointer(&conflict.pointer).unwrap_or(&Value::Null);
     let [first, others @ ..] = &conflict.values[..] else { return Err(format!("{conflict:?} holds nothing")) };
-    let differ = others.iter().any(|other| other.value != first.value);
     let named = conflict.values.iter().all(|held| held.node.parse::<knot_engine::NodeId>().is_ok());
-    // Concurrently written objects are merged.
-    let objects = conflict.values.iter().filter(|held| held.value.is_object()).count();
-    if Some(&first.value) == shown && differ && named && objects <= 1 {
+    if first.value == *shown && !others.is_empty() && named {
         Ok(())
     } else {
-        Err(format!("it shows {:?} where there is {}", shown.map(short), short(conflict)))
+        Err(format!("it shows {} where there is {}", short(shown), short(conflict)))
     }
 }
 

@@ -96,6 +96,7 @@ impl Checkers {
         let Some((first, one)) = replicas.first() else { return };
         for (node, other) in replicas {
             self.check_phantoms(*node, target, other, now);
+            self.check_seen(*node, target, other, now);
             self.check_equal(target, (*first, one), (*node, other), now);
         }
         let (id, present) = (target.id(), self.ancestry(heads));

@@ -86,6 +86,7 @@ pub(crate) fn report(
         }
     }
     checkers.audit_shown(&findings.seen, end);
+    checkers.audit_laws(end);
     for (target, histories) in &findings.histories {
         histories.iter().for_each(|(node, history)| checkers.check_history(*node, target, history, end));
     }

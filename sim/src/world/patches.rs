@@ -54,6 +54,10 @@ impl<D: Document> World<D> {
             Err(ReadError::Gone { etag }) => Shown::deleted(*etag),
             Err(_) => return,
         };
+        let running = self.nodes[process.node].running.as_ref().filter(|_| with_conflicts);
+        if let Some(heads) = running.and_then(|running| running.engine.heads(&target.id())) {
+            self.checkers.tell_of_heads(heads);
+        }
         self.check_trimmed_read(process.node, target, shown);
         self.checkers.check_state(process.node, target, shown, self.now);
     }

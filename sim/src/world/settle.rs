@@ -157,6 +157,9 @@ impl<D: Document> World<D> {
                 } else {
                     self.checkers.audit(&all, self.now);
                 }
+                for line in self.checkers.audit_laws(self.now) {
+                    self.trace.log(self.now, 0, || line);
+                }
                 self.audit_feeds();
                 self.audit_lists(&all);
                 self.audit_members();

@@ -1,13 +1,12 @@
-//! The allowed results of merging two concurrent edits.
+//! The allowed results of merging two concurrent PUTs.
 //!
-//! Automerge merges objects by field, prefers a write to a removal, and reports a losing value as a conflict. Replacing
-//! a container discards concurrent writes inside it. Identical edits apply once. Different edits of one array are not
-//! checked. The model picks one side per top-level field.
+//! The engine's `ModelDocument` picks one side for each top-level field. For Automerge documents, the
+//! [reference model](crate::laws) decides.
 
-use knot_engine::documents::Conflict;
-use serde_json::{Map, Value};
+use knot_engine::documents::{Conflict, Edit};
+use serde_json::Value;
 
-use super::oracle::escaped;
+use crate::laws::{Model, Reading, Rejection};
 
 #[derive(Clone, Debug)]
 pub struct Pair {
@@ -19,98 +18,36 @@ pub struct Pair {
 }
 
 impl Pair {
-    /// The error names the first wrong pointer.
+    /// The error describes the first difference.
     pub fn check(&self, shown: &Value, conflicts: &[Conflict]) -> Result<(), String> {
-        let fields = [&self.base, &self.one, &self.other, shown].map(fields);
-        Merging { conflicts, deep: self.deep }.objects("", fields)
+        if !self.deep {
+            return self.check_fields(shown);
+        }
+        match self.check_laws(&Reading::present(shown.clone(), conflicts.to_vec())) {
+            Err(Rejection::Wrong(why)) => Err(why),
+            Ok(()) | Err(Rejection::Undecided) => Ok(()),
+        }
     }
-}
 
-fn fields(value: &Value) -> &Map<String, Value> {
-    static NONE: std::sync::LazyLock<Map<String, Value>> = std::sync::LazyLock::new(Map::new);
-    value.as_object().unwrap_or(&NONE)
-}
-
-struct Merging<'a> {
-    conflicts: &'a [Conflict],
-    deep: bool,
-}
-
-impl Merging<'_> {
-    /// `all` holds the base, both edits and the result.
-    fn objects(&self, pointer: &str, all: [&Map<String, Value>; 4]) -> Result<(), String> {
-        let keys: std::collections::BTreeSet<&String> = all.iter().flat_map(|fields| fields.keys()).collect();
-        keys.into_iter().try_for_each(|key| {
-            let pointer = format!("{pointer}/{}", escaped(key));
-            self.place(&pointer, all.map(|fields| fields.get(key)))
+    fn check_fields(&self, shown: &Value) -> Result<(), String> {
+        let all = [&self.base, &self.one, &self.other, shown];
+        all.into_iter().filter_map(Value::as_object).flat_map(|fields| fields.keys()).try_for_each(|key| {
+            let [base, one, other, shown] = all.map(|value| value.get(key));
+            let mut allowed = vec![one, other];
+            allowed.retain(|side| *side != base || one == other);
+            if allowed.contains(&shown) { Ok(()) } else { Err(format!("{key:?} is {shown:?}, and may be {allowed:?}")) }
         })
     }
 
-    fn place(&self, pointer: &str, [base, one, other, shown]: [Option<&Value>; 4]) -> Result<(), String> {
-        if !self.deep {
-            let allowed = if base == one {
-                vec![other]
-            } else if base == other {
-                vec![one]
-            } else {
-                vec![one, other]
-            };
-            return if allowed.contains(&shown) { Ok(()) } else { Err(wrong(pointer, shown, &allowed)) };
+    fn check_laws(&self, shown: &Reading) -> Result<(), Rejection> {
+        let mut model = Model::default();
+        let first = model.write(&[], &Reading::default(), &Edit::Put(self.base.clone()))?;
+        let (base, mut heads) = (Reading::present(self.base.clone(), Vec::new()), vec![first]);
+        for body in [&self.one, &self.other].into_iter().filter(|body| **body != self.base) {
+            heads.push(model.write(&[first], &base, &Edit::Put(body.clone()))?);
         }
-        let is =
-            |allowed: Option<&Value>| if shown == allowed { Ok(()) } else { Err(wrong(pointer, shown, &[allowed])) };
-        if base == one {
-            return is(other);
-        }
-        if base == other {
-            return is(one);
-        }
-        if one == other {
-            return is(one);
-        }
-        match (is_within(base, one), is_within(base, other)) {
-            (true, false) => return is(other),
-            (false, true) => return is(one),
-            // Two edits of one array.
-            (true, true) if one.is_some_and(Value::is_array) => return Ok(()),
-            (true, true) | (false, false) => {}
-        }
-        match (one, other) {
-            (Some(written), None) | (None, Some(written)) => is(Some(written)),
-            (Some(Value::Object(one)), Some(Value::Object(other))) => {
-                let Some(Value::Object(shown)) = shown else { return Err(wrong(pointer, shown, &[])) };
-                let nothing = Map::new();
-                let base = base.and_then(Value::as_object).unwrap_or(&nothing);
-                self.objects(pointer, [base, one, other, shown])
-            }
-            _ if shown != one && shown != other => Err(wrong(pointer, shown, &[one, other])),
-            _ => self.conflict(pointer, [one, other, shown]),
-        }
+        model.read(&heads, shown)
     }
-
-    fn conflict(&self, pointer: &str, [one, other, shown]: [Option<&Value>; 3]) -> Result<(), String> {
-        let second = if shown == one { other } else { one };
-        let found = self.conflicts.iter().find(|conflict| conflict.pointer == pointer);
-        let values: Vec<Option<&Value>> =
-            found.iter().flat_map(|conflict| &conflict.values).map(|held| Some(&held.value)).collect();
-        if values == [shown, second] {
-            Ok(())
-        } else {
-            Err(format!("{pointer} holds {shown:?} and {second:?}; its conflicts are {values:?}"))
-        }
-    }
-}
-
-/// Whether an edit modified a container instead of replacing it.
-fn is_within(base: Option<&Value>, value: Option<&Value>) -> bool {
-    match (base, value) {
-        (Some(base), Some(value)) => base.is_object() && value.is_object() || base.is_array() && value.is_array(),
-        _ => false,
-    }
-}
-
-fn wrong(pointer: &str, shown: Option<&Value>, allowed: &[Option<&Value>]) -> String {
-    format!("{pointer} is {shown:?}, and may be {allowed:?}")
 }
 
 #[cfg(test)]
@@ -154,9 +91,11 @@ mod tests {
     }
 
     #[test]
-    fn replacing_an_object_discards_writes_inside_it() {
+    fn a_write_inside_a_replaced_object_is_a_conflict() {
         let pair = pair(json!({ "a": { "b": 1 } }), json!({ "a": { "b": 2 } }), json!({ "a": 7 }));
-        assert_eq!(pair.check(&json!({ "a": 7 }), &[]), Ok(()));
+        let values = [json!(7), json!({ "b": 2 })].map(|value| ConflictValue { value, node: String::new() }).to_vec();
+        assert_eq!(pair.check(&json!({ "a": 7 }), &[Conflict { pointer: "/a".to_owned(), values }]), Ok(()));
+        assert!(pair.check(&json!({ "a": 7 }), &[]).is_err());
         assert!(pair.check(&json!({ "a": { "b": 2 } }), &[]).is_err());
     }
 }

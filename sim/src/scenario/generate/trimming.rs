@@ -2,8 +2,9 @@
 
 use super::{Class, FAULTS_BEGIN_MS, Faults, Length, Profile, Shape};
 use crate::draw::Draw;
+use crate::edits::BOARDS;
 use crate::scenario::{Action, ClientSpec, DocumentKind, Fault, FaultKind, Scenario};
-use crate::workload::BEGIN_MS;
+use crate::workload::{BEGIN_MS, boards};
 
 /// Rounds advance only while all members are reachable, so faults are rarer than in other profiles.
 const GAPS_MS: ([u64; 3], u64) = ([2_000, 4_000, 6_000], 1_000);
@@ -58,8 +59,12 @@ pub(super) fn generate(seed: u64, shape: &Shape) -> Scenario {
         key_bytes: 0,
         replicas: 0,
     };
+    scenario.operations.retain(|operation| operation.target.collection != BOARDS);
     let kept_per_mille = ZONE_DRAWS_PER_SECOND * end_ms / scenario.operations.len().max(1) as u64;
     scenario.operations.retain(|operation| operation.target.zone.is_some() && draw.chance(kept_per_mille));
+    if shape.document == DocumentKind::Automerge {
+        boards::add(seed, scenario.nodes.len(), BEGIN_MS..end_ms, &mut scenario.operations);
+    }
     let nest = if shape.document == DocumentKind::Automerge { Action::Nest } else { Action::Merge };
     scenario.clients = vec![
         client("lists", 1, 400, &[Action::Patch]),

@@ -1,4 +1,6 @@
 //! Sequential and concurrent edits on two replicas match the oracle.
+//!
+//! The merges of Automerge documents are judged by the reference model, in a random history of their own.
 
 use bytes::Bytes;
 use knot_engine::documents::{Actor, AutomergeDocument, ChangeKind, Conflict, Document, Edit, ModelDocument, Trial};
@@ -11,8 +13,10 @@ use crate::components::{Checked, check};
 use crate::draw::Draw;
 use crate::edits::merged::Pair;
 use crate::edits::{self, Base, Expected};
+use crate::laws::{Rejection, random};
 
 const ROUNDS: usize = 25;
+const JUDGED_EDITS: usize = 12;
 const CONCURRENT_PER_MILLE: u64 = 300;
 /// The heap budget is this plus `BYTES_PER_BYTE` per byte of changes.
 const EMPTY_BYTES: usize = 20_000;
@@ -39,7 +43,11 @@ struct Edited {
 
 pub(super) fn run(draw: &mut Draw) -> Checked {
     run_with::<AutomergeDocument>(draw, Backend::Automerge)?;
-    run_with::<ModelDocument>(draw, Backend::Model)
+    run_with::<ModelDocument>(draw, Backend::Model)?;
+    match random::run(draw.between(0, u64::MAX), JUDGED_EDITS) {
+        Err(Rejection::Wrong(why)) => Err(why),
+        Ok(()) | Err(Rejection::Undecided) => Ok(()),
+    }
 }
 
 fn run_with<D: Document>(draw: &mut Draw, kind: Backend) -> Checked {
@@ -97,7 +105,9 @@ impl<D: Document> Contents<D> {
         };
         let authored = result.ok().flatten();
         let changes = is_new || value != self.value;
-        check!(authored.is_some() == changes, context(), !changes)?;
+        // A patch may resolve a conflict, or remove and add equal values.
+        let may_record = self.kind == Backend::Automerge && !matches!(drawn.edit, Edit::Put(_));
+        check!(authored.is_some() == changes || may_record && !changes, context(), !changes)?;
         let Some(authored) = authored else { return Ok(unchanged) };
         let read = D::header(&authored.chunk);
         check!(read.as_ref() == Ok(&authored.header), authored.header, read)?;
@@ -132,9 +142,9 @@ impl<D: Document> Contents<D> {
             (None, value) => value.filter(|_| is_written[1]),
             (value, None) => value.filter(|_| is_written[0]),
             (Some(one), Some(other)) => {
-                let pair = Pair { base, one, other, deep: self.kind == Backend::Automerge };
+                let pair = Pair { base, one, other, deep: false };
                 // The oracle does not model concurrent increments.
-                if !counts {
+                if self.kind == Backend::Model && !counts {
                     pair.check(&shown, &conflicts)?;
                 }
                 Some(shown)

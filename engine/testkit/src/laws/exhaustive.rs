@@ -1,0 +1,344 @@
+//! Every short history over small alphabets of edits.
+//!
+//! A *pattern* says which earlier edits each edit has seen. Patterns that differ only in the names of replicas or in the
+//! order of concurrent edits count once. A history is a pattern with one letter for each edit.
+//!
+//! For each history, the model judges what each author read and what a replica with all changes reads. That reading must
+//! be equal in the opposite order of arrival, and with a snapshot at any time and cut. Each edit is also made from each
+//! snapshot of its author; if that gives another change, the search follows both.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use knot_engine::documents::{Actor, Authored, Edit};
+use serde_json::{Value, json};
+
+use super::board::{Kind, item};
+use super::holder::{Holder, actor, wrong};
+use super::{Model, Reading, Rejection, describe};
+use crate::draw::Draw;
+
+pub const EDITS_MAX: usize = 5;
+const REPLICAS: usize = 3;
+
+/// A document that all replicas hold at first, and the edits to try: each a kind and the element that it picks.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Alphabet {
+    pub name: &'static str,
+    start: Option<Value>,
+    letters: Vec<(Kind, usize)>,
+}
+
+pub fn alphabets() -> Vec<Alphabet> {
+    use Kind::*;
+
+    let of = |name, start: Value, letters: &[(Kind, usize)]| Alphabet {
+        name,
+        start: Some(start).filter(Value::is_object),
+        letters: letters.to_vec(),
+    };
+    let items = || json!({"items": [item("ann"), item("cy")]});
+    vec![
+        of("elements", items(), &[(SwapItem, 0), (Promote, 0), (MoveItem, 0), (ReplaceItem, 0)]),
+        of("moves", items(), &[(MoveItem, 0), (Vote, 0), (RemoveItem, 0), (AddItem, 1)]),
+        of("puts", items(), &[(PutRotated, 0), (PutPromoted, 0), (PutItem, 0), (PutWithoutItem, 1)]),
+        of("appends", json!({"tags": []}), &[(AppendMilk, 0), (PutMilk, 0), (RemoveTag, 0), (MoveTag, 0), (PutTag, 0)]),
+        of("arrays", json!({}), &[(SetTags, 0), (SetTags, 1), (PutMilk, 0), (MoveTag, 0), (RemoveTag, 0)]),
+        of("objects", json!({}), &[(SetMeta, 0), (EditMeta, 1), (DropMeta, 0), (ShrinkMeta, 0), (Keep, 0)]),
+        of("counters", json!({}), &[(Visit, 0), (SetVisits, 0), (SetVisits, 1), (DropVisits, 0)]),
+        of("documents", Value::Null, &[(Owner, 0), (State, 0), (Delete, 0), (Visit, 0), (Keep, 0)]),
+        of("rows", json!({"rows": [{"cells": []}]}), &[(PutRow, 0), (AddCell, 0), (CopyRow, 0)]),
+    ]
+}
+
+/// What a search has covered.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Tally {
+    pub histories: u64,
+    /// Replicas with a snapshot whose reads were compared.
+    pub snapshots: u64,
+    /// Failed histories. The search does not extend them.
+    pub failed: u64,
+    /// The shortest few, as their length and a description.
+    pub failures: Vec<(usize, String)>,
+}
+
+const FAILURES_MAX: usize = 40;
+
+/// Tries all histories of up to `edits` edits. With `sample`, a seed and a share per thousand, each edit after the second
+/// is tried only with that probability.
+pub fn run(alphabet: &Alphabet, edits: usize, sample: Option<(u64, u64)>) -> Tally {
+    let sample = sample.map(|(seed, per_mille)| (Draw::new(seed, alphabet.name), per_mille));
+    let actors = (0..REPLICAS).map(actor).collect();
+    let mut search = Search { alphabet, actors, sample, tally: Tally::default() };
+    let empty = History { writes: Vec::new(), model: Model::default(), observer: Holder::new(), restarted: Vec::new() };
+    match &alphabet.start {
+        Some(start) => {
+            let (actor, holders) = (actor(0), vec![Holder::new()]);
+            let author = Author { actor, seen: Vec::new(), reading: Reading::default(), holders };
+            search.try_edit(&empty, &author, &Edit::Put(start.clone()), &Patterns::up_to(edits));
+        }
+        None => search.extend(&empty, &Patterns::up_to(edits)),
+    }
+    search.tally
+}
+
+/// An edit's replica, and the earlier edits that it has seen as bits.
+type Turn = (usize, usize);
+
+/// A tree of patterns, so that histories share the work for their prefixes.
+#[derive(Debug, Default)]
+struct Patterns(BTreeMap<Turn, Patterns>);
+
+impl Patterns {
+    fn up_to(edits: usize) -> Self {
+        let (mut tree, mut level) = (Self::default(), vec![Vec::new()]);
+        let mut levels = Vec::new();
+        for _ in 0..edits {
+            level = level.iter().flat_map(|pattern| continuations(pattern)).collect();
+            levels.push(level.clone());
+        }
+        // Longest first, because their prefixes cover most shorter patterns.
+        let mut known = BTreeSet::new();
+        for pattern in levels.iter().rev().flatten() {
+            if !known.contains(&shape(pattern)) {
+                known.extend((1..=pattern.len()).map(|length| shape(&pattern[..length])));
+                pattern.iter().fold(&mut tree, |node, turn| node.0.entry(*turn).or_default());
+            }
+        }
+        tree
+    }
+}
+
+/// A replica sees its own edits, and with each edit all that this edit has seen.
+fn continuations(pattern: &[Turn]) -> Vec<Vec<Turn>> {
+    let replicas = pattern.iter().map(|(replica, _)| replica + 2).max().unwrap_or(1).min(REPLICAS);
+    let turns = (0..replicas).flat_map(|replica| (0..1 << pattern.len()).map(move |seen| (replica, seen)));
+    let is_possible = |(replica, seen): &Turn| {
+        let mut earlier = pattern.iter().enumerate();
+        earlier.all(|(at, (author, past))| if seen >> at & 1 == 1 { seen & past == *past } else { author != replica })
+    };
+    turns.filter(is_possible).map(|turn| [pattern, &[turn]].concat()).collect()
+}
+
+/// The least happens-before matrix over all causal orders of the edits.
+fn shape(pattern: &[Turn]) -> Vec<bool> {
+    fn least(pattern: &[Turn], order: &[usize]) -> Vec<bool> {
+        let placed = order.iter().fold(0, |placed, edit| placed | 1 << edit);
+        let rest = (0..pattern.len()).filter(|edit| placed >> edit & 1 == 0 && pattern[*edit].1 & !placed == 0);
+        rest.map(|edit| least(pattern, &[order, &[edit]].concat())).min().unwrap_or_else(|| {
+            order.iter().flat_map(|one| order.iter().map(|other| pattern[*one].1 >> other & 1 == 1)).collect()
+        })
+    }
+    least(pattern, &[])
+}
+
+struct Search<'a> {
+    alphabet: &'a Alphabet,
+    actors: Vec<Actor>,
+    sample: Option<(Draw, u64)>,
+    tally: Tally,
+}
+
+#[derive(Clone)]
+struct Write<'a> {
+    change: &'a Authored,
+    edit: &'a Edit,
+    /// The numbers of all writes that it has seen.
+    seen: &'a [usize],
+}
+
+struct History<'a> {
+    /// Includes the write of the alphabet's start.
+    writes: Vec<Write<'a>>,
+    model: Model,
+    /// Has received all changes in order.
+    observer: Holder,
+    /// The same, each restarted from a snapshot at some earlier time.
+    restarted: Vec<Holder>,
+}
+
+/// A replica that is about to edit.
+struct Author {
+    actor: Actor,
+    seen: Vec<usize>,
+    reading: Reading,
+    /// With its whole history, and restarted from each snapshot.
+    holders: Vec<Holder>,
+}
+
+impl Search<'_> {
+    fn extend(&mut self, history: &History<'_>, patterns: &Patterns) {
+        let offset = usize::from(self.alphabet.start.is_some());
+        let length = history.writes.len() - offset;
+        for ((replica, seen), rest) in &patterns.0 {
+            let mut letters = self.alphabet.letters.clone();
+            if let Some((draw, per_mille)) = self.sample.as_mut().filter(|_| length >= 2) {
+                letters.retain(|_| draw.chance(*per_mille));
+            }
+            if letters.is_empty() {
+                continue;
+            }
+            let seen = (0..offset).chain((0..length).filter(|at| seen >> at & 1 == 1).map(|at| at + offset));
+            let author = match self.author(history, *replica, seen.collect()) {
+                Ok(author) => author,
+                Err(rejection) => return self.fail(&history.writes, rejection),
+            };
+            for (kind, pick) in letters {
+                if let Some(edit) = kind.edit(pick, length + 1, author.reading.value.as_ref()) {
+                    self.try_edit(history, &author, &edit, rest);
+                }
+            }
+        }
+    }
+
+    fn author(&self, history: &History<'_>, replica: usize, seen: Vec<usize>) -> Result<Author, Rejection> {
+        let changes: Vec<&Authored> = seen.iter().map(|write| history.writes[*write].change).collect();
+        let mut whole = Holder::new().load(&changes)?;
+        let reading = whole.read();
+        let restarted = whole.snapshots(&changes)?.into_iter().map(|[_, resumed]| resumed);
+        let holders = [whole].into_iter().chain(restarted).collect();
+        Ok(Author { actor: self.actors[replica].clone(), seen, reading, holders })
+    }
+
+    fn try_edit(&mut self, history: &History<'_>, author: &Author, edit: &Edit, rest: &Patterns) {
+        let mut changes = Vec::new();
+        for holder in &author.holders {
+            match holder.clone().edit(&author.actor, &author.reading, edit) {
+                Ok(change) if changes.contains(&change) => {}
+                Ok(change) => changes.push(change),
+                Err(rejection) => return self.fail(&history.writes, rejection),
+            }
+        }
+        for change in &changes {
+            let Some(change) = change else {
+                if let Err(rejection) = history.model.clone().unchanged(&author.seen, &author.reading, edit) {
+                    self.fail(&history.writes, rejection);
+                }
+                continue;
+            };
+            self.tally.histories += 1;
+            let writes = [&history.writes[..], &[Write { change, edit, seen: &author.seen }]].concat();
+            match self.check(history, writes.clone(), &author.reading) {
+                Ok(longer) => self.extend(&longer, rest),
+                Err(rejection) => self.fail(&writes, rejection),
+            }
+        }
+    }
+
+    /// Checks `writes`, which are `shorter` and one more.
+    fn check<'a>(
+        &mut self,
+        shorter: &History<'_>,
+        writes: Vec<Write<'a>>,
+        before: &Reading,
+    ) -> Result<History<'a>, Rejection> {
+        let Write { change, edit, seen } = writes[writes.len() - 1];
+        let Some(mut observer) = shorter.observer.clone().receive(change)? else {
+            return wrong("a change lacks its dependencies".to_owned());
+        };
+        let reading = observer.read();
+        let mut model = shorter.model.clone();
+        model.write(seen, before, edit)?;
+        model.read(&(0..writes.len()).collect::<Vec<_>>(), &reading)?;
+        check_equal_puts(&writes, &reading)?;
+
+        let mut restarted = Vec::new();
+        for earlier in &shorter.restarted {
+            restarted.extend(earlier.clone().receive(change)?);
+        }
+        for earlier in &mut restarted {
+            self.tally.snapshots += 1;
+            earlier.expect(&reading, "after an earlier snapshot")?;
+        }
+        let changes: Vec<&Authored> = writes.iter().map(|write| write.change).collect();
+        restarted.extend(self.check_snapshots(&observer, &changes, &reading)?);
+        let opposite = opposite_order(&writes);
+        if opposite != changes {
+            let mut other = Holder::new().load(&opposite)?;
+            other.expect(&reading, "in the opposite order")?;
+            self.check_snapshots(&other, &opposite, &reading)?;
+        }
+        Ok(History { writes, model, observer, restarted })
+    }
+
+    fn check_snapshots(
+        &mut self,
+        holder: &Holder,
+        changes: &[&Authored],
+        reading: &Reading,
+    ) -> Result<Vec<Holder>, Rejection> {
+        let mut restarted = Vec::new();
+        for [mut compacted, mut resumed] in holder.snapshots(changes)? {
+            self.tally.snapshots += 1;
+            compacted.expect(reading, "after compacting")?;
+            resumed.expect(reading, "after a restart from a snapshot")?;
+            restarted.push(resumed);
+        }
+        Ok(restarted)
+    }
+
+    fn fail(&mut self, writes: &[Write<'_>], rejection: Rejection) {
+        let mut text = match rejection {
+            Rejection::Wrong(why) => why,
+            Rejection::Undecided => "the model cannot decide".to_owned(),
+        };
+        if !text.contains('\n') {
+            let line = |(at, write): (usize, &Write<'_>)| {
+                format!("\n  #{at} after {:?}: {}", write.seen, describe(write.edit))
+            };
+            text.extend(writes.iter().enumerate().map(line));
+        }
+        self.tally.failed += 1;
+        let failures = &mut self.tally.failures;
+        failures.insert(failures.partition_point(|(length, _)| *length <= writes.len()), (writes.len(), text));
+        failures.truncate(FAILURES_MAX);
+    }
+}
+
+/// Law 8: if the latest writes put one body on one state, the document reads as that body.
+fn check_equal_puts(writes: &[Write<'_>], reading: &Reading) -> Result<(), Rejection> {
+    let last = &writes[writes.len() - 1];
+    let Edit::Put(body) = last.edit else { return Ok(()) };
+    let mut concurrent = writes.iter().enumerate().filter(|(at, _)| !last.seen.contains(at));
+    let applies = concurrent.all(|(_, write)| write.seen == last.seen && write.edit == last.edit);
+    if applies && reading.value.as_ref() != Some(body) {
+        wrong(format!("equal PUTs read as {reading}"))
+    } else {
+        Ok(())
+    }
+}
+
+/// The causal order that always takes the latest possible write.
+fn opposite_order<'a>(writes: &[Write<'a>]) -> Vec<&'a Authored> {
+    let mut order = Vec::new();
+    let is_ready =
+        |order: &[usize], at: &usize| !order.contains(at) && writes[*at].seen.iter().all(|w| order.contains(w));
+    while let Some(next) = (0..writes.len()).rfind(|at| is_ready(&order, at)) {
+        order.push(next);
+    }
+    order.into_iter().map(|at| writes[at].change).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// There are 1, 2, 5, 16 and 63 partial orders of one to five elements. Those with four concurrent edits need a
+    /// fourth replica: one of size four, and eight of size five.
+    #[test]
+    fn every_pattern_occurs() {
+        fn collect(tree: &Patterns, pattern: &[Turn], shapes: &mut BTreeSet<Vec<bool>>) {
+            for (turn, rest) in &tree.0 {
+                let longer = [pattern, &[*turn]].concat();
+                shapes.insert(shape(&longer));
+                collect(rest, &longer, shapes);
+            }
+        }
+        let mut shapes = BTreeSet::new();
+        collect(&Patterns::up_to(EDITS_MAX), &[], &mut shapes);
+        let counts = [1, 2, 3, 4, 5].map(|edits| shapes.iter().filter(|shape| shape.len() == edits * edits).count());
+        assert_eq!(counts, [1, 2, 5, 15, 55]);
+    }
+}

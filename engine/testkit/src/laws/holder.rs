@@ -1,0 +1,111 @@
+//! One of the engine's documents with its log, as a server holds it.
+
+use bytes::Bytes;
+use knot_engine::documents::{Actor, Authored, AutomergeDocument, Cut, Document, Edit, Judgement, Log, judge};
+use knot_engine::{Boot, NodeId, Wall};
+
+use super::{Reading, Rejection, describe};
+use crate::Backend;
+use crate::edits::{Expected, predict};
+use crate::replica::id;
+
+#[derive(Clone, Debug)]
+pub(super) struct Holder {
+    pub(super) log: Log,
+    document: AutomergeDocument,
+}
+
+pub(super) fn actor(replica: usize) -> Actor {
+    Actor::new(NodeId([u8::try_from(replica + 1).unwrap_or(u8::MAX); 16]), &Boot([9; 16]), &id(), 0)
+}
+
+pub(super) fn wrong<T>(why: String) -> Result<T, Rejection> {
+    Err(Rejection::Wrong(why))
+}
+
+impl Holder {
+    pub(super) fn new() -> Self {
+        Self { log: Log::new(&AutomergeDocument::genesis_hash(&id())), document: AutomergeDocument::new(&id()) }
+    }
+
+    /// Loads verified changes at once, as a restart does.
+    pub(super) fn load(mut self, changes: &[&Authored]) -> Result<Self, Rejection> {
+        changes.iter().for_each(|change| drop(self.log.push(&change.header, None)));
+        self.document.apply(&chunks(changes)).or_else(|why| wrong(format!("the changes do not load: {why}")))?;
+        Ok(self)
+    }
+
+    /// Verifies a peer's change. `None` if the change needs history from before the snapshot.
+    pub(super) fn receive(self, change: &Authored) -> Result<Option<Self>, Rejection> {
+        let Self { mut log, document } = self;
+        let judgement = judge(&log, &change.header);
+        if !log.suffices_for(&change.header) || matches!(judgement, Judgement::Orphan { .. }) {
+            return Ok(None);
+        }
+        match document.trial(std::slice::from_ref(&change.chunk)) {
+            Ok(trial) if trial.refused.is_empty() && judgement == Judgement::Admit => {
+                log.push(&change.header, None);
+                Ok(Some(Self { log, document: trial.document }))
+            }
+            trial => wrong(format!("a change is refused: {judgement:?}, {:?}", trial.map(|trial| trial.refused))),
+        }
+    }
+
+    fn exists(&self) -> bool {
+        !self.log.is_empty() && !self.log.is_deleted()
+    }
+
+    pub(super) fn read(&mut self) -> Reading {
+        if self.exists() {
+            Reading::present(self.document.value(), self.document.conflicts())
+        } else {
+            Reading::default()
+        }
+    }
+
+    /// Law 1.
+    pub(super) fn expect(&mut self, expected: &Reading, how: &str) -> Result<(), Rejection> {
+        let reading = self.read();
+        if reading == *expected { Ok(()) } else { wrong(format!("{how}, {expected} reads as {reading}")) }
+    }
+
+    /// Applies a valid edit, and checks that the replica then reads what the RFCs prescribe.
+    pub(super) fn edit(&mut self, actor: &Actor, before: &Reading, edit: &Edit) -> Result<Option<Authored>, Rejection> {
+        let context = || format!("{} on {before}", describe(edit));
+        let is_new = !self.exists();
+        let change = self.document.edit(actor, edit, is_new, Wall(1_000));
+        let change = change.or_else(|why| wrong(format!("{} is refused: {why}", context())))?;
+        if let Some(change) = &change {
+            self.log.push(&change.header, None);
+        }
+        let shown = if self.exists() { Expected::Value(self.document.value()) } else { Expected::Deleted };
+        if shown != predict(before.value.as_ref(), edit, Backend::Automerge) {
+            return wrong(format!("{} gives {}", context(), self.read()));
+        }
+        Ok(change)
+    }
+
+    /// For every cut that the log allows: this replica after compacting, and after a restart or trim at that cut.
+    /// `changes` is its whole log.
+    pub(super) fn snapshots(&self, changes: &[&Authored]) -> Result<Vec<[Self; 2]>, Rejection> {
+        let mut cuts: Vec<_> = (0..changes.len()).filter_map(|lag| self.log.cut(lag)).collect();
+        cuts.dedup();
+        cuts.iter().filter_map(|cut| self.snapshot(cut, changes).transpose()).collect()
+    }
+
+    /// `None` if the document declines the cut.
+    pub(super) fn snapshot(&self, cut: &Cut, changes: &[&Authored]) -> Result<Option<[Self; 2]>, Rejection> {
+        let mut compacted = self.document.clone();
+        let Some(kept) = compacted.compact(cut) else { return Ok(None) };
+        let Some(mut resumed) = AutomergeDocument::resume(&id(), cut, &kept) else {
+            return wrong(format!("the snapshot of {} changes does not load", cut.changes()));
+        };
+        let later = chunks(&changes[cut.changes() as usize..]);
+        resumed.apply(&later).or_else(|why| wrong(format!("the changes after a snapshot do not load: {why}")))?;
+        Ok(Some([compacted, resumed].map(|document| Self { log: self.log.since(cut), document })))
+    }
+}
+
+fn chunks(changes: &[&Authored]) -> Vec<Bytes> {
+    changes.iter().map(|change| change.chunk.clone()).collect()
+}

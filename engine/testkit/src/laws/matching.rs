@@ -1,0 +1,208 @@
+//! Checks that a read shows the model's tree, and takes winners and the order of elements from the read.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::Value;
+
+use super::Reading;
+use super::choices::Choices;
+use super::operations::{Key, Operations, Position, Writes};
+use super::state::{Content, Node, Place, evaluate};
+
+/// Checks the value and the conflicts, and returns the tree as [`view`] does.
+pub(super) fn read(
+    operations: &mut Operations,
+    choices: &mut Choices,
+    seen: Writes,
+    reading: &Reading,
+) -> Result<Place, String> {
+    let root = view(operations, choices, seen, reading.value.as_ref())?;
+    let Some(value) = &reading.value else { return Ok(root) };
+    let mut expected = Vec::new();
+    collect_losers(&root, String::new(), &mut expected);
+    // A pointer to a removed field or element resolves to nothing.
+    let present = |pointer: &str| value.pointer(pointer).unwrap_or(&Value::Null);
+    for conflict in &reading.conflicts {
+        let pointer = &conflict.pointer;
+        if conflict.values.len() < 2 || conflict.values[0].value != *present(pointer) {
+            return Err(format!("the conflict at {pointer} must list {} and then the losers", present(pointer)));
+        }
+        for side in &conflict.values[1..] {
+            let mut here = expected.iter().filter(|(at, _)| at == pointer);
+            if !here.clone().any(|(_, node)| fits(operations, node, &side.value)) {
+                let losers = here.by_ref().map(|(_, node)| sketch(node)).collect::<Vec<_>>().join(", ");
+                return Err(format!("{} is no loser at {pointer}; the model has [{losers}]", side.value));
+            }
+        }
+    }
+    for (pointer, node) in expected {
+        let conflicts = reading.conflicts.iter().filter(|conflict| conflict.pointer == pointer);
+        let sides = conflicts.flat_map(|conflict| &conflict.values[1..]).map(|side| &side.value);
+        // A loser that reads the same as the winner need not be listed.
+        if !sides.chain(value.pointer(&pointer)).any(|side| fits(operations, node, side)) {
+            return Err(format!("a conflict at {pointer} must show {}", sketch(node)));
+        }
+    }
+    Ok(root)
+}
+
+/// The tree of `seen`, with winners first and elements in the order of `value`.
+pub(super) fn view(
+    operations: &mut Operations,
+    choices: &mut Choices,
+    seen: Writes,
+    value: Option<&Value>,
+) -> Result<Place, String> {
+    let mut root = evaluate(operations, choices, seen);
+    let is_shown = match value {
+        Some(value) => adopt(operations, choices, &mut root, value).is_some(),
+        None => !root.is_shown(),
+    };
+    if is_shown { Ok(root) } else { Err(format!("the model has {} (arrays unordered)", sketch_place(&root))) }
+}
+
+fn adopt(operations: &mut Operations, choices: &mut Choices, place: &mut Place, value: &Value) -> Option<()> {
+    let is_only = |node: &Node| place.values.len() == 1 && node.content == Content::Object;
+    let may_win = |at: &usize| is_only(&place.values[*at]) || fits(operations, &place.values[*at], value);
+    let winner = choices.pick(&(0..place.values.len()).filter(may_win).collect::<Vec<_>>())?;
+    place.values.swap(0, winner);
+    let node = &mut place.values[0];
+    if node.content == Content::Array {
+        let values = value.as_array()?;
+        let order = Arrangement::new(operations, node, values)?.choose(choices)?;
+        let shown: Vec<&Place> = node.shown().collect();
+        let removed = node.places.iter().filter(|place| !place.is_shown());
+        node.places = order.into_iter().map(|at| shown[at]).chain(removed).cloned().collect();
+        operations.fix_order(&node.shown().map(|place| place.position).collect::<Vec<_>>());
+        for (place, value) in node.places.iter_mut().zip(values) {
+            adopt(operations, choices, place, value)?;
+        }
+    } else if node.content == Content::Object {
+        let fields = value.as_object().filter(|fields| fields.len() == node.shown().count())?;
+        for place in node.places.iter_mut().filter(|place| place.is_shown()) {
+            let Key::Field(name) = &place.key else { return None };
+            let value = fields.get(name)?;
+            adopt(operations, choices, place, value)?;
+        }
+    }
+    Some(())
+}
+
+/// Whether some choice of winners and order makes `node` read as `value`.
+pub(super) fn fits(operations: &Operations, node: &Node, value: &Value) -> bool {
+    match (&node.content, value) {
+        (Content::Scalar(scalar), _) => scalar == value,
+        (Content::Object, Value::Object(fields)) => {
+            let holds = |name: &str, value| node.field(name).is_some_and(|place| may_show(operations, place, value));
+            node.shown().count() == fields.len() && fields.iter().all(|(name, value)| holds(name, value))
+        }
+        (Content::Array, Value::Array(values)) => {
+            Arrangement::new(operations, node, values).is_some_and(|mut arrangement| arrangement.completes(&mut vec![]))
+        }
+        _ => false,
+    }
+}
+
+pub(super) fn may_show(operations: &Operations, place: &Place, value: &Value) -> bool {
+    place.values.iter().any(|node| fits(operations, node, value))
+}
+
+/// Assigns the elements of an array to the values that a read shows, from left to right.
+struct Arrangement<'a> {
+    operations: &'a Operations,
+    elements: Vec<&'a Place>,
+    values: &'a [Value],
+    following: BTreeMap<Position, BTreeSet<Position>>,
+    /// Sets of leading elements that cannot be completed.
+    dead_ends: BTreeSet<BTreeSet<usize>>,
+}
+
+impl<'a> Arrangement<'a> {
+    fn new(operations: &'a Operations, array: &'a Node, values: &'a [Value]) -> Option<Self> {
+        let elements: Vec<&Place> = array.shown().collect();
+        (elements.len() == values.len()).then_some(())?;
+        let positions = elements.iter().flat_map(|element| element.positions.iter().chain([&element.position]));
+        let positions: BTreeSet<Position> = positions.copied().collect();
+        let following = positions.into_iter().map(|position| (position, operations.following(position))).collect();
+        Some(Self { operations, elements, values, following, dead_ends: BTreeSet::new() })
+    }
+
+    fn choose(mut self, choices: &mut Choices) -> Option<Vec<usize>> {
+        let mut order = Vec::new();
+        while order.len() < self.values.len() {
+            let mut options = self.next(&order);
+            if options.len() > 1 {
+                options.retain(|next| self.completes(&mut [&order[..], &[*next]].concat()));
+            }
+            order.push(choices.pick(&options)?);
+        }
+        Some(order)
+    }
+
+    fn completes(&mut self, order: &mut Vec<usize>) -> bool {
+        if order.len() == self.values.len() {
+            return true;
+        }
+        if self.dead_ends.contains(&order.iter().copied().collect()) {
+            return false;
+        }
+        for next in self.next(order) {
+            order.push(next);
+            if self.completes(order) {
+                return true;
+            }
+            order.pop();
+        }
+        self.dead_ends.insert(order.iter().copied().collect());
+        false
+    }
+
+    /// The elements that may follow `order`.
+    fn next(&self, order: &[usize]) -> Vec<usize> {
+        let may_follow = |at: &usize| {
+            let element = self.elements[*at];
+            let others = || self.elements.iter().enumerate().filter(|(other, _)| other != at);
+            let contradicts = |own: Position, other: usize, theirs: Position| {
+                let (left, right) = if order.contains(&other) { (theirs, own) } else { (own, theirs) };
+                self.following[&right].contains(&left)
+            };
+            let is_free = |own: &Position| {
+                others().all(|(other, place)| place.positions.iter().any(|theirs| !contradicts(*own, other, *theirs)))
+            };
+            others().all(|(other, place)| !contradicts(element.position, other, place.position))
+                && element.positions.iter().any(is_free)
+                && may_show(self.operations, element, &self.values[order.len()])
+        };
+        (0..self.elements.len()).filter(|at| !order.contains(at)).filter(may_follow).collect()
+    }
+}
+
+fn collect_losers<'a>(place: &'a Place, pointer: String, losers: &mut Vec<(String, &'a Node)>) {
+    losers.extend(place.values.iter().skip(1).chain(&place.lost).map(|node| (pointer.clone(), node)));
+    for (index, child) in place.values.iter().take(1).flat_map(|winner| &winner.places).enumerate() {
+        let token = match &child.key {
+            Key::Field(name) => name.replace('~', "~0").replace('/', "~1"),
+            Key::Whole | Key::Initial(_) | Key::Inserted(_) if child.is_shown() => index.to_string(),
+            Key::Whole | Key::Initial(_) | Key::Inserted(_) => "-".to_owned(),
+        };
+        collect_losers(child, format!("{pointer}/{token}"), losers);
+    }
+}
+
+/// Like JSON, with `|` between values of which any may win.
+fn sketch(node: &Node) -> String {
+    let entry = |place: &Place| match &place.key {
+        Key::Field(name) => format!("{name:?}:{}", sketch_place(place)),
+        Key::Whole | Key::Initial(_) | Key::Inserted(_) => sketch_place(place),
+    };
+    let entries = node.shown().map(entry).collect::<Vec<_>>().join(",");
+    match &node.content {
+        Content::Scalar(value) => value.to_string(),
+        Content::Object => format!("{{{entries}}}"),
+        Content::Array => format!("[{entries}]"),
+    }
+}
+
+fn sketch_place(place: &Place) -> String {
+    if place.is_shown() { place.values.iter().map(sketch).collect::<Vec<_>>().join("|") } else { "nothing".to_owned() }
+}

@@ -1,0 +1,120 @@
+//! Everything that the model remembers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde_json::Value;
+
+/// A set of writes, one bit each.
+pub(super) type Writes = u128;
+/// An index into [`Operations`].
+pub(super) type Id = usize;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Operations {
+    all: Vec<Arc<Operation>>,
+    /// Pairs of positions that some replica has shown or written in this order.
+    order: BTreeSet<(Position, Position)>,
+    /// An edit of merged values belongs to one of them. The model chooses that value once their fates differ.
+    pub(super) homes: BTreeMap<Id, Id>,
+}
+
+#[derive(Debug)]
+pub(super) struct Operation {
+    pub(super) write: usize,
+    pub(super) seen: Writes,
+    /// The operations that set the edited object, array or number. Several if the author saw them merged.
+    pub(super) within: Vec<Id>,
+    pub(super) key: Key,
+    pub(super) action: Action,
+    pub(super) overwrites: Vec<Id>,
+    /// Where an insertion or a move puts its element.
+    pub(super) position: Option<Position>,
+    /// For an insertion by a difference: the element on its left.
+    pub(super) after: Option<Neighbour>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Key {
+    /// The document, or the number that an increment is within.
+    Whole,
+    Field(String),
+    /// An element that the array had when it was set, by index. Equal arrays therefore have the same elements.
+    Initial(usize),
+    /// An element, by its first insertion.
+    Inserted(Id),
+}
+
+#[derive(Debug, PartialEq)]
+pub(super) enum Action {
+    /// The fields and elements of the value follow as operations of their own.
+    Set(Value),
+    /// Begins a counter in a missing field.
+    Begin,
+    Increment(i64),
+    Remove,
+    Move,
+    /// Resolves a conflict without touching the winner.
+    Dismiss,
+}
+
+/// A point in an array. Positions never change their order; a move gives its element a new one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Position {
+    Initial(usize),
+    Of(Id),
+    /// Whichever position won for an element, given its last operation and all writes to it.
+    Winner(Id, Writes),
+}
+
+/// `None` is the start of the array.
+pub(super) type Neighbour = Option<(Key, Position)>;
+
+impl Operations {
+    pub(super) fn len(&self) -> usize {
+        self.all.len()
+    }
+
+    pub(super) fn push(&mut self, operation: Operation) -> Id {
+        self.all.push(Arc::new(operation));
+        self.all.len() - 1
+    }
+
+    /// The happens-before relation.
+    pub(super) fn saw(&self, later: Id, earlier: Id) -> bool {
+        let write = self[earlier].write;
+        self[later].seen >> write & 1 == 1 || self[later].write == write && earlier < later
+    }
+
+    /// The value that an operation set.
+    pub(super) fn value(&self, id: Id) -> Option<&Value> {
+        if let Action::Set(value) = &self[id].action { Some(value) } else { None }
+    }
+
+    /// The keys from an operation up to the document.
+    pub(super) fn path(&self, id: Id) -> impl Iterator<Item = &Key> {
+        std::iter::successors(Some(id), |id| self[*id].within.first().copied()).map(|id| &self[id].key)
+    }
+
+    pub(super) fn fix_order(&mut self, positions: &[Position]) {
+        self.order.extend(positions.windows(2).map(|pair| (pair[0], pair[1])));
+    }
+
+    /// All positions that are known to follow `first`.
+    pub(super) fn following(&self, first: Position) -> BTreeSet<Position> {
+        let (mut found, mut open) = (BTreeSet::new(), vec![first]);
+        while let Some(from) = open.pop() {
+            let pairs = self.order.range((from, Position::Initial(0))..).take_while(|(left, _)| *left == from);
+            open.extend(pairs.map(|(_, right)| *right).filter(|right| found.insert(*right)));
+        }
+        found
+    }
+}
+
+impl std::ops::Index<Id> for Operations {
+    type Output = Operation;
+
+    fn index(&self, id: Id) -> &Operation {
+        &self.all[id]
+    }
+}

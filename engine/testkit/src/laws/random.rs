@@ -1,0 +1,138 @@
+//! Longer random histories, in which replicas edit, exchange changes and take snapshots.
+
+use std::collections::BTreeMap;
+
+use knot_engine::Etag;
+use knot_engine::documents::{Authored, Edit};
+
+use super::holder::{Holder, actor, wrong};
+use super::{Model, Reading, Rejection, board, describe};
+use crate::Backend;
+use crate::draw::Draw;
+use crate::edits::{self, Base, Expected};
+
+/// The share of histories with arbitrary JSON instead of a board.
+const ARBITRARY_PER_MILLE: u64 = 250;
+/// A history uses only this many kinds of board edit, so that they meet often.
+const KINDS: [usize; 3] = [4, 8, 50];
+const SNAPSHOT_PER_MILLE: u64 = 250;
+
+/// Checks one history of up to `edits` edits on two to four replicas.
+pub fn run(seed: u64, edits: usize) -> Result<(), Rejection> {
+    let mut draw = Draw::new(seed, "laws");
+    let replicas = vec![Replica { holder: Holder::new(), writes: Vec::new() }; 2 + draw.index(3)];
+    let mut kinds: Vec<usize> = (0..board::KINDS.len()).collect();
+    draw.shuffle(&mut kinds);
+    kinds.truncate(if draw.chance(ARBITRARY_PER_MILLE) { 0 } else { *draw.pick(&KINDS) });
+    let (model, readings) = (Model::default(), BTreeMap::new());
+    let mut cluster = Cluster { draw, kinds, replicas, model, changes: Vec::new(), lines: Vec::new(), readings };
+    cluster.run(edits).map_err(|rejection| match rejection {
+        Rejection::Wrong(why) if !why.contains('\n') => Rejection::Wrong(why + &cluster.lines.concat()),
+        Rejection::Wrong(_) | Rejection::Undecided => rejection,
+    })
+}
+
+#[derive(Clone)]
+struct Replica {
+    holder: Holder,
+    /// In order of arrival.
+    writes: Vec<usize>,
+}
+
+struct Cluster {
+    draw: Draw,
+    /// Indexes into [`board::KINDS`]; empty for arbitrary edits.
+    kinds: Vec<usize>,
+    replicas: Vec<Replica>,
+    model: Model,
+    changes: Vec<Authored>,
+    /// The history, for reports.
+    lines: Vec<String>,
+    /// By sorted set of writes.
+    readings: BTreeMap<Vec<usize>, Reading>,
+}
+
+impl Cluster {
+    fn run(&mut self, edits: usize) -> Result<(), Rejection> {
+        let (count, pulls_per_mille) = (self.replicas.len(), *self.draw.pick(&[200, 450, 650]));
+        let has_start = self.draw.chance(700);
+        for round in 0..edits {
+            let at = self.draw.index(count);
+            self.edit(at, round)?;
+            if round == 0 && has_start {
+                (0..count).try_for_each(|to| self.pull(to, at))?;
+            }
+            for _ in 0..count {
+                let (to, from) = (self.draw.index(count), self.draw.index(count));
+                if self.draw.chance(pulls_per_mille) {
+                    self.pull(to, from)?;
+                }
+            }
+        }
+        (0..count).try_for_each(|to| (0..count).try_for_each(|from| self.pull(to, from)))
+    }
+
+    fn edit(&mut self, at: usize, round: usize) -> Result<(), Rejection> {
+        let before = self.replicas[at].holder.read();
+        let Some(edit) = self.draw_edit(&before, round) else { return Ok(()) };
+        let Replica { holder, writes } = &mut self.replicas[at];
+        let Some(change) = holder.edit(&actor(at), &before, &edit)? else {
+            return self.model.unchanged(writes, &before, &edit);
+        };
+        self.lines.push(format!("\n  #{} after {writes:?}: {}", self.changes.len(), describe(&edit)));
+        writes.push(self.model.write(writes, &before, &edit)?);
+        self.changes.push(change);
+        self.check(at)
+    }
+
+    fn draw_edit(&mut self, before: &Reading, round: usize) -> Option<Edit> {
+        if self.kinds.is_empty() {
+            let base = before.value.clone().map_or(Base::Nothing, |value| Base::Present(Etag([0; 16]), value));
+            let drawn = edits::draw(&mut self.draw, &base, Backend::Automerge, false);
+            return matches!(drawn.expected, Expected::Value(_) | Expected::Deleted).then_some(drawn.edit);
+        }
+        let pick = 3 * round + self.draw.index(3);
+        Some(board::numbered(pick * board::KINDS.len() + self.draw.pick(&self.kinds), before.value.as_ref()))
+    }
+
+    fn pull(&mut self, to: usize, from: usize) -> Result<(), Rejection> {
+        let mut missing = self.replicas[from].writes.clone();
+        let Replica { holder, writes } = &mut self.replicas[to];
+        missing.retain(|write| !writes.contains(write));
+        if missing.is_empty() {
+            return Ok(());
+        }
+        for write in missing {
+            writes.push(write);
+            *holder = match holder.clone().receive(&self.changes[write])? {
+                Some(holder) => holder,
+                None => Holder::new().load(&writes.iter().map(|write| &self.changes[*write]).collect::<Vec<_>>())?,
+            };
+        }
+        self.check(to)
+    }
+
+    /// Judges a replica's reading, and sometimes replaces the replica with a snapshot.
+    fn check(&mut self, at: usize) -> Result<(), Rejection> {
+        let Replica { holder, writes } = &mut self.replicas[at];
+        let changes: Vec<&Authored> = writes.iter().map(|write| &self.changes[*write]).collect();
+        let mut set = writes.clone();
+        set.sort_unstable();
+        let reading = holder.read();
+        match self.readings.get(&set) {
+            Some(known) if *known == reading => {}
+            Some(known) => return wrong(format!("the writes {set:?} read as {known} and as {reading}")),
+            None => {
+                Holder::new().load(&changes)?.expect(&reading, "with the whole history")?;
+                self.model.read(writes, &reading)?;
+                self.readings.insert(set, reading.clone());
+            }
+        }
+        let cut = holder.log.cut(self.draw.index(4)).filter(|_| self.draw.chance(SNAPSHOT_PER_MILLE));
+        if let Some([compacted, resumed]) = cut.map(|cut| holder.snapshot(&cut, &changes)).transpose()?.flatten() {
+            *holder = if self.draw.chance(500) { compacted } else { resumed };
+            holder.expect(&reading, "after a snapshot")?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,249 @@
+//! Turns a request into operations: "What a request writes" in the specification.
+
+use knot_engine::documents::Edit;
+use serde_json::{Map, Value, json};
+
+use super::choices::Choices;
+use super::matching::view;
+use super::operations::{Action, Id, Key, Operation, Operations, Position, Writes};
+use super::state::{Content, Node, Place};
+
+pub(super) struct Writer<'a> {
+    pub(super) operations: &'a mut Operations,
+    pub(super) choices: &'a mut Choices,
+    pub(super) write: usize,
+    pub(super) seen: Writes,
+}
+
+/// Records a valid edit of the document `root`, which reads as `before`.
+pub(super) fn record(
+    operations: &mut Operations,
+    choices: &mut Choices,
+    (write, seen): (usize, Writes),
+    (root, before): (&Place, Option<&Value>),
+    edit: &Edit,
+) -> Result<(), String> {
+    let mut writer = Writer { operations, choices, write, seen };
+    let mut value = before.cloned().unwrap_or_else(|| json!({}));
+    let created;
+    let root = if before.is_none() && *edit != Edit::Delete {
+        writer.set(root, &value);
+        created = writer.view(&value)?;
+        &created
+    } else {
+        root
+    };
+    match edit {
+        Edit::Delete => writer.remove(root),
+        Edit::Put(new) => writer.differ(root, &value, new, None),
+        Edit::MergePatch(patch) => {
+            let mut new = value.clone();
+            json_patch::merge(&mut new, patch);
+            writer.differ(root, &value, &new, Some(patch));
+        }
+        Edit::Increment { pointer, by } => writer.increment(root, pointer, *by).ok_or("an invalid increment")?,
+        Edit::JsonPatch(steps) => {
+            let mut root = Some(root.clone());
+            for step in steps.as_array().into_iter().flatten().filter(|step| step["op"] != "test") {
+                let root = root.take().map_or_else(|| writer.view(&value), Ok)?;
+                writer.patch(&root, &mut value, step)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+impl Writer<'_> {
+    /// The tree that includes this write's operations so far.
+    fn view(&mut self, value: &Value) -> Result<Place, String> {
+        view(self.operations, self.choices, self.seen | 1 << self.write, Some(value))
+    }
+
+    fn increment(&mut self, root: &Place, pointer: &str, by: i64) -> Option<()> {
+        let place = find(root, pointer)?;
+        let number = match place.values.first() {
+            Some(winner) => winner.sets.clone(),
+            None => vec![self.push(&place, Action::Begin, place.sets.clone())],
+        };
+        self.push(&Place::empty(&number, Key::Whole), Action::Increment(by), Vec::new());
+        Some(())
+    }
+
+    /// Records one operation of a JSON Patch and applies it to `value`.
+    fn patch(&mut self, root: &Place, value: &mut Value, step: &Value) -> Result<(), String> {
+        let invalid = || format!("an invalid operation: {step}");
+        let (path, from) = (step["path"].as_str().unwrap_or_default(), step["from"].as_str().unwrap_or_default());
+        let source = value.pointer(from).cloned().unwrap_or_default();
+        let done = match step["op"].as_str().unwrap_or_default() {
+            "add" => self.add(root, value, path, &step["value"]),
+            "copy" => self.add(root, value, path, &source),
+            "replace" => find(root, path).map(|place| self.assign(&place, value.pointer(path), &step["value"])),
+            "remove" => find(root, path).map(|place| self.remove(&place)),
+            _ if from == path => Some(()),
+            _ => match (array_of(root, from), array_of(root, path)) {
+                (Some((array, at)), Some((target, to))) if array.sets == target.sets => self.reorder(array, at, to),
+                _ => {
+                    self.patch(root, value, &json!({"op": "remove", "path": from}))?;
+                    let root = self.view(value)?;
+                    return self.patch(&root, value, &json!({"op": "add", "path": path, "value": source}));
+                }
+            },
+        };
+        done.ok_or_else(invalid)?;
+        let step = serde_json::from_value(step.clone()).map_err(|_| invalid())?;
+        json_patch::patch_unsafe(value, &[step]).map_err(|_| invalid())
+    }
+
+    fn add(&mut self, root: &Place, document: &Value, path: &str, new: &Value) -> Option<()> {
+        let Some((array, at)) = array_of(root, path) else {
+            return find(root, path).map(|place| self.assign(&place, document.pointer(path), new));
+        };
+        let (id, mut order) = (self.operations.len(), positions(array));
+        order.insert(at.min(order.len()), Position::Of(id));
+        self.operations.fix_order(&order);
+        let insertion = self.operation(&Place::empty(&array.sets, Key::Inserted(id)), Action::Set(new.clone()));
+        self.create(Operation { position: Some(Position::Of(id)), ..insertion }, new);
+        Some(())
+    }
+
+    fn reorder(&mut self, array: &Node, from: usize, to: usize) -> Option<()> {
+        let (element, mut order) = (array.shown().nth(from)?, positions(array));
+        order.remove(from);
+        let to = to.min(order.len());
+        if to != from {
+            order.insert(to, self.relocate(element));
+            self.operations.fix_order(&order);
+        }
+        Some(())
+    }
+
+    /// Sets a place as a JSON Patch does.
+    fn assign(&mut self, place: &Place, old: Option<&Value>, new: &Value) {
+        if place.key != Key::Whole {
+            return if old == Some(new) { self.keep(place, new) } else { self.set(place, new) };
+        }
+        let (root, none) = (&place.values[0], Map::new());
+        let fields = new.as_object().unwrap_or(&none);
+        for (name, new) in fields {
+            self.assign(&field(root, name), old.and_then(|old| old.get(name)), new);
+        }
+        let is_named = |place: &&Place| matches!(&place.key, Key::Field(name) if fields.contains_key(name));
+        root.places.iter().filter(|place| !is_named(place)).for_each(|place| self.remove(place));
+    }
+
+    pub(super) fn set(&mut self, place: &Place, value: &Value) {
+        let operation = self.operation(place, Action::Set(value.clone()));
+        self.create(Operation { overwrites: place.sets.clone(), ..operation }, value);
+    }
+
+    /// Records an operation that sets `value`, and one for everything inside it.
+    pub(super) fn create(&mut self, operation: Operation, value: &Value) {
+        let within = [self.operations.push(operation)];
+        for (name, value) in value.as_object().into_iter().flatten() {
+            self.set(&Place::empty(&within, Key::Field(name.clone())), value);
+        }
+        let elements = value.as_array().map(Vec::as_slice).unwrap_or_default();
+        for (index, value) in elements.iter().enumerate() {
+            let operation = self.operation(&Place::empty(&within, Key::Initial(index)), Action::Set(value.clone()));
+            self.create(Operation { position: Some(Position::Initial(index)), ..operation }, value);
+        }
+        self.operations.fix_order(&(0..elements.len()).map(Position::Initial).collect::<Vec<_>>());
+    }
+
+    /// Removing a missing field only resolves its conflict.
+    pub(super) fn remove(&mut self, place: &Place) {
+        if place.is_shown() {
+            self.push(place, Action::Remove, [&place.sets[..], &place.moves].concat());
+        } else {
+            self.dismiss(place);
+        }
+    }
+
+    pub(super) fn relocate(&mut self, element: &Place) -> Position {
+        let position = Position::Of(self.operations.len());
+        self.operations.push(Operation { position: Some(position), ..self.operation(element, Action::Move) });
+        position
+    }
+
+    /// Sets a place to its present value, which resolves all conflicts in it. Whether that also replaces the winner is
+    /// not specified.
+    pub(super) fn keep(&mut self, place: &Place, value: &Value) {
+        if !has_conflict(place) {
+            return;
+        }
+        if !self.choices.either() {
+            return self.set(place, value);
+        }
+        self.dismiss(place);
+        for (index, child) in place.values[0].places.iter().enumerate() {
+            let value = if let Key::Field(name) = &child.key { value.get(name) } else { value.get(index) };
+            match value {
+                Some(value) => self.keep(child, value),
+                None => self.dismiss(child),
+            }
+        }
+    }
+
+    /// Resolves the conflict of this place in favour of what it shows.
+    pub(super) fn dismiss(&mut self, place: &Place) {
+        if place.values.len() > 1 || !place.lost.is_empty() {
+            let is_loser = |set: &Id| place.values.first().is_none_or(|winner| !winner.sets.contains(set));
+            self.push(place, Action::Dismiss, place.sets.iter().copied().filter(is_loser).collect());
+        }
+    }
+
+    pub(super) fn push(&mut self, place: &Place, action: Action, overwrites: Vec<Id>) -> Id {
+        self.operations.push(Operation { overwrites, ..self.operation(place, action) })
+    }
+
+    pub(super) fn operation(&self, place: &Place, action: Action) -> Operation {
+        let (within, key) = (place.within.clone(), place.key.clone());
+        let (write, seen) = (self.write, self.seen);
+        Operation { write, seen, within, key, action, overwrites: Vec::new(), position: None, after: None }
+    }
+}
+
+/// The field may be missing.
+pub(super) fn field(object: &Node, name: &str) -> Place {
+    object.field(name).cloned().unwrap_or_else(|| Place::empty(&object.sets, Key::Field(name.to_owned())))
+}
+
+fn has_conflict(place: &Place) -> bool {
+    place.values.len() > 1
+        || !place.lost.is_empty()
+        || place.values.iter().flat_map(|node| &node.places).any(has_conflict)
+}
+
+fn positions(array: &Node) -> Vec<Position> {
+    array.shown().map(|element| element.position).collect()
+}
+
+/// The place at an RFC 6901 pointer, which may be a missing field.
+fn find(root: &Place, pointer: &str) -> Option<Place> {
+    let Some((parent, token)) = pointer.rsplit_once('/') else { return Some(root.clone()) };
+    let parent = winner_at(root, parent)?;
+    if parent.content == Content::Object {
+        Some(field(parent, &unescape(token)))
+    } else {
+        child(parent, token).cloned()
+    }
+}
+
+/// The array and the index that a pointer ends in. `-` is beyond every index.
+fn array_of<'a>(root: &'a Place, pointer: &str) -> Option<(&'a Node, usize)> {
+    let (parent, token) = pointer.rsplit_once('/')?;
+    let array = winner_at(root, parent).filter(|node| node.content == Content::Array)?;
+    Some((array, token.parse().unwrap_or(usize::MAX)))
+}
+
+fn winner_at<'a>(root: &'a Place, pointer: &str) -> Option<&'a Node> {
+    pointer.split('/').skip(1).try_fold(root.values.first()?, |node, token| child(node, token)?.values.first())
+}
+
+fn child<'a>(node: &'a Node, token: &str) -> Option<&'a Place> {
+    if node.content == Content::Array { node.shown().nth(token.parse().ok()?) } else { node.field(&unescape(token)) }
+}
+
+fn unescape(token: &str) -> String {
+    token.replace("~1", "/").replace("~0", "~")
+}

@@ -1,0 +1,285 @@
+//! Evaluates a set of writes to a tree that holds every concurrent value.
+//!
+//! A value is *dead* once a write that saw it has set or removed its place. Those writes are its *killers*. An edit
+//! inside a dead value is *lost* if no killer saw it, and the value then appears in a conflict.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::Value;
+
+use super::choices::Choices;
+use super::operations::{Action, Id, Key, Operations, Position, Writes};
+
+/// The document, a field or an element.
+#[derive(Clone, Debug)]
+pub(super) struct Place {
+    pub(super) within: Vec<Id>,
+    pub(super) key: Key,
+    /// All operations that ever set it.
+    pub(super) sets: Vec<Id>,
+    pub(super) moves: Vec<Id>,
+    /// Any of these may win.
+    pub(super) values: Vec<Node>,
+    /// Dead values with lost edits.
+    pub(super) lost: Vec<Node>,
+    /// An element may be shown at any of these.
+    pub(super) positions: Vec<Position>,
+    /// A name for the one at which it is shown.
+    pub(super) position: Position,
+}
+
+/// A value, merged from one or more operations that set it.
+#[derive(Clone, Debug)]
+pub(super) struct Node {
+    pub(super) sets: Vec<Id>,
+    pub(super) content: Content,
+    /// Its fields or elements, including removed ones.
+    pub(super) places: Vec<Place>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Content {
+    Scalar(Value),
+    Object,
+    Array,
+}
+
+impl Place {
+    pub(super) fn empty(within: &[Id], key: Key) -> Self {
+        Self {
+            within: within.to_vec(),
+            key,
+            sets: Vec::new(),
+            moves: Vec::new(),
+            values: Vec::new(),
+            lost: Vec::new(),
+            positions: Vec::new(),
+            position: Position::Initial(0),
+        }
+    }
+
+    pub(super) fn is_shown(&self) -> bool {
+        !self.values.is_empty()
+    }
+}
+
+impl Node {
+    pub(super) fn field(&self, name: &str) -> Option<&Place> {
+        self.places.iter().find(|place| matches!(&place.key, Key::Field(key) if key == name))
+    }
+
+    pub(super) fn shown(&self) -> impl Iterator<Item = &Place> {
+        self.places.iter().filter(|place| place.is_shown())
+    }
+}
+
+pub(super) fn evaluate(operations: &mut Operations, choices: &mut Choices, seen: Writes) -> Place {
+    let count = operations.len();
+    let (mut roots, mut inside, mut killers) = (Vec::new(), vec![Vec::new(); count], vec![Vec::new(); count]);
+    for id in (0..count).filter(|id| seen >> operations[*id].write & 1 == 1) {
+        let operation = &operations[id];
+        operation.within.iter().for_each(|parent| inside[*parent].push(id));
+        operation.overwrites.iter().for_each(|earlier| killers[*earlier].push(id));
+        roots.extend((operation.within.is_empty() && operations.value(id).is_some()).then_some(id));
+    }
+    State { operations, choices, inside, killers }.document(roots)
+}
+
+struct State<'a> {
+    operations: &'a mut Operations,
+    choices: &'a mut Choices,
+    /// For each operation, the operations directly within its value.
+    inside: Vec<Vec<Id>>,
+    /// For each operation, the operations that overwrite it.
+    killers: Vec<Vec<Id>>,
+}
+
+impl State<'_> {
+    /// A deleted document with lost edits is revived, unless there is a newer one.
+    fn document(&mut self, sets: Vec<Id>) -> Place {
+        let (mut shown, dead): (Vec<Id>, Vec<Id>) = sets.iter().partition(|set| self.killers[**set].is_empty());
+        let mut edited = self.with_lost_edits(&dead, &[], |_| true);
+        if shown.is_empty() {
+            let is_newest = |set: &&Id| !edited.iter().any(|other| self.killers[**set].contains(other));
+            (shown, edited) = edited.iter().partition(is_newest);
+            self.complete(&mut shown, &dead);
+        }
+        let mut document = Place { sets, ..Place::empty(&[], Key::Whole) };
+        if shown.is_empty() {
+            return document;
+        }
+        let mut root = self.node(shown, &[]);
+        for mut group in self.merge(&edited) {
+            self.complete(&mut group, &dead);
+            let killers = self.killers_of(&group, &[]);
+            for mut old in self.node(group, &killers).places {
+                old.values.retain(|node| node.sets.iter().any(|set| !self.unseen(*set, &killers, is_edit).is_empty()));
+                let at = root.places.iter().position(|place| place.key == old.key).unwrap_or_else(|| {
+                    root.places.push(Place::empty(&root.sets, old.key));
+                    root.places.len() - 1
+                });
+                root.places[at].sets.extend(old.sets);
+                root.places[at].lost.extend(old.values);
+            }
+        }
+        document.values.push(root);
+        document
+    }
+
+    /// `outer` holds the killers of the enclosing values, so it is empty outside of dead values.
+    fn node(&mut self, sets: Vec<Id>, outer: &[Id]) -> Node {
+        let inside: BTreeSet<Id> = sets.iter().flat_map(|set| &self.inside[*set]).copied().collect();
+        let (mut by_key, mut sum) = (BTreeMap::<Key, Vec<Id>>::new(), None);
+        for id in inside {
+            if !self.is_under(id, &sets) {
+                continue;
+            }
+            if let Action::Increment(by) = self.operations[id].action {
+                sum = Some(sum.unwrap_or(0_i64).wrapping_add(by));
+            } else {
+                by_key.entry(self.operations[id].key.clone()).or_default().push(id);
+            }
+        }
+        let start = sets.iter().find_map(|set| self.operations.value(*set));
+        let content = match (start, sum) {
+            (Some(Value::Object(_)), _) => Content::Object,
+            (Some(Value::Array(_)), _) => Content::Array,
+            (Some(scalar), None) => Content::Scalar(scalar.clone()),
+            _ => Content::Scalar(start.and_then(Value::as_i64).unwrap_or(0).wrapping_add(sum.unwrap_or(0)).into()),
+        };
+        let places = by_key.into_iter().map(|(key, ids)| self.place(Place::empty(&sets, key), &ids, outer)).collect();
+        Node { sets, content, places }
+    }
+
+    fn place(&mut self, mut place: Place, ids: &[Id], outer: &[Id]) -> Place {
+        for id in ids {
+            match self.operations[*id].action {
+                Action::Set(_) | Action::Begin => place.sets.push(*id),
+                Action::Move => place.moves.push(*id),
+                Action::Increment(_) | Action::Remove | Action::Dismiss => {}
+            }
+        }
+        let (live, dead): (Vec<Id>, Vec<Id>) = place.sets.iter().partition(|set| self.killers[**set].is_empty());
+        place.values = self.merge(&live).into_iter().map(|group| self.node(group, outer)).collect();
+        let edited = self.with_lost_edits(&dead, outer, is_edit);
+        for mut group in self.merge(&edited) {
+            self.complete(&mut group, &dead);
+            let killers = self.killers_of(&group, outer);
+            let node = self.node(group, &killers);
+            // A value in a conflict has no conflicts of its own, so it includes the lost edits directly.
+            if outer.is_empty() { &mut place.lost } else { &mut place.values }.push(node);
+        }
+        self.locate(&mut place, ids);
+        place
+    }
+
+    /// An element is at one of its latest moves, or else where it was inserted. A removal may cancel the moves it saw.
+    fn locate(&self, place: &mut Place, ids: &[Id]) {
+        let is_superseded = |id: Id| {
+            let mut moves = place.moves.iter().filter(|later| self.killers[**later].is_empty());
+            moves.any(|later| !place.moves.contains(&id) || self.operations.saw(*later, id))
+        };
+        let latest = ids.iter().filter(|id| !is_superseded(**id));
+        let positions: BTreeSet<Position> = latest.filter_map(|id| self.operations[*id].position).collect();
+        place.positions = positions.into_iter().collect();
+        let writes = ids.iter().fold(0, |writes, id| writes | 1 << self.operations[*id].write);
+        place.position = match place.positions[..] {
+            [only] => only,
+            _ => Position::Winner(ids[ids.len() - 1], writes),
+        };
+    }
+
+    /// Groups the values of one place that read as one.
+    fn merge(&self, sets: &[Id]) -> Vec<Vec<Id>> {
+        let mut groups: Vec<Vec<Id>> = Vec::new();
+        for set in sets {
+            match groups.iter_mut().find(|group| group.iter().all(|other| self.merges(*set, *other))) {
+                Some(group) => group.push(*set),
+                None => groups.push(vec![*set]),
+            }
+        }
+        // A counter that began in a missing field adds to any other counter.
+        let is_counter = |group: &[Id]| group.iter().any(|set| self.is_counter(*set));
+        let (begun, mut others): (Vec<Vec<Id>>, Vec<Vec<Id>>) =
+            groups.into_iter().partition(|group| self.operations[group[0]].action == Action::Begin);
+        for begun in begun {
+            let mut is_added = false;
+            for group in others.iter_mut().filter(|group| is_counter(group)) {
+                if self.are_concurrent(group[0], begun[0]) {
+                    group.extend(&begun);
+                    is_added = true;
+                }
+            }
+            others.extend((!is_added).then_some(begun));
+        }
+        others
+    }
+
+    fn merges(&self, one: Id, other: Id) -> bool {
+        let is_object = |id: Id| self.operations.value(id).is_some_and(Value::is_object);
+        let is_field = matches!(self.operations[one].key, Key::Field(_) | Key::Whole);
+        let is_equal = self.operations[one].action == self.operations[other].action;
+        self.are_concurrent(one, other) && (is_equal || is_field && is_object(one) && is_object(other))
+    }
+
+    fn are_concurrent(&self, one: Id, other: Id) -> bool {
+        !self.killers[one].contains(&other) && !self.killers[other].contains(&one)
+    }
+
+    fn is_counter(&self, set: Id) -> bool {
+        self.inside[set].iter().any(|id| matches!(self.operations[*id].action, Action::Increment(_)))
+    }
+
+    /// The "whole value" of a lost edit may include dead values that merged with it, although its author saw none.
+    fn complete(&mut self, group: &mut Vec<Id>, dead: &[Id]) {
+        for set in dead {
+            let is_peer = !group.contains(set) && self.merge(&[&group[..], &[*set]].concat()).len() == 1;
+            if is_peer && !group.is_empty() && self.choices.either() {
+                group.push(*set);
+            }
+        }
+    }
+
+    fn with_lost_edits(&mut self, dead: &[Id], outer: &[Id], counts: fn(&Action) -> bool) -> Vec<Id> {
+        let mut edited = dead.to_vec();
+        edited.retain(|set| self.unseen(*set, outer, counts).into_iter().any(|edit| self.is_under(edit, dead)));
+        edited
+    }
+
+    /// The operations at or below `id` that no killer of theirs or of an enclosing value saw.
+    fn unseen(&self, id: Id, outer: &[Id], counts: fn(&Action) -> bool) -> Vec<Id> {
+        let killers = self.killers_of(&[id], outer);
+        let is_seen = killers.iter().any(|killer| self.operations.saw(*killer, id));
+        let own = (!is_seen && counts(&self.operations[id].action)).then_some(id);
+        let is_at_home = |child: &&Id| self.operations.homes.get(child).is_none_or(|home| *home == id);
+        let below = self.inside[id].iter().filter(is_at_home).flat_map(|child| self.unseen(*child, &killers, counts));
+        own.into_iter().chain(below).collect()
+    }
+
+    fn killers_of(&self, sets: &[Id], outer: &[Id]) -> Vec<Id> {
+        outer.iter().chain(sets.iter().flat_map(|set| &self.killers[*set])).copied().collect()
+    }
+
+    /// Whether an operation lies in one of these values.
+    fn is_under(&mut self, id: Id, sets: &[Id]) -> bool {
+        if sets.contains(&id) {
+            return true;
+        }
+        if let Some(home) = self.operations.homes.get(&id) {
+            return self.is_under(*home, sets);
+        }
+        let within = self.operations[id].within.clone();
+        let under: Vec<bool> = within.iter().map(|parent| self.is_under(*parent, sets)).collect();
+        if !under.contains(&true) || !under.contains(&false) {
+            return under.contains(&true);
+        }
+        let home = self.choices.index(within.len());
+        self.operations.homes.insert(id, within[home]);
+        under[home]
+    }
+}
+
+/// Whether losing this operation is a conflict.
+fn is_edit(action: &Action) -> bool {
+    *action != Action::Dismiss
+}

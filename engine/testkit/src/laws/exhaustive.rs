@@ -47,6 +47,8 @@ pub fn alphabets() -> Vec<Alphabet> {
         of("objects", json!({}), &[(SetMeta, 0), (EditMeta, 1), (DropMeta, 0), (ShrinkMeta, 0), (Keep, 0)]),
         of("counters", json!({}), &[(Visit, 0), (SetVisits, 0), (SetVisits, 1), (DropVisits, 0)]),
         of("documents", Value::Null, &[(Owner, 0), (State, 0), (Delete, 0), (Visit, 0), (Keep, 0)]),
+        // The second and third edit write the values that the deleted document had.
+        of("recreation", json!({"owner": 2, "state": 3}), &[(Owner, 0), (State, 0), (Delete, 0)]),
         of("rows", json!({"rows": [{"cells": []}]}), &[(PutRow, 0), (AddCell, 0), (CopyRow, 0)]),
     ]
 }

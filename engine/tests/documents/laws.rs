@@ -1,6 +1,8 @@
 //! Samples of the histories that `just laws` compares with the reference model.
 
-use knot_testkit::laws::{Rejection, exhaustive, random};
+use knot_engine::documents::{Conflict, ConflictValue, Edit};
+use knot_testkit::laws::{Model, Reading, Rejection, exhaustive, random};
+use serde_json::{Value, json};
 
 /// Every history of up to this many edits is tried.
 const EDITS_ALL: usize = 3;
@@ -40,4 +42,46 @@ fn random_histories_obey_the_laws() {
         }
     }
     assert!(undecided < RANDOM_SEEDS / 5, "the model gave up on {undecided} histories");
+}
+
+/// Whether the model allows this value and these conflicts after two concurrent edits of `start`.
+fn allows(start: &Value, edits: &[Edit; 2], value: Value, conflicts: &[(&str, Value)]) -> bool {
+    let conflict = |(pointer, values): &(&str, Value)| {
+        let side = |value: &Value| ConflictValue { value: value.clone(), node: String::new() };
+        Conflict { pointer: (*pointer).to_owned(), values: values.as_array().unwrap().iter().map(side).collect() }
+    };
+    let mut model = Model::default();
+    let first = model.write(&[], &Reading::default(), &Edit::Put(start.clone())).unwrap();
+    let before = Reading::present(start.clone(), Vec::new());
+    let heads = edits.each_ref().map(|edit| model.write(&[first], &before, edit).unwrap());
+    model.read(&heads, &Reading::present(value, conflicts.iter().map(conflict).collect())).is_ok()
+}
+
+#[test]
+fn the_model_allows_only_the_orders_that_the_authors_meant() {
+    let start = json!({"a": ["x", "y"]});
+    let add = |value: &str| Edit::JsonPatch(json!([{"op": "add", "path": "/a/1", "value": value}]));
+    let shift = |to: &str| Edit::JsonPatch(json!([{"op": "move", "from": "/a/1", "path": to}]));
+    let reads = |start, edits, letters: &str| {
+        allows(start, edits, json!({"a": letters.chars().map(String::from).collect::<Vec<_>>()}), &[])
+    };
+    let edits = [add("p"), add("q")];
+    let allowed = ["xpqy", "xqpy", "pxqy", "xpyq", "ypqx", "xpy", "xpqqy"].map(|order| reads(&start, &edits, order));
+    assert_eq!(allowed, [true, true, false, false, false, false, false]);
+    let (start, edits) = (json!({"a": ["x", "y", "z"]}), [shift("/a/0"), shift("/a/2")]);
+    let allowed = ["yxz", "xzy", "xyz", "yxzy", "yzx"].map(|order| reads(&start, &edits, order));
+    assert_eq!(allowed, [true, true, false, false, false]);
+}
+
+#[test]
+fn the_model_demands_exactly_the_conflicts_of_the_specification() {
+    let start = json!({"a": [{"n": 1, "m": 1}]});
+    let remove = Edit::JsonPatch(json!([{"op": "remove", "path": "/a/0"}]));
+    let edits = [remove, Edit::Increment { pointer: "/a/0/n".to_owned(), by: 2 }];
+    let with = |conflicts: &[(&str, Value)]| allows(&start, &edits, json!({"a": []}), conflicts);
+    let required = ("/a/-", json!([null, {"n": 3, "m": 1}]));
+    assert!(with(std::slice::from_ref(&required)));
+    assert!(!with(&[]));
+    assert!(!with(&[("/a/-", json!([null, {"n": 3}]))]));
+    assert!(!with(&[required, ("/b", json!([null, 1]))]));
 }

@@ -30,7 +30,7 @@ fn run_all(alphabets: &[exhaustive::Alphabet], edits: usize) -> u64 {
     let run = |alphabet: &exhaustive::Alphabet| {
         let exhaustive::Tally { histories, snapshots, failed, failures, .. } = exhaustive::run(alphabet, edits, None);
         failures.iter().for_each(|(_, failure)| println!("{}: {failure}", alphabet.name));
-        println!("{:<10} {histories:>7} histories {snapshots:>8} snapshots {failed:>6} failed", alphabet.name);
+        println!("{:<12} {histories:>7} histories {snapshots:>8} snapshots {failed:>6} failed", alphabet.name);
         failed
     };
     alphabets.iter().map(run).sum()
@@ -48,6 +48,6 @@ fn run_random(edits: usize, seeds: std::ops::Range<u64>) -> u64 {
             Err(_) => undecided += 1,
         }
     }
-    println!("random     {passed} passed, {undecided} undecided, {failed} failed");
+    println!("random       {passed} passed, {undecided} undecided, {failed} failed");
     failed
 }

@@ -50,7 +50,7 @@ pub enum Kind {
     ShrinkMeta,
     /// Sends the present value as a merge patch, which resolves conflicts.
     Keep,
-    /// Moves an item to a field.
+    /// Moves an item to a field, or for an odd `pick` to another array.
     MoveOut,
     /// Copies a row.
     CopyRow,
@@ -220,10 +220,15 @@ impl Kind {
             Self::DropMeta => clear("meta"),
             Self::ShrinkMeta => remove(format!("/meta/{}", value["meta"].as_object()?.keys().next()?)),
             Self::Keep => Some(Edit::MergePatch(value.clone())),
-            Self::MoveOut => patch(json!([{"op": "move", "from": at("items")?, "path": "/meta"}])),
+            Self::MoveOut => {
+                let path = if pick.is_multiple_of(2) { "/meta" } else { length("rows").and(Some("/rows/-"))? };
+                patch(json!([{"op": "move", "from": at("items")?, "path": path}]))
+            }
             Self::CopyRow => patch(json!([{"op": "copy", "from": at("rows")?, "path": "/rows/0"}])),
             Self::PutRow => index("rows").and_then(|at| put("rows", &|rows| rows[at]["note"] = text.clone())),
-            Self::AddCell => add(format!("{}/cells/-", at("rows")?), unique.into()),
+            Self::AddCell => {
+                value["rows"][index("rows")?].get("cells").and(add(format!("{}/cells/-", at("rows")?), unique.into()))
+            }
         }
     }
 }

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use super::matching::may_show;
-use super::operations::{Action, Id, Key, Neighbour, Operation, Position};
+use super::operations::{Action, Key, Source};
 use super::requests::{Writer, field};
-use super::state::{Content, Node, Place};
+use super::state::{Content, Place};
 
 const IDENTIFIERS: [&str; 5] = ["id", "_id", "key", "uuid", "name"];
 
@@ -25,10 +25,9 @@ enum Origin {
 enum Kind {
     Scalar,
     Array,
+    /// An object without a unique identifier.
     Anonymous,
     Identified,
-    /// An object whose identifier is not unique.
-    Ambiguous,
 }
 
 impl Writer<'_> {
@@ -62,10 +61,10 @@ impl Writer<'_> {
                 self.remove(element);
             }
         }
-        let (mut left, mut order): (Neighbour, _) = (None, Vec::new());
+        let (mut left, mut order) = (None, Vec::new());
         for (origin, value) in origins.into_iter().zip(new) {
             let (key, position) = match origin.index() {
-                None => self.insert(array, left, value),
+                None => self.insert(array, value, Some(Source::Difference(value.clone(), left))),
                 Some(at) => {
                     let element = &array.places[at];
                     if origin == Origin::Replaces(at) {
@@ -78,7 +77,7 @@ impl Writer<'_> {
                 }
             };
             order.push(position);
-            left = Some((key, position));
+            left = Some(key);
         }
         self.operations.fix_order(&order);
     }
@@ -96,30 +95,6 @@ impl Writer<'_> {
                 self.push(place, Action::Dismiss, loser.sets.clone());
             }
         }
-    }
-
-    /// Concurrent differences that insert equal values after the same element insert one element.
-    fn insert(&mut self, array: &Node, after: Neighbour, value: &Value) -> (Key, Position) {
-        let (id, operations) = (self.operations.len(), &*self.operations);
-        let key_of = |neighbour: &Neighbour| neighbour.as_ref().map(|(key, _)| key.clone());
-        let is_twin = |other: &Id| {
-            let operation = &operations[*other];
-            operation.after.as_ref().is_some_and(|theirs| key_of(theirs) == key_of(&after))
-                && operation.write != self.write
-                && self.seen >> operation.write & 1 == 0
-                && operations.value(*other) == Some(value)
-                && operations.value(operation.within[0]) == operations.value(array.sets[0])
-                && operations.path(operation.within[0]).eq(operations.path(array.sets[0]))
-                && array.shown().all(|element| element.key != operation.key)
-        };
-        let twins: Vec<Id> = (0..id).rev().filter(is_twin).collect();
-        let twin = self.choices.pick(&twins).map(|twin| &operations[twin]);
-        let key = twin.map_or(Key::Inserted(id), |twin| twin.key.clone());
-        let shared = twin.filter(|twin| twin.after.as_ref() == Some(&after)).and_then(|twin| twin.position);
-        let position = shared.unwrap_or(Position::Of(id));
-        let insertion = self.operation(&Place::empty(&array.sets, key.clone()), Action::Set(value.clone()));
-        self.create(Operation { position: Some(position), after: Some(after), ..insertion }, value);
-        (key, position)
     }
 
     fn origins(&mut self, old: &[Value], new: &[Value]) -> Vec<Origin> {
@@ -185,15 +160,14 @@ impl Writer<'_> {
     /// Pairs the remaining elements between two unmoved ones. If their kinds differ, the pairing is not specified.
     fn replacements(&mut self, old: &[Kind], new: &[Kind]) -> Vec<(usize, usize)> {
         let Some(&first) = old.first() else { return Vec::new() };
-        if old.iter().chain(new).all(|kind| *kind == first) && first != Kind::Ambiguous {
+        if old.iter().chain(new).all(|kind| *kind == first) {
             let replaces = first != Kind::Identified && (first != Kind::Scalar || old.len() == new.len());
             return (0..old.len()).zip(0..new.len()).filter(|_| replaces).collect();
         }
-        let plain = |kind: Kind| if kind == Kind::Ambiguous { Kind::Anonymous } else { kind };
         let mut pairs: Vec<(usize, usize)> = Vec::new();
         for (from, kind) in old.iter().enumerate().filter(|(_, kind)| **kind != Kind::Identified) {
             let free = pairs.last().map_or(0, |(_, to)| to + 1)..new.len();
-            let options: Vec<_> = free.filter(|to| plain(new[*to]) == plain(*kind)).map(Some).chain([None]).collect();
+            let options: Vec<_> = free.filter(|to| new[*to] == *kind).map(Some).chain([None]).collect();
             pairs.extend(self.choices.pick(&options).flatten().map(|to| (from, to)));
         }
         pairs
@@ -214,9 +188,8 @@ impl Kind {
         let own = identifier(value);
         let is_unique = |array: &[Value]| array.iter().filter(|other| identifier(other) == own).count() <= 1;
         match value {
-            Value::Object(_) if own.is_none() => Self::Anonymous,
-            Value::Object(_) if is_unique(old) && is_unique(new) => Self::Identified,
-            Value::Object(_) => Self::Ambiguous,
+            Value::Object(_) if own.is_some() && is_unique(old) && is_unique(new) => Self::Identified,
+            Value::Object(_) => Self::Anonymous,
             Value::Array(_) => Self::Array,
             Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => Self::Scalar,
         }

@@ -4,12 +4,15 @@
 //! order of concurrent edits count once. A history is a pattern with one letter for each edit.
 //!
 //! For each history, the model judges what each author read and what a replica with all changes reads. That reading must
-//! be equal in the opposite order of arrival, and with a snapshot at any time and cut. Each edit is also made from each
-//! snapshot of its author; if that gives another change, the search follows both.
+//! be equal in the opposite order of arrival, and with a snapshot at any cut. Each edit is also made from a snapshot; if
+//! that gives another change, the search follows both.
+//!
+//! Snapshots take most of the time. Up to the fourth edit, the search takes each one at every time and in both orders,
+//! and edits from each. With the fifth edit, it takes only those at cuts that no earlier snapshot covers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use knot_engine::documents::{Actor, Authored, Edit};
+use knot_engine::documents::{Actor, Authored, Cut, Edit};
 use serde_json::{Value, json};
 
 use super::board::{Kind, item};
@@ -39,10 +42,11 @@ pub fn alphabets() -> Vec<Alphabet> {
     };
     let items = || json!({"items": [item("ann"), item("cy")]});
     vec![
-        of("elements", items(), &[(SwapItem, 0), (Promote, 0), (MoveItem, 0), (ReplaceItem, 0)]),
-        of("moves", items(), &[(MoveItem, 0), (Vote, 0), (RemoveItem, 0), (AddItem, 1)]),
-        of("puts", items(), &[(PutRotated, 0), (PutPromoted, 0), (PutItem, 0), (PutWithoutItem, 1)]),
-        of("appends", json!({"tags": []}), &[(AppendMilk, 0), (PutMilk, 0), (RemoveTag, 0), (MoveTag, 0), (PutTag, 0)]),
+        of("swaps", items(), &[(SwapItem, 0), (Promote, 0), (MoveItem, 0)]),
+        of("moves", items(), &[(MoveItem, 0), (Vote, 0), (RemoveItem, 0)]),
+        of("replacements", items(), &[(ReplaceItem, 0), (Promote, 0), (PutWithoutItem, 0)]),
+        of("puts", items(), &[(PutRotated, 0), (PutPromoted, 0), (PutItem, 0)]),
+        of("appends", json!({"tags": []}), &[(AppendMilk, 0), (PutMilk, 0), (RemoveTag, 0), (ReplaceTag, 0)]),
         of("arrays", json!({}), &[(SetTags, 0), (SetTags, 1), (PutMilk, 0), (MoveTag, 0), (RemoveTag, 0)]),
         of("objects", json!({}), &[(SetMeta, 0), (EditMeta, 1), (DropMeta, 0), (ShrinkMeta, 0), (Keep, 0)]),
         of("counters", json!({}), &[(Visit, 0), (SetVisits, 0), (SetVisits, 1), (DropVisits, 0)]),
@@ -195,12 +199,18 @@ impl Search<'_> {
         }
     }
 
+    fn is_longest(&self, writes: usize) -> bool {
+        writes >= EDITS_MAX + usize::from(self.alphabet.start.is_some())
+    }
+
     fn author(&self, history: &History<'_>, replica: usize, seen: Vec<usize>) -> Result<Author, Rejection> {
         let changes: Vec<&Authored> = seen.iter().map(|write| history.writes[*write].change).collect();
         let mut whole = Holder::new().load(&changes)?;
         let reading = whole.read();
-        let restarted = whole.snapshots(&changes)?.into_iter().map(|[_, resumed]| resumed);
-        let holders = [whole].into_iter().chain(restarted).collect();
+        let mut holders = vec![whole.clone()];
+        for cut in whole.cuts().iter().take(if self.is_longest(history.writes.len() + 1) { 1 } else { usize::MAX }) {
+            holders.extend(whole.snapshot(cut, &changes)?.map(|[_, resumed]| resumed));
+        }
         Ok(Author { actor: self.actors[replica].clone(), seen, reading, holders })
     }
 
@@ -255,30 +265,37 @@ impl Search<'_> {
             earlier.expect(&reading, "after an earlier snapshot")?;
         }
         let changes: Vec<&Authored> = writes.iter().map(|write| write.change).collect();
-        restarted.extend(self.check_snapshots(&observer, &changes, &reading)?);
+        let is_longest = self.is_longest(writes.len());
+        for cut in observer.cuts() {
+            let is_covered = restarted.iter().any(|earlier| earlier.cut == cut.changes());
+            if !(is_covered && is_longest) {
+                let resumed = self.check_snapshot((&observer, &changes), &cut, &reading)?;
+                restarted.extend(resumed.filter(|_| !is_covered));
+            }
+        }
         let opposite = opposite_order(&writes);
         if opposite != changes {
             let mut other = Holder::new().load(&opposite)?;
             other.expect(&reading, "in the opposite order")?;
-            self.check_snapshots(&other, &opposite, &reading)?;
+            for cut in if is_longest { Vec::new() } else { other.cuts() } {
+                self.check_snapshot((&other, &opposite), &cut, &reading)?;
+            }
         }
         Ok(History { writes, model, observer, restarted })
     }
 
-    fn check_snapshots(
+    /// Returns the replica that restarts from the snapshot.
+    fn check_snapshot(
         &mut self,
-        holder: &Holder,
-        changes: &[&Authored],
+        (holder, changes): (&Holder, &[&Authored]),
+        cut: &Cut,
         reading: &Reading,
-    ) -> Result<Vec<Holder>, Rejection> {
-        let mut restarted = Vec::new();
-        for [mut compacted, mut resumed] in holder.snapshots(changes)? {
-            self.tally.snapshots += 1;
-            compacted.expect(reading, "after compacting")?;
-            resumed.expect(reading, "after a restart from a snapshot")?;
-            restarted.push(resumed);
-        }
-        Ok(restarted)
+    ) -> Result<Option<Holder>, Rejection> {
+        let Some([mut compacted, mut resumed]) = holder.snapshot(cut, changes)? else { return Ok(None) };
+        self.tally.snapshots += 1;
+        compacted.expect(reading, "after compacting")?;
+        resumed.expect(reading, "after a restart from a snapshot")?;
+        Ok(Some(resumed))
     }
 
     fn fail(&mut self, writes: &[Write<'_>], rejection: Rejection) {

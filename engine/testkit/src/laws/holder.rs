@@ -13,6 +13,8 @@ use crate::replica::id;
 pub(super) struct Holder {
     pub(super) log: Log,
     document: AutomergeDocument,
+    /// The number of changes that a snapshot has replaced.
+    pub(super) cut: u32,
 }
 
 pub(super) fn actor(replica: usize) -> Actor {
@@ -25,7 +27,7 @@ pub(super) fn wrong<T>(why: String) -> Result<T, Rejection> {
 
 impl Holder {
     pub(super) fn new() -> Self {
-        Self { log: Log::new(&AutomergeDocument::genesis_hash(&id())), document: AutomergeDocument::new(&id()) }
+        Self { log: Log::new(&AutomergeDocument::genesis_hash(&id())), document: AutomergeDocument::new(&id()), cut: 0 }
     }
 
     /// Loads verified changes at once, as a restart does.
@@ -37,7 +39,7 @@ impl Holder {
 
     /// Verifies a peer's change. `None` if the change needs history from before the snapshot.
     pub(super) fn receive(self, change: &Authored) -> Result<Option<Self>, Rejection> {
-        let Self { mut log, document } = self;
+        let Self { mut log, document, cut } = self;
         let judgement = judge(&log, &change.header);
         if !log.suffices_for(&change.header) || matches!(judgement, Judgement::Orphan { .. }) {
             return Ok(None);
@@ -45,7 +47,7 @@ impl Holder {
         match document.trial(std::slice::from_ref(&change.chunk)) {
             Ok(trial) if trial.refused.is_empty() && judgement == Judgement::Admit => {
                 log.push(&change.header, None);
-                Ok(Some(Self { log, document: trial.document }))
+                Ok(Some(Self { log, document: trial.document, cut }))
             }
             trial => wrong(format!("a change is refused: {judgement:?}, {:?}", trial.map(|trial| trial.refused))),
         }
@@ -85,15 +87,15 @@ impl Holder {
         Ok(change)
     }
 
-    /// For every cut that the log allows: this replica after compacting, and after a restart or trim at that cut.
-    /// `changes` is its whole log.
-    pub(super) fn snapshots(&self, changes: &[&Authored]) -> Result<Vec<[Self; 2]>, Rejection> {
-        let mut cuts: Vec<_> = (0..changes.len()).filter_map(|lag| self.log.cut(lag)).collect();
+    /// Every cut that the log allows, the latest first.
+    pub(super) fn cuts(&self) -> Vec<Cut> {
+        let mut cuts: Vec<Cut> = (0..self.log.len()).filter_map(|lag| self.log.cut(lag)).collect();
         cuts.dedup();
-        cuts.iter().filter_map(|cut| self.snapshot(cut, changes).transpose()).collect()
+        cuts
     }
 
-    /// `None` if the document declines the cut.
+    /// This replica after compacting, and after a restart or trim at the cut. `changes` is its whole log. `None` if the
+    /// document declines.
     pub(super) fn snapshot(&self, cut: &Cut, changes: &[&Authored]) -> Result<Option<[Self; 2]>, Rejection> {
         let mut compacted = self.document.clone();
         let Some(kept) = compacted.compact(cut) else { return Ok(None) };
@@ -102,7 +104,7 @@ impl Holder {
         };
         let later = chunks(&changes[cut.changes() as usize..]);
         resumed.apply(&later).or_else(|why| wrong(format!("the changes after a snapshot do not load: {why}")))?;
-        Ok(Some([compacted, resumed].map(|document| Self { log: self.log.since(cut), document })))
+        Ok(Some([compacted, resumed].map(|document| Self { log: self.log.since(cut), document, cut: cut.changes() })))
     }
 }
 

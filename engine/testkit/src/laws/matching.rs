@@ -18,32 +18,55 @@ pub(super) fn read(
 ) -> Result<Place, String> {
     let root = view(operations, choices, seen, reading.value.as_ref())?;
     let Some(value) = &reading.value else { return Ok(root) };
-    let mut expected = Vec::new();
-    collect_losers(&root, String::new(), &mut expected);
-    // A pointer to a removed field or element resolves to nothing.
-    let present = |pointer: &str| value.pointer(pointer).unwrap_or(&Value::Null);
+    let mut losers = Vec::new();
+    collect_losers(&root, String::new(), &mut losers);
     for conflict in &reading.conflicts {
-        let pointer = &conflict.pointer;
-        if conflict.values.len() < 2 || conflict.values[0].value != *present(pointer) {
-            return Err(format!("the conflict at {pointer} must list {} and then the losers", present(pointer)));
+        // A pointer to a removed field or element resolves to nothing.
+        let (pointer, present) = (&conflict.pointer, value.pointer(&conflict.pointer).unwrap_or(&Value::Null));
+        let here = || losers.iter().filter(|loser| loser.pointer == *pointer);
+        if conflict.values.len() < 2 || conflict.values[0].value != *present || here().next().is_none() {
+            return Err(format!("the conflict at {pointer} must list {present}, and then losers that the model has"));
         }
-        for side in &conflict.values[1..] {
-            let mut here = expected.iter().filter(|(at, _)| at == pointer);
-            if !here.clone().any(|(_, node)| fits(operations, node, &side.value)) {
-                let losers = here.by_ref().map(|(_, node)| sketch(node)).collect::<Vec<_>>().join(", ");
-                return Err(format!("{} is no loser at {pointer}; the model has [{losers}]", side.value));
+        for side in conflict.values.iter().map(|side| &side.value).filter(|side| *side != present) {
+            if !here().any(|loser| loser.is_in(operations, side, true)) {
+                let losers = here().map(|loser| sketch(loser.node)).collect::<Vec<_>>().join(", ");
+                return Err(format!("{side} is no loser at {pointer}; the model has [{losers}]"));
             }
         }
     }
-    for (pointer, node) in expected {
-        let conflicts = reading.conflicts.iter().filter(|conflict| conflict.pointer == pointer);
+    for loser in losers.iter().filter(|loser| !loser.node.is_overwritten) {
+        let conflicts = reading.conflicts.iter().filter(|conflict| conflict.pointer == loser.pointer);
         let sides = conflicts.flat_map(|conflict| &conflict.values[1..]).map(|side| &side.value);
-        // A loser that reads the same as the winner need not be listed.
-        if !sides.chain(value.pointer(&pointer)).any(|side| fits(operations, node, side)) {
-            return Err(format!("a conflict at {pointer} must show {}", sketch(node)));
+        // A loser that reads the same as the winner need not be listed, nor a null in a removed field.
+        let present = value.pointer(&loser.pointer).unwrap_or(&Value::Null);
+        if !sides.chain([present]).any(|side| loser.is_in(operations, side, false)) {
+            return Err(format!("a conflict at {} must show {}", loser.pointer, sketch(loser.node)));
         }
     }
     Ok(root)
+}
+
+/// A value that the conflict at `pointer` must show.
+struct Loser<'a> {
+    pointer: String,
+    /// The way to it from a listed value, if it belongs to a conflict inside that value.
+    path: Vec<&'a Key>,
+    node: &'a Node,
+}
+
+impl Loser<'_> {
+    /// With `is_alone`, `side` may hold nothing else.
+    fn is_in(&self, operations: &Operations, side: &Value, is_alone: bool) -> bool {
+        let found = self.path.iter().fold(vec![side], |values, key| {
+            let children = values.into_iter().map(|value| match (key, value) {
+                (Key::Field(name), Value::Object(fields)) => (fields.len(), fields.get(name).into_iter().collect()),
+                (Key::Initial(_) | Key::Inserted(_), Value::Array(all)) => (all.len(), all.iter().collect()),
+                _ => (0, Vec::new()),
+            });
+            children.filter(|(count, _)| !is_alone || *count == 1).flat_map(|(_, children)| children).collect()
+        });
+        found.into_iter().any(|value| fits(operations, self.node, value))
+    }
 }
 
 /// The tree of `seen`, with winners first and elements in the order of `value`.
@@ -177,8 +200,20 @@ impl<'a> Arrangement<'a> {
     }
 }
 
-fn collect_losers<'a>(place: &'a Place, pointer: String, losers: &mut Vec<(String, &'a Node)>) {
-    losers.extend(place.values.iter().skip(1).chain(&place.lost).map(|node| (pointer.clone(), node)));
+fn collect_nested<'a>(loser: Loser<'a>, is_required: bool, losers: &mut Vec<Loser<'a>>) {
+    for place in &loser.node.places {
+        for (at, node) in place.values.iter().chain(&place.lost).enumerate() {
+            let (pointer, path) = (loser.pointer.clone(), [&loser.path[..], &[&place.key]].concat());
+            collect_nested(Loser { pointer, path, node }, place.values.len() != 1 || at > 0, losers);
+        }
+    }
+    losers.extend(is_required.then_some(loser));
+}
+
+fn collect_losers<'a>(place: &'a Place, pointer: String, losers: &mut Vec<Loser<'a>>) {
+    for node in place.values.iter().skip(1).chain(&place.lost) {
+        collect_nested(Loser { pointer: pointer.clone(), path: Vec::new(), node }, true, losers);
+    }
     for (index, child) in place.values.iter().take(1).flat_map(|winner| &winner.places).enumerate() {
         let token = match &child.key {
             Key::Field(name) => name.replace('~', "~0").replace('/', "~1"),

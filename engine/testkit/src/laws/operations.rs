@@ -30,8 +30,8 @@ pub(super) struct Operation {
     pub(super) overwrites: Vec<Id>,
     /// Where an insertion or a move puts its element.
     pub(super) position: Option<Position>,
-    /// For an insertion by a difference: the element on its left.
-    pub(super) after: Option<Neighbour>,
+    /// Concurrent insertions with equal sources are one element.
+    pub(super) source: Option<Source>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -67,8 +67,13 @@ pub(super) enum Position {
     Winner(Id, Writes),
 }
 
-/// `None` is the start of the array.
-pub(super) type Neighbour = Option<(Key, Position)>;
+#[derive(Debug, PartialEq)]
+pub(super) enum Source {
+    /// A difference inserted this value after this element, or at the start.
+    Difference(Value, Option<Key>),
+    /// A JSON Patch moved the value here from the place with this path.
+    Moved(Vec<Key>),
+}
 
 impl Operations {
     pub(super) fn len(&self) -> usize {

@@ -4,8 +4,8 @@ use knot_engine::documents::Edit;
 use serde_json::{Map, Value, json};
 
 use super::choices::Choices;
-use super::matching::view;
-use super::operations::{Action, Id, Key, Operation, Operations, Position, Writes};
+use super::matching::{fits, view};
+use super::operations::{Action, Id, Key, Operation, Operations, Position, Source, Writes};
 use super::state::{Content, Node, Place};
 
 pub(super) struct Writer<'a> {
@@ -24,7 +24,7 @@ pub(super) fn record(
     edit: &Edit,
 ) -> Result<(), String> {
     let mut writer = Writer { operations, choices, write, seen };
-    let mut value = before.cloned().unwrap_or_else(|| json!({}));
+    let value = before.cloned().unwrap_or_else(|| json!({}));
     let created;
     let root = if before.is_none() && *edit != Edit::Delete {
         writer.set(root, &value);
@@ -33,6 +33,7 @@ pub(super) fn record(
     } else {
         root
     };
+    let first = writer.operations.len();
     match edit {
         Edit::Delete => writer.remove(root),
         Edit::Put(new) => writer.differ(root, &value, new, None),
@@ -42,14 +43,9 @@ pub(super) fn record(
             writer.differ(root, &value, &new, Some(patch));
         }
         Edit::Increment { pointer, by } => writer.increment(root, pointer, *by).ok_or("an invalid increment")?,
-        Edit::JsonPatch(steps) => {
-            let mut root = Some(root.clone());
-            for step in steps.as_array().into_iter().flatten().filter(|step| step["op"] != "test") {
-                let root = root.take().map_or_else(|| writer.view(&value), Ok)?;
-                writer.patch(&root, &mut value, step)?;
-            }
-        }
+        Edit::JsonPatch(steps) => writer.patch_all(root, &value, steps)?,
     }
+    writer.drop_equal_losers(root, &value, first);
     Ok(())
 }
 
@@ -63,10 +59,45 @@ impl Writer<'_> {
         let place = find(root, pointer)?;
         let number = match place.values.first() {
             Some(winner) => winner.sets.clone(),
-            None => vec![self.push(&place, Action::Begin, place.sets.clone())],
+            None => vec![self.push(&place, Action::Begin, Vec::new())],
         };
         self.push(&Place::empty(&number, Key::Whole), Action::Increment(by), Vec::new());
         Some(())
+    }
+
+    /// An edit inside a value drops the losers that read exactly like it. `first` is the edit's first operation.
+    fn drop_equal_losers(&mut self, place: &Place, value: &Value, first: Id) -> bool {
+        let Some(winner) = place.values.first().filter(|node| !matches!(node.content, Content::Scalar(_))) else {
+            return false;
+        };
+        let mut is_edited = (first..self.operations.len()).any(|id| self.operations[id].within == winner.sets);
+        for (index, child) in winner.places.iter().enumerate() {
+            let Some(value) = child_value(child, index, value) else { continue };
+            let counts = |id: Id| child.values.first().is_some_and(|number| self.operations[id].within == number.sets);
+            is_edited |= (first..self.operations.len()).any(counts);
+            is_edited |= self.drop_equal_losers(child, value, first);
+        }
+        for loser in place.values[1..].iter().chain(&place.lost) {
+            if is_edited && fits(self.operations, loser, value) {
+                self.push(place, Action::Dismiss, loser.sets.clone());
+            }
+        }
+        is_edited
+    }
+
+    /// A patch that writes the whole document sets the fields of its result.
+    fn patch_all(&mut self, root: &Place, before: &Value, steps: &Value) -> Result<(), String> {
+        let steps = || steps.as_array().into_iter().flatten().filter(|step| step["op"] != "test");
+        let (mut value, mut known) = (before.clone(), Some(root.clone()));
+        if steps().any(|step| step["path"] == "") {
+            steps().try_for_each(|step| apply(&mut value, step))?;
+            self.assign(root, Some(before), &value);
+            return Ok(());
+        }
+        steps().try_for_each(|step| {
+            let root = known.take().map_or_else(|| self.view(&value), Ok)?;
+            self.patch(&root, &mut value, step)
+        })
     }
 
     /// Records one operation of a JSON Patch and applies it to `value`.
@@ -75,35 +106,63 @@ impl Writer<'_> {
         let (path, from) = (step["path"].as_str().unwrap_or_default(), step["from"].as_str().unwrap_or_default());
         let source = value.pointer(from).cloned().unwrap_or_default();
         let done = match step["op"].as_str().unwrap_or_default() {
-            "add" => self.add(root, value, path, &step["value"]),
-            "copy" => self.add(root, value, path, &source),
+            "add" => self.add(root, value, path, &step["value"], None),
+            "copy" => self.add(root, value, path, &source, None),
             "replace" => find(root, path).map(|place| self.assign(&place, value.pointer(path), &step["value"])),
             "remove" => find(root, path).map(|place| self.remove(&place)),
             _ if from == path => Some(()),
             _ => match (array_of(root, from), array_of(root, path)) {
                 (Some((array, at)), Some((target, to))) if array.sets == target.sets => self.reorder(array, at, to),
                 _ => {
-                    self.patch(root, value, &json!({"op": "remove", "path": from}))?;
-                    let root = self.view(value)?;
-                    return self.patch(&root, value, &json!({"op": "add", "path": path, "value": source}));
+                    let moved = winner_at(root, from).ok_or_else(invalid)?.sets[0];
+                    let moved = Source::Moved(self.operations.path(moved).cloned().collect());
+                    let mut rest = value.clone();
+                    self.patch(root, &mut rest, &json!({"op": "remove", "path": from}))?;
+                    let root = self.view(&rest)?;
+                    self.add(&root, &rest, path, &source, Some(moved))
                 }
             },
         };
         done.ok_or_else(invalid)?;
-        let step = serde_json::from_value(step.clone()).map_err(|_| invalid())?;
-        json_patch::patch_unsafe(value, &[step]).map_err(|_| invalid())
+        apply(value, step)
     }
 
-    fn add(&mut self, root: &Place, document: &Value, path: &str, new: &Value) -> Option<()> {
+    fn add(&mut self, root: &Place, document: &Value, path: &str, new: &Value, source: Option<Source>) -> Option<()> {
         let Some((array, at)) = array_of(root, path) else {
             return find(root, path).map(|place| self.assign(&place, document.pointer(path), new));
         };
-        let (id, mut order) = (self.operations.len(), positions(array));
-        order.insert(at.min(order.len()), Position::Of(id));
+        let mut order = positions(array);
+        order.insert(at.min(order.len()), self.insert(array, new, source).1);
         self.operations.fix_order(&order);
-        let insertion = self.operation(&Place::empty(&array.sets, Key::Inserted(id)), Action::Set(new.clone()));
-        self.create(Operation { position: Some(Position::Of(id)), ..insertion }, new);
         Some(())
+    }
+
+    /// Inserts a new element, unless a concurrent write has inserted one from the same source.
+    pub(super) fn insert(&mut self, array: &Node, value: &Value, source: Option<Source>) -> (Key, Position) {
+        let (id, operations) = (self.operations.len(), &*self.operations);
+        let is_twin = |other: &&Operation| {
+            source.is_some()
+                && other.source == source
+                && other.write != self.write
+                && self.seen >> other.write & 1 == 0
+                && operations.value(other.within[0]) == operations.value(array.sets[0])
+                && operations.path(other.within[0]).eq(operations.path(array.sets[0]))
+                && array.shown().all(|element| element.key != other.key)
+        };
+        let mut twins: Vec<&Key> =
+            (0..id).rev().map(|id| &operations[id]).filter(is_twin).map(|twin| &twin.key).collect();
+        twins.dedup();
+        let key = self.choices.pick(&twins).cloned().unwrap_or(Key::Inserted(id));
+        let insertion = self.operation(&Place::empty(&array.sets, key.clone()), Action::Set(value.clone()));
+        self.create(Operation { position: Some(Position::Of(id)), source, ..insertion }, value);
+        // Inserting a removed element again resolves its conflict.
+        let removed = array.places.iter().filter(|element| !element.is_shown());
+        for (element, node) in removed.flat_map(|element| element.lost.iter().map(move |node| (element, node))) {
+            if fits(self.operations, node, value) {
+                self.push(element, Action::Dismiss, node.sets.clone());
+            }
+        }
+        (key, Position::Of(id))
     }
 
     fn reorder(&mut self, array: &Node, from: usize, to: usize) -> Option<()> {
@@ -137,7 +196,7 @@ impl Writer<'_> {
     }
 
     /// Records an operation that sets `value`, and one for everything inside it.
-    pub(super) fn create(&mut self, operation: Operation, value: &Value) {
+    fn create(&mut self, operation: Operation, value: &Value) {
         let within = [self.operations.push(operation)];
         for (name, value) in value.as_object().into_iter().flatten() {
             self.set(&Place::empty(&within, Key::Field(name.clone())), value);
@@ -176,8 +235,7 @@ impl Writer<'_> {
         }
         self.dismiss(place);
         for (index, child) in place.values[0].places.iter().enumerate() {
-            let value = if let Key::Field(name) = &child.key { value.get(name) } else { value.get(index) };
-            match value {
+            match child_value(child, index, value) {
                 Some(value) => self.keep(child, value),
                 None => self.dismiss(child),
             }
@@ -199,13 +257,23 @@ impl Writer<'_> {
     pub(super) fn operation(&self, place: &Place, action: Action) -> Operation {
         let (within, key) = (place.within.clone(), place.key.clone());
         let (write, seen) = (self.write, self.seen);
-        Operation { write, seen, within, key, action, overwrites: Vec::new(), position: None, after: None }
+        Operation { write, seen, within, key, action, overwrites: Vec::new(), position: None, source: None }
     }
 }
 
 /// The field may be missing.
 pub(super) fn field(object: &Node, name: &str) -> Place {
     object.field(name).cloned().unwrap_or_else(|| Place::empty(&object.sets, Key::Field(name.to_owned())))
+}
+
+/// What the `index`th place of a value reads as.
+fn child_value<'a>(child: &Place, index: usize, value: &'a Value) -> Option<&'a Value> {
+    if let Key::Field(name) = &child.key { value.get(name) } else { value.get(index) }
+}
+
+fn apply(value: &mut Value, step: &Value) -> Result<(), String> {
+    let step = serde_json::from_value(step.clone()).map_err(|why| why.to_string())?;
+    json_patch::patch_unsafe(value, &[step]).map_err(|why| why.to_string())
 }
 
 fn has_conflict(place: &Place) -> bool {

@@ -20,7 +20,7 @@ pub(super) struct Place {
     pub(super) moves: Vec<Id>,
     /// Any of these may win.
     pub(super) values: Vec<Node>,
-    /// Dead values with lost edits.
+    /// Values that cannot win: dead ones with lost edits, and numbers beside a counter that began in a missing field.
     pub(super) lost: Vec<Node>,
     /// An element may be shown at any of these.
     pub(super) positions: Vec<Position>,
@@ -35,6 +35,8 @@ pub(super) struct Node {
     pub(super) content: Content,
     /// Its fields or elements, including removed ones.
     pub(super) places: Vec<Place>,
+    /// Whether the killers of an enclosing value saw all of it.
+    pub(super) is_overwritten: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -95,13 +97,13 @@ struct State<'a> {
 }
 
 impl State<'_> {
-    /// A deleted document with lost edits is revived, unless there is a newer one.
+    /// A deleted document with lost edits is revived, unless a document that is shown was created after its delete.
     fn document(&mut self, sets: Vec<Id>) -> Place {
-        let (mut shown, dead): (Vec<Id>, Vec<Id>) = sets.iter().partition(|set| self.killers[**set].is_empty());
-        let mut edited = self.with_lost_edits(&dead, &[], |_| true);
-        if shown.is_empty() {
-            let is_newest = |set: &&Id| !edited.iter().any(|other| self.killers[**set].contains(other));
-            (shown, edited) = edited.iter().partition(is_newest);
+        let (live, dead): (Vec<Id>, Vec<Id>) = sets.iter().partition(|set| self.killers[**set].is_empty());
+        let candidates = [live, self.with_lost_edits(&dead, &[], |_| true)].concat();
+        let is_newest = |set: &&Id| !candidates.iter().any(|other| self.killers[**set].contains(other));
+        let (mut shown, edited): (Vec<Id>, Vec<Id>) = candidates.iter().partition(is_newest);
+        if shown.iter().any(|set| dead.contains(set)) {
             self.complete(&mut shown, &dead);
         }
         let mut document = Place { sets, ..Place::empty(&[], Key::Whole) };
@@ -113,13 +115,13 @@ impl State<'_> {
             self.complete(&mut group, &dead);
             let killers = self.killers_of(&group, &[]);
             for mut old in self.node(group, &killers).places {
-                old.values.retain(|node| node.sets.iter().any(|set| !self.unseen(*set, &killers, is_edit).is_empty()));
+                old.values.retain(|node| !node.is_overwritten);
                 let at = root.places.iter().position(|place| place.key == old.key).unwrap_or_else(|| {
                     root.places.push(Place::empty(&root.sets, old.key));
                     root.places.len() - 1
                 });
                 root.places[at].sets.extend(old.sets);
-                root.places[at].lost.extend(old.values);
+                root.places[at].lost.extend(old.values.into_iter().chain(old.lost));
             }
         }
         document.values.push(root);
@@ -148,7 +150,8 @@ impl State<'_> {
             _ => Content::Scalar(start.and_then(Value::as_i64).unwrap_or(0).wrapping_add(sum.unwrap_or(0)).into()),
         };
         let places = by_key.into_iter().map(|(key, ids)| self.place(Place::empty(&sets, key), &ids, outer)).collect();
-        Node { sets, content, places }
+        let is_overwritten = !outer.is_empty() && sets.iter().all(|set| self.unseen(*set, outer, adds_data).is_empty());
+        Node { sets, content, places, is_overwritten }
     }
 
     fn place(&mut self, mut place: Place, ids: &[Id], outer: &[Id]) -> Place {
@@ -161,13 +164,16 @@ impl State<'_> {
         }
         let (live, dead): (Vec<Id>, Vec<Id>) = place.sets.iter().partition(|set| self.killers[**set].is_empty());
         place.values = self.merge(&live).into_iter().map(|group| self.node(group, outer)).collect();
-        let edited = self.with_lost_edits(&dead, outer, is_edit);
-        for mut group in self.merge(&edited) {
-            self.complete(&mut group, &dead);
-            let killers = self.killers_of(&group, outer);
-            let node = self.node(group, &killers);
-            // A value in a conflict has no conflicts of its own, so it includes the lost edits directly.
-            if outer.is_empty() { &mut place.lost } else { &mut place.values }.push(node);
+        if place.values.iter().flat_map(|node| &node.sets).any(|set| self.operations[*set].action == Action::Begin) {
+            let is_plain =
+                |node: &Node| matches!(node.content, Content::Scalar(Value::Number(_))) && !self.is_counter(&node.sets);
+            (place.lost, place.values) = place.values.into_iter().partition(is_plain);
+        }
+        for set in dead {
+            if !self.with_lost_edits(&[set], outer, adds_data).is_empty() {
+                let killers = self.killers_of(&[set], outer);
+                place.lost.push(self.node(vec![set], &killers));
+            }
         }
         self.locate(&mut place, ids);
         place
@@ -198,20 +204,16 @@ impl State<'_> {
                 None => groups.push(vec![*set]),
             }
         }
-        // A counter that began in a missing field adds to any other counter.
-        let is_counter = |group: &[Id]| group.iter().any(|set| self.is_counter(*set));
+        // A counter that began in a missing field adds to any other counter, and to 0.
         let (begun, mut others): (Vec<Vec<Id>>, Vec<Vec<Id>>) =
             groups.into_iter().partition(|group| self.operations[group[0]].action == Action::Begin);
-        for begun in begun {
-            let mut is_added = false;
-            for group in others.iter_mut().filter(|group| is_counter(group)) {
-                if self.are_concurrent(group[0], begun[0]) {
-                    group.extend(&begun);
-                    is_added = true;
-                }
-            }
-            others.extend((!is_added).then_some(begun));
+        let begun = begun.concat();
+        let adds =
+            |group: &[Id]| self.is_counter(group) || self.operations.value(group[0]).is_some_and(|start| *start == 0);
+        if !others.iter().any(|group| adds(group)) && !begun.is_empty() {
+            return [others, vec![begun]].concat();
         }
+        others.iter_mut().filter(|group| adds(group)).for_each(|group| group.extend(&begun));
         others
     }
 
@@ -226,11 +228,12 @@ impl State<'_> {
         !self.killers[one].contains(&other) && !self.killers[other].contains(&one)
     }
 
-    fn is_counter(&self, set: Id) -> bool {
-        self.inside[set].iter().any(|id| matches!(self.operations[*id].action, Action::Increment(_)))
+    fn is_counter(&self, sets: &[Id]) -> bool {
+        let mut inside = sets.iter().flat_map(|set| &self.inside[*set]);
+        inside.any(|id| matches!(self.operations[*id].action, Action::Increment(_)))
     }
 
-    /// The "whole value" of a lost edit may include dead values that merged with it, although its author saw none.
+    /// The whole of a deleted document may include concurrently created ones, although the editor had not seen them.
     fn complete(&mut self, group: &mut Vec<Id>, dead: &[Id]) {
         for set in dead {
             let is_peer = !group.contains(set) && self.merge(&[&group[..], &[*set]].concat()).len() == 1;
@@ -279,7 +282,7 @@ impl State<'_> {
     }
 }
 
-/// Whether losing this operation is a conflict.
-fn is_edit(action: &Action) -> bool {
-    *action != Action::Dismiss
+/// Losing a removal or a move is no conflict.
+fn adds_data(action: &Action) -> bool {
+    matches!(action, Action::Set(_) | Action::Begin | Action::Increment(_))
 }

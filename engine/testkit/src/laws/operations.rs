@@ -17,6 +17,8 @@ pub(super) struct Operations {
     order: BTreeSet<(Position, Position)>,
     /// An edit of merged values belongs to one of them. The model chooses that value once their fates differ.
     pub(super) homes: BTreeMap<Id, Id>,
+    /// What a patch did inside a value that it then removed or replaced. That is not written.
+    pub(super) void: BTreeSet<Id>,
 }
 
 #[derive(Debug)]
@@ -56,6 +58,8 @@ pub(super) enum Action {
     Move,
     /// Resolves a conflict without touching the winner.
     Dismiss,
+    /// Marks the document as edited.
+    Touch,
 }
 
 /// A point in an array. Positions never change their order; a move gives its element a new one.
@@ -96,9 +100,13 @@ impl Operations {
         if let Action::Set(value) = &self[id].action { Some(value) } else { None }
     }
 
-    /// The keys from an operation up to the document.
+    /// An operation and those that set the values around it, up to the document.
+    pub(super) fn ancestors(&self, id: Id) -> impl Iterator<Item = Id> {
+        std::iter::successors(Some(id), |id| self[*id].within.first().copied())
+    }
+
     pub(super) fn path(&self, id: Id) -> impl Iterator<Item = &Key> {
-        std::iter::successors(Some(id), |id| self[*id].within.first().copied()).map(|id| &self[id].key)
+        self.ancestors(id).map(|id| &self[id].key)
     }
 
     pub(super) fn fix_order(&mut self, positions: &[Position]) {

@@ -46,6 +46,9 @@ pub(super) fn record(
         Edit::JsonPatch(steps) => writer.patch_all(root, &value, steps)?,
     }
     writer.drop_equal_losers(root, &value, first);
+    if writer.operations.len() > first && *edit != Edit::Delete {
+        writer.push(&Place::empty(&root.values[0].sets, Key::Whole), Action::Touch, Vec::new());
+    }
     Ok(())
 }
 
@@ -94,10 +97,20 @@ impl Writer<'_> {
             self.assign(root, Some(before), &value);
             return Ok(());
         }
-        steps().try_for_each(|step| {
+        let first = self.operations.len();
+        for step in steps() {
             let root = known.take().map_or_else(|| self.view(&value), Ok)?;
-            self.patch(&root, &mut value, step)
-        })
+            self.patch(&root, &mut value, step)?;
+        }
+        let own = first..self.operations.len();
+        let gone: Vec<Id> = own.clone().flat_map(|id| self.operations[id].overwrites.clone()).collect();
+        for id in own {
+            let is_gone = |set: Id| self.operations.ancestors(set).any(|ancestor| gone.contains(&ancestor));
+            if self.operations[id].within.iter().all(|set| is_gone(*set)) {
+                self.operations.void.insert(id);
+            }
+        }
+        Ok(())
     }
 
     /// Records one operation of a JSON Patch and applies it to `value`.

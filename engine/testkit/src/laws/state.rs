@@ -78,7 +78,7 @@ impl Node {
 pub(super) fn evaluate(operations: &mut Operations, choices: &mut Choices, seen: Writes) -> Place {
     let count = operations.len();
     let (mut roots, mut inside, mut killers) = (Vec::new(), vec![Vec::new(); count], vec![Vec::new(); count]);
-    for id in (0..count).filter(|id| seen >> operations[*id].write & 1 == 1) {
+    for id in (0..count).filter(|id| seen >> operations[*id].write & 1 == 1 && !operations.void.contains(id)) {
         let operation = &operations[id];
         operation.within.iter().for_each(|parent| inside[*parent].push(id));
         operation.overwrites.iter().for_each(|earlier| killers[*earlier].push(id));
@@ -111,10 +111,13 @@ impl State<'_> {
             return document;
         }
         let mut root = self.node(shown, &[]);
-        for mut group in self.merge(&edited) {
-            self.complete(&mut group, &dead);
-            let killers = self.killers_of(&group, &[]);
-            for mut old in self.node(group, &killers).places {
+        for set in edited {
+            // The edit has revived this document, so writes that only a delete saw may count as lost too.
+            let mut killers = self.killers[set].clone();
+            if !self.choices.either() {
+                killers.retain(|killer| self.operations.value(*killer).is_some());
+            }
+            for mut old in self.node(vec![set], &killers).places {
                 old.values.retain(|node| !node.is_overwritten);
                 let at = root.places.iter().position(|place| place.key == old.key).unwrap_or_else(|| {
                     root.places.push(Place::empty(&root.sets, old.key));
@@ -133,7 +136,7 @@ impl State<'_> {
         let inside: BTreeSet<Id> = sets.iter().flat_map(|set| &self.inside[*set]).copied().collect();
         let (mut by_key, mut sum) = (BTreeMap::<Key, Vec<Id>>::new(), None);
         for id in inside {
-            if !self.is_under(id, &sets) {
+            if self.operations[id].action == Action::Touch || !self.is_under(id, &sets) {
                 continue;
             }
             if let Action::Increment(by) = self.operations[id].action {
@@ -159,7 +162,7 @@ impl State<'_> {
             match self.operations[*id].action {
                 Action::Set(_) | Action::Begin => place.sets.push(*id),
                 Action::Move => place.moves.push(*id),
-                Action::Increment(_) | Action::Remove | Action::Dismiss => {}
+                Action::Increment(_) | Action::Remove | Action::Dismiss | Action::Touch => {}
             }
         }
         let (live, dead): (Vec<Id>, Vec<Id>) = place.sets.iter().partition(|set| self.killers[**set].is_empty());
@@ -189,9 +192,16 @@ impl State<'_> {
         let positions: BTreeSet<Position> = latest.filter_map(|id| self.operations[*id].position).collect();
         place.positions = positions.into_iter().collect();
         let writes = ids.iter().fold(0, |writes, id| writes | 1 << self.operations[*id].write);
+        let winner = Position::Winner(ids[ids.len() - 1], writes);
+        // No order is promised for an element that survives only because it was inserted twice.
+        let insertions = || place.sets.iter().filter(|set| self.operations[**set].position.is_some());
+        let is_moved = place.moves.iter().any(|id| self.killers[*id].is_empty());
+        if !is_moved && insertions().count() > 1 && insertions().any(|set| !self.killers[*set].is_empty()) {
+            place.positions = vec![winner];
+        }
         place.position = match place.positions[..] {
             [only] => only,
-            _ => Position::Winner(ids[ids.len() - 1], writes),
+            _ => winner,
         };
     }
 

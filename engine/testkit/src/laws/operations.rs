@@ -17,11 +17,11 @@ pub(super) struct Operations {
     order: BTreeSet<(Position, Position)>,
     /// An edit of merged values belongs to one of them. The model chooses that value once their fates differ.
     pub(super) homes: BTreeMap<Id, Id>,
-    /// What a patch did inside a value that it then removed or replaced. That is not written.
+    /// What a patch did inside a value that it had set itself, or then removed or replaced. That is not written.
     pub(super) void: BTreeSet<Id>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Operation {
     pub(super) write: usize,
     pub(super) seen: Writes,
@@ -47,7 +47,7 @@ pub(super) enum Key {
     Inserted(Id),
 }
 
-#[derive(Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq)]
 pub(super) enum Action {
     /// The fields and elements of the value follow as operations of their own.
     Set(Value),
@@ -71,7 +71,7 @@ pub(super) enum Position {
     Winner(Id, Writes),
 }
 
-#[derive(Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq)]
 pub(super) enum Source {
     /// A difference inserted this value after this element, or at the start.
     Difference(Value, Option<Key>),
@@ -87,6 +87,14 @@ impl Operations {
     pub(super) fn push(&mut self, operation: Operation) -> Id {
         self.all.push(Arc::new(operation));
         self.all.len() - 1
+    }
+
+    /// Changes the value that an operation of the latest write sets, and voids everything inside the former value.
+    pub(super) fn amend(&mut self, id: Id, value: &Value) {
+        let inside: Vec<Id> =
+            (id + 1..self.len()).filter(|later| self.ancestors(*later).any(|set| set == id)).collect();
+        self.void.extend(inside);
+        Arc::make_mut(&mut self.all[id]).action = Action::Set(value.clone());
     }
 
     /// The happens-before relation.

@@ -110,7 +110,24 @@ impl Writer<'_> {
                 self.operations.void.insert(id);
             }
         }
+        if steps().count() > 1 {
+            let root = self.view(&value)?;
+            self.fold(&root.values[0], &value, first);
+        }
         Ok(())
+    }
+
+    /// A patch is one write, so it sets each of its new values as that value reads in the end.
+    fn fold(&mut self, node: &Node, value: &Value, first: Id) {
+        if node.sets[0] >= first {
+            self.operations.amend(node.sets[0], value);
+            return self.fill(node.sets[0], value);
+        }
+        for (index, child) in node.places.iter().enumerate() {
+            if let (Some(winner), Some(value)) = (child.values.first(), child_value(child, index, value)) {
+                self.fold(winner, value, first);
+            }
+        }
     }
 
     /// Records one operation of a JSON Patch and applies it to `value`.
@@ -210,7 +227,12 @@ impl Writer<'_> {
 
     /// Records an operation that sets `value`, and one for everything inside it.
     fn create(&mut self, operation: Operation, value: &Value) {
-        let within = [self.operations.push(operation)];
+        let id = self.operations.push(operation);
+        self.fill(id, value);
+    }
+
+    fn fill(&mut self, set: Id, value: &Value) {
+        let within = [set];
         for (name, value) in value.as_object().into_iter().flatten() {
             self.set(&Place::empty(&within, Key::Field(name.clone())), value);
         }

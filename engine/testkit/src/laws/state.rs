@@ -195,8 +195,7 @@ impl State<'_> {
         let winner = Position::Winner(ids[ids.len() - 1], writes);
         // No order is promised for an element that survives only because it was inserted twice.
         let insertions = || place.sets.iter().filter(|set| self.operations[**set].position.is_some());
-        let is_moved = place.moves.iter().any(|id| self.killers[*id].is_empty());
-        if !is_moved && insertions().count() > 1 && insertions().any(|set| !self.killers[*set].is_empty()) {
+        if insertions().count() > 1 && insertions().any(|set| !self.killers[*set].is_empty()) {
             place.positions = vec![winner];
         }
         place.position = match place.positions[..] {

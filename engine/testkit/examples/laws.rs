@@ -37,7 +37,7 @@ fn run_all(alphabets: &[exhaustive::Alphabet], edits: usize) -> u64 {
 }
 
 fn run_random(edits: usize, seeds: std::ops::Range<u64>) -> u64 {
-    let (mut passed, mut undecided, mut failed) = (0, 0, 0);
+    let (mut passed, mut large, mut undecided, mut failed) = (0, 0, Vec::new(), 0);
     for seed in seeds {
         match random::run(seed, edits) {
             Ok(()) => passed += 1,
@@ -45,9 +45,10 @@ fn run_random(edits: usize, seeds: std::ops::Range<u64>) -> u64 {
                 println!("seed {seed}: {why}");
                 failed += 1;
             }
-            Err(_) => undecided += 1,
+            Err(Rejection::TooLarge) => large += 1,
+            Err(_) => undecided.push(seed),
         }
     }
-    println!("random       {passed} passed, {undecided} undecided, {failed} failed");
+    println!("random       {passed} passed, {large} too large, {failed} failed, undecided: {undecided:?}");
     failed
 }

@@ -69,7 +69,9 @@ impl std::fmt::Display for Reading {
 pub enum Rejection {
     /// No allowed outcome matches. The text lists the history.
     Wrong(String),
-    /// The history is too large, or has too many choices to try.
+    /// The history or a value in it is too large for the model.
+    TooLarge,
+    /// The search found no explanation before it gave up.
     Undecided,
 }
 
@@ -141,7 +143,7 @@ impl Model {
     fn explain(&mut self, step: Step) -> Result<(), Rejection> {
         let is_full = self.attempts.last().is_none_or(|attempt| attempt.operations.len() > OPERATIONS_MAX);
         if is_full || self.pasts.len() >= Writes::BITS as usize || step.is_large() {
-            return Err(Rejection::Undecided);
+            return Err(Rejection::TooLarge);
         }
         self.steps.push(Arc::new(step));
         let mut objection: Option<String> = None;

@@ -33,15 +33,15 @@ fn a_sample_of_longer_histories_obeys_the_laws() {
 
 #[test]
 fn random_histories_obey_the_laws() {
-    let mut undecided = 0;
+    let mut unfinished = 0;
     for seed in 0..RANDOM_SEEDS {
         match random::run(seed, RANDOM_EDITS) {
             Ok(()) => {}
             Err(Rejection::Wrong(why)) => panic!("seed {seed}: {why}"),
-            Err(_) => undecided += 1,
+            Err(_) => unfinished += 1,
         }
     }
-    assert!(undecided < RANDOM_SEEDS / 5, "the model gave up on {undecided} histories");
+    assert!(unfinished < RANDOM_SEEDS / 5, "the model gave up on {unfinished} histories");
 }
 
 /// Whether the model allows this value and these conflicts after two concurrent edits of `start`.

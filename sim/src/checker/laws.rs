@@ -78,7 +78,12 @@ impl Checkers {
                 let detail = || format!("{} breaks the laws of merging: {why}", target.id());
                 self.report(Invariant::EditedAsAsked, now, replay.node, detail);
             }
-            let (judged, end) = (replay.judged.len(), if result.is_ok() { "" } else { ", then stopped" });
+            let judged = replay.judged.len();
+            let end = match result {
+                Ok(()) | Err(Rejection::Wrong(_)) => "",
+                Err(Rejection::TooLarge) => ", then it grew too large",
+                Err(_) => ", then its search gave up",
+            };
             lines.push(format!("the model judged {judged} of {} states of {}{end}", reads.len(), target.id()));
         }
         lines

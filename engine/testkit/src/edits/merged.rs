@@ -25,7 +25,7 @@ impl Pair {
         }
         match self.check_laws(&Reading::present(shown.clone(), conflicts.to_vec())) {
             Err(Rejection::Wrong(why)) => Err(why),
-            Ok(()) | Err(Rejection::Undecided) => Ok(()),
+            Ok(()) | Err(Rejection::TooLarge | Rejection::Undecided) => Ok(()),
         }
     }
 

@@ -301,7 +301,7 @@ impl Search<'_> {
     fn fail(&mut self, writes: &[Write<'_>], rejection: Rejection) {
         let mut text = match rejection {
             Rejection::Wrong(why) => why,
-            Rejection::Undecided => "the model cannot decide".to_owned(),
+            Rejection::TooLarge | Rejection::Undecided => "the model cannot decide".to_owned(),
         };
         if !text.contains('\n') {
             let line = |(at, write): (usize, &Write<'_>)| {

@@ -14,7 +14,7 @@ pub(super) type Id = usize;
 pub(super) struct Operations {
     all: Vec<Arc<Operation>>,
     /// Pairs of positions that some replica has shown or written in this order.
-    order: BTreeSet<(Position, Position)>,
+    pub(super) order: BTreeSet<(Position, Position)>,
     /// An edit of merged values belongs to one of them. The model chooses that value once their fates differ.
     pub(super) homes: BTreeMap<Id, Id>,
     /// What a patch did inside a value that it had set itself, or then removed or replaced. That is not written.

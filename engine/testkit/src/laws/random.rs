@@ -28,7 +28,7 @@ pub fn run(seed: u64, edits: usize) -> Result<(), Rejection> {
     let mut cluster = Cluster { draw, kinds, replicas, model, changes: Vec::new(), lines: Vec::new(), readings };
     cluster.run(edits).map_err(|rejection| match rejection {
         Rejection::Wrong(why) if !why.contains('\n') => Rejection::Wrong(why + &cluster.lines.concat()),
-        Rejection::Wrong(_) | Rejection::Undecided => rejection,
+        Rejection::Wrong(_) | Rejection::TooLarge | Rejection::Undecided => rejection,
     })
 }
 

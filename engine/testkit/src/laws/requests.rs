@@ -97,7 +97,7 @@ impl Writer<'_> {
             self.assign(root, Some(before), &value);
             return Ok(());
         }
-        let first = self.operations.len();
+        let (first, order) = (self.operations.len(), self.operations.order.clone());
         for step in steps() {
             let root = known.take().map_or_else(|| self.view(&value), Ok)?;
             self.patch(&root, &mut value, step)?;
@@ -112,16 +112,20 @@ impl Writer<'_> {
         }
         if steps().count() > 1 {
             let root = self.view(&value)?;
+            self.operations.order = order;
             self.fold(&root.values[0], &value, first);
         }
         Ok(())
     }
 
-    /// A patch is one write, so it sets each of its new values as that value reads in the end.
+    /// A patch is one write, so only the final state of its new values and the final order of elements count.
     fn fold(&mut self, node: &Node, value: &Value, first: Id) {
         if node.sets[0] >= first {
             self.operations.amend(node.sets[0], value);
             return self.fill(node.sets[0], value);
+        }
+        if node.content == Content::Array {
+            self.operations.fix_order(&positions(node));
         }
         for (index, child) in node.places.iter().enumerate() {
             if let (Some(winner), Some(value)) = (child.values.first(), child_value(child, index, value)) {
@@ -179,10 +183,13 @@ impl Writer<'_> {
                 && operations.path(other.within[0]).eq(operations.path(array.sets[0]))
                 && array.shown().all(|element| element.key != other.key)
         };
-        let mut twins: Vec<&Key> =
-            (0..id).rev().map(|id| &operations[id]).filter(is_twin).map(|twin| &twin.key).collect();
-        twins.dedup();
-        let key = self.choices.pick(&twins).cloned().unwrap_or(Key::Inserted(id));
+        let twins: Vec<&Operation> = (0..id).rev().map(|id| &operations[id]).filter(is_twin).collect();
+        // Two moves may not recognise each other if their authors saw different copies of the arrays.
+        let may_differ = matches!(source, Some(Source::Moved(_))) && twins.iter().all(|twin| twin.within != array.sets);
+        let new = Key::Inserted(id);
+        let mut keys: Vec<&Key> = twins.iter().map(|twin| &twin.key).chain(may_differ.then_some(&new)).collect();
+        keys.dedup();
+        let key = self.choices.pick(&keys).unwrap_or(&new).clone();
         let insertion = self.operation(&Place::empty(&array.sets, key.clone()), Action::Set(value.clone()));
         self.create(Operation { position: Some(Position::Of(id)), source, ..insertion }, value);
         // Inserting a removed element again resolves its conflict.

@@ -110,25 +110,41 @@ impl State<'_> {
         if shown.is_empty() {
             return document;
         }
-        let mut root = self.node(shown, &[]);
-        for set in edited {
-            // The edit has revived this document, so writes that only a delete saw may count as lost too.
-            let mut killers = self.killers[set].clone();
-            if !self.choices.either() {
-                killers.retain(|killer| self.operations.value(*killer).is_some());
-            }
-            for mut old in self.node(vec![set], &killers).places {
-                old.values.retain(|node| !node.is_overwritten);
+        let mut root = self.node(shown.clone(), &[]);
+        for set in dead.into_iter().filter(|set| !shown.contains(set)) {
+            for old in self.edited_fields(set, edited.contains(&set)) {
                 let at = root.places.iter().position(|place| place.key == old.key).unwrap_or_else(|| {
                     root.places.push(Place::empty(&root.sets, old.key));
                     root.places.len() - 1
                 });
                 root.places[at].sets.extend(old.sets);
-                root.places[at].lost.extend(old.values.into_iter().chain(old.lost));
+                root.places[at].lost.extend(old.lost);
             }
         }
         document.values.push(root);
         document
+    }
+
+    /// The fields of a replaced document, with the values that hold lost edits.
+    fn edited_fields(&mut self, document: Id, is_edited: bool) -> Vec<Place> {
+        let mut killers = self.killers[document].clone();
+        let creators: Vec<Id> = killers.iter().copied().filter(|id| self.operations.value(*id).is_some()).collect();
+        let count_lost = |killers: &[Id]| {
+            self.inside[document].iter().map(|id| self.unseen(*id, killers, adds_data).len()).sum::<usize>()
+        };
+        // Whether an edit that only a delete saw is a conflict with the new document is not specified.
+        if !creators.is_empty() && count_lost(&creators) > count_lost(&killers) && self.choices.either() {
+            killers = creators;
+        } else if !is_edited {
+            return Vec::new();
+        }
+        let mut fields = self.node(vec![document], &killers).places;
+        for field in &mut fields {
+            let live: BTreeSet<Id> = std::mem::take(&mut field.values).into_iter().flat_map(|node| node.sets).collect();
+            let copies = live.into_iter().map(|set| self.node(vec![set], &killers));
+            field.lost.extend(copies.filter(|node| !node.is_overwritten));
+        }
+        fields
     }
 
     /// `outer` holds the killers of the enclosing values, so it is empty outside of dead values.

@@ -46,7 +46,7 @@ pub(super) fn run(draw: &mut Draw) -> Checked {
     run_with::<ModelDocument>(draw, Backend::Model)?;
     match random::run(draw.between(0, u64::MAX), JUDGED_EDITS) {
         Err(Rejection::Wrong(why)) => Err(why),
-        Ok(()) | Err(Rejection::Undecided) => Ok(()),
+        Ok(()) | Err(Rejection::TooLarge | Rejection::Undecided) => Ok(()),
     }
 }
 

@@ -3,7 +3,7 @@
 //! The model shares no code with the engine. It keeps every operation and what its author had seen, and evaluates each
 //! read from scratch:
 //!
-//! - `requests` and `difference` turn a request into operations.
+//! - `requests`, `difference` and `twins` turn a request into operations.
 //! - `state` evaluates a set of operations to a tree that holds every concurrent value.
 //! - `matching` checks that a read shows this tree.
 //!
@@ -22,6 +22,7 @@ mod operations;
 pub mod random;
 mod requests;
 mod state;
+mod twins;
 
 use std::sync::Arc;
 

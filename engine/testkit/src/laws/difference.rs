@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use super::matching::may_show;
-use super::operations::{Action, Key, Source};
+use super::operations::{Key, Source};
 use super::requests::{Writer, field};
 use super::state::{Content, Place};
 
@@ -90,11 +90,10 @@ impl Writer<'_> {
             self.dismiss(place);
             return array.places.iter().filter(|element| !element.is_shown()).for_each(|removed| self.dismiss(removed));
         }
-        for loser in place.values[1..].iter().chain(&place.lost).filter(|node| node.content == Content::Array) {
-            if loser.shown().all(|element| new.iter().any(|value| may_show(self.operations, element, value))) {
-                self.push(place, Action::Dismiss, loser.sets.clone());
-            }
-        }
+        self.dismiss_losers(place, |operations, loser| {
+            let is_contained = |element| new.iter().any(|value| may_show(operations, element, value));
+            loser.content == Content::Array && loser.shown().all(is_contained)
+        });
     }
 
     fn origins(&mut self, old: &[Value], new: &[Value]) -> Vec<Origin> {

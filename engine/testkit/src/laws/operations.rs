@@ -34,6 +34,8 @@ pub(super) struct Operation {
     pub(super) position: Option<Position>,
     /// Concurrent insertions with equal sources are one element.
     pub(super) source: Option<Source>,
+    /// Those insertions, as far as the model had recorded them before this one.
+    pub(super) twins: Vec<Id>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,7 +45,7 @@ pub(super) enum Key {
     Field(String),
     /// An element that the array had when it was set, by index. Equal arrays therefore have the same elements.
     Initial(usize),
-    /// An element, by its first insertion.
+    /// An element, by one of its insertions.
     Inserted(Id),
 }
 

@@ -80,10 +80,8 @@ impl Writer<'_> {
             is_edited |= (first..self.operations.len()).any(counts);
             is_edited |= self.drop_equal_losers(child, value, first);
         }
-        for loser in place.values[1..].iter().chain(&place.lost) {
-            if is_edited && fits(self.operations, loser, value) {
-                self.push(place, Action::Dismiss, loser.sets.clone());
-            }
+        if is_edited {
+            self.dismiss_losers(place, |operations, loser| fits(operations, loser, value));
         }
         is_edited
     }
@@ -171,27 +169,11 @@ impl Writer<'_> {
         Some(())
     }
 
-    /// Inserts a new element, unless a concurrent write has inserted one from the same source.
     pub(super) fn insert(&mut self, array: &Node, value: &Value, source: Option<Source>) -> (Key, Position) {
-        let (id, operations) = (self.operations.len(), &*self.operations);
-        let is_twin = |other: &&Operation| {
-            source.is_some()
-                && other.source == source
-                && other.write != self.write
-                && self.seen >> other.write & 1 == 0
-                && operations.value(other.within[0]) == operations.value(array.sets[0])
-                && operations.path(other.within[0]).eq(operations.path(array.sets[0]))
-                && array.shown().all(|element| element.key != other.key)
-        };
-        let twins: Vec<&Operation> = (0..id).rev().map(|id| &operations[id]).filter(is_twin).collect();
-        // Two moves may not recognise each other if their authors saw different copies of the arrays.
-        let may_differ = matches!(source, Some(Source::Moved(_))) && twins.iter().all(|twin| twin.within != array.sets);
-        let new = Key::Inserted(id);
-        let mut keys: Vec<&Key> = twins.iter().map(|twin| &twin.key).chain(may_differ.then_some(&new)).collect();
-        keys.dedup();
-        let key = self.choices.pick(&keys).unwrap_or(&new).clone();
+        let (id, twins) = (self.operations.len(), source.as_ref().map(|source| self.twins(array, source)));
+        let (key, twins) = (Key::Inserted(id), twins.unwrap_or_default());
         let insertion = self.operation(&Place::empty(&array.sets, key.clone()), Action::Set(value.clone()));
-        self.create(Operation { position: Some(Position::Of(id)), source, ..insertion }, value);
+        self.create(Operation { position: Some(Position::Of(id)), source, twins, ..insertion }, value);
         // Inserting a removed element again resolves its conflict.
         let removed = array.places.iter().filter(|element| !element.is_shown());
         for (element, node) in removed.flat_map(|element| element.lost.iter().map(move |node| (element, node))) {
@@ -292,6 +274,15 @@ impl Writer<'_> {
         }
     }
 
+    /// Drops some losers. The specification does not say whether removed and replaced values count.
+    pub(super) fn dismiss_losers(&mut self, place: &Place, applies: impl Fn(&Operations, &Node) -> bool) {
+        for (at, loser) in place.values.iter().chain(&place.lost).enumerate().skip(1) {
+            if applies(self.operations, loser) && (at < place.values.len() || self.choices.either()) {
+                self.push(place, Action::Dismiss, loser.sets.clone());
+            }
+        }
+    }
+
     pub(super) fn push(&mut self, place: &Place, action: Action, overwrites: Vec<Id>) -> Id {
         self.operations.push(Operation { overwrites, ..self.operation(place, action) })
     }
@@ -299,7 +290,17 @@ impl Writer<'_> {
     pub(super) fn operation(&self, place: &Place, action: Action) -> Operation {
         let (within, key) = (place.within.clone(), place.key.clone());
         let (write, seen) = (self.write, self.seen);
-        Operation { write, seen, within, key, action, overwrites: Vec::new(), position: None, source: None }
+        Operation {
+            write,
+            seen,
+            within,
+            key,
+            action,
+            overwrites: Vec::new(),
+            position: None,
+            source: None,
+            twins: Vec::new(),
+        }
     }
 }
 

@@ -112,7 +112,7 @@ impl State<'_> {
         }
         let mut root = self.node(shown.clone(), &[]);
         for set in dead.into_iter().filter(|set| !shown.contains(set)) {
-            for old in self.edited_fields(set, edited.contains(&set)) {
+            for old in self.edited_fields(set, &shown, edited.contains(&set)) {
                 let at = root.places.iter().position(|place| place.key == old.key).unwrap_or_else(|| {
                     root.places.push(Place::empty(&root.sets, old.key));
                     root.places.len() - 1
@@ -126,18 +126,20 @@ impl State<'_> {
     }
 
     /// The fields of a replaced document, with the values that hold lost edits.
-    fn edited_fields(&mut self, document: Id, is_edited: bool) -> Vec<Place> {
-        let mut killers = self.killers[document].clone();
-        let creators: Vec<Id> = killers.iter().copied().filter(|id| self.operations.value(*id).is_some()).collect();
-        let count_lost = |killers: &[Id]| {
+    fn edited_fields(&mut self, document: Id, shown: &[Id], is_edited: bool) -> Vec<Place> {
+        // Whether an edit that only a delete or a deleted document saw is still a conflict is not specified.
+        let mut options = [(); 3].map(|()| self.killers[document].clone()).to_vec();
+        options[0].retain(|killer| shown.contains(killer));
+        options[1].retain(|killer| self.operations.value(*killer).is_some());
+        options.retain(|killers| !killers.is_empty());
+        let count_lost = |killers: &mut Vec<Id>| {
             self.inside[document].iter().map(|id| self.unseen(*id, killers, adds_data).len()).sum::<usize>()
         };
-        // Whether an edit that only a delete saw is a conflict with the new document is not specified.
-        if !creators.is_empty() && count_lost(&creators) > count_lost(&killers) && self.choices.either() {
-            killers = creators;
-        } else if !is_edited {
+        options.dedup_by_key(count_lost);
+        if options.len() == 1 && !is_edited {
             return Vec::new();
         }
+        let killers = options.swap_remove(self.choices.index(options.len()));
         let mut fields = self.node(vec![document], &killers).places;
         for field in &mut fields {
             let live: BTreeSet<Id> = std::mem::take(&mut field.values).into_iter().flat_map(|node| node.sets).collect();
@@ -161,6 +163,18 @@ impl State<'_> {
                 by_key.entry(self.operations[id].key.clone()).or_default().push(id);
             }
         }
+        // Twins are one element, but only where both insertions have arrived.
+        let insertions: Vec<Id> = by_key.values().flatten().copied().collect();
+        for (id, twin) in insertions.iter().flat_map(|id| self.operations[*id].twins.iter().map(move |twin| (id, twin)))
+        {
+            let key_of = |id: &Id| by_key.iter().find(|(_, ids)| ids.contains(id)).map(|(key, _)| key.clone());
+            if let (Some(one), Some(other)) = (key_of(id), key_of(twin)) {
+                let mut ids = by_key.remove((&one).max(&other)).unwrap_or_default();
+                let united = by_key.entry(one.min(other)).or_default();
+                united.append(&mut ids);
+                united.sort_unstable();
+            }
+        }
         let start = sets.iter().find_map(|set| self.operations.value(*set));
         let content = match (start, sum) {
             (Some(Value::Object(_)), _) => Content::Object,
@@ -182,7 +196,8 @@ impl State<'_> {
             }
         }
         let (live, dead): (Vec<Id>, Vec<Id>) = place.sets.iter().partition(|set| self.killers[**set].is_empty());
-        place.values = self.merge(&live).into_iter().map(|group| self.node(group, outer)).collect();
+        let groups = self.add_begun(self.merge(&live));
+        place.values = groups.into_iter().map(|group| self.node(group, outer)).collect();
         if place.values.iter().flat_map(|node| &node.sets).any(|set| self.operations[*set].action == Action::Begin) {
             let is_plain =
                 |node: &Node| matches!(node.content, Content::Scalar(Value::Number(_))) && !self.is_counter(&node.sets);
@@ -229,17 +244,23 @@ impl State<'_> {
                 None => groups.push(vec![*set]),
             }
         }
-        // A counter that began in a missing field adds to any other counter, and to 0.
-        let (begun, mut others): (Vec<Vec<Id>>, Vec<Vec<Id>>) =
-            groups.into_iter().partition(|group| self.operations[group[0]].action == Action::Begin);
-        let begun = begun.concat();
-        let adds =
-            |group: &[Id]| self.is_counter(group) || self.operations.value(group[0]).is_some_and(|start| *start == 0);
-        if !others.iter().any(|group| adds(group)) && !begun.is_empty() {
-            return [others, vec![begun]].concat();
+        groups
+    }
+
+    /// A counter that began in a missing field adds to one other counter, or to 0.
+    fn add_begun(&mut self, mut groups: Vec<Vec<Id>>) -> Vec<Vec<Id>> {
+        let Some(begun) = groups.iter().position(|group| self.operations[group[0]].action == Action::Begin) else {
+            return groups;
+        };
+        let is_zero = |set: Id| self.operations.value(set).is_some_and(|start| *start == 0);
+        let adds = |at: &usize| *at != begun && (self.is_counter(&groups[*at]) || is_zero(groups[*at][0]));
+        let others: Vec<usize> = (0..groups.len()).filter(adds).collect();
+        if let Some(other) = self.choices.pick(&others) {
+            let sets = groups[begun].clone();
+            groups[other].extend(sets);
+            groups.remove(begun);
         }
-        others.iter_mut().filter(|group| adds(group)).for_each(|group| group.extend(&begun));
-        others
+        groups
     }
 
     fn merges(&self, one: Id, other: Id) -> bool {

@@ -163,18 +163,7 @@ impl State<'_> {
                 by_key.entry(self.operations[id].key.clone()).or_default().push(id);
             }
         }
-        // Twins are one element, but only where both insertions have arrived.
-        let insertions: Vec<Id> = by_key.values().flatten().copied().collect();
-        for (id, twin) in insertions.iter().flat_map(|id| self.operations[*id].twins.iter().map(move |twin| (id, twin)))
-        {
-            let key_of = |id: &Id| by_key.iter().find(|(_, ids)| ids.contains(id)).map(|(key, _)| key.clone());
-            if let (Some(one), Some(other)) = (key_of(id), key_of(twin)) {
-                let mut ids = by_key.remove((&one).max(&other)).unwrap_or_default();
-                let united = by_key.entry(one.min(other)).or_default();
-                united.append(&mut ids);
-                united.sort_unstable();
-            }
-        }
+        self.unite_twins(&mut by_key);
         let start = sets.iter().find_map(|set| self.operations.value(*set));
         let content = match (start, sum) {
             (Some(Value::Object(_)), _) => Content::Object,
@@ -185,6 +174,22 @@ impl State<'_> {
         let places = by_key.into_iter().map(|(key, ids)| self.place(Place::empty(&sets, key), &ids, outer)).collect();
         let is_overwritten = !outer.is_empty() && sets.iter().all(|set| self.unseen(*set, outer, adds_data).is_empty());
         Node { sets, content, places, is_overwritten }
+    }
+
+    /// Twins are one element where both insertions have arrived. Of twins that follow each other, the latest counts.
+    fn unite_twins(&self, by_key: &mut BTreeMap<Key, Vec<Id>>) {
+        let all: Vec<Id> = by_key.values().flatten().copied().collect();
+        for id in &all {
+            let twins = || self.operations[*id].twins.iter().filter(|twin| all.contains(twin));
+            for twin in twins().filter(|twin| !twins().any(|later| self.operations.saw(*later, **twin))) {
+                let key_of = |id: &Id| by_key.iter().find(|(_, ids)| ids.contains(id)).map(|(key, _)| key.clone());
+                let (Some(one), Some(other)) = (key_of(id), key_of(twin)) else { continue };
+                let mut ids = by_key.remove((&one).max(&other)).unwrap_or_default();
+                let united = by_key.entry(one.min(other)).or_default();
+                united.append(&mut ids);
+                united.sort_unstable();
+            }
+        }
     }
 
     fn place(&mut self, mut place: Place, ids: &[Id], outer: &[Id]) -> Place {

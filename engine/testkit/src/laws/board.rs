@@ -76,7 +76,7 @@ pub const KINDS: [Kind; 50] = {
         DropVisits,
         AddItem,
         RemoveItem,
-        SwapItem, //
+        SwapItem,
         Promote,
         Vote,
         MoveItem,
@@ -96,7 +96,7 @@ pub const KINDS: [Kind; 50] = {
         EditMeta,
         DropMeta,
         ShrinkMeta,
-        Keep, //
+        Keep,
         MoveOut,
         CopyRow,
         PutRow,
@@ -106,7 +106,7 @@ pub const KINDS: [Kind; 50] = {
         Delete,
         Visit,
         Visit,
-        AddItem, //
+        AddItem,
         AddItem,
         Promote,
         Promote,

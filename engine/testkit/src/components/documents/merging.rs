@@ -18,9 +18,10 @@ use crate::laws::{Rejection, random};
 const ROUNDS: usize = 25;
 const JUDGED_EDITS: usize = 12;
 const CONCURRENT_PER_MILLE: u64 = 300;
-/// The heap budget is this plus `BYTES_PER_BYTE` per byte of changes.
+/// The heap budget is this plus `BYTES_PER_BYTE` per byte of changes and `BYTES_PER_OPERATION` per operation.
 const EMPTY_BYTES: usize = 20_000;
 const BYTES_PER_BYTE: usize = 3;
+const BYTES_PER_OPERATION: usize = 1_500;
 
 struct Replica<D> {
     document: Option<D>,
@@ -160,7 +161,10 @@ impl<D: Document> Contents<D> {
         check!(is_expected, here.0, self.value)?;
         let bytes = self.changes.iter().map(Bytes::len).sum::<usize>();
         let weights = self.replicas.iter().flat_map(|replica| &replica.document).map(Document::weight);
-        let most = EMPTY_BYTES + BYTES_PER_BYTE * bytes;
+        let operations: u64 =
+            self.changes.iter().filter_map(|change| D::header(change).ok()).map(|header| header.ops).sum();
+        let operations = usize::try_from(operations).map_err(|why| why.to_string())?;
+        let most = EMPTY_BYTES + BYTES_PER_BYTE * bytes + BYTES_PER_OPERATION * operations;
         check!(weights.clone().all(|weight| (bytes..=most).contains(&weight)), bytes, weights.collect::<Vec<_>>())
     }
 

@@ -184,8 +184,8 @@ impl State<'_> {
             for twin in twins().filter(|twin| !twins().any(|later| self.operations.saw(*later, **twin))) {
                 let key_of = |id: &Id| by_key.iter().find(|(_, ids)| ids.contains(id)).map(|(key, _)| key.clone());
                 let (Some(one), Some(other)) = (key_of(id), key_of(twin)) else { continue };
-                let mut ids = by_key.remove((&one).max(&other)).unwrap_or_default();
-                let united = by_key.entry(one.min(other)).or_default();
+                let mut ids = by_key.remove((&one).min(&other)).unwrap_or_default();
+                let united = by_key.entry(one.max(other)).or_default();
                 united.append(&mut ids);
                 united.sort_unstable();
             }

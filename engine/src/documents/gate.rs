@@ -81,6 +81,9 @@ struct Author {
     actor: Actor,
     /// Includes quarantined changes.
     greatest_seq: u64,
+    /// The authors that its changes are proven to have seen, so that the next change needs no search of its ancestors.
+    /// `None` unless its changes form one valid chain.
+    has_seen: Option<BTreeSet<u32>>,
 }
 
 enum Ancestors {
@@ -126,7 +129,10 @@ impl Log {
 
         let position = position_of(self.entries.len());
         let author = self.author_index(&header.actor);
+        let seen: Vec<u32> = header.refers_to.iter().filter_map(|actor| self.author_position(actor)).collect();
         if let Some(author) = self.authors.get_mut(author as usize) {
+            author.has_seen.take_if(|_| !contends || header.seq != author.greatest_seq.saturating_add(1));
+            author.has_seen.iter_mut().for_each(|authors| authors.extend(&seen));
             author.greatest_seq = author.greatest_seq.max(header.seq);
         }
         self.entries.push(Entry {
@@ -296,13 +302,16 @@ impl Log {
         if !self.follows_its_author(header, deps) || clashes {
             return Some(Quarantine::SequenceGap);
         }
-        let knows = |actor: &Actor| match (self.author_position(actor), ancestors()) {
-            (None, _) => false,
-            (Some(_), Ancestors::All) => true,
-            (Some(author), ancestors @ Ancestors::Marked(_)) => {
+        let own = self.author(&header.actor).filter(|own| header.seq == own.greatest_seq.saturating_add(1));
+        let has_seen =
+            |author: &u32| own.and_then(|own| own.has_seen.as_ref()).is_some_and(|seen| seen.contains(author));
+        let knows = |actor: &Actor| match self.author_position(actor) {
+            None => false,
+            Some(author) if has_seen(&author) || matches!(ancestors(), Ancestors::All) => true,
+            Some(author) => {
                 // A cut omits the edges between its changes. A change that is concurrent with the cut has passed this
                 // rule on the full log.
-                let is_ancestor = |position: u32| position as usize <= self.kept || ancestors.has(position);
+                let is_ancestor = |position: u32| position as usize <= self.kept || ancestors().has(position);
                 (1..).zip(&self.entries).any(|(position, entry)| entry.author == author && is_ancestor(position))
             }
         };
@@ -455,7 +464,7 @@ impl Log {
             Err(slot) => {
                 let author = position_of(self.authors.len()) - 1;
                 let actor = Actor(bytes::Bytes::copy_from_slice(&actor.0));
-                self.authors.push(Author { actor, greatest_seq: 0 });
+                self.authors.push(Author { actor, greatest_seq: 0, has_seen: Some(BTreeSet::new()) });
                 self.by_actor.insert(slot, author);
                 author
             }

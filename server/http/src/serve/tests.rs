@@ -54,7 +54,25 @@ async fn start(limits: Limits) -> Fixture {
     let address = listener.local_addr().unwrap();
     let served =
         tokio::spawn(serve(listener, Serving { router, tls: None, arrivals: None, metrics, limits }, stopping));
-    Fixture { address, commands, stop, served }
+    Fixture { address, commands: without_looks(commands), stop, served }
+}
+
+/// There is no engine to look at, so responses carry no causal token.
+fn without_looks(mut commands: tokio::sync::mpsc::Receiver<Command>) -> tokio::sync::mpsc::Receiver<Command> {
+    let (sender, others) = tokio::sync::mpsc::channel(commands.max_capacity());
+    tokio::spawn(async move {
+        loop {
+            let command = tokio::select! {
+                command = commands.recv() => command,
+                () = sender.closed() => None,
+            };
+            let Some(command) = command else { return };
+            if !matches!(command, Command::Look(_)) && sender.send(command).await.is_err() {
+                return;
+            }
+        }
+    });
+    others
 }
 
 impl Fixture {

@@ -35,7 +35,7 @@ pub(crate) fn gate() -> Vec<Seed> {
         ("on-what-is-not-there", forged(4, 4, &[&[6, 1]]), 0),
         ("checksum", forged(4, 4, &[&[13, 1]]), 0),
         ("trailing", forged(4, 4, &[&[12, 1, 0, 9]]), 0),
-        ("refers-to-nobody", forged(4, 4, &[&[10, 2]]), 0),
+        ("refers-to-nobody", forged(4, 4, &[&[10, 10]]), 0),
         ("column-of-runs", forged(4, 4, &[&run(small(3), 0)]), 0),
         ("column-that-nobody-writes", forged(4, 4, &[&column(13, &[1, 2])]), 0),
         ("million-operations", forged(4, 4, &[&[14, 0], &column(6, &million)]), 0),

@@ -20,7 +20,7 @@ pub(super) struct Place {
     pub(super) moves: Vec<Id>,
     /// Any of these may win.
     pub(super) values: Vec<Node>,
-    /// Values that cannot win: dead ones with lost edits, and numbers beside a counter that began in a missing field.
+    /// Values that cannot win: dead ones with lost edits, and integers beside a counter that began in a missing field.
     pub(super) lost: Vec<Node>,
     /// An element may be shown at any of these.
     pub(super) positions: Vec<Position>,
@@ -204,8 +204,9 @@ impl State<'_> {
         let groups = self.add_begun(self.merge(&live));
         place.values = groups.into_iter().map(|group| self.node(group, outer)).collect();
         if place.values.iter().flat_map(|node| &node.sets).any(|set| self.operations[*set].action == Action::Begin) {
-            let is_plain =
-                |node: &Node| matches!(node.content, Content::Scalar(Value::Number(_))) && !self.is_counter(&node.sets);
+            let is_plain = |node: &Node| {
+                matches!(&node.content, Content::Scalar(set) if set.is_i64()) && !self.is_counter(&node.sets)
+            };
             (place.lost, place.values) = place.values.into_iter().partition(is_plain);
         }
         for set in dead {

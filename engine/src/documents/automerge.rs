@@ -13,7 +13,7 @@
 //! |---|---|
 //! | [`chunk`], [`op`], [`encode`] | validate, decode and encode changes |
 //! | [`history`] | who has seen what, and the creations of the document |
-//! | [`tree`], [`state`] | hold and apply operations |
+//! | [`tree`], [`id_map`], [`state`] | hold and apply operations |
 //! | [`read`], [`view`] | choose winners, unite equal writes, list conflicts |
 //! | [`edit`], [`align`], [`retries`] | decide what a request means |
 //! | [`write`](mod@write), [`note`], [`identity`] | record that decision |
@@ -28,6 +28,7 @@ mod chunk;
 mod edit;
 mod encode;
 mod history;
+mod id_map;
 mod identity;
 mod legacy;
 mod note;

@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::id_map::IdMap;
 use super::identity::Digest;
 use super::op::{Atom, Author, Id, Place, Target};
 use super::retries::Increment;
@@ -23,8 +24,8 @@ use crate::documents::JSON_DEPTH_MAX;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Tree {
     roots: BTreeMap<Id, Fields>,
-    nodes: BTreeMap<Id, Node>,
-    positions: BTreeMap<Id, Position>,
+    nodes: IdMap<Node>,
+    positions: IdMap<Position>,
     /// The positions with [`Tag::Current`], by list and identity.
     tagged: BTreeMap<(Id, Digest), Vec<Id>>,
 }
@@ -213,7 +214,7 @@ impl Tree {
         (position.identity, position.tag) = (identity, Tag::Current);
         let tagged = self.tagged.entry((position.list, identity)).or_default();
         for earlier in tagged.extract_if(.., |earlier| seen(*earlier)) {
-            self.positions.entry(earlier).and_modify(|earlier| earlier.tag = Tag::Retired);
+            self.positions.get_mut(&earlier)?.tag = Tag::Retired;
         }
         tagged.push(id);
         Some(())
@@ -221,7 +222,9 @@ impl Tree {
 
     pub(super) fn overwrite(&mut self, id: Id, by: Writer) -> Option<()> {
         for id in self.nodes.get(&id)?.twins.clone().into_iter().chain([id]) {
-            self.nodes.entry(id).and_modify(|node| push(&mut node.overwritten_by, by));
+            if let Some(node) = self.nodes.get_mut(&id) {
+                push(&mut node.overwritten_by, by);
+            }
         }
         Some(())
     }
@@ -264,7 +267,9 @@ impl Tree {
             node.is_covered |= inner != id;
             node.tally.iter_mut().for_each(|tally| tally.uncovered.retain(|_, increment| !seen(increment.id)));
             for twin in node.twins.clone().into_iter().filter(|_| inner != id) {
-                self.nodes.entry(twin).and_modify(|twin| twin.is_covered = true);
+                if let Some(twin) = self.nodes.get_mut(&twin) {
+                    twin.is_covered = true;
+                }
             }
         }
     }
@@ -298,7 +303,9 @@ impl Tree {
     }
 
     pub(super) fn set_shape(&mut self, id: Id, shape: Digest) {
-        self.nodes.entry(id).and_modify(|node| node.shape = Some(shape));
+        if let Some(node) = self.nodes.get_mut(&id) {
+            node.shape = Some(shape);
+        }
     }
 
     /// The values of each field of a map.

@@ -13,7 +13,13 @@ use crate::sometimes;
 use crate::time::Instant;
 use crate::wire::{Differences, DocumentHeads, PREFIX_BYTES_MAX, heads_bytes};
 
-const OUTSTANDING_MAX: usize = 3;
+/// Requests for changes in flight. Each brings up to a window.
+const FETCHES_MAX: usize = 3;
+/// Comparisons are small, so many go out at once: at least this many, and more while they fit [`COMPARING_BYTES_MAX`].
+const COMPARISONS_MIN: usize = 3;
+const COMPARING_BYTES_MAX: usize = 1 << 20;
+/// A request with its 256 sums. At this size, all children of a range are compared in one round trip.
+const COMPARISON_BYTES_MIN: usize = 4 << 10;
 /// Bytes of ids and heads per request.
 const DOCUMENTS_BYTES: usize = 32 << 10;
 /// The next pull rediscovers dropped tasks.
@@ -50,7 +56,11 @@ pub(super) struct Pull {
     pub(super) peer: NodeId,
     pub(super) session: SessionId,
     pub(super) scope: Scope,
-    tasks: VecDeque<Task>,
+    /// Comparisons and fetches each have their own limit in flight, so they queue apart.
+    comparisons: VecDeque<Task>,
+    fetches: VecDeque<Task>,
+    /// The largest answer below the root. Keys are hashes, so it predicts the others.
+    answer_bytes: Option<usize>,
     asked: BTreeMap<u32, Task>,
     /// Windows awaiting storage, with their continuations.
     persisting: BTreeMap<Ticket, Option<Task>>,
@@ -66,12 +76,14 @@ pub(super) struct Pull {
 
 impl Pull {
     pub(super) fn new(peer: NodeId, session: SessionId, scope: Scope, first: Task, now: Instant) -> Self {
-        Self {
+        let mut pull = Self {
             peer,
             session,
             scope,
             compares: matches!(first, Task::Compare(_)),
-            tasks: VecDeque::from([first]),
+            comparisons: VecDeque::new(),
+            fetches: VecDeque::new(),
+            answer_bytes: None,
             asked: BTreeMap::new(),
             persisting: BTreeMap::new(),
             deadline: now + PULL_TIMEOUT,
@@ -79,16 +91,18 @@ impl Pull {
             has_fetched: false,
             full_sync: None,
             is_complete: true,
-        }
+        };
+        pull.add(first);
+        pull
     }
 
     pub(super) fn is_done(&self) -> bool {
-        self.tasks.is_empty() && self.asked.is_empty() && self.persisting.is_empty()
+        self.comparisons.is_empty() && self.fetches.is_empty() && self.asked.is_empty() && self.persisting.is_empty()
     }
 
     pub(super) fn is_comparing(&self) -> bool {
         let compares = |task: &Task| matches!(task, Task::Compare(_) | Task::Range { .. });
-        self.tasks.iter().any(compares) || self.asked.values().any(compares)
+        self.comparisons.iter().chain(&self.fetches).any(compares) || self.asked.values().any(compares)
     }
 
     /// Whether other pulls should stop waiting for this one. A half-dead stream looks open.
@@ -97,10 +111,13 @@ impl Pull {
     }
 
     pub(super) fn next(&mut self) -> Option<Task> {
-        if self.asked.len() + self.persisting.len() >= OUTSTANDING_MAX {
-            return None;
+        let comparing = self.asked.values().filter(|task| matches!(task, Task::Compare(_))).count();
+        let fitting = self.answer_bytes.map_or(0, |bytes| COMPARING_BYTES_MAX / bytes.max(COMPARISON_BYTES_MIN));
+        if comparing < fitting.max(COMPARISONS_MIN) && !self.comparisons.is_empty() {
+            return self.comparisons.pop_front();
         }
-        self.tasks.pop_front()
+        let fetching = self.asked.len() - comparing + self.persisting.len();
+        self.fetches.pop_front_if(|_| fetching < FETCHES_MAX)
     }
 
     pub(super) fn sent(&mut self, request: u32, task: Task) {
@@ -116,11 +133,11 @@ impl Pull {
             Task::Documents { documents, .. } => documents.iter().any(|(id, _)| id == document),
             Task::Compare(_) | Task::Range { .. } => false,
         };
-        self.tasks.iter().any(names) || self.asked.values().any(names)
+        self.fetches.iter().any(names) || self.asked.values().any(names)
     }
 
     pub(super) fn long_transfers(&self) -> impl Iterator<Item = &DocumentId> {
-        let tasks = self.asked.values().chain(self.persisting.values().flatten()).chain(self.tasks.front());
+        let tasks = self.asked.values().chain(self.persisting.values().flatten()).chain(self.fetches.front());
         let documents = tasks.flat_map(|task| match task {
             Task::Documents { documents, after: Some(_) } => documents.as_slice(),
             Task::Documents { after: None, .. } | Task::Compare(_) | Task::Range { .. } => &[],
@@ -129,8 +146,9 @@ impl Pull {
     }
 
     pub(super) fn add(&mut self, task: Task) {
-        if self.tasks.len() < TASKS_MAX {
-            self.tasks.push_back(task);
+        let queue = if matches!(task, Task::Compare(_)) { &mut self.comparisons } else { &mut self.fetches };
+        if queue.len() < TASKS_MAX {
+            queue.push_back(task);
         } else {
             self.is_complete = false;
         }
@@ -145,6 +163,9 @@ impl Pull {
     ) {
         let Some(Task::Compare(prefix)) = self.asked.remove(&request) else { return };
         self.deadline = now + PULL_TIMEOUT;
+        if !prefix.is_empty() {
+            self.answer_bytes = self.answer_bytes.max(Some(differences.documents.iter().map(heads_bytes).sum()));
+        }
         let child = |byte: u8| [&prefix[..], &[byte]].concat();
         if prefix.len() + 1 >= PREFIX_BYTES_MAX {
             return;
@@ -156,8 +177,18 @@ impl Pull {
         for byte in differences.deeper.into_iter().collect::<BTreeSet<u8>>() {
             self.add(Task::Compare(child(byte)));
         }
-        let mut documents = Vec::new();
-        let mut bytes = 0;
+        // Filling up the last request saves a round trip for each range that differs in a few documents.
+        let has_room = |task: &mut Task| match task {
+            Task::Documents { documents, after: None } => {
+                documents.iter().map(heads_bytes).sum::<usize>() < DOCUMENTS_BYTES
+            }
+            Task::Documents { after: Some(_), .. } | Task::Compare(_) | Task::Range { .. } => false,
+        };
+        let mut documents = match self.fetches.pop_back_if(has_room) {
+            Some(Task::Documents { documents, .. }) => documents,
+            Some(Task::Compare(_) | Task::Range { .. }) | None => Vec::new(),
+        };
+        let mut bytes: usize = documents.iter().map(heads_bytes).sum();
         for document in missing {
             bytes += heads_bytes(&document);
             documents.push(document);
@@ -191,11 +222,11 @@ impl Pull {
             // A range continues past rejected changes; a document request would only repeat them.
             Some(task @ Task::Range { .. }) => {
                 sometimes!("range past a refusal", !complete);
-                self.tasks.push_front(task);
+                self.fetches.push_front(task);
             }
             Some(task) if complete => {
                 sometimes!("next window asked for");
-                self.tasks.push_front(task);
+                self.fetches.push_front(task);
             }
             Some(_) | None => {}
         }

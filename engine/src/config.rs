@@ -39,7 +39,7 @@ pub struct Limits {
     /// Changes with missing dependencies.
     pub orphans: usize,
     pub orphan_bytes: usize,
-    /// Approximate heap size.
+    /// Approximate heap size. Documents of 3 MiB or more do not count; together they may take eight times as much.
     pub document_cache_bytes: usize,
     /// Approximate heap size.
     pub log_cache_bytes: usize,

@@ -11,6 +11,7 @@ mod editor;
 pub mod gate;
 mod id;
 mod json;
+pub(crate) mod lineage;
 mod model;
 
 use std::collections::BTreeSet;
@@ -24,6 +25,8 @@ pub use self::gate::{Cut, Judgement, Log, OPERATION_COUNTER_MAX, judge};
 pub use self::id::{COLLECTION_BYTES_MAX, DocumentId, KEY_BYTES_MAX, NameError, Scope, ZONE_BYTES_MAX, is_label};
 pub use self::json::element_identifier;
 pub(crate) use self::json::pointer_push;
+pub use self::lineage::Lineage;
+use self::lineage::{ActorBytes, Replayed};
 pub use self::model::ModelDocument;
 use crate::identity::{ChangeHash, NodeId};
 use crate::time::Wall;
@@ -38,6 +41,8 @@ pub const CHANGE_DEPS_MAX: usize = 256;
 pub const JSON_DEPTH_MAX: usize = 32;
 /// Limit on fields and elements at all levels of a document.
 pub const JSON_NODES_MAX: usize = 50_000;
+/// No edit grows a document beyond this size: the UTF-8 bytes of its field names and strings, plus 8 for each other scalar.
+pub const DOCUMENT_BYTES_MAX: usize = 16 << 20;
 
 /// A document remembers at least this many of its latest [`IdempotencyKey`]s.
 pub const IDEMPOTENCY_KEYS_KEPT: usize = 10_000;
@@ -51,6 +56,27 @@ impl IdempotencyKey {
     #[must_use]
     pub fn new(key: &[u8]) -> Self {
         Self(blake3::derive_key("knot 2026 idempotency key", key).first_chunk().copied().unwrap_or_default())
+    }
+}
+
+/// What a change records besides its edit.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Signature<'a> {
+    pub actor: &'a Actor,
+    pub wall: Wall,
+    pub editor: Option<&'a Editor>,
+    /// Call [`Document::has_applied`] first.
+    pub key: Option<IdempotencyKey>,
+    /// The late changes that this one replays. With any, even an edit that alters nothing makes a change.
+    pub(crate) replays: &'a [(ActorBytes, Replayed)],
+}
+
+impl<'a> Signature<'a> {
+    /// A signature without editor or key.
+    #[must_use]
+    pub const fn new(actor: &'a Actor, wall: Wall) -> Self {
+        Self { actor, wall, editor: None, key: None, replays: &[] }
     }
 }
 
@@ -217,6 +243,8 @@ pub enum EditRefused {
     Number(String),
     #[error("the idempotency key was used for a different edit of this document")]
     KeyReused,
+    #[error("the document would grow beyond {} MiB", DOCUMENT_BYTES_MAX >> 20)]
+    DocumentTooLarge,
 }
 
 /// Writes to one location that cannot all be shown.
@@ -302,18 +330,9 @@ pub trait Document: Sized + Send + std::fmt::Debug + 'static {
         self.edit(actor, edit, deleted, wall).map(|authored| authored.into_iter().collect())
     }
 
-    /// Like [`Document::edit_by`], but also records `key`. Call [`Document::has_applied`] first.
-    fn edit_once(
-        &mut self,
-        actor: &Actor,
-        edit: &Edit,
-        deleted: bool,
-        wall: Wall,
-        editor: Option<&Editor>,
-        key: IdempotencyKey,
-    ) -> Result<Vec<Authored>, EditRefused> {
-        let _ = key;
-        self.edit_by(actor, edit, deleted, wall, editor)
+    /// Like [`Document::edit_by`], but records as much of the signature as the document type can.
+    fn edit_signed(&mut self, by: Signature<'_>, edit: &Edit, deleted: bool) -> Result<Vec<Authored>, EditRefused> {
+        self.edit_by(by.actor, edit, deleted, by.wall, by.editor)
     }
 
     /// Whether a change has recorded `key` for this edit and editor.
@@ -339,6 +358,11 @@ pub trait Document: Sized + Send + std::fmt::Debug + 'static {
     /// JSON pointers to the fields that are counters.
     fn counters(&mut self) -> BTreeSet<String> {
         BTreeSet::new()
+    }
+
+    /// Lets the engine replay late changes exactly. Without it, the engine compares only values.
+    fn lineage(&mut self) -> Lineage {
+        Lineage::default()
     }
 
     /// Approximate heap bytes, for the cache limit.

@@ -9,6 +9,7 @@ mod context;
 mod eviction;
 #[cfg(test)]
 mod fixture;
+mod joining;
 mod leaves;
 mod push;
 mod relay;
@@ -47,6 +48,7 @@ use crate::wire::Frame;
 
 use self::circuits::Circuits;
 use self::context::{Ids, context};
+use self::joining::Joining;
 use self::push::Push;
 use self::relay::Relay;
 use self::repair::Repair;
@@ -92,6 +94,7 @@ pub struct Engine<D> {
     sessions: Sessions,
     repair: Repair,
     retainer: Retainer,
+    joining: Joining,
     push: Push,
     relay: Relay,
     circuits: Circuits,
@@ -152,6 +155,7 @@ impl<D: Document> Engine<D> {
             sessions: Sessions::default(),
             repair: Repair::new(node, Random::new(&seed, "repairs")),
             retainer: Retainer::default(),
+            joining: Joining::default(),
             push: Push::new(faults),
             relay: Relay::default(),
             circuits: Circuits::new(boot),
@@ -240,7 +244,8 @@ impl<D: Document> Engine<D> {
                 self.membership.handle_timeout(now);
             }
             self.run_repair(repair::InEvent::Timeout, now);
-            self.run_retention(retention::InEvent::Timeout, now);
+            self.run_retention(retention::InEvent::Timeout { is_joining: self.is_joining() }, now);
+            self.replica.end_holds(now, &mut self.stats);
             self.close_idle_sessions(now);
             self.run_relay(relay::InEvent::Timeout, now);
             self.run_circuits(circuits::InEvent::Timeout, now);
@@ -266,6 +271,7 @@ impl<D: Document> Engine<D> {
             self.membership.poll_timeout().map(|(at, kind)| (at, TimerKind::Membership(kind))),
             self.repair.poll_timeout(),
             self.retainer.poll_timeout().map(|at| (at, TimerKind::Roots)),
+            self.replica.poll_hold_timeout().map(|at| (at, TimerKind::Roots)),
             self.push.poll_timeout().map(|at| (at, TimerKind::Replicas)),
             self.save_members.map(|at| (at, TimerKind::Members)),
             self.sweep_at.map(|at| (at, TimerKind::Streams)),
@@ -277,8 +283,9 @@ impl<D: Document> Engine<D> {
         .min()
     }
 
-    /// Joins through `seeds`, and retries them whenever the node is isolated.
+    /// Joins through `seeds`, and retries them whenever the node is isolated. See also [`Engine::is_joining`].
     pub fn join(&mut self, seeds: Vec<Address>, now: Instant) {
+        self.joining.set_seeds(&seeds);
         if self.started {
             self.membership.join(seeds, now);
         } else {
@@ -424,6 +431,9 @@ impl<D: Document> Engine<D> {
     /// Enables trimming, purging and healing. Call it once, first. A member that omits it blocks trimming everywhere.
     pub fn retain(&mut self, retention: Retention, now: Instant) {
         self.run_retention(retention::InEvent::Enable(retention), now);
+        if self.replica.begin_first_sync(!self.is_last_member()) {
+            self.joining.begin_first_sync(now);
+        }
     }
 
     /// Removes an entry of [`Engine::unplaced`] or [`Engine::damaged`]; false if there is none. A damaged document then reads
@@ -441,6 +451,13 @@ impl<D: Document> Engine<D> {
         }
         self.run_retention(retention::InEvent::RefreshMembers, now);
         self.replica.on_damage(table, key, now, &mut self.stats);
+        self.settle(now);
+    }
+
+    /// Takes the next step of comparing documents with their logs, and heals those that differ. Call it about once a
+    /// second; it paces itself.
+    pub fn scrub(&mut self, now: Instant) {
+        self.replica.scrub(now, &mut self.stats);
         self.settle(now);
     }
 

@@ -7,8 +7,8 @@
 //! Push and repair live in [`crate::engine`]. Repair compares the sums in [`tree`], and [`serve`] answers its requests.
 //!
 //! To bound history, [`rounds`] find the changes that all members hold. After [`expiry`], [`trim`] replaces them with a
-//! [`base`] and [`purge`] removes tombstones. A node [`rebuild`]s an outdated or [`damage`]d log, and keeps the edits
-//! that no longer fit as [`unplaced`].
+//! [`base`] and [`purge`] removes tombstones. A node [`rebuild`]s an outdated or [`damage`]d log. It [`replay`]s the
+//! edits that no longer fit, or keeps them as [`unplaced`]. The [`scrub`] checks snapshots and the cache against the log.
 
 pub(crate) mod actors;
 mod admit;
@@ -34,10 +34,12 @@ pub(crate) mod orphans;
 mod purge;
 mod rebuild;
 pub(crate) mod records;
+mod replay;
 mod replica;
 mod retained;
 mod review;
 pub(crate) mod rounds;
+mod scrub;
 pub(crate) mod serve;
 mod stored;
 mod timeline;
@@ -50,4 +52,5 @@ pub use self::job::{Job, Verdict};
 pub(crate) use self::open::Origin;
 pub use self::records::{Corrupt, Recovered};
 pub(crate) use self::replica::{Author, DurableEdit, Effect, Replica, Ticket};
+pub(crate) use self::retained::Newcomer;
 pub use self::tree::Sum;

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::documents::DocumentId;
-use crate::identity::NodeId;
+use crate::identity::{Address, NodeId};
 use crate::time::Wall;
 
 const ROUND_MIN: Duration = Duration::from_millis(250);
@@ -55,6 +55,8 @@ pub struct HistoryStatus {
     pub held_back: Duration,
     /// The members that block it: down, partitioned or outdated.
     pub held_back_by: Vec<NodeId>,
+    /// Present while the node [is joining](crate::Engine::is_joining). Empty for a replacement without seeds.
+    pub unmet_seeds: Option<Vec<Address>>,
     /// Excludes purged documents.
     pub trimmed_changes: u64,
     pub purged_documents: u64,
@@ -126,6 +128,10 @@ pub enum Notice {
         document: DocumentId,
         changes: u32,
     },
+    /// A snapshot or the cache gave another value than the document's changes, and was dropped.
+    Recomputed {
+        document: DocumentId,
+    },
     /// Edits on trimmed history were reapplied.
     Repeated {
         document: DocumentId,
@@ -160,6 +166,9 @@ impl std::fmt::Display for Notice {
             }
             Self::HistoryLost { document, changes } => {
                 write!(f, "{} keeps its content, but its history has lost the first {changes} changes", name(document))
+            }
+            Self::Recomputed { document } => {
+                write!(f, "{} was served with a wrong value and is rebuilt from its changes", name(document))
             }
             Self::Repeated { document } => {
                 write!(f, "edits of {} built on dropped history and were repeated on its present state", name(document))

@@ -59,8 +59,8 @@ use self::state::{Invalid, State};
 use self::view::Object;
 use super::gate::OPERATION_COUNTER_MAX;
 use super::{
-    Actor, Authored, CHANGE_DEPS_MAX, CHANGE_OPS_MAX, ChangeHeader, Conflict, Cut, Document, DocumentId, Edit,
-    EditRefused, Editor, IdempotencyKey, Malformed, Quarantine, Trial, json,
+    Actor, Authored, CHANGE_DEPS_MAX, CHANGE_OPS_MAX, ChangeHeader, Conflict, Cut, DOCUMENT_BYTES_MAX, Document,
+    DocumentId, Edit, EditRefused, Editor, IdempotencyKey, Lineage, Malformed, Quarantine, Signature, Trial, json,
 };
 use crate::identity::ChangeHash;
 use crate::time::Wall;
@@ -80,14 +80,6 @@ pub struct AutomergeDocument {
     state: Option<Box<State>>,
     /// Present while reads follow the rules of an earlier release.
     joined: Option<Box<Joined>>,
-}
-
-/// Who makes a change, and when.
-#[derive(Clone, Copy)]
-struct Signature<'a> {
-    actor: &'a Actor,
-    wall: Wall,
-    editor: Option<&'a Editor>,
 }
 
 impl Document for AutomergeDocument {
@@ -146,19 +138,21 @@ impl Document for AutomergeDocument {
         wall: Wall,
         editor: Option<&Editor>,
     ) -> Result<Vec<Authored>, EditRefused> {
-        self.author(Signature { actor, wall, editor }, edit, deleted, None)
+        self.edit_signed(Signature { editor, ..Signature::new(actor, wall) }, edit, deleted)
     }
 
-    fn edit_once(
-        &mut self,
-        actor: &Actor,
-        edit: &Edit,
-        deleted: bool,
-        wall: Wall,
-        editor: Option<&Editor>,
-        key: IdempotencyKey,
-    ) -> Result<Vec<Authored>, EditRefused> {
-        self.author(Signature { actor, wall, editor }, edit, deleted, Some(Receipt::new(key, editor, edit)))
+    fn edit_signed(&mut self, by: Signature<'_>, edit: &Edit, deleted: bool) -> Result<Vec<Authored>, EditRefused> {
+        let is_unwritten = self.source.changes().is_empty() && !self.source.has_snapshot();
+        let created = match edit {
+            Edit::Delete if deleted => return Ok(Vec::new()),
+            Edit::Delete => return self.delete(by),
+            _ if !is_unwritten || by.key.is_some() || !by.replays.is_empty() => None,
+            Edit::Put(value) => Some(self.create(by, value, deleted)),
+            Edit::MergePatch(patch) => Some(self.create(by, &json::merge_patch(Map::new().into(), patch)?, deleted)),
+            Edit::JsonPatch(_) | Edit::Increment { .. } => None,
+        };
+        let authored = created.unwrap_or_else(|| self.change(by, edit, deleted))?;
+        Ok(authored.into_iter().collect())
     }
 
     fn has_applied(&self, edit: &Edit, editor: Option<&Editor>, key: IdempotencyKey) -> Result<bool, EditRefused> {
@@ -184,7 +178,12 @@ impl Document for AutomergeDocument {
     }
 
     fn counters(&mut self) -> BTreeSet<String> {
-        self.view().counters()
+        let integers = self.lineage().integers.into_iter();
+        integers.filter(|(_, integer)| integer.is_counter).map(|(pointer, _)| pointer).collect()
+    }
+
+    fn lineage(&mut self) -> Lineage {
+        read::lineage(self.open().1)
     }
 
     fn weight(&self) -> usize {
@@ -301,26 +300,6 @@ impl AutomergeDocument {
         (document.value() == self.value() && document.conflicts() == self.conflicts()).then_some((document, kept))
     }
 
-    fn author(
-        &mut self,
-        by: Signature<'_>,
-        edit: &Edit,
-        deleted: bool,
-        receipt: Option<Receipt>,
-    ) -> Result<Vec<Authored>, EditRefused> {
-        let is_unwritten = self.source.changes().is_empty() && !self.source.has_snapshot();
-        let created = match edit {
-            Edit::Delete if deleted => return Ok(Vec::new()),
-            Edit::Delete => return self.delete(by),
-            _ if !is_unwritten || receipt.is_some() => None,
-            Edit::Put(value) => Some(self.create(by, value, deleted)),
-            Edit::MergePatch(patch) => Some(self.create(by, &json::merge_patch(Map::new().into(), patch)?, deleted)),
-            Edit::JsonPatch(_) | Edit::Increment { .. } => None,
-        };
-        let authored = created.unwrap_or_else(|| self.change(by, edit, deleted, receipt))?;
-        Ok(authored.into_iter().collect())
-    }
-
     fn create(&mut self, by: Signature<'_>, value: &Value, deleted: bool) -> Result<Option<Authored>, EditRefused> {
         let fields = json::fields(value)?;
         if fields.is_empty() && !deleted {
@@ -352,29 +331,31 @@ impl AutomergeDocument {
         Ok(authored)
     }
 
-    fn change(
-        &mut self,
-        by: Signature<'_>,
-        edit: &Edit,
-        deleted: bool,
-        receipt: Option<Receipt>,
-    ) -> Result<Option<Authored>, EditRefused> {
+    fn change(&mut self, by: Signature<'_>, edit: &Edit, deleted: bool) -> Result<Option<Authored>, EditRefused> {
+        let receipt = by.key.map(|key| Receipt::new(key, by.editor, edit));
+        let is_due = deleted || !by.replays.is_empty();
         let (mut root, mut editing) = (if deleted { Object::default() } else { self.view() }, Editing::default());
         if let Some(joined) = self.joined.as_ref().filter(|_| !deleted) {
             editing.adopt(&mut root, &joined.value, &joined.conflicts);
         }
         editing.apply(&mut root, edit, receipt.as_ref())?;
-        if !editing.is_changed && !deleted {
+        if !editing.is_changed && !is_due {
             return Ok(None);
+        }
+        // A merge can pass the limit. Such a document may still change, as long as it does not grow.
+        let bytes = root.bytes();
+        if bytes > DOCUMENT_BYTES_MAX && (deleted || bytes > self.view().bytes()) {
+            return Err(EditRefused::DocumentTooLarge);
         }
         let author = op::author(&by.actor.0).ok_or(EditRefused::TooLarge)?;
         let first = Id { counter: self.open().1.history.last_op() + 1, author };
         let mut attempt = |updates_plain: bool| {
             let written = write::document(self.open().1, &root, &editing.overwritten, first, updates_plain);
-            if !written.has_effect && !deleted {
+            if !written.has_effect && !is_due {
                 return Ok(None);
             }
-            self.commit(by, by.editor.map(Editor::message), written.with_note(first, deleted, receipt)).map(Some)
+            let ops = written.with_note(first, deleted, receipt, by.replays);
+            self.commit(by, by.editor.map(Editor::message), ops).map(Some)
         };
         attempt(true).or_else(|_too_large| attempt(false))
     }

@@ -109,6 +109,14 @@ pub(super) enum OutEvent {
     FullSyncEnded { peer: NodeId, scope: Scope, sync: FullSync, is_complete: bool },
 }
 
+/// Whether this node has fetched what a peer held at some time of their session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum CatchUp {
+    Unreported,
+    Behind,
+    Done,
+}
+
 #[derive(Debug)]
 pub(super) struct Repair {
     peers: BTreeMap<NodeId, BTreeMap<Scope, PeerScope>>,
@@ -206,6 +214,14 @@ impl Repair {
     pub(super) fn behind(&self, scope: &Scope) -> usize {
         let is_behind = |scopes: &&BTreeMap<Scope, PeerScope>| scopes.get(scope).is_some_and(|peer| peer.is_behind);
         self.peers.values().filter(is_behind).count()
+    }
+
+    pub(super) fn catch_up(&self, peer: NodeId, scope: &Scope) -> CatchUp {
+        match self.peers.get(&peer).and_then(|scopes| scopes.get(scope)).filter(|state| state.theirs.is_some()) {
+            None => CatchUp::Unreported,
+            Some(state) if state.is_fetched => CatchUp::Done,
+            Some(_) => CatchUp::Behind,
+        }
     }
 
     pub(super) fn step_with(&self, peer: NodeId, scope: &Scope) -> Option<InStep> {
@@ -421,6 +437,9 @@ impl Repair {
 
     fn finish_pull(&mut self, pull: Pull, now: Instant) {
         let is_complete = pull.is_complete && pull.is_done();
+        if let Some(state) = self.peers.get_mut(&pull.peer).and_then(|scopes| scopes.get_mut(&pull.scope)) {
+            state.is_fetched |= is_complete && pull.compares;
+        }
         if let Some(sync) = pull.full_sync {
             self.events.push_back(OutEvent::FullSyncEnded { peer: pull.peer, scope: pull.scope, sync, is_complete });
             return;
@@ -595,6 +614,8 @@ struct PeerScope {
     reported_at: Instant,
     /// `theirs` is in the local root history.
     is_behind: bool,
+    /// The peer has been behind, or a complete pull has ended.
+    is_fetched: bool,
     agreed_at: Option<Instant>,
     announced: Option<Sum>,
     /// Ignores the brief lag of pushes in flight.
@@ -610,6 +631,7 @@ impl Default for PeerScope {
             theirs: None,
             reported_at: Instant::default(),
             is_behind: false,
+            is_fetched: false,
             agreed_at: None,
             announced: None,
             differs_since: None,
@@ -646,6 +668,7 @@ impl PeerScope {
 
     fn set_behind(&mut self, is_behind: bool) {
         self.is_behind = is_behind;
+        self.is_fetched |= is_behind;
         if is_behind {
             (self.mismatches, self.threshold) = (0, ROOT_MISMATCHES);
         }

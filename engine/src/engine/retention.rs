@@ -64,7 +64,9 @@ pub(super) enum InEvent {
         sync: FullSync,
         is_complete: bool,
     },
-    Timeout,
+    Timeout {
+        is_joining: bool,
+    },
 }
 
 #[derive(Debug, Default)]
@@ -125,7 +127,7 @@ impl Retainer {
             InEvent::FullSyncEnded { peer, scope, sync, is_complete } => {
                 self.on_full_sync(cx, peer, &scope, &sync, is_complete, now)
             }
-            InEvent::Timeout => self.on_timeout(cx, repair, now),
+            InEvent::Timeout { is_joining } => self.on_timeout(cx, repair, is_joining, now),
         }
     }
 
@@ -174,12 +176,12 @@ impl Retainer {
         }
     }
 
-    fn on_timeout(&mut self, cx: &mut Context<'_, impl Document>, repair: &mut Repair, now: Instant) {
+    fn on_timeout(&mut self, cx: &mut Context<'_, impl Document>, repair: &mut Repair, is_joining: bool, now: Instant) {
         let Some((interval, round_at)) = self.round else { return };
         let is_due = |at: &mut Option<Instant>| at.take_if(|at| *at <= now).is_some();
         if round_at <= now {
             self.round = Some((interval, now + interval));
-            self.on_round(cx, now);
+            self.on_round(cx, is_joining, now);
         }
         if is_due(&mut self.report_at) {
             for scope in cx.scopes.clone() {
@@ -195,13 +197,13 @@ impl Retainer {
         }
     }
 
-    fn on_round(&mut self, cx: &mut Context<'_, impl Document>, now: Instant) {
+    fn on_round(&mut self, cx: &mut Context<'_, impl Document>, is_joining: bool, now: Instant) {
         if cx.has_left {
             return;
         }
         self.update_members(cx);
         self.peers.retain(|(_, peer), _| cx.sessions.of(*peer).is_some());
-        cx.replica.advance_rounds(now);
+        cx.replica.advance_rounds(is_joining, now);
         self.report_at = Some(now);
         if self.expire_orphans_after <= now {
             self.expire_orphans_after = now + ORPHAN_LIFETIME;

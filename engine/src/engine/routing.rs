@@ -72,6 +72,9 @@ impl<D: Document> Engine<D> {
             }
         }
         self.retainer.settle(&mut context!(self), now);
+        if self.started {
+            self.joining.settle(&mut context!(self), &self.repair, now);
+        }
         let membership = self.membership.stats();
         (self.stats.suspicions, self.stats.refutations) = (membership.suspicions, membership.refutations);
         self.stats.dropped_so_far("membership message beyond a limit", membership.invalid);

@@ -184,6 +184,9 @@ impl<D: Document> Engine<D> {
             self.sessions.sessions.insert(id, Session::default());
         }
         let peer = identity.node();
+        if let Some(address) = self.sessions.address(id) {
+            self.joining.on_dialed(&address, Some(peer));
+        }
         if self
             .sessions
             .sessions
@@ -348,6 +351,7 @@ impl<D: Document> Engine<D> {
             let (to, expected_peer) = (session.address().cloned(), session.expected_peer.filter(|_| session.outbound));
             planted!(self.faults, AttemptsLeak, self.sessions.sessions.insert(id, session));
             if let Some(address) = to {
+                self.joining.on_dialed(&address, None);
                 self.membership.on_connect_failed(&address, why, now);
             }
             if let Some(expected_peer) = expected_peer {

@@ -190,6 +190,24 @@ impl<D: Document> Engine<D> {
         self.durable_peers() == 0
     }
 
+    /// Whether this node is new or restored, and has not met its cluster yet. It then trims and purges nothing.
+    ///
+    /// That ends when it has synced with a member that trims, or has met most of the servers that its
+    /// [seeds](Engine::join) name. A [replacement](crate::archive::ArchiveEntry::replacement) must meet them all.
+    #[must_use]
+    pub fn is_joining(&self) -> bool {
+        self.joining.is_joining(&self.membership, &self.replica)
+    }
+
+    /// The sequence number at which this run's first sync ended, or 0 if it needed none.
+    ///
+    /// `None` while a new or restored node dials its seeds, or fetches what the peers that it has met hold. Its reads may
+    /// then miss documents. Never `None` without [`Engine::retain`].
+    #[must_use]
+    pub fn first_sync(&self, now: Instant) -> Option<u64> {
+        self.joining.first_sync(now)
+    }
+
     /// Whether every durable member has reported an equal global root.
     #[must_use]
     pub fn is_held_by_all(&self) -> bool {
@@ -296,6 +314,10 @@ impl<D: Document> Engine<D> {
             let members = durable_members(&self.membership, self.faults, &Scope::Global);
             status.held_back_by.retain(|node| members.contains(node));
             status.held_back *= u32::from(!status.held_back_by.is_empty());
+        }
+        if self.is_joining() {
+            let unmet = self.joining.unmet_seeds(&self.membership);
+            (status.held_back, status.unmet_seeds) = (self.replica.uptime(now), Some(unmet));
         }
         status
     }

@@ -12,9 +12,9 @@ use serde_json::Value;
 use super::base::Rank;
 use super::damage::Damage;
 use super::records::{
-    DocKey, DocumentRecord, NODE_KEY, NodeRecord, SNAPSHOTS, Snapshot, change_key, decode, prefix_end,
+    DocKey, DocumentRecord, NODE_KEY, NodeRecord, SNAPSHOTS, Snapshot, change_key, decode, encode, prefix_end,
 };
-use super::retained::{DAMAGED, PURGED, TRIMMED, UNPLACED};
+use super::retained::{DAMAGED, NEWCOMER, Newcomer, PURGED, TRIMMED, UNPLACED};
 use super::stored::{Chunks, Stored, content_at};
 use crate::documents::{Document, DocumentId};
 use crate::faults::Faults;
@@ -97,6 +97,13 @@ pub fn export<E>(
 }
 
 impl ArchiveEntry {
+    /// Marks a restored store as a replacement for a member of a running cluster. Its server then drops nothing before
+    /// it has met that cluster, even if it has no seeds.
+    #[must_use]
+    pub fn replacement() -> Self {
+        Self::Meta(Bytes::from_static(NEWCOMER), encode(&Newcomer::Replacement))
+    }
+
     pub fn encode(&self, to: &mut Vec<u8>) {
         postcard::to_io(self, to).expect("writing to memory cannot fail");
     }

@@ -82,6 +82,13 @@ impl<D: Document> Replica<D> {
         if open.waiters.is_empty() || open.load.is_some() || !self.started {
             return false;
         }
+        let is_held = self.holds_back(key, now);
+        let Some(open) = self.open.get_mut(&key) else { return false };
+        if is_held {
+            // The changes that the replay waits for must not queue behind the request.
+            open.trials_awaited = 0;
+            return !open.incoming.is_empty();
+        }
         match &open.content {
             Content::InJob(_) => false,
             Content::Absent => self.start_content(key),
@@ -215,6 +222,7 @@ impl<D: Document> Replica<D> {
                 self.start_rebuild(key, Cause::Damage(Snapshot::read(&key, &entries).map(Box::new)))
             }
             Some(LoadPurpose::Rebuild(key, cause)) => self.on_rebuild_loaded(key, cause, entries),
+            Some(LoadPurpose::Scrub(reading)) => self.on_scrub_loaded(reading, (entries, complete), now, stats),
             Some(LoadPurpose::Serve(serve)) => self.served(serve, &entries, complete, stats),
             None => {}
         }
@@ -231,6 +239,7 @@ impl<D: Document> Replica<D> {
             }
             Some(LoadPurpose::Trim(_)) => self.abandon_trim(),
             Some(LoadPurpose::Rebuild(key, cause)) => self.on_rebuilt(key, &cause, Err(NotRebuilt::Unusable), stats),
+            Some(LoadPurpose::Scrub(_)) => self.skip_scrub(),
             Some(LoadPurpose::Serve(serve)) => self.serves.drop(serve),
             None => {}
         }
@@ -310,6 +319,7 @@ impl<D: Document> Replica<D> {
             JobOutput::History(id, answer) => self.on_history(id, answer),
             JobOutput::Version(version, answer) => self.on_version(version, answer),
             JobOutput::Trimmed(trimmer) => self.on_trim_page(number, trimmer, stats),
+            JobOutput::Scrubbed { differs } => self.on_scrubbed(key, differs),
             JobOutput::Rebuilt(cause, rebuilt) => self.on_rebuilt(key, &cause, *rebuilt, stats),
         }
     }
@@ -403,6 +413,7 @@ impl<D: Document> Replica<D> {
                 Waiter::Read { id, .. } => self.answer_read(id, Err(ReadError::Unreadable)),
                 Waiter::Review { id, .. } => self.answer_review(id, Err(review.clone())),
                 Waiter::Place(number) => self.retry_unplaced(number),
+                Waiter::Scrub => self.skip_scrub(),
             }
         }
     }
@@ -419,6 +430,7 @@ impl<D: Document> Replica<D> {
             Waiter::Read { id, .. } if self.index.is_hidden(&key) => self.answer_read(id, Err(ReadError::Unreadable)),
             Waiter::Place(number) if self.failed || self.index.is_hidden(&key) => self.retry_unplaced(number),
             Waiter::Place(number) => self.place(key, number, stats),
+            Waiter::Scrub => self.read_for_scrub(key),
             Waiter::Edit { id, request, editor, once, wall } => {
                 self.perform_edit(key, id, (*request, editor, once), wall, stats);
             }

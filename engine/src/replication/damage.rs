@@ -276,8 +276,7 @@ impl<D: Document> Replica<D> {
         }
         // The record has the last number, which must not be used again after a restart.
         self.save_history(now);
-        if self.retained.unplaced.remove(&number).is_some() {
-            self.save_unplaced(number, None);
+        if self.dismiss_unplaced(number) {
             return true;
         }
         let found = self.retained.damaged.iter().find(|(_, damage)| damage.number == number);

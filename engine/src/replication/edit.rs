@@ -14,15 +14,25 @@ use crate::api::{
     DocumentView, EditError, EditId, EditRequest, Edited, Etag, EtagMatch, Precondition, ReadError, ReadId,
 };
 use crate::documents::gate::{Judgement, judge};
+use crate::documents::lineage::{ActorBytes, Replayed};
 use crate::documents::{
     Actor, Authored, ChangeHeader, ChangeKind, Document, DocumentId, Edit, EditRefused, Editor, IdempotencyKey,
-    Quarantine,
+    Quarantine, Signature,
 };
 use crate::faults::planted;
 use crate::identity::{Boot, ChangeHash};
 use crate::sometimes;
 use crate::stats::Stats;
 use crate::time::Wall;
+
+/// A [`Signature`] before the replica has chosen its actor.
+#[derive(Clone, Copy)]
+pub(super) struct Attribution<'a> {
+    pub(super) wall: Wall,
+    pub(super) editor: Option<&'a Editor>,
+    pub(super) key: Option<IdempotencyKey>,
+    pub(super) replays: &'a [(ActorBytes, Replayed)],
+}
 
 impl<D: Document> Replica<D> {
     pub(super) fn perform_edit(
@@ -47,7 +57,7 @@ impl<D: Document> Replica<D> {
         planted!(self.faults, PreconditionOnIndex, let before = self.index.record(&key));
         let made = self.first_attempt(&key, &edit, by.as_ref(), once).transpose().unwrap_or_else(|| {
             may_edit(before.as_ref(), &edit, &precondition)?;
-            self.make_edit(key, &name, &edit, (wall, by.as_ref(), once), stats)
+            self.make_edit(key, &name, &edit, Attribution { wall, editor: by.as_ref(), key: once, replays: &[] }, stats)
         });
         if is_damaged && matches!(made, Ok(_) | Err(EditError::NotFound | EditError::Gone)) {
             self.end_damage(key);
@@ -66,7 +76,7 @@ impl<D: Document> Replica<D> {
     }
 
     /// Answers a retry, whose preconditions the first attempt has already passed.
-    fn first_attempt(
+    pub(super) fn first_attempt(
         &self,
         key: &DocKey,
         edit: &Edit,
@@ -84,21 +94,17 @@ impl<D: Document> Replica<D> {
         key: DocKey,
         name: &DocumentId,
         edit: &Edit,
-        (wall, by, once): (Wall, Option<&Editor>, Option<IdempotencyKey>),
+        Attribution { wall, editor, key: once, replays }: Attribution<'_>,
         stats: &mut Stats,
     ) -> Result<Edited, EditError> {
         let actor = self.leaf_actor(&key, name).or_else(|| self.numbered_actor(&key, name));
         let actor = actor.unwrap_or_else(|| self.hashed_actor(name));
-        let by = self.leaf.editor_of(name).or(by);
+        let by = Signature { actor: &actor, wall, editor: self.leaf.editor_of(name).or(editor), key: once, replays };
         let Some(open) = self.open.get_mut(&key) else { return Err(EditError::Busy) };
         let Content::Ready(document) = &mut open.content else { return Err(EditError::Busy) };
         let created = open.record.as_ref().is_none_or(|record| record.deleted);
         sometimes!("recreated", created && open.record.is_some());
-        let make = || match once {
-            Some(once) => document.edit_once(&actor, edit, created, wall, by, once),
-            None => document.edit_by(&actor, edit, created, wall, by),
-        };
-        let Ok(made) = catch_unwind(AssertUnwindSafe(make)) else {
+        let Ok(made) = catch_unwind(AssertUnwindSafe(|| document.edit_signed(by, edit, created))) else {
             // The content is undefined after a panic.
             stats.dropped("edit panicked");
             open.content = Content::Absent;

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::history::HistoryPage;
 use super::rebuild::{Cause, NotRebuilt, Rebuild, Rebuilt};
 use super::records::{DocKey, Snapshot};
+use super::scrub::Reading;
 use super::stored::{Chunks, Stored, content_at};
 use super::trim::Trimmer;
 use super::version::Version;
@@ -31,6 +32,7 @@ pub(super) enum Work<D> {
     Version(Box<Version>),
     Trim(Box<Trimmer<D>>, Vec<(Bytes, Bytes)>),
     Rebuild(Box<Rebuild>),
+    Scrub(Box<Reading>, Vec<(Bytes, Bytes)>),
 }
 
 /// Applies trusted changes, then verifies candidates.
@@ -79,6 +81,7 @@ pub(super) enum JobOutput<D> {
     Version(Box<Version>, Result<VersionView, ReadError>),
     Trimmed(Option<Box<Trimmer<D>>>),
     Rebuilt(Cause, Box<Result<Rebuilt, NotRebuilt>>),
+    Scrubbed { differs: bool },
 }
 
 #[derive(Debug)]
@@ -111,6 +114,7 @@ impl<D: Document> Job<D> {
                 JobOutput::Version(version, answer)
             }
             Work::Trim(trimmer, rows) => JobOutput::Trimmed(trimmer.read(&rows)),
+            Work::Scrub(reading, rows) => JobOutput::Scrubbed { differs: reading.differs_from::<D>(&rows) },
             Work::Rebuild(rebuild) => {
                 let rebuilt = rebuild.run::<D>();
                 JobOutput::Rebuilt(rebuild.cause, Box::new(rebuilt))
@@ -125,7 +129,7 @@ impl<D: Document> Job<D> {
             Work::Read(read) => read.entries.iter().map(|(_, value)| value.len()).sum::<usize>() <= READ_BYTES_MAX,
             Work::History(page) => page.rows.iter().map(|(_, value)| value.len()).sum::<usize>() <= INLINE_BYTES_MAX,
             Work::Version(version) => version.is_small(),
-            Work::Trim(..) | Work::Rebuild(_) => false,
+            Work::Trim(..) | Work::Rebuild(_) | Work::Scrub(..) => false,
         }
     }
 }

@@ -33,6 +33,8 @@ pub(super) enum Task {
     EndHealing,
     /// Also assigns a new feed position.
     RewriteRecord,
+    /// Drops what was derived from the log.
+    Recompute,
     Forget {
         ticket: Ticket,
         etag: Option<Etag>,
@@ -62,6 +64,7 @@ impl<D: Document> Replica<D> {
             | Task::CommitTrim
             | Task::Rebuild(_)
             | Task::RewriteRecord
+            | Task::Recompute
             | Task::Forget { .. } => true,
         });
         is_ready || self.needs_salvage(key) || self.has_purged_actor(key)
@@ -100,7 +103,7 @@ impl<D: Document> Replica<D> {
                 Task::Forget { ticket, .. } => self.delivered(Some(ticket), 1, false),
                 Task::CommitTrim => self.abandon_trim(),
                 Task::EndHealing => self.retained.want_sync(&scope),
-                Task::Check | Task::Purge { .. } | Task::StartTrim { .. } | Task::RewriteRecord => {}
+                Task::Check | Task::Purge { .. } | Task::StartTrim { .. } | Task::RewriteRecord | Task::Recompute => {}
             }
         }
     }
@@ -114,6 +117,7 @@ impl<D: Document> Replica<D> {
             Some(Task::Rebuild(cause)) => self.start_rebuild(key, cause),
             Some(Task::EndHealing) => self.end_healing(key),
             Some(Task::RewriteRecord) => self.rewrite_record(key),
+            Some(Task::Recompute) => self.recompute(key),
             Some(Task::Forget { ticket, etag }) => self.forget(key, ticket, etag),
         }
     }

@@ -1,6 +1,7 @@
 //! The LRU cache of logs and content.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::RangeBounds;
 
 use bytes::Bytes;
 
@@ -39,6 +40,7 @@ pub(super) enum Waiter {
     },
     /// Merges the unplaced edit of this number.
     Place(u64),
+    Scrub,
 }
 
 #[derive(Debug)]
@@ -107,11 +109,18 @@ pub(super) struct OpenDocuments<D> {
     order: BTreeMap<u64, DocKey>,
     uses: u64,
     log_weight: usize,
+    /// Without the `large` documents.
     content_weight: usize,
+    /// Their weights. They have a limit of their own, or two of them would evict each other and all the rest.
+    large: BTreeMap<DocKey, usize>,
     log_weight_max: usize,
     content_weight_max: usize,
 }
 
+/// About 3,500 fields and elements.
+const LARGE_BYTES: usize = 3 << 20;
+/// The limit for large documents, in multiples of the limit for the others. By default it holds two of the largest.
+const LARGE_SHARE: usize = 8;
 const EVICTIONS_TRIED: usize = 16;
 /// In a larger cache, an oldest document that is still in use indicates a burst, so searching on is futile.
 const BURST_DOCUMENTS: usize = 2_048;
@@ -124,6 +133,7 @@ impl<D: Document> OpenDocuments<D> {
             uses: 0,
             log_weight: 0,
             content_weight: 0,
+            large: BTreeMap::new(),
             log_weight_max,
             content_weight_max,
         }
@@ -145,11 +155,16 @@ impl<D: Document> OpenDocuments<D> {
         self.documents.keys().copied().collect()
     }
 
+    pub(super) fn first_in(&self, keys: impl RangeBounds<DocKey>) -> Option<DocKey> {
+        self.documents.range(keys).next().map(|(key, _)| *key)
+    }
+
     pub(super) fn remove(&mut self, key: &DocKey) {
         if let Some(open) = self.documents.remove(key) {
             self.order.remove(&open.used);
             self.log_weight -= open.log_weight;
             self.content_weight -= open.content_weight;
+            self.large.remove(key);
         }
     }
 
@@ -172,16 +187,18 @@ impl<D: Document> OpenDocuments<D> {
     /// Updates a document's weight and evicts other documents as needed.
     pub(super) fn settle(&mut self, key: &DocKey, pending: impl Fn(BatchId) -> bool) {
         if let Some(open) = self.documents.get_mut(key) {
-            let (log, content) = open.weigh();
+            let (log, mut content) = open.weigh();
+            if content >= LARGE_BYTES {
+                self.large.insert(*key, std::mem::take(&mut content));
+            } else {
+                self.large.remove(key);
+            }
             self.log_weight = self.log_weight - open.log_weight + log;
             self.content_weight = self.content_weight - open.content_weight + content;
             (open.log_weight, open.content_weight) = (log, content);
         }
         for _ in 0..EVICTIONS_TRIED {
-            if self.log_weight <= self.log_weight_max && self.content_weight <= self.content_weight_max {
-                return;
-            }
-            let Some((&used, &oldest)) = self.order.iter().find(|(_, other)| *other != key) else { return };
+            let Some((used, oldest)) = self.next_victim(key) else { return };
             self.order.remove(&used);
             let documents = self.documents.len();
             self.evict(oldest, &pending);
@@ -189,6 +206,15 @@ impl<D: Document> OpenDocuments<D> {
                 return;
             }
         }
+    }
+
+    /// The least recently used document whose eviction helps, and its place in `order`.
+    fn next_victim(&self, spared: &DocKey) -> Option<(u64, DocKey)> {
+        if self.log_weight > self.log_weight_max || self.content_weight > self.content_weight_max {
+            return self.order.iter().find(|(_, key)| *key != spared).map(|(used, key)| (*used, *key));
+        }
+        (self.large.values().sum::<usize>() > self.content_weight_max.saturating_mul(LARGE_SHARE)).then_some(())?;
+        self.large.keys().filter(|key| *key != spared).filter_map(|key| Some((self.get(key)?.used, *key))).min()
     }
 
     pub(super) const fn weights(&self) -> [usize; 2] {
@@ -200,6 +226,7 @@ impl<D: Document> OpenDocuments<D> {
         if open.is_idle() && !open.batch.is_some_and(pending) {
             self.log_weight -= open.log_weight;
             self.content_weight -= open.content_weight;
+            self.large.remove(&key);
             sometimes!("evicted");
             self.documents.remove(&key);
             return;

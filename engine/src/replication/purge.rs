@@ -72,7 +72,11 @@ impl<D: Document> Replica<D> {
         let (Some(log), Some(record), Some(state)) = (&open.log, &open.record, state) else { return };
         let purged = log.actors().filter(|actor| state.purged.contains(actor)).cloned().collect();
         let are_actors_known = log.actors().all(|actor| state.purged.contains(actor));
-        let has_no_news = record.deleted || state.rounds.is_confirmed(record.sequence) || self.index.is_hidden(&key);
+        // Another server made these edits and this one found them in a backup, so they are not its to list.
+        let is_inherited = record.sequence <= self.retained.timeline.inherited()
+            && log.actors().all(|actor| actor.node() != Some(self.author.node));
+        let is_seen = state.rounds.is_confirmed(record.sequence) || is_inherited;
+        let has_no_news = record.deleted || is_seen || self.index.is_hidden(&key);
         if are_actors_known && has_no_news {
             self.remove_purged(key);
             self.end_damage(key);

@@ -20,6 +20,7 @@ use super::batch::Completion;
 use super::job::{Job, Work};
 use super::open::Origin;
 use super::records::{DocKey, DocumentRecord, Snapshot, StoredChange, change_write, changes_of};
+use super::replay::LateChanges;
 use super::replica::{Effect, LoadPurpose, Replica, Ticket};
 use super::stored::{Chunks, Stored, content_at, extend_log, log_at};
 use super::unplaced::{Authors, Edits};
@@ -125,12 +126,12 @@ impl Rebuild {
             return Some(new);
         }
         let left_out = || new.left_out.iter().map(|(_, header)| header);
-        let is_own = |header: &&ChangeHeader| {
+        let is_own = |header: &ChangeHeader| {
             header.actor.node() == Some(self.node) || header.actor.is_of_leaf(self.node, &self.genesis)
         };
         let late: BTreeSet<ChangeHash> = left_out().map(|header| header.hash).collect();
         let can_merge = base.is_some() && old.base.as_ref().is_none_or(|own| own.snapshot.cut.is_within(&new.log));
-        // Merge the edits as their authors saw them. A concurrent change that arrived later may hide their values.
+        // List the edits as their authors saw them. A concurrent change that arrived later may hide their values.
         let seen = with_ancestors(late.clone(), &old.headers);
         let value = if log.is_deleted() {
             None
@@ -139,24 +140,27 @@ impl Rebuild {
         };
         let modified = left_out().next_back().map_or(new.modified, |header| header.wall);
         let mut edits = Edits::new(value, modified);
+        let verified = self.record.as_ref().map_or(0, |record| record.verified);
+        let changes = LateChanges { genesis: &self.genesis, stored: &old, verified, late: &late, is_own: &is_own };
         if base.is_none() {
             let recreates = |header: &&ChangeHeader| {
                 let is_first_edit = header.seq == 1 && header.kind == ChangeKind::Edit;
                 is_first_edit && !purged.contains(&header.actor) && header.deps.iter().all(|dep| log.is_delete(dep))
             };
             if let Some(header) = left_out().rfind(recreates) {
-                let authors = if is_own(&header) { Authors::ThisNode } else { Authors::Peers };
-                edits.set_before(Value::Object(serde_json::Map::new()), authors);
+                let authors = if is_own(header) { Authors::ThisNode } else { Authors::Peers };
+                edits.set_segments(changes.segments::<D>(&header.hash), authors);
                 edits.recreated_by = number_of(&header.actor);
             }
         } else if can_merge {
-            let before = self.value::<D>(&old, |hash| seen.contains(hash) && !late.contains(hash))?;
-            let authors = match left_out().filter(is_own).count() {
+            let authors = match left_out().filter(|header| is_own(header)).count() {
                 0 => Authors::Peers,
                 own if own < new.left_out.len() => Authors::Mixed,
                 _ => Authors::ThisNode,
             };
-            edits.set_before(before, authors);
+            let is_applied = |hash: &ChangeHash| log.index_of(hash).is_some_and(|at| log.quarantined(at).is_none());
+            let first = left_out().map(|header| header.hash).find(is_applied);
+            edits.set_segments(first.and_then(|first| changes.segments::<D>(&first)), authors);
             edits.actors = log.actors().filter_map(number_of).collect();
         }
         new.edits = Some(edits);

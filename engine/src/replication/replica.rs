@@ -17,6 +17,7 @@ use super::orphans::Orphans;
 use super::rebuild::Cause;
 use super::records::{DocKey, DocumentRecord, KnownMember, NodeRecord, Recovered, Snapshot, members_write};
 use super::retained::Retained;
+use super::scrub::{Reading, Scrub};
 use super::serve::Serves;
 use super::trim::Trim;
 use super::version::Version;
@@ -117,6 +118,7 @@ pub(super) enum LoadPurpose {
     Salvage(DocKey),
     Rebuild(DocKey, Cause),
     Serve(u64),
+    Scrub(Box<Reading>),
 }
 
 #[derive(Debug)]
@@ -133,6 +135,7 @@ pub(crate) struct Replica<D> {
     pub(super) retained: Retained,
     pub(super) leaf: LeafRole,
     pub(super) trim: Option<Trim<D>>,
+    pub(super) scrub: Scrub,
     pub(super) arriving: ArrivingBases,
     /// Documents that wait for a peer's base.
     pub(super) outranked: BTreeSet<DocKey>,
@@ -199,6 +202,7 @@ impl<D: Document> Replica<D> {
             retained,
             leaf: LeafRole::default(),
             trim: None,
+            scrub: Scrub::default(),
             arriving: ArrivingBases::default(),
             outranked: BTreeSet::new(),
             replacing: BTreeSet::new(),
@@ -359,7 +363,8 @@ impl<D: Document> Replica<D> {
             return;
         }
         let key = self.index.key(document);
-        if !self.index.contains(&key) && !self.index.is_hidden(&key) && self.open.get(&key).is_none() {
+        let is_unknown = !self.index.contains(&key) && !self.index.is_hidden(&key) && self.open.get(&key).is_none();
+        if is_unknown && !self.retained.holds.contains(document) {
             self.answer_read(id, Err(ReadError::NotFound));
             return;
         }
@@ -498,7 +503,9 @@ impl<D: Document> Replica<D> {
                     woken.push(key);
                 }
                 Completion::Purged { .. } | Completion::Unsent { .. } => {}
-                Completion::Unplaced { number, entry } => self.on_unplaced_saved(number, entry.map(|entry| *entry)),
+                Completion::Unplaced { number, entry } => {
+                    self.on_unplaced_saved(number, entry.map(|entry| *entry), now)
+                }
                 Completion::Damage { key, damage } => self.on_damage_saved(key, damage.map(|damage| *damage)),
             }
         }
@@ -514,6 +521,7 @@ impl<D: Document> Replica<D> {
         self.effects.push_back(Effect::Started);
         if !std::mem::replace(&mut self.started, true) {
             sometimes!("asked before the start", self.waiting > 0);
+            self.hold_recovered(now);
             for key in self.open.keys() {
                 self.advance(key, now, stats);
             }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::actors::{ActorRange, OwnActors, PurgedActors};
 use super::batch::Completion;
@@ -11,6 +11,7 @@ use super::damage::Damage;
 use super::expiry::{Marks, Sweep};
 use super::leaf::Unsent;
 use super::records::{Corrupt, DocKey, SNAPSHOTS, decode, encode, scope_tag};
+use super::replay::Holds;
 use super::replica::{Author, Replica};
 use super::rounds::{Report, Rounds};
 use super::timeline::Timeline;
@@ -24,12 +25,22 @@ use crate::time::Instant;
 const HISTORY: &[u8] = b"history";
 /// The greatest removed sequence number. Exists after the first trim or purge.
 pub(super) const TRIMMED: &[u8] = b"trimmed";
+/// Exists until the first sync is complete.
+pub(super) const NEWCOMER: &[u8] = b"newcomer";
 pub(super) const PURGED: &[u8] = b"purged/";
 pub(super) const MARKS: &[u8] = b"marks/";
 pub(super) const UNPLACED: &[u8] = b"unplaced/";
 pub(super) const DAMAGED: &[u8] = b"damaged/";
 pub(super) const UNSENT: &[u8] = b"unsent/";
 const NOTICES_MAX: usize = 1_024;
+
+/// Why a node has not synced yet. Stored: only append variants.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Newcomer {
+    New,
+    /// It was restored from a backup to join a running cluster.
+    Replacement,
+}
 
 #[derive(Debug)]
 pub(crate) struct ScopeState {
@@ -48,6 +59,7 @@ pub(crate) struct ScopeState {
 pub(super) struct Retained {
     /// None keeps everything and runs no rounds.
     pub(super) retention: Option<Retention>,
+    newcomer: Option<Newcomer>,
     pub(super) timeline: Timeline,
     pub(super) scopes: BTreeMap<Scope, ScopeState>,
     /// Only documents long enough to trim.
@@ -56,6 +68,7 @@ pub(super) struct Retained {
     pub(super) marked: u64,
     pub(super) is_marking: bool,
     pub(super) unplaced: BTreeMap<u64, Entry>,
+    pub(super) holds: Holds,
     pub(super) unsent: BTreeMap<DocumentId, Unsent>,
     pub(super) damaged: BTreeMap<DocKey, Damage>,
     /// The last number of an entry in `unplaced` or `damaged`.
@@ -83,6 +96,8 @@ impl StoredRetained {
         let document = |prefix: &[u8]| key.strip_prefix(prefix).and_then(DocKey::from_slice);
         if key == HISTORY {
             (retained.timeline, self.rounds, retained.entries) = decode(table, value)?;
+        } else if key == NEWCOMER {
+            retained.newcomer = Some(decode(table, value)?);
         } else if key == TRIMMED {
             retained.removed = Some(decode(table, value)?);
         } else if key.starts_with(PURGED) {
@@ -92,7 +107,7 @@ impl StoredRetained {
             let (document, unsent) = decode(table, value)?;
             retained.unsent.insert(document, unsent);
         } else if key.starts_with(UNPLACED) {
-            let entry: Entry = decode(table, value)?;
+            let entry = Entry::read(value)?;
             retained.unplaced.insert(entry.number, entry);
         } else if let Some(document) = document(MARKS) {
             retained.marks.insert(document, decode(table, value)?);
@@ -152,6 +167,31 @@ impl<D: Document> Replica<D> {
         self.retained.timeline.tick(self.index.sequence(), now);
     }
 
+    /// Whether this node, or a peer that it has synced with, has completed a stability round.
+    pub(crate) fn is_established(&self) -> bool {
+        self.scope_state(&Scope::Global).is_some_and(|state| state.rounds.has_begun())
+    }
+
+    pub(crate) const fn newcomer(&self) -> Option<Newcomer> {
+        self.retained.newcomer
+    }
+
+    /// Returns whether the first sync is still to come.
+    pub(crate) fn begin_first_sync(&mut self, knows_members: bool) -> bool {
+        if self.retained.newcomer.is_none() && !knows_members && !self.is_established() {
+            self.retained.newcomer = Some(Newcomer::New);
+            self.batches.write(meta_write(NEWCOMER, &[], self.retained.newcomer.as_ref()));
+        }
+        self.retained.newcomer.is_some()
+    }
+
+    pub(crate) fn end_first_sync(&mut self) {
+        self.retained.newcomer = None;
+        if !self.failed {
+            self.batches.write(meta_removal(NEWCOMER, &[]));
+        }
+    }
+
     pub(crate) fn scope_state(&self, scope: &Scope) -> Option<&ScopeState> {
         self.retained.scopes.get(scope)
     }
@@ -176,14 +216,14 @@ impl<D: Document> Replica<D> {
         }
     }
 
-    pub(crate) fn advance_rounds(&mut self, now: Instant) {
+    pub(crate) fn advance_rounds(&mut self, is_joining: bool, now: Instant) {
         let position = self.index.sequence();
         self.retained.timeline.tick(position, now);
         self.retained.is_marking = D::COMPACTS && self.retained.marked < position;
         let clock_ms = self.retained.timeline.clock_ms(now);
         let scopes: Vec<Scope> = self.retained.scopes.keys().cloned().collect();
         for scope in scopes {
-            let is_settled = !self.is_healing();
+            let is_settled = !is_joining && !self.is_healing();
             let Some(state) = self.retained.scopes.get_mut(&scope) else { continue };
             if is_settled && state.rounds.advance(position, clock_ms, self.faults) {
                 self.plan_sweep(&scope);
@@ -229,13 +269,16 @@ impl<D: Document> Replica<D> {
         let document = |prefix: &[u8]| key.strip_prefix(prefix).and_then(DocKey::from_slice);
         if key == HISTORY {
             self.save_history(now);
+        } else if key == NEWCOMER {
+            self.batches.write(meta_write(key, &[], retained.newcomer.as_ref()));
         } else if key == TRIMMED {
             self.batches.write(meta_write(key, &[], retained.removed.as_ref()));
         } else if let Some(first) = key.strip_prefix(PURGED).and_then(<[u8]>::last_chunk) {
             retained.scopes.values_mut().for_each(|state| state.purged.save_again([u128::from_be_bytes(*first)]));
             self.save_purged();
         } else if let Some(number) = key.strip_prefix(UNPLACED).and_then(<[u8]>::last_chunk) {
-            self.batches.write(meta_write(key, &[], retained.unplaced.get(&u64::from_be_bytes(*number))));
+            let number = u64::from_be_bytes(*number);
+            self.batches.write(Entry::write(number, retained.unplaced.get(&number)));
         } else if let Some(document) = document(MARKS) {
             self.batches.write(meta_write(key, &[], retained.marks.get(&document)));
         } else if let Some(document) = document(DAMAGED) {
@@ -245,6 +288,11 @@ impl<D: Document> Replica<D> {
         } else if key.starts_with(SNAPSHOTS[0]) {
             self.batches.write(meta_removal(key, &[]));
         }
+    }
+
+    /// The running time of all runs together.
+    pub(crate) fn uptime(&self, now: Instant) -> Duration {
+        Duration::from_millis(self.retained.timeline.clock_ms(now))
     }
 
     pub(crate) fn history_status(&self, now: Instant) -> HistoryStatus {

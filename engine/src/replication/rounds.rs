@@ -61,6 +61,11 @@ impl Rounds {
         has_shrunk
     }
 
+    /// Whether this node, or a member that it has synced with, has left round 0.
+    pub(super) fn has_begun(&self) -> bool {
+        self.round > 0 || self.collected.values().any(|round| *round > 0)
+    }
+
     pub(crate) fn is_alone(&self) -> bool {
         self.members.is_empty()
     }

@@ -45,6 +45,11 @@ impl Timeline {
         self.samples.last().map_or(0, |(_, position)| *position)
     }
 
+    /// The position at the first start. A store that was restored from a backup holds the backup up to there.
+    pub(super) fn inherited(&self) -> u64 {
+        self.samples.first().filter(|(at_ms, _)| *at_ms == 0).map_or(0, |(_, position)| *position)
+    }
+
     /// The greatest position at least `age` old at the last tick.
     pub(super) fn older_than(&self, age: Duration) -> u64 {
         let Some(then_ms) = self.clock_ms.checked_sub(milliseconds(age)) else { return 0 };

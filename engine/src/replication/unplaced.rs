@@ -1,24 +1,24 @@
 //! Edits that build on trimmed or purged history.
 //!
-//! The node keeps the values before and after the edits. After a full sync it runs a three-way merge, and the author
-//! writes the result as a new change. Unmerged fields stay listed until an operator dismisses them.
+//! The node stores an entry in the batch that drops such edits. After a full sync it [replays](super::replay) them.
+//! Whatever it cannot replay stays listed until an operator dismisses it.
 
-use std::collections::BTreeSet;
 use std::ops::Bound;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 use super::batch::Completion;
-use super::open::{Content, Waiter};
-use super::records::DocKey;
+use super::open::Waiter;
+use super::records::{Corrupt, DocKey, decode};
+use super::replay::{Outcome, Segment};
 use super::replica::Replica;
 use super::retained::{UNPLACED, meta_write};
-use crate::documents::{Document, DocumentId, Edit, Scope, pointer_push};
+use crate::documents::{Document, DocumentId, Scope};
 use crate::faults::planted;
 use crate::retention::{Notice, Unplaced, UnplacedReason};
 use crate::stats::Stats;
+use crate::storage::{Table, Write};
 use crate::time::{Instant, Wall};
 
 /// Syncs to wait for the author before reporting its edits.
@@ -29,7 +29,7 @@ const CHECKS: u8 = 4;
 pub(super) struct Edits {
     /// None if the edits deleted the document.
     value: Option<String>,
-    /// None if the node cannot tell which of its changes the cluster has seen.
+    /// Release 4847fd2 replays from this value. It is `None` in new entries, so that release only lists them.
     before: Option<String>,
     authors: Authors,
     /// The actor that recreated the document during a purge.
@@ -37,6 +37,9 @@ pub(super) struct Edits {
     /// If one of these actors is purged, the edits belong to an earlier document of the same name.
     pub(super) actors: Vec<u128>,
     modified: Wall,
+    /// `None` if the edits cannot be replayed. Stored after the entry, where earlier releases do not look.
+    #[serde(skip)]
+    segments: Option<Vec<Segment>>,
 }
 
 /// Only an author repeats edits. Stored: only append variants.
@@ -51,11 +54,32 @@ pub(super) enum Authors {
 impl Edits {
     pub(super) fn new(value: Option<Value>, modified: Wall) -> Self {
         let value = value.map(|value| value.to_string());
-        Self { value, before: None, authors: Authors::Peers, recreated_by: None, actors: Vec::new(), modified }
+        Self {
+            value,
+            before: None,
+            authors: Authors::Peers,
+            recreated_by: None,
+            actors: Vec::new(),
+            modified,
+            segments: None,
+        }
     }
 
-    pub(super) fn set_before(&mut self, before: Value, authors: Authors) {
-        (self.before, self.authors) = (Some(before.to_string()), authors);
+    pub(super) fn set_segments(&mut self, segments: Option<Vec<Segment>>, authors: Authors) {
+        (self.segments, self.authors) = (segments, authors);
+    }
+
+    /// A later merge may have hidden a late value behind the one that the cluster still has. The list must show it.
+    fn show_hidden_values(&mut self, outcome: &Outcome, present: Option<&Value>) {
+        let (Some(mut value), Some(present)) = (parsed(self.value.as_ref()), present) else { return };
+        for (pointer, late) in &outcome.conflicts {
+            if let (Some(late), Some(shown)) = (late, value.pointer_mut(pointer))
+                && present.pointer(pointer) == Some(shown)
+            {
+                shown.clone_from(late);
+            }
+        }
+        self.value = Some(value.to_string());
     }
 }
 
@@ -72,6 +96,23 @@ pub(crate) struct Entry {
     is_outdated: bool,
 }
 
+impl Entry {
+    pub(super) fn read(row: &[u8]) -> Result<Self, Corrupt> {
+        let Ok((mut entry, segments)) = decode::<(Self, _)>(Table::Meta, row) else { return decode(Table::Meta, row) };
+        entry.edits.segments = segments;
+        Ok(entry)
+    }
+
+    /// `None` removes the row.
+    pub(super) fn write(number: u64, entry: Option<&Self>) -> Write {
+        meta_write(UNPLACED, &number.to_be_bytes(), entry.map(|entry| (entry, &entry.edits.segments)).as_ref())
+    }
+
+    fn awaits_own_replay(&self) -> bool {
+        self.reason == UnplacedReason::Pending && self.edits.authors != Authors::Peers && self.edits.segments.is_some()
+    }
+}
+
 impl<D: Document> Replica<D> {
     pub(super) fn add_unplaced(&mut self, document: DocumentId, edits: Edits) {
         planted!(self.faults, UnplacedDropped, return);
@@ -86,13 +127,16 @@ impl<D: Document> Replica<D> {
         if let Some(known) = self.retained.unplaced.get_mut(&number) {
             known.is_outdated = true;
         }
-        self.batches.write(meta_write(UNPLACED, &number.to_be_bytes(), entry.as_ref()));
+        self.batches.write(Entry::write(number, entry.as_ref()));
         self.batches.then(Completion::Unplaced { number, entry: entry.map(Box::new) });
     }
 
-    pub(super) fn on_unplaced_saved(&mut self, number: u64, entry: Option<Entry>) {
+    pub(super) fn on_unplaced_saved(&mut self, number: u64, entry: Option<Entry>, now: Instant) {
         self.retained.unplaced.remove(&number);
         let Some(entry) = entry else { return };
+        if entry.awaits_own_replay() {
+            self.retained.holds.add(&entry.document, number, now);
+        }
         if entry.reason == UnplacedReason::Pending {
             self.retained.want_sync(entry.document.scope());
         } else {
@@ -104,8 +148,27 @@ impl<D: Document> Replica<D> {
     pub(super) fn retry_unplaced(&mut self, number: u64) {
         let Some(entry) = self.retained.unplaced.get_mut(&number) else { return };
         entry.is_outdated = false;
+        if entry.awaits_own_replay() {
+            self.retained.holds.add(&entry.document, number, Instant::ZERO);
+            self.retained.holds.expire(&entry.document);
+        }
         let scope = entry.document.scope().clone();
         self.retained.want_sync(&scope);
+    }
+
+    /// Call once, when the node starts.
+    pub(super) fn hold_recovered(&mut self, now: Instant) {
+        for entry in self.retained.unplaced.values().filter(|entry| entry.awaits_own_replay()) {
+            self.retained.holds.add(&entry.document, entry.number, now);
+        }
+    }
+
+    /// Returns whether the entry existed.
+    pub(super) fn dismiss_unplaced(&mut self, number: u64) -> bool {
+        let Some(entry) = self.retained.unplaced.remove(&number) else { return false };
+        self.retained.holds.remove(&entry.document, number);
+        self.save_unplaced(number, None);
+        true
     }
 
     /// Runs after a full sync.
@@ -131,6 +194,7 @@ impl<D: Document> Replica<D> {
         }
         for (number, document) in due.into_iter().take(room) {
             let key = self.index.key(&document);
+            self.retained.holds.expire(&document);
             self.open.touch(key, &document).waiters.push_back(Waiter::Place(number));
             self.waiting += 1;
             self.advance(key, now, stats);
@@ -140,42 +204,48 @@ impl<D: Document> Replica<D> {
     pub(super) fn place(&mut self, key: DocKey, number: u64, stats: &mut Stats) {
         let is_due = |entry: &&Entry| !entry.is_outdated && entry.reason == UnplacedReason::Pending;
         let Some(mut entry) = self.retained.unplaced.get(&number).filter(is_due).cloned() else { return };
-        let scope = entry.document.scope().clone();
-        let (Some(open), Some(state)) = (self.open.get_mut(&key), self.retained.scopes.get(&scope)) else { return };
-        let Content::Ready(document) = &mut open.content else { return };
-        let exists = open.record.as_ref().is_some_and(|record| !record.deleted);
-        let read = || (exists.then(|| document.value()), document.counters());
-        let Ok((present, counters)) = catch_unwind(AssertUnwindSafe(read)) else { return };
-        let edits = &entry.edits;
-        let mut actors = edits.actors.iter().chain(&edits.recreated_by);
-        let is_author = edits.authors != Authors::Peers;
-        let repeats = is_author && !actors.any(|actor| state.purged.covers((*actor, *actor)));
-        let may_create = edits.recreated_by.is_some() && open.record.is_none();
-        let Plan { steps, mut conflicts, changed, .. } = plan(edits, present, counters, may_create);
-        if !steps.is_empty() {
-            let mut write =
-                |edit| self.make_edit(key, &entry.document, edit, (edits.modified, None, None), stats).is_ok();
-            if repeats && steps.iter().all(&mut write) {
-                self.retained.notify(Notice::Repeated { document: entry.document.clone() });
-                // Keeps a restored backup from recreating the document again.
-                if let Some(actor) = edits.recreated_by {
-                    self.purge_actors(&scope, vec![actor], None);
-                }
-            } else {
-                conflicts.extend(changed);
-            }
+        self.retained.holds.remove(&entry.document, number);
+        let outcome = self.replay_entry(key, &entry, stats);
+        let Some((present, _)) = self.present(&key) else { return };
+        let is_equal = outcome.is_whole_conflict() && parsed(entry.edits.value.as_ref()) == present;
+        if is_equal || outcome.conflicts.is_empty() && outcome.awaited.is_empty() && entry.fields.is_empty() {
+            return self.save_unplaced(number, None);
         }
-        if conflicts.is_empty() {
-            self.save_unplaced(number, None);
-            return;
+        entry.edits.show_hidden_values(&outcome, present.as_ref());
+        let is_author = std::mem::take(&mut entry.edits.authors) != Authors::Peers;
+        let is_final = is_author && (outcome.awaited.is_empty() || outcome.is_whole_conflict());
+        entry.checks_left = if is_final { 0 } else { entry.checks_left.saturating_sub(1) };
+        if is_author || entry.checks_left == 0 {
+            entry.fields.extend(outcome.conflicts.keys().cloned());
         }
-        entry.checks_left = if is_author { 0 } else { entry.checks_left.saturating_sub(1) };
+        entry.edits.segments.iter_mut().for_each(|segments| segments.retain(|segment| !segment.is_own));
         if entry.checks_left == 0 {
-            entry.reason = if exists { UnplacedReason::Conflict } else { UnplacedReason::Deleted };
-            entry.fields = conflicts.into_iter().filter(|pointer| !pointer.is_empty()).collect();
-            entry.edits.before = None;
+            entry.reason = if present.is_some() { UnplacedReason::Conflict } else { UnplacedReason::Deleted };
+            entry.fields.extend(outcome.awaited.iter().cloned());
+            entry.fields.retain(|_| !outcome.is_whole_conflict());
+            entry.fields.sort_unstable();
+            entry.fields.dedup();
+            (entry.edits.before, entry.edits.segments) = (None, None);
         }
         self.save_unplaced(number, Some(entry));
+    }
+
+    fn replay_entry(&mut self, key: DocKey, Entry { document, edits, .. }: &Entry, stats: &mut Stats) -> Outcome {
+        let purged = self.retained.scopes.get(document.scope()).map(|state| &state.purged);
+        let is_purged = |actor: &u128| purged.is_none_or(|purged| purged.covers((*actor, *actor)));
+        let is_obsolete = edits.actors.iter().chain(&edits.recreated_by).any(is_purged);
+        let Some(segments) = &edits.segments else { return Outcome::whole_conflict() };
+        let may_write = edits.authors != Authors::Peers && !is_obsolete;
+        let may_create = edits.recreated_by.is_some() && self.open.get(&key).is_some_and(|open| open.record.is_none());
+        let outcome = self.replay((key, document), segments, may_write, may_create, stats);
+        if outcome.has_written {
+            self.retained.notify(Notice::Repeated { document: document.clone() });
+            // The record of this replay ends with the next purge. A restored backup must not recreate the document then.
+            if let Some(actor) = edits.recreated_by {
+                self.purge_actors(document.scope(), vec![actor], None);
+            }
+        }
+        outcome
     }
 
     pub(crate) fn unplaced(&self, after: u64, limit: usize) -> Vec<Unplaced> {
@@ -189,72 +259,6 @@ impl<D: Document> Replica<D> {
             modified: entry.edits.modified,
         };
         entries.take(limit).map(shown).collect()
-    }
-}
-
-/// Fields are JSON pointers; the empty pointer is the whole document.
-#[derive(Debug, Default)]
-struct Plan {
-    steps: Vec<Edit>,
-    /// The counters of the present document.
-    counters: BTreeSet<String>,
-    authors: Authors,
-    changed: Vec<String>,
-    conflicts: Vec<String>,
-}
-
-fn plan(edits: &Edits, present: Option<Value>, counters: BTreeSet<String>, may_create: bool) -> Plan {
-    let whole = || vec![String::new()];
-    let replace = |edit: Edit| Plan { steps: vec![edit], changed: whole(), ..Plan::default() };
-    match (parsed(edits.before.as_ref()), parsed(edits.value.as_ref()), present) {
-        (Some(Value::Object(before)), Some(Value::Object(ours)), Some(Value::Object(mut theirs))) => {
-            let mut plan = Plan { counters, authors: edits.authors, ..Plan::default() };
-            plan.merge("", [&before, &ours], &mut theirs);
-            if plan.changed.len() > plan.steps.len() {
-                plan.steps.insert(0, Edit::Put(Value::Object(theirs)));
-            }
-            plan
-        }
-        (_, ours, theirs) if ours == theirs => Plan::default(),
-        (before, None, theirs) if before == theirs => replace(Edit::Delete),
-        (_, Some(ours), None) if may_create => replace(Edit::Put(ours)),
-        _ => Plan { conflicts: whole(), ..Plan::default() },
-    }
-}
-
-impl Plan {
-    /// Three-way merge into `theirs`. Arrays are atomic.
-    fn merge(&mut self, at: &str, [before, ours]: [&Map<String, Value>; 2], theirs: &mut Map<String, Value>) {
-        let (empty, is_author) = (Map::new(), self.authors != Authors::Peers);
-        for field in before.keys().chain(ours.keys()).collect::<BTreeSet<_>>() {
-            let mut pointer = at.to_owned();
-            pointer_push(&mut pointer, field);
-            match (before.get(field), ours.get(field), theirs.get_mut(field)) {
-                (before, ours, _) if before == ours => {}
-                (before, Some(Value::Object(ours)), Some(Value::Object(theirs))) => {
-                    self.merge(&pointer, [before.and_then(Value::as_object).unwrap_or(&empty), ours], theirs);
-                }
-                (before, ours, present) if before == present.as_deref() => {
-                    let by = || ours?.as_i64()?.checked_sub(before?.as_i64()?);
-                    match (by().filter(|_| self.counters.contains(&pointer)), ours) {
-                        // Every author would add the whole difference.
-                        (Some(_), _) if self.authors == Authors::Mixed => {
-                            self.conflicts.push(pointer);
-                            continue;
-                        }
-                        // Writing the total would turn the counter into a plain number.
-                        (Some(by), _) => self.steps.push(Edit::Increment { pointer: pointer.clone(), by }),
-                        (None, Some(value)) => drop(theirs.insert(field.clone(), value.clone())),
-                        (None, None) => drop(theirs.remove(field)),
-                    }
-                    self.changed.push(pointer);
-                }
-                // Equal integers may be the results of different increments.
-                (_, ours, present) if ours == present.as_deref() && !(is_author && ours.is_some_and(Value::is_i64)) => {
-                }
-                _ => self.conflicts.push(pointer),
-            }
-        }
     }
 }
 

@@ -184,6 +184,20 @@ fn an_edit_over_a_limit_is_refused_and_leaves_the_document_as_it_was() {
 }
 
 #[test]
+fn a_document_does_not_grow_beyond_its_limit_but_may_stay_there() {
+    let part = |key: usize| Edit::MergePatch(json!({key.to_string(): "x".repeat(1_000_000)}));
+    let [mut a, mut b] = [1, 2].map(Auto::new);
+    (0..16).for_each(|key| drop(a.edit(&part(key))));
+    let grow = |to: &mut Auto| to.doc.edit(&to.actor, &part(16), false, knot_engine::Wall(0)).map(drop);
+    assert_eq!(grow(&mut a), Err(EditRefused::DocumentTooLarge));
+    (17..19).for_each(|key| drop(b.edit(&part(key))));
+    a.pull(&b);
+    assert_eq!(grow(&mut a), Err(EditRefused::DocumentTooLarge));
+    a.edit(&Edit::MergePatch(json!({"0": "short"})));
+    assert_eq!(a.doc.value().as_object().unwrap().len(), 18);
+}
+
+#[test]
 fn a_change_of_too_many_operations_is_refused() {
     let mut a = Auto::new(1);
     let many = usize::try_from(CHANGE_OPS_MAX).unwrap() / 2 - 1;

@@ -109,6 +109,18 @@ fn arrays_created_concurrently_show_one_and_list_both() {
 }
 
 #[test]
+fn a_counter_that_a_merge_took_beyond_its_bound_can_count_back() {
+    let (mut a, mut b) = pair();
+    a.increment("/n", 1 << 53);
+    b.increment("/n", 1 << 53);
+    exchange(&mut a, &mut b);
+    let further = Edit::Increment { pointer: "/n".to_owned(), by: 1 };
+    assert!(a.doc.edit(&a.actor, &further, false, knot_engine::Wall(0)).is_err());
+    a.increment("/n", -1);
+    assert_eq!(a.doc.value(), json!({"n": (1_i64 << 54) - 1}));
+}
+
+#[test]
 fn concurrent_increments_add_up() {
     let (mut a, mut b) = pair();
     a.increment("/n", 10);

@@ -2,7 +2,7 @@
 
 use knot_engine::Wall;
 use knot_engine::documents::{
-    AutomergeDocument, Document, Edit, EditRefused, Editor, IDEMPOTENCY_KEYS_KEPT, IdempotencyKey,
+    AutomergeDocument, Document, Edit, EditRefused, Editor, IDEMPOTENCY_KEYS_KEPT, IdempotencyKey, Signature,
 };
 use knot_testkit::replica::{Replica, exchange, id};
 use serde_json::json;
@@ -21,7 +21,9 @@ fn send(to: &mut Auto, edit: &Edit, number: usize) {
     if to.doc.has_applied(edit, None, key(number)).unwrap() {
         return;
     }
-    for made in to.doc.edit_once(&to.actor, edit, to.log.is_deleted(), Wall(0), None, key(number)).unwrap() {
+    let mut by = Signature::new(&to.actor, Wall(0));
+    by.key = Some(key(number));
+    for made in to.doc.edit_signed(by, edit, to.log.is_deleted()).unwrap() {
         to.log.push(&made.header, None);
         to.changes.push(made.chunk);
     }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use bytes::Bytes;
 use knot_engine::documents::{AutomergeDocument, DocumentId, Edit};
 use knot_engine::membership::Closed;
 use knot_engine::{
@@ -15,6 +16,7 @@ use serde_json::Value;
 
 pub(super) const VERSIONS: u32 = 4;
 const HISTORY: Duration = Duration::from_secs(2);
+const ANSWER_MS_MAX: u64 = 3_100;
 const STEPS_MAX: usize = 1_000_000;
 
 pub(super) struct Node {
@@ -32,6 +34,8 @@ pub(super) struct Cluster {
     partitioned: BTreeSet<usize>,
     streams: BTreeMap<(usize, SessionId), (usize, SessionId)>,
     numbers: u64,
+    /// While present, frames wait here for [`Cluster::deliver_held`].
+    pub(super) held: Option<Vec<(usize, SessionId, Bytes)>>,
 }
 
 impl Cluster {
@@ -43,7 +47,8 @@ impl Cluster {
         let mut retention = Retention::new(history);
         retention.versions = VERSIONS;
         let (partitioned, streams) = Default::default();
-        let mut cluster = Self { nodes: Vec::new(), now: Instant::ZERO, retention, partitioned, streams, numbers: 0 };
+        let mut cluster =
+            Self { nodes: Vec::new(), now: Instant::ZERO, retention, partitioned, streams, numbers: 0, held: None };
         (0..nodes).for_each(|node| cluster.start(node, Disk::new()));
         cluster.run(3_000);
         cluster
@@ -51,6 +56,11 @@ impl Cluster {
 
     /// Starts a new node, or restarts one, with this disk. The disk may lack records.
     pub(super) fn start(&mut self, node: usize, disk: Disk) {
+        self.start_watching(node, disk, &mut |_| {});
+    }
+
+    /// Like [`Cluster::start`], and calls `watch` after each step until the engines come to rest.
+    pub(super) fn start_watching(&mut self, node: usize, disk: Disk, watch: &mut dyn FnMut(&Self)) {
         let config = node::config(number(node), "au", Limits { window_bytes: 4 << 10, ..Limits::default() });
         let mut recovered = Recovered::new(true);
         recovered.salvaged();
@@ -64,7 +74,7 @@ impl Cluster {
         self.close_streams(|one, other| one == node || other == node);
         let started = Node { engine, disk, events: Vec::new(), load_bytes_max: 0 };
         self.nodes.splice(node..self.nodes.len().min(node + 1), [started]);
-        self.settle();
+        self.settle_watching(watch);
     }
 
     pub(super) fn restart(&mut self, node: usize) {
@@ -99,9 +109,17 @@ impl Cluster {
     }
 
     pub(super) fn run(&mut self, milliseconds: u64) {
+        self.run_until(milliseconds, |_| false);
+    }
+
+    /// Stops early if `is_done` holds between two timeouts.
+    pub(super) fn run_until(&mut self, milliseconds: u64, is_done: impl Fn(&Self) -> bool) {
         let end = self.now + Duration::from_millis(milliseconds);
         for _ in 0..STEPS_MAX {
             self.settle();
+            if is_done(self) {
+                return;
+            }
             let due = |(at, node): (usize, &Node)| Some((node.engine.poll_timeout()?.0, at));
             let Some((at, node)) = self.nodes.iter().enumerate().filter_map(due).min().filter(|(at, _)| *at <= end)
             else {
@@ -147,7 +165,22 @@ impl Cluster {
     pub(super) fn answer<T>(&mut self, node: usize, pick: impl Fn(Event) -> Option<T>) -> T {
         self.nodes[node].events.clear();
         self.settle();
-        self.nodes[node].events.drain(..).find_map(pick).expect("the request is answered")
+        // A request waits for a pending replay.
+        for _ in 0..ANSWER_MS_MAX {
+            if let Some(answer) = self.nodes[node].events.drain(..).find_map(&pick) {
+                return answer;
+            }
+            self.run(1);
+        }
+        panic!("the request is not answered");
+    }
+
+    /// Moves every held frame one hop.
+    pub(super) fn deliver_held(&mut self) {
+        for (to, session, frame) in self.held.replace(Vec::new()).unwrap_or_default() {
+            self.nodes[to].engine.handle_session(session, SessionEvent::Frame(frame), self.now);
+        }
+        self.run(0);
     }
 
     pub(super) fn rows(&self, node: usize, table: Table) -> usize {
@@ -161,6 +194,10 @@ impl Cluster {
     }
 
     fn settle(&mut self) {
+        self.settle_watching(&mut |_| {});
+    }
+
+    fn settle_watching(&mut self, watch: &mut dyn FnMut(&Self)) {
         for _ in 0..STEPS_MAX {
             let outputs =
                 self.nodes.iter_mut().enumerate().filter_map(|(at, node)| Some((at, node.engine.poll_output()?)));
@@ -169,6 +206,7 @@ impl Cluster {
                 return;
             }
             outputs.into_iter().for_each(|(node, output)| self.perform(node, output));
+            watch(self);
         }
         panic!("the engines do not come to rest");
     }
@@ -209,8 +247,12 @@ impl Cluster {
             },
             Output::SendFrame { session, frame } => {
                 engine.handle_session(session, SessionEvent::Writable { queued: 0 }, now);
-                if let Some((to, session)) = self.streams.get(&(from, session)) {
-                    self.nodes[*to].engine.handle_session(*session, SessionEvent::Frame(frame), now);
+                match (self.streams.get(&(from, session)), &mut self.held) {
+                    (Some((to, session)), Some(held)) => held.push((*to, *session, frame)),
+                    (Some((to, session)), None) => {
+                        self.nodes[*to].engine.handle_session(*session, SessionEvent::Frame(frame), now);
+                    }
+                    (None, _) => {}
                 }
             }
             Output::CloseSession { session, .. } => {

@@ -284,7 +284,7 @@ fn a_replayed_increment_keeps_the_counter() {
 }
 
 #[test]
-fn an_increment_that_two_late_authors_hold_is_listed_and_not_counted_twice() {
+fn an_increment_that_two_late_authors_hold_counts_once() {
     let (mut cluster, ann) = (Cluster::new(3), named("ann"));
     let increment = |by| Edit::Increment { pointer: "/visits".into(), by };
     cluster.edit(0, &ann, increment(10)).unwrap();
@@ -298,9 +298,8 @@ fn an_increment_that_two_late_authors_hold_is_listed_and_not_counted_twice() {
     cluster.count_to(0, &ann, 50);
     cluster.run(EXPIRY_MS);
     cluster.converge();
-    cluster.assert_all_read(&ann, &Ok(json!({"visits": 10, "name": "Ann", "count": 49})));
-    let listed = (UnplacedReason::Conflict, Some(json!({"visits": 15, "name": "Ann"})), vec!["/visits".to_owned()]);
-    assert_eq!(unplaced(&cluster, 1), [listed]);
+    cluster.assert_all_read(&ann, &Ok(json!({"visits": 15, "name": "Ann", "count": 49})));
+    assert_eq!([unplaced(&cluster, 1), unplaced(&cluster, 2)], [[], []]);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use knot_engine::membership::Status;
-use knot_engine::{Instant, NodeId, Retention, Wall};
+use knot_engine::{Address, Instant, NodeId, Retention, Wall};
 use knot_node::handle::ServerEngine;
 use serde::{Serialize, Serializer};
 
@@ -22,6 +22,8 @@ pub(crate) struct Trimming {
     pub(crate) overdue: bool,
     /// Servers that are down come first.
     pub(crate) held_back_by: Vec<Awaited>,
+    /// Present until a new or restored server has met its cluster.
+    pub(crate) joining: Option<Joining>,
     pub(crate) trimmed_changes: u64,
     pub(crate) purged_documents: u64,
     pub(crate) healed_documents: u64,
@@ -41,6 +43,13 @@ pub(crate) struct Awaited {
     pub(crate) remedy: String,
 }
 
+#[derive(Debug, Serialize)]
+pub(crate) struct Joining {
+    /// The configured peers at which the server has met no member.
+    pub(crate) unmet_peers: Vec<String>,
+    pub(crate) remedy: String,
+}
+
 impl Trimming {
     pub(crate) fn of(engine: &ServerEngine, retention: &Retention, now: Instant, wall: Wall) -> Self {
         let status = engine.history_status(now);
@@ -56,12 +65,25 @@ impl Trimming {
             held_back_s: held_back.as_secs(),
             overdue: held_back >= retention.history.clamp(OVERDUE_MIN, OVERDUE_MAX),
             held_back_by,
+            joining: status.unmet_seeds.as_deref().map(Joining::of),
             trimmed_changes: status.trimmed_changes,
             purged_documents: status.purged_documents,
             healed_documents: status.healed_documents,
             unplaced: status.unplaced,
             damaged: status.damaged,
         }
+    }
+}
+
+impl Joining {
+    fn of(unmet: &[Address]) -> Self {
+        let unmet_peers: Vec<String> = unmet.iter().map(Address::to_string).collect();
+        let remedy = if unmet_peers.is_empty() {
+            "list a running server in `peers`; if this is the only server, list its own address".to_owned()
+        } else {
+            format!("start or reconnect {}, or remove the address from `peers`", unmet_peers.join(", "))
+        };
+        Self { unmet_peers, remedy }
     }
 }
 

@@ -70,6 +70,9 @@ pub(super) async fn run(args: &ClientArgs) -> Result<bool, CliError> {
             "history".to_owned(),
             format!("{trimmed} changes trimmed, {purged} documents purged in this run"),
         ]);
+        if let Some(joining) = joining(history) {
+            shown.add_row(["trimming waits for".to_owned(), format!("the cluster: {}", text(joining, "remedy"))]);
+        }
         for server in rows(history, "held_back_by") {
             shown
                 .add_row(["trimming waits for".to_owned(), format!("{}: {}", awaited(server), text(server, "remedy"))]);
@@ -208,12 +211,20 @@ fn history_findings(history: &Value) -> Vec<Finding> {
         }
     }
     if history.get("overdue") == Some(&Value::Bool(true)) {
+        findings.extend(joining(history).map(|joining| Finding {
+            says: "history grows: this server trims nothing until it has met its cluster".to_owned(),
+            next: text(joining, "remedy"),
+        }));
         findings.extend(rows(history, "held_back_by").iter().map(|server| Finding {
             says: format!("history grows: trimming is held back by {}", awaited(server)),
             next: text(server, "remedy"),
         }));
     }
     findings
+}
+
+fn joining(history: &Value) -> Option<&Value> {
+    history.get("joining").filter(|joining| !joining.is_null())
 }
 
 fn awaited(server: &Value) -> String {

@@ -249,15 +249,18 @@ impl Editing {
         if path.is_empty() {
             return Err("the document itself is not a number");
         }
-        let is_in_range = |from: i64| {
+        let is_in_range = |from: i64, is_counter: bool| {
             let sum = from.checked_add(by).filter(|_| by.unsigned_abs() <= COUNTER_MAX);
-            sum.filter(|sum| sum.unsigned_abs() <= COUNTER_MAX).ok_or("the sum is not within 2^53")
+            // Concurrent increments can pass the bound together. The way back stays open.
+            let is_allowed =
+                |sum: &i64| sum.unsigned_abs() <= COUNTER_MAX || is_counter && sum.unsigned_abs() < from.unsigned_abs();
+            sum.filter(is_allowed).ok_or("the sum is not within 2^53")
         };
         let item = match parent(root, &path).ok_or("the parent is not an object or array")? {
             (Parent::Object(object), key) if !object.fields.contains_key(key) => {
                 // An increment does not set the field, so it resolves no conflict.
                 self.is_changed = true;
-                object.fields.insert(key.into(), Item::of(Content::Scalar(Atom::Counter(is_in_range(0)?))));
+                object.fields.insert(key.into(), Item::of(Content::Scalar(Atom::Counter(is_in_range(0, false)?))));
                 return Ok(());
             }
             (parent, token) => parent.child(token).ok_or("the array has no such index")?,
@@ -265,7 +268,7 @@ impl Editing {
         let Content::Scalar(Atom::Integer(from) | Atom::Counter(from)) = item.content else {
             return Err("the value is not an integer");
         };
-        is_in_range(from)?;
+        is_in_range(from, matches!(item.content, Content::Scalar(Atom::Counter(_))))?;
         self.is_changed = true;
         item.content = Content::Incremented { from, by };
         Ok(())

@@ -10,18 +10,19 @@ use serde::{Deserialize, Serialize};
 
 use super::identity::Digest;
 use super::op::Id;
+use crate::documents::lineage::KeyHash;
 use crate::documents::{Edit, EditRefused, Editor, IDEMPOTENCY_KEYS_KEPT, IdempotencyKey};
 
 /// Hashes of a request's key and of its edit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Receipt {
-    key: [u8; 12],
+    key: KeyHash,
     edit: [u8; 4],
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Receipts {
-    attempts: BTreeMap<[u8; 12], Vec<Attempt>>,
+    attempts: BTreeMap<KeyHash, Vec<Attempt>>,
     recorded: u64,
 }
 
@@ -72,6 +73,10 @@ impl Receipts {
             Some(attempts) if attempts.iter().any(|attempt| attempt.edit == receipt.edit) => Ok(true),
             Some(_) => Err(EditRefused::KeyReused),
         }
+    }
+
+    pub(super) fn keys(&self) -> impl Iterator<Item = KeyHash> {
+        self.attempts.keys().copied()
     }
 
     /// Records an attempt. Returns each increment that now repeats one with a lower id, with the counter of that one.

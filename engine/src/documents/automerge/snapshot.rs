@@ -18,11 +18,12 @@ use super::chunk;
 use super::history::{History, Stamps};
 use super::legacy::Translation;
 use super::note::{pack, unpack};
-use super::op::{Action, Atom, Envelope, Id, Op, Place};
+use super::op::{Action, Atom, Author, Envelope, Id, Op, Place};
 use super::retries::Receipts;
 use super::source::Applied;
 use super::state::{Copies, State, apply_plain};
 use super::tree::{Node, Position, Tree};
+use crate::documents::lineage::Replayed;
 use crate::documents::{CHANGE_OPS_MAX, Cut, JSON_NODES_MAX};
 use crate::identity::ChangeHash;
 
@@ -42,6 +43,7 @@ struct Rest {
     shared_texts: Vec<Id>,
     copies: Copies,
     receipts: Receipts,
+    replayed: BTreeMap<Author, Replayed>,
     may_lack_notes: bool,
 }
 
@@ -77,7 +79,8 @@ pub(super) fn encode(state: &State, later: &[&Applied]) -> Option<Bytes> {
     }
     let mut receipts = state.receipts.clone();
     receipts.prune(&is_settled);
-    let rest = Rest { stamps, merged, shared_texts, copies, receipts, may_lack_notes: state.may_lack_notes };
+    let (replayed, may_lack_notes) = (state.replayed.clone(), state.may_lack_notes);
+    let rest = Rest { stamps, merged, shared_texts, copies, receipts, replayed, may_lack_notes };
     let changes = changes(plain.ops(), history.last_op(), Some(format!("{MARK}{}", pack(&rest))));
     Some(changes.iter().flat_map(Change::raw_bytes).copied().collect())
 }
@@ -108,9 +111,11 @@ pub(super) fn decode(genesis: ChangeHash, cut: &Cut, bytes: &[u8]) -> Option<Sta
     }
     (!bytes.is_empty()).then_some(())?;
     let Some(rest) = rest else { return from_earlier_release(genesis, cut, ops) };
-    let Rest { stamps, mut merged, shared_texts, copies, receipts, may_lack_notes } = unpack(rest, UNPACKED_BYTES_MAX)?;
+    let Rest { stamps, mut merged, shared_texts, copies, receipts, replayed, may_lack_notes } =
+        unpack(rest, UNPACKED_BYTES_MAX)?;
     let roots = roots(&stamps);
-    let mut state = State { copies, receipts, may_lack_notes, ..State::new(History::after(genesis, cut, stamps)?) };
+    let history = History::after(genesis, cut, stamps)?;
+    let mut state = State { copies, receipts, replayed, may_lack_notes, ..State::new(history) };
     ops.iter().try_for_each(|op| apply_plain(&mut state.plain, op))?;
     for id in shared_texts {
         merged.nodes.get_mut(&id)?.atom = state.plain.node(id)?.atom.clone();

@@ -13,9 +13,10 @@ use super::history::{History, Life, Progress, Stamp, all_lives, lives_left};
 use super::identity::Digest;
 use super::legacy;
 use super::note::{Note, Role};
-use super::op::{Action, Atom, Id, Op, Place, Target, author};
+use super::op::{Action, Atom, Author, Id, Op, Place, Target, author};
 use super::retries::{Increment, Receipts};
 use super::tree::{Node, Position, Tree, Writer};
+use crate::documents::lineage::Replayed;
 use crate::documents::{ACTOR_BYTES, ChangeHeader, ChangeKind, OPERATION_COUNTER_MAX};
 use crate::identity::ChangeHash;
 
@@ -26,6 +27,7 @@ pub(super) struct State {
     pub(super) plain: Tree,
     pub(super) copies: Copies,
     pub(super) receipts: Receipts,
+    pub(super) replayed: BTreeMap<Author, Replayed>,
     /// The state began at a base of an earlier release, which drops notes. Later notes may name what it lacks.
     pub(super) may_lack_notes: bool,
 }
@@ -76,8 +78,8 @@ impl State {
     pub(super) fn new(history: History) -> Self {
         let mut plain = Tree::default();
         plain.add_root(Id::ROOT);
-        let (merged, copies, receipts) = Default::default();
-        Self { history, merged, plain, copies, receipts, may_lack_notes: false }
+        let (merged, copies, receipts, replayed) = Default::default();
+        Self { history, merged, plain, copies, receipts, replayed, may_lack_notes: false }
     }
 
     pub(super) fn apply(&mut self, header: &ChangeHeader, mut ops: Vec<Op>) -> Result<Rules, Invalid> {
@@ -87,7 +89,7 @@ impl State {
         let root = stamp.lives.last().map_or(Id::ROOT, |life| life.root);
         self.merged.add_root(root);
 
-        let Self { history, merged, plain, copies, receipts, may_lack_notes } = self;
+        let Self { history, merged, plain, copies, receipts, replayed, may_lack_notes } = self;
         let seen = |id: Id| history.sees(&stamp.clock, id);
         let count = ops.len();
         ops.retain(|op| op.references().all(|id| id < op.id && seen(id)) && apply_plain(plain, op).is_some());
@@ -102,6 +104,9 @@ impl State {
                 true
             }
         };
+        for (author, progress) in note.iter().flat_map(|note| &note.replays) {
+            replayed.entry(*author).or_default().merge(*progress);
+        }
         if let Some(receipt) = note.and_then(|note| note.receipt) {
             for (repeated, original) in receipts.record(&receipt, merging.increment, &seen) {
                 merging.tree.repeat(repeated, original);
@@ -120,9 +125,9 @@ impl State {
     }
 
     pub(super) fn weight(&self) -> usize {
-        const COPY_BYTES: usize = 120;
-        let copies = (self.copies.values.len() + self.copies.positions.len()) * COPY_BYTES;
-        self.history.weight() + self.merged.weight() + self.plain.weight() + self.receipts.weight() + copies
+        const ENTRY_BYTES: usize = 120;
+        let entries = (self.copies.values.len() + self.copies.positions.len() + self.replayed.len()) * ENTRY_BYTES;
+        self.history.weight() + self.merged.weight() + self.plain.weight() + self.receipts.weight() + entries
     }
 
     /// `None` if the change does not follow the applied ones.

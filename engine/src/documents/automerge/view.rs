@@ -3,7 +3,7 @@
 //! [`read`](super::read) builds a view, [`edit`](super::edit) changes it, and [`write`](super::write) turns the changed
 //! view into operations.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde_json::{Map, Value};
@@ -151,6 +151,16 @@ impl Item {
         }
     }
 
+    fn bytes(&self) -> usize {
+        const VALUE_BYTES: usize = 8;
+        match &self.content {
+            Content::Scalar(Atom::Text(text)) => text.len(),
+            Content::Scalar(_) | Content::Incremented { .. } => VALUE_BYTES,
+            Content::Object(object) => object.bytes(),
+            Content::Array(array) => array.elements.iter().map(|element| element.item.bytes()).sum(),
+        }
+    }
+
     /// The hash that a reader computes from the operations of this value.
     pub(super) fn shape(&self) -> Digest {
         match &self.content {
@@ -191,13 +201,13 @@ impl Item {
         }
     }
 
-    fn find_counters(&self, pointer: &mut String, counters: &mut BTreeSet<String>) {
+    fn find_integers<'a>(&'a self, pointer: &mut String, found: &mut Vec<(String, &'a Self)>) {
         match &self.content {
-            Content::Scalar(Atom::Counter(_)) => drop(counters.insert(pointer.clone())),
-            Content::Object(object) => object.find_counters(pointer, counters),
+            Content::Scalar(Atom::Integer(_) | Atom::Counter(_)) => found.push((pointer.clone(), self)),
+            Content::Object(object) => object.find_integers(pointer, found),
             Content::Array(array) => {
                 for (index, element) in array.elements.iter().enumerate() {
-                    below(pointer, &index.to_string(), |pointer| element.item.find_counters(pointer, counters));
+                    below(pointer, &index.to_string(), |pointer| element.item.find_integers(pointer, found));
                 }
             }
             Content::Scalar(_) | Content::Incremented { .. } => {}
@@ -210,6 +220,11 @@ impl Object {
         self.fields.iter().map(|(key, item)| (key.to_string(), item.value())).collect()
     }
 
+    /// The size that [`DOCUMENT_BYTES_MAX`](crate::documents::DOCUMENT_BYTES_MAX) limits.
+    pub(super) fn bytes(&self) -> usize {
+        self.fields.iter().map(|(key, item)| key.len() + item.bytes()).sum()
+    }
+
     pub(super) fn conflicts(&self) -> Vec<Conflict> {
         let mut conflicts = Vec::new();
         self.visit(&mut Vec::new(), &mut |path, shown, rivals| {
@@ -218,10 +233,11 @@ impl Object {
         conflicts
     }
 
-    pub(super) fn counters(&self) -> BTreeSet<String> {
-        let mut counters = BTreeSet::new();
-        self.find_counters(&mut String::new(), &mut counters);
-        counters
+    /// The integers and counters at all levels, with their JSON pointers.
+    pub(super) fn integers(&self) -> Vec<(String, &Item)> {
+        let mut found = Vec::new();
+        self.find_integers(&mut String::new(), &mut found);
+        found
     }
 
     fn visit<'a>(&'a self, path: &mut Vec<Step<'a>>, found: &mut Found<'a, '_>) {
@@ -233,9 +249,9 @@ impl Object {
         }
     }
 
-    fn find_counters(&self, pointer: &mut String, counters: &mut BTreeSet<String>) {
+    fn find_integers<'a>(&'a self, pointer: &mut String, found: &mut Vec<(String, &'a Item)>) {
         for (key, item) in &self.fields {
-            below(pointer, key, |pointer| item.find_counters(pointer, counters));
+            below(pointer, key, |pointer| item.find_integers(pointer, found));
         }
     }
 }

@@ -13,11 +13,12 @@ use std::sync::Arc;
 use super::align::ascending;
 use super::identity::Digest;
 use super::note::{Note, Role};
-use super::op::{Action, Atom, Id, Op, Place, Target};
+use super::op::{Action, Atom, Author, Id, Op, Place, Target};
 use super::retries::Receipt;
 use super::state::State;
 use super::tree::Node;
 use super::view::{Array, Content, Element, Item, Object, Origin, Seat};
+use crate::documents::lineage::Replayed;
 
 /// A change before its note is attached.
 #[derive(Debug)]
@@ -51,9 +52,15 @@ pub(super) fn document(state: &State, root: &Object, overwritten: &[Id], first: 
 }
 
 impl Written {
-    pub(super) fn with_note(self, first: Id, recreates: bool, receipt: Option<Receipt>) -> Vec<Op> {
+    pub(super) fn with_note(
+        self,
+        first: Id,
+        recreates: bool,
+        receipt: Option<Receipt>,
+        replays: &[(Author, Replayed)],
+    ) -> Vec<Op> {
         let Self { mut ops, note, scratch, .. } = self;
-        ops.extend(Note { recreates, receipt, ..note }.ops(id_after(first, &ops), scratch));
+        ops.extend(Note { recreates, receipt, replays: replays.to_vec(), ..note }.ops(id_after(first, &ops), scratch));
         ops
     }
 }

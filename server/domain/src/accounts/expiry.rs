@@ -86,6 +86,9 @@ impl Accounts {
     }
 
     pub(super) async fn expire(&self, expiry: &mut Expiry) -> Result<(), AccountError> {
+        if self.handle.look(|engine, _| engine.is_joining()).await? {
+            return Ok(());
+        }
         for (rule, cursor) in Rule::ALL.into_iter().zip(&mut expiry.cursors) {
             let end = expiry.ages.older_than(self.age_of(rule));
             if *cursor >= end {

@@ -213,6 +213,11 @@ impl Accounts {
     /// Waits until the directory reflects all locally durable updates.
     pub async fn caught_up(&self) -> Result<(), Stopped> {
         let wanted = self.handle.look(|engine, _| engine.sequence()).await?;
+        self.caught_up_to(wanted).await
+    }
+
+    /// Waits until the directory reflects the updates up to this sequence number.
+    pub async fn caught_up_to(&self, wanted: u64) -> Result<(), Stopped> {
         let is_enough = |known: &Progress| matches!(known, Progress::UpTo(known) if *known >= wanted);
         if !is_enough(&self.progress.borrow()) {
             self.is_awaited.notify_one();

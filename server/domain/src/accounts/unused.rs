@@ -157,7 +157,7 @@ impl Accounts {
     pub(super) async fn remove_unused_tokens(&self, due: &mut Due) -> Result<(), AccountError> {
         let Some(count) = self.elapsed.now() else { return Ok(()) };
         // A peer may hold a later use.
-        if !self.handle.look(|engine, _| engine.lacks_nothing()).await? {
+        if !self.handle.look(|engine, _| engine.lacks_nothing() && !engine.is_joining()).await? {
             return Ok(());
         }
         let elapsed = self.elapsed_by_server().await?;

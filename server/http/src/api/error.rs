@@ -465,6 +465,9 @@ fn edit_refused(refused: &EditRefused) -> ErrorParts {
         EditRefused::TooLarge => {
             (StatusCode::BAD_REQUEST, "split the edit or the document".into())
         }
+        EditRefused::DocumentTooLarge => {
+            (StatusCode::BAD_REQUEST, "the document is unchanged; split it, or remove fields first".into())
+        }
         EditRefused::Patch(_) => (
             StatusCode::BAD_REQUEST,
             "a JSON Patch is an array of RFC 6902 operations; the document is unchanged".into(),

@@ -53,6 +53,7 @@ pub(super) async fn livez() -> Response {
 /// A partition or a full disk does not affect readiness, because reads still work.
 pub(super) async fn readyz(State(api): State<Shared>) -> Result<Response, ApiError> {
     ensure_ready(&api).await?;
+    ensure_synced(&api).await?;
     Ok(axum::Json(json!({"status": "ready"})).into_response())
 }
 
@@ -90,6 +91,18 @@ async fn ensure_ready(api: &Api) -> Result<(), ApiError> {
             (false, false, false) => Ok(()),
         },
         Err(_) => Err(ApiError::NotReady("the server is overloaded: no response within 2 s")),
+    }
+}
+
+/// A joining server would answer 404 and 401 for what its peers hold.
+async fn ensure_synced(api: &Api) -> Result<(), ApiError> {
+    const SYNCING: ApiError = ApiError::NotReady("the server is fetching the cluster's data for the first time");
+    match api.handle.look(|engine, now| engine.first_sync(now)).await? {
+        None => Err(SYNCING),
+        Some(0) => Ok(()),
+        Some(sequence) => Ok(tokio::time::timeout(READY_TIMEOUT, api.accounts.caught_up_to(sequence))
+            .await
+            .map_err(|_| SYNCING)??),
     }
 }
 

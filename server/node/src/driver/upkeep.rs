@@ -24,6 +24,7 @@ impl Driver {
             self.share_at = now + SHARE_INTERVAL;
             self.share_answered();
             self.publish_standing();
+            self.engine.scrub(now);
             self.report_damage(now);
         }
         if self.check_at <= now {

@@ -123,8 +123,12 @@ fn fill_folder(mut args: RestoreArgs) -> Result<(), CliError> {
     // Without a configured zone, the server takes the zone of its data.
     let foreign =
         (!host_defaults.zone && config.zone != manifest.zone).then(|| Scope::Zone(manifest.zone.as_str().into()));
+    let mut mark = (args.same_cluster && config.cluster.is_some()).then(ArchiveEntry::replacement);
     let next = || {
-        let entry = if first.is_some() { first.take() } else { backup.next_entry()? };
+        let entry = match first.take().or_else(|| mark.take()) {
+            Some(entry) => Some(entry),
+            None => backup.next_entry()?,
+        };
         if let Some(ArchiveEntry::Document(document)) = &entry
             && Some(document.id().scope()) == foreign.as_ref()
         {

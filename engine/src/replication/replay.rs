@@ -1,0 +1,119 @@
+//! Replays late changes: those that build on history which the cluster has trimmed or purged.
+//!
+//! Such a change cannot be merged, so its server writes the same edit again as a new change:
+//!
+//! 1. When the server drops the late changes, it stores what they did as [`segments`] of an
+//!    [unplaced edit](super::unplaced).
+//! 2. Requests for the document [wait](holds) until the replay is done, so no later write comes before it.
+//! 3. After a full sync, the server [plans](plan) each segment against the present document, and writes what is certain.
+//!    The rest stays listed.
+//!
+//! The new change records which late changes it replays, and that record survives trimming. A disk that is restored
+//! again therefore adds nothing.
+//!
+//! A server replays only its own increments, so each counts once. If it has late changes of its own, it also replays the
+//! fields that other late servers have set, because its own edits may build on them.
+
+mod holds;
+mod plan;
+mod segments;
+
+pub(super) use self::holds::Holds;
+pub(super) use self::segments::{LateChanges, Segment};
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use serde_json::Value;
+
+use self::plan::{Permit, Plan, WHOLE};
+use super::edit::Attribution;
+use super::open::Content;
+use super::records::DocKey;
+use super::replica::Replica;
+use crate::documents::{Document, DocumentId, Edit, Editor, Lineage};
+use crate::stats::Stats;
+
+/// What a replay has done. Fields are JSON pointers, and the empty one is the whole document.
+#[derive(Debug, Default)]
+pub(super) struct Outcome {
+    pub(super) has_written: bool,
+    /// Each field that was not replayed, with the value that the late changes gave it.
+    pub(super) conflicts: BTreeMap<String, Option<Value>>,
+    /// Counters whose increments another server has yet to replay.
+    pub(super) awaited: BTreeSet<String>,
+}
+
+impl Outcome {
+    pub(super) fn whole_conflict() -> Self {
+        Self { conflicts: BTreeMap::from([(WHOLE.to_owned(), None)]), ..Self::default() }
+    }
+
+    pub(super) fn is_whole_conflict(&self) -> bool {
+        self.conflicts.contains_key(WHOLE)
+    }
+}
+
+impl<D: Document> Replica<D> {
+    /// Without `may_write`, only compares. `may_create` lets the first segment create a document that does not exist.
+    pub(super) fn replay(
+        &mut self,
+        (key, id): (DocKey, &DocumentId),
+        segments: &[Segment],
+        may_write: bool,
+        mut may_create: bool,
+        stats: &mut Stats,
+    ) -> Outcome {
+        let mut outcome = Outcome::default();
+        for segment in segments {
+            let Some((present, lineage)) = self.present(&key) else { return Outcome::whole_conflict() };
+            let plan = Plan::new(segment, present, &lineage, Permit { may_write, may_create });
+            for field in &plan.settled {
+                outcome.conflicts.remove(field);
+                outcome.awaited.remove(field);
+            }
+            outcome.conflicts.extend(plan.conflicts.clone());
+            outcome.awaited.extend(plan.awaited.clone());
+            if !self.write_plan((key, id), segment, &plan, !outcome.conflicts.is_empty(), stats) {
+                outcome.conflicts.insert(WHOLE.to_owned(), None);
+            }
+            if outcome.is_whole_conflict() {
+                break;
+            }
+            outcome.has_written |= !plan.edits.is_empty();
+            may_create = plan.edits.last() == Some(&Edit::Delete) || may_create && plan.edits.is_empty();
+        }
+        outcome
+    }
+
+    /// The value, unless the document is absent or deleted. `None` if the content is unusable.
+    pub(super) fn present(&mut self, key: &DocKey) -> Option<(Option<Value>, Lineage)> {
+        let open = self.open.get_mut(key)?;
+        let Content::Ready(document) = &mut open.content else { return None };
+        let exists = open.record.as_ref().is_some_and(|record| !record.deleted);
+        catch_unwind(AssertUnwindSafe(|| (exists.then(|| document.value()), document.lineage()))).ok()
+    }
+
+    /// Returns false if an edit is refused.
+    fn write_plan(
+        &mut self,
+        (key, id): (DocKey, &DocumentId),
+        segment: &Segment,
+        plan: &Plan,
+        has_conflicts: bool,
+        stats: &mut Stats,
+    ) -> bool {
+        let editor = segment.editor.as_deref().and_then(Editor::new);
+        let record = segment.record(has_conflicts);
+        // A delete has no room for the record.
+        let last = plan.edits.iter().rposition(|edit| *edit != Edit::Delete);
+        plan.edits.iter().enumerate().all(|(index, edit)| {
+            // Two copies of one disk may replay at the same time.
+            let once = if let Edit::Increment { pointer, .. } = edit { Some(segment.key(pointer)) } else { None };
+            let replays = if Some(index) == last { &record[..] } else { &[] };
+            let by = Attribution { wall: segment.wall, editor: editor.as_ref(), key: once, replays };
+            self.first_attempt(&key, edit, by.editor, once)
+                .is_ok_and(|first| first.is_some() || self.make_edit(key, id, edit, by, stats).is_ok())
+        })
+    }
+}

@@ -1,0 +1,193 @@
+//! Decides what to write for one [`Segment`]: a three-way merge of the values before it, after it, and now.
+//!
+//! | The segment | is replayed if the present document |
+//! |---|---|
+//! | sets or removes a field | still has the old value there; an array is one value |
+//! | adds to a counter | still has that counter, whatever its value |
+//! | deletes the document | still has the old value |
+//!
+//! In each case it must be the document that the segment edited, and not a later one of the same name.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Map, Value};
+
+use super::segments::{Counter, Segment};
+use crate::documents::lineage::Replayed;
+use crate::documents::{Edit, Lineage, pointer_push};
+
+/// The pointer to the whole document.
+pub(super) const WHOLE: &str = "";
+/// Each counter takes an edit of its own, and all run on the engine's task.
+const EDITS_MAX: usize = 256;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Permit {
+    pub(super) may_write: bool,
+    pub(super) may_create: bool,
+}
+
+/// Fields are JSON pointers.
+#[derive(Debug, Default)]
+pub(super) struct Plan {
+    pub(super) edits: Vec<Edit>,
+    /// Fields that have the segment's value afterwards, so that earlier conflicts there are void.
+    pub(super) settled: Vec<String>,
+    pub(super) conflicts: BTreeMap<String, Option<Value>>,
+    pub(super) awaited: Vec<String>,
+}
+
+/// What to do with the fields of a segment, or with its increments.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Treatment {
+    Replay,
+    /// An earlier replay has covered them.
+    Skip,
+    /// List whatever differs from the present value.
+    Compare,
+}
+
+struct Merge<'a> {
+    segment: &'a Segment,
+    present: &'a Lineage,
+    fields: Treatment,
+    increments: Treatment,
+    has_set: bool,
+    plan: Plan,
+}
+
+impl Plan {
+    pub(super) fn new(segment: &Segment, present: Option<Value>, lineage: &Lineage, permit: Permit) -> Self {
+        let fields = treatment(segment, lineage, permit.may_write, |replayed| replayed.fields);
+        let increments = if segment.counters.values().all(|counter| *counter == Counter::Set) {
+            Treatment::Skip
+        } else {
+            treatment(segment, lineage, permit.may_write && segment.is_own, |replayed| replayed.increments)
+        };
+        if [fields, increments] == [Treatment::Skip; 2] {
+            return Self::default();
+        }
+        let is_present = |ours| lineage.creations.iter().any(|theirs| theirs.may_be_same_creation(ours));
+        let is_same = segment.creations.is_empty() || segment.creations.iter().any(is_present);
+        let [before, after] = [&segment.before, &segment.after].map(|json| serde_json::from_str(json.as_ref()?).ok());
+        let merge = Merge { segment, present: lineage, fields, increments, has_set: false, plan: Self::default() };
+        let plan = match (before, after, present) {
+            (_, None, None) => Some(Self::default()),
+            (before, None, present) => (is_same && before == present && fields == Treatment::Replay)
+                .then(|| Self { edits: vec![Edit::MergePatch(Map::new().into()), Edit::Delete], ..Self::default() }),
+            (None, Some(Value::Object(after)), None) if permit.may_create && fields == Treatment::Replay => {
+                Some(Merge { has_set: true, ..merge }.run(&Map::new(), &after, Map::new()))
+            }
+            (before, Some(Value::Object(after)), Some(Value::Object(present))) if is_same => {
+                Some(merge.run(before.as_ref().and_then(Value::as_object).unwrap_or(&Map::new()), &after, present))
+            }
+            (_, Some(_), _) => None,
+        };
+        plan.filter(|plan| plan.edits.len() <= EDITS_MAX)
+            .unwrap_or_else(|| Self { conflicts: BTreeMap::from([(WHOLE.to_owned(), None)]), ..Self::default() })
+    }
+}
+
+/// `done` selects the last sequence number that earlier replays have covered.
+fn treatment(segment: &Segment, lineage: &Lineage, may_write: bool, done: fn(&Replayed) -> u64) -> Treatment {
+    let progress = || {
+        let spans = segment.changes.iter();
+        spans.map(|(actor, (first, last))| (*first, *last, lineage.replayed.get(actor).copied().unwrap_or_default()))
+    };
+    // The client has retried one of the requests on another server.
+    let is_retried = segment.keys.iter().any(|key| lineage.keys.contains(key));
+    if progress().all(|(first, last, replayed)| last <= done(&replayed) && replayed.conflicts < first) {
+        Treatment::Skip
+    } else if may_write && !is_retried && progress().all(|(first, _, replayed)| done(&replayed) < first) {
+        Treatment::Replay
+    } else {
+        Treatment::Compare
+    }
+}
+
+impl Merge<'_> {
+    fn run(mut self, before: &Map<String, Value>, after: &Map<String, Value>, mut present: Map<String, Value>) -> Plan {
+        self.object(WHOLE, [before, after], &mut present);
+        if self.has_set {
+            self.plan.edits.insert(0, Edit::Put(Value::Object(present)));
+        }
+        self.plan
+    }
+
+    fn object(&mut self, at: &str, [before, after]: [&Map<String, Value>; 2], present: &mut Map<String, Value>) {
+        for field in before.keys().chain(after.keys()).collect::<BTreeSet<_>>() {
+            let (mut pointer, before, after) = (at.to_owned(), before.get(field), after.get(field));
+            pointer_push(&mut pointer, field);
+            if let Some(Value::Object(after)) = after {
+                // A new object is filled field by field, because it may hold increments.
+                let is_new = !before.is_some_and(Value::is_object) && before == present.get(field);
+                if is_new && self.fields == Treatment::Replay {
+                    present.insert(field.clone(), Map::new().into());
+                    self.has_set = true;
+                }
+                if let Some(Value::Object(present)) = present.get_mut(field) {
+                    self.object(&pointer, [before.and_then(Value::as_object).unwrap_or(&Map::new()), after], present);
+                    continue;
+                }
+            }
+            match self.segment.counters.get(&pointer).filter(|counter| **counter != Counter::Set) {
+                Some(counter) => self.increment(pointer, counter, [before, after, present.get(field)]),
+                None if self.set(pointer, [before, after, present.get(field)]) => match after {
+                    Some(value) => drop(present.insert(field.clone(), value.clone())),
+                    None => drop(present.remove(field)),
+                },
+                None => {}
+            }
+        }
+    }
+
+    /// Returns whether to write the field.
+    fn set(&mut self, pointer: String, [before, after, present]: [Option<&Value>; 3]) -> bool {
+        let inside = format!("{pointer}/");
+        let counters = self.segment.counters.range(inside.clone()..).take_while(|(at, _)| at.starts_with(&inside));
+        let counters: Vec<_> = self.segment.counters.get_key_value(&pointer).into_iter().chain(counters).collect();
+        let has_increments = counters.iter().any(|(_, counter)| **counter != Counter::Set);
+        // If the document type hides its counters, equal integers may be the results of different increments.
+        let may_hide_increments = self.fields == Treatment::Replay
+            && after.is_some_and(Value::is_i64)
+            && !self.present.integers.contains_key(&pointer);
+        match self.fields {
+            Treatment::Skip if !has_increments || self.increments == Treatment::Skip => {}
+            Treatment::Replay if before == present => {
+                // A PUT writes plain numbers.
+                let keep_counting = |(at, _): (&String, _)| Edit::Increment { pointer: at.clone(), by: 0 };
+                self.plan.edits.extend(counters.into_iter().map(keep_counting));
+                self.plan.settled.push(pointer);
+                self.has_set = true;
+                return true;
+            }
+            _ if after == present && !may_hide_increments => self.plan.settled.push(pointer),
+            Treatment::Replay | Treatment::Skip | Treatment::Compare => {
+                self.plan.conflicts.insert(pointer, after.cloned());
+            }
+        }
+        false
+    }
+
+    fn increment(&mut self, pointer: String, counter: &Counter, [before, after, present]: [Option<&Value>; 3]) {
+        let is_same = match (counter, self.present.integers.get(&pointer)) {
+            (Counter::Shared(births), Some(now)) => births.iter().any(|birth| now.births.contains(birth)),
+            (Counter::Started(start), Some(now)) => now.start == Some(*start),
+            (Counter::Begun(_), Some(now)) => now.is_counter || before.is_none() && now.start == Some(0),
+            // A counter that was replayed and is missing now has been removed.
+            (Counter::Begun(by), None) => {
+                let done = |actor| self.present.replayed.get(actor).map_or(0, |replayed| replayed.increments);
+                present.is_none() && by.iter().all(|(actor, seq)| done(actor) < *seq)
+            }
+            (Counter::Shared(_) | Counter::Started(_) | Counter::Set, _) => false,
+        };
+        let by = || after?.as_i64()?.checked_sub(before.map_or(Some(0), Value::as_i64)?);
+        match (self.increments, by().filter(|_| is_same || before == present)) {
+            (Treatment::Skip, _) => {}
+            (Treatment::Replay, Some(by)) => self.plan.edits.push(Edit::Increment { pointer, by }),
+            (Treatment::Compare, _) if after == present => self.plan.settled.push(pointer),
+            (Treatment::Compare, _) if !self.segment.is_own => self.plan.awaited.push(pointer),
+            (Treatment::Replay | Treatment::Compare, _) => drop(self.plan.conflicts.insert(pointer, after.cloned())),
+        }
+    }
+}

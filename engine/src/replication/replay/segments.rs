@@ -1,0 +1,255 @@
+//! Reduces late changes to what they did to the value.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+use crate::documents::lineage::{ActorBytes, Birth, Integer, KeyHash, Replayed};
+use crate::documents::{ChangeHeader, ChangeKind, Document, DocumentId, IdempotencyKey, Lineage, pointer_push};
+use crate::identity::ChangeHash;
+use crate::replication::records::StoredChange;
+use crate::replication::stored::{Chunks, Stored, log_at};
+use crate::time::Wall;
+
+/// Each segment costs a read and an edit of the document. The last one takes all further changes.
+const SEGMENTS_MAX: usize = 64;
+/// Of all values together. Beyond it, nothing is replayed.
+const BYTES_MAX: usize = 16 << 20;
+
+/// Consecutive late changes of one actor and one editor. Values are JSON text.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(in crate::replication) struct Segment {
+    /// The first and last sequence number. Only the last segment can have several actors.
+    pub(super) changes: BTreeMap<ActorBytes, (u64, u64)>,
+    /// This server wrote all the changes.
+    pub(in crate::replication) is_own: bool,
+    pub(super) editor: Option<String>,
+    pub(super) wall: Wall,
+    /// The creations of the edited document that are not late themselves.
+    pub(super) creations: Vec<Birth>,
+    /// `None` if the document did not exist. If both values exist, they hold only the fields that differ.
+    pub(super) before: Option<String>,
+    pub(super) after: Option<String>,
+    /// The counters in `after`, by JSON pointer.
+    pub(super) counters: BTreeMap<String, Counter>,
+    /// The idempotency keys of the changes.
+    pub(super) keys: Vec<KeyHash>,
+    /// What the changes recorded, if they are replays themselves.
+    replays: Vec<(ActorBytes, Replayed)>,
+}
+
+/// How a counter got its value.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Counter {
+    /// The segment set it, or an array around it.
+    Set,
+    /// The segment added to a number that the cluster knows by these births.
+    Shared(Vec<Birth>),
+    /// The segment added to a number that a late change had set to this start.
+    Started(i64),
+    /// The segment added to a counter that these late changes had begun in a missing field, or began it itself.
+    Begun(Vec<(ActorBytes, u64)>),
+}
+
+/// A log that holds late changes.
+pub(in crate::replication) struct LateChanges<'a> {
+    pub(in crate::replication) genesis: &'a DocumentId,
+    pub(in crate::replication) stored: &'a Stored,
+    pub(in crate::replication) verified: u32,
+    pub(in crate::replication) late: &'a BTreeSet<ChangeHash>,
+    pub(in crate::replication) is_own: &'a dyn Fn(&ChangeHeader) -> bool,
+}
+
+/// A change that is not in quarantine.
+struct Entry<'a> {
+    change: &'a StoredChange,
+    header: &'a ChangeHeader,
+    /// Whether the document exists before and after it.
+    exists: [bool; 2],
+}
+
+/// The document between two segments.
+#[derive(Clone)]
+struct Reading {
+    value: Option<Value>,
+    lineage: Lineage,
+}
+
+impl Segment {
+    /// What a replay of this segment records in its change.
+    pub(super) fn record(&self, has_conflicts: bool) -> Vec<(ActorBytes, Replayed)> {
+        let progress = |(actor, (_, last)): (&ActorBytes, &(u64, u64))| {
+            let until = |is_done: bool| if is_done { *last } else { 0 };
+            (*actor, Replayed { fields: *last, increments: until(self.is_own), conflicts: until(has_conflicts) })
+        };
+        self.changes.iter().map(progress).chain(self.replays.iter().copied()).collect()
+    }
+
+    /// Names the replay of one counter's increments.
+    pub(super) fn key(&self, pointer: &str) -> IdempotencyKey {
+        IdempotencyKey::new(&postcard::to_stdvec(&(&self.changes, pointer)).expect("the map has a known length"))
+    }
+
+    fn bytes(&self) -> usize {
+        self.before.iter().chain(&self.after).map(String::len).sum()
+    }
+}
+
+impl LateChanges<'_> {
+    /// The segments from the late change `first` on. `None` if they cannot be computed or stored.
+    ///
+    /// The log is in order of arrival. So the state before one of this server's changes is the state that it edited.
+    pub(in crate::replication) fn segments<D: Document>(&self, first: &ChangeHash) -> Option<Vec<Segment>> {
+        let entries = self.entries::<D>();
+        let first = entries.iter().position(|entry| entry.header.hash == *first)?;
+        let chunks =
+            |range: Range<usize>| Some(Chunks::of(entries.get(range)?.iter().map(|entry| entry.change), self.verified));
+        let mut document = chunks(0..first)?.build::<D>(self.genesis, self.stored.base_snapshot()).ok()?.document;
+        let (mut segments, mut applied) = (Vec::new(), first);
+        for range in self.ranges::<D>(&entries, first) {
+            let changes = entries.get(range.clone())?;
+            document = chunks(applied..range.start)?.apply_to(document).ok()?.document;
+            let before = Reading::of(&mut document, changes.first()?.exists[0]);
+            document = chunks(range.clone())?.apply_to(document).ok()?.document;
+            let after = Reading::of(&mut document, changes.last()?.exists[1]);
+            if before.value.is_some() || after.value.is_some() {
+                segments.push(self.segment::<D>(changes, before, after)?);
+            }
+            (segments.iter().map(Segment::bytes).sum::<usize>() <= BYTES_MAX).then_some(())?;
+            applied = range.end;
+        }
+        Some(segments)
+    }
+
+    fn entries<D: Document>(&self) -> Vec<Entry<'_>> {
+        let mut log = log_at(&D::genesis_hash(self.genesis), self.stored.base_snapshot());
+        let mut entries = Vec::new();
+        for (change, header) in self.stored.changes.iter().zip(&self.stored.headers) {
+            let quarantine = self.stored.log.as_ref().and_then(|all| all.quarantined(change.order as usize));
+            let existed = !log.is_empty() && !log.is_deleted();
+            log.push(header, quarantine);
+            if quarantine.is_none() {
+                entries.push(Entry { change, header, exists: [existed, !log.is_deleted()] });
+            }
+        }
+        entries
+    }
+
+    /// Splits the late entries from `first` on. A delete ends its segment.
+    fn ranges<D: Document>(&self, entries: &[Entry<'_>], first: usize) -> Vec<Range<usize>> {
+        let continues = |earlier: &Entry<'_>, next: &Entry<'_>| {
+            let has_same_editor = match next.header.kind {
+                // An empty change before a delete names its editor.
+                ChangeKind::Delete => earlier.header.ops == 0 || D::editor(&earlier.change.chunk).is_none(),
+                ChangeKind::Edit => D::editor(&earlier.change.chunk) == D::editor(&next.change.chunk),
+            };
+            earlier.header.kind == ChangeKind::Edit && earlier.header.actor == next.header.actor && has_same_editor
+        };
+        let mut ranges: Vec<Range<usize>> = Vec::new();
+        for (at, entry) in entries.iter().enumerate().skip(first).filter(|(_, entry)| self.is_late(entry)) {
+            let is_full = ranges.len() == SEGMENTS_MAX;
+            let follows = |last: &Range<usize>| {
+                last.end == at && entries.get(at - 1).is_some_and(|earlier| continues(earlier, entry))
+            };
+            match ranges.last_mut().filter(|last| is_full || follows(last)) {
+                Some(last) => last.end = at + 1,
+                None => ranges.push(at..at + 1),
+            }
+        }
+        ranges
+    }
+
+    fn segment<D: Document>(&self, entries: &[Entry<'_>], before: Reading, after: Reading) -> Option<Segment> {
+        let mut changes = BTreeMap::new();
+        for Entry { header, .. } in entries.iter().filter(|entry| self.is_late(entry)) {
+            changes.entry(header.actor.0[..].try_into().ok()?).or_insert((header.seq, header.seq)).1 = header.seq;
+        }
+        let edits = entries.iter().filter(|entry| entry.header.kind == ChangeKind::Edit);
+        let mut editors: Vec<_> = edits.map(|entry| D::editor(&entry.change.chunk)).collect();
+        editors.dedup();
+        let (Reading { value: mut old, lineage: was }, Reading { value: mut new, lineage: is }) = (before, after);
+        if let (Some(Value::Object(old)), Some(Value::Object(new))) = (&mut old, &mut new) {
+            let is_counter = |lineage: &Lineage, at: &str| lineage.integers.get(at).is_some_and(|at| at.is_counter);
+            remove_equal("", old, new, &|at| is_counter(&is, at) && !is_counter(&was, at));
+        }
+        let late_change = self.late_changes();
+        let (late_change, is_shared) = (&late_change, |birth: &Birth| late_change(birth).is_none());
+        let counter = |(pointer, integer): (&String, &Integer)| {
+            let new = new.as_ref().filter(|new| integer.is_counter && new.pointer(pointer).is_some())?;
+            let mut parents = pointer.match_indices('/').filter_map(|(end, _)| new.pointer(pointer.get(..end)?));
+            let was_missing = old.as_ref().is_none_or(|old| old.pointer(pointer).is_none());
+            let counter = match was.integers.get(pointer) {
+                _ if parents.any(Value::is_array) => Counter::Set,
+                Some(same) if same.births.iter().any(|birth| integer.births.contains(birth)) => {
+                    let shared: Vec<Birth> = same.births.iter().copied().filter(is_shared).collect();
+                    match same.start {
+                        _ if !shared.is_empty() => Counter::Shared(shared),
+                        Some(start) => Counter::Started(start),
+                        None => Counter::Begun(same.births.iter().filter_map(late_change).collect()),
+                    }
+                }
+                _ if was_missing && integer.start.is_none() => Counter::Begun(Vec::new()),
+                Some(_) | None => Counter::Set,
+            };
+            Some((pointer.clone(), counter))
+        };
+        Some(Segment {
+            changes,
+            is_own: entries.iter().all(|entry| self.is_late(entry) && (self.is_own)(entry.header)),
+            editor: if let [Some(editor)] = &editors[..] { Some(editor.to_string()) } else { None },
+            wall: entries.last()?.header.wall,
+            creations: was.creations.iter().copied().filter(is_shared).collect(),
+            counters: is.integers.iter().filter_map(counter).collect(),
+            keys: is.keys.difference(&was.keys).copied().collect(),
+            replays: is.replayed.into_iter().filter(|(actor, now)| was.replayed.get(actor) != Some(now)).collect(),
+            before: old.map(|value| value.to_string()),
+            after: new.map(|value| value.to_string()),
+        })
+    }
+
+    /// Finds the actor and sequence number of the change that holds an operation, if that change is late.
+    fn late_changes(&self) -> impl Fn(&Birth) -> Option<(ActorBytes, u64)> {
+        let late = self.stored.headers.iter().filter(|header| self.late.contains(&header.hash));
+        let start = |header: &ChangeHeader| Some(((header.actor.0[..].try_into().ok()?, header.start_op), header.seq));
+        let starts: BTreeMap<(ActorBytes, u64), u64> = late.filter_map(start).collect();
+        // All changes of an actor after a late one are late too.
+        move |Birth { actor, counter }| {
+            starts.range((*actor, 0)..=(*actor, u64::from(*counter).max(1))).next_back().map(|(_, seq)| (*actor, *seq))
+        }
+    }
+
+    fn is_late(&self, entry: &Entry<'_>) -> bool {
+        self.late.contains(&entry.header.hash)
+    }
+}
+
+impl Reading {
+    fn of(document: &mut impl Document, exists: bool) -> Self {
+        let mut lineage = document.lineage();
+        if !exists {
+            (lineage.creations, lineage.integers) = Default::default();
+        }
+        Self { value: exists.then(|| document.value()), lineage }
+    }
+}
+
+/// Removes the equal fields at all levels of nested objects, apart from those that `is_kept` names.
+fn remove_equal(at: &str, old: &mut Map<String, Value>, new: &mut Map<String, Value>, is_kept: &dyn Fn(&str) -> bool) {
+    new.retain(|field, value| {
+        let mut pointer = at.to_owned();
+        pointer_push(&mut pointer, field);
+        let is_equal = match (old.get_mut(field), value) {
+            (Some(Value::Object(old)), Value::Object(new)) => {
+                remove_equal(&pointer, old, new, is_kept);
+                old.is_empty() && new.is_empty()
+            }
+            (old, new) => old.as_deref() == Some(new) && !is_kept(&pointer),
+        };
+        if is_equal {
+            old.remove(field);
+        }
+        !is_equal
+    });
+}

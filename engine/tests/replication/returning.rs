@@ -1,0 +1,375 @@
+//! Servers that were away: newcomers, replacements, and the replay of late changes.
+
+use knot_engine::archive::{self, ArchiveEntry};
+use knot_engine::documents::{DocumentId, Edit, Editor, IdempotencyKey, Scope};
+use knot_engine::{EditRequest, Event, ReadError, UnplacedReason, Wall};
+use knot_testkit::disk::{apply, scan};
+use knot_testkit::draw::Draw;
+use knot_testkit::{Disk, id};
+use serde_json::{Value, json};
+
+use super::cluster::Cluster;
+
+/// Long enough for everything that was written before to expire.
+const EXPIRY_MS: u64 = 8_000;
+
+fn named(key: &str) -> DocumentId {
+    id(Scope::Global, key)
+}
+
+fn add(cluster: &mut Cluster, node: usize, id: &DocumentId, pointer: &str, by: i64) {
+    cluster.edit(node, id, Edit::Increment { pointer: pointer.into(), by }).unwrap();
+}
+
+fn listed(cluster: &Cluster) -> Vec<(usize, Vec<String>)> {
+    let of = |node: usize| cluster.nodes[node].engine.unplaced(0, 100).into_iter().map(move |at| (node, at.fields));
+    (0..cluster.nodes.len()).flat_map(of).collect()
+}
+
+/// Node 0 force-leaves the partitioned nodes, and trims the document.
+fn leave_behind(cluster: &mut Cluster, nodes: &[usize], id: &DocumentId) {
+    cluster.run(60_000);
+    nodes.iter().for_each(|node| cluster.force_leave(0, *node));
+    cluster.count_to(0, id, 50);
+    cluster.run(EXPIRY_MS);
+    assert!(cluster.nodes[0].engine.history_start(id) > 0);
+}
+
+/// Heals, and stops when node 1 has dropped its late changes but has not replayed them.
+fn begin_return(cluster: &mut Cluster) {
+    cluster.heal();
+    cluster.run_until(60_000, |cluster| !listed(cluster).is_empty());
+    assert_eq!(cluster.nodes[1].engine.unplaced(0, 1)[0].reason, UnplacedReason::Pending);
+}
+
+/// What `backup restore --same-cluster` makes of this disk.
+fn replacement_from(disk: &Disk) -> Disk {
+    let mut entries = vec![ArchiveEntry::replacement()];
+    archive::export::<()>(&|query| Ok(scan(disk, query).0), &mut |entry| {
+        entries.push(entry);
+        Ok(())
+    })
+    .unwrap();
+    let ArchiveEntry::Cluster(identity) = entries[1] else { panic!("a backup begins with its cluster") };
+    let mut restored = Disk::new();
+    apply(&mut restored, entries.into_iter().flat_map(|entry| entry.into_writes(&identity)));
+    restored
+}
+
+#[test]
+fn isolated_replacements_purge_nothing() {
+    for (replacements, has_seeds) in [(&[2][..], true), (&[2], false), (&[2, 3], true)] {
+        let (mut cluster, job) = (Cluster::new(2), named("job"));
+        cluster.patch(0, &job, json!({"runs": 1}));
+        cluster.edit(0, &job, Edit::Delete).unwrap();
+        let backup = replacement_from(&cluster.nodes[0].disk);
+        cluster.edit(0, &job, Edit::Put(json!({"runs": 2}))).unwrap();
+        cluster.partition(replacements);
+        replacements.iter().for_each(|node| cluster.start(*node, backup.clone()));
+        if !has_seeds {
+            cluster.nodes[2].engine.join(Vec::new(), cluster.now);
+        }
+        cluster.run(2 * EXPIRY_MS);
+        assert!(cluster.nodes[2].engine.is_joining());
+        assert!(matches!(cluster.read(2, &job), Err(ReadError::Gone { .. })));
+        cluster.converge();
+        assert!(!cluster.nodes[2].engine.is_joining());
+        cluster.assert_all_read(&job, &Ok(json!({"runs": 2})));
+    }
+}
+
+#[test]
+fn a_replacement_lists_no_edits_of_documents_that_were_purged_since_its_backup() {
+    let (mut cluster, job) = (Cluster::new(2), named("job"));
+    cluster.patch(0, &job, json!({"runs": 1}));
+    let backup = replacement_from(&cluster.nodes[0].disk);
+    cluster.edit(0, &job, Edit::Delete).unwrap();
+    cluster.run(EXPIRY_MS);
+    cluster.start(2, backup);
+    cluster.converge();
+    cluster.assert_all_read(&job, &Err(ReadError::NotFound));
+    assert_eq!(listed(&cluster), []);
+}
+
+#[test]
+fn an_isolated_newcomer_trims_nothing_even_after_a_restart() {
+    let (mut cluster, page) = (Cluster::new(2), named("page"));
+    add(&mut cluster, 0, &page, "/visits", 5_000);
+    cluster.partition(&[2]);
+    cluster.start(2, Disk::new());
+    (0..140).for_each(|_| add(&mut cluster, 2, &page, "/visits", 1));
+    cluster.run(EXPIRY_MS);
+    cluster.restart(2);
+    cluster.run(EXPIRY_MS);
+    let status = cluster.nodes[2].engine.history_status(cluster.now);
+    assert_eq!((cluster.nodes[2].engine.history_start(&page), status.unmet_seeds.map(|at| at.len())), (0, Some(2)));
+    cluster.converge();
+    cluster.assert_all_read(&page, &Ok(json!({"visits": 5_140})));
+    cluster.count_to(2, &page, 50);
+    cluster.run(EXPIRY_MS);
+    assert!(cluster.nodes[2].engine.history_start(&page) > 0);
+    assert_eq!(listed(&cluster), []);
+}
+
+#[test]
+fn the_first_sync_ends_once_the_newcomer_holds_what_its_peers_hold() {
+    let mut cluster = Cluster::new(2);
+    (0..300).for_each(|key| cluster.patch(0, &named(&key.to_string()), json!({"key": key})));
+    let mut was_pending = false;
+    cluster.start_watching(2, Disk::new(), &mut |cluster| {
+        let engine = &cluster.nodes[2].engine;
+        let is_pending = engine.first_sync(cluster.now).is_none();
+        was_pending |= is_pending;
+        assert!(is_pending || engine.scopes() == cluster.nodes[0].engine.scopes());
+    });
+    cluster.run(3_000);
+    assert!(was_pending);
+    assert_eq!(cluster.nodes[2].engine.first_sync(cluster.now), Some(300));
+
+    // Only the first sync counts.
+    cluster.partition(&[2]);
+    cluster.patch(0, &named("later"), json!({}));
+    cluster.restart(2);
+    assert_eq!(cluster.nodes[2].engine.first_sync(cluster.now), Some(0));
+}
+
+#[test]
+fn a_write_during_the_return_comes_after_the_replay() {
+    for (is_purged, reads_first) in [(false, false), (false, true), (true, false), (true, true)] {
+        let (mut cluster, share) = (Cluster::new(2), named("share"));
+        cluster.patch(0, &share, json!({"file": "plan"}));
+        if is_purged {
+            cluster.edit(0, &share, Edit::Delete).unwrap();
+        }
+        cluster.partition(&[1]);
+        cluster.edit(1, &share, Edit::Put(json!({"file": "plan", "public": true}))).unwrap();
+        if is_purged {
+            cluster.force_leave(0, 1);
+            cluster.run(60_000);
+        } else {
+            leave_behind(&mut cluster, &[1], &share);
+        }
+        begin_return(&mut cluster);
+        if reads_first {
+            assert_eq!(cluster.read(1, &share).unwrap()["public"], true);
+        }
+        cluster.patch(1, &share, json!({"public": null}));
+        cluster.converge();
+        let expected = if is_purged { json!({"file": "plan"}) } else { json!({"file": "plan", "count": 49}) };
+        cluster.assert_all_read(&share, &Ok(expected));
+        assert_eq!(listed(&cluster), [], "{is_purged} {reads_first}");
+    }
+}
+
+#[test]
+fn a_partition_during_the_return_delays_a_write_only_briefly() {
+    let (mut cluster, ann) = (Cluster::new(2), named("ann"));
+    add(&mut cluster, 0, &ann, "/n", 10);
+    cluster.partition(&[1]);
+    add(&mut cluster, 1, &ann, "/n", 5);
+    leave_behind(&mut cluster, &[1], &ann);
+    begin_return(&mut cluster);
+    cluster.partition(&[1]);
+    cluster.restart(1);
+    add(&mut cluster, 1, &ann, "/n", 1);
+    assert_eq!(cluster.read(1, &ann).unwrap()["n"], 16);
+    cluster.converge();
+    cluster.assert_all_read(&ann, &Ok(json!({"n": 16, "count": 49})));
+}
+
+#[test]
+fn a_second_restore_replays_only_what_is_new() {
+    let (mut cluster, account) = (Cluster::new(2), named("account"));
+    cluster.patch(0, &account, json!({"jobs": [], "credit": 0}));
+    cluster.partition(&[1]);
+    add(&mut cluster, 1, &account, "/credit", 5);
+    cluster.patch(1, &account, json!({"jobs": ["pay"], "note": "due"}));
+    let copy = cluster.nodes[1].disk.clone();
+    leave_behind(&mut cluster, &[1], &account);
+    cluster.converge();
+    cluster.assert_all_read(&account, &Ok(json!({"jobs": ["pay"], "credit": 5, "note": "due", "count": 49})));
+    add(&mut cluster, 0, &account, "/credit", -5);
+    cluster.patch(0, &account, json!({"jobs": [], "note": null}));
+    // The record of the replay is trimmed too.
+    cluster.count_to(0, &account, 50);
+    cluster.run(EXPIRY_MS);
+
+    cluster.partition(&[1]);
+    cluster.start(1, copy);
+    add(&mut cluster, 1, &account, "/credit", 2);
+    cluster.converge();
+    cluster.assert_all_read(&account, &Ok(json!({"jobs": [], "credit": 2, "count": 49})));
+    assert_eq!(listed(&cluster), []);
+}
+
+#[test]
+fn a_replayed_delete_does_not_delete_the_next_document() {
+    let (mut cluster, lock) = (Cluster::new(2), named("lock"));
+    cluster.patch(0, &lock, json!({"count": 49}));
+    cluster.partition(&[1]);
+    cluster.edit(1, &lock, Edit::Delete).unwrap();
+    let copy = cluster.nodes[1].disk.clone();
+    leave_behind(&mut cluster, &[1], &lock);
+    cluster.heal();
+    while cluster.read(0, &lock).is_ok() {
+        cluster.run(50);
+    }
+    cluster.edit(0, &lock, Edit::Put(json!({"count": 49}))).unwrap();
+    cluster.start(1, copy);
+    cluster.converge();
+    cluster.assert_all_read(&lock, &Ok(json!({"count": 49})));
+    assert_eq!(listed(&cluster), []);
+}
+
+#[test]
+fn edits_of_a_deleted_document_stay_out_of_the_next_one() {
+    let (mut cluster, ann) = (Cluster::new(2), named("ann"));
+    cluster.patch(0, &ann, json!({"name": "Ann"}));
+    cluster.partition(&[1]);
+    cluster.patch(1, &ann, json!({"admin": true}));
+    cluster.edit(0, &ann, Edit::Delete).unwrap();
+    cluster.edit(0, &ann, Edit::Put(json!({"name": "Ann"}))).unwrap();
+    leave_behind(&mut cluster, &[1], &ann);
+    cluster.converge();
+    cluster.assert_all_read(&ann, &Ok(json!({"name": "Ann", "count": 49})));
+    assert_eq!(listed(&cluster), [(1, Vec::new())]);
+}
+
+#[test]
+fn increments_stay_out_of_a_counter_that_was_reset_and_a_retry_counts_once() {
+    let (mut cluster, ann) = (Cluster::new(2), named("ann"));
+    let retried = |cluster: &mut Cluster, node: usize| {
+        let request = EditRequest::new(named("bob"), Edit::Increment { pointer: "/n".into(), by: 1 });
+        cluster.nodes[node].engine.edit_once(request, None, IdempotencyKey::new(b"k"), Wall(1), cluster.now);
+        cluster.run(0);
+    };
+    [&ann, &named("bob")].into_iter().for_each(|id| add(&mut cluster, 0, id, "/n", 10));
+    cluster.partition(&[1]);
+    add(&mut cluster, 1, &ann, "/n", 5);
+    cluster.patch(0, &ann, json!({"n": 0}));
+    (0..2).for_each(|node| retried(&mut cluster, node));
+    cluster.count_to(0, &named("bob"), 50);
+    leave_behind(&mut cluster, &[1], &ann);
+    cluster.converge();
+    cluster.assert_all_read(&ann, &Ok(json!({"n": 0, "count": 49})));
+    cluster.assert_all_read(&named("bob"), &Ok(json!({"n": 11, "count": 49})));
+    assert_eq!(listed(&cluster), [(1, vec!["/n".to_owned()])]);
+}
+
+#[test]
+fn a_replay_keeps_counters_and_editors() {
+    let (mut cluster, ann) = (Cluster::new(2), named("ann"));
+    cluster.patch(0, &ann, json!({"plain": 3}));
+    cluster.partition(&[1]);
+    let pointers = ["/plain", "/new", "/stats/seen", "/rows/0/votes"];
+    let start = Edit::MergePatch(json!({"stats": {}, "rows": [{"votes": 1}], "ratio": 1.0}));
+    let increments = pointers.map(|pointer| ("bob", Edit::Increment { pointer: pointer.into(), by: 1 }));
+    for (editor, edit) in [("cat", start)].into_iter().chain(increments) {
+        cluster.nodes[1].engine.edit_by(EditRequest::new(ann.clone(), edit), Editor::new(editor), Wall(1), cluster.now);
+        cluster.run(0);
+    }
+    leave_behind(&mut cluster, &[1], &ann);
+    cluster.heal();
+    while cluster.read(0, &ann).unwrap().get("new").is_none() {
+        cluster.run(50);
+    }
+    cluster.nodes[0].engine.history(&ann, cluster.now);
+    let history = cluster.answer(0, |event| if let Event::History(_, found) = event { found.ok() } else { None });
+    let mut editors: Vec<String> = history.into_iter().filter_map(|change| change.editor).collect();
+    editors.dedup();
+    assert_eq!(editors, ["cat", "bob"]);
+
+    cluster.converge();
+    cluster.partition(&[1]);
+    for (node, pointer) in (0..2).flat_map(|node| pointers.map(|pointer| (node, pointer))) {
+        add(&mut cluster, node, &ann, pointer, 10);
+    }
+    cluster.converge();
+    let rows = json!([{"votes": 22}]);
+    let expected = json!({"plain": 24, "new": 21, "stats": {"seen": 21}, "rows": rows, "ratio": 1.0, "count": 49});
+    cluster.assert_all_read(&ann, &Ok(expected));
+}
+
+#[test]
+fn a_repair_of_many_ranges_takes_few_round_trips() {
+    const DOCUMENTS: usize = 24_000;
+    let mut cluster = Cluster::keeping(2, std::time::Duration::MAX);
+    (0..DOCUMENTS).for_each(|key| cluster.patch(0, &named(&key.to_string()), json!({})));
+    cluster.partition(&[1]);
+    // The harness's windows hold only a few documents, so a few hundred differing ranges must do.
+    (0..DOCUMENTS).step_by(100).for_each(|key| cluster.patch(0, &named(&key.to_string()), json!({"n": 1})));
+    cluster.run(2_000);
+    cluster.held = Some(Vec::new());
+    cluster.heal();
+    let is_equal = |cluster: &Cluster| cluster.nodes[0].engine.scopes() == cluster.nodes[1].engine.scopes();
+    let hops = (0..1_000).take_while(|_| {
+        cluster.deliver_held();
+        !is_equal(&cluster)
+    });
+    let round_trips = hops.count() / 2;
+    assert!(round_trips <= 30, "{round_trips}");
+}
+
+/// The oracle is a ledger. Each server adds to shared counters, and owns one field that only it sets and removes.
+#[derive(Default)]
+struct Ledger {
+    sums: [i64; 2],
+    fields: [Option<u64>; 3],
+}
+
+impl Ledger {
+    const COUNTERS: [&str; 2] = ["/old", "/stats/new"];
+
+    fn write(&mut self, cluster: &mut Cluster, draw: &mut Draw, nodes: &[usize]) {
+        for _ in 0..draw.between(1, 8) {
+            let (node, id) = (*draw.pick(nodes), named("ledger"));
+            if draw.chance(600) {
+                let (counter, by) = (draw.index(2), i64::try_from(draw.between(1, 1_000)).unwrap());
+                add(cluster, node, &id, Self::COUNTERS[counter], by);
+                self.sums[counter] += by;
+            } else {
+                self.fields[node] = draw.chance(700).then(|| draw.between(0, 1_000_000));
+                cluster.patch(node, &id, json!({format!("of{node}"): self.fields[node].map(|n| n.to_string())}));
+            }
+            cluster.run(draw.between(0, 200));
+        }
+    }
+
+    fn value(&self) -> Value {
+        let stats = if self.sums[1] == 0 { json!({}) } else { json!({"new": self.sums[1]}) };
+        let mut value = json!({"old": self.sums[0], "stats": stats, "count": 49});
+        for (node, field) in self.fields.iter().enumerate() {
+            field.iter().for_each(|n| value[format!("of{node}")] = json!(n.to_string()));
+        }
+        value
+    }
+}
+
+#[test]
+fn a_ledger_adds_up_while_servers_return_and_are_restored() {
+    for seed in 0..30 {
+        let (mut draw, mut ledger) = (Draw::new(seed, "returning"), Ledger::default());
+        let (mut cluster, id) = (Cluster::new(3), named("ledger"));
+        cluster.patch(0, &id, json!({"old": 0, "stats": {}}));
+        ledger.write(&mut cluster, &mut draw, &[0, 1, 2]);
+        let away = *draw.pick(&[&[2][..], &[1, 2]]);
+        cluster.partition(away);
+        ledger.write(&mut cluster, &mut draw, &[0, 1, 2]);
+        let copy = cluster.nodes[2].disk.clone();
+        cluster.restart(2);
+        ledger.write(&mut cluster, &mut draw, &[0, 1, 2]);
+        leave_behind(&mut cluster, away, &id);
+        cluster.heal();
+        ledger.write(&mut cluster, &mut draw, &[0, 1, 2]);
+        cluster.converge();
+        for is_restored in [false, true] {
+            if is_restored {
+                cluster.partition(&[2]);
+                cluster.start(2, copy.clone());
+                ledger.write(&mut cluster, &mut draw, &[0, 1]);
+                cluster.converge();
+            }
+            assert_eq!((cluster.read(0, &id), listed(&cluster)), (Ok(ledger.value()), Vec::new()), "seed {seed}");
+        }
+    }
+}

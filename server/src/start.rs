@@ -355,6 +355,8 @@ fn tls(config: &Config) -> Result<Option<ServerTls>, TlsError> {
     let Some(tls) = &config.tls else { return Ok(None) };
     let mut names = vec![config::host_name(), config.listen.host().to_owned()];
     names.extend(config.url.as_deref().and_then(url_host));
+    let advertised = config.cluster.iter().flat_map(|cluster| &cluster.advertise_addr);
+    names.extend(advertised.map(|endpoint| endpoint.host().host().to_owned()));
     let tls = tls::server_tls(tls, &config.data_dir, &names)?;
     let Identity { fingerprint, .. } = tls.certificate.identity();
     tracing::info!(certificate = %tls.certificate.file().display(), fingerprint, "TLS");

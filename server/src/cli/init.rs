@@ -91,11 +91,16 @@ pub(super) fn run(args: InitArgs) -> Result<(), CliError> {
     }
     choices.data_dir.get_or_insert(default_data_dir(&path).map_err(unwritable)?);
     choices.name.get_or_insert_with(host_name);
+    let has_zone = choices.zone.is_some();
     choices.zone.get_or_insert_with(host_name);
     if is_interactive {
         choices.ask()?;
     }
     choices.settle_key()?;
+    // The data folder remembers a default zone. A standalone server may become a leaf, whose zone is fixed.
+    if !has_zone && !choices.is_clustered() {
+        choices.zone.take_if(|zone| *zone == host_name());
+    }
     let text = choices.render();
     let home: BTreeMap<_, _> = std::env::var("HOME").map(|home| ("HOME".to_owned(), home)).into_iter().collect();
     for warning in Config::parse(Some((&path, &text)), &home, &host_name())?.warnings {
@@ -153,7 +158,7 @@ impl Choices {
         let list = |items: &str| items.split(',').map(str::trim).filter(|item| !item.is_empty()).collect::<Value>();
         let rows = [
             ("server", "name", text(&self.name), ""),
-            ("server", "zone", text(&self.zone), ""),
+            ("server", "zone", text(&self.zone), r#""au""#),
             ("server", "data_dir", text(&self.data_dir), ""),
             ("server", "listen", Some(self.listen().into()), ""),
             ("server", "url", text(&self.url), r#""https://knot1.internal:3000""#),

@@ -9,7 +9,7 @@ use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::{get, post};
-use knot_domain::accounts::{Caller, Permission, TOKEN_NAME_BYTES_MAX, Token};
+use knot_domain::accounts::{Caller, Permission, Secret, TOKEN_NAME_BYTES_MAX, Token};
 use serde::Deserialize;
 
 use super::form::Fields;
@@ -68,6 +68,17 @@ struct Shown {
     name: String,
     secret: String,
     is_kept: bool,
+    /// This server's URL, if the token can connect a leaf.
+    origin: Option<String>,
+}
+
+impl Shown {
+    async fn new(api: &Shared, token: Token, secret: &Secret, is_kept: bool) -> Self {
+        let connects_leaf = api.leaf_role.hub().is_ok() && (token.scopes.is_empty() || token.scopes.contains("leaf"));
+        let url = api.handle.look(|engine, _| engine.me().record.url.clone()).await.ok();
+        let origin = url.filter(|url| connects_leaf && !url.is_empty());
+        Self { name: token.name, secret: secret.reveal().to_owned(), is_kept, origin }
+    }
 }
 
 #[derive(Template)]
@@ -146,8 +157,8 @@ fn used(at: i64, now: i64) -> Moment {
     if now.saturating_sub(at) < HOUR_MS { Moment { ago: "in the last hour".to_owned(), ..moment } } else { moment }
 }
 
-async fn form(State(api): State<Shared>, Extension(shell): Extension<Shell>) -> Response {
-    show(&Form::new(&api, shell))
+async fn form(State(api): State<Shared>, Extension(shell): Extension<Shell>, uri: Uri) -> Response {
+    show(&Form { connects_leaf: Fields::of(&uri).has("leaf"), ..Form::new(&api, shell) })
 }
 
 impl Form {
@@ -200,7 +211,7 @@ async fn create(
     match made {
         Ok((token, secret)) => {
             let list = List::new(&api, shell, &by, &Uri::default()).await?;
-            let shown = Some(Shown { name: token.name, secret: secret.reveal().to_owned(), is_kept });
+            let shown = Some(Shown::new(&api, token, &secret, is_kept).await);
             Ok(show_as(StatusCode::CREATED, &List { shown, ..list }))
         }
         Err(error) => {
@@ -234,7 +245,7 @@ async fn reveal(
     let list = List::new(&api, shell, &by, &Uri::default()).await?;
     Ok(match revealed {
         Ok((token, secret)) => {
-            let shown = Some(Shown { name: token.name, secret: secret.reveal().to_owned(), is_kept: true });
+            let shown = Some(Shown::new(&api, token, &secret, true).await);
             show(&List { shown, ..list })
         }
         Err(error) => {

@@ -17,6 +17,9 @@ use crate::net::{BoxedStream, Network};
 use crate::websocket::LEAF_PATH;
 use crate::websocket::frames::{WebSocket, leaf_limits};
 
+/// Of the HTTP API.
+const DEFAULT_PORT: u16 = 3_000;
+
 /// The base URL of a server's HTTP API.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OriginUrl {
@@ -30,6 +33,22 @@ impl OriginUrl {
     pub fn authority(&self) -> String {
         let text = self.at.host.to_string();
         text.strip_suffix(if self.is_tls { ":443" } else { ":80" }).unwrap_or(&text).to_owned()
+    }
+
+    /// A URL without a port means 443 or 80, where knot does not listen by default.
+    fn explain_unreachable(&self, error: &io::Error) -> OriginError {
+        if self.at.host.port() != if self.is_tls { 443 } else { 80 } {
+            return OriginError::Unreachable(error.to_string());
+        }
+        let at = WebSocketUrl { host: HostPort::new(self.at.host.host(), DEFAULT_PORT), ..self.at.clone() };
+        let usual = Self { is_tls: self.is_tls, at };
+        OriginError::Unreachable(format!("{error}; knot's default port is {DEFAULT_PORT}, try {usual}"))
+    }
+
+    fn explain_scheme(&self) -> OriginError {
+        let (spoken, other) =
+            (if self.is_tls { "TLS" } else { "plain HTTP" }, Self { is_tls: !self.is_tls, ..self.clone() });
+        OriginError::NotKnot(format!("it does not speak {spoken}, try {other}"))
     }
 }
 
@@ -80,7 +99,7 @@ impl Dialer {
             Err(Error::Protocol(ProtocolError::HandshakeIncomplete)) => {
                 Err(OriginError::Unreachable("the connection was closed".to_owned()))
             }
-            Err(_) if !url.is_tls => Err(OriginError::NotKnot("it does not speak plain HTTP, try https://".to_owned())),
+            Err(_) if !url.is_tls => Err(url.explain_scheme()),
             Err(error) => Err(OriginError::NotKnot(error.to_string())),
         }
     }
@@ -101,7 +120,7 @@ impl Dialer {
             }
             None => {
                 let connected = connect(network, &host.to_string()).await;
-                Box::new(connected.map_err(|error| OriginError::Unreachable(error.to_string()))?.0)
+                Box::new(connected.map_err(|error| url.explain_unreachable(&error))?.0)
             }
         };
         if !url.is_tls {
@@ -109,17 +128,18 @@ impl Dialer {
         }
         let name =
             ServerName::try_from(host.host().to_owned()).map_err(|error| OriginError::NotKnot(error.to_string()))?;
-        Ok(Box::new(TlsConnector::from(self.tls.clone()).connect(name, stream).await.map_err(explain_tls)?))
+        let connected = TlsConnector::from(self.tls.clone()).connect(name, stream).await;
+        Ok(Box::new(connected.map_err(|error| explain_tls(error, url))?))
     }
 }
 
-fn explain_tls(error: io::Error) -> OriginError {
+fn explain_tls(error: io::Error, url: &OriginUrl) -> OriginError {
     match error.get_ref().and_then(|inner| inner.downcast_ref()) {
         Some(rustls::Error::InvalidCertificate(_)) => {
             let why = DialError::of_tls(error).to_string().replacen("its certificate", "it", 1);
             OriginError::Certificate(why.replace("[server.cluster.tls]", "[server.origin.tls]"))
         }
-        Some(rustls::Error::InvalidMessage(_)) => OriginError::NotKnot("it does not speak TLS".to_owned()),
+        Some(rustls::Error::InvalidMessage(_)) => url.explain_scheme(),
         _ => OriginError::Unreachable(error.to_string()),
     }
 }
@@ -141,4 +161,18 @@ fn explain_response<B>(response: &Response<B>) -> OriginError {
         _ if status.is_server_error() => return OriginError::Unreachable(format!("HTTP {status}")),
         _ => format!("HTTP {status}"),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_url_without_a_port_gets_the_default_port_as_a_hint() {
+        let explain = |url: &str| {
+            url.parse::<OriginUrl>().unwrap().explain_unreachable(&io::ErrorKind::ConnectionRefused.into()).to_string()
+        };
+        assert!(explain("https://knot-server.internal").ends_with("try https://knot-server.internal:3000"));
+        assert!(!explain("https://knot-server.internal:8443").contains("try"));
+    }
 }

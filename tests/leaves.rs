@@ -1,5 +1,7 @@
 //! Leaves and their cluster as real processes. `just measure-leaves` runs the `scale_` tests at full size.
 
+mod away;
+mod daily;
 pub(crate) mod fixture;
 
 use std::fs;

@@ -1,6 +1,8 @@
 //! Users, leaf processes, and a leaf that is driven by hand.
 
 use std::net::SocketAddr;
+use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,10 +17,10 @@ use knot_node::tls::Trust;
 use knot_node::websocket::Dialer;
 use serde_json::{Value, json};
 use support::between::Between;
-use support::{Client, Server, Setup, cluster, free_port, wait_for};
+use support::{Client, Reply, Server, Setup, cluster, free_port, wait_for};
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
-const PASSWORD: &str = "correct horse battery";
+pub(crate) const PASSWORD: &str = "correct horse battery";
 
 /// Servers whose URLs lead through proxies.
 pub(crate) struct Cluster {
@@ -74,10 +76,18 @@ impl Cluster {
         let user =
             json!({"username": name, "email": format!("{name}@example.org"), "password": PASSWORD, "roles": [role]});
         let id = create(&admin, "users", "user_id", &user);
+        let (token, token_id) = self.token(name);
+        User { id, role, token, token_id }
+    }
+
+    /// A new token for a leaf, and its id.
+    pub(crate) fn token(&self, name: &str) -> (String, String) {
+        let admin = self.admin();
         let session = create(&admin, "auth", "token", &json!({"email": name, "password": PASSWORD}));
         let token = json!({"name": format!("laptop of {name}"), "scopes": ["leaf"]});
         let token = create(&admin.with_token(Some(&session)), "tokens", "token", &token);
-        User { id, role, token_id: knot_domain::accounts::Secret::new(&token).digest(), token }
+        let id = knot_domain::accounts::Secret::new(&token).digest();
+        (token, id)
     }
 
     pub(crate) fn permit(&self, user: &User, permissions: &[u16]) {
@@ -87,13 +97,17 @@ impl Cluster {
 
     /// Its retention is one second, which must not affect the cluster's documents.
     pub(crate) fn leaf(&self, user: &User) -> Server {
+        let leaf = Server::start(self.leaf_setup(user));
+        wait_for_status(&leaf, "synced", true);
+        leaf
+    }
+
+    pub(crate) fn leaf_setup(&self, user: &User) -> Setup {
         let (address, token) = (self.addresses[0], &user.token);
         let extra = format!(
             "\n[server.origin]\nserver = 'http://{address}'\ntoken = '{token}'\ncollections = ['notes', 'inventory.*']\n"
         );
-        let leaf = Server::start(Setup { extra, ..tuned(Setup::new("laptop", "leaf"), "1s") });
-        wait_for_status(&leaf, "synced", true);
-        leaf
+        Setup { extra, ..tuned(Setup::new("laptop", "leaf"), "1s") }
     }
 }
 
@@ -109,6 +123,27 @@ pub(crate) fn path(name: &str) -> String {
 pub(crate) fn merge(server: &Server, name: &str, patch: &Value) {
     let reply = server.client().patch(&path(name), "application/merge-patch+json", patch);
     assert!(matches!(reply.status, 200 | 201), "{}", reply.text());
+}
+
+pub(crate) fn increment(server: &Server, name: &str, by: i64) -> Reply {
+    server.client().patch(&path(name), "application/vnd.knot.increment+json", &json!({"pointer": "/n", "by": by}))
+}
+
+/// Runs the CLI in the server's folder, and returns all of its output.
+#[track_caller]
+pub(crate) fn knot(server: &Server, arguments: &str, exit: i32) -> String {
+    let folder = server.config().parent().unwrap().to_owned();
+    let mut command = Command::new(support::knot());
+    command.args(arguments.split(' ')).env_clear().env("HOME", &folder).current_dir(folder);
+    let output = command.output().unwrap();
+    assert_eq!(output.status.code(), Some(exit), "{output:?}");
+    String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+}
+
+/// Copies the files of a stopped server, replacing the folder `to`.
+pub(crate) fn copy_folder(from: &Path, to: &Path) {
+    let _ = std::fs::remove_dir_all(to);
+    assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
 }
 
 pub(crate) fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use knot_domain::accounts::Refusal;
 use knot_domain::leaves::{Hub, Selection, Uplink};
+use knot_engine::documents::Scope;
 
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
@@ -24,5 +25,13 @@ impl LeafRole {
 
     pub(crate) fn uplink(&self) -> Result<&Arc<Uplink>, Refusal> {
         if let Self::Leaf { uplink, .. } = self { Ok(uplink) } else { Err(Refusal::NotALeaf) }
+    }
+
+    /// Call before any access to a collection on behalf of a client.
+    pub(crate) async fn ensure_fetched(&self, scope: &Scope, collection: &str, is_write: bool) -> Result<(), Refusal> {
+        match self.uplink() {
+            Ok(uplink) if *scope == Scope::Global => uplink.ensure_fetched(collection, is_write).await,
+            _ => Ok(()),
+        }
     }
 }

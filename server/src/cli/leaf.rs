@@ -2,6 +2,8 @@
 
 mod connect;
 
+use std::collections::BTreeSet;
+
 use clap::Subcommand;
 use hyper::Method;
 use knot_engine::Wall;
@@ -90,6 +92,7 @@ pub(super) fn problems(leaf: &Value) -> Vec<(String, String)> {
     } else if leaf["connected"] == false {
         problems.push((format!("this leaf is {}", state(leaf)), "knot leaf status".to_owned()));
     }
+    problems.extend(rows(leaf, "warnings").iter().map(|warning| (text(warning, "error"), text(warning, "hint"))));
     if let Some(count @ 1..) = leaf["refused"].as_u64() {
         problems.push((format!("changes that the cluster refused: {count}"), "knot leaf refused".to_owned()));
     }
@@ -99,8 +102,9 @@ pub(super) fn problems(leaf: &Value) -> Vec<(String, String)> {
 pub(super) fn details(leaf: &Value) -> [[String; 2]; 5] {
     let collections: Vec<_> = rows(leaf, "collections").iter().filter_map(Value::as_str).map(printable).collect();
     let since = leaf["offline_since"].as_str().map(|since| format!(", no contact since {}", printable(since)));
+    let fetching = (leaf["fetched"] == false && leaf["connected"] == true).then(|| ", not fetched yet".to_owned());
     [
-        ("leaf", state(leaf) + &since.unwrap_or_default()),
+        ("leaf", state(leaf) + &since.or(fetching).unwrap_or_default()),
         ("origin", text(leaf, "server")),
         ("user", text(leaf, "username")),
         ("collections", if collections.is_empty() { "none".to_owned() } else { collections.join(", ") }),
@@ -168,7 +172,9 @@ fn date(ms: &Value) -> String {
 async fn find_id(api: &Client, leaf: &str) -> Result<String, CliError> {
     let answer = get(api, "/api/leaves").await?;
     let found = rows(&answer, "data").iter().filter(|row| row["id"] == leaf || row["name"] == leaf);
-    match &found.map(|row| text(row, "id")).collect::<Vec<_>>()[..] {
+    // Copies of a data folder share one id.
+    let ids: BTreeSet<String> = found.map(|row| text(row, "id")).collect();
+    match &Vec::from_iter(ids)[..] {
         [id] => Ok(id.clone()),
         [] => Err(CliError::Absent(format!("no leaf is named {leaf}; see `knot leaf list`"))),
         ids => Err(CliError::Usage(format!("several leaves are named {leaf}; give one id: {}", ids.join(", ")))),

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use hyper::{Method, StatusCode};
 use serde::Deserialize;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::client::{Ask, Client, ClientArgs, ClientError};
 use super::error::CliError;
@@ -27,12 +27,14 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(100);
 /// A peer may take this long to report a write.
 const REPORT_DELAY: Duration = Duration::from_millis(2_500);
+/// A server may take this long to announce a write to its leaves.
+const ANNOUNCE_DELAY: Duration = Duration::from_millis(500);
 /// In larger clusters a server may be connected to its neighbours only.
 const MESH_SERVERS_MAX: usize = 23;
 
 #[derive(Args, Debug)]
 pub(super) struct WaitArgs {
-    /// Also wait until the server and its live peers hold each other's earlier writes
+    /// Also wait until the server and its live peers, or a leaf and its cluster, hold each other's earlier writes
     #[arg(long)]
     in_sync: bool,
     /// Include all zones, and members that are down
@@ -114,17 +116,55 @@ async fn pending(args: &WaitArgs, started: Instant) -> Result<Option<String>, Cl
     let waited = started.elapsed();
     let mut views = Vec::new();
     for client in Client::from_args(&args.client)?.each() {
-        let view = view(&client).await?;
-        if !view.clustered && client.ask(Ask::new(Method::GET, "/api/leaf".to_owned())).await.is_ok() {
-            return Err(CliError::Usage(format!("{} is a leaf: --in-sync compares cluster members", client.url())));
+        let view = view(&client).await;
+        // A leaf's user needs no permission to see the cluster.
+        if !view.as_ref().is_ok_and(|view| view.clustered) {
+            match client.ask(Ask::new(Method::GET, "/api/leaf".to_owned())).await {
+                Ok(leaf) => match leaf_pending(args, &client, &leaf.body, waited).await? {
+                    None => continue,
+                    reason => return Ok(reason),
+                },
+                Err(error) if is_transient(&error) => return Err(error.into()),
+                Err(_) => {}
+            }
         }
-        views.push(view);
+        views.push(view?);
     }
     let reason = views.iter().find_map(|view| view.pending(args, waited));
     if reason.is_none() && args.all {
         ensure_covered(&views)?;
     }
     Ok(reason)
+}
+
+async fn leaf_pending(
+    args: &WaitArgs,
+    client: &Client,
+    leaf: &Value,
+    waited: Duration,
+) -> Result<Option<String>, CliError> {
+    if args.all || args.servers.is_some() {
+        return Err(CliError::Usage(format!("{} is a leaf: --all and --servers count cluster members", client.url())));
+    }
+    if leaf["synced"] != true {
+        let problem = leaf["problem"]["error"].as_str().map(str::to_owned);
+        return Ok(Some(
+            problem.unwrap_or_else(|| format!("the leaf is syncing; changes waiting: {}", leaf["waiting"])),
+        ));
+    }
+    // Release 4847fd2 lacks the field.
+    let is_fresh = |ms: &Value| ms.as_u64().is_some_and(|ms| Duration::from_millis(ms) + ANNOUNCE_DELAY <= waited);
+    if !leaf.get("agreed_ms_ago").is_none_or(is_fresh) {
+        // This only hastens the next ping, so a read-only token may fail here.
+        let _ = client.ask(Ask::new(Method::POST, "/api/leaf/retry".to_owned())).await;
+        return Ok(Some("the cluster has not answered the leaf".to_owned()));
+    }
+    match leaf["refused"].as_u64() {
+        Some(count @ 1..) => Err(CliError::NotSo(format!(
+            "not in sync: changes that the cluster refused: {count}; see `knot leaf refused`"
+        ))),
+        _ => Ok(None),
+    }
 }
 
 async fn view(client: &Client) -> Result<SyncView, CliError> {

@@ -24,7 +24,7 @@ pub struct OriginConfig {
     pub token: Secret,
     pub collections: Selection,
     pub trust: Trust,
-    /// Counted from the last online login.
+    /// Counted from the last contact with the cluster.
     pub offline_login: Duration,
 }
 

@@ -78,7 +78,7 @@ pub const SETTINGS: &[Setting] = settings![
     "server.origin.server" "KNOT_ORIGIN_SERVER" Text "a cluster server's URL; makes this server a leaf",
     "server.origin.token" "KNOT_ORIGIN_TOKEN" Text "your API token there",
     "server.origin.collections" "KNOT_ORIGIN_COLLECTIONS" List "collections to sync, such as settings,inventory.* (none)",
-    "server.origin.offline_login" "KNOT_ORIGIN_OFFLINE_LOGIN" Text "how long an online login allows offline logins (14d)",
+    "server.origin.offline_login" "KNOT_ORIGIN_OFFLINE_LOGIN" Text "how long logins work after the last contact (14d)",
     "server.origin.tls.ca_file" "KNOT_ORIGIN_TLS_CA_FILE" Text "extra authorities to trust, PEM",
     "server.origin.tls.pins" "KNOT_ORIGIN_TLS_PINS" List "SHA-256 of the only certificates to trust",
     "server.coordinator" "KNOT_COORDINATOR" Flag "may run tasks for the cluster, such as backups (true)",

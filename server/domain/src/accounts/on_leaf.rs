@@ -30,6 +30,9 @@ pub(crate) trait ClusterLogin: fmt::Debug + Send + Sync {
         name: &'a str,
         password: &'a Secret,
     ) -> BoxedFuture<'a, Result<Option<(String, String)>, Refusal>>;
+
+    /// When the cluster last accepted the leaf, in Unix milliseconds. Each contact reveals a changed password.
+    fn last_contact(&self) -> Option<i64>;
 }
 
 #[derive(Debug)]
@@ -77,8 +80,10 @@ impl Accounts {
 
     async fn has_verifier(&self, leaf: &OnLeaf) -> Result<bool, AccountError> {
         let Some(owner) = self.directory().users().next().map(|user| user.id.clone()) else { return Ok(false) };
-        let verified_at = self.read(PASSWORDS, &owner).await?.and_then(|verifier| time(&verifier, VERIFIED_AT));
-        Ok(verified_at.is_some_and(|at| Duration::from_millis(self.now().abs_diff(at)) < leaf.offline_login))
+        let verifier = self.read(PASSWORDS, &owner).await?.filter(|verifier| verifier["hash"].is_string());
+        let verified_at = verifier.and_then(|verifier| time(&verifier, VERIFIED_AT));
+        let is_recent = |at: i64| Duration::from_millis(self.now().abs_diff(at)) < leaf.offline_login;
+        Ok(verified_at.is_some_and(|at| is_recent(at) || leaf.cluster.last_contact().is_some_and(is_recent)))
     }
 
     /// Erases them with their history, and ends their sessions.

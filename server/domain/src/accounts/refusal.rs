@@ -50,7 +50,7 @@ pub enum Refusal {
     NotSealed,
     #[error("users, roles, groups, templates and variables are read-only on a leaf")]
     ReadOnlyOnLeaf,
-    #[error("this leaf is offline, and you have not logged in on it recently")]
+    #[error("this leaf has been offline for too long, or you have not logged in on it while it was online")]
     NeedsCluster,
     #[error("this leaf is signed out of its cluster")]
     LeafSignedOut,
@@ -64,6 +64,8 @@ pub enum Refusal {
     ServesNoLeaves,
     #[error("the limit of {max} {kind} has been reached")]
     TooMany { kind: &'static str, max: usize },
+    #[error("this leaf has not fetched the collection {0:?} from its cluster")]
+    NotFetched(String),
 }
 
 impl Refusal {

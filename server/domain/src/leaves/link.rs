@@ -1,29 +1,50 @@
 //! Messages on a byte stream: `length (4, big-endian) | postcard`.
+//!
+//! A proxy may buffer a whole message, so a finished write does not show that anything has arrived. If both ends
+//! support it, the receiver therefore sends empty messages, *progress reports*, while a message trickles in or while
+//! it works on a request. Silence then means that the link is dead, however slow it is.
 
+use std::pin::pin;
 use std::time::Duration;
 use std::{fmt, io};
 
 use knot_node::net::BoxedStream;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::time::{Instant, timeout_at};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::status::Problem;
 
 pub const HEARTBEAT: Duration = Duration::from_secs(15);
 pub const MESSAGE_BYTES_MAX: usize = 3 << 20;
-const SILENCE_MAX: Duration = Duration::from_secs(45);
+pub(super) const SILENCE_MAX: Duration = Duration::from_secs(45);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+/// Progress reports between two messages: more than two hours' worth.
+const PROGRESS_REPORTS_MAX: u32 = 4_096;
+/// Without progress reports, a link is assumed to carry at least 32 kbit/s.
+const BYTE_TIME_US: u64 = 250;
+/// What a blocked send reads to find progress reports.
+const READ_AHEAD_BYTES_MAX: usize = 128 << 10;
 const LENGTH_BYTES: usize = 4;
 /// The layers below keep buffers as large as the largest write.
 const PIECE_BYTES: usize = 8 << 10;
 
 pub struct Link {
-    stream: BoxedStream,
+    reader: ReadHalf<BoxedStream>,
+    writer: WriteHalf<BoxedStream>,
     incoming: Vec<u8>,
+    /// Silence counts from here. In the future while an unreported message may still be on its way.
     heard_at: Instant,
+    sent_at: Instant,
     /// A send was cancelled midway.
     is_torn: bool,
+    /// The unwritten rest of a progress report, which is all zeros.
+    owed_bytes: usize,
+    reports_received: u32,
+    /// Both ends send and accept progress reports.
+    pub(super) has_progress: bool,
+    pub(super) silence_max: Duration,
     pub bytes_sent: u64,
     pub bytes_received: u64,
 }
@@ -31,11 +52,18 @@ pub struct Link {
 impl Link {
     #[must_use]
     pub fn new(stream: BoxedStream) -> Self {
+        let (reader, writer) = tokio::io::split(stream);
         Self {
-            stream,
+            reader,
+            writer,
             incoming: Vec::new(),
             heard_at: Instant::now(),
+            sent_at: Instant::now(),
             is_torn: false,
+            owed_bytes: 0,
+            reports_received: 0,
+            has_progress: false,
+            silence_max: SILENCE_MAX,
             bytes_sent: 0,
             bytes_received: 0,
         }
@@ -45,15 +73,17 @@ impl Link {
         if std::mem::replace(&mut self.is_torn, true) {
             return Err(closed());
         }
-        let mut bytes = postcard::to_extend(message, vec![0; LENGTH_BYTES]).map_err(malformed)?;
-        let length = u32::try_from(bytes.len() - LENGTH_BYTES).map_err(malformed)?;
-        bytes[..LENGTH_BYTES].copy_from_slice(&length.to_be_bytes());
+        let start = std::mem::take(&mut self.owed_bytes);
+        let mut bytes = postcard::to_extend(message, vec![0; start + LENGTH_BYTES]).map_err(malformed)?;
+        let length = u32::try_from(bytes.len() - start - LENGTH_BYTES).map_err(malformed)?;
+        bytes[start..start + LENGTH_BYTES].copy_from_slice(&length.to_be_bytes());
         for piece in bytes.chunks(PIECE_BYTES) {
-            unless_silent(Instant::now(), self.stream.write_all(piece)).await?;
-            unless_silent(Instant::now(), self.stream.flush()).await?;
+            self.write(piece).await?;
         }
         self.bytes_sent += bytes.len() as u64;
-        (self.is_torn, self.heard_at) = (false, Instant::now());
+        let transit_us = if self.has_progress { 0 } else { u64::from(length) * BYTE_TIME_US };
+        (self.is_torn, self.sent_at) = (false, Instant::now());
+        self.heard_at = self.sent_at + Duration::from_micros(transit_us);
         Ok(())
     }
 
@@ -68,17 +98,91 @@ impl Link {
             if length > bytes_max {
                 return Err(Problem::Protocol(format!("a message exceeds {bytes_max} bytes")));
             }
-            let missing = LENGTH_BYTES + length - self.incoming.len();
-            if missing == 0 {
-                self.bytes_received += self.incoming.len() as u64;
-                return Ok(std::mem::take(&mut self.incoming).split_off(LENGTH_BYTES));
+            let end = LENGTH_BYTES + length;
+            if self.incoming.len() >= end {
+                self.bytes_received += end as u64;
+                let rest = self.incoming.split_off(end);
+                let message = std::mem::replace(&mut self.incoming, rest).split_off(LENGTH_BYTES);
+                if length > 0 || !self.has_progress || self.reports_received >= PROGRESS_REPORTS_MAX {
+                    self.reports_received = 0;
+                    return Ok(message);
+                }
+                self.reports_received += 1;
+                continue;
             }
+            if self.incoming.len() > LENGTH_BYTES && self.sent_at.elapsed() >= PROGRESS_INTERVAL {
+                self.report_progress().await?;
+            }
+            let missing = end - self.incoming.len();
             self.incoming.reserve(missing.min(PIECE_BYTES));
-            let mut rest = (&mut self.stream).take(missing as u64);
-            if unless_silent(self.heard_at, rest.read_buf(&mut self.incoming)).await? == 0 {
+            let mut rest = (&mut self.reader).take(missing as u64);
+            if until(self.heard_at + self.silence_max, rest.read_buf(&mut self.incoming)).await? == 0 {
                 return Err(closed());
             }
-            self.heard_at = Instant::now();
+            self.heard_at = self.heard_at.max(Instant::now());
+        }
+    }
+
+    /// Reports progress while `work` runs. The reports end after [`SILENCE_MAX`], so that a stuck server is replaced.
+    pub(super) async fn while_working<T>(&mut self, work: impl Future<Output = T>) -> T {
+        let report = async {
+            let began = Instant::now();
+            loop {
+                sleep(PROGRESS_INTERVAL).await;
+                if began.elapsed() > SILENCE_MAX || self.report_progress().await.is_err() {
+                    return std::future::pending().await;
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            done = work => done,
+            never = report => never,
+        }
+    }
+
+    /// Cancel safe: the next write completes the report.
+    async fn report_progress(&mut self) -> Result<(), Problem> {
+        if !self.has_progress || self.is_torn {
+            return Ok(());
+        }
+        if self.owed_bytes == 0 {
+            self.owed_bytes = LENGTH_BYTES;
+        }
+        let deadline = Instant::now() + self.silence_max;
+        while self.owed_bytes > 0 {
+            match until(deadline, self.writer.write(&[0; LENGTH_BYTES][..self.owed_bytes])).await? {
+                0 => return Err(closed()),
+                written => self.owed_bytes -= written,
+            }
+        }
+        until(deadline, self.writer.flush()).await?;
+        self.sent_at = Instant::now();
+        Ok(())
+    }
+
+    /// A full send buffer accepts nothing for a long time on a slow link, so incoming bytes also count as progress.
+    async fn write(&mut self, piece: &[u8]) -> Result<(), Problem> {
+        let Self { reader, writer, incoming, silence_max, .. } = self;
+        let mut write = pin!(async {
+            writer.write_all(piece).await?;
+            writer.flush().await
+        });
+        loop {
+            let room = READ_AHEAD_BYTES_MAX.saturating_sub(incoming.len());
+            let mut ahead = (&mut *reader).take(room as u64);
+            let step = async {
+                tokio::select! {
+                    biased;
+                    written = &mut write => written.map(|()| None),
+                    read = ahead.read_buf(incoming), if room > 0 => read.map(Some),
+                }
+            };
+            match until(Instant::now() + *silence_max, step).await? {
+                None => return Ok(()),
+                Some(0) => return Err(closed()),
+                Some(_) => {}
+            }
         }
     }
 }
@@ -93,6 +197,14 @@ pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
     postcard::from_bytes(bytes).map_err(malformed)
 }
 
+/// Also decodes what follows the message, unless it is absent or from a later version.
+pub(super) fn decode_extended<T: DeserializeOwned, E: DeserializeOwned>(
+    bytes: &[u8],
+) -> Result<(T, Option<E>), Problem> {
+    let (message, rest) = postcard::take_from_bytes(bytes).map_err(malformed)?;
+    Ok((message, postcard::from_bytes(rest).ok().flatten()))
+}
+
 pub(super) fn malformed(error: impl fmt::Display) -> Problem {
     Problem::Protocol(format!("malformed message ({error})"))
 }
@@ -105,7 +217,63 @@ fn closed() -> Problem {
     Problem::Unreachable("the connection was closed".to_owned())
 }
 
-async fn unless_silent<T>(since: Instant, io: impl Future<Output = io::Result<T>>) -> Result<T, Problem> {
-    let outcome = timeout_at(since + SILENCE_MAX, io).await.map_err(|_| timed_out())?;
+async fn until<T>(deadline: Instant, io: impl Future<Output = io::Result<T>>) -> Result<T, Problem> {
+    let outcome = timeout_at(deadline, io).await.map_err(|_| timed_out())?;
     outcome.map_err(|error| Problem::Unreachable(error.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{DuplexStream, duplex};
+
+    use super::*;
+
+    const BYTES_A_SECOND: usize = 12_000;
+    const MESSAGE_BYTES: usize = 1 << 20;
+
+    async fn trickle(mut from: ReadHalf<DuplexStream>, mut to: WriteHalf<DuplexStream>) -> io::Result<()> {
+        let mut buffer = vec![0; BYTES_A_SECOND];
+        while let read @ 1.. = from.read(&mut buffer).await? {
+            sleep(Duration::from_secs(1)).await;
+            to.write_all(&buffer[..read]).await?;
+        }
+        Ok(())
+    }
+
+    /// The ends of a line of 96 kbit/s, with a buffer before it.
+    fn slow_line(buffer_bytes: usize, has_progress: bool) -> [Link; 2] {
+        let ((near, left), (right, far)) = (duplex(buffer_bytes), duplex(buffer_bytes));
+        let (left, right) = (tokio::io::split(left), tokio::io::split(right));
+        tokio::spawn(trickle(left.0, right.1));
+        tokio::spawn(trickle(right.0, left.1));
+        let silence_max = if has_progress { Duration::from_secs(8) } else { SILENCE_MAX };
+        [near, far].map(|stream| Link { has_progress, silence_max, ..Link::new(Box::new(stream)) })
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_message_and_slow_work_are_not_silence() {
+        for (buffer_bytes, has_progress) in [(4 << 20, true), (16 << 10, true), (4 << 20, false)] {
+            let [mut near, mut far] = slow_line(buffer_bytes, has_progress);
+            let ask = async {
+                near.send(&vec![7_u8; MESSAGE_BYTES]).await?;
+                near.receive::<usize>(MESSAGE_BYTES_MAX).await
+            };
+            let answer = async {
+                let request: Vec<u8> = far.receive(MESSAGE_BYTES_MAX).await?;
+                far.while_working(sleep(Duration::from_secs(30))).await;
+                far.send(&request.len()).await
+            };
+            assert_eq!(tokio::join!(ask, answer), (Ok(MESSAGE_BYTES), Ok(())), "{buffer_bytes} {has_progress}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn endless_work_becomes_silence() {
+        let ([mut near, mut far], began) = (slow_line(1 << 10, true), Instant::now());
+        tokio::select! {
+            () = far.while_working(std::future::pending()) => {}
+            answer = near.receive::<u8>(1) => assert_eq!(answer, Err(timed_out())),
+        }
+        assert!((SILENCE_MAX..SILENCE_MAX + Duration::from_secs(10)).contains(&began.elapsed()));
+    }
 }

@@ -45,6 +45,10 @@ impl ClusterLogin for Weak<Uplink> {
             }
         })
     }
+
+    fn last_contact(&self) -> Option<i64> {
+        self.upgrade()?.last_contact()
+    }
 }
 
 /// A new cluster password or a sign-out ends the leaf's sessions.

@@ -1,6 +1,11 @@
 //! The replicated list of leaves: documents `knot.leaves/{user}.{node}`.
+//!
+//! Copies of a data folder share the node id. A session that finds the entry in use by another run takes a spare one,
+//! `{user}.{node}.{n}`, and names the other session in `beside`. That run may have crashed unnoticed. If it still sends
+//! requests, it names the newcomer in return, which proves to both that they are copies.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use knot_engine::EditRequest;
 use knot_engine::documents::{DocumentId, Edit, Scope};
@@ -19,6 +24,8 @@ pub(crate) const KINDS: &[Kind] =
     &[Kind { index: Index::ByKey, topics: &[Topic::new("leaves", &[])], ..Kind::new(LEAVES) }];
 
 pub(super) const LEAVES_A_USER_MAX: usize = 64;
+/// Entries of one node id.
+const COPIES_MAX: usize = 4;
 const SPACES_MAX: usize = 64;
 const TEXT_CHARS_MAX: usize = 80;
 
@@ -58,7 +65,6 @@ pub struct Leaf {
 
 impl Report {
     pub(super) fn bounded(&self) -> Self {
-        let clean = |text: &str| text.chars().filter(|c| !c.is_control()).take(TEXT_CHARS_MAX).collect::<String>();
         let space = |space: &LeafSpace| LeafSpace {
             name: clean(&space.name),
             template: clean(&space.template),
@@ -70,8 +76,16 @@ impl Report {
 }
 
 impl Leaf {
-    fn key(&self) -> String {
-        format!("{}.{}", self.user_id, self.id)
+    fn key(&self, slot: usize) -> String {
+        let key = format!("{}.{}", self.user_id, self.id);
+        if slot == 0 { key } else { format!("{key}.{slot}") }
+    }
+
+    /// The entries of this node id, by slot.
+    fn entries(&self, accounts: &Accounts) -> Vec<(usize, Value)> {
+        let directory = accounts.directory();
+        let entry = |slot| Some((slot, directory.documents(LEAVES).get(&self.key(slot))?.clone()));
+        (0..COPIES_MAX).filter_map(entry).collect()
     }
 }
 
@@ -80,39 +94,78 @@ impl Leaf {
 pub(super) struct Listing {
     pub(super) leaf: Leaf,
     /// `{server's boot}.{random}`.
-    pub(super) session: String,
+    session: String,
+    /// `None` for a leaf of release 4847fd2.
+    run: Option<String>,
+    slot: AtomicUsize,
 }
 
 impl Listing {
+    pub(super) fn new(leaf: Leaf, session: String, run: Option<&str>) -> Self {
+        Self { leaf, session, run: run.map(clean), slot: AtomicUsize::new(0) }
+    }
+
     /// Returns whether the leaf or its token is new.
     pub(super) async fn report(&self, accounts: &Accounts, report: Report) -> Result<bool, AccountError> {
         let (Report { name, version, spaces }, last_contact) = (report, accounts.now());
+        let (entries, others) = (self.leaf.entries(accounts), self.other_runs(accounts).await?);
+        let own = entries.iter().find(|(_, entry)| self.run.is_some() && entry["run"].as_str() == self.run.as_deref());
+        let free = || (0..COPIES_MAX).find(|slot| others.iter().all(|(taken, _)| taken != slot));
+        self.slot.store(own.map(|(slot, _)| *slot).or_else(free).unwrap_or(0), Ordering::Relaxed);
         let mut value = json!(Leaf { name, version, spaces, last_contact, ..self.leaf.clone() });
-        value["session"] = self.session.as_str().into();
-        let is_new = !self.has(accounts, "token_id", &self.leaf.token_id);
+        (value["session"], value["run"]) = (json!(self.session), json!(self.run));
+        value["beside"] = others.iter().map(|(_, other)| other["session"].clone()).collect();
+        let is_new = entries.iter().all(|(_, entry)| entry["token_id"] != self.leaf.token_id);
         for key in self.excess(accounts) {
             write(accounts, &key, Edit::Delete).await.ok();
         }
-        write(accounts, &self.leaf.key(), Edit::Put(value)).await?;
+        write(accounts, &self.key(), Edit::Put(value)).await?;
         accounts.caught_up().await?;
         Ok(is_new)
+    }
+
+    /// Returns whether a copy of the leaf is running, and whether this session must report again to show it.
+    pub(super) async fn find_copy(&self, accounts: &Accounts) -> Result<(bool, bool), AccountError> {
+        let others = self.other_runs(accounts).await?;
+        let own = accounts.directory().documents(LEAVES).get(&self.key()).filter(|_| !others.is_empty()).cloned();
+        let own = own.unwrap_or_default();
+        let mut copies = others.iter().filter(|(_, other)| is_beside(other, &json!(self.session))).peekable();
+        // Two servers may have given the same slot away.
+        let is_displaced = others.iter().any(|(slot, _)| *slot == self.slot.load(Ordering::Relaxed));
+        Ok((copies.peek().is_some(), is_displaced || copies.any(|(_, copy)| !is_beside(&own, &copy["session"]))))
+    }
+
+    /// The connected entries of this node id that belong to other runs.
+    async fn other_runs(&self, accounts: &Accounts) -> Result<Vec<(usize, Value)>, AccountError> {
+        let mut entries = self.leaf.entries(accounts);
+        entries
+            .retain(|(_, entry)| self.run.as_deref().zip(entry["run"].as_str()).is_some_and(|(own, run)| own != run));
+        if !entries.is_empty() {
+            let running = running(accounts).await?;
+            entries.retain(|(_, entry)| is_connected(entry, &running));
+        }
+        Ok(entries)
+    }
+
+    fn key(&self) -> String {
+        self.leaf.key(self.slot.load(Ordering::Relaxed))
     }
 
     pub(super) async fn note_contact(&self, accounts: &Accounts, has_ended: bool) {
         let patch = json!({"last_contact": accounts.now(), "ended": has_ended.then_some(&self.session)});
         if self.has(accounts, "session", &self.session)
-            && let Err(error) = write(accounts, &self.leaf.key(), Edit::MergePatch(patch)).await
+            && let Err(error) = write(accounts, &self.key(), Edit::MergePatch(patch)).await
         {
             tracing::debug!(%error, "cannot update the list of leaves");
         }
     }
 
     fn has(&self, accounts: &Accounts, field: &str, text: &str) -> bool {
-        accounts.directory().documents(LEAVES).get(&self.leaf.key()).is_some_and(|value| value[field] == text)
+        accounts.directory().documents(LEAVES).get(&self.key()).is_some_and(|value| value[field] == text)
     }
 
     fn excess(&self, accounts: &Accounts) -> Vec<String> {
-        let (directory, user, own) = (accounts.directory(), &self.leaf.user_id, self.leaf.key());
+        let (directory, user, own) = (accounts.directory(), &self.leaf.user_id, self.key());
         let entries = directory.documents(LEAVES).range(format!("{user}.")..format!("{user}/"));
         let by_age: BTreeSet<_> = entries.map(|(key, value)| (value["last_contact"].as_i64(), key)).collect();
         by_age
@@ -128,31 +181,69 @@ impl Listing {
 
 pub(super) async fn list(accounts: &Accounts) -> Result<Vec<Leaf>, AccountError> {
     accounts.ready().await?;
+    let running = running(accounts).await?;
+    let (now, directory) = (accounts.now(), accounts.directory());
+    let entries = directory.documents(LEAVES);
+    let rank = |entry: &Value| (is_connected(entry, &running), entry["connected_at"].as_i64());
+    // An earlier run of the same leaf, unless it has proved to be a copy or has another name.
+    let is_replaced = |entry: &Value, by: &Value| {
+        if is_connected(entry, &running) {
+            let is_unproven = is_beside(by, &entry["session"]) && !is_beside(entry, &by["session"]);
+            is_unproven && is_connected(by, &running) && by["name"] == entry["name"]
+        } else {
+            rank(by) > rank(entry)
+        }
+    };
+    let read = |value: &Value| {
+        let leaf: Leaf = records::read(value);
+        directory.token(&leaf.token_id)?;
+        if (0..COPIES_MAX).filter_map(|slot| entries.get(&leaf.key(slot))).any(|other| is_replaced(value, other)) {
+            return None;
+        }
+        let username = directory.username(directory.user(&leaf.user_id)?).into_owned();
+        let connected = is_connected(value, &running);
+        Some(Leaf { username, connected, last_contact: if connected { now } else { leaf.last_contact }, ..leaf })
+    };
+    Ok(entries.values().filter_map(read).collect())
+}
+
+/// Copies of a leaf share its id, so this disconnects all of them.
+pub(super) async fn disconnect(accounts: &Accounts, by: &Caller, id: &str) -> Result<(), AccountError> {
+    let is_visible = |leaf: &Leaf| by.user() == Some(&leaf.user_id) || by.may(Permission::ManageUsers);
+    let named: Vec<_> = list(accounts).await?.into_iter().filter(|leaf| leaf.id == id && is_visible(leaf)).collect();
+    let leaf = named.iter().max_by_key(|leaf| leaf.last_contact).ok_or(Refusal::Unknown("leaf"))?;
+    let copies = named.iter().filter(|copy| copy.user_id == leaf.user_id);
+    for token_id in copies.map(|copy| copy.token_id.as_str()).collect::<BTreeSet<_>>() {
+        accounts.revoke_token(by, token_id).await?;
+    }
+    let details = format!("disconnected the leaf {:?} of {}", leaf.name, leaf.username);
+    accounts.note_about(by, "leaf.disconnect", details, [("leaf_id", id), ("token_id", &leaf.token_id)]).await;
+    for (slot, _) in leaf.entries(accounts) {
+        write(accounts, &leaf.key(slot), Edit::Delete).await?;
+    }
+    Ok(())
+}
+
+/// The boot ids of the live servers.
+async fn running(accounts: &Accounts) -> Result<BTreeSet<String>, AccountError> {
     let running = |engine: &mut ServerEngine, _| -> BTreeSet<String> {
         let alive = engine.members().filter(|member| member.status == Status::Alive);
         alive.map(|member| member.record.boot.to_string()).collect()
     };
-    let running = accounts.handle().look(running).await?;
-    let (now, directory) = (accounts.now(), accounts.directory());
-    let read = |value: &Value| {
-        let leaf: Leaf = records::read(value);
-        directory.token(&leaf.token_id)?;
-        let username = directory.username(directory.user(&leaf.user_id)?).into_owned();
-        let (boot, _) = value["session"].as_str()?.split_once('.')?;
-        let connected = running.contains(boot) && value["ended"] != value["session"];
-        Some(Leaf { username, connected, last_contact: if connected { now } else { leaf.last_contact }, ..leaf })
-    };
-    Ok(directory.documents(LEAVES).values().filter_map(read).collect())
+    Ok(accounts.handle().look(running).await?)
 }
 
-pub(super) async fn disconnect(accounts: &Accounts, by: &Caller, id: &str) -> Result<(), AccountError> {
-    let is_visible = |leaf: &Leaf| by.user() == Some(&leaf.user_id) || by.may(Permission::ManageUsers);
-    let named = list(accounts).await?.into_iter().filter(|leaf| leaf.id == id && is_visible(leaf));
-    let leaf = named.max_by_key(|leaf| leaf.last_contact).ok_or(Refusal::Unknown("leaf"))?;
-    accounts.revoke_token(by, &leaf.token_id).await?;
-    let details = format!("disconnected the leaf {:?} of {}", leaf.name, leaf.username);
-    accounts.note_about(by, "leaf.disconnect", details, [("leaf_id", id), ("token_id", &leaf.token_id)]).await;
-    write(accounts, &leaf.key(), Edit::Delete).await
+fn is_connected(entry: &Value, running: &BTreeSet<String>) -> bool {
+    let boot = entry["session"].as_str().and_then(|session| session.split_once('.'));
+    boot.is_some_and(|(boot, _)| running.contains(boot)) && entry["ended"] != entry["session"]
+}
+
+fn is_beside(entry: &Value, session: &Value) -> bool {
+    entry["beside"].as_array().is_some_and(|sessions| sessions.contains(session))
+}
+
+fn clean(text: &str) -> String {
+    text.chars().filter(|c| !c.is_control()).take(TEXT_CHARS_MAX).collect()
 }
 
 async fn write(accounts: &Accounts, key: &str, edit: Edit) -> Result<(), AccountError> {

@@ -46,10 +46,7 @@ impl Selection {
 
     #[must_use]
     pub fn matches(&self, collection: &str) -> bool {
-        let matches = |pattern: &String| {
-            pattern.strip_suffix('*').map_or(pattern == collection, |prefix| collection.starts_with(prefix))
-        };
-        !collection.starts_with(OWN_COLLECTIONS) && self.0.iter().any(matches)
+        !collection.starts_with(OWN_COLLECTIONS) && self.covers(collection)
     }
 
     #[must_use]
@@ -59,6 +56,27 @@ impl Selection {
 
     pub(super) fn contains(&self, id: &DocumentId) -> bool {
         *id.scope() == Scope::Global && self.matches(id.collection())
+    }
+
+    /// Omits the patterns of `other` that exceed the limit.
+    pub(super) fn union(&self, other: &Self) -> Self {
+        let added = other.0.iter().filter(|pattern| !self.covers(pattern));
+        Self(self.0.iter().chain(added).take(PATTERNS_MAX).cloned().collect())
+    }
+
+    /// Omits the patterns that exceed the limit.
+    pub(super) fn intersection(&self, other: &Self) -> Self {
+        let ours = Self(self.0.iter().filter(|pattern| other.covers(pattern)).cloned().collect());
+        ours.union(&Self(other.0.iter().filter(|pattern| self.covers(pattern)).cloned().collect()))
+    }
+
+    pub(super) fn covers_all(&self, other: &Self) -> bool {
+        other.0.iter().all(|pattern| self.covers(pattern))
+    }
+
+    /// Whether every name that `pattern` matches is selected.
+    fn covers(&self, pattern: &str) -> bool {
+        self.0.iter().any(|own| own.strip_suffix('*').map_or(own == pattern, |prefix| pattern.starts_with(prefix)))
     }
 }
 
@@ -73,5 +91,24 @@ impl TryFrom<Vec<String>> for Selection {
 impl From<Selection> for Vec<String> {
     fn from(selection: Selection) -> Self {
         selection.0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn union_and_intersection_match_like_sets() {
+        let lists: [&[&str]; 7] = [&[], &["*"], &["a"], &["a*"], &["ab*", "b"], &["ab", "b*"], &["a", "abc"]];
+        let selections = lists.map(|list| Selection::new(list.iter().map(|&text| text.to_owned()).collect()).unwrap());
+        for (one, two) in selections.iter().flat_map(|one| selections.iter().map(move |two| (one, two))) {
+            for name in ["a", "ab", "abc", "ax", "b", "bc", "c"] {
+                let (in_one, in_two) = (one.matches(name), two.matches(name));
+                assert_eq!(one.union(two).matches(name), in_one || in_two, "{one:?} {two:?} {name}");
+                assert_eq!(one.intersection(two).matches(name), in_one && in_two, "{one:?} {two:?} {name}");
+            }
+            assert_eq!(one.union(&one.union(two)), one.union(two));
+        }
     }
 }

@@ -112,6 +112,53 @@ impl Problem {
     }
 }
 
+/// Something that the user should correct, beside the [`Problem`] that keeps a leaf offline.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Warning {
+    #[error("the user lacks the permission Read Documents, so no collection is synced")]
+    Unreadable,
+    #[error("another running leaf uses a copy of this data folder")]
+    Copied,
+    #[error(
+        "the cluster has forgotten this leaf's token, as after a restore from a backup, so the leaf keeps its data"
+    )]
+    Restored,
+    #[error("cannot fail over to {server}: {problem}")]
+    Failover { server: String, problem: Problem },
+}
+
+impl Warning {
+    #[must_use]
+    pub fn code(&self) -> &'static str {
+        match self {
+            Self::Unreadable => "unreadable",
+            Self::Copied => "copied",
+            Self::Restored => "restored",
+            Self::Failover { .. } => "failover",
+        }
+    }
+
+    #[must_use]
+    pub fn remedy(&self) -> &'static str {
+        match self {
+            Self::Unreadable => {
+                "ask an administrator for that permission, or remove `collections` from [server.origin]"
+            }
+            Self::Copied => {
+                "on one of the machines, run `knot wait --in-sync`, stop the leaf and delete its data folder"
+            }
+            Self::Restored => {
+                "run `knot leaf connect URL` and restart the leaf; it then sends or lists what the cluster lacks"
+            }
+            Self::Failover { problem: Problem::Certificate(_), .. } => {
+                "trust each server's certificate in [server.origin.tls], or ask an administrator to set `shared = true` in [server.tls]"
+            }
+            Self::Failover { .. } => "ask an administrator to check that server and its `url` in [server]",
+        }
+    }
+}
+
 impl From<NoAccess> for Problem {
     fn from(why: NoAccess) -> Self {
         match why {

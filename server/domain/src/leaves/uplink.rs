@@ -3,6 +3,8 @@
 mod connection;
 mod documents;
 mod mirror;
+mod receipt;
+mod resend;
 mod session;
 mod store;
 
@@ -11,20 +13,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use knot_engine::Random;
-use knot_node::handle::Stopped;
+use knot_node::handle::{ServerEngine, Stopped};
 use tokio::sync::{Mutex, Notify, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 pub use self::connection::Dial;
 use self::connection::{Connection, Ended};
+pub use self::receipt::Receipt;
 use self::session::{LoginRequest, Session};
 use self::store::Store;
-use super::link::HEARTBEAT;
+use super::link::{HEARTBEAT, timed_out};
 use super::roster::{LeafSpace, Report};
 use super::selection::Selection;
-use super::status::{Login, LoginError, Problem, RefusedChange, Status};
-use super::wire::Request;
-use crate::accounts::{AccountError, Accounts, Secret};
+use super::status::{Login, LoginError, Problem, RefusedChange, Status, Warning};
+use super::wire::{Greeting, Request};
+use crate::accounts::{AccountError, Accounts, Refusal, Secret};
 
 const BACKOFF_MIN_MS: u64 = 500;
 const BACKOFF_MAX_MS: u64 = 30_000;
@@ -41,6 +44,9 @@ const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
 const SLEEP_MS: i64 = 20_000;
 /// A session that lasted this long resets the backoff, as does a complete sync.
 const STABLE: Duration = Duration::from_secs(30);
+
+/// A day less than it takes for an unused token to expire.
+const RECENT_CONTACT_MS: u64 = 13 * 24 * 3_600_000;
 
 /// The settings of `[server.origin]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,13 +72,13 @@ pub struct Uplink {
 
 /// Tests an address and a token. Returns the user's name.
 pub async fn check(dial: &Dial, server: &str, token: &Secret) -> Result<String, Problem> {
-    let opened = Connection::open(dial, server, token, [0; 32], Selection::default()).await;
+    let opened = Connection::open(dial, server, token, [0; 32], Selection::default(), None).await;
     opened.map(|connection| connection.grant.username).map_err(|ended| ended.problem)
 }
 
 /// Like [`check`], but keeps the connection as an idle leaf does. Returns when it was cut, if it was.
 pub async fn hold(dial: &Dial, server: &str, token: &Secret, duration: Duration) -> Result<Option<Duration>, Problem> {
-    let opened = Connection::open(dial, server, token, [0; 32], Selection::default()).await;
+    let opened = Connection::open(dial, server, token, [0; 32], Selection::default(), None).await;
     let (mut connection, began) = (opened.map_err(|ended| ended.problem)?, Instant::now());
     while began.elapsed() < duration {
         let ended = async { while connection.receive().await.is_ok() {} };
@@ -125,6 +131,43 @@ impl Uplink {
         self.store.status.borrow().clone()
     }
 
+    /// Waits until the status accounts for every acknowledged write.
+    pub async fn refresh(&self) -> Result<(), Stopped> {
+        self.ready().await;
+        self.store.count_waiting().await
+    }
+
+    pub fn warnings(&self) -> Vec<Warning> {
+        self.store.observed().warnings.clone()
+    }
+
+    /// The time since the leaf and its server were last known to hold the same documents.
+    pub fn agreed_ago(&self) -> Option<Duration> {
+        self.store.observed().agreed_at.map(|at| at.elapsed())
+    }
+
+    /// Whether every selected collection can be read and written.
+    pub fn has_fetched(&self) -> bool {
+        self.store.inspect(|saved| saved.has_fetched_all(&self.store.configured))
+    }
+
+    /// Refuses access to a global collection that is selected but not fetched, where a missing document may well
+    /// exist. If the cluster has withdrawn the collection, only writes are refused.
+    pub async fn ensure_fetched(&self, collection: &str, is_write: bool) -> Result<(), Refusal> {
+        self.ready().await;
+        let (has_fetched, is_unreadable) =
+            self.store.inspect(|saved| (saved.has_fetched(collection), saved.is_unreadable));
+        if has_fetched || !self.store.selection().matches(collection) {
+            return Ok(());
+        }
+        let is_withdrawn = is_unreadable || self.store.status.borrow().signed_out;
+        if is_withdrawn && !is_write { Ok(()) } else { Err(Refusal::NotFetched(collection.to_owned())) }
+    }
+
+    pub(super) fn last_contact(&self) -> Option<i64> {
+        self.store.last_contact()
+    }
+
     pub fn watch(&self) -> watch::Receiver<Status> {
         self.store.status.subscribe()
     }
@@ -133,7 +176,9 @@ impl Uplink {
         self.report.send_if_modified(|report| std::mem::replace(&mut report.spaces, spaces) != report.spaces);
     }
 
+    /// Reconnects at once, or tests the open connection.
     pub fn retry_now(&self) {
+        self.store.ping.notify_one();
         self.retry.notify_one();
     }
 
@@ -172,7 +217,7 @@ impl Uplink {
 
     async fn stay_connected(&self) {
         let mut random = Random::new(blake3::hash(self.store.accounts.fresh_id().as_bytes()).as_bytes(), "uplink");
-        let mut backoff_ms = BACKOFF_MIN_MS;
+        let (mut backoff_ms, mut silent) = (BACKOFF_MIN_MS, Vec::new());
         loop {
             let interrupted = self.interrupt.notified();
             let mut logins = self.turn.lock().await;
@@ -180,7 +225,7 @@ impl Uplink {
                 biased;
                 () = interrupted => Some(0),
                 () = self.woken() => Some(0),
-                leaves = Box::pin(self.try_servers(&mut logins, &mut random)) => leaves.unwrap_or_else(|error| {
+                leaves = Box::pin(self.try_servers(&mut logins, &mut random, &mut silent)) => leaves.unwrap_or_else(|error| {
                     self.note_problem(error.into());
                     None
                 }),
@@ -199,13 +244,15 @@ impl Uplink {
         }
     }
 
-    /// After a working session, returns the number of leaves on its server.
+    /// After a working session, returns the number of leaves on its server. `silent` carries the URLs of a server that
+    /// stopped answering to the next call, which tries them last.
     async fn try_servers(
         &self,
         logins: &mut mpsc::Receiver<LoginRequest>,
         random: &mut Random,
+        silent: &mut Vec<String>,
     ) -> Result<Option<u32>, AccountError> {
-        let (saved, Origin { server: first, token, collections }) = (self.store.saved(), &self.origin);
+        let (saved, Origin { server: first, token, .. }) = (self.store.saved(), &self.origin);
         let is_known_token = saved.token == token.digest();
         if let Some(why) = saved.signed_out.filter(|_| is_known_token) {
             self.sign_out(why.clone()).await?;
@@ -217,26 +264,32 @@ impl Uplink {
         let mut servers = saved.servers;
         servers.retain(|url| url != first && (url.starts_with("https://") || first.starts_with("http://")));
         random.shuffle(&mut servers);
-        let public = self.store.handle().look(|engine, _| engine.identity().public).await?;
-        for server in std::iter::once(first).chain(&servers) {
+        servers.insert(0, first.clone());
+        servers.sort_by_key(|url| silent.contains(url));
+        silent.clear();
+        let identify = |engine: &mut ServerEngine, _| (engine.identity().public, engine.me().record.boot.to_string());
+        let (public, run) = self.store.handle().look(identify).await?;
+        let greeting = Greeting { run, token_actor: saved.token_actor.filter(|_| is_known_token) };
+        for server in &servers {
+            let selection = self.store.selection();
+            let open = Connection::open(&self.dial, server, token, public, selection.clone(), Some(greeting.clone()));
             let opened = tokio::select! {
                 biased;
-                opened = Box::pin(Connection::open(&self.dial, server, token, public, collections.clone())) => opened,
+                opened = Box::pin(open) => opened,
                 // Each server behind a firewall would otherwise prolong the outage by one timeout.
                 () = Box::pin(self.origin_answers()), if server != first => return Ok(Some(0)),
             };
             let (ended, leaves) = match opened {
-                Ok(connection) => self.run_session(connection, server, logins).await?,
+                Ok(connection) => {
+                    let urls: Vec<_> = connection.url.iter().chain([server]).cloned().collect();
+                    let (ended, leaves) = self.run_session(connection, selection, server, logins).await?;
+                    *silent = if ended.problem == timed_out() { urls } else { Vec::new() };
+                    (ended, leaves)
+                }
                 Err(ended) => (ended, None),
             };
-            let saved = self.store.saved();
-            let is_known_token = saved.token == token.digest();
-            let is_foreign = ended.problem == Problem::TokenUnknown && is_known_token && ended.cluster != saved.cluster;
-            if ended.signs_out && is_known_token && !is_foreign {
-                return self.sign_out(ended.problem).await.map(|()| None);
-            }
-            if (server == first || self.status().online) && !self.status().signed_out {
-                self.note_problem(if is_foreign { Problem::OtherCluster } else { ended.problem });
+            if self.on_ended(ended, server).await? {
+                return Ok(None);
             }
             self.store.note_offline().await;
             if leaves.is_some() {
@@ -246,19 +299,63 @@ impl Uplink {
         Ok(None)
     }
 
+    /// Reports why a connection ended. Returns true if the leaf has signed out.
+    async fn on_ended(&self, ended: Ended, server: &str) -> Result<bool, AccountError> {
+        let (saved, Ended { problem, cluster, signs_out, is_token_lost }) = (self.store.saved(), ended);
+        let is_known_token = saved.token == self.origin.token.digest();
+        let is_unknown = problem == Problem::TokenUnknown && is_known_token;
+        let is_foreign = is_unknown && cluster != saved.cluster;
+        // A cluster that calls a token in daily use unused has forgotten those days.
+        let is_recent = |at: i64| at.abs_diff(self.store.accounts.now()) < RECENT_CONTACT_MS;
+        let is_misjudged = problem == Problem::TokenUnused && self.store.last_contact().is_some_and(is_recent);
+        let is_restored = signs_out && is_known_token && !is_foreign && (is_token_lost || is_misjudged);
+        if saved.signed_out.is_none() && (is_restored || is_foreign || is_unknown && signs_out) {
+            self.store.save(|saved| saved.is_in_doubt = true).await?;
+        }
+        if is_restored {
+            self.store.set_warning(Warning::Restored, saved.signed_out.is_none());
+        } else if signs_out && is_known_token && !is_foreign {
+            return self.sign_out(problem).await.map(|()| true);
+        }
+        let (problem, status) = (if is_foreign { Problem::OtherCluster } else { problem }, self.status());
+        if status.signed_out {
+            return Ok(false);
+        }
+        if server == self.origin.server || status.online {
+            self.note_problem(problem);
+        } else if !matches!(problem, Problem::Unreachable(_)) && status.problem.as_ref() != Some(&problem) {
+            // One is enough: several would replace each other, and fill the log.
+            if !self.warnings().iter().any(|warning| matches!(warning, Warning::Failover { .. })) {
+                self.store.set_warning(Warning::Failover { server: server.to_owned(), problem }, true);
+            }
+        }
+        Ok(false)
+    }
+
     async fn run_session(
         &self,
         connection: Connection,
+        selection: Selection,
         server: &str,
         logins: &mut mpsc::Receiver<LoginRequest>,
     ) -> Result<(Ended, Option<u32>), AccountError> {
-        if self.store.saved().user.is_some_and(|user| user != connection.grant.user) {
+        let saved = self.store.saved();
+        if saved.user.is_some_and(|user| user != connection.grant.user) {
             mirror::clear(&self.store).await?;
-            self.store.hold(Selection::default(), Some("the leaf now belongs to another user")).await?;
+            // A restored cluster may have lost the account too. The sync then lists what it lacks.
+            if !(saved.is_in_doubt && connection.grant.may_read) {
+                self.store.hold(Selection::default(), Some("the leaf now belongs to another user")).await?;
+            }
         }
         let (token, origin) = (self.origin.token.digest(), self.origin.server.clone());
-        self.store.save(|saved| (saved.token, saved.origin, saved.signed_out) = (token, origin, None)).await?;
-        let (began, mut session) = (Instant::now(), Session::new(&self.store, connection).await?);
+        let token_actor = connection.token_actor.clone().or(saved.token_actor.filter(|_| saved.token == token));
+        self.store
+            .save(|saved| {
+                (saved.token, saved.token_actor, saved.origin, saved.signed_out) = (token, token_actor, origin, None);
+            })
+            .await?;
+        self.store.observed().warnings.retain(|warning| *warning == Warning::Unreadable);
+        let (began, mut session) = (Instant::now(), Session::new(&self.store, connection, selection).await?);
         let Err(ended) = tokio::select! {
             biased;
             ended = Box::pin(session.run(server, self.report.subscribe(), logins)) => ended,
@@ -276,6 +373,7 @@ impl Uplink {
         self.store.save(|saved| (saved.token, saved.signed_out) = (token, Some(why.clone()))).await?;
         self.store.note_offline().await;
         self.store.update(|status| (status.signed_out, status.user, status.password_mark) = (true, None, None));
+        self.store.observed().warnings.clear();
         self.note_problem(why.clone());
         mirror::clear(&self.store).await?;
         self.store.hold(Selection::default(), is_final.then(|| why.to_string()).as_deref()).await

@@ -1,4 +1,7 @@
 //! The messages of the leaf protocol. A response to a list may cover only its first items.
+//!
+//! Release 4847fd2 ignores bytes after a message. Additions therefore follow it as an `Option`: a `Greeting` after the
+//! hello, and an `Addendum` after some messages of the hub.
 
 use std::fmt;
 
@@ -36,6 +39,31 @@ pub struct Hello {
     /// The preimage of the leaf's node id, which other leaves never see.
     pub public: [u8; 32],
     pub collections: Selection,
+}
+
+/// Follows the hello, and offers progress reports. Later versions may only append fields.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Greeting {
+    /// Differs for each start of the leaf, and so between copies of its data folder.
+    pub(super) run: String,
+    /// From the last [`Addendum::Welcome`] for this token.
+    pub(super) token_actor: Option<Vec<u8>>,
+}
+
+/// Follows a message to a leaf that has sent a [`Greeting`]. Only append variants.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Addendum {
+    /// After the first grant. Accepts progress reports.
+    Welcome {
+        /// An author of the token's document. The cluster remembers it when it purges the token.
+        token_actor: Option<Vec<u8>>,
+        /// This server's entry in the list of servers.
+        url: String,
+    },
+    /// After a denial: the cluster lacks the token and has not purged it, so it was restored to an earlier state.
+    TokenLost,
+    /// After a pong: another running leaf has the same node key.
+    Copied,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

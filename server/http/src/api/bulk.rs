@@ -26,6 +26,7 @@ use self::answers::{Answers, Group, Line};
 use self::options::{BulkQuery, Target};
 use super::documents::ensure_held;
 use super::error::{ApiError, RequestError};
+use super::leaves::ClusterWait;
 use super::operation::{self as op, Needs, Operation};
 use super::state::{Shared, stopped};
 use super::{body, guard, query};
@@ -57,6 +58,7 @@ async fn write(
     let query: BulkQuery = query::parse(&parts.uri)?;
     let target = Target::new(parts.uri.path(), &query)?;
     ensure_held(&api, &target.scope).await?;
+    api.leaf_role.ensure_fetched(&target.scope, &target.collection, true).await?;
     body::ensure_plain(&parts.headers)?;
     let parser = Parser::new(query.parsing(&parts.headers)?);
     let respond = Arc::new(Notify::new());
@@ -170,7 +172,18 @@ impl Upload {
         let outcomes = if self.target.is_dry_run {
             std::future::ready(dry_run::predict(&self.api.handle, edits).await).boxed()
         } else {
-            self.api.handle.edit_group(self.caller.editor(), edits, bytes).await?
+            // A leaf may lose the collection during a long upload.
+            self.api.leaf_role.ensure_fetched(&self.target.scope, &self.target.collection, true).await?;
+            let wait = ClusterWait::take(&self.api, &mut edits);
+            let outcomes = self.api.handle.edit_group(self.caller.editor(), edits, bytes).await?;
+            match wait {
+                Some(wait) => Box::pin(async move {
+                    let mut outcomes = outcomes.await?;
+                    wait.finish(&mut outcomes).await;
+                    Ok(outcomes)
+                }),
+                None => outcomes,
+            }
         };
         Ok(Group { lines, outcomes })
     }

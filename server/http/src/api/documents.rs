@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use super::error::{ApiError, RequestError};
+use super::leaves::ClusterWait;
 use super::limits::{REPLICAS_TIMEOUT_DEFAULT, REPLICAS_TIMEOUT_MAX};
 use super::operation::{self as op, Needs, Operation};
 use super::path::{Resource, ensure_addressable, resource};
@@ -136,6 +137,7 @@ async fn edit(
         return Err(ApiError::HistoryIsReadOnly);
     };
     ensure_held(api, document.scope()).await?;
+    api.leaf_role.ensure_fetched(document.scope(), document.collection(), true).await?;
     let key = if parts.method == Method::DELETE {
         None
     } else {
@@ -148,9 +150,15 @@ async fn edit(
         precondition => precondition,
     };
     let edit = form(api, &parts.headers, body).await?;
-    let request = EditRequest { document, edit, precondition, replicas, timeout };
+    let mut request = EditRequest { document, edit, precondition, replicas, timeout };
     let Some(caller) = parts.extensions.get::<Caller>() else { return Err(ApiError::Unauthorized) };
-    Ok(edited(api.accounts.edit_once_as(caller, request, key).await??))
+    let wait = ClusterWait::take(api, std::slice::from_mut(&mut request));
+    let mut outcome = [api.accounts.edit_once_as(caller, request, key).await?];
+    if let Some(wait) = wait {
+        wait.finish(&mut outcome).await;
+    }
+    let [outcome] = outcome;
+    Ok(edited(outcome?))
 }
 
 pub(super) fn durability(query: EditQuery) -> Result<(usize, Duration), ApiError> {
@@ -190,6 +198,7 @@ fn edited(edited: Edited) -> Response {
 async fn read(api: &Api, id: DocumentId, uri: &Uri, headers: &HeaderMap) -> Result<Response, ApiError> {
     let ReadQuery { conflicts, at } = query::parse(uri)?;
     ensure_held(api, id.scope()).await?;
+    api.leaf_role.ensure_fetched(id.scope(), id.collection(), false).await?;
     if let Some(at) = at {
         if conflicts {
             return Err(RequestError::BadQuery("`conflicts` cannot be combined with `at`".to_owned()).into());

@@ -9,16 +9,19 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{delete as on_delete, get as on_get, post as on_post};
 use axum::{Extension, Json};
 use knot_domain::accounts::{Caller, Permission, Refusal};
-use knot_domain::leaves::{Leaf, RefusedChange, Selection};
-use knot_engine::Wall;
+use knot_domain::leaves::{Leaf, Receipt, RefusedChange, Selection, Warning};
+use knot_engine::documents::DocumentId;
+use knot_engine::{EditError, EditRequest, Edited, Wall};
 use knot_node::websocket;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::error::ApiError;
 use super::operation::{Needs, Operation, delete, get, post};
-use super::state::{Api, Shared};
+use super::state::{Api, Shared, stopped};
 use super::timestamp::rfc3339;
 use super::users::{DONE, Done};
 use super::{guard, query};
@@ -61,8 +64,12 @@ pub(crate) struct LeafStatus {
     /// `connecting`, `online`, `offline` or `signed_out`.
     pub(crate) state: &'static str,
     pub(crate) connected: bool,
-    /// Connected, with nothing left to transfer.
+    /// Connected, with nothing left to transfer: the cluster has stored or refused every acknowledged write.
     pub(crate) synced: bool,
+    /// Every selected collection has arrived. Until then, requests for the missing ones return 503.
+    pub(crate) fetched: bool,
+    /// Time since the leaf and its server were last known to hold the same documents.
+    agreed_ms_ago: Option<u64>,
     pub(crate) signed_out: bool,
     pub(crate) server: String,
     pub(crate) servers: Vec<String>,
@@ -78,7 +85,10 @@ pub(crate) struct LeafStatus {
     pub(crate) refused: u64,
     bytes_sent: u64,
     bytes_received: u64,
+    /// Why the leaf is offline, or else its first warning.
     pub(crate) problem: Option<LeafProblem>,
+    /// Further problems.
+    pub(crate) warnings: Vec<LeafProblem>,
 }
 
 #[derive(Clone, Debug, Serialize, JsonSchema)]
@@ -92,6 +102,11 @@ impl LeafStatus {
     pub(crate) fn of(api: &Api) -> Option<Self> {
         let LeafRole::Leaf { uplink, collections } = &api.leaf_role else { return None };
         let status = uplink.status();
+        let warning =
+            |warning: Warning| LeafProblem { code: warning.code(), error: warning.to_string(), hint: warning.remedy() };
+        let problem =
+            status.problem.as_ref().map(|it| LeafProblem { code: it.code(), error: it.to_string(), hint: it.remedy() });
+        let mut problems = problem.into_iter().chain(uplink.warnings().into_iter().map(warning));
         Some(Self {
             state: match status.problem {
                 _ if status.online => "online",
@@ -101,6 +116,8 @@ impl LeafStatus {
             },
             connected: status.online,
             synced: status.synced,
+            fetched: uplink.has_fetched(),
+            agreed_ms_ago: uplink.agreed_ago().and_then(|ago| ago.as_millis().try_into().ok()),
             signed_out: status.signed_out,
             server: status.server,
             servers: status.servers,
@@ -113,12 +130,44 @@ impl LeafStatus {
             refused: status.refused,
             bytes_sent: status.bytes_sent,
             bytes_received: status.bytes_received,
-            problem: status.problem.map(|problem| LeafProblem {
-                code: problem.code(),
-                error: problem.to_string(),
-                hint: problem.remedy(),
-            }),
+            problem: problems.next(),
+            warnings: problems.collect(),
         })
+    }
+}
+
+/// The wait for `w` on a leaf, which has no peers: the cluster counts as one other server.
+pub(super) struct ClusterWait {
+    receipt: Receipt,
+    documents: Vec<DocumentId>,
+    replicas: usize,
+    deadline: Instant,
+    stopping: watch::Receiver<bool>,
+}
+
+impl ClusterWait {
+    /// Takes the wait over from requests with equal `w` and `timeout`. `None` if the engine does all the waiting.
+    pub(super) fn take(api: &Api, requests: &mut [EditRequest]) -> Option<Self> {
+        let uplink = api.leaf_role.uplink().ok()?;
+        let &EditRequest { replicas, timeout, .. } = requests.first().filter(|request| request.replicas > 0)?;
+        requests.iter_mut().for_each(|request| request.replicas = 0);
+        let documents = requests.iter().map(|request| request.document.clone()).collect();
+        let (deadline, stopping) = (Instant::now() + timeout, api.stopping.clone());
+        Some(Self { receipt: uplink.receipt(), documents, replicas, deadline, stopping })
+    }
+
+    /// Takes one outcome for each request.
+    pub(super) async fn finish(mut self, outcomes: &mut [Result<Edited, EditError>]) {
+        for (id, outcome) in self.documents.iter().zip(outcomes) {
+            let Ok(edited) = outcome else { continue };
+            let is_held = tokio::select! {
+                biased;
+                is_held = self.receipt.confirmed(id, self.deadline) => is_held,
+                () = stopped(&mut self.stopping) => false,
+            };
+            edited.held_by = usize::from(is_held);
+            edited.replicated = edited.held_by >= self.replicas;
+        }
     }
 }
 
@@ -177,7 +226,7 @@ async fn revoke(
 }
 
 async fn status(State(api): State<Shared>) -> Result<Json<LeafStatus>, ApiError> {
-    api.leaf_role.uplink()?.ready().await;
+    api.leaf_role.uplink()?.refresh().await?;
     Ok(Json(LeafStatus::of(&api).ok_or(Refusal::NotALeaf)?))
 }
 

@@ -61,6 +61,7 @@ struct Entry<'a> {
 pub(super) async fn list(State(api): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
     let (scope, collection) = path::collection(uri.path())?;
     ensure_held(&api, &scope).await?;
+    api.leaf_role.ensure_fetched(&scope, &collection, false).await?;
     let ListQuery { prefix, after, limit, values } = query::parse(&uri)?;
     let limit = limit.unwrap_or(LIMIT_DEFAULT);
     if !(1..=LIMIT_MAX).contains(&limit) {

@@ -109,6 +109,9 @@ async fn ensure_synced(api: &Api) -> Result<(), ApiError> {
 pub(super) async fn status(State(api): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
     let NoQuery {} = query::parse(&uri)?;
     let mut status = api.handle.look(|engine, _| describe(engine)).await?;
+    if let Ok(uplink) = api.leaf_role.uplink() {
+        uplink.refresh().await?;
+    }
     if let Some(status) = status.as_object_mut() {
         status.insert("uptime_s".to_owned(), api.started.elapsed().as_secs().into());
         status.extend(LeafStatus::of(&api).map(|leaf| ("leaf".to_owned(), json!(leaf))));

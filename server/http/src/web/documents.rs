@@ -176,6 +176,7 @@ async fn list(
 ) -> Result<Response, PageError> {
     let scope = scope_of(&api, &scope_name)?;
     ensure_readable(&by, &collection)?;
+    api.leaf_role.ensure_fetched(&scope, &collection, false).await?;
     let path = format!("/documents/{scope_name}/{}", encode(&collection));
     let mut list = Listing::searching("prefix", &path, &uri, COLUMNS);
     let ordered = if list.has_default_sort() { None } else { gather(&api, &scope, &collection, &list.text).await? };
@@ -313,6 +314,7 @@ async fn put_new(api: &Shared, by: &Caller, form: &Form) -> Result<(), Problem> 
         return Err(refuse(ApiError::Forbidden(Needs::Collection)));
     }
     let id = DocumentId::new(scope, &form.collection, &form.key).map_err(|error| refuse(error.into()))?;
+    api.leaf_role.ensure_fetched(id.scope(), id.collection(), true).await.map_err(|error| refuse(error.into()))?;
     let value = save::parse(&form.text)?;
     let precondition = Precondition { if_none_match: Some(EtagMatch::Any), ..Precondition::default() };
     let request = EditRequest { precondition, ..EditRequest::new(id, Edit::Put(value)) };

@@ -139,6 +139,7 @@ async fn this_leaf(
 ) -> Result<Response, PageError> {
     let after = Fields::of(&uri).get("after").parse().unwrap_or(0);
     let RefusedPage { data, next } = RefusedPage::read(&api, after).await?;
+    api.leaf_role.uplink()?.refresh().await?;
     let status = LeafStatus::of(&api).ok_or(Refusal::NotALeaf)?;
     let row = |change: RefusedChange| RefusedRow {
         number: change.number,

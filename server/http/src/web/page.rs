@@ -86,8 +86,9 @@ impl LeafBanner {
     fn of(api: &Api) -> Option<Arc<Self>> {
         let status = LeafStatus::of(api)?;
         let offline_since = status.offline_since_ms.map(|at| Moment::of(at, api.accounts.now()));
-        let problem = status.problem.as_ref().map(|it| format!("{} {}", sentence(&it.error), sentence(it.hint)));
-        Some(Arc::new(Self { status, offline_since, problem: problem.unwrap_or_default() }))
+        let problems = status.problem.iter().chain(&status.warnings);
+        let sentences: Vec<_> = problems.flat_map(|it| [sentence(&it.error), sentence(it.hint)]).collect();
+        Some(Arc::new(Self { status, offline_since, problem: sentences.join(" ") }))
     }
 }
 

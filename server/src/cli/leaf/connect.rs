@@ -42,9 +42,12 @@ pub(in crate::cli) struct ConnectArgs {
     /// Use this token instead of a login
     #[arg(long, conflicts_with = "user", allow_hyphen_values = true)]
     token: Option<String>,
-    /// Sync this collection or prefix, such as 'inventory.*' (repeatable)
+    /// Sync this collection or prefix, such as 'inventory.*' (repeatable); replaces the configured list
     #[arg(long = "collection", value_name = "NAME")]
     collections: Vec<String>,
+    /// Like --collection, but keeps the configured list
+    #[arg(long = "add-collection", value_name = "NAME", conflicts_with = "collections")]
+    added_collections: Vec<String>,
     /// Extra PEM certificate to trust
     #[arg(long, value_name = "FILE")]
     cacert: Option<PathBuf>,
@@ -60,11 +63,15 @@ pub(super) async fn run(args: &ConnectArgs) -> Result<(), CliError> {
     let home = env::var("HOME").ok();
     let found = || candidates(home.as_deref().map(Path::new)).into_iter().find(|path| path.is_file());
     let path = args.config.clone().or_else(found).unwrap_or_else(|| FILE_NAME.into());
-    let draft = draft(&path, args).map_err(|source| cannot_update(&path, source))?;
+    let (draft, mut dropped) = draft(&path, args).map_err(|source| cannot_update(&path, source))?;
     let variables: BTreeMap<_, _> = home.map(|home| ("HOME".to_owned(), home)).into_iter().collect();
     let loaded = Config::parse(Some((&path, &draft.to_string())), &variables, &host_name())?;
     loaded.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
-    let trust = loaded.config.origin.map(|origin| origin.trust).unwrap_or_default();
+    let (trust, selection) = loaded.config.origin.map(|origin| (origin.trust, origin.collections)).unwrap_or_default();
+    dropped.retain(|old| {
+        let covers = |new: &String| new.strip_suffix('*').map_or(new == old, |prefix| old.starts_with(prefix));
+        !selection.patterns().iter().any(covers)
+    });
     let dialer = Dialer::new(&trust).map_err(ClientError::from)?.with_proxies_of_environment();
     let setup = LeafSetup { url: &args.url, dialer, path: &path, draft };
     let username = match &args.token {
@@ -73,9 +80,19 @@ pub(super) async fn run(args: &ConnectArgs) -> Result<(), CliError> {
     };
     let (url, path) = (args.url.to_string(), path.display().to_string());
     if args.json {
-        return print(json!({"server": url, "username": username, "config": path}));
+        let collections = selection.patterns();
+        return print(
+            json!({"server": url, "username": username, "config": path, "collections": collections, "dropped": dropped}),
+        );
     }
     print(format_args!("{url} accepts this leaf for {}; saved in {path}", printable(&username)))?;
+    if !dropped.is_empty() {
+        let names = printable(&dropped.join(", "));
+        print(format_args!(
+            "no longer selected: {names}; the leaf sends their pending edits, then removes its copies"
+        ))?;
+        print("to keep them, name them with --add-collection before the leaf restarts")?;
+    }
     print(format_args!("next: start or restart it with `knot server --config {path}`"))
 }
 
@@ -165,21 +182,33 @@ fn ask_user() -> Result<String, CliError> {
     Ok(name.trim().to_owned())
 }
 
-/// The new file with a placeholder for the token. Keeps comments and other keys.
-fn draft(path: &Path, args: &ConnectArgs) -> io::Result<DocumentMut> {
+/// The new file with a placeholder for the token. Keeps comments and other keys. Also returns the former collections.
+fn draft(path: &Path, args: &ConnectArgs) -> io::Result<(DocumentMut, Vec<String>)> {
     let bytes = if path.try_exists()? { fs::read(path)? } else { Vec::new() };
     let text = knot_node::text::decode(&bytes).map_err(io::Error::other)?;
     let mut document = text.parse::<DocumentMut>().map_err(|error| io::Error::other(error.message().to_owned()))?;
     let origin = section(section(document.as_item_mut(), "server")?, "origin")?;
     origin["server"] = value(args.url.to_string());
     origin["token"] = value("pending");
+    let former: Vec<String> = match origin.get("collections").and_then(Item::as_value) {
+        Some(toml_edit::Value::Array(list)) => {
+            list.iter().filter_map(|name| name.as_str()).map(str::to_owned).collect()
+        }
+        other => {
+            let names = other.and_then(|text| text.as_str()).unwrap_or_default().split(',').map(str::trim);
+            names.filter(|name| !name.is_empty()).map(str::to_owned).collect()
+        }
+    };
     if !args.collections.is_empty() {
         origin["collections"] = value(args.collections.iter().collect::<Array>());
+    } else if !args.added_collections.is_empty() {
+        let added = args.added_collections.iter().filter(|name| !former.contains(name));
+        origin["collections"] = value(former.iter().chain(added).collect::<Array>());
     }
     if let Some(file) = &args.cacert {
         section(origin, "tls")?["ca_file"] = value(std::path::absolute(file)?.display().to_string());
     }
-    Ok(document)
+    Ok((document, former))
 }
 
 fn section<'a>(parent: &'a mut Item, name: &str) -> io::Result<&'a mut Item> {

@@ -99,7 +99,12 @@ async fn difference(cluster: &Cluster, users: &[User]) -> Result<Option<(usize, 
         let status = cluster.get(user.leaf, "/api/leaf").await?;
         // A leaf may not have noticed yet that its connection is dead.
         let is_connected = |leaf: &Value| leaf["name"] == format!("n{}", user.leaf) && leaf["connected"] == true;
-        let is_idle = status["synced"] == true && rows(&listed["data"]).any(is_connected);
+        let is_done = if user.has(Right::Read) {
+            status["synced"] == true && status["problem"].is_null()
+        } else {
+            status["synced"] == false && status["waiting"] == 0 && status["problem"]["code"] == "unreadable"
+        };
+        let is_idle = is_done && rows(&listed["data"]).any(is_connected);
         if if user.has(Right::Account) { !is_idle } else { status["state"] != "signed_out" } {
             return Ok(Some((user.leaf, format!("its status is {status}, and the cluster lists {listed}"))));
         }

@@ -15,7 +15,7 @@ use knot_node::storage::Storage;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use crate::accounts::{Accounts, Caller};
+use crate::accounts::{Accounts, Caller, TOKENS};
 use crate::leaves::selection::Selection;
 use crate::leaves::wire::{Pull, Pulled, Pushed, Response, WINDOW_BYTES, bytes_of};
 
@@ -132,6 +132,16 @@ impl Documents {
             imports.push(self.import(&caller, stored, changes, verdict));
         }
         Ok(Served { response: Response::Pushed(try_join_all(imports).await?), work, refusal })
+    }
+
+    /// An author of a token's document, by which a later session can tell a purged token from a lost one.
+    pub(super) async fn token_actor(&self, token_id: &str, node: NodeId) -> Result<Option<Vec<u8>>, Stopped> {
+        let Ok(id) = DocumentId::new(Scope::Global, TOKENS, token_id) else { return Ok(None) };
+        let stored = self.accounts.handle().look(move |engine, _| engine.stored(&id)).await?;
+        let first = move |scan: Scan<'_>, stored: StoredDocument| {
+            Some(stored.holding::<AutomergeDocument>(scan, node)?.actors.first()?.to_vec())
+        };
+        Ok(self.run(vec![stored], first).await?.0.pop())
     }
 
     async fn import(

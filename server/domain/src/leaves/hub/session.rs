@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use knot_engine::documents::{CHANGE_BYTES_MAX, DocumentId};
+use knot_engine::documents::{Actor, CHANGE_BYTES_MAX, DocumentId, Scope};
 use knot_engine::{ClusterId, NodeId};
 use knot_node::handle::ServerEngine;
 use tokio::sync::watch;
@@ -18,11 +18,11 @@ use super::feed::Feed;
 use super::records::{self, Records};
 use crate::accounts::leaf_access::LeafAccess;
 use crate::accounts::{AccountError, Accounts, LoginFrom, PASSWORD_BYTES_MAX, Permission, Refusal, Secret};
-use crate::leaves::link::{Link, decode, malformed, timed_out};
+use crate::leaves::link::{Link, decode, decode_extended, malformed, timed_out};
 use crate::leaves::roster::{Leaf, Listing, Report};
 use crate::leaves::status::{Login, LoginError, Problem};
 use crate::leaves::wire::{
-    BATCH_MAX, Bucket, Contents, FromHub, Grant, Hello, Request, Response, VERSION, WINDOW_BYTES,
+    Addendum, BATCH_MAX, Bucket, Contents, FromHub, Grant, Greeting, Hello, Request, Response, VERSION, WINDOW_BYTES,
 };
 
 /// A window, one more change, and names.
@@ -60,14 +60,19 @@ struct Session<'a> {
     listing: Listing,
     budget: Budget,
     grant: watch::Sender<Grant>,
+    /// `None` for a leaf of release 4847fd2.
+    welcome: Option<Addendum>,
 }
 
 struct Progress {
     grant: Grant,
     servers: Vec<String>,
     is_listed: bool,
-    /// Waits for the budget.
-    report: Option<Report>,
+    report: Report,
+    /// The report waits for the budget.
+    is_report_due: bool,
+    /// Follows the next response.
+    addendum: Option<Addendum>,
     is_throttled: bool,
 }
 
@@ -85,10 +90,15 @@ impl Services {
     }
 
     pub(super) async fn serve(&self, mut link: Link, from: IpAddr) {
-        let session = match Box::pin(self.accept(&mut link, from)).await {
-            Ok(session) => session,
-            Err(problem) => return self.deny(link, problem).await,
+        let (hello, greeting) = match Box::pin(self.receive_hello(&mut link)).await {
+            Ok(received) => received,
+            Err(problem) => return self.deny(link, problem, None).await,
         };
+        let session = match Box::pin(self.accept(hello, greeting.as_ref(), from)).await {
+            Ok(session) => session,
+            Err(problem) => return self.deny(link, problem, greeting.and_then(|greeting| greeting.token_actor)).await,
+        };
+        link.has_progress = greeting.is_some();
         let Err(problem) = tokio::select! {
             biased;
             ended = session.follow_rights() => ended,
@@ -97,18 +107,22 @@ impl Services {
         if matches!(problem, Problem::Protocol(_)) {
             session.audit_refusal(&format!("caused a {problem}")).await;
         }
-        self.deny(link, problem).await;
+        self.deny(link, problem, None).await;
         session.listing.note_contact(&self.accounts, true).await;
     }
 
-    async fn accept(&self, link: &mut Link, from: IpAddr) -> Result<Session<'_>, Problem> {
+    async fn receive_hello(&self, link: &mut Link) -> Result<(Hello, Option<Greeting>), Problem> {
         self.connections.send_modify(|count| *count += 1);
         let (last, mut connections) = (*self.connections.borrow() + HANDSHAKES_MAX, self.connections.subscribe());
-        let hello: Hello = tokio::select! {
+        let bytes = tokio::select! {
             biased;
-            hello = timeout(HELLO_TIMEOUT, link.receive(HELLO_BYTES_MAX)) => hello.map_err(|_| timed_out())??,
+            bytes = timeout(HELLO_TIMEOUT, link.receive_bytes(HELLO_BYTES_MAX)) => bytes.map_err(|_| timed_out())??,
             _ = connections.wait_for(|count| *count >= last) => return Err(Problem::Busy),
         };
+        decode_extended(&bytes)
+    }
+
+    async fn accept(&self, hello: Hello, greeting: Option<&Greeting>, from: IpAddr) -> Result<Session<'_>, Problem> {
         if !self.allows_leaves {
             return Err(Problem::Disabled);
         }
@@ -135,9 +149,15 @@ impl Services {
             connected_at: self.accounts.now(),
             ..Leaf::default()
         };
-        let listing = Listing { leaf, session: format!("{}.{}", me.boot, self.accounts.fresh_id()) };
+        let mut welcome = None;
+        if greeting.is_some() {
+            let token_actor = self.documents.token_actor(&leaf.token_id, node).await?;
+            welcome = Some(Addendum::Welcome { token_actor, url: me.url.clone() });
+        }
+        let session = format!("{}.{}", me.boot, self.accounts.fresh_id());
+        let listing = Listing::new(leaf, session, greeting.map(|greeting| greeting.run.as_str()));
         let by = Requester { caller: access.caller, node, selection: Arc::new(hello.collections) };
-        let session = Session { hub: self, by, from, listing, budget, grant };
+        let session = Session { hub: self, by, from, listing, budget, grant, welcome };
         if is_member {
             session.audit_refusal("claimed the identity of a member").await;
             return Err(Problem::Protocol("the leaf has the node key of a member".to_owned()));
@@ -156,18 +176,23 @@ impl Services {
         }
     }
 
-    async fn deny(&self, mut link: Link, problem: Problem) {
+    async fn deny(&self, mut link: Link, problem: Problem, token_actor: Option<Vec<u8>>) {
         use Problem::{TokenDeleted, TokenExpired, TokenRevoked, TokenScope, TokenUnknown, TokenUnused, UserInactive};
         tracing::debug!(%problem, "a leaf session ended");
-        let look = |engine: &mut ServerEngine, _| (engine.cluster(), is_complete(engine));
-        let Ok((cluster, is_complete)) = self.accounts.handle().look(look).await else { return };
+        let look = |engine: &mut ServerEngine, _| {
+            let is_purged = token_actor.map(|actor| engine.is_purged(&Scope::Global, &Actor(actor.into())));
+            (engine.cluster(), is_complete(engine), is_purged)
+        };
+        let Ok((cluster, is_complete, is_purged)) = self.accounts.handle().look(look).await else { return };
+        let problem = if problem == TokenUnknown && is_purged == Some(true) { TokenDeleted } else { problem };
         // A new server knows no members yet, and would count as complete.
         let has_users = self.accounts.directory().users().len() > 0;
         let signs_out =
             matches!(problem, TokenDeleted | TokenRevoked | TokenExpired | TokenUnused | TokenScope | UserInactive)
                 || problem == TokenUnknown && is_complete && has_users;
         let problem = if matches!(problem, Problem::Storage(_)) { Problem::Busy } else { problem };
-        let _ = timeout(DENIAL_TIMEOUT, link.send(&FromHub::Denied { problem, cluster, signs_out })).await;
+        let addendum = (problem == TokenUnknown && is_purged == Some(false)).then_some(Addendum::TokenLost);
+        let _ = timeout(DENIAL_TIMEOUT, link.send(&(FromHub::Denied { problem, cluster, signs_out }, addendum))).await;
     }
 }
 
@@ -194,11 +219,13 @@ impl Session<'_> {
             grant: grants.borrow().clone(),
             servers: Vec::new(),
             is_listed: false,
-            report: None,
+            report: Report::default(),
+            is_report_due: false,
+            addendum: None,
             is_throttled: false,
         };
         let (mut position, mut may_announce) = (recent.borrow().end, false);
-        link.send(&FromHub::Grant(progress.grant.clone())).await?;
+        link.send(&(FromHub::Grant(progress.grant.clone()), &self.welcome)).await?;
         loop {
             tokio::select! {
                 biased;
@@ -209,8 +236,8 @@ impl Session<'_> {
                     }
                 }
                 bytes = link.receive_bytes(REQUEST_BYTES_MAX) => {
-                    let response = Box::pin(self.on_message(bytes?, &mut progress)).await?;
-                    link.send(&FromHub::Response(response)).await?;
+                    let response = link.while_working(Box::pin(self.on_message(bytes?, &mut progress))).await?;
+                    link.send(&(FromHub::Response(response), progress.addendum.take())).await?;
                     may_announce = progress.is_listed;
                 }
                 _ = recent.changed(), if may_announce => {}
@@ -251,8 +278,7 @@ impl Session<'_> {
         let timed = |response: Response| Served { work: began.elapsed(), ..response.into() };
         Ok(match request {
             Request::Report(report) => {
-                progress.report = Some(report.bounded());
-                progress.is_listed = true;
+                (progress.report, progress.is_report_due, progress.is_listed) = (report.bounded(), true, true);
                 self.pong(progress).await?.into()
             }
             // netcheck only pings, and is not listed as a leaf.
@@ -289,8 +315,14 @@ impl Session<'_> {
     }
 
     async fn pong(&self, progress: &mut Progress) -> Result<Response, Problem> {
-        if let Some(report) = progress.report.take_if(|_| self.budget.take_listing()) {
-            self.on_report(report).await;
+        if progress.is_listed {
+            let (is_copied, is_outdated) = self.listing.find_copy(&self.hub.accounts).await?;
+            progress.addendum = is_copied.then_some(Addendum::Copied);
+            progress.is_report_due |= is_outdated;
+        }
+        if progress.is_report_due && self.budget.take_listing() {
+            progress.is_report_due = false;
+            self.on_report(progress.report.clone()).await;
         }
         let urls = |engine: &mut ServerEngine, _| {
             let members = engine.members().filter(|member| member.durable);

@@ -9,10 +9,10 @@ use knot_node::net::{BoxedFuture, BoxedStream};
 use tokio::time::timeout;
 
 use crate::accounts::Secret;
-use crate::leaves::link::{Link, MESSAGE_BYTES_MAX, timed_out};
+use crate::leaves::link::{Link, MESSAGE_BYTES_MAX, SILENCE_MAX, decode_extended, timed_out};
 use crate::leaves::selection::Selection;
 use crate::leaves::status::Problem;
-use crate::leaves::wire::{Credential, FromHub, Grant, Hello, Request, Response, VERSION};
+use crate::leaves::wire::{Addendum, Credential, FromHub, Grant, Greeting, Hello, Request, Response, VERSION};
 
 const OPEN_TIMEOUT: Duration = Duration::from_secs(15);
 const CHANGED_MAX: usize = 16_384;
@@ -28,17 +28,26 @@ pub(super) struct Connection {
     pub(super) must_compare: bool,
     /// The hub announces nothing more before the next request.
     pub(super) owes_request: bool,
+    /// How long the hub may be silent while a response is due.
+    pub(super) patience: Duration,
+    pub(super) token_actor: Option<Vec<u8>>,
+    /// The server's own URL, which may differ from the dialed one.
+    pub(super) url: Option<String>,
+    /// As of the last pong.
+    pub(super) is_copied: bool,
 }
 
 pub(super) struct Ended {
     pub(super) problem: Problem,
     pub(super) cluster: Option<ClusterId>,
     pub(super) signs_out: bool,
+    /// See [`Addendum::TokenLost`].
+    pub(super) is_token_lost: bool,
 }
 
 impl<T: Into<Problem>> From<T> for Ended {
     fn from(problem: T) -> Self {
-        Self { problem: problem.into(), cluster: None, signs_out: false }
+        Self { problem: problem.into(), cluster: None, signs_out: false, is_token_lost: false }
     }
 }
 
@@ -49,34 +58,43 @@ impl Connection {
         token: &Secret,
         public: [u8; 32],
         collections: Selection,
+        greeting: Option<Greeting>,
     ) -> Result<Self, Ended> {
         let hello = Hello { version: VERSION, token: Credential(token.reveal().to_owned()), public, collections };
         let open = async {
             let mut link = Link::new(dial(server.to_owned()).await?);
-            link.send(&hello).await?;
-            match link.receive(MESSAGE_BYTES_MAX).await? {
-                FromHub::Grant(grant) => Ok(Self {
-                    link,
-                    grant,
-                    is_grant_new: true,
-                    changed: Vec::new(),
-                    must_compare: true,
-                    owes_request: false,
-                }),
-                FromHub::Denied { problem, cluster, signs_out } => {
-                    Err(Ended { problem, cluster: Some(cluster), signs_out })
-                }
-                FromHub::Changed(_) | FromHub::Lagged | FromHub::Response(_) => Err(unexpected()),
-            }
+            link.send(&(hello, greeting)).await?;
+            let (grant, addendum) = match receive(&mut link).await? {
+                (FromHub::Grant(grant), addendum) => (grant, addendum),
+                _ => return Err(unexpected()),
+            };
+            let (token_actor, url) = match addendum {
+                Some(Addendum::Welcome { token_actor, url }) => (token_actor, Some(url)),
+                Some(Addendum::TokenLost | Addendum::Copied) | None => (None, None),
+            };
+            link.has_progress = url.is_some();
+            Ok(Self {
+                link,
+                grant,
+                is_grant_new: true,
+                changed: Vec::new(),
+                must_compare: true,
+                owes_request: false,
+                patience: SILENCE_MAX,
+                token_actor,
+                url,
+                is_copied: false,
+            })
         };
         timeout(OPEN_TIMEOUT, open).await.map_err(|_| timed_out())?
     }
 
     pub(super) async fn ask(&mut self, request: &Request) -> Result<Response, Ended> {
+        self.link.silence_max = self.patience;
         self.link.send(request).await?;
         loop {
             if let Some(response) = self.receive().await? {
-                self.owes_request = false;
+                (self.owes_request, self.link.silence_max) = (false, SILENCE_MAX);
                 return Ok(response);
             }
         }
@@ -84,11 +102,15 @@ impl Connection {
 
     /// Cancel safe.
     pub(super) async fn receive(&mut self) -> Result<Option<Response>, Ended> {
-        match self.link.receive(MESSAGE_BYTES_MAX).await? {
-            FromHub::Response(response) => return Ok(Some(response)),
-            FromHub::Denied { problem, cluster, signs_out } => {
-                return Err(Ended { problem, cluster: Some(cluster), signs_out });
+        let (message, addendum) = receive(&mut self.link).await?;
+        match message {
+            FromHub::Response(response) => {
+                if matches!(response, Response::Pong { .. }) {
+                    self.is_copied = matches!(addendum, Some(Addendum::Copied));
+                }
+                return Ok(Some(response));
             }
+            FromHub::Denied { .. } => return Err(unexpected()),
             FromHub::Grant(grant) => {
                 self.must_compare |= grant.may_read != self.grant.may_read;
                 (self.grant, self.is_grant_new) = (grant, true);
@@ -100,6 +122,17 @@ impl Connection {
             FromHub::Changed(_) | FromHub::Lagged => (self.must_compare, self.owes_request) = (true, true),
         }
         Ok(None)
+    }
+}
+
+/// Cancel safe. Returns a denial as an error.
+async fn receive(link: &mut Link) -> Result<(FromHub, Option<Addendum>), Ended> {
+    match decode_extended(&link.receive_bytes(MESSAGE_BYTES_MAX).await?)? {
+        (FromHub::Denied { problem, cluster, signs_out }, addendum) => {
+            let is_token_lost = matches!(addendum, Some(Addendum::TokenLost));
+            Err(Ended { problem, cluster: Some(cluster), signs_out, is_token_lost })
+        }
+        received => Ok(received),
     }
 }
 

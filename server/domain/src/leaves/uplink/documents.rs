@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use super::connection::{Connection, Ended, unexpected};
 use super::store::{DELETED, Store, UNREADABLE};
+use crate::leaves::selection::Selection;
 use crate::leaves::wire::{BATCH_MAX, Pull, Pulled, Pushed, Request, Response, WINDOW_BYTES, bytes_of};
 
 const RETRY_MIN: Duration = Duration::from_millis(500);
@@ -25,6 +26,9 @@ const LOST_AFTER: Duration = Duration::from_secs(30);
 pub(super) struct Backlog<'a> {
     store: &'a Store,
     node: NodeId,
+    selection: Selection,
+    /// Documents of unfetched collections that have not arrived.
+    pub(super) awaited: BTreeSet<DocumentId>,
     queue: VecDeque<DocumentId>,
     queued: BTreeSet<DocumentId>,
     resume: BTreeMap<DocumentId, u32>,
@@ -40,10 +44,12 @@ pub(super) struct Backlog<'a> {
 type Current = Vec<(DocumentId, Vec<ChangeHash>)>;
 
 impl<'a> Backlog<'a> {
-    pub(super) fn new(store: &'a Store, node: NodeId) -> Self {
+    pub(super) fn new(store: &'a Store, node: NodeId, selection: Selection) -> Self {
         Self {
             store,
             node,
+            selection,
+            awaited: BTreeSet::new(),
             queue: VecDeque::new(),
             queued: BTreeSet::new(),
             resume: BTreeMap::new(),
@@ -56,7 +62,7 @@ impl<'a> Backlog<'a> {
     }
 
     pub(super) fn add(&mut self, id: DocumentId) {
-        if self.store.selection.contains(&id) && self.queued.insert(id.clone()) {
+        if self.selection.contains(&id) && self.queued.insert(id.clone()) {
             self.queue.push_back(id);
         }
     }
@@ -140,7 +146,10 @@ impl<'a> Backlog<'a> {
                     self.queued.insert(id.clone());
                     self.queue.push_front(id);
                 }
-                None => current.push((id, heads)),
+                None => {
+                    self.awaited.remove(&id);
+                    current.push((id, heads));
+                }
             }
         }
         for (stored, with_latest_actor) in purged {
@@ -152,7 +161,7 @@ impl<'a> Backlog<'a> {
     /// A cluster that was restored from a backup may never accept the leaf's base.
     async fn on_failed_import(&mut self, id: DocumentId, is_complete: bool) -> Result<(), Ended> {
         let is_full = self.store.handle().look(|engine, _| engine.is_disk_full()).await?;
-        self.on_lacking(id, is_complete && !is_full, false).await
+        self.on_lacking(id, is_complete && !is_full).await
     }
 
     /// Only a new document under the purged name is written again.
@@ -205,7 +214,7 @@ impl<'a> Backlog<'a> {
             }
             let own = actors.iter().filter(|actor| actor.is_of_leaf(node, &stored.id)).count();
             if own < changes.len() {
-                self.on_lacking(stored.id, is_complete, own > 0).await?;
+                self.on_lacking(stored.id, is_complete).await?;
                 continue;
             }
             self.lacking_since.remove(&stored.id);
@@ -239,7 +248,9 @@ impl<'a> Backlog<'a> {
                 }
             }
         }
-        Ok(store.handle().look(move |engine, _| confirmed.iter().for_each(|stored| engine.confirm(stored))).await?)
+        store.handle().look(move |engine, _| confirmed.iter().for_each(|stored| engine.confirm(stored))).await?;
+        store.verdicts.send_replace(());
+        Ok(())
     }
 
     /// Requeues the documents that do not fit the window.
@@ -266,10 +277,11 @@ impl<'a> Backlog<'a> {
     }
 
     /// The server lacks changes of other authors, which a leaf may not send. Usually its peers deliver them.
-    async fn on_lacking(&mut self, id: DocumentId, is_complete: bool, has_own: bool) -> Result<(), Ended> {
+    /// Otherwise the leaf may hold the last copy, so it lists the whole value.
+    async fn on_lacking(&mut self, id: DocumentId, is_complete: bool) -> Result<(), Ended> {
         let since = self.lacking_since.remove(&id).filter(|_| is_complete).unwrap_or_else(Instant::now);
         if since.elapsed() >= LOST_AFTER {
-            self.store.discard(&id, "the cluster has lost the changes that this edit builds on", has_own).await?;
+            self.store.discard(&id, "the cluster has lost changes of this document, as after a restore", true).await?;
             self.add(id);
         } else {
             self.lacking_since.insert(id.clone(), since);

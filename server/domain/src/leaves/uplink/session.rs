@@ -1,11 +1,12 @@
 //! The leaf's session loop. Each turn does a bounded step of every task, so a long transfer delays no revocation.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
 
 use knot_engine::Summary;
 use knot_engine::documents::DocumentId;
-use knot_node::handle::ServerEngine;
+use knot_node::handle::{ServerEngine, Stopped};
 use tokio::sync::broadcast::error::TryRecvError;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -13,13 +14,14 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::connection::{Connection, Ended, unexpected};
 use super::documents::Backlog;
 use super::mirror::Mirror;
+use super::resend::Resend;
 use super::store::{Store, UNREADABLE};
 use crate::accounts::{AccountError, Secret};
 use crate::leaves::catalog::{Bucket, Catalog, fingerprint};
 use crate::leaves::link::HEARTBEAT;
 use crate::leaves::roster::Report;
 use crate::leaves::selection::Selection;
-use crate::leaves::status::{Login, LoginError, Problem};
+use crate::leaves::status::{Login, LoginError, Problem, Warning};
 use crate::leaves::wire::{BATCH_MAX, Credential, Request, Response};
 
 /// After a crash, the stored last contact is at most this old.
@@ -28,6 +30,11 @@ const CONTACT_MS: u64 = 60_000;
 const COMPARE_INTERVAL: Duration = Duration::from_secs(600);
 const COUNT_INTERVAL: Duration = Duration::from_millis(500);
 const STALLED_AFTER: Duration = Duration::from_secs(90);
+/// These replace [`HEARTBEAT`] and the link's silence limit if the hub reports progress. The shorter limit begins with
+/// the first complete sync, so that a link that stalls for longer still gets every transfer through.
+const PING_INTERVAL: Duration = Duration::from_secs(5);
+const PATIENCE: Duration = Duration::from_secs(8);
+const DESELECTED: &str = "the collection is no longer selected";
 const EDITED_MAX: usize = 8_192;
 const FORBIDDEN_PAUSE: Duration = Duration::from_millis(250);
 
@@ -40,12 +47,16 @@ pub(super) struct LoginRequest {
 pub(super) struct Session<'a> {
     store: &'a Store,
     connection: Connection,
+    /// As sent in the hello.
+    selection: Selection,
     mirror: Mirror,
+    resend: Resend,
     backlog: Backlog<'a>,
     edits: broadcast::Receiver<Summary>,
     /// Local updates to check for unsent changes. `None` checks all documents.
     edited: Option<Vec<DocumentId>>,
     comparison: Option<(Catalog, Vec<Bucket>)>,
+    has_compared: bool,
     compare_at: Instant,
     ping_at: Instant,
     count_at: Instant,
@@ -54,13 +65,20 @@ pub(super) struct Session<'a> {
 }
 
 impl<'a> Session<'a> {
-    pub(super) async fn new(store: &'a Store, connection: Connection) -> Result<Self, AccountError> {
+    pub(super) async fn new(
+        store: &'a Store,
+        connection: Connection,
+        selection: Selection,
+    ) -> Result<Self, AccountError> {
         let node = store.handle().look(|engine, _| engine.me().record.node).await?;
         Ok(Self {
             store,
             connection,
             mirror: Mirror::load(store).await?,
-            backlog: Backlog::new(store, node),
+            resend: Resend::default(),
+            backlog: Backlog::new(store, node, selection.clone()),
+            selection,
+            has_compared: false,
             edits: store.handle().subscribe(),
             edited: None,
             comparison: None,
@@ -87,6 +105,11 @@ impl<'a> Session<'a> {
         });
         loop {
             let is_busy = self.step().await?;
+            if self.store.selection() != self.selection {
+                // Only a hello can narrow the selection.
+                self.has_synced = true;
+                return Err(Stopped.into());
+            }
             if !is_busy && self.backlog.progress_at.elapsed() > STALLED_AFTER && self.store.status.borrow().waiting > 0
             {
                 return Err(Problem::Stalled.into());
@@ -101,6 +124,7 @@ impl<'a> Session<'a> {
                 },
                 () = std::future::ready(()), if is_busy => {}
                 edit = self.edits.recv() => self.note_edit(edit.ok()),
+                () = self.store.ping.notified() => self.ping_at = Instant::now(),
                 () = sleep_until(wake_at) => {}
             }
         }
@@ -113,9 +137,13 @@ impl<'a> Session<'a> {
         }
         self.collect().await?;
         // Documents must not arrive under a grant that is not stored yet.
-        let mut has_worked = self.connection.is_grant_new || self.compare().await?;
+        let mut has_worked = self.connection.is_grant_new
+            || self.resend.advance(self.store, &mut self.connection, |id| self.backlog.add(id)).await?;
+        has_worked |= self.connection.is_grant_new || self.compare().await?;
         has_worked |= self.connection.is_grant_new || self.backlog.advance(&mut self.connection).await?;
-        if self.connection.owes_request || self.ping_at <= Instant::now() {
+        // A hub that is owed no request announces every earlier change before its pong.
+        let probed_at = Some(Instant::now()).filter(|now| self.ping_at <= *now && !self.connection.owes_request);
+        if self.connection.owes_request || probed_at.is_some() {
             self.ping(&Request::Ping).await?;
         }
         if !has_worked {
@@ -126,16 +154,49 @@ impl<'a> Session<'a> {
         if !has_worked || self.count_at <= Instant::now() {
             self.count_at = Instant::now() + COUNT_INTERVAL;
             self.store.count_waiting().await?;
+            self.note_fetched().await?;
         }
         let Connection { link, is_grant_new, changed, must_compare, .. } = &mut self.connection;
         let is_busy = has_worked || *is_grant_new || *must_compare || !changed.is_empty();
+        let (sent, received) = (std::mem::take(&mut link.bytes_sent), std::mem::take(&mut link.bytes_received));
         self.has_synced |= !is_busy;
+        if self.has_synced && link.has_progress {
+            self.connection.patience = PATIENCE;
+        }
+        let is_idle = !is_busy && self.backlog.retry_at.is_none() && self.store.status.borrow().waiting == 0;
+        let is_synced = is_idle && self.on_idle().await?;
+        if is_synced && probed_at.is_some() {
+            self.store.observed().agreed_at = probed_at;
+        }
         self.store.update(|status| {
-            status.synced = !is_busy && self.backlog.retry_at.is_none() && status.waiting == 0;
-            status.bytes_sent += std::mem::take(&mut link.bytes_sent);
-            status.bytes_received += std::mem::take(&mut link.bytes_received);
+            status.synced = is_synced && status.waiting == 0;
+            status.bytes_sent += sent;
+            status.bytes_received += received;
         });
         Ok(is_busy)
+    }
+
+    /// Nothing is left to transfer. Returns whether the leaf now holds exactly its configured collections.
+    async fn on_idle(&mut self) -> Result<bool, Ended> {
+        let store = self.store;
+        if !self.connection.grant.may_read {
+            return Ok(self.selection.patterns().is_empty());
+        }
+        store.save(|saved| saved.is_in_doubt = false).await?;
+        if self.selection == store.configured {
+            return Ok(true);
+        }
+        store.hold(store.configured.clone(), Some(DESELECTED)).await?;
+        Ok(false)
+    }
+
+    /// Opens the collections whose documents have all arrived.
+    async fn note_fetched(&mut self) -> Result<(), Ended> {
+        if self.has_compared && !self.store.inspect(|saved| saved.has_fetched_all(&self.selection)) {
+            let incomplete: BTreeSet<&str> = self.backlog.awaited.iter().map(DocumentId::collection).collect();
+            self.store.note_fetched(&self.selection, incomplete.into_iter().map(str::to_owned).collect()).await?;
+        }
+        Ok(())
     }
 
     async fn apply_grant(&mut self) -> Result<(), Ended> {
@@ -144,13 +205,17 @@ impl<'a> Session<'a> {
         let (user, mark) = (Some(grant.user), Some(grant.password_mark));
         store
             .save(|saved| {
-                (saved.cluster, saved.user, saved.password_mark) = (Some(grant.cluster), user.clone(), mark.clone())
+                (saved.cluster, saved.user, saved.password_mark) = (Some(grant.cluster), user.clone(), mark.clone());
+                saved.is_unreadable = !grant.may_read;
             })
             .await?;
         store.attribute_edits().await?;
+        store.set_warning(Warning::Unreadable, !grant.may_read && !store.configured.patterns().is_empty());
         if grant.may_read {
-            store.hold(Selection::clone(&store.selection), Some("the collection is no longer selected")).await?;
+            store.hold(self.selection.clone(), Some(DESELECTED)).await?;
         } else {
+            (self.comparison, self.has_compared) = (None, false);
+            self.backlog.awaited.clear();
             store.hold(Selection::default(), Some(UNREADABLE)).await?;
         }
         self.mirror.sync(store, &mut self.connection).await?;
@@ -189,7 +254,7 @@ impl<'a> Session<'a> {
 
     /// Returns false if no comparison is running.
     async fn compare(&mut self) -> Result<bool, Ended> {
-        let selection = &*self.store.selection;
+        let selection = &self.selection;
         if std::mem::take(&mut self.connection.must_compare) {
             self.compare_at = Instant::now();
         }
@@ -218,8 +283,14 @@ impl<'a> Session<'a> {
         for (bucket, theirs) in asked.into_iter().zip(answers) {
             let (children, documents) = catalog.compare(selection, bucket, theirs);
             buckets.extend(children);
-            documents.into_iter().for_each(|id| self.backlog.add(id));
+            for id in documents {
+                if selection.contains(&id) && !self.store.inspect(|saved| saved.has_fetched(id.collection())) {
+                    self.backlog.awaited.insert(id.clone());
+                }
+                self.backlog.add(id);
+            }
         }
+        self.has_compared |= buckets.is_empty();
         self.comparison = (!buckets.is_empty()).then_some((catalog, buckets));
         Ok(true)
     }
@@ -231,12 +302,15 @@ impl<'a> Session<'a> {
 
     async fn ping(&mut self, request: &Request) -> Result<(), Ended> {
         let Response::Pong { leaves, servers } = self.connection.ask(request).await? else { return Err(unexpected()) };
-        (self.leaves, self.ping_at) = (leaves, Instant::now() + HEARTBEAT);
+        let now = self.store.accounts.now();
+        self.store.observed().last_contact = Some(now);
+        self.store.set_warning(Warning::Copied, self.connection.is_copied);
+        let interval = if self.connection.link.has_progress { PING_INTERVAL } else { HEARTBEAT };
+        (self.leaves, self.ping_at) = (leaves, Instant::now() + interval);
         if let Some(servers) = servers {
             self.store.update(|status| status.servers.clone_from(&servers));
             self.store.save(|saved| saved.servers = servers).await?;
         }
-        let now = self.store.accounts.now();
         if self.store.saved().last_contact.is_none_or(|at| at.abs_diff(now) > CONTACT_MS) {
             self.store.save(|saved| saved.last_contact = Some(now)).await.ok();
         }

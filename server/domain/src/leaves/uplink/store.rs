@@ -1,12 +1,13 @@
 //! The uplink's durable state, and the removal of cluster data. Edits are listed as refused before they are removed.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use knot_engine::documents::{DocumentId, Editor, Scope};
+use knot_engine::documents::{Actor, AutomergeDocument, DocumentId, Editor, Scope};
 use knot_engine::transfer::{StoredDocument, Transfer};
 use knot_engine::{ClusterId, EditError, ReadError, Summary, Table, Unplaced, UnplacedReason, Write};
 use knot_node::handle::{Handle, ServerEngine, Stopped};
@@ -14,11 +15,12 @@ use knot_node::storage::{Query, Storage, StorageError, for_each_row, read_meta};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::sync::{Notify, watch};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
+use super::resend;
 use crate::accounts::{AccountError, Accounts};
 use crate::leaves::selection::Selection;
-use crate::leaves::status::{Problem, RefusedChange, Status};
+use crate::leaves::status::{Problem, RefusedChange, Status, Warning};
 use crate::leaves::wire::{BATCH_MAX, WINDOW_BYTES};
 use crate::records::difference;
 
@@ -50,14 +52,50 @@ pub(super) struct Saved {
     pub(super) last_contact: Option<i64>,
     /// The collections that may contain cluster data.
     held: Selection,
-    last_refused: u64,
+    /// The collections that were compared with the cluster since they were last removed. Release 4847fd2 wrote none.
+    fetched: Option<Selection>,
+    /// Those among `fetched` whose documents have not all arrived.
+    incomplete: BTreeSet<String>,
+    /// The user lacks Read Documents.
+    pub(super) is_unreadable: bool,
+    /// The cluster may have lost changes that it had confirmed. The next complete sync settles that.
+    pub(super) is_in_doubt: bool,
+    pub(super) token_actor: Option<Vec<u8>>,
+    pub(super) last_refused: u64,
+}
+
+impl Saved {
+    /// Whether a document that the leaf lacks was also absent from the cluster.
+    pub(super) fn has_fetched(&self, collection: &str) -> bool {
+        self.fetched.as_ref().is_some_and(|fetched| fetched.matches(collection))
+            && !self.incomplete.contains(collection)
+    }
+
+    pub(super) fn has_fetched_all(&self, selection: &Selection) -> bool {
+        self.fetched.as_ref().is_some_and(|fetched| fetched.covers_all(selection)) && self.incomplete.is_empty()
+    }
+}
+
+/// What only this run knows.
+#[derive(Debug, Default)]
+pub(super) struct Observed {
+    pub(super) warnings: Vec<Warning>,
+    /// Unix milliseconds of the last pong.
+    pub(super) last_contact: Option<i64>,
+    /// When the leaf and its server last held the same documents.
+    pub(super) agreed_at: Option<Instant>,
 }
 
 pub(super) struct Store {
     pub(super) accounts: Arc<Accounts>,
-    pub(super) selection: Arc<Selection>,
+    pub(super) configured: Selection,
     pub(super) status: watch::Sender<Status>,
+    /// Changes when the cluster has confirmed or refused changes.
+    pub(super) verdicts: watch::Sender<()>,
+    /// Asks the session for a ping.
+    pub(super) ping: Notify,
     saved: Mutex<Saved>,
+    observed: Mutex<Observed>,
     dismissing: tokio::sync::Mutex<()>,
     has_removed: Notify,
     /// Rises before and after each batch of removals.
@@ -69,7 +107,10 @@ impl Store {
         Self {
             status: watch::Sender::new(Status { server, offline_since: Some(accounts.now()), ..Status::default() }),
             accounts,
-            selection: Arc::new(selection),
+            configured: selection,
+            verdicts: watch::Sender::default(),
+            ping: Notify::new(),
+            observed: Mutex::default(),
             saved: Mutex::default(),
             dismissing: tokio::sync::Mutex::default(),
             has_removed: Notify::new(),
@@ -94,6 +135,7 @@ impl Store {
         let state = state.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
         let mut saved: Saved = crate::records::read(&state);
         saved.last_refused = saved.last_refused.max(last);
+        saved.fetched.get_or_insert_with(|| saved.held.clone());
         if saved.origin != origin {
             saved.servers.clear();
         }
@@ -121,6 +163,47 @@ impl Store {
         self.saved.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
+    pub(super) fn inspect<T>(&self, read: impl FnOnce(&Saved) -> T) -> T {
+        read(&self.saved.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub(super) fn observed(&self) -> MutexGuard<'_, Observed> {
+        self.observed.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The collections to sync. Those that are no longer configured stay until the cluster has their changes.
+    pub(super) fn selection(&self) -> Selection {
+        self.inspect(|saved| self.configured.union(&saved.held))
+    }
+
+    /// Records a finished comparison of `selection`. `incomplete` names the collections with documents left to pull.
+    pub(super) async fn note_fetched(
+        &self,
+        selection: &Selection,
+        incomplete: BTreeSet<String>,
+    ) -> Result<(), AccountError> {
+        self.save(|saved| (saved.fetched, saved.incomplete) = (Some(selection.clone()), incomplete)).await
+    }
+
+    /// Adds or removes a warning. It replaces another one with the same code.
+    pub(super) fn set_warning(&self, warning: Warning, applies: bool) {
+        let warnings = &mut self.observed().warnings;
+        if applies && warnings.contains(&warning) {
+            return;
+        }
+        warnings.retain(|known| known.code() != warning.code());
+        if applies {
+            tracing::warn!("{warning}; {}", warning.remedy());
+            warnings.push(warning);
+        }
+    }
+
+    /// Unix milliseconds.
+    pub(super) fn last_contact(&self) -> Option<i64> {
+        let stored = self.inspect(|saved| saved.last_contact);
+        self.observed().last_contact.or(stored)
+    }
+
     /// Calls must not overlap.
     pub(super) async fn save(&self, change: impl FnOnce(&mut Saved)) -> Result<(), AccountError> {
         let mut saved = self.saved();
@@ -142,9 +225,11 @@ impl Store {
 
     pub(super) async fn note_offline(&self) {
         if self.status.borrow().online {
-            let now = Some(self.accounts.now());
-            self.update(|status| (status.online, status.synced, status.offline_since) = (false, false, now));
-            self.save(|saved| saved.last_contact = now).await.ok();
+            // Not the current time: the machine may have slept for days.
+            let since = self.last_contact();
+            self.set_warning(Warning::Copied, false);
+            self.update(|status| (status.online, status.synced, status.offline_since) = (false, false, since));
+            self.save(|saved| saved.last_contact = since).await.ok();
         }
     }
 
@@ -158,7 +243,7 @@ impl Store {
     }
 
     pub(super) async fn count_waiting(&self) -> Result<(), Stopped> {
-        let (selection, status) = (self.selection.clone(), self.status.clone());
+        let (selection, status) = (self.selection(), self.status.clone());
         let count = move |engine: &mut ServerEngine, now| {
             let unsent = engine.unsent().iter().filter(|(id, _)| selection.contains(id));
             let waiting = unsent.map(|(_, unsent)| u64::from(unsent.changes)).sum::<u64>()
@@ -207,6 +292,7 @@ impl Store {
         if held == kept {
             return Ok(());
         }
+        self.save(|saved| saved.fetched = saved.fetched.as_ref().map(|fetched| fetched.intersection(&kept))).await?;
         let is_lost = |id: &DocumentId| held.contains(id) && !kept.contains(id);
         let mut lost = Vec::new();
         self.for_each_document(|summary| lost.extend(Some(summary.id).filter(is_lost))).await?;
@@ -218,20 +304,22 @@ impl Store {
         Ok(self.count_waiting().await?)
     }
 
-    /// Also erases the documents from the files.
+    /// Also erases the documents from the files. While the cluster is in doubt, confirmed edits count as unsent.
     pub(super) async fn remove(&self, ids: Vec<DocumentId>, reason: Option<&str>) -> Result<(), AccountError> {
         let mut has_removed = false;
         for batch in ids.chunks(BATCH_MAX) {
             let mut batch = self.stored(batch.to_vec()).await?;
-            batch.retain(|stored| reason.is_some() || stored.unsent.is_none());
+            let doubtful = self.doubtful(&batch).await?;
+            let is_clean = |stored: &StoredDocument| stored.unsent.is_none() && !doubtful.contains(&stored.id);
+            batch.retain(|stored| reason.is_some() || is_clean(stored));
             if !batch.is_empty() && !std::mem::replace(&mut has_removed, true) {
                 self.note_removal().await?;
             }
-            let (clean, edited): (Vec<_>, Vec<_>) = batch.into_iter().partition(|stored| stored.unsent.is_none());
+            let (clean, edited): (Vec<_>, Vec<_>) = batch.into_iter().partition(is_clean);
             let forgotten = try_join_all(clean.iter().map(|stored| self.forget(stored))).await?;
             let rest = clean.into_iter().zip(forgotten).filter(|(_, is_done)| !is_done).map(|(stored, _)| stored);
             for stored in rest.chain(edited).collect::<Vec<_>>() {
-                self.discard(&stored.id, reason.ok_or(EditError::Busy)?, false).await?;
+                self.discard(&stored.id, reason.ok_or(EditError::Busy)?, doubtful.contains(&stored.id)).await?;
             }
         }
         if has_removed {
@@ -239,6 +327,23 @@ impl Store {
             self.has_removed.notify_one();
         }
         Ok(())
+    }
+
+    /// The documents that this leaf has edited, if the cluster may have lost those edits.
+    async fn doubtful(&self, batch: &[StoredDocument]) -> Result<BTreeSet<DocumentId>, Stopped> {
+        if !self.inspect(|saved| saved.is_in_doubt) {
+            return Ok(BTreeSet::new());
+        }
+        let (batch, node) = (batch.to_vec(), self.handle().look(|engine, _| engine.me().record.node).await?);
+        let find = move |storage: &dyn Storage| {
+            let scan = |query: &Query| Some(storage.scan(query).ok()?.entries);
+            let is_edited = |stored: &StoredDocument| {
+                let latest = stored.holding::<AutomergeDocument>(&scan, node).and_then(|mut held| held.actors.pop());
+                latest.is_some_and(|actor| Actor(actor).is_of_leaf(node, &stored.id))
+            };
+            batch.into_iter().filter(is_edited).map(|stored| stored.id).collect()
+        };
+        self.handle().with_storage(find).await
     }
 
     /// Forgets a document and returns the entry for its edits. `is_whole` lists the whole value, even without unsent changes.
@@ -252,7 +357,11 @@ impl Store {
             let stored = self.stored(vec![id.clone()]).await?.swap_remove(0);
             let mut entry = None;
             if stored.etag().is_some() && (is_whole || stored.unsent.is_some()) {
-                entry = Some(self.refuse(id, reason, self.edits(&stored, is_whole).await?).await?);
+                let listed = self.refuse(id, reason, self.edits(&stored, is_whole).await?).await?;
+                if !is_whole && self.inspect(|saved| saved.signed_out == Some(Problem::UserInactive)) {
+                    resend::keep(self, listed.number, &stored).await?;
+                }
+                entry = Some(listed);
             }
             if self.forget(&stored).await? {
                 return Ok(entry);
@@ -328,6 +437,7 @@ impl Store {
         self.write(refused_key(entry.number), Some(json!(entry))).await?;
         tracing::warn!(document = id.to_string(), reason = entry.reason, "a change is listed as refused");
         self.update(|status| status.refused += 1);
+        self.verdicts.send_replace(());
         Ok(entry)
     }
 
@@ -349,16 +459,25 @@ impl Store {
 
     pub(super) async fn dismiss(&self, number: u64) -> Result<bool, AccountError> {
         let _turn = self.dismissing.lock().await;
-        let exists = self.refused(number.saturating_sub(1), 1).await?.iter().any(|entry| entry.number == number);
+        let exists = self.is_listed(number).await?;
         if exists {
+            resend::forget(self, number).await?;
             self.write(refused_key(number), None).await?;
             self.update(|status| status.refused = status.refused.saturating_sub(1));
         }
         Ok(exists)
     }
 
+    pub(super) async fn is_listed(&self, number: u64) -> Result<bool, AccountError> {
+        Ok(self.refused(number.saturating_sub(1), 1).await?.iter().any(|entry| entry.number == number))
+    }
+
     async fn write(&self, key: Bytes, value: Option<Value>) -> Result<(), AccountError> {
-        let write = Write { table: Table::Meta, key, value: value.map(|value| value.to_string().into()) };
+        self.write_bytes(key, value.map(|value| value.to_string().into())).await
+    }
+
+    pub(super) async fn write_bytes(&self, key: Bytes, value: Option<Bytes>) -> Result<(), AccountError> {
+        let write = Write { table: Table::Meta, key, value };
         self.handle().with_storage(|storage| storage.commit(&[&[write]])).await?.map_err(failed)
     }
 }
@@ -377,6 +496,6 @@ fn refused_key(number: u64) -> Bytes {
     [REFUSED, &number.to_be_bytes()].concat().into()
 }
 
-fn failed(error: StorageError) -> AccountError {
+pub(super) fn failed(error: StorageError) -> AccountError {
     if matches!(error, StorageError::Full) { EditError::DiskFull.into() } else { EditError::StorageFailed.into() }
 }

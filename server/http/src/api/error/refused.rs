@@ -46,6 +46,7 @@ pub(super) fn describe(error: &Refusal) -> ErrorParts {
         Refusal::NotSealed => (StatusCode::CONFLICT, "revoke it and create a new token".into()),
         Refusal::ReadOnlyOnLeaf => (StatusCode::CONFLICT, "change them on a cluster server".into()),
         Refusal::NeedsCluster => (StatusCode::SERVICE_UNAVAILABLE, "log in once while it is online; see `knot leaf status`".into()),
+        Refusal::NotFetched(_) => (StatusCode::SERVICE_UNAVAILABLE, "retry once it has synced; see `knot leaf status`".into()),
         Refusal::LeafSignedOut => (StatusCode::FORBIDDEN, "`knot leaf status` shows the reason and the remedy".into()),
         Refusal::TemplateWithdrawn => (StatusCode::CONFLICT, "ask an administrator to activate it and give you access".into()),
         Refusal::NoBackupOnLeaf => (StatusCode::CONFLICT, "use a cluster server".into()),

@@ -1,0 +1,179 @@
+//! A leaf loses nothing when it, its user or its cluster was away.
+
+use serde_json::json;
+use support::Server;
+use tempfile::TempDir;
+
+use super::fixture::{
+    Cluster, copy_folder, increment, knot, merge, path, wait_for_code, wait_for_status, wait_for_value, wait_until,
+};
+use super::{is_on_disk, refused};
+
+fn back_up(server: &mut Server) -> TempDir {
+    let backup = tempfile::tempdir().unwrap();
+    assert!(server.stop().success());
+    copy_folder(&server.data_dir(), backup.path());
+    server.restart();
+    backup
+}
+
+fn restore(server: &mut Server, backup: &TempDir) {
+    server.kill();
+    copy_folder(backup.path(), &server.data_dir());
+    server.restart();
+}
+
+/// Restarts the leaf with one word of its configuration replaced.
+fn reconfigure(leaf: &mut Server, old: &str, new: &str) {
+    leaf.kill();
+    leaf.configure(|setup| setup.extra = setup.extra.replace(old, new));
+    leaf.restart();
+}
+
+fn assert_unfetched(leaf: &Server, collection: &str) {
+    let (client, name) = (leaf.client(), format!("{collection}/visits"));
+    for reply in [
+        client.get(&path(&name)),
+        client.get(&path(&format!("{name}/history"))),
+        client.get(&path(collection)),
+        client.delete(&path(&name)),
+        increment(leaf, &name, 1),
+        client.request("PUT", &path(&name), &[("if-none-match", "*")], Some(b"{}")),
+        client.request("POST", &path(collection), &[("content-type", "application/json")], Some(br#"[{"key": "a"}]"#)),
+    ] {
+        reply.expect_error(503, "has not fetched");
+    }
+    client.get(&format!("/documents/global/{collection}")).expect(503);
+    client.get(&format!("/documents/global/{name}")).expect(503);
+    assert_eq!(client.get("/api/leaf").json()["fetched"], false);
+}
+
+#[test]
+fn a_collection_is_unavailable_until_it_is_fetched() {
+    let mut cluster = Cluster::start(1, "30d");
+    for name in ["notes/visits", "later/visits"] {
+        increment(&cluster.servers[0], name, 1_000).expect(201);
+    }
+    let ann = cluster.user("ann");
+    cluster.cut();
+    let mut leaf = Server::start(cluster.leaf_setup(&ann));
+    assert_unfetched(&leaf, "notes");
+    merge(&leaf, "private/a", &json!({"n": 1}));
+    cluster.connect(0);
+    wait_for_status(&leaf, "fetched", true);
+    leaf.client().get(&path("inventory.eu/absent")).expect(404);
+
+    cluster.cut();
+    reconfigure(&mut leaf, "'notes'", "'notes', 'later'");
+    assert_unfetched(&leaf, "later");
+    increment(&leaf, "notes/visits", 1).expect(200);
+    cluster.connect(0);
+    wait_for_value(&[&leaf, &cluster.servers[0]], "notes/visits", &json!({"n": 1_001}));
+    wait_for_value(&[&leaf, &cluster.servers[0]], "later/visits", &json!({"n": 1_000}));
+}
+
+#[test]
+fn a_deselected_collection_is_sent_before_it_is_removed() {
+    let mut cluster = Cluster::start(1, "30d");
+    merge(&cluster.servers[0], "notes/a", &json!({"v": 1}));
+    let ann = cluster.user("ann");
+    let mut leaf = cluster.leaf(&ann);
+    cluster.cut();
+    merge(&leaf, "notes/a", &json!({"work": 1}));
+    leaf.kill();
+    cluster.connect(0);
+    let connect = format!("leaf connect http://{} --token {}", cluster.addresses[0], ann.token);
+    let added = knot(&leaf, &format!("{connect} --add-collection more --json"), 0);
+    assert!(added.contains(r#"["notes","inventory.*","more"]"#) && added.contains(r#""dropped":[]"#), "{added}");
+    let replaced = knot(&leaf, &format!("{connect} --collection inv* --collection settings"), 0);
+    assert!(replaced.contains("no longer selected: notes, more;"), "{replaced}");
+    leaf.restart();
+    wait_for_status(&leaf, "synced", true);
+    assert_eq!(cluster.admin().get(&path("notes/a")).json(), json!({"v": 1, "work": 1}));
+    leaf.client().get(&path("notes/a")).expect(404);
+    assert_eq!(refused(&leaf), json!({}));
+
+    cluster.cut();
+    leaf.kill();
+    leaf.configure(|_| {});
+    leaf.restart();
+    assert_unfetched(&leaf, "notes");
+}
+
+#[test]
+fn a_cluster_restored_to_before_the_token_gets_the_work_back() {
+    let mut cluster = Cluster::start(1, "30d");
+    let mut ann = cluster.user("ann");
+    let (backup, first_token) = (back_up(&mut cluster.servers[0]), ann.token.clone());
+    (ann.token, ann.token_id) = cluster.token("ann");
+    merge(&cluster.servers[0], "notes/theirs", &json!({"by": "bob"}));
+    let mut leaf = cluster.leaf(&ann);
+    leaf.client().put(&path("notes/mine?w=1&timeout=60000"), &json!({"by": "ann"})).expect(201);
+
+    restore(&mut cluster.servers[0], &backup);
+    wait_for_status(&leaf, "warnings/0/code", "restored");
+    wait_for_status(&leaf, "state", "offline");
+    for name in ["notes/mine", "notes/theirs"] {
+        leaf.client().get(&path(name)).expect(200);
+    }
+    reconfigure(&mut leaf, &ann.token, &first_token);
+    wait_for_value(&[&leaf, &cluster.servers[0]], "notes/mine", &json!({"by": "ann"}));
+    // A leaf may not send changes of other authors.
+    wait_for_status(&leaf, "synced", true);
+    assert_eq!(refused(&leaf), json!({"theirs": {"by": "bob"}}));
+}
+
+#[test]
+fn a_disconnect_after_a_restore_lists_the_confirmed_work() {
+    let mut cluster = Cluster::start(1, "30d");
+    merge(&cluster.servers[0], "notes/theirs", &json!({"by": "bob"}));
+    let mut ann = cluster.user("ann");
+    let backup = back_up(&mut cluster.servers[0]);
+    (ann.token, ann.token_id) = cluster.token("ann");
+    let leaf = cluster.leaf(&ann);
+    leaf.client().put(&path("notes/mine?w=1&timeout=60000"), &json!({"by": "ann"})).expect(201);
+    restore(&mut cluster.servers[0], &backup);
+    wait_for_status(&leaf, "warnings/0/code", "restored");
+    knot(&leaf, "leaf disconnect", 0);
+    assert_eq!(refused(&leaf), json!({"mine": {"by": "ann"}}));
+}
+
+#[test]
+fn pending_work_arrives_once_a_deactivated_user_is_active_again() {
+    let mut cluster = Cluster::start(1, "30d");
+    let (admin, ann) = (cluster.admin(), cluster.user("ann"));
+    increment(&cluster.servers[0], "notes/visits", 10).expect(201);
+    for name in ["notes/a", "notes/gone", "notes/dismissed"] {
+        merge(&cluster.servers[0], name, &json!({"text": "shown-note"}));
+    }
+    let mut leaf = cluster.leaf(&ann);
+    cluster.cut();
+    increment(&leaf, "notes/visits", 5).expect(200);
+    for name in ["notes/a", "notes/new", "notes/dismissed"] {
+        merge(&leaf, name, &json!({"work": 1}));
+    }
+    leaf.client().delete(&path("notes/gone")).expect(200);
+    let activate = |active: bool| admin.put(&format!("/api/users/{}", ann.id), &json!({"active": active})).expect(200);
+    activate(false);
+    cluster.connect(0);
+    wait_for_status(&leaf, "refused", 5);
+    wait_for_code(&leaf, "notes/a", 404);
+    wait_until("the files are erased", || !is_on_disk(&leaf, "shown-"));
+    increment(&leaf, "notes/visits", 1).expect_error(503, "has not fetched");
+    let list = leaf.client().get("/api/leaf/refused").json();
+    let entry = list["data"].as_array().unwrap().iter().find(|entry| entry["key"] == "dismissed").unwrap();
+    leaf.client().delete(&format!("/api/leaf/refused/{}", entry["number"])).expect(200);
+
+    increment(&cluster.servers[0], "notes/visits", 100).expect(200);
+    leaf.kill();
+    activate(true);
+    leaf.restart();
+    wait_for_status(&leaf, "synced", true);
+    assert_eq!(refused(&leaf), json!({}));
+    let both = [&leaf, &cluster.servers[0]];
+    wait_for_value(&both, "notes/visits", &json!({"n": 115}));
+    wait_for_value(&both, "notes/a", &json!({"text": "shown-note", "work": 1}));
+    wait_for_value(&both, "notes/new", &json!({"work": 1}));
+    wait_for_value(&both, "notes/dismissed", &json!({"text": "shown-note"}));
+    admin.get(&path("notes/gone")).expect(410);
+}

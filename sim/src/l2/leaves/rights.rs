@@ -122,7 +122,7 @@ pub(super) async fn change(cluster: &Cluster, users: &mut [User], canaries: &Sha
     cluster.sleep_until_ms(draw.between(CALM_MS.start, cluster.scenario.quiet_at_ms)).await;
     canaries::search(cluster, canaries).await;
     for user in users {
-        if let Some((right, _)) = user.lost.take_if(|(right, _)| *right != Right::Account && draw.chance(400)) {
+        if let Some((right, _)) = user.lost.take_if(|_| draw.chance(400)) {
             canaries.get().forbidden.remove(&canary(user));
             set(cluster, user, right, true).await?;
         }

@@ -73,6 +73,21 @@ fn a_collection_is_unavailable_until_it_is_fetched() {
 }
 
 #[test]
+fn a_document_never_looks_absent_while_a_refused_version_is_replaced() {
+    let cluster = Cluster::start(1, "30d");
+    merge(&cluster.servers[0], "notes/a", &json!({"v": 1}));
+    let ann = cluster.user("ann");
+    cluster.permit(&ann, &[1001]);
+    let leaf = cluster.leaf(&ann);
+    for n in 1..=20 {
+        merge(&leaf, "notes/a", &json!({"mine": n}));
+        wait_until("the cluster's version is back", || {
+            leaf.client().get(&path("notes/a")).expect(200).json() == json!({"v": 1})
+        });
+    }
+}
+
+#[test]
 fn a_deselected_collection_is_sent_before_it_is_removed() {
     let mut cluster = Cluster::start(1, "30d");
     merge(&cluster.servers[0], "notes/a", &json!({"v": 1}));

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use knot_domain::accounts::Refusal;
 use knot_domain::leaves::{Hub, Selection, Uplink};
-use knot_engine::documents::Scope;
+use knot_engine::documents::{DocumentId, Scope};
 
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
@@ -33,5 +33,12 @@ impl LeafRole {
             Ok(uplink) if *scope == Scope::Global => uplink.ensure_fetched(collection, is_write).await,
             _ => Ok(()),
         }
+    }
+
+    /// Like [`LeafRole::ensure_fetched`], for one document.
+    pub(crate) async fn ensure_document(&self, id: &DocumentId, is_write: bool) -> Result<(), Refusal> {
+        let Ok(uplink) = self.uplink() else { return Ok(()) };
+        self.ensure_fetched(id.scope(), id.collection(), is_write).await?;
+        uplink.ensure_replaced(id).await
     }
 }

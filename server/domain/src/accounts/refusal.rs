@@ -64,7 +64,8 @@ pub enum Refusal {
     ServesNoLeaves,
     #[error("the limit of {max} {kind} has been reached")]
     TooMany { kind: &'static str, max: usize },
-    #[error("this leaf has not fetched the collection {0:?} from its cluster")]
+    /// Names a collection or a document.
+    #[error("this leaf has not fetched {0:?} from its cluster")]
     NotFetched(String),
 }
 

@@ -13,9 +13,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use knot_engine::Random;
+use knot_engine::documents::DocumentId;
 use knot_node::handle::{ServerEngine, Stopped};
 use tokio::sync::{Mutex, Notify, mpsc, oneshot, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 pub use self::connection::Dial;
 use self::connection::{Connection, Ended};
@@ -39,6 +40,7 @@ const RETURN_INTERVAL: Duration = Duration::from_secs(300);
 const RECHECK_INTERVAL: Duration = Duration::from_secs(3);
 const LOGINS_MAX: usize = 16;
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
+const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(5);
 const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
 /// A longer step of the wall clock means that the machine slept.
 const SLEEP_MS: i64 = 20_000;
@@ -162,6 +164,18 @@ impl Uplink {
         }
         let is_withdrawn = is_unreadable || self.store.status.borrow().signed_out;
         if is_withdrawn && !is_write { Ok(()) } else { Err(Refusal::NotFetched(collection.to_owned())) }
+    }
+
+    /// Refuses access to a document between the removal of a refused version and the arrival of the cluster's.
+    /// That takes one round trip, so it waits while the leaf is online.
+    pub async fn ensure_replaced(&self, id: &DocumentId) -> Result<(), Refusal> {
+        let (mut verdicts, deadline) = (self.store.verdicts.subscribe(), Instant::now() + REPLACEMENT_TIMEOUT);
+        while self.store.inspect(|saved| saved.replaced.contains(id)) {
+            if !self.status().online || !matches!(timeout_at(deadline, verdicts.changed()).await, Ok(Ok(()))) {
+                return Err(Refusal::NotFetched(format!("{}/{}", id.collection(), id.key())));
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn last_contact(&self) -> Option<i64> {
@@ -401,7 +415,8 @@ impl Uplink {
     async fn origin_returns(&self) {
         loop {
             sleep(RETURN_INTERVAL).await;
-            if check(&self.dial, &self.origin.server, &self.origin.token).await.is_ok() && self.status().synced {
+            let is_idle = || self.status().synced || self.store.inspect(|saved| saved.is_unreadable);
+            if check(&self.dial, &self.origin.server, &self.origin.token).await.is_ok() && is_idle() {
                 return;
             }
         }

@@ -173,7 +173,9 @@ impl Upload {
             std::future::ready(dry_run::predict(&self.api.handle, edits).await).boxed()
         } else {
             // A leaf may lose the collection during a long upload.
-            self.api.leaf_role.ensure_fetched(&self.target.scope, &self.target.collection, true).await?;
+            for edit in &edits {
+                self.api.leaf_role.ensure_document(&edit.document, true).await?;
+            }
             let wait = ClusterWait::take(&self.api, &mut edits);
             let outcomes = self.api.handle.edit_group(self.caller.editor(), edits, bytes).await?;
             match wait {

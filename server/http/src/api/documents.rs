@@ -137,7 +137,7 @@ async fn edit(
         return Err(ApiError::HistoryIsReadOnly);
     };
     ensure_held(api, document.scope()).await?;
-    api.leaf_role.ensure_fetched(document.scope(), document.collection(), true).await?;
+    api.leaf_role.ensure_document(&document, true).await?;
     let key = if parts.method == Method::DELETE {
         None
     } else {
@@ -198,7 +198,7 @@ fn edited(edited: Edited) -> Response {
 async fn read(api: &Api, id: DocumentId, uri: &Uri, headers: &HeaderMap) -> Result<Response, ApiError> {
     let ReadQuery { conflicts, at } = query::parse(uri)?;
     ensure_held(api, id.scope()).await?;
-    api.leaf_role.ensure_fetched(id.scope(), id.collection(), false).await?;
+    api.leaf_role.ensure_document(&id, false).await?;
     if let Some(at) = at {
         if conflicts {
             return Err(RequestError::BadQuery("`conflicts` cannot be combined with `at`".to_owned()).into());

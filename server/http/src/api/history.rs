@@ -45,7 +45,7 @@ pub(super) async fn get(api: &Api, id: DocumentId, uri: &Uri) -> Result<Response
         return Err(RequestError::BadQuery(format!("limit must be 1 to {limit_max}")).into());
     }
     ensure_held(api, id.scope()).await?;
-    api.leaf_role.ensure_fetched(id.scope(), id.collection(), false).await?;
+    api.leaf_role.ensure_document(&id, false).await?;
     let kept = kept(api, &id).await?;
     if limit.is_some() || before.is_some() {
         return page(api, id, limit.unwrap_or(LIMIT_DEFAULT), before.unwrap_or(kept.end).min(kept.end)).await;

@@ -314,7 +314,7 @@ async fn put_new(api: &Shared, by: &Caller, form: &Form) -> Result<(), Problem> 
         return Err(refuse(ApiError::Forbidden(Needs::Collection)));
     }
     let id = DocumentId::new(scope, &form.collection, &form.key).map_err(|error| refuse(error.into()))?;
-    api.leaf_role.ensure_fetched(id.scope(), id.collection(), true).await.map_err(|error| refuse(error.into()))?;
+    api.leaf_role.ensure_document(&id, true).await.map_err(|error| refuse(error.into()))?;
     let value = save::parse(&form.text)?;
     let precondition = Precondition { if_none_match: Some(EtagMatch::Any), ..Precondition::default() };
     let request = EditRequest { precondition, ..EditRequest::new(id, Edit::Put(value)) };

@@ -67,6 +67,7 @@ pub(super) async fn run(args: &ConnectArgs) -> Result<(), CliError> {
     let variables: BTreeMap<_, _> = home.map(|home| ("HOME".to_owned(), home)).into_iter().collect();
     let loaded = Config::parse(Some((&path, &draft.to_string())), &variables, &host_name())?;
     loaded.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+    let local_url = loaded.config.url_at("localhost");
     let (trust, selection) = loaded.config.origin.map(|origin| (origin.trust, origin.collections)).unwrap_or_default();
     dropped.retain(|old| {
         let covers = |new: &String| new.strip_suffix('*').map_or(new == old, |prefix| old.starts_with(prefix));
@@ -93,7 +94,7 @@ pub(super) async fn run(args: &ConnectArgs) -> Result<(), CliError> {
         ))?;
         print("to keep them, name them with --add-collection before the leaf restarts")?;
     }
-    print(format_args!("next: start or restart it with `knot server --config {path}`"))
+    print(format_args!("next: start or restart it with `knot server --config {path}`, and open {local_url}"))
 }
 
 struct LeafSetup<'a> {

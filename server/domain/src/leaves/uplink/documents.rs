@@ -67,6 +67,12 @@ impl<'a> Backlog<'a> {
         }
     }
 
+    fn add_first(&mut self, id: DocumentId) {
+        if self.queued.insert(id.clone()) {
+            self.queue.push_front(id);
+        }
+    }
+
     pub(super) fn defer(&mut self, id: DocumentId) {
         self.deferred.insert(id);
         self.retry_at.get_or_insert(Instant::now() + self.backoff);
@@ -143,8 +149,7 @@ impl<'a> Backlog<'a> {
                 Some(next) => {
                     // First in line, because the engine reassembles only a few bases at once.
                     self.resume.insert(id.clone(), next);
-                    self.queued.insert(id.clone());
-                    self.queue.push_front(id);
+                    self.add_first(id);
                 }
                 None => {
                     self.awaited.remove(&id);
@@ -152,6 +157,7 @@ impl<'a> Backlog<'a> {
                 }
             }
         }
+        store.note_pulled(|id| current.iter().any(|(pulled, _)| pulled == id)).await?;
         for (stored, with_latest_actor) in purged {
             self.on_purged(stored, with_latest_actor).await?;
         }
@@ -242,8 +248,8 @@ impl<'a> Backlog<'a> {
                     Some(Pushed::Refused(reason)) => {
                         // Changes that a server confirmed and then lost do not count as unsent.
                         let unsent = stored.unsent.map_or(0, |unsent| unsent.changes as usize);
-                        store.discard(&stored.id, &reason, unsent < total.unwrap_or(1)).await?;
-                        self.add(stored.id);
+                        store.discard_for_cluster(&stored.id, &reason, unsent < total.unwrap_or(1)).await?;
+                        self.add_first(stored.id);
                     }
                 }
             }
@@ -281,8 +287,10 @@ impl<'a> Backlog<'a> {
     async fn on_lacking(&mut self, id: DocumentId, is_complete: bool) -> Result<(), Ended> {
         let since = self.lacking_since.remove(&id).filter(|_| is_complete).unwrap_or_else(Instant::now);
         if since.elapsed() >= LOST_AFTER {
-            self.store.discard(&id, "the cluster has lost changes of this document, as after a restore", true).await?;
-            self.add(id);
+            self.store
+                .discard_for_cluster(&id, "the cluster has lost changes of this document, as after a restore", true)
+                .await?;
+            self.add_first(id);
         } else {
             self.lacking_since.insert(id.clone(), since);
             self.defer(id);

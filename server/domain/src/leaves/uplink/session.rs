@@ -98,6 +98,7 @@ impl<'a> Session<'a> {
     ) -> Result<Infallible, Ended> {
         self.report(&mut reports).await?;
         self.apply_grant().await?;
+        self.store.saved().replaced.into_iter().for_each(|id| self.backlog.add(id));
         tracing::info!(server, user = self.connection.grant.username, "this leaf is online");
         self.store.update(|status| {
             (status.online, status.offline_since, status.problem) = (true, None, None);

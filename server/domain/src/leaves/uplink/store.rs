@@ -35,6 +35,8 @@ const COUNT_PAUSE: Duration = Duration::from_millis(50);
 const ERASE_PAUSE: Duration = Duration::from_secs(5);
 /// A concurrent edit makes a removal fail.
 const REMOVAL_TRIES: usize = 16;
+/// Replaced documents are pulled first, so only failing pulls let them exceed one batch.
+const REPLACED_MAX: usize = 8 * BATCH_MAX;
 const PAGE: usize = 1_024;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -56,6 +58,8 @@ pub(super) struct Saved {
     fetched: Option<Selection>,
     /// Those among `fetched` whose documents have not all arrived.
     incomplete: BTreeSet<String>,
+    /// Documents that were discarded to make way for the cluster's version, which has not arrived.
+    pub(super) replaced: BTreeSet<DocumentId>,
     /// The user lacks Read Documents.
     pub(super) is_unreadable: bool,
     /// The cluster may have lost changes that it had confirmed. The next complete sync settles that.
@@ -90,7 +94,7 @@ pub(super) struct Store {
     pub(super) accounts: Arc<Accounts>,
     pub(super) configured: Selection,
     pub(super) status: watch::Sender<Status>,
-    /// Changes when the cluster has confirmed or refused changes.
+    /// Changes when the cluster has confirmed, refused or replaced changes.
     pub(super) verdicts: watch::Sender<()>,
     /// Asks the session for a ping.
     pub(super) ping: Notify,
@@ -183,6 +187,27 @@ impl Store {
         incomplete: BTreeSet<String>,
     ) -> Result<(), AccountError> {
         self.save(|saved| (saved.fetched, saved.incomplete) = (Some(selection.clone()), incomplete)).await
+    }
+
+    /// Discards a document that the cluster may hold. It counts as unfetched until [`Store::note_pulled`].
+    pub(super) async fn discard_for_cluster(
+        &self,
+        id: &DocumentId,
+        reason: &str,
+        is_whole: bool,
+    ) -> Result<(), AccountError> {
+        if self.inspect(|saved| saved.replaced.len() < REPLACED_MAX) {
+            self.save(|saved| saved.replaced.extend([id.clone()])).await?;
+        }
+        self.discard(id, reason, is_whole).await.map(drop)
+    }
+
+    pub(super) async fn note_pulled(&self, is_pulled: impl Fn(&DocumentId) -> bool) -> Result<(), AccountError> {
+        if self.inspect(|saved| saved.replaced.iter().any(&is_pulled)) {
+            self.save(|saved| saved.replaced.retain(|id| !is_pulled(id))).await?;
+            self.verdicts.send_replace(());
+        }
+        Ok(())
     }
 
     /// Adds or removes a warning. It replaces another one with the same code.
@@ -293,6 +318,7 @@ impl Store {
             return Ok(());
         }
         self.save(|saved| saved.fetched = saved.fetched.as_ref().map(|fetched| fetched.intersection(&kept))).await?;
+        self.note_pulled(|id| !kept.contains(id)).await?;
         let is_lost = |id: &DocumentId| held.contains(id) && !kept.contains(id);
         let mut lost = Vec::new();
         self.for_each_document(|summary| lost.extend(Some(summary.id).filter(is_lost))).await?;

@@ -149,7 +149,7 @@ impl Document {
     ) -> Result<Self, ApiError> {
         ensure_readable(by, &collection)?;
         let id = DocumentId::new(scope_of(api, &scope)?, &collection, &key)?;
-        api.leaf_role.ensure_fetched(id.scope(), &collection, false).await?;
+        api.leaf_role.ensure_document(&id, false).await?;
         let Current { read, summary, history, earlier, start, base } = Current::of(api, &id, shown_before).await?;
         let names = api.handle.look(|engine, _| {
             engine.members().map(|member| (member.record.node, member.record.name.clone())).collect::<Vec<_>>()

@@ -124,15 +124,16 @@ impl Listing {
         Ok(is_new)
     }
 
-    /// Returns whether a copy of the leaf is running, and whether this session must report again to show it.
-    pub(super) async fn find_copy(&self, accounts: &Accounts) -> Result<(bool, bool), AccountError> {
-        let others = self.other_runs(accounts).await?;
-        let own = accounts.directory().documents(LEAVES).get(&self.key()).filter(|_| !others.is_empty()).cloned();
-        let own = own.unwrap_or_default();
-        let mut copies = others.iter().filter(|(_, other)| is_beside(other, &json!(self.session))).peekable();
-        // Two servers may have given the same slot away.
-        let is_displaced = others.iter().any(|(slot, _)| *slot == self.slot.load(Ordering::Relaxed));
-        Ok((copies.peek().is_some(), is_displaced || copies.any(|(_, copy)| !is_beside(&own, &copy["session"]))))
+    /// Returns whether a copy of the leaf is running, and whether this session must report again.
+    pub(super) async fn review(&self, accounts: &Accounts) -> Result<(bool, bool), AccountError> {
+        let (others, session) = (self.other_runs(accounts).await?, json!(self.session));
+        let copies: Vec<_> = others.iter().map(|(_, other)| other).filter(|other| is_beside(other, &session)).collect();
+        let is_current =
+            |own: &Value| own["session"] == session && copies.iter().all(|it| is_beside(own, &it["session"]));
+        // A concurrent write on another server may have won. Copies without a run would overwrite each other forever.
+        let is_outdated =
+            self.run.is_some() && !accounts.directory().documents(LEAVES).get(&self.key()).is_some_and(is_current);
+        Ok((!copies.is_empty(), is_outdated))
     }
 
     /// The connected entries of this node id that belong to other runs.

@@ -316,7 +316,7 @@ impl Session<'_> {
 
     async fn pong(&self, progress: &mut Progress) -> Result<Response, Problem> {
         if progress.is_listed {
-            let (is_copied, is_outdated) = self.listing.find_copy(&self.hub.accounts).await?;
+            let (is_copied, is_outdated) = self.listing.review(&self.hub.accounts).await?;
             progress.addendum = is_copied.then_some(Addendum::Copied);
             progress.is_report_due |= is_outdated;
         }

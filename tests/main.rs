@@ -37,6 +37,7 @@ mod retries;
 mod runtime;
 mod spaces;
 mod start;
+mod supervision;
 mod terminal;
 mod tidy;
 mod tls;

@@ -23,7 +23,7 @@ use knot_node::tls::ServerTls;
 use knot_node::websocket::{Arrival, Dialer};
 use knot_node::{Node, NodeOptions, OpenError};
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::task::{JoinHandle, JoinSet};
+use tokio::task::{JoinError, JoinHandle, JoinSet};
 
 use crate::backups::ScheduledBackup;
 use crate::config::{self, ClusterConfig, Config, Endpoint, HostPort, OriginConfig};
@@ -98,7 +98,7 @@ impl From<OpenError> for RunError {
     }
 }
 
-/// Runs until shutdown, retirement or storage failure. Sends `ready` once serving.
+/// Runs until shutdown, retirement, storage failure or a panic in a background task. Sends `ready` once serving.
 pub async fn run<N: Network>(
     config: Config,
     platform: Platform<N>,
@@ -195,13 +195,29 @@ async fn run_server(
     let _ = ready.send(Running { handle, accounts, spaces, http: http_addr, url, advertised });
     let (leave, left) = watch::channel(false);
     let driving = node.spawn(left);
-    let stop = stop_in_order(shutdown, stopping, http_task, leave, driving).await?;
+    let stop = tokio::select! {
+        biased;
+        error = first_panic(&mut tasks) => return Err(error),
+        stop = stop_in_order(shutdown, stopping, http_task, leave, driving) => stop?,
+    };
     tasks.shutdown().await;
     if stop == Stop::StorageFailed {
         return Err(storage.damage().map_or(RunError::StorageFailed, RunError::Storage));
     }
     storage.close()?;
     Ok(stop)
+}
+
+/// Waits until one of `tasks` panics. A task may also finish.
+///
+/// The caller stops the server. Restarting only the task would reuse state that the panic may have left inconsistent.
+pub(crate) async fn first_panic(tasks: &mut JoinSet<()>) -> RunError {
+    while let Some(ended) = tasks.join_next().await {
+        if let Some(error) = ended.err().filter(JoinError::is_panic) {
+            return RunError::Panicked(error.to_string());
+        }
+    }
+    std::future::pending().await
 }
 
 /// Waits for shutdown, then gives load balancers time to notice.
@@ -223,7 +239,7 @@ async fn stop_in_order(
     leave: watch::Sender<bool>,
     mut driving: JoinHandle<Stop>,
 ) -> Result<Stop, RunError> {
-    let panicked = |error: tokio::task::JoinError| RunError::Panicked(error.to_string());
+    let panicked = |error: JoinError| RunError::Panicked(error.to_string());
     let stop = tokio::select! {
         biased;
         stop = &mut driving => Some(stop.map_err(panicked)?),

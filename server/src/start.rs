@@ -22,11 +22,11 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::ParsedCertificate;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::task::{JoinHandle, JoinSet};
+use tokio::task::JoinSet;
 
 use self::record::ServerRecord;
 use crate::config::{Config, ConfigError, HostDefaults, HostPort, Loaded};
-use crate::run::{Platform, Reloaded, RunError, Running, check_addresses, run};
+use crate::run::{Platform, Reloaded, RunError, Running, check_addresses, first_panic, run};
 use crate::{Stop, config};
 
 const CERTIFICATE_POLL: Duration = Duration::from_secs(5);
@@ -76,21 +76,24 @@ pub fn start_loaded(
     let outcome = runtime.block_on(async {
         // Install handlers first: an unhandled SIGHUP kills the process, and PID 1 ignores unhandled signals.
         let hang_up = signal(SignalKind::hangup())?;
-        let (shutdown, signals) = stop_signals()?;
+        let (shutdown, mut signals) = stop_signals()?;
         limits::raise_open_files();
-        let outcome = run_and_salvage(loaded, reload, hang_up, shutdown).await;
-        signals.abort();
-        outcome
+        tokio::select! {
+            biased;
+            error = first_panic(&mut signals) => Err(error.into()),
+            outcome = run_and_salvage(loaded, reload, hang_up, shutdown) => outcome,
+        }
     });
     // Do not wait for a slow open. The next start recovers as after a crash.
     runtime.shutdown_background();
     outcome
 }
 
-fn stop_signals() -> io::Result<(watch::Receiver<bool>, JoinHandle<()>)> {
+fn stop_signals() -> io::Result<(watch::Receiver<bool>, JoinSet<()>)> {
     let (stop, shutdown) = watch::channel(false);
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-    let signals = tokio::spawn(async move {
+    let mut signals = JoinSet::new();
+    signals.spawn(async move {
         loop {
             tokio::select! {
                 _ = terminate.recv() => {}
@@ -191,7 +194,8 @@ async fn open_and_run(
         run_until_stopped(config, record, reload, (hang_up, reload_requests), platform, shutdown).await
     }
     .await;
-    if outcome.is_err()
+    // After a panic, the next start recovers as after a crash.
+    if outcome.as_ref().is_err_and(|error| !matches!(error, StartError::Run(RunError::Panicked(_))))
         && let Err(error) = storage.close()
     {
         tracing::debug!(%error, "the data is not closed: the next start checks all of it");
@@ -235,7 +239,8 @@ async fn run_until_stopped(
     let is_clustered = config.cluster.is_some();
     let mut current = config.clone();
     let (storage, shown) = (platform.storage.clone(), platform.tls.as_ref().map(|tls| tls.certificate.clone()));
-    let announcing = tokio::spawn(async move {
+    let mut tasks = JoinSet::new();
+    tasks.spawn(async move {
         let Ok(Running { handle, accounts, url, advertised, .. }) = is_ready.await else { return };
         let cluster: Vec<_> = advertised.iter().map(ToString::to_string).collect();
         let cluster = Some(cluster.join(", ")).filter(|addresses| !addresses.is_empty());
@@ -248,29 +253,34 @@ async fn run_until_stopped(
         tokio::task::block_in_place(|| record.keep_cluster(&*storage, &current.data_dir));
         drop(storage);
         record.report_unreachable(&handle).await;
-        let mut tasks = JoinSet::from_iter([offer_setup(accounts, url, is_clustered)]);
-        tasks.spawn(follow_admin_token(handle.clone(), current.data_dir.clone()));
-        loop {
-            let answer = tokio::select! {
-                Some(()) = hang_up.recv() => None,
-                Some(answer) = reload_requests.recv() => Some(answer),
-                else => return,
-            };
-            let outcome = match tokio::task::block_in_place(&reload) {
-                Ok(wanted) => Ok(apply_reload(&handle, &mut current, wanted).await),
-                Err(error) => {
-                    tracing::error!("cannot reload the configuration: {error}");
-                    Err(error.to_string())
-                }
-            };
-            answer.map(|answer| answer.send(outcome));
-        }
+        let admin_token = follow_admin_token(handle.clone(), current.data_dir.clone());
+        let reloads = async move {
+            loop {
+                let answer = tokio::select! {
+                    Some(()) = hang_up.recv() => None,
+                    Some(answer) = reload_requests.recv() => Some(answer),
+                    else => return,
+                };
+                let outcome = match tokio::task::block_in_place(&reload) {
+                    Ok(wanted) => Ok(apply_reload(&handle, &mut current, wanted).await),
+                    Err(error) => {
+                        tracing::error!("cannot reload the configuration: {error}");
+                        Err(error.to_string())
+                    }
+                };
+                answer.map(|answer| answer.send(outcome));
+            }
+        };
+        tokio::join!(offer_setup(accounts, url, is_clustered), admin_token, reloads);
     });
-    let certificate = platform.tls.as_ref().map(|tls| tokio::spawn(watch_certificate(tls.certificate.clone())));
-    let outcome = run(config, platform, ready, shutdown).await;
-    certificate.inspect(tokio::task::JoinHandle::abort);
-    announcing.abort();
-    Ok(outcome?)
+    if let Some(tls) = &platform.tls {
+        tasks.spawn(watch_certificate(tls.certificate.clone()));
+    }
+    tokio::select! {
+        biased;
+        error = first_panic(&mut tasks) => Err(error.into()),
+        outcome = run(config, platform, ready, shutdown) => Ok(outcome?),
+    }
 }
 
 /// Prints the secret setup link to stdout, to keep it out of collected logs.

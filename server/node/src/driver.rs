@@ -21,6 +21,7 @@ mod rate_limited;
 mod reserve;
 mod resolver;
 mod stream;
+mod supervisor;
 mod upkeep;
 
 use std::collections::HashMap;
@@ -52,6 +53,7 @@ use self::rate_limited::{Cause, RateLimited};
 use self::reserve::Reserve;
 use self::resolver::Resolver;
 use self::stream::{StreamError, StreamHandle};
+pub(crate) use self::supervisor::Supervisor;
 use crate::handle::{Command, KeyedEdit, ServerEngine, WallClock};
 use crate::hooks::Hooks;
 use crate::links::{Links, Pipe, SharedAddress};
@@ -88,6 +90,7 @@ pub(crate) struct Parts {
     pub(crate) dialer: Dialer,
     pub(crate) links: Links,
     pub(crate) transitions: Transitions,
+    pub(crate) supervisor: Supervisor,
     pub(crate) simulated: Option<Hooks>,
 }
 
@@ -154,8 +157,8 @@ impl Driver {
         let (inputs, reports) = mpsc::channel(INPUTS_MAX);
         let (identity, _) = watch::channel(engine.identity());
         Ok(Self {
-            committer: Committer::start(parts.storage.clone(), inputs.clone(), parts.simulated.clone())?,
-            loader: parts.simulated.is_none().then(|| Loader::start(&parts.storage, &inputs)).transpose()?,
+            committer: Committer::start(&parts, inputs.clone())?,
+            loader: parts.simulated.is_none().then(|| Loader::start(&parts, &inputs)).transpose()?,
             resolver: Resolver::new(parts.network.clone(), inputs.clone()),
             persistent: PersistentState::restore(&*parts.storage, &mut engine),
             reserve: Reserve::default(),
@@ -433,7 +436,7 @@ impl Driver {
             Command::Storage(job) if self.parts.simulated.is_some() => job(&*self.parts.storage),
             Command::Storage(job) => {
                 let storage = self.parts.storage.clone();
-                tokio::task::spawn_blocking(move || job(&*storage));
+                self.parts.supervisor.spawn_blocking("storage job", move || job(&*storage));
             }
             Command::SetKeys(keys) => self.set_keys(keys),
             Command::Leave(retire) => self.leave(retire),
@@ -562,7 +565,7 @@ impl Driver {
                 let _ = inputs.send(Input::Verdict(Box::new(job.run()))).await;
             });
         } else {
-            tokio::task::spawn_blocking(move || {
+            self.parts.supervisor.spawn_blocking("verifier", move || {
                 let _ = inputs.blocking_send(Input::Verdict(Box::new(job.run())));
             });
         }

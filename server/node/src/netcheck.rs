@@ -11,9 +11,11 @@ mod survey;
 mod view;
 
 use std::fmt;
+use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use knot_netcheck::{Diagnosis, Report};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -94,10 +96,11 @@ impl Netcheck {
     }
 
     async fn refresh(self) {
-        let report = self.run(&Selection::All, Depth::default()).await;
+        // After a panic, the next request must still start a refresh.
+        let report = AssertUnwindSafe(self.run(&Selection::All, Depth::default())).catch_unwind().await;
         let mut matrix = self.matrix();
         matrix.is_refreshing = false;
-        if let Ok(report) = report {
+        if let Ok(Ok(report)) = report {
             matrix.latest = Some((Arc::new(report), Instant::now()));
         }
     }

@@ -8,7 +8,7 @@ use knot_engine::{Address, Corrupt, Engine, Faults, Instant, Random, Recovered, 
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet};
 
-use crate::driver::{Driver, Parts, SessionConfig, Stop};
+use crate::driver::{Driver, Parts, SessionConfig, Stop, Supervisor};
 use crate::handle::{Handle, WallClock};
 use crate::hooks::Hooks;
 use crate::net::{BoxedDatagrams, BoxedListener, BoxedNetwork};
@@ -53,10 +53,11 @@ pub struct Node {
     driver: Box<Driver>,
     handle: Handle,
     arrivals: mpsc::Sender<Arrival>,
+    supervisor: Supervisor,
 }
 
 impl Node {
-    /// Reads the index from storage, and spawns the socket listeners into `tasks`.
+    /// Reads the index from storage, and spawns the socket listeners into `tasks`. Poll them for panics.
     pub fn open(options: NodeOptions, tasks: &mut JoinSet<()>) -> Result<Self, OpenError> {
         let NodeOptions { engine: config, storage, seed, hooks, .. } = options;
         let (mut handle, commands, feed) = Handle::new();
@@ -76,6 +77,7 @@ impl Node {
         if session.is_some() {
             engine.join(options.peers.clone(), Instant::ZERO);
         }
+        let supervisor = Supervisor::default();
         let parts = Parts {
             network: options.network,
             storage,
@@ -85,6 +87,7 @@ impl Node {
             dialer: options.dialer,
             links: handle.links().clone(),
             transitions: handle.transitions().clone(),
+            supervisor: supervisor.clone(),
             simulated: hooks,
         };
         let driver = Driver::new(engine, parts, origin, commands, keyed_edits, feed);
@@ -92,7 +95,7 @@ impl Node {
         let (arrivals, arrived) = mpsc::channel(ARRIVALS_MAX);
         driver.enable_checks(handle.netcheck(), options.peers);
         driver.listen(options.sockets, arrived, tasks);
-        Ok(Self { driver, handle, arrivals })
+        Ok(Self { driver, handle, arrivals, supervisor })
     }
 
     #[must_use]
@@ -112,8 +115,10 @@ impl Node {
     }
 
     /// Runs the node until `shutdown` becomes true, the node retires or storage fails.
+    ///
+    /// The task panics if one of the node's threads does.
     pub fn spawn(self, shutdown: watch::Receiver<bool>) -> JoinHandle<Stop> {
-        tokio::spawn(self.driver.run(shutdown))
+        tokio::spawn(self.supervisor.supervise(Box::pin(self.driver.run(shutdown))))
     }
 }
 

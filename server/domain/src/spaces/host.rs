@@ -12,7 +12,7 @@ use knot_node::handle::Stopped;
 use knot_node::hooks::Defect;
 use tokio::sync::Semaphore;
 use tokio::sync::broadcast::error::RecvError;
-use tokio::task::JoinSet;
+use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::agent::{Container, Here, Knowledge, Step, decide, without_runtime};
@@ -161,8 +161,12 @@ impl Host {
                 },
                 Ok(()) = transitions.changed(), if !self.is_published => {}
                 Some(done) = self.work.join_next() => {
-                    // After a panic the space stays busy, which is the safest state.
-                    let Ok((space_id, is_done)) = done else { continue };
+                    let (space_id, is_done) = match done.map_err(JoinError::try_into_panic) {
+                        Ok(done) => done,
+                        // The space would stay busy for ever, so the host ends too.
+                        Err(Ok(panic)) => std::panic::resume_unwind(panic),
+                        Err(Err(_)) => return Err(Stopped),
+                    };
                     self.busy.remove(&space_id);
                     // Retry at the next tick.
                     if !is_done { continue }

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use knot_engine::{BatchId, StorageEvent, Write};
 use tokio::sync::mpsc;
 
+use super::Parts;
 use super::input::Input;
-use crate::hooks::{Defect, Hooks};
+use crate::hooks::Defect;
 use crate::storage::{Storage, StorageError};
 
 /// The engine bounds the bytes.
@@ -35,14 +36,10 @@ enum Running {
 
 impl Committer {
     /// Runs on a thread, or on a task in a simulation.
-    pub(super) fn start(
-        storage: Arc<dyn Storage>,
-        inputs: mpsc::Sender<Input>,
-        simulated: Option<Hooks>,
-    ) -> std::io::Result<Self> {
+    pub(super) fn start(parts: &Parts, inputs: mpsc::Sender<Input>) -> std::io::Result<Self> {
         let (batches, mut waiting) = mpsc::channel::<Batch>(QUEUE_MAX);
-        let mut writer = Writer { storage, refused: None, failed: false };
-        if let Some(simulated) = simulated {
+        let mut writer = Writer { storage: parts.storage.clone(), refused: None, failed: false };
+        if let Some(simulated) = parts.simulated.clone() {
             let task = tokio::spawn(async move {
                 let mut group = Vec::new();
                 while waiting.recv_many(&mut group, GROUP_MAX).await > 0 {
@@ -60,13 +57,16 @@ impl Committer {
             });
             return Ok(Self { batches, writer: Running::Task(task) });
         }
+        let supervisor = parts.supervisor.clone();
         let thread = std::thread::Builder::new().name("committer".to_owned()).spawn(move || {
-            let mut group = Vec::new();
-            while waiting.blocking_recv_many(&mut group, GROUP_MAX) > 0 {
-                for event in writer.write(group.drain(..)) {
-                    let _ = inputs.blocking_send(Input::Storage(event));
+            supervisor.run("committer", || {
+                let mut group = Vec::new();
+                while waiting.blocking_recv_many(&mut group, GROUP_MAX) > 0 {
+                    for event in writer.write(group.drain(..)) {
+                        let _ = inputs.blocking_send(Input::Storage(event));
+                    }
                 }
-            }
+            });
         })?;
         Ok(Self { batches, writer: Running::Thread(thread) })
     }

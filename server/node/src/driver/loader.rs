@@ -7,6 +7,7 @@ use std::thread::JoinHandle;
 use knot_engine::{LoadId, Query, StorageEvent};
 use tokio::sync::mpsc;
 
+use super::Parts;
 use super::input::Input;
 use crate::storage::Storage;
 
@@ -21,18 +22,21 @@ pub(super) struct Loader {
 }
 
 impl Loader {
-    pub(super) fn start(storage: &Arc<dyn Storage>, inputs: &mpsc::Sender<Input>) -> std::io::Result<Self> {
+    pub(super) fn start(parts: &Parts, inputs: &mpsc::Sender<Input>) -> std::io::Result<Self> {
         let (loads, waiting) = sync_channel::<Box<(LoadId, Query)>>(QUEUE_MAX);
         let waiting = Arc::new(Mutex::new(waiting));
         let spawn = |_| {
-            let (storage, inputs, waiting) = (storage.clone(), inputs.clone(), waiting.clone());
+            let (storage, inputs, waiting) = (parts.storage.clone(), inputs.clone(), waiting.clone());
+            let supervisor = parts.supervisor.clone();
             std::thread::Builder::new().name("loader".to_owned()).spawn(move || {
                 let next = || waiting.lock().unwrap_or_else(PoisonError::into_inner).recv().map(|load| *load);
-                while let Ok((load, query)) = next() {
-                    if inputs.blocking_send(Input::Storage(read(&*storage, load, &query))).is_err() {
-                        return;
+                supervisor.run("loader", || {
+                    while let Ok((load, query)) = next() {
+                        if inputs.blocking_send(Input::Storage(read(&*storage, load, &query))).is_err() {
+                            return;
+                        }
                     }
-                }
+                });
             })
         };
         Ok(Self { loads, threads: (0..THREADS).map(spawn).collect::<Result<_, _>>()? })

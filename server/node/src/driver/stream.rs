@@ -5,6 +5,7 @@ mod tests;
 
 use std::future::{Future, poll_fn};
 use std::io;
+use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,6 +13,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
+use futures_util::FutureExt;
 use knot_engine::membership::Closed;
 use knot_engine::seal::KeyId;
 use knot_engine::session::{self, Role, SendError, Session, SessionError};
@@ -120,6 +122,8 @@ pub(super) enum StreamError {
     Stalled,
     #[error("the peer has not read for {} s", WRITE_STALL_TIMEOUT.as_secs())]
     WriteStalled,
+    #[error("its task panicked, which is a bug in knot")]
+    Panicked,
     #[error("closed locally")]
     Local,
 }
@@ -133,7 +137,7 @@ impl StreamError {
             Self::Dial(_) | Self::HandshakeTimeout | Self::Stalled | Self::WriteStalled => Closed::Timeout,
             Self::Connect(_) | Self::Io(_) => Closed::Reset,
             Self::Eof | Self::HandshakeEof => Closed::Eof,
-            Self::Session(_) | Self::Local => Closed::Local,
+            Self::Session(_) | Self::Panicked | Self::Local => Closed::Local,
         }
     }
 
@@ -149,12 +153,14 @@ impl StreamError {
             | Self::Eof
             | Self::HandshakeEof
             | Self::HandshakeTimeout => role == Role::Initiator,
-            Self::Stalled | Self::WriteStalled | Self::Local => false,
+            Self::Stalled | Self::WriteStalled | Self::Panicked | Self::Local => false,
         }
     }
 }
 
 /// Runs the stream until it ends. `deadline` and `permit` cover only the handshake.
+///
+/// A panic ends only this stream, so that no remote host can stop the server. The engine then reconnects.
 pub(super) async fn run<S>(
     stream: S,
     id: SessionId,
@@ -180,13 +186,16 @@ where
         blocked: None,
         key_since: Instant::now(),
     };
-    match timeout_at(deadline, connection.handshake()).await {
-        Ok(Ok(())) => {}
-        Ok(Err(error)) => return error,
-        Err(_) => return StreamError::HandshakeTimeout,
-    }
-    drop(permit);
-    connection.carry().await
+    let running = async {
+        match timeout_at(deadline, connection.handshake()).await {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => return error,
+            Err(_) => return StreamError::HandshakeTimeout,
+        }
+        drop(permit);
+        connection.carry().await
+    };
+    AssertUnwindSafe(running).catch_unwind().await.unwrap_or(StreamError::Panicked)
 }
 
 #[derive(Clone, Copy, Debug)]

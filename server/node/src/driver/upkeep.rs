@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use knot_engine::SessionId;
 
-use super::Driver;
 use super::committer::Batch;
 use super::stream::StreamHandle;
+use super::{Driver, Stop};
 use crate::links::shared_addresses;
 
 const SHARE_INTERVAL: Duration = Duration::from_secs(1);
@@ -26,6 +26,10 @@ impl Driver {
             self.publish_standing();
             self.engine.scrub(now);
             self.report_damage(now);
+            // An idle server has no commit that would report it.
+            if self.parts.storage.has_failed() {
+                self.stop = Some(Stop::StorageFailed);
+            }
         }
         if self.check_at <= now {
             self.check_at = now + CHECK_INTERVAL;

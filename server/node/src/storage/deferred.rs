@@ -74,6 +74,10 @@ impl<S: Storage> Storage for DeferredStart<S> {
         self.inner.damage()
     }
 
+    fn has_failed(&self) -> bool {
+        self.inner.has_failed()
+    }
+
     fn take_damaged(&self) -> Vec<(Table, Bytes)> {
         self.inner.take_damaged()
     }

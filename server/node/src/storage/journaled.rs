@@ -202,7 +202,7 @@ impl JournaledStorage {
         let checkpointer = if threaded {
             let worker = shared.clone();
             let thread = std::thread::Builder::new().name("checkpoints".to_owned());
-            Some(thread.spawn(move || worker.run_checkpoints()).map_err(StorageError::Failed)?)
+            Some(thread.spawn(move || worker.supervise_checkpoints()).map_err(StorageError::Failed)?)
         } else {
             None
         };
@@ -286,6 +286,10 @@ impl Storage for JournaledStorage {
 
     fn damage(&self) -> Option<StorageError> {
         self.shared.tree.damage()
+    }
+
+    fn has_failed(&self) -> bool {
+        self.shared.tree.has_failed()
     }
 
     fn take_damaged(&self) -> Vec<(Table, Bytes)> {
@@ -417,6 +421,14 @@ impl Shared {
             State::Idle => Ok(()),
             State::Deferred => Err(StorageError::Full),
             State::Busy | State::Failed => self.tree.check().and(Err(StorageError::Closed)),
+        }
+    }
+
+    /// After a panic, wakes the commit that waits for the checkpoint.
+    fn supervise_checkpoints(&self) {
+        if !self.tree.supervise("checkpoint", || self.run_checkpoints()) {
+            self.work().state = State::Failed;
+            self.changed.notify_all();
         }
     }
 

@@ -32,23 +32,7 @@ impl Maintenance {
     pub(super) fn start(tree: Arc<RedbStorage>) -> io::Result<Self> {
         let (stop, stopped) = mpsc::channel();
         let thread = std::thread::Builder::new().name("maintenance".to_owned()).spawn(move || {
-            let now = Instant::now();
-            // The start has just verified the whole file.
-            let mut schedule =
-                Schedule { stage: Stage::Idle, begun: now, scrub_at: now + REST_MIN, rewrite_at: now, rested_at: now };
-            let mut pause = IDLE_INTERVAL;
-            while stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) && tree.check().is_ok() {
-                pause = schedule.advance(&tree).unwrap_or_else(|error| {
-                    if tree.check().is_ok() {
-                        tracing::warn!(%error, "maintenance of the data file failed, and is retried in a minute");
-                    }
-                    tree.cancel_pass();
-                    schedule.stage = Stage::Idle;
-                    schedule.rewrite_at = Instant::now() + RETRY_INTERVAL;
-                    IDLE_INTERVAL
-                });
-            }
-            tree.cancel_pass();
+            tree.supervise("maintenance", || maintain(&tree, &stopped));
         })?;
         Ok(Self { stop, thread: Some(thread) })
     }
@@ -61,6 +45,26 @@ impl Drop for Maintenance {
             tracing::error!("the maintenance thread panicked");
         }
     }
+}
+
+fn maintain(tree: &RedbStorage, stopped: &mpsc::Receiver<()>) {
+    let now = Instant::now();
+    // The start has just verified the whole file.
+    let mut schedule =
+        Schedule { stage: Stage::Idle, begun: now, scrub_at: now + REST_MIN, rewrite_at: now, rested_at: now };
+    let mut pause = IDLE_INTERVAL;
+    while stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) && tree.check().is_ok() {
+        pause = schedule.advance(tree).unwrap_or_else(|error| {
+            if tree.check().is_ok() {
+                tracing::warn!(%error, "maintenance of the data file failed, and is retried in a minute");
+            }
+            tree.cancel_pass();
+            schedule.stage = Stage::Idle;
+            schedule.rewrite_at = Instant::now() + RETRY_INTERVAL;
+            IDLE_INTERVAL
+        });
+    }
+    tree.cancel_pass();
 }
 
 struct Schedule {

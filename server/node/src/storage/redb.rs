@@ -8,6 +8,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
@@ -378,6 +379,17 @@ impl RedbStorage {
         if let StorageError::Failed(error) = error { self.fail(error) } else { error }
     }
 
+    /// Runs the body of a background thread. A panic fails the store and returns false.
+    pub(super) fn supervise(&self, thread: &str, work: impl FnOnce()) -> bool {
+        let has_panicked = catch_unwind(AssertUnwindSafe(work)).is_err();
+        if has_panicked {
+            let error = io::Error::other(format!("the {thread} thread panicked, which is a bug in knot"));
+            tracing::error!("{error}");
+            self.fail(error);
+        }
+        !has_panicked
+    }
+
     pub(super) fn check(&self) -> Result<(), StorageError> {
         if let Some(damage) = self.damage() {
             return Err(damage);
@@ -517,6 +529,10 @@ impl Storage for RedbStorage {
 
     fn damage(&self) -> Option<StorageError> {
         self.damage.get().cloned().map(StorageError::Corrupt)
+    }
+
+    fn has_failed(&self) -> bool {
+        self.failed.get().is_some()
     }
 
     fn take_damaged(&self) -> Vec<(Table, Bytes)> {

@@ -39,6 +39,11 @@ pub trait Storage: Send + Sync + 'static {
     /// Fatal damage, which the next open salvages.
     fn damage(&self) -> Option<StorageError>;
 
+    /// Whether the store has failed permanently, possibly on a thread of its own. Never blocks on the disk.
+    fn has_failed(&self) -> bool {
+        false
+    }
+
     /// Rows that failed verification since the last call. Never blocks on the disk.
     fn take_damaged(&self) -> Vec<(Table, Bytes)> {
         Vec::new()

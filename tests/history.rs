@@ -383,6 +383,38 @@ fn a_force_left_server_returns_and_lists_what_it_cannot_place() {
     assert_eq!(trimming(&servers[2])["unplaced"], 0);
 }
 
+/// n2 returns with a conflict in `/n` of `HOT`, and with an edit of the purged `GONE`.
+fn cluster_with_unplaced_edits() -> Vec<Server> {
+    let mut servers = start(setups());
+    assert!(servers[2].stop().success());
+    while_partitioned(&mut servers[2], |server| {
+        merge(server, HOT, &json!({"n": "mine"}));
+        merge(server, GONE, &json!({"b": 2}));
+    });
+    assert_eq!(knot(&servers[0], "cluster force-leave n2 --force").0, 0);
+    churn(&servers[0]);
+    wait_until_trimmed(&servers[..2]);
+    servers[2].restart();
+    wait_until_all_hold(&servers, &json!({"hot": {"n": EDITS}}));
+    wait_until("both edits are listed", || settled_unplaced(&servers[2]).len() == 2);
+    servers
+}
+
+#[test]
+fn a_server_with_unplaced_edits_does_not_leave() {
+    let mut servers = cluster_with_unplaced_edits();
+    let server = &mut servers[2];
+    let (code, text) = knot(server, "cluster leave --wait");
+    assert_eq!(code, 6);
+    assert_has(&text, "knot cluster unplaced list");
+    post(&server.client(), "/api/cluster/leave", &json!({})).expect_error(409, "unplaced edits (2)");
+    for row in settled_unplaced(server) {
+        server.client().delete(&format!("/api/cluster/unplaced/{}", row["number"])).expect(200);
+    }
+    assert_eq!(knot(server, "cluster leave").0, 0);
+    assert!(server.wait_for_exit().success());
+}
+
 #[test]
 fn a_new_machine_under_an_old_name_receives_trimmed_documents() {
     let mut servers = start(setups());

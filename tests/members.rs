@@ -222,6 +222,35 @@ fn a_server_that_cannot_hand_over_its_data_stays_and_says_so() {
 }
 
 #[test]
+fn a_retired_server_stays_away_until_its_mark_is_deleted() {
+    let mut servers = cluster::start(Setup::cluster(&["au", "au"]));
+    assert!(knot(&servers[1], &["cluster", "leave"]).status.success());
+    assert!(servers[1].wait_for_exit().success());
+    servers[1].spawn();
+    assert_eq!(servers[1].wait_for_exit().code(), Some(2));
+    let mark = servers[1].data_dir().join("retired");
+    assert!(servers[1].log().contains(&format!("delete {}", mark.display())));
+    assert!(out(&knot(&servers[1], &["server", "--check"])).contains("was retired"));
+    assert_eq!(member(&servers[0].client(), "n1").unwrap()["retired"], true);
+    assert_eq!(servers[0].client().get("/api/cluster").json()["missing"], json!([]));
+    wait_until_healthy(&servers[0]);
+
+    fs::remove_file(mark).unwrap();
+    servers[1].restart();
+    wait_until_alive(&servers);
+}
+
+#[test]
+fn the_last_server_can_start_again_after_it_left() {
+    let mut server = Server::start(Setup::cluster(&["au"]).remove(0));
+    server.client().put("/api/documents/notes/only", &json!({})).expect(201);
+    server.client().request("POST", "/api/cluster/leave", &[], None).expect(202);
+    assert!(server.wait_for_exit().success());
+    server.restart();
+    server.client().get("/api/documents/notes/only").expect(200);
+}
+
+#[test]
 fn each_reason_to_refuse_a_server_has_its_line() {
     let mut setups = Setup::cluster(&["au", "gb", "us", "nz"]);
     setups[2].cluster.as_mut().unwrap().keys = vec!["vutsrqponmlkjihgfedcba9876543210".to_owned()];

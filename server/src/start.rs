@@ -6,6 +6,7 @@ mod record;
 mod systemd;
 
 use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -53,6 +54,12 @@ pub enum StartError {
     Runtime(#[from] io::Error),
     #[error(transparent)]
     Run(#[from] RunError),
+    /// Holds the path of the mark.
+    #[error(
+        "this server was retired with `knot cluster leave` and does not start again; remove it from your deployment, or delete {} to let it join again",
+        .0.display()
+    )]
+    Retired(PathBuf),
 }
 
 /// Runs until SIGTERM or Ctrl-C, then stops within 5 s of `shutdown_delay`.
@@ -118,6 +125,7 @@ async fn run_and_salvage(
     shutdown: watch::Receiver<bool>,
 ) -> Result<Stop, StartError> {
     let folder = Arc::new(Folder::claim(&loaded.config.data_dir)?);
+    refuse_retired(folder.path())?;
     // Tracks reloaded keys, so that a restart does not revert them.
     let reloads = Arc::new(Mutex::new((reload, None)));
     let mut salvages = 0;
@@ -142,6 +150,12 @@ async fn run_and_salvage(
             cluster.keys = keys;
         }
     }
+}
+
+/// Compose and Kubernetes restart a process even after a clean exit. Without this check, it would join again.
+pub(crate) fn refuse_retired(data_dir: &Path) -> Result<(), StartError> {
+    let mark = data_dir.join(storage::RETIRED_NAME);
+    if mark.exists() { Err(StartError::Retired(mark)) } else { Ok(()) }
 }
 
 async fn open_and_run(

@@ -44,7 +44,7 @@ pub use self::error::{LostFile, StorageError};
 pub use self::folder::Folder;
 pub use self::journaled::JournaledStorage;
 pub(crate) use self::names::SALVAGED_KEY;
-pub use self::names::{ACCEPT_LOSS_NAME, FILE_NAME, FORMAT_VERSION, JOURNAL_NAME, NODE_KEY, SERVER_FILE};
+pub use self::names::{ACCEPT_LOSS_NAME, FILE_NAME, FORMAT_VERSION, JOURNAL_NAME, NODE_KEY, RETIRED_NAME, SERVER_FILE};
 pub use self::redb::RedbStorage;
 pub use self::restore::restore;
 pub use self::salvage::salvage;

@@ -14,7 +14,7 @@ use super::server::ServerArgs;
 use crate::backups::{check_writable, read_passphrase};
 use crate::config::{Config, Loaded};
 use crate::run::check_addresses;
-use crate::start::{StartError, covers, dialer, wall};
+use crate::start::{StartError, covers, dialer, refuse_retired, wall};
 
 enum Outcome {
     Passed(String),
@@ -72,6 +72,7 @@ fn certificates(config: &Config) -> Result<Outcome, StartError> {
 }
 
 fn folder(data_dir: &Path) -> Result<FolderState, StartError> {
+    refuse_retired(data_dir)?;
     let state = storage::check_folder(data_dir)?;
     if data_dir.join(NODE_KEY_FILE).exists() {
         storage::node_key(data_dir)?;

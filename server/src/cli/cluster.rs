@@ -119,7 +119,7 @@ impl MemberArgs {
 
 /// The server itself tries for 30 s.
 const RETIREMENT_TIMEOUT: Duration = Duration::from_secs(45);
-/// Only the last member refuses sooner, and retries cannot help it.
+/// Only the last member and a server with unplaced edits refuse sooner, and retries cannot help them.
 const HANDOVER_MIN: Duration = Duration::from_secs(10);
 const RETIREMENT_POLL: Duration = Duration::from_millis(250);
 
@@ -144,7 +144,8 @@ const LEAVE_EXAMPLES: &str = "EXAMPLES:
   knot cluster leave
   knot cluster leave --wait --server https://knot3.internal:3000
 A stop by SIGTERM does not retire a server; this does. It first waits until another server has all its data, for 30 s
-at most, or 10 minutes with --wait.
+at most, or 10 minutes with --wait. Apply or dismiss its unplaced edits first. A retired server refuses to start
+until you delete the file `retired` in its data folder.
 Exit code 0: it has left. 6: it could not hand over its data, and stays. 3: it does not answer.";
 const FORCE_LEAVE_EXAMPLES: &str = "EXAMPLES:
   knot cluster force-leave knot3

@@ -7,6 +7,7 @@ use knot_domain::leaves::Problem;
 
 use super::client::ClientError;
 use crate::config::{ConfigError, KeyChangeError};
+use crate::start::StartError;
 
 /// Process exit codes.
 // Each kind of failure has its own code, so that scripts need not parse messages.
@@ -63,7 +64,7 @@ pub enum CliError {
     #[error(transparent)]
     Logging(#[from] crate::logging::LoggingError),
     #[error(transparent)]
-    Start(#[from] crate::start::StartError),
+    Start(#[from] StartError),
     #[error(transparent)]
     Downgrade(#[from] knot_node::storage::DowngradeError),
     #[error("no randomness: {0}")]
@@ -92,6 +93,8 @@ impl CliError {
             ) => Exit::Unreachable,
             Self::Origin(_) => Exit::Denied,
             Self::Config(_) | Self::Usage(_) | Self::Logging(_) | Self::Keys(_) => Exit::Usage,
+            // systemd does not restart the service after this code.
+            Self::Start(StartError::Retired(_)) => Exit::Usage,
             Self::Untold { source, .. } => source.exit(),
             Self::Absent(_) => Exit::NotFound,
             Self::WatchEnded { .. } | Self::PeerUnreachable => Exit::Unreachable,

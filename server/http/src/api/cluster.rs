@@ -25,7 +25,7 @@ use super::member_status::{EVICTED, STATUSES, status_name};
 use super::operation::{self as op, Needs, Operation, get, post};
 use super::query::{self, MembersQuery, NoQuery, TimelineQuery};
 use super::state::Shared;
-use super::{body, eviction, quarantine, status, timeline, timestamp};
+use super::{body, eviction, quarantine, recovery, status, timeline, timestamp};
 
 pub(super) const TAG: &str = "Cluster";
 /// Must exceed the server's own retirement deadline.
@@ -106,10 +106,11 @@ struct Members {
     total: usize,
     /// Connection problems.
     troubles: Vec<TroubleRow>,
-    /// Servers that are down and expected to return, even if absent from `data`. Omitted if empty.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[schemars(default)]
-    missing: Vec<MissingRow>,
+    /// Servers that are down and expected to return, even if absent from `data`. A standalone server omits an empty
+    /// list, and so do earlier releases.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(default, with = "Vec<MissingRow>")]
+    missing: Option<Vec<MissingRow>>,
     /// Addresses advertised by several live servers. Omitted if empty.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(default)]
@@ -217,6 +218,7 @@ pub(super) async fn members(State(api): State<Shared>, uri: Uri) -> Result<Respo
         |Trouble { address, error, since, .. }| TroubleRow { address, error, since: timestamp::rfc3339(since) };
     let troubles = api.handle.links().troubles(wall).into_iter().filter(|trouble| !settled.contains(&trouble.address));
     let troubles = troubles.map(trouble).collect();
+    let missing = Some(missing).filter(|missing: &Vec<MissingRow>| api.is_clustered || !missing.is_empty());
     let shared =
         shared.iter().map(|one| SharedRow { address: one.address.to_string(), servers: one.names() }).collect();
     Ok(axum::Json(Members { total: data.len(), data, troubles, missing, shared_addresses: shared }).into_response())
@@ -283,8 +285,13 @@ async fn leave(State(api): State<Shared>, uri: Uri, headers: HeaderMap, body: Bo
     let NoQuery {} = query::parse(&uri)?;
     let Leave { wait } = body::form_or_default(&api, &headers, body).await?;
     // Older clients do not wait, and expect even the last server to stop.
-    if wait && api.handle.look(|engine, _| engine.is_last_member()).await? {
+    let is_last = api.handle.look(|engine, _| engine.is_last_member()).await?;
+    if wait && is_last {
         return Err(MemberError::OnlyReplica.into());
+    }
+    // The server may still place a pending edit while it hands over. The others need an operator.
+    if !is_last && recovery::has_settled_unplaced(&api).await? {
+        return Err(why_it_stays(&api).await?.into());
     }
     let mut retirement = api.handle.transitions().watch_retirement();
     api.handle.leave(true).await?;
@@ -296,9 +303,14 @@ async fn leave(State(api): State<Shared>, uri: Uri, headers: HeaderMap, body: Bo
     let outcome = changed.ok().and_then(Result::ok).map(|()| *retirement.borrow());
     match outcome {
         Some(Retirement::Done) => Ok(axum::Json(json!({"status": "left", "name": *api.name})).into_response()),
-        Some(Retirement::Refused) => Err(MemberError::OnlyReplica.into()),
+        Some(Retirement::Refused) => Err(why_it_stays(&api).await?.into()),
         Some(Retirement::Stopped | Retirement::Open) | None => Err(ApiError::Stopping),
     }
+}
+
+async fn why_it_stays(api: &Shared) -> Result<MemberError, ApiError> {
+    let unplaced = api.handle.look(|engine, now| engine.history_status(now).unplaced).await?;
+    Ok(if unplaced > 0 { MemberError::HasUnplaced(unplaced) } else { MemberError::OnlyReplica })
 }
 
 /// The WebSocket endpoint for peers.

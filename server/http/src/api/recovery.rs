@@ -127,6 +127,11 @@ pub(crate) async fn unplaced(api: &Api, by: &Caller, mut after: u64) -> Result<E
     Ok(Entries::new(rows, |row| row.number))
 }
 
+/// Whether the first page has an entry that the server no longer retries.
+pub(super) async fn has_settled_unplaced(api: &Api) -> Result<bool, ApiError> {
+    Ok(unplaced(api, &Caller::machine(), 0).await?.data.iter().any(|row| row.reason != "pending"))
+}
+
 pub(crate) async fn damaged(api: &Api, after: u64) -> Result<Entries<DamagedRow>, ApiError> {
     let row = |entry: Damaged| DamagedRow {
         number: entry.number,

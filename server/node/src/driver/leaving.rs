@@ -1,4 +1,5 @@
-//! Graceful leave. A retiring server first waits until a peer has all its data.
+//! Graceful leave. A retiring server first waits until a peer has all its data, and then marks its data folder,
+//! so that an automatic restart does not undo the retirement.
 
 use std::time::Duration;
 
@@ -40,13 +41,27 @@ impl Driver {
         if self.leaving.has_begun() {
             return;
         }
-        if retire && !self.engine.is_held_elsewhere() {
+        if retire && self.holds_last_copy(now) {
             let until = self.leaving.draining.map_or(now + DRAIN_TIMEOUT, |drain| drain.until);
             self.leaving.draining = Some(Drain { until, next: now + DRAIN_INTERVAL });
             return;
         }
+        // The last member hands nothing over, so its data must stay usable. The driver waits for this one sync, because
+        // the mark must be durable before a peer hears the goodbye.
+        if retire
+            && !self.engine.is_last_member()
+            && let Err(error) = self.parts.storage.mark_retired()
+        {
+            tracing::warn!(%error, "cannot record the retirement: this server joins again if it is restarted");
+        }
         self.leaving = Leaving { goodbye: Some((retire, now + LEAVE_TIMEOUT)), draining: None };
         self.engine.leave(retire, now);
+    }
+
+    /// Unplaced edits are not replicated, so equal roots do not cover them.
+    fn holds_last_copy(&self, now: Instant) -> bool {
+        let has_unplaced = !self.engine.is_last_member() && self.engine.history_status(now).unplaced > 0;
+        has_unplaced || !self.engine.is_held_elsewhere()
     }
 
     pub(super) fn advance_leave(&mut self, now: Instant) {
@@ -55,7 +70,7 @@ impl Driver {
                 self.leaving.draining = None;
                 self.parts.transitions.set_retirement(Retirement::Refused);
                 tracing::error!(
-                    "stays in the cluster: no other server has all of this server's data; reconnect it and retry"
+                    "stays in the cluster: no other server has all of this server's data; reconnect it, resolve its unplaced edits and retry"
                 );
             } else {
                 self.leave(true);

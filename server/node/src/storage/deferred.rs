@@ -66,6 +66,10 @@ impl<S: Storage> Storage for DeferredStart<S> {
         self.inner.erase_removed()
     }
 
+    fn mark_retired(&self) -> Result<(), StorageError> {
+        self.inner.mark_retired()
+    }
+
     fn size_bytes(&self) -> u64 {
         self.inner.size_bytes()
     }

@@ -16,7 +16,7 @@ use rustix::io::Errno;
 use super::backend::{DataFile, SyncSteps, is_no_space};
 use super::error::{LostFile, StorageError};
 use super::journal::JOURNAL_BYTES;
-use super::names::{ACCEPT_LOSS_NAME, FILE_NAME, JOURNAL_NAME, SERVER_FILE};
+use super::names::{ACCEPT_LOSS_NAME, FILE_NAME, JOURNAL_NAME, RETIRED_NAME, SERVER_FILE};
 use super::new_file::NewFile;
 use super::secrets::NODE_KEY_FILE;
 use super::tables::Layout;
@@ -98,6 +98,13 @@ impl Folder {
 
     pub(super) fn end(&self) -> io::Result<()> {
         self.mark(&format!("{CLEAN}\n"))
+    }
+
+    /// The file is empty, so that a full disk is unlikely to refuse it.
+    pub(super) fn mark_retired(&self) -> Result<(), StorageError> {
+        let path = self.path.join(RETIRED_NAME);
+        let created = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&path);
+        created.and_then(|_| self.sync()).map_err(|error| unavailable(&path, error))
     }
 
     fn read_lock_file(&self) -> Option<String> {

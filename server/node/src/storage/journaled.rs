@@ -280,6 +280,10 @@ impl Storage for JournaledStorage {
         erased
     }
 
+    fn mark_retired(&self) -> Result<(), StorageError> {
+        self.shared.tree.mark_retired()
+    }
+
     fn size_bytes(&self) -> u64 {
         self.shared.tree.size_bytes() + JOURNAL_BYTES as u64
     }

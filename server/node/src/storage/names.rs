@@ -8,6 +8,8 @@ pub const JOURNAL_NAME: &str = "knot.journal";
 pub const FORMAT_VERSION: u32 = 3;
 /// An operator creates this file to start despite data loss.
 pub const ACCEPT_LOSS_NAME: &str = "accept-data-loss";
+/// Exists once the server has left its cluster permanently. An operator deletes it to let the server join again.
+pub const RETIRED_NAME: &str = "retired";
 /// Records the server's zone and name.
 pub const SERVER_FILE: &str = "server.toml";
 

@@ -523,6 +523,10 @@ impl Storage for RedbStorage {
         }
     }
 
+    fn mark_retired(&self) -> Result<(), StorageError> {
+        self.folder.as_ref().map_or(Ok(()), |folder| folder.mark_retired())
+    }
+
     fn size_bytes(&self) -> u64 {
         self.backend().len().unwrap_or(0)
     }

@@ -9,7 +9,7 @@ use knot_engine::storage::Write;
 
 use super::error::StorageError;
 use super::folder::{Folder, LOCK_NAME, NEW_FILE_NAME, RESTORING_NAME};
-use super::names::{FILE_NAME, JOURNAL_NAME, SERVER_FILE};
+use super::names::{FILE_NAME, JOURNAL_NAME, RETIRED_NAME, SERVER_FILE};
 use super::new_file::NewFile;
 use super::secrets::NODE_KEY_FILE;
 use super::tables::Layout;
@@ -49,7 +49,7 @@ pub fn restore<E: From<StorageError>>(
 fn claim_unused(data_dir: &Path) -> Result<Folder, StorageError> {
     let folder = Folder::claim(data_dir)?;
     inherit_owner(data_dir, LOCK_NAME)?;
-    let mut names = [FILE_NAME, JOURNAL_NAME, NODE_KEY_FILE, SERVER_FILE].into_iter();
+    let mut names = [FILE_NAME, JOURNAL_NAME, NODE_KEY_FILE, SERVER_FILE, RETIRED_NAME].into_iter();
     let Some(name) = names.find(|name| data_dir.join(name).exists()) else { return Ok(folder) };
     let source =
         io::Error::other(format!("it contains {name}, and a restore needs an unused folder; move its files away"));

@@ -33,6 +33,14 @@ pub trait Storage: Send + Sync + 'static {
         Ok(())
     }
 
+    /// Durably records that the server has left its cluster permanently.
+    ///
+    /// # Errors
+    /// If the record cannot be written.
+    fn mark_retired(&self) -> Result<(), StorageError> {
+        Ok(())
+    }
+
     /// Size on disk.
     fn size_bytes(&self) -> u64;
 

@@ -14,6 +14,8 @@ pub(crate) enum MemberError {
     ThisServer,
     /// No peer has all of this server's data.
     OnlyReplica,
+    /// The number of unplaced edits, which exist only on this server.
+    HasUnplaced(usize),
     NotEvicted,
     Check(CheckError),
 }
@@ -54,6 +56,11 @@ pub(super) fn describe(error: &MemberError) -> ErrorParts {
             StatusCode::CONFLICT,
             "this server cannot leave: no other server holds all of its data",
             "reconnect it to the cluster (GET /api/cluster, knot cluster members) or add a server to its zone, then retry",
+        ),
+        MemberError::HasUnplaced(count) => parts(
+            StatusCode::CONFLICT,
+            format!("this server cannot leave: it holds the only copy of its unplaced edits ({count})"),
+            "apply or dismiss them (GET /api/cluster/unplaced, knot cluster unplaced list), then retry",
         ),
         MemberError::ThisServer => parts(
             StatusCode::CONFLICT,

@@ -44,6 +44,14 @@ impl Shell {
         serde_json::from_slice(&output.stdout).unwrap_or_default()
     }
 
+    /// Expects success with `words` on standard error.
+    fn warns(&self, server: &Server, line: &str, words: &str) -> Value {
+        let output = self.run(server, line);
+        let text = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success() && text.contains(words), "{line}: {}: {text}", output.status);
+        serde_json::from_slice(&output.stdout).unwrap_or_default()
+    }
+
     fn fails(&self, server: &Server, line: &str, code: i32, words: &str) {
         let output = self.run(server, line);
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
@@ -379,6 +387,87 @@ fn a_state_file_replaces_the_state() {
     bob.get(ANN).expect(401);
     shell.ok(&to, "state set < state.json");
     with_token.get(ANN).expect(401);
+}
+
+#[test]
+fn a_state_removes_the_last_administrator_only_when_confirmed() {
+    let (shell, (server, client)) = (Shell::new(), standalone());
+    create_admin(&client, "ann");
+    let good = shell.ok(&server, "state get");
+    let id = good["system"]["knot.users"].as_object().unwrap().keys().next().unwrap();
+    for (pointer, value) in [
+        ("/system".to_owned(), json!({})),
+        ("/system/knot.passwords".to_owned(), json!({})),
+        (format!("/system/knot.users/{id}/active"), json!(false)),
+        (format!("/system/knot.users/{id}/roles"), json!({})),
+    ] {
+        let mut state = good.clone();
+        *state.pointer_mut(&pointer).unwrap() = value;
+        state["documents"] = json!({"users": {"ann": {}}});
+        fs::write(shell.path("state"), state.to_string()).unwrap();
+        shell.warns(&server, "state set --dry-run < state", "no administrator");
+        shell.fails(&server, "state set < state", 2, "confirm with --yes");
+        assert_eq!(shell.ok(&server, "state get"), good, "{pointer}");
+    }
+    // A state without `system` leaves the accounts alone.
+    fs::write(shell.path("documents"), json!({"knot_state": 1, "documents": {}}).to_string()).unwrap();
+    assert!(shell.run(&server, "state set < documents").stderr.is_empty());
+    shell.warns(&server, "state set --yes < state", "no administrator");
+    client.get(ANN).expect(200);
+}
+
+#[test]
+fn a_terminal_is_asked_before_a_lock_out() {
+    let (shell, (server, client)) = (Shell::new(), standalone());
+    create_admin(&client, "ann");
+    shell.ok(&server, "state get --out state");
+    create_admin(&client, "bob");
+    for (answer, code, login_status) in [("n\n", 2, 200), ("y\n", 0, 401)] {
+        fs::write(shell.path("answer"), answer).unwrap();
+        // `script` provides the terminal, while the state arrives on standard input.
+        let mut command = Command::new("script");
+        command.args(["-qec", &format!("{} state set < state", support::knot().display()), "/dev/null"]);
+        command.env("KNOT_CONFIG", server.config()).env("HOME", shell.0.path()).current_dir(shell.0.path());
+        let output = command.stdin(fs::File::open(shell.path("answer")).unwrap()).output().unwrap();
+        let text = String::from_utf8_lossy(&output.stdout);
+        assert!(output.status.code() == Some(code) && text.contains("[y/N]"), "{}: {text}", output.status);
+        login(&client, "bob").expect(login_status);
+    }
+}
+
+#[test]
+fn a_restore_removes_the_last_administrator_only_when_confirmed() {
+    let (shell, (server, client)) = (Shell::new(), standalone());
+    let created = post(&client, "/api/users", &json!({"username": "ann", "password": PASSWORD})).expect(201).json();
+    shell.ok(&server, "backup create b");
+    let ann = format!("/api/users/{}", created["user_id"].as_str().unwrap());
+    client.put(&ann, &json!({"roles": ["0".repeat(32)]})).expect(200);
+    let roles = || client.get(&ann).json()["roles"].as_array().unwrap().len();
+    for selection in ["--all", "--collection knot.users"] {
+        shell.fails(&server, &format!("backup restore b {selection}"), 2, "confirm with --yes");
+        assert_eq!(roles(), 1);
+    }
+    shell.ok(&server, "backup restore b --all --yes");
+    assert_eq!(roles(), 0);
+}
+
+#[test]
+fn lock_outs_and_tokens_that_stay_revoked_are_named() {
+    let (shell, (server, client)) = (Shell::new(), standalone());
+    let ann = create_admin(&client, "ann");
+    shell.ok(&server, "state get --out early");
+    create_admin(&client, "bob");
+    let token = post(&ann, "/api/tokens", &json!({"name": "ci"})).expect(201).json();
+    shell.ok(&server, "state get --out good");
+    shell.ok(&server, "backup create b");
+    shell.warns(&server, "state set --dry-run < early", "can no longer log in: bob\n");
+    shell.warns(&server, "state set < early", "cannot be undone: \"ci\" of ann\n");
+    for line in ["state set --dry-run < good", "state set < good"] {
+        assert_eq!(shell.warns(&server, line, "skipped the token \"ci\" of ann")["skipped"], 1);
+    }
+    assert_eq!(shell.warns(&server, "backup restore b --all", "skipped the token")["skipped"], 1);
+    client.with_token(token["token"].as_str()).get("/api/users").expect(401);
+    login(&client, "bob").expect(200);
 }
 
 #[test]

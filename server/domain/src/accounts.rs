@@ -56,7 +56,7 @@ pub use self::operations::{NewUser, TokenChange, UserChange};
 pub use self::password::{PASSWORD_BYTES_MAX, PASSWORD_CHARS_MIN, PasswordCost, Passwords, Verdict};
 pub use self::permission::{Permission, Permissions};
 pub use self::refusal::Refusal;
-pub use self::restore::{PORTABLE, is_portable, portable_value};
+pub use self::restore::{PORTABLE, Restored, is_portable, portable_value};
 pub use self::role::{ADMINISTRATOR, Group, NAME_BYTES_MAX, Role};
 pub use self::secret::Secret;
 pub use self::service::Accounts;

@@ -1,5 +1,6 @@
 //! `knot backup`.
 
+mod access;
 mod files;
 mod remote;
 mod restore;

@@ -34,9 +34,30 @@ pub fn portable_value(id: &DocumentId, value: Value) -> Option<Value> {
     }
 }
 
+/// What a restore did with one document.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Restored {
+    Changed,
+    /// The cluster already had this value.
+    Unchanged,
+    /// The cluster has revoked the token, and a revocation is permanent.
+    StillRevoked,
+}
+
 impl Accounts {
-    /// `None` deletes. Returns whether the document changed. The caller must have every permission.
+    /// Like [`Accounts::restore_value`], but returns only whether the document changed.
     pub async fn restore(&self, by: &Caller, id: DocumentId, value: Option<Value>) -> Result<bool, AccountError> {
+        Ok(self.restore_value(by, id, value).await? == Restored::Changed)
+    }
+
+    /// `None` deletes. The caller must have every permission.
+    pub async fn restore_value(
+        &self,
+        by: &Caller,
+        id: DocumentId,
+        value: Option<Value>,
+    ) -> Result<Restored, AccountError> {
         if !is_portable(&id) {
             return Err(Refusal::invalid("collection", "only a restore of the whole cluster includes it").into());
         }
@@ -53,8 +74,11 @@ impl Accounts {
         let precondition = Precondition { if_match, ..Precondition::default() };
         let held = view.map(|view| portable_value(&id, view.value));
         let is_revoked = id.collection() == TOKENS && held == Some(None);
-        if is_revoked || held.flatten() == value {
-            return Ok(false);
+        if is_revoked && value.is_some() {
+            return Ok(Restored::StillRevoked);
+        }
+        if held.flatten() == value {
+            return Ok(Restored::Unchanged);
         }
         let edit = match (id.collection(), value) {
             // The saved mark would revive the sessions that a password change ended.
@@ -70,10 +94,10 @@ impl Accounts {
         self.write_restored(by, EditRequest { precondition, ..EditRequest::new(id, edit) }).await
     }
 
-    async fn write_restored(&self, by: &Caller, request: EditRequest) -> Result<bool, AccountError> {
+    async fn write_restored(&self, by: &Caller, request: EditRequest) -> Result<Restored, AccountError> {
         match self.handle.edit_by(by.editor(), request).await? {
-            Err(EditError::NotFound | EditError::Gone) => Ok(false),
-            edited => Ok(edited?.changed),
+            Err(EditError::NotFound | EditError::Gone) => Ok(Restored::Unchanged),
+            edited => Ok(if edited?.changed { Restored::Changed } else { Restored::Unchanged }),
         }
     }
 }

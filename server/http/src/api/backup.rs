@@ -8,7 +8,7 @@ use axum::extract::State;
 use axum::http::{HeaderMap, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::post as on_post;
-use knot_domain::accounts::{Caller, Permission, Refusal};
+use knot_domain::accounts::{Caller, Permission, Refusal, Restored};
 use knot_domain::backup::{Backup, BackupError};
 use knot_engine::documents::{DocumentId, Scope};
 use knot_node::handle::CausalContext;
@@ -63,6 +63,8 @@ struct SavedDocument {
 struct RestoreOutcome {
     changed: usize,
     failed: Vec<String>,
+    /// Tokens that were not restored, because the cluster has revoked them.
+    skipped: Vec<String>,
 }
 
 async fn create(State(api): State<Shared>, Extension(by): Extension<Caller>, uri: Uri) -> Result<Response, ApiError> {
@@ -103,14 +105,15 @@ async fn restore(
     let mut writes = JoinSet::new();
     for (id, value) in documents {
         let (accounts, by) = (api.accounts.clone(), by.clone());
-        let write = async move { (accounts.restore(&by, id.clone(), value).await, id) };
+        let write = async move { (accounts.restore_value(&by, id.clone(), value).await, id) };
         writes.spawn(CausalContext::current().scope(write));
     }
     let (mut outcome, mut example) = (RestoreOutcome::default(), None);
     for (written, id) in writes.join_all().await {
         match written {
-            Ok(true) => (outcome.changed, example) = (outcome.changed + 1, Some(id)),
-            Ok(false) => {}
+            Ok(Restored::Changed) => (outcome.changed, example) = (outcome.changed + 1, Some(id)),
+            Ok(Restored::StillRevoked) => outcome.skipped.push(id.to_string()),
+            Ok(_) => {}
             Err(error) => outcome.failed.push(format!("{id}: {error}")),
         }
     }

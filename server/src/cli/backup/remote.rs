@@ -13,7 +13,8 @@ use knot_http::api::{BODY_BYTES_MAX, RESTORES_MAX};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
-use super::files::failure;
+use super::access::Access;
+use super::files::{failure, next_document, value_of};
 use crate::cli::client::{Ask, Client, ClientArgs};
 use crate::cli::connect::Answer;
 use crate::cli::error::CliError;
@@ -42,6 +43,17 @@ impl Remote {
         let answer = self.runtime.block_on(self.client.send(Ask::new(Method::POST, "/api/backup".to_owned())))?;
         let download = Download { runtime: &self.runtime, answer, unread: Bytes::new() };
         BackupReader::open(Box::new(download), &mut || None).map_err(failure)
+    }
+
+    /// The server's current users, passwords and tokens. Only a backup reveals the passwords.
+    pub(super) fn access(&self) -> Result<Access, CliError> {
+        let (mut backup, mut access) = (self.backup()?, Access::default());
+        while let Some(document) = next_document(&mut backup)? {
+            if Access::depends_on(document.id()) {
+                access.insert(document.id(), &value_of(&document)?);
+            }
+        }
+        Ok(access)
     }
 
     pub(super) fn upload(&self, is_dry_run: bool) -> Upload<'_> {
@@ -87,6 +99,7 @@ struct Totals {
     writes: u64,
     deletes: u64,
     changed: u64,
+    skipped: u64,
     failed: u64,
 }
 
@@ -105,6 +118,12 @@ impl Upload<'_> {
         Ok(())
     }
 
+    /// Reports a saved token that the cluster has revoked. It counts as a write that was skipped.
+    pub(super) fn skip_revoked(&mut self, token: &str) {
+        self.totals.writes += 1;
+        self.report_revoked(token);
+    }
+
     pub(super) fn has_succeeded_so_far(&mut self) -> Result<bool, CliError> {
         self.flush().map(|()| self.totals.failed == 0)
     }
@@ -113,13 +132,14 @@ impl Upload<'_> {
         self.flush()?;
         std::mem::take(&mut self.records).into_iter().try_for_each(|item| self.add(item))?;
         self.flush()?;
-        let Totals { writes, deletes, changed, failed } = self.totals;
+        let Totals { writes, deletes, changed, skipped, failed } = self.totals;
+        let skips = if skipped > 0 { format!(", {skipped} skipped") } else { String::new() };
         print(match (self.remote.as_json, self.is_dry_run) {
             (true, _) => json!(self.totals).to_string(),
-            (false, true) => format!("{writes} to write, {deletes} to delete; nothing was changed"),
+            (false, true) => format!("{writes} to write, {deletes} to delete{skips}; nothing was changed"),
             (false, false) => {
-                let kept = (writes + deletes).saturating_sub(changed + failed);
-                format!("{writes} to write, {deletes} to delete: {changed} changed, {kept} unchanged")
+                let kept = (writes + deletes).saturating_sub(changed + skipped + failed);
+                format!("{writes} to write, {deletes} to delete: {changed} changed, {kept} unchanged{skips}")
             }
         })?;
         if failed == 0 { Ok(()) } else { Err(failure(format!("{failed} failed; it is safe to repeat the command"))) }
@@ -134,7 +154,7 @@ impl Upload<'_> {
         Ok(())
     }
 
-    fn flush(&mut self) -> Result<(), CliError> {
+    pub(super) fn flush(&mut self) -> Result<(), CliError> {
         if self.batch.is_empty() {
             return Ok(());
         }
@@ -146,7 +166,13 @@ impl Upload<'_> {
         })?;
         self.totals.changed += outcome["changed"].as_u64().unwrap_or_default();
         rows(&outcome, "failed").iter().filter_map(Value::as_str).for_each(|why| self.report_failure(why));
+        rows(&outcome, "skipped").iter().filter_map(Value::as_str).for_each(|token| self.report_revoked(token));
         Ok(())
+    }
+
+    fn report_revoked(&mut self, token: &str) {
+        self.totals.skipped += 1;
+        eprintln!("warning: skipped the token {}: it was revoked and stays so; create a new one", printable(token));
     }
 
     fn report_failure(&mut self, why: &str) {

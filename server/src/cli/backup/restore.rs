@@ -9,6 +9,7 @@ use knot_engine::documents::{DocumentId, Scope};
 use knot_node::storage;
 use serde_json::json;
 
+use super::access::{Access, Consent};
 use super::files::{Source, ensure_undamaged, failure, next_document, value_of};
 use super::remote::Remote;
 use crate::cli::client::ClientArgs;
@@ -43,6 +44,8 @@ pub(in crate::cli) struct RestoreArgs {
     #[arg(long, conflicts_with_all = ["new_cluster", "same_cluster"])]
     dry_run: bool,
     #[command(flatten)]
+    consent: Consent,
+    #[command(flatten)]
     client: ClientArgs,
 }
 
@@ -68,6 +71,7 @@ fn write_values(args: RestoreArgs) -> Result<(), CliError> {
     let (mut backup, remote) = (source.open()?, Remote::new(&args.client)?);
     let mut upload = remote.upload(args.dry_run);
     let (mut is_found, mut elsewhere) = (args.all, None);
+    let mut saved_access: Option<Access> = None;
     let partial = |error| failure(format!("{error}; earlier documents may have been written"));
     while let Some(document) = next_document(&mut backup).map_err(partial)? {
         let id = document.id();
@@ -76,6 +80,9 @@ fn write_values(args: RestoreArgs) -> Result<(), CliError> {
         }
         let Some(value) = portable_value(id, value_of(&document)?) else { continue };
         is_found = true;
+        if Access::depends_on(id) {
+            saved_access.get_or_insert_default().insert(id, &value);
+        }
         if id.scope().is_held_in(&remote.zone) {
             upload.push(id, Some(&value))?;
         } else {
@@ -87,6 +94,13 @@ fn write_values(args: RestoreArgs) -> Result<(), CliError> {
         let (name, zone) = (document.as_deref().or(collection).unwrap_or_default(), &backup.manifest().zone);
         let text = format!("the backup has no {scope}/{name}; it holds global documents and those of --zone {zone}");
         return Err(CliError::Absent(printable(&text)));
+    }
+    if let Some(saved) = saved_access {
+        // The upload holds back accounts and templates until it finishes.
+        upload.flush()?;
+        let before = remote.access()?;
+        let unchanged = "accounts and templates were not restored";
+        before.lockout(&before.overlaid(saved)).confirm(args.consent, args.dry_run, unchanged)?;
     }
     upload.finish()?;
     let Some(scope) = elsewhere else { return Ok(()) };

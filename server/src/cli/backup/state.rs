@@ -12,6 +12,7 @@ use knot_http::json;
 use serde::Serialize;
 use serde_json::{Map, Value};
 
+use super::access::{Access, Consent};
 use super::files::{ensure_undamaged, failure, next_document, read_from, value_of, write_to};
 use super::remote::{Remote, encode};
 use crate::cli::client::ClientArgs;
@@ -48,6 +49,8 @@ pub(in crate::cli) enum StateCommand {
         #[arg(long)]
         dry_run: bool,
         #[command(flatten)]
+        consent: Consent,
+        #[command(flatten)]
         client: ClientArgs,
     },
 }
@@ -55,7 +58,9 @@ pub(in crate::cli) enum StateCommand {
 pub(in crate::cli) fn run(command: StateCommand) -> Result<(), CliError> {
     match command {
         StateCommand::Get { out, client } => get(&Remote::new(&client)?, &out),
-        StateCommand::Set { file, dry_run, client } => set(&Remote::new(&client)?, Wanted::read(&file)?, dry_run),
+        StateCommand::Set { file, dry_run, consent, client } => {
+            set(&Remote::new(&client)?, Wanted::read(&file)?, dry_run, consent)
+        }
     }
 }
 
@@ -114,7 +119,7 @@ fn get(remote: &Remote, out: &Path) -> Result<(), CliError> {
     write_to(out, |to| to.write_all(text.as_bytes()).map_err(unwritable))
 }
 
-fn set(remote: &Remote, mut wanted: Wanted, is_dry_run: bool) -> Result<(), CliError> {
+fn set(remote: &Remote, mut wanted: Wanted, is_dry_run: bool, consent: Consent) -> Result<(), CliError> {
     let mut backup = remote.backup()?;
     let zone = backup.manifest().zone.clone();
     if let Some(id) = wanted.values.keys().find(|id| !id.scope().is_held_in(&zone)) {
@@ -122,13 +127,16 @@ fn set(remote: &Remote, mut wanted: Wanted, is_dry_run: bool) -> Result<(), CliE
             "{id}: this server is in zone {zone}; use a server in that zone, or rename it in `zones`"
         )));
     }
-    let mut surplus = BTreeSet::new();
+    let (mut surplus, mut before, mut after) = (BTreeSet::new(), Access::default(), Access::default());
+    wanted.values.iter().for_each(|(id, value)| after.insert(id, value));
     while let Some(document) = next_document(&mut backup)? {
         let id = document.id();
         if !is_portable(id) || !id.scope().is_held_in(&zone) || !wanted.sections.contains(&Section::of(id)) {
             continue;
         }
-        let Some(held) = portable_value(id, value_of(&document)?) else { continue };
+        let held = value_of(&document)?;
+        before.insert(id, &held);
+        let Some(held) = portable_value(id, held) else { continue };
         if !wanted.values.contains_key(id) {
             surplus.insert(id.clone());
         } else if wanted.values.get(id) == Some(&held) {
@@ -138,8 +146,14 @@ fn set(remote: &Remote, mut wanted: Wanted, is_dry_run: bool) -> Result<(), CliE
     for (id, value) in &wanted.values {
         check_writable(id, value).map_err(|why| invalid(&format!("{id}: {why}")))?;
     }
+    before.lockout(&after).confirm(consent, is_dry_run, "nothing was changed")?;
     let mut upload = remote.upload(is_dry_run);
-    wanted.values.iter().try_for_each(|(id, value)| upload.push(id, Some(value)))?;
+    for (id, value) in &wanted.values {
+        match after.token_name(id).filter(|_| before.is_revoked(id)) {
+            Some(token) => upload.skip_revoked(&token),
+            None => upload.push(id, Some(value))?,
+        }
+    }
     // A renamed document must keep one copy.
     if upload.has_succeeded_so_far()? {
         surplus.iter().try_for_each(|id| upload.push(id, None))?;

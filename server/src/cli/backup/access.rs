@@ -1,0 +1,154 @@
+//! Finds the users that a restore or `state set` would lock out, and asks the operator first.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, IsTerminal, Read};
+
+use clap::Args;
+use knot_domain::accounts::{ADMINISTRATOR, PASSWORDS, TOKENS, Token, USERS, User};
+use knot_engine::documents::DocumentId;
+use serde_json::Value;
+
+use crate::cli::error::CliError;
+use crate::cli::output::printable;
+use crate::start::wall;
+
+const NAMES_SHOWN_MAX: usize = 10;
+const ANSWER_BYTES_MAX: u64 = 256;
+
+#[derive(Args, Clone, Copy, Debug)]
+pub(in crate::cli) struct Consent {
+    /// Do not ask before users, or the last administrator, lose access
+    #[arg(long)]
+    yes: bool,
+}
+
+/// The records that decide who can authenticate, by key.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Access {
+    users: BTreeMap<String, User>,
+    hashes: BTreeMap<String, Value>,
+    tokens: BTreeMap<String, Token>,
+}
+
+/// What stops working when one [`Access`] replaces another.
+#[derive(Debug)]
+pub(super) struct Lockout {
+    warnings: Vec<String>,
+    loses_last_administrator: bool,
+}
+
+impl Access {
+    pub(super) fn depends_on(id: &DocumentId) -> bool {
+        matches!(id.collection(), USERS | PASSWORDS | TOKENS)
+    }
+
+    /// Ignores other collections.
+    pub(super) fn insert(&mut self, id: &DocumentId, value: &Value) {
+        let key = id.key();
+        match id.collection() {
+            USERS => match User::read(key, value) {
+                Some(user) => drop(self.users.insert(key.to_owned(), user)),
+                None => drop(self.users.remove(key)),
+            },
+            PASSWORDS => drop(self.hashes.insert(key.to_owned(), value["hash"].clone())),
+            TOKENS => drop(self.tokens.insert(key.to_owned(), Token::read(key, value))),
+            _ => {}
+        }
+    }
+
+    /// The access after `saved` is written and nothing is deleted.
+    pub(super) fn overlaid(&self, saved: Self) -> Self {
+        let mut merged = self.clone();
+        merged.users.extend(saved.users);
+        merged.hashes.extend(saved.hashes);
+        merged.tokens.extend(saved.tokens);
+        merged
+    }
+
+    /// Describes the token that `id` names.
+    pub(super) fn token_name(&self, id: &DocumentId) -> Option<String> {
+        self.tokens.get(id.key()).filter(|_| id.collection() == TOKENS).map(|token| self.describe(token))
+    }
+
+    pub(super) fn is_revoked(&self, id: &DocumentId) -> bool {
+        id.collection() == TOKENS && self.tokens.get(id.key()).is_some_and(|token| token.revoked_at.is_some())
+    }
+
+    pub(super) fn lockout(&self, after: &Self) -> Lockout {
+        let (kept, lost): (Vec<_>, Vec<_>) = self.logins().partition(|user| after.can_log_in(&user.id));
+        let reset = kept.into_iter().filter(|user| self.hashes.get(&user.id) != after.hashes.get(&user.id));
+        let now = wall().0;
+        let is_kept = |token: &Token| after.tokens.get(&token.id).is_some_and(|kept| kept.revoked_at.is_none());
+        let revoked = self.tokens.values().filter(|token| token.is_good(now) && !is_kept(token));
+        let warnings = [
+            list("users who can no longer log in", lost.into_iter().map(|user| user.username.clone())),
+            list("users whose password is replaced", reset.map(|user| user.username.clone())),
+            list("tokens that are revoked, which cannot be undone", revoked.map(|token| self.describe(token))),
+        ];
+        Lockout {
+            warnings: warnings.into_iter().flatten().collect(),
+            loses_last_administrator: self.has_administrator() && !after.has_administrator(),
+        }
+    }
+
+    fn can_log_in(&self, id: &str) -> bool {
+        self.users.get(id).is_some_and(|user| user.active) && self.hashes.get(id).is_some_and(Value::is_string)
+    }
+
+    fn logins(&self) -> impl Iterator<Item = &User> {
+        self.users.values().filter(|user| self.can_log_in(&user.id))
+    }
+
+    fn has_administrator(&self) -> bool {
+        self.logins().any(|user| user.roles.contains(ADMINISTRATOR))
+    }
+
+    fn describe(&self, token: &Token) -> String {
+        format!("{:?} of {}", token.name, self.users.get(&token.user).map_or(&token.user, |user| &user.username))
+    }
+}
+
+impl Lockout {
+    /// Prints the warnings, and asks on a terminal. A script is stopped only if it would remove the last administrator.
+    ///
+    /// `unchanged` starts the error, and says what the command has not written.
+    pub(super) fn confirm(&self, consent: Consent, is_dry_run: bool, unchanged: &str) -> Result<(), CliError> {
+        const LAST: &str = "no administrator would be able to log in";
+        self.warnings.iter().for_each(|warning| eprintln!("warning: {}", printable(warning)));
+        if self.loses_last_administrator {
+            eprintln!("warning: {LAST}; `knot user create NAME --admin` on a server's machine adds one");
+        } else if self.warnings.is_empty() {
+            return Ok(());
+        }
+        if consent.yes || is_dry_run {
+            return Ok(());
+        }
+        match ask() {
+            Some(true) => Ok(()),
+            Some(false) => Err(CliError::Usage(format!("{unchanged}: the lock-out was not confirmed"))),
+            None if self.loses_last_administrator => {
+                Err(CliError::Usage(format!("{unchanged}: {LAST}; confirm with --yes")))
+            }
+            None => Ok(()),
+        }
+    }
+}
+
+/// `None` without a terminal. Standard input may carry the data, so this reads the terminal itself.
+fn ask() -> Option<bool> {
+    let terminal = io::stderr().is_terminal().then(|| File::open("/dev/tty").ok())??;
+    eprint!("Continue? [y/N] ");
+    let mut answer = String::new();
+    let is_read = BufReader::new(terminal.take(ANSWER_BYTES_MAX)).read_line(&mut answer).is_ok();
+    Some(is_read && matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
+}
+
+fn list(title: &str, mut names: impl Iterator<Item = String>) -> Option<String> {
+    let shown: Vec<String> = names.by_ref().take(NAMES_SHOWN_MAX).collect();
+    let more = match names.count() {
+        0 => String::new(),
+        count => format!(" and {count} more"),
+    };
+    (!shown.is_empty()).then(|| format!("{title}: {}{more}", shown.join(", ")))
+}

@@ -25,6 +25,11 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} reports a failing backup or certificate task; run knot status"}
+      - alert: KnotZoneWithoutBackup
+        expr: knot_zones_without_backup > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} sees a zone without scheduled backups; run knot status"}
       - alert: KnotQuarantinedChanges
         expr: knot_quarantined_changes > 0
         labels: {severity: warning}

@@ -314,6 +314,88 @@ fn a_cluster_returns_with_its_zones_and_stays_separate() {
 }
 
 #[test]
+fn a_newer_backup_of_another_zone_does_not_undo_the_restore() {
+    const PURGED: &str = "/api/documents/jobs/one";
+    const LOCAL: &str = "/api/zones/gb/documents/local/one";
+    let (shell, mut setups) = (Shell::new(), Setup::cluster(&["au", "gb"]));
+    setups.iter_mut().for_each(|setup| setup.variables.push(("KNOT_COLLECTION_HISTORY", "jobs=1s".to_owned())));
+    let old = cluster::start(setups);
+    let good = json!({"good": true});
+    for path in [ANN, PURGED, LOCAL] {
+        old[1].client().put(path, &good).expect(201);
+    }
+    wait_until_equal(&old, TIMEOUT);
+    shell.ok(&old[0], "backup create au");
+    old[1].client().put(ANN, &json!({"good": false})).expect(200);
+    old[1].client().delete(PURGED).expect(200);
+    wait_for("the deleted document is purged", TIMEOUT, || (old[1].client().get(PURGED).status == 404).then_some(()));
+    shell.ok(&old[1], "backup create gb");
+
+    let prepare = |setup| Server::prepare(Setup { extra: "name = \"restored\"\n".to_owned(), ..setup });
+    let mut new: Vec<Server> = Setup::cluster(&["au", "gb"]).into_iter().map(prepare).collect();
+    shell.warns(&new[0], "backup restore au --new-cluster", "(gb); restore their own backups with --zone-only");
+    shell.fails(&new[1], "backup restore gb --same-cluster --zone-only", 2, "--zone-only");
+    assert_eq!(shell.ok(&new[1], "backup restore gb --new-cluster --zone-only")["documents"], 1);
+    new.iter_mut().rev().for_each(Server::spawn);
+    new.iter_mut().for_each(Server::wait_until_ready);
+    wait_until_alive(&new);
+    wait_until_equal(&new, TIMEOUT);
+    wait_until_reads(&new, ANN, &good);
+    wait_until_reads(&new, PURGED, &good);
+    wait_until_reads(&new[1..], LOCAL, &good);
+}
+
+#[test]
+fn zones_that_are_not_covered_are_named() {
+    let (shell, mut setups) = (Shell::new(), Setup::cluster(&["au", "gb"]));
+    let schedule = format!("[server.backup]\ndir = {:?}\n", shell.path("backups"));
+    setups[0].extra.clone_from(&schedule);
+    let mut servers = cluster::start(setups);
+    let uncovered = |server: &Server| status(server)["coordinator"]["zones_without_backup"].take();
+    for server in &servers {
+        wait_for("gb has no backup", TIMEOUT, || (uncovered(server) == json!(["gb"])).then_some(()));
+        shell.fails(server, "status", 1, "zone gb has no scheduled backup");
+        assert!(server.client().get("/metrics").text().contains("\nknot_zones_without_backup 1\n"));
+    }
+    shell.ok(&servers[0], "backup create b");
+    for line in ["state get --out state", "state set < state", "backup restore b --all"] {
+        shell.warns(&servers[0], line, "other zones (gb)");
+    }
+    let replacement = Server::prepare(servers[0].setup.clone());
+    let restored = shell.warns(&replacement, "backup restore b --same-cluster", "other zones (gb)");
+    assert_eq!(restored["other_zones"], json!(["gb"]));
+
+    servers[1].stop();
+    servers[1].configure(|setup| setup.extra = schedule);
+    servers[1].restart();
+    wait_for("both zones back up", TIMEOUT, || (files(&shell.path("backups")).len() == 2).then_some(()));
+    wait_for("the cluster is healthy", TIMEOUT, || shell.run(&servers[0], "status").status.success().then_some(()));
+}
+
+#[test]
+fn a_new_cluster_does_not_inherit_task_runs_or_server_records() {
+    let shell = Shell::new();
+    let schedule = |name: &str| format!("[server.backup]\ndir = {:?}\n", shell.path(name));
+    let mut setups = Setup::cluster(&["au", "au"]);
+    setups[0].extra = schedule("old");
+    let old = cluster::start(setups);
+    let count = |server: &Server, collection| documents(&server.client(), collection).len();
+    wait_for("the old cluster has backed up", TIMEOUT, || {
+        (count(&old[0], "knot.tasks") == 1 && count(&old[0], "knot.servers") == 2).then_some(())
+    });
+    shell.ok(&old[0], "backup create b");
+
+    let mut new = Server::prepare(Setup::new("new", "au"));
+    shell.ok(&new, "backup restore b --new-cluster");
+    new.restart();
+    assert_eq!([count(&new, "knot.tasks"), count(&new, "knot.servers")], [0, 0]);
+    new.stop();
+    new.configure(|setup| setup.extra = schedule("new"));
+    new.restart();
+    wait_for("the new cluster backs up", TIMEOUT, || (files(&shell.path("new")).len() == 1).then_some(()));
+}
+
+#[test]
 fn a_restored_cluster_opens_its_sealed_certificate() {
     let prepare = |setup| Server::prepare(Setup { tls: Some("use_tls = true\nshared = true".to_owned()), ..setup });
     let authority = |server: &Server| {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use knot_domain::accounts::{Accounts, Secret};
-use knot_domain::backup::{Backup, Encryption};
+use knot_domain::backup::{Backup, Encryption, TASK};
 use knot_domain::coordinator::{Run, Task};
 use knot_engine::Wall;
 use knot_http::api::rfc3339;
@@ -32,7 +32,7 @@ pub(crate) struct ScheduledBackup {
 
 impl Task for ScheduledBackup {
     fn name(&self) -> &'static str {
-        "backup"
+        TASK
     }
 
     fn is_zonal(&self) -> bool {

@@ -3,7 +3,12 @@
 mod error;
 mod file;
 mod frames;
+mod selection;
 
 pub use self::error::BackupError;
 pub use self::file::{Backup, BackupReader, Contents, Manifest};
 pub use self::frames::Encryption;
+pub use self::selection::{is_global, is_operational};
+
+/// The name of the coordinated task that writes a zone's scheduled backups.
+pub const TASK: &str = "backup";

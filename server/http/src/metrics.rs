@@ -52,6 +52,7 @@ pub struct Metrics {
     refused: Counter,
     conflicts: Gauge,
     failing_tasks: Gauge,
+    zones_without_backup: Gauge,
 }
 
 impl Default for Metrics {
@@ -63,6 +64,7 @@ impl Default for Metrics {
             refused: Counter::default(),
             conflicts: Gauge::default(),
             failing_tasks: Gauge::default(),
+            zones_without_backup: Gauge::default(),
         }
     }
 }
@@ -87,6 +89,10 @@ impl Metrics {
     /// Sets the count of tasks that failed or have no coordinator.
     pub fn set_failing_tasks(&self, tasks: usize) {
         self.failing_tasks.set(i64::try_from(tasks).unwrap_or(i64::MAX));
+    }
+
+    pub(crate) fn set_zones_without_backup(&self, zones: usize) {
+        self.zones_without_backup.set(i64::try_from(zones).unwrap_or(i64::MAX));
     }
 
     /// Counts a refused connection.
@@ -126,6 +132,8 @@ impl Metrics {
         registry.register("conflicts", help, self.conflicts.clone());
         let help = "Configured tasks, such as backups, that failed or have no coordinator";
         registry.register("tasks_failing", help, self.failing_tasks.clone());
+        let help = "Zones that schedule no backup, although another zone does";
+        registry.register("zones_without_backup", help, self.zones_without_backup.clone());
         if let Some(bytes) = resident_bytes() {
             gauge(registry, "process_resident_memory_bytes", "Resident memory size", bytes);
         }

@@ -27,7 +27,8 @@ pub(super) const EXAMPLES: &str = "EXAMPLES:
   knot backup create today.backup --encrypt
   knot backup verify today.backup
   knot backup restore today.backup --document users/ann
-  knot backup restore today.backup --new-cluster --config knot.toml";
+  knot backup restore today.backup --new-cluster --config knot.toml
+  knot backup restore other-zone.backup --new-cluster --zone-only --config knot.toml";
 
 #[derive(Debug, Subcommand)]
 pub(super) enum BackupCommand {

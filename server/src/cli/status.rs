@@ -6,7 +6,7 @@ use super::client::{Client, ClientArgs};
 use super::cluster::{shared_address, status_label};
 use super::error::CliError;
 use super::leaf;
-use super::output::{print, print_table, table, text};
+use super::output::{print, print_table, printable, table, text};
 use super::people::{get, rows};
 
 pub(super) const EXAMPLES: &str = "EXAMPLES:
@@ -178,6 +178,11 @@ fn findings(status: &Value, members: &Value) -> Vec<Finding> {
     }
     findings.extend(status.get("history").into_iter().flat_map(history_findings));
     findings.extend(rows(&status["coordinator"], "tasks").iter().filter_map(task_finding));
+    let zones = rows(&status["coordinator"], "zones_without_backup").iter().filter_map(Value::as_str);
+    findings.extend(zones.map(printable).map(|zone| Finding {
+        says: format!("zone {zone} has no scheduled backup, and the backups of other zones lack its documents"),
+        next: format!("add [server.backup] to a server in zone {zone}, and restart it"),
+    }));
     findings
 }
 

@@ -173,6 +173,8 @@ impl Manifest {
     fn of(engine: &ServerEngine, created_ms: i64) -> Self {
         let me = &engine.me().record;
         let zones = engine.members().filter(|member| member.durable).map(|member| member.record.zone.clone());
+        // The member list forgets a server that has been down for long.
+        let zones = zones.chain(engine.departures().missing().map(|missing| missing.record.zone.clone()));
         Self {
             created_ms,
             version: me.version.clone(),

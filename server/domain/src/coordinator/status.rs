@@ -1,6 +1,6 @@
 //! Which server coordinates, and what ran.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use knot_engine::documents::Scope;
 use knot_node::handle::ServerEngine;
@@ -8,7 +8,7 @@ use knot_node::handle::ServerEngine;
 use super::offer::live_members;
 use super::run::{Run, TASKS};
 use crate::accounts::{AccountError, Accounts};
-use crate::records;
+use crate::{backup, records};
 
 const RECORDED_MAX: usize = 1_024;
 
@@ -18,6 +18,8 @@ pub struct Coordination {
     /// The first choice for the tasks that it offers.
     pub server: Option<String>,
     pub tasks: BTreeMap<String, TaskStatus>,
+    /// Zones whose live servers schedule no backup, although another zone's do.
+    pub zones_without_backup: BTreeSet<String>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -42,10 +44,16 @@ impl Accounts {
             (engine.me().record.node, live_members(engine), engine.list(&Scope::Global, TASKS, "", None, RECORDED_MAX))
         };
         let (me, members, recorded) = self.handle().look(look).await?;
-        let mut status = Coordination { server: None, tasks: BTreeMap::new() };
+        let mut status = Coordination { server: None, tasks: BTreeMap::new(), zones_without_backup: BTreeSet::new() };
+        let (mut zones, mut undecided) = (BTreeSet::new(), BTreeSet::new());
         for member in members {
             let offer = if member.node == me { self.own_offer().await? } else { self.offer_of(&member).await? };
-            let Some(offer) = offer else { continue };
+            zones.insert(member.zone.clone());
+            let Some(offer) = offer else {
+                // The server has just started, and its offer may still name a backup.
+                undecided.insert(member.zone.clone());
+                continue;
+            };
             let candidate = offer.allowed.then(|| member.name.clone());
             for key in offer.tasks {
                 let task = status.tasks.entry(key).or_default();
@@ -53,6 +61,11 @@ impl Accounts {
                 task.server = task.server.take().or_else(|| candidate.clone());
             }
             status.server = status.server.or(candidate);
+        }
+        let has_backup = |zone: &String| status.tasks.contains_key(&format!("{}/{zone}", backup::TASK));
+        if zones.iter().any(has_backup) {
+            status.zones_without_backup =
+                zones.difference(&undecided).filter(|zone| !has_backup(zone)).cloned().collect();
         }
         for summary in recorded {
             let last = self.read_intact(TASKS, summary.id.key()).await?;

@@ -145,7 +145,7 @@ fn coordinator(coordination: Coordination) -> Value {
         json!({"name": name, "server": task.server, "configured": task.is_configured, "last": last})
     };
     let tasks: Vec<Value> = coordination.tasks.into_iter().map(task).collect();
-    json!({"server": coordination.server, "tasks": tasks})
+    json!({"server": coordination.server, "tasks": tasks, "zones_without_backup": coordination.zones_without_backup})
 }
 
 fn key_ids(engine: &ServerEngine) -> Vec<String> {
@@ -204,6 +204,7 @@ pub(super) async fn metrics(State(api): State<Shared>) -> Result<Response, ApiEr
     api.metrics.set_conflicts(api.handle.conflicts().count(|_, _| true));
     if let Ok(coordination) = api.accounts.coordination().await {
         api.metrics.set_failing_tasks(coordination.tasks.values().filter(|task| task.is_failing()).count());
+        api.metrics.set_zones_without_backup(coordination.zones_without_backup.len());
     }
     let text = api.metrics.encode(sample.with_leaves(&api.leaf_role), expires_s);
     let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use knot_domain::accounts::Secret;
-use knot_domain::backup::BackupReader;
+use knot_domain::backup::{BackupReader, Manifest};
 use knot_engine::archive::{ArchiveEntry, ArchivedDocument};
 use knot_engine::documents::AutomergeDocument;
 use serde_json::Value;
@@ -100,6 +100,14 @@ pub(super) fn ensure_undamaged(backup: &BackupReader<'_>) -> Result<(), CliError
     let Some(contents) = backup.contents().filter(|contents| contents.damaged > 0) else { return Ok(()) };
     let (count, names) = (contents.damaged, contents.damaged_names.join(", "));
     Err(failure(format!("{count} documents were damaged on the server and are missing; the rest is intact: {names}")))
+}
+
+/// A server holds the documents of only one zone. `remedy` says how to cover the others.
+pub(super) fn warn_of_other_zones(what: &str, manifest: &Manifest, remedy: &str) {
+    if !manifest.other_zones.is_empty() {
+        let zones: Vec<&str> = manifest.other_zones.iter().map(String::as_str).collect();
+        eprintln!("warning: {what} does not cover other zones ({}); {remedy}", printable(&zones.join(", ")));
+    }
 }
 
 /// Unlike `CliError::Io`, fails on a broken pipe too.

@@ -2,15 +2,16 @@
 
 use clap::{ArgGroup, Args};
 use knot_domain::accounts::{is_portable, portable_value};
-use knot_domain::backup::{BackupError, Manifest};
-use knot_engine::ClusterId;
+use knot_domain::backup::{BackupError, Manifest, is_global, is_operational};
 use knot_engine::archive::{ArchiveEntry, ClusterIdentity};
 use knot_engine::documents::{DocumentId, Scope};
+use knot_engine::{ClusterId, Wall};
+use knot_http::api::rfc3339;
 use knot_node::storage;
 use serde_json::json;
 
 use super::access::{Access, Consent};
-use super::files::{Source, ensure_undamaged, failure, next_document, value_of};
+use super::files::{Source, ensure_undamaged, failure, next_document, value_of, warn_of_other_zones};
 use super::remote::Remote;
 use crate::cli::client::ClientArgs;
 use crate::cli::error::CliError;
@@ -37,6 +38,9 @@ pub(in crate::cli) struct RestoreArgs {
     /// Fill an unused data folder for a replacement server
     #[arg(long, group = "what")]
     same_cluster: bool,
+    /// With --new-cluster: leave out the global documents, which another zone's backup provides
+    #[arg(long, conflicts_with_all = ["document", "collection", "all", "same_cluster"])]
+    zone_only: bool,
     /// Use this zone's documents
     #[arg(long, conflicts_with_all = ["all", "new_cluster", "same_cluster"])]
     zone: Option<String>,
@@ -90,6 +94,10 @@ fn write_values(args: RestoreArgs) -> Result<(), CliError> {
         }
     }
     ensure_undamaged(&backup).unwrap_or_else(|error| eprintln!("warning: {error}"));
+    if args.all {
+        let remedy = "restore their own backups on a server in each; the last restore decides the global documents";
+        warn_of_other_zones("the backup", backup.manifest(), remedy);
+    }
     if !is_found {
         let (name, zone) = (document.as_deref().or(collection).unwrap_or_default(), &backup.manifest().zone);
         let text = format!("the backup has no {scope}/{name}; it holds global documents and those of --zone {zone}");
@@ -138,6 +146,7 @@ fn fill_folder(mut args: RestoreArgs) -> Result<(), CliError> {
     let foreign =
         (!host_defaults.zone && config.zone != manifest.zone).then(|| Scope::Zone(manifest.zone.as_str().into()));
     let mut mark = (args.same_cluster && config.cluster.is_some()).then(ArchiveEntry::replacement);
+    let mut documents = 0_u64;
     let next = || {
         let entry = match first.take().or_else(|| mark.take()) {
             Some(entry) => Some(entry),
@@ -148,14 +157,34 @@ fn fill_folder(mut args: RestoreArgs) -> Result<(), CliError> {
         {
             return Err(BackupError::OtherZone(manifest.zone.clone()));
         }
+        if entry
+            .as_ref()
+            .is_some_and(|entry| args.new_cluster && is_operational(entry) || args.zone_only && is_global(entry))
+        {
+            return Ok(Some(Vec::new()));
+        }
+        documents += u64::from(matches!(&entry, Some(ArchiveEntry::Document(document)) if !document.is_deleted()));
         Ok(entry.map(|entry| entry.into_writes(&cluster)))
     };
     storage::restore(&data_dir, next).map_err(failure)?;
     ensure_undamaged(&backup).unwrap_or_else(|error| eprintln!("warning: {error}"));
-    let documents = backup.contents().map_or(0, |contents| contents.documents);
+    if args.same_cluster {
+        warn_of_other_zones("the backup", &manifest, "their documents stay on their own servers");
+    } else if args.zone_only {
+        eprintln!("warning: left out the global documents; restore another zone's backup without --zone-only");
+    } else {
+        let remedy = format!(
+            "restore their own backups with --zone-only, or any global change in them after {} returns too",
+            rfc3339(Wall(manifest.created_ms))
+        );
+        warn_of_other_zones("the backup", &manifest, &remedy);
+    }
     let (data_dir, id) = (data_dir.display().to_string(), cluster.id.to_string());
     if args.client.json {
-        return print(json!({"documents": documents, "data_dir": data_dir, "cluster": id, "zone": manifest.zone}));
+        return print(json!({
+            "documents": documents, "data_dir": data_dir, "cluster": id, "zone": manifest.zone,
+            "other_zones": manifest.other_zones,
+        }));
     }
     print(format_args!("restored {documents} documents to {data_dir} for cluster {id}; start the server now"))
 }

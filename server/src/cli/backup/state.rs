@@ -13,7 +13,7 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 
 use super::access::{Access, Consent};
-use super::files::{ensure_undamaged, failure, next_document, read_from, value_of, write_to};
+use super::files::{ensure_undamaged, failure, next_document, read_from, value_of, warn_of_other_zones, write_to};
 use super::remote::{Remote, encode};
 use crate::cli::client::ClientArgs;
 use crate::cli::error::CliError;
@@ -30,7 +30,7 @@ pub(in crate::cli) const EXAMPLES: &str = "EXAMPLES:
 
 #[derive(Debug, Subcommand)]
 pub(in crate::cli) enum StateCommand {
-    /// Print all documents, accounts and templates, including secrets
+    /// Print global documents, the server's zone, accounts and templates, including secrets
     #[command(after_help = EXAMPLES)]
     Get {
         /// Write a private file instead
@@ -116,7 +116,9 @@ fn get(remote: &Remote, out: &Path) -> Result<(), CliError> {
     let text = serde_json::to_string_pretty(&state).map_err(failure)? + "\n";
     ensure_fits(text.len())?;
     let unwritable = |source| CliError::Io { what: "cannot write the state".to_owned(), source };
-    write_to(out, |to| to.write_all(text.as_bytes()).map_err(unwritable))
+    write_to(out, |to| to.write_all(text.as_bytes()).map_err(unwritable))?;
+    warn_of_other_zones("the state", backup.manifest(), "get the state of one server in each");
+    Ok(())
 }
 
 fn set(remote: &Remote, mut wanted: Wanted, is_dry_run: bool, consent: Consent) -> Result<(), CliError> {
@@ -145,6 +147,9 @@ fn set(remote: &Remote, mut wanted: Wanted, is_dry_run: bool, consent: Consent) 
     }
     for (id, value) in &wanted.values {
         check_writable(id, value).map_err(|why| invalid(&format!("{id}: {why}")))?;
+    }
+    if wanted.sections.iter().any(|section| matches!(section, Section::Zone(_))) {
+        warn_of_other_zones("this command", backup.manifest(), "their documents stay as they are");
     }
     before.lockout(&after).confirm(consent, is_dry_run, "nothing was changed")?;
     let mut upload = remote.upload(is_dry_run);

@@ -135,6 +135,24 @@ fn the_engine_reads_no_clock_and_iterates_over_no_hash_map() {
 }
 
 #[test]
+fn linux_only_calls_stay_in_the_os_modules() {
+    const LINUX_ONLY: [&str; 7] =
+        ["cfg(target_os", "cfg!(target_os", "os::linux", "\"/proc/", "\"/sys/", "set_tcp_user_timeout", "fadvise"];
+    check(|source, complaints| {
+        let is_shipped = ["server", "netcheck"].iter().any(|folder| source.path.starts_with(folder))
+            && source.path.iter().any(|part| part == "src");
+        if !source.is("rs") || !is_shipped || source.path.ends_with("os.rs") {
+            return;
+        }
+        for (number, line) in source.code() {
+            for call in LINUX_ONLY.iter().filter(|call| line.contains(**call)) {
+                complaints.push(format!("{number}: {call} outside os.rs, which gives it a fallback"));
+            }
+        }
+    });
+}
+
+#[test]
 fn no_trailing_whitespace() {
     const WRITTEN: [&str; 4] = ["rs", "md", "toml", "sh"];
     check(|source, complaints| {

@@ -1,10 +1,10 @@
 //! What a server says about itself.
 
-use std::fs;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use rustix::process::{Resource, getrlimit};
 use serde::{Deserialize, Serialize};
+
+use crate::os::{descriptors, tracked_connections};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
@@ -45,22 +45,6 @@ impl Usage {
     pub(crate) fn is_nearly_full(&self) -> bool {
         self.limit > 0 && self.used >= self.limit - self.limit / 10
     }
-}
-
-fn descriptors() -> Option<Usage> {
-    const FOLDER: &str = "/proc/self/fd";
-    // Since Linux 6.2, the folder's size is the count.
-    let used = match fs::metadata(FOLDER).ok()?.len() {
-        0 => fs::read_dir(FOLDER).ok()?.count() as u64,
-        count => count,
-    };
-    Some(Usage { used, limit: getrlimit(Resource::Nofile).current? })
-}
-
-fn tracked_connections() -> Option<Usage> {
-    let read =
-        |name| fs::read_to_string(format!("/proc/sys/net/netfilter/nf_conntrack_{name}")).ok()?.trim().parse().ok();
-    Some(Usage { used: read("count")?, limit: read("max")? })
 }
 
 pub(crate) fn system_unix_ms() -> i64 {

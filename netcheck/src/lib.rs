@@ -10,6 +10,7 @@ mod diagnosis;
 mod identity;
 mod network;
 mod observation;
+mod os;
 mod pair;
 mod probe;
 mod report;

@@ -12,6 +12,7 @@ use tokio::net::{TcpSocket, UdpSocket};
 
 use crate::identity::system_unix_ms;
 use crate::observation::{ConnectError, Route};
+use crate::os;
 
 /// Matches the server.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(15);
@@ -57,17 +58,17 @@ impl Network for OsNetwork {
     fn route(&self, to: SocketAddr) -> Option<Route> {
         let socket = udp_socket(to).ok()?;
         socket.connect(to).ok()?;
-        Some(Route { source: socket.local_addr().ok()?.ip(), mtu: icmp::path_mtu(&socket) })
+        Some(Route { source: socket.local_addr().ok()?.ip(), mtu: os::path_mtu(&socket) })
     }
 
     fn connect(&self, to: SocketAddr, segments: Segments) -> BoxFuture<'_, Result<Box<dyn Pipe>, ConnectError>> {
         Box::pin(async move {
             let socket = tcp_socket(to, segments)?;
-            icmp::record(&socket, to, true);
+            os::record_icmp(&socket, to, true);
             // A failed connect consumes its descriptor, so the original keeps the error queue.
             let connected = TcpSocket::from_std_stream(socket.try_clone()?.into()).connect(to).await;
-            let stream = connected.map_err(|error| icmp::recorded(&socket).unwrap_or_else(|| error.into()))?;
-            icmp::record(&socket, to, false);
+            let stream = connected.map_err(|error| os::recorded_icmp(&socket).unwrap_or_else(|| error.into()))?;
+            os::record_icmp(&socket, to, false);
             Ok(Box::new(stream) as Box<dyn Pipe>)
         })
     }
@@ -111,8 +112,7 @@ fn tcp_socket(to: SocketAddr, segments: Segments) -> io::Result<Socket> {
     socket.set_tcp_nodelay(true)?;
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE_IDLE))?;
     // Saves packets: acknowledgements travel with the next request.
-    #[cfg(target_os = "linux")]
-    socket.set_tcp_quickack(false)?;
+    os::delay_acks(&socket)?;
     if segments == Segments::Small {
         let _ = socket.set_tcp_mss(SMALL_SEGMENT_BYTES);
     }
@@ -129,64 +129,5 @@ impl From<io::Error> for ConnectError {
             Some(Errno::MFILE | Errno::NFILE) => Self::NoDescriptors,
             _ => Self::Other(error.to_string()),
         }
-    }
-}
-
-#[cfg(target_os = "linux")]
-mod icmp {
-    use std::net::{SocketAddr, UdpSocket};
-    use std::os::fd::AsRawFd;
-
-    use nix::sys::socket::{ControlMessageOwned, MsgFlags, getsockopt, recvmsg, setsockopt, sockopt};
-    use socket2::Socket;
-
-    use crate::observation::ConnectError;
-
-    pub(super) fn path_mtu(socket: &UdpSocket) -> Option<u32> {
-        getsockopt(socket, sockopt::IpMtu).ok()?.try_into().ok()
-    }
-
-    pub(super) fn record(socket: &Socket, to: SocketAddr, on: bool) {
-        let _ = match to {
-            SocketAddr::V4(_) => setsockopt(socket, sockopt::Ipv4RecvErr, &on),
-            SocketAddr::V6(_) => setsockopt(socket, sockopt::Ipv6RecvErr, &on),
-        };
-    }
-
-    pub(super) fn recorded(socket: &Socket) -> Option<ConnectError> {
-        let mut control = nix::cmsg_space!(nix::libc::sock_extended_err, nix::libc::sockaddr_in6);
-        let mut data = [];
-        let received = recvmsg::<()>(socket.as_raw_fd(), &mut data, Some(&mut control), MsgFlags::MSG_ERRQUEUE).ok()?;
-        let message = received.cmsgs().ok()?.next()?;
-        if let ControlMessageOwned::Ipv4RecvErr(error, Some(sender)) = message {
-            let sender = sender.sin_addr.s_addr.to_ne_bytes().into();
-            return Some(match (error.ee_type, error.ee_code) {
-                (3, 1 | 7) => ConnectError::HostUnreachable(sender),
-                (3, 2 | 3 | 9 | 10 | 13) => ConnectError::Rejected(sender),
-                _ => ConnectError::NetworkUnreachable(sender),
-            });
-        }
-        let ControlMessageOwned::Ipv6RecvErr(error, Some(sender)) = message else { return None };
-        let sender = sender.sin6_addr.s6_addr.into();
-        Some(match (error.ee_type, error.ee_code) {
-            (1, 3) => ConnectError::HostUnreachable(sender),
-            (1, 1 | 4..=6) => ConnectError::Rejected(sender),
-            _ => ConnectError::NetworkUnreachable(sender),
-        })
-    }
-}
-
-#[cfg(not(target_os = "linux"))]
-mod icmp {
-    use super::{ConnectError, Socket, SocketAddr};
-
-    pub(super) fn path_mtu(_: &std::net::UdpSocket) -> Option<u32> {
-        None
-    }
-
-    pub(super) fn record(_: &Socket, _: SocketAddr, _: bool) {}
-
-    pub(super) fn recorded(_: &Socket) -> Option<ConnectError> {
-        None
     }
 }

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
+use crate::os;
+
 pub const CLUSTER_PORT: u16 = 3100;
 pub const HTTP_PORT: u16 = 3000;
 /// Longest host name (RFC 1035, section 2.3.4).
@@ -128,21 +130,12 @@ pub fn first_address() -> IpAddr {
 }
 
 fn address_on_a_network() -> Option<IpAddr> {
-    let v4 = std::fs::read_to_string("/proc/net/route").unwrap_or_default();
-    let found = v4.lines().skip(1).find_map(|line| {
-        let network = u32::from_str_radix(line.split_whitespace().nth(1)?, 16).ok()?;
-        // Stored in network byte order.
-        let first_host = Ipv4Addr::from(u32::from_be(network).wrapping_add(1));
+    let found = os::routed_networks().into_iter().find_map(|network| {
+        let first_host = Ipv4Addr::from(network.to_bits().wrapping_add(1));
         source_towards((Ipv4Addr::UNSPECIFIED, 0).into(), (first_host, 9).into())
     });
-    let v6 = || {
-        let addresses = std::fs::read_to_string("/proc/net/if_inet6").unwrap_or_default();
-        addresses.lines().find_map(|line| {
-            let ip = Ipv6Addr::from(u128::from_str_radix(line.split_whitespace().next()?, 16).ok()?);
-            (!ip.is_loopback() && !ip.is_unicast_link_local()).then_some(IpAddr::V6(ip))
-        })
-    };
-    found.or_else(v6)
+    let is_routable = |ip: &Ipv6Addr| !ip.is_loopback() && !ip.is_unicast_link_local();
+    found.or_else(|| os::interface_addresses().into_iter().find(is_routable).map(IpAddr::V6))
 }
 
 fn source_towards(from: SocketAddr, to: SocketAddr) -> Option<IpAddr> {

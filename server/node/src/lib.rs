@@ -12,6 +12,8 @@ pub mod net;
 pub mod netcheck;
 mod node;
 pub mod ordered;
+#[doc(hidden)]
+pub mod os;
 pub mod quiet;
 pub mod storage;
 pub mod text;

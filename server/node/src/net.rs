@@ -13,6 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 
 pub use self::boxed::{BoxedDatagrams, BoxedFuture, BoxedListener, BoxedNetwork, BoxedStream, Duplex};
+use crate::os;
 
 /// About two seconds of gossip at 1,000 servers.
 const DATAGRAM_BUFFER_BYTES: usize = 1 << 20;
@@ -156,10 +157,10 @@ fn tune_for_servers(stream: &TcpStream) -> io::Result<()> {
     tune(stream)?;
     // Keepalive is inactive while data is unacknowledged. This timeout also fires on a zero window, so it is unsuitable
     // for clients.
-    SockRef::from(stream).set_tcp_user_timeout(Some(USER_TIMEOUT))
+    os::set_user_timeout(stream, USER_TIMEOUT)
 }
 
-#[cfg(test)]
+#[cfg(all(test, target_os = "linux"))]
 mod tests {
     use super::*;
 

@@ -1,5 +1,6 @@
 //! The open file limit.
 
+use knot_node::os::OPEN_FILES_MAX;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// Covers 1,024 client connections plus peer streams.
@@ -8,8 +9,10 @@ const OPEN_FILES_LOW: u64 = 4_096;
 /// Raises the soft limit, which is low only for the sake of `select`.
 pub(super) fn raise_open_files() {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    if current != maximum
-        && let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })
+    // `None` is unlimited.
+    let wanted = maximum.into_iter().chain(OPEN_FILES_MAX).min();
+    if current.is_some_and(|current| wanted.is_none_or(|wanted| current < wanted))
+        && let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: wanted, maximum })
     {
         tracing::warn!(%error, "cannot raise the limit of open files");
     }

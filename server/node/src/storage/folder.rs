@@ -20,6 +20,7 @@ use super::names::{ACCEPT_LOSS_NAME, FILE_NAME, JOURNAL_NAME, RETIRED_NAME, SERV
 use super::new_file::NewFile;
 use super::secrets::NODE_KEY_FILE;
 use super::tables::Layout;
+use crate::os;
 
 pub(super) const NEW_FILE_NAME: &str = "knot.redb.new";
 pub(super) const LOCK_NAME: &str = "knot.lock";
@@ -171,9 +172,8 @@ impl Folder {
 
     /// A full read caches the journal in folios of up to 2 MiB, which Linux then walks on every block write.
     pub(super) fn uncache_journal(&self) {
-        #[cfg(target_os = "linux")]
         if let Ok(file) = File::open(self.path.join(JOURNAL_NAME)) {
-            let _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
+            os::uncache(&file);
         }
     }
 

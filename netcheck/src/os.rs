@@ -1,0 +1,107 @@
+//! The calls that only Linux has. Elsewhere, a report lacks the path MTU, ICMP errors and resource usage.
+
+#[cfg(not(target_os = "linux"))]
+use self::fallback as system;
+#[cfg(target_os = "linux")]
+use self::linux as system;
+pub(crate) use self::system::{delay_acks, descriptors, path_mtu, record_icmp, recorded_icmp, tracked_connections};
+
+#[cfg(target_os = "linux")]
+mod linux {
+    use std::net::{SocketAddr, UdpSocket};
+    use std::os::fd::AsRawFd;
+    use std::{fs, io};
+
+    use nix::sys::socket::{ControlMessageOwned, MsgFlags, getsockopt, recvmsg, setsockopt, sockopt};
+    use rustix::process::{Resource, getrlimit};
+    use socket2::Socket;
+
+    use crate::identity::Usage;
+    use crate::observation::ConnectError;
+
+    pub(crate) fn path_mtu(socket: &UdpSocket) -> Option<u32> {
+        getsockopt(socket, sockopt::IpMtu).ok()?.try_into().ok()
+    }
+
+    pub(crate) fn record_icmp(socket: &Socket, to: SocketAddr, on: bool) {
+        let _ = match to {
+            SocketAddr::V4(_) => setsockopt(socket, sockopt::Ipv4RecvErr, &on),
+            SocketAddr::V6(_) => setsockopt(socket, sockopt::Ipv6RecvErr, &on),
+        };
+    }
+
+    pub(crate) fn recorded_icmp(socket: &Socket) -> Option<ConnectError> {
+        let mut control = nix::cmsg_space!(nix::libc::sock_extended_err, nix::libc::sockaddr_in6);
+        let mut data = [];
+        let received = recvmsg::<()>(socket.as_raw_fd(), &mut data, Some(&mut control), MsgFlags::MSG_ERRQUEUE).ok()?;
+        let message = received.cmsgs().ok()?.next()?;
+        if let ControlMessageOwned::Ipv4RecvErr(error, Some(sender)) = message {
+            let sender = sender.sin_addr.s_addr.to_ne_bytes().into();
+            return Some(match (error.ee_type, error.ee_code) {
+                (3, 1 | 7) => ConnectError::HostUnreachable(sender),
+                (3, 2 | 3 | 9 | 10 | 13) => ConnectError::Rejected(sender),
+                _ => ConnectError::NetworkUnreachable(sender),
+            });
+        }
+        let ControlMessageOwned::Ipv6RecvErr(error, Some(sender)) = message else { return None };
+        let sender = sender.sin6_addr.s6_addr.into();
+        Some(match (error.ee_type, error.ee_code) {
+            (1, 3) => ConnectError::HostUnreachable(sender),
+            (1, 1 | 4..=6) => ConnectError::Rejected(sender),
+            _ => ConnectError::NetworkUnreachable(sender),
+        })
+    }
+
+    pub(crate) fn delay_acks(socket: &Socket) -> io::Result<()> {
+        socket.set_tcp_quickack(false)
+    }
+
+    pub(crate) fn descriptors() -> Option<Usage> {
+        const FOLDER: &str = "/proc/self/fd";
+        // Since Linux 6.2, the folder's size is the count.
+        let used = match fs::metadata(FOLDER).ok()?.len() {
+            0 => fs::read_dir(FOLDER).ok()?.count() as u64,
+            count => count,
+        };
+        Some(Usage { used, limit: getrlimit(Resource::Nofile).current? })
+    }
+
+    pub(crate) fn tracked_connections() -> Option<Usage> {
+        let read =
+            |name| fs::read_to_string(format!("/proc/sys/net/netfilter/nf_conntrack_{name}")).ok()?.trim().parse().ok();
+        Some(Usage { used: read("count")?, limit: read("max")? })
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+mod fallback {
+    use std::io;
+    use std::net::{SocketAddr, UdpSocket};
+
+    use socket2::Socket;
+
+    use crate::identity::Usage;
+    use crate::observation::ConnectError;
+
+    pub(crate) fn path_mtu(_: &UdpSocket) -> Option<u32> {
+        None
+    }
+
+    pub(crate) fn record_icmp(_: &Socket, _: SocketAddr, _: bool) {}
+
+    pub(crate) fn recorded_icmp(_: &Socket) -> Option<ConnectError> {
+        None
+    }
+
+    pub(crate) fn delay_acks(_: &Socket) -> io::Result<()> {
+        Ok(())
+    }
+
+    pub(crate) fn descriptors() -> Option<Usage> {
+        None
+    }
+
+    pub(crate) fn tracked_connections() -> Option<Usage> {
+        None
+    }
+}

@@ -1,0 +1,105 @@
+//! The calls that only Linux has, each with a fallback for other Unix systems.
+//!
+//! No other module of the server names an operating system or reads `/proc`; `tests/tidy.rs` checks that. The network
+//! check is a program of its own, so it has its own such module.
+
+#[cfg(not(target_os = "linux"))]
+use self::fallback as system;
+#[cfg(target_os = "linux")]
+use self::linux as system;
+pub use self::system::{OPEN_FILES_MAX, abstract_socket, resident_bytes};
+pub(crate) use self::system::{interface_addresses, routed_networks, set_user_timeout, uncache};
+
+#[cfg(target_os = "linux")]
+mod linux {
+    use std::fs::{self, File};
+    use std::io;
+    use std::net::{Ipv4Addr, Ipv6Addr};
+    use std::os::linux::net::SocketAddrExt;
+    use std::os::unix::net::SocketAddr;
+    use std::time::Duration;
+
+    use socket2::SockRef;
+    use tokio::net::TcpStream;
+
+    /// The highest soft limit of open files, if the hard limit does not tell.
+    pub const OPEN_FILES_MAX: Option<u64> = None;
+
+    /// The address of a Unix socket in the abstract namespace.
+    pub fn abstract_socket(name: &[u8]) -> io::Result<SocketAddr> {
+        SocketAddr::from_abstract_name(name)
+    }
+
+    /// The resident memory of this process.
+    #[must_use]
+    pub fn resident_bytes() -> Option<u64> {
+        let status = fs::read_to_string("/proc/self/status").ok()?;
+        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
+        line.trim().strip_suffix(" kB")?.trim().parse::<u64>().ok().map(|kilobytes| kilobytes * 1_024)
+    }
+
+    /// Closes the connection if sent data stays unacknowledged for `timeout`.
+    pub(crate) fn set_user_timeout(stream: &TcpStream, timeout: Duration) -> io::Result<()> {
+        SockRef::from(stream).set_tcp_user_timeout(Some(timeout))
+    }
+
+    /// Drops the file's clean pages from the page cache. Best effort.
+    pub(crate) fn uncache(file: &File) {
+        let _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
+    }
+
+    /// The destinations of the IPv4 routing table.
+    pub(crate) fn routed_networks() -> Vec<Ipv4Addr> {
+        let table = fs::read_to_string("/proc/net/route").unwrap_or_default();
+        let destination = |line: &str| u32::from_str_radix(line.split_whitespace().nth(1)?, 16).ok();
+        // Stored in network byte order.
+        table.lines().skip(1).filter_map(destination).map(|network| u32::from_be(network).into()).collect()
+    }
+
+    pub(crate) fn interface_addresses() -> Vec<Ipv6Addr> {
+        let table = fs::read_to_string("/proc/net/if_inet6").unwrap_or_default();
+        let address = |line: &str| u128::from_str_radix(line.split_whitespace().next()?, 16).ok();
+        table.lines().filter_map(address).map(Ipv6Addr::from).collect()
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+mod fallback {
+    use std::fs::File;
+    use std::io;
+    use std::net::{Ipv4Addr, Ipv6Addr};
+    use std::os::unix::net::SocketAddr;
+    use std::time::Duration;
+
+    use tokio::net::TcpStream;
+
+    /// `OPEN_MAX` of macOS, which reports an unlimited hard limit and may refuse a higher soft limit.
+    pub const OPEN_FILES_MAX: Option<u64> = Some(10_240);
+
+    /// Fails, because only Linux has the abstract namespace.
+    pub fn abstract_socket(_: &[u8]) -> io::Result<SocketAddr> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    /// Unknown, so the metric is left out.
+    #[must_use]
+    pub fn resident_bytes() -> Option<u64> {
+        None
+    }
+
+    /// Keepalive, failure detection and the stream's own write timeout still close a dead connection, but later.
+    pub(crate) fn set_user_timeout(_: &TcpStream, _: Duration) -> io::Result<()> {
+        Ok(())
+    }
+
+    pub(crate) fn uncache(_: &File) {}
+
+    /// Unknown, so a machine without a default route must configure its address.
+    pub(crate) fn routed_networks() -> Vec<Ipv4Addr> {
+        Vec::new()
+    }
+
+    pub(crate) fn interface_addresses() -> Vec<Ipv6Addr> {
+        Vec::new()
+    }
+}

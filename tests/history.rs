@@ -408,11 +408,80 @@ fn a_server_with_unplaced_edits_does_not_leave() {
     assert_eq!(code, 6);
     assert_has(&text, "knot cluster unplaced list");
     post(&server.client(), "/api/cluster/leave", &json!({})).expect_error(409, "unplaced edits (2)");
-    for row in settled_unplaced(server) {
-        server.client().delete(&format!("/api/cluster/unplaced/{}", row["number"])).expect(200);
-    }
+    assert_eq!(knot(server, "cluster unplaced dismiss --all").0, 2);
+    assert_eq!(knot(server, "cluster unplaced dismiss --all --yes"), (0, "2 dismissed\n".to_owned()));
+    server.client().get(GONE).expect(404);
     assert_eq!(knot(server, "cluster leave").0, 0);
     assert!(server.wait_for_exit().success());
+}
+
+fn press(user: &Client, path: &str) -> Reply {
+    let cookie = format!("__Host-knot={}", user.token().unwrap());
+    user.with_token(None).request("POST", path, &[("cookie", &cookie), ("sec-fetch-site", "same-origin")], Some(b""))
+}
+
+#[test]
+fn applying_an_unplaced_edit_changes_only_its_fields() {
+    let servers = cluster_with_unplaced_edits();
+    let (server, client) = (&servers[2], servers[2].client());
+    merge(server, HOT, &json!({"later": true}));
+    let rows = settled_unplaced(server);
+    let number = |reason: &str| &rows.iter().find(|row| row["reason"] == reason).unwrap()["number"];
+
+    // Managing the cluster is not enough to edit documents.
+    let role = post(&client, "/api/roles", &json!({"name": "Ops", "permissions": [1000]})).expect(201).json();
+    post(&client, "/api/users", &json!({"username": "ann", "password": PASSWORD, "roles": [role["role_id"]]}))
+        .expect(201);
+    let operator = log_in(server);
+    post(&operator, &format!("/api/cluster/unplaced/{}/apply", number("conflict")), &json!({})).expect(403);
+    let refused = post(&operator, "/api/cluster/unplaced/apply", &json!({})).expect(200).json();
+    assert_eq!([&refused["resolved"], &refused["skipped"]], [0, 2]);
+    assert_eq!(refused["errors"][0]["error"], "permission denied");
+
+    let apply = format!("cluster unplaced apply {}", number("conflict"));
+    assert_has(&knot(server, &apply).1, "global/things/hot");
+    wait_until_all_hold(&servers, &json!({"hot": {"n": "mine", "later": true}}));
+    assert_eq!(knot(server, &apply).0, 5);
+    assert_eq!(knot(server, "cluster unplaced apply --all"), (0, "1 applied\n".to_owned()));
+    wait_until_all_hold(&servers, &json!({"hot": {"n": "mine", "later": true}, "gone": {"a": 1, "b": 2}}));
+    assert_eq!(trimming(server)["unplaced"], 0);
+    assert_eq!(client.get("/api/audit-logs?event=unplaced.apply").json()["count"], 2);
+}
+
+#[test]
+fn nested_fields_removals_and_deletes_are_applied_from_the_page() {
+    const NESTED: &str = "/api/documents/things/nested";
+    let mut servers = start(setups());
+    create_administrator(&servers[0]);
+    merge(&servers[0], NESTED, &json!({"a/b": {"x~": 0, "old": 0}, "c": {"y": 0}}));
+    wait_until_equal(&servers, TIMEOUT);
+    assert!(servers[2].stop().success());
+    while_partitioned(&mut servers[2], |server| {
+        merge(server, NESTED, &json!({"a/b": {"x~": "mine", "old": null}, "c": {"y": "mine"}}));
+        server.client().delete(HOT).expect(200);
+    });
+    assert_eq!(knot(&servers[0], "cluster force-leave n2 --force").0, 0);
+    (1..=EDITS).for_each(|n| merge(&servers[0], NESTED, &json!({"a/b": {"x~": n, "old": n}, "c": {"y": n}})));
+    (1..=EDITS).for_each(|n| merge(&servers[0], HOT, &json!({"n": n})));
+    for (server, path) in servers[..2].iter().flat_map(|server| [(server, NESTED), (server, HOT)]) {
+        let start = || server.client().get(&format!("{path}/history?limit=1")).json()["start"].as_u64();
+        wait_until("the history is trimmed", || start() > Some(5));
+    }
+    servers[2].restart();
+    let server = &servers[2];
+    wait_until("both edits are listed", || settled_unplaced(server).len() == 2);
+    merge(server, NESTED, &json!({"a/b": {"theirs": true}, "c": "no object"}));
+
+    let ann = log_in(server);
+    assert_has(&page(&ann, "/cluster-info"), r#"action="/cluster-info/unplaced/apply""#);
+    let first = format!("/cluster-info/unplaced/{}/apply", settled_unplaced(server)[0]["number"]);
+    for (path, message) in [(first.as_str(), "Edit applied."), ("/cluster-info/unplaced/apply", "All edits applied.")] {
+        assert_has(&page(&ann, press(&ann, path).expect(303).header("location").unwrap()), message);
+    }
+    let nested = json!({"a/b": {"x~": "mine", "theirs": true}, "c": {"y": "mine"}});
+    wait_until_all_hold(&servers, &json!({"gone": {"a": 1}, "nested": nested}));
+    let dismissed = press(&ann, "/cluster-info/unplaced/dismiss").expect(303);
+    assert_has(&page(&ann, dismissed.header("location").unwrap()), "All entries dismissed.");
 }
 
 #[test]

@@ -83,7 +83,7 @@ pub(super) enum ClusterCommand {
     /// Inspect, release and drop quarantined changes
     #[command(subcommand, after_help = quarantine::EXAMPLES)]
     Quarantine(QuarantineCommand),
-    /// List, show and dismiss edits that a returning server could not merge
+    /// List, show, apply and dismiss edits that a returning server could not merge
     #[command(subcommand, after_help = recovery::UNPLACED_EXAMPLES)]
     Unplaced(UnplacedCommand),
     /// List and dismiss documents that are damaged on a server

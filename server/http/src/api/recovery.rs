@@ -2,9 +2,11 @@
 //!
 //! Cluster access reveals document names. Values and field names also require read access to the collection.
 
+mod resolve;
+
 use axum::extract::State;
 use axum::http::Uri;
-use axum::routing::{delete as on_delete, get as on_get};
+use axum::routing::{delete as on_delete, get as on_get, post as on_post};
 use axum::{Extension, Json};
 use knot_domain::accounts::{Caller, SESSIONS, TOKENS, Token};
 use knot_engine::documents::{DocumentId, Edit, Scope};
@@ -13,9 +15,11 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::Value;
 
+pub(crate) use self::resolve::{Resolution, apply_unplaced, resolve_all};
+use self::resolve::{Resolved, delete_all, post_apply, post_apply_all};
 use super::cluster::{MANAGE, TAG, VIEW};
 use super::error::ApiError;
-use super::operation::{Needs, Operation, delete, get};
+use super::operation::{Needs, Operation, delete, get, post};
 use super::query::{self, EntriesQuery, NoQuery};
 use super::state::{Api, Shared};
 use super::timestamp::rfc3339;
@@ -30,6 +34,12 @@ pub(super) fn operations() -> Vec<Operation> {
             .gives::<Entries<UnplacedRow>>(),
         get(UNPLACED, TAG, "Read an unplaced edit with its value", VIEW, || on_get(get_value)).gives::<UnplacedValue>(),
         delete(UNPLACED, TAG, "Dismiss an unplaced edit", MANAGE, || on_delete(delete_unplaced)).gives::<Dismissed>(),
+        post("/api/cluster/unplaced/{number}/apply", TAG, "Apply an unplaced edit", MANAGE, || on_post(post_apply))
+            .gives::<Dismissed>(),
+        post("/api/cluster/unplaced/apply", TAG, "Apply all unplaced edits", MANAGE, || on_post(post_apply_all))
+            .gives::<Resolved>(),
+        delete("/api/cluster/unplaced", TAG, "Dismiss all unplaced edits", MANAGE, || on_delete(delete_all))
+            .gives::<Resolved>(),
         get("/api/cluster/damaged", TAG, "List damaged documents", VIEW, || on_get(get_damaged))
             .query::<EntriesQuery>()
             .gives::<Entries<DamagedRow>>(),
@@ -108,7 +118,7 @@ pub(crate) struct DamagedRow {
     pub(crate) changes: u32,
 }
 
-/// The dismissed entry.
+/// The entry that has left the list.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Dismissed {
     number: u64,

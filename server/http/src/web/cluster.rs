@@ -49,6 +49,9 @@ pub(super) fn pages() -> Vec<Page> {
         page("/cluster-info/{id}/{act}", MANAGE, || post(server::act)),
         page("/cluster-info/unplaced/{number}", VIEW, || get(history::show_unplaced)),
         page("/cluster-info/unplaced/{number}/dismiss", MANAGE, || post(history::dismiss_unplaced)),
+        page("/cluster-info/unplaced/{number}/apply", MANAGE, || post(history::apply_unplaced)),
+        page("/cluster-info/unplaced/apply", MANAGE, || post(history::apply_all_unplaced)),
+        page("/cluster-info/unplaced/dismiss", MANAGE, || post(history::dismiss_all_unplaced)),
         page("/cluster-info/damaged/{number}/dismiss", MANAGE, || post(history::dismiss_damaged)),
     ]
 }

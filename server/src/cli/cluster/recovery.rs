@@ -1,5 +1,7 @@
 //! `knot cluster unplaced` and `knot cluster damaged`.
 
+use std::time::Duration;
+
 use clap::{Args, Subcommand};
 use hyper::Method;
 use serde_json::{Value, json};
@@ -21,8 +23,16 @@ pub(in crate::cli) enum UnplacedCommand {
         #[command(flatten)]
         client: ClientArgs,
     },
+    /// Write the edits over the cluster's values, and delete their entries
+    Apply(Selection),
     /// Delete entries, with their values
-    Dismiss(Dismissal),
+    Dismiss {
+        #[command(flatten)]
+        selection: Selection,
+        /// Confirm: this cannot be undone
+        #[arg(long)]
+        yes: bool,
+    },
 }
 
 #[derive(Debug, Subcommand)]
@@ -31,6 +41,18 @@ pub(in crate::cli) enum DamagedCommand {
     List(ClientArgs),
     /// Accept the loss: the server serves the remaining versions
     Dismiss(Dismissal),
+}
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct Selection {
+    /// The entries' numbers in the list
+    #[arg(required_unless_present = "all", conflicts_with = "all")]
+    numbers: Vec<u64>,
+    /// Every entry, oldest first
+    #[arg(long)]
+    all: bool,
+    #[command(flatten)]
+    client: ClientArgs,
 }
 
 #[derive(Debug, Args)]
@@ -45,11 +67,16 @@ pub(in crate::cli) struct Dismissal {
     client: ClientArgs,
 }
 
+/// The server syncs its disk for each entry that it applies.
+const ALL_TIMEOUT: Duration = Duration::from_secs(600);
+
 pub(super) const UNPLACED_EXAMPLES: &str = "EXAMPLES:
   knot cluster unplaced list
   knot cluster unplaced show 1
-  knot cluster unplaced show 1 | knot doc put users/ann
-  knot cluster unplaced dismiss 1 --yes
+  knot cluster unplaced apply 1
+  knot cluster unplaced dismiss 2 --yes
+  knot cluster unplaced apply --all
+  knot cluster unplaced dismiss --all --yes
 A server that returns after the cluster has dropped history repeats its edits. It lists those that conflict.";
 pub(super) const DAMAGED_EXAMPLES: &str = "EXAMPLES:
   knot cluster damaged list
@@ -62,7 +89,20 @@ pub(super) async fn unplaced(command: UnplacedCommand) -> Result<(), CliError> {
             list("unplaced", &["NUMBER", "DOCUMENT", "MODIFIED", "FIELDS", "EXPLANATION"], &client).await
         }
         UnplacedCommand::Show { number, client } => show(number, &client).await,
-        UnplacedCommand::Dismiss(dismissal) => dismiss("unplaced", &dismissal).await,
+        UnplacedCommand::Apply(Selection { all: true, client, .. }) => {
+            resolve_all("applied", Ask::new(Method::POST, "/api/cluster/unplaced/apply".to_owned()), &client).await
+        }
+        UnplacedCommand::Apply(Selection { numbers, client, .. }) => {
+            let ask = |number| Ask::new(Method::POST, format!("/api/cluster/unplaced/{number}/apply"));
+            resolve_each("applied", &numbers, ask, &client).await
+        }
+        UnplacedCommand::Dismiss { selection: Selection { all: true, client, .. }, yes } => {
+            ensure_confirmed(yes)?;
+            resolve_all("dismissed", Ask::new(Method::DELETE, "/api/cluster/unplaced".to_owned()), &client).await
+        }
+        UnplacedCommand::Dismiss { selection: Selection { numbers, client, .. }, yes } => {
+            dismiss("unplaced", &Dismissal { numbers, yes, client }).await
+        }
     }
 }
 
@@ -118,17 +158,41 @@ async fn show(number: u64, args: &ClientArgs) -> Result<(), CliError> {
 }
 
 async fn dismiss(name: &str, dismissal: &Dismissal) -> Result<(), CliError> {
-    if !dismissal.yes {
-        return Err(CliError::Usage("dismissing cannot be undone: add --yes to confirm".to_owned()));
-    }
-    let client = Client::for_one_server(&dismissal.client)?;
-    for number in &dismissal.numbers {
-        let answer = client.ask(Ask::new(Method::DELETE, format!("/api/cluster/{name}/{number}"))).await?.body;
-        if dismissal.client.json {
+    ensure_confirmed(dismissal.yes)?;
+    let ask = |number| Ask::new(Method::DELETE, format!("/api/cluster/{name}/{number}"));
+    resolve_each("dismissed", &dismissal.numbers, ask, &dismissal.client).await
+}
+
+fn ensure_confirmed(yes: bool) -> Result<(), CliError> {
+    if yes { Ok(()) } else { Err(CliError::Usage("dismissing cannot be undone: add --yes to confirm".to_owned())) }
+}
+
+async fn resolve_each(did: &str, numbers: &[u64], ask: impl Fn(u64) -> Ask, args: &ClientArgs) -> Result<(), CliError> {
+    let client = Client::for_one_server(args)?;
+    for number in numbers {
+        let answer = client.ask(ask(*number)).await?.body;
+        if args.json {
             print(answer)?;
         } else {
-            print(format_args!("dismissed {number}: {}", text(&answer, "document")))?;
+            print(format_args!("{did} {number}: {}", text(&answer, "document")))?;
         }
     }
     Ok(())
+}
+
+async fn resolve_all(did: &str, ask: Ask, args: &ClientArgs) -> Result<(), CliError> {
+    let answer = Client::for_one_server(args)?.ask(ask.waiting(ALL_TIMEOUT)).await?.body;
+    for entry in elements(&answer, "errors") {
+        let [number, document, error] = ["number", "document", "error"].map(|name| text(entry, name));
+        eprintln!("skipped {number}: {document}: {error}");
+    }
+    if args.json {
+        print(&answer)?;
+    } else {
+        print(format_args!("{} {did}", text(&answer, "resolved")))?;
+    }
+    match answer["skipped"].as_u64() {
+        Some(skipped @ 1..) => Err(CliError::NotSo(format!("{skipped} skipped and still listed"))),
+        Some(0) | None => Ok(()),
+    }
 }

@@ -9,7 +9,7 @@ use axum::response::{Redirect, Response};
 use knot_domain::accounts::Caller;
 
 use crate::api::error::ApiError;
-use crate::api::recovery::{self, DamagedRow, Entries, UnplacedRow, UnplacedValue};
+use crate::api::recovery::{self, DamagedRow, Entries, Resolution, UnplacedRow, UnplacedValue};
 use crate::api::state::Shared;
 use crate::trimming::{Awaited, Trimming};
 use crate::web::moment::{Moment, format_duration};
@@ -69,6 +69,34 @@ pub(super) async fn dismiss_unplaced(
 ) -> Result<Redirect, PageError> {
     recovery::dismiss_unplaced(&api, &by, &number).await?;
     Ok(Redirect::to(DISMISSED))
+}
+
+pub(super) async fn apply_unplaced(
+    State(api): State<Shared>,
+    Extension(by): Extension<Caller>,
+    Path(number): Path<String>,
+) -> Result<Redirect, PageError> {
+    recovery::apply_unplaced(&api, &by, &number).await?;
+    Ok(Redirect::to("/cluster-info?done=unplaced-applied"))
+}
+
+pub(super) async fn apply_all_unplaced(
+    State(api): State<Shared>,
+    Extension(by): Extension<Caller>,
+) -> Result<Redirect, PageError> {
+    resolve_all(&api, &by, Resolution::Apply, "/cluster-info?done=unplaced-all-applied").await
+}
+
+pub(super) async fn dismiss_all_unplaced(
+    State(api): State<Shared>,
+    Extension(by): Extension<Caller>,
+) -> Result<Redirect, PageError> {
+    resolve_all(&api, &by, Resolution::Dismiss, "/cluster-info?done=unplaced-all-dismissed").await
+}
+
+async fn resolve_all(api: &Shared, by: &Caller, resolution: Resolution, done: &str) -> Result<Redirect, PageError> {
+    let is_complete = recovery::resolve_all(api, by, resolution).await?.skipped == 0;
+    Ok(Redirect::to(if is_complete { done } else { "/cluster-info?done=unplaced-skipped" }))
 }
 
 pub(super) async fn dismiss_damaged(

@@ -1,0 +1,190 @@
+//! Applies unplaced edits, and resolves all of them at once.
+
+use axum::extract::State;
+use axum::http::Uri;
+use axum::{Extension, Json};
+use knot_domain::accounts::{Caller, OWN_COLLECTIONS};
+use knot_engine::documents::Edit;
+use knot_engine::{EditError, EditRequest, EtagMatch, Precondition, ReadError, Unplaced, UnplacedReason};
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::{Map, Value};
+
+use super::{Dismissed, PAGE, audit, dismiss, find_unplaced};
+use crate::api::documents::ensure_held;
+use crate::api::error::ApiError;
+use crate::api::operation::Needs;
+use crate::api::query::{self, NoQuery};
+use crate::api::state::{Api, Shared};
+
+/// Reads of a document that other writers keep changing.
+const ATTEMPTS_MAX: usize = 8;
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Resolution {
+    Apply,
+    Dismiss,
+}
+
+/// The result of applying or dismissing all entries.
+#[derive(Default, Serialize, JsonSchema)]
+pub(crate) struct Resolved {
+    /// Entries that have left the list.
+    resolved: u64,
+    /// Entries that stay in the list.
+    pub(crate) skipped: u64,
+    /// Why the first 100 of these were skipped.
+    errors: Vec<SkippedEntry>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct SkippedEntry {
+    number: u64,
+    document: String,
+    error: String,
+}
+
+pub(crate) async fn apply_unplaced(api: &Api, by: &Caller, number: &str) -> Result<Dismissed, ApiError> {
+    let entry = find_unplaced(api, number).await?;
+    resolve(api, by, &entry, Resolution::Apply).await?;
+    Ok(audit(api, by, ("unplaced.apply", "applied an unplaced edit"), entry.number, Some(entry.document)).await)
+}
+
+/// Goes from oldest to newest, so the latest edit of a field wins.
+pub(crate) async fn resolve_all(api: &Api, by: &Caller, resolution: Resolution) -> Result<Resolved, ApiError> {
+    let (mut outcome, mut after) = (Resolved::default(), 0);
+    // Entries that appear meanwhile were not meant.
+    let count = api.handle.look(|engine, now| engine.history_status(now).unplaced).await?;
+    for _ in 0..count {
+        let Some(entry) = api.handle.look(move |engine, _| engine.unplaced(after, 1).pop()).await? else { break };
+        after = entry.number;
+        let Err(error) = resolve(api, by, &entry, resolution).await else {
+            outcome.resolved += 1;
+            continue;
+        };
+        outcome.skipped += 1;
+        if outcome.errors.len() < PAGE {
+            let (_, error, _) = error.parts();
+            outcome.errors.push(SkippedEntry {
+                number: after,
+                document: entry.document.to_string(),
+                error: error.into(),
+            });
+        }
+    }
+    if outcome.resolved > 0 {
+        let (event, did) = match resolution {
+            Resolution::Apply => ("unplaced.apply", "applied"),
+            Resolution::Dismiss => ("unplaced.dismiss", "dismissed"),
+        };
+        let details = format!("{did} {} of {count} unplaced edits on {}", outcome.resolved, api.name);
+        api.accounts.note_about(by, event, details, [("server", &api.name)]).await;
+    }
+    Ok(outcome)
+}
+
+/// Removes the entry only after its write is durable. Applying it again after a crash writes the same values.
+async fn resolve(api: &Api, by: &Caller, entry: &Unplaced, resolution: Resolution) -> Result<(), ApiError> {
+    if entry.reason == UnplacedReason::Pending {
+        return Err(ApiError::EntryInProgress);
+    }
+    if matches!(resolution, Resolution::Apply) {
+        write(api, by, entry).await?;
+    }
+    dismiss(api, entry.number).await
+}
+
+async fn write(api: &Api, by: &Caller, entry: &Unplaced) -> Result<(), ApiError> {
+    let id = &entry.document;
+    // A raw write could revive a revoked token or a deleted user.
+    if id.collection().starts_with(OWN_COLLECTIONS) {
+        return Err(ApiError::ReservedCollection);
+    }
+    if !by.may_edit(id.collection()) {
+        return Err(ApiError::Forbidden(Needs::Collection));
+    }
+    ensure_held(api, id.scope()).await?;
+    for _ in 0..ATTEMPTS_MAX {
+        let current = match api.handle.read(id.clone(), false).await? {
+            Ok(view) => Some(view),
+            Err(ReadError::NotFound | ReadError::Gone { .. }) => None,
+            Err(error) => return Err(error.into()),
+        };
+        let precondition = match &current {
+            Some(view) => {
+                Precondition { if_match: Some(EtagMatch::OneOf(vec![view.summary.etag])), if_none_match: None }
+            }
+            None => Precondition { if_match: None, if_none_match: Some(EtagMatch::Any) },
+        };
+        let edit = match (&entry.value, current) {
+            (None, None) => return Ok(()),
+            (None, Some(_)) => Edit::Delete,
+            (Some(ours), Some(view)) if !entry.fields.is_empty() => Edit::Put(overlay(view.value, ours, &entry.fields)),
+            (Some(ours), _) => Edit::Put(ours.clone()),
+        };
+        let request = EditRequest { precondition, ..EditRequest::new(id.clone(), edit) };
+        match api.handle.edit_by(by.editor(), request).await? {
+            Err(EditError::Precondition { .. }) => {}
+            edited => return Ok(edited.map(drop)?),
+        }
+    }
+    Err(EditError::Busy.into())
+}
+
+/// Gives `current` the values that `ours` has at `pointers`, and removes the fields that `ours` lacks.
+fn overlay(mut current: Value, ours: &Value, pointers: &[String]) -> Value {
+    for pointer in pointers {
+        let Some((parents, field)) = pointer.rsplit_once('/') else { continue };
+        let unescape = |name: &str| name.replace("~1", "/").replace("~0", "~");
+        let (mut path, field) = (parents.split('/').skip(1).map(unescape), unescape(field));
+        match ours.pointer(pointer) {
+            Some(value) => {
+                let parent =
+                    path.fold(&mut current, |parent, name| fields_of(parent).entry(name).or_insert(Value::Null));
+                fields_of(parent).insert(field, value.clone());
+            }
+            None => {
+                let parent = path.try_fold(&mut current, |parent, name| parent.get_mut(name));
+                if let Some(fields) = parent.and_then(Value::as_object_mut) {
+                    fields.remove(&field);
+                }
+            }
+        }
+    }
+    current
+}
+
+/// Replaces any other value with an empty object first.
+fn fields_of(value: &mut Value) -> &mut Map<String, Value> {
+    if !value.is_object() {
+        *value = Value::Object(Map::new());
+    }
+    value.as_object_mut().expect("it is an object")
+}
+
+pub(super) async fn post_apply(
+    State(api): State<Shared>,
+    Extension(by): Extension<Caller>,
+    uri: Uri,
+) -> Result<Json<Dismissed>, ApiError> {
+    let NoQuery {} = query::parse(&uri)?;
+    apply_unplaced(&api, &by, uri.path().rsplit('/').nth(1).unwrap_or_default()).await.map(Json)
+}
+
+pub(super) async fn post_apply_all(
+    State(api): State<Shared>,
+    Extension(by): Extension<Caller>,
+    uri: Uri,
+) -> Result<Json<Resolved>, ApiError> {
+    let NoQuery {} = query::parse(&uri)?;
+    resolve_all(&api, &by, Resolution::Apply).await.map(Json)
+}
+
+pub(super) async fn delete_all(
+    State(api): State<Shared>,
+    Extension(by): Extension<Caller>,
+    uri: Uri,
+) -> Result<Json<Resolved>, ApiError> {
+    let NoQuery {} = query::parse(&uri)?;
+    resolve_all(&api, &by, Resolution::Dismiss).await.map(Json)
+}

@@ -10,6 +10,7 @@ use super::records::DocKey;
 use super::replica::{Effect, Replica};
 use crate::documents::{Actor, ChangeHeader, Document, DocumentId, Scope};
 use crate::faults::planted;
+use crate::identity::ChangeHash;
 
 /// Repair finds purged documents beyond this limit.
 const ANNOUNCED_MAX: usize = 65_536;
@@ -75,7 +76,9 @@ impl<D: Document> Replica<D> {
         // Another server made these edits and this one found them in a backup, so they are not its to list.
         let is_inherited = record.sequence <= self.retained.timeline.inherited()
             && log.actors().all(|actor| actor.node() != Some(self.author.node));
-        let is_seen = state.rounds.is_confirmed(record.sequence) || is_inherited;
+        // A purge names only actors that it has seen, so it has seen their first changes.
+        let is_first = |head: &ChangeHash| log.author_of(head).is_some_and(|(_, seq)| seq == 1);
+        let is_seen = state.rounds.is_confirmed(record.sequence) || is_inherited || record.heads.iter().all(is_first);
         let has_no_news = record.deleted || is_seen || self.index.is_hidden(&key);
         if are_actors_known && has_no_news {
             self.remove_purged(key);

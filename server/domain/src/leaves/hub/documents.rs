@@ -218,5 +218,6 @@ fn find(engine: &ServerEngine, by: &Requester, Pull { id, holding, .. }: &Pull) 
 }
 
 pub(super) fn is_complete(engine: &ServerEngine) -> bool {
-    engine.lacks_nothing() && engine.members().all(|member| !member.durable || member.status == Status::Alive)
+    let are_all_alive = engine.members().all(|member| !member.durable || member.status == Status::Alive);
+    engine.lacks_nothing() && are_all_alive && !engine.is_joining()
 }

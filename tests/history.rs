@@ -1,5 +1,7 @@
 //! Bounded history on real servers with a retention of one second: trimming, purging, and servers that return.
 
+mod away;
+
 use std::fs;
 use std::path::Path;
 use std::process::Command;

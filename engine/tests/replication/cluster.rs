@@ -30,6 +30,7 @@ pub(super) struct Cluster {
     pub(super) nodes: Vec<Node>,
     pub(super) now: Instant,
     pub(super) retention: Retention,
+    pub(super) limits: Limits,
     /// These nodes reach each other and no other node.
     partitioned: BTreeSet<usize>,
     streams: BTreeMap<(usize, SessionId), (usize, SessionId)>,
@@ -46,9 +47,18 @@ impl Cluster {
     pub(super) fn keeping(nodes: usize, history: Duration) -> Self {
         let mut retention = Retention::new(history);
         retention.versions = VERSIONS;
-        let (partitioned, streams) = Default::default();
-        let mut cluster =
-            Self { nodes: Vec::new(), now: Instant::ZERO, retention, partitioned, streams, numbers: 0, held: None };
+        let limits = Limits { window_bytes: 4 << 10, ..Limits::default() };
+        let (nodes_started, partitioned, streams, held) = Default::default();
+        let mut cluster = Self {
+            nodes: nodes_started,
+            now: Instant::ZERO,
+            retention,
+            limits,
+            partitioned,
+            streams,
+            numbers: 0,
+            held,
+        };
         (0..nodes).for_each(|node| cluster.start(node, Disk::new()));
         cluster.run(3_000);
         cluster
@@ -61,7 +71,7 @@ impl Cluster {
 
     /// Like [`Cluster::start`], and calls `watch` after each step until the engines come to rest.
     pub(super) fn start_watching(&mut self, node: usize, disk: Disk, watch: &mut dyn FnMut(&Self)) {
-        let config = node::config(number(node), "au", Limits { window_bytes: 4 << 10, ..Limits::default() });
+        let config = node::config(number(node), "au", self.limits.clone());
         let mut recovered = Recovered::new(true);
         recovered.salvaged();
         disk.iter().for_each(|((table, key), value)| recovered.push(*table, key, value).unwrap());

@@ -2,7 +2,7 @@
 
 use knot_engine::archive::{self, ArchiveEntry};
 use knot_engine::documents::{DocumentId, Edit, Editor, IdempotencyKey, Scope};
-use knot_engine::{EditRequest, Event, ReadError, UnplacedReason, Wall};
+use knot_engine::{EditRequest, Event, Limits, ReadError, UnplacedReason, Wall};
 use knot_testkit::disk::{apply, scan};
 use knot_testkit::draw::Draw;
 use knot_testkit::{Disk, id};
@@ -293,11 +293,14 @@ fn a_replay_keeps_counters_and_editors() {
 #[test]
 fn a_repair_of_many_ranges_takes_few_round_trips() {
     const DOCUMENTS: usize = 24_000;
-    let mut cluster = Cluster::keeping(2, std::time::Duration::MAX);
+    let mut cluster = Cluster::keeping(0, std::time::Duration::MAX);
+    cluster.limits = Limits::default();
+    (0..2).for_each(|node| cluster.start(node, Disk::new()));
+    cluster.run(3_000);
     (0..DOCUMENTS).for_each(|key| cluster.patch(0, &named(&key.to_string()), json!({})));
     cluster.partition(&[1]);
-    // The harness's windows hold only a few documents, so a few hundred differing ranges must do.
-    (0..DOCUMENTS).step_by(100).for_each(|key| cluster.patch(0, &named(&key.to_string()), json!({"n": 1})));
+    // Nearly all of the root's 256 ranges differ, and each is too large to list.
+    (0..DOCUMENTS).step_by(20).for_each(|key| cluster.patch(0, &named(&key.to_string()), json!({"n": 1})));
     cluster.run(2_000);
     cluster.held = Some(Vec::new());
     cluster.heal();
@@ -307,7 +310,7 @@ fn a_repair_of_many_ranges_takes_few_round_trips() {
         !is_equal(&cluster)
     });
     let round_trips = hops.count() / 2;
-    assert!(round_trips <= 30, "{round_trips}");
+    assert!(round_trips <= 12, "{round_trips}");
 }
 
 /// The oracle is a ledger. Each server adds to shared counters, and owns one field that only it sets and removes.

@@ -105,6 +105,12 @@ impl Checkers {
         twins.map(|child| &child.change).collect()
     }
 
+    /// Changes that left their document without fields.
+    pub(super) fn emptying_changes(&self) -> impl Iterator<Item = &ChangeHash> {
+        let is_empty = |child: &&Child| child.value.as_ref().and_then(Value::as_object).is_some_and(|to| to.is_empty());
+        self.edits.children.values().flatten().filter(is_empty).map(|child| &child.change)
+    }
+
     /// The target of a pending checked edit.
     pub(crate) fn edits(&self, id: u32) -> Option<Target> {
         self.edits.asked.contains_key(&id).then(|| self.ledger.get(id).map(|write| write.operation.target.clone()))?

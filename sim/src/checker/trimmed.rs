@@ -150,6 +150,11 @@ impl Checkers {
         if change.is_delete && past.is_disjoint(&fate.present) {
             return true;
         }
+        // An empty creation adds nothing to a document that the cluster has created too.
+        let is_empty = || self.emptying_changes().any(|hash| self.tap.number_of(hash) == Some(number));
+        if past.is_empty() && !fate.present.is_empty() && is_empty() {
+            return true;
+        }
         // A member's change is replaced only if it builds on a tombstone that a peer purges at that moment.
         if !self.has_outsider() && !past.iter().any(|earlier| self.tap.change(*earlier).is_delete) {
             return false;

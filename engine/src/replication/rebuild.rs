@@ -12,7 +12,6 @@ use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
-use serde_json::Value;
 
 use super::actors::number_of;
 use super::base::{Base, Fit, Rank};
@@ -20,7 +19,7 @@ use super::batch::Completion;
 use super::job::{Job, Work};
 use super::open::Origin;
 use super::records::{DocKey, DocumentRecord, Snapshot, StoredChange, change_write, changes_of};
-use super::replay::LateChanges;
+use super::replay::{LateChanges, show_losers};
 use super::replica::{Effect, LoadPurpose, Replica, Ticket};
 use super::stored::{Chunks, Stored, content_at, extend_log, log_at};
 use super::unplaced::{Authors, Edits};
@@ -66,7 +65,8 @@ pub(super) struct Rebuilt {
     writes: Vec<Write>,
     modified: Wall,
     pub(super) left_out: Vec<(Bytes, ChangeHeader)>,
-    edits: Option<Edits>,
+    /// With the fields in which this node's edits had lost a conflict.
+    edits: Option<(Edits, Vec<String>)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -133,11 +133,15 @@ impl Rebuild {
         let can_merge = base.is_some() && old.base.as_ref().is_none_or(|own| own.snapshot.cut.is_within(&new.log));
         // List the edits as their authors saw them. A concurrent change that arrived later may hide their values.
         let seen = with_ancestors(late.clone(), &old.headers);
-        let value = if log.is_deleted() {
-            None
-        } else {
-            Some(self.value::<D>(&old, |hash| !can_merge || seen.contains(hash))?)
+        let mut document = self.content::<D>(&old, |hash| !can_merge || seen.contains(hash))?;
+        let mut value = (!log.is_deleted()).then(|| document.value());
+        let own = left_out().filter(|header| is_own(header)).filter_map(|header| header.actor.node());
+        let own = own.map(|node| node.to_string()).collect();
+        let earlier = || {
+            let document = self.content::<D>(&old, |hash| seen.contains(hash) && !late.contains(hash));
+            document.map(|mut document| document.conflicts()).unwrap_or_default()
         };
+        let losers = value.as_mut().map(|value| show_losers(value, &document.conflicts(), &own, earlier));
         let modified = left_out().next_back().map_or(new.modified, |header| header.wall);
         let mut edits = Edits::new(value, modified);
         let verified = self.record.as_ref().map_or(0, |record| record.verified);
@@ -163,17 +167,17 @@ impl Rebuild {
             edits.set_segments(first.and_then(|first| changes.segments::<D>(&first)), authors);
             edits.actors = log.actors().filter_map(number_of).collect();
         }
-        new.edits = Some(edits);
+        new.edits = Some((edits, losers.unwrap_or_default()));
         Some(new)
     }
 
-    fn value<D: Document>(&self, stored: &Stored, is_applied: impl Fn(&ChangeHash) -> bool) -> Option<Value> {
+    fn content<D: Document>(&self, stored: &Stored, is_applied: impl Fn(&ChangeHash) -> bool) -> Option<D> {
         let log = stored.log.as_ref()?;
         let changes = stored.changes.iter().zip(&stored.headers).filter_map(|(change, header)| {
             (log.quarantined(change.order as usize).is_none() && is_applied(&header.hash)).then_some(change)
         });
         let verified = self.record.as_ref().map_or(0, |record| record.verified);
-        Some(Chunks::of(changes, verified).build::<D>(&self.genesis, stored.base_snapshot()).ok()?.document.value())
+        Some(Chunks::of(changes, verified).build::<D>(&self.genesis, stored.base_snapshot()).ok()?.document)
     }
 
     fn admit(
@@ -270,8 +274,8 @@ impl<D: Document> Replica<D> {
         self.generation += u32::from(!new.left_out.is_empty() || !matches!(cause, Cause::Base(..)));
         self.clear(key);
         self.batches.extend(std::mem::take(&mut new.writes));
-        if let Some(edits) = new.edits.take() {
-            self.add_unplaced(id.clone(), edits);
+        if let Some((edits, losers)) = new.edits.take() {
+            self.add_unplaced(id.clone(), edits, losers);
         }
         match cause {
             Cause::Damage(_) => self.on_salvaged(key, &id, &new),

@@ -6,7 +6,7 @@
 //!    [unplaced edit](super::unplaced).
 //! 2. Requests for the document [wait](holds) until the replay is done, so no later write comes before it.
 //! 3. After a full sync, the server [plans](plan) each segment against the present document, and writes what is certain.
-//!    The rest stays listed.
+//!    The rest stays listed, with the [`losers`] of conflicts between late changes.
 //!
 //! The new change records which late changes it replays, and that record survives trimming. A disk that is restored
 //! again therefore adds nothing.
@@ -15,13 +15,15 @@
 //! fields that other late servers have set, because its own edits may build on them.
 
 mod holds;
+mod losers;
 mod plan;
 mod segments;
 
 pub(super) use self::holds::Holds;
+pub(super) use self::losers::show_losers;
 pub(super) use self::segments::{LateChanges, Segment};
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use serde_json::Value;
@@ -38,19 +40,18 @@ use crate::stats::Stats;
 #[derive(Debug, Default)]
 pub(super) struct Outcome {
     pub(super) has_written: bool,
-    /// Each field that was not replayed, with the value that the late changes gave it.
-    pub(super) conflicts: BTreeMap<String, Option<Value>>,
+    pub(super) conflicts: BTreeSet<String>,
     /// Counters whose increments another server has yet to replay.
     pub(super) awaited: BTreeSet<String>,
 }
 
 impl Outcome {
     pub(super) fn whole_conflict() -> Self {
-        Self { conflicts: BTreeMap::from([(WHOLE.to_owned(), None)]), ..Self::default() }
+        Self { conflicts: BTreeSet::from([WHOLE.to_owned()]), ..Self::default() }
     }
 
     pub(super) fn is_whole_conflict(&self) -> bool {
-        self.conflicts.contains_key(WHOLE)
+        self.conflicts.contains(WHOLE)
     }
 }
 
@@ -75,7 +76,7 @@ impl<D: Document> Replica<D> {
             outcome.conflicts.extend(plan.conflicts.clone());
             outcome.awaited.extend(plan.awaited.clone());
             if !self.write_plan((key, id), segment, &plan, !outcome.conflicts.is_empty(), stats) {
-                outcome.conflicts.insert(WHOLE.to_owned(), None);
+                outcome.conflicts.insert(WHOLE.to_owned());
             }
             if outcome.is_whole_conflict() {
                 break;

@@ -68,19 +68,6 @@ impl Edits {
     pub(super) fn set_segments(&mut self, segments: Option<Vec<Segment>>, authors: Authors) {
         (self.segments, self.authors) = (segments, authors);
     }
-
-    /// A later merge may have hidden a late value behind the one that the cluster still has. The list must show it.
-    fn show_hidden_values(&mut self, outcome: &Outcome, present: Option<&Value>) {
-        let (Some(mut value), Some(present)) = (parsed(self.value.as_ref()), present) else { return };
-        for (pointer, late) in &outcome.conflicts {
-            if let (Some(late), Some(shown)) = (late, value.pointer_mut(pointer))
-                && present.pointer(pointer) == Some(shown)
-            {
-                shown.clone_from(late);
-            }
-        }
-        self.value = Some(value.to_string());
-    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -114,10 +101,11 @@ impl Entry {
 }
 
 impl<D: Document> Replica<D> {
-    pub(super) fn add_unplaced(&mut self, document: DocumentId, edits: Edits) {
+    /// `fields` are listed whatever the replay finds.
+    pub(super) fn add_unplaced(&mut self, document: DocumentId, edits: Edits, fields: Vec<String>) {
         planted!(self.faults, UnplacedDropped, return);
         self.retained.entries += 1;
-        let (number, reason, fields) = (self.retained.entries, UnplacedReason::Pending, Vec::new());
+        let (number, reason) = (self.retained.entries, UnplacedReason::Pending);
         let entry = Entry { number, document, edits, checks_left: CHECKS, reason, fields, is_outdated: false };
         self.save_unplaced(number, Some(entry));
     }
@@ -211,12 +199,11 @@ impl<D: Document> Replica<D> {
         if is_equal || outcome.conflicts.is_empty() && outcome.awaited.is_empty() && entry.fields.is_empty() {
             return self.save_unplaced(number, None);
         }
-        entry.edits.show_hidden_values(&outcome, present.as_ref());
         let is_author = std::mem::take(&mut entry.edits.authors) != Authors::Peers;
         let is_final = is_author && (outcome.awaited.is_empty() || outcome.is_whole_conflict());
         entry.checks_left = if is_final { 0 } else { entry.checks_left.saturating_sub(1) };
         if is_author || entry.checks_left == 0 {
-            entry.fields.extend(outcome.conflicts.keys().cloned());
+            entry.fields.extend(outcome.conflicts.iter().cloned());
         }
         entry.edits.segments.iter_mut().for_each(|segments| segments.retain(|segment| !segment.is_own));
         if entry.checks_left == 0 {

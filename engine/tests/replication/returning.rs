@@ -257,6 +257,32 @@ fn increments_stay_out_of_a_counter_that_was_reset_and_a_retry_counts_once() {
 }
 
 #[test]
+fn the_loser_of_two_late_edits_is_listed() {
+    let edits: [fn(usize) -> Value; 2] =
+        [|node| json!({"city": format!("of{node}")}), |node| json!({"rows": [{"id": 1, "by": node}]})];
+    for (edit, field) in edits.into_iter().zip(["/city", "/rows"]) {
+        let (mut cluster, ann) = (Cluster::new(3), named("ann"));
+        cluster.patch(0, &ann, json!({"city": "Perth", "rows": [{"id": 1}]}));
+        // No time passes, so the closed streams stay closed.
+        cluster.partition(&[1]);
+        cluster.partition(&[2]);
+        [1_usize, 2].into_iter().for_each(|node| cluster.patch(node, &ann, edit(node)));
+        cluster.partition(&[1, 2]);
+        leave_behind(&mut cluster, &[1, 2], &ann);
+        cluster.converge();
+        let shown = cluster.read(0, &ann).unwrap();
+        for node in [1, 2] {
+            let entries = cluster.nodes[node].engine.unplaced(0, 10);
+            let listed = entries.iter().filter(|entry| entry.fields == [field]).flat_map(|entry| &entry.value);
+            assert!(
+                listed.chain([&shown]).any(|value| value.pointer(field) == edit(node).pointer(field)),
+                "{entries:?}"
+            );
+        }
+    }
+}
+
+#[test]
 fn a_replay_keeps_counters_and_editors() {
     let (mut cluster, ann) = (Cluster::new(2), named("ann"));
     cluster.patch(0, &ann, json!({"plain": 3}));

@@ -8,7 +8,7 @@
 //!
 //! In each case it must be the document that the segment edited, and not a later one of the same name.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use serde_json::{Map, Value};
 
@@ -33,7 +33,7 @@ pub(super) struct Plan {
     pub(super) edits: Vec<Edit>,
     /// Fields that have the segment's value afterwards, so that earlier conflicts there are void.
     pub(super) settled: Vec<String>,
-    pub(super) conflicts: BTreeMap<String, Option<Value>>,
+    pub(super) conflicts: Vec<String>,
     pub(super) awaited: Vec<String>,
 }
 
@@ -84,7 +84,7 @@ impl Plan {
             (_, Some(_), _) => None,
         };
         plan.filter(|plan| plan.edits.len() <= EDITS_MAX)
-            .unwrap_or_else(|| Self { conflicts: BTreeMap::from([(WHOLE.to_owned(), None)]), ..Self::default() })
+            .unwrap_or_else(|| Self { conflicts: vec![WHOLE.to_owned()], ..Self::default() })
     }
 }
 
@@ -162,9 +162,7 @@ impl Merge<'_> {
                 return true;
             }
             _ if after == present && !may_hide_increments => self.plan.settled.push(pointer),
-            Treatment::Replay | Treatment::Skip | Treatment::Compare => {
-                self.plan.conflicts.insert(pointer, after.cloned());
-            }
+            Treatment::Replay | Treatment::Skip | Treatment::Compare => self.plan.conflicts.push(pointer),
         }
         false
     }
@@ -187,7 +185,7 @@ impl Merge<'_> {
             (Treatment::Replay, Some(by)) => self.plan.edits.push(Edit::Increment { pointer, by }),
             (Treatment::Compare, _) if after == present => self.plan.settled.push(pointer),
             (Treatment::Compare, _) if !self.segment.is_own => self.plan.awaited.push(pointer),
-            (Treatment::Replay | Treatment::Compare, _) => drop(self.plan.conflicts.insert(pointer, after.cloned())),
+            (Treatment::Replay | Treatment::Compare, _) => self.plan.conflicts.push(pointer),
         }
     }
 }

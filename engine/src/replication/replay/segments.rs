@@ -176,6 +176,8 @@ impl LateChanges<'_> {
         }
         let late_change = self.late_changes();
         let (late_change, is_shared) = (&late_change, |birth: &Birth| late_change(birth).is_none());
+        // An edit has revived the document beside a late delete. Writing it anew would lose its counters and elements.
+        (old.is_some() || !is.creations.iter().any(is_shared)).then_some(())?;
         let counter = |(pointer, integer): (&String, &Integer)| {
             let new = new.as_ref().filter(|new| integer.is_counter && new.pointer(pointer).is_some())?;
             let mut parents = pointer.match_indices('/').filter_map(|(end, _)| new.pointer(pointer.get(..end)?));

@@ -386,17 +386,17 @@ impl Repair {
             return;
         }
         // Empty heads mean unknown.
-        let task = Task::documents(vec![(document, Vec::new())]);
+        let documents = vec![(document, Vec::new())];
         let room = self.pulls.len() < PULLS_MAX;
         planted!(cx.faults, FetchesUnbounded, let room = true);
         match self.pulls.iter_mut().find(|pull| pull.peer == from && pull.scope == scope) {
             Some(pull) => {
                 sometimes!("fetch joined");
-                pull.add(task);
+                pull.add_documents(documents);
             }
             None if room => {
                 sometimes!("fetched alone");
-                self.pulls.push(Pull::new(from, session, scope, task, now));
+                self.pulls.push(Pull::new(from, session, scope, Task::documents(documents), now));
             }
             None => {
                 sometimes!("fetch without room");

@@ -145,7 +145,7 @@ impl Pull {
         documents.map(|(id, _)| id)
     }
 
-    pub(super) fn add(&mut self, task: Task) {
+    fn add(&mut self, task: Task) {
         let queue = if matches!(task, Task::Compare(_)) { &mut self.comparisons } else { &mut self.fetches };
         if queue.len() < TASKS_MAX {
             queue.push_back(task);
@@ -177,18 +177,18 @@ impl Pull {
         for byte in differences.deeper.into_iter().collect::<BTreeSet<u8>>() {
             self.add(Task::Compare(child(byte)));
         }
-        // Filling up the last request saves a round trip for each range that differs in a few documents.
-        let has_room = |task: &mut Task| match task {
-            Task::Documents { documents, after: None } => {
-                documents.iter().map(heads_bytes).sum::<usize>() < DOCUMENTS_BYTES
-            }
-            Task::Documents { after: Some(_), .. } | Task::Compare(_) | Task::Range { .. } => false,
-        };
+        self.add_documents(missing);
+    }
+
+    /// Filling up the last request saves a round trip for each range or push that lacks a few documents.
+    pub(super) fn add_documents(&mut self, missing: Vec<DocumentHeads>) {
+        let size = |documents: &[DocumentHeads]| documents.iter().map(heads_bytes).sum::<usize>();
+        let has_room = |task: &mut Task| matches!(task, Task::Documents { documents, after: None } if size(documents) < DOCUMENTS_BYTES);
         let mut documents = match self.fetches.pop_back_if(has_room) {
             Some(Task::Documents { documents, .. }) => documents,
             Some(Task::Compare(_) | Task::Range { .. }) | None => Vec::new(),
         };
-        let mut bytes: usize = documents.iter().map(heads_bytes).sum();
+        let mut bytes = size(&documents);
         for document in missing {
             bytes += heads_bytes(&document);
             documents.push(document);

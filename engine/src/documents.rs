@@ -26,7 +26,7 @@ pub use self::id::{COLLECTION_BYTES_MAX, DocumentId, KEY_BYTES_MAX, NameError, S
 pub use self::json::element_identifier;
 pub(crate) use self::json::pointer_push;
 pub use self::lineage::Lineage;
-use self::lineage::{ActorBytes, Replayed};
+use self::lineage::ReplayRecord;
 pub use self::model::ModelDocument;
 use crate::identity::{ChangeHash, NodeId};
 use crate::time::Wall;
@@ -68,15 +68,15 @@ pub struct Signature<'a> {
     pub editor: Option<&'a Editor>,
     /// Call [`Document::has_applied`] first.
     pub key: Option<IdempotencyKey>,
-    /// The late changes that this one replays. With any, even an edit that alters nothing makes a change.
-    pub(crate) replays: &'a [(ActorBytes, Replayed)],
+    /// With a record, even an edit that alters nothing makes a change.
+    pub(crate) replays: Option<&'a ReplayRecord>,
 }
 
 impl<'a> Signature<'a> {
     /// A signature without editor or key.
     #[must_use]
     pub const fn new(actor: &'a Actor, wall: Wall) -> Self {
-        Self { actor, wall, editor: None, key: None, replays: &[] }
+        Self { actor, wall, editor: None, key: None, replays: None }
     }
 }
 

@@ -18,6 +18,7 @@
 //! | [`edit`], [`align`], [`retries`] | decide what a request means |
 //! | [`write`](mod@write), [`note`], [`identity`] | record that decision |
 //! | [`source`], [`snapshot`] | replace old changes |
+//! | [`provenance`] | tells a replay which writes made each value |
 //! | [`legacy`] | the changes of earlier releases |
 //!
 //! The Automerge library encodes and decodes the changes. It panics on hostile input, so bytes reach it only through
@@ -33,6 +34,7 @@ mod identity;
 mod legacy;
 mod note;
 mod op;
+mod provenance;
 mod read;
 mod retries;
 mod snapshot;
@@ -146,7 +148,7 @@ impl Document for AutomergeDocument {
         let created = match edit {
             Edit::Delete if deleted => return Ok(Vec::new()),
             Edit::Delete => return self.delete(by),
-            _ if !is_unwritten || by.key.is_some() || !by.replays.is_empty() => None,
+            _ if !is_unwritten || by.key.is_some() || by.replays.is_some() => None,
             Edit::Put(value) => Some(self.create(by, value, deleted)),
             Edit::MergePatch(patch) => Some(self.create(by, &json::merge_patch(Map::new().into(), patch)?, deleted)),
             Edit::JsonPatch(_) | Edit::Increment { .. } => None,
@@ -178,12 +180,11 @@ impl Document for AutomergeDocument {
     }
 
     fn counters(&mut self) -> BTreeSet<String> {
-        let integers = self.lineage().integers.into_iter();
-        integers.filter(|(_, integer)| integer.is_counter).map(|(pointer, _)| pointer).collect()
+        self.lineage().values.into_iter().filter(|(_, value)| value.is_counter).map(|(pointer, _)| pointer).collect()
     }
 
     fn lineage(&mut self) -> Lineage {
-        read::lineage(self.open().1)
+        provenance::lineage(self.open().1)
     }
 
     fn weight(&self) -> usize {
@@ -333,7 +334,7 @@ impl AutomergeDocument {
 
     fn change(&mut self, by: Signature<'_>, edit: &Edit, deleted: bool) -> Result<Option<Authored>, EditRefused> {
         let receipt = by.key.map(|key| Receipt::new(key, by.editor, edit));
-        let is_due = deleted || !by.replays.is_empty();
+        let is_due = deleted || by.replays.is_some();
         let (mut root, mut editing) = (if deleted { Object::default() } else { self.view() }, Editing::default());
         if let Some(joined) = self.joined.as_ref().filter(|_| !deleted) {
             editing.adopt(&mut root, &joined.value, &joined.conflicts);

@@ -1,6 +1,6 @@
 //! What a replay must know about a document besides its value.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
@@ -9,17 +9,20 @@ use super::ACTOR_BYTES;
 pub(crate) type ActorBytes = [u8; ACTOR_BYTES];
 /// Of an idempotency key and its editor.
 pub(crate) type KeyHash = [u8; 12];
+pub(crate) type EditHash = [u8; 4];
+/// Equal only for values that the same writes have made. Trimming does not change it.
+pub(crate) type Fingerprint = [u8; 8];
 
-/// Where a document and its integers come from, and which changes were replayed on it. The default knows nothing.
+/// Where a document and its values come from, and which changes were replayed on it. The default knows nothing.
 #[derive(Clone, Debug, Default)]
 pub struct Lineage {
     /// The creations whose fields the document shows.
     pub(crate) creations: Vec<Birth>,
-    /// By JSON pointer.
-    pub(crate) integers: BTreeMap<String, Integer>,
+    /// By JSON pointer, the whole document included. Within arrays, only the counters.
+    pub(crate) values: BTreeMap<String, Provenance>,
     pub(crate) replayed: BTreeMap<ActorBytes, Replayed>,
     /// The idempotency keys that the document remembers.
-    pub(crate) keys: BTreeSet<KeyHash>,
+    pub(crate) keys: BTreeMap<KeyHash, EditHash>,
 }
 
 /// The operation that created a value. The default stands for a creation that an earlier release has trimmed away.
@@ -30,13 +33,23 @@ pub(crate) struct Birth {
     pub(crate) counter: u32,
 }
 
-#[derive(Clone, Debug)]
-pub(crate) struct Integer {
-    pub(crate) is_counter: bool,
-    /// The number that was set, or `None` if the counter began in a missing field.
-    pub(crate) start: Option<i64>,
-    /// Concurrent writes can read as one number.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Provenance {
+    /// Concurrent writes can read as one value.
     pub(crate) births: Vec<Birth>,
+    /// Covers everything inside the value.
+    pub(crate) fingerprint: Fingerprint,
+    pub(crate) is_counter: bool,
+    /// The integer that was set. `None` for other values, and for a counter that began in a missing field.
+    pub(crate) start: Option<i64>,
+}
+
+/// What a change records of the late changes that it replays.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct ReplayRecord {
+    pub(crate) changes: Vec<(ActorBytes, Replayed)>,
+    /// Their idempotency keys.
+    pub(crate) keys: Vec<(KeyHash, EditHash)>,
 }
 
 /// How far the late changes of one actor were replayed. Each field is a sequence number.
@@ -53,6 +66,12 @@ pub(crate) struct Replayed {
 impl Birth {
     pub(crate) fn may_be_same_creation(&self, other: &Self) -> bool {
         self == other || [self, other].contains(&&Self::default()) && self.counter == other.counter
+    }
+}
+
+impl Provenance {
+    pub(crate) fn has_any(&self, births: &[Birth]) -> bool {
+        births.iter().any(|birth| self.births.contains(birth))
     }
 }
 

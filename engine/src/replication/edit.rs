@@ -14,7 +14,7 @@ use crate::api::{
     DocumentView, EditError, EditId, EditRequest, Edited, Etag, EtagMatch, Precondition, ReadError, ReadId,
 };
 use crate::documents::gate::{Judgement, judge};
-use crate::documents::lineage::{ActorBytes, Replayed};
+use crate::documents::lineage::ReplayRecord;
 use crate::documents::{
     Actor, Authored, ChangeHeader, ChangeKind, Document, DocumentId, Edit, EditRefused, Editor, IdempotencyKey,
     Quarantine, Signature,
@@ -31,7 +31,7 @@ pub(super) struct Attribution<'a> {
     pub(super) wall: Wall,
     pub(super) editor: Option<&'a Editor>,
     pub(super) key: Option<IdempotencyKey>,
-    pub(super) replays: &'a [(ActorBytes, Replayed)],
+    pub(super) replays: Option<&'a ReplayRecord>,
 }
 
 impl<D: Document> Replica<D> {
@@ -57,7 +57,13 @@ impl<D: Document> Replica<D> {
         planted!(self.faults, PreconditionOnIndex, let before = self.index.record(&key));
         let made = self.first_attempt(&key, &edit, by.as_ref(), once).transpose().unwrap_or_else(|| {
             may_edit(before.as_ref(), &edit, &precondition)?;
-            self.make_edit(key, &name, &edit, Attribution { wall, editor: by.as_ref(), key: once, replays: &[] }, stats)
+            self.make_edit(
+                key,
+                &name,
+                &edit,
+                Attribution { wall, editor: by.as_ref(), key: once, replays: None },
+                stats,
+            )
         });
         if is_damaged && matches!(made, Ok(_) | Err(EditError::NotFound | EditError::Gone)) {
             self.end_damage(key);

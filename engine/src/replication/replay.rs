@@ -14,6 +14,7 @@
 //! A server replays only its own increments, so each counts once. If it has late changes of its own, it also replays the
 //! fields that other late servers have set, because its own edits may build on them.
 
+mod difference;
 mod holds;
 mod losers;
 mod plan;
@@ -111,7 +112,7 @@ impl<D: Document> Replica<D> {
         plan.edits.iter().enumerate().all(|(index, edit)| {
             // Two copies of one disk may replay at the same time.
             let once = if let Edit::Increment { pointer, .. } = edit { Some(segment.key(pointer)) } else { None };
-            let replays = if Some(index) == last { &record[..] } else { &[] };
+            let replays = (Some(index) == last).then_some(&record);
             let by = Attribution { wall: segment.wall, editor: editor.as_ref(), key: once, replays };
             self.first_attempt(&key, edit, by.editor, once)
                 .is_ok_and(|first| first.is_some() || self.make_edit(key, id, edit, by, stats).is_ok())

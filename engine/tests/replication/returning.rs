@@ -8,7 +8,7 @@ use knot_testkit::draw::Draw;
 use knot_testkit::{Disk, id};
 use serde_json::{Value, json};
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, VERSIONS};
 
 /// Long enough for everything that was written before to expire.
 const EXPIRY_MS: u64 = 8_000;
@@ -19,6 +19,13 @@ fn named(key: &str) -> DocumentId {
 
 fn add(cluster: &mut Cluster, node: usize, id: &DocumentId, pointer: &str, by: i64) {
     cluster.edit(node, id, Edit::Increment { pointer: pointer.into(), by }).unwrap();
+}
+
+/// Adds 1 to `/n`, always with the same key.
+fn add_once(cluster: &mut Cluster, node: usize, id: &DocumentId) {
+    let request = EditRequest::new(id.clone(), Edit::Increment { pointer: "/n".into(), by: 1 });
+    cluster.nodes[node].engine.edit_once(request, None, IdempotencyKey::new(b"k"), Wall(1), cluster.now);
+    cluster.run(0);
 }
 
 fn listed(cluster: &Cluster) -> Vec<(usize, Vec<String>)> {
@@ -205,11 +212,16 @@ fn a_second_restore_replays_only_what_is_new() {
 #[test]
 fn a_replayed_delete_does_not_delete_the_next_document() {
     let (mut cluster, lock) = (Cluster::new(2), named("lock"));
-    cluster.patch(0, &lock, json!({"count": 49}));
+    cluster.count_to(0, &lock, 50);
     cluster.partition(&[1]);
     cluster.edit(1, &lock, Edit::Delete).unwrap();
     let copy = cluster.nodes[1].disk.clone();
-    leave_behind(&mut cluster, &[1], &lock);
+    (0..VERSIONS).for_each(|_| {
+        cluster.patch(0, &lock, json!({"held": true}));
+        cluster.patch(0, &lock, json!({"held": null}));
+    });
+    cluster.force_leave(0, 1);
+    cluster.run(60_000);
     cluster.heal();
     while cluster.read(0, &lock).is_ok() {
         cluster.run(50);
@@ -238,22 +250,60 @@ fn edits_of_a_deleted_document_stay_out_of_the_next_one() {
 #[test]
 fn increments_stay_out_of_a_counter_that_was_reset_and_a_retry_counts_once() {
     let (mut cluster, ann) = (Cluster::new(2), named("ann"));
-    let retried = |cluster: &mut Cluster, node: usize| {
-        let request = EditRequest::new(named("bob"), Edit::Increment { pointer: "/n".into(), by: 1 });
-        cluster.nodes[node].engine.edit_once(request, None, IdempotencyKey::new(b"k"), Wall(1), cluster.now);
-        cluster.run(0);
-    };
     [&ann, &named("bob")].into_iter().for_each(|id| add(&mut cluster, 0, id, "/n", 10));
     cluster.partition(&[1]);
     add(&mut cluster, 1, &ann, "/n", 5);
     cluster.patch(0, &ann, json!({"n": 0}));
-    (0..2).for_each(|node| retried(&mut cluster, node));
+    (0..2).for_each(|node| add_once(&mut cluster, node, &named("bob")));
     cluster.count_to(0, &named("bob"), 50);
     leave_behind(&mut cluster, &[1], &ann);
     cluster.converge();
     cluster.assert_all_read(&ann, &Ok(json!({"n": 0, "count": 49})));
     cluster.assert_all_read(&named("bob"), &Ok(json!({"n": 11, "count": 49})));
     assert_eq!(listed(&cluster), [(1, vec!["/n".to_owned()])]);
+}
+
+#[test]
+fn equal_values_do_not_pass_for_equal_histories() {
+    let patch = |operations: Value| Edit::JsonPatch(operations);
+    let append = || patch(json!([{"op": "add", "path": "/l/-", "value": "milk"}]));
+    let vote = || Edit::Increment { pointer: "/l/0/n".into(), by: 5 };
+    let remove = |path: &str| patch(json!([{"op": "remove", "path": path}]));
+    let add = |path: &str, value: Value| patch(json!([{"op": "add", "path": path, "value": value}]));
+    for (late, others, field) in [
+        (vec![append()], vec![append()], Some("/l")),
+        (vec![vote()], vec![vote()], Some("/l")),
+        (vec![remove("/f")], vec![remove("/f"), add("/f", json!("x"))], Some("/f")),
+        (vec![remove("/f"), add("/f", json!("x"))], vec![remove("/f")], Some("/f")),
+        (vec![remove("/l/0")], vec![remove("/l/0"), add("/l/0", json!({"n": 0}))], Some("/l")),
+        (vec![add("/o/y", json!(2))], vec![add("/o", json!({"other": 1}))], Some("/o")),
+        (vec![add("/o", json!({"other": 1}))], vec![add("/o/y", json!(2))], Some("/o")),
+        (vec![Edit::Delete], vec![remove("/f"), add("/f", json!("x"))], None),
+    ] {
+        let (mut cluster, ann) = (Cluster::new(2), named("ann"));
+        cluster.patch(0, &ann, json!({"l": [{"n": 0}], "f": "x", "o": {}, "count": 49}));
+        cluster.partition(&[1]);
+        for (node, edit) in late.iter().map(|edit| (1, edit)).chain(others.iter().map(|edit| (0, edit))) {
+            cluster.edit(node, &ann, edit.clone()).unwrap();
+        }
+        leave_behind(&mut cluster, &[1], &ann);
+        let theirs = cluster.read(0, &ann);
+        cluster.converge();
+        cluster.assert_all_read(&ann, &theirs);
+        assert_eq!(listed(&cluster), [(1, field.into_iter().map(str::to_owned).collect())], "{late:?} {others:?}");
+    }
+}
+
+#[test]
+fn a_retry_after_the_replay_counts_once() {
+    let (mut cluster, ann) = (Cluster::new(2), named("ann"));
+    add(&mut cluster, 0, &ann, "/n", 10);
+    cluster.partition(&[1]);
+    add_once(&mut cluster, 1, &ann);
+    leave_behind(&mut cluster, &[1], &ann);
+    cluster.converge();
+    add_once(&mut cluster, 0, &ann);
+    cluster.assert_all_read(&ann, &Ok(json!({"n": 11, "count": 49})));
 }
 
 #[test]

@@ -13,9 +13,9 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::identity::Digest;
-use super::op::{Action, Atom, Author, Id, Op, Target};
+use super::op::{Action, Atom, Id, Op, Target};
 use super::retries::Receipt;
-use crate::documents::lineage::Replayed;
+use crate::documents::lineage::ReplayRecord;
 
 /// Starts every note, and is the whole of an empty one. A reader ignores notes of other versions.
 pub(super) const EMPTY: &str = "k1";
@@ -36,8 +36,7 @@ pub(super) struct Note {
     /// Ascending by the index of the operation. An operation can have several.
     pub(super) roles: Vec<(u32, Role)>,
     pub(super) receipt: Option<Receipt>,
-    /// The late changes that this change replays.
-    pub(super) replays: Vec<(Author, Replayed)>,
+    pub(super) replays: Option<ReplayRecord>,
 }
 
 /// An operation means what it means in Automerge, unless it has one of the first three roles.

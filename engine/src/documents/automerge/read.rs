@@ -17,7 +17,6 @@ use super::op::{Atom, Id};
 use super::state::State;
 use super::tree::{Node, Position, Tree};
 use super::view::{Array, Content, Element, Item, Object, Origin, Rival, Seat};
-use crate::documents::lineage::{Birth, Integer, Lineage};
 
 pub(super) fn document(state: &State) -> Object {
     let (history, tree, lives) = (&state.history, &state.merged, state.lives());
@@ -37,22 +36,6 @@ pub(super) fn document(state: &State) -> Object {
         }
     }
     object
-}
-
-pub(super) fn lineage(state: &State) -> Lineage {
-    let (lives, birth) = (state.lives(), |id: &Id| Birth { actor: id.author, counter: id.counter });
-    let shown = lives.iter().filter(|life| !lives.iter().any(|other| state.history.replaces(other, life)));
-    let integer = |item: &Item| Integer {
-        is_counter: matches!(item.content, Content::Scalar(Atom::Counter(_))),
-        start: item.stored.iter().filter_map(|id| state.merged.node(*id)).find_map(start),
-        births: item.stored.iter().map(birth).collect(),
-    };
-    Lineage {
-        creations: shown.map(|life| birth(&life.root)).collect(),
-        integers: document(state).integers().into_iter().map(|(pointer, item)| (pointer, integer(item))).collect(),
-        replayed: state.replayed.clone(),
-        keys: state.receipts.keys().collect(),
-    }
 }
 
 impl Object {
@@ -273,7 +256,7 @@ const fn is_counter(node: &Node) -> bool {
     node.tally.is_some() || matches!(node.atom, Atom::Counter(_))
 }
 
-const fn start(node: &Node) -> Option<i64> {
+pub(super) const fn start(node: &Node) -> Option<i64> {
     if let Atom::Integer(start) = node.atom { Some(start) } else { None }
 }
 

@@ -10,14 +10,14 @@ use serde::{Deserialize, Serialize};
 
 use super::identity::Digest;
 use super::op::Id;
-use crate::documents::lineage::KeyHash;
+use crate::documents::lineage::{EditHash, KeyHash};
 use crate::documents::{Edit, EditRefused, Editor, IDEMPOTENCY_KEYS_KEPT, IdempotencyKey};
 
 /// Hashes of a request's key and of its edit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Receipt {
     key: KeyHash,
-    edit: [u8; 4],
+    edit: EditHash,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -28,7 +28,7 @@ pub(super) struct Receipts {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Attempt {
-    edit: [u8; 4],
+    edit: EditHash,
     /// The local order of arrival.
     number: u64,
     /// Kept while a concurrent attempt may still arrive.
@@ -75,8 +75,13 @@ impl Receipts {
         }
     }
 
-    pub(super) fn keys(&self) -> impl Iterator<Item = KeyHash> {
-        self.attempts.keys().copied()
+    pub(super) fn keys(&self) -> impl Iterator<Item = (KeyHash, EditHash)> {
+        self.attempts.iter().filter_map(|(key, attempts)| Some((*key, attempts.first()?.edit)))
+    }
+
+    /// Records an attempt whose change was replayed.
+    pub(super) fn remember(&mut self, key: KeyHash, edit: EditHash) {
+        self.record(&Receipt { key, edit }, None, &|_| true);
     }
 
     /// Records an attempt. Returns each increment that now repeats one with a lower id, with the counter of that one.

@@ -104,8 +104,9 @@ impl State {
                 true
             }
         };
-        for (author, progress) in note.iter().flat_map(|note| &note.replays) {
-            replayed.entry(*author).or_default().merge(*progress);
+        if let Some(record) = note.as_ref().and_then(|note| note.replays.as_ref()) {
+            record.changes.iter().for_each(|(author, progress)| replayed.entry(*author).or_default().merge(*progress));
+            record.keys.iter().for_each(|(key, edit)| receipts.remember(*key, *edit));
         }
         if let Some(receipt) = note.and_then(|note| note.receipt) {
             for (repeated, original) in receipts.record(&receipt, merging.increment, &seen) {

@@ -200,19 +200,6 @@ impl Item {
             Content::Scalar(_) | Content::Incremented { .. } => {}
         }
     }
-
-    fn find_integers<'a>(&'a self, pointer: &mut String, found: &mut Vec<(String, &'a Self)>) {
-        match &self.content {
-            Content::Scalar(Atom::Integer(_) | Atom::Counter(_)) => found.push((pointer.clone(), self)),
-            Content::Object(object) => object.find_integers(pointer, found),
-            Content::Array(array) => {
-                for (index, element) in array.elements.iter().enumerate() {
-                    below(pointer, &index.to_string(), |pointer| element.item.find_integers(pointer, found));
-                }
-            }
-            Content::Scalar(_) | Content::Incremented { .. } => {}
-        }
-    }
 }
 
 impl Object {
@@ -233,25 +220,12 @@ impl Object {
         conflicts
     }
 
-    /// The integers and counters at all levels, with their JSON pointers.
-    pub(super) fn integers(&self) -> Vec<(String, &Item)> {
-        let mut found = Vec::new();
-        self.find_integers(&mut String::new(), &mut found);
-        found
-    }
-
     fn visit<'a>(&'a self, path: &mut Vec<Step<'a>>, found: &mut Found<'a, '_>) {
         for (key, item) in &self.fields {
             within(path, Step::Field(key), |path| item.visit(path, found));
         }
         for (key, rivals) in &self.removed {
             within(path, Step::Field(key), |path| found(path, None, rivals));
-        }
-    }
-
-    fn find_integers<'a>(&'a self, pointer: &mut String, found: &mut Vec<(String, &'a Item)>) {
-        for (key, item) in &self.fields {
-            below(pointer, key, |pointer| item.find_integers(pointer, found));
         }
     }
 }
@@ -270,13 +244,6 @@ fn within<'a>(path: &mut Vec<Step<'a>>, step: Step<'a>, visit: impl FnOnce(&mut 
     path.push(step);
     visit(path);
     path.pop();
-}
-
-fn below(pointer: &mut String, token: &str, visit: impl FnOnce(&mut String)) {
-    let parent = pointer.len();
-    pointer_push(pointer, token);
-    visit(pointer);
-    pointer.truncate(parent);
 }
 
 fn pointer(path: &[Step<'_>]) -> String {

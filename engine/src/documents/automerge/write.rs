@@ -13,12 +13,12 @@ use std::sync::Arc;
 use super::align::ascending;
 use super::identity::Digest;
 use super::note::{Note, Role};
-use super::op::{Action, Atom, Author, Id, Op, Place, Target};
+use super::op::{Action, Atom, Id, Op, Place, Target};
 use super::retries::Receipt;
 use super::state::State;
 use super::tree::Node;
 use super::view::{Array, Content, Element, Item, Object, Origin, Seat};
-use crate::documents::lineage::Replayed;
+use crate::documents::lineage::ReplayRecord;
 
 /// A change before its note is attached.
 #[derive(Debug)]
@@ -57,10 +57,10 @@ impl Written {
         first: Id,
         recreates: bool,
         receipt: Option<Receipt>,
-        replays: &[(Author, Replayed)],
+        replays: Option<&ReplayRecord>,
     ) -> Vec<Op> {
         let Self { mut ops, note, scratch, .. } = self;
-        ops.extend(Note { recreates, receipt, replays: replays.to_vec(), ..note }.ops(id_after(first, &ops), scratch));
+        ops.extend(Note { recreates, receipt, replays: replays.cloned(), ..note }.ops(id_after(first, &ops), scratch));
         ops
     }
 }

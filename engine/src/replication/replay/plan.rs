@@ -2,17 +2,18 @@
 //!
 //! | The segment | is replayed if the present document |
 //! |---|---|
-//! | sets or removes a field | still has the old value there; an array is one value |
+//! | sets or removes a field | has not changed there; an array is one value |
 //! | adds to a counter | still has that counter, whatever its value |
-//! | deletes the document | still has the old value |
+//! | deletes the document | has not changed |
 //!
-//! In each case it must be the document that the segment edited, and not a later one of the same name.
+//! In each case the document and the objects around the field must be those that the segment edited, not later ones.
 
 use std::collections::BTreeSet;
 
 use serde_json::{Map, Value};
 
-use super::segments::{Counter, Segment};
+use super::difference::{Counter, Place, fingerprint};
+use super::segments::Segment;
 use crate::documents::lineage::Replayed;
 use crate::documents::{Edit, Lineage, pointer_push};
 
@@ -73,8 +74,10 @@ impl Plan {
         let merge = Merge { segment, present: lineage, fields, increments, has_set: false, plan: Self::default() };
         let plan = match (before, after, present) {
             (_, None, None) => Some(Self::default()),
-            (before, None, present) => (is_same && before == present && fields == Treatment::Replay)
-                .then(|| Self { edits: vec![Edit::MergePatch(Map::new().into()), Edit::Delete], ..Self::default() }),
+            (before, None, present) => {
+                (is_same && fields == Treatment::Replay && merge.is_unchanged(WHOLE, before.as_ref(), present.as_ref()))
+                    .then(|| Self { edits: vec![Edit::MergePatch(Map::new().into()), Edit::Delete], ..Self::default() })
+            }
             (None, Some(Value::Object(after)), None) if permit.may_create && fields == Treatment::Replay => {
                 Some(Merge { has_set: true, ..merge }.run(&Map::new(), &after, Map::new()))
             }
@@ -95,7 +98,7 @@ fn treatment(segment: &Segment, lineage: &Lineage, may_write: bool, done: fn(&Re
         spans.map(|(actor, (first, last))| (*first, *last, lineage.replayed.get(actor).copied().unwrap_or_default()))
     };
     // The client has retried one of the requests on another server.
-    let is_retried = segment.keys.iter().any(|key| lineage.keys.contains(key));
+    let is_retried = segment.recorded.keys.iter().any(|(key, _)| lineage.keys.contains_key(key));
     if progress().all(|(first, last, replayed)| last <= done(&replayed) && replayed.conflicts < first) {
         Treatment::Skip
     } else if may_write && !is_retried && progress().all(|(first, _, replayed)| done(&replayed) < first) {
@@ -118,10 +121,9 @@ impl Merge<'_> {
         for field in before.keys().chain(after.keys()).collect::<BTreeSet<_>>() {
             let (mut pointer, before, after) = (at.to_owned(), before.get(field), after.get(field));
             pointer_push(&mut pointer, field);
-            if let Some(Value::Object(after)) = after {
+            if let Some(Value::Object(after)) = after.filter(|_| self.may_enter(&pointer)) {
                 // A new object is filled field by field, because it may hold increments.
-                let is_new = !before.is_some_and(Value::is_object) && before == present.get(field);
-                if is_new && self.fields == Treatment::Replay {
+                if before.is_none() && !present.contains_key(field) && self.fields == Treatment::Replay {
                     present.insert(field.clone(), Map::new().into());
                     self.has_set = true;
                 }
@@ -141,19 +143,40 @@ impl Merge<'_> {
         }
     }
 
+    /// Whether to merge an object of the segment field by field.
+    fn may_enter(&self, pointer: &str) -> bool {
+        match self.segment.places.get(pointer) {
+            Some(Place::Entered(births)) => {
+                births.is_empty() || self.present.values.get(pointer).is_some_and(|now| now.has_any(births))
+            }
+            Some(Place::Written(_)) => false,
+            None => true,
+        }
+    }
+
+    fn is_unchanged(&self, pointer: &str, before: Option<&Value>, present: Option<&Value>) -> bool {
+        before == present
+            && match self.segment.places.get(pointer) {
+                Some(Place::Written(Some(known))) => fingerprint(self.present, pointer) == Some(*known),
+                Some(Place::Written(None)) | None => true,
+                // The object was replaced, or it would have been entered.
+                Some(Place::Entered(_)) => false,
+            }
+    }
+
     /// Returns whether to write the field.
     fn set(&mut self, pointer: String, [before, after, present]: [Option<&Value>; 3]) -> bool {
         let inside = format!("{pointer}/");
         let counters = self.segment.counters.range(inside.clone()..).take_while(|(at, _)| at.starts_with(&inside));
         let counters: Vec<_> = self.segment.counters.get_key_value(&pointer).into_iter().chain(counters).collect();
         let has_increments = counters.iter().any(|(_, counter)| **counter != Counter::Set);
-        // If the document type hides its counters, equal integers may be the results of different increments.
-        let may_hide_increments = self.fields == Treatment::Replay
-            && after.is_some_and(Value::is_i64)
-            && !self.present.integers.contains_key(&pointer);
+        // Equal arrays can result from different appends, and equal counters from different increments. So can equal
+        // integers, if the document type does not describe its values.
+        let is_integer = after.is_some_and(Value::is_i64) && self.present.values.is_empty();
+        let may_differ = is_integer || after.is_some_and(holds_array) || !counters.is_empty();
         match self.fields {
             Treatment::Skip if !has_increments || self.increments == Treatment::Skip => {}
-            Treatment::Replay if before == present => {
+            Treatment::Replay if self.is_unchanged(&pointer, before, present) => {
                 // A PUT writes plain numbers.
                 let keep_counting = |(at, _): (&String, _)| Edit::Increment { pointer: at.clone(), by: 0 };
                 self.plan.edits.extend(counters.into_iter().map(keep_counting));
@@ -161,15 +184,16 @@ impl Merge<'_> {
                 self.has_set = true;
                 return true;
             }
-            _ if after == present && !may_hide_increments => self.plan.settled.push(pointer),
+            Treatment::Replay if may_differ => self.plan.conflicts.push(pointer),
+            _ if after == present => self.plan.settled.push(pointer),
             Treatment::Replay | Treatment::Skip | Treatment::Compare => self.plan.conflicts.push(pointer),
         }
         false
     }
 
     fn increment(&mut self, pointer: String, counter: &Counter, [before, after, present]: [Option<&Value>; 3]) {
-        let is_same = match (counter, self.present.integers.get(&pointer)) {
-            (Counter::Shared(births), Some(now)) => births.iter().any(|birth| now.births.contains(birth)),
+        let is_same = match (counter, self.present.values.get(&pointer)) {
+            (Counter::Shared(births), Some(now)) => now.has_any(births),
             (Counter::Started(start), Some(now)) => now.start == Some(*start),
             (Counter::Begun(_), Some(now)) => now.is_counter || before.is_none() && now.start == Some(0),
             // A counter that was replayed and is missing now has been removed.
@@ -179,8 +203,9 @@ impl Merge<'_> {
             }
             (Counter::Shared(_) | Counter::Started(_) | Counter::Set, _) => false,
         };
+        let is_same = is_same || self.is_unchanged(&pointer, before, present);
         let by = || after?.as_i64()?.checked_sub(before.map_or(Some(0), Value::as_i64)?);
-        match (self.increments, by().filter(|_| is_same || before == present)) {
+        match (self.increments, by().filter(|_| is_same)) {
             (Treatment::Skip, _) => {}
             (Treatment::Replay, Some(by)) => self.plan.edits.push(Edit::Increment { pointer, by }),
             (Treatment::Compare, _) if after == present => self.plan.settled.push(pointer),
@@ -188,4 +213,8 @@ impl Merge<'_> {
             (Treatment::Replay | Treatment::Compare, _) => self.plan.conflicts.push(pointer),
         }
     }
+}
+
+fn holds_array(value: &Value) -> bool {
+    value.is_array() || value.as_object().is_some_and(|fields| fields.values().any(holds_array))
 }

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
+use serde_json::Value;
 
-use crate::documents::lineage::{ActorBytes, Birth, Integer, KeyHash, Replayed};
-use crate::documents::{ChangeHeader, ChangeKind, Document, DocumentId, IdempotencyKey, Lineage, pointer_push};
+use super::difference::{Counter, Difference, Place};
+use crate::documents::lineage::{ActorBytes, Birth, ReplayRecord, Replayed};
+use crate::documents::{ChangeHeader, ChangeKind, Document, DocumentId, IdempotencyKey, Lineage};
 use crate::identity::ChangeHash;
 use crate::replication::records::StoredChange;
 use crate::replication::stored::{Chunks, Stored, log_at};
@@ -32,25 +33,11 @@ pub(in crate::replication) struct Segment {
     /// `None` if the document did not exist. If both values exist, they hold only the fields that differ.
     pub(super) before: Option<String>,
     pub(super) after: Option<String>,
-    /// The counters in `after`, by JSON pointer.
+    /// By JSON pointer: the places of `before`, and the counters in `after`.
+    pub(super) places: BTreeMap<String, Place>,
     pub(super) counters: BTreeMap<String, Counter>,
-    /// The idempotency keys of the changes.
-    pub(super) keys: Vec<KeyHash>,
-    /// What the changes recorded, if they are replays themselves.
-    replays: Vec<(ActorBytes, Replayed)>,
-}
-
-/// How a counter got its value.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Counter {
-    /// The segment set it, or an array around it.
-    Set,
-    /// The segment added to a number that the cluster knows by these births.
-    Shared(Vec<Birth>),
-    /// The segment added to a number that a late change had set to this start.
-    Started(i64),
-    /// The segment added to a counter that these late changes had begun in a missing field, or began it itself.
-    Begun(Vec<(ActorBytes, u64)>),
+    /// The idempotency keys of the changes, and what they recorded if they are replays themselves.
+    pub(super) recorded: ReplayRecord,
 }
 
 /// A log that holds late changes.
@@ -71,20 +58,22 @@ struct Entry<'a> {
 }
 
 /// The document between two segments.
-#[derive(Clone)]
-struct Reading {
-    value: Option<Value>,
-    lineage: Lineage,
+pub(super) struct Reading {
+    pub(super) value: Option<Value>,
+    pub(super) lineage: Lineage,
 }
 
 impl Segment {
-    /// What a replay of this segment records in its change.
-    pub(super) fn record(&self, has_conflicts: bool) -> Vec<(ActorBytes, Replayed)> {
+    /// What a replay of this segment records in its change. Another server's keys are left to that server, which would
+    /// take them for retries.
+    pub(super) fn record(&self, has_conflicts: bool) -> ReplayRecord {
         let progress = |(actor, (_, last)): (&ActorBytes, &(u64, u64))| {
             let until = |is_done: bool| if is_done { *last } else { 0 };
             (*actor, Replayed { fields: *last, increments: until(self.is_own), conflicts: until(has_conflicts) })
         };
-        self.changes.iter().map(progress).chain(self.replays.iter().copied()).collect()
+        let mut record = if self.is_own { self.recorded.clone() } else { ReplayRecord::default() };
+        record.changes.extend(self.changes.iter().map(progress));
+        record
     }
 
     /// Names the replay of one counter's increments.
@@ -107,7 +96,7 @@ impl LateChanges<'_> {
         let chunks =
             |range: Range<usize>| Some(Chunks::of(entries.get(range)?.iter().map(|entry| entry.change), self.verified));
         let mut document = chunks(0..first)?.build::<D>(self.genesis, self.stored.base_snapshot()).ok()?.document;
-        let (mut segments, mut applied) = (Vec::new(), first);
+        let (mut segments, mut applied, initial) = (Vec::new(), first, document.lineage());
         for range in self.ranges::<D>(&entries, first) {
             let changes = entries.get(range.clone())?;
             document = chunks(applied..range.start)?.apply_to(document).ok()?.document;
@@ -115,7 +104,7 @@ impl LateChanges<'_> {
             document = chunks(range.clone())?.apply_to(document).ok()?.document;
             let after = Reading::of(&mut document, changes.last()?.exists[1]);
             if before.value.is_some() || after.value.is_some() {
-                segments.push(self.segment::<D>(changes, before, after)?);
+                segments.push(self.segment::<D>(changes, &initial, before, after)?);
             }
             (segments.iter().map(Segment::bytes).sum::<usize>() <= BYTES_MAX).then_some(())?;
             applied = range.end;
@@ -161,7 +150,13 @@ impl LateChanges<'_> {
         ranges
     }
 
-    fn segment<D: Document>(&self, entries: &[Entry<'_>], before: Reading, after: Reading) -> Option<Segment> {
+    fn segment<D: Document>(
+        &self,
+        entries: &[Entry<'_>],
+        initial: &Lineage,
+        before: Reading,
+        after: Reading,
+    ) -> Option<Segment> {
         let mut changes = BTreeMap::new();
         for Entry { header, .. } in entries.iter().filter(|entry| self.is_late(entry)) {
             changes.entry(header.actor.0[..].try_into().ok()?).or_insert((header.seq, header.seq)).1 = header.seq;
@@ -169,45 +164,29 @@ impl LateChanges<'_> {
         let edits = entries.iter().filter(|entry| entry.header.kind == ChangeKind::Edit);
         let mut editors: Vec<_> = edits.map(|entry| D::editor(&entry.change.chunk)).collect();
         editors.dedup();
-        let (Reading { value: mut old, lineage: was }, Reading { value: mut new, lineage: is }) = (before, after);
-        if let (Some(Value::Object(old)), Some(Value::Object(new))) = (&mut old, &mut new) {
-            let is_counter = |lineage: &Lineage, at: &str| lineage.integers.get(at).is_some_and(|at| at.is_counter);
-            remove_equal("", old, new, &|at| is_counter(&is, at) && !is_counter(&was, at));
-        }
-        let late_change = self.late_changes();
-        let (late_change, is_shared) = (&late_change, |birth: &Birth| late_change(birth).is_none());
+        let (was, is, late_change) = (&before.lineage, &after.lineage, self.late_changes());
+        let is_shared = |birth: &Birth| late_change(birth).is_none();
         // An edit has revived the document beside a late delete. Writing it anew would lose its counters and elements.
-        (old.is_some() || !is.creations.iter().any(is_shared)).then_some(())?;
-        let counter = |(pointer, integer): (&String, &Integer)| {
-            let new = new.as_ref().filter(|new| integer.is_counter && new.pointer(pointer).is_some())?;
-            let mut parents = pointer.match_indices('/').filter_map(|(end, _)| new.pointer(pointer.get(..end)?));
-            let was_missing = old.as_ref().is_none_or(|old| old.pointer(pointer).is_none());
-            let counter = match was.integers.get(pointer) {
-                _ if parents.any(Value::is_array) => Counter::Set,
-                Some(same) if same.births.iter().any(|birth| integer.births.contains(birth)) => {
-                    let shared: Vec<Birth> = same.births.iter().copied().filter(is_shared).collect();
-                    match same.start {
-                        _ if !shared.is_empty() => Counter::Shared(shared),
-                        Some(start) => Counter::Started(start),
-                        None => Counter::Begun(same.births.iter().filter_map(late_change).collect()),
-                    }
-                }
-                _ if was_missing && integer.start.is_none() => Counter::Begun(Vec::new()),
-                Some(_) | None => Counter::Set,
-            };
-            Some((pointer.clone(), counter))
+        (before.value.is_some() || !is.creations.iter().any(is_shared)).then_some(())?;
+        let replayed = is.replayed.iter().filter(|(actor, now)| was.replayed.get(*actor) != Some(now));
+        let keys = is.keys.iter().filter(|(key, _)| !was.keys.contains_key(*key));
+        let recorded = ReplayRecord {
+            changes: replayed.map(|(actor, replayed)| (*actor, *replayed)).collect(),
+            keys: keys.map(|(key, edit)| (*key, *edit)).collect(),
         };
+        let creations = was.creations.iter().copied().filter(is_shared).collect();
+        let Difference { before, after, places, counters } = Difference::of(before, after, initial, &late_change);
         Some(Segment {
             changes,
             is_own: entries.iter().all(|entry| self.is_late(entry) && (self.is_own)(entry.header)),
             editor: if let [Some(editor)] = &editors[..] { Some(editor.to_string()) } else { None },
             wall: entries.last()?.header.wall,
-            creations: was.creations.iter().copied().filter(is_shared).collect(),
-            counters: is.integers.iter().filter_map(counter).collect(),
-            keys: is.keys.difference(&was.keys).copied().collect(),
-            replays: is.replayed.into_iter().filter(|(actor, now)| was.replayed.get(actor) != Some(now)).collect(),
-            before: old.map(|value| value.to_string()),
-            after: new.map(|value| value.to_string()),
+            creations,
+            before: before.map(|value| value.to_string()),
+            after: after.map(|value| value.to_string()),
+            places,
+            counters,
+            recorded,
         })
     }
 
@@ -231,27 +210,8 @@ impl Reading {
     fn of(document: &mut impl Document, exists: bool) -> Self {
         let mut lineage = document.lineage();
         if !exists {
-            (lineage.creations, lineage.integers) = Default::default();
+            (lineage.creations, lineage.values) = Default::default();
         }
         Self { value: exists.then(|| document.value()), lineage }
     }
-}
-
-/// Removes the equal fields at all levels of nested objects, apart from those that `is_kept` names.
-fn remove_equal(at: &str, old: &mut Map<String, Value>, new: &mut Map<String, Value>, is_kept: &dyn Fn(&str) -> bool) {
-    new.retain(|field, value| {
-        let mut pointer = at.to_owned();
-        pointer_push(&mut pointer, field);
-        let is_equal = match (old.get_mut(field), value) {
-            (Some(Value::Object(old)), Value::Object(new)) => {
-                remove_equal(&pointer, old, new, is_kept);
-                old.is_empty() && new.is_empty()
-            }
-            (old, new) => old.as_deref() == Some(new) && !is_kept(&pointer),
-        };
-        if is_equal {
-            old.remove(field);
-        }
-        !is_equal
-    });
 }

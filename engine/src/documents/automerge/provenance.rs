@@ -1,0 +1,70 @@
+//! Describes which writes made each value of a document.
+
+use std::collections::BTreeMap;
+
+use super::op::{Atom, Id};
+use super::read;
+use super::state::State;
+use super::tree::Tree;
+use super::view::{Content, Item};
+use crate::documents::lineage::{Birth, Fingerprint, Lineage, Provenance};
+use crate::documents::pointer_push;
+
+pub(super) fn lineage(state: &State) -> Lineage {
+    let lives = state.lives();
+    let shown = lives.iter().filter(|life| !lives.iter().any(|other| state.history.replaces(other, life)));
+    let mut walk = Walk { tree: &state.merged, pointer: String::new(), values: BTreeMap::new() };
+    walk.item(&Item::of(Content::Object(read::document(state))), false);
+    Lineage {
+        creations: shown.map(|life| birth(&life.root)).collect(),
+        values: walk.values,
+        replayed: state.replayed.clone(),
+        keys: state.receipts.keys().collect(),
+    }
+}
+
+struct Walk<'a> {
+    tree: &'a Tree,
+    pointer: String,
+    values: BTreeMap<String, Provenance>,
+}
+
+impl Walk<'_> {
+    fn item(&mut self, item: &Item, is_in_array: bool) -> Fingerprint {
+        let mut bytes = Vec::new();
+        for id in &item.stored {
+            bytes.extend(id.counter.to_le_bytes().into_iter().chain(id.author));
+        }
+        match &item.content {
+            Content::Object(object) => {
+                object.fields.iter().for_each(|(key, field)| bytes.extend(self.below(key, field, is_in_array)));
+            }
+            Content::Array(array) => {
+                let elements = array.elements.iter().enumerate();
+                elements.for_each(|(index, element)| bytes.extend(self.below(&index.to_string(), &element.item, true)));
+            }
+            Content::Scalar(Atom::Counter(total)) => bytes.extend(total.to_le_bytes()),
+            Content::Scalar(_) | Content::Incremented { .. } => {}
+        }
+        let fingerprint = blake3::hash(&bytes).as_bytes().first_chunk().copied().unwrap_or_default();
+        let is_counter = matches!(item.content, Content::Scalar(Atom::Counter(_)));
+        if is_counter || !is_in_array {
+            let births = item.stored.iter().map(birth).collect();
+            let start = item.stored.iter().filter_map(|id| self.tree.node(*id)).find_map(read::start);
+            self.values.insert(self.pointer.clone(), Provenance { births, fingerprint, is_counter, start });
+        }
+        fingerprint
+    }
+
+    fn below(&mut self, token: &str, item: &Item, is_in_array: bool) -> Fingerprint {
+        let parent = self.pointer.len();
+        pointer_push(&mut self.pointer, token);
+        let fingerprint = self.item(item, is_in_array);
+        self.pointer.truncate(parent);
+        fingerprint
+    }
+}
+
+const fn birth(id: &Id) -> Birth {
+    Birth { actor: id.author, counter: id.counter }
+}

@@ -4,6 +4,7 @@ mod api;
 mod certificate;
 mod commands;
 mod formats;
+mod large;
 
 use std::process::{Command, Stdio};
 

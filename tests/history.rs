@@ -451,6 +451,26 @@ fn applying_an_unplaced_edit_changes_only_its_fields() {
 }
 
 #[test]
+fn an_unplaced_edit_of_a_large_document_is_applied() {
+    let mut servers = start(setups());
+    assert!(servers[2].stop().success());
+    let mut large = json!({"a": 1});
+    while_partitioned(&mut servers[2], |server| {
+        for name in ["x", "y", "z"] {
+            large[name] = name.repeat(500_000).into();
+            merge(server, GONE, &json!({name: large[name]}));
+        }
+    });
+    assert_eq!(knot(&servers[0], "cluster force-leave n2 --force").0, 0);
+    churn(&servers[0]);
+    wait_until_trimmed(&servers[..2]);
+    servers[2].restart();
+    wait_until("the edit is listed", || settled_unplaced(&servers[2]).len() == 1);
+    assert_eq!(knot(&servers[2], "cluster unplaced apply --all"), (0, "1 applied\n".to_owned()));
+    wait_until("the cluster holds the document", || servers[0].client().get(GONE).json() == large);
+}
+
+#[test]
 fn nested_fields_removals_and_deletes_are_applied_from_the_page() {
     const NESTED: &str = "/api/documents/things/nested";
     let mut servers = start(setups());

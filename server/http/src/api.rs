@@ -20,6 +20,7 @@ pub(crate) mod guard;
 mod history;
 mod idempotency;
 mod ingress;
+pub(crate) mod large;
 pub(crate) mod leaves;
 pub(crate) mod limits;
 mod list;
@@ -57,9 +58,10 @@ pub use self::backup::RESTORES_MAX;
 use self::error::{ApiError, RequestError};
 pub(crate) use self::guard::Peer;
 use self::guard::admit;
+pub use self::large::check_document;
 pub use self::limits::{
-    BODY_BYTES_MAX, BODY_TIMEOUT, HEADER_BYTES_MAX, HEADERS_MAX, HEARTBEAT, Limits, REPLICAS_TIMEOUT_DEFAULT,
-    REPLICAS_TIMEOUT_MAX, URI_BYTES_MAX,
+    BODY_BYTES_MAX, BODY_TIMEOUT, DOCUMENT_TEXT_BYTES_MAX, HEADER_BYTES_MAX, HEADERS_MAX, HEARTBEAT, Limits,
+    REPLICAS_TIMEOUT_DEFAULT, REPLICAS_TIMEOUT_MAX, URI_BYTES_MAX,
 };
 use self::operation::{Needs, Operation, get};
 pub use self::reload::{Reload, Reloaded};

@@ -15,8 +15,9 @@ use serde_json::{Map, Value};
 pub use self::column::Decimal;
 use self::csv::Csv;
 pub use self::input::Problem;
-use self::input::{Input, Item};
+use self::input::{Input, Item, RECORD_BYTES_MAX};
 use self::values::Values;
+use crate::api::DOCUMENT_TEXT_BYTES_MAX;
 
 /// In order of preference, in any letter case.
 const KEY_FIELDS: [&str; 3] = ["key", "id", "_id"];
@@ -98,6 +99,7 @@ pub struct Parser {
     input: Input,
     syntax: Option<Syntax>,
     first_source: Option<(Scope, String)>,
+    json_bytes_max: usize,
 }
 
 #[derive(Debug)]
@@ -109,7 +111,18 @@ enum Syntax {
 impl Parser {
     #[must_use]
     pub fn new(options: Options) -> Self {
-        Self { options, input: Input::default(), syntax: None, first_source: None }
+        Self { options, input: Input::default(), syntax: None, first_source: None, json_bytes_max: RECORD_BYTES_MAX }
+    }
+
+    /// Raises the limit of a JSON record from 2 MiB to [`DOCUMENT_TEXT_BYTES_MAX`].
+    #[must_use]
+    pub fn with_large_documents(self) -> Self {
+        Self { json_bytes_max: DOCUMENT_TEXT_BYTES_MAX, ..self }
+    }
+
+    /// Whether the unparsed input exceeds an ordinary record.
+    pub(crate) fn holds_large_record(&self) -> bool {
+        self.input.rest().len() > RECORD_BYTES_MAX
     }
 
     /// `None` ends the input. Poll all records before the next call.
@@ -156,7 +169,7 @@ impl Parser {
             if start.starts_with(b"/") {
                 return refuse("begins with a comment", "JSON has no comments: remove it");
             }
-            return Ok(Some(Syntax::Json(Values::new(spans_lines))));
+            return Ok(Some(Syntax::Json(Values::new(spans_lines, self.json_bytes_max))));
         }
         let Options { key, generate_keys, text, decimal, .. } = &self.options;
         let keys = key.as_deref().map_or(KEY_FIELDS.to_vec(), |key| vec![key]);

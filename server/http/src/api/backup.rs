@@ -8,9 +8,10 @@ use axum::extract::State;
 use axum::http::{HeaderMap, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::post as on_post;
-use knot_domain::accounts::{Caller, Permission, Refusal, Restored};
+use knot_domain::accounts::{AccountError, Caller, OWN_COLLECTIONS, Permission, Refusal, Restored};
 use knot_domain::backup::{Backup, BackupError};
-use knot_engine::documents::{DocumentId, Scope};
+use knot_engine::EditRequest;
+use knot_engine::documents::{DocumentId, Edit, Scope};
 use knot_node::handle::CausalContext;
 use knot_node::storage::StorageError;
 use schemars::JsonSchema;
@@ -19,12 +20,12 @@ use serde_json::{Map, Value};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::body;
 use super::cluster::{MANAGE, TAG};
 use super::error::ApiError;
 use super::operation::{Operation, post};
 use super::query::{self, NoQuery};
 use super::state::{Api, Shared};
+use super::{body, large};
 
 /// Documents per request.
 pub const RESTORES_MAX: usize = 1_000;
@@ -96,7 +97,7 @@ async fn restore(
     body: Body,
 ) -> Result<axum::Json<RestoreOutcome>, ApiError> {
     let NoQuery {} = query::parse(&uri)?;
-    let RestoreRequest { documents } = body::form(&api, &headers, body).await?;
+    let (RestoreRequest { documents }, _permit) = body::large_form(&api, &headers, body).await?;
     ensure_allowed(&api, &by)?;
     if documents.len() > RESTORES_MAX {
         return Err(Refusal::Unfit(format!("more than {RESTORES_MAX} documents")).into());
@@ -104,8 +105,8 @@ async fn restore(
     let documents: Vec<_> = documents.into_iter().map(SavedDocument::check).collect::<Result<_, _>>()?;
     let mut writes = JoinSet::new();
     for (id, value) in documents {
-        let (accounts, by) = (api.accounts.clone(), by.clone());
-        let write = async move { (accounts.restore_value(&by, id.clone(), value).await, id) };
+        let (api, by) = (api.clone(), by.clone());
+        let write = async move { (restore_value(&api, &by, id.clone(), value).await, id) };
         writes.spawn(CausalContext::current().scope(write));
     }
     let (mut outcome, mut example) = (RestoreOutcome::default(), None);
@@ -123,6 +124,16 @@ async fn restore(
     }
     api.accounts.caught_up().await?;
     Ok(axum::Json(outcome))
+}
+
+async fn restore_value(api: &Api, by: &Caller, id: DocumentId, value: Option<Value>) -> Result<Restored, AccountError> {
+    match value {
+        Some(value) if !id.collection().starts_with(OWN_COLLECTIONS) => {
+            let edited = large::write(&api.handle, by.editor(), EditRequest::new(id, Edit::Put(value))).await??;
+            Ok(if edited.changed { Restored::Changed } else { Restored::Unchanged })
+        }
+        value => api.accounts.restore_value(by, id, value).await,
+    }
 }
 
 /// Both routes reach password hashes and roles, so any lesser right could be escalated.

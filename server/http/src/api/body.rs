@@ -4,11 +4,15 @@ use axum::body::{Body, Bytes, HttpBody};
 use axum::http::{HeaderMap, HeaderValue, header};
 use bytes::BytesMut;
 use http_body_util::BodyExt;
+use knot_engine::EditError;
+use knot_engine::documents::EditRefused;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::error::{ApiError, RequestError};
-use super::limits::BODY_BYTES_MAX;
+use super::large;
+use super::limits::{BODY_BYTES_MAX, DOCUMENT_TEXT_BYTES_MAX};
 use super::state::Api;
 use crate::json;
 
@@ -28,12 +32,30 @@ pub(super) fn ensure_plain(headers: &HeaderMap) -> Result<(), ApiError> {
 }
 
 pub(crate) async fn read(api: &Api, headers: &HeaderMap, body: Body) -> Result<Bytes, ApiError> {
-    ensure_plain(headers)?;
-    let limit = api.limits.body_timeout;
-    match tokio::time::timeout(limit, collect(headers, body)).await {
-        Ok(result) => result,
-        Err(_) => Err(RequestError::BodyTimeout(limit).into()),
+    read_up_to(BODY_BYTES_MAX, api, headers, body).await
+}
+
+/// Like [`form`], but a body that announces its length may hold one large document. Keep the permit with the value.
+pub(super) async fn large_form<T: DeserializeOwned>(
+    api: &Api,
+    headers: &HeaderMap,
+    body: Body,
+) -> Result<(T, Option<OwnedSemaphorePermit>), ApiError> {
+    let announced = announced_bytes(&body);
+    if announced <= BODY_BYTES_MAX {
+        return Ok((form(api, headers, body).await?, None));
     }
+    if announced > DOCUMENT_TEXT_BYTES_MAX {
+        return Err(RequestError::BodyTooLong(DOCUMENT_TEXT_BYTES_MAX).into());
+    }
+    let permit = large::upload_permit(api).await?;
+    let bytes = read_up_to(announced, api, headers, body).await?;
+    if large::has_too_many_values(&bytes) {
+        return Err(EditError::from(EditRefused::TooManyNodes).into());
+    }
+    let form =
+        serde_json::from_value(parse(&bytes)?).map_err(|error| RequestError::InvalidFields(error.to_string()))?;
+    Ok((form, Some(permit)))
 }
 
 pub(super) async fn json(api: &Api, headers: &HeaderMap, body: Body) -> Result<Value, ApiError> {
@@ -61,14 +83,29 @@ pub(super) fn parse(bytes: &[u8]) -> Result<Value, ApiError> {
     json::read(bytes).map_err(|error| RequestError::Json(error).into())
 }
 
-async fn collect(headers: &HeaderMap, mut body: Body) -> Result<Bytes, ApiError> {
-    let announced = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
-    if announced > BODY_BYTES_MAX {
+/// The timeout applies to each [`BODY_BYTES_MAX`] of `bytes_max`.
+async fn read_up_to(bytes_max: usize, api: &Api, headers: &HeaderMap, body: Body) -> Result<Bytes, ApiError> {
+    ensure_plain(headers)?;
+    let limit =
+        api.limits.body_timeout.saturating_mul(bytes_max.div_ceil(BODY_BYTES_MAX).try_into().unwrap_or(u32::MAX));
+    match tokio::time::timeout(limit, collect(bytes_max, headers, body)).await {
+        Ok(result) => result,
+        Err(_) => Err(RequestError::BodyTimeout(limit).into()),
+    }
+}
+
+fn announced_bytes(body: &Body) -> usize {
+    usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX)
+}
+
+async fn collect(bytes_max: usize, headers: &HeaderMap, mut body: Body) -> Result<Bytes, ApiError> {
+    let announced = announced_bytes(&body);
+    if announced > bytes_max {
         // A client waiting for `100 Continue` has sent nothing to drain.
         if !headers.contains_key(header::EXPECT) && announced <= DISCARD_BYTES_MAX {
             discard(body, 0).await;
         }
-        return Err(RequestError::BodyTooLong.into());
+        return Err(RequestError::BodyTooLong(bytes_max).into());
     }
     let mut bytes = Bytes::new();
     let mut joined = BytesMut::new();
@@ -76,9 +113,9 @@ async fn collect(headers: &HeaderMap, mut body: Body) -> Result<Bytes, ApiError>
         let frame = frame.map_err(|_| RequestError::BodyBroken)?;
         let Ok(data) = frame.into_data() else { continue };
         let length = bytes.len() + joined.len() + data.len();
-        if length > BODY_BYTES_MAX {
+        if length > bytes_max {
             discard(body, length).await;
-            return Err(RequestError::BodyTooLong.into());
+            return Err(RequestError::BodyTooLong(bytes_max).into());
         }
         // Avoid copying single-frame bodies.
         if bytes.is_empty() && joined.is_empty() {

@@ -14,10 +14,12 @@ use axum::http::{HeaderMap, Method};
 use axum::response::Response;
 use axum::routing::post;
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use http_body_util::BodyExt;
 use knot_domain::accounts::Caller;
+use knot_engine::EditRequest;
 use knot_engine::documents::Edit;
-use knot_node::handle::{CausalContext, GROUP_BYTES, GROUP_EDITS};
+use knot_node::handle::{CausalContext, GROUP_BYTES, GROUP_EDITS, GroupOutcomes};
 use serde_json::{Map, Value};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, timeout};
@@ -29,7 +31,7 @@ use super::error::{ApiError, RequestError};
 use super::leaves::ClusterWait;
 use super::operation::{self as op, Needs, Operation};
 use super::state::{Shared, stopped};
-use super::{body, guard, query};
+use super::{body, guard, large, query};
 use crate::import::{Counts, Parser, Record};
 
 /// Unanswered groups per request.
@@ -60,7 +62,7 @@ async fn write(
     ensure_held(&api, &target.scope).await?;
     api.leaf_role.ensure_fetched(&target.scope, &target.collection, true).await?;
     body::ensure_plain(&parts.headers)?;
-    let parser = Parser::new(query.parsing(&parts.headers)?);
+    let parser = Parser::new(query.parsing(&parts.headers)?).with_large_documents();
     let respond = Arc::new(Notify::new());
     let (answers, response) = Answers::new(&query, api.bulk_answers.clone(), respond.clone());
     let (headers, authorized_at) = (parts.headers, Instant::now());
@@ -93,7 +95,7 @@ impl Upload {
     }
 
     async fn read(&mut self, body: &mut Body, groups: mpsc::Sender<Group>) -> Result<(), ApiError> {
-        let mut stopping = self.api.stopping.clone();
+        let (mut stopping, mut permit) = (self.api.stopping.clone(), None);
         loop {
             let chunk = tokio::select! {
                 biased;
@@ -102,6 +104,11 @@ impl Upload {
                 chunk = self.next_chunk(body) => chunk?,
             };
             self.parser.handle_input(chunk.as_deref());
+            if !self.parser.holds_large_record() {
+                permit = None;
+            } else if permit.is_none() {
+                permit = Some(large::upload_permit(&self.api).await?);
+            }
             loop {
                 let mut records = Vec::new();
                 let has_more = self.fill(&mut records);
@@ -137,13 +144,17 @@ impl Upload {
         Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
     }
 
-    /// Returns whether the group is full.
+    /// Returns whether the group is full. A large record ends it.
     fn fill(&mut self, records: &mut Vec<Record>) -> Result<bool, RequestError> {
         let mut bytes = 0;
         while records.len() < GROUP_EDITS && bytes < GROUP_BYTES {
             let Some(record) = self.parser.poll_record().map_err(RequestError::Import)? else { return Ok(false) };
             bytes += record.bytes;
+            let is_last = is_large(&record);
             records.push(record);
+            if is_last {
+                break;
+            }
         }
         Ok(true)
     }
@@ -161,6 +172,7 @@ impl Upload {
 
     async fn submit(&self, records: Vec<Record>) -> Result<Group, ApiError> {
         let bytes = records.iter().map(|record| record.bytes).sum();
+        let ends_large = records.last().is_some_and(is_large);
         let (mut lines, mut edits) = (Vec::with_capacity(records.len()), Vec::with_capacity(records.len()));
         for Record { line, entry, .. } in records {
             let request = entry.and_then(|entry| self.target.request(entry));
@@ -177,7 +189,8 @@ impl Upload {
                 self.api.leaf_role.ensure_document(&edit.document, true).await?;
             }
             let wait = ClusterWait::take(&self.api, &mut edits);
-            let outcomes = self.api.handle.edit_group(self.caller.editor(), edits, bytes).await?;
+            let large = edits.pop_if(|_| ends_large && lines.last().is_some_and(|line| line.document.is_ok()));
+            let outcomes = self.edit(edits, large, bytes).await?;
             match wait {
                 Some(wait) => Box::pin(async move {
                     let mut outcomes = outcomes.await?;
@@ -190,6 +203,22 @@ impl Upload {
         Ok(Group { lines, outcomes })
     }
 
+    /// Finishes the `large` edit before it returns, so that a later record of the same document follows all its steps.
+    async fn edit(
+        &self,
+        edits: Vec<EditRequest>,
+        large: Option<EditRequest>,
+        bytes: usize,
+    ) -> Result<BoxFuture<'static, GroupOutcomes>, ApiError> {
+        let (handle, editor) = (&self.api.handle, self.caller.editor());
+        let outcomes = handle.edit_group(editor.clone(), edits, bytes).await?;
+        let Some(request) = large else { return Ok(outcomes) };
+        let mut outcomes = outcomes.await?;
+        CausalContext::depend_on(&request.document);
+        outcomes.push(large::write(handle, editor, request).await?);
+        Ok(std::future::ready(Ok(outcomes)).boxed())
+    }
+
     /// Follows the rule for single edits, with one entry per request.
     async fn audit(&self, Counts { created, changed, deleted, .. }: Counts) {
         let (by, Target { scope, collection, is_dry_run, .. }) = (&self.caller, &self.target);
@@ -199,4 +228,8 @@ impl Upload {
             self.api.accounts.note_about(by, "document.bulk", details, [("collection", collection)]).await;
         }
     }
+}
+
+fn is_large(record: &Record) -> bool {
+    record.entry.as_ref().is_ok_and(|entry| entry.value.as_ref().is_some_and(large::is_large))
 }

@@ -314,7 +314,7 @@ impl ApiError {
         }
         if matches!(
             self,
-            Self::Request(RequestError::BodyTooLong | RequestError::BodyTimeout(_) | RequestError::BodyBroken)
+            Self::Request(RequestError::BodyTooLong(_) | RequestError::BodyTimeout(_) | RequestError::BodyBroken)
         ) {
             add(header::CONNECTION, "close");
         }

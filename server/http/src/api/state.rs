@@ -13,7 +13,7 @@ use serde_json::Value;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
-use super::limits::{BULK_ANSWER_BYTES_MAX, Limits};
+use super::limits::{BULK_ANSWER_BYTES_MAX, LARGE_UPLOADS_MAX, Limits};
 use super::reload::Reload;
 use crate::leaf_role::LeafRole;
 use crate::metrics::Metrics;
@@ -71,12 +71,14 @@ pub(crate) struct Api {
     pub(crate) openapi: Value,
     pub(crate) leaf_role: LeafRole,
     pub(super) bulk_answers: Arc<Semaphore>,
+    pub(super) large_uploads: Arc<Semaphore>,
 }
 
 impl Api {
     pub(super) fn new(state: ApiState, openapi: Value, leaf_role: LeafRole) -> Self {
         let bulk_answers = Arc::new(Semaphore::new(BULK_ANSWER_BYTES_MAX));
-        Self { token: blake3::hash(state.token.as_bytes()), openapi, leaf_role, bulk_answers, state }
+        let large_uploads = Arc::new(Semaphore::new(LARGE_UPLOADS_MAX));
+        Self { token: blake3::hash(state.token.as_bytes()), openapi, leaf_role, bulk_answers, large_uploads, state }
     }
 
     pub(crate) async fn trimming(&self) -> Result<Trimming, Stopped> {

@@ -93,7 +93,7 @@ impl Csv {
         loop {
             let (line, row) = (input.line(), self.rows.poll(input.rest(), input.has_ended()));
             if row.as_ref().map_or(input.rest().len(), |row| row.bytes) > RECORD_BYTES_MAX {
-                return Err(Problem::too_long().at(line));
+                return Err(Problem::too_long(RECORD_BYTES_MAX).at(line));
             }
             let Some(row) = row else { break };
             let spans_lines = input.take(row.bytes).trim_ascii_end().contains(&b'\n');

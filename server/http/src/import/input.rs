@@ -6,7 +6,7 @@ use std::mem;
 use serde::Serialize;
 use serde_json::Value;
 
-/// Room for the largest document with its key and escapes.
+/// Room for the largest change with its key and escapes.
 pub(super) const RECORD_BYTES_MAX: usize = 2 << 20;
 const FIRST_LINE_BYTES: usize = 64;
 
@@ -26,8 +26,8 @@ impl Problem {
         Self::new(error, "name the key with --key (?key=), or use --generate-keys (?generate_keys=true)")
     }
 
-    pub(super) fn too_long() -> Self {
-        Self::new(format!("the record exceeds {RECORD_BYTES_MAX} bytes"), "split it, or close its quotes and brackets")
+    pub(super) fn too_long(bytes_max: usize) -> Self {
+        Self::new(format!("the record exceeds {bytes_max} bytes"), "split it, or close its quotes and brackets")
     }
 
     pub(super) fn at(self, line: u64) -> Self {
@@ -62,6 +62,10 @@ pub(super) struct Input {
 impl Input {
     pub(super) fn push(&mut self, bytes: Option<&[u8]>) {
         self.text.drain(..mem::take(&mut self.taken_bytes));
+        if self.text.len() <= RECORD_BYTES_MAX {
+            // Frees the room of a large record.
+            self.text.shrink_to(2 * RECORD_BYTES_MAX);
+        }
         let mut raw = mem::take(&mut self.undecoded);
         raw.extend_from_slice(bytes.unwrap_or_default());
         if self.encoding.is_none() && (raw.len() >= 3 || bytes.is_none()) {

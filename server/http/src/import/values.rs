@@ -4,15 +4,18 @@
 
 use std::mem;
 
+use knot_engine::documents::EditRefused;
 use serde::de::IgnoredAny;
 use serde_json::Value;
 
 use super::input::{Input, Item, Problem, RECORD_BYTES_MAX};
+use crate::api::large::has_too_many_values;
 use crate::json;
 
 #[derive(Debug, Default)]
 pub(super) struct Values {
     spans_lines: bool,
+    bytes_max: usize,
     is_in_array: bool,
     scan: Scan,
 }
@@ -28,8 +31,8 @@ struct Scan {
 }
 
 impl Values {
-    pub(super) fn new(spans_lines: bool) -> Self {
-        Self { spans_lines, ..Self::default() }
+    pub(super) fn new(spans_lines: bool, bytes_max: usize) -> Self {
+        Self { spans_lines, bytes_max, ..Self::default() }
     }
 
     pub(super) fn poll(&mut self, input: &mut Input) -> Result<Option<Item>, Problem> {
@@ -43,7 +46,7 @@ impl Values {
         let (line, rest) = (input.line(), input.rest());
         let end = memchr::memchr(b'\n', &rest[self.scan.bytes..]);
         self.scan.bytes = end.map_or(rest.len(), |end| self.scan.bytes + end);
-        self.scan.is_too_long |= self.scan.bytes > RECORD_BYTES_MAX;
+        self.scan.is_too_long |= self.scan.bytes > self.bytes_max;
         if self.scan.is_too_long {
             input.take(mem::take(&mut self.scan.bytes));
         }
@@ -51,7 +54,9 @@ impl Values {
             return None;
         }
         match mem::take(&mut self.scan) {
-            Scan { is_too_long: true, .. } => Some(Item { line, bytes: 0, value: Err(Problem::too_long()) }),
+            Scan { is_too_long: true, .. } => {
+                Some(Item { line, bytes: 0, value: Err(Problem::too_long(self.bytes_max)) })
+            }
             Scan { bytes: 0, .. } => None,
             Scan { bytes, .. } => Some(Item { line, bytes, value: parse(input.take(bytes)) }),
         }
@@ -68,8 +73,8 @@ impl Values {
         }
         let line = input.line();
         let is_complete = self.scan.advance(input.rest());
-        if self.scan.bytes > RECORD_BYTES_MAX {
-            return Err(Problem::too_long().at(line));
+        if self.scan.bytes > self.bytes_max {
+            return Err(Problem::too_long(self.bytes_max).at(line));
         }
         if !is_complete {
             if input.has_ended() && (self.is_in_array || self.scan.bytes > 0) {
@@ -110,6 +115,12 @@ impl Scan {
 }
 
 fn parse(text: &[u8]) -> Result<Value, Problem> {
+    if text.len() > RECORD_BYTES_MAX && has_too_many_values(text) {
+        return Err(Problem::new(
+            EditRefused::TooManyNodes.to_string(),
+            "split the document, or write one record per line",
+        ));
+    }
     json::read(text).map_err(|json::JsonError { what, hint, line, column }| {
         let line = if line > 1 { format!("line {line}, ") } else { String::new() };
         Problem { error: format!("{what} ({line}column {column} of the record)").into(), hint }

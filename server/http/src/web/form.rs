@@ -97,7 +97,7 @@ async fn whole(mut body: Body) -> Result<Bytes, ApiError> {
             bytes = BytesMut::new();
         }
     }
-    if length > FORM_BYTES_MAX { Err(RequestError::BodyTooLong.into()) } else { Ok(bytes.freeze()) }
+    if length > FORM_BYTES_MAX { Err(RequestError::BodyTooLong(FORM_BYTES_MAX).into()) } else { Ok(bytes.freeze()) }
 }
 
 #[derive(Clone, Debug, Default)]

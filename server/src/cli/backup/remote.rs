@@ -5,24 +5,26 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use http_body_util::BodyExt;
-use hyper::Method;
+use hyper::{Method, StatusCode};
 use knot_domain::accounts::OWN_COLLECTIONS;
 use knot_domain::backup::BackupReader;
 use knot_engine::documents::{DocumentId, Scope};
-use knot_http::api::{BODY_BYTES_MAX, RESTORES_MAX};
+use knot_http::api::{BODY_BYTES_MAX, BODY_TIMEOUT, DOCUMENT_TEXT_BYTES_MAX, RESTORES_MAX};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
 use super::access::Access;
 use super::files::{failure, next_document, value_of};
-use crate::cli::client::{Ask, Client, ClientArgs};
+use crate::cli::client::{Ask, Client, ClientArgs, ClientError};
 use crate::cli::connect::Answer;
 use crate::cli::error::CliError;
 use crate::cli::output::{print, printable, text};
 use crate::cli::people::{get, rows};
 
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(120);
-const BATCH_BYTES_MAX: usize = BODY_BYTES_MAX - r#"{"documents":[]}"#.len();
+const ENVELOPE_BYTES: usize = r#"{"documents":[]}"#.len();
+/// A larger document gets a request of its own.
+const BATCH_BYTES_MAX: usize = BODY_BYTES_MAX - ENVELOPE_BYTES;
 
 pub(super) struct Remote {
     client: Client,
@@ -61,7 +63,7 @@ impl Remote {
         Upload { remote: self, is_dry_run, batch, batch_bytes: 0, records, totals: Totals::default() }
     }
 
-    fn ask(&self, ask: Ask) -> Result<Value, CliError> {
+    fn ask(&self, ask: Ask) -> Result<Value, ClientError> {
         Ok(self.runtime.block_on(self.client.ask(ask))?.body)
     }
 }
@@ -113,6 +115,7 @@ impl Upload<'_> {
             Ok(_) if self.is_dry_run && self.remote.as_json => {}
             Ok(_) if self.is_dry_run => print(format_args!("{} {id}", value.map_or("delete", |_| "write")))?,
             Ok(item) if id.collection().starts_with(OWN_COLLECTIONS) => self.records.push(item),
+            Ok(item) if item.len() > BATCH_BYTES_MAX => self.send_large(id, item)?,
             Ok(item) => self.add(item)?,
         }
         Ok(())
@@ -154,20 +157,45 @@ impl Upload<'_> {
         Ok(())
     }
 
+    /// Earlier releases refuse the request. That must not stop the other documents.
+    fn send_large(&mut self, id: &DocumentId, item: String) -> Result<(), CliError> {
+        self.flush()?;
+        match self.send(&[item]) {
+            Err(ClientError::Refused {
+                status: StatusCode::PAYLOAD_TOO_LARGE | StatusCode::BAD_REQUEST,
+                error,
+                ..
+            }) => {
+                self.report_failure(&format!("{id}: {error}"));
+                Ok(())
+            }
+            sent => sent.map_err(|error| self.report_stop(error)),
+        }
+    }
+
     pub(super) fn flush(&mut self) -> Result<(), CliError> {
         if self.batch.is_empty() {
             return Ok(());
         }
-        let body = format!(r#"{{"documents":[{}]}}"#, self.batch.join(","));
-        (self.batch, self.batch_bytes) = (Vec::new(), 0);
+        let batch = std::mem::take(&mut self.batch);
+        self.batch_bytes = 0;
+        self.send(&batch).map_err(|error| self.report_stop(error))
+    }
+
+    fn send(&mut self, items: &[String]) -> Result<(), ClientError> {
+        let body = format!(r#"{{"documents":[{}]}}"#, items.join(","));
+        let timeout = SILENCE_TIMEOUT + BODY_TIMEOUT * u32::try_from(body.len() / BODY_BYTES_MAX).unwrap_or_default();
         let ask = Ask::new(Method::POST, "/api/restore".to_owned()).body("application/json", body);
-        let outcome = self.remote.ask(ask.waiting(SILENCE_TIMEOUT)).inspect_err(|_| {
-            eprintln!("stopped after {} confirmed changes; it is safe to repeat the command", self.totals.changed);
-        })?;
+        let outcome = self.remote.ask(ask.waiting(timeout))?;
         self.totals.changed += outcome["changed"].as_u64().unwrap_or_default();
         rows(&outcome, "failed").iter().filter_map(Value::as_str).for_each(|why| self.report_failure(why));
         rows(&outcome, "skipped").iter().filter_map(Value::as_str).for_each(|token| self.report_revoked(token));
         Ok(())
+    }
+
+    fn report_stop(&self, error: ClientError) -> CliError {
+        eprintln!("stopped after {} confirmed changes; it is safe to repeat the command", self.totals.changed);
+        error.into()
     }
 
     fn report_revoked(&mut self, token: &str) {
@@ -186,6 +214,6 @@ pub(super) fn encode(id: &DocumentId, value: Option<&Value>) -> Result<String, S
     if let Scope::Zone(zone) = id.scope() {
         item["zone"] = json!(zone);
     }
-    let item = Some(item.to_string()).filter(|item| item.len() <= BATCH_BYTES_MAX);
-    item.ok_or_else(|| format!("larger than one request of {BODY_BYTES_MAX} bytes"))
+    let item = Some(item.to_string()).filter(|item| item.len() <= DOCUMENT_TEXT_BYTES_MAX - ENVELOPE_BYTES);
+    item.ok_or_else(|| format!("larger than one request of {DOCUMENT_TEXT_BYTES_MAX} bytes"))
 }

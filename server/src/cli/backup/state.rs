@@ -6,8 +6,9 @@ use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 use knot_domain::accounts::{GROUPS, OWN_COLLECTIONS, PASSWORDS, PORTABLE, ROLES, USERS, is_portable, portable_value};
-use knot_engine::documents::{Actor, AutomergeDocument, Document, DocumentId, Edit, Scope};
+use knot_engine::documents::{Actor, AutomergeDocument, Document, DocumentId, Edit, EditRefused, Scope};
 use knot_engine::{Boot, NodeId, Wall};
+use knot_http::api::check_document;
 use knot_http::json;
 use serde::Serialize;
 use serde_json::{Map, Value};
@@ -181,7 +182,12 @@ fn check_writable(id: &DocumentId, value: &Value) -> Result<(), String> {
     }
     let actor = Actor::new(NodeId([0; 16]), &Boot([0; 16]), id, 0);
     let trial = AutomergeDocument::new(id).edit(&actor, &Edit::Put(value.clone()), false, Wall(0));
-    trial.map_err(|error| error.to_string())?;
+    let checked = match trial {
+        // The server writes a document in several changes, but not a system record.
+        Err(EditRefused::TooLarge) if Section::of(id) != Section::System => check_document(value),
+        trial => trial.map(drop),
+    };
+    checked.map_err(|error| error.to_string())?;
     encode(id, Some(value)).map(drop)
 }
 

@@ -87,7 +87,8 @@ pub(super) async fn run(args: &ImportArgs) -> Result<(), CliError> {
     if args.resume {
         eprintln!("resuming after {} records", counts.total());
     }
-    let (batcher, mut batches) = Batcher::new(Parser::new(args.parsing()), args.destination(), resumed);
+    let (batcher, mut batches) =
+        Batcher::new(Parser::new(args.parsing()).with_large_documents(), args.destination(), resumed);
     // Unlike a blocking task, a thread that waits for stdin does not delay the exit.
     let reading = std::thread::spawn(move || batcher.run(input));
     let (bar, logged_at) = (progress_bar(length), Instant::now());

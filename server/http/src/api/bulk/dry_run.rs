@@ -5,6 +5,8 @@ use knot_engine::documents::{Actor, AutomergeDocument, Document, Edit};
 use knot_engine::{DocumentView, EditError, EditRequest, Edited, Etag, ReadError, Wall};
 use knot_node::handle::{GroupOutcomes, Handle};
 
+use crate::api::large;
+
 const READS_MAX: usize = 16;
 
 pub(super) async fn predict(handle: &Handle, requests: Vec<EditRequest>) -> GroupOutcomes {
@@ -16,6 +18,10 @@ pub(super) async fn predict(handle: &Handle, requests: Vec<EditRequest>) -> Grou
 }
 
 fn apply(request: &EditRequest, stored: Result<DocumentView, ReadError>) -> Result<Edited, EditError> {
+    let is_large = matches!(&request.edit, Edit::Put(value) | Edit::MergePatch(value) if large::is_large(value));
+    if is_large || stored.as_ref().is_ok_and(|view| large::is_large(&view.value)) {
+        return large::predict(request, stored);
+    }
     let (mut scratch, actor) = (AutomergeDocument::new(&request.document), Actor(vec![0; 24].into()));
     let created = stored.is_err();
     match (stored, &request.edit) {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use axum::http::StatusCode;
 
 use super::{ErrorParts, PATCH_TYPES, parts};
-use crate::api::limits::{BODY_BYTES_MAX, HEADER_BYTES_MAX, HEADERS_MAX, URI_BYTES_MAX};
+use crate::api::limits::{HEADER_BYTES_MAX, HEADERS_MAX, URI_BYTES_MAX};
 use crate::import::Problem;
 use crate::json::JsonError;
 
@@ -14,7 +14,8 @@ pub(crate) enum RequestError {
     UriTooLong,
     TooManyHeaders,
     HeadersTooLong,
-    BodyTooLong,
+    /// Holds the limit in bytes.
+    BodyTooLong(usize),
     HeadTimeout(Duration),
     BodyTimeout(Duration),
     BodyBroken,
@@ -60,8 +61,8 @@ pub(super) fn describe(error: &RequestError) -> ErrorParts {
             format!("the headers exceed {HEADER_BYTES_MAX} bytes"),
             "send smaller headers",
         ),
-        RequestError::BodyTooLong => {
-            (StatusCode::PAYLOAD_TOO_LARGE, format!("the body exceeds {BODY_BYTES_MAX} bytes"), "split the document")
+        RequestError::BodyTooLong(bytes_max) => {
+            (StatusCode::PAYLOAD_TOO_LARGE, format!("the body exceeds {bytes_max} bytes"), "split the document")
         }
         RequestError::HeadTimeout(limit) => (
             StatusCode::REQUEST_TIMEOUT,

@@ -5,14 +5,15 @@ use axum::http::Uri;
 use axum::{Extension, Json};
 use knot_domain::accounts::{Caller, OWN_COLLECTIONS};
 use knot_engine::documents::Edit;
-use knot_engine::{EditError, EditRequest, EtagMatch, Precondition, ReadError, Unplaced, UnplacedReason};
+use knot_engine::{EditError, ReadError, Unplaced, UnplacedReason};
 use schemars::JsonSchema;
 use serde::Serialize;
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 use super::{Dismissed, PAGE, audit, dismiss, find_unplaced};
 use crate::api::documents::ensure_held;
 use crate::api::error::ApiError;
+use crate::api::large::{self, fields_of};
 use crate::api::operation::Needs;
 use crate::api::query::{self, NoQuery};
 use crate::api::state::{Api, Shared};
@@ -110,20 +111,16 @@ async fn write(api: &Api, by: &Caller, entry: &Unplaced) -> Result<(), ApiError>
             Err(ReadError::NotFound | ReadError::Gone { .. }) => None,
             Err(error) => return Err(error.into()),
         };
-        let precondition = match &current {
-            Some(view) => {
-                Precondition { if_match: Some(EtagMatch::OneOf(vec![view.summary.etag])), if_none_match: None }
-            }
-            None => Precondition { if_match: None, if_none_match: Some(EtagMatch::Any) },
-        };
+        let etag = current.as_ref().map(|view| view.summary.etag);
+        // An interrupted attempt has left only a part of the whole document.
+        let current = current.filter(|view| entry.value.is_none() || !large::is_incomplete(&view.value));
         let edit = match (&entry.value, current) {
             (None, None) => return Ok(()),
             (None, Some(_)) => Edit::Delete,
             (Some(ours), Some(view)) if !entry.fields.is_empty() => Edit::Put(overlay(view.value, ours, &entry.fields)),
             (Some(ours), _) => Edit::Put(ours.clone()),
         };
-        let request = EditRequest { precondition, ..EditRequest::new(id.clone(), edit) };
-        match api.handle.edit_by(by.editor(), request).await? {
+        match large::write(&api.handle, by.editor(), large::conditional(id, edit, etag)).await? {
             Err(EditError::Precondition { .. }) => {}
             edited => return Ok(edited.map(drop)?),
         }
@@ -152,14 +149,6 @@ fn overlay(mut current: Value, ours: &Value, pointers: &[String]) -> Value {
         }
     }
     current
-}
-
-/// Replaces any other value with an empty object first.
-fn fields_of(value: &mut Value) -> &mut Map<String, Value> {
-    if !value.is_object() {
-        *value = Value::Object(Map::new());
-    }
-    value.as_object_mut().expect("it is an object")
 }
 
 pub(super) async fn post_apply(

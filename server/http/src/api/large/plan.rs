@@ -1,0 +1,243 @@
+//! Divides the difference between two values into JSON Patches that each fit into one change.
+//!
+//! Everything that shrinks the document comes first, so no step passes a limit that both values obey. A value that is
+//! too large for one step is added empty, and then filled:
+//!
+//! ```text
+//! {"old": 1}  ->  {"list": [A, B]}     remove /old, add /list = [], add /list/0 = A | add /list/1 = B
+//! ```
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use knot_engine::documents::{
+    CHANGE_BYTES_MAX, DOCUMENT_BYTES_MAX, EditRefused, JSON_DEPTH_MAX, JSON_NODES_MAX, element_identifier,
+};
+use serde_json::{Map, Value, json};
+
+use super::INCOMPLETE;
+
+/// The estimated size of a step's change. Only a single string exceeds it.
+const STEP_BYTES_MAX: usize = CHANGE_BYTES_MAX / 2;
+/// What a change spends on a field or element besides its content, at most.
+const NODE_BYTES: usize = 64;
+/// The pointers of one step. They repeat long field names, which the change does not.
+const POINTERS_BYTES_MAX: usize = DOCUMENT_BYTES_MAX;
+/// What [`DOCUMENT_BYTES_MAX`] counts for a scalar other than a string.
+const SCALAR_BYTES: usize = 8;
+
+/// Checks that a restore or an import can write this value.
+///
+/// # Errors
+/// If it is no object or exceeds a limit of documents, or if one string exceeds a change.
+pub fn check_document(value: &Value) -> Result<(), EditRefused> {
+    let size = Size::of(value);
+    match value {
+        Value::Object(_) if size.depth > JSON_DEPTH_MAX => Err(EditRefused::TooDeep),
+        Value::Object(_) if size.nodes > JSON_NODES_MAX => Err(EditRefused::TooManyNodes),
+        Value::Object(_) if size.bytes > DOCUMENT_BYTES_MAX => Err(EditRefused::DocumentTooLarge),
+        Value::Object(_) if size.indivisible_bytes > CHANGE_BYTES_MAX => Err(EditRefused::TooLarge),
+        Value::Object(_) => Ok(()),
+        Value::Array(_) => Err(EditRefused::NotAnObject("an array")),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => Err(EditRefused::NotAnObject("a scalar")),
+    }
+}
+
+pub(super) fn fits_one_step(value: &Value) -> bool {
+    Size::of(value).change_bytes() <= STEP_BYTES_MAX
+}
+
+/// The operations that are still to be written.
+#[derive(Default)]
+pub(super) struct Plan<'a> {
+    shrinking: VecDeque<Operation<'a>>,
+    growing: VecDeque<Operation<'a>>,
+    removes_mark: bool,
+}
+
+struct Operation<'a> {
+    place: Arc<Place>,
+    action: Action<'a>,
+}
+
+enum Action<'a> {
+    Remove,
+    Add(&'a Value),
+    AddEmpty(Value),
+}
+
+/// A JSON pointer that shares its prefix with others.
+#[derive(Default)]
+struct Place {
+    parent: Option<Arc<Self>>,
+    token: String,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Size {
+    bytes: usize,
+    nodes: usize,
+    depth: usize,
+    /// The largest scalar, with the name of its field.
+    indivisible_bytes: usize,
+}
+
+impl<'a> Plan<'a> {
+    /// Both values are objects.
+    pub(super) fn new(held: &Value, target: &'a Value) -> Self {
+        let removes_mark = held.get(INCOMPLETE).is_some() && target.get(INCOMPLETE).is_none();
+        let mut plan = Self { removes_mark, ..Self::default() };
+        plan.differ(&Arc::default(), held, target);
+        plan
+    }
+
+    pub(super) fn is_done(&self) -> bool {
+        self.shrinking.is_empty() && self.growing.is_empty()
+    }
+
+    /// A JSON Patch with at least one operation, unless the values were equal.
+    pub(super) fn next_step(&mut self) -> Value {
+        let (mut patch, mut change_bytes, mut pointers_bytes) = (Vec::new(), 0, 0);
+        while pointers_bytes < POINTERS_BYTES_MAX {
+            let queue = if self.shrinking.is_empty() { &mut self.growing } else { &mut self.shrinking };
+            change_bytes += queue.front().map_or(0, Operation::change_bytes);
+            let fits = patch.is_empty() || change_bytes <= STEP_BYTES_MAX;
+            let Some(Operation { place, action }) = queue.pop_front_if(|_| fits) else { break };
+            let path = place.pointer();
+            pointers_bytes += path.len();
+            patch.push(match action {
+                Action::Remove => json!({"op": "remove", "path": path}),
+                Action::Add(value) => json!({"op": "add", "path": path, "value": value}),
+                Action::AddEmpty(value) => json!({"op": "add", "path": path, "value": value}),
+            });
+        }
+        if self.is_done() && self.removes_mark {
+            patch.push(json!({"op": "remove", "path": format!("/{INCOMPLETE}")}));
+        }
+        Value::Array(patch)
+    }
+
+    fn differ(&mut self, place: &Arc<Place>, held: &Value, target: &'a Value) {
+        match (held, target) {
+            (Value::Object(held), Value::Object(target)) => self.differ_fields(place, held, target),
+            (Value::Array(held), Value::Array(target)) => self.differ_elements(place, held, target),
+            _ if held == target => {}
+            // This is a field, because paired elements are equal or both objects. So `add` replaces it.
+            _ => match (Size::of(held), Size::of(target)) {
+                (old, new) if new.is_within(old) => add(&mut self.shrinking, place.clone(), target),
+                (old, new) => {
+                    if !old.is_within(new) {
+                        self.remove(place.clone());
+                    }
+                    add(&mut self.growing, place.clone(), target);
+                }
+            },
+        }
+    }
+
+    fn differ_fields(&mut self, place: &Arc<Place>, held: &Map<String, Value>, target: &'a Map<String, Value>) {
+        let is_mark = |name: &str| place.parent.is_none() && name == INCOMPLETE;
+        for name in held.keys().filter(|name| !target.contains_key(*name) && !is_mark(name)) {
+            self.remove(place.child(name));
+        }
+        for (name, value) in target {
+            match held.get(name) {
+                Some(old) => self.differ(&place.child(name), old, value),
+                None => add(&mut self.growing, place.child(name), value),
+            }
+        }
+    }
+
+    /// Keeps the same elements at both ends, and replaces those between. Pairing others by position would send a
+    /// concurrent edit to the wrong element.
+    fn differ_elements(&mut self, place: &Arc<Place>, held: &[Value], target: &'a [Value]) {
+        let is_same = |(old, new): &(&Value, &Value)| {
+            old == new || element_identifier(old).is_some_and(|id| element_identifier(new) == Some(id))
+        };
+        let head = held.iter().zip(target).take_while(is_same).count();
+        let tail = held[head..].iter().rev().zip(target[head..].iter().rev()).take_while(is_same).count();
+        let (held_end, target_end) = (held.len() - tail, target.len() - tail);
+        let element = |index: usize| place.child(&index.to_string());
+        (head..held_end).rev().for_each(|index| self.remove(element(index)));
+        // These indexes hold after the removals and before the insertions.
+        let kept = held[..head].iter().zip(target).chain(held[held_end..].iter().zip(&target[target_end..]));
+        for (index, (old, new)) in kept.enumerate() {
+            self.differ(&element(index), old, new);
+        }
+        for (index, value) in target.iter().enumerate().take(target_end).skip(head) {
+            add(&mut self.growing, element(index), value);
+        }
+    }
+
+    fn remove(&mut self, place: Arc<Place>) {
+        self.shrinking.push_back(Operation { place, action: Action::Remove });
+    }
+}
+
+fn add<'a>(queue: &mut VecDeque<Operation<'a>>, place: Arc<Place>, value: &'a Value) {
+    let is_divided = place.token.len() + Size::of(value).change_bytes() > STEP_BYTES_MAX;
+    match value {
+        Value::Object(fields) if is_divided => {
+            queue.push_back(Operation { place: place.clone(), action: Action::AddEmpty(json!({})) });
+            fields.iter().for_each(|(name, field)| add(queue, place.child(name), field));
+        }
+        Value::Array(elements) if is_divided => {
+            queue.push_back(Operation { place: place.clone(), action: Action::AddEmpty(json!([])) });
+            for (index, element) in elements.iter().enumerate() {
+                add(queue, place.child(&index.to_string()), element);
+            }
+        }
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Array(_) | Value::Object(_) => {
+            queue.push_back(Operation { place, action: Action::Add(value) });
+        }
+    }
+}
+
+impl Operation<'_> {
+    fn change_bytes(&self) -> usize {
+        let content = if let Action::Add(value) = self.action { Size::of(value) } else { Size::default() };
+        self.place.token.len() + content.change_bytes()
+    }
+}
+
+impl Place {
+    fn child(self: &Arc<Self>, name: &str) -> Arc<Self> {
+        Arc::new(Self { parent: Some(self.clone()), token: name.replace('~', "~0").replace('/', "~1") })
+    }
+
+    fn pointer(&self) -> String {
+        self.parent.as_ref().map_or_else(String::new, |parent| parent.pointer() + "/" + &self.token)
+    }
+}
+
+impl Size {
+    fn of(value: &Value) -> Self {
+        let scalar = |bytes| Self { bytes, indivisible_bytes: bytes, ..Self::default() };
+        let empty = Self { depth: 1, ..Self::default() };
+        match value {
+            Value::Null | Value::Bool(_) | Value::Number(_) => scalar(SCALAR_BYTES),
+            Value::String(text) => scalar(text.len()),
+            Value::Array(elements) => elements.iter().fold(empty, |size, element| size.with("", element)),
+            Value::Object(fields) => fields.iter().fold(empty, |size, (name, field)| size.with(name, field)),
+        }
+    }
+
+    fn with(self, name: &str, child: &Value) -> Self {
+        let child = Self::of(child);
+        let named_bytes = name.len() + if child.depth == 0 { child.bytes } else { 0 };
+        Self {
+            bytes: self.bytes + name.len() + child.bytes,
+            nodes: self.nodes + 1 + child.nodes,
+            depth: self.depth.max(child.depth + 1),
+            indivisible_bytes: self.indivisible_bytes.max(child.indivisible_bytes).max(named_bytes),
+        }
+    }
+
+    fn change_bytes(self) -> usize {
+        self.bytes + (self.nodes + 1) * NODE_BYTES
+    }
+
+    fn is_within(self, other: Self) -> bool {
+        self.bytes <= other.bytes && self.nodes <= other.nodes
+    }
+}

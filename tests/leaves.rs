@@ -3,6 +3,7 @@
 mod away;
 mod daily;
 pub(crate) mod fixture;
+mod resolve;
 
 use std::fs;
 use std::net::TcpListener;

@@ -21,7 +21,7 @@ pub use self::hub::Hub;
 pub use self::local::attach;
 pub use self::roster::{LEAVES, Leaf, LeafSpace, Report};
 pub use self::selection::{MIRRORED, Selection, SelectionError, ZONE};
-pub use self::status::{Login, LoginError, Problem, RefusedChange, Status, Warning};
+pub use self::status::{Login, LoginError, Problem, RefusedChange, RefusedEdit, Status, Warning};
 pub use self::uplink::{Dial, Origin, Receipt, Uplink, check, hold};
 
 /// The WebSocket route. The token travels in the first message.

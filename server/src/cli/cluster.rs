@@ -2,7 +2,7 @@
 
 mod keys;
 mod quarantine;
-mod recovery;
+pub(super) mod recovery;
 
 use std::time::{Duration, Instant};
 

@@ -12,6 +12,7 @@ use knot_http::api::rfc3339;
 use serde_json::{Map, Value};
 
 use super::client::{Client, ClientArgs};
+use super::cluster::recovery::{Selection, ensure_confirmed};
 use super::error::CliError;
 use super::output::{print, print_table, printable, table, text};
 use super::people::{change, get, print_result, rows};
@@ -30,8 +31,11 @@ pub(super) enum LeafCommand {
         #[command(flatten)]
         client: ClientArgs,
     },
-    /// List this leaf's refused changes; --json exports them
+    /// List, apply or dismiss this leaf's refused changes; --json exports them
+    #[command(after_help = REFUSED_EXAMPLES, args_conflicts_with_subcommands = true)]
     Refused {
+        #[command(subcommand)]
+        command: Option<Box<RefusedCommand>>,
         /// Delete this entry
         #[arg(long, value_name = "NUMBER")]
         dismiss: Option<u64>,
@@ -47,6 +51,30 @@ pub(super) enum LeafCommand {
     },
 }
 
+#[derive(Debug, Subcommand)]
+pub(super) enum RefusedCommand {
+    /// List the changes that the cluster did not accept; --json exports them
+    List(ClientArgs),
+    /// Write the changes over the cluster's values, and delete their entries
+    Apply(Selection),
+    /// Delete entries, with their values
+    Dismiss {
+        #[command(flatten)]
+        selection: Selection,
+        /// Confirm: this cannot be undone
+        #[arg(long)]
+        yes: bool,
+    },
+}
+
+const REFUSED: &str = "/api/leaf/refused";
+const REFUSED_EXAMPLES: &str = "EXAMPLES:
+  knot leaf refused
+  knot leaf refused apply 1
+  knot leaf refused dismiss 2 --yes
+  knot leaf refused apply --all
+  knot leaf refused dismiss --all --yes";
+
 pub(super) const EXAMPLES: &str = "EXAMPLES:
   knot leaf connect https://knot1.internal:3000 --collection settings
   knot leaf status
@@ -58,9 +86,10 @@ pub(super) async fn run(command: LeafCommand) -> Result<(), CliError> {
         LeafCommand::Connect(args) => Box::pin(connect::run(&args)).await,
         LeafCommand::Status { client } => status(&client).await,
         LeafCommand::List { client } => list(&client).await,
-        LeafCommand::Refused { dismiss: None, client } => refused(&client).await,
-        LeafCommand::Refused { dismiss: Some(number), client } => {
-            let path = format!("/api/leaf/refused/{number}");
+        LeafCommand::Refused { command: Some(command), .. } => resolve(*command).await,
+        LeafCommand::Refused { command: None, dismiss: None, client } => refused(&client).await,
+        LeafCommand::Refused { command: None, dismiss: Some(number), client } => {
+            let path = format!("{REFUSED}/{number}");
             let answer = change(&this_leaf(&client)?, Method::DELETE, &path, Map::new()).await?;
             print_result(&client, &answer, format_args!("dismissed the refused change {number}"))
         }
@@ -74,6 +103,17 @@ pub(super) async fn run(command: LeafCommand) -> Result<(), CliError> {
             let path = format!("/api/leaves/{}", encode(&find_id(&api, &leaf).await?));
             let answer = change(&api, Method::DELETE, &path, Map::new()).await?;
             print_result(&client, &answer, format_args!("disconnected the leaf {leaf} and revoked its token"))
+        }
+    }
+}
+
+async fn resolve(command: RefusedCommand) -> Result<(), CliError> {
+    match command {
+        RefusedCommand::List(client) => refused(&client).await,
+        RefusedCommand::Apply(selection) => selection.apply(&this_leaf(&selection.client)?, REFUSED).await,
+        RefusedCommand::Dismiss { selection, yes } => {
+            ensure_confirmed(yes)?;
+            selection.dismiss(&this_leaf(&selection.client)?, REFUSED).await
         }
     }
 }
@@ -151,7 +191,7 @@ async fn refused(args: &ClientArgs) -> Result<(), CliError> {
     let mut shown = table(&["NUMBER", "WHEN", "DOCUMENT", "REASON"]);
     let mut next = Some(0);
     while let Some(after) = next {
-        let page = get(&api, &format!("/api/leaf/refused?after={after}")).await?;
+        let page = get(&api, &format!("{REFUSED}?after={after}")).await?;
         for entry in rows(&page, "data") {
             if args.json {
                 print(entry)?;

@@ -197,6 +197,17 @@ pub struct RefusedChange {
     pub value: Option<Value>,
 }
 
+/// A [`RefusedChange`] as the leaf stores it, with what is needed to apply it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RefusedEdit {
+    #[serde(flatten)]
+    pub change: RefusedChange,
+    /// The part of the merge patch whose nulls are values, not removals. Release 4847fd2 stored none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub nulls: Option<Value>,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Login {
     pub user: String,

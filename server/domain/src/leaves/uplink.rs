@@ -26,7 +26,7 @@ use self::store::Store;
 use super::link::{HEARTBEAT, timed_out};
 use super::roster::{LeafSpace, Report};
 use super::selection::Selection;
-use super::status::{Login, LoginError, Problem, RefusedChange, Status, Warning};
+use super::status::{Login, LoginError, Problem, RefusedChange, RefusedEdit, Status, Warning};
 use super::wire::{Greeting, Request};
 use crate::accounts::{AccountError, Accounts, Refusal, Secret};
 
@@ -214,7 +214,20 @@ impl Uplink {
 
     /// Lists entries numbered above `after`.
     pub async fn refused(&self, after: u64, limit: usize) -> Result<Vec<RefusedChange>, AccountError> {
-        self.store.refused(after, limit).await
+        Ok(self.store.refused(after, limit).await?.into_iter().map(|entry| entry.change).collect())
+    }
+
+    /// The first entry numbered above `after`. The leaf has finished removing the version that it lists.
+    pub async fn next_refused(&self, after: u64) -> Result<Option<RefusedEdit>, AccountError> {
+        self.ready().await;
+        let _turn = self.store.discarding.lock().await;
+        Ok(self.store.refused(after, 1).await?.pop())
+    }
+
+    /// No entry so far has a higher number.
+    pub async fn last_refused(&self) -> u64 {
+        self.ready().await;
+        self.store.inspect(|saved| saved.last_refused)
     }
 
     pub async fn dismiss(&self, number: u64) -> Result<bool, AccountError> {

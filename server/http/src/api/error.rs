@@ -59,6 +59,8 @@ pub(crate) enum ApiError {
     /// Unknown unplaced edit or damaged document.
     NoEntry,
     EntryInProgress,
+    /// A refused change belongs to a collection that the leaf does not sync.
+    NotSelected,
     NoWebSocket(String),
     Stopping,
     NotReady(&'static str),
@@ -231,6 +233,7 @@ impl ApiError {
             Self::PreconditionFailed(_) => changed(),
             Self::NoEntry => no_entry(),
             Self::EntryInProgress => entry_in_progress(),
+            Self::NotSelected => not_selected(),
             Self::Stopping => parts(
                 StatusCode::SERVICE_UNAVAILABLE,
                 "the server is shutting down",
@@ -402,6 +405,14 @@ fn entry_in_progress() -> ErrorParts {
         StatusCode::CONFLICT,
         "this server is still waiting for the document from its peers",
         "start the servers that are down, or force-leave them if they are permanently gone",
+    )
+}
+
+fn not_selected() -> ErrorParts {
+    parts(
+        StatusCode::CONFLICT,
+        "this leaf does not sync the collection",
+        "add it with `knot leaf connect URL --add-collection NAME`, and restart the leaf",
     )
 }
 

@@ -1,5 +1,7 @@
 //! `/api/leaves` on a cluster server, and `/api/leaf` on a leaf.
 
+mod refused;
+
 use std::io;
 
 use axum::body::Body;
@@ -19,8 +21,11 @@ use serde_json::json;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+pub(crate) use self::refused::{apply_refused, resolve_all_refused};
+use self::refused::{delete_all, post_apply, post_apply_all};
 use super::error::ApiError;
 use super::operation::{Needs, Operation, delete, get, post};
+use super::recovery::{Dismissed, Resolved};
 use super::state::{Api, Shared, stopped};
 use super::timestamp::rfc3339;
 use super::users::{DONE, Done};
@@ -29,7 +34,7 @@ use crate::leaf_role::LeafRole;
 
 pub(crate) const SEES_ALL: &[Permission] =
     &[Permission::ClusterInfo, Permission::ManageCluster, Permission::ManageUsers];
-/// An entry holds up to 1 MiB.
+/// An entry holds up to one document.
 const REFUSED_PAGE: usize = 50;
 const JSON_LINES: &str = "application/x-ndjson";
 
@@ -51,6 +56,12 @@ pub(super) fn operations() -> Vec<Operation> {
             .gives_as::<String>(JSON_LINES),
         delete("/api/leaf/refused/{number}", TAG, "Dismiss a refused change", LOGIN, || on_delete(dismiss))
             .gives::<Done>(),
+        post("/api/leaf/refused/{number}/apply", TAG, "Apply a refused change", LOGIN, || on_post(post_apply))
+            .gives::<Dismissed>(),
+        post("/api/leaf/refused/apply", TAG, "Apply all refused changes", LOGIN, || on_post(post_apply_all))
+            .gives::<Resolved>(),
+        delete("/api/leaf/refused", TAG, "Dismiss all refused changes", LOGIN, || on_delete(delete_all))
+            .gives::<Resolved>(),
     ]
 }
 

@@ -15,8 +15,8 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::Value;
 
-pub(crate) use self::resolve::{Resolution, apply_unplaced, resolve_all};
-use self::resolve::{Resolved, delete_all, post_apply, post_apply_all};
+pub(crate) use self::resolve::{Resolution, Resolved, apply_unplaced, resolve_all, rewrite};
+use self::resolve::{delete_all, post_apply, post_apply_all};
 use super::cluster::{MANAGE, TAG, VIEW};
 use super::error::ApiError;
 use super::operation::{Needs, Operation, delete, get, post};
@@ -121,8 +121,8 @@ pub(crate) struct DamagedRow {
 /// The entry that has left the list.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Dismissed {
-    number: u64,
-    document: Option<String>,
+    pub(super) number: u64,
+    pub(super) document: Option<String>,
 }
 
 pub(crate) async fn unplaced(api: &Api, by: &Caller, mut after: u64) -> Result<Entries<UnplacedRow>, ApiError> {

@@ -15,7 +15,8 @@ use super::moment::Moment;
 use super::page::{LOGIN, PageError, Shell, sentence, show};
 use super::route::{Page, page};
 use crate::api::error::ApiError;
-use crate::api::leaves::{LeafStatus, RefusedPage, dismiss_refused, visible};
+use crate::api::leaves::{LeafStatus, RefusedPage, apply_refused, dismiss_refused, resolve_all_refused, visible};
+use crate::api::recovery::Resolution;
 use crate::api::state::{Api, Shared};
 
 /// Rows on Cluster Info and the profile.
@@ -40,6 +41,9 @@ pub(super) fn pages() -> Vec<Page> {
         page("/leaf", LOGIN, || get(this_leaf)),
         page("/leaf/retry", LOGIN, || post(retry)),
         page("/leaf/{number}", LOGIN, || post(dismiss)),
+        page("/leaf/{number}/apply", LOGIN, || post(apply)),
+        page("/leaf/apply", LOGIN, || post(apply_all)),
+        page("/leaf/dismiss", LOGIN, || post(dismiss_all)),
     ]
 }
 
@@ -167,4 +171,26 @@ async fn retry(State(api): State<Shared>) -> Result<Redirect, PageError> {
 async fn dismiss(State(api): State<Shared>, Path(number): Path<String>) -> Result<Redirect, PageError> {
     dismiss_refused(&api, &number).await?;
     Ok(Redirect::to("/leaf?done=entry-dismissed"))
+}
+
+async fn apply(
+    State(api): State<Shared>,
+    Extension(by): Extension<Caller>,
+    Path(number): Path<String>,
+) -> Result<Redirect, PageError> {
+    apply_refused(&api, &by, &number).await?;
+    Ok(Redirect::to("/leaf?done=unplaced-applied"))
+}
+
+async fn apply_all(State(api): State<Shared>, Extension(by): Extension<Caller>) -> Result<Redirect, PageError> {
+    resolve_all(&api, &by, Resolution::Apply, "/leaf?done=unplaced-all-applied").await
+}
+
+async fn dismiss_all(State(api): State<Shared>, Extension(by): Extension<Caller>) -> Result<Redirect, PageError> {
+    resolve_all(&api, &by, Resolution::Dismiss, "/leaf?done=unplaced-all-dismissed").await
+}
+
+async fn resolve_all(api: &Api, by: &Caller, resolution: Resolution, done: &str) -> Result<Redirect, PageError> {
+    let is_complete = resolve_all_refused(api, by, resolution).await?.skipped == 0;
+    Ok(Redirect::to(if is_complete { done } else { "/leaf?done=unplaced-skipped" }))
 }

@@ -52,7 +52,7 @@ pub(in crate::cli) struct Selection {
     #[arg(long)]
     all: bool,
     #[command(flatten)]
-    client: ClientArgs,
+    pub(in crate::cli) client: ClientArgs,
 }
 
 #[derive(Debug, Args)]
@@ -67,6 +67,7 @@ pub(in crate::cli) struct Dismissal {
     client: ClientArgs,
 }
 
+const UNPLACED: &str = "/api/cluster/unplaced";
 /// The server syncs its disk for each entry that it applies.
 const ALL_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -83,25 +84,37 @@ pub(super) const DAMAGED_EXAMPLES: &str = "EXAMPLES:
   knot cluster damaged dismiss 1 --yes
 The server fetches a damaged document from its peers. If it is lost, put it again, delete it, or dismiss its entry.";
 
+impl Selection {
+    /// `list` is the path of the entries.
+    pub(in crate::cli) async fn apply(&self, client: &Client, list: &str) -> Result<(), CliError> {
+        if self.all {
+            return resolve_all("applied", Ask::new(Method::POST, format!("{list}/apply")), client, &self.client).await;
+        }
+        let ask = |number| Ask::new(Method::POST, format!("{list}/{number}/apply"));
+        resolve_each("applied", &self.numbers, ask, client, &self.client).await
+    }
+
+    pub(in crate::cli) async fn dismiss(&self, client: &Client, list: &str) -> Result<(), CliError> {
+        if self.all {
+            return resolve_all("dismissed", Ask::new(Method::DELETE, list.to_owned()), client, &self.client).await;
+        }
+        let ask = |number| Ask::new(Method::DELETE, format!("{list}/{number}"));
+        resolve_each("dismissed", &self.numbers, ask, client, &self.client).await
+    }
+}
+
 pub(super) async fn unplaced(command: UnplacedCommand) -> Result<(), CliError> {
     match command {
         UnplacedCommand::List(client) => {
             list("unplaced", &["NUMBER", "DOCUMENT", "MODIFIED", "FIELDS", "EXPLANATION"], &client).await
         }
         UnplacedCommand::Show { number, client } => show(number, &client).await,
-        UnplacedCommand::Apply(Selection { all: true, client, .. }) => {
-            resolve_all("applied", Ask::new(Method::POST, "/api/cluster/unplaced/apply".to_owned()), &client).await
+        UnplacedCommand::Apply(selection) => {
+            selection.apply(&Client::for_one_server(&selection.client)?, UNPLACED).await
         }
-        UnplacedCommand::Apply(Selection { numbers, client, .. }) => {
-            let ask = |number| Ask::new(Method::POST, format!("/api/cluster/unplaced/{number}/apply"));
-            resolve_each("applied", &numbers, ask, &client).await
-        }
-        UnplacedCommand::Dismiss { selection: Selection { all: true, client, .. }, yes } => {
+        UnplacedCommand::Dismiss { selection, yes } => {
             ensure_confirmed(yes)?;
-            resolve_all("dismissed", Ask::new(Method::DELETE, "/api/cluster/unplaced".to_owned()), &client).await
-        }
-        UnplacedCommand::Dismiss { selection: Selection { numbers, client, .. }, yes } => {
-            dismiss("unplaced", &Dismissal { numbers, yes, client }).await
+            selection.dismiss(&Client::for_one_server(&selection.client)?, UNPLACED).await
         }
     }
 }
@@ -109,7 +122,11 @@ pub(super) async fn unplaced(command: UnplacedCommand) -> Result<(), CliError> {
 pub(super) async fn damaged(command: DamagedCommand) -> Result<(), CliError> {
     match command {
         DamagedCommand::List(client) => list("damaged", &["NUMBER", "DOCUMENT", "STATE", "CHANGES"], &client).await,
-        DamagedCommand::Dismiss(dismissal) => dismiss("damaged", &dismissal).await,
+        DamagedCommand::Dismiss(Dismissal { numbers, yes, client }) => {
+            ensure_confirmed(yes)?;
+            let selection = Selection { numbers, all: false, client };
+            selection.dismiss(&Client::for_one_server(&selection.client)?, "/api/cluster/damaged").await
+        }
     }
 }
 
@@ -157,31 +174,32 @@ async fn show(number: u64, args: &ClientArgs) -> Result<(), CliError> {
     }
 }
 
-async fn dismiss(name: &str, dismissal: &Dismissal) -> Result<(), CliError> {
-    ensure_confirmed(dismissal.yes)?;
-    let ask = |number| Ask::new(Method::DELETE, format!("/api/cluster/{name}/{number}"));
-    resolve_each("dismissed", &dismissal.numbers, ask, &dismissal.client).await
-}
-
-fn ensure_confirmed(yes: bool) -> Result<(), CliError> {
+pub(in crate::cli) fn ensure_confirmed(yes: bool) -> Result<(), CliError> {
     if yes { Ok(()) } else { Err(CliError::Usage("dismissing cannot be undone: add --yes to confirm".to_owned())) }
 }
 
-async fn resolve_each(did: &str, numbers: &[u64], ask: impl Fn(u64) -> Ask, args: &ClientArgs) -> Result<(), CliError> {
-    let client = Client::for_one_server(args)?;
+async fn resolve_each(
+    did: &str,
+    numbers: &[u64],
+    ask: impl Fn(u64) -> Ask,
+    client: &Client,
+    args: &ClientArgs,
+) -> Result<(), CliError> {
     for number in numbers {
         let answer = client.ask(ask(*number)).await?.body;
         if args.json {
             print(answer)?;
         } else {
-            print(format_args!("{did} {number}: {}", text(&answer, "document")))?;
+            // A leaf does not name the document of a dismissed entry.
+            let document = answer.get("document").map(|_| format!(": {}", text(&answer, "document")));
+            print(format_args!("{did} {number}{}", document.unwrap_or_default()))?;
         }
     }
     Ok(())
 }
 
-async fn resolve_all(did: &str, ask: Ask, args: &ClientArgs) -> Result<(), CliError> {
-    let answer = Client::for_one_server(args)?.ask(ask.waiting(ALL_TIMEOUT)).await?.body;
+async fn resolve_all(did: &str, ask: Ask, client: &Client, args: &ClientArgs) -> Result<(), CliError> {
+    let answer = client.ask(ask.waiting(ALL_TIMEOUT)).await?.body;
     for entry in elements(&answer, "errors") {
         let [number, document, error] = ["number", "document", "error"].map(|name| text(entry, name));
         eprintln!("skipped {number}: {document}: {error}");

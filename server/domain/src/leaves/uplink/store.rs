@@ -13,14 +13,14 @@ use knot_engine::{ClusterId, EditError, ReadError, Summary, Table, Unplaced, Unp
 use knot_node::handle::{Handle, ServerEngine, Stopped};
 use knot_node::storage::{Query, Storage, StorageError, for_each_row, read_meta};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 
 use super::resend;
 use crate::accounts::{AccountError, Accounts};
 use crate::leaves::selection::Selection;
-use crate::leaves::status::{Problem, RefusedChange, Status, Warning};
+use crate::leaves::status::{Problem, RefusedChange, RefusedEdit, Status, Warning};
 use crate::leaves::wire::{BATCH_MAX, WINDOW_BYTES};
 use crate::records::difference;
 
@@ -98,6 +98,8 @@ pub(super) struct Store {
     pub(super) verdicts: watch::Sender<()>,
     /// Asks the session for a ping.
     pub(super) ping: Notify,
+    /// Held from listing edits until their document is removed. Applying them in between would write nothing.
+    pub(super) discarding: tokio::sync::Mutex<()>,
     saved: Mutex<Saved>,
     observed: Mutex<Observed>,
     dismissing: tokio::sync::Mutex<()>,
@@ -116,6 +118,7 @@ impl Store {
             ping: Notify::new(),
             observed: Mutex::default(),
             saved: Mutex::default(),
+            discarding: tokio::sync::Mutex::default(),
             dismissing: tokio::sync::Mutex::default(),
             has_removed: Notify::new(),
             removals: AtomicU64::new(0),
@@ -379,6 +382,7 @@ impl Store {
         reason: &str,
         is_whole: bool,
     ) -> Result<Option<RefusedChange>, AccountError> {
+        let _turn = self.discarding.lock().await;
         for _ in 0..REMOVAL_TRIES {
             let stored = self.stored(vec![id.clone()]).await?.swap_remove(0);
             let mut entry = None;
@@ -413,15 +417,17 @@ impl Store {
     }
 
     /// Omits the unchanged fields, which the user may have lost the right to read.
-    async fn edits(&self, stored: &StoredDocument, is_whole: bool) -> Result<Option<Value>, AccountError> {
+    async fn edits(&self, stored: &StoredDocument, is_whole: bool) -> Result<Option<Edits>, AccountError> {
         let version = |heads| self.handle().version(stored.id.clone(), heads);
         if let Some(unsent) = stored.unsent.as_ref().filter(|_| !is_whole)
             && let Ok(after) = version(vec![unsent.last]).await?
         {
             let before = version(unsent.before.clone()).await?.ok().filter(|before| !before.deleted);
-            return Ok((!after.deleted).then(|| difference(before.as_ref().map(|before| &before.value), after.value)));
+            let patch = || difference(before.as_ref().map(|before| &before.value), after.value.clone());
+            return Ok((!after.deleted).then(|| Edits::new(patch(), &after.value)));
         }
-        self.accounts.read_in(Scope::Global, stored.id.collection(), stored.id.key()).await
+        let value = self.accounts.read_in(Scope::Global, stored.id.collection(), stored.id.key()).await?;
+        Ok(value.map(|value| Edits::new(value.clone(), &value)))
     }
 
     /// Lists the engine's unplaced edits as refused. Returns the documents of pending edits, for which `reason` has none.
@@ -449,10 +455,11 @@ impl Store {
         Ok(pending)
     }
 
-    async fn refuse(&self, id: &DocumentId, reason: &str, value: Option<Value>) -> Result<RefusedChange, AccountError> {
+    async fn refuse(&self, id: &DocumentId, reason: &str, edits: Option<Edits>) -> Result<RefusedChange, AccountError> {
         self.save(|saved| saved.last_refused += 1).await?;
         let (collection, key, reason) = (id.collection().to_owned(), id.key().to_owned(), reason.to_owned());
-        let entry = RefusedChange {
+        let (value, nulls) = edits.map_or((None, None), |edits| (Some(edits.patch), edits.nulls));
+        let change = RefusedChange {
             number: self.saved().last_refused,
             collection,
             key,
@@ -460,17 +467,19 @@ impl Store {
             at: self.accounts.now(),
             value,
         };
-        self.write(refused_key(entry.number), Some(json!(entry))).await?;
+        let stored = RefusedEdit { change, nulls };
+        self.write(refused_key(stored.change.number), Some(json!(stored))).await?;
+        let entry = stored.change;
         tracing::warn!(document = id.to_string(), reason = entry.reason, "a change is listed as refused");
         self.update(|status| status.refused += 1);
         self.verdicts.send_replace(());
         Ok(entry)
     }
 
-    pub(super) async fn refused(&self, after: u64, limit: usize) -> Result<Vec<RefusedChange>, AccountError> {
-        let mut entries: Vec<RefusedChange> = Vec::new();
+    pub(super) async fn refused(&self, after: u64, limit: usize) -> Result<Vec<RefusedEdit>, AccountError> {
+        let mut entries: Vec<RefusedEdit> = Vec::new();
         while entries.len() < limit {
-            let start = refused_key(entries.last().map_or(after, |last| last.number).saturating_add(1));
+            let start = refused_key(entries.last().map_or(after, |last| last.change.number).saturating_add(1));
             let query = Query { table: Table::Meta, start, end: refused_key(u64::MAX), bytes_max: WINDOW_BYTES };
             let scan = self.handle().with_storage(move |storage| storage.scan(&query)).await?.map_err(failed)?;
             for (_, bytes) in scan.entries.iter().take(limit - entries.len()) {
@@ -495,7 +504,7 @@ impl Store {
     }
 
     pub(super) async fn is_listed(&self, number: u64) -> Result<bool, AccountError> {
-        Ok(self.refused(number.saturating_sub(1), 1).await?.iter().any(|entry| entry.number == number))
+        Ok(self.refused(number.saturating_sub(1), 1).await?.iter().any(|entry| entry.change.number == number))
     }
 
     async fn write(&self, key: Bytes, value: Option<Value>) -> Result<(), AccountError> {
@@ -508,14 +517,35 @@ impl Store {
     }
 }
 
-fn unplaced_fields(entry: &Unplaced) -> Option<Value> {
+/// The edited fields of a document that still exists.
+struct Edits {
+    patch: Value,
+    nulls: Option<Value>,
+}
+
+impl Edits {
+    /// `edited` is the document after the edits.
+    fn new(patch: Value, edited: &Value) -> Self {
+        Self { nulls: shared_nulls(&patch, edited), patch }
+    }
+}
+
+/// The nulls that both values have at the same place, inside the objects that lead to them.
+fn shared_nulls(patch: &Value, edited: &Value) -> Option<Value> {
+    let Value::Object(fields) = patch else { return (patch.is_null() && edited.is_null()).then_some(Value::Null) };
+    let shared = |(name, field): (&String, &Value)| Some((name.clone(), shared_nulls(field, edited.get(name)?)?));
+    let nulls: Map<String, Value> = fields.iter().filter_map(shared).collect();
+    (!nulls.is_empty()).then_some(Value::Object(nulls))
+}
+
+fn unplaced_fields(entry: &Unplaced) -> Option<Edits> {
     let value = entry.value.as_ref()?;
     let mut patch = if entry.fields.is_empty() { value.clone() } else { Value::Null };
     for pointer in &entry.fields {
         let path = pointer.split('/').skip(1).map(|name| name.replace("~1", "/").replace("~0", "~"));
         *path.fold(&mut patch, |patch, name| &mut patch[name]) = value.pointer(pointer).cloned().unwrap_or_default();
     }
-    Some(patch)
+    Some(Edits::new(patch, value))
 }
 
 fn refused_key(number: u64) -> Bytes {

@@ -4,7 +4,7 @@ use axum::extract::State;
 use axum::http::Uri;
 use axum::{Extension, Json};
 use knot_domain::accounts::{Caller, OWN_COLLECTIONS};
-use knot_engine::documents::Edit;
+use knot_engine::documents::{DocumentId, Edit};
 use knot_engine::{EditError, ReadError, Unplaced, UnplacedReason};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -31,7 +31,7 @@ pub(crate) enum Resolution {
 #[derive(Default, Serialize, JsonSchema)]
 pub(crate) struct Resolved {
     /// Entries that have left the list.
-    resolved: u64,
+    pub(crate) resolved: u64,
     /// Entries that stay in the list.
     pub(crate) skipped: u64,
     /// Why the first 100 of these were skipped.
@@ -43,6 +43,19 @@ struct SkippedEntry {
     number: u64,
     document: String,
     error: String,
+}
+
+impl Resolved {
+    pub(crate) fn count(&mut self, number: u64, document: String, result: Result<(), ApiError>) {
+        let Err(error) = result else {
+            self.resolved += 1;
+            return;
+        };
+        self.skipped += 1;
+        if self.errors.len() < PAGE {
+            self.errors.push(SkippedEntry { number, document, error: error.parts().1.into() });
+        }
+    }
 }
 
 pub(crate) async fn apply_unplaced(api: &Api, by: &Caller, number: &str) -> Result<Dismissed, ApiError> {
@@ -59,19 +72,7 @@ pub(crate) async fn resolve_all(api: &Api, by: &Caller, resolution: Resolution) 
     for _ in 0..count {
         let Some(entry) = api.handle.look(move |engine, _| engine.unplaced(after, 1).pop()).await? else { break };
         after = entry.number;
-        let Err(error) = resolve(api, by, &entry, resolution).await else {
-            outcome.resolved += 1;
-            continue;
-        };
-        outcome.skipped += 1;
-        if outcome.errors.len() < PAGE {
-            let (_, error, _) = error.parts();
-            outcome.errors.push(SkippedEntry {
-                number: after,
-                document: entry.document.to_string(),
-                error: error.into(),
-            });
-        }
+        outcome.count(after, entry.document.to_string(), resolve(api, by, &entry, resolution).await);
     }
     if outcome.resolved > 0 {
         let (event, did) = match resolution {
@@ -90,13 +91,22 @@ async fn resolve(api: &Api, by: &Caller, entry: &Unplaced, resolution: Resolutio
         return Err(ApiError::EntryInProgress);
     }
     if matches!(resolution, Resolution::Apply) {
-        write(api, by, entry).await?;
+        let wanted = |current: Option<Value>| match (entry.value.as_ref()?, current) {
+            (ours, Some(current)) if !entry.fields.is_empty() => Some(overlay(current, ours, &entry.fields)),
+            (ours, _) => Some(ours.clone()),
+        };
+        rewrite(api, by, &entry.document, wanted).await?;
     }
     dismiss(api, entry.number).await
 }
 
-async fn write(api: &Api, by: &Caller, entry: &Unplaced) -> Result<(), ApiError> {
-    let id = &entry.document;
+/// Replaces a document with what `wanted` makes of its current value. `None` stands for no document.
+pub(crate) async fn rewrite(
+    api: &Api,
+    by: &Caller,
+    id: &DocumentId,
+    wanted: impl Fn(Option<Value>) -> Option<Value>,
+) -> Result<(), ApiError> {
     // A raw write could revive a revoked token or a deleted user.
     if id.collection().starts_with(OWN_COLLECTIONS) {
         return Err(ApiError::ReservedCollection);
@@ -113,12 +123,10 @@ async fn write(api: &Api, by: &Caller, entry: &Unplaced) -> Result<(), ApiError>
         };
         let etag = current.as_ref().map(|view| view.summary.etag);
         // An interrupted attempt has left only a part of the whole document.
-        let current = current.filter(|view| entry.value.is_none() || !large::is_incomplete(&view.value));
-        let edit = match (&entry.value, current) {
-            (None, None) => return Ok(()),
-            (None, Some(_)) => Edit::Delete,
-            (Some(ours), Some(view)) if !entry.fields.is_empty() => Edit::Put(overlay(view.value, ours, &entry.fields)),
-            (Some(ours), _) => Edit::Put(ours.clone()),
+        let edit = match wanted(current.map(|view| view.value).filter(|value| !large::is_incomplete(value))) {
+            Some(value) => Edit::Put(value),
+            None if etag.is_some() => Edit::Delete,
+            None => return Ok(()),
         };
         match large::write(&api.handle, by.editor(), large::conditional(id, edit, etag)).await? {
             Err(EditError::Precondition { .. }) => {}

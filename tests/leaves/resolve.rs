@@ -1,0 +1,130 @@
+//! Applying and dismissing a leaf's refused changes.
+
+use serde_json::{Value, json};
+use support::{Reply, Server};
+
+use super::fixture::{
+    Cluster, PASSWORD, User, create, knot, merge, path, wait_for_code, wait_for_status, wait_for_value,
+};
+use super::refused;
+
+const READ: &[u16] = &[1001];
+const READ_AND_EDIT: &[u16] = &[7, 1001, 1002, 1003];
+
+/// Runs `edit` on an offline leaf, whose user then loses the right to edit.
+fn refuse(cluster: &mut Cluster, (user, leaf): (&User, &Server), count: u64, edit: impl FnOnce()) {
+    cluster.cut();
+    edit();
+    cluster.permit(user, READ);
+    cluster.connect(0);
+    post(leaf, "/api/leaf/retry").expect(200);
+    wait_for_status(leaf, "refused", count);
+    wait_for_status(leaf, "synced", true);
+}
+
+fn post(leaf: &Server, path: &str) -> Reply {
+    leaf.client().request("POST", path, &[], Some(b""))
+}
+
+fn number(leaf: &Server, key: &str) -> Value {
+    let list = leaf.client().get("/api/leaf/refused").json();
+    list["data"].as_array().unwrap().iter().find(|entry| entry["key"] == key).unwrap()["number"].clone()
+}
+
+#[test]
+fn applying_a_refused_change_writes_only_what_the_user_changed() {
+    let mut cluster = Cluster::start(1, "30d");
+    merge(&cluster.servers[0], "notes/a", &json!({"v": 1, "old": 1, "blank": 1, "in": {"x": 1, "y": 1}}));
+    merge(&cluster.servers[0], "notes/gone", &json!({"v": 1}));
+    let ann = cluster.user("ann");
+    let mut leaf = cluster.leaf(&ann);
+    let part = |letter: &str| letter.repeat(600_000);
+    refuse(&mut cluster, (&ann, &leaf), 3, || {
+        leaf.client().put(&path("notes/a"), &json!({"v": 1, "blank": null, "in": {"x": 2, "y": 1}})).expect(200);
+        leaf.client().delete(&path("notes/gone")).expect(200);
+        ["x", "y"].into_iter().for_each(|name| merge(&leaf, "notes/large", &json!({name: part(name)})));
+    });
+    leaf.kill();
+    merge(&cluster.servers[0], "notes/a", &json!({"v": 9, "in": {"x": 9, "y": 9}}));
+    cluster.permit(&ann, READ_AND_EDIT);
+    leaf.restart();
+    wait_for_status(&leaf, "synced", true);
+
+    let (both, apply) = ([&leaf, &cluster.servers[0]], format!("leaf refused apply {}", number(&leaf, "a")));
+    assert!(knot(&leaf, &apply, 0).contains("global/notes/a"));
+    wait_for_value(&both, "notes/a", &json!({"v": 9, "blank": null, "in": {"x": 2, "y": 9}}));
+    knot(&leaf, &apply, 5);
+    assert_eq!(knot(&leaf, "leaf refused apply --all", 0), "2 applied\n");
+    wait_for_code(&cluster.servers[0], "notes/gone", 410);
+    wait_for_value(&both, "notes/large", &json!({"x": part("x"), "y": part("y")}));
+    assert_eq!(refused(&leaf), json!({}));
+}
+
+#[test]
+fn a_change_that_cannot_be_applied_stays_listed() {
+    let mut cluster = Cluster::start(1, "30d");
+    let ann = cluster.user("ann");
+    let mut leaf = cluster.leaf(&ann);
+    refuse(&mut cluster, (&ann, &leaf), 2, || {
+        merge(&leaf, "notes/a", &json!({"v": 1}));
+        merge(&leaf, "inventory.eu/b", &json!({"v": 2}));
+    });
+    let listed = json!({"a": {"v": 1}, "b": {"v": 2}});
+    let apply = |leaf: &Server| format!("/api/leaf/refused/{}/apply", number(leaf, "a"));
+    let session = create(&leaf.client(), "auth", "token", &json!({"email": "ann", "password": PASSWORD}));
+    leaf.client().with_token(Some(&session)).request("POST", &apply(&leaf), &[], Some(b"")).expect(403);
+    for number in ["0", "99", "x"] {
+        post(&leaf, &format!("/api/leaf/refused/{number}/apply")).expect(404);
+    }
+
+    // The admin token may write on the leaf, but the cluster refuses again.
+    assert_eq!(post(&leaf, "/api/leaf/refused/apply").json(), json!({"resolved": 2, "skipped": 0, "errors": []}));
+    wait_for_status(&leaf, "refused", 2);
+    wait_for_status(&leaf, "synced", true);
+    assert_eq!(refused(&leaf), listed);
+
+    leaf.kill();
+    leaf.configure(|setup| setup.extra = setup.extra.replace("'notes', ", ""));
+    leaf.restart();
+    knot(&leaf, "leaf disconnect", 0);
+    post(&leaf, &apply(&leaf)).expect_error(409, "does not sync");
+    let output = knot(&leaf, "leaf refused apply --all", 1);
+    assert!(output.contains("has not fetched") && output.contains("2 skipped and still listed"), "{output}");
+    knot(&leaf, "leaf refused dismiss --all", 2);
+    assert_eq!(refused(&leaf), listed);
+    knot(&leaf, &format!("leaf refused dismiss {} --yes", number(&leaf, "a")), 0);
+    assert_eq!(knot(&leaf, "leaf refused list --json", 0), knot(&leaf, "leaf refused --json", 0));
+    assert_eq!(knot(&leaf, "leaf refused dismiss --all --yes", 0), "1 dismissed\n");
+    assert_eq!(refused(&leaf), json!({}));
+}
+
+#[test]
+fn refused_changes_are_applied_and_dismissed_from_the_page() {
+    let mut cluster = Cluster::start(1, "30d");
+    let ann = cluster.user("ann");
+    let leaf = cluster.leaf(&ann);
+    let write = |keys: &[&str]| keys.iter().for_each(|key| merge(&leaf, &format!("notes/{key}"), &json!({"v": 1})));
+    let session = create(&leaf.client(), "auth", "token", &json!({"email": "ann", "password": PASSWORD}));
+    let (browser, cookie) = (leaf.client().with_token(None), format!("__Host-knot={session}; knot={session}"));
+    let headers = [("cookie", cookie.as_str()), ("sec-fetch-site", "same-origin")];
+    let page = |path: &str| browser.request("GET", path, &headers, None).expect(200).text();
+    let press = |action: &str, message: &str| {
+        assert!(page("/leaf").contains(&format!("action=\"{action}\"")), "no button for {action}");
+        let pressed = browser.request("POST", action, &headers, Some(b"")).expect(303);
+        assert!(page(pressed.header("location").unwrap()).contains(message), "{action}");
+    };
+    refuse(&mut cluster, (&ann, &leaf), 2, || write(&["x", "y"]));
+    press("/leaf/apply", "Some edits were skipped");
+    press("/leaf/dismiss", "All entries dismissed.");
+
+    refuse(&mut cluster, (&ann, &leaf), 3, || write(&["a", "b", "c"]));
+    cluster.permit(&ann, READ_AND_EDIT);
+    let user = leaf.client().with_token(Some(&session));
+    super::fixture::wait_until("ann may edit", || user.put(&path("private/probe"), &json!({})).status == 201);
+    press(&format!("/leaf/{}/apply", number(&leaf, "a")), "Edit applied.");
+    press("/leaf/apply", "All edits applied.");
+    for key in ["a", "b", "c"] {
+        wait_for_value(&[&leaf, &cluster.servers[0]], &format!("notes/{key}"), &json!({"v": 1}));
+    }
+    cluster.admin().get(&path("notes/x")).expect(404);
+}

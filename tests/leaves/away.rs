@@ -5,7 +5,8 @@ use support::Server;
 use tempfile::TempDir;
 
 use super::fixture::{
-    Cluster, copy_folder, increment, knot, merge, path, wait_for_code, wait_for_status, wait_for_value, wait_until,
+    Cluster, User, copy_folder, increment, knot, merge, path, wait_for_code, wait_for_status, wait_for_value,
+    wait_until,
 };
 use super::{is_on_disk, refused};
 
@@ -28,6 +29,15 @@ fn reconfigure(leaf: &mut Server, old: &str, new: &str) {
     leaf.kill();
     leaf.configure(|setup| setup.extra = setup.extra.replace(old, new));
     leaf.restart();
+}
+
+/// Activates or deactivates the user, or else grants or withdraws all permissions.
+fn allow(cluster: &Cluster, user: &User, is_deactivation: bool, is_allowed: bool) {
+    if is_deactivation {
+        cluster.admin().put(&format!("/api/users/{}", user.id), &json!({"active": is_allowed})).expect(200);
+    } else {
+        cluster.permit(user, if is_allowed { &[1001, 1002] } else { &[] });
+    }
 }
 
 fn assert_unfetched(leaf: &Server, collection: &str) {
@@ -151,6 +161,69 @@ fn a_disconnect_after_a_restore_lists_the_confirmed_work() {
     wait_for_status(&leaf, "warnings/0/code", "restored");
     knot(&leaf, "leaf disconnect", 0);
     assert_eq!(refused(&leaf), json!({"mine": {"by": "ann"}}));
+}
+
+#[test]
+fn a_restored_withdrawal_lists_the_confirmed_work() {
+    for is_deactivation in [true, false] {
+        let mut cluster = Cluster::start(1, "30d");
+        let ann = cluster.user("ann");
+        for name in ["notes/shared", "notes/theirs"] {
+            merge(&cluster.servers[0], name, &json!({"by": "bob"}));
+        }
+        let mut leaf = cluster.leaf(&ann);
+        leaf.client().put(&path("notes/shared?w=1&timeout=60000"), &json!({"n": 1})).expect(200);
+        leaf.kill();
+        allow(&cluster, &ann, is_deactivation, false);
+        let backup = back_up(&mut cluster.servers[0]);
+        allow(&cluster, &ann, is_deactivation, true);
+        leaf.restart();
+        leaf.client().put(&path("notes/mine?w=1&timeout=60000"), &json!({"by": "ann"})).expect(201);
+        leaf.client().put(&path("notes/shared?w=1&timeout=60000"), &json!({"n": 2})).expect(200);
+
+        restore(&mut cluster.servers[0], &backup);
+        for name in ["notes/mine", "notes/shared", "notes/theirs"] {
+            wait_for_code(&leaf, name, 404);
+        }
+        assert_eq!(refused(&leaf), json!({"mine": {"by": "ann"}, "shared": {"n": 2}}));
+        leaf.kill();
+        allow(&cluster, &ann, is_deactivation, true);
+        leaf.restart();
+        wait_for_status(&leaf, "synced", true);
+        knot(&leaf, "leaf refused apply --all", 0);
+        wait_for_value(&[&leaf, &cluster.servers[0]], "notes/mine", &json!({"by": "ann"}));
+        wait_for_value(&[&leaf, &cluster.servers[0]], "notes/shared", &json!({"n": 2}));
+    }
+}
+
+#[test]
+fn a_withdrawal_lists_no_work_that_the_cluster_has_kept_trimmed_or_purged() {
+    let cluster = Cluster::start(1, "1s");
+    let (server, admin) = (&cluster.servers[0], cluster.admin());
+    for (fate, is_deactivation) in [("latest", true), ("edited", false), ("trimmed", true), ("purged", false)] {
+        let (user, name) = (cluster.user(fate), format!("notes/{fate}"));
+        let mut leaf = cluster.leaf(&user);
+        leaf.client().put(&path(&format!("{name}?w=1&timeout=60000")), &json!({"n": 0})).expect(201);
+        // After a kill, the confirmation may not be durable, and the change would count as unsent.
+        assert!(leaf.stop().success());
+        match fate {
+            "edited" => merge(server, &name, &json!({"n": 1})),
+            "trimmed" => {
+                (1..=160).for_each(|n| merge(server, &name, &json!({"n": n})));
+                let start = || admin.get(&path(&format!("{name}/history?limit=1"))).json()["start"].as_u64();
+                wait_until("the history is trimmed", || start() > Some(5));
+            }
+            "purged" => {
+                admin.delete(&path(&name)).expect(200);
+                wait_for_code(server, &name, 404);
+            }
+            _ => {}
+        }
+        allow(&cluster, &user, is_deactivation, false);
+        leaf.restart();
+        wait_for_code(&leaf, &name, 404);
+        assert_eq!(refused(&leaf), json!({}), "{fate}");
+    }
 }
 
 #[test]

@@ -296,7 +296,8 @@ impl Uplink {
         silent.clear();
         let identify = |engine: &mut ServerEngine, _| (engine.identity().public, engine.me().record.boot.to_string());
         let (public, run) = self.store.handle().look(identify).await?;
-        let greeting = Greeting { run, token_actor: saved.token_actor.filter(|_| is_known_token) };
+        let greeting =
+            Greeting { run, token_actor: saved.token_actor.filter(|_| is_known_token), last_push: saved.last_push };
         for server in &servers {
             let selection = self.store.selection();
             let open = Connection::open(&self.dial, server, token, public, selection.clone(), Some(greeting.clone()));
@@ -328,7 +329,7 @@ impl Uplink {
 
     /// Reports why a connection ended. Returns true if the leaf has signed out.
     async fn on_ended(&self, ended: Ended, server: &str) -> Result<bool, AccountError> {
-        let (saved, Ended { problem, cluster, signs_out, is_token_lost }) = (self.store.saved(), ended);
+        let (saved, Ended { problem, cluster, signs_out, is_token_lost, is_push_lost }) = (self.store.saved(), ended);
         let is_known_token = saved.token == self.origin.token.digest();
         let is_unknown = problem == Problem::TokenUnknown && is_known_token;
         let is_foreign = is_unknown && cluster != saved.cluster;
@@ -336,7 +337,7 @@ impl Uplink {
         let is_recent = |at: i64| at.abs_diff(self.store.accounts.now()) < RECENT_CONTACT_MS;
         let is_misjudged = problem == Problem::TokenUnused && self.store.last_contact().is_some_and(is_recent);
         let is_restored = signs_out && is_known_token && !is_foreign && (is_token_lost || is_misjudged);
-        if saved.signed_out.is_none() && (is_restored || is_foreign || is_unknown && signs_out) {
+        if saved.signed_out.is_none() && (is_restored || is_foreign || is_push_lost || is_unknown && signs_out) {
             self.store.save(|saved| saved.is_in_doubt = true).await?;
         }
         if is_restored {
@@ -366,6 +367,7 @@ impl Uplink {
         server: &str,
         logins: &mut mpsc::Receiver<LoginRequest>,
     ) -> Result<(Ended, Option<u32>), AccountError> {
+        self.store.save(|saved| saved.is_in_doubt |= connection.is_push_lost).await?;
         let saved = self.store.saved();
         if saved.user.is_some_and(|user| user != connection.grant.user) {
             mirror::clear(&self.store).await?;

@@ -48,6 +48,17 @@ pub(super) struct Greeting {
     pub(super) run: String,
     /// From the last [`Addendum::Welcome`] for this token.
     pub(super) token_actor: Option<Vec<u8>>,
+    pub(super) last_push: Option<LastPush>,
+}
+
+/// The latest change that the cluster has confirmed. A restore that loses any of the leaf's work loses this change.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct LastPush {
+    pub(super) id: DocumentId,
+    pub(super) change: ChangeHash,
+    pub(super) actor: Vec<u8>,
+    /// The time in the change.
+    pub(super) wall_ms: i64,
 }
 
 /// Follows a message to a leaf that has sent a [`Greeting`]. Only append variants.
@@ -59,11 +70,15 @@ pub(super) enum Addendum {
         token_actor: Option<Vec<u8>>,
         /// This server's entry in the list of servers.
         url: String,
+        /// Like [`Addendum::PushLost`], for a grant without Read Documents.
+        is_push_lost: bool,
     },
     /// After a denial: the cluster lacks the token and has not purged it, so it was restored to an earlier state.
     TokenLost,
     /// After a pong: another running leaf has the same node key.
     Copied,
+    /// After a denial of a known token: this server lacks the [`LastPush`], so the denial may predate the leaf's work.
+    PushLost,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use knot_engine::documents::{Actor, AutomergeDocument, CHANGE_DEPS_MAX, Document, DocumentId, Scope};
 use knot_engine::membership::Status;
-use knot_engine::transfer::{Export, Rejection, Scan, StoredDocument, Transfer};
+use knot_engine::transfer::{Export, Holding, Rejection, Scan, StoredDocument, Transfer};
 use knot_engine::{ChangeHash, Etag, NodeId, Query};
 use knot_node::handle::{ServerEngine, Stopped};
 use knot_node::storage::Storage;
@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use crate::accounts::{Accounts, Caller, TOKENS};
 use crate::leaves::selection::Selection;
-use crate::leaves::wire::{Pull, Pulled, Pushed, Response, WINDOW_BYTES, bytes_of};
+use crate::leaves::wire::{LastPush, Pull, Pulled, Pushed, Response, WINDOW_BYTES, bytes_of};
 
 /// Threads for all leaves together. A user occupies at most one.
 const JOBS_MAX: usize = 2;
@@ -142,6 +142,36 @@ impl Documents {
             Some(stored.holding::<AutomergeDocument>(scan, node)?.actors.first()?.to_vec())
         };
         Ok(self.run(vec![stored], first).await?.0.pop())
+    }
+
+    /// Whether this server lacks a change without having trimmed or purged it.
+    ///
+    /// The user may not read the document. Unless it has changes of this leaf, the answer is as for a missing one.
+    pub(super) async fn lacks(&self, push: &LastPush, node: NodeId) -> Result<bool, Stopped> {
+        let (handle, id, actor) = (self.accounts.handle(), push.id.clone(), Actor(push.actor.clone().into()));
+        let look = move |engine: &mut ServerEngine, _| {
+            (engine.is_purged(&Scope::Global, &actor), engine.history_start(&id), engine.stored(&id))
+        };
+        let (is_purged, start, stored) = handle.look(look).await?;
+        if is_purged {
+            return Ok(false);
+        }
+        let change = push.change;
+        let is_in_log = move |scan: Scan<'_>, stored: StoredDocument| {
+            let latest = stored.holding::<AutomergeDocument>(scan, node)?.actors.pop()?;
+            let export = || stored.export::<AutomergeDocument>(scan, &Holding::at(vec![change]), 0);
+            let is_known = || stored.heads().contains(&change) || export().is_some_and(|export| export.is_exact);
+            Actor(latest).is_of_leaf(node, &stored.id).then(is_known)
+        };
+        Ok(match self.run(vec![stored], is_in_log).await?.0.pop() {
+            Some(true) => false,
+            // Trimming drops the oldest changes. A restore loses the newest.
+            Some(false) if start > 0 => {
+                let kept = handle.history_part(push.id.clone(), start..start.saturating_add(1)).await?;
+                !kept.is_ok_and(|kept| kept.iter().all(|oldest| oldest.time >= push.wall_ms))
+            }
+            Some(false) | None => true,
+        })
     }
 
     async fn import(

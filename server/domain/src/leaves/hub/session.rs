@@ -92,11 +92,12 @@ impl Services {
     pub(super) async fn serve(&self, mut link: Link, from: IpAddr) {
         let (hello, greeting) = match Box::pin(self.receive_hello(&mut link)).await {
             Ok(received) => received,
-            Err(problem) => return self.deny(link, problem, None).await,
+            Err(problem) => return self.deny(link, problem, None, false).await,
         };
+        let (node, token_id) = (NodeId::of_public(&hello.public), Secret::new(&hello.token.0).digest());
         let session = match Box::pin(self.accept(hello, greeting.as_ref(), from)).await {
             Ok(session) => session,
-            Err(problem) => return self.deny(link, problem, greeting.and_then(|greeting| greeting.token_actor)).await,
+            Err(problem) => return Box::pin(self.deny_hello(link, problem, greeting, (node, &token_id))).await,
         };
         link.has_progress = greeting.is_some();
         let Err(problem) = tokio::select! {
@@ -107,7 +108,7 @@ impl Services {
         if matches!(problem, Problem::Protocol(_)) {
             session.audit_refusal(&format!("caused a {problem}")).await;
         }
-        self.deny(link, problem, None).await;
+        self.deny(link, problem, None, false).await;
         session.listing.note_contact(&self.accounts, true).await;
     }
 
@@ -152,7 +153,9 @@ impl Services {
         let mut welcome = None;
         if greeting.is_some() {
             let token_actor = self.documents.token_actor(&leaf.token_id, node).await?;
-            welcome = Some(Addendum::Welcome { token_actor, url: me.url.clone() });
+            let may_read = access.caller.may(Permission::ReadDocuments);
+            let is_push_lost = !may_read && self.is_push_lost(greeting, node, &budget).await?;
+            welcome = Some(Addendum::Welcome { token_actor, url: me.url.clone(), is_push_lost });
         }
         let session = format!("{}.{}", me.boot, self.accounts.fresh_id());
         let listing = Listing::new(leaf, session, greeting.map(|greeting| greeting.run.as_str()));
@@ -176,7 +179,39 @@ impl Services {
         }
     }
 
-    async fn deny(&self, mut link: Link, problem: Problem, token_actor: Option<Vec<u8>>) {
+    async fn is_push_lost(&self, greeting: Option<&Greeting>, node: NodeId, budget: &Budget) -> Result<bool, Problem> {
+        let Some(push) = greeting.and_then(|greeting| greeting.last_push.as_ref()) else { return Ok(false) };
+        push.id.check().map_err(malformed)?;
+        let (_turn, began) = (budget.turn().await, Instant::now());
+        let is_lost = self.documents.lacks(push, node).await?;
+        budget.charge(ACCOUNT_COST + began.elapsed());
+        Ok(is_lost)
+    }
+
+    /// A restore can bring back an earlier deactivation, expiry or scope. The leaf must know before it signs out.
+    async fn deny_hello(
+        &self,
+        link: Link,
+        problem: Problem,
+        greeting: Option<Greeting>,
+        (node, token_id): (NodeId, &str),
+    ) {
+        let is_push_lost = if matches!(problem, Problem::UserInactive | Problem::TokenExpired | Problem::TokenScope) {
+            // The denial does not name the user, so the token has a budget of its own.
+            match self.budgets.admit(token_id) {
+                Some(budget) => self.is_push_lost(greeting.as_ref(), node, &budget).await,
+                None => Err(Problem::Busy),
+            }
+        } else {
+            Ok(false)
+        };
+        match is_push_lost {
+            Ok(is_lost) => self.deny(link, problem, greeting.and_then(|greeting| greeting.token_actor), is_lost).await,
+            Err(problem) => self.deny(link, problem, None, false).await,
+        }
+    }
+
+    async fn deny(&self, mut link: Link, problem: Problem, token_actor: Option<Vec<u8>>, is_push_lost: bool) {
         use Problem::{TokenDeleted, TokenExpired, TokenRevoked, TokenScope, TokenUnknown, TokenUnused, UserInactive};
         tracing::debug!(%problem, "a leaf session ended");
         let look = |engine: &mut ServerEngine, _| {
@@ -192,6 +227,7 @@ impl Services {
                 || problem == TokenUnknown && is_complete && has_users;
         let problem = if matches!(problem, Problem::Storage(_)) { Problem::Busy } else { problem };
         let addendum = (problem == TokenUnknown && is_purged == Some(false)).then_some(Addendum::TokenLost);
+        let addendum = addendum.or(is_push_lost.then_some(Addendum::PushLost));
         let _ = timeout(DENIAL_TIMEOUT, link.send(&(FromHub::Denied { problem, cluster, signs_out }, addendum))).await;
     }
 }

@@ -35,6 +35,8 @@ pub(super) struct Connection {
     pub(super) url: Option<String>,
     /// As of the last pong.
     pub(super) is_copied: bool,
+    /// See [`Addendum::Welcome`].
+    pub(super) is_push_lost: bool,
 }
 
 pub(super) struct Ended {
@@ -43,11 +45,13 @@ pub(super) struct Ended {
     pub(super) signs_out: bool,
     /// See [`Addendum::TokenLost`].
     pub(super) is_token_lost: bool,
+    /// See [`Addendum::PushLost`].
+    pub(super) is_push_lost: bool,
 }
 
 impl<T: Into<Problem>> From<T> for Ended {
     fn from(problem: T) -> Self {
-        Self { problem: problem.into(), cluster: None, signs_out: false, is_token_lost: false }
+        Self { problem: problem.into(), cluster: None, signs_out: false, is_token_lost: false, is_push_lost: false }
     }
 }
 
@@ -68,9 +72,9 @@ impl Connection {
                 (FromHub::Grant(grant), addendum) => (grant, addendum),
                 _ => return Err(unexpected()),
             };
-            let (token_actor, url) = match addendum {
-                Some(Addendum::Welcome { token_actor, url }) => (token_actor, Some(url)),
-                Some(Addendum::TokenLost | Addendum::Copied) | None => (None, None),
+            let (token_actor, url, is_push_lost) = match addendum {
+                Some(Addendum::Welcome { token_actor, url, is_push_lost }) => (token_actor, Some(url), is_push_lost),
+                Some(Addendum::TokenLost | Addendum::Copied | Addendum::PushLost) | None => (None, None, false),
             };
             link.has_progress = url.is_some();
             Ok(Self {
@@ -84,6 +88,7 @@ impl Connection {
                 token_actor,
                 url,
                 is_copied: false,
+                is_push_lost,
             })
         };
         timeout(OPEN_TIMEOUT, open).await.map_err(|_| timed_out())?
@@ -130,7 +135,8 @@ async fn receive(link: &mut Link) -> Result<(FromHub, Option<Addendum>), Ended> 
     match decode_extended(&link.receive_bytes(MESSAGE_BYTES_MAX).await?)? {
         (FromHub::Denied { problem, cluster, signs_out }, addendum) => {
             let is_token_lost = matches!(addendum, Some(Addendum::TokenLost));
-            Err(Ended { problem, cluster: Some(cluster), signs_out, is_token_lost })
+            let is_push_lost = matches!(addendum, Some(Addendum::PushLost));
+            Err(Ended { problem, cluster: Some(cluster), signs_out, is_token_lost, is_push_lost })
         }
         received => Ok(received),
     }

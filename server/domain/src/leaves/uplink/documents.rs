@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::connection::{Connection, Ended, unexpected};
 use super::store::{DELETED, Store, UNREADABLE};
 use crate::leaves::selection::Selection;
-use crate::leaves::wire::{BATCH_MAX, Pull, Pulled, Pushed, Request, Response, WINDOW_BYTES, bytes_of};
+use crate::leaves::wire::{BATCH_MAX, LastPush, Pull, Pulled, Pushed, Request, Response, WINDOW_BYTES, bytes_of};
 
 const RETRY_MIN: Duration = Duration::from_millis(500);
 const RETRY_MAX: Duration = Duration::from_secs(15);
@@ -228,19 +228,20 @@ impl<'a> Backlog<'a> {
                 confirmed.push(stored);
             } else {
                 let total = next.is_none().then_some(changes.len());
+                let last = changes.last().and_then(|chunk| last_push(&stored.id, chunk));
                 pushes.push((stored.id.clone(), changes));
-                sent.push((stored, total));
+                sent.push((stored, total, last));
             }
         }
         if !pushes.is_empty() {
             let Response::Pushed(verdicts) = connection.ask(&Request::Push(pushes)).await? else {
                 return Err(unexpected());
             };
-            let mut verdicts = verdicts.into_iter();
-            for (stored, total) in sent {
+            let (mut verdicts, mut latest) = (verdicts.into_iter(), None);
+            for (stored, total, last) in sent {
                 match verdicts.next() {
                     Some(Pushed::Stored(count)) if Some(count) == total => {
-                        self.progress_at = Instant::now();
+                        (self.progress_at, latest) = (Instant::now(), last);
                         confirmed.push(stored);
                     }
                     Some(Pushed::Stored(_)) | None => self.add(stored.id),
@@ -252,6 +253,10 @@ impl<'a> Backlog<'a> {
                         self.add_first(stored.id);
                     }
                 }
+            }
+            if latest.is_some() {
+                // A leaf with a full disk must still send its changes.
+                store.save(|saved| saved.last_push = latest).await.ok();
             }
         }
         store.handle().look(move |engine, _| confirmed.iter().for_each(|stored| engine.confirm(stored))).await?;
@@ -297,4 +302,9 @@ impl<'a> Backlog<'a> {
         }
         Ok(())
     }
+}
+
+pub(super) fn last_push(id: &DocumentId, chunk: &Bytes) -> Option<LastPush> {
+    let header = AutomergeDocument::reread(chunk).ok()?;
+    Some(LastPush { id: id.clone(), change: header.hash, actor: header.actor.0.to_vec(), wall_ms: header.wall.0 })
 }

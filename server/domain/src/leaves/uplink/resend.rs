@@ -14,6 +14,7 @@ use knot_node::storage::Storage;
 use serde::{Deserialize, Serialize};
 
 use super::connection::{Connection, Ended, unexpected};
+use super::documents::last_push;
 use super::store::{Store, failed};
 use crate::accounts::AccountError;
 use crate::leaves::wire::{Pull, Pulled, Pushed, Request, Response, WINDOW_BYTES};
@@ -61,6 +62,8 @@ impl Resend {
         match kept.filter(|kept| is_listed && store.selection().contains(&kept.id)) {
             Some(kept) => match send(connection, &kept).await? {
                 Some(true) => {
+                    let last = kept.changes.last().and_then(|chunk| last_push(&kept.id, chunk));
+                    store.save(|saved| saved.last_push = last).await?;
                     store.dismiss(self.after).await?;
                     sent(kept.id);
                 }

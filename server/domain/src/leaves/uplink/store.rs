@@ -21,7 +21,7 @@ use super::resend;
 use crate::accounts::{AccountError, Accounts};
 use crate::leaves::selection::Selection;
 use crate::leaves::status::{Problem, RefusedChange, RefusedEdit, Status, Warning};
-use crate::leaves::wire::{BATCH_MAX, WINDOW_BYTES};
+use crate::leaves::wire::{BATCH_MAX, LastPush, WINDOW_BYTES};
 use crate::records::difference;
 
 pub(super) const DELETED: &str = "the document was deleted in the cluster";
@@ -65,6 +65,7 @@ pub(super) struct Saved {
     /// The cluster may have lost changes that it had confirmed. The next complete sync settles that.
     pub(super) is_in_doubt: bool,
     pub(super) token_actor: Option<Vec<u8>>,
+    pub(super) last_push: Option<LastPush>,
     pub(super) last_refused: u64,
 }
 
@@ -320,7 +321,11 @@ impl Store {
         if held == kept {
             return Ok(());
         }
-        self.save(|saved| saved.fetched = saved.fetched.as_ref().map(|fetched| fetched.intersection(&kept))).await?;
+        self.save(|saved| {
+            saved.fetched = saved.fetched.as_ref().map(|fetched| fetched.intersection(&kept));
+            saved.last_push.take_if(|_| kept.patterns().is_empty());
+        })
+        .await?;
         self.note_pulled(|id| !kept.contains(id)).await?;
         let is_lost = |id: &DocumentId| held.contains(id) && !kept.contains(id);
         let mut lost = Vec::new();
@@ -394,6 +399,10 @@ impl Store {
                 entry = Some(listed);
             }
             if self.forget(&stored).await? {
+                if is_whole {
+                    // The cluster will never have this push, and that says nothing about later restores.
+                    self.save(|saved| drop(saved.last_push.take_if(|push| push.id == *id))).await?;
+                }
                 return Ok(entry);
             }
             if let Some(entry) = entry {

@@ -204,6 +204,7 @@ impl Retainer {
         self.update_members(cx);
         self.peers.retain(|(_, peer), _| cx.sessions.of(*peer).is_some());
         cx.replica.advance_rounds(is_joining, now);
+        cx.replica.review_listed(now, cx.stats);
         self.report_at = Some(now);
         if self.expire_orphans_after <= now {
             self.expire_orphans_after = now + ORPHAN_LIFETIME;

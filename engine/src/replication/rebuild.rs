@@ -154,7 +154,7 @@ impl Rebuild {
             if let Some(header) = left_out().rfind(recreates) {
                 let authors = if is_own(header) { Authors::ThisNode } else { Authors::Peers };
                 edits.set_segments(changes.segments::<D>(&header.hash), authors);
-                edits.recreated_by = number_of(&header.actor);
+                edits.created_by = number_of(&header.actor);
             }
         } else if can_merge {
             let authors = match left_out().filter(|header| is_own(header)).count() {
@@ -165,6 +165,8 @@ impl Rebuild {
             let is_applied = |hash: &ChangeHash| log.index_of(hash).is_some_and(|at| log.quarantined(at).is_none());
             let first = left_out().map(|header| header.hash).find(is_applied);
             edits.set_segments(first.and_then(|first| changes.segments::<D>(&first)), authors);
+            let creation = left_out().find(|header| header.deps == [*root] && is_own(header));
+            edits.created_by = creation.and_then(|header| number_of(&header.actor));
             edits.actors = log.actors().filter_map(number_of).collect();
         }
         new.edits = Some((edits, losers.unwrap_or_default()));

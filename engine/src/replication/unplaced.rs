@@ -32,8 +32,8 @@ pub(super) struct Edits {
     /// Release 4847fd2 replays from this value. It is `None` in new entries, so that release only lists them.
     before: Option<String>,
     authors: Authors,
-    /// The actor that recreated the document during a purge.
-    pub(super) recreated_by: Option<u128>,
+    /// The actor of a late change that created the document, or created it again during a purge.
+    pub(super) created_by: Option<u128>,
     /// If one of these actors is purged, the edits belong to an earlier document of the same name.
     pub(super) actors: Vec<u128>,
     modified: Wall,
@@ -58,7 +58,7 @@ impl Edits {
             value,
             before: None,
             authors: Authors::Peers,
-            recreated_by: None,
+            created_by: None,
             actors: Vec::new(),
             modified,
             segments: None,
@@ -78,6 +78,12 @@ pub(crate) struct Entry {
     checks_left: u8,
     reason: UnplacedReason,
     fields: Vec<String>,
+    /// Once listed: the `fields` that stay when other servers have replayed their part. Stored after the entry.
+    #[serde(skip)]
+    own_fields: Option<Vec<String>>,
+    /// The document's index position at the last comparison.
+    #[serde(skip)]
+    compared: u64,
     /// A newer state awaits storage.
     #[serde(skip)]
     is_outdated: bool,
@@ -85,14 +91,18 @@ pub(crate) struct Entry {
 
 impl Entry {
     pub(super) fn read(row: &[u8]) -> Result<Self, Corrupt> {
-        let Ok((mut entry, segments)) = decode::<(Self, _)>(Table::Meta, row) else { return decode(Table::Meta, row) };
-        entry.edits.segments = segments;
+        let Ok((mut entry, rest)) = decode::<(Self, _)>(Table::Meta, row) else { return decode(Table::Meta, row) };
+        (entry.edits.segments, entry.own_fields) = rest;
         Ok(entry)
     }
 
     /// `None` removes the row.
     pub(super) fn write(number: u64, entry: Option<&Self>) -> Write {
-        meta_write(UNPLACED, &number.to_be_bytes(), entry.map(|entry| (entry, &entry.edits.segments)).as_ref())
+        meta_write(
+            UNPLACED,
+            &number.to_be_bytes(),
+            entry.map(|entry| (entry, (&entry.edits.segments, &entry.own_fields))).as_ref(),
+        )
     }
 
     fn awaits_own_replay(&self) -> bool {
@@ -106,7 +116,17 @@ impl<D: Document> Replica<D> {
         planted!(self.faults, UnplacedDropped, return);
         self.retained.entries += 1;
         let (number, reason) = (self.retained.entries, UnplacedReason::Pending);
-        let entry = Entry { number, document, edits, checks_left: CHECKS, reason, fields, is_outdated: false };
+        let entry = Entry {
+            number,
+            document,
+            edits,
+            checks_left: CHECKS,
+            reason,
+            fields,
+            own_fields: None,
+            compared: 0,
+            is_outdated: false,
+        };
         self.save_unplaced(number, Some(entry));
     }
 
@@ -190,8 +210,12 @@ impl<D: Document> Replica<D> {
     }
 
     pub(super) fn place(&mut self, key: DocKey, number: u64, stats: &mut Stats) {
-        let is_due = |entry: &&Entry| !entry.is_outdated && entry.reason == UnplacedReason::Pending;
-        let Some(mut entry) = self.retained.unplaced.get(&number).filter(is_due).cloned() else { return };
+        let Some(mut entry) = self.retained.unplaced.get(&number).filter(|entry| !entry.is_outdated).cloned() else {
+            return;
+        };
+        if entry.reason != UnplacedReason::Pending {
+            return self.compare_listed(key, entry, stats);
+        }
         self.retained.holds.remove(&entry.document, number);
         let outcome = self.replay_entry(key, &entry, stats);
         let Some((present, _)) = self.present(&key) else { return };
@@ -202,35 +226,65 @@ impl<D: Document> Replica<D> {
         let is_author = std::mem::take(&mut entry.edits.authors) != Authors::Peers;
         let is_final = is_author && (outcome.awaited.is_empty() || outcome.is_whole_conflict());
         entry.checks_left = if is_final { 0 } else { entry.checks_left.saturating_sub(1) };
-        if is_author || entry.checks_left == 0 {
+        if is_author {
             entry.fields.extend(outcome.conflicts.iter().cloned());
         }
         entry.edits.segments.iter_mut().for_each(|segments| segments.retain(|segment| !segment.is_own));
         if entry.checks_left == 0 {
             entry.reason = if present.is_some() { UnplacedReason::Conflict } else { UnplacedReason::Deleted };
-            entry.fields.extend(outcome.awaited.iter().cloned());
+            entry.own_fields = (!is_final && entry.edits.segments.is_some()).then(|| entry.fields.clone());
+            entry.fields.extend(outcome.conflicts.iter().chain(&outcome.awaited).cloned());
             entry.fields.retain(|_| !outcome.is_whole_conflict());
             entry.fields.sort_unstable();
             entry.fields.dedup();
-            (entry.edits.before, entry.edits.segments) = (None, None);
+            entry.edits.before = None;
+            entry.edits.segments.take_if(|_| is_final);
         }
         self.save_unplaced(number, Some(entry));
+    }
+
+    /// Compares the listed edits of other servers again, if their document has changed: the author may have returned.
+    pub(crate) fn review_listed(&mut self, now: Instant, stats: &mut Stats) {
+        let (mut due, room) = (Vec::new(), (self.limits.waiters / 2).saturating_sub(self.waiting));
+        for entry in self.retained.unplaced.values_mut().filter(|entry| entry.own_fields.is_some()) {
+            let key = self.index.key(&entry.document);
+            let position = self.index.record(&key).map_or(0, |record| record.sequence);
+            if position != entry.compared && due.len() < room {
+                entry.compared = position;
+                due.push((key, entry.document.clone(), entry.number));
+            }
+        }
+        for (key, document, number) in due {
+            self.open.touch(key, &document).waiters.push_back(Waiter::Place(number));
+            self.waiting += 1;
+            self.advance(key, now, stats);
+        }
+    }
+
+    fn compare_listed(&mut self, key: DocKey, mut entry: Entry, stats: &mut Stats) {
+        let Some(own_fields) = entry.own_fields.take() else { return };
+        let outcome = self.replay_entry(key, &entry, stats);
+        if outcome.conflicts.is_empty() && outcome.awaited.is_empty() {
+            (entry.fields, entry.edits.segments) = (own_fields, None);
+            self.save_unplaced(entry.number, Some(entry).filter(|entry| !entry.fields.is_empty()));
+        }
     }
 
     fn replay_entry(&mut self, key: DocKey, Entry { document, edits, .. }: &Entry, stats: &mut Stats) -> Outcome {
         let purged = self.retained.scopes.get(document.scope()).map(|state| &state.purged);
         let is_purged = |actor: &u128| purged.is_none_or(|purged| purged.covers((*actor, *actor)));
-        let is_obsolete = edits.actors.iter().chain(&edits.recreated_by).any(is_purged);
+        let is_obsolete = edits.actors.iter().chain(&edits.created_by).any(is_purged);
         let Some(segments) = &edits.segments else { return Outcome::whole_conflict() };
         let may_write = edits.authors != Authors::Peers && !is_obsolete;
-        let may_create = edits.recreated_by.is_some() && self.open.get(&key).is_some_and(|open| open.record.is_none());
+        let may_create = edits.created_by.is_some() && self.open.get(&key).is_some_and(|open| open.record.is_none());
         let outcome = self.replay((key, document), segments, may_write, may_create, stats);
         if outcome.has_written {
             self.retained.notify(Notice::Repeated { document: document.clone() });
-            // The record of this replay ends with the next purge. A restored backup must not recreate the document then.
-            if let Some(actor) = edits.recreated_by {
-                self.purge_actors(document.scope(), vec![actor], None);
-            }
+        }
+        // The record of a replay ends with the document. A restored disk must not create the document again after that.
+        let is_replayed = may_write && (outcome.has_written || outcome.conflicts.is_empty());
+        if let Some(actor) = edits.created_by.filter(|_| is_replayed) {
+            self.purge_actors(document.scope(), vec![actor], None);
         }
         outcome
     }

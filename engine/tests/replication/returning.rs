@@ -307,6 +307,41 @@ fn a_retry_after_the_replay_counts_once() {
 }
 
 #[test]
+fn a_second_restore_does_not_create_a_purged_document_again() {
+    let (mut cluster, ann) = (Cluster::new(2), named("ann"));
+    cluster.partition(&[1]);
+    cluster.patch(1, &ann, json!({"x": 1}));
+    add(&mut cluster, 1, &ann, "/n", 5);
+    let copy = cluster.nodes[1].disk.clone();
+    leave_behind(&mut cluster, &[1], &ann);
+    cluster.converge();
+    cluster.assert_all_read(&ann, &Ok(json!({"x": 1, "n": 5, "count": 49})));
+    cluster.edit(0, &ann, Edit::Delete).unwrap();
+    cluster.run(EXPIRY_MS);
+    cluster.start(1, copy);
+    cluster.converge();
+    cluster.assert_all_read(&ann, &Err(ReadError::NotFound));
+}
+
+#[test]
+fn the_entry_for_another_server_goes_once_that_server_has_replayed() {
+    let (mut cluster, ann) = (Cluster::new(3), named("ann"));
+    add(&mut cluster, 0, &ann, "/n", 10);
+    cluster.partition(&[1, 2]);
+    add(&mut cluster, 1, &ann, "/n", 1);
+    add(&mut cluster, 2, &ann, "/n", 100);
+    leave_behind(&mut cluster, &[1, 2], &ann);
+    cluster.partition(&[2]);
+    cluster.restart(1);
+    cluster.run(60_000);
+    assert_eq!(listed(&cluster), [(1, vec!["/n".to_owned()])]);
+    cluster.restart(1);
+    cluster.converge();
+    cluster.assert_all_read(&ann, &Ok(json!({"n": 111, "count": 49})));
+    assert_eq!(listed(&cluster), []);
+}
+
+#[test]
 fn the_loser_of_two_late_edits_is_listed() {
     let edits: [fn(usize) -> Value; 2] =
         [|node| json!({"city": format!("of{node}")}), |node| json!({"rows": [{"id": 1, "by": node}]})];

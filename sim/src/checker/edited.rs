@@ -105,10 +105,10 @@ impl Checkers {
         twins.map(|child| &child.change).collect()
     }
 
-    /// Changes that left their document without fields.
-    pub(super) fn emptying_changes(&self) -> impl Iterator<Item = &ChangeHash> {
-        let is_empty = |child: &&Child| child.value.as_ref().and_then(Value::as_object).is_some_and(|to| to.is_empty());
-        self.edits.children.values().flatten().filter(is_empty).map(|child| &child.change)
+    /// Whether a change left its document without fields.
+    pub(super) fn is_empty_after(&self, change: ChangeHash) -> bool {
+        let value = self.edits.states.get(&etag_of(&[change])).and_then(|state| state.value.as_ref());
+        value.and_then(Value::as_object).is_some_and(Map::is_empty)
     }
 
     /// The target of a pending checked edit.

@@ -120,6 +120,7 @@ impl Checkers {
         let twins = self.twins_of(|hash| self.tap.number_of(hash).is_some_and(|number| present.contains(&number)));
         let fate = Fate {
             overwritten: self.ancestry(overwrites.flat_map(|(_, change, _)| &change.deps).chain(twins)),
+            edits: changes.iter().filter(|(_, change, _)| !change.is_delete).map(|(number, ..)| *number).collect(),
             repeats: repeats.map(|(number, ..)| *number).collect(),
             unplaced: unplaced.iter().filter(|entry| entry.document == id).collect(),
             present,
@@ -151,8 +152,10 @@ impl Checkers {
             return true;
         }
         // An empty creation adds nothing to a document that the cluster has created too.
-        let is_empty = || self.emptying_changes().any(|hash| self.tap.number_of(hash) == Some(number));
-        if past.is_empty() && !fate.present.is_empty() && is_empty() {
+        let mut parents = change.deps.iter().filter_map(|dep| self.tap.number_of(dep));
+        let is_creation = !change.is_delete && parents.all(|parent| self.tap.change(parent).is_delete);
+        let has_rival = || fate.edits.iter().any(|edit| *edit != number && !past.contains(edit));
+        if is_creation && self.is_empty_after(change.hash) && has_rival() {
             return true;
         }
         // A member's change is replaced only if it builds on a tombstone that a peer purges at that moment.
@@ -188,6 +191,8 @@ struct Fate<'a> {
     fields: Vec<u32>,
     /// The changes that a later put or delete has seen, or that led to a value that the cluster also wrote.
     overwritten: BTreeSet<ChangeNo>,
+    /// All its changes but the deletes.
+    edits: Vec<ChangeNo>,
     /// The changes in which a server repeated earlier edits.
     repeats: Vec<ChangeNo>,
     unplaced: Vec<&'a Unplaced>,

@@ -165,8 +165,8 @@ mod tests {
     use super::*;
 
     async fn accepted(mut listener: OsListener) -> (TcpStream, TcpStream) {
-        let opened = OsNetwork.connect(listener.local_addr().unwrap()).await.unwrap();
-        (listener.accept().await.unwrap().0, opened)
+        let opened = OsNetwork.connect(listener.local_addr().expect("it is bound")).await.expect("it listens");
+        (listener.accept().await.expect("a stream waits").0, opened)
     }
 
     #[tokio::test]

@@ -128,10 +128,6 @@ pub enum Notice {
         document: DocumentId,
         changes: u32,
     },
-    /// A snapshot or the cache gave another value than the document's changes, and was dropped.
-    Recomputed {
-        document: DocumentId,
-    },
     /// Edits on trimmed history were reapplied.
     Repeated {
         document: DocumentId,
@@ -139,6 +135,10 @@ pub enum Notice {
     /// See [`Unplaced`].
     Unplaced {
         number: u64,
+        document: DocumentId,
+    },
+    /// A snapshot or the cache gave another value than the document's changes, and was dropped.
+    Recomputed {
         document: DocumentId,
     },
 }

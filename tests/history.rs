@@ -334,12 +334,12 @@ fn a_restored_server_repeats_its_writes_and_revives_nothing() {
     }
 }
 
-#[test]
-fn a_force_left_server_returns_and_lists_what_it_cannot_place() {
+/// n2 edits `HOT` and `GONE` while partitioned, and restarts after it was force-left and the cluster has trimmed.
+fn return_after_force_leave(write_first: fn(&Server)) -> Vec<Server> {
     let mut servers = start(setups());
     assert!(servers[2].stop().success());
     while_partitioned(&mut servers[2], |server| {
-        write_own(server);
+        write_first(server);
         merge(server, HOT, &json!({"n": "mine"}));
         merge(server, GONE, &json!({"b": 2}));
     });
@@ -347,6 +347,12 @@ fn a_force_left_server_returns_and_lists_what_it_cannot_place() {
     churn(&servers[0]);
     wait_until_trimmed(&servers[..2]);
     servers[2].restart();
+    servers
+}
+
+#[test]
+fn a_force_left_server_returns_and_lists_what_it_cannot_place() {
+    let mut servers = return_after_force_leave(write_own);
     wait_until_all_hold(&servers, &merged());
     servers[2].kill();
     servers[2].restart();
@@ -387,16 +393,7 @@ fn a_force_left_server_returns_and_lists_what_it_cannot_place() {
 
 /// n2 returns with a conflict in `/n` of `HOT`, and with an edit of the purged `GONE`.
 fn cluster_with_unplaced_edits() -> Vec<Server> {
-    let mut servers = start(setups());
-    assert!(servers[2].stop().success());
-    while_partitioned(&mut servers[2], |server| {
-        merge(server, HOT, &json!({"n": "mine"}));
-        merge(server, GONE, &json!({"b": 2}));
-    });
-    assert_eq!(knot(&servers[0], "cluster force-leave n2 --force").0, 0);
-    churn(&servers[0]);
-    wait_until_trimmed(&servers[..2]);
-    servers[2].restart();
+    let servers = return_after_force_leave(|_| ());
     wait_until_all_hold(&servers, &json!({"hot": {"n": EDITS}}));
     wait_until("both edits are listed", || settled_unplaced(&servers[2]).len() == 2);
     servers

@@ -22,7 +22,7 @@ use support::{Client, Reply, Server, Setup, cluster, free_port, wait_for};
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
 pub(crate) const PASSWORD: &str = "correct horse battery";
 
-/// Servers whose URLs lead through proxies.
+/// A cluster with a proxy in front of each server, so that a test can cut or inspect connections.
 pub(crate) struct Cluster {
     pub(crate) servers: Vec<Server>,
     pub(crate) lines: Vec<Option<Between>>,

@@ -4,6 +4,8 @@ use std::borrow::Cow;
 
 use serde_json::Value;
 
+use crate::pointer::escape;
+
 pub(crate) const DIFFERENCES_MAX: usize = 500;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,11 +83,7 @@ impl Differences {
 }
 
 fn below(pointer: &str, token: &str) -> String {
-    let escaped = if token.contains(['~', '/']) {
-        Cow::from(token.replace('~', "~0").replace('/', "~1"))
-    } else {
-        Cow::from(token)
-    };
+    let escaped = if token.contains(['~', '/']) { Cow::from(escape(token)) } else { Cow::from(token) };
     format!("{pointer}/{escaped}")
 }
 

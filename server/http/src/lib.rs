@@ -7,6 +7,7 @@ pub mod import;
 pub mod json;
 mod leaf_role;
 pub mod metrics;
+mod pointer;
 pub mod serve;
 mod trimming;
 pub mod web;

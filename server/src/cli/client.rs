@@ -32,8 +32,7 @@ use crate::config::ConfigError;
 
 /// Added to any wait that the request specifies.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
-/// A page holds at most 4 MiB plus one document.
-/// Room for a page of documents that ends with the largest one.
+/// A page holds at most 4 MiB plus one document, which may have the maximum size.
 const ANSWER_BYTES_MAX: usize = 128 << 20;
 /// An overloaded server answers `/readyz` after 2 s.
 const READY_TIMEOUT: Duration = Duration::from_secs(3);

@@ -12,7 +12,7 @@ use knot_http::api::rfc3339;
 use serde_json::{Map, Value};
 
 use super::client::{Client, ClientArgs};
-use super::cluster::recovery::{Selection, ensure_confirmed};
+use super::cluster::recovery::{ConfirmedSelection, Selection};
 use super::error::CliError;
 use super::output::{print, print_table, printable, table, text};
 use super::people::{change, get, print_result, rows};
@@ -58,13 +58,7 @@ pub(super) enum RefusedCommand {
     /// Write the changes over the cluster's values, and delete their entries
     Apply(Selection),
     /// Delete entries, with their values
-    Dismiss {
-        #[command(flatten)]
-        selection: Selection,
-        /// Confirm: this cannot be undone
-        #[arg(long)]
-        yes: bool,
-    },
+    Dismiss(ConfirmedSelection),
 }
 
 const REFUSED: &str = "/api/leaf/refused";
@@ -111,8 +105,8 @@ async fn resolve(command: RefusedCommand) -> Result<(), CliError> {
     match command {
         RefusedCommand::List(client) => refused(&client).await,
         RefusedCommand::Apply(selection) => selection.apply(&this_leaf(&selection.client)?, REFUSED).await,
-        RefusedCommand::Dismiss { selection, yes } => {
-            ensure_confirmed(yes)?;
+        RefusedCommand::Dismiss(args) => {
+            let selection = args.into_selection()?;
             selection.dismiss(&this_leaf(&selection.client)?, REFUSED).await
         }
     }

@@ -98,7 +98,7 @@ impl Csv {
             let Some(row) = row else { break };
             let spans_lines = input.take(row.bytes).trim_ascii_end().contains(&b'\n');
             self.note_charset(&row).map_err(|problem| problem.at(line))?;
-            // The row may have swallowed others.
+            // An unclosed quote may have pulled the following rows into this one.
             if row.has_bad_quotes && spans_lines {
                 return Err(bad_quotes().at(line));
             }

@@ -7,6 +7,7 @@ use knot_node::text::NotText;
 
 use super::number::token;
 use super::{Fault, JsonError};
+use crate::pointer::escape;
 
 /// Maximum characters of input quoted in an error.
 const SHOWN_MAX: usize = 80;
@@ -34,8 +35,7 @@ pub(super) fn not_text(bytes: &[u8], error: NotText) -> JsonError {
 }
 
 pub(super) fn fault(text: &str, error: &serde_json::Error, fault: &Fault<'_>, path: &[String]) -> JsonError {
-    let pointer: String =
-        path.iter().rev().map(|part| format!("/{}", part.replace('~', "~0").replace('/', "~1"))).collect();
+    let pointer: String = path.iter().rev().map(|part| format!("/{}", escape(part))).collect();
     let pointer = excerpt(&pointer);
     let (what, hint) = match fault {
         Fault::DuplicateField => {

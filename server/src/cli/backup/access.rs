@@ -23,7 +23,7 @@ pub(in crate::cli) struct Consent {
     yes: bool,
 }
 
-/// The records that decide who can authenticate, by key.
+/// Users, password hashes and tokens, by document key.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Access {
     users: BTreeMap<String, User>,

@@ -23,7 +23,7 @@ use crate::cli::people::{get, rows};
 
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(120);
 const ENVELOPE_BYTES: usize = r#"{"documents":[]}"#.len();
-/// A larger document gets a request of its own.
+/// Size limit of one batch. A document above it is sent in a separate request.
 const BATCH_BYTES_MAX: usize = BODY_BYTES_MAX - ENVELOPE_BYTES;
 
 pub(super) struct Remote {

@@ -26,13 +26,7 @@ pub(in crate::cli) enum UnplacedCommand {
     /// Write the edits over the cluster's values, and delete their entries
     Apply(Selection),
     /// Delete entries, with their values
-    Dismiss {
-        #[command(flatten)]
-        selection: Selection,
-        /// Confirm: this cannot be undone
-        #[arg(long)]
-        yes: bool,
-    },
+    Dismiss(ConfirmedSelection),
 }
 
 #[derive(Debug, Subcommand)]
@@ -53,6 +47,15 @@ pub(in crate::cli) struct Selection {
     all: bool,
     #[command(flatten)]
     pub(in crate::cli) client: ClientArgs,
+}
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct ConfirmedSelection {
+    #[command(flatten)]
+    selection: Selection,
+    /// Confirm: this cannot be undone
+    #[arg(long)]
+    yes: bool,
 }
 
 #[derive(Debug, Args)]
@@ -84,6 +87,14 @@ pub(super) const DAMAGED_EXAMPLES: &str = "EXAMPLES:
   knot cluster damaged dismiss 1 --yes
 The server fetches a damaged document from its peers. If it is lost, put it again, delete it, or dismiss its entry.";
 
+impl ConfirmedSelection {
+    /// Fails without `--yes`.
+    pub(in crate::cli) fn into_selection(self) -> Result<Selection, CliError> {
+        ensure_confirmed(self.yes)?;
+        Ok(self.selection)
+    }
+}
+
 impl Selection {
     /// `list` is the path of the entries.
     pub(in crate::cli) async fn apply(&self, client: &Client, list: &str) -> Result<(), CliError> {
@@ -112,8 +123,8 @@ pub(super) async fn unplaced(command: UnplacedCommand) -> Result<(), CliError> {
         UnplacedCommand::Apply(selection) => {
             selection.apply(&Client::for_one_server(&selection.client)?, UNPLACED).await
         }
-        UnplacedCommand::Dismiss { selection, yes } => {
-            ensure_confirmed(yes)?;
+        UnplacedCommand::Dismiss(args) => {
+            let selection = args.into_selection()?;
             selection.dismiss(&Client::for_one_server(&selection.client)?, UNPLACED).await
         }
     }
@@ -174,7 +185,7 @@ async fn show(number: u64, args: &ClientArgs) -> Result<(), CliError> {
     }
 }
 
-pub(in crate::cli) fn ensure_confirmed(yes: bool) -> Result<(), CliError> {
+fn ensure_confirmed(yes: bool) -> Result<(), CliError> {
     if yes { Ok(()) } else { Err(CliError::Usage("dismissing cannot be undone: add --yes to confirm".to_owned())) }
 }
 

@@ -16,6 +16,7 @@ use knot_engine::documents::{
 use serde_json::{Map, Value, json};
 
 use super::INCOMPLETE;
+use crate::pointer::escape;
 
 /// The estimated size of a step's change. Only a single string exceeds it.
 const STEP_BYTES_MAX: usize = CHANGE_BYTES_MAX / 2;
@@ -66,7 +67,7 @@ enum Action<'a> {
     AddEmpty(Value),
 }
 
-/// A JSON pointer that shares its prefix with others.
+/// A JSON pointer, stored as its last token and a link to its parent, so that siblings share the prefix.
 #[derive(Default)]
 struct Place {
     parent: Option<Arc<Self>>,
@@ -202,7 +203,7 @@ impl Operation<'_> {
 
 impl Place {
     fn child(self: &Arc<Self>, name: &str) -> Arc<Self> {
-        Arc::new(Self { parent: Some(self.clone()), token: name.replace('~', "~0").replace('/', "~1") })
+        Arc::new(Self { parent: Some(self.clone()), token: escape(name) })
     }
 
     fn pointer(&self) -> String {

@@ -17,6 +17,7 @@ use crate::api::large::{self, fields_of};
 use crate::api::operation::Needs;
 use crate::api::query::{self, NoQuery};
 use crate::api::state::{Api, Shared};
+use crate::pointer::unescape;
 
 /// Reads of a document that other writers keep changing.
 const ATTEMPTS_MAX: usize = 8;
@@ -140,7 +141,6 @@ pub(crate) async fn rewrite(
 fn overlay(mut current: Value, ours: &Value, pointers: &[String]) -> Value {
     for pointer in pointers {
         let Some((parents, field)) = pointer.rsplit_once('/') else { continue };
-        let unescape = |name: &str| name.replace("~1", "/").replace("~0", "~");
         let (mut path, field) = (parents.split('/').skip(1).map(unescape), unescape(field));
         match ours.pointer(pointer) {
             Some(value) => {

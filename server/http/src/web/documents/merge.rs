@@ -6,6 +6,8 @@ use std::collections::BTreeMap;
 use knot_engine::documents::element_identifier;
 use serde_json::{Map, Value};
 
+use crate::pointer::{escape, unescape};
+
 /// Beyond this, the whole document is one dispute.
 const DISPUTES_MAX: usize = 100;
 
@@ -69,7 +71,7 @@ fn merge_objects(pointer: &str, sides: [&Map<String, Value>; 3], disputes: &mut 
     let [_, mine, theirs] = sides;
     let names = mine.keys().chain(theirs.keys().filter(|name| !mine.contains_key(*name)));
     let field = |name: &String| {
-        let here = format!("{pointer}/{}", name.replace('~', "~0").replace('/', "~1"));
+        let here = format!("{pointer}/{}", escape(name));
         Some((name.clone(), merge_at(&here, sides.map(|side| side.get(name)), disputes)?))
     };
     names.filter_map(field).collect::<Map<_, _>>().into()
@@ -154,7 +156,7 @@ pub(super) fn put(document: &mut Value, pointer: &str, value: Option<&Value>) ->
         *document = value.cloned().unwrap_or_default();
         return value.is_some();
     };
-    let name = name.replace("~1", "/").replace("~0", "~");
+    let name = unescape(name);
     match (document.pointer_mut(above), value) {
         (Some(Value::Object(fields)), Some(value)) => {
             fields.insert(name, value.clone());

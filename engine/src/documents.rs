@@ -24,7 +24,7 @@ pub use self::editor::Editor;
 pub use self::gate::{Cut, Judgement, Log, OPERATION_COUNTER_MAX, judge};
 pub use self::id::{COLLECTION_BYTES_MAX, DocumentId, KEY_BYTES_MAX, NameError, Scope, ZONE_BYTES_MAX, is_label};
 pub use self::json::element_identifier;
-pub(crate) use self::json::pointer_push;
+pub(crate) use self::json::{pointer_push, pointer_tokens};
 pub use self::lineage::Lineage;
 use self::lineage::ReplayRecord;
 pub use self::model::ModelDocument;

@@ -9,6 +9,7 @@ mod context;
 mod eviction;
 #[cfg(test)]
 mod fixture;
+mod handover;
 mod joining;
 mod leaves;
 mod push;
@@ -244,7 +245,9 @@ impl<D: Document> Engine<D> {
                 self.membership.handle_timeout(now);
             }
             self.run_repair(repair::InEvent::Timeout, now);
-            self.run_retention(retention::InEvent::Timeout { is_joining: self.is_joining() }, now);
+            let is_joining = self.is_joining();
+            planted!(self.faults, JoinerTrims, let is_joining = false);
+            self.run_retention(retention::InEvent::Timeout { is_joining }, now);
             self.replica.end_holds(now, &mut self.stats);
             self.close_idle_sessions(now);
             self.run_relay(relay::InEvent::Timeout, now);
@@ -305,6 +308,18 @@ impl<D: Document> Engine<D> {
     #[doc(hidden)]
     pub fn compact_after(&mut self, changes: usize, kept: usize) {
         self.replica.compact_after(changes, kept);
+    }
+
+    /// Asks the peers whether they stay while this node retires. From now on, [`Engine::is_held_elsewhere`] counts only
+    /// those that agree. Call it again to ask the others again.
+    pub fn begin_handover(&mut self, now: Instant) {
+        self.run_retention(retention::InEvent::BeginHandover, now);
+        self.settle(now);
+    }
+
+    /// This node stays after all, so retiring peers may rely on it again.
+    pub fn cancel_handover(&mut self, now: Instant) {
+        self.run_retention(retention::InEvent::CancelHandover, now);
     }
 
     /// Leaves the cluster; [`Event::LeaveDone`] follows. `retire` also leaves the durable set.
@@ -432,7 +447,7 @@ impl<D: Document> Engine<D> {
     pub fn retain(&mut self, retention: Retention, now: Instant) {
         self.run_retention(retention::InEvent::Enable(retention), now);
         if self.replica.begin_first_sync(!self.is_last_member()) {
-            self.joining.begin_first_sync(now);
+            self.joining.begin_first_sync(self.replica.is_fetching(), now);
         }
     }
 

@@ -21,15 +21,25 @@ macro_rules! planted {
     };
     ($faults:expr, $fault:ident $(if $guard:expr)?, let $name:ident = $value:expr) => {
         let $name =
-            if cfg!(feature = "planted") && $faults.has($crate::Fault::$fault) $(&& $guard)? { $value } else { $name };
+            if cfg!(feature = "planted") && $faults.contains($crate::faults::all::$fault) $(&& $guard)? {
+                $value
+            } else {
+                $name
+            };
     };
     ($faults:expr, $fault:ident $(if $guard:expr)?, $effect:expr) => {
-        if cfg!(feature = "planted") && $faults.has($crate::Fault::$fault) $(&& $guard)? {
+        if cfg!(feature = "planted") && $faults.contains($crate::faults::all::$fault) $(&& $guard)? {
             $effect;
         }
     };
 }
 pub(crate) use planted;
+
+/// The names that [`planted`] accepts.
+pub(crate) mod all {
+    pub(crate) use super::Fault::*;
+    pub(crate) use super::ReturnFault::*;
+}
 
 /// The subsystem of a planted bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -385,6 +395,20 @@ impl fmt::Display for Fault {
     }
 }
 
+/// Planted bugs that show only when a server or leaf returns. [`Fault`] is frozen, so they have a type of their own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ReturnFault {
+    /// Trims and purges before it has met its cluster.
+    JoinerTrims,
+    /// Serves requests between adopting a base and replaying its late edits.
+    ReplayUnawaited,
+    /// Does not record a replay in the document.
+    ReplayUnrecorded,
+    /// Does not purge the actor of a replayed creation.
+    CreatorKept,
+}
+
 /// The enabled bugs; none by default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Faults(u128);
@@ -394,6 +418,10 @@ impl Faults {
     pub const fn has(self, fault: Fault) -> bool {
         self.0 & (1 << fault as u32) != 0
     }
+
+    pub(crate) fn contains(self, fault: impl Into<Self>) -> bool {
+        self.0 & fault.into().0 != 0
+    }
 }
 
 impl From<Fault> for Faults {
@@ -402,4 +430,10 @@ impl From<Fault> for Faults {
     }
 }
 
-const _: () = assert!(Fault::ALL.len() <= u128::BITS as usize);
+impl From<ReturnFault> for Faults {
+    fn from(fault: ReturnFault) -> Self {
+        Self(1 << (Fault::ALL.len() + fault as usize))
+    }
+}
+
+const _: () = assert!(Fault::ALL.len() + (ReturnFault::CreatorKept as usize) < u128::BITS as usize);

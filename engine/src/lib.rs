@@ -38,13 +38,14 @@ pub mod wire;
 pub mod transfer {
     pub use crate::replication::export::{Export, Holding, Rejection, Scan, StoredDocument};
     pub use crate::replication::leaf::{Transfer, Unsent};
+    pub use crate::replication::replay::Additions;
 }
 
 pub use self::api::*;
 pub use self::circuit::*;
 pub use self::config::{Config, Limits};
 pub use self::engine::{EVICTED, Engine, TimerKind, eviction_of};
-pub use self::faults::{Area, Fault, Faults};
+pub use self::faults::{Area, Fault, Faults, ReturnFault};
 pub use self::identity::*;
 pub use self::random::{Random, Seed};
 pub use self::replication::{Corrupt, Job, Recovered, Sum, Verdict, archive};

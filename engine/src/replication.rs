@@ -34,7 +34,7 @@ pub(crate) mod orphans;
 mod purge;
 mod rebuild;
 pub(crate) mod records;
-mod replay;
+pub(crate) mod replay;
 mod replica;
 mod retained;
 mod review;

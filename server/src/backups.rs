@@ -57,6 +57,10 @@ impl ScheduledBackup {
         if last.is_some_and(|last| !last.failed && (due..due.saturating_add(interval_ms)).contains(&last.at)) {
             return Ok(None);
         }
+        // A partial backup would take the place of a complete one.
+        if self.accounts.handle().look(|engine, now| engine.is_catching_up(now)).await.map_err(io::Error::other)? {
+            return Err(io::Error::other("this server has not synced with the other servers yet"));
+        }
         let prefix = |engine: &mut ServerEngine, _| {
             let cluster = engine.cluster().to_string();
             format!("knot-{cluster:.8}-{}-", engine.me().record.zone)

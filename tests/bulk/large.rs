@@ -142,6 +142,28 @@ fn an_interrupted_creation_is_marked_and_can_be_repeated() {
 }
 
 #[test]
+fn an_import_on_two_servers_inserts_each_element_once() {
+    let mut servers = cluster::start(Setup::cluster(&["au"; 2]));
+    servers[0].client().put(BIG, &json!({"list": []})).expect(201);
+    cluster::wait_until_equal(&servers, TIMEOUT);
+    let list =
+        |letters: &str| json!({"list": letters.chars().map(|one| text(&one.to_string(), 600_000)).collect::<Vec<_>>()});
+    // The first server gets as far as an interrupted import of the whole list would.
+    servers[1].kill();
+    import(&servers[0], &list("ab"), "", 0);
+    servers[0].kill();
+    servers[1].restart();
+    import(&servers[1], &list("abcd"), "", 0);
+    servers[0].restart();
+    cluster::wait_until_equal(&servers, TIMEOUT);
+    servers.iter().for_each(|server| assert_holds(server, &list("abcd")));
+    // The document remembers the keys of those steps.
+    servers[1].client().put(BIG, &json!({"list": []})).expect(200);
+    import(&servers[1], &list("abcd"), "", 0);
+    assert_holds(&servers[1], &list("abcd"));
+}
+
+#[test]
 fn records_around_a_large_one_keep_their_order() {
     let server = standalone();
     let large = json!({"a": text("a", 1_000_000), "b": text("b", 1_000_000), "c": text("c", 1_000_000)});

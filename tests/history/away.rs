@@ -48,6 +48,8 @@ fn an_isolated_replacement_without_peers_purges_nothing_and_says_why() {
     run_on_folder(&servers[2], &["backup", "restore", &backup, "--same-cluster"]);
     servers[2].restart();
     wait_until("trimming is overdue", || trimming(&servers[2])["overdue"] == true);
+    let (code, text) = knot(&servers[2], &format!("backup create {backup}.2"));
+    assert!(code == 1 && text.contains("had not synced"), "{text}");
     assert_eq!(trimming(&servers[2])["joining"]["unmet_peers"], json!([]));
     let (code, text) = knot(&servers[2], "status");
     assert_eq!(code, 1);

@@ -53,6 +53,9 @@ fn assert_unfetched(leaf: &Server, collection: &str) {
     ] {
         reply.expect_error(503, "has not fetched");
     }
+    for route in ["/api/collections", "/api/changes", &format!("/api/changes?collection={collection}")] {
+        client.get(route).expect_error(503, "has not fetched");
+    }
     client.get(&format!("/documents/global/{collection}")).expect(503);
     client.get(&format!("/documents/global/{name}")).expect(503);
     assert_eq!(client.get("/api/leaf").json()["fetched"], false);
@@ -149,6 +152,89 @@ fn a_cluster_restored_to_before_the_token_gets_the_work_back() {
 }
 
 #[test]
+fn a_revocation_after_a_restore_lists_the_confirmed_work() {
+    let mut cluster = Cluster::start(1, "30d");
+    let ann = cluster.user("ann");
+    let backup = back_up(&mut cluster.servers[0]);
+    let leaf = cluster.leaf(&ann);
+    leaf.client().put(&path("notes/mine?w=1&timeout=60000"), &json!({"by": "ann"})).expect(201);
+    cluster.cut();
+    restore(&mut cluster.servers[0], &backup);
+    cluster.admin().delete(&format!("/api/tokens/{}", ann.token_id)).expect(200);
+    cluster.connect(0);
+    wait_for_code(&leaf, "notes/mine", 404);
+    assert_eq!(refused(&leaf), json!({"mine": {"by": "ann"}}));
+}
+
+#[test]
+fn a_restored_cluster_that_purges_an_old_tombstone_erases_no_later_document() {
+    let mut cluster = Cluster::start(1, "30d");
+    let ann = cluster.user("ann");
+    merge(&cluster.servers[0], "notes/job", &json!({"run": 1}));
+    cluster.admin().delete(&path("notes/job")).expect(200);
+    let folder = tempfile::tempdir().unwrap();
+    let backup = folder.path().join("backup").display().to_string();
+    knot(&cluster.servers[0], &format!("backup create {backup}"), 0);
+    cluster.admin().put(&path("notes/job"), &json!({"run": 2})).expect(201);
+    let leaf = cluster.leaf(&ann);
+    cluster.cut();
+
+    let server = &mut cluster.servers[0];
+    server.kill();
+    std::fs::remove_dir_all(server.data_dir()).unwrap();
+    server.configure(|setup| {
+        setup.cluster = None;
+        setup.variables.push(("KNOT_HISTORY", "1s".to_owned()));
+    });
+    knot(server, &format!("backup restore {backup} --new-cluster"), 0);
+    server.restart();
+    wait_for_code(server, "notes/job", 404);
+    cluster.connect(0);
+    wait_for_code(&leaf, "notes/job", 404);
+    assert_eq!(refused(&leaf), json!({"job": {"run": 2}}));
+}
+
+#[test]
+fn a_folder_that_is_restored_twice_creates_no_document_twice() {
+    let mut cluster = Cluster::start(1, "1s");
+    let (admin, ann) = (cluster.admin(), cluster.user("ann"));
+    let mut leaf = cluster.leaf(&ann);
+    cluster.cut();
+    // The leaf creates `both` beside the cluster, which trims it.
+    increment(&leaf, "notes/both", 5).expect(201);
+    (1..=160).for_each(|n| merge(&cluster.servers[0], "notes/both", &json!({"version": n})));
+    let start = || admin.get(&path("notes/both/history?limit=1")).json()["start"].as_u64();
+    wait_until("the history is trimmed", || start() > Some(5));
+    let first = back_up(&mut leaf);
+    cluster.connect(0);
+    wait_for_value(&[&leaf, &cluster.servers[0]], "notes/both", &json!({"version": 160, "n": 5}));
+
+    // It creates `again` on a tombstone that the cluster purges.
+    merge(&leaf, "notes/again", &json!({"old": 1}));
+    leaf.client().delete(&path("notes/again?w=1&timeout=60000")).expect(200);
+    cluster.cut();
+    leaf.client().put(&path("notes/again"), &json!({})).expect(201);
+    increment(&leaf, "notes/again", 7).expect(200);
+    wait_for_code(&cluster.servers[0], "notes/again", 404);
+    let second = back_up(&mut leaf);
+    increment(&cluster.servers[0], "notes/again", 100).expect(201);
+    cluster.connect(0);
+    wait_for_value(&[&leaf, &cluster.servers[0]], "notes/again", &json!({"n": 107}));
+    wait_for_status(&leaf, "synced", true);
+
+    for name in ["notes/both", "notes/again"] {
+        admin.delete(&path(name)).expect(200);
+        wait_for_code(&cluster.servers[0], name, 404);
+    }
+    for (copy, listed) in [(first, json!({"both": {"n": 5}})), (second, json!({"again": {"n": 7}}))] {
+        restore(&mut leaf, &copy);
+        wait_for_status(&leaf, "synced", true);
+        assert_eq!(refused(&leaf), listed);
+        ["notes/both", "notes/again"].into_iter().for_each(|name| drop(admin.get(&path(name)).expect(404)));
+    }
+}
+
+#[test]
 fn a_disconnect_after_a_restore_lists_the_confirmed_work() {
     let mut cluster = Cluster::start(1, "30d");
     merge(&cluster.servers[0], "notes/theirs", &json!({"by": "bob"}));
@@ -224,6 +310,52 @@ fn a_withdrawal_lists_no_work_that_the_cluster_has_kept_trimmed_or_purged() {
         wait_for_code(&leaf, &name, 404);
         assert_eq!(refused(&leaf), json!({}), "{fate}");
     }
+}
+
+#[test]
+fn work_of_a_deactivated_user_stays_out_of_a_later_document() {
+    let mut cluster = Cluster::start(1, "1s");
+    let (admin, ann, names) = (cluster.admin(), cluster.user("ann"), ["notes/deleted", "notes/edited"]);
+    names.into_iter().for_each(|name| merge(&cluster.servers[0], name, &json!({"v": 1})));
+    let mut leaf = cluster.leaf(&ann);
+    cluster.cut();
+    leaf.client().delete(&path("notes/deleted")).expect(200);
+    merge(&leaf, "notes/edited", &json!({"work": 1}));
+    allow(&cluster, &ann, true, false);
+    cluster.connect(0);
+    wait_for_status(&leaf, "refused", 2);
+    leaf.kill();
+    for name in names {
+        admin.delete(&path(name)).expect(200);
+        wait_for_code(&cluster.servers[0], name, 404);
+        merge(&cluster.servers[0], name, &json!({"v": 2}));
+    }
+    allow(&cluster, &ann, true, true);
+    leaf.restart();
+    wait_for_status(&leaf, "synced", true);
+    assert_eq!(refused(&leaf), json!({"deleted": null, "edited": {"work": 1}}));
+    let list = leaf.client().get("/api/leaf/refused").text();
+    assert!(list.contains("deleted in the cluster") && list.contains("another one of the same name"), "{list}");
+    names.into_iter().for_each(|name| wait_for_value(&[&leaf, &cluster.servers[0]], name, &json!({"v": 2})));
+}
+
+#[test]
+fn a_leaf_fetches_nothing_from_a_replacement_that_has_not_met_its_cluster() {
+    let mut cluster = Cluster::start(2, "30d");
+    let ann = cluster.user("ann");
+    let folder = tempfile::tempdir().unwrap();
+    let backup = folder.path().join("backup").display().to_string();
+    knot(&cluster.servers[0], &format!("backup create {backup}"), 0);
+    cluster.admin().put(&path("notes/a?w=1&timeout=60000"), &json!({"v": 1})).expect(201);
+    cluster.servers.iter_mut().for_each(Server::kill);
+    std::fs::remove_dir_all(cluster.servers[0].data_dir()).unwrap();
+    knot(&cluster.servers[0], &format!("backup restore {backup} --same-cluster"), 0);
+    cluster.servers[0].restart();
+    let leaf = Server::start(cluster.leaf_setup(&ann));
+    wait_until("the leaf knows why", || leaf.client().get("/api/leaf").text().contains("has not synced"));
+    assert_unfetched(&leaf, "notes");
+    cluster.servers[1].restart();
+    wait_for_value(&[&leaf, &cluster.servers[1]], "notes/a", &json!({"v": 1}));
 }
 
 #[test]

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use support::{Reply, Server};
 
 use super::fixture::{
-    Cluster, PASSWORD, User, create, knot, merge, path, wait_for_code, wait_for_status, wait_for_value,
+    Cluster, PASSWORD, User, create, increment, knot, merge, path, wait_for_code, wait_for_status, wait_for_value,
 };
 use super::refused;
 
@@ -58,6 +58,33 @@ fn applying_a_refused_change_writes_only_what_the_user_changed() {
     wait_for_code(&cluster.servers[0], "notes/gone", 410);
     wait_for_value(&both, "notes/large", &json!({"x": part("x"), "y": part("y")}));
     assert_eq!(refused(&leaf), json!({}));
+}
+
+#[test]
+fn applying_adds_to_what_others_have_added() {
+    let mut cluster = Cluster::start(1, "30d");
+    merge(&cluster.servers[0], "notes/a", &json!({"n": 10, "todo": [], "set": 1, "sorted": [2, 1]}));
+    let ann = cluster.user("ann");
+    let leaf = cluster.leaf(&ann);
+    let patch = |server: &Server, operation: Value| {
+        server.client().patch(&path("notes/a"), "application/json-patch+json", &json!([operation])).expect(200);
+    };
+    let add = |server: &Server, by: i64, element: &str| {
+        increment(server, "notes/a", by).expect(200);
+        patch(server, json!({"op": "add", "path": "/todo/-", "value": element}));
+    };
+    refuse(&mut cluster, (&ann, &leaf), 1, || add(&leaf, 5, "x"));
+    refuse(&mut cluster, (&ann, &leaf), 2, || {
+        add(&leaf, 3, "y");
+        merge(&leaf, "notes/a", &json!({"set": 7, "sorted": [1, 2]}));
+    });
+    add(&cluster.servers[0], 100, "theirs");
+    merge(&cluster.servers[0], "notes/a", &json!({"set": 100}));
+    cluster.permit(&ann, READ_AND_EDIT);
+    let both = [&leaf, &cluster.servers[0]];
+    wait_for_value(&both, "notes/a", &json!({"n": 110, "todo": ["theirs"], "set": 100, "sorted": [2, 1]}));
+    assert_eq!(knot(&leaf, "leaf refused apply --all", 0), "2 applied\n");
+    wait_for_value(&both, "notes/a", &json!({"n": 118, "todo": ["theirs", "x", "y"], "set": 7, "sorted": [1, 2]}));
 }
 
 #[test]

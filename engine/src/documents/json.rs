@@ -78,7 +78,7 @@ fn size(value: &Value) -> (usize, usize) {
     }
 }
 
-pub(super) fn pointer_tokens(pointer: &str) -> Option<Vec<String>> {
+pub(crate) fn pointer_tokens(pointer: &str) -> Option<Vec<String>> {
     if pointer.is_empty() {
         return Some(Vec::new());
     }

@@ -5,8 +5,8 @@
 //! [round](crate::replication::rounds) 0, where nothing expires, until one of these holds:
 //!
 //! - It has synced with a member that has left round 0. That member vouches for the list of members.
-//! - It has met most of the servers that its seeds name. This is how a new cluster begins. A replacement knows that the
-//!   cluster exists already, so it must meet them all.
+//! - It has met all servers that its seeds name. This is how a new cluster begins. A majority is not enough: two new
+//!   machines cannot tell whether the third is new too, or holds all the data.
 //!
 //! Its [`Phase`] tells clients whether it may still lack what its peers hold:
 //!
@@ -17,6 +17,8 @@
 //!                                  v        synced with all peers
 //!                                 Done, once it has synced or trims, and is no longer joining
 //! ```
+//!
+//! `Fetching` survives a restart.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -62,8 +64,8 @@ enum Phase {
 }
 
 impl Joining {
-    pub(super) fn begin_first_sync(&mut self, now: Instant) {
-        self.phase = Phase::Dialing { until: now + DIALING_MAX };
+    pub(super) fn begin_first_sync(&mut self, was_fetching: bool, now: Instant) {
+        self.phase = if was_fetching { Phase::Fetching } else { Phase::Dialing { until: now + DIALING_MAX } };
     }
 
     pub(super) fn set_seeds(&mut self, seeds: &[Address]) {
@@ -85,13 +87,15 @@ impl Joining {
         let Some(seeds) = self.seeds.as_ref().filter(|_| !replica.is_established()) else { return false };
         // The first server of a cluster often has no seeds, and its replacement waits to be dialed.
         let awaits_call = seeds.is_empty() && replica.newcomer() == Some(Newcomer::Replacement);
-        awaits_call || !self.has_met_seeds(membership, replica.newcomer())
+        awaits_call || self.met(membership).any(|(_, node)| node.is_none())
     }
 
     pub(super) fn unmet_seeds(&self, membership: &Membership) -> Vec<Address> {
         self.met(membership).filter(|(_, node)| node.is_none()).map(|(address, _)| address.clone()).collect()
     }
 
+    /// Whether enough seeds have answered to end the first sync. A replacement knows that the cluster has data, so it
+    /// waits for all of them.
     fn has_met_seeds(&self, membership: &Membership, newcomer: Option<Newcomer>) -> bool {
         let (mut met, mut unmet) = (BTreeSet::from([membership.me().record.node]), 0);
         for (_, node) in self.met(membership) {
@@ -148,6 +152,11 @@ impl Joining {
         };
         if was_fetching {
             self.fetched = cx.replica.index().sequence();
+        }
+        if was_fetching != (self.phase == Phase::Fetching) {
+            // After a restart, the stored members tell this node whom it still waits for.
+            cx.replica.save_members(&cx.membership.persistent());
+            cx.replica.set_fetching(!was_fetching);
         }
         let has_synced = || has(CatchUp::Done) && is_complete();
         let has_joined = || has_synced() && self.has_met_seeds(cx.membership, cx.replica.newcomer());

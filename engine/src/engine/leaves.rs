@@ -30,6 +30,12 @@ impl<D: Document> Engine<D> {
         self.replica.is_purged(scope, actor)
     }
 
+    /// Whether this node is replacing the document's history, or has yet to replay its own late edits of it.
+    #[must_use]
+    pub fn is_replaying(&self, document: &DocumentId) -> bool {
+        self.replica.is_replaying(document)
+    }
+
     /// Answered by [`Engine::poll_transfer`].
     pub fn transfer(&mut self, document: DocumentId, transfer: Transfer, now: Instant) -> u64 {
         let ticket = self.ids.next_ticket();

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::context::Context;
+use super::handover::Handover;
 use super::repair::{self, FullSync, Repair};
 use crate::documents::{Document, DocumentId, Scope};
 use crate::faults::{Faults, planted};
@@ -37,6 +38,8 @@ const KEEPS_NOTES: (NodeId, u64) = (NodeId([0; 16]), 0);
 pub(super) enum InEvent {
     Enable(Retention),
     RefreshMembers,
+    BeginHandover,
+    CancelHandover,
     SessionOpened {
         peer: NodeId,
         session: SessionId,
@@ -84,6 +87,7 @@ pub(super) struct Retainer {
     unknown_zone: BTreeSet<NodeId>,
     /// A key without a peer addresses all peers.
     announcements: BTreeMap<(Option<NodeId>, Scope), Announcement>,
+    handover: Handover,
 }
 
 #[derive(Debug, Default)]
@@ -118,6 +122,8 @@ impl Retainer {
                 cx.replica.retain(retention, now);
             }
             InEvent::RefreshMembers => self.update_members(cx),
+            InEvent::BeginHandover => self.ask_who_stays(cx),
+            InEvent::CancelHandover => self.handover.cancel(),
             InEvent::SessionOpened { peer, session } => self.on_session_opened(cx, peer, session),
             InEvent::Message { peer, session, scope, message } => {
                 self.on_message(cx, repair, (peer, session), scope, message, now)
@@ -166,6 +172,22 @@ impl Retainer {
                 send_history(cx, &peers, &scope, &HistoryMessage::Purged { ranges, documents });
             }
         }
+    }
+
+    /// Whether a peer's copy of the data counts when this node retires.
+    pub(super) fn relies_on(&self, peer: NodeId) -> bool {
+        self.handover.relies_on(peer) || !self.is_current_release(peer)
+    }
+
+    /// Earlier releases take no part in a handover.
+    fn is_current_release(&self, peer: NodeId) -> bool {
+        self.peers.get(&(Scope::Global, peer)).is_some_and(|peer| peer.keeps_notes)
+    }
+
+    fn ask_who_stays(&mut self, cx: &mut Context<'_, impl Document>) {
+        let (attempt, mut peers) = (self.handover.begin(), cx.holders(&Scope::Global));
+        peers.retain(|(peer, _)| !self.relies_on(*peer));
+        send_history(cx, &peers, &Scope::Global, &HistoryMessage::Retiring { attempt });
     }
 
     fn update_members(&mut self, cx: &mut Context<'_, impl Document>) {
@@ -271,6 +293,12 @@ impl Retainer {
                     want_purged(cx, from, &scope, next);
                 }
             }
+            HistoryMessage::Retiring { attempt } => {
+                if !self.handover.is_retiring() && !cx.has_left {
+                    send_history(cx, &[from], &scope, &HistoryMessage::Staying { attempt });
+                }
+            }
+            HistoryMessage::Staying { attempt } => self.handover.on_agreed(peer, attempt),
             HistoryMessage::Diverged { document, rank } => {
                 if cx.replica.rank(&document) < rank {
                     cx.replica.note_outranked(&document);

@@ -10,6 +10,7 @@ use crate::circuit::CIRCUITS_MAX;
 use crate::documents::{Document, DocumentId, Scope};
 use crate::identity::{ClusterId, NodeId, PeerIdentity, SessionId};
 use crate::membership::{Departures, Member, Record, STRANGERS_MAX, Status};
+use crate::replication::Newcomer;
 use crate::retention::{Damaged, HistoryStatus, Unplaced};
 use crate::seal::{ClusterKey, KeyId, KeyRing};
 use crate::stats::{Queue, Stats};
@@ -179,7 +180,7 @@ impl<D: Document> Engine<D> {
         let index = self.replica.index();
         let held = |scope: &Scope| {
             let root = index.root(scope);
-            root.count == 0 || self.repair.in_step(scope, root).next().is_some()
+            root.count == 0 || self.repair.in_step(scope, root).any(|peer| self.retainer.relies_on(peer))
         };
         self.is_last_member() || self.scopes.iter().all(held)
     }
@@ -192,8 +193,8 @@ impl<D: Document> Engine<D> {
 
     /// Whether this node is new or restored, and has not met its cluster yet. It then trims and purges nothing.
     ///
-    /// That ends when it has synced with a member that trims, or has met most of the servers that its
-    /// [seeds](Engine::join) name. A [replacement](crate::archive::ArchiveEntry::replacement) must meet them all.
+    /// That ends when it has synced with a member that trims, or has met all servers that its
+    /// [seeds](Engine::join) name.
     #[must_use]
     pub fn is_joining(&self) -> bool {
         self.joining.is_joining(&self.membership, &self.replica)
@@ -206,6 +207,13 @@ impl<D: Document> Engine<D> {
     #[must_use]
     pub fn first_sync(&self, now: Instant) -> Option<u64> {
         self.joining.first_sync(now)
+    }
+
+    /// Whether this node knows that its cluster may hold data which it lacks: its [first sync](Engine::first_sync) is
+    /// running, or it is a [replacement](crate::archive::ArchiveEntry::replacement) that has not met the cluster.
+    #[must_use]
+    pub fn is_catching_up(&self, now: Instant) -> bool {
+        self.first_sync(now).is_none() || self.replica.newcomer() == Some(Newcomer::Replacement) && self.is_joining()
     }
 
     /// Whether every durable member has reported an equal global root.

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::actors::ActorRange;
 use super::base::Rank;
 use super::damage::Damage;
 use super::records::{
@@ -16,7 +17,7 @@ use super::records::{
 };
 use super::retained::{DAMAGED, NEWCOMER, Newcomer, PURGED, TRIMMED, UNPLACED};
 use super::stored::{Chunks, Stored, content_at};
-use crate::documents::{Document, DocumentId};
+use crate::documents::{Document, DocumentId, Scope};
 use crate::faults::Faults;
 use crate::identity::ClusterId;
 use crate::storage::{Query, Table, Write};
@@ -102,6 +103,18 @@ impl ArchiveEntry {
     #[must_use]
     pub fn replacement() -> Self {
         Self::Meta(Bytes::from_static(NEWCOMER), encode(&Newcomer::Replacement))
+    }
+
+    /// The scope of a document, or of a range of purged actors.
+    #[must_use]
+    pub fn scope(&self) -> Option<Scope> {
+        match self {
+            Self::Document(document) => Some(document.id().scope().clone()),
+            Self::Meta(key, value) if key.starts_with(PURGED) => {
+                decode::<(Scope, ActorRange)>(Table::Meta, value).ok().map(|(scope, _)| scope)
+            }
+            Self::Cluster(_) | Self::Meta(..) | Self::Damaged(_) => None,
+        }
     }
 
     pub fn encode(&self, to: &mut Vec<u8>) {

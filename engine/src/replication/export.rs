@@ -10,11 +10,12 @@ use super::base::{Fit, Rank};
 use super::index::etag;
 use super::leaf::Unsent;
 use super::records::{DocKey, DocumentRecord, Snapshot, StoredChange, changes_between};
+use super::replay::{Additions, LateChanges};
 use super::stored::{Chunks, Stored, content_at};
 use crate::api::Etag;
 use crate::documents::{
-    Actor, CHANGE_DEPS_MAX, CHANGE_OPS_MAX, ChangeHeader, Document, DocumentId, Editor, JSON_NODES_MAX, Judgement, Log,
-    Malformed, Quarantine, judge,
+    Actor, CHANGE_DEPS_MAX, CHANGE_OPS_MAX, ChangeHeader, ChangeKind, Document, DocumentId, Editor, JSON_NODES_MAX,
+    Judgement, Log, Malformed, Quarantine, judge,
 };
 use crate::faults::Faults;
 use crate::identity::{ChangeHash, NodeId};
@@ -97,6 +98,11 @@ impl StoredDocument {
         self.record.as_ref().map(|record| etag(&record.heads))
     }
 
+    #[must_use]
+    pub fn is_deleted(&self) -> bool {
+        self.record.as_ref().is_some_and(|record| record.deleted)
+    }
+
     /// Whether the holder must adopt this replica's base.
     #[must_use]
     pub fn outranks(&self, holding: &Holding) -> bool {
@@ -112,6 +118,44 @@ impl StoredDocument {
         let mut earlier = log.landmarks();
         earlier.extend(self.unsent.iter().flat_map(|unsent| &unsent.before));
         Some(Holding { heads: record.heads.clone(), earlier, actors, base: record.base })
+    }
+
+    /// The actor of a leaf's first unsent change, if that change creates the document.
+    pub fn unsent_creator<D: Document>(&self, scan: Scan<'_>, node: NodeId) -> Option<Actor> {
+        let (before, root) = (&self.unsent.as_ref()?.before, D::genesis_hash(&self.id));
+        let (_, stored, log) = self.logs::<D>(scan).last()?;
+        let follows = |deps: &[ChangeHash]| match before.as_slice() {
+            [] => deps == [root],
+            heads => heads.iter().all(|head| log.is_delete(head) && deps.contains(head)),
+        };
+        let creates =
+            |header: &ChangeHeader| header.seq == 1 && header.kind == ChangeKind::Edit && follows(&header.deps);
+        let own = stored.headers.into_iter().filter(|header| header.actor.is_of_leaf(node, &self.id));
+        own.filter(creates).map(|header| header.actor).next()
+    }
+
+    /// What a leaf's unsent changes have added to counters and arrays.
+    pub fn unsent_additions<D: Document>(&self, scan: Scan<'_>, node: NodeId) -> Option<Additions> {
+        let (unsent, verified) = (self.unsent.as_ref()?, self.record.as_ref()?.verified);
+        let (_, mut stored, log) = self.logs::<D>(scan).last()?;
+        let lacking = log.lacking(&unsent.before)?;
+        stored.log = Some(log);
+        let is_own = |header: &ChangeHeader| header.actor.is_of_leaf(node, &self.id);
+        let changes = stored.changes.iter().zip(&stored.headers);
+        let own = changes.filter(|(change, header)| is_own(header) && lacking.binary_search(&change.order).is_ok());
+        let latest: Vec<_> = own.rev().take(unsent.changes as usize).map(|(_, header)| header).collect();
+        let (first, late) = (latest.last()?, latest.iter().map(|header| header.hash).collect());
+        let changes = LateChanges { genesis: &self.id, stored: &stored, verified, late: &late, is_own: &is_own };
+        let segments = catch_unwind(AssertUnwindSafe(|| changes.segments::<D>(&first.hash))).ok()??;
+        Additions::of(first, &segments)
+    }
+
+    /// The sequence number of the actor's latest change, trimmed or not. Zero if it has none.
+    pub fn greatest_seq<D: Document>(&self, scan: Scan<'_>, actor: &Actor) -> Option<u64> {
+        if self.record.is_none() {
+            return Some(0);
+        }
+        self.logs::<D>(scan).next().map(|(.., log)| log.greatest_seq(actor))
     }
 
     /// The changes that the holder lacks: up to `bytes_max`, plus one change.

@@ -1,19 +1,24 @@
 //! Imports and removals for leaves, and a leaf's record of unsent changes.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::actors::number_of;
 use super::base::is_part;
 use super::batch::Completion;
 use super::export::StoredDocument;
 use super::index::etag;
 use super::maintenance::Task;
 use super::open::Origin;
+use super::rebuild::Cause;
 use super::records::DocKey;
 use super::replica::{Delivery, Replica, Ticket};
 use super::retained::{UNSENT, meta_write};
 use crate::api::Etag;
-use crate::documents::{Actor, Document, DocumentId, Editor};
+use crate::documents::{Actor, Document, DocumentId, Editor, Log};
+use crate::faults::planted;
 use crate::identity::{ChangeHash, NodeId};
 use crate::stats::Stats;
 use crate::time::Instant;
@@ -33,6 +38,12 @@ pub enum Transfer {
     FromCluster(Vec<Bytes>),
     /// Removes the document without a tombstone, if it still has this etag.
     Forget(Option<Etag>),
+    /// On a leaf whose tombstone the cluster has purged: drops the document, and replays it from the change in which
+    /// this actor [created](StoredDocument::unsent_creator) it again.
+    Recreate(Actor),
+    /// On a server: purges an actor whose creation of the document a leaf has replayed, so that no copy of the leaf's
+    /// folder can repeat it. Does nothing if the document has changes of this actor.
+    PurgeCreator(Actor),
 }
 
 /// A leaf's unconfirmed changes of one document. Stored in the same batch as each change.
@@ -83,7 +94,11 @@ impl<D: Document> Replica<D> {
         }
     }
 
-    pub(crate) fn unsent(&self) -> &std::collections::BTreeMap<DocumentId, Unsent> {
+    pub(crate) fn is_replaying(&self, id: &DocumentId) -> bool {
+        self.retained.holds.contains(id) || self.replacing.contains(&self.index.key(id))
+    }
+
+    pub(crate) fn unsent(&self) -> &BTreeMap<DocumentId, Unsent> {
         &self.retained.unsent
     }
 
@@ -105,13 +120,43 @@ impl<D: Document> Replica<D> {
                 }
                 (Origin::Repair, changes)
             }
-            Transfer::Forget(etag) => {
-                let key = self.index.key(&document);
-                self.open.touch(key, &document).tasks.push_back(Task::Forget { ticket, etag });
-                return self.advance(key, now, stats);
+            Transfer::Forget(etag) => return self.queue_task(&document, Task::Forget { ticket, etag }, now, stats),
+            Transfer::Recreate(creator) => {
+                return self.queue_task(&document, Task::Recreate { ticket, creator }, now, stats);
+            }
+            Transfer::PurgeCreator(creator) => {
+                return self.queue_task(&document, Task::PurgeCreator { ticket, creator }, now, stats);
             }
         };
         self.receive(OUTSIDE, origin, vec![DocumentChanges { document, changes }], Some(ticket), now, stats);
+    }
+
+    pub(super) fn recreate(&mut self, key: DocKey, ticket: Ticket, creator: &Actor) {
+        let actors = self.open.get(&key).and_then(|open| open.log.as_ref()).into_iter().flat_map(Log::actors);
+        let mut others: BTreeSet<Actor> = actors.cloned().collect();
+        if others.remove(creator) {
+            self.start_rebuild(key, Cause::Purged(others, Some(ticket)));
+        } else {
+            self.delivered(Some(ticket), 1, false);
+        }
+    }
+
+    pub(super) fn purge_creator(&mut self, key: DocKey, ticket: Ticket, creator: &Actor) {
+        let open = self.open.get(&key).filter(|_| !self.index.is_hidden(&key));
+        let Some((id, log)) = open.and_then(|open| Some((&open.id, open.log.as_ref()?))) else {
+            return self.delivered(Some(ticket), 1, false);
+        };
+        let is_unused = log.actors().all(|actor| actor != creator);
+        planted!(self.faults, CreatorKept, let is_unused = false);
+        let Some(number) = number_of(creator).filter(|_| is_unused) else {
+            return self.delivered(Some(ticket), 1, true);
+        };
+        let scope = id.scope().clone();
+        self.purge_actors(&scope, vec![number], None);
+        // A batch needs a write, even if the actor was purged already.
+        self.scope_state_mut(&scope).into_iter().for_each(|state| state.purged.save_again([number]));
+        self.save_purged();
+        self.batches.then(Completion::Ticket(ticket));
     }
 
     pub(super) fn forget(&mut self, key: DocKey, ticket: Ticket, expected: Option<Etag>) {
@@ -140,6 +185,12 @@ impl<D: Document> Replica<D> {
         let changes = known.changes.saturating_sub(sent.changes);
         let rest = (changes > 0).then(|| Unsent { changes, before: stored.heads().to_vec(), last: known.last });
         self.set_unsent(stored.key, stored.id.clone(), rest);
+    }
+
+    pub(super) fn forget_unsent(&mut self, key: DocKey, id: &DocumentId) {
+        if self.retained.unsent.contains_key(id) {
+            self.set_unsent(key, id.clone(), None);
+        }
     }
 
     fn set_unsent(&mut self, key: DocKey, id: DocumentId, unsent: Option<Unsent>) {

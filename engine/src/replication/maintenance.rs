@@ -11,7 +11,7 @@ use super::rebuild::Cause;
 use super::records::{DocKey, change_key};
 use super::replica::{Effect, Replica, Ticket};
 use crate::api::{EditError, Etag, Event, ReviewError, Summary};
-use crate::documents::Document;
+use crate::documents::{Actor, Document, DocumentId};
 use crate::stats::Stats;
 use crate::storage::{Table, Write};
 use crate::time::Instant;
@@ -39,12 +39,46 @@ pub(super) enum Task {
         ticket: Ticket,
         etag: Option<Etag>,
     },
+    Recreate {
+        ticket: Ticket,
+        creator: Actor,
+    },
+    PurgeCreator {
+        ticket: Ticket,
+        creator: Actor,
+    },
+}
+
+impl Task {
+    /// The transfer or delivery that waits for this task.
+    const fn ticket(&self) -> Option<Ticket> {
+        match self {
+            Self::Rebuild(cause) => cause.ticket(),
+            Self::Forget { ticket, .. } | Self::Recreate { ticket, .. } | Self::PurgeCreator { ticket, .. } => {
+                Some(*ticket)
+            }
+            Self::Check
+            | Self::Purge { .. }
+            | Self::StartTrim { .. }
+            | Self::CommitTrim
+            | Self::EndHealing
+            | Self::RewriteRecord
+            | Self::Recompute => None,
+        }
+    }
 }
 
 impl<D: Document> Replica<D> {
     pub(super) fn maintain(&mut self, key: DocKey, task: Task, now: Instant, stats: &mut Stats) {
         let Some(id) = self.index.id(&key) else { return };
         self.open.touch(key, &id).tasks.push_back(task);
+        self.advance(key, now, stats);
+    }
+
+    /// The document need not exist.
+    pub(super) fn queue_task(&mut self, id: &DocumentId, task: Task, now: Instant, stats: &mut Stats) {
+        let key = self.index.key(id);
+        self.open.touch(key, id).tasks.push_back(task);
         self.advance(key, now, stats);
     }
 
@@ -58,7 +92,7 @@ impl<D: Document> Replica<D> {
     pub(super) fn is_maintenance_due(&self, key: &DocKey) -> bool {
         let Some(open) = self.open.get(key) else { return false };
         let is_ready = open.tasks.front().is_some_and(|task| match task {
-            Task::Check | Task::Purge { .. } => open.log.is_some(),
+            Task::Check | Task::Purge { .. } | Task::Recreate { .. } | Task::PurgeCreator { .. } => open.log.is_some(),
             Task::EndHealing => open.incoming.is_empty(),
             Task::StartTrim { .. }
             | Task::CommitTrim
@@ -99,8 +133,9 @@ impl<D: Document> Replica<D> {
         let scope = open.id.scope().clone();
         for task in std::mem::take(&mut open.tasks) {
             match task {
-                Task::Rebuild(cause) => self.delivered(cause.ticket(), 1, false),
-                Task::Forget { ticket, .. } => self.delivered(Some(ticket), 1, false),
+                Task::Rebuild(_) | Task::Forget { .. } | Task::Recreate { .. } | Task::PurgeCreator { .. } => {
+                    self.delivered(task.ticket(), 1, false);
+                }
                 Task::CommitTrim => self.abandon_trim(),
                 Task::EndHealing => self.retained.want_sync(&scope),
                 Task::Check | Task::Purge { .. } | Task::StartTrim { .. } | Task::RewriteRecord | Task::Recompute => {}
@@ -119,6 +154,8 @@ impl<D: Document> Replica<D> {
             Some(Task::RewriteRecord) => self.rewrite_record(key),
             Some(Task::Recompute) => self.recompute(key),
             Some(Task::Forget { ticket, etag }) => self.forget(key, ticket, etag),
+            Some(Task::Recreate { ticket, creator }) => self.recreate(key, ticket, &creator),
+            Some(Task::PurgeCreator { ticket, creator }) => self.purge_creator(key, ticket, &creator),
         }
     }
 
@@ -141,7 +178,7 @@ impl<D: Document> Replica<D> {
         self.replacing.insert(key);
         if let Some(open) = self.open.get_mut(&key) {
             open.reset();
-            open.tasks.retain(|task| matches!(task, Task::Rebuild(_) | Task::EndHealing | Task::Forget { .. }));
+            open.tasks.retain(|task| matches!(task, Task::Rebuild(_) | Task::EndHealing) || task.ticket().is_some());
         }
     }
 

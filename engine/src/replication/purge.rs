@@ -84,7 +84,7 @@ impl<D: Document> Replica<D> {
             self.remove_purged(key);
             self.end_damage(key);
         } else {
-            self.start_rebuild(key, Cause::Purged(purged));
+            self.start_rebuild(key, Cause::Purged(purged, None));
         }
     }
 

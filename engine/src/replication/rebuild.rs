@@ -34,7 +34,7 @@ use crate::time::Wall;
 #[derive(Debug)]
 pub(super) enum Cause {
     Base(Box<Base>, Option<Ticket>),
-    Purged(BTreeSet<Actor>),
+    Purged(BTreeSet<Actor>, Option<Ticket>),
     /// Without peers, the snapshot may replace damaged changes.
     Damage(Option<Box<Snapshot>>),
 }
@@ -42,8 +42,8 @@ pub(super) enum Cause {
 impl Cause {
     pub(super) const fn ticket(&self) -> Option<Ticket> {
         match self {
-            Self::Base(_, ticket) => *ticket,
-            Self::Purged(_) | Self::Damage(_) => None,
+            Self::Base(_, ticket) | Self::Purged(_, ticket) => *ticket,
+            Self::Damage(_) => None,
         }
     }
 }
@@ -82,7 +82,7 @@ impl Rebuild {
         let root = D::genesis_hash(&self.genesis);
         let work = || match &self.cause {
             Cause::Damage(snapshot) => Ok(self.salvage::<D>(&root, snapshot.as_deref())),
-            Cause::Purged(actors) => self.rebase::<D>(&root, None, actors).ok_or(NotRebuilt::Damaged),
+            Cause::Purged(actors, _) => self.rebase::<D>(&root, None, actors).ok_or(NotRebuilt::Damaged),
             Cause::Base(base, _) => {
                 content_at::<D>(&self.genesis, Some(&base.snapshot)).map_err(|_| NotRebuilt::Unusable)?.value();
                 self.rebase::<D>(&root, Some(base), &BTreeSet::new()).ok_or(NotRebuilt::Damaged)
@@ -281,14 +281,15 @@ impl<D: Document> Replica<D> {
         }
         match cause {
             Cause::Damage(_) => self.on_salvaged(key, &id, &new),
-            Cause::Purged(_) => {
+            Cause::Purged(..) => {
+                self.forget_unsent(key, &id);
                 self.end_damage(key);
                 self.purge_left_out(key, &new.left_out);
             }
             Cause::Base(..) => {}
         }
         if new.log.is_empty() {
-            self.remove_record(key, matches!(cause, Cause::Purged(_)));
+            self.remove_record(key, matches!(cause, Cause::Purged(..)));
         } else {
             self.stage_rebuilt(key, id, &new);
         }

@@ -1,4 +1,4 @@
-//! Replays late changes: those that build on history which the cluster has trimmed or purged.
+//! Replays *late* changes. A change is late if it builds on history that the cluster has trimmed or purged.
 //!
 //! Such a change cannot be merged, so its server writes the same edit again as a new change:
 //!
@@ -12,14 +12,17 @@
 //! again therefore adds nothing.
 //!
 //! A server replays only its own increments, so each counts once. If it has late changes of its own, it also replays the
-//! fields that other late servers have set, because its own edits may build on them.
+//! edits of other late servers that are their [`foundations`].
 
+mod additions;
 mod difference;
+mod foundations;
 mod holds;
 mod losers;
 mod plan;
 mod segments;
 
+pub use self::additions::Additions;
 pub(super) use self::holds::Holds;
 pub(super) use self::losers::show_losers;
 pub(super) use self::segments::{LateChanges, Segment};
@@ -35,6 +38,7 @@ use super::open::Content;
 use super::records::DocKey;
 use super::replica::Replica;
 use crate::documents::{Document, DocumentId, Edit, Editor, Lineage};
+use crate::faults::planted;
 use crate::stats::Stats;
 
 /// What a replay has done. Fields are JSON pointers, and the empty one is the whole document.
@@ -42,7 +46,7 @@ use crate::stats::Stats;
 pub(super) struct Outcome {
     pub(super) has_written: bool,
     pub(super) conflicts: BTreeSet<String>,
-    /// Counters whose increments another server has yet to replay.
+    /// Fields whose edits another server has yet to replay.
     pub(super) awaited: BTreeSet<String>,
 }
 
@@ -67,18 +71,26 @@ impl<D: Document> Replica<D> {
         stats: &mut Stats,
     ) -> Outcome {
         let mut outcome = Outcome::default();
-        for segment in segments {
-            let Some((present, lineage)) = self.present(&key) else { return Outcome::whole_conflict() };
-            let plan = Plan::new(segment, present, &lineage, Permit { may_write, may_create });
+        for (segment, is_needed) in segments.iter().zip(foundations::needed(segments)) {
+            let permit = Permit { may_write: may_write && is_needed, may_create, may_set: true };
+            let has_conflicts = !outcome.conflicts.is_empty();
+            // If the fields do not fit into a change or into the document, they are listed one by one.
+            let plan = [permit, Permit { may_set: false, ..permit }]
+                .into_iter()
+                .find_map(|permit| self.replay_segment((key, id), segment, permit, has_conflicts, stats));
+            let Some(mut plan) = plan else {
+                outcome.conflicts.insert(WHOLE.to_owned());
+                break;
+            };
+            if !is_needed {
+                plan.awaited.extend(plan.conflicts.extract_if(.., |field| field != WHOLE));
+            }
             for field in &plan.settled {
                 outcome.conflicts.remove(field);
                 outcome.awaited.remove(field);
             }
             outcome.conflicts.extend(plan.conflicts.clone());
             outcome.awaited.extend(plan.awaited.clone());
-            if !self.write_plan((key, id), segment, &plan, !outcome.conflicts.is_empty(), stats) {
-                outcome.conflicts.insert(WHOLE.to_owned());
-            }
             if outcome.is_whole_conflict() {
                 break;
             }
@@ -89,11 +101,31 @@ impl<D: Document> Replica<D> {
     }
 
     /// The value, unless the document is absent or deleted. `None` if the content is unusable.
-    pub(super) fn present(&mut self, key: &DocKey) -> Option<(Option<Value>, Lineage)> {
+    pub(super) fn present_value(&mut self, key: &DocKey) -> Option<Option<Value>> {
         let open = self.open.get_mut(key)?;
         let Content::Ready(document) = &mut open.content else { return None };
         let exists = open.record.as_ref().is_some_and(|record| !record.deleted);
-        catch_unwind(AssertUnwindSafe(|| (exists.then(|| document.value()), document.lineage()))).ok()
+        catch_unwind(AssertUnwindSafe(|| exists.then(|| document.value()))).ok()
+    }
+
+    fn present_lineage(&mut self, key: &DocKey) -> Option<Lineage> {
+        let Content::Ready(document) = &mut self.open.get_mut(key)?.content else { return None };
+        catch_unwind(AssertUnwindSafe(|| document.lineage())).ok()
+    }
+
+    /// `None` if an edit is refused. Planning again is safe, because each increment has an idempotency key.
+    fn replay_segment(
+        &mut self,
+        (key, id): (DocKey, &DocumentId),
+        segment: &Segment,
+        permit: Permit,
+        has_conflicts: bool,
+        stats: &mut Stats,
+    ) -> Option<Plan> {
+        let (present, lineage) = self.present_value(&key).zip(self.present_lineage(&key))?;
+        let plan = Plan::new(segment, present, &lineage, permit);
+        let has_conflicts = has_conflicts || !plan.conflicts.is_empty();
+        self.write_plan((key, id), segment, &plan, has_conflicts, stats).then_some(plan)
     }
 
     /// Returns false if an edit is refused.
@@ -113,6 +145,8 @@ impl<D: Document> Replica<D> {
             // Two copies of one disk may replay at the same time.
             let once = if let Edit::Increment { pointer, .. } = edit { Some(segment.key(pointer)) } else { None };
             let replays = (Some(index) == last).then_some(&record);
+            planted!(self.faults, ReplayUnrecorded, let once = None);
+            planted!(self.faults, ReplayUnrecorded, let replays = None);
             let by = Attribution { wall: segment.wall, editor: editor.as_ref(), key: once, replays };
             self.first_attempt(&key, edit, by.editor, once)
                 .is_ok_and(|first| first.is_some() || self.make_edit(key, id, edit, by, stats).is_ok())

@@ -27,6 +27,8 @@ const HISTORY: &[u8] = b"history";
 pub(super) const TRIMMED: &[u8] = b"trimmed";
 /// Exists until the first sync is complete.
 pub(super) const NEWCOMER: &[u8] = b"newcomer";
+/// Exists while the first sync fetches what a peer holds.
+const FETCHING: &[u8] = b"fetching";
 pub(super) const PURGED: &[u8] = b"purged/";
 pub(super) const MARKS: &[u8] = b"marks/";
 pub(super) const UNPLACED: &[u8] = b"unplaced/";
@@ -60,6 +62,7 @@ pub(super) struct Retained {
     /// None keeps everything and runs no rounds.
     pub(super) retention: Option<Retention>,
     newcomer: Option<Newcomer>,
+    is_fetching: bool,
     pub(super) timeline: Timeline,
     pub(super) scopes: BTreeMap<Scope, ScopeState>,
     /// Only documents long enough to trim.
@@ -98,6 +101,8 @@ impl StoredRetained {
             (retained.timeline, self.rounds, retained.entries) = decode(table, value)?;
         } else if key == NEWCOMER {
             retained.newcomer = Some(decode(table, value)?);
+        } else if key == FETCHING {
+            retained.is_fetching = decode(table, value)?;
         } else if key == TRIMMED {
             retained.removed = Some(decode(table, value)?);
         } else if key.starts_with(PURGED) {
@@ -183,6 +188,17 @@ impl<D: Document> Replica<D> {
             self.batches.write(meta_write(NEWCOMER, &[], self.retained.newcomer.as_ref()));
         }
         self.retained.newcomer.is_some()
+    }
+
+    pub(crate) const fn is_fetching(&self) -> bool {
+        self.retained.is_fetching
+    }
+
+    pub(crate) fn set_fetching(&mut self, is_fetching: bool) {
+        self.retained.is_fetching = is_fetching;
+        if !self.failed {
+            self.batches.write(meta_write(FETCHING, &[], is_fetching.then_some(&true)));
+        }
     }
 
     pub(crate) fn end_first_sync(&mut self) {
@@ -271,6 +287,8 @@ impl<D: Document> Replica<D> {
             self.save_history(now);
         } else if key == NEWCOMER {
             self.batches.write(meta_write(key, &[], retained.newcomer.as_ref()));
+        } else if key == FETCHING {
+            self.set_fetching(self.retained.is_fetching);
         } else if key == TRIMMED {
             self.batches.write(meta_write(key, &[], retained.removed.as_ref()));
         } else if let Some(first) = key.strip_prefix(PURGED).and_then(<[u8]>::last_chunk) {

@@ -218,7 +218,7 @@ impl<D: Document> Replica<D> {
         }
         self.retained.holds.remove(&entry.document, number);
         let outcome = self.replay_entry(key, &entry, stats);
-        let Some((present, _)) = self.present(&key) else { return };
+        let Some(present) = self.present_value(&key) else { return };
         let is_equal = outcome.is_whole_conflict() && parsed(entry.edits.value.as_ref()) == present;
         if is_equal || outcome.conflicts.is_empty() && outcome.awaited.is_empty() && entry.fields.is_empty() {
             return self.save_unplaced(number, None);
@@ -283,8 +283,10 @@ impl<D: Document> Replica<D> {
         }
         // The record of a replay ends with the document. A restored disk must not create the document again after that.
         let is_replayed = may_write && (outcome.has_written || outcome.conflicts.is_empty());
-        if let Some(actor) = edits.created_by.filter(|_| is_replayed) {
-            self.purge_actors(document.scope(), vec![actor], None);
+        planted!(self.faults, CreatorKept, let is_replayed = false);
+        let creators: Vec<u128> = segments.iter().filter_map(Segment::creator).chain(edits.created_by).collect();
+        if is_replayed && !creators.is_empty() {
+            self.purge_actors(document.scope(), creators, None);
         }
         outcome
     }

@@ -50,6 +50,13 @@ pub(crate) enum HistoryMessage {
         document: DocumentId,
         rank: Rank,
     },
+    /// The sender retires, and asks whether the receiver stays. Not sent to release 4847fd2.
+    Retiring {
+        attempt: u64,
+    },
+    Staying {
+        attempt: u64,
+    },
 }
 
 impl HistoryMessage {
@@ -77,6 +84,7 @@ impl HistoryMessage {
             Self::WantPurged { sums, .. } => sums.len() == BUCKETS,
             Self::PurgedPage { ranges, .. } => are_valid(ranges),
             Self::Diverged { document, .. } => document.check().is_ok() && document.scope() == scope,
+            Self::Retiring { .. } | Self::Staying { .. } => *scope == Scope::Global,
         }
     }
 }

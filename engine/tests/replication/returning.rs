@@ -2,7 +2,7 @@
 
 use knot_engine::archive::{self, ArchiveEntry};
 use knot_engine::documents::{DocumentId, Edit, Editor, IdempotencyKey, Scope};
-use knot_engine::{EditRequest, Event, Limits, ReadError, UnplacedReason, Wall};
+use knot_engine::{EditRequest, Event, Limits, ReadError, Table, UnplacedReason, Wall};
 use knot_testkit::disk::{apply, scan};
 use knot_testkit::draw::Draw;
 use knot_testkit::{Disk, id};
@@ -116,6 +116,53 @@ fn an_isolated_newcomer_trims_nothing_even_after_a_restart() {
     cluster.run(EXPIRY_MS);
     assert!(cluster.nodes[2].engine.history_start(&page) > 0);
     assert_eq!(listed(&cluster), []);
+}
+
+#[test]
+fn newcomers_that_are_most_of_their_seeds_trim_nothing() {
+    let (mut cluster, page) = (Cluster::new(1), named("page"));
+    add(&mut cluster, 0, &page, "/visits", 5_000);
+    cluster.partition(&[1, 2]);
+    [1, 2].into_iter().for_each(|node| cluster.start(node, Disk::new()));
+    (0..140).for_each(|_| add(&mut cluster, 2, &page, "/visits", 1));
+    cluster.run(2 * EXPIRY_MS);
+    assert_eq!(cluster.read(1, &page), Ok(json!({"visits": 140})));
+    cluster.converge();
+    cluster.assert_all_read(&page, &Ok(json!({"visits": 5_140})));
+}
+
+#[test]
+fn the_first_sync_goes_on_after_a_restart() {
+    let mut cluster = Cluster::new(1);
+    (0..300).for_each(|key| cluster.patch(0, &named(&key.to_string()), json!({"n": key})));
+    let mut disk = None;
+    cluster.start_watching(1, Disk::new(), &mut |cluster| {
+        let has_some = cluster.rows(1, Table::Documents) > 0;
+        disk = disk.take().or_else(|| has_some.then(|| cluster.nodes[1].disk.clone()));
+    });
+    cluster.partition(&[1]);
+    cluster.start(1, disk.unwrap());
+    cluster.run(60_000);
+    assert!(cluster.rows(1, Table::Documents) < 300);
+    assert_eq!(cluster.nodes[1].engine.first_sync(cluster.now), None);
+    cluster.converge();
+    assert!(cluster.nodes[1].engine.first_sync(cluster.now).is_some());
+}
+
+#[test]
+fn servers_that_retire_together_do_not_rely_on_each_other() {
+    let mut cluster = Cluster::new(2);
+    cluster.patch(0, &named("ann"), json!({"x": 1}));
+    cluster.converge();
+    let hand_over = |cluster: &mut Cluster, nodes: &[usize]| {
+        nodes.iter().for_each(|node| cluster.nodes[*node].engine.begin_handover(cluster.now));
+        cluster.run(1_000);
+        [0, 1].map(|node| cluster.nodes[node].engine.is_held_elsewhere())
+    };
+    assert_eq!(hand_over(&mut cluster, &[0, 1]), [false, false]);
+    cluster.nodes[1].engine.cancel_handover(cluster.now);
+    assert!(hand_over(&mut cluster, &[0])[0]);
+    assert_eq!(hand_over(&mut cluster, &[1]), [true, false]);
 }
 
 #[test]
@@ -321,6 +368,67 @@ fn a_second_restore_does_not_create_a_purged_document_again() {
     cluster.start(1, copy);
     cluster.converge();
     cluster.assert_all_read(&ann, &Err(ReadError::NotFound));
+}
+
+#[test]
+fn a_second_restore_does_not_repeat_a_recreation() {
+    let (mut cluster, ann) = (Cluster::new(2), named("ann"));
+    cluster.patch(0, &ann, json!({"old": 1}));
+    cluster.edit(0, &ann, Edit::Delete).unwrap();
+    cluster.converge();
+    cluster.partition(&[1]);
+    cluster.edit(1, &ann, Edit::Put(json!({"x": 1}))).unwrap();
+    let copy = cluster.nodes[1].disk.clone();
+    cluster.edit(0, &ann, Edit::Put(json!({}))).unwrap();
+    leave_behind(&mut cluster, &[1], &ann);
+    cluster.converge();
+    cluster.assert_all_read(&ann, &Ok(json!({"x": 1, "count": 49})));
+    cluster.edit(0, &ann, Edit::Delete).unwrap();
+    cluster.run(EXPIRY_MS);
+    cluster.start(1, copy);
+    cluster.converge();
+    cluster.assert_all_read(&ann, &Err(ReadError::NotFound));
+}
+
+#[test]
+fn late_edits_beyond_one_change_are_replayed_or_listed_by_field() {
+    let (mut cluster, ann, part) = (Cluster::new(2), named("ann"), "x".repeat(600_000));
+    cluster.patch(0, &ann, json!({"owner": "old", "n": 10}));
+    cluster.converge();
+    cluster.partition(&[1]);
+    ["a", "b"].into_iter().for_each(|field| cluster.patch(1, &ann, json!({field: part})));
+    // These no longer fit into the document once the cluster has filled it.
+    (0..3).for_each(|field| cluster.patch(1, &ann, json!({format!("mine{field}"): vec![0; 9_000]})));
+    add(&mut cluster, 1, &ann, "/n", 5);
+    (0..3).for_each(|field| cluster.patch(0, &ann, json!({format!("theirs{field}"): vec![0; 9_000]})));
+    cluster.patch(0, &ann, json!({"owner": "new"}));
+    leave_behind(&mut cluster, &[1], &ann);
+    cluster.converge();
+    let value = cluster.read(0, &ann).unwrap();
+    assert!(value["a"] == part && value["b"] == part && value["owner"] == "new" && value["n"] == 15);
+    let missing = (0..3).map(|field| format!("/mine{field}")).filter(|pointer| value.pointer(pointer).is_none());
+    assert_eq!(listed(&cluster), [(1, missing.collect())]);
+}
+
+#[test]
+fn a_server_leaves_unrelated_edits_to_their_author() {
+    let (mut cluster, ann) = (Cluster::new(3), named("ann"));
+    cluster.patch(0, &ann, json!({"theirs": 0}));
+    cluster.converge();
+    cluster.partition(&[1, 2]);
+    cluster.patch(2, &ann, json!({"theirs": 1}));
+    cluster.run(1_000);
+    cluster.patch(1, &ann, json!({"mine": 1}));
+    leave_behind(&mut cluster, &[1, 2], &ann);
+    cluster.partition(&[2]);
+    cluster.patch(2, &ann, json!({"theirs": 2}));
+    cluster.run(120_000);
+    assert_eq!(cluster.read(0, &ann), Ok(json!({"theirs": 0, "mine": 1, "count": 49})));
+    assert_eq!(listed(&cluster), [(1, vec!["/theirs".to_owned()])]);
+    cluster.converge();
+    cluster.run(EXPIRY_MS);
+    cluster.assert_all_read(&ann, &Ok(json!({"theirs": 2, "mine": 1, "count": 49})));
+    assert_eq!(listed(&cluster), []);
 }
 
 #[test]

@@ -35,6 +35,12 @@ impl LeafRole {
         }
     }
 
+    /// Like [`LeafRole::ensure_fetched`], for a read of all collections.
+    pub(crate) async fn ensure_all_fetched(&self) -> Result<(), Refusal> {
+        let Ok(uplink) = self.uplink() else { return Ok(()) };
+        uplink.ensure_all_fetched().await
+    }
+
     /// Like [`LeafRole::ensure_fetched`], for one document.
     pub(crate) async fn ensure_document(&self, id: &DocumentId, is_write: bool) -> Result<(), Refusal> {
         let Ok(uplink) = self.uplink() else { return Ok(()) };

@@ -16,7 +16,7 @@ use knot_engine::Wall;
 use knot_http::api::rfc3339;
 use serde_json::json;
 
-use self::files::{Source, ensure_undamaged, failure, is_standard, next_document, read_from, value_of, write_to};
+use self::files::{Source, ensure_complete, failure, is_standard, next_document, read_from, value_of, write_to};
 use self::remote::Remote;
 use super::client::ClientArgs;
 use super::error::CliError;
@@ -75,7 +75,7 @@ pub(super) fn run(command: BackupCommand) -> Result<(), CliError> {
                 value_of(&document)?;
             }
             print(describe("verified", &backup, backup.bytes_read(), backup.is_encrypted(), json))?;
-            ensure_undamaged(&backup)
+            ensure_complete(&backup)
         }
         BackupCommand::Restore(args) => restore::run(args),
     }
@@ -95,7 +95,7 @@ fn create(file: &Path, passphrase: Option<Secret>, client: &ClientArgs) -> Resul
         .with_style(ProgressStyle::with_template("{decimal_bytes} in {elapsed}").map_err(failure)?);
     write_to(file, |to| {
         backup.copy(&mut progress.wrap_write(to), encryption(passphrase).map_err(failure)?).map_err(failure)?;
-        match ensure_undamaged(&backup) {
+        match ensure_complete(&backup) {
             Err(error) if replaces => Err(failure(format!("kept the earlier backup, so choose another name: {error}"))),
             Ok(()) | Err(_) => Ok(()),
         }
@@ -107,7 +107,7 @@ fn create(file: &Path, passphrase: Option<Secret>, client: &ClientArgs) -> Resul
     } else {
         print(report)?;
     }
-    ensure_undamaged(&backup)
+    ensure_complete(&backup)
 }
 
 fn ask_new_passphrase() -> Result<Secret, CliError> {

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::documents::{Document, DocumentId};
+use crate::faults::planted;
 use crate::replication::open::Waiter;
 use crate::replication::records::DocKey;
 use crate::replication::replica::Replica;
@@ -75,6 +76,7 @@ impl<D: Document> Replica<D> {
     /// Returns whether the first waiter of the document must go on waiting. Once the hold is over, the replay takes its
     /// place.
     pub(in crate::replication) fn holds_back(&mut self, key: DocKey, now: Instant) -> bool {
+        planted!(self.faults, ReplayUnawaited, return false);
         let holds = &mut self.retained.holds;
         let Some(open) = self.open.get_mut(&key) else { return false };
         let Some(hold) = holds.documents.get(&open.id).filter(|_| !self.failed && !self.index.is_hidden(&key)) else {

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use crate::documents::{Conflict, ConflictValue};
+use crate::documents::{Conflict, ConflictValue, pointer_tokens};
 
 /// Puts each new loser of the `own` nodes into `value`, and returns the fields that hold them. `earlier` gives the
 /// conflicts without the late changes.
@@ -36,9 +36,10 @@ fn own_losers<'a>(conflicts: &'a [Conflict], own: &BTreeSet<String>) -> Vec<(&'a
 
 /// Returns the pointer of the field. An array counts as one value.
 fn show(document: &mut Value, pointer: &str, loser: &Value) -> String {
-    let (parent, last) = pointer.rsplit_once('/').unwrap_or_default();
+    let (parent, _) = pointer.rsplit_once('/').unwrap_or_default();
+    let last = pointer_tokens(pointer).and_then(|mut tokens| tokens.pop()).unwrap_or_default();
     match document.pointer_mut(parent) {
-        Some(Value::Object(fields)) => drop(fields.insert(last.replace("~1", "/").replace("~0", "~"), loser.clone())),
+        Some(Value::Object(fields)) => drop(fields.insert(last, loser.clone())),
         Some(Value::Array(elements)) => match last.parse().ok().and_then(|index: usize| elements.get_mut(index)) {
             Some(element) => element.clone_from(loser),
             None => elements.push(loser.clone()),

@@ -26,6 +26,8 @@ const EDITS_MAX: usize = 256;
 pub(super) struct Permit {
     pub(super) may_write: bool,
     pub(super) may_create: bool,
+    /// Without it, fields are only compared, and only increments are written.
+    pub(super) may_set: bool,
 }
 
 /// Fields are JSON pointers.
@@ -59,7 +61,7 @@ struct Merge<'a> {
 
 impl Plan {
     pub(super) fn new(segment: &Segment, present: Option<Value>, lineage: &Lineage, permit: Permit) -> Self {
-        let fields = treatment(segment, lineage, permit.may_write, |replayed| replayed.fields);
+        let fields = treatment(segment, lineage, permit.may_write && permit.may_set, |replayed| replayed.fields);
         let increments = if segment.counters.values().all(|counter| *counter == Counter::Set) {
             Treatment::Skip
         } else {

@@ -8,14 +8,19 @@ use serde_json::Value;
 
 use super::difference::{Counter, Difference, Place};
 use crate::documents::lineage::{ActorBytes, Birth, ReplayRecord, Replayed};
-use crate::documents::{ChangeHeader, ChangeKind, Document, DocumentId, IdempotencyKey, Lineage};
+use crate::documents::{
+    Actor, CHANGE_BYTES_MAX, ChangeHeader, ChangeKind, Document, DocumentId, IdempotencyKey, Lineage,
+};
 use crate::identity::ChangeHash;
+use crate::replication::actors::number_of;
 use crate::replication::records::StoredChange;
 use crate::replication::stored::{Chunks, Stored, log_at};
 use crate::time::Wall;
 
 /// Each segment costs a read and an edit of the document. The last one takes all further changes.
 const SEGMENTS_MAX: usize = 64;
+/// The replay of a segment is one change, so a segment takes no more changes than fit into one.
+const SEGMENT_CHANGES_BYTES_MAX: usize = CHANGE_BYTES_MAX / 2;
 /// Of all values together. Beyond it, nothing is replayed.
 const BYTES_MAX: usize = 16 << 20;
 
@@ -76,6 +81,13 @@ impl Segment {
         record
     }
 
+    /// The number of the actor that began on this server by creating the document. The cluster has none of its changes.
+    pub(in crate::replication) fn creator(&self) -> Option<u128> {
+        let is_creation = self.is_own && self.before.is_none() && self.changes.len() == 1;
+        let (actor, _) = self.changes.first_key_value().filter(|(_, (first, _))| is_creation && *first == 1)?;
+        number_of(&Actor(actor.to_vec().into()))
+    }
+
     /// Names the replay of one counter's increments.
     pub(super) fn key(&self, pointer: &str) -> IdempotencyKey {
         IdempotencyKey::new(&postcard::to_stdvec(&(&self.changes, pointer)).expect("the map has a known length"))
@@ -91,13 +103,18 @@ impl LateChanges<'_> {
     ///
     /// The log is in order of arrival. So the state before one of this server's changes is the state that it edited.
     pub(in crate::replication) fn segments<D: Document>(&self, first: &ChangeHash) -> Option<Vec<Segment>> {
+        // Each segment that edits an array stores all of it, so short segments can need more room than long ones.
+        self.split::<D>(first, SEGMENT_CHANGES_BYTES_MAX).or_else(|| self.split::<D>(first, usize::MAX))
+    }
+
+    fn split<D: Document>(&self, first: &ChangeHash, changes_bytes_max: usize) -> Option<Vec<Segment>> {
         let entries = self.entries::<D>();
         let first = entries.iter().position(|entry| entry.header.hash == *first)?;
         let chunks =
             |range: Range<usize>| Some(Chunks::of(entries.get(range)?.iter().map(|entry| entry.change), self.verified));
         let mut document = chunks(0..first)?.build::<D>(self.genesis, self.stored.base_snapshot()).ok()?.document;
         let (mut segments, mut applied, initial) = (Vec::new(), first, document.lineage());
-        for range in self.ranges::<D>(&entries, first) {
+        for range in self.ranges::<D>(&entries, first, changes_bytes_max) {
             let changes = entries.get(range.clone())?;
             document = chunks(applied..range.start)?.apply_to(document).ok()?.document;
             let before = Reading::of(&mut document, changes.first()?.exists[0]);
@@ -127,7 +144,7 @@ impl LateChanges<'_> {
     }
 
     /// Splits the late entries from `first` on. A delete ends its segment.
-    fn ranges<D: Document>(&self, entries: &[Entry<'_>], first: usize) -> Vec<Range<usize>> {
+    fn ranges<D: Document>(&self, entries: &[Entry<'_>], first: usize, bytes_max: usize) -> Vec<Range<usize>> {
         let continues = |earlier: &Entry<'_>, next: &Entry<'_>| {
             let has_same_editor = match next.header.kind {
                 // An empty change before a delete names its editor.
@@ -136,15 +153,20 @@ impl LateChanges<'_> {
             };
             earlier.header.kind == ChangeKind::Edit && earlier.header.actor == next.header.actor && has_same_editor
         };
-        let mut ranges: Vec<Range<usize>> = Vec::new();
+        let (mut ranges, mut bytes): (Vec<Range<usize>>, usize) = (Vec::new(), 0);
         for (at, entry) in entries.iter().enumerate().skip(first).filter(|(_, entry)| self.is_late(entry)) {
             let is_full = ranges.len() == SEGMENTS_MAX;
+            bytes += entry.change.chunk.len();
+            let has_room = bytes <= bytes_max || entry.header.kind == ChangeKind::Delete;
             let follows = |last: &Range<usize>| {
-                last.end == at && entries.get(at - 1).is_some_and(|earlier| continues(earlier, entry))
+                has_room && last.end == at && entries.get(at - 1).is_some_and(|earlier| continues(earlier, entry))
             };
             match ranges.last_mut().filter(|last| is_full || follows(last)) {
                 Some(last) => last.end = at + 1,
-                None => ranges.push(at..at + 1),
+                None => {
+                    ranges.push(at..at + 1);
+                    bytes = entry.change.chunk.len();
+                }
             }
         }
         ranges

@@ -36,6 +36,9 @@ pub struct Manifest {
     pub cluster: String,
     pub cluster_name: String,
     pub key_ids: Vec<String>,
+    /// The server had not finished its first sync, so the cluster may hold more.
+    #[serde(default)]
+    pub is_partial: bool,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -58,7 +61,7 @@ pub struct Backup {
 impl Backup {
     pub async fn begin(accounts: &Accounts) -> Result<Self, BackupError> {
         let (handle, now) = (accounts.handle(), accounts.now());
-        let manifest = handle.look(move |engine, _| Manifest::of(engine, now)).await?;
+        let manifest = handle.look(move |engine, at| Manifest::of(engine, now, engine.is_catching_up(at))).await?;
         let snapshot = handle.with_storage(|storage| storage.snapshot()).await??;
         Ok(Self { manifest, snapshot })
     }
@@ -170,7 +173,7 @@ impl fmt::Debug for BackupReader<'_> {
 }
 
 impl Manifest {
-    fn of(engine: &ServerEngine, created_ms: i64) -> Self {
+    fn of(engine: &ServerEngine, created_ms: i64, is_partial: bool) -> Self {
         let me = &engine.me().record;
         let zones = engine.members().filter(|member| member.durable).map(|member| member.record.zone.clone());
         // The member list forgets a server that has been down for long.
@@ -184,6 +187,7 @@ impl Manifest {
             cluster: engine.cluster().to_string(),
             cluster_name: engine.cluster_name().to_owned(),
             key_ids: engine.key_ids().iter().map(ToString::to_string).collect(),
+            is_partial,
         }
     }
 }

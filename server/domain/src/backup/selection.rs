@@ -12,11 +12,6 @@ use crate::spaces::SERVERS;
 /// example, a new cluster would skip its first one. Evictions are kept, since the new cluster may use the old key.
 const OPERATIONAL: [&str; 4] = [ELAPSED, LEAVES, SERVERS, TASKS];
 
-/// Meta rows that list purged actors. A server deletes the documents that they cover.
-const PURGED_PREFIX: &[u8] = b"purged/";
-/// The value of such a row starts with its layout and its scope.
-const GLOBAL_PREFIX: [u8; 2] = [1, 0];
-
 /// Whether the entry describes how the old cluster ran, rather than what it held.
 #[must_use]
 pub fn is_operational(entry: &ArchiveEntry) -> bool {
@@ -26,8 +21,5 @@ pub fn is_operational(entry: &ArchiveEntry) -> bool {
 /// Whether the entry is a global document, or records that global documents were purged.
 #[must_use]
 pub fn is_global(entry: &ArchiveEntry) -> bool {
-    if let ArchiveEntry::Meta(key, value) = entry {
-        return key.starts_with(PURGED_PREFIX) && value.starts_with(&GLOBAL_PREFIX);
-    }
-    matches!(entry, ArchiveEntry::Document(document) if *document.id().scope() == Scope::Global)
+    entry.scope() == Some(Scope::Global)
 }

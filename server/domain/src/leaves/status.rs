@@ -1,5 +1,6 @@
 //! What a leaf reports to its user. Times are Unix milliseconds.
 
+use knot_engine::transfer::Additions;
 use knot_node::handle::Stopped;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -94,7 +95,10 @@ impl Problem {
             Self::Disabled => ("disabled", "ask an administrator to set `allow_leaf_nodes = true` in [server.cluster]"),
             Self::Busy => ("busy", "wait, or stop the leaves that you do not need"),
             Self::Version => ("version", UPGRADE),
-            Self::OtherCluster => ("other_cluster", "check `server` in [server.origin]"),
+            Self::OtherCluster => (
+                "other_cluster",
+                "check `server` in [server.origin]; if the cluster was restored from a backup, run `knot leaf connect URL` and restart the leaf",
+            ),
             Self::Protocol(_) => ("protocol", UPGRADE),
             Self::Storage(_) => ("storage", "check this machine's disk and the log"),
             Self::TokenUnknown => ("token_unknown", NEW_TOKEN),
@@ -206,6 +210,9 @@ pub struct RefusedEdit {
     /// The part of the merge patch whose nulls are values, not removals. Release 4847fd2 stored none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nulls: Option<Value>,
+    /// The fields of the patch that the edits have only added to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub additions: Option<Additions>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

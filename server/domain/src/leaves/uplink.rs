@@ -1,6 +1,7 @@
 //! The leaf's end: connects, fails over and signs out.
 
 mod connection;
+mod creations;
 mod documents;
 mod mirror;
 mod receipt;
@@ -166,6 +167,17 @@ impl Uplink {
         if is_withdrawn && !is_write { Ok(()) } else { Err(Refusal::NotFetched(collection.to_owned())) }
     }
 
+    /// Like [`Uplink::ensure_fetched`], for a read of all collections.
+    pub async fn ensure_all_fetched(&self) -> Result<(), Refusal> {
+        self.ready().await;
+        let is_withdrawn = self.store.inspect(|saved| saved.is_unreadable) || self.store.status.borrow().signed_out;
+        let patterns = self.store.configured.patterns();
+        if self.has_fetched() || is_withdrawn || patterns.is_empty() {
+            return Ok(());
+        }
+        Err(Refusal::NotFetched(patterns.join(", ")))
+    }
+
     /// Refuses access to a document between the removal of a refused version and the arrival of the cluster's.
     /// That takes one round trip, so it waits while the leaf is online.
     pub async fn ensure_replaced(&self, id: &DocumentId) -> Result<(), Refusal> {
@@ -217,7 +229,8 @@ impl Uplink {
         Ok(self.store.refused(after, limit).await?.into_iter().map(|entry| entry.change).collect())
     }
 
-    /// The first entry numbered above `after`. The leaf has finished removing the version that it lists.
+    /// The first entry numbered above `after`. If the leaf is still removing the entry's document, this waits for that:
+    /// an edit that is applied to the old version would write nothing.
     pub async fn next_refused(&self, after: u64) -> Result<Option<RefusedEdit>, AccountError> {
         self.ready().await;
         let _turn = self.store.discarding.lock().await;
@@ -333,11 +346,15 @@ impl Uplink {
         let is_known_token = saved.token == self.origin.token.digest();
         let is_unknown = problem == Problem::TokenUnknown && is_known_token;
         let is_foreign = is_unknown && cluster != saved.cluster;
+        // Only a cluster that was restored from a backup knows the token under another id.
+        let is_renamed = signs_out && is_known_token && saved.cluster.is_some() && cluster != saved.cluster;
         // A cluster that calls a token in daily use unused has forgotten those days.
         let is_recent = |at: i64| at.abs_diff(self.store.accounts.now()) < RECENT_CONTACT_MS;
         let is_misjudged = problem == Problem::TokenUnused && self.store.last_contact().is_some_and(is_recent);
         let is_restored = signs_out && is_known_token && !is_foreign && (is_token_lost || is_misjudged);
-        if saved.signed_out.is_none() && (is_restored || is_foreign || is_push_lost || is_unknown && signs_out) {
+        if saved.signed_out.is_none()
+            && (is_restored || is_foreign || is_renamed || is_push_lost || is_unknown && signs_out)
+        {
             self.store.save(|saved| saved.is_in_doubt = true).await?;
         }
         if is_restored {
@@ -367,7 +384,9 @@ impl Uplink {
         server: &str,
         logins: &mut mpsc::Receiver<LoginRequest>,
     ) -> Result<(Ended, Option<u32>), AccountError> {
-        self.store.save(|saved| saved.is_in_doubt |= connection.is_push_lost).await?;
+        let is_renamed =
+            self.store.inspect(|saved| saved.cluster.is_some_and(|known| known != connection.grant.cluster));
+        self.store.save(|saved| saved.is_in_doubt |= connection.is_push_lost || is_renamed).await?;
         let saved = self.store.saved();
         if saved.user.is_some_and(|user| user != connection.grant.user) {
             mirror::clear(&self.store).await?;

@@ -1,7 +1,7 @@
 //! The messages of the leaf protocol. A response to a list may cover only its first items.
 //!
 //! Release 4847fd2 ignores bytes after a message. Additions therefore follow it as an `Option`: a `Greeting` after the
-//! hello, and an `Addendum` after some messages of the hub.
+//! hello, `DroppedCreations` after a ping, and an `Addendum` after some messages of the hub.
 
 use std::fmt;
 
@@ -61,6 +61,17 @@ pub(super) struct LastPush {
     pub(super) wall_ms: i64,
 }
 
+/// Follows a ping, and asks the cluster to purge these actors. Later versions may only append fields.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct DroppedCreations(pub(super) Vec<Creation>);
+
+/// The actor with which a leaf has created a document.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct Creation {
+    pub(super) id: DocumentId,
+    pub(super) actor: Vec<u8>,
+}
+
 /// Follows a message to a leaf that has sent a [`Greeting`]. Only append variants.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Addendum {
@@ -79,6 +90,8 @@ pub(super) enum Addendum {
     Copied,
     /// After a denial of a known token: this server lacks the [`LastPush`], so the denial may predate the leaf's work.
     PushLost,
+    /// After a pong: the server has handled the [`DroppedCreations`] durably.
+    CreationsPurged,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -22,7 +22,7 @@ use axum::response::{IntoResponse, Response};
 use http_body_util::BodyExt;
 use hyper::body::Frame;
 use knot_domain::accounts::{Caller, Permission};
-use knot_engine::documents::{COLLECTION_BYTES_MAX, NameError, is_label};
+use knot_engine::documents::{COLLECTION_BYTES_MAX, NameError, Scope, is_label};
 use knot_engine::{ReadError, Summary};
 use knot_node::handle::{ChangeStream, FEED_EVENTS_MAX, Interrupt, Outbox, Position, Reader, Runs, Stopped};
 use serde::Serialize;
@@ -54,6 +54,10 @@ pub(super) async fn changes(
     }
     if !may_follow(&caller, &query) {
         return Err(ApiError::Forbidden(Needs::Collection));
+    }
+    match &query.collection {
+        Some(collection) => api.leaf_role.ensure_fetched(&Scope::Global, collection, false).await?,
+        None => api.leaf_role.ensure_all_fetched().await?,
     }
     let since = since(query.since.as_deref(), headers.get("last-event-id"))?;
     let handle = api.handle.clone();

@@ -52,6 +52,7 @@ async fn list(
     uri: Uri,
 ) -> Result<Json<CollectionList>, ApiError> {
     let CollectionsQuery { sizes } = query::parse(&uri)?;
+    api.leaf_role.ensure_all_fetched().await?;
     let sizes = if sizes == Some(false) { None } else { Some(api.handle.collection_sizes(SIZES_TIMEOUT).await?) };
     let mut data = Vec::new();
     for (scope, zone) in [(Scope::Global, None), (Scope::Zone(api.zone.clone()), Some(api.zone.to_string()))] {

@@ -61,6 +61,8 @@ pub(crate) enum ApiError {
     EntryInProgress,
     /// A refused change belongs to a collection that the leaf does not sync.
     NotSelected,
+    /// The cluster has stored the first changes of a refused entry, so applying it would count them twice.
+    PartlyStored,
     NoWebSocket(String),
     Stopping,
     NotReady(&'static str),
@@ -225,15 +227,12 @@ impl ApiError {
             Self::Edit(error) => edit(error),
             Self::Read(error) => read(error),
             Self::Review(error) => review(error),
-            Self::VersionDeleted => parts(
-                StatusCode::GONE,
-                "the document was deleted in this version",
-                "see the document's history for earlier versions",
-            ),
+            Self::VersionDeleted => version_deleted(),
             Self::PreconditionFailed(_) => changed(),
             Self::NoEntry => no_entry(),
             Self::EntryInProgress => entry_in_progress(),
             Self::NotSelected => not_selected(),
+            Self::PartlyStored => partly_stored(),
             Self::Stopping => parts(
                 StatusCode::SERVICE_UNAVAILABLE,
                 "the server is shutting down",
@@ -413,6 +412,22 @@ fn not_selected() -> ErrorParts {
         StatusCode::CONFLICT,
         "this leaf does not sync the collection",
         "add it with `knot leaf connect URL --add-collection NAME`, and restart the leaf",
+    )
+}
+
+fn version_deleted() -> ErrorParts {
+    parts(
+        StatusCode::GONE,
+        "the document was deleted in this version",
+        "see the document's history for earlier versions",
+    )
+}
+
+fn partly_stored() -> ErrorParts {
+    parts(
+        StatusCode::CONFLICT,
+        "the cluster has received some or all of this change",
+        "compare the entry with the document, write what is missing, and dismiss the entry",
     )
 }
 

@@ -7,7 +7,7 @@
 
 mod plan;
 
-use knot_engine::documents::{DocumentId, Edit, EditRefused, Editor, JSON_NODES_MAX};
+use knot_engine::documents::{DocumentId, Edit, EditRefused, Editor, IdempotencyKey, JSON_NODES_MAX};
 use knot_engine::{DocumentView, EditError, EditRequest, Edited, Etag, EtagMatch, Precondition, ReadError};
 use knot_node::handle::{Handle, Stopped};
 use serde_json::{Map, Value, json};
@@ -197,10 +197,22 @@ impl Steps<'_> {
                 // A server that holds the last change holds all.
                 (step.replicas, step.timeout) = (self.request.replicas, self.request.timeout);
             }
-            match self.edit(step).await? {
+            match self.step(step).await? {
                 Ok(edited) if !plan.is_done() => etag = edited.etag,
                 outcome => return Ok(outcome.map(|edited| Edited { created: *created, ..edited })),
             }
+        }
+    }
+
+    /// An interrupted write may be repeated on a server that lacks its steps. Equal keys make the elements that both
+    /// insert the same elements, instead of two copies.
+    async fn step(&self, request: EditRequest) -> Result<Result<Edited, EditError>, Stopped> {
+        let Edit::JsonPatch(patch) = &request.edit else { return self.edit(request).await };
+        let key = IdempotencyKey::new(patch.to_string().as_bytes());
+        match self.handle.edit_once(self.editor.clone(), request.clone(), key).await? {
+            // The document remembers the key from an earlier write of the same value.
+            Ok(Edited { changed: false, .. }) => self.edit(request).await,
+            outcome => Ok(outcome),
         }
     }
 

@@ -1,4 +1,4 @@
-//! Graceful leave. A retiring server first waits until a peer has all its data, and then marks its data folder,
+//! Graceful leave. A retiring server first waits until a peer that stays has all its data, and then marks its data folder,
 //! so that an automatic restart does not undo the retirement.
 
 use std::time::Duration;
@@ -41,6 +41,9 @@ impl Driver {
         if self.leaving.has_begun() {
             return;
         }
+        if retire {
+            self.engine.begin_handover(now);
+        }
         if retire && self.holds_last_copy(now) {
             let until = self.leaving.draining.map_or(now + DRAIN_TIMEOUT, |drain| drain.until);
             self.leaving.draining = Some(Drain { until, next: now + DRAIN_INTERVAL });
@@ -61,16 +64,19 @@ impl Driver {
     /// Unplaced edits are not replicated, so equal roots do not cover them.
     fn holds_last_copy(&self, now: Instant) -> bool {
         let has_unplaced = !self.engine.is_last_member() && self.engine.history_status(now).unplaced > 0;
-        has_unplaced || !self.engine.is_held_elsewhere()
+        // The other members have left meanwhile.
+        let is_left_over = self.leaving.draining.is_some() && self.engine.is_last_member();
+        has_unplaced || is_left_over || !self.engine.is_held_elsewhere()
     }
 
     pub(super) fn advance_leave(&mut self, now: Instant) {
         if let Some(drain) = self.leaving.draining.filter(|drain| drain.next <= now) {
             if drain.until <= now {
                 self.leaving.draining = None;
+                self.engine.cancel_handover(now);
                 self.parts.transitions.set_retirement(Retirement::Refused);
                 tracing::error!(
-                    "stays in the cluster: no other server has all of this server's data; reconnect it, resolve its unplaced edits and retry"
+                    "stays in the cluster: no server that stays has all of this server's data; reconnect it, resolve its unplaced edits, and retire one server at a time"
                 );
             } else {
                 self.leave(true);

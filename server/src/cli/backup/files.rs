@@ -96,7 +96,13 @@ pub(super) fn value_of(document: &ArchivedDocument) -> Result<Value, CliError> {
     document.value::<AutomergeDocument>().ok_or_else(|| failure(format!("cannot rebuild {}", document.id())))
 }
 
-pub(super) fn ensure_undamaged(backup: &BackupReader<'_>) -> Result<(), CliError> {
+pub(super) fn ensure_complete(backup: &BackupReader<'_>) -> Result<(), CliError> {
+    if backup.manifest().is_partial {
+        let server = &backup.manifest().server;
+        return Err(failure(format!(
+            "{server} had not synced with its cluster, so documents may be missing; use another server"
+        )));
+    }
     let Some(contents) = backup.contents().filter(|contents| contents.damaged > 0) else { return Ok(()) };
     let (count, names) = (contents.damaged, contents.damaged_names.join(", "));
     Err(failure(format!("{count} documents were damaged on the server and are missing; the rest is intact: {names}")))

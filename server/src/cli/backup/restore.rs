@@ -11,7 +11,7 @@ use knot_node::storage;
 use serde_json::json;
 
 use super::access::{Access, Consent};
-use super::files::{Source, ensure_undamaged, failure, next_document, value_of, warn_of_other_zones};
+use super::files::{Source, ensure_complete, failure, next_document, value_of, warn_of_other_zones};
 use super::remote::Remote;
 use crate::cli::client::ClientArgs;
 use crate::cli::error::CliError;
@@ -93,7 +93,7 @@ fn write_values(args: RestoreArgs) -> Result<(), CliError> {
             elsewhere = Some(id.scope().clone());
         }
     }
-    ensure_undamaged(&backup).unwrap_or_else(|error| eprintln!("warning: {error}"));
+    ensure_complete(&backup).unwrap_or_else(|error| eprintln!("warning: {error}"));
     if args.all {
         let remedy = "restore their own backups on a server in each; the last restore decides the global documents";
         warn_of_other_zones("the backup", backup.manifest(), remedy);
@@ -167,7 +167,7 @@ fn fill_folder(mut args: RestoreArgs) -> Result<(), CliError> {
         Ok(entry.map(|entry| entry.into_writes(&cluster)))
     };
     storage::restore(&data_dir, next).map_err(failure)?;
-    ensure_undamaged(&backup).unwrap_or_else(|error| eprintln!("warning: {error}"));
+    ensure_complete(&backup).unwrap_or_else(|error| eprintln!("warning: {error}"));
     if args.same_cluster {
         warn_of_other_zones("the backup", &manifest, "their documents stay on their own servers");
     } else if args.zone_only {

@@ -14,7 +14,7 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 
 use super::access::{Access, Consent};
-use super::files::{ensure_undamaged, failure, next_document, read_from, value_of, warn_of_other_zones, write_to};
+use super::files::{ensure_complete, failure, next_document, read_from, value_of, warn_of_other_zones, write_to};
 use super::remote::{Remote, encode};
 use crate::cli::client::ClientArgs;
 use crate::cli::error::CliError;
@@ -113,7 +113,7 @@ fn get(remote: &Remote, out: &Path) -> Result<(), CliError> {
         collections.entry(id.collection().to_owned()).or_default().insert(id.key().to_owned(), value);
     }
     // Setting an incomplete state would delete the missing documents.
-    ensure_undamaged(&backup)?;
+    ensure_complete(&backup)?;
     let text = serde_json::to_string_pretty(&state).map_err(failure)? + "\n";
     ensure_fits(text.len())?;
     let unwritable = |source| CliError::Io { what: "cannot write the state".to_owned(), source };

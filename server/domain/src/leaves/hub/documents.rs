@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use crate::accounts::{Accounts, Caller, TOKENS};
 use crate::leaves::selection::Selection;
-use crate::leaves::wire::{LastPush, Pull, Pulled, Pushed, Response, WINDOW_BYTES, bytes_of};
+use crate::leaves::wire::{Creation, LastPush, Pull, Pulled, Pushed, Response, WINDOW_BYTES, bytes_of};
 
 /// Threads for all leaves together. A user occupies at most one.
 const JOBS_MAX: usize = 2;
@@ -66,6 +66,10 @@ impl Requester {
     fn may_read(&self, id: &DocumentId) -> bool {
         self.selection.contains(id) && self.caller.may_read(id.collection())
     }
+
+    fn may_edit(&self, id: &DocumentId) -> bool {
+        self.may_read(id) && self.caller.may_edit(id.collection())
+    }
 }
 
 impl Documents {
@@ -103,7 +107,7 @@ impl Documents {
         let pushes: Vec<_> = self.accounts.handle().look(look).await?;
         let caller = by.caller.clone();
         let check = move |scan: Scan<'_>, (stored, changes): (StoredDocument, Vec<Bytes>)| {
-            let may_edit = by.may_read(&stored.id) && by.caller.may_edit(stored.id.collection());
+            let may_edit = by.may_edit(&stored.id);
             let check = || stored.check::<AutomergeDocument>(scan, &changes, (by.node, by.caller.editor().as_ref()));
             let verdict = may_edit.then(check);
             Some((stored, changes, verdict))
@@ -132,6 +136,16 @@ impl Documents {
             imports.push(self.import(&caller, stored, changes, verdict));
         }
         Ok(Served { response: Response::Pushed(try_join_all(imports).await?), work, refusal })
+    }
+
+    /// Returns false if the leaf must repeat the request. Ignores actors that the leaf could not have pushed.
+    pub(super) async fn purge_creators(&self, by: &Requester, creations: Vec<Creation>) -> Result<bool, Stopped> {
+        let purge = |Creation { id, actor }| {
+            let actor = Actor(actor.into());
+            let may_purge = by.may_edit(&id) && actor.is_of_leaf(by.node, &id);
+            may_purge.then(|| self.accounts.handle().transfer(id, Transfer::PurgeCreator(actor)))
+        };
+        Ok(try_join_all(creations.into_iter().filter_map(purge)).await?.into_iter().all(|is_done| is_done))
     }
 
     /// An author of a token's document, by which a later session can tell a purged token from a lost one.
@@ -237,7 +251,8 @@ impl RecentExports {
 fn find(engine: &ServerEngine, by: &Requester, Pull { id, holding, .. }: &Pull) -> Result<StoredDocument, Pulled> {
     let is_damaged = engine.heads(id).is_some() && engine.summary(id).is_none();
     let is_oversized = holding.heads.len() + holding.earlier.len() > HASHES_MAX || holding.actors.len() > ACTORS_MAX;
-    if !by.may_read(id) || is_damaged || is_oversized {
+    // The leaf may hold the same late edits. It must see their replay, or it would make one of its own.
+    if !by.may_read(id) || is_damaged || is_oversized || engine.is_replaying(id) {
         return Err(Pulled::Retry);
     }
     let is_purged = |actor: &Bytes| engine.is_purged(&Scope::Global, &Actor(actor.clone()));

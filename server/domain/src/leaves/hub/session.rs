@@ -18,11 +18,12 @@ use super::feed::Feed;
 use super::records::{self, Records};
 use crate::accounts::leaf_access::LeafAccess;
 use crate::accounts::{AccountError, Accounts, LoginFrom, PASSWORD_BYTES_MAX, Permission, Refusal, Secret};
-use crate::leaves::link::{Link, decode, decode_extended, malformed, timed_out};
+use crate::leaves::link::{Link, decode_extended, malformed, timed_out};
 use crate::leaves::roster::{Leaf, Listing, Report};
 use crate::leaves::status::{Login, LoginError, Problem};
 use crate::leaves::wire::{
-    Addendum, BATCH_MAX, Bucket, Contents, FromHub, Grant, Greeting, Hello, Request, Response, VERSION, WINDOW_BYTES,
+    Addendum, BATCH_MAX, Bucket, Contents, DroppedCreations, FromHub, Grant, Greeting, Hello, Request, Response,
+    VERSION, WINDOW_BYTES,
 };
 
 /// A window, one more change, and names.
@@ -130,6 +131,10 @@ impl Services {
         if hello.version != VERSION {
             return Err(Problem::Version);
         }
+        // The leaf would take this server's gaps and outdated rights for the cluster's.
+        if self.accounts.handle().look(|engine, now| engine.is_catching_up(now)).await? {
+            return Err(Problem::Unreachable("the server has not synced with the other servers yet".to_owned()));
+        }
         let access = self.accounts.leaf_access(&Secret::new(hello.token.0).digest()).await??;
         let budget = self.budgets.admit(&access.token.user).ok_or(Problem::Busy)?;
         drop(budget.turn().await);
@@ -196,7 +201,8 @@ impl Services {
         greeting: Option<Greeting>,
         (node, token_id): (NodeId, &str),
     ) {
-        let is_push_lost = if matches!(problem, Problem::UserInactive | Problem::TokenExpired | Problem::TokenScope) {
+        use Problem::{TokenExpired, TokenRevoked, TokenScope, UserInactive};
+        let is_push_lost = if matches!(problem, UserInactive | TokenExpired | TokenRevoked | TokenScope) {
             // The denial does not name the user, so the token has a budget of its own.
             match self.budgets.admit(token_id) {
                 Some(budget) => self.is_push_lost(greeting.as_ref(), node, &budget).await,
@@ -296,7 +302,10 @@ impl Session<'_> {
     async fn on_message(&self, bytes: Vec<u8>, progress: &mut Progress) -> Result<Response, Problem> {
         let _turn = self.budget.turn().await;
         self.budget.charge(REQUEST_COST + Duration::from_nanos(BYTE_COST_NS * bytes.len() as u64));
-        let Served { response, work, refusal } = self.on_request(decode(&bytes)?, progress).await?;
+        let Served { response, work, refusal } = match decode_extended(&bytes)? {
+            (Request::Ping, Some(dropped)) if progress.is_listed => self.on_dropped(dropped, progress).await?.into(),
+            (request, _) => self.on_request(request, progress).await?,
+        };
         if self.budget.charge(work)
             && !std::mem::replace(&mut progress.is_throttled, true)
             && self.budget.take_audit_entry()
@@ -338,6 +347,14 @@ impl Session<'_> {
                 hub.documents.push(by, pushes).await?
             }
         })
+    }
+
+    async fn on_dropped(&self, dropped: DroppedCreations, progress: &mut Progress) -> Result<Response, Problem> {
+        self.budget.charge(WRITE_COST * check_names(dropped.0.iter().map(|creation| &creation.id))?);
+        let is_done = self.hub.documents.purge_creators(&self.requester()?, dropped.0).await?;
+        let pong = self.pong(progress).await?;
+        progress.addendum = is_done.then_some(Addendum::CreationsPurged);
+        Ok(pong)
     }
 
     async fn on_report(&self, report: Report) {

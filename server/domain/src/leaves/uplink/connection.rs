@@ -4,15 +4,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use knot_engine::ClusterId;
-use knot_engine::documents::DocumentId;
+use knot_engine::documents::{Actor, DocumentId};
+use knot_engine::transfer::Holding;
 use knot_node::net::{BoxedFuture, BoxedStream};
+use serde::Serialize;
 use tokio::time::timeout;
 
 use crate::accounts::Secret;
 use crate::leaves::link::{Link, MESSAGE_BYTES_MAX, SILENCE_MAX, decode_extended, timed_out};
 use crate::leaves::selection::Selection;
 use crate::leaves::status::Problem;
-use crate::leaves::wire::{Addendum, Credential, FromHub, Grant, Greeting, Hello, Request, Response, VERSION};
+use crate::leaves::wire::{
+    Addendum, Creation, Credential, DroppedCreations, FromHub, Grant, Greeting, Hello, Pull, Pulled, Request, Response,
+    VERSION,
+};
 
 const OPEN_TIMEOUT: Duration = Duration::from_secs(15);
 const CHANGED_MAX: usize = 16_384;
@@ -74,7 +79,8 @@ impl Connection {
             };
             let (token_actor, url, is_push_lost) = match addendum {
                 Some(Addendum::Welcome { token_actor, url, is_push_lost }) => (token_actor, Some(url), is_push_lost),
-                Some(Addendum::TokenLost | Addendum::Copied | Addendum::PushLost) | None => (None, None, false),
+                Some(Addendum::TokenLost | Addendum::Copied | Addendum::PushLost | Addendum::CreationsPurged)
+                | None => (None, None, false),
             };
             link.has_progress = url.is_some();
             Ok(Self {
@@ -95,6 +101,41 @@ impl Connection {
     }
 
     pub(super) async fn ask(&mut self, request: &Request) -> Result<Response, Ended> {
+        Ok(self.exchange(request).await?.0)
+    }
+
+    pub(super) async fn ping(&mut self, request: &Request) -> Result<Response, Ended> {
+        let (response, addendum) = self.exchange(request).await?;
+        self.is_copied = matches!(addendum, Some(Addendum::Copied));
+        Ok(response)
+    }
+
+    /// Whether the cluster has purged one of these actors, unless the server cannot tell now; and whether the server has the data
+    /// of all members.
+    pub(super) async fn is_purged(
+        &mut self,
+        id: &DocumentId,
+        actors: impl IntoIterator<Item = Actor>,
+    ) -> Result<(Option<bool>, bool), Ended> {
+        let mut holding = Holding::default();
+        holding.actors.extend(actors.into_iter().map(|actor| actor.0));
+        let pull = Request::Pull(vec![Pull { id: id.clone(), holding, resume: None }]);
+        let Response::Pulled { documents, is_complete } = self.ask(&pull).await? else { return Err(unexpected()) };
+        let is_purged = match documents.first() {
+            Some(Pulled::Changes { .. }) => Some(false),
+            Some(Pulled::Purged { .. }) => Some(true),
+            Some(Pulled::Retry) | None => None,
+        };
+        Ok((is_purged, is_complete))
+    }
+
+    /// Returns whether the server has purged their actors. Release 4847fd2 never does.
+    pub(super) async fn report_dropped(&mut self, creations: Vec<Creation>) -> Result<bool, Ended> {
+        let (_, addendum) = self.exchange(&(Request::Ping, Some(DroppedCreations(creations)))).await?;
+        Ok(matches!(addendum, Some(Addendum::CreationsPurged)))
+    }
+
+    async fn exchange(&mut self, request: &impl Serialize) -> Result<(Response, Option<Addendum>), Ended> {
         self.link.silence_max = self.patience;
         self.link.send(request).await?;
         loop {
@@ -106,15 +147,10 @@ impl Connection {
     }
 
     /// Cancel safe.
-    pub(super) async fn receive(&mut self) -> Result<Option<Response>, Ended> {
+    pub(super) async fn receive(&mut self) -> Result<Option<(Response, Option<Addendum>)>, Ended> {
         let (message, addendum) = receive(&mut self.link).await?;
         match message {
-            FromHub::Response(response) => {
-                if matches!(response, Response::Pong { .. }) {
-                    self.is_copied = matches!(addendum, Some(Addendum::Copied));
-                }
-                return Ok(Some(response));
-            }
+            FromHub::Response(response) => return Ok(Some((response, addendum))),
             FromHub::Denied { .. } => return Err(unexpected()),
             FromHub::Grant(grant) => {
                 self.must_compare |= grant.may_read != self.grant.may_read;

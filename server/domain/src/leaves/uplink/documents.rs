@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use knot_engine::documents::{AutomergeDocument, Document, DocumentId, Edit};
+use knot_engine::documents::{Actor, AutomergeDocument, Document, DocumentId, Edit};
 use knot_engine::transfer::{Export, Holding, StoredDocument, Transfer};
 use knot_engine::{ChangeHash, EditRequest, EtagMatch, NodeId, Precondition, Query};
 use knot_node::handle::ServerEngine;
@@ -13,7 +13,8 @@ use knot_node::storage::Storage;
 use tokio::time::Instant;
 
 use super::connection::{Connection, Ended, unexpected};
-use super::store::{DELETED, Store, UNREADABLE};
+use super::creations;
+use super::store::{DELETED, DELETED_OR_LOST, Store, UNREADABLE};
 use crate::leaves::selection::Selection;
 use crate::leaves::wire::{BATCH_MAX, LastPush, Pull, Pulled, Pushed, Request, Response, WINDOW_BYTES, bytes_of};
 
@@ -21,6 +22,7 @@ const RETRY_MIN: Duration = Duration::from_millis(500);
 const RETRY_MAX: Duration = Duration::from_secs(15);
 /// If a server with the data of all members lacks changes for this long, the cluster has lost them.
 const LOST_AFTER: Duration = Duration::from_secs(30);
+const NAME_REUSED: &str = "the cluster has purged the deleted document, and holds another one of the same name";
 
 /// The documents that may differ. Each is queued at most once.
 pub(super) struct Backlog<'a> {
@@ -33,6 +35,8 @@ pub(super) struct Backlog<'a> {
     queued: BTreeSet<DocumentId>,
     resume: BTreeMap<DocumentId, u32>,
     lacking_since: BTreeMap<DocumentId, Instant>,
+    /// Listed deletes of purged documents, by number. Each stays only if the cluster has a document of its name.
+    purged_deletes: BTreeMap<DocumentId, u64>,
     deferred: BTreeSet<DocumentId>,
     pub(super) retry_at: Option<Instant>,
     backoff: Duration,
@@ -54,6 +58,7 @@ impl<'a> Backlog<'a> {
             queued: BTreeSet::new(),
             resume: BTreeMap::new(),
             lacking_since: BTreeMap::new(),
+            purged_deletes: BTreeMap::new(),
             deferred: BTreeSet::new(),
             retry_at: None,
             backoff: RETRY_MIN,
@@ -65,6 +70,12 @@ impl<'a> Backlog<'a> {
         if self.selection.contains(&id) && self.queued.insert(id.clone()) {
             self.queue.push_back(id);
         }
+    }
+
+    /// The cluster has purged the document that the refused change `number` deletes.
+    pub(super) fn add_purged_delete(&mut self, id: DocumentId, number: u64) {
+        self.purged_deletes.insert(id.clone(), number);
+        self.add(id);
     }
 
     fn add_first(&mut self, id: DocumentId) {
@@ -130,6 +141,17 @@ impl<'a> Backlog<'a> {
             return Err(unexpected());
         };
         asked.drain(documents.len().min(asked.len())..).for_each(|stored| self.add(stored.id));
+        let may_drop = |(stored, pulled): &(&StoredDocument, &Pulled)| {
+            stored.unsent.is_some()
+                && match pulled {
+                    Pulled::Changes { export, .. } => !export.changes.is_empty(),
+                    Pulled::Purged { with_latest_actor } => !with_latest_actor,
+                    Pulled::Retry => false,
+                }
+        };
+        let at_risk = asked.iter().zip(&documents).filter(may_drop).map(|(stored, _)| stored.clone()).collect();
+        let mut creators = creations::note(store, node, at_risk).await?;
+        let has_creations = !creators.is_empty();
         let (mut imports, mut imported, mut purged) = (Vec::new(), Vec::new(), Vec::new());
         for (stored, pulled) in asked.into_iter().zip(documents) {
             self.resume.remove(&stored.id);
@@ -158,10 +180,36 @@ impl<'a> Backlog<'a> {
             }
         }
         store.note_pulled(|id| current.iter().any(|(pulled, _)| pulled == id)).await?;
+        self.settle_deletes(&current).await?;
         for (stored, with_latest_actor) in purged {
-            self.on_purged(stored, with_latest_actor).await?;
+            match creators.remove(&stored.id) {
+                Some(creator) => self.on_purged_tombstone(connection, stored.id, creator).await?,
+                // The purge may be of an earlier document, whose tombstone was in the backup.
+                None if store.inspect(|saved| saved.is_in_doubt) && !stored.is_deleted() => {
+                    self.replace(stored.id, DELETED_OR_LOST, true, false).await?;
+                }
+                // A server may have confirmed edits and then lost them.
+                None => self.replace(stored.id, DELETED, !with_latest_actor && stored.unsent.is_none(), false).await?,
+            }
+        }
+        if has_creations {
+            creations::report_dropped(store, connection).await?;
         }
         Ok((current, is_complete))
+    }
+
+    /// A document under a purged name is usually a later one. It can also be a replay of the one that the user deleted.
+    async fn settle_deletes(&mut self, current: &Current) -> Result<(), Ended> {
+        for (id, _) in current {
+            let Some(number) = self.purged_deletes.remove(id) else { continue };
+            let stored = self.store.stored(vec![id.clone()]).await?;
+            if stored.iter().any(|stored| stored.etag().is_some() && !stored.is_deleted()) {
+                self.store.give_up(number, NAME_REUSED).await?;
+            } else {
+                self.store.dismiss(number).await?;
+            }
+        }
+        Ok(())
     }
 
     /// A cluster that was restored from a backup may never accept the leaf's base.
@@ -170,15 +218,21 @@ impl<'a> Backlog<'a> {
         self.on_lacking(id, is_complete && !is_full).await
     }
 
-    /// Only a new document under the purged name is written again.
-    async fn on_purged(&mut self, stored: StoredDocument, with_latest_actor: bool) -> Result<(), Ended> {
-        let (handle, id) = (self.store.handle(), stored.id);
-        let is_new = match stored.unsent.clone().filter(|_| !with_latest_actor) {
-            Some(unsent) => handle.version(id.clone(), unsent.before).await?.is_ok_and(|before| before.deleted),
-            None => false,
-        };
-        // A server may have confirmed edits and then lost them.
-        self.replace(id, DELETED, !with_latest_actor && stored.unsent.is_none(), is_new).await
+    /// The leaf has created a document again, and the cluster has purged the earlier one.
+    async fn on_purged_tombstone(
+        &mut self,
+        connection: &mut Connection,
+        id: DocumentId,
+        creator: Actor,
+    ) -> Result<(), Ended> {
+        match connection.is_purged(&id, [creator.clone()]).await?.0 {
+            Some(true) => return self.replace(id, DELETED, false, false).await,
+            Some(false) if self.store.handle().transfer(id.clone(), Transfer::Recreate(creator)).await? => {
+                self.add_first(id);
+            }
+            Some(false) | None => self.defer(id),
+        }
+        Ok(())
     }
 
     /// Discards a document. `is_new` then writes its value as a new document.
@@ -193,7 +247,12 @@ impl<'a> Backlog<'a> {
                         .await?
                         .is_ok()
                 }
-                value => value.is_none(),
+                Some(_) => false,
+                None if is_new => true,
+                None => {
+                    self.add_purged_delete(id.clone(), entry.number);
+                    false
+                }
             };
             if is_settled {
                 self.store.dismiss(entry.number).await?;

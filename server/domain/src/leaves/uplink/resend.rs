@@ -7,17 +7,17 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use knot_engine::documents::{AutomergeDocument, Document, DocumentId};
+use knot_engine::documents::{Actor, AutomergeDocument, ChangeKind, Document, DocumentId};
 use knot_engine::transfer::{Holding, StoredDocument};
 use knot_engine::{Query, Table};
 use knot_node::storage::Storage;
 use serde::{Deserialize, Serialize};
 
 use super::connection::{Connection, Ended, unexpected};
-use super::documents::last_push;
-use super::store::{Store, failed};
+use super::documents::{Backlog, last_push};
+use super::store::{DELETED, Store, failed};
 use crate::accounts::AccountError;
-use crate::leaves::wire::{Pull, Pulled, Pushed, Request, Response, WINDOW_BYTES};
+use crate::leaves::wire::{Pushed, Request, Response, WINDOW_BYTES};
 
 /// Followed by the number of the refused change.
 const PREFIX: &[u8] = b"leaf/resend/";
@@ -29,6 +29,16 @@ struct Kept {
     user: Option<String>,
     id: DocumentId,
     changes: Vec<Bytes>,
+    /// An earlier author of the document. Once the cluster has purged it, a document of this name is another one.
+    origin: Option<Bytes>,
+}
+
+/// Why the cluster has not stored kept changes.
+enum Unsent {
+    /// Another session may succeed.
+    Later,
+    Purged,
+    Refused(String),
 }
 
 /// One session's pass over the kept changes.
@@ -40,12 +50,12 @@ pub(super) struct Resend {
 }
 
 impl Resend {
-    /// Tries the next entry. Returns false if none is left. `sent` receives a document that the cluster has accepted.
+    /// Tries the next entry. Returns false if none is left.
     pub(super) async fn advance(
         &mut self,
         store: &Store,
         connection: &mut Connection,
-        sent: impl FnOnce(DocumentId),
+        backlog: &mut Backlog<'_>,
     ) -> Result<bool, Ended> {
         if self.is_done || !connection.grant.may_read {
             return Ok(false);
@@ -61,14 +71,19 @@ impl Resend {
         let is_listed = store.is_listed(self.after).await?;
         match kept.filter(|kept| is_listed && store.selection().contains(&kept.id)) {
             Some(kept) => match send(connection, &kept).await? {
-                Some(true) => {
+                Ok(()) => {
                     let last = kept.changes.last().and_then(|chunk| last_push(&kept.id, chunk));
                     store.save(|saved| saved.last_push = last).await?;
                     store.dismiss(self.after).await?;
-                    sent(kept.id);
+                    backlog.add(kept.id);
                 }
-                Some(false) => forget(store, self.after).await?,
-                None => {}
+                Err(Unsent::Purged) if kept.changes.last().is_some_and(is_delete) => {
+                    store.give_up(self.after, DELETED).await?;
+                    backlog.add_purged_delete(kept.id, self.after);
+                }
+                Err(Unsent::Purged) => store.give_up(self.after, DELETED).await?,
+                Err(Unsent::Refused(reason)) => store.give_up(self.after, &reason).await?,
+                Err(Unsent::Later) => {}
             },
             None => forget(store, self.after).await?,
         }
@@ -86,7 +101,8 @@ pub(super) async fn keep(store: &Store, number: u64, stored: &StoredDocument) ->
         let export = stored.export::<AutomergeDocument>(&scan, &before, CHANGES_BYTES_MAX)?;
         let mut changes = export.next.is_none().then_some(export.changes)?;
         changes.retain(|chunk| AutomergeDocument::reread(chunk).is_ok_and(|it| it.actor.is_of_leaf(node, &stored.id)));
-        let kept = (!changes.is_empty()).then_some(Kept { user, id: stored.id, changes })?;
+        let origin = stored.holding::<AutomergeDocument>(&scan, node)?.actors.into_iter().next();
+        let kept = (!changes.is_empty()).then_some(Kept { user, id: stored.id, changes, origin })?;
         postcard::to_extend(&kept, Vec::new()).ok()
     };
     match store.handle().with_storage(export).await? {
@@ -106,18 +122,15 @@ async fn first_of(store: &Store, numbers: Range<u64>) -> Result<Option<(u64, Byt
     Ok(scan.entries.into_iter().next().and_then(|(key, bytes)| Some((u64::from_be_bytes(*key.last_chunk()?), bytes))))
 }
 
-/// Returns whether the cluster has stored all changes, or `None` if another session may succeed.
-async fn send(connection: &mut Connection, Kept { id, changes, .. }: &Kept) -> Result<Option<bool>, Ended> {
+async fn send(connection: &mut Connection, kept: &Kept) -> Result<Result<(), Unsent>, Ended> {
+    let Kept { id, changes, origin, .. } = kept;
     // The cluster may have stored the first changes unconfirmed, and purged the document since.
-    let mut holding = Holding::default();
-    holding.actors.extend(changes.first().and_then(|chunk| AutomergeDocument::reread(chunk).ok()).map(|it| it.actor.0));
-    let pull = Request::Pull(vec![Pull { id: id.clone(), holding, resume: None }]);
-    let Response::Pulled { documents, is_complete } = connection.ask(&pull).await? else { return Err(unexpected()) };
-    match documents.first() {
-        Some(Pulled::Changes { .. }) => {}
-        Some(Pulled::Purged { .. }) => return Ok(Some(false)),
-        Some(Pulled::Retry) | None => return Ok(None),
-    }
+    let first = changes.first().and_then(|chunk| AutomergeDocument::reread(chunk).ok()).map(|header| header.actor);
+    let is_complete = match connection.is_purged(id, first.into_iter().chain(origin.clone().map(Actor))).await? {
+        (Some(false), is_complete) => is_complete,
+        (Some(true), _) => return Ok(Err(Unsent::Purged)),
+        (None, _) => return Ok(Err(Unsent::Later)),
+    };
     let mut rest = changes.as_slice();
     while !rest.is_empty() {
         let mut bytes = 0;
@@ -130,11 +143,18 @@ async fn send(connection: &mut Connection, Kept { id, changes, .. }: &Kept) -> R
         let Response::Pushed(verdicts) = connection.ask(&push).await? else { return Err(unexpected()) };
         match verdicts.first() {
             Some(Pushed::Stored(count @ 1..)) => rest = rest.get(*count..).ok_or_else(unexpected)?,
-            Some(Pushed::Refused(_)) => return Ok(Some(false)),
-            Some(Pushed::Stored(_) | Pushed::Retry) | None => return Ok(is_complete.then_some(false)),
+            Some(Pushed::Refused(reason)) => return Ok(Err(Unsent::Refused(reason.clone()))),
+            Some(Pushed::Stored(_) | Pushed::Retry) | None if is_complete => {
+                return Ok(Err(Unsent::Refused("the cluster no longer has the history of these edits".to_owned())));
+            }
+            Some(Pushed::Stored(_) | Pushed::Retry) | None => return Ok(Err(Unsent::Later)),
         }
     }
-    Ok(Some(true))
+    Ok(Ok(()))
+}
+
+fn is_delete(chunk: &Bytes) -> bool {
+    AutomergeDocument::reread(chunk).is_ok_and(|header| header.kind == ChangeKind::Delete)
 }
 
 fn key(number: u64) -> Bytes {

@@ -12,6 +12,7 @@ use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::connection::{Connection, Ended, unexpected};
+use super::creations;
 use super::documents::Backlog;
 use super::mirror::Mirror;
 use super::resend::Resend;
@@ -98,6 +99,7 @@ impl<'a> Session<'a> {
     ) -> Result<Infallible, Ended> {
         self.report(&mut reports).await?;
         self.apply_grant().await?;
+        creations::report_dropped(self.store, &mut self.connection).await?;
         self.store.saved().replaced.into_iter().for_each(|id| self.backlog.add(id));
         tracing::info!(server, user = self.connection.grant.username, "this leaf is online");
         self.store.update(|status| {
@@ -139,7 +141,7 @@ impl<'a> Session<'a> {
         self.collect().await?;
         // Documents must not arrive under a grant that is not stored yet.
         let mut has_worked = self.connection.is_grant_new
-            || self.resend.advance(self.store, &mut self.connection, |id| self.backlog.add(id)).await?;
+            || self.resend.advance(self.store, &mut self.connection, &mut self.backlog).await?;
         has_worked |= self.connection.is_grant_new || self.compare().await?;
         has_worked |= self.connection.is_grant_new || self.backlog.advance(&mut self.connection).await?;
         // A hub that is owed no request announces every earlier change before its pong.
@@ -302,7 +304,7 @@ impl<'a> Session<'a> {
     }
 
     async fn ping(&mut self, request: &Request) -> Result<(), Ended> {
-        let Response::Pong { leaves, servers } = self.connection.ask(request).await? else { return Err(unexpected()) };
+        let Response::Pong { leaves, servers } = self.connection.ping(request).await? else { return Err(unexpected()) };
         let now = self.store.accounts.now();
         self.store.observed().last_contact = Some(now);
         self.store.set_warning(Warning::Copied, self.connection.is_copied);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use knot_engine::documents::{Actor, AutomergeDocument, DocumentId, Editor, Scope};
-use knot_engine::transfer::{StoredDocument, Transfer};
+use knot_engine::transfer::{Additions, StoredDocument, Transfer};
 use knot_engine::{ClusterId, EditError, ReadError, Summary, Table, Unplaced, UnplacedReason, Write};
 use knot_node::handle::{Handle, ServerEngine, Stopped};
 use knot_node::storage::{Query, Storage, StorageError, for_each_row, read_meta};
@@ -21,10 +21,12 @@ use super::resend;
 use crate::accounts::{AccountError, Accounts};
 use crate::leaves::selection::Selection;
 use crate::leaves::status::{Problem, RefusedChange, RefusedEdit, Status, Warning};
-use crate::leaves::wire::{BATCH_MAX, LastPush, WINDOW_BYTES};
+use crate::leaves::wire::{BATCH_MAX, Creation, LastPush, WINDOW_BYTES};
 use crate::records::difference;
 
 pub(super) const DELETED: &str = "the document was deleted in the cluster";
+pub(super) const DELETED_OR_LOST: &str =
+    "the cluster was restored from a backup, and has deleted a document of this name";
 pub(super) const UNREADABLE: &str = "the user may not read this collection";
 
 const STATE: &[u8] = b"leaf/state";
@@ -56,7 +58,7 @@ pub(super) struct Saved {
     held: Selection,
     /// The collections that were compared with the cluster since they were last removed. Release 4847fd2 wrote none.
     fetched: Option<Selection>,
-    /// Those among `fetched` whose documents have not all arrived.
+    /// The collections in `fetched` that still wait for some of their documents.
     incomplete: BTreeSet<String>,
     /// Documents that were discarded to make way for the cluster's version, which has not arrived.
     pub(super) replaced: BTreeSet<DocumentId>,
@@ -67,6 +69,8 @@ pub(super) struct Saved {
     pub(super) token_actor: Option<Vec<u8>>,
     pub(super) last_push: Option<LastPush>,
     pub(super) last_refused: u64,
+    /// The [creations](super::creations) that a pull may have dropped.
+    pub(super) creations: BTreeSet<Creation>,
 }
 
 impl Saved {
@@ -433,10 +437,19 @@ impl Store {
         {
             let before = version(unsent.before.clone()).await?.ok().filter(|before| !before.deleted);
             let patch = || difference(before.as_ref().map(|before| &before.value), after.value.clone());
-            return Ok((!after.deleted).then(|| Edits::new(patch(), &after.value)));
+            let additions = self.additions(stored.clone()).await?;
+            return Ok((!after.deleted).then(|| Edits { additions, ..Edits::new(patch(), &after.value) }));
         }
         let value = self.accounts.read_in(Scope::Global, stored.id.collection(), stored.id.key()).await?;
         Ok(value.map(|value| Edits::new(value.clone(), &value)))
+    }
+
+    async fn additions(&self, stored: StoredDocument) -> Result<Option<Additions>, Stopped> {
+        let node = self.handle().look(|engine, _| engine.me().record.node).await?;
+        let find = move |storage: &dyn Storage| {
+            stored.unsent_additions::<AutomergeDocument>(&|query| Some(storage.scan(query).ok()?.entries), node)
+        };
+        self.handle().with_storage(find).await
     }
 
     /// Lists the engine's unplaced edits as refused. Returns the documents of pending edits, for which `reason` has none.
@@ -451,7 +464,7 @@ impl Store {
                 Some(reason) => reason,
                 None if entry.reason == UnplacedReason::Deleted => DELETED,
                 None if entry.reason == UnplacedReason::Conflict => {
-                    "the cluster changed the same fields and has trimmed that history"
+                    "the cluster has trimmed the history of these edits, and has other values in their fields"
                 }
                 None => {
                     pending.push(entry.document);
@@ -467,7 +480,8 @@ impl Store {
     async fn refuse(&self, id: &DocumentId, reason: &str, edits: Option<Edits>) -> Result<RefusedChange, AccountError> {
         self.save(|saved| saved.last_refused += 1).await?;
         let (collection, key, reason) = (id.collection().to_owned(), id.key().to_owned(), reason.to_owned());
-        let (value, nulls) = edits.map_or((None, None), |edits| (Some(edits.patch), edits.nulls));
+        let (value, nulls, additions) =
+            edits.map_or((None, None, None), |edits| (Some(edits.patch), edits.nulls, edits.additions));
         let change = RefusedChange {
             number: self.saved().last_refused,
             collection,
@@ -476,7 +490,7 @@ impl Store {
             at: self.accounts.now(),
             value,
         };
-        let stored = RefusedEdit { change, nulls };
+        let stored = RefusedEdit { change, nulls, additions };
         self.write(refused_key(stored.change.number), Some(json!(stored))).await?;
         let entry = stored.change;
         tracing::warn!(document = id.to_string(), reason = entry.reason, "a change is listed as refused");
@@ -512,6 +526,17 @@ impl Store {
         Ok(exists)
     }
 
+    /// Stops resending an entry, and replaces its reason.
+    pub(super) async fn give_up(&self, number: u64, reason: &str) -> Result<(), AccountError> {
+        let _turn = self.dismissing.lock().await;
+        let entry = self.refused(number.saturating_sub(1), 1).await?.pop();
+        if let Some(mut entry) = entry.filter(|entry| entry.change.number == number) {
+            reason.clone_into(&mut entry.change.reason);
+            self.write(refused_key(number), Some(json!(entry))).await?;
+        }
+        resend::forget(self, number).await
+    }
+
     pub(super) async fn is_listed(&self, number: u64) -> Result<bool, AccountError> {
         Ok(self.refused(number.saturating_sub(1), 1).await?.iter().any(|entry| entry.change.number == number))
     }
@@ -530,12 +555,13 @@ impl Store {
 struct Edits {
     patch: Value,
     nulls: Option<Value>,
+    additions: Option<Additions>,
 }
 
 impl Edits {
     /// `edited` is the document after the edits.
     fn new(patch: Value, edited: &Value) -> Self {
-        Self { nulls: shared_nulls(&patch, edited), patch }
+        Self { nulls: shared_nulls(&patch, edited), patch, additions: None }
     }
 }
 

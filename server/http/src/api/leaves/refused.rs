@@ -2,6 +2,8 @@
 //!
 //! An applied change is an ordinary edit on the leaf. If the cluster refuses it too, it is listed again.
 
+mod additions;
+
 use axum::extract::{Path, State};
 use axum::http::Uri;
 use axum::{Extension, Json};
@@ -77,7 +79,7 @@ pub(super) async fn delete_all(
     resolve_all_refused(&api, &by, Resolution::Dismiss).await.map(Json)
 }
 
-/// Removes the entry only after its write is durable. Applying it again after a crash writes the same values.
+/// Removes the entry only after its write is durable. Applying it again after a crash adds nothing twice.
 async fn resolve(api: &Api, by: &Caller, entry: &RefusedEdit, resolution: Resolution) -> Result<(), ApiError> {
     if matches!(resolution, Resolution::Apply) {
         write(api, by, entry).await?;
@@ -86,20 +88,31 @@ async fn resolve(api: &Api, by: &Caller, entry: &RefusedEdit, resolution: Resolu
     Ok(())
 }
 
-async fn write(api: &Api, by: &Caller, RefusedEdit { change, nulls, .. }: &RefusedEdit) -> Result<(), ApiError> {
+async fn write(
+    api: &Api,
+    by: &Caller,
+    RefusedEdit { change, nulls, additions, .. }: &RefusedEdit,
+) -> Result<(), ApiError> {
     let id = DocumentId::new(Scope::Global, &change.collection, &change.key)?;
     // The write would stay on the leaf, and look as if the cluster had it.
     if !matches!(&api.leaf_role, LeafRole::Leaf { collections, .. } if collections.matches(id.collection())) {
         return Err(ApiError::NotSelected);
     }
     api.leaf_role.ensure_document(&id, true).await?;
+    if let Some(additions) = additions {
+        additions::ensure_absent(api, &id, additions).await?;
+    }
     let wanted = |current: Option<Value>| {
-        let mut value = current.unwrap_or_else(|| json!({}));
+        let current = current.unwrap_or_else(|| json!({}));
+        let mut value = current.clone();
         merge(&mut value, change.value.as_ref()?);
         nulls.iter().for_each(|nulls| set_nulls(&mut value, nulls));
+        additions.iter().for_each(|additions| additions::leave_out(&mut value, &current, additions));
         Some(value)
     };
-    rewrite(api, by, &id, wanted).await
+    rewrite(api, by, &id, wanted).await?;
+    let Some(additions) = additions else { return Ok(()) };
+    additions::write(api, by, &id, change, additions).await
 }
 
 fn set_nulls(value: &mut Value, nulls: &Value) {

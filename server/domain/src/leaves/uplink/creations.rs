@@ -1,0 +1,74 @@
+//! Keeps an old copy of the leaf's folder from creating a document a second time.
+//!
+//! A pull can drop the change in which the leaf created a document, because the cluster has trimmed a document of the
+//! same name or purged its tombstone. The leaf then replays the creation as a new change. The document records that
+//! replay, but the record ends when the document is deleted and purged. The original change would then look new.
+//!
+//! So the cluster also purges the actor of the original change, as a server does for its own replays:
+//!
+//! 1. Before it stores a pull, the leaf notes each unsent creation that the pull may drop.
+//! 2. Afterwards, and at the start of each session, it reports those that are gone from its logs.
+//!
+//! A restored folder then holds a change of a purged actor, and lists it as refused.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use knot_engine::documents::{Actor, AutomergeDocument, DocumentId};
+use knot_engine::transfer::StoredDocument;
+use knot_engine::{NodeId, Query};
+use knot_node::storage::Storage;
+
+use super::connection::{Connection, Ended};
+use super::store::Store;
+use crate::leaves::wire::{BATCH_MAX, Creation};
+
+/// A pull adds at most one batch. More pile up only while the servers are of release 4847fd2, which purges none.
+const NOTED_MAX: usize = 8 * BATCH_MAX;
+
+/// Notes the unsent creations among these documents, and returns their actors.
+pub(super) async fn note(
+    store: &Store,
+    node: NodeId,
+    documents: Vec<StoredDocument>,
+) -> Result<BTreeMap<DocumentId, Actor>, Ended> {
+    if documents.is_empty() {
+        return Ok(BTreeMap::new());
+    }
+    let find = move |storage: &dyn Storage| -> BTreeMap<_, _> {
+        let scan = |query: &Query| Some(storage.scan(query).ok()?.entries);
+        let creator = |stored: StoredDocument| {
+            stored.unsent_creator::<AutomergeDocument>(&scan, node).map(|actor| (stored.id, actor))
+        };
+        documents.into_iter().filter_map(creator).collect()
+    };
+    let creators = store.handle().with_storage(find).await?;
+    let found = creators.iter().map(|(id, actor)| Creation { id: id.clone(), actor: actor.0.to_vec() });
+    store.save(|saved| saved.creations.extend(found.take(NOTED_MAX.saturating_sub(saved.creations.len())))).await?;
+    Ok(creators)
+}
+
+/// Reports the noted creations that were dropped, and forgets the others. No pull may be in progress.
+pub(super) async fn report_dropped(store: &Store, connection: &mut Connection) -> Result<(), Ended> {
+    let noted = store.inspect(|saved| saved.creations.clone());
+    if noted.is_empty() {
+        return Ok(());
+    }
+    let documents = store.stored(noted.iter().map(|creation| creation.id.clone()).collect()).await?;
+    let find = move |storage: &dyn Storage| -> BTreeSet<Creation> {
+        let scan = |query: &Query| Some(storage.scan(query).ok()?.entries);
+        let is_dropped = |(creation, stored): &(Creation, StoredDocument)| {
+            stored.greatest_seq::<AutomergeDocument>(&scan, &Actor(creation.actor.clone().into())) == Some(0)
+        };
+        noted.into_iter().zip(documents).filter(is_dropped).map(|(creation, _)| creation).collect()
+    };
+    let mut dropped = store.handle().with_storage(find).await?;
+    loop {
+        // A request names each document once.
+        let mut batch: Vec<Creation> = dropped.iter().take(BATCH_MAX).cloned().collect();
+        batch.dedup_by(|next, earlier| next.id == earlier.id);
+        if batch.is_empty() || !connection.report_dropped(batch.clone()).await? {
+            return Ok(store.save(|saved| saved.creations = dropped).await?);
+        }
+        batch.iter().for_each(|creation| _ = dropped.remove(creation));
+    }
+}

@@ -1,0 +1,76 @@
+//! Applies the increments and appends of a refused change.
+//!
+//! The entry shows the leaf's total and its whole array. Writing those would erase what others have added since. So
+//! applying takes two steps: it writes the other fields, and then adds again what the leaf had added.
+
+use knot_domain::accounts::Caller;
+use knot_domain::leaves::RefusedChange;
+use knot_engine::documents::{Actor, AutomergeDocument, DocumentId, Edit, IdempotencyKey};
+use knot_engine::transfer::Additions;
+use knot_engine::{EditError, EditRequest};
+use knot_node::storage::Storage;
+use serde_json::{Value, json};
+
+use crate::api::error::ApiError;
+use crate::api::state::Api;
+use crate::pointer::unescape;
+
+/// The cluster may have stored a push whose confirmation never reached the leaf.
+pub(super) async fn ensure_absent(api: &Api, id: &DocumentId, additions: &Additions) -> Result<(), ApiError> {
+    let (id, (actor, first)) = (id.clone(), additions.first.clone());
+    let stored = api.handle.look(move |engine, _| engine.stored(&id)).await?;
+    let latest = move |storage: &dyn Storage| {
+        stored.greatest_seq::<AutomergeDocument>(&|query| Some(storage.scan(query).ok()?.entries), &Actor(actor.into()))
+    };
+    let latest = api.handle.with_storage(latest).await?.ok_or(EditError::Busy)?;
+    if latest < first { Ok(()) } else { Err(ApiError::PartlyStored) }
+}
+
+/// `patched` is `current` with the entry's values. Each field with an addition gets the value to add to: the current
+/// one if it has the right type, or else the one that the leaf began with.
+pub(super) fn leave_out(patched: &mut Value, current: &Value, additions: &Additions) {
+    for (pointer, amount) in additions.amounts.iter().filter(|(_, amount)| **amount != 0) {
+        let start = || patched.pointer(pointer)?.as_i64()?.checked_sub(*amount).filter(|start| *start != 0);
+        // An increment creates a missing counter, which adds up with one that another server creates.
+        let value = current.pointer(pointer).and_then(Value::as_i64).or_else(start);
+        set(patched, pointer, value.map(Value::from));
+    }
+    for (pointer, elements) in &additions.elements {
+        let start = || patched.pointer(pointer)?.as_array()?.strip_suffix(elements.as_slice());
+        let array = current.pointer(pointer).and_then(Value::as_array).map(Vec::as_slice).or_else(start);
+        let array = Value::from(array.unwrap_or_default());
+        set(patched, pointer, Some(array));
+    }
+}
+
+pub(super) async fn write(
+    api: &Api,
+    by: &Caller,
+    id: &DocumentId,
+    change: &RefusedChange,
+    additions: &Additions,
+) -> Result<(), ApiError> {
+    let amounts = additions.amounts.iter().filter(|(_, by)| **by != 0);
+    let increments = amounts.map(|(pointer, by)| (pointer, Edit::Increment { pointer: pointer.clone(), by: *by }));
+    let appends = additions.elements.iter().map(|(pointer, elements)| {
+        let add = |element: &Value| json!({"op": "add", "path": format!("{pointer}/-"), "value": element});
+        (pointer, Edit::JsonPatch(elements.iter().map(add).collect()))
+    });
+    for (pointer, edit) in increments.chain(appends).collect::<Vec<_>>() {
+        let key =
+            IdempotencyKey::new(json!(["refused", change.number, additions.first, pointer]).to_string().as_bytes());
+        api.handle.edit_once(by.editor(), EditRequest::new(id.clone(), edit), key).await??;
+    }
+    Ok(())
+}
+
+/// `None` removes the field.
+fn set(document: &mut Value, pointer: &str, value: Option<Value>) {
+    let Some((parent, field)) = pointer.rsplit_once('/') else { return };
+    if let Some(fields) = document.pointer_mut(parent).and_then(Value::as_object_mut) {
+        match value {
+            Some(value) => fields.insert(unescape(field), value),
+            None => fields.remove(&unescape(field)),
+        };
+    }
+}

@@ -2,6 +2,8 @@
 
 mod account;
 mod arguments;
+#[cfg(feature = "l2")]
+mod away;
 mod diff;
 mod explain;
 mod failure;
@@ -18,6 +20,8 @@ mod replay;
 mod run;
 mod scale;
 mod scenario;
+#[cfg(feature = "l2")]
+mod seeds;
 mod shrink;
 mod trace;
 
@@ -137,6 +141,10 @@ enum Command {
     #[cfg(feature = "l2")]
     #[command(after_help = leaves::EXAMPLES)]
     Leaves(leaves::LeavesArgs),
+    /// Replace, restore and isolate servers and leaves under many seeds
+    #[cfg(feature = "l2")]
+    #[command(after_help = away::EXAMPLES)]
+    Away(away::AwayArgs),
     /// Replay one run, optionally with a log, a state dump or an HTML page
     #[command(after_help = replay::EXAMPLES)]
     Replay(replay::ReplayArgs),
@@ -213,6 +221,8 @@ fn perform(command: Command) -> Result<Exit, CliError> {
         Command::Run(args) => run::perform(&args),
         #[cfg(feature = "l2")]
         Command::Leaves(args) => leaves::perform(&args),
+        #[cfg(feature = "l2")]
+        Command::Away(args) => away::perform(&args),
         Command::Replay(args) => replay::perform(&args),
         Command::Diff(args) => diff::perform(&args),
         Command::Shrink(args) => shrink::perform(&args),

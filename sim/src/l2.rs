@@ -3,6 +3,8 @@
 //! Only sockets, disks, clocks and randomness are simulated. Invariants are checked from outside, through HTTP clients
 //! and a network tap.
 
+pub mod away;
+mod cluster;
 mod containers;
 mod disk;
 mod draw;

@@ -145,7 +145,7 @@ impl CrashDisk {
 
     pub(super) fn restore(&self) {
         let mut state = self.state();
-        if let Some(backup) = state.backup.take() {
+        if let Some(backup) = state.backup.clone() {
             state.files = backup;
         }
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use knot_engine::{Instant, NodeKey, Wall, Write, membership};
@@ -63,6 +63,11 @@ struct Machine {
     copied_key: Option<String>,
     stop: Option<watch::Sender<bool>>,
     stays_down: bool,
+    storage: Option<Weak<dyn Storage>>,
+    /// The rows of a backup, which the next start puts on the empty disk.
+    restored: Vec<Write>,
+    /// Replaces the default name.
+    cluster_name: Option<String>,
 }
 
 impl Host {
@@ -96,6 +101,9 @@ impl Host {
                 copied_key: None,
                 stop: None,
                 stays_down: false,
+                storage: None,
+                restored: Vec::new(),
+                cluster_name: None,
             }),
             containers,
         }
@@ -122,8 +130,24 @@ impl Host {
     /// Replaces the machine: same name, new key, empty disk.
     pub(super) fn replace(&self) {
         self.machine.get().replaced += 1;
+        self.restore(Vec::new());
         self.containers.runtimes.get().replace(self.node);
         self.disk.lose();
+    }
+
+    /// `None` while the process is down.
+    pub(super) fn storage(&self) -> Option<Arc<dyn Storage>> {
+        self.machine.get().storage.as_ref()?.upgrade()
+    }
+
+    /// Fills the disk of a replaced machine, as `knot backup restore` does.
+    pub(super) fn restore(&self, rows: Vec<Write>) {
+        self.machine.get().restored = rows;
+    }
+
+    /// Takes effect at the next start.
+    pub(super) fn rename_cluster(&self, name: &str) {
+        self.machine.get().cluster_name = Some(name.to_owned());
     }
 
     /// Mounts a copy of another machine's data and key.
@@ -186,7 +210,12 @@ impl Host {
         if !existed {
             let new = file(File::NewTree);
             new.set_len(0).map_err(StorageError::Failed)?;
-            drop(RedbStorage::on_backend(new.clone(), false)?);
+            let (storage, restored) =
+                (RedbStorage::on_backend(new.clone(), false)?, self.machine.get().restored.clone());
+            if !restored.is_empty() {
+                storage.commit(&[&restored])?;
+            }
+            drop(storage);
             new.sync_data().map_err(StorageError::Failed)?;
             if !self.disk.name_tree(owner) {
                 return Err(gone());
@@ -256,6 +285,7 @@ impl Host {
         let name = &self.scenario.nodes[self.node].name;
         let address = self.wires.get().address(self.node).to_string();
         let text = config(&self.scenario, self.node, &address, |seed| self.scenario.nodes[seed].name.clone(), "");
+        let text = self.machine.get().cluster_name.iter().fold(text, |text, name| format!("{text}name = '{name}'\n"));
         let text = self.laptop.as_ref().and_then(|laptop| laptop.get().config.clone()).unwrap_or(text);
         let file = std::path::Path::new("knot.toml");
         let mut config =
@@ -301,6 +331,7 @@ impl Host {
             }
         };
         let storage: Arc<dyn Storage> = Arc::new(WatchedStorage { storage, on_commit });
+        self.machine.get().storage = Some(Arc::downgrade(&storage));
         if let Some(laptop) = &self.laptop {
             laptop.get().storage = Some(Arc::downgrade(&storage));
         }

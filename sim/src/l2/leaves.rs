@@ -5,7 +5,6 @@
 
 mod audit;
 mod canaries;
-mod cluster;
 mod faults;
 mod rights;
 mod writes;
@@ -14,17 +13,34 @@ use std::sync::Arc;
 
 use knot_engine::{Fault, Faults, Instant};
 
-use self::cluster::Cluster;
-pub use self::cluster::Sabotage;
 use self::faults::LEAVES;
 pub use self::faults::scenario;
 use super::Planted;
-use super::simulation::{Simulation, Turmoil};
+use super::simulation::Simulation;
 use crate::checker::Invariant;
 use crate::level::caught;
 use crate::report::Report;
 use crate::scenario::Scenario;
 use crate::shared::Shared;
+
+/// A mistake that a checker must find.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+#[value(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Sabotage {
+    /// Withdrawing a right has no effect.
+    RightsKept,
+    /// Refused changes are not listed.
+    RefusalsHidden,
+    /// Servers purge without recording actors.
+    PurgeForgotten,
+    /// A leaf ignores a collection.
+    CollectionIgnored,
+    /// A leaf joins as a member.
+    LeafIsMember,
+}
+
+type Cluster = super::cluster::Cluster<Sabotage>;
 
 /// Runs one seed. In the report, `counts.refused` counts the entries of the leaves' lists of refused changes.
 #[must_use]
@@ -36,14 +52,7 @@ fn play(scenario: Scenario, sabotage: Option<Sabotage>) -> Report {
     let faults =
         if sabotage == Some(Sabotage::PurgeForgotten) { Fault::PurgeForgotten.into() } else { Faults::default() };
     let mut simulation = Simulation::new(scenario, Planted { faults, defect: None });
-    let cluster = Arc::new(Cluster {
-        transport: Turmoil(simulation.scenario.clone()),
-        scenario: simulation.scenario.clone(),
-        findings: simulation.findings.clone(),
-        wires: simulation.wires.clone(),
-        laptops: LEAVES.map(|leaf| (leaf, simulation.hosts[leaf].laptop.insert(Shared::default()).clone())).collect(),
-        sabotage,
-    });
+    let cluster = Arc::new(Cluster::new(&mut simulation, LEAVES, sabotage));
     let totals = Shared::new(None);
     let (shared, result) = (cluster.clone(), totals.clone());
     let mut report = simulation.run(async move {

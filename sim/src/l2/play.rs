@@ -1,6 +1,6 @@
 //! Steps the simulation and applies the fault schedule.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use knot_engine::Instant;
@@ -10,6 +10,7 @@ use super::host::Host;
 use super::wires::Wires;
 use crate::scenario::{Ailments, FaultKind, RESTART_AFTER, Scenario};
 use crate::servers::{Command, Schedule};
+use crate::shared::Shared;
 use crate::watch::{End, Observed, Observer};
 
 pub(super) struct Stage<'a> {
@@ -33,11 +34,18 @@ impl<'a> Stage<'a> {
     }
 
     /// Runs until the clients finish or `is_over`. Fails if turmoil times out.
-    pub(super) fn play(&mut self, sim: &mut Sim<'_>, is_over: impl Fn() -> bool) -> Result<(), String> {
+    pub(super) fn play(
+        &mut self,
+        sim: &mut Sim<'_>,
+        orders: &Shared<VecDeque<Command>>,
+        is_over: impl Fn() -> bool,
+    ) -> Result<(), String> {
         loop {
             while let Some(command) = self.schedule.poll_command(now(sim)) {
                 self.execute(sim, command);
             }
+            let ordered = std::mem::take(&mut *orders.get());
+            ordered.into_iter().for_each(|command| self.execute(sim, command));
             self.watch_fuses(sim);
             for node in self.schedule.left_fenced() {
                 if self.held_down[node] == 0 {

@@ -1,5 +1,6 @@
 //! The machines and the network of one run.
 
+use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -15,7 +16,7 @@ use super::{Planted, damages};
 use crate::checker::{Invariant, settle_bound};
 use crate::report::Report;
 use crate::scenario::Scenario;
-use crate::servers::{self, Findings, HTTP_PORT, Runtimes, Schedule, Transport};
+use crate::servers::{self, Command, Findings, HTTP_PORT, Runtimes, Schedule, Transport};
 use crate::shared::Shared;
 
 const TICK: Duration = Duration::from_millis(10);
@@ -28,6 +29,8 @@ pub(super) struct Simulation {
     pub(super) wires: Wires,
     pub(super) runtimes: Shared<Runtimes>,
     pub(super) hosts: Vec<Host>,
+    /// Commands from the clients, beside those of the scenario's faults. They run before the next tick.
+    pub(super) orders: Shared<VecDeque<Command>>,
 }
 
 impl Simulation {
@@ -39,11 +42,11 @@ impl Simulation {
         let hosts: Vec<Host> = (0..scenario.nodes.len())
             .map(|node| Host::new(node, &scenario, &wires, &findings, &runtimes, planted))
             .collect();
-        Self { scenario, findings, wires, runtimes, hosts }
+        Self { scenario, findings, wires, runtimes, hosts, orders: Shared::default() }
     }
 
     pub(super) fn run(self, clients: impl Future<Output = ()> + 'static) -> Report {
-        let Self { scenario, findings, wires, hosts, .. } = self;
+        let Self { scenario, findings, wires, hosts, orders, .. } = self;
         let mut sim = turmoil::Builder::new()
             .simulation_duration(
                 Duration::from_millis(scenario.quiet_at_ms) + settle_bound(scenario.nodes.len()) + AUDIT_WITHIN,
@@ -65,7 +68,7 @@ impl Simulation {
         });
         let panics = PanicWatch::begin(scenario.faults.iter().any(|fault| damages(&fault.kind).is_some()));
         let mut stage = Stage::new(&scenario, &hosts, &wires, Schedule::new(&scenario, &findings));
-        let ended = stage.play(&mut sim, || panics.recorded().is_some() || findings.get().is_over);
+        let ended = stage.play(&mut sim, &orders, || panics.recorded().is_some() || findings.get().is_over);
         let crashes = stage.crashes;
         let elapsed = sim.elapsed();
         drop(sim);

@@ -81,6 +81,10 @@ impl Findings {
         &self.losses
     }
 
+    pub(crate) fn has_violations(&self) -> bool {
+        !self.violations.is_empty()
+    }
+
     pub(crate) fn lose(&mut self, loss: Loss) {
         self.losses.push(loss);
     }

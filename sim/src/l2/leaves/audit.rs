@@ -1,17 +1,18 @@
 //! Waits for convergence, then accounts for every write.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use knot_engine::Instant;
 use serde_json::Value;
 
 use super::canaries::memory;
-use super::cluster::{Cluster, Sabotage, text};
 use super::faults::{LEAVES, SERVERS};
 use super::rights::{IN_DOCUMENT, IN_TEMPLATE, Right, User};
 use super::writes::{Attempt, target};
+use super::{Cluster, Sabotage};
 use crate::checker::{Account, Invariant, written_fields};
+use crate::l2::cluster::text;
 use crate::scenario::Target;
 use crate::servers::rows;
 
@@ -125,7 +126,7 @@ async fn difference(cluster: &Cluster, users: &[User]) -> Result<Option<(usize, 
 async fn documents(cluster: &Cluster, node: usize) -> Result<Documents, String> {
     let mut documents = Documents::new();
     for collection in ["notes", "jobs"] {
-        for row in pages(cluster, node, &format!("/api/documents/{collection}")).await? {
+        for row in cluster.pages(node, &format!("/api/documents/{collection}")).await? {
             documents.insert(target(collection, &text(&row["key"])), (text(&row["etag"]), row["value"].clone()));
         }
     }
@@ -136,7 +137,7 @@ async fn documents(cluster: &Cluster, node: usize) -> Result<Documents, String> 
 async fn listed(cluster: &Cluster, users: &[User]) -> Result<(Vec<(String, Value)>, u64), String> {
     let mut listed = Vec::new();
     for leaf in LEAVES.filter(|_| !cluster.has(Sabotage::RefusalsHidden)) {
-        for entry in pages(cluster, leaf, "/api/leaf/refused").await? {
+        for entry in cluster.pages(leaf, "/api/leaf/refused").await? {
             listed.push((
                 target(&text(&entry["collection"]), &text(&entry["key"])).id().to_string(),
                 entry["value"].clone(),
@@ -145,7 +146,7 @@ async fn listed(cluster: &Cluster, users: &[User]) -> Result<(Vec<(String, Value
     }
     let refused = listed.len() as u64;
     for server in SERVERS {
-        for entry in pages(cluster, server, "/api/cluster/unplaced").await? {
+        for entry in cluster.pages(server, "/api/cluster/unplaced").await? {
             let entry = cluster.get(server, &format!("/api/cluster/unplaced/{}", entry["number"])).await?;
             listed.push((text(&entry["document"]), entry["value"].clone()));
         }
@@ -160,19 +161,6 @@ async fn listed(cluster: &Cluster, users: &[User]) -> Result<(Vec<(String, Value
         );
     }
     Ok((listed, refused))
-}
-
-async fn pages(cluster: &Cluster, node: usize, path: &str) -> Result<Vec<Value>, String> {
-    let (mut all, mut query, mut asked) = (Vec::new(), String::new(), BTreeSet::new());
-    while asked.insert(query.clone()) {
-        let page = cluster.get(node, &format!("{path}{query}")).await?;
-        all.extend(rows(&page["data"]).cloned());
-        if page["next"].is_null() {
-            return Ok(all);
-        }
-        query = format!("?after={}", page["next"].to_string().trim_matches('"'));
-    }
-    Err(format!("n{node} repeats the page {path}{query}"))
 }
 
 async fn check_holdings(cluster: &Cluster, user: &User) -> Result<(), String> {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use super::cluster::Cluster;
+use super::Cluster;
 use super::faults::LEAVES;
 use crate::checker::Invariant;
 use crate::servers::Request;

@@ -5,9 +5,10 @@ use knot_server::accounts::Permission::{EditDocuments, ReadDocuments, UseSpaces,
 use serde_json::{Value, json};
 
 use super::canaries::{self, Canaries};
-use super::cluster::{Cluster, Sabotage, is_success, text};
 use super::faults::{AWAY, CALM_MS, LEAVES, SERVERS, origin};
+use super::{Cluster, Sabotage};
 use crate::draw::Draw;
+use crate::l2::cluster::{is_success, text};
 use crate::servers::{HTTP_PORT, Request};
 use crate::shared::Shared;
 

@@ -7,10 +7,11 @@ use knot_engine::{EditRequest, EtagMatch, Instant};
 use serde_json::json;
 use tokio::task::JoinSet;
 
-use super::cluster::{Cluster, is_success};
+use super::Cluster;
 use super::faults::{AWAY, CALM_MS, LEAVES, LEAVES_START_MS, SERVERS};
 use crate::checker::{Invariant, written_fields};
 use crate::draw::Draw;
+use crate::l2::cluster::is_success;
 use crate::scenario::Target;
 use crate::servers::{Request, joined, path};
 use crate::workload::field;

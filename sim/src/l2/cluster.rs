@@ -1,6 +1,7 @@
 //! The clients' access to the servers and leaves of a run.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,42 +10,40 @@ use serde_json::Value;
 
 use crate::checker::Invariant;
 use crate::l2::laptop::Laptop;
-use crate::l2::simulation::Turmoil;
+use crate::l2::simulation::{Simulation, Turmoil};
 use crate::l2::wires::Wires;
 use crate::scenario::Scenario;
-use crate::servers::{Answer, Findings, Request, Transport};
+use crate::servers::{Answer, Findings, Request, Transport, rows};
 use crate::shared::Shared;
 
 const TRIES: u32 = 100;
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// A mistake that a checker must find.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-#[value(rename_all = "snake_case")]
-#[non_exhaustive]
-pub enum Sabotage {
-    /// Withdrawing a right has no effect.
-    RightsKept,
-    /// Refused changes are not listed.
-    RefusalsHidden,
-    /// Servers purge without recording actors.
-    PurgeForgotten,
-    /// A leaf ignores a collection.
-    CollectionIgnored,
-    /// A leaf joins as a member.
-    LeafIsMember,
-}
-
-pub(super) struct Cluster {
+/// `S` names the mistakes that a campaign can plant.
+pub(super) struct Cluster<S> {
     pub(super) transport: Turmoil,
     pub(super) scenario: Arc<Scenario>,
     pub(super) findings: Shared<Findings>,
     pub(super) wires: Wires,
     pub(super) laptops: BTreeMap<usize, Shared<Laptop>>,
-    pub(super) sabotage: Option<Sabotage>,
+    pub(super) sabotage: Option<S>,
 }
 
-impl Cluster {
+impl<S: Copy + PartialEq> Cluster<S> {
+    /// Makes laptops of the machines `leaves`.
+    pub(super) fn new(simulation: &mut Simulation, leaves: Range<usize>, sabotage: Option<S>) -> Self {
+        Self {
+            transport: Turmoil(simulation.scenario.clone()),
+            scenario: simulation.scenario.clone(),
+            findings: simulation.findings.clone(),
+            wires: simulation.wires.clone(),
+            laptops: leaves
+                .map(|leaf| (leaf, simulation.hosts[leaf].laptop.insert(Shared::default()).clone()))
+                .collect(),
+            sabotage,
+        }
+    }
+
     pub(super) fn now(&self) -> Instant {
         self.transport.now()
     }
@@ -53,7 +52,7 @@ impl Cluster {
         tokio::time::sleep(Instant::from_micros(at_ms * 1_000).since(self.now())).await;
     }
 
-    pub(super) fn has(&self, sabotage: Sabotage) -> bool {
+    pub(super) fn has(&self, sabotage: S) -> bool {
         self.sabotage == Some(sabotage)
     }
 
@@ -85,6 +84,20 @@ impl Cluster {
 
     pub(super) async fn get(&self, node: usize, path: &str) -> Result<Value, String> {
         self.until(node, &Request::get(path), is_success).await
+    }
+
+    /// All rows of a list.
+    pub(super) async fn pages(&self, node: usize, path: &str) -> Result<Vec<Value>, String> {
+        let (mut all, mut query, mut asked) = (Vec::new(), String::new(), BTreeSet::new());
+        while asked.insert(query.clone()) {
+            let page = self.get(node, &format!("{path}{query}")).await?;
+            all.extend(rows(&page["data"]).cloned());
+            if page["next"].is_null() {
+                return Ok(all);
+            }
+            query = format!("?after={}", page["next"].to_string().trim_matches('"'));
+        }
+        Err(format!("n{node} repeats the page {path}{query}"))
     }
 
     /// Writes on the first server.

@@ -1,0 +1,67 @@
+//! What the campaigns `leaves` and `away` share: their options, and one line of output for each seed.
+
+use std::ops::ControlFlow;
+use std::sync::Mutex;
+
+use clap::{Args, ValueEnum};
+use serde_json::Value;
+
+use super::arguments::{Seeds, jobs, jobs_by_number};
+use super::output::{print, print_to_reader};
+use super::{CliError, Exit};
+use crate::campaign::FAILURES_MAX;
+use crate::jobs::{each, gathered, lock};
+use crate::report::Report;
+
+const VIOLATIONS_SHOWN_MAX: usize = 8;
+
+#[derive(Debug, Args)]
+pub(super) struct SeedsArgs<S: ValueEnum + Send + Sync + 'static> {
+    /// Seed range, excluding B
+    #[arg(long, value_name = "A..B", default_value = "0..20")]
+    seeds: Seeds,
+    /// Parallel runs (default: number of CPUs)
+    #[arg(long, value_name = "J", value_parser = jobs_by_number)]
+    jobs: Option<usize>,
+    /// Plant the named mistake
+    #[arg(long, value_name = "BUG", value_enum)]
+    plant: Option<S>,
+    /// Print one line of JSON per seed, with its faults
+    #[arg(long)]
+    json: bool,
+}
+
+pub(super) fn perform<S: ValueEnum + Copy + Send + Sync>(
+    args: &SeedsArgs<S>,
+    run: fn(u64, Option<S>) -> Report,
+    faults: fn(u64) -> Value,
+) -> Result<Exit, CliError> {
+    let totals = Mutex::new((0, 0, Ok(())));
+    each(args.seeds.0.clone(), jobs(args.jobs), |seed| {
+        let report = run(seed, args.plant);
+        let json = || serde_json::json!({ "report": report, "faults": faults(seed) }).to_string();
+        let (runs, failures, printed) = &mut *lock(&totals);
+        *runs += 1;
+        *failures += usize::from(!report.violations.is_empty());
+        *printed = print_to_reader(if args.json { json() } else { text(&report) });
+        if *failures >= FAILURES_MAX || printed.is_err() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    });
+    let (runs, failures, printed) = gathered(totals);
+    if failures == 0 {
+        printed?;
+    }
+    if !args.json {
+        print(format!("{runs} runs, {failures} failed"))?;
+    }
+    Ok(Exit::held(failures == 0))
+}
+
+fn text(Report { seed, violations, counts, trace, .. }: &Report) -> String {
+    let verdict = if violations.is_empty() { "ok" } else { "FAILED" };
+    let mut lines = vec![format!(
+        "seed {seed}: {verdict}, {} faults, {} writes, {} listed as refused, trace {trace:.16}",
+        counts.faults, counts.acknowledged, counts.refused
+    )];
+    lines.extend(violations.iter().take(VIOLATIONS_SHOWN_MAX).map(|violation| format!("  {violation}")));
+    lines.join("\n")
+}

@@ -1,0 +1,58 @@
+//! The absences of a seed.
+
+use serde::Serialize;
+
+use super::{MACHINES, SERVERS};
+use crate::draw::Draw;
+
+const ABSENCES: usize = 3;
+/// Longer than the retention and the five rounds of a purge.
+const AWAY_MS: (u64, u64) = (6_000, 9_000);
+
+/// A fault that outlasts the retention. Machines 0 to 2 are servers, and 3 and 4 are leaves.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[serde(tag = "kind", rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Absence {
+    /// Servers lose their machines. The new ones start partitioned from the others.
+    Replaced {
+        servers: Vec<usize>,
+        /// They start from this server's backup, as with `--same-cluster`, or else empty.
+        backup_of: Option<usize>,
+        isolated_ms: u64,
+    },
+    /// A machine is partitioned, and force-left if it is a server. It then returns with late edits.
+    Partitioned {
+        machine: usize,
+        for_ms: u64,
+        /// How often the machine returns again, from a copy of the disk that it first returned with.
+        restores: usize,
+    },
+    /// All servers are replaced by a new cluster from one server's backup, while the leaves keep running.
+    ClusterRestored {
+        backup_of: usize,
+        backup_age_ms: u64,
+        /// The leaves got their tokens after the backup.
+        loses_tokens: bool,
+    },
+}
+
+/// The absences of a seed, in order.
+#[must_use]
+pub fn absences(seed: u64) -> Vec<Absence> {
+    let draw = &mut Draw::new(seed, "absences");
+    (0..ABSENCES).map(|_| absence(draw)).collect()
+}
+
+fn absence(draw: &mut Draw) -> Absence {
+    let (server, away_ms) = (draw.index(SERVERS.end), draw.between(AWAY_MS.0, AWAY_MS.1));
+    match draw.index(6) {
+        0 | 1 => {
+            let second = draw.chance(200).then_some((server + 1) % SERVERS.end);
+            let backup_of = draw.chance(500).then(|| draw.index(SERVERS.end));
+            Absence::Replaced { servers: [server].into_iter().chain(second).collect(), backup_of, isolated_ms: away_ms }
+        }
+        2..=4 => Absence::Partitioned { machine: draw.index(MACHINES.end), for_ms: away_ms, restores: draw.index(3) },
+        _ => Absence::ClusterRestored { backup_of: server, backup_age_ms: away_ms, loses_tokens: draw.chance(500) },
+    }
+}

@@ -5,8 +5,8 @@
 //! [round](crate::replication::rounds) 0, where nothing expires, until one of these holds:
 //!
 //! - It has synced with a member that has left round 0. That member vouches for the list of members.
-//! - It has met all servers that its seeds name. This is how a new cluster begins. A majority is not enough: two new
-//!   machines cannot tell whether the third is new too, or holds all the data.
+//! - It has met most of the servers that its seeds name. This is how a new cluster begins. A replacement knows that the
+//!   cluster exists already, so it must meet them all.
 //!
 //! Its [`Phase`] tells clients whether it may still lack what its peers hold:
 //!
@@ -87,15 +87,13 @@ impl Joining {
         let Some(seeds) = self.seeds.as_ref().filter(|_| !replica.is_established()) else { return false };
         // The first server of a cluster often has no seeds, and its replacement waits to be dialed.
         let awaits_call = seeds.is_empty() && replica.newcomer() == Some(Newcomer::Replacement);
-        awaits_call || self.met(membership).any(|(_, node)| node.is_none())
+        awaits_call || !self.has_met_seeds(membership, replica.newcomer())
     }
 
     pub(super) fn unmet_seeds(&self, membership: &Membership) -> Vec<Address> {
         self.met(membership).filter(|(_, node)| node.is_none()).map(|(address, _)| address.clone()).collect()
     }
 
-    /// Whether enough seeds have answered to end the first sync. A replacement knows that the cluster has data, so it
-    /// waits for all of them.
     fn has_met_seeds(&self, membership: &Membership, newcomer: Option<Newcomer>) -> bool {
         let (mut met, mut unmet) = (BTreeSet::from([membership.me().record.node]), 0);
         for (_, node) in self.met(membership) {

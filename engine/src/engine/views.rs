@@ -193,8 +193,8 @@ impl<D: Document> Engine<D> {
 
     /// Whether this node is new or restored, and has not met its cluster yet. It then trims and purges nothing.
     ///
-    /// That ends when it has synced with a member that trims, or has met all servers that its
-    /// [seeds](Engine::join) name.
+    /// That ends when it has synced with a member that trims, or has met most of the servers that its
+    /// [seeds](Engine::join) name. A [replacement](crate::archive::ArchiveEntry::replacement) must meet them all.
     #[must_use]
     pub fn is_joining(&self) -> bool {
         self.joining.is_joining(&self.membership, &self.replica)

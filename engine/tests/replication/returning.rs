@@ -119,29 +119,21 @@ fn an_isolated_newcomer_trims_nothing_even_after_a_restart() {
 }
 
 #[test]
-fn newcomers_that_are_most_of_their_seeds_trim_nothing() {
-    let (mut cluster, page) = (Cluster::new(1), named("page"));
-    add(&mut cluster, 0, &page, "/visits", 5_000);
-    cluster.partition(&[1, 2]);
-    [1, 2].into_iter().for_each(|node| cluster.start(node, Disk::new()));
-    (0..140).for_each(|_| add(&mut cluster, 2, &page, "/visits", 1));
-    cluster.run(2 * EXPIRY_MS);
-    assert_eq!(cluster.read(1, &page), Ok(json!({"visits": 140})));
-    cluster.converge();
-    cluster.assert_all_read(&page, &Ok(json!({"visits": 5_140})));
-}
-
-#[test]
 fn the_first_sync_goes_on_after_a_restart() {
     let mut cluster = Cluster::new(1);
     (0..300).for_each(|key| cluster.patch(0, &named(&key.to_string()), json!({"n": key})));
-    let mut disk = None;
-    cluster.start_watching(1, Disk::new(), &mut |cluster| {
-        let has_some = cluster.rows(1, Table::Documents) > 0;
-        disk = disk.take().or_else(|| has_some.then(|| cluster.nodes[1].disk.clone()));
-    });
+    cluster.held = Some(Vec::new());
+    cluster.start(1, Disk::new());
+    // Past the time for dialing, only a peer with other data keeps the first sync open.
+    cluster.run(2_100);
+    for _ in 0..10 {
+        if cluster.nodes[1].engine.first_sync(cluster.now).is_some() {
+            cluster.deliver_held();
+        }
+    }
+    cluster.held = None;
     cluster.partition(&[1]);
-    cluster.start(1, disk.unwrap());
+    cluster.restart(1);
     cluster.run(60_000);
     assert!(cluster.rows(1, Table::Documents) < 300);
     assert_eq!(cluster.nodes[1].engine.first_sync(cluster.now), None);

@@ -1,11 +1,11 @@
 //! Waits until all machines agree, and reads what they hold and list.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::clients::COLLECTIONS;
+use super::clients::{COLLECTIONS, in_conflict};
 use super::ledger::State;
 use super::{Cluster, LEAVES, MACHINES, SERVERS};
 use crate::checker::Invariant;
@@ -37,8 +37,12 @@ pub(super) async fn read_settled(cluster: &Cluster) -> Result<Option<State>, Str
             Err(_) => previous = None,
         }
     };
+    let mut conflicts = BTreeSet::new();
+    for job in documents.keys().filter(|name| name.starts_with("jobs/")) {
+        conflicts.extend(in_conflict(&cluster.get(0, &format!("/api/documents/{job}?conflicts=true")).await?));
+    }
     let documents = documents.into_iter().map(|(name, (_, value))| (name, value)).collect();
-    Ok(Some(State { documents, listed: take_listed(cluster).await? }))
+    Ok(Some(State { documents, conflicts, listed: take_listed(cluster).await? }))
 }
 
 /// The documents of all machines, or a machine that is not done and why.

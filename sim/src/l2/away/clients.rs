@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use knot_engine::documents::Edit;
 use knot_engine::{EditRequest, EtagMatch, Precondition};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::Cluster;
 use super::ledger::{Effect, Ledger};
@@ -13,7 +13,7 @@ use crate::checker::{Invariant, written_fields};
 use crate::draw::Draw;
 use crate::l2::cluster::is_success;
 use crate::scenario::Target;
-use crate::servers::{Request, path};
+use crate::servers::{Request, path, rows};
 use crate::shared::Shared;
 use crate::workload::field;
 
@@ -101,23 +101,29 @@ impl Client {
     }
 
     async fn delete(&self, job: &Target) {
-        let Some(read) = self.cluster.ask(self.node, &Request::get(&path(job))).await.filter(is_success) else {
-            return;
-        };
+        let read = self.cluster.ask(self.node, &Request::get(&format!("{}?conflicts=true", path(job)))).await;
+        let Some(read) = read.filter(is_success) else { return };
         let etag = read.etag.and_then(|etag| etag.trim_matches('"').parse().ok());
         let if_match = Some(EtagMatch::OneOf(etag.into_iter().collect()));
-        let effect = Effect::Delete { seen: written_fields(&read.body) };
+        let effect = Effect::Delete {
+            seen: written_fields(&read.body["value"]).into_iter().chain(in_conflict(&read.body)).collect(),
+        };
         self.write(job, effect, Precondition { if_match, ..Precondition::default() }, |_| Edit::Delete).await;
     }
 
     async fn write(&self, target: &Target, effect: Effect, precondition: Precondition, edit: impl FnOnce(u32) -> Edit) {
         let life = self.ledger.get().life(self.node);
-        let number = self.ledger.get().begin(self.node, &name(target), effect);
+        let number = self.ledger.get().begin((self.node, self.cluster.now()), &name(target), effect);
         let request = EditRequest { precondition, ..EditRequest::new(target.id(), edit(number)) };
         if let Some(answer) = self.cluster.ask(self.node, &Request::edit(target, request)).await {
             self.ledger.get().answer(number, answer.status, life);
         }
     }
+}
+
+/// The creations that a response lists as conflicts. A replayed creation is an edit, which a concurrent recreation hides.
+pub(super) fn in_conflict(read: &Value) -> impl Iterator<Item = u32> {
+    rows(&read["conflicts"]).filter_map(|conflict| conflict["pointer"].as_str()?.strip_prefix("/w")?.parse().ok())
 }
 
 fn target(collection: &str, key: &str) -> Target {

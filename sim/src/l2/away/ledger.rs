@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use knot_engine::Instant;
 use serde_json::Value;
 
 use super::LEAVES;
@@ -16,6 +17,8 @@ use crate::workload::field;
 
 /// The base-4 digits that fit an `i64`.
 const DIGITS: u32 = 30;
+/// A report shows this many writes of the document before the wrong one, and as many from it on.
+const WRITES_SHOWN: usize = 4;
 
 /// What a write may turn into, from the weakest claim to the strongest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,6 +43,7 @@ pub(super) enum Effect {
 #[derive(Debug)]
 struct Write {
     node: usize,
+    at: Instant,
     /// `COLLECTION/KEY`.
     document: String,
     effect: Effect,
@@ -54,6 +58,8 @@ struct Write {
 #[derive(Debug, Default)]
 pub(super) struct State {
     pub(super) documents: BTreeMap<String, Value>,
+    /// The creations that show as conflicts.
+    pub(super) conflicts: BTreeSet<u32>,
     /// Unplaced and refused edits. A delete is null.
     pub(super) listed: Vec<(String, Value)>,
 }
@@ -77,10 +83,10 @@ pub(super) struct Ledger {
 
 impl Ledger {
     /// Returns the number of the write.
-    pub(super) fn begin(&mut self, node: usize, document: &str, effect: Effect) -> u32 {
+    pub(super) fn begin(&mut self, (node, at): (usize, Instant), document: &str, effect: Effect) -> u32 {
         let (document, claim) = (document.to_owned(), Claim::Optional);
         let (is_acknowledged, is_audited, is_kept) = (false, false, false);
-        self.writes.push(Write { node, document, effect, claim, is_acknowledged, is_audited, is_kept });
+        self.writes.push(Write { node, at, document, effect, claim, is_acknowledged, is_audited, is_kept });
         u32::try_from(self.writes.len() - 1).expect("a run has few writes")
     }
 
@@ -154,7 +160,7 @@ impl Ledger {
             let times = write.times_in(number, state.documents.get(&write.document).unwrap_or(&Value::Null));
             let mut entries = state.listed.iter().filter(|(document, _)| *document == write.document);
             let is_listed = entries.any(|(_, value)| write.times_in(number, value) > 0);
-            let is_missing = times == 0 && !deleted.contains(&number);
+            let is_missing = times == 0 && !deleted.contains(&number) && !state.conflicts.contains(&number);
             let is_delete = matches!(write.effect, Effect::Delete { .. });
             let lost = if is_delete { Invariant::DeletedStaysDeleted } else { Invariant::AcknowledgedKept };
             let breach = match write.claim {
@@ -169,11 +175,7 @@ impl Ledger {
                 }
                 Claim::Absent | Claim::Optional | Claim::VisibleOrListed | Claim::Visible => None,
             };
-            breaches.extend(breach.map(|(invariant, what)| {
-                let Write { document, effect, node, .. } = &write;
-                let value = state.documents.get(document).unwrap_or(&Value::Null);
-                (invariant, *node, format!("write {number} to {document}, {effect:?}, {what}: it reads {value}"))
-            }));
+            breaches.extend(breach.map(|(invariant, what)| (invariant, number, what)));
             write.is_kept |= !is_missing || is_listed;
             // An unanswered delete may not have happened, although its fields are gone for another reason.
             let is_certain = times > 0 && (write.is_acknowledged || !is_delete);
@@ -184,7 +186,19 @@ impl Ledger {
         }
         self.doubted.clear();
         self.entries += state.listed.len() as u64;
-        breaches
+        breaches.into_iter().map(|(invariant, number, what)| self.describe(invariant, number, what, state)).collect()
+    }
+
+    fn describe(&self, invariant: Invariant, number: u32, what: &str, state: &State) -> Breach {
+        let Write { node, document, .. } = &self.writes[number as usize];
+        let value = state.documents.get(document).unwrap_or(&Value::Null);
+        let all = self.writes.iter().enumerate().filter(|(_, write)| write.document == *document);
+        let (earlier, later): (Vec<_>, Vec<_>) =
+            all.filter(|(_, write)| write.claim > Claim::Absent).partition(|(at, _)| *at < number as usize);
+        let near = earlier[earlier.len().saturating_sub(WRITES_SHOWN)..].iter().chain(later.iter().take(WRITES_SHOWN));
+        let near = near
+            .map(|(number, write)| format!("\n    {number} on n{} at {}: {:?}", write.node, write.at, write.effect));
+        (invariant, *node, format!("write {number} to {document} {what}; it reads {value}{}", near.collect::<String>()))
     }
 
     pub(super) fn account(&self) -> Account {

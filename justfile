@@ -57,6 +57,10 @@ soak *args="--length tiny":
 soak-servers *args:
     cargo bench -p knot-server --bench soak -- {{args}}
 
+# 200,000 documents, 1,000 edits a second and a kill every 15 s; fails if a server stops trimming
+soak-large *args:
+    cargo bench -p knot-server --bench soak -- --documents 200000 --history 4s --baseline 45s --duration 3m {{args}}
+
 # 1,000 leaves on one server, and a reconnect with 10,000 documents
 measure-leaves binary="target/release/knot":
     ulimit -n 4096; LEAVES_BINARY=$(realpath {{binary}}) cargo test --workspace --test server leaves::scale_ -- --test-threads 1

@@ -5,6 +5,9 @@
 //!
 //! Latencies follow the speed of the machine, which can drift by half within a run. So a new cluster runs beside the old
 //! one at the end, until it has the age of the baseline, and their latencies are compared in the same window.
+//!
+//! `just soak-large` runs the same windows on many documents, where a restarted server must repair most ranges. Their
+//! histories grow, so it checks only that every server trims and purges in every window.
 
 #![expect(clippy::unwrap_used, reason = "in a test a panic is the report")]
 
@@ -27,6 +30,7 @@ use support::{Client, Reply, Server, Setup, cluster};
 
 const HOT: &str = "/api/documents/status/hot";
 const PASSWORD: &str = "correct horse battery";
+const IMPORT_BATCH: usize = 5_000;
 const WINDOWS_TO_BASELINE: u32 = 3;
 /// How long the killed server stays down.
 const OUTAGE: Duration = Duration::from_secs(2);
@@ -60,6 +64,12 @@ struct Options {
     /// Keys a second that are created and deleted
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..))]
     keys: u32,
+    /// Import this many documents, edit them at random, and check only that trimming goes on
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
+    documents: Option<u64>,
+    /// With --documents: edits a second
+    #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..))]
+    edits: u32,
     /// Passed by `cargo bench`
     #[arg(long = "bench", hide = true)]
     _bench: bool,
@@ -72,7 +82,56 @@ fn main() -> ExitCode {
         eprintln!("--baseline must be at least 12s, and --duration at least a third longer");
         return ExitCode::from(2);
     }
-    let mut run = Run::start(&options);
+    let is_passed = match options.documents {
+        Some(documents) => keeps_trimming(&options, window, documents),
+        None => stays_steady(&options, window),
+    };
+    println!("{}", if is_passed { "passed" } else { "FAILED" });
+    ExitCode::from(u8::from(!is_passed))
+}
+
+fn keeps_trimming(options: &Options, window: Duration, documents: u64) -> bool {
+    let servers = start(options);
+    for first in (0..documents).step_by(IMPORT_BATCH) {
+        let lines: String =
+            (first..documents).take(IMPORT_BATCH).map(|key| format!("{{\"id\":\"{key}\"}}\n")).collect();
+        let headers = [("content-type", "application/x-ndjson")];
+        servers[0].client().request("POST", "/api/documents/many?key=id", &headers, Some(lines.as_bytes())).expect(200);
+    }
+    cluster::wait_until_equal(&servers, TIMEOUT);
+    // Knuth's multiplicative hash spreads the edits over all documents.
+    let edit = move |connection: &mut Connection, number: u64| {
+        let path = format!("/api/documents/many/{}", number.wrapping_mul(2_654_435_761) % documents);
+        connection.ask("PUT", &path, &json!({"version": number}).to_string());
+    };
+    // The server that is killed takes none of these, so that the rate stays constant.
+    let loads = vec![
+        Load::start(&servers[..2], "edit", options.edits, 12, edit),
+        Load::start(&servers[..2], "write", 20, 1, write),
+        Load::start(&servers[..2], "create+delete", 10, 1, create_and_delete),
+    ];
+    let (mut run, mut before, mut stalls) = (Run { servers, loads }, [[0; 2]; 3], 0);
+    for number in (1..).take_while(|number| window * *number <= options.duration) {
+        let rate = measure(&mut run, window).requests.into_iter().find(|figure| figure.name.starts_with("edit/s"));
+        // A restart resets the counts.
+        before[2] = [0; 2];
+        let mut line = format!("{} s: {:.0} edits/s", (window * number).as_secs(), rate.unwrap().value);
+        for (server, before) in run.servers.iter().zip(&mut before) {
+            let history = server.client().get("/api/cluster/status").json()["history"].take();
+            let now = ["trimmed_changes", "purged_documents"].map(|count| history[count].as_u64().unwrap());
+            let [trimmed, purged] = [0, 1].map(|at| now[at] - before[at]);
+            line += &format!("; {} trimmed {trimmed}, purged {purged}", server.setup.name);
+            stalls += u32::from(number > 1 && (trimmed == 0 || purged == 0));
+            *before = now;
+        }
+        println!("{line}");
+    }
+    run.finish();
+    stalls == 0
+}
+
+fn stays_steady(options: &Options, window: Duration) -> bool {
+    let mut run = Run::start(options);
     let (mut baseline, mut last) = (Figures::default(), Figures::default());
     for number in (1..).take_while(|number| window * *number <= options.duration) {
         last = measure(&mut run, window);
@@ -85,7 +144,7 @@ fn main() -> ExitCode {
     }
     let mut is_steady = compare(("baseline", &baseline.resources), ("end", &last.resources));
 
-    let mut control = Run::start(&options);
+    let mut control = Run::start(options);
     let (mut new, mut old) = (Figures::default(), Figures::default());
     for _ in 0..WINDOWS_TO_BASELINE {
         std::thread::scope(|scope| {
@@ -96,20 +155,19 @@ fn main() -> ExitCode {
     is_steady &= compare(("new", &new.requests), ("old", &old.requests));
     control.finish();
     run.finish();
-    println!("{}", if is_steady { "passed" } else { "FAILED" });
-    ExitCode::from(u8::from(!is_steady))
+    is_steady
 }
 
 /// A cluster under load.
 struct Run {
     servers: Vec<Server>,
-    loads: [Load; 5],
+    loads: Vec<Load>,
 }
 
 impl Run {
     fn start(options: &Options) -> Self {
         let servers = start(options);
-        let loads = [
+        let loads = vec![
             Load::start(&servers[..options.writers.into()], "write", options.writes, 4, write),
             Load::start(&servers, "create+delete", options.keys, 12, create_and_delete),
             Load::start(&servers, "read", 30, 1, |connection, _| drop(connection.ask("GET", HOT, ""))),
@@ -233,7 +291,7 @@ impl Load {
         name: &'static str,
         per_second: u32,
         connections_each: usize,
-        operation: fn(&mut Connection, u64),
+        operation: impl Fn(&mut Connection, u64) + Copy + Send + 'static,
     ) -> Self {
         let progress = Arc::<Progress>::default();
         let count = u32::try_from(servers.len() * connections_each).unwrap();

@@ -1,9 +1,12 @@
 //! Bulk writes, import and export, and the shared certificate.
 
 mod api;
+mod cells;
 mod certificate;
 mod commands;
+mod foreign;
 mod formats;
+mod keys;
 mod large;
 
 use std::process::{Command, Stdio};

@@ -7,7 +7,7 @@ use support::{START_TIMEOUT, Server, Setup, wait_for};
 
 use super::{command, knot, numbered};
 
-fn save(server: &Server, name: &str, text: &str) -> File {
+pub(super) fn save(server: &Server, name: &str, text: &str) -> File {
     let path = server.config().with_file_name(name);
     fs::write(&path, text).unwrap();
     File::open(path).unwrap()

@@ -1,15 +1,21 @@
 use knot_http::import::{Options, Parser};
 use serde_json::{Value, json};
 
-/// Returns documents and messages, which must not depend on the chunk size.
+/// Returns documents and messages.
 fn read(input: &[u8]) -> (Value, String) {
+    let (entries, messages) = entries(input, &Options::default());
+    (entries.as_array().unwrap().iter().map(|entry| entry[1].clone()).collect(), messages)
+}
+
+/// Returns pairs of key and document, and messages. They must not depend on the chunk size.
+pub(super) fn entries(input: &[u8], options: &Options) -> (Value, String) {
     let [whole, split] = [input.len(), 1 + input.len() / 1_000].map(|size| {
-        let (mut parser, mut documents, mut messages) = (Parser::new(Options::default()), Vec::new(), Vec::new());
+        let (mut parser, mut documents, mut messages) = (Parser::new(options.clone()), Vec::new(), Vec::new());
         'input: for chunk in input.chunks(size).map(Some).chain([None]) {
             parser.handle_input(chunk);
             while let Some(record) = parser.poll_record().transpose() {
                 match record.map(|record| (record.line, record.entry)) {
-                    Ok((_, Ok(entry))) => documents.push(entry.value),
+                    Ok((_, Ok(entry))) => documents.push((entry.key, entry.value)),
                     Ok((line, Err(problem))) => messages.push(format!("line {line}: {problem}")),
                     Err(problem) => {
                         messages.push(format!("stopped: {problem}"));
@@ -41,7 +47,12 @@ fn every_way_of_saving_gives_the_same_documents() {
         format!("{}\n\n{}", expected[0], expected[1]),
         format!("{:#}\n{:#}\n", expected[0], expected[1]),
     ] {
-        for text in ["\n", "\r\n", "\r"].map(|end| text.replace('\n', end)) {
+        for end in ["\n", "\r\n", "\r"] {
+            let mut expected = expected.clone();
+            if text.contains(name) {
+                expected[0]["name"] = format!("Zoë \"Z\",{end}🙂]").into();
+            }
+            let text = text.replace('\n', end);
             let marked = format!("\u{FEFF}{text}");
             let little = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
             let big = text.encode_utf16().flat_map(u16::to_be_bytes).collect();
@@ -107,7 +118,14 @@ fn part_numbers_stay_text_and_a_repeated_header_is_skipped() {
 
 #[test]
 fn mangled_input_reads_alike_in_any_chunks() {
-    for sample in ["id;n\r\n\"a\"\"\";1,5\nb;2", "[{\"id\":\"a\\\"\"},\r\n{\"id\":[2]}]", "{\"id\":1}\r\n{\"id\":2}"] {
+    let couch = "{\"total_rows\":1,\"rows\":[\r\n{\"id\":\"a\",\"key\":1,\"doc\":{}}\r\n],\"x\":[1]}\n";
+    for sample in [
+        couch,
+        "sep=;\r\nid;n\r\n\"a\r\n\";1\r",
+        "id;n\r\n\"a\"\"\";1,5\nb;2",
+        "[{\"id\":\"a\\\"\"},\r\n{\"id\":[2]}]",
+        "{\"id\":1}\r\n{\"id\":2}",
+    ] {
         for at in 0..sample.len() {
             for byte in *b"\",;\n\r\t []{}\\\xFF" {
                 let mut mangled = sample.as_bytes().to_vec();

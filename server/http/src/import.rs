@@ -1,29 +1,30 @@
-//! Reads documents from JSON Lines, a JSON array or CSV, for the API and the CLI.
+//! Reads documents from JSON Lines, a JSON array, CSV or the export of another database, for the API and the CLI.
 //!
 //! The result does not depend on how the input is divided into chunks.
 
 mod column;
 mod csv;
+mod entries;
+mod foreign;
 mod input;
+mod keys;
 mod rows;
 mod values;
 
+use std::io::{self, BufRead};
+use std::mem;
+
 use knot_engine::documents::Scope;
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 pub use self::column::Decimal;
 use self::csv::Csv;
+use self::entries::{Container, Entries};
 pub use self::input::Problem;
 use self::input::{Input, Item, RECORD_BYTES_MAX};
 use self::values::Values;
 use crate::api::DOCUMENT_TEXT_BYTES_MAX;
-
-/// In order of preference, in any letter case.
-const KEY_FIELDS: [&str; 3] = ["key", "id", "_id"];
-/// The fields of `knot doc export`, `get` and `list`.
-const ENVELOPE_FIELDS: [&str; 7] = ["key", "value", "deleted", "collection", "zone", "etag", "modified"];
-const GENERATED_KEY_CHARACTERS: usize = 32;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
@@ -37,6 +38,7 @@ pub enum Format {
 pub struct Options {
     /// Detected if absent.
     pub format: Option<Format>,
+    /// A field, a JSON Pointer, or a path such as `owner.email`.
     pub key: Option<String>,
     pub generate_keys: bool,
     /// CSV columns that stay text; `*` is all.
@@ -98,7 +100,9 @@ pub struct Parser {
     options: Options,
     input: Input,
     syntax: Option<Syntax>,
-    first_source: Option<(Scope, String)>,
+    /// A first pass over the same input.
+    surveyed: Option<Csv>,
+    entries: Entries,
     json_bytes_max: usize,
 }
 
@@ -111,13 +115,36 @@ enum Syntax {
 impl Parser {
     #[must_use]
     pub fn new(options: Options) -> Self {
-        Self { options, input: Input::default(), syntax: None, first_source: None, json_bytes_max: RECORD_BYTES_MAX }
+        let (input, entries) = (Input::default(), Entries::new(&options));
+        Self { options, input, syntax: None, surveyed: None, entries, json_bytes_max: RECORD_BYTES_MAX }
     }
 
     /// Raises the limit of a JSON record from 2 MiB to [`DOCUMENT_TEXT_BYTES_MAX`].
     #[must_use]
     pub fn with_large_documents(self) -> Self {
         Self { json_bytes_max: DOCUMENT_TEXT_BYTES_MAX, ..self }
+    }
+
+    /// Reads a copy of the input in advance, so that all rows of a CSV file decide its column types. Without a survey,
+    /// the first 1,000 do. Of other formats, it reads only the start.
+    ///
+    /// # Errors
+    /// The inner error is one that would end the import.
+    pub fn survey(&mut self, mut copy: impl BufRead) -> io::Result<Result<(), Problem>> {
+        let mut first_pass = Self::new(self.options.clone());
+        while !first_pass.input.has_ended() && !matches!(first_pass.syntax, Some(Syntax::Json(_))) {
+            let chunk = copy.fill_buf()?;
+            let bytes = chunk.len();
+            first_pass.handle_input((bytes > 0).then_some(chunk));
+            copy.consume(bytes);
+            if let Err(problem) = first_pass.observe() {
+                return Ok(Err(problem));
+            }
+        }
+        if let Some(Syntax::Csv(csv)) = first_pass.syntax {
+            self.surveyed = Some(csv);
+        }
+        Ok(Ok(()))
     }
 
     /// Whether the unparsed input exceeds an ordinary record.
@@ -134,24 +161,52 @@ impl Parser {
     pub fn poll_record(&mut self) -> Result<Option<Record>, Problem> {
         if self.syntax.is_none() {
             self.syntax = self.detect()?;
+            if let Some(Syntax::Csv(csv)) = &mut self.syntax {
+                match self.surveyed.take() {
+                    Some(surveyed) => csv.adopt(surveyed)?,
+                    None => csv.survey_start(&self.input),
+                }
+                csv.settle()?;
+            }
         }
-        let item = match &mut self.syntax {
+        let found = match &mut self.syntax {
             None => None,
-            Some(Syntax::Json(values)) => values.poll(&mut self.input)?,
-            Some(Syntax::Csv(csv)) => csv.poll(&mut self.input)?,
+            Some(Syntax::Json(values)) => values.poll(&mut self.input)?.zip(Some(values.container())),
+            Some(Syntax::Csv(csv)) => csv.poll(&mut self.input)?.zip(Some(Container::Table(csv.key_name()))),
         };
-        let Some(Item { line, bytes, value }) = item else { return self.input.check().map(|()| None) };
-        Ok(Some(Record { line, bytes, entry: value.and_then(|value| self.entry(value)) }))
+        let Some((Item { line, bytes, value }, container)) = found else {
+            if self.input.has_ended() {
+                self.entries.handle_end();
+            }
+            return self.input.check().map(|()| None);
+        };
+        let entry = value.and_then(|value| self.entries.handle_record(line, value, container));
+        Ok(Some(Record { line, bytes, entry }))
     }
 
-    /// The guesses made about a CSV file.
+    /// The guesses made about the input, and the keys that repeat.
     pub fn take_warnings(&mut self) -> Vec<String> {
-        if let Some(Syntax::Csv(csv)) = &mut self.syntax { csv.take_warnings() } else { Vec::new() }
+        let of_syntax = match &mut self.syntax {
+            Some(Syntax::Json(values)) if self.input.has_ended() => values.take_warnings(),
+            None | Some(Syntax::Json(_)) => Vec::new(),
+            Some(Syntax::Csv(csv)) => csv.take_warnings(),
+        };
+        [of_syntax, mem::take(&mut self.entries.warnings)].concat()
+    }
+
+    fn observe(&mut self) -> Result<(), Problem> {
+        if self.syntax.is_none() {
+            self.syntax = self.detect()?;
+        }
+        if let Some(Syntax::Csv(csv)) = &mut self.syntax {
+            csv.survey(&mut self.input)?;
+        }
+        self.input.check()
     }
 
     fn detect(&mut self) -> Result<Option<Syntax>, Problem> {
         // A tab may separate an empty first column.
-        self.input.skip_while(|byte| matches!(byte, b' ' | b'\n'));
+        self.input.skip_while(|byte| matches!(byte, b' ' | b'\n' | b'\r'));
         let Some(start) = self.input.first_line() else { return Ok(None) };
         let refuse = |what: &str, hint| Err(Problem::new(format!("the input {what}"), hint));
         let format = match (start, self.options.format) {
@@ -160,66 +215,19 @@ impl Parser {
             }
             ([0x1F, 0x8B, ..], _) => return refuse("is compressed", "pipe it through `gzip -dc`"),
             ([b'`', b'`', b'`', ..], _) => return refuse("begins with a Markdown code fence", "remove the ``` lines"),
+            ([b'<', b'?' | b'!', ..] | [b'<', b'h', b't', b'm', b'l', ..], _) => {
+                return refuse("is XML or HTML", "convert it to JSON or CSV; a download may have saved an error page");
+            }
             (_, Some(format)) => format,
             ([b'{' | b'[', ..] | [b'/', b'/' | b'*', ..], None) => Format::Json,
             (_, None) => Format::Csv,
         };
         if format != Format::Csv {
-            let spans_lines = format == Format::Json && matches!(start, [b'[', ..] | [b'{']);
             if start.starts_with(b"/") {
                 return refuse("begins with a comment", "JSON has no comments: remove it");
             }
-            return Ok(Some(Syntax::Json(Values::new(spans_lines, self.json_bytes_max))));
+            return Ok(Some(Syntax::Json(Values::new(format == Format::JsonLines, self.json_bytes_max))));
         }
-        let Options { key, generate_keys, text, decimal, .. } = &self.options;
-        let keys = key.as_deref().map_or(KEY_FIELDS.to_vec(), |key| vec![key]);
-        let keys = if *generate_keys { &[][..] } else { &keys[..] };
-        Ok(Csv::detect(&mut self.input, keys, text, *decimal)?.map(Syntax::Csv))
-    }
-
-    fn entry(&mut self, value: Value) -> Result<Entry, Problem> {
-        let Value::Object(mut fields) = value else {
-            return Err(Problem::new("the record is not a JSON object", "write one object for each document"));
-        };
-        if self.options.generate_keys {
-            let value = Value::Object(fields);
-            let key = blake3::hash(value.to_string().as_bytes()).to_hex()[..GENERATED_KEY_CHARACTERS].to_owned();
-            return Ok(Entry { source: None, key, value: Some(value) });
-        }
-        let key = key_of(&fields, self.options.key.as_deref())?;
-        if self.options.key.is_some() || matches!(self.syntax, Some(Syntax::Csv(_))) || !is_envelope(&fields) {
-            return Ok(Entry { source: None, key, value: Some(Value::Object(fields)) });
-        }
-        let text = |name| fields.get(name).and_then(Value::as_str);
-        let scope = text("zone").map_or(Scope::Global, |zone| Scope::Zone(zone.into()));
-        let source = text("collection").map(|collection| (scope, collection.to_owned()));
-        if let Some(source) = &source
-            && !self.options.allows_several_collections
-            && self.first_source.get_or_insert_with(|| source.clone()) != source
-        {
-            let hint = "import several collections with `knot doc import`, without --collection and --zone";
-            return Err(Problem::new("the record belongs to another collection than the first", hint));
-        }
-        Ok(Entry { source, key, value: fields.remove("value") })
-    }
-}
-
-fn is_envelope(fields: &Map<String, Value>) -> bool {
-    let content = (fields.get("value"), fields.get("deleted"));
-    matches!(content, (Some(Value::Object(_)), None) | (None, Some(Value::Bool(true))))
-        && fields.keys().all(|name| ENVELOPE_FIELDS.contains(&name.as_str()))
-}
-
-fn key_of(fields: &Map<String, Value>, named: Option<&str>) -> Result<String, Problem> {
-    let names = if named.is_some() { named.as_slice() } else { &KEY_FIELDS[..] };
-    let find = |name: &&str| {
-        let in_any_case = || fields.iter().find(|(field, _)| field.eq_ignore_ascii_case(name));
-        fields.get_key_value(*name).or_else(in_any_case)
-    };
-    match names.iter().find_map(find) {
-        Some((_, Value::String(key))) => Ok(key.clone()),
-        Some((_, Value::Number(key))) if !key.is_f64() => Ok(key.to_string()),
-        Some((name, _)) => Err(Problem::no_key(format!("the key field `{name}` is neither text nor an integer"))),
-        None => Err(Problem::no_key(format!("the record has no field `{}`", names.join("` or `")))),
+        Ok(Csv::detect(&mut self.input, &self.options)?.map(Syntax::Csv))
     }
 }

@@ -5,6 +5,7 @@ mod checkpoint;
 mod collection;
 pub(super) mod delete;
 mod export;
+mod grouping;
 mod import;
 
 use clap::Subcommand;
@@ -18,7 +19,7 @@ use super::output::{number, print, print_table, table, text};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum BulkCommand {
-    /// Import JSON Lines, a JSON array or CSV
+    /// Import JSON Lines, a JSON array, CSV, or an export of MongoDB, CouchDB, etcd or Consul
     #[command(after_help = import::EXAMPLES)]
     Import(import::ImportArgs),
     /// Print documents as JSON Lines

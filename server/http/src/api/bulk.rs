@@ -25,6 +25,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, timeout};
 
 use self::answers::{Answers, Group, Line};
+use self::dry_run::DryRun;
 use self::options::{BulkQuery, Target};
 use super::documents::ensure_held;
 use super::error::{ApiError, RequestError};
@@ -66,7 +67,7 @@ async fn write(
     let respond = Arc::new(Notify::new());
     let (answers, response) = Answers::new(&query, api.bulk_answers.clone(), respond.clone());
     let (headers, authorized_at) = (parts.headers, Instant::now());
-    let upload = Upload { api, caller, headers, authorized_at, target, parser, respond };
+    let upload = Upload { api, caller, headers, authorized_at, target, parser, dry_run: DryRun::default(), respond };
     tokio::spawn(CausalContext::current().scope(upload.run(body, answers)));
     response.await
 }
@@ -78,6 +79,7 @@ struct Upload {
     authorized_at: Instant,
     target: Target,
     parser: Parser,
+    dry_run: DryRun,
     /// Starts the response.
     respond: Arc<Notify>,
 }
@@ -88,7 +90,8 @@ impl Upload {
         let (read, answered) = tokio::join!(self.read(&mut body, groups), answers.write_all(submitted));
         self.audit(answers.counts()).await;
         let token = self.api.handle.issue_token(&CausalContext::current()).await.ok();
-        answers.finish(answered.and(read), &self.parser.take_warnings(), token.map(|token| token.text));
+        let warnings: Vec<String> = self.parser.take_warnings().into_iter().chain(self.dry_run.warning()).collect();
+        answers.finish(answered.and(read), &warnings, token.map(|token| token.text));
         // A client that reads only after sending would otherwise see a reset.
         let discard = async { while let Some(Ok(_)) = body.frame().await {} };
         let _ = timeout(self.api.limits.body_timeout, discard).await;
@@ -170,7 +173,7 @@ impl Upload {
         Ok(())
     }
 
-    async fn submit(&self, records: Vec<Record>) -> Result<Group, ApiError> {
+    async fn submit(&mut self, records: Vec<Record>) -> Result<Group, ApiError> {
         let bytes = records.iter().map(|record| record.bytes).sum();
         let ends_large = records.last().is_some_and(is_large);
         let (mut lines, mut edits) = (Vec::with_capacity(records.len()), Vec::with_capacity(records.len()));
@@ -181,13 +184,13 @@ impl Upload {
             lines.push(Line { number: line, document, is_delete });
             edits.extend(request.ok());
         }
+        // A leaf may lose the collection during a long upload.
+        for edit in &edits {
+            self.api.leaf_role.ensure_document(&edit.document, true).await?;
+        }
         let outcomes = if self.target.is_dry_run {
-            std::future::ready(dry_run::predict(&self.api.handle, edits).await).boxed()
+            std::future::ready(self.dry_run.predict(&self.api.handle, edits).await).boxed()
         } else {
-            // A leaf may lose the collection during a long upload.
-            for edit in &edits {
-                self.api.leaf_role.ensure_document(&edit.document, true).await?;
-            }
             let wait = ClusterWait::take(&self.api, &mut edits);
             let large = edits.pop_if(|_| ends_large && lines.last().is_some_and(|line| line.document.is_ok()));
             let outcomes = self.edit(edits, large, bytes).await?;

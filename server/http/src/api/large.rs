@@ -53,17 +53,6 @@ pub(super) async fn write(
     Ok(Err(EditError::Busy))
 }
 
-/// The outcome that [`write()`] would have.
-pub(super) fn predict(request: &EditRequest, stored: Result<DocumentView, ReadError>) -> Result<Edited, EditError> {
-    let (created, changed) = if request.edit == Edit::Delete {
-        (false, stored.is_ok())
-    } else {
-        let (current, target) = resolve(request, stored)?;
-        (current.is_none(), current.is_none_or(|view| view.value != target))
-    };
-    Ok(Edited { etag: Etag([0; 16]), created, changed, held_by: 0, replicated: true })
-}
-
 /// Whether writing the value may take several changes.
 pub(super) fn is_large(value: &Value) -> bool {
     !fits_one_step(value)

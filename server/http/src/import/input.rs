@@ -1,4 +1,4 @@
-//! Unparsed input. Converts UTF-16 to UTF-8, and all line ends to `\n`.
+//! Unparsed input. Converts UTF-16 to UTF-8. A line ends with LF, CR LF or CR.
 
 use std::borrow::Cow;
 use std::mem;
@@ -52,10 +52,11 @@ enum Encoding {
 pub(super) struct Input {
     encoding: Option<Encoding>,
     undecoded: Vec<u8>,
-    follows_return: bool,
     text: Vec<u8>,
     taken_bytes: usize,
     taken_lines: u64,
+    /// Whether the last byte taken is a CR.
+    follows_return: bool,
     has_ended: bool,
 }
 
@@ -82,11 +83,11 @@ impl Input {
         }
         match self.encoding {
             None => self.undecoded = raw,
-            Some(Encoding::Bytes) => self.append(&raw),
+            Some(Encoding::Bytes) => self.text.extend_from_slice(&raw),
             Some(Encoding::Utf16(unit)) => {
                 let units = raw.as_chunks().0.iter().map(|pair| unit(*pair));
                 let text: String = char::decode_utf16(units).map_while(Result::ok).collect();
-                self.append(text.as_bytes());
+                self.text.extend_from_slice(text.as_bytes());
                 self.undecoded = raw.split_off(2 * text.encode_utf16().count());
                 // Up to three bytes may begin a surrogate pair.
                 if self.undecoded.len() > bytes.map_or(0, |_| 3) {
@@ -98,22 +99,9 @@ impl Input {
         self.has_ended = bytes.is_none() && self.check().is_ok();
     }
 
-    fn append(&mut self, bytes: &[u8]) {
-        if !self.follows_return && !bytes.contains(&b'\r') {
-            return self.text.extend_from_slice(bytes);
-        }
-        for &byte in bytes {
-            match (byte, mem::replace(&mut self.follows_return, byte == b'\r')) {
-                (b'\n', true) => {}
-                (b'\r', _) => self.text.push(b'\n'),
-                _ => self.text.push(byte),
-            }
-        }
-    }
-
     pub(super) fn check(&self) -> Result<(), Problem> {
         if matches!(self.encoding, Some(Encoding::Invalid)) {
-            let line = self.line() + line_ends(self.rest());
+            let line = self.line() + line_ends(self.rest(), self.follows_return);
             return Err(Problem::new("the text is not valid UTF-16", "save it as UTF-8").at(line));
         }
         Ok(())
@@ -134,14 +122,20 @@ impl Input {
     /// Enough of the line to detect the format.
     pub(super) fn first_line(&self) -> Option<&[u8]> {
         let start = self.rest().chunks(FIRST_LINE_BYTES).next()?;
-        let line = start.split(|byte| *byte == b'\n').next()?;
+        let line = start.split(is_line_end).next()?;
         (self.has_ended || line.len() < start.len() || line.len() == FIRST_LINE_BYTES).then(|| line.trim_ascii())
+    }
+
+    /// The next `bytes`, or all if the input ends before. `None` until they have arrived.
+    pub(super) fn sample(&self, bytes: usize) -> Option<&[u8]> {
+        if self.rest().len() > bytes { self.rest().get(..bytes) } else { self.has_ended.then(|| self.rest()) }
     }
 
     pub(super) fn take(&mut self, bytes: usize) -> &[u8] {
         let taken = &self.text[self.taken_bytes..][..bytes];
         self.taken_bytes += bytes;
-        self.taken_lines += line_ends(taken);
+        self.taken_lines += line_ends(taken, self.follows_return);
+        self.follows_return = taken.last().map_or(self.follows_return, |byte| *byte == b'\r');
         taken
     }
 
@@ -150,6 +144,11 @@ impl Input {
     }
 }
 
-fn line_ends(text: &[u8]) -> u64 {
-    memchr::memchr_iter(b'\n', text).count() as u64
+pub(super) fn is_line_end(byte: &u8) -> bool {
+    matches!(byte, b'\n' | b'\r')
+}
+
+pub(super) fn line_ends(text: &[u8], follows_return: bool) -> u64 {
+    let is_after_return = |at: usize| at.checked_sub(1).map_or(follows_return, |before| text[before] == b'\r');
+    memchr::memchr2_iter(b'\n', b'\r', text).filter(|at| text[*at] == b'\r' || !is_after_return(*at)).count() as u64
 }

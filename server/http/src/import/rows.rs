@@ -1,4 +1,4 @@
-//! Splits CSV into cells (RFC 4180), and ignores spaces around them.
+//! Splits CSV into cells (RFC 4180), and ignores spaces around them. A quoted cell keeps its line ends.
 
 use std::mem;
 
@@ -72,11 +72,19 @@ impl Rows {
     /// `text` begins with the current row. Continues where the last call stopped.
     pub(super) fn poll(&mut self, text: &[u8], has_ended: bool) -> Option<Row> {
         while let Some(&byte) = text.get(self.row.bytes) {
+            let next = text.get(self.row.bytes + 1);
+            // An LF may follow.
+            if byte == b'\r' && next.is_none() && !has_ended {
+                return None;
+            }
             self.row.bytes += 1;
             match (self.state, byte) {
                 (State::Quoted, b'"') => self.state = State::AfterQuote,
                 (State::Quoted, _) | (State::AfterQuote, b'"') => self.push(byte, State::Quoted),
-                (_, b'\n') => return Some(self.end_row()),
+                (_, b'\n' | b'\r') => {
+                    self.row.bytes += usize::from(byte == b'\r' && next == Some(&b'\n'));
+                    return Some(self.end_row());
+                }
                 _ if byte == self.separator => self.end_cell(),
                 (State::BeforeCell, b' ' | b'\t') => {}
                 (State::BeforeCell, b'"') => self.state = State::Quoted,

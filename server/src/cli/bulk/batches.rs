@@ -1,17 +1,18 @@
 //! Parses an import into requests, on a thread that runs ahead of the server.
 
-use std::collections::HashSet;
-use std::io::{BufRead, BufReader, Read};
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Seek};
 use std::mem;
 
 use knot_engine::documents::Scope;
-use knot_http::import::{Entry, Parser, Record};
+use knot_http::import::{Entry, Parser, Problem, Record};
 use serde::Serialize;
 use serde_json::Value;
 use tokio::sync::mpsc;
 
 use super::checkpoint::Checkpoint;
 use super::collection::Collection;
+use super::grouping::{Encoded, Grouping, HELD_BYTES_MAX};
 use crate::cli::error::CliError;
 use crate::cli::output::printable;
 
@@ -32,7 +33,12 @@ pub(super) struct Batch {
     pub(super) warnings: Vec<String>,
     pub(super) digest: [u8; 32],
     pub(super) read_bytes: u64,
-    keys: HashSet<String>,
+}
+
+pub(super) enum Source {
+    /// Can be read twice.
+    RegularFile(File),
+    Stream(Box<dyn io::Read + Send>),
 }
 
 /// Flags override an export's own names, which override the file name.
@@ -55,6 +61,8 @@ pub(super) struct Batcher {
     resumed: Checkpoint,
     batches: mpsc::Sender<Batch>,
     batch: Batch,
+    /// Set in a dry run.
+    grouping: Option<Grouping>,
     batch_records: usize,
     hasher: blake3::Hasher,
     records: u64,
@@ -66,14 +74,42 @@ impl Batcher {
         let (batches, receiver) = mpsc::channel(1);
         let (batch, batch_records, hasher) = (Batch::default(), FIRST_BATCH_RECORDS, blake3::Hasher::new());
         (
-            Self { parser, destination, resumed, batches, batch, batch_records, hasher, records: 0, read_bytes: 0 },
+            Self {
+                parser,
+                destination,
+                resumed,
+                batches,
+                batch,
+                grouping: None,
+                batch_records,
+                hasher,
+                records: 0,
+                read_bytes: 0,
+            },
             receiver,
         )
     }
 
+    /// Keeps the records of one document in one request, as a dry run needs.
+    pub(super) fn grouping(self, is_on: bool) -> Self {
+        Self { grouping: is_on.then(Grouping::default), ..self }
+    }
+
     /// Also sends the records before an error.
-    pub(super) fn run(mut self, input: impl Read) -> Result<(), CliError> {
+    pub(super) fn run(mut self, source: Source) -> Result<(), CliError> {
+        let input = match source {
+            Source::Stream(stream) => stream,
+            Source::RegularFile(mut file) => {
+                self.parser
+                    .survey(BufReader::with_capacity(READ_BYTES, &file))
+                    .map_err(unreadable)?
+                    .map_err(invalid)?;
+                file.rewind().map_err(unreadable)?;
+                Box::new(file)
+            }
+        };
         let result = self.read(BufReader::with_capacity(READ_BYTES, input));
+        self.send_groups();
         if self.records > self.resumed.counts.total() {
             self.flush();
         }
@@ -82,15 +118,12 @@ impl Batcher {
 
     fn read(&mut self, mut input: impl BufRead) -> Result<(), CliError> {
         while !self.batches.is_closed() {
-            let failed = |source| CliError::Io { what: "cannot read the input".to_owned(), source };
-            let chunk = input.fill_buf().map_err(failed)?;
+            let chunk = input.fill_buf().map_err(unreadable)?;
             let bytes = chunk.len();
             self.parser.handle_input((bytes > 0).then_some(chunk));
             input.consume(bytes);
             self.read_bytes += bytes as u64;
-            while let Some(record) =
-                self.parser.poll_record().map_err(|e| CliError::NotSo(printable(&e.to_string())))?
-            {
+            while let Some(record) = self.parser.poll_record().map_err(invalid)? {
                 self.add(record)?;
             }
             if bytes == 0 {
@@ -106,37 +139,62 @@ impl Batcher {
             Err(problem) => self.batch.failures.push((line, format!("{:.1000}", problem.to_string()))),
         }
         self.records += 1;
-        let (skipped, Batch { lines, failures, body, .. }) = (self.resumed.counts.total(), &self.batch);
+        let skipped = self.resumed.counts.total();
         if self.records == skipped && self.hasher.finalize() != self.resumed.digest {
             return Err(input_changed());
         }
         if self.records <= skipped {
             self.batch = Batch::default();
-        } else if lines.len() + failures.len() >= self.batch_records || body.len() >= BATCH_BYTES {
-            self.flush();
+        } else if self.grouping.as_ref().is_some_and(Grouping::is_full) {
+            self.batch.warnings.push(format!(
+                "line {line}: a dry run holds {} MiB of records at a time, so it miscounts later records that repeat an earlier key",
+                HELD_BYTES_MAX >> 20
+            ));
+            self.send_groups();
+        } else {
+            self.flush_if_full();
         }
         Ok(())
     }
 
     fn add_entry(&mut self, line: u64, Entry { source, key, value }: Entry) -> Result<(), CliError> {
         let collection = self.destination.resolve(source)?;
+        let envelope = match value {
+            Some(value) => Envelope::Put { key: key.clone(), value },
+            None => Envelope::Delete { key: key.clone(), deleted: true },
+        };
+        let mut text = serde_json::to_vec(&envelope).expect("JSON values serialize");
+        text.push(b'\n');
+        let record = Encoded { line, collection, text };
+        match &mut self.grouping {
+            Some(grouping) => grouping.push(key, record),
+            None => self.append(record),
+        }
+        Ok(())
+    }
+
+    fn append(&mut self, Encoded { line, collection, text }: Encoded) {
         if self.batch.collection.as_ref().is_some_and(|current| *current != collection) {
             self.flush();
         }
-        if !self.batch.keys.insert(key.clone()) && self.batch.warnings.is_empty() {
-            self.batch.warnings.push(format!("line {line} repeats the key {key:?}: such records write one document"));
-        }
-        let envelope = match value {
-            Some(value) => Envelope::Put { key, value },
-            None => Envelope::Delete { key, deleted: true },
-        };
-        let start = self.batch.body.len();
-        serde_json::to_writer(&mut self.batch.body, &envelope).expect("JSON values serialize");
-        self.batch.body.push(b'\n');
-        self.hasher.update(collection.to_string().as_bytes()).update(&self.batch.body[start..]);
+        self.hasher.update(collection.to_string().as_bytes()).update(&text);
+        self.batch.body.extend(text);
         self.batch.lines.push(line);
         self.batch.collection = Some(collection);
-        Ok(())
+    }
+
+    fn send_groups(&mut self) {
+        for group in self.grouping.as_mut().map(Grouping::take).unwrap_or_default() {
+            group.into_iter().for_each(|record| self.append(record));
+            self.flush_if_full();
+        }
+    }
+
+    fn flush_if_full(&mut self) {
+        let Batch { lines, failures, body, .. } = &self.batch;
+        if lines.len() + failures.len() >= self.batch_records || body.len() >= BATCH_BYTES {
+            self.flush();
+        }
     }
 
     fn flush(&mut self) {
@@ -156,6 +214,14 @@ impl Destination {
         let name = name.ok_or_else(|| CliError::Usage("name the collection with --collection".to_owned()))?;
         Ok(Collection { zone: self.zone.clone().or(zone), name })
     }
+}
+
+fn unreadable(source: io::Error) -> CliError {
+    CliError::Io { what: "cannot read the input".to_owned(), source }
+}
+
+fn invalid(problem: Problem) -> CliError {
+    CliError::NotSo(printable(&problem.to_string()))
 }
 
 fn input_changed() -> CliError {

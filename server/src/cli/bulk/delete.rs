@@ -22,7 +22,7 @@ pub(in crate::cli) struct PrefixArgs {
     /// Do not ask
     #[arg(long, requires = "prefix", conflicts_with_all = ["if_match", "if_none_match"])]
     yes: bool,
-    /// Only show the preview
+    /// Check and count without deleting
     #[arg(long, requires = "prefix", conflicts_with_all = ["if_match", "if_none_match"])]
     dry_run: bool,
 }
@@ -48,23 +48,28 @@ pub(in crate::cli) async fn run(
         eprintln!("  and {} more", rest.len());
     }
     let mut counts = Counts::default();
-    if !args.dry_run && !keys.is_empty() {
-        if !args.yes && !is_confirmed() {
-            return Err(CliError::Usage("nothing was deleted: confirm with --yes".to_owned()));
-        }
-        for keys in keys.chunks(BATCH_RECORDS) {
-            let lines: Vec<String> = keys.iter().map(|key| json!({"key": key, "deleted": true}).to_string()).collect();
-            let written = collection.write(&client, query, lines.join("\n").into_bytes()).await?;
-            counts += written.counts;
-            for (index, message) in written.failures {
-                eprintln!("{}: {message}", printable(keys.get(index).map_or("", String::as_str)));
-            }
+    if !args.dry_run && !keys.is_empty() && !args.yes && !is_confirmed() {
+        return Err(CliError::Usage("nothing was deleted: confirm with --yes".to_owned()));
+    }
+    let query = [query, &[("dry_run", Some(args.dry_run.to_string()))]].concat();
+    for keys in keys.chunks(BATCH_RECORDS) {
+        let lines: Vec<String> = keys.iter().map(|key| json!({"key": key, "deleted": true}).to_string()).collect();
+        let written = collection.write(&client, &query, lines.join("\n").into_bytes()).await?;
+        counts += written.counts;
+        for (index, message) in written.failures {
+            eprintln!("{}: {message}", printable(keys.get(index).map_or("", String::as_str)));
         }
     }
+    let (deleted, to_delete) = if args.dry_run { (0, counts.deleted) } else { (counts.deleted, 0) };
     if connection.json {
-        print(json!({"matched": keys.len(), "preview": preview, "deleted": counts.deleted, "failed": counts.failed}))?;
+        let (matched, failed) = (keys.len(), counts.failed);
+        print(
+            json!({"matched": matched, "preview": preview, "deleted": deleted, "to_delete": to_delete, "failed": failed}),
+        )?;
+    } else if args.dry_run {
+        print(format_args!("{to_delete} to delete (dry run: nothing was deleted)"))?;
     } else {
-        print(format_args!("{} deleted", counts.deleted))?;
+        print(format_args!("{deleted} deleted"))?;
     }
     ensure_complete(&counts)
 }

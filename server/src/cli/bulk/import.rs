@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,7 @@ use knot_engine::documents::{COLLECTION_BYTES_MAX, is_label};
 use knot_http::import::{Counts, Decimal, Format, Options, Parser};
 use serde_json::json;
 
-use super::batches::{Batch, Batcher, Destination};
+use super::batches::{Batch, Batcher, Destination, Source};
 use super::checkpoint::{Checkpoint, CheckpointFile};
 use super::collection::ensure_complete;
 use crate::cli::client::{Client, ClientArgs};
@@ -37,7 +37,7 @@ pub(in crate::cli) struct ImportArgs {
     /// Use this zone's documents
     #[arg(long)]
     zone: Option<String>,
-    /// The field that holds the key [default: key, id or _id]
+    /// The field that holds the key, or a path such as owner.email [default: key, id or _id]
     #[arg(long, value_name = "FIELD")]
     key: Option<String>,
     /// Derive keys from the content
@@ -89,8 +89,9 @@ pub(super) async fn run(args: &ImportArgs) -> Result<(), CliError> {
     }
     let (batcher, mut batches) =
         Batcher::new(Parser::new(args.parsing()).with_large_documents(), args.destination(), resumed);
+    let is_dry_run = args.dry_run;
     // Unlike a blocking task, a thread that waits for stdin does not delay the exit.
-    let reading = std::thread::spawn(move || batcher.run(input));
+    let reading = std::thread::spawn(move || batcher.grouping(is_dry_run).run(input));
     let (bar, logged_at) = (progress_bar(length), Instant::now());
     let collections = BTreeSet::new();
     let mut import = Import { args, client, counts, server, collections, checkpoints, bar, logged_at };
@@ -185,13 +186,13 @@ impl Import<'_> {
 }
 
 impl ImportArgs {
-    fn open(&self) -> io::Result<(Box<dyn Read + Send>, Option<u64>)> {
+    fn open(&self) -> io::Result<(Source, Option<u64>)> {
         if self.file == Path::new("-") {
-            return Ok((Box::new(io::stdin()), None));
+            return Ok((Source::Stream(Box::new(io::stdin())), None));
         }
         let file = File::open(&self.file)?;
-        let length = Some(file.metadata()?.len()).filter(|length| *length > 0);
-        Ok((Box::new(file), length))
+        let length = Some(file.metadata()?).filter(|found| found.is_file() && found.len() > 0).map(|found| found.len());
+        Ok((if length.is_some() { Source::RegularFile(file) } else { Source::Stream(Box::new(file)) }, length))
     }
 
     fn parsing(&self) -> Options {

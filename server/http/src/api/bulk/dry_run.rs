@@ -1,39 +1,122 @@
-//! Predicts edits by applying each to a scratch copy of the stored document.
+//! Predicts edits by applying each to a scratch copy of the document.
 
-use futures_util::{StreamExt, TryStreamExt, stream};
-use knot_engine::documents::{Actor, AutomergeDocument, Document, Edit};
+use std::collections::BTreeMap;
+
+use futures_util::{StreamExt, stream};
+use knot_engine::documents::{Actor, AutomergeDocument, Document, DocumentId, Edit};
 use knot_engine::{DocumentView, EditError, EditRequest, Edited, Etag, ReadError, Wall};
 use knot_node::handle::{GroupOutcomes, Handle};
+use serde_json::Value;
 
 use crate::api::large;
 
 const READS_MAX: usize = 16;
+const REMEMBERED_BYTES_MAX: usize = 32 << 20;
+/// The cost of a remembered document, beside its key and value.
+const ENTRY_BYTES: usize = 128;
+const NO_ETAG: Etag = Etag([0; 16]);
 
-pub(super) async fn predict(handle: &Handle, requests: Vec<EditRequest>) -> GroupOutcomes {
-    let predict = |request: EditRequest| async move {
-        let _permit = handle.value_permit().await?;
-        handle.read(request.document.clone(), false).await.map(|stored| apply(&request, stored))
-    };
-    stream::iter(requests).map(predict).buffered(READS_MAX).try_collect().await
+/// The documents as the earlier records of a request would leave them.
+#[derive(Default)]
+pub(super) struct DryRun {
+    /// JSON text, which is smaller than a tree. `None` is deleted.
+    written: BTreeMap<DocumentId, Option<String>>,
+    bytes: usize,
+    is_full: bool,
 }
 
-fn apply(request: &EditRequest, stored: Result<DocumentView, ReadError>) -> Result<Edited, EditError> {
-    let is_large = matches!(&request.edit, Edit::Put(value) | Edit::MergePatch(value) if large::is_large(value));
-    if is_large || stored.as_ref().is_ok_and(|view| large::is_large(&view.value)) {
-        return large::predict(request, stored);
-    }
-    let (mut scratch, actor) = (AutomergeDocument::new(&request.document), Actor(vec![0; 24].into()));
-    let created = stored.is_err();
-    match (stored, &request.edit) {
-        (Ok(view), _) if request.precondition.if_none_match.is_some() => {
-            return Err(EditError::Precondition { current: Some(view.summary.etag) });
+enum State {
+    Absent,
+    Deleted,
+    Live(Value),
+}
+
+impl DryRun {
+    pub(super) async fn predict(&mut self, handle: &Handle, requests: Vec<EditRequest>) -> GroupOutcomes {
+        let read = |request: EditRequest| async move {
+            let permit = handle.value_permit().await?;
+            handle.read(request.document.clone(), false).await.map(|stored| (request, stored, permit))
+        };
+        let (mut reads, mut outcomes) = (stream::iter(requests).map(read).buffered(READS_MAX), Vec::new());
+        while let Some(read) = reads.next().await {
+            let (request, stored, _permit) = read?;
+            outcomes.push(self.on_request(request, stored));
         }
-        (Ok(view), _) => drop(scratch.edit(&actor, &Edit::Put(view.value), true, Wall(0))?),
-        (Err(ReadError::Gone { .. }), Edit::MergePatch(_)) => return Err(EditError::Gone),
-        (Err(ReadError::NotFound | ReadError::Gone { .. }), _) => {}
-        (Err(ReadError::Busy), _) => return Err(EditError::Busy),
-        (Err(_), _) => return Err(EditError::Unreadable),
+        Ok(outcomes)
     }
-    let changed = scratch.edit(&actor, &request.edit, created, Wall(0))?.is_some();
-    Ok(Edited { etag: Etag([0; 16]), created: created && changed, changed, held_by: 0, replicated: true })
+
+    pub(super) fn warning(&self) -> Option<String> {
+        let mebibytes = REMEMBERED_BYTES_MAX >> 20;
+        self.is_full.then(|| format!("the dry run remembers {mebibytes} MiB of documents: beyond that, it may miscount records that repeat a key"))
+    }
+
+    fn on_request(
+        &mut self,
+        request: EditRequest,
+        stored: Result<DocumentView, ReadError>,
+    ) -> Result<Edited, EditError> {
+        let before = match (self.written.get(&request.document), stored) {
+            (Some(Some(text)), _) => State::Live(text.parse().map_err(|_| EditError::Unreadable)?),
+            (Some(None), _) | (None, Err(ReadError::Gone { .. })) => State::Deleted,
+            (None, Ok(view)) => State::Live(view.value),
+            (None, Err(ReadError::NotFound)) => State::Absent,
+            (None, Err(ReadError::Busy)) => return Err(EditError::Busy),
+            (None, Err(_)) => return Err(EditError::Unreadable),
+        };
+        let edited = apply(&request, &before)?;
+        if edited.changed {
+            let after = outcome(&request.edit, &before).map(|value| value.to_string());
+            self.remember(request.document, after);
+        }
+        Ok(edited)
+    }
+
+    fn remember(&mut self, id: DocumentId, text: Option<String>) {
+        let bytes = |text: &Option<String>| ENTRY_BYTES + id.key().len() + text.as_ref().map_or(0, String::len);
+        self.bytes -= self.written.remove(&id).as_ref().map_or(0, bytes);
+        if self.bytes + bytes(&text) > REMEMBERED_BYTES_MAX {
+            self.is_full = true;
+        } else {
+            self.bytes += bytes(&text);
+            self.written.insert(id, text);
+        }
+    }
+}
+
+fn apply(request: &EditRequest, before: &State) -> Result<Edited, EditError> {
+    let held = match (before, &request.edit) {
+        (State::Live(value), _) => Some(value),
+        (State::Deleted, Edit::MergePatch(_)) => return Err(EditError::Gone),
+        (State::Absent | State::Deleted, _) => None,
+    };
+    if request.precondition.if_none_match.is_some() && held.is_some_and(|value| !large::is_incomplete(value)) {
+        return Err(EditError::Precondition { current: Some(NO_ETAG) });
+    }
+    let is_large = matches!(&request.edit, Edit::Put(value) | Edit::MergePatch(value) if large::is_large(value));
+    let changed = if is_large || held.is_some_and(large::is_large) {
+        let after = outcome(&request.edit, before);
+        let changed = after.as_ref() != held;
+        after.filter(|_| changed).as_ref().map(large::check_document).transpose()?;
+        changed
+    } else {
+        let (mut scratch, actor) = (AutomergeDocument::new(&request.document), Actor(vec![0; 24].into()));
+        if let Some(value) = held {
+            scratch.edit(&actor, &Edit::Put(value.clone()), true, Wall(0))?;
+        }
+        scratch.edit(&actor, &request.edit, held.is_none(), Wall(0))?.is_some()
+    };
+    Ok(Edited { etag: NO_ETAG, created: held.is_none() && changed, changed, held_by: 0, replicated: true })
+}
+
+/// The value after a bulk edit, which is a PUT, a merge patch or a delete.
+fn outcome(edit: &Edit, before: &State) -> Option<Value> {
+    match edit {
+        Edit::Put(value) => Some(value.clone()),
+        Edit::MergePatch(patch) => {
+            let mut value = if let State::Live(value) = before { value.clone() } else { Value::Null };
+            large::merge(&mut value, patch);
+            Some(value)
+        }
+        Edit::JsonPatch(_) | Edit::Increment { .. } | Edit::Delete => None,
+    }
 }

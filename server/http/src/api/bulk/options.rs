@@ -18,7 +18,7 @@ use crate::import::{Decimal, Entry, Format, Options, Problem};
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct BulkQuery {
-    /// The field that holds the key.
+    /// The field that holds the key, or a path to it.
     key: Option<String>,
     /// Derive keys from the content.
     #[serde(default)]

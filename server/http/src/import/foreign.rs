@@ -1,0 +1,131 @@
+//! The exports of other databases: CouchDB's `_all_docs`, `etcdctl get -w json` and `consul kv export`.
+
+use data_encoding::BASE64;
+use serde_json::{Map, Value};
+
+use super::input::Problem;
+use crate::api::large::has_too_many_values;
+use crate::json;
+
+/// The fields that can precede the list of records.
+const HEAD_FIELDS: [&str; 6] = ["total_rows", "offset", "update_seq", "header", "count", "more"];
+const CONSUL_FIELDS: [&str; 5] = ["key", "value", "flags", "namespace", "partition"];
+/// Holds a value that is not UTF-8.
+pub(super) const BINARY_FIELD: &str = "value_base64";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Origin {
+    CouchDb,
+    Etcd,
+    Consul,
+}
+
+/// The start of an object that wraps a list of records.
+#[derive(Debug)]
+pub(super) struct Head {
+    pub(super) origin: Origin,
+    /// Includes the `[` of the list.
+    pub(super) bytes: usize,
+    /// etcd omits an empty list.
+    pub(super) has_list: bool,
+    pub(super) fields: Map<String, Value>,
+}
+
+impl Head {
+    /// `sample` may end anywhere after the head.
+    pub(super) fn find(sample: &[u8]) -> Option<Self> {
+        let (mut rest, mut fields) = (after(sample, b'{')?, Map::new());
+        loop {
+            let name = next_value(&mut rest)?.as_str()?.to_owned();
+            rest = after(rest, b':')?;
+            if !HEAD_FIELDS.contains(&name.as_str()) {
+                rest = after(rest, b'[')?;
+                let bytes = sample.len() - rest.len();
+                let origin = Origin::of_list(&name, &fields, next_value(&mut rest))?;
+                return Some(Self { origin, bytes, has_list: true, fields });
+            }
+            fields.insert(name, next_value(&mut rest)?);
+            if after(rest, b'}').is_some() && has_etcd_header(&fields) {
+                return Some(Self { origin: Origin::Etcd, bytes: sample.len() - rest.len(), has_list: false, fields });
+            }
+            rest = after(rest, b',')?;
+        }
+    }
+}
+
+impl Origin {
+    /// `first` is absent if the list is empty, or its first record exceeds the sample.
+    fn of_list(name: &str, head: &Map<String, Value>, first: Option<Value>) -> Option<Self> {
+        let first_has = |pointer| first.as_ref().is_some_and(|first| first.pointer(pointer).is_some());
+        let is_couch = head.contains_key("total_rows") && (first.is_none() || first_has("/key"));
+        match name {
+            "rows" if is_couch || first_has("/value/rev") => Some(Self::CouchDb),
+            "kvs" if has_etcd_header(head) || first_has("/mod_revision") => Some(Self::Etcd),
+            _ => None,
+        }
+    }
+
+    /// Returns the key and the document of a record.
+    pub(super) fn unwrap(self, mut record: Map<String, Value>) -> Result<(String, Map<String, Value>), Problem> {
+        let Some(Value::String(mut key)) = record.remove(if self == Self::CouchDb { "id" } else { "key" }) else {
+            return Err(Problem::new("the record has no key", "remove it from the export"));
+        };
+        if self == Self::CouchDb {
+            let Some(Value::Object(document)) = record.remove("doc") else {
+                let hint = "export with `_all_docs?include_docs=true`, and without deleted documents";
+                return Err(Problem::new(format!("the row of {key:?} has no document"), hint));
+            };
+            return Ok((key, document));
+        }
+        if self == Self::Etcd {
+            let text = BASE64.decode(key.as_bytes()).ok().and_then(|bytes| String::from_utf8(bytes).ok());
+            let error = || Problem::new(format!("the key {key:?} is not UTF-8 text in Base64"), "rename it in etcd");
+            key = text.ok_or_else(error)?;
+        }
+        // etcd omits an empty value.
+        let encoded = record.get("value").map_or(Some(""), Value::as_str);
+        let Some(bytes) = encoded.and_then(|text| BASE64.decode(text.as_bytes()).ok()) else {
+            return Err(Problem::new(format!("the value of {key:?} is not Base64"), "export it again"));
+        };
+        record.retain(|name, value| self == Self::Consul && name != "value" && *value != 0 && *value != "default");
+        Ok((key, document(bytes, record)))
+    }
+}
+
+pub(super) fn is_consul_entry(record: &Map<String, Value>) -> bool {
+    let is_base64 = |text: &str| BASE64.decode(text.as_bytes()).is_ok();
+    record.keys().all(|name| CONSUL_FIELDS.contains(&name.as_str()))
+        && record.get("key").is_some_and(Value::is_string)
+        && record.get("flags").is_some_and(Value::is_u64)
+        && record.get("value").and_then(Value::as_str).is_some_and(is_base64)
+}
+
+/// A JSON object is the document itself, unless there is `metadata` to keep beside it.
+fn document(bytes: Vec<u8>, mut metadata: Map<String, Value>) -> Map<String, Value> {
+    let (name, value) = match String::from_utf8(bytes) {
+        Err(error) => (BINARY_FIELD, BASE64.encode(error.as_bytes()).into()),
+        Ok(text) if has_too_many_values(text.as_bytes()) => ("value", text.into()),
+        Ok(text) => match json::parse(&text) {
+            Ok(Value::Object(fields)) if metadata.is_empty() => return fields,
+            Ok(object @ Value::Object(_)) => ("value", object),
+            _ => ("value", text.into()),
+        },
+    };
+    metadata.insert(name.to_owned(), value);
+    metadata
+}
+
+fn has_etcd_header(fields: &Map<String, Value>) -> bool {
+    fields.get("header").is_some_and(|header| header.get("cluster_id").is_some() && header.get("revision").is_some())
+}
+
+fn after(text: &[u8], mark: u8) -> Option<&[u8]> {
+    text.trim_ascii_start().strip_prefix(&[mark])
+}
+
+fn next_value(text: &mut &[u8]) -> Option<Value> {
+    let mut values = serde_json::Deserializer::from_slice(text).into_iter();
+    let value = values.next()?.ok()?;
+    *text = &text[values.byte_offset()..];
+    Some(value)
+}

@@ -1,0 +1,151 @@
+//! Finds the key of each record, and the keys that repeat.
+
+use std::collections::HashMap;
+
+use serde_json::{Map, Value};
+
+use super::input::Problem;
+use super::{Entry, Options};
+
+/// In order of preference, in any letter case.
+pub(super) const KEY_FIELDS: [&str; 3] = ["key", "id", "_id"];
+/// The forms of MongoDB's Extended JSON that wrap the text of an identifier.
+const MONGO_WRAPPERS: [&str; 4] = ["$oid", "$uuid", "$numberLong", "$numberInt"];
+const GENERATED_KEY_CHARACTERS: usize = 32;
+/// These take about 35 MB.
+const REMEMBERED_KEYS_MAX: usize = 1_000_000;
+const REPEAT_WARNINGS_MAX: u64 = 10;
+
+/// Where the key is. It is the same place in every record.
+#[derive(Debug)]
+pub(super) enum KeyField {
+    Generated,
+    Named(String),
+    /// The first record that has one of [`KEY_FIELDS`] decides.
+    Undecided,
+    Found {
+        name: String,
+        line: u64,
+    },
+}
+
+impl KeyField {
+    pub(super) fn new(options: &Options) -> Self {
+        if options.generate_keys { Self::Generated } else { options.key.clone().map_or(Self::Undecided, Self::Named) }
+    }
+
+    /// Whether the user chose the key. That turns the unwrapping of records off.
+    pub(super) fn is_chosen(&self) -> bool {
+        matches!(self, Self::Generated | Self::Named(_))
+    }
+
+    pub(super) fn entry(&mut self, line: u64, fields: Map<String, Value>) -> Result<Entry, Problem> {
+        let value = Value::Object(fields);
+        Ok(Entry { source: None, key: self.key(line, &value)?, value: Some(value) })
+    }
+
+    fn key(&mut self, line: u64, record: &Value) -> Result<String, Problem> {
+        match self {
+            Self::Generated => {
+                Ok(blake3::hash(record.to_string().as_bytes()).to_hex()[..GENERATED_KEY_CHARACTERS].to_owned())
+            }
+            Self::Named(path) => match follow(record, path) {
+                Some(value) => key_text(path, value),
+                None => Err(missing(record, format!("the record has no field `{path}`"))),
+            },
+            Self::Found { name, line } => match field(record, name) {
+                Some((name, value)) => key_text(name, value),
+                None => {
+                    Err(missing(record, format!("the record has no field `{name}`, which is the key in line {line}")))
+                }
+            },
+            Self::Undecided => {
+                let Some((name, value)) = KEY_FIELDS.iter().find_map(|name| field(record, name)) else {
+                    return Err(missing(record, format!("the record has no field `{}`", KEY_FIELDS.join("` or `"))));
+                };
+                *self = Self::Found { name: name.clone(), line };
+                key_text(name, value)
+            }
+        }
+    }
+}
+
+/// Warns of records that write the same document.
+#[derive(Debug, Default)]
+pub(super) struct Repeats {
+    /// The first line of each key, by its hash. A collision costs only a wrong warning.
+    lines: HashMap<[u8; 8], u64>,
+    count: u64,
+    is_full: bool,
+}
+
+impl Repeats {
+    pub(super) fn handle_entry(&mut self, line: u64, Entry { source, key, .. }: &Entry) -> Option<String> {
+        let mut hasher = blake3::Hasher::new();
+        if let Some((scope, collection)) = source {
+            hasher.update(format!("{scope}\0{collection}\0").as_bytes());
+        }
+        let hash = *hasher.update(key.as_bytes()).finalize().as_bytes().first_chunk()?;
+        if let Some(first) = self.lines.get(&hash) {
+            self.count += 1;
+            let warn =
+                || format!("line {line} repeats the key \"{key:.100}\" of line {first}: both write one document");
+            return (self.count <= REPEAT_WARNINGS_MAX).then(warn);
+        }
+        if self.lines.len() < REMEMBERED_KEYS_MAX {
+            self.lines.insert(hash, line);
+            return None;
+        }
+        let warn = || format!("line {line}: only the first {REMEMBERED_KEYS_MAX} keys are checked for repeats");
+        (!std::mem::replace(&mut self.is_full, true)).then(warn)
+    }
+
+    /// Counts the repeats once, if some had no warning of their own.
+    pub(super) fn handle_end(&mut self) -> Option<String> {
+        let count = std::mem::take(&mut self.count);
+        (count > REPEAT_WARNINGS_MAX).then(|| format!("{count} records repeat the key of an earlier one"))
+    }
+}
+
+/// Prefers the exact letter case.
+fn field<'a>(object: &'a Value, name: &str) -> Option<(&'a String, &'a Value)> {
+    let fields = object.as_object()?;
+    fields.get_key_value(name).or_else(|| fields.iter().find(|(field, _)| field.eq_ignore_ascii_case(name)))
+}
+
+/// `path` is a field's name, or else a JSON Pointer, or else names and indexes with dots between them.
+fn follow<'a>(record: &'a Value, path: &str) -> Option<&'a Value> {
+    let step = |value: &'a Value, name: &str| match value.as_array() {
+        Some(elements) => elements.get(name.parse::<usize>().ok()?),
+        None => field(value, name).map(|(_, value)| value),
+    };
+    let dotted = || path.strip_prefix('.').unwrap_or(path).split('.').try_fold(record, step);
+    step(record, path).or_else(|| if path.starts_with('/') { record.pointer(path) } else { dotted() })
+}
+
+fn key_text(name: &str, value: &Value) -> Result<String, Problem> {
+    let only = value.as_object().filter(|fields| fields.len() == 1).and_then(|fields| fields.iter().next());
+    let wrapped = only.filter(|(wrapper, _)| MONGO_WRAPPERS.contains(&wrapper.as_str())).map(|(_, inner)| inner);
+    match wrapped.unwrap_or(value) {
+        Value::String(key) => Ok(key.clone()),
+        Value::Number(key) if !key.is_f64() => Ok(key.to_string()),
+        Value::Object(_) | Value::Array(_) => Err(Problem::new(
+            format!("the key field `{name}` is neither text nor an integer"),
+            "name a value inside it with a path such as --key _id.name (?key=), or use --generate-keys",
+        )),
+        Value::Null | Value::Bool(_) | Value::Number(_) => {
+            Err(Problem::no_key(format!("the key field `{name}` is neither text nor an integer")))
+        }
+    }
+}
+
+/// A record without a key may be a response that wraps the real records.
+fn missing(record: &Value, error: String) -> Problem {
+    let holds_records = |value: &Value| KEY_FIELDS.iter().any(|name| field(&value[0], name).is_some());
+    let mut problem = Problem::no_key(error);
+    if let Some((name, _)) = record.as_object().into_iter().flatten().find(|(_, value)| holds_records(value)) {
+        problem.hint =
+            format!("{}; if `{name:.100}` lists the records, extract it first, as with jq", problem.hint).into();
+    }
+    problem
+}

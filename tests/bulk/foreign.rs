@@ -1,0 +1,100 @@
+//! The exports of other databases, and files in no known format.
+
+use knot_http::import::{Format, Options};
+use serde_json::{Value, json};
+use support::{Server, Setup};
+
+use super::commands::save;
+use super::formats::entries;
+use super::knot;
+
+/// Written by etcdctl 3.4.23.
+const ETCD: &str = r#"{"header":{"cluster_id":15118495548433857066,"member_id":13668033151171901709,"revision":6,"raft_term":2},"kvs":[{"key":"L2FwcC9iaW4=","create_revision":5,"mod_revision":5,"version":1,"value":"/wA="},{"key":"L2FwcC9kYg==","create_revision":2,"mod_revision":2,"version":1,"value":"eyJob3N0IjoiZGIxIiwicG9ydCI6NTQzMn0="},{"key":"L2FwcC9lbXB0eQ==","create_revision":4,"mod_revision":4,"version":1},{"key":"L2FwcC9u","create_revision":6,"mod_revision":6,"version":1,"value":"MDA3"}],"count":4}"#;
+const COUCH: &str = "{\"total_rows\":2,\"offset\":0,\"rows\":[\r
+{\"id\":\"a\",\"key\":\"a\",\"value\":{\"rev\":\"1-a\"},\"doc\":{\"_id\":\"a\",\"_rev\":\"1-a\",\"key\":\"Am\"}},\r
+{\"id\":\"b\",\"key\":\"b\",\"value\":{\"rev\":\"1-b\"},\"doc\":{\"_id\":\"b\",\"_rev\":\"1-b\"}}\r
+]}\n";
+const CONSUL: &str = r#"[
+    {"key": "app/", "flags": 0, "value": ""},
+    {"key": "app/db", "flags": 0, "value": "eyJwb3J0Ijo1NDMyfQ=="},
+    {"key": "app/n", "flags": 42, "value": "MDA3"}
+]"#;
+const MONGO: &str = r#"{"_id":{"$oid":"65a1f0c2e4b0a1b2c3d4e5f6"},"at":{"$date":"2024-01-13T00:00:00Z"}}
+{"_id":{"$numberLong":"7"}}"#;
+
+fn read(text: &str) -> (Value, String) {
+    entries(text.as_bytes(), &Options::default())
+}
+
+#[test]
+fn each_export_is_read_as_written_and_as_jq_rewrites_it() {
+    let mongo: Vec<Value> = MONGO.lines().map(|line| line.parse().unwrap()).collect();
+    let etcd = json!([
+        ["/app/bin", {"value_base64": "/wA="}],
+        ["/app/db", {"host": "db1", "port": 5432}],
+        ["/app/empty", {"value": ""}],
+        ["/app/n", {"value": "007"}],
+    ]);
+    let couch = json!([["a", {"_id": "a", "_rev": "1-a", "key": "Am"}], ["b", {"_id": "b", "_rev": "1-b"}]]);
+    let consul = json!([["app/", {"value": ""}], ["app/db", {"port": 5432}], ["app/n", {"value": "007", "flags": 42}]]);
+    let by_id = json!([["65a1f0c2e4b0a1b2c3d4e5f6", mongo[0]], ["7", mongo[1]]]);
+    for (text, expected) in [(ETCD, etcd), (COUCH, couch), (CONSUL, consul), (MONGO, by_id)] {
+        let sorted = text.parse().unwrap_or_else(|_| json!(mongo));
+        for text in [text.to_owned(), format!("{sorted}"), format!("{sorted:#}")] {
+            let (documents, messages) = read(&text);
+            assert_eq!(documents, expected, "{text}");
+            assert_eq!(messages.contains("`value_base64`"), !messages.is_empty(), "{messages}");
+        }
+    }
+    assert_eq!(read(&COUCH.repeat(2)).0.as_array().unwrap().len(), 4);
+    assert_eq!(read(&format!("{}}}", ETCD.split_once(",\"kvs").unwrap().0)), (json!([]), String::new()));
+    let as_is = entries(CONSUL.as_bytes(), &Options { key: Some("key".to_owned()), ..Options::default() });
+    assert_eq!(as_is.0[2][1]["value"], "MDA3");
+}
+
+#[test]
+fn an_incomplete_export_is_reported() {
+    for (text, words) in [
+        (ETCD.replace("\"count\"", "\"more\":true,\"count\""), "--limit"),
+        (COUCH.replace("\"doc\"", "\"other\""), "include_docs=true"),
+        (COUCH.replace("]}", "],\"error\":\"timeout\"}"), "stopped: line 4: the export ends with the error"),
+        (COUCH.replace("]}", ""), "truncated"),
+        (COUCH.replace("]}", "]"), "truncated"),
+        (format!("{COUCH}done\n"), "stopped: line 5: other text"),
+    ] {
+        let (_, messages) = read(&text);
+        assert!(messages.contains(words), "{words}: {messages}");
+    }
+}
+
+#[test]
+fn an_unknown_format_yields_no_document() {
+    let json = Options { format: Some(Format::Json), ..Options::default() };
+    let any_key = Options { generate_keys: true, ..Options::default() };
+    for (text, options, words) in [
+        ("{\"data\":[\n{\"id\":1},\n{\"id\":2}\n]}", &json, "if `data` lists the records"),
+        ("{\"data\":[\n{\"id\":1}\n", &json, "truncated"),
+        ("const rows = [\n{\"id\":1},\n{\"id\":2}\n];", &json, "stopped: line 1"),
+        ("<!DOCTYPE html>\n<p>502</p>\n", &any_key, "XML or HTML"),
+        ("- id: 1\n  name: Ann\n", &any_key, "not recognised"),
+        ("name = \"Ann\"\nage = 3\n", &any_key, "not recognised"),
+        ("SQLite format 3\0\u{10}\0", &any_key, "binary"),
+    ] {
+        let (documents, messages) = entries(text.as_bytes(), options);
+        assert!(documents == json!([]) && messages.contains(words), "{text}: {documents} {messages}");
+    }
+    // A broken first line does not hide that the others are JSON Lines.
+    assert_eq!(read("{\"id\":\n{\"id\":2}\n{\"id\":3}").0.as_array().unwrap().len(), 2);
+}
+
+#[test]
+fn an_export_may_be_larger_than_a_record() {
+    let server = Server::start(Setup::new("one", "au"));
+    let row =
+        |id| json!({"id": format!("k{id}"), "key": id, "value": {"rev": "1-a"}, "doc": {"t": "x".repeat(70_000)}});
+    let rows: Vec<String> = (0..40).map(|id| row(id).to_string()).collect();
+    save(&server, "couch.json", &format!("{{\"total_rows\":40,\"offset\":0,\"rows\":[{}]}}", rows.join(",")));
+    assert!(knot(&server, "doc import couch.json", 0).0.contains("couch: 40 created"));
+    server.client().request("POST", "/api/documents/etcd", &[], Some(ETCD.as_bytes())).expect(200);
+    assert!(knot(&server, "doc get etcd//app/db", 0).0.contains("5432"));
+}

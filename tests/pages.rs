@@ -1,7 +1,7 @@
 //! Tests the pages over HTTP, without a browser.
 
 use serde_json::json;
-use support::{Client, Reply, Server, Setup};
+use support::{Client, Reply, START_TIMEOUT, Server, Setup, cluster, wait_for};
 
 const FORM: (&str, &str) = ("content-type", "application/x-www-form-urlencoded");
 const SAME: (&str, &str) = ("sec-fetch-site", "same-origin");
@@ -269,6 +269,26 @@ fn a_protected_value_is_on_no_page() {
     assert!(!preview.contains("s3cret"));
     let preview = send("/templates", &manager, &form).expect(200).text();
     assert!(preview.contains("hidden/php") && !preview.contains("r.example"), "{preview}");
+}
+
+#[test]
+fn servers_in_sync_show_current_document_counts() {
+    let servers = cluster::start(Setup::cluster(&["au", "au", "gb"]));
+    let (machine, client) = (servers[0].client(), servers[0].client().with_token(None));
+    let viewer = log_in_with(&servers[0], &client, "eve", &[12]);
+    let rows: String = (0..50).map(|id| format!("{{\"id\":{id}}}\n")).collect();
+    for path in ["/api/documents/things", "/api/zones/au/documents/things"] {
+        machine.request("POST", path, &[], Some(rows.as_bytes())).expect(200);
+    }
+    wait_for("the counts are current", START_TIMEOUT, || {
+        let scopes = cluster::scopes(&machine)?;
+        let global = scopes["global"]["documents"].as_u64()?;
+        let all = global + scopes["zone:au"]["documents"].as_u64()?;
+        let page = get(&client, &viewer, "/cluster-info").text();
+        let row = |name: &str| page.split("<tr").find(|row| row.contains(&format!("data-server=\"{name}\"")));
+        let other_zone = format!(">{global} <span class=\"faint\">(global)</span></td>");
+        (row("n1")?.contains(&format!(">{all}</td>")) && row("n2")?.contains(&other_zone)).then_some(())
+    });
 }
 
 #[test]

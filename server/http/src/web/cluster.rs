@@ -15,6 +15,7 @@ use axum::routing::{get, post};
 use knot_domain::accounts::{Caller, Permission};
 use knot_domain::coordinator::{Coordination, Run};
 use knot_domain::spaces::Place;
+use knot_engine::documents::Scope;
 use knot_engine::membership::{ClockOffset, Member, Missing};
 use knot_engine::{InStep, Instant, NodeId};
 use knot_node::handle::ServerEngine;
@@ -82,7 +83,9 @@ struct Row {
     version: String,
     is_me: bool,
     step: Option<InStep>,
-    documents: Option<u64>,
+    /// The documents that both servers hold, if they are in sync.
+    shared_documents: Option<u64>,
+    is_in_own_zone: bool,
     differs_for: Option<Duration>,
     place: Place,
     /// Unix milliseconds.
@@ -95,6 +98,11 @@ impl Row {
         let is_me = record.node == engine.me().record.node;
         let state = if engine.evicted().contains(&record.node) { EVICTED } else { status_name(member.status) };
         let step = engine.step_with(record.node).filter(|_| !is_me && state == "alive");
+        let differs_for = match step {
+            Some(InStep::No { since }) => Some(now.since(since)).filter(|long| *long >= BEHIND_AFTER),
+            Some(InStep::Yes) | None => None,
+        };
+        let own_zone = &engine.me().record.zone;
         Self {
             id: record.node.to_string(),
             name: record.name.clone(),
@@ -110,13 +118,12 @@ impl Row {
             version: record.version.clone(),
             is_me,
             step,
-            // In-sync servers of one zone have equal counts.
-            documents: (step == Some(InStep::Yes) && record.zone == engine.me().record.zone)
-                .then(|| engine.scopes().iter().map(|scope| scope.documents).sum()),
-            differs_for: match step {
-                Some(InStep::No { since }) => Some(now.since(since)).filter(|long| *long >= BEHIND_AFTER),
-                Some(InStep::Yes) | None => None,
-            },
+            shared_documents: (step.is_some() && differs_for.is_none()).then(|| {
+                let is_shared = |scope: &Scope| scope.is_held_in(&record.zone) && scope.is_held_in(own_zone);
+                engine.scopes().iter().filter(|held| is_shared(&held.scope)).map(|held| held.documents).sum()
+            }),
+            is_in_own_zone: record.zone == *own_zone,
+            differs_for,
             place: Place::default(),
             now: 0,
         }
@@ -138,10 +145,24 @@ impl Row {
         self.place.facts.as_ref().map(|facts| format_bytes(facts.bytes)).unwrap_or_default()
     }
 
-    /// Falls back to the reported count, which can be minutes old.
+    /// A server that is in sync has the documents that this one counts now. Its own report can be minutes old.
     fn documents_text(&self) -> String {
         let reported = || self.place.facts.as_ref().map(|facts| facts.documents);
-        self.documents.or_else(reported).map(|count| count.to_string()).unwrap_or_default()
+        self.shared_documents.or_else(reported).map(|count| count.to_string()).unwrap_or_default()
+    }
+
+    /// Qualifies [`Row::documents_text`].
+    fn documents_note(&self) -> String {
+        match self.shared_documents {
+            Some(_) if self.is_in_own_zone => String::new(),
+            Some(_) => "global".to_owned(),
+            None => self.report_age(),
+        }
+    }
+
+    fn report_age(&self) -> String {
+        let age = |at: i64| Duration::from_millis(self.now.saturating_sub(at).max(0).unsigned_abs());
+        self.place.facts.as_ref().map(|facts| format!("{} ago", format_duration(age(facts.at)))).unwrap_or_default()
     }
 
     fn runtime_text(&self) -> String {
@@ -165,7 +186,8 @@ impl Row {
             version: String::new(),
             is_me: false,
             step: None,
-            documents: None,
+            shared_documents: None,
+            is_in_own_zone: false,
             differs_for: None,
             place: Place::default(),
             now: 0,

@@ -79,6 +79,11 @@ fn demo_stops_its_servers_keeps_data_and_locks_its_folder() {
     }
     let config = std::fs::read(info["servers"][0]["config"].as_str().unwrap()).unwrap();
     clients(&info)[1].put("/api/documents/users/ann?w=1", &json!({"name": "Ann"})).expect(201);
+    let (url, link) = (info["servers"][0]["url"].as_str().unwrap(), info["setup_url"].as_str().unwrap());
+    let code = link.strip_prefix(&format!("{url}/setup?code=")).unwrap();
+    let account = json!({"code": code, "username": "ann", "password": "correct horse battery"}).to_string();
+    let set_up = clients(&info)[0].with_token(None).request("POST", "/api/auth/setup", &[], Some(account.as_bytes()));
+    assert!(set_up.json()["token"].is_string(), "{set_up:?}");
 
     let second = Command::new(support::knot())
         .args(["demo", "--nodes", "1", "--for", "1s", "--dir", hard])
@@ -97,6 +102,7 @@ fn demo_stops_its_servers_keeps_data_and_locks_its_folder() {
     let began = Instant::now();
     let mut again = Demo::spawn(&["--nodes", "2", "--dir", hard, "--json", "--for", "2s"], folder.path());
     let info = again.up();
+    assert_eq!(info["setup_url"], Value::Null);
     assert_eq!(clients(&info)[0].get("/api/documents/users/ann").expect(200).json(), json!({"name": "Ann"}));
     assert_eq!(again.end(), Some(0));
     assert!(began.elapsed() >= Duration::from_secs(2));

@@ -1,7 +1,9 @@
 //! Setting up and operating servers: `init`, `--check`, `wait`, failover, upgrades and the files in `deploy`.
 
+mod commands;
 mod deploy;
 mod failover;
+mod previews;
 mod rolling;
 mod setup;
 pub(crate) mod shell;

@@ -99,7 +99,7 @@ enum CliError {
 #[must_use]
 pub fn main() -> ExitCode {
     let exit_code = run(&Cli::parse()).map(Verdict::exit_code).unwrap_or_else(|error| {
-        eprintln!("error: {error}");
+        tell(format_args!("error: {error}\n"));
         if matches!(error, CliError::Expired) { Verdict::Unreachable.exit_code() } else { EXIT_USAGE }
     });
     exit_code.into()
@@ -129,8 +129,9 @@ async fn listen(cli: &Cli, port: u16) -> Result<Diagnosis, CliError> {
     let Ports { cluster, web } = listener.ports;
     let port = if cluster == CLUSTER_PORT { String::new() } else { format!(":{cluster}") };
     let web_port = if web == WEB_PORT { String::new() } else { format!(" --web-port {web}") };
-    eprintln!("Listening on {cluster} (TCP, UDP) and {web} (WebSocket) for {} minutes.", CODE_LIFETIME.as_secs() / 60);
-    eprintln!("On the other machine, run: netcheck THIS_HOST{port}{web_port} --code {code}");
+    let minutes = CODE_LIFETIME.as_secs() / 60;
+    tell(format_args!("Listening on {cluster} (TCP, UDP) and {web} (WebSocket) for {minutes} minutes.\n"));
+    tell(format_args!("On the other machine, run: netcheck THIS_HOST{port}{web_port} --code {code}\n"));
     listener.result().await.ok_or(CliError::Expired)
 }
 
@@ -146,11 +147,16 @@ async fn call(cli: &Cli, arguments: &CallArgs) -> Result<Diagnosis, CliError> {
 fn read_code() -> Result<Code, CliError> {
     const LINE_BYTES_MAX: u64 = 256;
     if io::stdin().is_terminal() {
-        eprint!("Code from `netcheck listen`: ");
+        tell(format_args!("Code from `netcheck listen`: "));
     }
     let mut line = String::new();
     io::stdin().lock().take(LINE_BYTES_MAX).read_line(&mut line)?;
     Ok(line.parse()?)
+}
+
+/// Unlike `eprint!`, does not panic if stderr is closed.
+fn tell(text: std::fmt::Arguments<'_>) {
+    let _ = io::stderr().write_fmt(text);
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, CliError> {

@@ -1,5 +1,15 @@
 //! The command line. Data goes to stdout, diagnostics to stderr.
 
+// The standard macros panic if the reader of stderr has gone, which would end a command halfway. These replace them in
+// all modules below.
+macro_rules! eprint {
+    ($($text:tt)*) => { $crate::cli::output::diagnose(format_args!($($text)*)) };
+}
+macro_rules! eprintln {
+    ($($text:tt)*) => { eprint!("{}\n", format_args!($($text)*)) };
+}
+
+mod arguments;
 mod backup;
 mod bulk;
 mod causal;
@@ -183,7 +193,7 @@ const COMPLETIONS_EXAMPLES: &str = "EXAMPLES:
 /// Runs the command line.
 #[must_use]
 pub fn main() -> ExitCode {
-    let cli = match Cli::try_parse() {
+    let cli = match Cli::try_parse_from(arguments::protect_values(Cli::command(), std::env::args_os())) {
         Ok(cli) => cli,
         Err(error) => {
             // clap reports help and version as errors.
@@ -196,7 +206,7 @@ pub fn main() -> ExitCode {
         Ok(()) => Exit::Ok.into(),
         Err(CliError::Unwell) => Exit::Failure.into(),
         Err(CliError::PeerUnreachable) => Exit::Unreachable.into(),
-        Err(CliError::Io { source, .. }) if source.kind() == std::io::ErrorKind::BrokenPipe => Exit::Ok.into(),
+        Err(error @ CliError::Unread) => error.exit().into(),
         Err(error) => {
             eprintln!("error: {error}");
             if let Some(hint) = error.hint() {

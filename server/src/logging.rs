@@ -24,14 +24,20 @@ pub enum LoggingError {
 
 /// Installs the global subscriber.
 pub fn start(format: LogFormat, filter: Option<&str>) -> Result<(), LoggingError> {
-    let filter = EnvFilter::try_new(for_all_layers(filter.unwrap_or(FILTER_DEFAULT)))?;
+    let filter = parse_filter(filter)?;
     let colours = std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|v| v.is_empty());
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(colours);
+    // The subscriber would report a closed stderr on stderr, and panic.
+    let builder = builder.log_internal_errors(false);
     match format {
         LogFormat::Text => builder.finish().try_init()?,
         LogFormat::Json => builder.json().flatten_event(true).finish().try_init()?,
     }
     Ok(())
+}
+
+pub(crate) fn parse_filter(filter: Option<&str>) -> Result<EnvFilter, LoggingError> {
+    Ok(EnvFilter::try_new(for_all_layers(filter.unwrap_or(FILTER_DEFAULT)))?)
 }
 
 /// Extends directives for `knot_server` to the crates that it consists of. Directives that name a crate win.

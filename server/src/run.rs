@@ -258,7 +258,8 @@ async fn stop_in_order(
 /// Binds and releases the configured addresses.
 pub(crate) async fn check_addresses<N: Network>(network: &N, config: &Config) -> Result<(), RunError> {
     let http = listen(network, &config.listen).await;
-    http.map_err(|source| RunError::Http { address: config.listen.to_string(), source })?;
+    // Held as the server holds it, so that a cluster address cannot take the same port.
+    let _http = http.map_err(|source| RunError::Http { address: config.listen.to_string(), source })?;
     if let Some(bind_addr) = config.cluster.as_ref().and_then(|cluster| cluster.bind_addr.as_ref()) {
         let bound = bind_cluster(network, bind_addr).await;
         bound.map_err(|source| RunError::Cluster { address: bind_addr.to_string(), source })?;
@@ -304,7 +305,7 @@ pub(crate) async fn bind_cluster<N: Network>(
 
 const PORT_TRIES: usize = 16;
 
-async fn addresses<N: Network>(network: &N, of: &HostPort) -> std::io::Result<Vec<SocketAddr>> {
+pub(crate) async fn addresses<N: Network>(network: &N, of: &HostPort) -> std::io::Result<Vec<SocketAddr>> {
     match of.ip() {
         Some(ip) => Ok(vec![SocketAddr::new(ip, of.port())]),
         None => network.resolve(&of.to_string()).await,

@@ -2,7 +2,7 @@
 
 mod limits;
 pub(crate) mod preflight;
-mod record;
+pub(crate) mod record;
 mod systemd;
 
 use std::io::{self, Write as _};

@@ -37,7 +37,7 @@ mod verify;
 pub use knot_engine::storage::{Query, Table, Write};
 
 pub use self::backend::CACHE_BYTES;
-pub use self::check::{FolderState, check_folder, check_writable};
+pub use self::check::{FolderState, check_folder, check_writable, inspect_folder};
 pub use self::deferred::DeferredStart;
 pub use self::downgrade::{DowngradeError, downgrade};
 pub use self::error::{LostFile, StorageError};

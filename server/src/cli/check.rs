@@ -1,10 +1,12 @@
-//! `knot server --check`. It writes nothing, so it can run beside the server.
+//! `knot server --check` runs the checks of a start. It writes nothing, so it can run beside the server.
 
+use std::io;
+use std::net::SocketAddr;
 use std::path::Path;
 
 use knot_node::net::OsNetwork;
 use knot_node::quiet;
-use knot_node::storage::{self, ACCEPT_LOSS_NAME, FolderState, NODE_KEY_FILE};
+use knot_node::storage::{self, ACCEPT_LOSS_NAME, FolderState, NODE_KEY_FILE, StorageError};
 use knot_node::tls::{CERT_FILE, KEY_FILE, TlsConfig, WARNED_BEFORE, server_tls};
 use serde_json::json;
 
@@ -12,9 +14,10 @@ use super::error::CliError;
 use super::output::{print, print_table, table};
 use super::server::ServerArgs;
 use crate::backups::{check_writable, read_passphrase};
-use crate::config::{Config, Loaded};
-use crate::run::check_addresses;
-use crate::start::{StartError, covers, dialer, refuse_retired, wall};
+use crate::config::{Config, HostDefaults, Loaded};
+use crate::logging;
+use crate::run::{RunError, addresses, bind_cluster, check_addresses, listen};
+use crate::start::{StartError, covers, dialer, record, refuse_retired, wall};
 
 enum Outcome {
     Passed(String),
@@ -24,18 +27,34 @@ enum Outcome {
 
 pub(super) async fn run(args: &ServerArgs) -> Result<(), CliError> {
     quiet::install();
-    let Loaded { config, source, warnings, .. } = Config::load(args.config.as_deref())?;
+    let Loaded { config, source, warnings, host_defaults } = Config::load(args.config.as_deref())?;
+    logging::parse_filter(std::env::var(logging::FILTER_VARIABLE).ok().as_deref().map(str::trim))?;
     let source = source.map_or_else(|| "no knot.toml found".to_owned(), |path| path.display().to_string());
     let mut checks = vec![("configuration", Outcome::Passed(source))];
     checks.extend(warnings.into_iter().map(|warning| ("configuration", Outcome::Warning(warning))));
     let failed = |error: StartError| Outcome::Failed(error.to_string());
     checks.push(("certificates", certificates(&config).unwrap_or_else(failed)));
-    let folder = folder(&config.data_dir);
+    let (folder, changes) = match folder(&config, host_defaults) {
+        Ok((state, changes)) => (Ok(state), changes),
+        Err(error) => (Err(error), Vec::new()),
+    };
     if !matches!(folder, Ok(FolderState::InUse)) {
         let bound = check_addresses(&OsNetwork, &config).await.map_err(StartError::from);
         checks.push(("ports", bound.map_or_else(failed, |()| Outcome::Passed("free".to_owned()))));
+    } else if let Err(error) = check_addresses_in_use(&config).await {
+        checks.push(("ports", failed(error.into())));
     }
-    checks.push(("data", folder.map_or_else(failed, |state| describe(&config.data_dir, state))));
+    checks.push((
+        "data",
+        match folder {
+            Ok(state) => describe(&config.data_dir, state),
+            Err(error @ StartError::Storage(StorageError::Corrupt(_))) if config.cluster.is_some() => Outcome::Failed(
+                format!("{error}; this server would start without the damaged data, and fetch it from its peers"),
+            ),
+            Err(error) => failed(error),
+        },
+    ));
+    checks.extend(changes.into_iter().map(|change| ("data", Outcome::Warning(change))));
     if let Some(backup) = &config.backup {
         let passphrase = backup.passphrase_file.as_deref().map(read_passphrase).transpose();
         let outcome = match passphrase.and_then(|_| check_writable(&backup.dir)) {
@@ -51,7 +70,13 @@ fn certificates(config: &Config) -> Result<Outcome, StartError> {
     dialer(config)?;
     let Some(tls) = &config.tls else { return Ok(Outcome::Passed("TLS is off".to_owned())) };
     if *tls == TlsConfig::SelfSigned && ![CERT_FILE, KEY_FILE].iter().all(|name| config.data_dir.join(name).exists()) {
-        return Ok(Outcome::Passed("the server will generate a self-signed certificate".to_owned()));
+        // Docker creates a folder for a mounted file that is missing.
+        let folder =
+            [CERT_FILE, KEY_FILE].map(|name| config.data_dir.join(name)).into_iter().find(|path| path.is_dir());
+        return Ok(match folder {
+            Some(folder) => Outcome::Failed(format!("{} is a folder: remove it", folder.display())),
+            None => Outcome::Passed("the server will generate a self-signed certificate".to_owned()),
+        });
     }
     let certificate = server_tls(tls, &config.data_dir, &[])?.certificate;
     let file = certificate.file().display();
@@ -71,14 +96,46 @@ fn certificates(config: &Config) -> Result<Outcome, StartError> {
     })
 }
 
-fn folder(data_dir: &Path) -> Result<FolderState, StartError> {
+/// Also returns the warnings of the next start.
+fn folder(config: &Config, defaults: HostDefaults) -> Result<(FolderState, Vec<String>), StartError> {
+    let data_dir = &config.data_dir;
     refuse_retired(data_dir)?;
-    let state = storage::check_folder(data_dir)?;
-    if data_dir.join(NODE_KEY_FILE).exists() {
-        storage::node_key(data_dir)?;
-    }
+    let node_key = data_dir.join(NODE_KEY_FILE).exists().then(|| storage::node_key(data_dir)).transpose();
+    let node = node_key.iter().flatten().next().map(|key| key.node_id().to_string()).unwrap_or_default();
+    let (mut conflict, mut warnings) = (None, None);
+    let state = storage::inspect_folder(data_dir, |storage| {
+        conflict = record::role_conflict(config, storage)?;
+        warnings = Some(record::preview(config, defaults, &node, Some(storage))?);
+        Ok(())
+    })?;
+    node_key?;
     storage::read_admin_token(data_dir)?;
-    Ok(state)
+    if let Some(why) = conflict {
+        return Err(StartError::WrongRole(why));
+    }
+    Ok((state, warnings.map_or_else(|| record::preview(config, defaults, &node, None), Ok)?))
+}
+
+/// A port that is taken may belong to the running server. Every other failure would also stop its restart.
+async fn check_addresses_in_use(config: &Config) -> Result<(), RunError> {
+    let ignore_taken = |error: io::Error| if error.kind() == io::ErrorKind::AddrInUse { Ok(()) } else { Err(error) };
+    let http = listen(&OsNetwork, &config.listen).await.map(drop).or_else(ignore_taken);
+    http.map_err(|source| RunError::Http { address: config.listen.to_string(), source })?;
+    let Some(bind_addr) = config.cluster.as_ref().and_then(|cluster| cluster.bind_addr.as_ref()) else { return Ok(()) };
+    let cluster = async {
+        bind_cluster(&OsNetwork, bind_addr).await.map(drop).or_else(ignore_taken)?;
+        let (http, cluster) = (addresses(&OsNetwork, &config.listen).await?, addresses(&OsNetwork, bind_addr).await?);
+        // The server takes the first HTTP address, and then any cluster address that is left.
+        let is_blocked = http.first().is_some_and(|http| cluster.iter().all(|cluster| overlap(*http, *cluster)));
+        if is_blocked { Err(io::Error::other("`listen` has the same port")) } else { Ok(()) }
+    };
+    cluster.await.map_err(|source| RunError::Cluster { address: bind_addr.to_string(), source })
+}
+
+fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
+    let covers =
+        |wide: SocketAddr, narrow: SocketAddr| wide.ip().is_unspecified() && (wide.is_ipv6() || narrow.is_ipv4());
+    one.port() != 0 && one.port() == other.port() && (one == other || covers(one, other) || covers(other, one))
 }
 
 fn describe(data_dir: &Path, state: FolderState) -> Outcome {
@@ -86,7 +143,9 @@ fn describe(data_dir: &Path, state: FolderState) -> Outcome {
     match state {
         FolderState::Unused => Outcome::Passed(format!("{path} has no data yet")),
         FolderState::Verified => Outcome::Passed(format!("{path} is intact")),
-        FolderState::InUse => Outcome::Warning(format!("{path} is in use, so checksums and ports were not checked")),
+        FolderState::InUse => Outcome::Warning(format!(
+            "{path} is in use, so its contents and whether the ports are free were not checked"
+        )),
         FolderState::LossAccepted => Outcome::Warning(format!("{path} has lost data, which {ACCEPT_LOSS_NAME} allows")),
     }
 }

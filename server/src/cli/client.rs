@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -228,7 +228,7 @@ pub struct Reply {
 
 #[derive(Clone, Copy, Debug)]
 enum Credential {
-    /// The saved session, else the admin token.
+    /// The saved session while the server accepts it, else the admin token.
     Login,
     Machine,
     Anonymous,
@@ -239,6 +239,14 @@ enum Credential {
 struct Target {
     endpoint: Endpoint,
     token: Option<HeaderValue>,
+    /// The admin token, if `token` is a saved session.
+    spare: Option<Arc<Spare>>,
+}
+
+#[derive(Debug)]
+struct Spare {
+    token: Option<HeaderValue>,
+    is_in_use: AtomicBool,
 }
 
 impl Target {
@@ -248,7 +256,17 @@ impl Target {
         if let Some(token) = &mut token {
             token.set_sensitive(true);
         }
-        Ok(Self { endpoint, token })
+        Ok(Self { endpoint, token, spare: None })
+    }
+
+    fn with_spare(self, token: &str) -> Result<Self, ClientError> {
+        let token = Self::new(self.endpoint.clone(), Some(token))?.token;
+        Ok(Self { spare: Some(Arc::new(Spare { token, is_in_use: false.into() })), ..self })
+    }
+
+    /// Returns whether the next request has another token.
+    fn switch_to_spare(&self) -> bool {
+        self.spare.as_ref().is_some_and(|spare| !spare.is_in_use.swap(true, Ordering::Relaxed))
     }
 
     fn request(&self, ask: &Ask) -> Result<Request<Full<Bytes>>, ClientError> {
@@ -260,7 +278,8 @@ impl Target {
         *request.headers_mut() = ask.headers.clone();
         let host = HeaderValue::from_str(self.endpoint.authority());
         request.headers_mut().insert(HOST, host.map_err(|_| ClientError::Unsendable("the URL"))?);
-        if let Some(token) = &self.token {
+        let spare = self.spare.as_ref().filter(|spare| spare.is_in_use.load(Ordering::Relaxed));
+        if let Some(token) = spare.map_or(&self.token, |spare| &spare.token) {
             request.headers_mut().insert(AUTHORIZATION, token.clone());
         }
         Ok(request)
@@ -275,11 +294,17 @@ enum Failure {
     Behind(ClientError),
     /// The server cannot check the causal token, and did nothing.
     InvalidToken(ClientError),
+    /// The server does not know the caller, and did nothing.
+    Unauthenticated(ClientError),
 }
 
 impl Failure {
     fn into_error(self) -> ClientError {
-        let (Self::Repeatable(error) | Self::Final(error) | Self::Behind(error) | Self::InvalidToken(error)) = self;
+        let (Self::Repeatable(error)
+        | Self::Final(error)
+        | Self::Behind(error)
+        | Self::InvalidToken(error)
+        | Self::Unauthenticated(error)) = self;
         error
     }
 }
@@ -343,17 +368,23 @@ impl Client {
             }
             let ours = may_have_our_token(args, &endpoint);
             let own = || if ours { read_admin_token(&local.data_dir) } else { Ok(None) };
+            let mut spare = None;
             let token = match (&args.token, credential) {
                 (_, Credential::Anonymous) => None,
                 (Some(token), _) => Some(token.trim().to_owned()),
                 (None, Credential::Machine) => own()?,
                 // Sessions are keyed by URL, so none leaks to another cluster.
                 (None, Credential::Login) => match sessions::saved_session(&endpoint.url) {
-                    Some(session) => Some(session),
+                    Some(session) => {
+                        // Most users who log in cannot read the file.
+                        spare = own().unwrap_or_default();
+                        Some(session)
+                    }
                     None => own()?,
                 },
             };
-            targets.push(Target::new(endpoint, token.as_deref())?);
+            let target = Target::new(endpoint, token.as_deref())?;
+            targets.push(spare.as_deref().into_iter().try_fold(target, Target::with_spare)?);
         }
         let mut trusted: Vec<PathBuf> = args.cacert.iter().cloned().collect();
         let own = local.data_dir.join(CERT_FILE);
@@ -439,10 +470,17 @@ impl Client {
                     token = self.causal.header();
                     continue;
                 }
+                Err(Failure::Unauthenticated(_)) if self.targets[at].switch_to_spare() => {
+                    eprintln!(
+                        "warning: the saved login has ended, so this command uses {ADMIN_TOKEN_FILE}; run `knot logout` or `knot login NAME`"
+                    );
+                    continue;
+                }
                 Err(failure) => failure,
             };
             is_behind |= matches!(failure, Failure::Behind(_));
-            let is_final = matches!(failure, Failure::Final(_) | Failure::InvalidToken(_));
+            let is_final =
+                matches!(failure, Failure::Final(_) | Failure::InvalidToken(_) | Failure::Unauthenticated(_));
             if is_final || next == first {
                 return Err(if is_behind && !is_final { self.give_up_token() } else { failure.into_error() });
             }
@@ -506,6 +544,10 @@ impl Client {
             Some("behind") => Failure::Behind(error),
             Some("invalid") => Failure::InvalidToken(error),
             Some(_) => Failure::Repeatable(error),
+            // A wrong password in the body is a 401 too.
+            None if status == StatusCode::UNAUTHORIZED && payload["error"] == "authentication required" => {
+                Failure::Unauthenticated(error)
+            }
             None if is_repeatable => Failure::Repeatable(error),
             None => Failure::Final(error),
         })

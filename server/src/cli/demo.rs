@@ -16,7 +16,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use self::servers::{Demo, Server, shell_quote};
 use super::client::{Ask, Client, ClientError};
 use super::error::CliError;
-use super::output::print;
+use super::output::print_streamed;
 use crate::config::parse_duration;
 
 pub(super) const EXAMPLES: &str = "EXAMPLES:
@@ -27,6 +27,8 @@ pub(super) const EXAMPLES: &str = "EXAMPLES:
 
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(30);
+/// A clustered server offers the link 3 s after its start.
+const SETUP_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL: Duration = Duration::from_millis(50);
 const WATCH: Duration = Duration::from_millis(1);
 const WATCHDOG: Duration = Duration::from_millis(500);
@@ -71,10 +73,11 @@ async fn run(args: &DemoArgs) -> Result<(), CliError> {
     let shown = async {
         demo.spawn().map_err(io("start the servers"))?;
         let latencies = show(&mut demo).await?;
+        let setup_url = setup_url(&demo).await?;
         if args.json {
-            print(describe(&demo, &latencies))?;
+            print_streamed(describe(&demo, &latencies, setup_url.as_deref()))?;
         } else {
-            print(overview(&demo, &latencies, args.lasting))?;
+            print_streamed(overview(&demo, &latencies, setup_url.as_deref(), args.lasting))?;
         }
         supervise(&mut demo, args.lasting).await;
         Ok(())
@@ -116,7 +119,27 @@ async fn show(demo: &mut Demo) -> Result<Vec<Duration>, CliError> {
     Ok(latencies)
 }
 
-fn overview(demo: &Demo, latencies: &[Duration], lasting: Option<Duration>) -> String {
+/// The link that creates the first account. `None` if there are users.
+async fn setup_url(demo: &Demo) -> Result<Option<String>, CliError> {
+    let Some(first) = demo.servers.first() else { return Ok(None) };
+    let deadline = Instant::now() + SETUP_TIMEOUT;
+    while first.client()?.ask(Ask::new(Method::GET, "/api/users".to_owned())).await?.body["count"] == 0 {
+        if let Some(url) = first.setup_url() {
+            return Ok(Some(url));
+        }
+        if Instant::now() > deadline {
+            eprintln!(
+                "warning: {} printed no setup link; create an account with `knot user create NAME --admin`",
+                first.name
+            );
+            break;
+        }
+        tokio::time::sleep(POLL).await;
+    }
+    Ok(None)
+}
+
+fn overview(demo: &Demo, latencies: &[Duration], setup_url: Option<&str>, lasting: Option<Duration>) -> String {
     let mut text = format!("{} servers are up, each with its own database:\n\n", demo.servers.len());
     let mut line = |line: std::fmt::Arguments<'_>| text.push_str(&format!("{line}\n"));
     for server in &demo.servers {
@@ -125,6 +148,9 @@ fn overview(demo: &Demo, latencies: &[Duration], lasting: Option<Duration>) -> S
     line(format_args!("\nWrote `demo/hello` on {}:", demo.servers.first().map_or("", |server| &server.name)));
     for (server, took) in demo.servers.iter().zip(latencies) {
         line(format_args!("  {:<8} shows it after {:.1} ms", server.name, took.as_secs_f64() * 1e3));
+    }
+    if let Some(url) = setup_url {
+        line(format_args!("\nTo use the web pages, create your admin account within one hour at\n  {url}"));
     }
     if let (Some(first), Some(last)) = (demo.servers.first(), demo.servers.last()) {
         let knot = std::env::current_exe().map_or_else(|_| "knot".to_owned(), |path| shell_quote(&path));
@@ -147,7 +173,7 @@ fn overview(demo: &Demo, latencies: &[Duration], lasting: Option<Duration>) -> S
     text
 }
 
-fn describe(demo: &Demo, latencies: &[Duration]) -> Value {
+fn describe(demo: &Demo, latencies: &[Duration], setup_url: Option<&str>) -> Value {
     let server = |(server, took): (&Server, &Duration)| {
         json!({
             "name": server.name,
@@ -162,6 +188,7 @@ fn describe(demo: &Demo, latencies: &[Duration]) -> Value {
     json!({
         "dir": demo.dir.display().to_string(),
         "token_file": token_file,
+        "setup_url": setup_url,
         "servers": demo.servers.iter().zip(latencies).map(server).collect::<Vec<_>>(),
     })
 }

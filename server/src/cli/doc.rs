@@ -16,7 +16,9 @@ use super::bulk::{self, BulkCommand, collection_path};
 use super::client::{Ask, Client, ClientArgs, Reply, with_query};
 use super::error::CliError;
 use super::events::{Event, Reader};
-use super::output::{number, print, print_pretty, print_table, printable, shortened, table, text, time};
+use super::output::{
+    number, print, print_pretty, print_streamed, print_table, printable, shortened, table, text, time,
+};
 use super::value::{document_body, json_body};
 use super::versions;
 
@@ -488,9 +490,9 @@ fn show(event: &Event, as_json: bool) -> Result<(), CliError> {
             if let (Some(change), Some(id)) = (change.as_object_mut(), &event.id) {
                 change.insert("id".to_owned(), id.as_str().into());
             }
-            print(change)
+            print_streamed(change)
         }
-        "change" => print(change_line(&event.data)),
+        "change" => print_streamed(change_line(&event.data)),
         "reset" => {
             eprintln!(
                 "the feed starts over: {}",

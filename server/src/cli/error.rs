@@ -54,6 +54,9 @@ pub enum CliError {
     Unwell,
     #[error("a peer is unreachable")]
     PeerUnreachable,
+    /// The reader of a stream has gone, as `head` does when it has enough.
+    #[error("the output is closed")]
+    Unread,
     #[error(transparent)]
     Keys(#[from] KeyChangeError),
     /// The file was updated, but the reload failed.
@@ -105,6 +108,7 @@ impl CliError {
             | Self::NotReplicated { .. }
             | Self::NotSo(_)
             | Self::Unwell => Exit::Failure,
+            Self::Unread => Exit::Ok,
         }
     }
 
@@ -124,6 +128,7 @@ impl CliError {
             | Self::Absent(_)
             | Self::NotSo(_)
             | Self::Unwell
+            | Self::Unread
             | Self::PeerUnreachable
             | Self::Io { .. }
             | Self::Logging(_)

@@ -1,5 +1,7 @@
 //! `knot init`: writes a commented configuration file.
 
+mod changes;
+
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::fs;
@@ -30,7 +32,7 @@ pub(super) struct InitArgs {
     /// The file to write
     #[arg(long, value_name = "FILE", default_value = FILE_NAME)]
     config: PathBuf,
-    /// Replace the file, and keep the old one as FILE.old-N
+    /// Replace the file, list the settings that change, and keep the old one as FILE.old-N
     #[arg(long)]
     force: bool,
     /// Ask questions [default: on a terminal, without settings]
@@ -106,9 +108,12 @@ pub(super) fn run(args: InitArgs) -> Result<(), CliError> {
     for warning in Config::parse(Some((&path, &text)), &home, &host_name())?.warnings {
         eprintln!("warning: {warning}");
     }
+    let old = path.exists().then(|| fs::read(&path)).transpose().map_err(unwritable)?;
+    let changes = old.map(|old| changes::describe(&old, &text)).unwrap_or_default();
     write(&path, &text).map_err(unwritable)?;
+    changes.iter().for_each(|change| eprintln!("warning: {change}"));
     if json {
-        return print(json!({"config": file}));
+        return print(json!({"config": file, "changes": changes}));
     }
     let advice = if choices.new_cluster { "; give its `key` to the other servers" } else { "" };
     print(format_args!("wrote {file}{advice}\nnext: knot server --check --config {file}"))

@@ -14,7 +14,7 @@ use serde_json::json;
 use super::client::{Ask, Client, ClientArgs, ClientError};
 use super::error::CliError;
 use super::local::Local;
-use super::output::print;
+use super::output::{print, print_streamed};
 use crate::config::Config;
 use crate::start::{preflight, wall};
 
@@ -83,13 +83,14 @@ async fn watch(args: &NetcheckArgs) -> Result<(), CliError> {
 }
 
 fn show(args: &NetcheckArgs, report: &Report) -> Result<(), CliError> {
+    let print = |text: String| if args.watch { print_streamed(text) } else { print(text) };
     if args.client.json {
-        print(json!(report))
+        print(json!(report).to_string())
     } else if args.watch {
         let clear = if std::io::stdout().is_terminal() { CLEAR_SCREEN } else { "" };
-        print(format_args!("{clear}{}\n{report}\n", rfc3339(wall())))
+        print(format!("{clear}{}\n{report}\n", rfc3339(wall())))
     } else {
-        print(report)
+        print(report.to_string())
     }
 }
 

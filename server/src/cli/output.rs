@@ -1,7 +1,7 @@
 //! Output formatting.
 
-use std::fmt::Display;
-use std::io::Write;
+use std::fmt::{Arguments, Display};
+use std::io::{ErrorKind, Write};
 
 use comfy_table::{Cell, CellAlignment, ContentArrangement, Table, presets};
 use knot_engine::Wall;
@@ -10,11 +10,26 @@ use serde_json::Value;
 
 use super::error::CliError;
 
+/// If the reader has gone, drops the line. The command then finishes its work, and its exit code tells the outcome.
 pub(super) fn print(line: impl Display) -> Result<(), CliError> {
+    match print_streamed(line) {
+        Err(CliError::Unread) => Ok(()),
+        printed => printed,
+    }
+}
+
+/// For a command whose only work is its output. Fails with [`CliError::Unread`] if the reader has gone.
+pub(super) fn print_streamed(line: impl Display) -> Result<(), CliError> {
     let mut out = std::io::stdout().lock();
-    writeln!(out, "{line}")
-        .and_then(|()| out.flush())
-        .map_err(|source| CliError::Io { what: "cannot write".to_owned(), source })
+    writeln!(out, "{line}").and_then(|()| out.flush()).map_err(|source| {
+        let is_unread = source.kind() == ErrorKind::BrokenPipe;
+        if is_unread { CliError::Unread } else { CliError::Io { what: "cannot write".to_owned(), source } }
+    })
+}
+
+/// Writes to stderr. A failure has no place to be reported.
+pub(super) fn diagnose(text: Arguments<'_>) {
+    let _ = std::io::stderr().write_fmt(text);
 }
 
 pub(super) fn print_pretty(value: &Value) -> Result<(), CliError> {

@@ -11,9 +11,9 @@ use knot_http::json;
 use knot_node::text::decode;
 use serde_json::{Map, Value};
 
-use super::client::{Client, ClientArgs};
+use super::client::{Client, ClientArgs, with_query};
 use super::error::CliError;
-use super::output::{print, print_table, table, text};
+use super::output::{print, print_table, printable, table, text};
 use super::people::{change, get, print_result, rows};
 
 #[derive(Debug, Subcommand)]
@@ -27,7 +27,7 @@ pub(super) enum TemplateCommand {
     Apply {
         /// A TOML, YAML or JSON file, or - for standard input
         file: PathBuf,
-        /// Validate only
+        /// Validate, and show what would change
         #[arg(long)]
         check: bool,
         #[command(flatten)]
@@ -157,21 +157,38 @@ async fn apply(file: &Path, only_check: bool, args: &ClientArgs) -> Result<(), C
     let body = read(file)?;
     let name = body.get("name").and_then(Value::as_str).unwrap_or_default().to_owned();
     let api = Client::from_args(args)?;
-    let validation = change(&api, Method::POST, "/api/templates/validate", body.clone()).await?;
+    let known = get(&api, "/api/templates").await?;
+    let id = rows(&known, "templates").iter().find(|row| text(row, "name") == name).map(|row| text(row, "template_id"));
+    let path = with_query("/api/templates/validate", &[("save_as", id.clone().or_else(|| Some("new".to_owned())))]);
+    let mut validation = change(&api, Method::POST, &path, body.clone()).await?;
     let wrong: Vec<String> = rows(&validation, "errors").iter().map(format_error).collect();
     if !wrong.is_empty() {
         return Err(CliError::Usage(format!("{}:\n  {}", file.display(), wrong.join("\n  "))));
     }
-    if only_check {
-        return print_result(args, &validation, format_args!("{} is valid", file.display()));
-    }
-    let known = get(&api, "/api/templates").await?;
-    let id = rows(&known, "templates").iter().find(|row| text(row, "name") == name);
-    let (answer, done) = match id.map(|row| text(row, "template_id")) {
-        Some(id) => (change(&api, Method::PUT, &format!("/api/templates/{id}"), body).await?, "changed"),
-        None => (change(&api, Method::POST, "/api/templates", body).await?, "created"),
+    let fields: Vec<&str> = rows(&validation, "changes").iter().filter_map(Value::as_str).collect();
+    // Earlier releases do not list the changes.
+    let is_unchanged = fields.is_empty() && validation["changes"].is_array();
+    let fields = if fields.is_empty() { String::new() } else { format!(": {}", printable(&fields.join(", "))) };
+    let (outcome, planned, done) = match id {
+        None => ("created", format!("create the template {name}"), format!("created the template {name}")),
+        Some(_) if is_unchanged => {
+            ("unchanged", "change nothing".to_owned(), format!("the template {name} is unchanged"))
+        }
+        Some(_) => {
+            ("changed", format!("change the template {name}{fields}"), format!("changed the template {name}{fields}"))
+        }
     };
-    print_result(args, &answer, format_args!("{done} the template {name}"))
+    if only_check {
+        if let Some(validation) = validation.as_object_mut() {
+            validation.insert("outcome".to_owned(), outcome.into());
+        }
+        return print_result(args, &validation, format_args!("{} is valid, and would {planned}", file.display()));
+    }
+    let answer = match id {
+        Some(id) => change(&api, Method::PUT, &format!("/api/templates/{id}"), body).await?,
+        None => change(&api, Method::POST, "/api/templates", body).await?,
+    };
+    print_result(args, &answer, format_args!("{done}"))
 }
 
 fn format_error(wrong: &Value) -> String {

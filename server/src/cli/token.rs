@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::client::{Client, ClientArgs, with_query};
 use super::error::CliError;
-use super::output::{print, print_table, table, text};
+use super::output::{print, print_streamed, print_table, table, text};
 use super::password::PasswordArgs;
 use super::people::{change, get, print_result, rows};
 
@@ -115,7 +115,12 @@ pub(super) async fn token(command: TokenCommand) -> Result<(), CliError> {
             let body = json!({"name": name, "scopes": scopes, "expires_in_s": expires, "password": password});
             let body = body.as_object().cloned().unwrap_or_default();
             let answer = change(&api, Method::POST, "/api/tokens", body).await?;
-            print_result(&client, &answer, format_args!("{}", text(&answer, "token")))
+            match print_streamed(if client.json { answer.to_string() } else { text(&answer, "token") }) {
+                Err(CliError::Unread) => {
+                    Err(CliError::NotSo(format!("the output is closed, so the new token is lost: revoke {name}")))
+                }
+                printed => printed,
+            }
         }
         TokenCommand::Reveal { which, password, client } => {
             let api = Client::from_args(&client)?;

@@ -41,6 +41,55 @@ pub(super) struct ServerRecord {
     cluster: String,
 }
 
+/// A difference between the configuration and the last start.
+#[derive(Debug, thiserror::Error)]
+enum Change {
+    #[error(
+        "the zone has changed: this server no longer serves the documents of zone {before}; to go back, set `zone = \"{before}\"` in [server]"
+    )]
+    Zone { before: String, now: String },
+    #[error(
+        "the server has another name than the one that wrote this data: if that is another server, stop and set `data_dir` to this server's own folder"
+    )]
+    Name { before: String, now: String },
+    #[error(
+        "node.key has changed: this server is a new member, and the others wait for the old one until `knot cluster force-leave` removes it"
+    )]
+    Node { before: String, now: String },
+}
+
+impl Change {
+    fn values(&self) -> (&str, &str) {
+        let (Self::Zone { before, now } | Self::Name { before, now } | Self::Node { before, now }) = self;
+        (before, now)
+    }
+}
+
+/// The warnings of the next start. `node` is empty if that start creates a key, and `storage` absent if it is in use.
+pub(crate) fn preview(
+    config: &Config,
+    defaults: HostDefaults,
+    node: &str,
+    storage: Option<&dyn Storage>,
+) -> Result<Vec<String>, StorageError> {
+    let before = match (read(&config.data_dir.join(SERVER_FILE)), storage) {
+        (None, Some(storage)) => from_data(storage, &config.zone)?,
+        (written, _) => written,
+    };
+    let Some(before) = before else { return Ok(Vec::new()) };
+    let mut config = config.clone();
+    let describe = |change: &Change| {
+        let (before, now) = change.values();
+        format!("{change} (before: {before}, now: {})", if now.is_empty() { "none" } else { now })
+    };
+    let mut warnings: Vec<String> = before.compare(&mut config, defaults, node).iter().map(describe).collect();
+    let stored = storage.map(zones).transpose()?.unwrap_or_default();
+    for zone in before.earlier_zones.iter().filter(|zone| **zone != config.zone && stored.contains_key(*zone)) {
+        warnings.push(hidden_documents(zone, &config.zone));
+    }
+    Ok(warnings)
+}
+
 impl ServerRecord {
     /// Resolves zone and name, logs changes and saves the result.
     pub(super) fn settle(
@@ -58,14 +107,9 @@ impl ServerRecord {
         let mut now = before.clone().unwrap_or_default();
         now.restore_cluster(storage)?;
         if let Some(before) = &before {
-            before.settle_zone(config, defaults.zone);
-            before.settle_name(config, defaults.name);
-            if !before.node.is_empty() && before.node != node {
-                tracing::warn!(
-                    before = before.node,
-                    now = node,
-                    "node.key has changed: this server is a new member, and the others wait for the old one until `knot cluster force-leave` removes it"
-                );
+            for change in before.compare(config, defaults, node) {
+                let (before, now) = change.values();
+                tracing::warn!(before, now, "{change}");
             }
             if before.zone != config.zone && !now.earlier_zones.contains(&before.zone) {
                 now.earlier_zones.push(before.zone.clone());
@@ -115,36 +159,19 @@ impl ServerRecord {
         }
     }
 
-    fn settle_zone(&self, config: &mut Config, is_default: bool) {
-        if self.zone == config.zone {
-            return;
-        }
-        if is_default {
+    /// Gives an unset zone and name their stored values, and returns the differences that remain.
+    fn compare(&self, config: &mut Config, defaults: HostDefaults, node: &str) -> Vec<Change> {
+        if defaults.zone && self.zone != config.zone {
             tracing::info!(zone = self.zone, host = config.zone, "no `zone` is set: using the stored zone");
-            config.zone.clone_from(&self.zone);
-        } else {
-            tracing::warn!(
-                before = self.zone,
-                now = config.zone,
-                "the zone has changed: this server no longer serves the documents of zone {before}; to go back, set `zone = \"{before}\"` in [server]",
-                before = self.zone
-            );
         }
-    }
-
-    fn settle_name(&self, config: &mut Config, is_default: bool) {
-        if self.name.is_empty() || self.name == config.name {
-            return;
-        }
-        if is_default {
-            config.name.clone_from(&self.name);
-        } else {
-            tracing::warn!(
-                before = self.name,
-                now = config.name,
-                "the server has another name than the one that wrote this data: if that is another server, stop and set `data_dir` to this server's own folder"
-            );
-        }
+        self.apply(config, HostDefaults { name: defaults.name && !self.name.is_empty(), ..defaults });
+        let changes = [
+            Change::Zone { before: self.zone.clone(), now: config.zone.clone() },
+            Change::Name { before: self.name.clone(), now: config.name.clone() },
+            Change::Node { before: self.node.clone(), now: node.to_owned() },
+        ];
+        let differs = |(before, now): (&str, &str)| !before.is_empty() && before != now;
+        changes.into_iter().filter(|change| differs(change.values())).collect()
     }
 
     fn write(&self, path: &Path) {
@@ -160,18 +187,14 @@ impl ServerRecord {
             let counts = handle.look(move |engine, _| engine.collections(&scope)).await.unwrap_or_default();
             let documents: usize = counts.iter().map(|(_, count)| count).sum();
             if documents > 0 {
-                tracing::warn!(
-                    documents,
-                    "documents of zone {zone} are in the data folder and are not served, since this server is in zone {}: set `zone = \"{zone}\"` in [server] to serve them, here or on another server that has a copy of this folder",
-                    self.zone
-                );
+                tracing::warn!(documents, "{}", hidden_documents(zone, &self.zone));
             }
         }
     }
 }
 
 /// A leaf would delete a server's own accounts, and a member would replicate a leaf's stale copies.
-pub(super) fn role_conflict(config: &Config, storage: &dyn Storage) -> Result<Option<&'static str>, StorageError> {
+pub(crate) fn role_conflict(config: &Config, storage: &dyn Storage) -> Result<Option<&'static str>, StorageError> {
     match (read_meta(storage, LEAF_STATE)?.is_some(), &config.origin) {
         (true, None) => Ok(Some("the data folder belongs to a leaf: restore [server.origin]")),
         (false, Some(_)) => {
@@ -186,6 +209,12 @@ pub(super) fn role_conflict(config: &Config, storage: &dyn Storage) -> Result<Op
         }
         _ => Ok(None),
     }
+}
+
+fn hidden_documents(zone: &str, own_zone: &str) -> String {
+    format!(
+        "documents of zone {zone} are in the data folder and are not served, since this server is in zone {own_zone}: set `zone = \"{zone}\"` in [server] to serve them, here or on another server that has a copy of this folder"
+    )
 }
 
 fn read(path: &Path) -> Option<ServerRecord> {

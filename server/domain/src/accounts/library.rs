@@ -1,6 +1,6 @@
 //! Access rules and operations for templates and template variables.
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::audit::about;
 use super::caller::Caller;
@@ -58,6 +58,39 @@ impl Accounts {
         self.refuse_on_leaf()?;
         let (_turn, by) = &self.take_turn(by).await?;
         let is_new = id.is_none();
+        let (template, patch) = self.plan_template(id, change).await?;
+        if let Some(mut patch) = patch {
+            if let Some(patch) = patch.as_object_mut().filter(|patch| patch.contains_key("name")) {
+                patch.insert("name_at".to_owned(), self.name_since().into());
+            }
+            self.merge(TEMPLATES, &template.id, patch).await?;
+        }
+        let event = if is_new { "template.create" } else { "template.update" };
+        self.note(by, event, format!("saved the template {}", template.name), about([("template_id", &template.id)]))
+            .await;
+        self.caught_up().await?;
+        Ok(template.id)
+    }
+
+    /// The fields that [`Accounts::put_template`] would write, or the error that it would return.
+    pub async fn preview_template(
+        &self,
+        id: Option<&str>,
+        change: impl FnOnce(Template) -> Result<Template, Refusal>,
+    ) -> Result<Vec<String>, AccountError> {
+        self.refuse_on_leaf()?;
+        self.caught_up().await?;
+        let (_, patch) = self.plan_template(id, change).await?;
+        Ok(patch.iter().filter_map(Value::as_object).flat_map(|fields| fields.keys().cloned()).collect())
+    }
+
+    /// Returns the checked template, and the merge patch that stores it unless it is unchanged.
+    async fn plan_template(
+        &self,
+        id: Option<&str>,
+        change: impl FnOnce(Template) -> Result<Template, Refusal>,
+    ) -> Result<(Template, Option<Value>), AccountError> {
+        let is_new = id.is_none();
         let old = self.known(id, "template", |directory, id| directory.template(id).cloned())?;
         let id = id.map_or_else(|| self.fresh_id(), str::to_owned);
         let template = Template { id, ..change(old.unwrap_or_default())? };
@@ -70,17 +103,8 @@ impl Accounts {
             directory.check_template_name(&template)?;
         }
         let old = self.read(TEMPLATES, &template.id).await?.unwrap_or_else(|| json!({}));
-        if let Some(mut patch) = template.patch(&old) {
-            if let Some(patch) = patch.as_object_mut().filter(|patch| patch.contains_key("name")) {
-                patch.insert("name_at".to_owned(), self.name_since().into());
-            }
-            self.merge(TEMPLATES, &template.id, patch).await?;
-        }
-        let event = if is_new { "template.create" } else { "template.update" };
-        self.note(by, event, format!("saved the template {}", template.name), about([("template_id", &template.id)]))
-            .await;
-        self.caught_up().await?;
-        Ok(template.id)
+        let patch = template.patch(&old);
+        Ok((template, patch))
     }
 
     /// Existing spaces are kept.

@@ -34,6 +34,7 @@ pub(super) fn operations() -> Vec<Operation> {
             .gives::<TemplateCreated>()
             .status(201),
         post("/api/templates/validate", TAG, "Validate a template", MANAGE, || on_post(validate))
+            .query::<ValidateQuery>()
             .takes::<Map<String, Value>>()
             .gives::<Validation>(),
         get("/api/templates/{template_id}", TAG, "Read a template", VIEW, || on_get(read))
@@ -88,6 +89,15 @@ struct TemplateCreated {
 struct Validation {
     valid: bool,
     errors: Vec<FieldError>,
+    /// With `save_as`, the fields that saving would write.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    changes: Option<Vec<String>>,
+}
+
+#[derive(Debug, Default, Deserialize, JsonSchema)]
+struct ValidateQuery {
+    /// Also runs the checks of saving: `new` for those of a create, or a template's id for those of an update.
+    save_as: Option<String>,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
@@ -184,13 +194,26 @@ async fn create(
 
 async fn validate(
     State(api): State<Shared>,
+    Extension(by): Extension<Caller>,
+    uri: Uri,
     headers: HeaderMap,
     body: Body,
 ) -> Result<axum::Json<Validation>, ApiError> {
-    let template = overlay(&Template::default(), "template_id", body::form(&api, &headers, body).await?)?;
+    let ValidateQuery { save_as } = query::parse(&uri)?;
+    let sent: Map<String, Value> = body::form(&api, &headers, body).await?;
     api.accounts.ready().await?;
+    let id = save_as.as_deref().filter(|id| *id != "new");
+    let old = match id {
+        Some(id) => visible(&api, &by, id).await?,
+        None => Template::default(),
+    };
+    let template = overlay(&old, "template_id", sent.clone())?;
     let errors: Vec<FieldError> = api.accounts.complaints(&template).into_iter().map(FieldError::from).collect();
-    Ok(axum::Json(Validation { valid: errors.is_empty(), errors }))
+    let mut changes = None;
+    if save_as.is_some() && errors.is_empty() {
+        changes = Some(api.accounts.preview_template(id, |old| overlay(&old, "template_id", sent)).await?);
+    }
+    Ok(axum::Json(Validation { valid: errors.is_empty(), errors, changes }))
 }
 
 async fn update(

@@ -14,6 +14,7 @@ use super::journal::Journal;
 use super::names::{ACCEPT_LOSS_NAME, FILE_NAME, JOURNAL_NAME, SERVER_FILE};
 use super::redb::RedbStorage;
 use super::secrets::NODE_KEY_FILE;
+use super::store::Storage;
 use super::tables::FileState;
 use super::verify::Scratch;
 
@@ -35,6 +36,18 @@ pub enum FolderState {
 /// # Errors
 /// If the folder is not writable, or its data is incomplete, damaged or too new.
 pub fn check_folder(data_dir: &Path) -> Result<FolderState, StorageError> {
+    inspect_folder(data_dir, |_| Ok(()))
+}
+
+/// Like [`check_folder`]. If the data is intact, `inspect` receives it as the next start would find it. Writes to that
+/// store stay in memory.
+///
+/// # Errors
+/// Those of [`check_folder`] and of `inspect`.
+pub fn inspect_folder(
+    data_dir: &Path,
+    mut inspect: impl FnMut(&dyn Storage) -> Result<(), StorageError>,
+) -> Result<FolderState, StorageError> {
     check_permissions(data_dir)?;
     let lock_path = data_dir.join(LOCK_NAME);
     let (lock, mut mark) = (File::open(&lock_path).ok(), String::new());
@@ -45,7 +58,7 @@ pub fn check_folder(data_dir: &Path) -> Result<FolderState, StorageError> {
             Err(TryLockError::Error(error)) => return Err(unavailable(&lock_path, error)),
         }
     }
-    match check_data(data_dir, mark.lines().last() != Some(CLEAN)) {
+    match check_data(data_dir, mark.lines().last() != Some(CLEAN), &mut inspect) {
         Err(StorageError::Corrupt(_) | StorageError::Incomplete { .. }) if data_dir.join(ACCEPT_LOSS_NAME).exists() => {
             Ok(FolderState::LossAccepted)
         }
@@ -58,7 +71,10 @@ pub fn check_folder(data_dir: &Path) -> Result<FolderState, StorageError> {
 /// # Errors
 /// With the nearest existing path.
 pub fn check_writable(dir: &Path) -> Result<(), (&Path, io::Error)> {
-    let existing = dir.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."));
+    let existing = dir.ancestors().find(|path| path.exists() || path.is_symlink()).unwrap_or(Path::new("."));
+    if !existing.exists() {
+        return Err((existing, io::Error::new(io::ErrorKind::NotFound, "it is a link to a missing folder")));
+    }
     if !existing.is_dir() {
         return Err((existing, io::ErrorKind::NotADirectory.into()));
     }
@@ -72,11 +88,18 @@ fn check_permissions(data_dir: &Path) -> Result<(), StorageError> {
     })?;
     let files = [LOCK_NAME, FILE_NAME, JOURNAL_NAME].map(|name| data_dir.join(name));
     files.iter().filter(|file| file.exists()).try_for_each(|file| {
+        if file.is_dir() {
+            return Err(unavailable(file, io::ErrorKind::IsADirectory.into()));
+        }
         rustix::fs::access(file, Access::READ_OK | Access::WRITE_OK).map_err(|error| unavailable(file, error.into()))
     })
 }
 
-fn check_data(data_dir: &Path, unclean: bool) -> Result<FolderState, StorageError> {
+fn check_data(
+    data_dir: &Path,
+    unclean: bool,
+    inspect: &mut dyn FnMut(&dyn Storage) -> Result<(), StorageError>,
+) -> Result<FolderState, StorageError> {
     let has = |name: &str| data_dir.join(name).exists();
     let incomplete = |lost| Err(StorageError::Incomplete { data_dir: data_dir.to_owned(), lost });
     let Some(data) = scratch(&data_dir.join(FILE_NAME))? else {
@@ -85,12 +108,14 @@ fn check_data(data_dir: &Path, unclean: bool) -> Result<FolderState, StorageErro
         return if was_used { incomplete(LostFile::Data { empty: has(FILE_NAME) }) } else { Ok(FolderState::Unused) };
     };
     // Opened as unclean, the whole file would be rewritten into memory.
-    let FileState { journal_key, applied, .. } = RedbStorage::on_backend(data, false)?.state()?;
+    let tree = RedbStorage::on_backend(data, false)?;
+    let FileState { journal_key, applied, .. } = tree.state()?;
     match scratch(&data_dir.join(JOURNAL_NAME))? {
-        Some(journal) => drop(Journal::open(Watched::new(journal), journal_key, applied, unclean)?),
+        Some(journal) => tree.commit(&[&Journal::open(Watched::new(journal), journal_key, applied, unclean)?.1])?,
         None if unclean && has(NODE_KEY_FILE) => return incomplete(LostFile::Journal),
         None => {}
     }
+    inspect(&tree)?;
     Ok(FolderState::Verified)
 }
 

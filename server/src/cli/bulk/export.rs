@@ -9,7 +9,7 @@ use serde_json::json;
 use super::collection::{Collection, Listed, typed};
 use crate::cli::client::{Ask, Client, ClientArgs};
 use crate::cli::error::CliError;
-use crate::cli::output::{print, printable, text};
+use crate::cli::output::{print_streamed, printable, text};
 
 pub(super) const EXAMPLES: &str = "EXAMPLES:
   knot doc export users > users.jsonl
@@ -46,9 +46,17 @@ pub(super) async fn run(args: &ExportArgs) -> Result<(), CliError> {
         let line = |Listed { key, value }| format!("{{{source},\"key\":{},\"value\":{value}}}", json!(key));
         let visit = |page: Vec<Listed>| {
             exported += page.len();
-            if page.is_empty() { Ok(()) } else { print(page.into_iter().map(line).collect::<Vec<_>>().join("\n")) }
+            if page.is_empty() {
+                Ok(())
+            } else {
+                print_streamed(page.into_iter().map(line).collect::<Vec<_>>().join("\n"))
+            }
         };
-        for key in collection.list(&client, args.prefix.as_deref().unwrap_or_default(), true, visit).await? {
+        let keys = match collection.list(&client, args.prefix.as_deref().unwrap_or_default(), true, visit).await {
+            Err(CliError::Unread) if damaged > 0 => break,
+            listed => listed?,
+        };
+        for key in keys {
             damaged += 1;
             eprintln!("{}", printable(&format!("{key} in {collection} is damaged on this server")));
         }

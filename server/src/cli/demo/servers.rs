@@ -157,6 +157,13 @@ impl Server {
         self.folder.join(FILE_NAME)
     }
 
+    /// The setup link, once the server has printed it.
+    pub(super) fn setup_url(&self) -> Option<String> {
+        let log = fs::read_to_string(self.folder.join("log")).ok()?;
+        let mut lines = log.split_inclusive('\n').filter(|line| line.ends_with('\n')).map(str::trim);
+        lines.find(|line| line.starts_with(&self.url) && line.contains("/setup?code=")).map(str::to_owned)
+    }
+
     /// A server that never started counts as exited.
     fn ended(&mut self) -> Option<ExitStatus> {
         match &mut self.process {

@@ -40,7 +40,7 @@ pub(in crate::cli) struct ConnectArgs {
     #[command(flatten)]
     password: PasswordArgs,
     /// Use this token instead of a login
-    #[arg(long, conflicts_with = "user", allow_hyphen_values = true)]
+    #[arg(long, conflicts_with = "user")]
     token: Option<String>,
     /// Sync this collection or prefix, such as 'inventory.*' (repeatable); replaces the configured list
     #[arg(long = "collection", value_name = "NAME")]

@@ -1,0 +1,43 @@
+//! Compares a configuration file with the one that replaces it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use toml::{Table, Value};
+
+/// Names whose values stay off the terminal.
+const SECRETS: [&str; 3] = ["key", "keys", "token"];
+
+/// One sentence for each setting that differs.
+pub(super) fn describe(old: &[u8], new: &str) -> Vec<String> {
+    let old = knot_node::text::decode(old).ok().and_then(|text| settings(&text));
+    let Some((old, new)) = old.zip(settings(new)) else {
+        return vec!["the old file is not valid TOML, and none of its settings are kept".to_owned()];
+    };
+    let sentence = |path: &String| {
+        let is_secret = path.rsplit('.').next().is_some_and(|name| SECRETS.contains(&name));
+        let show = |value: &Value| if is_secret { "a secret".to_owned() } else { value.to_string() };
+        Some(match (old.get(path), new.get(path)) {
+            (before, now) if before == now => return None,
+            (Some(_), Some(_)) if is_secret => format!("{path} is replaced"),
+            (Some(before), Some(now)) => format!("{path} is now {now}; it was {before}"),
+            (Some(before), None) => format!("{path} is no longer set; it was {}", show(before)),
+            (None, now) => format!("{path} is now {}; it was not set", show(now?)),
+        })
+    };
+    old.keys().chain(new.keys()).collect::<BTreeSet<_>>().into_iter().filter_map(sentence).collect()
+}
+
+/// By dotted path.
+fn settings(text: &str) -> Option<BTreeMap<String, Value>> {
+    let (mut found, mut tables) = (BTreeMap::new(), vec![(String::new(), text.parse::<Table>().ok()?)]);
+    while let Some((prefix, table)) = tables.pop() {
+        for (name, value) in table {
+            if let Value::Table(inner) = value {
+                tables.push((format!("{prefix}{name}."), inner));
+            } else {
+                found.insert(format!("{prefix}{name}"), value);
+            }
+        }
+    }
+    Some(found)
+}

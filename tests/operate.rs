@@ -7,3 +7,4 @@ mod previews;
 mod rolling;
 mod setup;
 pub(crate) mod shell;
+mod uploads;

@@ -46,7 +46,7 @@ fn tls_cluster(shell: &Shell) -> Vec<Server> {
     Setup::cluster(&["au"; 3]).into_iter().map(start).collect()
 }
 
-/// Checks writes, the feed, and that clients move to another server without a failed request.
+/// Checks writes, the feed, refused uploads, and that clients move to another server without a failed request.
 fn check_proxy(program: &str, arguments: &str, config: &str, polls_readiness: bool) {
     let shell = Shell::new();
     if !shell.has(program) || !shell.has("curl") {
@@ -72,6 +72,12 @@ fn check_proxy(program: &str, arguments: &str, config: &str, polls_readiness: bo
         health["name"].as_str().unwrap().to_owned()
     };
     let first = serving();
+    shell.run("head -c 3000000 /dev/zero > large");
+    for _ in 0..10 {
+        let upload = format!("curl -s --http1.1 --cacert ca.pem -H Expect: --data-binary @large {url}/api/documents/c");
+        assert_eq!(shell.run(&format!("{upload} -o /dev/null -w '%{{http_code}}' || true")), "401");
+        assert_eq!(serving(), first, "a refused upload took the server out");
+    }
     let server = servers.iter_mut().find(|server| server.setup.name == first).unwrap();
     if polls_readiness {
         server.signal("TERM");

@@ -7,6 +7,7 @@ mod exchange;
 mod pool;
 #[cfg(test)]
 mod tests;
+mod unread;
 
 use std::convert::Infallible;
 use std::io;
@@ -16,6 +17,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
+use axum::http::{HeaderValue, header};
 use axum::response::IntoResponse;
 use bytes::Bytes;
 use hyper::body::Incoming;
@@ -263,7 +265,7 @@ where
         tokio::select! {
             biased;
             ended = Pin::new(&mut connection) => {
-                if let Err(error) = ended {
+                if let Err(error) = &ended {
                     tracing::debug!(%error, "connection closed early");
                 } else if activity.has_switched() {
                     let parts = connection.into_parts();
@@ -272,6 +274,14 @@ where
                         return leaf.complete(Box::new(stream), &parts.read_buf).await;
                     }
                     return hand_over(stream, parts.read_buf, peer, serving).await;
+                }
+                // hyper responds to an invalid head itself.
+                if activity.unread.is_abandoned() || ended.is_err_and(|error| error.is_parse()) {
+                    tokio::select! {
+                        biased;
+                        () = stopped(&mut shutdown) => {}
+                        () = unread::linger(connection.into_parts().io.into_inner().into_inner()) => {}
+                    }
                 }
                 return;
             }
@@ -300,7 +310,8 @@ fn service(
     let router = TowerToHyperService::new(shared.serving.router.clone());
     service_fn(move |request: hyper::Request<Incoming>| {
         let is_open = activity.on_request();
-        let mut request = request.map(|body| Body::new(RequestBody { body, activity: Arc::clone(&activity) }));
+        let mut request = request.map(|body| Body::new(RequestBody::new(body, Arc::clone(&activity))));
+        let awaits_continue = request.headers().contains_key(header::EXPECT);
         request.extensions_mut().insert(api::Peer(peer));
         let (router, shared, activity) = (router.clone(), Arc::clone(&shared), Arc::clone(&activity));
         async move {
@@ -308,9 +319,12 @@ fn service(
                 // The connection was evicted and this task is being aborted.
                 return std::future::pending().await;
             }
-            let answer = router.call(request).await?;
+            let mut answer = router.call(request).await?;
+            let is_reusable = activity.unread.settle(awaits_continue).await;
             if answer.extensions().get::<Switched>().is_some() {
                 activity.on_switch();
+            } else if !is_reusable {
+                answer.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
             }
             if let Some(leaf) = answer.extensions().get::<LeafUpgrade>() {
                 activity.leaf.get_or_init(|| leaf.clone());

@@ -441,6 +441,15 @@ impl Client {
         Ok(Reply { status, etag, body })
     }
 
+    /// Fails on a bad token, so that a command learns of it before it reads and uploads its input.
+    pub(super) async fn ensure_authenticated(&self) -> Result<(), ClientError> {
+        match self.send(Ask::new(Method::GET, "/api/users/whoami".to_owned())).await {
+            // A token may be limited to collections.
+            Ok(_) | Err(ClientError::Refused { status: StatusCode::FORBIDDEN, .. }) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Returns a streaming response.
     pub(super) async fn send(&self, ask: Ask) -> Result<Answer, ClientError> {
         let first = match self.chosen.load(Ordering::Relaxed) {

@@ -12,6 +12,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
 use super::Limits;
+use super::unread::Unread;
 
 /// Nothing read yet.
 const NEW: u8 = 0;
@@ -54,6 +55,7 @@ pub(super) struct Activity {
     switched: AtomicBool,
     pub(super) leaf: OnceLock<LeafUpgrade>,
     half_closed: AtomicBool,
+    pub(super) unread: Unread,
 }
 
 impl Activity {
@@ -66,6 +68,7 @@ impl Activity {
             switched: AtomicBool::new(false),
             leaf: OnceLock::new(),
             half_closed: AtomicBool::new(false),
+            unread: Unread::default(),
         }
     }
 

@@ -23,8 +23,16 @@ const PROBE: &[u8] = b":\n";
 
 #[derive(Debug)]
 pub(super) struct RequestBody {
-    pub(super) body: Incoming,
-    pub(super) activity: Arc<Activity>,
+    /// `None` after the last frame.
+    body: Option<Incoming>,
+    activity: Arc<Activity>,
+}
+
+impl RequestBody {
+    pub(super) fn new(body: Incoming, activity: Arc<Activity>) -> Self {
+        activity.unread.on_request();
+        Self { body: Some(body), activity }
+    }
 }
 
 impl HttpBody for RequestBody {
@@ -32,17 +40,29 @@ impl HttpBody for RequestBody {
     type Error = hyper::Error;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
-        let frame = Pin::new(&mut self.body).poll_frame(cx);
+        let Some(body) = &mut self.body else { return Poll::Ready(None) };
+        let frame = Pin::new(body).poll_frame(cx);
         self.activity.on_body(frame.is_ready());
+        if matches!(frame, Poll::Ready(None)) {
+            self.body = None;
+        }
         frame
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
+        self.body.as_ref().is_none_or(Incoming::is_end_stream)
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
+        self.body.as_ref().map_or(SizeHint::with_exact(0), Incoming::size_hint)
+    }
+}
+
+impl Drop for RequestBody {
+    fn drop(&mut self) {
+        if let Some(body) = self.body.take().filter(|body| !body.is_end_stream()) {
+            self.activity.unread.on_dropped(body);
+        }
     }
 }
 

@@ -80,6 +80,7 @@ pub(super) async fn run(args: &ImportArgs) -> Result<(), CliError> {
     let client = Client::from_args(&args.client)?;
     let unreadable = |source| CliError::Io { what: format!("cannot read {}", args.file.display()), source };
     let (input, length) = args.open().map_err(unreadable)?;
+    client.ensure_authenticated().await?;
     let identity = (client.url(), std::path::absolute(&args.file).ok(), &args.collection, &args.zone, &args.mode);
     let checkpoints = CheckpointFile::of(&format!("{identity:?}")).filter(|_| !args.dry_run);
     let resumed = checkpoints.as_ref().filter(|_| args.resume).and_then(CheckpointFile::read).unwrap_or_default();

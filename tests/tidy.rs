@@ -153,6 +153,13 @@ fn linux_only_calls_stay_in_the_os_modules() {
 }
 
 #[test]
+fn redb_is_pinned_because_we_read_its_private_layout() {
+    let manifest: toml::Table = fs::read_to_string(root().join("Cargo.toml")).unwrap().parse().unwrap();
+    let wanted = manifest["workspace"]["dependencies"]["redb"].as_str().unwrap();
+    assert!(wanted.starts_with('=') && wanted.split('.').count() == 3, "redb = {wanted:?} allows other versions");
+}
+
+#[test]
 fn no_trailing_whitespace() {
     const WRITTEN: [&str; 4] = ["rs", "md", "toml", "sh"];
     check(|source, complaints| {

@@ -13,6 +13,8 @@ mod observation;
 mod os;
 mod pair;
 mod probe;
+#[doc(hidden)]
+pub mod proxy;
 mod report;
 mod responder;
 pub mod standalone;
@@ -36,4 +38,6 @@ pub use self::probe::{HOLD_MAX, PROBE_TIMEOUT, Prober};
 pub use self::report::{Problem, Report};
 pub use self::responder::{Responder, Service};
 pub use self::target::{CLUSTER_PORT, Target, TargetError, Web};
+#[doc(hidden)]
+pub use self::trust::system_authorities;
 pub use self::wire::{Channel, DATAGRAM_BYTES_MAX, Key, MARK, REQUEST_BYTES_MAX};

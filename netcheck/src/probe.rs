@@ -12,13 +12,14 @@ use rustls::ClientConfig;
 use tokio::time::{Instant, timeout};
 
 use self::echo::Echo;
-use self::web::{Proxy, WebProbe};
+use self::web::WebProbe;
 use crate::identity::Identity;
 use crate::network::{Network, OsNetwork, Pipe, Segments};
 use crate::observation::{
     Attempt, ConnectError, Cut, Greeting, MTU_MIN, Observation, Transfer, WebFailure, Welcome, micros,
 };
 use crate::pair::Limits;
+use crate::proxy::{Proxies, Proxy, ProxyError};
 use crate::target::Target;
 use crate::wire::{Channel, Hello, Key, Request, random};
 
@@ -90,14 +91,15 @@ impl fmt::Debug for Prober {
 struct Probe<'a> {
     prober: &'a Prober,
     target: &'a Target,
-    proxy: Option<Proxy>,
+    proxy: Result<Option<Proxy>, ProxyError>,
     addresses: Vec<SocketAddr>,
     seen: Observation,
 }
 
 impl<'a> Probe<'a> {
     fn new(prober: &'a Prober, target: &'a Target) -> Self {
-        let proxy = prober.use_proxies.then(|| Proxy::of_environment(target)).flatten();
+        let web = target.web.as_ref().filter(|_| prober.use_proxies);
+        let proxy = web.map_or(Ok(None), |web| Proxies::of_environment().select(&target.host, web.tls));
         let seen = Observation {
             target: target.to_string(),
             host: target.host.clone(),
@@ -106,7 +108,10 @@ impl<'a> Probe<'a> {
             run: u64::from_le_bytes(random()),
             observer: prober.identity.clone(),
             unix_s: (prober.network.unix_ms() / 1_000).try_into().unwrap_or(0),
-            proxy: proxy.as_ref().map(|proxy| proxy.address.to_string()),
+            proxy: match &proxy {
+                Ok(proxy) => proxy.as_ref().map(|proxy| proxy.address.to_string()),
+                Err(error) => Some(error.variable().to_owned()),
+            },
             ..Observation::default()
         };
         Self { prober, target, proxy, addresses: Vec::new(), seen }
@@ -130,7 +135,13 @@ impl<'a> Probe<'a> {
     }
 
     async fn resolve(&mut self) -> Option<SocketAddr> {
-        let next_hop = self.proxy.as_ref().map_or(self.target, |proxy| &proxy.address);
+        let next_hop = match &self.proxy {
+            Ok(proxy) => proxy.as_ref().map_or(self.target, |proxy| &proxy.address),
+            Err(error) => {
+                self.seen.resolve_error = Some(error.to_string());
+                return None;
+            }
+        };
         match timeout(TRANSFER_TIMEOUT, self.prober.network.resolve(&next_hop.host, next_hop.port)).await {
             Ok(Ok(addresses)) if addresses.is_empty() => self.seen.resolve_error = Some("no address".to_owned()),
             Ok(Ok(addresses)) => self.addresses = addresses.into_iter().take(ADDRESSES_MAX).collect(),
@@ -198,8 +209,13 @@ impl<'a> Probe<'a> {
         (self.seen.greeting, self.seen.web_failure) = (None, None);
         let (stream, address) = self.connect(segments).await?;
         let Some(web) = &self.target.web else { return Some(stream) };
-        let probe =
-            WebProbe { network: &*self.prober.network, address, proxy: self.proxy.as_ref(), target: self.target, web };
+        let probe = WebProbe {
+            network: &*self.prober.network,
+            address,
+            proxy: self.proxy.as_ref().ok().and_then(Option::as_ref),
+            target: self.target,
+            web,
+        };
         let opened = timeout(TRANSFER_TIMEOUT, Box::pin(probe.open(stream, self.prober.tls.clone()))).await;
         opened.unwrap_or(Err(WebFailure::TimedOut)).map_err(|failure| self.seen.web_failure = Some(failure)).ok()
     }

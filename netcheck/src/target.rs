@@ -47,7 +47,7 @@ impl Target {
         Ok(Self { web: Some(Web::stream(tls, prefix)), ..Self::of_authority(authority, port)? })
     }
 
-    fn of_authority(text: &str, default_port: u16) -> Result<Self, TargetError> {
+    pub(crate) fn of_authority(text: &str, default_port: u16) -> Result<Self, TargetError> {
         let is_ipv6 = |host: &str| host.parse::<Ipv6Addr>().is_ok();
         let (host, port) = match text.rsplit_once(':') {
             Some((host, port)) if !is_ipv6(text) && !text.ends_with(']') => {

@@ -1,31 +1,26 @@
 //! TLS client configurations.
 
-use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::crypto::{WebPkiSupportedAlgorithms, aws_lc_rs, verify_tls12_signature, verify_tls13_signature};
-use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use rustls_native_certs::{CertificateResult, load_native_certs};
 
 use crate::certificate::Certificate;
 
-const SYSTEM_BUNDLES: [&str; 4] = [
-    "/etc/ssl/certs/ca-certificates.crt",
-    "/etc/pki/tls/certs/ca-bundle.crt",
-    "/etc/ssl/ca-bundle.pem",
-    "/etc/ssl/cert.pem",
-];
+/// The system's certificate authorities, or those of `SSL_CERT_FILE` and `SSL_CERT_DIR`. A process reads them once.
+pub fn system_authorities() -> impl Iterator<Item = CertificateDer<'static>> {
+    static LOADED: LazyLock<CertificateResult> = LazyLock::new(load_native_certs);
+    LOADED.certs.iter().map(|certificate| CertificateDer::from(certificate.as_ref()))
+}
 
 pub(crate) fn verifying(listed: Vec<CertificateDer<'static>>) -> Arc<ClientConfig> {
-    let mut bundles =
-        std::env::var_os("SSL_CERT_FILE").map(PathBuf::from).into_iter().chain(SYSTEM_BUNDLES.map(PathBuf::from));
-    let system = bundles.find_map(|path| CertificateDer::pem_file_iter(path).ok());
     let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(system.into_iter().flatten().map_while(Result::ok).chain(listed.clone()));
+    roots.add_parsable_certificates(system_authorities().chain(listed.clone()));
     config(Policy::Verify { roots, listed })
 }
 

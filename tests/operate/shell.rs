@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use support::Server;
+use support::{KEY, Server, free_port};
 
 pub(crate) struct Shell(tempfile::TempDir);
 
@@ -17,6 +17,16 @@ impl Shell {
         let shell = Self::new();
         std::os::unix::fs::symlink(server.config(), shell.path("knot.toml")).unwrap();
         shell
+    }
+
+    /// Writes `member.toml`, the configuration of a server that has never started.
+    pub(crate) fn write_member_config(&self) {
+        let (http, cluster) = (free_port(), free_port());
+        let text = format!(
+            "[server]\nlisten = '127.0.0.1:{http}'\n[server.cluster]\nkey = '{KEY}'\n\
+            bind_addr = '127.0.0.1:{cluster}'\nadvertise_addr = '127.0.0.1:{cluster}'\n"
+        );
+        std::fs::write(self.path("member.toml"), text).unwrap();
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {

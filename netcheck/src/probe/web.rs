@@ -9,7 +9,6 @@ use hyper::body::Incoming;
 use hyper::header::{self, HeaderValue};
 use hyper::http::request::Builder;
 use hyper::{Request, Response, StatusCode, Uri};
-use hyper_util::client::proxy::matcher::Matcher;
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
@@ -22,32 +21,13 @@ use tokio_tungstenite::tungstenite::protocol::Role;
 use crate::certificate::Certificate;
 use crate::network::{Network, Pipe, Segments};
 use crate::observation::{WebFailure, excerpt};
+use crate::proxy::Proxy;
 use crate::target::{Target, Web};
 use crate::trust;
 use crate::websocket::BinaryStream;
 
 /// Only an interceptor has a certificate for this name.
 const IMPOSSIBLE_NAME: &str = "netcheck.invalid";
-
-#[derive(Clone)]
-pub(super) struct Proxy {
-    pub(super) address: Target,
-    is_http: bool,
-    authorization: Option<HeaderValue>,
-}
-
-impl Proxy {
-    pub(super) fn of_environment(target: &Target) -> Option<Self> {
-        target.web.as_ref().filter(|web| web.tls)?;
-        let proxy = Matcher::from_env().intercept(&format!("https://{}/", target.authority()).parse().ok()?)?;
-        let uri = proxy.uri();
-        Some(Self {
-            address: Target { host: host_of(uri)?, port: uri.port_u16().unwrap_or(80), web: None },
-            is_http: uri.scheme_str() == Some("http"),
-            authorization: proxy.basic_auth().cloned(),
-        })
-    }
-}
 
 pub(super) struct WebProbe<'a> {
     pub(super) network: &'a dyn Network,
@@ -83,9 +63,6 @@ impl WebProbe<'_> {
 
     async fn tunnel(&self, stream: Box<dyn Pipe>) -> Result<Box<dyn Pipe>, WebFailure> {
         let Some(proxy) = self.proxy else { return Ok(stream) };
-        if !proxy.is_http {
-            return Err(WebFailure::Tunnel("knot supports only http:// proxies".to_owned()));
-        }
         let to = self.target.host_and_port();
         let mut request = Request::connect(&to).header(header::HOST, &to);
         if let Some(authorization) = &proxy.authorization {

@@ -30,14 +30,6 @@ use crate::storage::write_private;
 pub const CERT_FILE: &str = "cert.pem";
 pub const KEY_FILE: &str = "key.pem";
 
-/// A subset of the list in Go's `crypto/x509`.
-const SYSTEM_BUNDLES: [&str; 4] = [
-    "/etc/ssl/certs/ca-certificates.crt",
-    "/etc/pki/tls/certs/ca-bundle.crt",
-    "/etc/ssl/ca-bundle.pem",
-    "/etc/ssl/cert.pem",
-];
-
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TlsError {
@@ -101,13 +93,7 @@ fn trusted_roots(extra: &[PathBuf]) -> Result<RootCertStore, TlsError> {
             roots.add(cert).map_err(|_| TlsError::Malformed { path: path.clone(), expected: "certificate" })?;
         }
     }
-    let bundle = std::env::var_os("SSL_CERT_FILE").map(PathBuf::from);
-    let system = bundle.or_else(|| SYSTEM_BUNDLES.iter().map(PathBuf::from).find(|path| path.is_file()));
-    if let Some(path) = system
-        && let Ok(bundle) = certificates(&path)
-    {
-        roots.add_parsable_certificates(bundle);
-    }
+    roots.add_parsable_certificates(knot_netcheck::system_authorities());
     Ok(roots)
 }
 
@@ -126,8 +112,10 @@ fn make_self_signed(cert_file: &Path, key_file: &Path, names: &[String]) -> Resu
         }
     }
     let mut params = rcgen::CertificateParams::new(all)?;
-    params.distinguished_name.push(rcgen::DnType::CommonName, "knot self-signed");
     let key = rcgen::KeyPair::generate()?;
+    // OpenSSL finds a trusted certificate by its subject, and tries only the first match.
+    let subject = format!("knot self-signed {:.16}", blake3::hash(key.public_key_raw()).to_hex().as_str());
+    params.distinguished_name.push(rcgen::DnType::CommonName, subject);
     let cert = params.self_signed(&key)?;
     let write = |path: &Path, text: String| {
         write_private(path, text.as_bytes()).map_err(|source| TlsError::File { path: path.to_owned(), source })

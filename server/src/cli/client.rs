@@ -23,7 +23,7 @@ use rustls::CertificateError;
 use serde_json::Value;
 
 use super::causal::{self, CausalTokens};
-use super::connect::{Answer, Connection, Endpoint};
+use super::connect::{Answer, Connection, Endpoint, is_through_proxy};
 use super::error::Exit;
 use super::local::{Local, may_have_our_token};
 use super::output::printable;
@@ -36,6 +36,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 const ANSWER_BYTES_MAX: usize = 128 << 20;
 /// An overloaded server answers `/readyz` after 2 s.
 const READY_TIMEOUT: Duration = Duration::from_secs(3);
+const PROXY_HINT: &str = "check the proxy variable, or add the server to NO_PROXY";
 const NONE_CHOSEN: usize = usize::MAX;
 
 /// Connection options.
@@ -108,6 +109,8 @@ pub enum ClientError {
     Malformed { url: String, what: String },
     #[error("{0} contains invalid characters")]
     Unsendable(&'static str),
+    #[error("cannot use the proxy for {url}: {why}")]
+    Proxy { url: String, why: String },
     #[error(transparent)]
     Tls(#[from] TlsError),
     #[error(transparent)]
@@ -119,7 +122,9 @@ pub enum ClientError {
 impl ClientError {
     pub(super) fn exit(&self) -> Exit {
         match self {
-            Self::BadUrl(_) | Self::SeveralServers | Self::Unsendable(_) | Self::Config(_) => Exit::Usage,
+            Self::BadUrl(_) | Self::SeveralServers | Self::Unsendable(_) | Self::Proxy { .. } | Self::Config(_) => {
+                Exit::Usage
+            }
             Self::Unreachable { .. } | Self::Unanswered { .. } | Self::Untrusted { .. } | Self::WrongScheme { .. } => {
                 Exit::Unreachable
             }
@@ -136,6 +141,8 @@ impl ClientError {
     pub(super) fn hint(&self) -> Option<String> {
         match self {
             Self::Refused { hint, .. } => hint.clone(),
+            Self::Proxy { .. } => Some(PROXY_HINT.to_owned()),
+            Self::Unreachable { source, .. } if is_through_proxy(source) => Some(PROXY_HINT.to_owned()),
             Self::Unreachable { source, .. } => Some(why_unreachable(source).to_owned()),
             Self::Untrusted { source, .. } => Some(
                 match source.get_ref().and_then(|inner| inner.downcast_ref()) {
@@ -362,6 +369,7 @@ impl Client {
         for mut endpoint in Endpoint::parse_list(args.server.as_ref().unwrap_or(&local.url))? {
             if args.server.is_none() {
                 endpoint.local = local.listen.clone();
+                endpoint.uses_proxies = false;
             }
             if endpoint.is_local() {
                 endpoint.own_certificate = local.certificate.clone();

@@ -6,11 +6,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::Full;
-use hyper::Request;
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{self, SendRequest};
+use hyper::header::PROXY_AUTHORIZATION;
+use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
+use knot_netcheck::proxy::{Proxies, Proxy};
+use knot_node::net::BoxedStream;
 use knot_node::tls::local_client_tls;
+use knot_node::websocket::open_tunnel;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -34,6 +38,8 @@ pub(super) struct Endpoint {
     /// The local server's listen address, tried before `host`.
     pub(super) local: Option<HostPort>,
     pub(super) own_certificate: Option<PathBuf>,
+    /// False for the server of the local configuration.
+    pub(super) uses_proxies: bool,
 }
 
 impl Endpoint {
@@ -69,6 +75,7 @@ impl Endpoint {
             port,
             local: None,
             own_certificate: None,
+            uses_proxies: true,
         })
     }
 
@@ -80,9 +87,43 @@ impl Endpoint {
         self.url.split_once("://").map_or("", |(_, authority)| authority)
     }
 
+    fn proxy(&self) -> Result<Option<Proxy>, ClientError> {
+        if !self.uses_proxies {
+            return Ok(None);
+        }
+        let proxy = Proxies::of_environment().select(&self.host, self.tls);
+        proxy.map_err(|error| ClientError::Proxy { url: self.url.clone(), why: error.to_string() })
+    }
+
+    fn unreachable_by_proxy(&self, why: String) -> ClientError {
+        self.unreachable(io::Error::other(ProxyFailure(why)))
+    }
+
     fn unreachable(&self, source: io::Error) -> ClientError {
         ClientError::Unreachable { url: self.url.clone(), source }
     }
+}
+
+/// Marks an I/O error that concerns the proxy.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct ProxyFailure(String);
+
+pub(super) fn is_through_proxy(error: &io::Error) -> bool {
+    error.get_ref().is_some_and(|inner| inner.is::<ProxyFailure>())
+}
+
+/// Returns a tunnel for TLS, and the connection to the proxy itself for plain HTTP.
+async fn dial_proxy(proxy: &Proxy, endpoint: &Endpoint) -> Result<BoxedStream, ClientError> {
+    let connected = TcpStream::connect((proxy.address.host.as_str(), proxy.address.port)).await;
+    let stream =
+        connected.map_err(|error| endpoint.unreachable_by_proxy(format!("cannot connect to {proxy}: {error}")))?;
+    let _ = stream.set_nodelay(true);
+    if !endpoint.tls {
+        return Ok(Box::new(stream));
+    }
+    let tunnel = open_tunnel(proxy, Box::new(stream), &HostPort::new(&endpoint.host, endpoint.port)).await;
+    tunnel.map_err(|error| endpoint.unreachable_by_proxy(error.to_string()))
 }
 
 async fn dial(endpoint: &Endpoint) -> io::Result<TcpStream> {
@@ -98,6 +139,8 @@ async fn dial(endpoint: &Endpoint) -> io::Result<TcpStream> {
 pub(super) struct Connection {
     sender: SendRequest<Full<Bytes>>,
     driver: JoinSet<()>,
+    /// The proxy that forwards plain HTTP requests.
+    forwarder: Option<Proxy>,
 }
 
 /// A streaming response, which keeps the connection open.
@@ -110,16 +153,26 @@ pub(super) struct Answer {
 
 impl Connection {
     pub(super) async fn open(endpoint: &Endpoint, trusted: &[PathBuf]) -> Result<Self, ClientError> {
-        timeout(CONNECT_TIMEOUT, Self::connect(endpoint, trusted))
-            .await
-            .unwrap_or_else(|_| Err(endpoint.unreachable(io::ErrorKind::TimedOut.into())))
+        let proxy = endpoint.proxy()?;
+        timeout(CONNECT_TIMEOUT, Self::connect(endpoint, proxy.as_ref(), trusted)).await.unwrap_or_else(|_| {
+            Err(match &proxy {
+                Some(proxy) => endpoint.unreachable_by_proxy(format!("timed out through {proxy}")),
+                None => endpoint.unreachable(io::ErrorKind::TimedOut.into()),
+            })
+        })
     }
 
-    async fn connect(endpoint: &Endpoint, trusted: &[PathBuf]) -> Result<Self, ClientError> {
-        let stream = dial(endpoint).await.map_err(|source| endpoint.unreachable(source))?;
-        let _ = stream.set_nodelay(true);
+    async fn connect(endpoint: &Endpoint, proxy: Option<&Proxy>, trusted: &[PathBuf]) -> Result<Self, ClientError> {
+        let stream: BoxedStream = match proxy {
+            Some(proxy) => dial_proxy(proxy, endpoint).await?,
+            None => {
+                let stream = dial(endpoint).await.map_err(|source| endpoint.unreachable(source))?;
+                let _ = stream.set_nodelay(true);
+                Box::new(stream)
+            }
+        };
         if !endpoint.tls {
-            return Self::over(endpoint, stream).await;
+            return Ok(Self { forwarder: proxy.cloned(), ..Self::over(endpoint, stream).await? });
         }
         let connector = TlsConnector::from(local_client_tls(trusted, endpoint.own_certificate.as_deref())?);
         let name =
@@ -147,15 +200,20 @@ impl Connection {
             // Errors surface in the response.
             let _ = connection.await;
         });
-        Ok(Self { sender, driver })
+        Ok(Self { sender, driver, forwarder: None })
     }
 
     pub(super) async fn send(
         mut self,
         endpoint: &Endpoint,
-        request: Request<Full<Bytes>>,
+        mut request: Request<Full<Bytes>>,
         wait: Duration,
     ) -> Result<Answer, ClientError> {
+        if let Some(proxy) = &self.forwarder {
+            let absolute = format!("{}{}", endpoint.url, request.uri());
+            *request.uri_mut() = absolute.parse().map_err(|_| ClientError::Unsendable("the path"))?;
+            request.headers_mut().extend(proxy.authorization.clone().map(|value| (PROXY_AUTHORIZATION, value)));
+        }
         let answered = timeout(wait, self.sender.send_request(request)).await;
         let response =
             answered.map_err(|_| endpoint.unreachable(io::ErrorKind::TimedOut.into()))?.map_err(|error| match error
@@ -165,6 +223,9 @@ impl Connection {
                 false => endpoint.unreachable(io::Error::other(error)),
             })?;
         let (head, body) = response.into_parts();
+        if let Some(proxy) = self.forwarder.filter(|_| head.status == StatusCode::PROXY_AUTHENTICATION_REQUIRED) {
+            return Err(endpoint.unreachable_by_proxy(format!("{proxy} refused the request: {}", head.status)));
+        }
         Ok(Answer { head, body, _driver: self.driver })
     }
 }

@@ -1,6 +1,8 @@
 //! A read-only parser of untrusted redb files (redb format 3, default page and region sizes).
 //!
 //! Scrub and salvage must verify page checksums and skip broken pages. redb's reads do neither.
+//!
+//! The layout is private to redb, so `Cargo.toml` pins its version. Compare the layout before raising that version.
 
 mod allocator;
 

@@ -10,10 +10,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http_body_util::Empty;
 use hyper::client::conn::http1;
-use hyper::header::{HOST, HeaderValue, PROXY_AUTHORIZATION};
+use hyper::header::{HOST, PROXY_AUTHORIZATION};
 use hyper::{Request, StatusCode, Uri};
-use hyper_util::client::proxy::matcher::{Intercept, Matcher};
 use hyper_util::rt::TokioIo;
+use knot_netcheck::proxy::{Proxies, Proxy, ProxyError};
 use knot_netcheck::{Identity, Key, Prober};
 use rustls::pki_types::ServerName;
 use rustls::{CertificateError, ClientConfig, OtherError};
@@ -27,7 +27,7 @@ use super::frames::limits;
 use super::{PATH, WebSocket};
 use crate::address::HostPort;
 use crate::endpoint::WebSocketUrl;
-use crate::net::Network;
+use crate::net::{BoxedStream, Network};
 use crate::tls::Trust;
 use crate::tls::{self, TlsError};
 
@@ -39,7 +39,7 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Clone)]
 pub struct Dialer {
     tls: Arc<ClientConfig>,
-    proxies: Option<Arc<Matcher>>,
+    proxies: Option<Arc<Proxies>>,
 }
 
 impl fmt::Debug for Dialer {
@@ -53,13 +53,13 @@ impl fmt::Debug for Dialer {
 pub(crate) enum DialError {
     #[error("cannot connect: {0}")]
     Connect(io::Error),
-    #[error("cannot connect to the proxy {proxy} that HTTPS_PROXY names: {source}")]
+    #[error("cannot connect to {proxy}: {source}")]
     ProxyUnreachable { proxy: String, source: io::Error },
-    #[error("HTTPS_PROXY names a {0} proxy; only http:// proxies are supported")]
-    ProxyScheme(String),
-    #[error("the proxy {proxy} that HTTPS_PROXY names refused the connection: {status}")]
+    #[error(transparent)]
+    ProxyVariable(#[from] ProxyError),
+    #[error("{proxy} refused the connection: {status}")]
     ProxyRefused { proxy: String, status: StatusCode },
-    #[error("the proxy {proxy} that HTTPS_PROXY names sent an invalid response: {source}")]
+    #[error("{proxy} sent an invalid response: {source}")]
     ProxyBroken { proxy: String, source: hyper::Error },
     #[error("{0}")]
     Untrusted(Arc<dyn std::error::Error + Send + Sync>),
@@ -101,31 +101,34 @@ impl Dialer {
         Prober { tls: Some(self.tls.clone()), use_proxies: self.proxies.is_some(), ..Prober::new(key, identity) }
     }
 
-    /// Honours `HTTPS_PROXY`, `ALL_PROXY` and `NO_PROXY`, in upper or lower case.
+    /// Honours `https_proxy`, `http_proxy`, `all_proxy` and `no_proxy` as curl does.
     #[must_use]
     pub fn with_proxies_of_environment(self) -> Self {
-        Self { proxies: Some(Arc::new(Matcher::from_env())), ..self }
+        Self { proxies: Some(Arc::new(Proxies::of_environment())), ..self }
     }
 
     /// Also returns the handshake deadline.
     pub(crate) async fn dial<N: Network>(&self, network: &N, url: &WebSocketUrl) -> Result<(Open, Instant), DialError> {
-        let to = format!("https://{}/", url.host).parse().ok();
-        let proxy = to.and_then(|to: Uri| self.proxies.as_ref()?.intercept(&to)).map(Proxy::of).transpose()?;
-        let first = proxy.as_ref().map_or_else(|| url.host.to_string(), |proxy| proxy.name.clone());
+        let proxy = self.proxy(&url.host, true)?;
+        let first = proxy.as_ref().map_or_else(|| url.host.to_string(), |proxy| proxy.address.to_string());
         let (stream, _) = connect(network, &first).await.map_err(|source| match &proxy {
-            Some(proxy) => DialError::ProxyUnreachable { proxy: proxy.name.clone(), source },
+            Some(proxy) => DialError::ProxyUnreachable { proxy: proxy.to_string(), source },
             None => DialError::Connect(source),
         })?;
         let deadline = Instant::now() + OPEN_TIMEOUT;
         let opening = async {
             let stream: Box<dyn Pipe> = match &proxy {
-                Some(proxy) => proxy.tunnel(stream, &url.host).await?,
+                Some(proxy) => tunnel(proxy, stream, &url.host).await?,
                 None => Box::new(stream),
             };
             self.open(stream, url).await
         };
         let opened = timeout_at(deadline, opening).await.map_err(|_| DialError::Timeout)?;
         Ok((opened?, deadline))
+    }
+
+    fn proxy(&self, to: &HostPort, is_tls: bool) -> Result<Option<Proxy>, ProxyError> {
+        self.proxies.as_ref().map_or(Ok(None), |proxies| proxies.select(to.host(), is_tls))
     }
 
     async fn open(&self, stream: Box<dyn Pipe>, url: &WebSocketUrl) -> Result<Open, DialError> {
@@ -143,38 +146,26 @@ impl Dialer {
     }
 }
 
-struct Proxy {
-    /// `host:port`.
-    name: String,
-    authorization: Option<HeaderValue>,
+/// Asks `proxy` to connect `stream` to `to`. The caller sets the deadline.
+#[doc(hidden)]
+pub async fn open_tunnel(proxy: &Proxy, stream: BoxedStream, to: &HostPort) -> io::Result<BoxedStream> {
+    Ok(Box::new(tunnel(proxy, stream, to).await.map_err(io::Error::other)?))
 }
 
-impl Proxy {
-    fn of(intercept: Intercept) -> Result<Self, DialError> {
-        let uri = intercept.uri();
-        if uri.scheme_str() != Some("http") {
-            return Err(DialError::ProxyScheme(uri.scheme_str().unwrap_or_default().to_owned()));
-        }
-        let name = format!("{}:{}", uri.host().unwrap_or_default(), uri.port_u16().unwrap_or(80));
-        Ok(Self { name, authorization: intercept.basic_auth().cloned() })
+async fn tunnel(proxy: &Proxy, stream: impl Pipe + 'static, to: &HostPort) -> Result<Box<dyn Pipe>, DialError> {
+    let broken = |source| DialError::ProxyBroken { proxy: proxy.to_string(), source };
+    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
+    tokio::spawn(connection.with_upgrades());
+    let mut request = Request::connect(to.to_string()).header(HOST, to.to_string());
+    if let Some(authorization) = &proxy.authorization {
+        request = request.header(PROXY_AUTHORIZATION, authorization);
     }
-
-    async fn tunnel(&self, stream: impl Pipe + 'static, to: &HostPort) -> Result<Box<dyn Pipe>, DialError> {
-        let broken = |source| DialError::ProxyBroken { proxy: self.name.clone(), source };
-        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
-        tokio::spawn(connection.with_upgrades());
-        let mut request = Request::connect(to.to_string()).header(HOST, to.to_string());
-        if let Some(authorization) = &self.authorization {
-            request = request.header(PROXY_AUTHORIZATION, authorization);
-        }
-        let request =
-            request.body(Empty::<Bytes>::new()).map_err(|error| DialError::Connect(io::Error::other(error)))?;
-        let answer = sender.send_request(request).await.map_err(broken)?;
-        if !answer.status().is_success() {
-            return Err(DialError::ProxyRefused { proxy: self.name.clone(), status: answer.status() });
-        }
-        Ok(Box::new(TokioIo::new(hyper::upgrade::on(answer).await.map_err(broken)?)))
+    let request = request.body(Empty::<Bytes>::new()).map_err(|error| DialError::Connect(io::Error::other(error)))?;
+    let answer = sender.send_request(request).await.map_err(broken)?;
+    if !answer.status().is_success() {
+        return Err(DialError::ProxyRefused { proxy: proxy.to_string(), status: answer.status() });
     }
+    Ok(Box::new(TokioIo::new(hyper::upgrade::on(answer).await.map_err(broken)?)))
 }
 
 /// Tries each resolved address in order.

@@ -47,6 +47,8 @@ fn batches_apply_in_order_and_ranges_read_in_key_order() {
 fn a_commit_has_two_phases_and_survives_a_power_cut() {
     let disk = Arc::<Disk>::default();
     let store = on_disk(&disk);
+    // A new file must grow first, which takes another sync.
+    store.commit(&[&[put(Table::Meta, "a", "0"), put(Table::Documents, "d", "0")]]).expect("committed");
     let before = disk.syncs();
     let batch = [put(Table::Meta, "a", "1"), put(Table::Documents, "d", "1")];
     store.commit(&[&batch, &batch, &batch]).expect("committed");

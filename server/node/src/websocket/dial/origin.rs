@@ -10,7 +10,7 @@ use tokio_rustls::TlsConnector;
 use tokio_tungstenite::client_async_with_config;
 use tokio_tungstenite::tungstenite::error::{Error, ProtocolError};
 
-use super::{DialError, Dialer, Proxy, connect};
+use super::{DialError, Dialer, connect, tunnel};
 use crate::address::HostPort;
 use crate::endpoint::{Endpoint, WebSocketUrl};
 use crate::net::{BoxedStream, Network};
@@ -104,19 +104,18 @@ impl Dialer {
         }
     }
 
-    /// Opens a connection for HTTP. Only TLS goes through a proxy.
+    /// Opens a connection for HTTP.
     pub async fn connect_origin<N: Network>(&self, network: &N, url: &OriginUrl) -> Result<BoxedStream, OriginError> {
         let host = &url.at.host;
-        let uri = url.to_string().parse::<Uri>().ok().filter(|_| url.is_tls);
-        let stream: BoxedStream = match uri.and_then(|uri| self.proxies.as_ref()?.intercept(&uri)) {
-            Some(intercept) => {
-                let tunnel = async {
-                    let proxy = Proxy::of(intercept)?;
-                    let failed = |source| DialError::ProxyUnreachable { proxy: proxy.name.clone(), source };
-                    let (stream, _) = connect(network, &proxy.name).await.map_err(failed)?;
-                    proxy.tunnel(stream, host).await
+        let proxy = self.proxy(host, url.is_tls).map_err(|error| OriginError::Proxy(error.to_string()))?;
+        let stream: BoxedStream = match proxy {
+            Some(proxy) => {
+                let tunneled = async {
+                    let failed = |source| DialError::ProxyUnreachable { proxy: proxy.to_string(), source };
+                    let (stream, _) = connect(network, &proxy.address.to_string()).await.map_err(failed)?;
+                    tunnel(&proxy, stream, host).await
                 };
-                Box::new(tunnel.await.map_err(|error| OriginError::Proxy(error.to_string()))?)
+                Box::new(tunneled.await.map_err(|error| OriginError::Proxy(error.to_string()))?)
             }
             None => {
                 let connected = connect(network, &host.to_string()).await;

@@ -6,6 +6,11 @@ x-server: &server
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
   stop_grace_period: 30s
+  # Podman ignores the health check of an image in OCI format.
+  healthcheck:
+    test: [CMD, /usr/bin/knot, wait, --timeout, 3s]
+    interval: 10s
+    start_period: 5m
 
 x-environment: &environment
   KNOT_ZONE: main

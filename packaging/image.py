@@ -1,4 +1,4 @@
-"""Writes an OCI image archive: image.py TREE VERSION ARCH LEVEL FILE"""
+"""Writes the image to NAME.oci.tar and NAME.docker.tar: image.py TREE VERSION ARCH LEVEL NAME"""
 
 import gzip
 import hashlib
@@ -106,4 +106,7 @@ manifest["annotations"] = {"io.containerd.image.name": tag, "org.opencontainers.
 layout["index.json"] = encode({"schemaVersion": 2, "manifests": [manifest]})
 # `docker load` reads this file.
 layout["manifest.json"] = encode([{"Config": path_of(config), "RepoTags": [tag], "Layers": [path_of(layer)]}])
-Path(output).write_bytes(archive(layout))
+Path(f"{output}.oci.tar").write_bytes(archive(layout))
+# `podman load` prefers the OCI layout, and ignores the health check of an OCI image.
+docker = {name: layout[name] for name in ["manifest.json", path_of(config), path_of(layer)]}
+Path(f"{output}.docker.tar").write_bytes(archive(docker))

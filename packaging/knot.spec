@@ -6,7 +6,10 @@ Version: %{knot_version}
 Release: 1
 Summary: %{knot_summary}
 License: MIT OR Apache-2.0
-Requires(pre): /usr/sbin/useradd
+Requires(pre): /usr/sbin/groupadd /usr/sbin/useradd
+# rpm 4.19 and later requires the owners of the files. The install script creates them.
+Provides: user(knot)
+Provides: group(knot)
 # Knot DNS also uses /etc/knot, /var/lib/knot and knot.service.
 Conflicts: knot
 
@@ -23,7 +26,7 @@ getent passwd knot >/dev/null || useradd --system --gid knot --home-dir /var/lib
 
 %preun
 if [ "$1" = 0 ] && [ -d /run/systemd/system ]; then
-  systemctl disable --now knot.service || :
+  systemctl disable --now knot.service knot-podman.socket || :
 fi
 
 %postun
@@ -41,6 +44,8 @@ fi
 %dir %attr(700, knot, knot) /var/backups/knot
 /usr/bin/knot
 /usr/lib/systemd/system/knot.service
+/usr/lib/systemd/system/knot-podman.service
+/usr/lib/systemd/system/knot-podman.socket
 /usr/share/bash-completion/completions/knot
 /usr/share/fish/vendor_completions.d/knot.fish
 /usr/share/zsh/site-functions/_knot

@@ -5,6 +5,7 @@ mod deploy;
 mod failover;
 mod previews;
 mod outbound;
+mod packages;
 mod rolling;
 mod setup;
 pub(crate) mod shell;

@@ -13,7 +13,7 @@ const MESSAGE_BYTES_MAX: usize = 1024;
 #[non_exhaustive]
 pub enum Missing {
     #[error(
-        "no container runtime was found at {places}: install Podman and run `systemctl enable --now podman.socket`, or install Docker, or set DOCKER_HOST"
+        "no container runtime was found at {places}: install Podman and run `systemctl enable --now knot-podman.socket` (without knot's package: `podman.socket`), or install Docker, or set DOCKER_HOST"
     )]
     Nowhere { places: String },
     #[error("{} is not a container runtime: {message}", socket.display())]

@@ -10,6 +10,9 @@ use super::error::shortened;
 use super::{GREETING_TIMEOUT, Missing, Owner, Runtime};
 use crate::templates::Platform;
 
+/// Of the packages' `knot-podman.socket`. Unlike Podman's own sockets, the user `knot` can open it in its sandbox.
+const PACKAGED_SOCKET: &str = "/run/knot-podman.sock";
+
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 struct Version {
@@ -40,7 +43,7 @@ pub fn sockets(docker_host: Option<&str>, runtime_dir: Option<&str>) -> Result<V
         |socket| runtime_dir.filter(|folder| folder.starts_with('/')).map(|folder| Path::new(folder).join(socket));
     let podman = [Some(PathBuf::from("/run/podman/podman.sock")), of_user("podman/podman.sock")];
     let docker = [Some(PathBuf::from("/var/run/docker.sock")), of_user("docker.sock")];
-    Ok(podman.into_iter().chain(docker).flatten().collect())
+    Ok(podman.into_iter().chain(docker).flatten().chain([PACKAGED_SOCKET.into()]).collect())
 }
 
 /// Reports a broken socket only if no socket works.
@@ -85,7 +88,7 @@ async fn probe(socket: &Path) -> Result<(Client, Version), Option<String>> {
 fn explained(failure: &Failure) -> String {
     let message = shortened(&failure.to_string());
     let fix = if message.contains("ermission denied") {
-        "add knot's user to the socket's group"
+        "for Podman, run `systemctl enable --now knot-podman.socket`; for Docker, add knot's user to the socket's group and restart knot"
     } else if message.contains("onnection refused") {
         "nothing listens there; start the runtime"
     } else {
@@ -114,7 +117,7 @@ mod tests {
             let sockets = sockets(docker_host, runtime_dir).unwrap();
             sockets.iter().map(|socket| socket.display().to_string()).collect::<Vec<_>>()
         };
-        let usual = ["/run/podman/podman.sock", "/var/run/docker.sock"];
+        let usual = ["/run/podman/podman.sock", "/var/run/docker.sock", "/run/knot-podman.sock"];
         assert_eq!(paths(None, None), usual);
         assert_eq!(paths(Some(""), Some("")), usual);
         let of_user = paths(None, Some("/run/user/7"));

@@ -1,6 +1,7 @@
 # Push the image to your registry and set `image`. Then:
 #   kubectl create secret generic knot --from-literal=key="$(knot genkey)"
 #   kubectl apply -f kubernetes.yaml
+# Each pod prints a setup link, which works on all of them. Create the first account at once: logs keep the links.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:

@@ -71,6 +71,27 @@ fn setup_link_creates_the_first_admin() {
 }
 
 #[test]
+fn setup_link_works_on_every_member_and_nowhere_else() {
+    let servers = cluster::start(Setup::cluster(&["au", "gb"]).into_iter().map(cheap).collect());
+    let other_cluster_with_the_same_key = Server::start(Setup::cluster(&["au"]).remove(0));
+    let code = servers[0].setup_code();
+    let open =
+        |server: &Server, code: &str| server.client().with_token(None).get(&format!("/setup?code={code}")).status;
+    assert!(servers[0].log().contains("also in collected logs"));
+    assert_eq!([open(&servers[0], &code), open(&servers[1], &code)], [200, 200]);
+    assert_eq!(open(&other_cluster_with_the_same_key, &code), 403);
+    // Changes the expiry by much, the expiry by little, and the signature.
+    for at in [2, 9, 30] {
+        let altered = format!("{}{}{}", &code[..at], if &code[at..=at] == "A" { "B" } else { "A" }, &code[at + 1..]);
+        assert_eq!(open(&servers[1], &altered), 403, "{altered}");
+    }
+    let body = json!({"code": code, "username": "ann", "password": PASSWORD});
+    post(&servers[1].client().with_token(None), "/api/auth/setup", &body).expect(200);
+    assert_eq!(open(&servers[1], &code), 403);
+    wait_for("the link is used up everywhere", SPREAD_TIMEOUT, || (open(&servers[0], &code) == 403).then_some(()));
+}
+
+#[test]
 fn logout_and_password_change_end_sessions() {
     let server = Server::start(standalone());
     let machine = server.client();

@@ -297,14 +297,16 @@ async fn run_until_stopped(
     }
 }
 
-/// Prints the secret setup link to stdout, to keep it out of collected logs.
+/// Prints the secret setup link to stdout, apart from the log. systemd and container runtimes collect both.
 async fn offer_setup(accounts: Arc<Accounts>, url: String, is_clustered: bool) {
     if is_clustered {
         tokio::time::sleep(SETUP_PAUSE).await;
     }
     if let Ok(Some(code)) = accounts.open_setup().await {
         let link = format!("{url}/setup?code={}", code.reveal());
-        let _ = writeln!(io::stdout(), "No users yet. Within one hour, create your admin account at\n  {link}");
+        let warning = "Until an account exists, anyone who reads this link, also in collected logs, can use it.";
+        let _ =
+            writeln!(io::stdout(), "No users yet. Within one hour, create your admin account at\n  {link}\n{warning}");
     }
 }
 

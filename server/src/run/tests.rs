@@ -39,12 +39,16 @@ impl Server {
     }
 
     async fn retaining(history: Duration) -> Self {
+        Self::configured(CONFIG, history).await
+    }
+
+    async fn configured(text: &str, history: Duration) -> Self {
         let (clock_off_ms, began) = (Arc::new(AtomicI64::new(0)), Instant::now());
         let off = clock_off_ms.clone();
         let wall = move || {
             Wall(1_800_000_000_000 + i64::try_from(began.elapsed().as_millis()).unwrap() + off.load(Ordering::Relaxed))
         };
-        let mut config = Config::parse(Some((Path::new("knot.toml"), CONFIG)), &BTreeMap::new(), "n1").unwrap().config;
+        let mut config = Config::parse(Some((Path::new("knot.toml"), text)), &BTreeMap::new(), "n1").unwrap().config;
         config.retention.history = history;
         let simulated = Simulated {
             commit_takes: Arc::new(|| Duration::from_millis(1)),
@@ -176,6 +180,20 @@ async fn setup_link_expires_by_monotonic_time() {
     assert!(server.accounts().is_setup_open(&code));
     tokio::time::sleep(HOUR + Duration::from_secs(1)).await;
     assert!(!server.accounts().is_setup_open(&code));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_signed_setup_link_expires_by_the_clock() {
+    let cluster = "[server.cluster]\nkey = '0123456789abcdefghijklmnopqrstuv'\nbind_addr = '127.0.0.1:0'\n";
+    let server = Server::configured(&format!("{CONFIG}{cluster}"), crate::config::HISTORY).await;
+    let code = server.accounts().open_setup().await.unwrap().unwrap();
+    // After the next code, only its signature vouches for the first, as on another member.
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    assert_ne!(server.accounts().open_setup().await.unwrap().unwrap(), code);
+    for (minutes, is_valid) in [(0, true), (59, true), (60, false), (-5, true), (-60, false)] {
+        server.clock_off_ms.store(minutes * 60_000, Ordering::Relaxed);
+        assert_eq!(server.accounts().accepts_setup_code(&code).await.unwrap(), is_valid, "{minutes} minutes");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,8 +1,13 @@
 //! Creates the first administrator through a setup link. There is no default password.
+//!
+//! Behind a load balancer, a link can land on any member. So in a cluster, the code is its expiry time, signed with the
+//! cluster key. A replicated record would not do: a new server can adopt its cluster's identity only while it is empty.
 
 use std::sync::PoisonError;
 use std::time::Duration;
 
+use data_encoding::BASE64URL;
+use knot_engine::NodeId;
 use knot_node::hosts;
 use tokio::time::Instant;
 
@@ -18,25 +23,61 @@ use super::session::SessionKey;
 
 /// Lifetime of a setup link.
 pub const SETUP_MS: i64 = 3_600_000;
+/// How far the clock of the issuing server may be ahead.
+const CLOCK_LEAD_MS_MAX: i64 = 600_000;
+const KEY_PURPOSE: &str = "setup link";
 
 impl Accounts {
-    /// Issues a single-use code that replaces any previous one. `None` if users exist.
+    /// Issues a code that works until a user exists. A standalone server forgets its previous one. `None` if users exist.
     pub async fn open_setup(&self) -> Result<Option<Secret>, AccountError> {
         self.ready().await?;
         if self.is_leaf() || self.directory().users().len() > 0 {
             return Ok(None);
         }
-        let code = self.fresh_secret();
+        let (me, secrets) =
+            self.handle.look(|engine, _| (engine.me().record.node, engine.derive_secrets(KEY_PURPOSE))).await?;
+        let code = match secrets.first() {
+            Some((_, secret)) => sign(secret, me, self.now().saturating_add(SETUP_MS)),
+            None => self.fresh_secret(),
+        };
         let setup =
             Setup { digest: code.digest(), until: Instant::now() + Duration::from_millis(SETUP_MS.unsigned_abs()) };
         *self.setup.lock().unwrap_or_else(PoisonError::into_inner) = Some(setup);
         Ok(Some(code))
     }
 
+    /// Knows only the latest code of this server. See [`Accounts::accepts_setup_code`].
     pub fn is_setup_open(&self, code: &Secret) -> bool {
         let setup = self.setup.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let is_given = setup.is_some_and(|setup| setup.digest == code.digest() && Instant::now() < setup.until);
         is_given && self.directory().users().len() == 0
+    }
+
+    /// Whether `code` is a valid code of this server or of another member.
+    pub async fn accepts_setup_code(&self, code: &Secret) -> Result<bool, AccountError> {
+        let own = self.setup.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map(|setup| setup.digest.clone());
+        if own == Some(code.digest()) {
+            return Ok(self.is_setup_open(code));
+        }
+        let is_current =
+            |until_ms: &i64| (1..=SETUP_MS + CLOCK_LEAD_MS_MAX).contains(&until_ms.saturating_sub(self.now()));
+        let Some(until_ms) = expiry_ms(code).filter(is_current) else { return Ok(false) };
+        if self.is_leaf() || self.directory().users().len() > 0 {
+            return Ok(false);
+        }
+        let look = self.handle.look(|engine, now| {
+            let members: Vec<NodeId> = engine.members().map(|member| member.record.node).collect();
+            (members, engine.derive_secrets(KEY_PURPOSE), engine.first_sync(now).is_some())
+        });
+        // A new server lacks the cluster's users until it has met the members and synced with them.
+        let (members, secrets, has_synced) = look.await?;
+        let digest = code.digest();
+        let is_signed_by = |member| secrets.iter().any(|(_, secret)| sign(secret, member, until_ms).digest() == digest);
+        if !has_synced || !members.into_iter().any(is_signed_by) {
+            return Ok(false);
+        }
+        self.caught_up().await?;
+        Ok(self.directory().users().len() == 0)
     }
 
     /// Creates the administrator, consumes the code and starts a session.
@@ -44,7 +85,7 @@ impl Accounts {
         self.tries.count_host(hosts::host(from.address), self.now())?;
         let _turn = self.turn.lock().await;
         self.caught_up().await?;
-        if !self.is_setup_open(code) {
+        if !self.accepts_setup_code(code).await? {
             return Err(Refusal::SetupOver.into());
         }
         let new = NewUser { roles: [ADMINISTRATOR.to_owned()].into(), active: true, ..new };
@@ -53,4 +94,18 @@ impl Accounts {
         let user = self.directory().user(&id).cloned().ok_or(Refusal::Unknown("user"))?;
         self.begin_session(&user, self.password_mark(&id).await?, &from).await
     }
+}
+
+/// `expiry in Unix milliseconds (8) | tag (24)`
+fn sign(secret: &[u8; 32], issuer: NodeId, until_ms: i64) -> Secret {
+    let expiry = until_ms.to_be_bytes();
+    let tag = blake3::Hasher::new_keyed(secret).update(issuer.to_string().as_bytes()).update(&expiry).finalize();
+    let mut code = *tag.as_bytes();
+    code[..expiry.len()].copy_from_slice(&expiry);
+    Secret::fresh(code)
+}
+
+fn expiry_ms(code: &Secret) -> Option<i64> {
+    let bytes = BASE64URL.decode(code.reveal().as_bytes()).ok()?;
+    bytes.first_chunk().copied().map(i64::from_be_bytes)
 }

@@ -36,11 +36,11 @@ struct Form {
 }
 
 impl Form {
-    fn new(api: &Shared, shell: Shell, code: &Secret) -> Self {
-        let is_open = api.accounts.is_setup_open(code);
+    async fn new(api: &Shared, shell: Shell, code: &Secret) -> Result<Self, PageError> {
+        let is_open = api.accounts.accepts_setup_code(code).await?;
         let code = if is_open { code.reveal().to_owned() } else { String::new() };
         let (username, email) = (String::new(), String::new());
-        Self { shell, problem: None, is_open, code, username, email, password_min: PASSWORD_CHARS_MIN }
+        Ok(Self { shell, problem: None, is_open, code, username, email, password_min: PASSWORD_CHARS_MIN })
     }
 
     fn show(&self) -> Response {
@@ -55,7 +55,7 @@ impl Form {
 
 async fn form(State(api): State<Shared>, Extension(shell): Extension<Shell>, uri: Uri) -> Result<Response, PageError> {
     api.accounts.ready().await?;
-    Ok(Form::new(&api, shell, &Fields::of(&uri).secret("code")).show())
+    Ok(Form::new(&api, shell, &Fields::of(&uri).secret("code")).await?.show())
 }
 
 async fn set_up(
@@ -78,7 +78,7 @@ async fn set_up(
     match answer {
         Ok(key) => Ok(logged_in(&key, &headers, Redirect::to("/?done=welcome"))),
         Err(problem) => {
-            let form = Form::new(&api, shell, &code);
+            let form = Form::new(&api, shell, &code).await?;
             let problem = Some(problem).filter(|_| form.is_open);
             Ok(Form { problem, username, email, ..form }.show())
         }

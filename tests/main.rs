@@ -28,6 +28,7 @@ mod leaves;
 mod mangled;
 mod members;
 mod netcheck;
+mod openapi;
 mod operate;
 mod pages;
 mod partition;

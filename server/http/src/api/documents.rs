@@ -1,5 +1,6 @@
 //! One document: PUT, GET, PATCH, DELETE.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -12,7 +13,7 @@ use knot_engine::documents::{CHANGE_DEPS_MAX, DocumentId, Edit, Scope};
 use knot_engine::membership::{MEMBERS_MAX, Status};
 use knot_engine::{ChangeHash, EditRequest, Edited, Etag, Precondition, ReadError};
 use knot_node::hooks::Defect;
-use schemars::JsonSchema;
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
@@ -31,6 +32,7 @@ pub(super) fn operations() -> Vec<Operation> {
     const C: Needs = Needs::Collection;
     let mut operations = vec![
         op::get("/api/changes", TAG, "Stream changes as server-sent events", READS, || on_get(changes::changes))
+            .takes_last_event_id()
             .query::<ChangesQuery>()
             .gives_as::<String>("text/event-stream"),
     ];
@@ -44,10 +46,12 @@ pub(super) fn operations() -> Vec<Operation> {
                 .query::<ListQuery>()
                 .gives::<list::Listed>(),
             op::get(document, TAG, "Read a document or its history", C, || on_get(get))
+                .conditional()
                 .query::<ReadQuery>()
                 .gives::<Map<String, Value>>()
                 .also(304),
             op::put(document, TAG, "Create or replace a document", C, || on_put(put))
+                .conditional()
                 .takes_idempotency_key()
                 .query::<EditQuery>()
                 .takes::<Map<String, Value>>()
@@ -55,15 +59,17 @@ pub(super) fn operations() -> Vec<Operation> {
                 .also(201)
                 .also(202),
             op::patch(document, TAG, "Patch a document", C, || on_patch(patch))
+                .conditional()
                 .takes_idempotency_key()
                 .query::<EditQuery>()
                 .takes_as::<Map<String, Value>>("application/merge-patch+json")
-                .takes_as::<Vec<Map<String, Value>>>("application/json-patch+json")
+                .takes_as::<JsonPatch>("application/json-patch+json")
                 .takes_as::<Increment>("application/vnd.knot.increment+json")
                 .gives::<EditAnswer>()
                 .also(201)
                 .also(202),
             op::delete(document, TAG, "Delete a document", C, || on_delete(delete))
+                .conditional()
                 .query::<EditQuery>()
                 .gives::<EditAnswer>()
                 .also(202),
@@ -74,6 +80,24 @@ pub(super) fn operations() -> Vec<Operation> {
 
 /// The feed also checks access per collection.
 const READS: Needs = Needs::OneOf(&[Permission::ReadDocuments, Permission::ManageCluster]);
+
+/// Describes the body of a JSON Patch.
+struct JsonPatch;
+
+impl JsonSchema for JsonPatch {
+    fn inline_schema() -> bool {
+        true
+    }
+
+    fn schema_name() -> Cow<'static, str> {
+        "JsonPatch".into()
+    }
+
+    /// With `items`, which means the same here, openapi-python-client generates a PATCH that fails for every media type.
+    fn json_schema(_: &mut SchemaGenerator) -> Schema {
+        json_schema!({"type": "array", "unevaluatedItems": {"type": "object"}})
+    }
+}
 
 /// A counter increment.
 #[derive(Deserialize, JsonSchema)]

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use knot_engine::causal::TOKEN_BYTES_MAX;
 use knot_engine::documents::{COLLECTION_BYTES_MAX, KEY_BYTES_MAX, ZONE_BYTES_MAX};
 use schemars::generate::SchemaSettings;
+use schemars::transform::{ReplaceBoolSchemas, Transform};
 use schemars::{Schema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
@@ -14,7 +15,7 @@ use super::operation::{Needs, Operation};
 pub(super) fn document(operations: &[impl AsRef<Operation>], version: &str) -> Value {
     let settings =
         SchemaSettings::draft2020_12().with(|settings| settings.definitions_path = "/components/schemas".into());
-    let mut schemas = settings.into_generator();
+    let mut schemas = settings.with_transform(without_booleans()).into_generator();
     let mut paths: BTreeMap<String, Map<String, Value>> = BTreeMap::new();
     for operation in operations.iter().map(AsRef::as_ref) {
         let path = operation.path.replace("{*", "{");
@@ -74,7 +75,9 @@ fn describe(operation: &Operation, schemas: &mut SchemaGenerator) -> Value {
     if !operation.bodies.is_empty() {
         let bodies = operation.bodies.iter();
         let content: Map<String, Value> = bodies
-            .map(|(media, schema)| ((*media).to_owned(), json!({"schema": required(operation, schema(schemas))})))
+            .map(|(media, schema)| {
+                ((*media).to_owned(), json!({"schema": required(operation, inline(schema(schemas)))}))
+            })
             .collect();
         object.insert("requestBody".to_owned(), json!({"required": true, "content": content}));
     }
@@ -113,22 +116,7 @@ fn parameters(operation: &Operation, schemas: &mut SchemaGenerator) -> Vec<Value
     let names = operation.path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
     let in_path = |name: &str| json!({"name": name, "in": "path", "required": true, "schema": name_in_path(name)});
     let mut parameters: Vec<Value> = names.map(in_path).collect();
-    parameters.push(json!({
-        "name": "Knot-Causal",
-        "in": "header",
-        "required": false,
-        "description": "The token of an earlier response, or up to 8 separated by commas. The server first waits until it holds their writes.",
-        "schema": {"type": "string"},
-    }));
-    if operation.takes_idempotency_key {
-        parameters.push(json!({
-            "name": idempotency::HEADER,
-            "in": "header",
-            "required": false,
-            "description": "A unique name for this edit, such as a UUID. A retry with the same key counts once; a different edit gets 422.",
-            "schema": {"type": "string", "pattern": format!("^[!-~]{{1,{}}}$", idempotency::KEY_BYTES_MAX)},
-        }));
-    }
+    parameters.extend(request_headers(operation));
     let Some(query) = operation.query else { return parameters };
     let schema = resolved(query(schemas), schemas);
     let required: Vec<Value> = schema.get("required").and_then(Value::as_array).cloned().unwrap_or_default();
@@ -138,6 +126,51 @@ fn parameters(operation: &Operation, schemas: &mut SchemaGenerator) -> Vec<Value
         parameters.push(json!({"name": name, "in": "query", "required": required, "schema": schema}));
     }
     parameters
+}
+
+fn request_headers(operation: &Operation) -> Vec<Value> {
+    let header = |name: &str, description: &str| json!({"name": name, "in": "header", "required": false, "description": description, "schema": {"type": "string"}});
+    let mut headers = vec![header(
+        "Knot-Causal",
+        "The token of an earlier response, or up to 8 separated by commas. The server first waits until it holds their writes.",
+    )];
+    if operation.takes_idempotency_key {
+        let mut key = header(
+            idempotency::HEADER,
+            "A unique name for this edit, such as a UUID. A retry with the same key counts once; a different edit gets 422.",
+        );
+        key["schema"]["pattern"] = format!("^[!-~]{{1,{}}}$", idempotency::KEY_BYTES_MAX).into();
+        headers.push(key);
+    }
+    if operation.is_conditional {
+        headers.extend([
+            header(
+                "If-Match",
+                "ETags separated by commas, or `*` for any. Unless the document has one, the response is 412.",
+            ),
+            header(
+                "If-None-Match",
+                "ETags separated by commas, or `*` for any. If the document has one, a read gets 304 and a write 412.",
+            ),
+        ]);
+    }
+    if operation.takes_last_event_id {
+        headers.push(header("Last-Event-ID", "The id of the last event received. The stream continues after it."));
+    }
+    headers
+}
+
+/// Writes `{}` for the schema `true`, which client generators reject.
+fn without_booleans() -> ReplaceBoolSchemas {
+    let mut transform = ReplaceBoolSchemas::default();
+    transform.skip_additional_properties = true;
+    transform
+}
+
+/// The generator transforms only its definitions.
+fn inline(mut schema: Schema) -> Schema {
+    without_booleans().transform(&mut schema);
+    schema
 }
 
 fn required(operation: &Operation, schema: Schema) -> Value {
@@ -216,13 +249,17 @@ fn responses(operation: &Operation, schemas: &mut SchemaGenerator) -> Value {
     });
     let mut done = json!({"description": "Success."});
     if let (Some((media, schema)), Some(object)) = (operation.answer, done.as_object_mut()) {
-        object.insert("content".to_owned(), json!({media: {"schema": schema(schemas)}}));
+        object.insert("content".to_owned(), json!({media: {"schema": inline(schema(schemas))}}));
     }
     if !operation.method.is_safe() {
         done["headers"] = json!({"Knot-Causal": {
             "description": "An opaque token that covers this write and the request's tokens. Send it with later requests.",
             "schema": {"type": "string", "maxLength": TOKEN_BYTES_MAX},
         }});
+    }
+    if operation.is_conditional {
+        done["headers"]["ETag"] =
+            json!({"description": "The document's version, in quotes.", "schema": {"type": "string"}});
     }
     let mut responses = Map::from_iter([("4XX".to_owned(), refused.clone()), ("5XX".to_owned(), refused)]);
     for status in &operation.statuses {

@@ -30,6 +30,9 @@ pub(super) struct Operation {
     pub(super) needs: Needs,
     pub(super) query: Option<SchemaOf>,
     pub(super) takes_idempotency_key: bool,
+    /// Takes `If-Match` and `If-None-Match`, and gives an `ETag`.
+    pub(super) is_conditional: bool,
+    pub(super) takes_last_event_id: bool,
     /// Accepted media types and their schemas.
     pub(super) bodies: Vec<(&'static str, SchemaOf)>,
     pub(super) required: &'static [&'static str],
@@ -58,6 +61,8 @@ impl Operation {
             needs,
             query: None,
             takes_idempotency_key: false,
+            is_conditional: false,
+            takes_last_event_id: false,
             bodies: Vec::new(),
             required: &[],
             statuses: vec![200],
@@ -73,6 +78,16 @@ impl Operation {
 
     pub(super) fn takes_idempotency_key(mut self) -> Self {
         self.takes_idempotency_key = true;
+        self
+    }
+
+    pub(super) fn conditional(mut self) -> Self {
+        self.is_conditional = true;
+        self
+    }
+
+    pub(super) fn takes_last_event_id(mut self) -> Self {
+        self.takes_last_event_id = true;
         self
     }
 

@@ -48,9 +48,10 @@ fn absence(draw: &mut Draw) -> Absence {
     let (server, away_ms) = (draw.index(SERVERS.end), draw.between(AWAY_MS.0, AWAY_MS.1));
     match draw.index(6) {
         0 | 1 => {
+            let is_pair = draw.chance(200);
             let backup_of = draw.chance(500).then(|| draw.index(SERVERS.end));
             // Two empty servers of three would found a new cluster.
-            let second = (draw.chance(400) && backup_of.is_some()).then_some((server + 1) % SERVERS.end);
+            let second = (is_pair && backup_of.is_some()).then_some((server + 1) % SERVERS.end);
             Absence::Replaced { servers: [server].into_iter().chain(second).collect(), backup_of, isolated_ms: away_ms }
         }
         2..=4 => Absence::Partitioned { machine: draw.index(MACHINES.end), for_ms: away_ms, restores: draw.index(3) },

@@ -3,9 +3,9 @@
 mod commands;
 mod deploy;
 mod failover;
-mod previews;
 mod outbound;
 mod packages;
+mod previews;
 mod rolling;
 mod setup;
 pub(crate) mod shell;

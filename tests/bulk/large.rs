@@ -66,6 +66,8 @@ fn a_grown_document_comes_back_in_every_way() {
         assert_holds(&server, &saved);
         let etag = client.get(BIG).etag();
         assert_has(&knot(&server, way, 0).0, " 0 changed");
+        let preview = knot(&server, &format!("{way} --dry-run"), 0).0;
+        assert!(!preview.contains("d/big"), "{way}: {preview}");
         assert_eq!(client.get(BIG).etag(), etag, "{way}");
     }
     client.put(BIG, &saved).expect_error(413, "1048576 bytes");

@@ -2,6 +2,7 @@
 
 mod access;
 mod files;
+mod preview;
 mod remote;
 mod restore;
 pub(super) mod state;

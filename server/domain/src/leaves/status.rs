@@ -38,7 +38,7 @@ pub enum Problem {
     Certificate(String),
     #[error("the address is not a knot server that supports leaves: {0}")]
     NotKnot(String),
-    #[error("the proxy refused the connection: {0}")]
+    #[error("cannot use the proxy: {0}")]
     Proxy(String),
     #[error("the cluster does not allow leaves")]
     Disabled,

@@ -101,6 +101,7 @@ struct Totals {
     writes: u64,
     deletes: u64,
     changed: u64,
+    unchanged: u64,
     skipped: u64,
     failed: u64,
 }
@@ -127,6 +128,18 @@ impl Upload<'_> {
         self.report_revoked(token);
     }
 
+    /// For a dry run: counts a write of the value that the server has.
+    pub(super) fn skip_unchanged(&mut self) {
+        self.totals.writes += 1;
+        self.totals.unchanged += 1;
+    }
+
+    /// For a dry run: reports a write that the server would refuse.
+    pub(super) fn skip_invalid(&mut self, why: &str) {
+        self.totals.writes += 1;
+        self.report_failure(why);
+    }
+
     pub(super) fn has_succeeded_so_far(&mut self) -> Result<bool, CliError> {
         self.flush().map(|()| self.totals.failed == 0)
     }
@@ -135,13 +148,19 @@ impl Upload<'_> {
         self.flush()?;
         std::mem::take(&mut self.records).into_iter().try_for_each(|item| self.add(item))?;
         self.flush()?;
-        let Totals { writes, deletes, changed, skipped, failed } = self.totals;
+        let Totals { writes, deletes, changed, skipped, failed, .. } = self.totals;
+        if !self.is_dry_run {
+            self.totals.unchanged = (writes + deletes).saturating_sub(changed + skipped + failed);
+        }
+        let kept = self.totals.unchanged;
         let skips = if skipped > 0 { format!(", {skipped} skipped") } else { String::new() };
         print(match (self.remote.as_json, self.is_dry_run) {
             (true, _) => json!(self.totals).to_string(),
+            (false, true) if kept > 0 => {
+                format!("{writes} to write, {deletes} to delete, {kept} already equal{skips}; nothing was changed")
+            }
             (false, true) => format!("{writes} to write, {deletes} to delete{skips}; nothing was changed"),
             (false, false) => {
-                let kept = (writes + deletes).saturating_sub(changed + skipped + failed);
                 format!("{writes} to write, {deletes} to delete: {changed} changed, {kept} unchanged{skips}")
             }
         })?;

@@ -12,6 +12,7 @@ use serde_json::json;
 
 use super::access::{Access, Consent};
 use super::files::{Source, ensure_complete, failure, next_document, value_of, warn_of_other_zones};
+use super::preview::Preview;
 use super::remote::Remote;
 use crate::cli::client::ClientArgs;
 use crate::cli::error::CliError;
@@ -73,6 +74,7 @@ fn write_values(args: RestoreArgs) -> Result<(), CliError> {
         source.open()?.copy(&mut std::io::sink(), None).map_err(failure)?;
     }
     let (mut backup, remote) = (source.open()?, Remote::new(&args.client)?);
+    let preview = args.dry_run.then(|| Preview::fetch(&remote, is_selected)).transpose()?;
     let mut upload = remote.upload(args.dry_run);
     let (mut is_found, mut elsewhere) = (args.all, None);
     let mut saved_access: Option<Access> = None;
@@ -87,10 +89,10 @@ fn write_values(args: RestoreArgs) -> Result<(), CliError> {
         if Access::depends_on(id) {
             saved_access.get_or_insert_default().insert(id, &value);
         }
-        if id.scope().is_held_in(&remote.zone) {
-            upload.push(id, Some(&value))?;
-        } else {
-            elsewhere = Some(id.scope().clone());
+        match &preview {
+            _ if !id.scope().is_held_in(&remote.zone) => elsewhere = Some(id.scope().clone()),
+            Some(preview) => preview.report(&mut upload, id, &value)?,
+            None => upload.push(id, Some(&value))?,
         }
     }
     ensure_complete(&backup).unwrap_or_else(|error| eprintln!("warning: {error}"));

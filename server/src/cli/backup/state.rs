@@ -167,7 +167,7 @@ fn set(remote: &Remote, mut wanted: Wanted, is_dry_run: bool, consent: Consent) 
     upload.finish()
 }
 
-fn check_writable(id: &DocumentId, value: &Value) -> Result<(), String> {
+pub(super) fn check_writable(id: &DocumentId, value: &Value) -> Result<(), String> {
     if [id.collection(), id.key()].iter().any(|name| matches!(*name, "." | "..")) {
         return Err("`.` and `..` are not valid names".to_owned());
     }

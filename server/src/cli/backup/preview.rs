@@ -1,0 +1,53 @@
+//! Predicts what a restore into a running server would do with each document.
+
+use std::collections::BTreeMap;
+
+use knot_domain::accounts::portable_value;
+use knot_engine::documents::DocumentId;
+use serde_json::Value;
+
+use super::access::Access;
+use super::files::{next_document, value_of};
+use super::remote::{Remote, Upload};
+use super::state::check_writable;
+use crate::cli::error::CliError;
+
+/// What the server holds now. Only a backup reveals its passwords.
+pub(super) struct Preview {
+    hashes: BTreeMap<DocumentId, blake3::Hash>,
+    access: Access,
+}
+
+impl Preview {
+    pub(super) fn fetch(remote: &Remote, is_selected: impl Fn(&DocumentId) -> bool) -> Result<Self, CliError> {
+        let (mut backup, mut hashes, mut access) = (remote.backup()?, BTreeMap::new(), Access::default());
+        while let Some(document) = next_document(&mut backup)? {
+            let id = document.id();
+            if is_selected(id) {
+                let value = value_of(&document)?;
+                access.insert(id, &value);
+                hashes.extend(portable_value(id, value).map(|value| (id.clone(), hash(&value))));
+            }
+        }
+        Ok(Self { hashes, access })
+    }
+
+    /// Reports one saved document. `upload` must be a dry run.
+    pub(super) fn report(&self, upload: &mut Upload<'_>, id: &DocumentId, value: &Value) -> Result<(), CliError> {
+        if let Some(token) = self.access.token_name(id).filter(|_| self.access.is_revoked(id)) {
+            upload.skip_revoked(&token);
+        } else if self.hashes.get(id) == Some(&hash(value)) {
+            upload.skip_unchanged();
+        } else if let Err(why) = check_writable(id, value) {
+            upload.skip_invalid(&format!("{id}: {why}"));
+        } else {
+            upload.push(id, Some(value))?;
+        }
+        Ok(())
+    }
+}
+
+/// Objects print their fields in sorted order, so equal values have equal hashes.
+fn hash(value: &Value) -> blake3::Hash {
+    blake3::hash(value.to_string().as_bytes())
+}

@@ -77,6 +77,8 @@ pub struct Unplaced {
     pub value: Option<Value>,
     /// JSON pointers; empty for the whole document.
     pub fields: Vec<String>,
+    /// Some of the fields are another node's edits, which that node replays if it returns.
+    pub awaits_author: bool,
     /// By the last author's clock.
     pub modified: Wall,
 }

@@ -32,6 +32,14 @@ fn a_joiner_is_ready_only_once_it_serves_the_documents_and_users_of_its_peers() 
 }
 
 #[test]
+fn an_empty_server_that_has_met_no_peer_gives_no_backup() {
+    let server = Server::start(setups().remove(2));
+    let folder = tempfile::tempdir().unwrap();
+    let (code, text) = knot(&server, &format!("backup create {}", folder.path().join("nightly").display()));
+    assert!(code == 1 && text.contains("had not synced"), "{text}");
+}
+
+#[test]
 fn an_isolated_replacement_without_peers_purges_nothing_and_says_why() {
     let mut servers = start(setups());
     let folder = tempfile::tempdir().unwrap();

@@ -221,6 +221,10 @@ fn a_folder_that_is_restored_twice_creates_no_document_twice() {
     cluster.connect(0);
     wait_for_value(&[&leaf, &cluster.servers[0]], "notes/again", &json!({"n": 107}));
     wait_for_status(&leaf, "synced", true);
+    restore(&mut leaf, &second);
+    wait_for_status(&leaf, "synced", true);
+    assert!(knot(&leaf, "leaf refused apply --all", 1).contains("has received some or all"));
+    wait_for_value(&[&leaf, &cluster.servers[0]], "notes/again", &json!({"n": 107}));
 
     for name in ["notes/both", "notes/again"] {
         admin.delete(&path(name)).expect(200);
@@ -335,7 +339,7 @@ fn work_of_a_deactivated_user_stays_out_of_a_later_document() {
     wait_for_status(&leaf, "synced", true);
     assert_eq!(refused(&leaf), json!({"deleted": null, "edited": {"work": 1}}));
     let list = leaf.client().get("/api/leaf/refused").text();
-    assert!(list.contains("deleted in the cluster") && list.contains("another one of the same name"), "{list}");
+    assert_eq!(list.matches("another one of the same name").count(), 2, "{list}");
     names.into_iter().for_each(|name| wait_for_value(&[&leaf, &cluster.servers[0]], name, &json!({"v": 2})));
 }
 

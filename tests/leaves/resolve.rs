@@ -88,6 +88,35 @@ fn applying_adds_to_what_others_have_added() {
 }
 
 #[test]
+fn applying_keeps_the_additions_of_others_in_every_shape() {
+    let mut cluster = Cluster::start(1, "30d");
+    merge(&cluster.servers[0], "notes/zero", &json!({}));
+    merge(&cluster.servers[0], "notes/long", &json!({"list": []}));
+    let (ann, long) = (cluster.user("ann"), "x".repeat(600_000));
+    let leaf = cluster.leaf(&ann);
+    let append = |server: &Server, element: &str| {
+        let patch = json!([{"op": "add", "path": "/list/-", "value": element}]);
+        server.client().patch(&path("notes/long"), "application/json-patch+json", &patch).expect(200);
+    };
+    refuse(&mut cluster, (&ann, &leaf), 3, || {
+        increment(&leaf, "notes/new", 5).expect(201);
+        [5, -5].into_iter().for_each(|by| drop(increment(&leaf, "notes/zero", by).expect(200)));
+        (0..2).for_each(|_| append(&leaf, &long));
+    });
+    let server = &cluster.servers[0];
+    append(server, "theirs");
+    cluster.permit(&ann, READ_AND_EDIT);
+    for name in ["notes/new", "notes/zero"] {
+        assert!(increment(server, name, 100).status < 300);
+        wait_for_value(&[&leaf, server], name, &json!({"n": 100}));
+    }
+    assert_eq!(knot(&leaf, "leaf refused apply --all", 0), "3 applied\n");
+    wait_for_value(&[&leaf, server], "notes/new", &json!({"n": 105}));
+    wait_for_value(&[&leaf, server], "notes/long", &json!({"list": ["theirs", long, long]}));
+    wait_for_value(&[&leaf, server], "notes/zero", &json!({"n": 100}));
+}
+
+#[test]
 fn a_change_that_cannot_be_applied_stays_listed() {
     let mut cluster = Cluster::start(1, "30d");
     let ann = cluster.user("ann");

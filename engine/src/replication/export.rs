@@ -138,11 +138,14 @@ impl StoredDocument {
     pub fn unsent_additions<D: Document>(&self, scan: Scan<'_>, node: NodeId) -> Option<Additions> {
         let (unsent, verified) = (self.unsent.as_ref()?, self.record.as_ref()?.verified);
         let (_, mut stored, log) = self.logs::<D>(scan).last()?;
-        let lacking = log.lacking(&unsent.before)?;
+        // Without earlier heads, the leaf has created the document.
+        let lacking = if unsent.before.is_empty() { None } else { Some(log.lacking(&unsent.before)?) };
+        let is_unsent =
+            |change: &StoredChange| lacking.as_ref().is_none_or(|all| all.binary_search(&change.order).is_ok());
         stored.log = Some(log);
         let is_own = |header: &ChangeHeader| header.actor.is_of_leaf(node, &self.id);
         let changes = stored.changes.iter().zip(&stored.headers);
-        let own = changes.filter(|(change, header)| is_own(header) && lacking.binary_search(&change.order).is_ok());
+        let own = changes.filter(|(change, header)| is_own(header) && is_unsent(change));
         let latest: Vec<_> = own.rev().take(unsent.changes as usize).map(|(_, header)| header).collect();
         let (first, late) = (latest.last()?, latest.iter().map(|header| header.hash).collect());
         let changes = LateChanges { genesis: &self.id, stored: &stored, verified, late: &late, is_own: &is_own };

@@ -138,7 +138,7 @@ impl<D: Document> Replica<D> {
         stats: &mut Stats,
     ) -> bool {
         let editor = segment.editor.as_deref().and_then(Editor::new);
-        let record = segment.record(has_conflicts);
+        let record = segment.record(&plan.conflicts, has_conflicts);
         // A delete has no room for the record.
         let last = plan.edits.iter().rposition(|edit| *edit != Edit::Delete);
         plan.edits.iter().enumerate().all(|(index, edit)| {

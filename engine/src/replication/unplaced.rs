@@ -299,6 +299,7 @@ impl<D: Document> Replica<D> {
             reason: entry.reason,
             value: parsed(entry.edits.value.as_ref()),
             fields: entry.fields.clone(),
+            awaits_author: entry.own_fields.as_ref().is_some_and(|own| *own != entry.fields),
             modified: entry.edits.modified,
         };
         entries.take(limit).map(shown).collect()

@@ -249,6 +249,27 @@ fn a_second_restore_replays_only_what_is_new() {
 }
 
 #[test]
+fn a_second_restore_lists_only_what_the_first_return_listed() {
+    let (mut cluster, ann) = (Cluster::new(2), named("ann"));
+    cluster.patch(0, &ann, json!({"n": 10, "x": 0, "jobs": []}));
+    cluster.converge();
+    cluster.partition(&[1]);
+    add(&mut cluster, 1, &ann, "/n", 2);
+    cluster.patch(1, &ann, json!({"x": 1, "jobs": ["a"]}));
+    let copy = cluster.nodes[1].disk.clone();
+    add(&mut cluster, 0, &ann, "/n", 100);
+    cluster.patch(0, &ann, json!({"x": 2}));
+    leave_behind(&mut cluster, &[1], &ann);
+    cluster.converge();
+    assert_eq!(listed(&cluster), [(1, vec!["/x".to_owned()])]);
+    cluster.patch(0, &ann, json!({"jobs": []}));
+    cluster.start(1, copy);
+    cluster.converge();
+    cluster.assert_all_read(&ann, &Ok(json!({"n": 112, "x": 2, "jobs": [], "count": 49})));
+    assert_eq!(listed(&cluster), [(1, vec!["/x".to_owned()])]);
+}
+
+#[test]
 fn a_replayed_delete_does_not_delete_the_next_document() {
     let (mut cluster, lock) = (Cluster::new(2), named("lock"));
     cluster.count_to(0, &lock, 50);
@@ -417,6 +438,7 @@ fn a_server_leaves_unrelated_edits_to_their_author() {
     cluster.run(120_000);
     assert_eq!(cluster.read(0, &ann), Ok(json!({"theirs": 0, "mine": 1, "count": 49})));
     assert_eq!(listed(&cluster), [(1, vec!["/theirs".to_owned()])]);
+    assert!(cluster.nodes[1].engine.unplaced(0, 1)[0].awaits_author);
     cluster.converge();
     cluster.run(EXPIRY_MS);
     cluster.assert_all_read(&ann, &Ok(json!({"theirs": 2, "mine": 1, "count": 49})));

@@ -8,10 +8,7 @@ use serde_json::{Map, Value};
 use super::difference::{Counter, Place};
 use super::plan::WHOLE;
 use super::segments::Segment;
-use crate::documents::{CHANGE_BYTES_MAX, ChangeHeader, pointer_push};
-
-/// Appended elements must fit into one change.
-const ELEMENTS_BYTES_MAX: usize = CHANGE_BYTES_MAX / 4;
+use crate::documents::{ChangeHeader, pointer_push};
 
 /// What some changes have added to counters and to the ends of arrays, by JSON pointer. Leaves store it as JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,8 +39,7 @@ impl Additions {
         let is_written =
             |at: &str| written.contains(at) || at.match_indices('/').any(|(end, _)| written.contains(&at[..end]));
         additions.amounts.retain(|at, _| !is_written(at));
-        let bytes = |elements: &[Value]| elements.iter().map(|element| element.to_string().len()).sum::<usize>();
-        additions.elements.retain(|at, elements| !is_written(at) && bytes(elements) <= ELEMENTS_BYTES_MAX);
+        additions.elements.retain(|at, _| !is_written(at));
         (!additions.amounts.is_empty() || !additions.elements.is_empty()).then_some(additions)
     }
 }

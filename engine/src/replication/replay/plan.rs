@@ -88,8 +88,14 @@ impl Plan {
             }
             (_, Some(_), _) => None,
         };
-        plan.filter(|plan| plan.edits.len() <= EDITS_MAX)
-            .unwrap_or_else(|| Self { conflicts: vec![WHOLE.to_owned()], ..Self::default() })
+        let mut plan = plan
+            .filter(|plan| plan.edits.len() <= EDITS_MAX)
+            .unwrap_or_else(|| Self { conflicts: vec![WHOLE.to_owned()], ..Self::default() });
+        // After a second restore, the fields that were replayed the first time may have changed since.
+        if plan.conflicts != [WHOLE] {
+            plan.conflicts.retain(|field| segment.was_listed(field, lineage) != Some(false));
+        }
+        plan
     }
 }
 

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::difference::{Counter, Difference, Place};
-use crate::documents::lineage::{ActorBytes, Birth, ReplayRecord, Replayed};
+use crate::documents::lineage::{ActorBytes, Birth, EditHash, KeyHash, ReplayRecord, Replayed};
 use crate::documents::{
     Actor, CHANGE_BYTES_MAX, ChangeHeader, ChangeKind, Document, DocumentId, IdempotencyKey, Lineage,
 };
@@ -21,6 +21,8 @@ use crate::time::Wall;
 const SEGMENTS_MAX: usize = 64;
 /// The replay of a segment is one change, so a segment takes no more changes than fit into one.
 const SEGMENT_CHANGES_BYTES_MAX: usize = CHANGE_BYTES_MAX / 2;
+/// They take the place of clients' idempotency keys. Beyond it, a second restore lists every field that differs.
+const CONFLICTS_RECORDED_MAX: usize = 8;
 /// Of all values together. Beyond it, nothing is replayed.
 const BYTES_MAX: usize = 16 << 20;
 
@@ -70,15 +72,32 @@ pub(super) struct Reading {
 
 impl Segment {
     /// What a replay of this segment records in its change. Another server's keys are left to that server, which would
-    /// take them for retries.
-    pub(super) fn record(&self, has_conflicts: bool) -> ReplayRecord {
+    /// take them for retries. `conflicts` are this segment's, and `has_conflicts` includes those of earlier ones.
+    pub(super) fn record(&self, conflicts: &[String], has_conflicts: bool) -> ReplayRecord {
         let progress = |(actor, (_, last)): (&ActorBytes, &(u64, u64))| {
             let until = |is_done: bool| if is_done { *last } else { 0 };
             (*actor, Replayed { fields: *last, increments: until(self.is_own), conflicts: until(has_conflicts) })
         };
         let mut record = if self.is_own { self.recorded.clone() } else { ReplayRecord::default() };
         record.changes.extend(self.changes.iter().map(progress));
+        if self.is_own && conflicts.len() <= CONFLICTS_RECORDED_MAX {
+            // The document forgets keys from the oldest on, so the first of these vouches for the others.
+            let listed = [None].into_iter().chain(conflicts.iter().map(|field| Some(field.as_str())));
+            record.keys.extend(listed.map(|field| (self.listing_key(field), EditHash::default())));
+        }
         record
+    }
+
+    /// Whether an earlier replay has listed this field. `None` if the document does not remember.
+    pub(super) fn was_listed(&self, field: &str, present: &Lineage) -> Option<bool> {
+        let is_recorded = |field| present.keys.contains_key(&self.listing_key(field));
+        is_recorded(None).then(|| is_recorded(Some(field)))
+    }
+
+    /// Says that the replay has listed this field. Without a field, says that all listed fields have such a key.
+    fn listing_key(&self, field: Option<&str>) -> KeyHash {
+        let material = postcard::to_stdvec(&(&self.changes, field)).expect("the map has a known length");
+        blake3::derive_key("knot 2026 listed field", &material).first_chunk().copied().unwrap_or_default()
     }
 
     /// The number of the actor that began on this server by creating the document. The cluster has none of its changes.

@@ -61,7 +61,12 @@ pub struct Backup {
 impl Backup {
     pub async fn begin(accounts: &Accounts) -> Result<Self, BackupError> {
         let (handle, now) = (accounts.handle(), accounts.now());
-        let manifest = handle.look(move |engine, at| Manifest::of(engine, now, engine.is_catching_up(at))).await?;
+        let manifest = handle
+            .look(move |engine, at| {
+                let is_empty_joiner = engine.is_joining() && engine.sequence() == 0;
+                Manifest::of(engine, now, is_empty_joiner || engine.is_catching_up(at))
+            })
+            .await?;
         let snapshot = handle.with_storage(|storage| storage.snapshot()).await??;
         Ok(Self { manifest, snapshot })
     }

@@ -9,6 +9,12 @@ use serde_json::Value;
 use crate::accounts::AccountError;
 use crate::accounts::leaf_access::NoAccess;
 
+/// The reason of a refused change.
+pub(super) const OF_ANOTHER_AUTHOR: &str =
+    "the cluster lacked these edits of another server or leaf, which may have delivered them since";
+/// The detail of [`Problem::Unreachable`] from a server that turns leaves away.
+pub(super) const NOT_SYNCED: &str = "the server has not synced with the other servers yet";
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Status {
     pub online: bool,
@@ -88,6 +94,9 @@ impl Problem {
             "run `knot leaf connect URL` or set a new `token` in [server.origin], then restart the leaf";
         const UPGRADE: &str = "run the same version of knot as the cluster";
         match self {
+            Self::Unreachable(why) if why == NOT_SYNCED => {
+                ("unreachable", "wait, or ask an administrator to run `knot status` on that server")
+            }
             Self::Unreachable(_) => ("unreachable", "check the network and `server` in [server.origin]"),
             Self::Certificate(_) => ("certificate", "check the server's certificate and [server.origin.tls]"),
             Self::NotKnot(_) => ("not_knot", "check `server` in [server.origin], or log in to the network's portal"),
@@ -213,6 +222,17 @@ pub struct RefusedEdit {
     /// The fields of the patch that the edits have only added to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub additions: Option<Additions>,
+    /// Once a refused change has a higher number, the document may hold some of the additions without showing it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) certain_until: Option<u64>,
+}
+
+impl RefusedEdit {
+    /// Whether some of the edits are another author's, whose server or leaf may still deliver them.
+    #[must_use]
+    pub fn awaits_author(&self) -> bool {
+        self.change.reason == OF_ANOTHER_AUTHOR
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -237,6 +237,19 @@ impl Uplink {
         Ok(self.store.refused(after, 1).await?.pop())
     }
 
+    /// Whether the entry's additions can be written without counting twice.
+    pub async fn is_certain(&self, entry: &RefusedEdit) -> bool {
+        let last = self.last_refused().await;
+        entry.certain_until.is_none_or(|until| last <= until)
+    }
+
+    /// Call before writing an entry's additions. If that is interrupted and the cluster refuses the part that was
+    /// written, a new entry lists that part too.
+    pub async fn begin_additions(&self, number: u64) -> Result<(), AccountError> {
+        let last = self.last_refused().await;
+        self.store.amend(number, |entry| entry.certain_until = Some(last)).await
+    }
+
     /// No entry so far has a higher number.
     pub async fn last_refused(&self) -> u64 {
         self.ready().await;

@@ -63,6 +63,8 @@ pub(crate) enum ApiError {
     NotSelected,
     /// The cluster has stored the first changes of a refused entry, so applying it would count them twice.
     PartlyStored,
+    /// Applying all entries leaves out those that another server may still replay.
+    AwaitsAuthor,
     NoWebSocket(String),
     Stopping,
     NotReady(&'static str),
@@ -233,6 +235,7 @@ impl ApiError {
             Self::EntryInProgress => entry_in_progress(),
             Self::NotSelected => not_selected(),
             Self::PartlyStored => partly_stored(),
+            Self::AwaitsAuthor => awaits_author(),
             Self::Stopping => parts(
                 StatusCode::SERVICE_UNAVAILABLE,
                 "the server is shutting down",
@@ -420,6 +423,14 @@ fn version_deleted() -> ErrorParts {
         StatusCode::GONE,
         "the document was deleted in this version",
         "see the document's history for earlier versions",
+    )
+}
+
+fn awaits_author() -> ErrorParts {
+    parts(
+        StatusCode::CONFLICT,
+        "the entry has edits of another server or leaf, which delivers them itself if it returns",
+        "compare the entry with the document, and apply or dismiss it by its number",
     )
 }
 

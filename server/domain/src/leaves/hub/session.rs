@@ -20,7 +20,7 @@ use crate::accounts::leaf_access::LeafAccess;
 use crate::accounts::{AccountError, Accounts, LoginFrom, PASSWORD_BYTES_MAX, Permission, Refusal, Secret};
 use crate::leaves::link::{Link, decode_extended, malformed, timed_out};
 use crate::leaves::roster::{Leaf, Listing, Report};
-use crate::leaves::status::{Login, LoginError, Problem};
+use crate::leaves::status::{Login, LoginError, NOT_SYNCED, Problem};
 use crate::leaves::wire::{
     Addendum, BATCH_MAX, Bucket, Contents, DroppedCreations, FromHub, Grant, Greeting, Hello, Request, Response,
     VERSION, WINDOW_BYTES,
@@ -133,7 +133,7 @@ impl Services {
         }
         // The leaf would take this server's gaps and outdated rights for the cluster's.
         if self.accounts.handle().look(|engine, now| engine.is_catching_up(now)).await? {
-            return Err(Problem::Unreachable("the server has not synced with the other servers yet".to_owned()));
+            return Err(Problem::Unreachable(NOT_SYNCED.to_owned()));
         }
         let access = self.accounts.leaf_access(&Secret::new(hello.token.0).digest()).await??;
         let budget = self.budgets.admit(&access.token.user).ok_or(Problem::Busy)?;
@@ -352,9 +352,9 @@ impl Session<'_> {
     async fn on_dropped(&self, dropped: DroppedCreations, progress: &mut Progress) -> Result<Response, Problem> {
         self.budget.charge(WRITE_COST * check_names(dropped.0.iter().map(|creation| &creation.id))?);
         let is_done = self.hub.documents.purge_creators(&self.requester()?, dropped.0).await?;
-        let pong = self.pong(progress).await?;
         progress.addendum = is_done.then_some(Addendum::CreationsPurged);
-        Ok(pong)
+        // The leaf reads only the addendum, so news must wait for its next ping.
+        Ok(Response::Pong { leaves: 0, servers: None })
     }
 
     async fn on_report(&self, report: Report) {

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::connection::{Connection, Ended, unexpected};
 use super::creations;
-use super::store::{DELETED, DELETED_OR_LOST, Store, UNREADABLE};
+use super::store::{DELETED, DELETED_OR_LOST, RECEIVED_BEFORE, Store, UNREADABLE};
 use crate::leaves::selection::Selection;
 use crate::leaves::wire::{BATCH_MAX, LastPush, Pull, Pulled, Pushed, Request, Response, WINDOW_BYTES, bytes_of};
 
@@ -22,7 +22,7 @@ const RETRY_MIN: Duration = Duration::from_millis(500);
 const RETRY_MAX: Duration = Duration::from_secs(15);
 /// If a server with the data of all members lacks changes for this long, the cluster has lost them.
 const LOST_AFTER: Duration = Duration::from_secs(30);
-const NAME_REUSED: &str = "the cluster has purged the deleted document, and holds another one of the same name";
+const NAME_REUSED: &str = "the cluster has purged this document, and holds another one of the same name";
 
 /// The documents that may differ. Each is queued at most once.
 pub(super) struct Backlog<'a> {
@@ -35,13 +35,18 @@ pub(super) struct Backlog<'a> {
     queued: BTreeSet<DocumentId>,
     resume: BTreeMap<DocumentId, u32>,
     lacking_since: BTreeMap<DocumentId, Instant>,
-    /// Listed deletes of purged documents, by number. Each stays only if the cluster has a document of its name.
-    purged_deletes: BTreeMap<DocumentId, u64>,
+    /// The entries of purged documents, until a pull shows whether the cluster has another document of that name.
+    purged: BTreeMap<DocumentId, PurgedEntry>,
     deferred: BTreeSet<DocumentId>,
     pub(super) retry_at: Option<Instant>,
     backoff: Duration,
     /// When a push last succeeded, or nothing was deferred.
     pub(super) progress_at: Instant,
+}
+
+struct PurgedEntry {
+    number: u64,
+    is_delete: bool,
 }
 
 /// Documents that the leaf has pulled completely, with the server's heads.
@@ -58,7 +63,7 @@ impl<'a> Backlog<'a> {
             queued: BTreeSet::new(),
             resume: BTreeMap::new(),
             lacking_since: BTreeMap::new(),
-            purged_deletes: BTreeMap::new(),
+            purged: BTreeMap::new(),
             deferred: BTreeSet::new(),
             retry_at: None,
             backoff: RETRY_MIN,
@@ -72,9 +77,9 @@ impl<'a> Backlog<'a> {
         }
     }
 
-    /// The cluster has purged the document that the refused change `number` deletes.
-    pub(super) fn add_purged_delete(&mut self, id: DocumentId, number: u64) {
-        self.purged_deletes.insert(id.clone(), number);
+    /// The cluster has purged the document of the refused change `number`.
+    pub(super) fn add_purged(&mut self, id: DocumentId, number: u64, is_delete: bool) {
+        self.purged.insert(id.clone(), PurgedEntry { number, is_delete });
         self.add(id);
     }
 
@@ -145,7 +150,7 @@ impl<'a> Backlog<'a> {
             stored.unsent.is_some()
                 && match pulled {
                     Pulled::Changes { export, .. } => !export.changes.is_empty(),
-                    Pulled::Purged { with_latest_actor } => !with_latest_actor,
+                    Pulled::Purged { .. } => true,
                     Pulled::Retry => false,
                 }
         };
@@ -180,10 +185,10 @@ impl<'a> Backlog<'a> {
             }
         }
         store.note_pulled(|id| current.iter().any(|(pulled, _)| pulled == id)).await?;
-        self.settle_deletes(&current).await?;
+        self.settle_purged(&current).await?;
         for (stored, with_latest_actor) in purged {
             match creators.remove(&stored.id) {
-                Some(creator) => self.on_purged_tombstone(connection, stored.id, creator).await?,
+                Some(creator) => self.on_purged_creation(connection, stored.id, creator).await?,
                 // The purge may be of an earlier document, whose tombstone was in the backup.
                 None if store.inspect(|saved| saved.is_in_doubt) && !stored.is_deleted() => {
                     self.replace(stored.id, DELETED_OR_LOST, true, false).await?;
@@ -198,14 +203,14 @@ impl<'a> Backlog<'a> {
         Ok((current, is_complete))
     }
 
-    /// A document under a purged name is usually a later one. It can also be a replay of the one that the user deleted.
-    async fn settle_deletes(&mut self, current: &Current) -> Result<(), Ended> {
+    /// A document under a purged name is usually a later one. It can also be a replay of the one that the user edited.
+    async fn settle_purged(&mut self, current: &Current) -> Result<(), Ended> {
         for (id, _) in current {
-            let Some(number) = self.purged_deletes.remove(id) else { continue };
+            let Some(PurgedEntry { number, is_delete }) = self.purged.remove(id) else { continue };
             let stored = self.store.stored(vec![id.clone()]).await?;
             if stored.iter().any(|stored| stored.etag().is_some() && !stored.is_deleted()) {
                 self.store.give_up(number, NAME_REUSED).await?;
-            } else {
+            } else if is_delete {
                 self.store.dismiss(number).await?;
             }
         }
@@ -218,15 +223,15 @@ impl<'a> Backlog<'a> {
         self.on_lacking(id, is_complete && !is_full).await
     }
 
-    /// The leaf has created a document again, and the cluster has purged the earlier one.
-    async fn on_purged_tombstone(
+    /// The cluster has purged the tombstone on which the leaf has created a document, or else that creation itself.
+    async fn on_purged_creation(
         &mut self,
         connection: &mut Connection,
         id: DocumentId,
         creator: Actor,
     ) -> Result<(), Ended> {
         match connection.is_purged(&id, [creator.clone()]).await?.0 {
-            Some(true) => return self.replace(id, DELETED, false, false).await,
+            Some(true) => return self.replace(id, RECEIVED_BEFORE, false, false).await,
             Some(false) if self.store.handle().transfer(id.clone(), Transfer::Recreate(creator)).await? => {
                 self.add_first(id);
             }
@@ -247,10 +252,10 @@ impl<'a> Backlog<'a> {
                         .await?
                         .is_ok()
                 }
-                Some(_) => false,
                 None if is_new => true,
-                None => {
-                    self.add_purged_delete(id.clone(), entry.number);
+                Some(_) if reason != DELETED => false,
+                value => {
+                    self.add_purged(id.clone(), entry.number, value.is_none());
                     false
                 }
             };

@@ -77,11 +77,10 @@ impl Resend {
                     store.dismiss(self.after).await?;
                     backlog.add(kept.id);
                 }
-                Err(Unsent::Purged) if kept.changes.last().is_some_and(is_delete) => {
+                Err(Unsent::Purged) => {
                     store.give_up(self.after, DELETED).await?;
-                    backlog.add_purged_delete(kept.id, self.after);
+                    backlog.add_purged(kept.id, self.after, kept.changes.last().is_some_and(is_delete));
                 }
-                Err(Unsent::Purged) => store.give_up(self.after, DELETED).await?,
                 Err(Unsent::Refused(reason)) => store.give_up(self.after, &reason).await?,
                 Err(Unsent::Later) => {}
             },

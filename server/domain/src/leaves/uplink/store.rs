@@ -20,13 +20,15 @@ use tokio::time::{Instant, sleep};
 use super::resend;
 use crate::accounts::{AccountError, Accounts};
 use crate::leaves::selection::Selection;
-use crate::leaves::status::{Problem, RefusedChange, RefusedEdit, Status, Warning};
+use crate::leaves::status::{OF_ANOTHER_AUTHOR, Problem, RefusedChange, RefusedEdit, Status, Warning};
 use crate::leaves::wire::{BATCH_MAX, Creation, LastPush, WINDOW_BYTES};
 use crate::records::difference;
 
 pub(super) const DELETED: &str = "the document was deleted in the cluster";
 pub(super) const DELETED_OR_LOST: &str =
     "the cluster was restored from a backup, and has deleted a document of this name";
+pub(super) const RECEIVED_BEFORE: &str =
+    "the cluster has received this document from the leaf before, and may have deleted it since";
 pub(super) const UNREADABLE: &str = "the user may not read this collection";
 
 const STATE: &[u8] = b"leaf/state";
@@ -462,6 +464,7 @@ impl Store {
             after = entry.number;
             let why = match reason(&entry.document) {
                 Some(reason) => reason,
+                None if entry.awaits_author => OF_ANOTHER_AUTHOR,
                 None if entry.reason == UnplacedReason::Deleted => DELETED,
                 None if entry.reason == UnplacedReason::Conflict => {
                     "the cluster has trimmed the history of these edits, and has other values in their fields"
@@ -479,18 +482,18 @@ impl Store {
 
     async fn refuse(&self, id: &DocumentId, reason: &str, edits: Option<Edits>) -> Result<RefusedChange, AccountError> {
         self.save(|saved| saved.last_refused += 1).await?;
-        let (collection, key, reason) = (id.collection().to_owned(), id.key().to_owned(), reason.to_owned());
+        let (collection, key) = (id.collection().to_owned(), id.key().to_owned());
         let (value, nulls, additions) =
             edits.map_or((None, None, None), |edits| (Some(edits.patch), edits.nulls, edits.additions));
         let change = RefusedChange {
             number: self.saved().last_refused,
             collection,
             key,
-            reason,
+            reason: reason.to_owned(),
             at: self.accounts.now(),
             value,
         };
-        let stored = RefusedEdit { change, nulls, additions };
+        let stored = RefusedEdit { change, nulls, additions, certain_until: (reason == RECEIVED_BEFORE).then_some(0) };
         self.write(refused_key(stored.change.number), Some(json!(stored))).await?;
         let entry = stored.change;
         tracing::warn!(document = id.to_string(), reason = entry.reason, "a change is listed as refused");
@@ -528,13 +531,17 @@ impl Store {
 
     /// Stops resending an entry, and replaces its reason.
     pub(super) async fn give_up(&self, number: u64, reason: &str) -> Result<(), AccountError> {
+        self.amend(number, |entry| reason.clone_into(&mut entry.change.reason)).await?;
+        resend::forget(self, number).await
+    }
+
+    /// Changes an entry, unless it was dismissed.
+    pub(super) async fn amend(&self, number: u64, change: impl FnOnce(&mut RefusedEdit)) -> Result<(), AccountError> {
         let _turn = self.dismissing.lock().await;
         let entry = self.refused(number.saturating_sub(1), 1).await?.pop();
-        if let Some(mut entry) = entry.filter(|entry| entry.change.number == number) {
-            reason.clone_into(&mut entry.change.reason);
-            self.write(refused_key(number), Some(json!(entry))).await?;
-        }
-        resend::forget(self, number).await
+        let Some(mut entry) = entry.filter(|entry| entry.change.number == number) else { return Ok(()) };
+        change(&mut entry);
+        self.write(refused_key(number), Some(json!(entry))).await
     }
 
     pub(super) async fn is_listed(&self, number: u64) -> Result<bool, AccountError> {

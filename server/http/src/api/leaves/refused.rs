@@ -39,7 +39,11 @@ pub(crate) async fn resolve_all_refused(api: &Api, by: &Caller, resolution: Reso
     let (mut outcome, mut after, last) = (Resolved::default(), 0, uplink.last_refused().await);
     while let Some(entry) = uplink.next_refused(after).await?.filter(|entry| entry.change.number <= last) {
         after = entry.change.number;
-        outcome.count(after, name(&entry), resolve(api, by, &entry, resolution).await);
+        let result = match resolution {
+            Resolution::Apply if entry.awaits_author() => Err(ApiError::AwaitsAuthor),
+            Resolution::Apply | Resolution::Dismiss => resolve(api, by, &entry, resolution).await,
+        };
+        outcome.count(after, name(&entry), result);
     }
     if outcome.resolved > 0 {
         let (event, did) = match resolution {
@@ -88,11 +92,8 @@ async fn resolve(api: &Api, by: &Caller, entry: &RefusedEdit, resolution: Resolu
     Ok(())
 }
 
-async fn write(
-    api: &Api,
-    by: &Caller,
-    RefusedEdit { change, nulls, additions, .. }: &RefusedEdit,
-) -> Result<(), ApiError> {
+async fn write(api: &Api, by: &Caller, entry: &RefusedEdit) -> Result<(), ApiError> {
+    let (RefusedEdit { change, nulls, additions, .. }, uplink) = (entry, api.leaf_role.uplink()?);
     let id = DocumentId::new(Scope::Global, &change.collection, &change.key)?;
     // The write would stay on the leaf, and look as if the cluster had it.
     if !matches!(&api.leaf_role, LeafRole::Leaf { collections, .. } if collections.matches(id.collection())) {
@@ -100,7 +101,7 @@ async fn write(
     }
     api.leaf_role.ensure_document(&id, true).await?;
     if let Some(additions) = additions {
-        additions::ensure_absent(api, &id, additions).await?;
+        additions::ensure_absent(api, &id, additions, uplink.is_certain(entry).await).await?;
     }
     let wanted = |current: Option<Value>| {
         let current = current.unwrap_or_else(|| json!({}));
@@ -112,6 +113,7 @@ async fn write(
     };
     rewrite(api, by, &id, wanted).await?;
     let Some(additions) = additions else { return Ok(()) };
+    uplink.begin_additions(change.number).await?;
     additions::write(api, by, &id, change, additions).await
 }
 

@@ -73,7 +73,11 @@ pub(crate) async fn resolve_all(api: &Api, by: &Caller, resolution: Resolution) 
     for _ in 0..count {
         let Some(entry) = api.handle.look(move |engine, _| engine.unplaced(after, 1).pop()).await? else { break };
         after = entry.number;
-        outcome.count(after, entry.document.to_string(), resolve(api, by, &entry, resolution).await);
+        let result = match resolution {
+            Resolution::Apply if entry.awaits_author => Err(ApiError::AwaitsAuthor),
+            Resolution::Apply | Resolution::Dismiss => resolve(api, by, &entry, resolution).await,
+        };
+        outcome.count(after, entry.document.to_string(), result);
     }
     if outcome.resolved > 0 {
         let (event, did) = match resolution {

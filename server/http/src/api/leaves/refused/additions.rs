@@ -5,7 +5,7 @@
 
 use knot_domain::accounts::Caller;
 use knot_domain::leaves::RefusedChange;
-use knot_engine::documents::{Actor, AutomergeDocument, DocumentId, Edit, IdempotencyKey};
+use knot_engine::documents::{Actor, AutomergeDocument, CHANGE_BYTES_MAX, DocumentId, Edit, IdempotencyKey};
 use knot_engine::transfer::Additions;
 use knot_engine::{EditError, EditRequest};
 use knot_node::storage::Storage;
@@ -15,10 +15,21 @@ use crate::api::error::ApiError;
 use crate::api::state::Api;
 use crate::pointer::unescape;
 
+/// Of the elements in one change, as JSON. A change spends more on small values than JSON does.
+const APPEND_BYTES_MAX: usize = CHANGE_BYTES_MAX / 32;
+
 /// The cluster may have stored a push whose confirmation never reached the leaf.
-pub(super) async fn ensure_absent(api: &Api, id: &DocumentId, additions: &Additions) -> Result<(), ApiError> {
+pub(super) async fn ensure_absent(
+    api: &Api,
+    id: &DocumentId,
+    additions: &Additions,
+    is_certain: bool,
+) -> Result<(), ApiError> {
     let (id, (actor, first)) = (id.clone(), additions.first.clone());
     let stored = api.handle.look(move |engine, _| engine.stored(&id)).await?;
+    if !is_certain && stored.etag().is_some() && !stored.is_deleted() {
+        return Err(ApiError::PartlyStored);
+    }
     let latest = move |storage: &dyn Storage| {
         stored.greatest_seq::<AutomergeDocument>(&|query| Some(storage.scan(query).ok()?.entries), &Actor(actor.into()))
     };
@@ -29,7 +40,12 @@ pub(super) async fn ensure_absent(api: &Api, id: &DocumentId, additions: &Additi
 /// `patched` is `current` with the entry's values. Each field with an addition gets the value to add to: the current
 /// one if it has the right type, or else the one that the leaf began with.
 pub(super) fn leave_out(patched: &mut Value, current: &Value, additions: &Additions) {
-    for (pointer, amount) in additions.amounts.iter().filter(|(_, amount)| **amount != 0) {
+    for (pointer, amount) in &additions.amounts {
+        if *amount == 0 {
+            let value = current.pointer(pointer).or(patched.pointer(pointer)).cloned();
+            set(patched, pointer, value);
+            continue;
+        }
         let start = || patched.pointer(pointer)?.as_i64()?.checked_sub(*amount).filter(|start| *start != 0);
         // An increment creates a missing counter, which adds up with one that another server creates.
         let value = current.pointer(pointer).and_then(Value::as_i64).or_else(start);
@@ -51,17 +67,31 @@ pub(super) async fn write(
     additions: &Additions,
 ) -> Result<(), ApiError> {
     let amounts = additions.amounts.iter().filter(|(_, by)| **by != 0);
-    let increments = amounts.map(|(pointer, by)| (pointer, Edit::Increment { pointer: pointer.clone(), by: *by }));
-    let appends = additions.elements.iter().map(|(pointer, elements)| {
-        let add = |element: &Value| json!({"op": "add", "path": format!("{pointer}/-"), "value": element});
-        (pointer, Edit::JsonPatch(elements.iter().map(add).collect()))
-    });
-    for (pointer, edit) in increments.chain(appends).collect::<Vec<_>>() {
-        let key =
-            IdempotencyKey::new(json!(["refused", change.number, additions.first, pointer]).to_string().as_bytes());
+    let increments = amounts.map(|(pointer, by)| Edit::Increment { pointer: pointer.clone(), by: *by });
+    let appends = additions.elements.iter().flat_map(|(pointer, elements)| appends(pointer, elements));
+    for (index, edit) in increments.chain(appends).collect::<Vec<_>>().into_iter().enumerate() {
+        let key = IdempotencyKey::new(json!(["refused", change.number, additions.first, index]).to_string().as_bytes());
         api.handle.edit_once(by.editor(), EditRequest::new(id.clone(), edit), key).await??;
     }
     Ok(())
+}
+
+/// JSON Patches that each fit into a change.
+fn appends(pointer: &str, elements: &[Value]) -> Vec<Edit> {
+    let (mut patches, mut bytes): (Vec<Vec<Value>>, usize) = (Vec::new(), 0);
+    for element in elements {
+        let (add, size) =
+            (json!({"op": "add", "path": format!("{pointer}/-"), "value": element}), element.to_string().len());
+        bytes += size;
+        match patches.last_mut().filter(|_| bytes <= APPEND_BYTES_MAX) {
+            Some(patch) => patch.push(add),
+            None => {
+                patches.push(vec![add]);
+                bytes = size;
+            }
+        }
+    }
+    patches.into_iter().map(|patch| Edit::JsonPatch(patch.into())).collect()
 }
 
 /// `None` removes the field.

@@ -20,6 +20,10 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} misses a member; run knot status"}
+      - alert: KnotReplicationStalled
+        expr: knot_members_stalled > 0
+        labels: {severity: critical}
+        annotations: {summary: "{{ $labels.instance }} does not replicate with a live member; run knot netcheck"}
       - alert: KnotTaskFailing
         expr: knot_tasks_failing > 0
         for: 15m

@@ -2,6 +2,10 @@
 
 #[cfg(target_os = "linux")]
 mod firewalls;
+#[cfg(target_os = "linux")]
+mod names;
+#[cfg(target_os = "linux")]
+mod paths;
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
@@ -47,6 +51,16 @@ fn expect(server: &Server, arguments: &[&str], verdict: Verdict, causes: &[(Caus
         let found = report.problems.iter().map(|problem| (problem.cause, problem.servers.join(" ")));
         let is_expected = found.eq(causes.iter().map(|(cause, at)| (*cause, (*at).to_owned())));
         (is_expected && report.verdict == verdict).then_some(report)
+    })
+}
+
+/// Waits until `knot status` prints `text`, and returns its output.
+#[cfg(target_os = "linux")]
+#[track_caller]
+fn wait_for_status(server: &Server, text: &str) -> String {
+    wait_for(text, 2 * SETTLE_TIMEOUT, || {
+        let output = knot(server, &["status"]).output().unwrap();
+        Some(String::from_utf8(output.stdout).unwrap()).filter(|status| status.contains(text))
     })
 }
 

@@ -21,17 +21,35 @@ impl Finding {
 
     #[must_use]
     pub fn between(cause: Cause, at: Option<&str>, peer: &str, evidence: String) -> Self {
-        let [summary, remedy] = cause.describe(at, peer);
+        Self::on_port(cause, at, peer, None, evidence)
+    }
+
+    pub(crate) fn on_port(cause: Cause, at: Option<&str>, peer: &str, port: Option<u16>, evidence: String) -> Self {
+        let [summary, remedy] = cause.describe(at, peer, port);
         Self { cause, at: at.map(str::to_owned), summary, evidence, remedy }
+    }
+
+    /// The port that the remedy names.
+    pub(crate) fn port(&self) -> Option<u16> {
+        let number = |rest: &str| rest.split(|next: char| !next.is_ascii_digit()).next()?.parse().ok();
+        self.remedy.split(" port ").skip(1).find_map(number)
     }
 }
 
 impl Cause {
-    pub(crate) fn describe(self, at: Option<&str>, peer: &str) -> [String; 2] {
+    pub(crate) fn describe(self, at: Option<&str>, peer: &str, port: Option<u16>) -> [String; 2] {
+        let port = port.map_or_else(|| "this port".to_owned(), |port| format!("port {port}"));
         self.templates().map(|template| {
+            let template = template.replace("{port}", &port);
             let parts: Vec<_> = template.split("{at}").map(|part| part.replace("{peer}", peer)).collect();
             parts.join(at.unwrap_or("the server"))
         })
+    }
+
+    /// Whether the sentences name the peer only as an end of the traffic, where a plural fits too.
+    pub(crate) fn takes_plural_peer(self) -> bool {
+        let is_end = |before: &str| [" from ", " to ", " out of "].iter().any(|word| before.ends_with(word));
+        self.templates().iter().all(|template| template.match_indices("{peer}").all(|(at, _)| is_end(&template[..at])))
     }
 }
 
@@ -79,29 +97,29 @@ causes! {
     NoRoute "no_route": "there is no route from {at} to {peer}"
         => "check the address, and the routes of {at} and its gateways",
     LocalFirewall "local_firewall": "the firewall of {at} blocks outgoing traffic"
-        => "allow outgoing TCP and UDP to this port on {at}",
+        => "allow outgoing TCP and UDP to {port} on {at}",
     HostDown "host_down": "{at} is down or off the network"
         => "start {at}; if it runs, check its address, link and firewall",
-    NoAnswer "no_answer": "no answer from {at}: it is down, or a firewall drops everything"
-        => "check that {at} runs, then run netcheck there",
-    Partitioned "partitioned": "both servers run, but no packet passes between them"
-        => "allow TCP and UDP on this port in the firewalls between them",
+    NoAnswer "no_answer": "no answer from {at}: it is down, the address is wrong, or a firewall drops everything"
+        => "check that {at} runs (`knot status` there), that the address is its own (`ip address`), and that firewalls and NATs pass TCP and UDP on {port} (`tcpdump -ni any {port}`)",
+    Partitioned "partitioned": "the servers run, but no packet passes between them"
+        => "allow TCP and UDP on {port} in the firewalls between them; if it is open, check their routes and `advertise_addr`",
     NatNotForwarded "nat_not_forwarded": "a NAT does not forward the port to {at}"
-        => "forward TCP and UDP on this port to {at}",
+        => "forward TCP and UDP on {port} to {at}",
     AdvertisedUnreachable "advertised_unreachable": "the advertised address of {at} is unreachable"
         => "set `advertise_addr` on {at} to an address that {peer} can reach",
     OneWay "one_way": "traffic from {peer} to {at} is dropped, but the other direction passes"
-        => "allow it into {at} and out of {peer}",
+        => "allow TCP and UDP on {port} into {at} and out of {peer}",
     PortClosed "port_closed": "nothing listens on the port of {at}"
-        => "start the server on {at}; if it runs, check its bind address and firewall",
+        => "start the server on {at}; if it runs, check its bind address and firewall for {port}",
     PortRejected "port_rejected": "a firewall rejects TCP from {peer} to {at}"
-        => "allow this TCP port in the rejecting firewall",
+        => "allow TCP on {port} in the rejecting firewall",
     PortFiltered "port_filtered": "TCP from {peer} to {at} is dropped"
-        => "allow this TCP port into {at} and out of {peer}",
+        => "allow TCP on {port} into {at} and out of {peer}",
     PortTaken "port_taken": "another program uses the port on {at}"
-        => "correct the port, or find the program with `ss -lntup` on {at}",
+        => "correct the address, or find the program on {port} with `ss -lntup` on {at}",
     Unresponsive "unresponsive": "the port of {at} accepts connections but does not answer"
-        => "check for a suspended, overloaded or different program on {at}",
+        => "check for a suspended, overloaded or different program on {port} of {at}",
     ProxyUnreachable "proxy_unreachable": "{at} cannot reach the outbound proxy"
         => "correct HTTPS_PROXY or NO_PROXY on {at}",
     ProxyRefused "proxy_refused": "a proxy refuses the connection"
@@ -119,7 +137,7 @@ causes! {
     TlsUnknownAuthority "tls_unknown_authority": "the certificate of {peer} is not trusted on {at}"
         => "set `ca_file` or `pins` on {at}, and serve the full chain",
     TlsFailed "tls_failed": "the TLS handshake with {at} fails"
-        => "check the port and the TLS settings of {at}",
+        => "check that {port} of {at} serves TLS, and its TLS settings",
     ProxyUpstream "proxy_upstream": "the reverse proxy cannot reach {at}"
         => "start {at}, or correct the proxy's upstream address",
     ProxyStripsUpgrade "proxy_strips_upgrade": "a proxy in front of {at} strips the WebSocket upgrade"
@@ -133,9 +151,9 @@ causes! {
     WrongKey "wrong_key": "the peer closes the connection, probably because the keys differ"
         => "use the same cluster key, or one-time code; if they match, check port forwarders and the peer's log",
     OtherCluster "other_cluster": "the servers belong to different clusters"
-        => "correct `peers` or the cluster name, or join with an empty data folder",
+        => "correct `peers` or the cluster name; to move a server to the other cluster, back it up, then start it with an empty data folder",
     Evicted "evicted": "the cluster has evicted {at}"
-        => "readmit {at}, or join with an empty data folder",
+        => "readmit {at} with `knot cluster readmit`",
     IncompatibleVersion "incompatible_version": "the version of {at} is too old"
         => "upgrade {at}",
     DescriptorLimit "descriptor_limit": "file descriptors are running out on {at}"
@@ -145,7 +163,7 @@ causes! {
     TrackingFull "tracking_full": "the connection tracking table is nearly full on {at}"
         => "raise net.netfilter.nf_conntrack_max on {at}",
     UdpBlocked "udp_blocked": "UDP from {peer} to {at} is dropped, so knot falls back to TCP"
-        => "allow this UDP port into {at} and out of {peer}",
+        => "allow UDP on {port} into {at} and out of {peer}",
     MtuBlackHole "mtu_black_hole": "large packets vanish without an ICMP error"
         => "allow ICMP \"fragmentation needed\", or correct the MTU of the link or tunnel",
     MtuLow "mtu_low": "the path MTU is below 1,280, so datagrams are fragmented"
@@ -165,7 +183,7 @@ causes! {
     ConnectionCut "connection_cut": "connections work at first, then fail"
         => "check connection limits, lifetimes and tracking tables on the path",
     ClockSkew "clock_skew": "the clocks differ, so logins and certificates may fail"
-        => "synchronize both clocks with NTP",
+        => "synchronize the clocks with NTP",
     NotChecked "not_checked": "the check did not finish"
         => "run it again",
 }

@@ -1,8 +1,9 @@
 //! From observations to causes.
 //!
-//! "Well" needs proof: a stream that carried data to the right server, and no finding. One working direction is only
+//! "Healthy" needs proof: a stream that carried data to the right server, and no finding. One working direction is only
 //! degraded, since two servers share one session.
 
+mod candidates;
 mod direction;
 mod peer;
 mod quality;
@@ -126,9 +127,13 @@ impl Diagnosis {
         }
     }
 
-    /// Names the sample, since a few pings can miss moderate loss.
+    /// Names the sample, since a few pings can miss moderate loss. `None` for an unreachable pair, where answered
+    /// pings would suggest a working path.
     #[must_use]
     pub fn loss(&self) -> Option<String> {
+        if self.verdict == Verdict::Unreachable {
+            return None;
+        }
         Some(format!("{}% loss in {} pings", self.loss_percent?, self.pings?))
     }
 
@@ -162,7 +167,7 @@ impl Path {
 impl fmt::Display for Verdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
-            Self::Well => "well",
+            Self::Well => "healthy",
             Self::Degraded => "degraded",
             Self::Unreachable => "unreachable",
         })

@@ -9,7 +9,7 @@ use crate::os::{descriptors, tracked_connections};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
     pub id: String,
-    /// Random per process. Tells a server from a copy of its data.
+    /// Random per process. Tells a server from a copy of its data. 0 if unknown.
     pub boot: u64,
     pub name: String,
     pub cluster_name: String,

@@ -13,6 +13,7 @@ mod observation;
 mod os;
 mod pair;
 mod probe;
+mod progress;
 #[doc(hidden)]
 pub mod proxy;
 mod report;
@@ -35,6 +36,8 @@ pub use self::observation::{
 };
 pub use self::pair::{Limits, Pair, Party};
 pub use self::probe::{HOLD_MAX, PROBE_TIMEOUT, Prober};
+#[doc(hidden)]
+pub use self::progress::with_progress;
 pub use self::report::{Problem, Report};
 pub use self::responder::{Responder, Service};
 pub use self::target::{CLUSTER_PORT, Target, TargetError, Web};

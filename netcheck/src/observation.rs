@@ -146,10 +146,10 @@ impl Observation {
             && matches!(self.transfer, None | Some(Transfer::Passed))
     }
 
-    /// Whether another process answered with the observer's id.
+    /// Whether another process answered with the observer's id. A boot of 0 is unknown, and proves nothing.
     #[must_use]
     pub fn has_reached_copy(&self) -> bool {
-        self.peer().is_some_and(|peer| peer.id == self.observer.id && peer.boot != self.observer.boot)
+        self.peer().is_some_and(|peer| peer.id == self.observer.id && ![0, self.observer.boot].contains(&peer.boot))
     }
 
     pub fn set_delivered(&mut self, pings: u32) {
@@ -164,6 +164,10 @@ impl Observation {
 
     pub(crate) fn connection(&self) -> Option<&Attempt> {
         self.attempts.last().filter(|attempt| attempt.error.is_none())
+    }
+
+    pub(crate) fn port(&self) -> Option<u16> {
+        self.attempts.last().map(|attempt| attempt.address.port())
     }
 
     pub(crate) fn echoes(&self) -> Option<&Udp> {

@@ -36,6 +36,8 @@ const RETRANSMIT_US: u32 = 150_000;
 const ADDRESSES_MAX: usize = 4;
 const UPLOAD_BYTES: u16 = 2_400;
 const DOWNLOAD_BYTES: u16 = 1_500;
+/// Above every jumbo frame. Only loopback has a larger MTU.
+const SEGMENT_BYTES_MAX: u16 = 16 << 10;
 const BANDWIDTH_BYTES: u16 = 32 << 10;
 const BANDWIDTH_ROUNDS: usize = 3;
 
@@ -259,14 +261,18 @@ impl<'a> Probe<'a> {
     }
 
     async fn transfer(&mut self, channel: &mut Channel) -> Option<u64> {
-        let mut result = self.exchange(channel, UPLOAD_BYTES, DOWNLOAD_BYTES).await;
+        // Each direction must carry one segment of the full size, as replication does.
+        let mtu = self.seen.route.and_then(|route| route.mtu).unwrap_or(0);
+        let segment = u16::try_from(mtu).unwrap_or(u16::MAX).min(SEGMENT_BYTES_MAX);
+        let (upload, download) = (UPLOAD_BYTES.max(segment), DOWNLOAD_BYTES.max(segment));
+        let mut result = self.exchange(channel, upload, download).await;
         let is_explained = self.seen.echoes().is_some_and(|udp| udp.largest_packet_bytes < MTU_MIN);
         if result.is_err()
             && !is_explained
             && let Some(second) = self.reconnect(Segments::Full).await
         {
             *channel = second;
-            result = self.exchange(channel, UPLOAD_BYTES, DOWNLOAD_BYTES).await;
+            result = self.exchange(channel, upload, download).await;
             self.seen.cut = result.is_ok().then_some(Cut { after_s: 0, when_idle: false });
         }
         if result.is_ok_and(|rate| rate < self.prober.limits.bytes_per_s) {

@@ -11,6 +11,8 @@ use crate::diagnosis::{Diagnosis, Verdict};
 
 const FORMAT: u32 = 1;
 const LISTED_MAX: usize = 4;
+/// Stands for the port in a remedy, so that findings which differ only in the port form one problem.
+const ANY_PORT: &str = "{port}";
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "NetcheckReport")]
@@ -41,6 +43,8 @@ struct Server<'a> {
 struct Group<'a> {
     servers: BTreeSet<Server<'a>>,
     peers: BTreeSet<Server<'a>>,
+    /// In order of appearance.
+    ports: Vec<u16>,
     evidence: BTreeSet<&'a str>,
 }
 
@@ -59,12 +63,16 @@ fn problems(pairs: &[Diagnosis]) -> Vec<Problem> {
         let from = Server { zone: &pair.from_zone, name: &pair.from };
         let to = Server { zone: &pair.to_zone, name: &pair.to };
         everyone.extend([from, to]);
-        for Finding { cause, at, summary, evidence, remedy } in &pair.findings {
+        for finding @ Finding { cause, at, summary, evidence, remedy } in &pair.findings {
             let (near, peer) = if at.as_ref() == Some(&pair.to) { (to, from) } else { (from, to) };
             let server = at.as_deref().map(|name| Server { name, ..near });
-            let text = [summary.clone(), remedy.clone()];
-            let own_text = (text != cause.describe(at.as_deref(), peer.name)).then_some(text);
+            let port = finding.port();
+            let is_own = cause.describe(at.as_deref(), peer.name, port).each_ref() != [summary, remedy];
+            let portless =
+                port.map_or_else(|| remedy.clone(), |port| remedy.replace(&format!("port {port}"), ANY_PORT));
+            let own_text = is_own.then(|| [summary.clone(), portless]);
             let group = groups.entry((*cause, server.map(|server| server.zone), own_text)).or_default();
+            group.ports.extend(port.filter(|port| !group.ports.contains(port)));
             group.servers.extend(server);
             group.peers.insert(peer);
             group.evidence.insert(evidence);
@@ -75,13 +83,26 @@ fn problems(pairs: &[Diagnosis]) -> Vec<Problem> {
 
 impl<'a> Group<'a> {
     fn problem(self, cause: Cause, own_text: Option<[String; 2]>, everyone: &BTreeSet<Server<'a>>) -> Problem {
-        let [summary, remedy] = own_text.unwrap_or_else(|| {
+        let port = self.ports.first().copied();
+        let [summary, mut remedy] = own_text.unwrap_or_else(|| {
             let zone = self.servers.first().map(|server| server.zone);
             let outside = everyone.iter().filter(|server| Some(server.zone) != zone);
-            let is_outside = self.peers.len() > 1 && outside.eq(&self.peers);
-            let peers = if is_outside { "other zones".to_owned() } else { label(&self.peers, everyone) };
-            cause.describe(zone.map(|_| label(&self.servers, everyone)).as_deref(), &peers)
+            let peers = match zone.is_some() && self.peers.len() > 1 && outside.eq(&self.peers) {
+                true if cause.takes_plural_peer() => "other zones".to_owned(),
+                true => "each server in other zones".to_owned(),
+                false => label(&self.peers, everyone),
+            };
+            cause.describe(zone.map(|_| label(&self.servers, everyone)).as_deref(), &peers, port)
         });
+        if let Some(port) = port {
+            remedy = remedy.replace(ANY_PORT, &format!("port {port}"));
+        }
+        let others: Vec<String> = self.ports.iter().skip(1).map(u16::to_string).collect();
+        if !others.is_empty() {
+            let ports = if others.len() == 1 { "port" } else { "ports" };
+            let others: Vec<&str> = others.iter().map(String::as_str).collect();
+            remedy = format!("{remedy}; likewise for {ports} {}", listed(&others));
+        }
         let servers = self.servers.iter().map(|server| server.name.to_owned()).collect();
         Problem { cause, servers, summary, evidence: self.evidence.into_iter().map(str::to_owned).collect(), remedy }
     }
@@ -89,24 +110,35 @@ impl<'a> Group<'a> {
 
 fn label<'a>(servers: &BTreeSet<Server<'a>>, everyone: &BTreeSet<Server<'a>>) -> String {
     let zone = servers.first().map_or("", |server| server.zone);
-    let is_whole_zone = !zone.is_empty() && everyone.iter().filter(|server| server.zone == zone).eq(servers);
-    let names = servers.iter().take(LISTED_MAX).map(|server| server.name).collect::<Vec<_>>().join(", ");
+    // A check within one zone may cover only some of its servers.
+    let has_other_zones = everyone.iter().any(|server| server.zone != zone);
+    let is_whole_zone =
+        !zone.is_empty() && has_other_zones && everyone.iter().filter(|server| server.zone == zone).eq(servers);
+    let names = listed(&servers.iter().map(|server| server.name).collect::<Vec<_>>());
     match servers.len() {
         0 | 1 => names,
         _ if is_whole_zone => format!("every server of zone {zone}"),
-        2..=LISTED_MAX => format!("each of {names}"),
-        count => format!("each of {names} and {} more", count - LISTED_MAX),
+        _ => format!("each of {names}"),
+    }
+}
+
+fn listed(items: &[&str]) -> String {
+    match items {
+        [] | [_] => items.concat(),
+        [first @ .., last] if items.len() <= LISTED_MAX => format!("{} and {last}", first.join(", ")),
+        _ => format!("{} and {} more", items[..LISTED_MAX].join(", "), items.len() - LISTED_MAX),
     }
 }
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let well = self.pairs.iter().filter(|pair| pair.verdict == Verdict::Well).count();
+        let healthy = self.pairs.iter().filter(|pair| pair.verdict == Verdict::Well).count();
         match &self.pairs[..] {
             [] => write!(f, "{}: no peers to check", self.verdict)?,
             [only] => write!(f, "{only}")?,
             pairs => {
-                writeln!(f, "{}: {well} of {} checks are well", self.verdict, pairs.len())?;
+                let verb = if healthy == 1 { "is" } else { "are" };
+                writeln!(f, "{}: {healthy} of {} checks {verb} healthy", self.verdict, pairs.len())?;
                 pairs.iter().try_for_each(|pair| write!(f, "\n{pair}"))?;
             }
         }

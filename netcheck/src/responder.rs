@@ -78,6 +78,12 @@ impl Responder {
         is_due.then(|| Datagram::Pong { run, number }.seal(&key, bytes.len()))
     }
 
+    /// Whether `bytes` answer a ping. A server that pings from its own socket passes these to its probes.
+    #[must_use]
+    pub fn is_pong(&self, bytes: &[u8]) -> bool {
+        self.service.keys().iter().any(|key| matches!(Datagram::open(key, bytes), Some(Datagram::Pong { .. })))
+    }
+
     pub async fn serve(&self, stream: impl Pipe + 'static, from: SocketAddr, permit: impl Send) {
         let accepted = timeout(HELLO_TIMEOUT, Channel::accept(Box::new(stream), self.service.keys())).await;
         let Ok(Some((mut channel, hello))) = accepted else { return };

@@ -141,7 +141,8 @@ async fn call(cli: &Cli, arguments: &CallArgs) -> Result<Diagnosis, CliError> {
     let hold = Duration::from_secs(arguments.hold);
     let prober = Prober { tls, thorough: arguments.thorough, hold, ..check::prober(code.key()) };
     let ports = Ports { cluster: arguments.host.port, web: cli.web_port };
-    Ok(check::call(&prober, &arguments.host, ports, cli.bind).await)
+    let checking = Box::pin(check::call(&prober, &arguments.host, ports, cli.bind));
+    Ok(crate::with_progress(checking, |line| tell(format_args!("{line}\n"))).await)
 }
 
 fn read_code() -> Result<Code, CliError> {

@@ -386,13 +386,13 @@ fn cluster(
             "conflicts with `ca_file` and `pins`: remove one or the other",
         ));
     }
-    let bind_addr = match settings.get("server.cluster.bind_addr") {
-        Some(raw) => Some(raw.check(|text| HostPort::parse_local(text, CLUSTER_PORT))?),
-        None => is_direct.then(|| HostPort::new("0.0.0.0", CLUSTER_PORT)),
-    };
     let peers = match settings.get("server.cluster.peers") {
         Some(raw) => raw.check_each(str::parse::<Endpoint>)?,
         None => Vec::new(),
+    };
+    let bind_addr = match settings.get("server.cluster.bind_addr") {
+        Some(raw) => Some(raw.check(|text| HostPort::parse_local(text, CLUSTER_PORT))?),
+        None => is_direct.then(|| reach::default_bind_addr(&[&advertise_addr[..], &peers].concat(), first_address())),
     };
     warnings.extend(reach::warnings(&advertise_addr, bind_addr.as_ref(), &peers));
     Ok(Some(ClusterConfig {

@@ -12,10 +12,10 @@ use super::{OTHER_KEY, expect, netcheck, settings};
 const PACKETS_MAX: u64 = 50;
 const BYTES_MAX: u64 = 40_000;
 
-struct Lab(Net);
+pub(super) struct Lab(pub(super) Net);
 
 impl Lab {
-    fn new(zones: &[&str]) -> Option<(Self, Vec<Setup>)> {
+    pub(super) fn new(zones: &[&str]) -> Option<(Self, Vec<Setup>)> {
         let nodes = u8::try_from(zones.len()).unwrap();
         let lab = Net::new(nodes).map(Self).and_then(|lab| lab.run(0, &["nft", "add table ip test"]).map(|_| lab));
         let lab = lab.map_err(|error| say(&format!("SKIPPED: netcheck behind firewalls: {error}"))).ok()?;
@@ -30,13 +30,13 @@ impl Lab {
         Some((lab, setups))
     }
 
-    fn run(&self, node: u8, command: &[&str]) -> Result<String, String> {
+    pub(super) fn run(&self, node: u8, command: &[&str]) -> Result<String, String> {
         let output = Command::new("ip").args(["netns", "exec", &self.0.node(node)]).args(command).output().unwrap();
         let text = |bytes| String::from_utf8_lossy(bytes).trim().to_owned();
         if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
     }
 
-    fn rule(&self, node: u8, hook: &str, rule: &str) {
+    pub(super) fn rule(&self, node: u8, hook: &str, rule: &str) {
         let kind = if hook.ends_with("routing") { "nat" } else { "filter" };
         let chain = format!("add chain ip test {hook} {{ type {kind} hook {hook} priority 0; }}");
         self.run(node, &["nft", &format!("add table ip test; {chain}; add rule ip test {hook} {rule}")]).unwrap();
@@ -65,9 +65,9 @@ fn a_healthy_check_stays_within_its_budget_and_keeps_the_session() {
     };
     let [port] = session_port();
     for node in 0..2 {
-        // Count segments as on a wire, without the cluster's own traffic.
+        // Count segments as on a wire, without the cluster's own traffic. A probe's datagram begins with "N".
         lab.run(node, &["ip", "link", "set", "cluster", "gso_max_segs", "1"]).unwrap();
-        lab.rule(node, "output", "udp sport 3100 udp dport 3100 accept");
+        lab.rule(node, "output", "udp sport 3100 udp dport 3100 @th,64,8 != 0x4e accept");
         lab.rule(node, "output", &format!("oifname cluster th sport != {port} th dport != {port} counter"));
     }
     let counted = || [0, 1].map(|node| lab.counted(node));
@@ -156,16 +156,21 @@ fn a_burst_does_not_hide_a_traffic_limit() {
 #[test]
 fn a_nat_needs_a_forwarded_port() {
     const PRIVATE: &str = "192.168.7.2";
-    let Some((lab, mut setups)) = Lab::new(&["au", "gb"]) else { return };
-    lab.run(1, &["ip", "address", "add", PRIVATE, "dev", "lo"]).unwrap();
-    lab.run(1, &["ip", "route", "add", "10.77.0.1", "dev", "cluster", "src", PRIVATE]).unwrap();
-    lab.rule(1, "postrouting", "oifname cluster snat to 10.77.0.2");
-    let behind = settings(&mut setups[1]);
-    behind.advertised = Some(std::mem::replace(&mut behind.address, format!("{PRIVATE}:3100")));
-    let servers = cluster::start(setups);
-    expect(&servers[0], &["--all"], Verdict::Degraded, &[(Cause::NatNotForwarded, "n1")]);
-    lab.rule(1, "prerouting", &format!("iifname cluster dnat to {PRIVATE}"));
-    expect(&servers[0], &["--all"], Verdict::Well, &[]);
+    // Each case has its own network, since a NAT keeps its entry for the cluster's datagrams when its rules change.
+    for is_forwarded in [false, true] {
+        let Some((lab, mut setups)) = Lab::new(&["au", "gb"]) else { return };
+        lab.run(1, &["ip", "address", "add", PRIVATE, "dev", "lo"]).unwrap();
+        lab.run(1, &["ip", "route", "add", "10.77.0.1", "dev", "cluster", "src", PRIVATE]).unwrap();
+        lab.rule(1, "postrouting", "oifname cluster snat to 10.77.0.2");
+        let behind = settings(&mut setups[1]);
+        behind.advertised = Some(std::mem::replace(&mut behind.address, format!("{PRIVATE}:3100")));
+        if is_forwarded {
+            lab.rule(1, "prerouting", &format!("iifname cluster dnat to {PRIVATE}"));
+            expect(&cluster::start(setups)[0], &["--all"], Verdict::Well, &[]);
+        } else {
+            expect(&cluster::start(setups)[0], &["--all"], Verdict::Degraded, &[(Cause::NatNotForwarded, "n1")]);
+        }
+    }
 }
 
 #[test]

@@ -44,7 +44,16 @@ impl<'a> Direction<'a> {
             Side::Target => (Some(to), from),
             Side::Neither => (None, to),
         };
-        Finding::between(cause, at, peer, format!("{from} -> {}: {evidence}", self.seen.target))
+        // What the prober does not receive was sent to its own port.
+        let is_inbound = matches!((cause, side), (Cause::OneWay | Cause::UdpBlocked, Side::Prober));
+        let port = if is_inbound { self.opposite.iter().find_map(Observation::port) } else { self.seen.port() };
+        Finding::on_port(cause, at, peer, port, format!("{from} -> {}: {evidence}", self.seen.target))
+    }
+
+    /// The target's own source address, and the address from which the prober saw its connection come.
+    pub(super) fn source_of_target(&self) -> Option<(IpAddr, IpAddr)> {
+        let mut direct = self.opposite.iter().filter(|seen| !seen.is_web);
+        direct.find_map(|seen| Some((seen.route?.source, seen.welcome()?.seen_as)))
     }
 
     pub(super) fn is_by_name(&self) -> bool {

@@ -1,5 +1,6 @@
 //! Defects of a path that carries some traffic.
 
+use super::candidates;
 use super::direction::{Direction, Side};
 use crate::cause::{Cause, Finding};
 use crate::observation::{ConnectError, Cut, MTU_MIN, Transfer};
@@ -27,7 +28,7 @@ fn udp_blocked(way: &Direction<'_>) -> Option<Finding> {
         if !back.any(|udp| udp.answered > 0 || udp.delivered > Some(0)) {
             return Some(finding);
         }
-        // Both cluster ports are open. A stateless firewall drops only the replies to the prober's ephemeral port.
+        // Both cluster ports are open. Only the replies are dropped, which go to the pings' source address and port.
         let (from, to) = (&way.from.name, &way.to.name);
         Finding {
             summary: format!("UDP replies from {to} to {from} are dropped"),
@@ -37,7 +38,12 @@ fn udp_blocked(way: &Direction<'_>) -> Option<Finding> {
             ..finding
         }
     } else {
-        way.dropped(Cause::UdpBlocked, Side::Target, format!("0 of {} pings answered", udp.sent))
+        let finding = way.dropped(Cause::UdpBlocked, Side::Target, format!("0 of {} pings answered", udp.sent));
+        let is_translated = way.source_of_target().is_some_and(|(source, seen_as)| source != seen_as);
+        match way.seen.port().filter(|_| is_translated && finding.cause == Cause::UdpBlocked) {
+            Some(port) => Finding { remedy: candidates::udp_behind_nat(&way.to.name, port), ..finding },
+            None => finding,
+        }
     })
 }
 

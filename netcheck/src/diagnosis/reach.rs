@@ -1,5 +1,6 @@
 //! Why no stream opened. The first failing step hides the later ones.
 
+use super::candidates;
 use super::direction::{Direction, Side};
 use crate::cause::{Cause, Finding};
 use crate::observation::{Attempt, ConnectError, Greeting, Observation, WebFailure};
@@ -59,6 +60,9 @@ fn connect_failure(way: &Direction<'_>, attempt: &Attempt) -> Option<Finding> {
         }
         ConnectError::Rejected(_) => (Cause::PortRejected, Side::Target),
         _ if way.seen.echoes().is_some() => (Cause::PortRejected, Side::Target),
+        ConnectError::Refused if !way.opposite.is_empty() => {
+            return Some(candidates::refused_while_running(way, attempt, evidence));
+        }
         ConnectError::Refused => (Cause::PortClosed, Side::Target),
         ConnectError::HostUnreachable(_) if way.alive != Some(true) => (Cause::HostDown, Side::Target),
         ConnectError::NoRoute | ConnectError::NetworkUnreachable(_) | ConnectError::HostUnreachable(_) => {
@@ -70,22 +74,17 @@ fn connect_failure(way: &Direction<'_>, attempt: &Attempt) -> Option<Finding> {
 }
 
 fn wrong_address(way: &Direction<'_>, attempt: &Attempt, evidence: &str) -> Option<Finding> {
-    let mut direct = way.opposite.iter().filter(|seen| !seen.is_web);
-    let (source, seen_as) = direct.find_map(|seen| Some((seen.route?.source, seen.welcome()?.seen_as)))?;
+    let (source, seen_as) = way.source_of_target()?;
     let (dialed, name) = (attempt.address.ip(), &way.to.name);
     if seen_as.is_loopback() || matches!(attempt.error, Some(ConnectError::Rejected(_))) {
         None
     } else if dialed == seen_as {
         let evidence = format!("{evidence}; {source} is translated to {seen_as}");
-        (source != seen_as).then(|| way.finding(Cause::NatNotForwarded, Side::Target, evidence))
+        (source != seen_as).then(|| candidates::behind_nat(way, attempt, evidence))
     } else if way.seen.is_web || way.seen.echoes().is_some() {
         None
     } else {
-        Some(way.finding(
-            Cause::AdvertisedUnreachable,
-            Side::Target,
-            format!("{evidence}; {name} connects from {seen_as}"),
-        ))
+        Some(candidates::other_address(way, attempt, seen_as, format!("{evidence}; {name} connects from {seen_as}")))
     }
 }
 

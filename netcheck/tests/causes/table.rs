@@ -278,6 +278,100 @@ fn a_report_groups_a_zone() {
 }
 
 #[test]
+fn an_unknown_boot_proves_no_copy() {
+    let mut pair = pair();
+    let seen = &mut pair.forward[0];
+    seen.observer.boot = 7;
+    welcome(seen).identity = Identity { boot: 0, ..seen.observer.clone() };
+    assert!(!pair.forward[0].has_reached_copy());
+    assert!(diagnose(&pair).findings.iter().all(|finding| !finding.remedy.contains("node.key")));
+}
+
+#[test]
+fn faults_that_look_alike_are_named_in_order_with_commands() {
+    // The error, the target's own source address, the address that it is seen as, and the candidates.
+    for (error, source, seen_as, candidates) in [
+        (ConnectError::TimedOut, 7, 2, &["(1) a firewall", "(2) the NAT"][..]),
+        (ConnectError::Refused, 7, 2, &["(1) the NAT", "(2) b does not listen", "(3) a firewall"]),
+        (ConnectError::TimedOut, 7, 7, &["(1) a firewall", "(2) 10.0.0.2 does not lead to b"]),
+        (ConnectError::TimedOut, 2, 7, &["(1) 10.0.0.2 does not lead to b", "(2) a firewall"]),
+        (ConnectError::NoRoute, 7, 7, &["(1) 10.0.0.2 does not lead to b", "(2) a firewall"]),
+        (ConnectError::Refused, 2, 2, &["(1) b does not listen", "(2) a firewall"]),
+    ] {
+        let mut pair = pair();
+        fail(&mut pair.forward[0], error);
+        pair.backward[0].route.as_mut().unwrap().source = ip(source);
+        welcome(&mut pair.backward[0]).seen_as = ip(seen_as);
+        let remedy = diagnose(&pair).findings.remove(0).remedy;
+        let named: Vec<&str> = remedy.trim_start_matches("likeliest first: ").split("; (").collect();
+        assert!(candidates.iter().all(|candidate| remedy.contains(candidate)), "{remedy}");
+        assert!(named.len() == candidates.len() && named.iter().all(|candidate| candidate.contains("(`")), "{remedy}");
+    }
+}
+
+#[test]
+fn remedies_name_the_port_of_the_receiver() {
+    let ports_of = |pair: &mut Pair| {
+        pair.forward[0].attempts[0].address.set_port(4_001);
+        pair.backward[0].attempts[0].address.set_port(4_002);
+    };
+    for &(cause, at, symptom) in [BLOCKING, DEGRADING].concat().iter() {
+        let mut pair = pair();
+        ports_of(&mut pair);
+        symptom(&mut pair.forward[0]);
+        let remedy = Report::new(vec![diagnose(&pair)]).problems.remove(0).remedy;
+        assert!(!remedy.contains("this port") && !remedy.contains('{'), "{remedy}");
+        if [PortClosed, PortRejected, PortFiltered, PortTaken, LocalFirewall].contains(&cause)
+            || (cause, at) == (UdpBlocked, B)
+        {
+            assert!(remedy.contains("port 4001"), "{remedy}");
+        }
+    }
+    let mut pair = pair();
+    ports_of(&mut pair);
+    fail(&mut pair.forward[0], ConnectError::TimedOut).set_delivered(9);
+    assert_eq!(diagnose(&pair).findings[0].remedy, "allow TCP and UDP on port 4002 into a and out of b");
+}
+
+#[test]
+fn grouped_sentences_list_servers_and_ports() {
+    let check = |from: &str, to: &str, port, symptom: fn(&mut Observation)| {
+        let party = |name: &str| Party { zone: name[..2].into(), ..Party::named(name) };
+        let mut pair = Pair { from: party(from), to: party(to), ..pair() };
+        pair.forward[0].attempts[0].address.set_port(port);
+        symptom(&mut pair.forward[0]);
+        diagnose(&pair)
+    };
+    let blocked: fn(&mut Observation) = |seen| udp(seen).answered = 0;
+    let report = Report::new(vec![check("au1", "au2", 1, blocked), check("au1", "au3", 2, blocked)]);
+    let remedy = "allow UDP on port 1 into each of au2 and au3 and out of au1; likewise for port 2";
+    assert_eq!(report.problems[0].remedy, remedy);
+    let unknown: fn(&mut Observation) = |seen| untrusted(seen, |_| {});
+    let report = Report::new(vec![check("au1", "gb1", 1, unknown), check("au1", "us1", 1, unknown)]);
+    assert_eq!(report.problems[0].summary, "the certificate of each server in other zones is not trusted on au1");
+}
+
+#[test]
+fn people_read_healthy_and_no_loss_beside_unreachable() {
+    let mut pair = pair();
+    let report = Report::new(vec![diagnose(&pair)]);
+    assert!(report.to_string().starts_with("healthy") && report.to_string().contains("0% loss"), "{report}");
+    assert_eq!(serde_json::to_value(&report).unwrap()["verdict"], "well");
+    welcome(&mut pair.forward[0]).evicted = true;
+    let report = Report::new(vec![diagnose(&pair)]);
+    assert!(report.to_string().starts_with("unreachable") && !report.to_string().contains("loss"), "{report}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_long_check_shows_progress() {
+    for (seconds, expected) in [(1, 0), (3, 1), (25, 3)] {
+        let (check, mut lines) = (tokio::time::sleep(std::time::Duration::from_secs(seconds)), 0);
+        knot_netcheck::with_progress(check, |_| lines += 1).await;
+        assert_eq!(lines, expected);
+    }
+}
+
+#[test]
 fn the_json_format_is_stable() {
     let mut pair = pair();
     pair.forward[0].cut = Some(Cut { after_s: 9, when_idle: true });

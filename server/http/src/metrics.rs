@@ -54,6 +54,7 @@ pub struct Metrics {
     conflicts: Gauge,
     failing_tasks: Gauge,
     zones_without_backup: Gauge,
+    stalled_members: Gauge,
 }
 
 impl Default for Metrics {
@@ -66,6 +67,7 @@ impl Default for Metrics {
             conflicts: Gauge::default(),
             failing_tasks: Gauge::default(),
             zones_without_backup: Gauge::default(),
+            stalled_members: Gauge::default(),
         }
     }
 }
@@ -90,6 +92,10 @@ impl Metrics {
     /// Sets the count of tasks that failed or have no coordinator.
     pub fn set_failing_tasks(&self, tasks: usize) {
         self.failing_tasks.set(i64::try_from(tasks).unwrap_or(i64::MAX));
+    }
+
+    pub(crate) fn set_stalled_members(&self, members: usize) {
+        self.stalled_members.set(i64::try_from(members).unwrap_or(i64::MAX));
     }
 
     pub(crate) fn set_zones_without_backup(&self, zones: usize) {
@@ -135,6 +141,8 @@ impl Metrics {
         registry.register("tasks_failing", help, self.failing_tasks.clone());
         let help = "Zones that schedule no backup, although another zone does";
         registry.register("zones_without_backup", help, self.zones_without_backup.clone());
+        let help = "Live members with which replication makes no progress";
+        registry.register("members_stalled", help, self.stalled_members.clone());
         if let Some(bytes) = resident_bytes() {
             gauge(registry, "process_resident_memory_bytes", "Resident memory size", bytes);
         }

@@ -20,6 +20,8 @@ mod persistent;
 mod rate_limited;
 mod reserve;
 mod resolver;
+mod seeds;
+mod stalls;
 mod stream;
 mod supervisor;
 mod upkeep;
@@ -37,11 +39,9 @@ use knot_engine::{
     Address, ClusterId, EditError, EditId, Edited, Event, HistoryEntry, Instant, LoadId, NodeId, Output, PeerIdentity,
     Query, Random, ReadError, ReadId, ReviewError, Reviewed, SessionEvent, SessionId, Step, StorageEvent, VersionView,
 };
-use knot_netcheck::{MARK, Responder};
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 
 use self::acceptor::Acceptor;
-use self::checks::Checks;
 use self::circuit::CircuitHandle;
 use self::committer::{Batch, Committer};
 use self::input::Input;
@@ -52,12 +52,15 @@ use self::persistent::PersistentState;
 use self::rate_limited::{Cause, RateLimited};
 use self::reserve::Reserve;
 use self::resolver::Resolver;
+use self::seeds::Seeds;
+use self::stalls::Stalls;
 use self::stream::{StreamError, StreamHandle};
 pub(crate) use self::supervisor::Supervisor;
 use crate::handle::{Command, KeyedEdit, ServerEngine, WallClock};
 use crate::hooks::Hooks;
 use crate::links::{Links, Pipe, SharedAddress};
 use crate::net::{BoxedDatagrams, BoxedListener, BoxedNetwork, Datagrams, Listener};
+use crate::netcheck::Checker;
 use crate::storage::{SALVAGED_KEY, Storage, read_meta};
 use crate::transitions::Transitions;
 use crate::websocket::{Arrival, Dialer};
@@ -132,7 +135,9 @@ pub(crate) struct Driver {
     pacing: Pacing,
     persistent: PersistentState,
     reserve: Reserve,
-    checks: Option<Checks>,
+    checks: Option<Arc<Checker>>,
+    seeds: Seeds,
+    stalls: Stalls,
     /// Addresses that several servers advertise, as last logged.
     shared: Vec<SharedAddress>,
     check_at: Instant,
@@ -163,6 +168,8 @@ impl Driver {
             persistent: PersistentState::restore(&*parts.storage, &mut engine),
             reserve: Reserve::default(),
             checks: None,
+            seeds: Seeds::default(),
+            stalls: Stalls::default(),
             is_salvaged: matches!(read_meta(&*parts.storage, SALVAGED_KEY), Ok(Some(_))),
             engine,
             parts,
@@ -213,23 +220,20 @@ impl Driver {
         }
         let answered = self.persistent.answered.clone();
         let reserve = self.reserve.clone();
-        let probes = self.checks.as_ref().map(|checks| checks.checker.responder.clone());
-        let acceptor = Acceptor::new(
-            config,
-            self.identity.subscribe(),
-            self.inputs.clone(),
-            random,
-            answered,
-            reserve,
-            probes.clone(),
-        );
+        let probes = self.checks.as_ref().map(|checker| checker.responder.clone());
+        let acceptor =
+            Acceptor::new(config, self.identity.subscribe(), self.inputs.clone(), random, answered, reserve, probes);
         if let Some((datagrams, listener)) = sockets {
-            self.resolver.bound_to(listener.local_addr().ok());
-            let datagrams = Arc::new(datagrams);
+            let (datagrams, bound) = (Arc::new(datagrams), listener.local_addr().ok());
+            self.resolver.bound_to(bound);
+            self.seeds.home.bound = bound;
+            if let (Some(checker), Some(bound)) = (&self.checks, bound) {
+                checker.local.network.share(datagrams.clone(), bound);
+            }
             let (arrivals, arrived) = mpsc::channel(DATAGRAMS_MAX);
             self.arrived = Some(arrived);
             self.datagrams = Some(datagrams.clone());
-            tasks.spawn(receive(datagrams, arrivals, probes));
+            tasks.spawn(receive(datagrams, arrivals, self.checks.clone()));
             tasks.spawn(acceptor.clone().listen(listener));
         }
         tasks.spawn(acceptor.take_arrivals(arrivals));
@@ -345,9 +349,7 @@ impl Driver {
             Input::Session(_, SessionEvent::Frame(frame), _) if self.persistent.answered.handle_frame(&frame) => {}
             Input::Session(session, SessionEvent::Frame(frame), _) if self.on_check_frame(session, &frame) => {}
             Input::Session(session, event, _room) => {
-                if let (SessionEvent::Opened(peer), Some(stream)) = (&event, self.streams.get_mut(&session)) {
-                    stream.peer = Some(peer.node());
-                }
+                self.note_session_event(session, &event);
                 self.engine.handle_session(session, event, now);
             }
             Input::Circuit(session, step) => {
@@ -371,6 +373,19 @@ impl Driver {
             Input::Verdict(verdict) => self.engine.handle_verdict(*verdict, now),
             Input::Check(call) => self.on_check_call(call),
             Input::Resolved(address, found) => self.resolver.resolved(&address, found),
+            Input::Seeds(peer, seeds) => self.on_seeds(&peer, seeds, now),
+            Input::LookedUp(mismatch) => self.on_looked_up(mismatch, now),
+        }
+    }
+
+    fn note_session_event(&mut self, session: SessionId, event: &SessionEvent) {
+        let Some(stream) = self.streams.get_mut(&session) else { return };
+        if let SessionEvent::Frame(frame) = event {
+            stream.received_bytes += frame.len() as u64;
+        } else if let SessionEvent::Opened(peer) = event {
+            stream.peer = Some(peer.node());
+            let address = stream.address.as_str().into();
+            self.on_answered(address, peer.node() == self.engine.me().record.node);
         }
     }
 
@@ -386,6 +401,12 @@ impl Driver {
 
     fn on_ended(&mut self, session: SessionId, peer: &str, role: Role, error: &StreamError, now: Instant) {
         let stream = self.remove_stream(session);
+        if let Some(peer) = stream.as_ref().and_then(|stream| stream.peer) {
+            self.note_stream_end(peer, error, now);
+        }
+        if stream.as_ref().is_some_and(|stream| self.is_harmless(&stream.address.as_str().into(), error)) {
+            return self.engine.handle_session(session, SessionEvent::Closed(error.closed()), now);
+        }
         // The relay reports why a circuit ended. Log only session errors.
         let is_circuit = stream.as_ref().is_some_and(|stream| matches!(stream.pipe, Pipe::Circuit { .. }));
         if !is_circuit || matches!(error, StreamError::Session(_)) {
@@ -519,8 +540,9 @@ impl Driver {
     }
 
     fn send_frame(&mut self, session: SessionId, frame: Bytes) {
-        let Some(stream) = self.streams.get(&session) else { return };
         let now = self.now();
+        let Some(stream) = self.streams.get_mut(&session) else { return };
+        stream.sent_bytes += frame.len() as u64;
         match stream.send(frame) {
             Some(queued) => self.engine.handle_session(session, SessionEvent::Writable { queued }, now),
             None => {
@@ -707,16 +729,14 @@ async fn next(arrived: &mut Option<mpsc::Receiver<Bytes>>) -> Option<Bytes> {
     }
 }
 
-async fn receive<T: Datagrams>(datagrams: Arc<T>, arrivals: mpsc::Sender<Bytes>, probes: Option<Responder>) {
+async fn receive<T: Datagrams>(datagrams: Arc<T>, arrivals: mpsc::Sender<Bytes>, checker: Option<Arc<Checker>>) {
     let mut buffer = [0; DATAGRAM_BYTES_MAX];
     loop {
         match datagrams.receive(&mut buffer).await {
             Ok((len, from)) => {
                 let bytes = Bytes::copy_from_slice(buffer.get(..len).unwrap_or_default());
-                let probes = probes.as_ref().filter(|_| bytes.first() == Some(&MARK));
-                if let Some(pong) = probes.and_then(|probes| probes.handle_datagram(&bytes, from)) {
-                    datagrams.send(&pong, from);
-                } else if let Err(mpsc::error::TrySendError::Closed(_)) = arrivals.try_send(bytes) {
+                let is_probe = checker.as_ref().is_some_and(|checker| checker.handle_datagram(&bytes, from));
+                if !is_probe && let Err(mpsc::error::TrySendError::Closed(_)) = arrivals.try_send(bytes) {
                     return;
                 }
             }

@@ -2,6 +2,7 @@
 //! writes its documents.
 
 pub mod address;
+mod discovery;
 mod driver;
 pub mod endpoint;
 pub mod handle;

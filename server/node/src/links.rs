@@ -58,6 +58,16 @@ pub struct Trouble {
     well: Option<Wall>,
 }
 
+/// A live member with which replication makes no progress.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Stall {
+    pub node: NodeId,
+    pub name: String,
+    /// When this server noticed.
+    pub since: Wall,
+}
+
 /// Written by the driver, read by the API.
 #[derive(Clone, Debug, Default)]
 pub struct Links(Arc<Mutex<State>>);
@@ -66,6 +76,7 @@ pub struct Links(Arc<Mutex<State>>);
 struct State {
     streams: HashMap<SessionId, (Link, String)>,
     troubles: BTreeMap<String, Trouble>,
+    stalls: Vec<Stall>,
 }
 
 impl Links {
@@ -85,6 +96,21 @@ impl Links {
         let is_present =
             |trouble: &&Trouble| trouble.well.is_none() && now.0.saturating_sub(trouble.last.0) < EXPIRY_MS;
         self.state().troubles.values().filter(is_present).cloned().collect()
+    }
+
+    /// The live members with which replication makes no progress.
+    #[must_use]
+    pub fn stalls(&self) -> Vec<Stall> {
+        self.state().stalls.clone()
+    }
+
+    pub(crate) fn set_stalls(&self, stalls: Vec<Stall>) {
+        self.state().stalls = stalls;
+    }
+
+    /// Drops the problem of an address that no longer matters.
+    pub(crate) fn forget(&self, address: &str) {
+        self.state().troubles.remove(address);
     }
 
     pub(crate) fn opened(&self, session: SessionId, pipe: Pipe, address: String) {

@@ -20,11 +20,19 @@ const DATAGRAM_BUFFER_BYTES: usize = 1 << 20;
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(15);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const USER_TIMEOUT: Duration = Duration::from_secs(20);
+/// Every IP path carries this (RFC 9293, section 3.7.1).
+const SMALL_SEGMENT_BYTES: u32 = 536;
 const BACKLOG: i32 = 1_024;
 
 pub trait Datagrams: Send + Sync + 'static {
     /// Drops the datagram if the buffer is full.
     fn send(&self, bytes: &[u8], to: SocketAddr);
+
+    /// Like `send`, but reports why the system refused the datagram.
+    fn send_checked(&self, bytes: &[u8], to: SocketAddr) -> io::Result<()> {
+        self.send(bytes, to);
+        Ok(())
+    }
 
     fn receive(&self, buffer: &mut [u8]) -> impl Future<Output = io::Result<(usize, SocketAddr)>> + Send;
 }
@@ -53,6 +61,11 @@ pub trait Network: Clone + Send + Sync + 'static {
     }
 
     fn connect(&self, to: SocketAddr) -> impl Future<Output = io::Result<Self::Stream>> + Send;
+
+    /// Like `connect`, but both ends send segments that pass a path MTU black hole.
+    fn connect_with_small_segments(&self, to: SocketAddr) -> impl Future<Output = io::Result<Self::Stream>> + Send {
+        self.connect(to)
+    }
 
     /// Resolves `host:port` without caching.
     fn resolve(&self, address: &str) -> impl Future<Output = io::Result<Vec<SocketAddr>>> + Send;
@@ -87,10 +100,11 @@ impl Network for OsNetwork {
     }
 
     async fn connect(&self, to: SocketAddr) -> io::Result<TcpStream> {
-        let socket = if to.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-        let stream = socket.connect(to).await?;
-        tune_for_servers(&stream)?;
-        Ok(stream)
+        connect(to, None).await
+    }
+
+    async fn connect_with_small_segments(&self, to: SocketAddr) -> io::Result<TcpStream> {
+        connect(to, Some(SMALL_SEGMENT_BYTES)).await
     }
 
     async fn resolve(&self, address: &str) -> io::Result<Vec<SocketAddr>> {
@@ -102,6 +116,11 @@ impl Datagrams for Arc<UdpSocket> {
     fn send(&self, bytes: &[u8], to: SocketAddr) {
         // The engine tolerates loss.
         let _ = self.try_send_to(bytes, to);
+    }
+
+    fn send_checked(&self, bytes: &[u8], to: SocketAddr) -> io::Result<()> {
+        // `try_send_to` fails until tokio has polled a new socket.
+        SockRef::from(&**self).send_to(bytes, &to.into()).map(drop)
     }
 
     async fn receive(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
@@ -127,6 +146,22 @@ impl Listener for OsListener {
     fn local_addr(&self) -> io::Result<SocketAddr> {
         self.listener.local_addr()
     }
+}
+
+/// Whether a socket bound to `bound` has the IP family of `to`. One bound to `[::]` has both.
+pub(crate) fn reaches(bound: SocketAddr, to: SocketAddr) -> bool {
+    bound.is_ipv4() == to.is_ipv4() || bound.is_ipv6() && bound.ip().is_unspecified()
+}
+
+async fn connect(to: SocketAddr, segment_bytes: Option<u32>) -> io::Result<TcpStream> {
+    let socket = if to.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    if let Some(bytes) = segment_bytes {
+        // Best effort. The SYN announces the size, so it also binds the other end.
+        let _ = SockRef::from(&socket).set_tcp_mss(bytes);
+    }
+    let stream = socket.connect(to).await?;
+    tune_for_servers(&stream)?;
+    Ok(stream)
 }
 
 fn listener(on: SocketAddr) -> io::Result<TcpListener> {

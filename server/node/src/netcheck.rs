@@ -4,7 +4,9 @@
 
 mod checker;
 mod handshake;
+mod knowledge;
 mod local;
+mod network;
 mod preflight;
 mod requests;
 mod survey;
@@ -21,8 +23,10 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 pub(crate) use self::checker::Checker;
+pub(crate) use self::knowledge::Symptoms;
 pub use self::local::Depth;
 pub(crate) use self::local::{Local, Standing};
+pub(crate) use self::network::ClusterNetwork;
 pub use self::preflight::Preflight;
 pub(crate) use self::requests::Call;
 pub use self::survey::{CheckError, Selection};

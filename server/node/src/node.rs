@@ -93,7 +93,8 @@ impl Node {
         let driver = Driver::new(engine, parts, origin, commands, keyed_edits, feed);
         let mut driver = Box::new(driver.map_err(OpenError::Thread)?);
         let (arrivals, arrived) = mpsc::channel(ARRIVALS_MAX);
-        driver.enable_checks(handle.netcheck(), options.peers);
+        driver.discover(&options.peers);
+        driver.enable_checks(handle.netcheck());
         driver.listen(options.sockets, arrived, tasks);
         Ok(Self { driver, handle, arrivals, supervisor })
     }

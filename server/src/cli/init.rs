@@ -141,7 +141,11 @@ impl Choices {
     }
 
     fn listen(&self) -> &str {
-        self.listen.as_deref().unwrap_or(if self.is_clustered() { "0.0.0.0:3000" } else { "127.0.0.1:3000" })
+        self.listen.as_deref().unwrap_or_else(|| match self.is_clustered() {
+            true if crate::config::first_address().is_ipv6() => "[::]:3000",
+            true => "0.0.0.0:3000",
+            false => "127.0.0.1:3000",
+        })
     }
 
     fn settle_key(&mut self) -> Result<(), CliError> {

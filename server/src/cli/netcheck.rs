@@ -1,12 +1,12 @@
 //! `knot netcheck`.
 
-use std::io::IsTerminal;
+use std::io::{IsTerminal, Write};
 use std::time::Duration;
 
 use clap::Args;
 use hyper::{Method, StatusCode};
 use knot_http::api::rfc3339;
-use knot_netcheck::{HOLD_MAX, Report, Verdict};
+use knot_netcheck::{HOLD_MAX, Report, Verdict, with_progress};
 use knot_node::netcheck::{Depth, Selection};
 use knot_node::storage::NODE_KEY_FILE;
 use serde_json::json;
@@ -24,7 +24,7 @@ pub(super) const EXAMPLES: &str = "EXAMPLES:
   knot netcheck wss://knot2.internal
   knot netcheck --all --watch
   knot netcheck --config knot.toml   also works before the first start
-The exit code is 0 if well, 1 if degraded, and 3 if unreachable.";
+The exit code is 0 if healthy, 1 if degraded, and 3 if unreachable.";
 
 const WATCH_PAUSE: Duration = Duration::from_secs(5);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(900);
@@ -51,7 +51,8 @@ pub(super) struct NetcheckArgs {
 }
 
 pub(super) async fn run(args: &NetcheckArgs) -> Result<(), CliError> {
-    let report = match check(args).await {
+    let progress = |line: &str| drop(writeln!(std::io::stderr(), "{line}"));
+    let report = match with_progress(Box::pin(check(args)), progress).await {
         // Exit code 1 would mean "degraded".
         Err(CliError::Client(ClientError::Refused { status: StatusCode::BAD_REQUEST, error, .. })) => {
             return Err(CliError::Usage(error));

@@ -151,6 +151,9 @@ fn findings(status: &Value, members: &Value) -> Vec<Finding> {
         };
         find(format!("{state}: {}", shown.join(", ")), &next);
     }
+    for name in rows(members, "stalled").iter().map(|member| text(member, "name")) {
+        find(format!("{name} is alive, but replication with it is stalled"), &format!("knot netcheck {name}"));
+    }
     for shared in rows(members, "shared_addresses") {
         find(shared_address(shared), "give each its own `advertise_addr` in [server.cluster], and restart it");
     }

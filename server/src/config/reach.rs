@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use knot_node::address::{HTTP_PORT, HostPort};
+use knot_node::address::{CLUSTER_PORT, HTTP_PORT, HostPort};
 use knot_node::endpoint::Endpoint;
 
 pub(super) fn web_url(text: &str) -> Result<String, String> {
@@ -43,6 +43,13 @@ pub(super) fn advertised(text: &str) -> Result<Endpoint, String> {
     let endpoint: Endpoint = text.parse()?;
     require_unicast(endpoint.host())?;
     Ok(endpoint)
+}
+
+/// All IPv4 interfaces. If the detected address or one of `configured` is IPv6, all interfaces of both families.
+pub(super) fn default_bind_addr(configured: &[Endpoint], detected: IpAddr) -> HostPort {
+    let mut direct = configured.iter().filter(|endpoint| endpoint.websocket().is_none());
+    let needs_ipv6 = detected.is_ipv6() || direct.any(|endpoint| endpoint.host().ip().is_some_and(|ip| ip.is_ipv6()));
+    HostPort::new(if needs_ipv6 { "::" } else { "0.0.0.0" }, CLUSTER_PORT)
 }
 
 fn require_unicast(host: &HostPort) -> Result<(), String> {
@@ -118,6 +125,18 @@ mod tests {
             assert!(advertised(text).is_err_and(|error| error.contains("group of machines")), "{text}");
         }
         assert!(advertised("knot1.internal").is_ok() && advertised("127.0.0.1:3100").is_ok());
+    }
+
+    #[test]
+    fn the_default_socket_has_the_family_that_is_in_use() {
+        for (advertised, detected, bound) in [
+            ("knot1", "10.0.0.1", "0.0.0.0:3100"),
+            ("knot1", "fd00::1", "[::]:3100"),
+            ("[fd00::1]", "10.0.0.1", "[::]:3100"),
+            ("wss://[fd00::1]", "10.0.0.1", "0.0.0.0:3100"),
+        ] {
+            assert_eq!(default_bind_addr(&[advertised.parse().unwrap()], detected.parse().unwrap()).to_string(), bound);
+        }
     }
 
     #[test]

@@ -64,7 +64,7 @@ pub const SETTINGS: &[Setting] = settings![
     "server.tls.use_tls" "KNOT_TLS_USE_TLS" Flag "TLS on the HTTP API (true, false on loopback)",
     "server.cluster.name" "KNOT_CLUSTER_NAME" Text "the cluster's name (knot)",
     "server.cluster.advertise_addr" "KNOT_CLUSTER_ADVERTISE_ADDR" Texts "the address other servers use, or several",
-    "server.cluster.bind_addr" "KNOT_CLUSTER_BIND_ADDR" Text "where TCP and UDP are bound (0.0.0.0:3100)",
+    "server.cluster.bind_addr" "KNOT_CLUSTER_BIND_ADDR" Text "where TCP and UDP are bound (0.0.0.0:3100, or [::]:3100 with IPv6)",
     "server.cluster.key" "KNOT_CLUSTER_KEY" Text "the shared key, from `knot genkey`",
     "server.cluster.keys" "KNOT_CLUSTER_KEYS" List "replaces key during a rotation, primary first",
     "server.cluster.peers" "KNOT_CLUSTER_PEERS" List "seed servers, comma-separated",

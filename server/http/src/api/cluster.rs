@@ -13,7 +13,7 @@ use knot_domain::accounts::Permission;
 use knot_engine::membership::{ForceLeaveError, Member, Missing, Status};
 use knot_engine::{Instant, NodeId, Wall};
 use knot_node::handle::ServerEngine;
-use knot_node::links::{Link, Pipe, Trouble, settled_addresses, shared_addresses};
+use knot_node::links::{Link, Pipe, Stall, Trouble, settled_addresses, shared_addresses};
 use knot_node::transitions::Retirement;
 use knot_node::websocket;
 use schemars::JsonSchema;
@@ -115,6 +115,17 @@ struct Members {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(default)]
     shared_addresses: Vec<SharedRow>,
+    /// Live members with which replication makes no progress. Omitted if empty.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(default)]
+    stalled: Vec<StalledRow>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct StalledRow {
+    id: String,
+    name: String,
+    since: String,
 }
 
 /// A stopped or failed server that was not retired.
@@ -221,7 +232,11 @@ pub(super) async fn members(State(api): State<Shared>, uri: Uri) -> Result<Respo
     let missing = Some(missing).filter(|missing: &Vec<MissingRow>| api.is_clustered || !missing.is_empty());
     let shared =
         shared.iter().map(|one| SharedRow { address: one.address.to_string(), servers: one.names() }).collect();
-    Ok(axum::Json(Members { total: data.len(), data, troubles, missing, shared_addresses: shared }).into_response())
+    let stall =
+        |Stall { node, name, since, .. }| StalledRow { id: node.to_string(), name, since: timestamp::rfc3339(since) };
+    let stalled = api.handle.links().stalls().into_iter().map(stall).collect();
+    let members = Members { total: data.len(), data, troubles, missing, shared_addresses: shared, stalled };
+    Ok(axum::Json(members).into_response())
 }
 
 pub(super) fn missing(engine: &ServerEngine) -> Vec<MissingRow> {

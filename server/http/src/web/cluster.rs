@@ -283,6 +283,8 @@ struct Overview {
     uptime: String,
     documents: u64,
     troubles: Vec<(String, String, Moment)>,
+    /// Names of live members with which replication makes no progress.
+    stalled: Vec<String>,
     /// Id, name, state and departure time.
     missing: Vec<(String, String, &'static str, Option<Moment>)>,
     shared: Vec<SharedAddress>,
@@ -355,6 +357,7 @@ async fn overview(
         uptime: format_duration(api.started.elapsed()),
         documents,
         troubles,
+        stalled: api.handle.links().stalls().into_iter().map(|stall| stall.name).collect(),
         missing: missing.iter().map(|one| gone(one, now.0)).collect(),
         shared,
         evicted,

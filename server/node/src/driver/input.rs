@@ -1,5 +1,6 @@
 //! Reports from the driver's tasks and threads.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use knot_engine::documents::AutomergeDocument;
@@ -25,4 +26,8 @@ pub(super) enum Input {
     Verdict(Box<Verdict<AutomergeDocument>>),
     Check(Call),
     Resolved(Address, Vec<SocketAddr>),
+    /// What a configured peer resolves to.
+    Seeds(Address, BTreeSet<Address>),
+    /// Ends a lookup of all peers. Says how the bound and advertised addresses disagree.
+    LookedUp(Option<String>),
 }

@@ -28,8 +28,13 @@ impl Driver {
         let config = config.with(self.identity.borrow().clone());
         let machine = Session::new(Role::Initiator, config, self.parts.random.bytes());
         let (network, dialer, inputs) = (self.parts.network.clone(), self.parts.dialer.clone(), self.inputs.clone());
-        let reserve = self.reserve.clone();
+        let network = if self.needs_small_segments(&address) { network.with_small_segments() } else { network };
+        let (reserve, lookup) = (self.reserve.clone(), self.look_up_first(&address));
         tokio::spawn(async move {
+            if let Err(error) = lookup.await {
+                let _ = inputs.send(Input::Ended(session, address.to_string(), Role::Initiator, error)).await;
+                return;
+            }
             let (peer, error) = match endpoint {
                 Ok(Endpoint::Direct(host)) => match connect(&network, &host.to_string(), &reserve).await {
                     Ok((stream, at)) => {

@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::input::Input;
-use crate::net::Network;
+use crate::net::{Network, reaches};
 
 const TTL: Duration = Duration::from_secs(30);
 const NAMES_MAX: usize = 16_384;
@@ -87,11 +87,6 @@ impl<N: Network> Resolver<N> {
             entry.addresses.rotate_left(1);
         }
     }
-}
-
-/// A socket bound to `[::]` also sends over IPv4.
-fn reaches(bound: SocketAddr, to: SocketAddr) -> bool {
-    bound.is_ipv4() == to.is_ipv4() || bound.is_ipv6() && bound.ip().is_unspecified()
 }
 
 #[cfg(test)]

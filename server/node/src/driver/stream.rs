@@ -62,6 +62,9 @@ pub(super) struct StreamHandle {
     pub(super) peer: Option<NodeId>,
     /// Whether the peer was sent the answered handshakes.
     pub(super) has_digests: bool,
+    /// Frame bytes since [`StreamHandle::take_traffic`].
+    pub(super) sent_bytes: u64,
+    pub(super) received_bytes: u64,
     open: oneshot::Sender<()>,
 }
 
@@ -72,7 +75,16 @@ impl StreamHandle {
         let queued = Arc::new(AtomicUsize::new(0));
         let drained_from = DRAINED_FROM.min(peer_queue_bytes);
         let outbox = Outbox { frames: waiting, queued: queued.clone(), high: 0, drained_from, closed };
-        (Self { frames, queued, key: None, pipe, address, peer: None, has_digests: false, open }, outbox)
+        let (key, peer, sent_bytes, received_bytes) = (None, None, 0, 0);
+        (
+            Self { frames, queued, key, pipe, address, peer, has_digests: false, sent_bytes, received_bytes, open },
+            outbox,
+        )
+    }
+
+    /// The bytes sent and received since the last call.
+    pub(super) fn take_traffic(&mut self) -> (u64, u64) {
+        (std::mem::take(&mut self.sent_bytes), std::mem::take(&mut self.received_bytes))
     }
 
     /// Returns the queued bytes, or `None` if the stream is closed or full.

@@ -24,6 +24,11 @@ impl Driver {
             self.share_at = now + SHARE_INTERVAL;
             self.share_answered();
             self.publish_standing();
+            // A simulated server has no regular upkeep, so it cannot sample.
+            if self.parts.simulated.is_none() {
+                self.refresh_seeds(now);
+                self.watch_progress(now);
+            }
             self.engine.scrub(now);
             self.report_damage(now);
             // An idle server has no commit that would report it.

@@ -19,13 +19,22 @@ pub trait Duplex: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Duplex for S {}
 
 #[derive(Clone)]
-pub struct BoxedNetwork(Arc<dyn DynNetwork>);
+pub struct BoxedNetwork {
+    inner: Arc<dyn DynNetwork>,
+    has_small_segments: bool,
+}
+
 pub struct BoxedListener(Box<dyn DynListener>);
 pub struct BoxedDatagrams(Box<dyn DynDatagrams>);
 
 impl BoxedNetwork {
     pub fn new(network: impl Network) -> Self {
-        Self(Arc::new(network))
+        Self { inner: Arc::new(network), has_small_segments: false }
+    }
+
+    /// The same network, on which every `connect` asks for small segments.
+    pub(crate) fn with_small_segments(self) -> Self {
+        Self { has_small_segments: true, ..self }
     }
 }
 
@@ -41,23 +50,27 @@ impl Network for BoxedNetwork {
     type Stream = BoxedStream;
 
     async fn bind(&self, to: SocketAddr) -> io::Result<BoxedDatagrams> {
-        self.0.bind(to).await
+        self.inner.bind(to).await
     }
 
     async fn listen(&self, on: SocketAddr) -> io::Result<BoxedListener> {
-        self.0.listen(on).await
+        self.inner.listen(on).await
     }
 
     async fn listen_for_servers(&self, on: SocketAddr) -> io::Result<BoxedListener> {
-        self.0.listen_for_servers(on).await
+        self.inner.listen_for_servers(on).await
     }
 
     async fn connect(&self, to: SocketAddr) -> io::Result<BoxedStream> {
-        self.0.connect(to).await
+        self.inner.connect(to, self.has_small_segments).await
+    }
+
+    async fn connect_with_small_segments(&self, to: SocketAddr) -> io::Result<BoxedStream> {
+        self.inner.connect(to, true).await
     }
 
     async fn resolve(&self, address: &str) -> io::Result<Vec<SocketAddr>> {
-        self.0.resolve(address).await
+        self.inner.resolve(address).await
     }
 }
 
@@ -78,6 +91,10 @@ impl Datagrams for BoxedDatagrams {
         self.0.send(bytes, to);
     }
 
+    fn send_checked(&self, bytes: &[u8], to: SocketAddr) -> io::Result<()> {
+        self.0.send_checked(bytes, to)
+    }
+
     async fn receive(&self, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
         self.0.receive(buffer).await
     }
@@ -89,7 +106,7 @@ trait DynNetwork: Send + Sync {
     fn bind(&self, to: SocketAddr) -> Pending<'_, BoxedDatagrams>;
     fn listen(&self, on: SocketAddr) -> Pending<'_, BoxedListener>;
     fn listen_for_servers(&self, on: SocketAddr) -> Pending<'_, BoxedListener>;
-    fn connect(&self, to: SocketAddr) -> Pending<'_, BoxedStream>;
+    fn connect(&self, to: SocketAddr, has_small_segments: bool) -> Pending<'_, BoxedStream>;
     fn resolve<'a>(&'a self, address: &'a str) -> Pending<'a, Vec<SocketAddr>>;
 }
 
@@ -106,8 +123,14 @@ impl<N: Network> DynNetwork for N {
         Box::pin(async move { Network::listen_for_servers(self, on).await.map(BoxedListener::new) })
     }
 
-    fn connect(&self, to: SocketAddr) -> Pending<'_, BoxedStream> {
-        Box::pin(async move { Ok(Box::new(Network::connect(self, to).await?) as BoxedStream) })
+    fn connect(&self, to: SocketAddr, has_small_segments: bool) -> Pending<'_, BoxedStream> {
+        Box::pin(async move {
+            let stream = match has_small_segments {
+                true => Network::connect_with_small_segments(self, to).await?,
+                false => Network::connect(self, to).await?,
+            };
+            Ok(Box::new(stream) as BoxedStream)
+        })
     }
 
     fn resolve<'a>(&'a self, address: &'a str) -> Pending<'a, Vec<SocketAddr>> {
@@ -135,12 +158,17 @@ impl<L: Listener> DynListener for L {
 
 trait DynDatagrams: Send + Sync {
     fn send(&self, bytes: &[u8], to: SocketAddr);
+    fn send_checked(&self, bytes: &[u8], to: SocketAddr) -> io::Result<()>;
     fn receive<'a>(&'a self, buffer: &'a mut [u8]) -> Pending<'a, (usize, SocketAddr)>;
 }
 
 impl<D: Datagrams> DynDatagrams for D {
     fn send(&self, bytes: &[u8], to: SocketAddr) {
         Datagrams::send(self, bytes, to);
+    }
+
+    fn send_checked(&self, bytes: &[u8], to: SocketAddr) -> io::Result<()> {
+        Datagrams::send_checked(self, bytes, to)
     }
 
     fn receive<'a>(&'a self, buffer: &'a mut [u8]) -> Pending<'a, (usize, SocketAddr)> {

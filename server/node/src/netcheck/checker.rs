@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use knot_engine::membership::ADDRESSES_MAX;
 use knot_engine::{Address, NodeId};
 use knot_netcheck::{
-    BoxFuture, Cause, Channel, Diagnosis, Finding, Greeting, Identity, Key, Limits, Observation, Pair, Responder,
+    BoxFuture, Cause, Channel, Diagnosis, Finding, Greeting, Identity, Key, Limits, MARK, Observation, Pair, Responder,
     Service, Verdict, diagnose,
 };
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -73,6 +73,19 @@ impl Checker {
             });
         } else {
             self.requests.reply(peer, number, &Reply::Refused);
+        }
+        true
+    }
+
+    /// Takes a datagram from the cluster socket. Returns false unless it is a ping that was answered, or a pong.
+    pub(crate) fn handle_datagram(&self, bytes: &[u8], from: SocketAddr) -> bool {
+        if bytes.first() != Some(&MARK) {
+            return false;
+        }
+        match self.responder.handle_datagram(bytes, from) {
+            Some(pong) => self.local.network.reply(&pong, from),
+            None if self.responder.is_pong(bytes) => self.local.network.handle_pong(bytes),
+            None => return false,
         }
         true
     }
@@ -152,6 +165,7 @@ impl Checker {
             diagnosis.add(Finding::new(Cause::Evicted, Some(&pair.to.name), evidence), Verdict::Unreachable);
             diagnosis.path = None;
         }
+        view.apply_knowledge(&server, &pair, &mut diagnosis);
         view.cross_check(&server, &mut diagnosis);
         if is_earlier {
             view.note_earlier_release(&server, &mut diagnosis);
@@ -267,7 +281,10 @@ impl Service for Answering {
 
 /// If several peers are all silent, this server's own network is the likeliest cause.
 fn note_isolation(me: &str, row: &mut [Diagnosis]) {
-    let is_silence = |finding: &Finding| matches!(finding.cause, Cause::HostDown | Cause::NoAnswer);
+    // A replaced member is down too, but its successor has answered.
+    let is_silence = |finding: &Finding| {
+        matches!(finding.cause, Cause::HostDown | Cause::NoAnswer) && !finding.evidence.ends_with(" answered")
+    };
     let is_silent = |pair: &Diagnosis| pair.verdict == Verdict::Unreachable && pair.findings.iter().all(is_silence);
     if row.len() < 2 || !row.iter().all(is_silent) {
         return;

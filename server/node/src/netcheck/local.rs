@@ -1,7 +1,7 @@
 //! This server's credentials, and the probes that it sends with them.
 
 use std::collections::BTreeSet;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -10,18 +10,21 @@ use knot_engine::membership::ADDRESSES_MAX;
 use knot_engine::seal::{ClusterKey, KeyRing};
 use knot_engine::wire::WIRE_VERSION;
 use knot_engine::{Address, ClusterId, Engine, NodeId, PeerIdentity};
-use knot_netcheck::{Channel, Greeting, Identity, Key, Observation, Prober, Resources, Target, Usage, Welcome};
+use knot_netcheck::{Channel, Cut, Greeting, Identity, Key, Observation, Prober, Resources, Target, Usage, Welcome};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::handshake;
+use super::network::ClusterNetwork;
 use crate::websocket::Dialer;
 
 const WIRE_VERSION_MIN: u16 = 1;
+/// Further connections to an address that closed one. A load balancer may pick a working backend next.
+const RETRIES_MAX: usize = 2;
 /// Stands for the version, which a handshake does not reveal.
 const EARLIER_RELEASE: &str = "an earlier release";
 
-static BOOT: LazyLock<u64> = LazyLock::new(|| getrandom::u64().unwrap_or(1));
+static BOOT: LazyLock<u64> = LazyLock::new(|| getrandom::u64().unwrap_or(1).max(1));
 
 /// Optional measurements, as in [`Prober`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,6 +40,7 @@ pub(crate) struct Local {
     pub(crate) keys: watch::Receiver<KeyRing>,
     pub(crate) standing: watch::Sender<Standing>,
     pub(crate) dialer: Dialer,
+    pub(crate) network: Arc<ClusterNetwork>,
 }
 
 /// Copied from the engine, so that a greeting never waits for it.
@@ -101,14 +105,18 @@ impl Local {
 
     fn prober(&self) -> Prober {
         let key = probe_key(self.keys.borrow().first());
-        self.dialer.prober(Some(key), self.identity())
+        Prober { network: self.network.clone(), ..self.dialer.prober(Some(key), self.identity()) }
     }
 
     async fn probe_target(&self, prober: &Prober, target: Target) -> (Observation, Option<Channel>) {
         let (mut seen, channel) = prober.probe(&target).await;
+        let is_unexplained =
+            seen.greeting == Some(Greeting::Closed) && seen.udp.as_ref().is_none_or(|udp| udp.answered == 0);
+        if is_unexplained && let Some(probed) = Box::pin(probe_again(prober, &target)).await {
+            return probed;
+        }
         let keys = self.keys.borrow().clone();
-        if seen.greeting == Some(Greeting::Closed)
-            && seen.udp.as_ref().is_none_or(|udp| udp.answered == 0)
+        if is_unexplained
             && let (_, Some(stream)) = prober.open(&target).await
             && let Some(peer) = Box::pin(handshake::identify(stream, keys, &self.cluster)).await
             && let Some(welcome) = self.welcome(&peer, &seen)
@@ -134,6 +142,21 @@ impl Local {
         let round_trip_us = seen.attempts.last()?.elapsed_us;
         Some(Welcome { identity, evicted: false, seen_as: seen.route?.source, clock_ahead_ms: 0, round_trip_us })
     }
+}
+
+/// `None` if no connection gets an answer. Otherwise the key is right, and only some connections fail.
+async fn probe_again(prober: &Prober, target: &Target) -> Option<(Observation, Option<Channel>)> {
+    let mut answers = false;
+    for _ in 0..RETRIES_MAX {
+        answers = answers || prober.connect(target).await.is_some();
+    }
+    for _ in (0..=RETRIES_MAX).filter(|_| answers) {
+        let (seen, channel) = prober.probe(target).await;
+        if seen.peer().is_some() {
+            return Some((Observation { cut: Some(Cut { after_s: 0, when_idle: false }), ..seen }, channel));
+        }
+    }
+    None
 }
 
 pub(super) fn is_earlier_release(peer: &Identity) -> bool {

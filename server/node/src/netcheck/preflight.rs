@@ -1,7 +1,9 @@
 //! Checks the peers of a server that is not running, and answers their probes on its ports meanwhile.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use futures_util::future::join_all;
 use knot_engine::seal::KeyRing;
 use knot_engine::{Address, NodeId};
 use knot_netcheck::{Cause, DATAGRAM_BYTES_MAX, Diagnosis, Finding, Party, Responder, Verdict};
@@ -10,11 +12,15 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::checker::Checker;
+use super::knowledge::Symptoms;
 use super::local::{Depth, Local};
+use super::network::ClusterNetwork;
 use super::requests::Call;
 use super::survey::{self, CheckError, Selection};
 use super::view::{Server, View};
-use crate::net::{Listener, OsListener};
+use crate::discovery::Home;
+use crate::net::{Datagrams, Listener, OsListener, OsNetwork};
+use crate::storage::NODE_KEY_FILE;
 use crate::websocket::Dialer;
 
 const STREAMS_MAX: usize = 128;
@@ -39,8 +45,11 @@ impl Preflight {
         depth: Depth,
         own: &mut Diagnosis,
     ) -> Result<Vec<Diagnosis>, CheckError> {
-        let Self { node, party, cluster, keys, mut advertised, mut peers, dialer, sockets } = self;
-        peers.retain(|peer| !advertised.contains(peer));
+        let Self { node, party, cluster, keys, mut advertised, peers, dialer, sockets } = self;
+        let bound = sockets.as_ref().and_then(|(_, listener)| listener.local_addr().ok());
+        let home = Home { advertised: advertised.clone(), bound };
+        let peers = other_seeds(&home, &peers).await;
+        let symptoms = Symptoms { mismatch: home.mismatch(&OsNetwork).await, ..Symptoms::default() };
         for address in advertised.iter().filter(|address| !address.takes_datagrams()) {
             let finding = Finding {
                 summary: format!("the advertised address of {} is unverified", party.name),
@@ -55,9 +64,10 @@ impl Preflight {
         }
         advertised.retain(|address| sockets.is_some() && address.takes_datagrams());
         let (keys, standing) = (watch::channel(keys).1, watch::Sender::default());
-        let local = Local { node, name: party.name.clone(), cluster, keys, standing, dialer };
+        let local =
+            Local { node, name: party.name.clone(), cluster, keys, standing, dialer, network: ClusterNetwork::new() };
         let me = Server::new(Party { id: Some(node.to_string()), ..party }, advertised);
-        let view = View { me, seeds: peers, ..View::default() };
+        let view = View { me, seeds: peers, symptoms, ..View::default() };
         let fixed = view.clone();
         let checker = Checker::new(local, move |call| {
             if let Call::View(sender) = call {
@@ -65,8 +75,10 @@ impl Preflight {
             }
         });
         let mut tasks = JoinSet::new();
-        if let Some((datagrams, listener)) = sockets {
-            tasks.spawn(answer_datagrams(datagrams, checker.responder.clone()));
+        if let Some(((datagrams, listener), bound)) = sockets.zip(bound) {
+            let datagrams = Arc::new(datagrams);
+            checker.local.network.share(datagrams.clone(), bound);
+            tasks.spawn(answer_datagrams(datagrams, checker.clone()));
             tasks.spawn(answer_streams(listener, checker.responder.clone()));
         }
         let mut pairs = survey::run(&checker, selection, depth).await?;
@@ -82,18 +94,30 @@ impl Preflight {
             if finding.cause == Cause::PortClosed && finding.at.as_ref() == Some(me) {
                 finding.remedy = format!("make `advertise_addr` of {me} lead to its `bind_addr`");
             }
+            // Without the ports, this check cannot rule out that the server itself has answered.
+            if bound.is_none() && finding.remedy.contains(NODE_KEY_FILE) {
+                finding.summary = format!("a running server has the identity of {me}");
+                finding.remedy =
+                    "if that is this server, run `knot netcheck` against it; otherwise stop one of the two".to_owned();
+            }
         }
         tasks.shutdown().await;
         Ok(pairs)
     }
 }
 
-async fn answer_datagrams(socket: Arc<UdpSocket>, responder: Responder) {
+/// A peer that does not resolve stays, so that its check says so.
+async fn other_seeds(home: &Home, peers: &[Address]) -> Vec<Address> {
+    let found = join_all(peers.iter().map(|peer| home.seeds(&OsNetwork, peer))).await;
+    let seeds = found.into_iter().zip(peers).flat_map(|(found, peer)| found.unwrap_or_else(|_| [peer.clone()].into()));
+    let seeds: BTreeSet<Address> = seeds.collect();
+    seeds.into_iter().filter(|seed| !home.advertised.contains(seed)).collect()
+}
+
+async fn answer_datagrams(socket: Arc<impl Datagrams>, checker: Arc<Checker>) {
     let mut buffer = [0; DATAGRAM_BYTES_MAX];
-    while let Ok((length, from)) = socket.recv_from(&mut buffer).await {
-        if let Some(reply) = responder.handle_datagram(&buffer[..length], from) {
-            let _ = socket.send_to(&reply, from).await;
-        }
+    while let Ok((length, from)) = socket.receive(&mut buffer).await {
+        checker.handle_datagram(&buffer[..length], from);
     }
 }
 

@@ -86,7 +86,10 @@ fn find(view: &View, target: &str, allows_any: bool) -> Result<Vec<Server>, Chec
 }
 
 async fn own_row(checker: &Checker, view: &View, depth: Depth) -> Vec<Diagnosis> {
-    checker.check_row(view, view.members.values().cloned().collect(), depth).await
+    let mut row = checker.check_row(view, view.members.values().cloned().collect(), depth).await;
+    let own = view.own_findings(&row);
+    row.extend(own.into_iter().map(|finding| note(&view.me, finding, Verdict::Degraded)));
+    row
 }
 
 async fn other_rows(checker: &Checker, view: &View, depth: Depth) -> Vec<Diagnosis> {

@@ -8,6 +8,8 @@ use knot_engine::membership::{Member, Missing, Record, Status};
 use knot_engine::{Address, Engine, Instant, NodeId};
 use knot_netcheck::{Cause, Diagnosis, Finding, Party, Path, Verdict};
 
+use super::knowledge::Symptoms;
+
 /// Up to this size, every member regularly pings every other.
 const FULL_MESH_MAX: usize = 32;
 const DATAGRAMS_VERIFIED_AFTER: Duration = Duration::from_secs(60);
@@ -20,6 +22,7 @@ pub(crate) struct View {
     /// Configured peers that no member advertises.
     pub(super) seeds: Vec<Address>,
     pub(super) is_fenced: bool,
+    pub(super) symptoms: Symptoms,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -64,7 +67,7 @@ impl Server {
 }
 
 impl View {
-    pub(crate) fn of(engine: &Engine<AutomergeDocument>, seeds: &[Address], now: Instant) -> Self {
+    pub(crate) fn of(engine: &Engine<AutomergeDocument>, seeds: &[Address], symptoms: Symptoms, now: Instant) -> Self {
         let me = engine.me();
         let mut known: BTreeSet<Address> = BTreeSet::new();
         let mut members = BTreeMap::new();
@@ -84,10 +87,10 @@ impl View {
             known.extend(engine.departures().vacated().cloned());
         }
         let seeds = seeds.iter().filter(|seed| !known.contains(seed)).cloned().collect();
-        Self { me: Server::of(engine, me, now), members, seeds, is_fenced: engine.is_fenced() }
+        Self { me: Server::of(engine, me, now), members, seeds, is_fenced: engine.is_fenced(), symptoms }
     }
 
-    /// Withdraws "well" if the cluster's own traffic fails where the probes pass.
+    /// Withdraws "healthy" if the cluster's own traffic fails where the probes pass.
     pub(super) fn cross_check(&self, server: &Server, diagnosis: &mut Diagnosis) {
         let (me, name) = (self.me.party.name.as_str(), server.party.name.as_str());
         if self.is_fenced {
@@ -117,7 +120,7 @@ impl View {
         diagnosis.add(finding, Verdict::Degraded);
     }
 
-    /// An earlier release answers no probes, so only its live traffic proves that it is well.
+    /// An earlier release answers no probes, so only its live traffic proves that it is healthy.
     pub(super) fn note_earlier_release(&self, server: &Server, diagnosis: &mut Diagnosis) {
         let name = &server.party.name;
         if server.has_datagrams && diagnosis.path.is_some() {

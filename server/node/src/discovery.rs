@@ -1,0 +1,204 @@
+//! Turns configured peers into seeds: one address for each server that they name.
+//!
+//! The engine counts a seed as met when any server answers there, and trims only after it has met all seeds. A name
+//! with several addresses must therefore reach the engine as several seeds.
+//!
+//! | Peer | Seeds |
+//! |---|---|
+//! | a name of one server, or a `wss://` URL | the peer itself |
+//! | a name of several servers | each address |
+//! | `_service._tcp.domain` | the seeds of each SRV target |
+//! | whatever resolves to an address that this server advertises | that advertised address |
+
+mod srv;
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::{SocketAddr, UdpSocket};
+
+use futures_util::future::join_all;
+use knot_engine::Address;
+use knot_engine::membership::SEEDS_MAX;
+
+use crate::address::HostPort;
+use crate::endpoint::Endpoint;
+use crate::net::{Network, reaches};
+
+/// This server's own addresses.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Home {
+    pub(crate) advertised: Vec<Address>,
+    pub(crate) bound: Option<SocketAddr>,
+}
+
+/// The advertised TCP addresses, each with what it resolves to.
+type Resolved<'a> = Vec<(&'a Address, Vec<SocketAddr>)>;
+
+impl Home {
+    /// Fails if `peer` does not resolve.
+    pub(crate) async fn seeds(&self, network: &impl Network, peer: &Address) -> io::Result<BTreeSet<Address>> {
+        let Some(host) = direct(peer) else { return Ok([peer.clone()].into()) };
+        let own = self.resolve(network).await;
+        if !is_service(peer) {
+            return Ok(self.seeds_of(peer, &resolve(network, &host).await?, &own));
+        }
+        let targets: BTreeSet<HostPort> = srv::targets(host.host()).await?.into_iter().collect();
+        let lookups = targets.iter().take(SEEDS_MAX).map(|target| async {
+            // A target that does not resolve stays a seed, and so stays unmet.
+            let found = resolve(network, target).await.unwrap_or_default();
+            self.seeds_of(&target.to_string().as_str().into(), &found, &own)
+        });
+        Ok(join_all(lookups).await.into_iter().flatten().take(SEEDS_MAX).collect())
+    }
+
+    /// Says why connections to an advertised address miss the cluster socket, unless something forwards them.
+    pub(crate) async fn mismatch(&self, network: &impl Network) -> Option<String> {
+        let bound = self.bound?;
+        self.resolve(network).await.iter().find_map(|(address, found)| mismatch(bound, address, found, is_local))
+    }
+
+    async fn resolve(&self, network: &impl Network) -> Resolved<'_> {
+        let mut resolved = Vec::new();
+        for address in &self.advertised {
+            if let Some(host) = direct(address) {
+                resolved.push((address, resolve(network, &host).await.unwrap_or_default()));
+            }
+        }
+        resolved
+    }
+
+    fn seeds_of(&self, name: &Address, found: &[SocketAddr], own: &Resolved<'_>) -> BTreeSet<Address> {
+        // Behind a NAT without hairpinning, no connection can tell a server that an address is its own.
+        let as_advertised = |server: &SocketAddr| {
+            let is_it = |at: &[SocketAddr]| at.contains(server) && self.servers(at).len() == 1;
+            let own = own.iter().find(|(_, at)| !server.ip().is_loopback() && is_it(at));
+            own.map(|(address, _)| (*address).clone())
+        };
+        let servers = self.servers(found);
+        let spelled = |server: &SocketAddr| match servers.len() {
+            1 => name.clone(),
+            _ => server.to_string().as_str().into(),
+        };
+        if servers.is_empty() || servers.len() == 1 && self.advertised.contains(name) {
+            return [name.clone()].into();
+        }
+        servers.iter().take(SEEDS_MAX).map(|server| as_advertised(server).unwrap_or_else(|| spelled(server))).collect()
+    }
+
+    /// One address for each server. A dual-stack server has one in each family, so only the larger family counts.
+    fn servers(&self, found: &[SocketAddr]) -> BTreeSet<SocketAddr> {
+        // /etc/hosts often adds a loopback address to the machine's own name.
+        let has_remote = found.iter().any(|address| !address.ip().is_loopback());
+        let usable = found.iter().filter(|address| !has_remote || !address.ip().is_loopback());
+        let (v4, v6): (BTreeSet<SocketAddr>, BTreeSet<_>) = usable.partition(|address| address.is_ipv4());
+        // The resolver lists the family first that this machine can route.
+        let prefers_v4 =
+            self.bound.is_some_and(|bound| bound.is_ipv4()) || found.first().is_some_and(SocketAddr::is_ipv4);
+        if (v4.len(), prefers_v4) > (v6.len(), !prefers_v4) { v4 } else { v6 }
+    }
+}
+
+pub(crate) fn is_service(peer: &Address) -> bool {
+    direct(peer).is_some_and(|host| srv::is_service(host.host()))
+}
+
+/// Whether `peer` is spelled so that it can only mean this machine.
+pub(crate) fn names_this_machine(peer: &Address, server_name: &str) -> bool {
+    let Ok(endpoint) = peer.0.parse::<Endpoint>() else { return false };
+    let (host, system) = (endpoint.host(), rustix::system::uname());
+    let own = [server_name, system.nodename().to_str().unwrap_or_default()];
+    match host.ip() {
+        Some(ip) => is_local(SocketAddr::new(ip, 0)),
+        None => host.is_loopback() || own.iter().any(|name| name.split('.').next() == host.host().split('.').next()),
+    }
+}
+
+fn mismatch(
+    bound: SocketAddr,
+    advertised: &Address,
+    found: &[SocketAddr],
+    is_local: impl Fn(SocketAddr) -> bool,
+) -> Option<String> {
+    let all = |holds: &dyn Fn(SocketAddr) -> bool| !found.is_empty() && found.iter().copied().all(holds);
+    let (why, instead) = if bound.ip().is_loopback() && !direct(advertised)?.is_loopback() {
+        ("which only this machine can reach", "0.0.0.0")
+    } else if all(&|address| !reaches(bound, address)) {
+        ("which has the other IP family", "[::]")
+    } else if !bound.ip().is_unspecified() && all(&|address| address.ip() != bound.ip() && is_local(address)) {
+        ("which is another address of this machine", if bound.is_ipv4() { "0.0.0.0" } else { "[::]" })
+    } else {
+        return None;
+    };
+    let port = bound.port();
+    Some(format!(
+        "this server advertises {advertised} but listens on {bound}, {why}; set `bind_addr` to {instead}:{port}"
+    ))
+}
+
+fn is_local(address: SocketAddr) -> bool {
+    UdpSocket::bind((address.ip(), 0)).is_ok()
+}
+
+fn direct(address: &Address) -> Option<HostPort> {
+    match address.0.parse().ok()? {
+        Endpoint::Direct(host) => Some(host),
+        Endpoint::WebSocket(_) => None,
+    }
+}
+
+async fn resolve(network: &impl Network, host: &HostPort) -> io::Result<Vec<SocketAddr>> {
+    match host.ip() {
+        Some(ip) => Ok(vec![SocketAddr::new(ip, host.port())]),
+        None => network.resolve(&host.to_string()).await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn addresses(text: &str) -> Vec<SocketAddr> {
+        text.split_whitespace().map(|address| address.parse().unwrap()).collect()
+    }
+
+    #[test]
+    fn a_name_becomes_one_seed_for_each_server() {
+        let me = Address::from("me:1");
+        let home = Home { advertised: vec![me.clone()], bound: Some("0.0.0.0:1".parse().unwrap()) };
+        for (own, found, seeds) in [
+            ("10.0.0.9:1", "", "all:1"),
+            ("10.0.0.9:1", "10.0.0.1:1", "all:1"),
+            ("10.0.0.9:1", "[fd00::1]:1 10.0.0.1:1", "all:1"),
+            ("10.0.0.9:1", "127.0.1.1:1 10.0.0.1:1", "all:1"),
+            ("10.0.0.9:1", "10.0.0.9:1", "me:1"),
+            ("10.0.0.9:1", "10.0.0.9:2", "all:1"),
+            ("10.0.0.9:1", "10.0.0.9:1 10.0.0.1:1", "10.0.0.1:1 me:1"),
+            ("10.0.0.9:1", "[fd00::1]:1 [fd00::2]:1 10.0.0.1:1 10.0.0.2:1", "10.0.0.1:1 10.0.0.2:1"),
+            ("10.0.0.9:1", "[fd00::1]:1 [fd00::2]:1 10.0.0.1:1", "[fd00::1]:1 [fd00::2]:1"),
+            // An advertised name of several servers does not make them all this server.
+            ("10.0.0.9:1 10.0.0.1:1", "10.0.0.9:1 10.0.0.1:1", "10.0.0.1:1 10.0.0.9:1"),
+        ] {
+            let made = home.seeds_of(&"all:1".into(), &addresses(found), &vec![(&me, addresses(own))]);
+            assert_eq!(made, seeds.split(' ').map(Address::from).collect(), "{found}");
+        }
+    }
+
+    #[test]
+    fn the_bound_address_is_compared_with_the_advertised_one() {
+        for (bound, advertised, found, expected) in [
+            ("0.0.0.0:1", "a:1", "10.0.0.1:1", None),
+            ("[::]:1", "a:1", "10.0.0.1:1", None),
+            ("10.0.0.1:1", "nat:2", "192.0.2.1:2", None),
+            ("10.0.0.1:1", "unresolved:1", "", None),
+            ("127.0.0.1:1", "localhost:1", "127.0.0.1:1", None),
+            ("127.0.1.1:1", "a:1", "127.0.1.1:1", Some("only this machine")),
+            ("0.0.0.0:1", "[fd00::1]:1", "[fd00::1]:1", Some("[::]:1")),
+            ("10.0.0.1:1", "10.0.0.2:1", "10.0.0.2:1", Some("another address")),
+        ] {
+            let is_local = |address: SocketAddr| address.to_string().starts_with("10.");
+            let said = mismatch(bound.parse().unwrap(), &advertised.into(), &addresses(found), is_local);
+            assert_eq!(said.is_some(), expected.is_some(), "{bound} {advertised}");
+            assert!(said.unwrap_or_default().contains(expected.unwrap_or_default()), "{bound} {advertised}");
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! Sends pings from the cluster's own UDP socket, so that firewalls and NATs treat them as they treat its traffic.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use knot_netcheck::{BoxFuture, ConnectError, Datagrams, Network, OsNetwork, Pipe, Route, Segments};
+use tokio::sync::broadcast;
+
+use crate::net::{self, reaches};
+
+/// Every running probe sees every pong, and picks its own. A probe that falls this far behind loses some.
+const PONGS_MAX: usize = 4_096;
+
+type Sender = Arc<dyn Fn(&[u8], SocketAddr) -> io::Result<()> + Send + Sync>;
+
+pub(crate) struct ClusterNetwork {
+    /// The socket and its address. Unset if the server has none.
+    socket: OnceLock<(Sender, SocketAddr)>,
+    pongs: broadcast::Sender<Bytes>,
+}
+
+struct Pings {
+    send: Sender,
+    to: SocketAddr,
+    pongs: broadcast::Receiver<Bytes>,
+}
+
+impl ClusterNetwork {
+    pub(crate) fn new() -> Arc<Self> {
+        Arc::new(Self { socket: OnceLock::new(), pongs: broadcast::Sender::new(PONGS_MAX) })
+    }
+
+    pub(crate) fn share(&self, socket: Arc<impl net::Datagrams>, bound: SocketAddr) {
+        // The driver alone decides when the port closes.
+        let socket = Arc::downgrade(&socket);
+        let send = move |bytes: &[u8], to| socket.upgrade().ok_or(io::ErrorKind::NotConnected)?.send_checked(bytes, to);
+        let _ = self.socket.set((Arc::new(send), bound));
+    }
+
+    pub(super) fn reply(&self, pong: &[u8], to: SocketAddr) {
+        if let Some((send, _)) = self.socket.get() {
+            let _ = send(pong, to);
+        }
+    }
+
+    pub(super) fn handle_pong(&self, pong: &[u8]) {
+        let _ = self.pongs.send(Bytes::copy_from_slice(pong));
+    }
+}
+
+impl Network for ClusterNetwork {
+    fn resolve<'a>(&'a self, host: &'a str, port: u16) -> BoxFuture<'a, io::Result<Vec<SocketAddr>>> {
+        OsNetwork.resolve(host, port)
+    }
+
+    fn route(&self, to: SocketAddr) -> Option<Route> {
+        OsNetwork.route(to)
+    }
+
+    fn connect(&self, to: SocketAddr, segments: Segments) -> BoxFuture<'_, Result<Box<dyn Pipe>, ConnectError>> {
+        OsNetwork.connect(to, segments)
+    }
+
+    fn datagrams(&self, to: SocketAddr) -> io::Result<Box<dyn Datagrams>> {
+        match self.socket.get().filter(|(_, bound)| reaches(*bound, to)) {
+            Some((send, _)) => Ok(Box::new(Pings { send: send.clone(), to, pongs: self.pongs.subscribe() })),
+            None => OsNetwork.datagrams(to),
+        }
+    }
+
+    fn unix_ms(&self) -> i64 {
+        OsNetwork.unix_ms()
+    }
+}
+
+impl Datagrams for Pings {
+    fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
+        (self.send)(bytes, self.to)
+    }
+
+    fn receive<'a>(&'a mut self, buffer: &'a mut [u8]) -> BoxFuture<'a, io::Result<usize>> {
+        Box::pin(async move {
+            let pong = self.pongs.recv().await.map_err(io::Error::other)?;
+            buffer.get_mut(..pong.len()).ok_or(io::ErrorKind::InvalidData)?.copy_from_slice(&pong);
+            Ok(pong.len())
+        })
+    }
+}

@@ -1,0 +1,154 @@
+//! Peers that are names of several servers, or of the server itself.
+
+use std::fs;
+use std::io::{Read, Write};
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+use std::path::PathBuf;
+use std::process::Command;
+
+use knot_netcheck::{Cause, Verdict};
+use serde_json::{Value, json};
+use support::cluster::{self, JOIN_TIMEOUT};
+use support::{Server, Setup, wait_for};
+
+use super::firewalls::Lab;
+use super::{SETTLE_TIMEOUT, expect, settings, wait_for_status};
+
+const QUERIES_MAX: usize = 1_000;
+const HEADER_BYTES: usize = 12;
+
+/// Files that `ip netns exec` mounts over those of /etc.
+struct Etc(Vec<PathBuf>);
+
+impl Etc {
+    fn new(setups: &[Setup], hosts: &str) -> Self {
+        let folders: Vec<_> =
+            setups.iter().map(|setup| format!("/etc/netns/{}", setup.netns.as_ref().unwrap())).collect();
+        let etc = Self(folders.into_iter().map(PathBuf::from).collect());
+        etc.write("hosts", hosts);
+        etc.write("host.conf", "multi on\n");
+        etc.write("resolv.conf", "nameserver 127.0.0.1\n");
+        etc
+    }
+
+    fn write(&self, file: &str, text: &str) {
+        for folder in &self.0 {
+            fs::create_dir_all(folder).unwrap();
+            fs::write(folder.join(file), text).unwrap();
+        }
+    }
+}
+
+impl Drop for Etc {
+    fn drop(&mut self) {
+        self.0.iter().for_each(|folder| drop(fs::remove_dir_all(folder)));
+    }
+}
+
+fn set_peers(setups: &mut [Setup], peer: &str) {
+    setups.iter_mut().for_each(|setup| settings(setup).peers = vec![peer.to_owned()]);
+}
+
+fn joining(server: &Server) -> Value {
+    server.client().get("/api/cluster/status").json()["history"]["joining"].clone()
+}
+
+/// Truncates every answer over UDP, and answers every query over TCP with SRV records for `targets`.
+fn serve_srv(at: Ipv4Addr, targets: &'static [&str]) {
+    let (udp, tcp) = (UdpSocket::bind((at, 53)).unwrap(), TcpListener::bind((at, 53)).unwrap());
+    std::thread::spawn(move || {
+        let mut query = [0; 512];
+        for _ in 0..QUERIES_MAX {
+            let (length, from) = udp.recv_from(&mut query).unwrap();
+            query[2] |= 0x82;
+            let _ = udp.send_to(&query[..length], from);
+        }
+    });
+    std::thread::spawn(move || {
+        for mut stream in tcp.incoming().take(QUERIES_MAX).flatten() {
+            let mut length = [0; 2];
+            let mut reply = vec![0; stream.read_exact(&mut length).map_or(0, |()| u16::from_be_bytes(length).into())];
+            if stream.read_exact(&mut reply).is_err() || reply.len() < HEADER_BYTES {
+                continue;
+            }
+            (reply[2], reply[7]) = (0x81, targets.len().try_into().unwrap());
+            for target in targets {
+                let bytes = u8::try_from(target.len()).unwrap();
+                reply.extend([0xc0, 12, 0, 33, 0, 1, 0, 0, 0, 5, 0, bytes + 8, 0, 0, 0, 0]);
+                reply.extend([&3100_u16.to_be_bytes()[..], &[bytes], target.as_bytes(), &[0]].concat());
+            }
+            let _ = stream.write_all(&[&u16::try_from(reply.len()).unwrap().to_be_bytes()[..], &reply].concat());
+        }
+    });
+}
+
+#[test]
+fn one_name_forms_a_cluster_and_is_met_only_at_all_of_its_addresses() {
+    let Some((_lab, mut setups)) = Lab::new(&["au", "au", "au"]) else { return };
+    let _etc = Etc::new(&setups, "10.77.0.1 all\n10.77.0.2 all\n10.77.0.3 all\n");
+    set_peers(&mut setups, "all:3100");
+    let mut servers = Vec::new();
+    for (setup, unmet) in
+        setups.into_iter().zip([json!(["10.77.0.2:3100", "10.77.0.3:3100"]), json!(["10.77.0.3:3100"]), Value::Null])
+    {
+        servers.push(Server::start(setup));
+        wait_for("the unmet peers", JOIN_TIMEOUT, || (joining(&servers[0])["unmet_peers"] == unmet).then_some(()));
+    }
+    cluster::wait_until_alive(&servers);
+    wait_for_status(&servers[0], "healthy: 3 servers");
+}
+
+#[test]
+fn a_name_that_leads_only_home_is_a_problem_until_it_names_another_server() {
+    let Some((_lab, mut setups)) = Lab::new(&["au", "au"]) else { return };
+    let etc = Etc::new(&setups, "10.77.0.1 all\n");
+    set_peers(&mut setups, "all:3100");
+    settings(&mut setups[1]).peers.clear();
+    let servers: Vec<Server> = setups.into_iter().map(Server::start).collect();
+    wait_for_status(&servers[0], "all:3100: it leads only to this server");
+    expect(&servers[0], &[], Verdict::Degraded, &[(Cause::Misconfigured, "n0")]);
+    etc.write("hosts", "10.77.0.1 all\n10.77.0.2 all\n");
+    wait_for_status(&servers[0], "healthy: 2 servers");
+}
+
+#[test]
+fn srv_records_form_a_cluster() {
+    let Some((_lab, mut setups)) = Lab::new(&["au", "au"]) else { return };
+    let etc = Etc::new(&setups[..1], "10.77.0.1 first\n10.77.0.2 second\n");
+    etc.write("resolv.conf", "nameserver 10.77.1.1\n");
+    serve_srv(Ipv4Addr::new(10, 77, 1, 1), &["first", "second"]);
+    set_peers(&mut setups, "_knot._tcp.cluster.test");
+    settings(&mut setups[1]).peers.clear();
+    let servers: Vec<Server> = setups.into_iter().map(Server::start).collect();
+    wait_for_status(&servers[0], "healthy: 2 servers");
+    wait_for("all targets are met", SETTLE_TIMEOUT, || joining(&servers[0]).is_null().then_some(()));
+}
+
+#[test]
+fn a_server_knows_its_own_name_behind_a_nat_without_hairpinning() {
+    let Some((lab, mut setups)) = Lab::new(&["au", "au"]) else { return };
+    let _etc = Etc::new(&setups, "10.77.0.1 first\n10.77.0.2 second\n");
+    lab.rule(1, "input", "iif lo ip daddr 10.77.0.2 meta l4proto tcp reject with tcp reset");
+    settings(&mut setups[1]).peers = vec!["first:3100".to_owned(), "second:3100".to_owned()];
+    let servers = cluster::start(setups);
+    assert_eq!(expect(&servers[1], &[], Verdict::Well, &[]).pairs.len(), 1);
+    wait_for_status(&servers[1], "healthy: 2 servers");
+    wait_for("its own name is met", SETTLE_TIMEOUT, || joining(&servers[1]).is_null().then_some(()));
+}
+
+#[test]
+fn a_host_name_on_loopback_is_found_before_and_after_the_start() {
+    let Some((lab, mut setups)) = Lab::new(&["au"]) else { return };
+    let _etc = Etc::new(&setups, "127.0.1.1 n0\n");
+    settings(&mut setups[0]).address = "n0:3100".to_owned();
+    set_peers(&mut setups, "n0:3100");
+    let mut server = Server::prepare(setups.remove(0));
+    let mut check = Command::new("ip");
+    check.args(["netns", "exec", &lab.0.node(0)]).arg(support::knot()).args(["netcheck", "--config"]);
+    let output = check.arg(server.config()).output().unwrap();
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stdout).contains("listens on 127.0.1.1:3100"), "{output:?}");
+    server.restart();
+    wait_for("a warning", JOIN_TIMEOUT, || server.log().find("listens on 127.0.1.1:3100"));
+    expect(&server, &[], Verdict::Degraded, &[(Cause::Misconfigured, "n0")]);
+}

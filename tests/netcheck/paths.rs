@@ -1,0 +1,185 @@
+//! Paths that treat the cluster's traffic differently from small probes, and members that are gone.
+
+use std::io::{self, Read};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::time::Duration;
+
+use knot_netcheck::{Cause, Verdict};
+use serde_json::json;
+use support::cluster::{self, JOIN_TIMEOUT};
+use support::{Server, Setup, wait_for};
+
+use super::firewalls::Lab;
+use super::{address, expect, netcheck, settings, wait_for_status};
+
+const CONNECTIONS_MAX: usize = 1_000;
+/// Covers the TCP timeout, on a busy machine.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Passes connections to `backends` in turn, and closes those whose backend refuses.
+fn forward(listener: TcpListener, backends: Vec<String>) {
+    let copy = |mut from: TcpStream, mut to: TcpStream| {
+        std::thread::spawn(move || {
+            let _ = io::copy(&mut from, &mut to);
+            let _ = to.shutdown(Shutdown::Both);
+        })
+    };
+    std::thread::spawn(move || {
+        for (client, backend) in listener.incoming().take(CONNECTIONS_MAX).flatten().zip(backends.iter().cycle()) {
+            if let Ok(server) = TcpStream::connect(backend) {
+                copy(client.try_clone().unwrap(), server.try_clone().unwrap());
+                copy(server, client);
+            }
+        }
+    });
+}
+
+/// Makes both servers drop packets above `bytes` without an ICMP error.
+fn black_hole(lab: &Lab, bytes: u32) {
+    for node in 0..2 {
+        lab.run(node, &["ip", "link", "set", "cluster", "gso_max_segs", "1"]).unwrap();
+        lab.rule(node, "input", &format!("iifname cluster meta length > {bytes} drop"));
+    }
+}
+
+/// Writes a document that compression cannot fit into one segment.
+fn write_large(server: &Server) {
+    let mut noise = [0; 12_000];
+    std::fs::File::open("/dev/urandom").unwrap().read_exact(&mut noise).unwrap();
+    let value = json!({"noise": noise.iter().map(|byte| char::from(b'A' + byte % 26)).collect::<String>()});
+    server.client().put("/api/documents/large/one", &value).expect(201);
+}
+
+fn stalled_members(server: &Server) -> String {
+    let metrics = server.client().get("/metrics").text();
+    metrics.lines().find_map(|line| line.strip_prefix("knot_members_stalled ")).unwrap().to_owned()
+}
+
+#[test]
+fn replication_passes_a_black_hole_with_small_segments() {
+    let Some((lab, setups)) = Lab::new(&["au", "gb"]) else { return };
+    let servers = cluster::start(setups);
+    black_hole(&lab, 1_400);
+    write_large(&servers[0]);
+    let has_arrived = || servers[1].client().get("/api/documents/large/one").status == 200;
+    wait_for("the document arrives", RECOVERY_TIMEOUT, || has_arrived().then_some(()));
+    assert!(servers.iter().any(|server| server.log().contains("small TCP segments")));
+    wait_for_status(&servers[0], "healthy");
+    expect(&servers[0], &[], Verdict::Degraded, &[(Cause::MtuBlackHole, "")]);
+}
+
+#[test]
+fn a_stall_with_a_live_member_is_reported_until_it_ends() {
+    let Some((lab, setups)) = Lab::new(&["au", "gb"]) else { return };
+    let servers = cluster::start(setups);
+    assert_eq!(stalled_members(&servers[0]), "0");
+    // Below the small segments, and above the pings of failure detection.
+    black_hole(&lab, 560);
+    write_large(&servers[0]);
+    let status = wait_for_status(&servers[0], "n1 is alive, but replication with it is stalled");
+    assert!(status.contains("next: knot netcheck n1"), "{status}");
+    assert_eq!(stalled_members(&servers[0]), "1");
+    assert!(servers[0].log().contains("knot netcheck n1"));
+    (0..2).for_each(|node| _ = lab.run(node, &["nft", "flush table ip test"]).unwrap());
+    wait_for("the stall ends", RECOVERY_TIMEOUT, || (stalled_members(&servers[0]) == "0").then_some(()));
+}
+
+#[test]
+fn a_black_hole_for_jumbo_frames_is_found() {
+    let Some((lab, setups)) = Lab::new(&["au", "gb"]) else { return };
+    for node in 0..2 {
+        lab.run(node, &["ip", "link", "set", "cluster", "mtu", "9000"]).unwrap();
+        let port = format!("port{node}");
+        assert!(
+            std::process::Command::new("ip").args(["link", "set", &port, "mtu", "9000"]).status().unwrap().success()
+        );
+    }
+    let servers = cluster::start(setups);
+    expect(&servers[0], &[], Verdict::Well, &[]);
+    black_hole(&lab, 8_500);
+    expect(&servers[0], &[], Verdict::Degraded, &[(Cause::MtuBlackHole, "")]);
+}
+
+#[test]
+fn pings_leave_from_the_cluster_port() {
+    let Some((lab, setups)) = Lab::new(&["au", "gb"]) else { return };
+    (0..2).for_each(|node| lab.rule(node, "input", "iifname cluster udp sport != 3100 drop"));
+    let servers = cluster::start(setups);
+    expect(&servers[0], &[], Verdict::Well, &[]);
+    lab.run(1, &["nft", "flush table ip test"]).unwrap();
+    lab.rule(1, "input", "udp sport 3100 udp dport 3100 drop");
+    expect(&servers[0], &[], Verdict::Degraded, &[(Cause::UdpBlocked, "n1")]);
+}
+
+#[test]
+fn a_dead_member_behind_a_forwarder_is_not_blamed_for_its_key() {
+    let (mut setups, front) = (Setup::cluster(&["au", "gb"]), TcpListener::bind("127.0.0.1:0").unwrap());
+    settings(&mut setups[0]).peers.clear();
+    settings(&mut setups[1]).advertised = Some(front.local_addr().unwrap().to_string());
+    forward(front, vec![settings(&mut setups[1]).address.clone()]);
+    let mut servers = cluster::start(setups);
+    servers[1].kill();
+    // First while it is only suspected.
+    let is_connected =
+        || cluster::member(&servers[0].client(), "n1").unwrap()["via"].as_str().is_some_and(|via| via.contains("tcp"));
+    wait_for("the stream closes", JOIN_TIMEOUT, || (!is_connected()).then_some(()));
+    assert_eq!(netcheck(&servers[0], &[]).problems[0].cause, Cause::PortClosed);
+    cluster::wait_for_status(&servers[0], "n1", "failed", super::SETTLE_TIMEOUT);
+    let report = expect(&servers[0], &[], Verdict::Unreachable, &[(Cause::PortClosed, "n1")]);
+    assert!(report.problems[0].remedy.contains("(1) n1 is stopped"), "{report}");
+}
+
+#[test]
+fn a_balancer_with_a_dead_backend_is_no_copy_and_no_earlier_release() {
+    let (mut setups, front) = (Setup::cluster(&["au", "gb", "us"]), TcpListener::bind("127.0.0.1:0").unwrap());
+    let (backends, balancer) = (settings(&mut setups[0]).peers.clone(), front.local_addr().unwrap().to_string());
+    forward(front, backends);
+    setups.truncate(2);
+    setups.iter_mut().for_each(|setup| settings(setup).peers = vec![balancer.clone()]);
+    let servers = cluster::start(setups);
+    for _ in 0..6 {
+        let report = netcheck(&servers[0], &[]).to_string();
+        assert!(!report.contains("node.key") && !report.contains("upgrade"), "{report}");
+    }
+}
+
+#[test]
+fn a_replaced_member_is_not_a_duplicate_address() {
+    let setups = Setup::cluster(&["au", "gb"]);
+    let successor = Setup { name: "n2".to_owned(), ..setups[1].clone() };
+    let mut servers = cluster::start(setups);
+    servers[1].kill();
+    cluster::wait_for_status(&servers[0], "n1", "failed", JOIN_TIMEOUT);
+    let successor = Server::start(successor);
+    cluster::wait_for_status(&servers[0], "n2", "alive", JOIN_TIMEOUT);
+    assert_eq!(address(&successor), address(&servers[1]));
+    let report = expect(&servers[0], &[], Verdict::Unreachable, &[(Cause::HostDown, "n1")]);
+    assert!(report.problems[0].summary.contains("n2 now has its address"), "{report}");
+}
+
+#[test]
+fn servers_behind_one_nat_are_told_of_hairpinning() {
+    let Some((lab, mut setups)) = Lab::new(&["au", "gb"]) else { return };
+    for (node, setup) in (0..).zip(&mut setups) {
+        settings(setup).advertised = Some(format!("10.77.0.9:310{node}"));
+        lab.run(node, &["ip", "neigh", "add", "10.77.0.9", "lladdr", "02:00:00:00:00:99", "dev", "cluster"]).unwrap();
+    }
+    let servers = cluster::start(setups);
+    let report = netcheck(&servers[0], &["n1"]);
+    assert!(
+        report.verdict != Verdict::Well && report.to_string().contains("(1) the NAT has no hairpinning"),
+        "{report}"
+    );
+}
+
+#[test]
+fn unrouted_advertised_addresses_are_not_blamed_on_routes_alone() {
+    let Some((_lab, mut setups)) = Lab::new(&["au", "gb"]) else { return };
+    for (node, setup) in setups.iter_mut().enumerate() {
+        settings(setup).advertised = Some(format!("192.168.{node}.5:3100"));
+    }
+    let servers = cluster::start(setups);
+    let causes = [(Cause::AdvertisedUnreachable, "n0"), (Cause::AdvertisedUnreachable, "n1")];
+    let report = expect(&servers[0], &["n1"], Verdict::Degraded, &causes);
+    assert!(report.problems[0].remedy.contains("set `advertise_addr`"), "{report}");
+}

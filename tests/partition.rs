@@ -83,6 +83,7 @@ fn all_sides_of_a_partition_take_writes_and_none_is_lost() {
             }
         }
         assert_eq!(us.get("/api/documents/plans/trip").json(), json!({"to": "Rome", "days": 3}), "the partition leaks");
+        assert!(servers.iter().all(|server| !server.log().contains("is stalled")), "a partition is no stall");
 
         (0..3).for_each(|node| net.rejoin(node));
         let healed = Instant::now();

@@ -6,6 +6,8 @@
 //! - the roots have differed for [`STALLED_AFTER`] while no data moved, or
 //! - its stream timed out although it is alive.
 //!
+//! Time during which a member is suspected does not count, since that is how a plain partition begins.
+//!
 //! New streams to a stalled member use small TCP segments, which pass a path MTU black hole.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,13 +19,16 @@ use knot_engine::{Address, InStep, Instant, NodeId, SessionId};
 
 use super::Driver;
 use super::stream::{StreamError, StreamHandle};
+use crate::handle::ServerEngine;
 use crate::links::Stall;
 
 const STALLED_AFTER: Duration = Duration::from_secs(20);
 /// A stream that lasts this long has outlived the TCP timeout, so its data arrives.
 const PROVEN_AFTER: Duration = Duration::from_secs(25);
-/// A gap this long between samples means that this process was suspended, which is no fault of its peers.
-const PAUSE_MIN: Duration = Duration::from_secs(10);
+/// A new stream carries a few small frames even through a black hole.
+const SETTLED_AFTER: Duration = Duration::from_secs(3);
+/// A longer gap between samples means that this process was suspended, which is no fault of its peers.
+const SAMPLE_GAP_MAX: Duration = Duration::from_secs(3);
 const SMALL_SEGMENTS_FOR: Duration = Duration::from_secs(3_600);
 /// More than comparisons and pings send within a second.
 const DATA_BYTES_MIN: u64 = 4 << 10;
@@ -41,8 +46,8 @@ pub(super) struct Stalls {
 
 #[derive(Debug)]
 struct Progress {
-    /// When the data was last equal or moving.
-    moved_at: Instant,
+    /// Since the data was last equal or moving.
+    still_for: Duration,
     /// The stream, and when it was first sampled.
     stream: Option<(SessionId, Instant)>,
     is_stalled: bool,
@@ -54,23 +59,27 @@ enum Sample {
     InSync,
     Moving,
     Still,
+    Suspected,
 }
 
 impl Progress {
     fn new(now: Instant) -> Self {
-        Self { moved_at: now, stream: None, is_stalled: false, small_segments_until: now }
+        Self { still_for: Duration::ZERO, stream: None, is_stalled: false, small_segments_until: now }
     }
 
-    fn handle_sample(&mut self, sample: Sample, session: Option<SessionId>, now: Instant) {
+    fn handle_sample(&mut self, sample: Sample, session: Option<SessionId>, elapsed: Duration, now: Instant) {
         if session != self.stream.map(|(known, _)| known) {
             self.stream = session.map(|session| (session, now));
         }
-        // A new stream carries a few small frames even through a black hole.
-        let is_proven = self.stream.is_some_and(|(_, since)| now.since(since) >= PROVEN_AFTER);
-        if sample == Sample::InSync || sample == Sample::Moving && (is_proven || !self.is_stalled) {
-            (self.moved_at, self.is_stalled) = (now, false);
-        } else if now.since(self.moved_at) >= STALLED_AFTER {
-            self.stall(now);
+        let age_min = if self.is_stalled { PROVEN_AFTER } else { SETTLED_AFTER };
+        let is_proven = self.stream.is_some_and(|(_, since)| now.since(since) >= age_min);
+        if sample == Sample::InSync || sample == Sample::Moving && is_proven {
+            (self.still_for, self.is_stalled) = (Duration::ZERO, false);
+        } else if sample != Sample::Suspected {
+            self.still_for += elapsed;
+            if self.still_for >= STALLED_AFTER {
+                self.stall(now);
+            }
         }
     }
 
@@ -82,9 +91,7 @@ impl Progress {
 impl Driver {
     /// Call every second.
     pub(super) fn watch_progress(&mut self, now: Instant) {
-        if now.since(std::mem::replace(&mut self.stalls.sampled_at, now)) >= PAUSE_MIN {
-            self.stalls.members.values_mut().for_each(|progress| progress.moved_at = now);
-        }
+        let elapsed = now.since(std::mem::replace(&mut self.stalls.sampled_at, now)).min(SAMPLE_GAP_MAX);
         let (engine, me) = (&self.engine, self.engine.me().record.node);
         let has_stored = std::mem::replace(&mut self.stalls.sequence, engine.sequence()) != engine.sequence();
         let is_watched = |node: NodeId| node != me && !engine.evicted().contains(&node) && !engine.has_left();
@@ -96,12 +103,17 @@ impl Driver {
             let traffic = session.and_then(|session| self.streams.get_mut(&session)).map(StreamHandle::take_traffic);
             let (sent, received) = traffic.unwrap_or_default();
             let sample = match engine.step_with(node) {
+                _ if !is_alive(engine, node) => Sample::Suspected,
                 Some(InStep::Yes) => Sample::InSync,
                 None if live.len() >= FULL_MESH_MAX => Sample::InSync,
                 _ if received > 0 && (has_stored || sent.max(received) >= DATA_BYTES_MIN) => Sample::Moving,
                 Some(InStep::No { .. }) | None => Sample::Still,
             };
-            self.stalls.members.entry(node).or_insert_with(|| Progress::new(now)).handle_sample(sample, session, now);
+            self.stalls
+                .members
+                .entry(node)
+                .or_insert_with(|| Progress::new(now))
+                .handle_sample(sample, session, elapsed, now);
         }
         self.publish_stalls();
     }
@@ -110,7 +122,9 @@ impl Driver {
     pub(super) fn note_stream_end(&mut self, peer: NodeId, error: &StreamError, now: Instant) {
         let has_timed_out = matches!(error, StreamError::Stalled | StreamError::WriteStalled)
             || matches!(error, StreamError::Io(error) if error.kind() == ErrorKind::TimedOut);
-        if let Some(progress) = self.stalls.members.get_mut(&peer).filter(|_| has_timed_out) {
+        if let Some(progress) =
+            self.stalls.members.get_mut(&peer).filter(|_| has_timed_out && is_alive(&self.engine, peer))
+        {
             progress.stall(now);
             self.publish_stalls();
         }
@@ -149,9 +163,13 @@ impl Driver {
     }
 }
 
+fn is_alive(engine: &ServerEngine, node: NodeId) -> bool {
+    engine.record_and_status(&node).is_some_and(|(_, status)| status == Status::Alive)
+}
+
 #[cfg(test)]
 mod tests {
-    use super::Sample::{InSync, Moving, Still};
+    use super::Sample::{InSync, Moving, Still, Suspected};
     use super::*;
 
     /// Each step is a sample, its stream and how many seconds it repeats.
@@ -160,7 +178,7 @@ mod tests {
         for &(sample, session, seconds) in steps {
             for _ in 0..seconds {
                 now = now + Duration::from_secs(1);
-                progress.handle_sample(sample, Some(SessionId(session)), now);
+                progress.handle_sample(sample, Some(SessionId(session)), Duration::from_secs(1), now);
             }
         }
         progress.is_stalled
@@ -172,6 +190,8 @@ mod tests {
         assert!(is_stalled_after(&[(Still, 1, 20)]));
         assert!(is_stalled_after(&[(Still, 1, 10), (Still, 2, 10)]), "a new stream does not restart the clock");
         assert!(!is_stalled_after(&[(Moving, 1, 600), (Still, 1, 19)]), "load and catching up are no stall");
+        assert!(!is_stalled_after(&[(Still, 1, 5), (Suspected, 1, 60), (Still, 2, 5)]), "nor is a partition");
+        assert!(is_stalled_after(&[(Still, 1, 10), (Suspected, 1, 9), (Moving, 2, 1), (Still, 2, 9)]), "without UDP");
     }
 
     #[test]

@@ -83,13 +83,13 @@ fn serve_srv(at: Ipv4Addr, targets: &'static [&str]) {
 }
 
 #[test]
-fn one_name_forms_a_cluster_and_is_met_only_at_all_of_its_addresses() {
+fn one_name_forms_a_cluster_and_each_of_its_addresses_counts_as_a_peer() {
     let Some((_lab, mut setups)) = Lab::new(&["au", "au", "au"]) else { return };
     let _etc = Etc::new(&setups, "10.77.0.1 all\n10.77.0.2 all\n10.77.0.3 all\n");
     set_peers(&mut setups, "all:3100");
     let mut servers = Vec::new();
     for (setup, unmet) in
-        setups.into_iter().zip([json!(["10.77.0.2:3100", "10.77.0.3:3100"]), json!(["10.77.0.3:3100"]), Value::Null])
+        setups.into_iter().zip([json!(["10.77.0.2:3100", "10.77.0.3:3100"]), Value::Null, Value::Null])
     {
         servers.push(Server::start(setup));
         wait_for("the unmet peers", JOIN_TIMEOUT, || (joining(&servers[0])["unmet_peers"] == unmet).then_some(()));

@@ -15,7 +15,7 @@ use super::LEAVES;
 use crate::checker::{Account, Invariant};
 use crate::workload::field;
 
-/// The base-4 digits that fit an `i64`.
+/// The base-4 digits of one counter. The server refuses the last three, which exceed 2^53, so they must stay zero.
 const DIGITS: u32 = 30;
 /// A report shows this many writes of the document before the wrong one, and as many from it on.
 const WRITES_SHOWN: usize = 4;

@@ -7,7 +7,7 @@
 //! set up -> write -> audit -> absence -> audit -> absence -> audit -> ...
 //! ```
 //!
-//! An audit waits until all machines agree, and then accounts for every write in the [`ledger`]. What it finds visible is
+//! An audit waits until all machines agree, and then accounts for every write in a ledger. What it finds visible is
 //! on every disk, so no later absence excuses its loss.
 
 mod absence;

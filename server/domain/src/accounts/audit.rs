@@ -16,17 +16,24 @@ const PAGE: usize = 200;
 /// Only login entries expire.
 pub(super) const LOGIN: &str = "user.login";
 
+/// One recorded action: who did what, when and in which zone.
 #[derive(Clone, Debug, PartialEq)]
 pub struct AuditEntry {
+    /// The document's key. Keys sort newest first.
     pub id: String,
+    /// The zone of the server that wrote the entry; may be empty for `system` entries.
     pub zone: String,
+    /// The user's name at that time, `admin.token`, or `knot` for the server itself.
     pub actor: String,
     /// `user`, `machine` or `system`.
     pub actor_type: String,
+    /// A dotted name, such as `user.create`.
     pub event: String,
     /// Unix milliseconds.
     pub when: i64,
+    /// A sentence for people to read.
     pub details: String,
+    /// The ids and names of what the action affected, for programs.
     pub properties: Map<String, Value>,
 }
 
@@ -36,6 +43,7 @@ impl AuditEntry {
         Self { id, zone, actor, actor_type, event: event.to_owned(), when, details, properties }
     }
 
+    /// Reads a stored entry. Missing fields are empty.
     #[must_use]
     pub fn read(id: &str, value: &Value) -> Self {
         Self {
@@ -50,6 +58,7 @@ impl AuditEntry {
         }
     }
 
+    /// The value to store. The id is its key, so the value omits it.
     #[must_use]
     pub fn document(&self) -> Value {
         json!({
@@ -59,13 +68,16 @@ impl AuditEntry {
     }
 }
 
+/// Selects entries for [`Accounts::audit_log`]. An entry must meet every condition that is set.
 #[derive(Clone, Debug, Default)]
 pub struct AuditFilter {
     /// Case-insensitive substring of the details, actor or event.
     pub text: Option<String>,
+    /// The actor's whole name, compared as user names are, so case does not matter.
     pub actor: Option<String>,
     /// A prefix, such as `user.`.
     pub event: Option<String>,
+    /// The cursor that the previous page returned.
     pub after: Option<String>,
 }
 

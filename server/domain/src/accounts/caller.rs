@@ -4,13 +4,18 @@ use super::collections::OWN_COLLECTIONS;
 use super::permission::{Permission, Permissions};
 use super::token::TokenScope;
 
+/// The identity behind a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Who {
     /// Authenticated by `admin.token`.
     Machine,
+    /// Authenticated by a session or an API token.
     User {
+        /// The key of the user's record.
         id: String,
+        /// The effective name when the request was authenticated.
         username: String,
+        /// The session's id; `None` for an API token.
         session: Option<String>,
     },
 }
@@ -18,23 +23,28 @@ pub enum Who {
 /// An authenticated identity and its permissions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Caller {
+    /// The identity that audit entries and changes name.
     pub who: Who,
+    /// What the caller's roles grant. `limits` can narrow it further.
     pub permissions: Permissions,
     /// Token scopes; `None` is unrestricted.
     pub limits: Option<Vec<TokenScope>>,
 }
 
 impl Caller {
+    /// The holder of `admin.token`, who has every permission.
     #[must_use]
     pub fn machine() -> Self {
         Self { who: Who::Machine, permissions: Permissions::all(), limits: None }
     }
 
+    /// Whether the caller holds `permission`. This ignores token scopes: see [`Caller::is_within_limits`].
     #[must_use]
     pub fn may(&self, permission: Permission) -> bool {
         self.permissions.has(permission)
     }
 
+    /// The user's id; `None` for `admin.token`.
     #[must_use]
     pub fn user(&self) -> Option<&str> {
         match &self.who {
@@ -43,6 +53,7 @@ impl Caller {
         }
     }
 
+    /// The session's id; `None` for any kind of token.
     #[must_use]
     pub fn session(&self) -> Option<&str> {
         match &self.who {

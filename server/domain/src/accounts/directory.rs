@@ -23,6 +23,9 @@ pub const USERS_MAX: usize = 1_000_000;
 /// Also limits groups.
 pub const ROLES_MAX: usize = 10_000;
 
+/// The current users, roles, groups, tokens, templates, variables and spaces of this server. Lookups take ids, and omit
+/// deleted records unless they say otherwise. The `check_*` methods see only what this server holds, so partitioned
+/// servers can each accept records that clash.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Directory {
     users: BTreeMap<String, User>,
@@ -46,8 +49,11 @@ pub struct Directory {
 /// A user's quotas; `None` is unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Limits {
+    /// The number of spaces that the user may own.
     pub max_spaces: Option<u64>,
+    /// The sum of compute units over the user's running spaces.
     pub compute_units: Option<u64>,
+    /// The sum of storage units over all of the user's spaces.
     pub storage_units: Option<u64>,
 }
 
@@ -145,6 +151,7 @@ impl Directory {
         }
     }
 
+    /// The index of spaces, their reports and their servers.
     #[must_use]
     pub fn spaces(&self) -> &Known {
         &self.spaces
@@ -165,10 +172,12 @@ impl Directory {
         }
     }
 
+    /// In the order of their ids, including inactive users.
     pub fn users(&self) -> impl ExactSizeIterator<Item = &User> {
         self.users.values()
     }
 
+    /// Finds a user by id, whether active or not. For a name, use [`Directory::find_user`].
     #[must_use]
     pub fn user(&self, id: &str) -> Option<&User> {
         self.users.get(id)
@@ -179,6 +188,7 @@ impl Directory {
         std::iter::once(Cow::Owned(Role::administrator())).chain(self.roles.values().map(Cow::Borrowed))
     }
 
+    /// Finds a role by id, including the built-in administrator role.
     #[must_use]
     pub fn role(&self, id: &str) -> Option<Cow<'_, Role>> {
         if id == ADMINISTRATOR {
@@ -188,19 +198,23 @@ impl Directory {
         }
     }
 
+    /// In the order of their ids.
     pub fn groups(&self) -> impl ExactSizeIterator<Item = &Group> {
         self.groups.values()
     }
 
+    /// Finds a group by id. A user's record can still name a group that has been deleted.
     #[must_use]
     pub fn group(&self, id: &str) -> Option<&Group> {
         self.groups.get(id)
     }
 
+    /// In the order of their ids, with the names that they claim.
     pub fn templates(&self) -> impl ExactSizeIterator<Item = &Template> {
         self.templates.values().map(|(template, _)| template)
     }
 
+    /// Finds a template by id, whether active or not.
     #[must_use]
     pub fn template(&self, id: &str) -> Option<&Template> {
         self.templates.get(id).map(|(template, _)| template)
@@ -212,28 +226,34 @@ impl Directory {
         Template { name: self.template_name(template).into_owned(), ..template.clone() }
     }
 
+    /// The effective name, which has a suffix if the template lost a name conflict.
     #[must_use]
     pub fn template_name<'a>(&self, template: &'a Template) -> Cow<'a, str> {
         effective_name(&self.template_names, &template.name, &template.id)
     }
 
+    /// Fails if another template holds this name.
     pub fn check_template_name(&self, template: &Template) -> Result<(), Refusal> {
         check_available("template name", &self.template_names, &template.name, &template.id)
     }
 
+    /// The variables of all zones, with their values, including protected ones.
     pub fn variables(&self) -> impl ExactSizeIterator<Item = &TemplateVariable> {
         self.variables.values()
     }
 
+    /// Finds a variable by id. Its value is present even if it is protected.
     #[must_use]
     pub fn variable(&self, id: &str) -> Option<&TemplateVariable> {
         self.variables.get(id)
     }
 
+    /// The unrevoked tokens of the user with this id. They may have expired.
     pub fn tokens_of(&self, user: &str) -> impl Iterator<Item = &Token> {
         self.tokens_of.get(user).into_iter().flatten().filter_map(|id| self.tokens.get(id))
     }
 
+    /// Finds an unrevoked token by the digest of its secret.
     #[must_use]
     pub fn token(&self, id: &str) -> Option<&Token> {
         self.tokens.get(id)
@@ -250,6 +270,7 @@ impl Directory {
         effective_name(&self.usernames, &user.username, &user.id)
     }
 
+    /// The effective name, which has a suffix if the role lost a name conflict.
     #[must_use]
     pub fn role_name<'a>(&self, role: &'a Role) -> Cow<'a, str> {
         if role.id == ADMINISTRATOR {
@@ -259,6 +280,7 @@ impl Directory {
         }
     }
 
+    /// The effective name, which has a suffix if the group lost a name conflict.
     #[must_use]
     pub fn group_name<'a>(&self, group: &'a Group) -> Cow<'a, str> {
         effective_name(&self.group_names, &group.name, &group.id)
@@ -281,11 +303,13 @@ impl Directory {
         self.usernames.losers().filter_map(|id| self.users.get(id))
     }
 
+    /// What the user's roles grant, even if the user is inactive.
     #[must_use]
     pub fn permissions(&self, user: &User) -> Permissions {
         self.allowed_by(&user.roles)
     }
 
+    /// The user as the caller of a request. It does not check that the user is active.
     #[must_use]
     pub fn caller(&self, user: &User, session: Option<String>, limits: Option<Vec<TokenScope>>) -> Caller {
         let username = self.username(user).into_owned();
@@ -293,6 +317,7 @@ impl Directory {
         Caller { who, permissions: self.permissions(user), limits }
     }
 
+    /// The union of what these role ids grant. An unknown role grants nothing.
     #[must_use]
     pub fn allowed_by(&self, roles: &BTreeSet<String>) -> Permissions {
         let allowed = roles.iter().filter_map(|id| self.role(id)).map(|role| role.allows());
@@ -303,6 +328,8 @@ impl Directory {
         self.users.values().any(|user| user.id != id && is_administrator(user))
     }
 
+    /// Checks that the fields are valid, that the name and e-mail address are free, and that `by` covers what the
+    /// user's roles grant.
     pub fn check_new_user(&self, by: Permissions, user: &User) -> Result<(), Refusal> {
         user.check()?;
         check_username(&user.username)?;
@@ -341,6 +368,7 @@ impl Directory {
         Ok(())
     }
 
+    /// Fails if the user has a permission that `by` lacks, or is the last active administrator.
     pub fn check_user_deletion(&self, by: Permissions, user: &User) -> Result<(), Refusal> {
         covers(by, self.permissions(user))?;
         if is_administrator(user) && !self.has_other_administrator(&user.id) {
@@ -349,6 +377,7 @@ impl Directory {
         Ok(())
     }
 
+    /// Checks a new or changed role. Its name must be valid and free, and `by` must cover its old and new permissions.
     pub fn check_role(&self, by: Permissions, role: &Role) -> Result<(), Refusal> {
         check_name(&role.name)?;
         let old = self.role(&role.id);
@@ -366,10 +395,12 @@ impl Directory {
         covers(by, role.allows().with(old.map(|old| old.allows()).unwrap_or_default()))
     }
 
+    /// Fails for the built-in role, and for a role with a permission that `by` lacks.
     pub fn check_role_deletion(&self, by: Permissions, role: &Role) -> Result<(), Refusal> {
         if role.id == ADMINISTRATOR { Err(Refusal::BuiltIn) } else { covers(by, role.allows()) }
     }
 
+    /// Checks that the name is valid and free, and that a new group stays within [`ROLES_MAX`].
     pub fn check_group(&self, group: &Group) -> Result<(), Refusal> {
         check_name(&group.name)?;
         if !self.groups.contains_key(&group.id) && self.groups.len() >= ROLES_MAX {

@@ -8,6 +8,7 @@ use super::caller::Caller;
 use super::service::Accounts;
 
 impl Caller {
+    /// The user to record in a change; `None` for `admin.token`.
     #[must_use]
     pub fn editor(&self) -> Option<Editor> {
         Editor::new(self.user()?)

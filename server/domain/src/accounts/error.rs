@@ -5,17 +5,27 @@ use knot_node::handle::Stopped;
 
 use super::refusal::Refusal;
 
+/// Why an operation on records failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AccountError {
+    /// The request broke a rule, and nothing was written.
     #[error(transparent)]
     Refused(#[from] Refusal),
+    /// The engine did not accept a write. Earlier writes of the same operation remain.
     #[error(transparent)]
     Edit(#[from] EditError),
+    /// The engine could not read a record.
     #[error(transparent)]
     Read(#[from] ReadError),
     /// The record is resident in another zone, served at `urls`.
     #[error("this record is stored only in zone {zone}")]
-    Elsewhere { zone: String, urls: Vec<String> },
+    Elsewhere {
+        /// The zone that stores the record.
+        zone: String,
+        /// The API addresses of that zone's live servers.
+        urls: Vec<String>,
+    },
+    /// The driver has stopped. A write may or may not have been applied.
     #[error("the server is shutting down")]
     Stopped,
 }

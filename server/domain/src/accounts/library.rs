@@ -17,6 +17,7 @@ use crate::templates::{Complaint, TEMPLATE_VARIABLES, TEMPLATES, Template, Templ
 pub const TEMPLATES_MAX: usize = 100_000;
 
 impl Directory {
+    /// Whether the template is active, allowed in `zone` and open to the caller's groups. It checks no permission.
     #[must_use]
     pub fn may_use(&self, by: &Caller, template: &Template, zone: &str) -> bool {
         let user = by.user().and_then(|id| self.user(id));
@@ -32,6 +33,7 @@ impl Directory {
         groups.is_empty() || groups.iter().any(|group| names.iter().any(|name| name == group))
     }
 
+    /// Whether the caller manages templates, or may create a space from this one in `zone`.
     #[must_use]
     pub fn may_see(&self, by: &Caller, template: &Template, zone: &str) -> bool {
         by.may(Permission::ManageTemplates) || (by.may(Permission::UseSpaces) && self.may_use(by, template, zone))
@@ -43,6 +45,7 @@ impl Directory {
 }
 
 impl Accounts {
+    /// Validates a template against the variables that exist. The result is empty if it is valid.
     pub fn complaints(&self, template: &Template) -> Vec<Complaint> {
         let names = self.directory().variable_names();
         check(template, Some(&names))
@@ -157,6 +160,7 @@ impl Accounts {
         Ok(variable.id)
     }
 
+    /// Marks the variable as deleted and clears its value. Earlier values remain in the history.
     pub async fn delete_variable(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
         self.refuse_on_leaf()?;
         let (_turn, by) = &self.take_turn(by).await?;

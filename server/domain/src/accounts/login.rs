@@ -28,9 +28,12 @@ const SESSIONS_PAGE: usize = 500;
 /// Up to this count, sessions are read regardless of their modification time.
 const SESSIONS_READ: usize = 100;
 
+/// Where a login attempt comes from.
 #[derive(Clone, Debug)]
 pub struct LoginFrom {
+    /// The client's address, for throttling and the audit log.
     pub address: IpAddr,
+    /// The `User-Agent` header, which the session records.
     pub agent: String,
     /// The session that the client presented.
     pub session: Option<SessionKey>,
@@ -141,6 +144,8 @@ impl Accounts {
         Ok(SessionKey { user: user.id.clone(), secret })
     }
 
+    /// Authenticates a session. Returns `None` if it is unknown, expired or revoked, if the password has changed, or if
+    /// the user is inactive.
     pub async fn by_session(&self, key: &SessionKey) -> Result<Option<Caller>, AccountError> {
         self.ready().await?;
         let document_key = key.document_key();
@@ -154,6 +159,8 @@ impl Accounts {
         Ok(self.caller(&key.user, Some(session.id), None))
     }
 
+    /// Authenticates an API token and records its use. Returns `None` if it is unknown, expired or revoked, or if the
+    /// user is inactive.
     pub async fn by_token(&self, token: &Secret) -> Result<Option<Caller>, AccountError> {
         self.ready().await?;
         let id = token.digest();
@@ -181,6 +188,7 @@ impl Accounts {
         Some(directory.caller(user, session, limits))
     }
 
+    /// Ends the caller's session on all servers. Does nothing for a token.
     pub async fn logout(&self, by: &Caller) -> Result<(), AccountError> {
         match (by.user(), by.session()) {
             (Some(user), Some(session)) => self.end_session(user, session).await,
@@ -216,6 +224,7 @@ impl Accounts {
         Ok(sessions)
     }
 
+    /// Ends one session of `user`. The caller must be that user or have `ManageUsers`.
     pub async fn revoke_session(&self, by: &Caller, user: &str, session: &str) -> Result<(), AccountError> {
         let is_theirs = by.user() == Some(user) || by.may(Permission::ManageUsers);
         if !is_theirs || !self.sessions(user).await?.iter().any(|good| good.id == session) {

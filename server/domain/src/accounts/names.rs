@@ -9,6 +9,7 @@ use super::unicode::folded;
 
 const SUFFIX_DIGITS: usize = 6;
 
+/// All claims to the names of one kind, such as user names.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Names {
     /// `(timestamp, id)` by [`folded`] name.
@@ -23,6 +24,7 @@ impl Names {
         }
     }
 
+    /// Withdraws a claim. The arguments must equal those of its [`Names::insert`].
     pub fn remove(&mut self, name: &str, since: i64, id: &str) {
         let name = folded(name);
         if let Some(claims) = self.claims.get_mut(&*name) {
@@ -33,6 +35,7 @@ impl Names {
         }
     }
 
+    /// The id of the record with the winning claim.
     #[must_use]
     pub fn holder(&self, name: &str) -> Option<&str> {
         let claims = self.claims.get(&*folded(name))?;

@@ -46,6 +46,7 @@ impl Accounts {
         assert!(self.leaf.set(leaf).is_ok(), "a leaf has one uplink");
     }
 
+    /// Whether this server is a leaf, on which users, roles, groups, templates and variables are read-only.
     pub fn is_leaf(&self) -> bool {
         self.leaf.get().is_some()
     }

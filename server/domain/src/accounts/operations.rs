@@ -24,13 +24,20 @@ use super::token::{TOKENS_A_USER_MAX, Token};
 use super::unicode::tidy;
 use super::user::User;
 
+/// The input of [`Accounts::create_user`].
 #[derive(Clone, Debug, Default)]
 pub struct NewUser {
+    /// Must be valid and free.
     pub username: String,
+    /// Must be free; may be empty.
     pub email: String,
+    /// In clear text. Only its hash is stored.
     pub password: Secret,
+    /// Role ids. The caller must hold every permission that they grant.
     pub roles: BTreeSet<String>,
+    /// Whether the user may log in.
     pub active: bool,
+    /// The optional fields. Those that this struct also has are ignored.
     pub rest: UserChange,
 }
 
@@ -38,26 +45,42 @@ pub struct NewUser {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct UserChange {
+    /// Must be valid and free. Requires `ManageUsers`.
     pub username: Option<String>,
+    /// Must be free. An empty text removes the address.
     pub email: Option<String>,
+    /// A new password ends the user's other sessions.
     pub password: Option<Secret>,
+    /// False blocks the user's logins, sessions and tokens. Requires `ManageUsers`.
     pub active: Option<bool>,
+    /// Replaces all role ids. Requires `ManageUsers`.
     pub roles: Option<BTreeSet<String>>,
+    /// Replaces all group ids. Requires `ManageUsers`.
     pub groups: Option<BTreeSet<String>>,
+    /// Sets [`User::max_spaces`]. Requires `ManageUsers`.
     pub max_spaces: Option<u32>,
+    /// Sets [`User::compute_units`]. Requires `ManageUsers`.
     pub compute_units: Option<u32>,
+    /// Sets [`User::storage_units`]. Requires `ManageUsers`.
     pub storage_units: Option<u32>,
+    /// The home zone. An empty text removes it.
     pub zone: Option<String>,
+    /// An IANA name. It is validated only if it changes.
     pub timezone: Option<String>,
+    /// Sets [`User::preferred_shell`].
     pub preferred_shell: Option<String>,
+    /// Sets [`User::ssh_public_key`], with line endings normalized.
     pub ssh_public_key: Option<String>,
+    /// Sets [`User::github_username`].
     pub github_username: Option<String>,
 }
 
 /// `None` leaves a field unchanged.
 #[derive(Clone, Debug, Default)]
 pub struct TokenChange {
+    /// The label that the owner sees; it need not be unique.
     pub name: Option<String>,
+    /// Replaces all scopes. An empty set lifts every restriction.
     pub scopes: Option<BTreeSet<String>>,
 }
 
@@ -248,6 +271,7 @@ impl Accounts {
         Ok(role.id)
     }
 
+    /// Marks the role as deleted. Users keep its id, but it grants nothing.
     pub async fn delete_role(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
         self.refuse_on_leaf()?;
         let (_turn, by) = &self.take_turn(by).await?;
@@ -282,6 +306,7 @@ impl Accounts {
         Ok(group.id)
     }
 
+    /// Marks the group as deleted. Users keep its id, but it has no effect.
     pub async fn delete_group(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
         self.refuse_on_leaf()?;
         let (_turn, by) = &self.take_turn(by).await?;
@@ -337,6 +362,7 @@ impl Accounts {
         Ok(token)
     }
 
+    /// Renames a token or replaces its scopes. Only its owner may do that.
     pub async fn change_token(&self, by: &Caller, id: &str, change: TokenChange) -> Result<(), AccountError> {
         let (_turn, by) = &self.take_turn(by).await?;
         let old = self.token_for(by, id)?;
@@ -362,6 +388,8 @@ impl Accounts {
         Ok(self.caught_up().await?)
     }
 
+    /// Revokes a token permanently. The caller must be its owner, or have `ManageUsers` and all of the owner's
+    /// permissions.
     pub async fn revoke_token(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
         let (_turn, by) = &self.take_turn(by).await?;
         let token = self.token_for(by, id)?;

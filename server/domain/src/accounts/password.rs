@@ -11,6 +11,7 @@ use super::refusal::Refusal;
 use super::secret::Secret;
 use super::unicode::{password_forms, prepared_password};
 
+/// Counted in characters after normalization.
 pub const PASSWORD_CHARS_MIN: usize = 8;
 /// A hundred emoji take up to 3,500 bytes.
 pub const PASSWORD_BYTES_MAX: usize = 4_096;
@@ -20,7 +21,9 @@ const CONCURRENT_HASHES_MAX: usize = 2;
 /// The defaults follow OWASP's recommendation for one pass.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PasswordCost {
+    /// The memory that one hash uses.
     pub memory_kib: u32,
+    /// How often argon2 passes over that memory.
     pub passes: u32,
 }
 
@@ -31,11 +34,15 @@ impl Default for PasswordCost {
 }
 
 impl PasswordCost {
+    /// The least that argon2 accepts for one lane.
     pub const MEMORY_KIB_MIN: u32 = 8;
+    /// 1 GiB. It also bounds the cost that a replicated sealed token can demand.
     pub const MEMORY_KIB_MAX: u32 = 1 << 20;
+    /// Bounds the configuration, and the cost that a replicated sealed token can demand.
     pub const PASSES_MAX: u32 = 64;
 }
 
+/// Hashes and verifies passwords, two at a time. Clones share that limit.
 #[derive(Clone, Debug)]
 pub struct Passwords {
     argon2: Arc<Argon2<'static>>,
@@ -46,15 +53,20 @@ pub struct Passwords {
     inline: bool,
 }
 
+/// The result of [`Passwords::verify`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
+    /// The password does not match, or there is no valid hash.
     Wrong,
+    /// Correct, and the stored hash is current.
     Right,
     /// Correct, but hashed at another cost or without normalization.
     RightButStale,
 }
 
 impl Passwords {
+    /// Computes one hash before it returns. With `inline`, later hashes run on the calling task instead of a blocking
+    /// thread.
     pub fn new(cost: PasswordCost, inline: bool) -> Result<Self, argon2::Error> {
         let params = Params::new(cost.memory_kib, cost.passes, 1, None)?;
         let argon2 = Arc::new(Argon2::new(Algorithm::Argon2id, Version::V0x13, params));
@@ -71,6 +83,8 @@ impl Passwords {
         hashed.ok_or_else(|| Refusal::invalid("password", "cannot be hashed; choose another"))
     }
 
+    /// Checks a password against a PHC string. For `None`, it verifies a dummy hash, so that timing does not reveal an
+    /// unknown user.
     pub async fn verify(&self, password: &Secret, stored: Option<String>) -> Verdict {
         let is_known = stored.is_some();
         let stored = stored.unwrap_or_else(|| self.dummy.to_string());

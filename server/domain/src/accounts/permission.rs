@@ -5,6 +5,7 @@ use std::fmt;
 
 macro_rules! permissions {
     ($($(#[$doc:meta])* $name:ident = $id:literal, $group:literal, $title:literal, $help:literal;)+) => {
+        /// The right to one kind of request. Roles grant permissions to users.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum Permission {
             $(#[doc = $help] $name,)+
@@ -14,21 +15,25 @@ macro_rules! permissions {
             /// In display order.
             pub const ALL: &[Self] = &[$(Self::$name),+];
 
+            /// The number that roles store and the API uses.
             #[must_use]
             pub const fn id(self) -> u16 {
                 match self { $(Self::$name => $id),+ }
             }
 
+            /// The heading under which pages list it, such as `Spaces`.
             #[must_use]
             pub const fn group(self) -> &'static str {
                 match self { $(Self::$name => $group),+ }
             }
 
+            /// The name that users see, such as `Manage Users`.
             #[must_use]
             pub const fn title(self) -> &'static str {
                 match self { $(Self::$name => $title),+ }
             }
 
+            /// One sentence that says what it allows.
             #[must_use]
             pub const fn help(self) -> &'static str {
                 match self { $(Self::$name => $help),+ }
@@ -56,6 +61,7 @@ permissions! {
 }
 
 impl Permission {
+    /// The permission with this id; `None` if this release does not know it.
     #[must_use]
     pub fn of(id: u16) -> Option<Self> {
         Self::ALL.iter().copied().find(|permission| permission.id() == id)
@@ -66,15 +72,18 @@ impl Permission {
     }
 }
 
+/// A set of permissions. The default is empty.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub struct Permissions(u32);
 
 impl Permissions {
+    /// Every permission that this release knows.
     #[must_use]
     pub fn all() -> Self {
         Permission::ALL.iter().copied().collect()
     }
 
+    /// Whether the set contains `permission`.
     #[must_use]
     pub fn has(self, permission: Permission) -> bool {
         self.0 & permission.bit() != 0
@@ -92,6 +101,7 @@ impl Permissions {
         Self(self.0 | other.0)
     }
 
+    /// In display order.
     pub fn iter(self) -> impl Iterator<Item = Permission> {
         Permission::ALL.iter().copied().filter(move |permission| self.has(*permission))
     }

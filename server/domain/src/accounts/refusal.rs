@@ -8,62 +8,112 @@ use crate::templates::Complaint;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Refusal {
+    /// No record of this kind, such as `user`, has that id, or the caller may not see it.
     #[error("no such {0}")]
     Unknown(&'static str),
+    /// Another record holds a name that must be unique.
     #[error("the {kind} {name:?} is taken")]
-    Taken { kind: &'static str, name: String },
+    Taken {
+        /// What the name is, such as `user name`.
+        kind: &'static str,
+        /// The name as requested.
+        name: String,
+    },
+    /// One field of the request has an unacceptable value.
     #[error("`{field}` is not valid: {why}")]
-    Invalid { field: &'static str, why: String },
+    Invalid {
+        /// The field's name in the API.
+        field: &'static str,
+        /// What is wrong, or what to send instead.
+        why: String,
+    },
+    /// The operation would leave no active administrator, as far as this server knows.
     #[error("this is the last administrator with an active account")]
     LastAdministrator,
+    /// The caller lacks these permissions.
     #[error("this requires permissions that you do not have: {}", titles(.0))]
     AboveYou(Vec<Permission>),
+    /// The operation targets the immutable administrator role.
     #[error("the Administrator role cannot be changed or deleted")]
     BuiltIn,
     /// Also returned for unknown and inactive users.
     #[error("wrong name or password")]
     WrongPassword,
+    /// Logins are throttled for this account or host.
     #[error("too many failed logins")]
-    TooManyTries { wait_s: u64 },
+    TooManyTries {
+        /// The time until the next attempt is allowed.
+        wait_s: u64,
+    },
+    /// The setup code is wrong, expired or already used.
     #[error("this setup link is no longer valid")]
     SetupOver,
+    /// The request is malformed, for the given reason.
     #[error("the JSON body does not match the schema: {0}")]
     Unfit(String),
     /// These fields were changed concurrently.
     #[error("somebody else has changed {} meanwhile", .0.join(", "))]
     Disputed(Vec<String>),
+    /// Validation found these errors in a template, variable or space.
     #[error("{}", listed(.0))]
     Complaints(Vec<Complaint>),
+    /// No server can run the space.
     #[error(transparent)]
     Unplaceable(Unplaceable),
+    /// The space must stop on the named server before it can start on another.
     #[error("the space runs on {0}")]
     RunsElsewhere(String),
+    /// The named server is unreachable, so another start could run the space twice.
     #[error("{0} is unreachable and may still be running the space")]
     Silent(String),
+    /// The space has stopped on the named server, which is down. Any other server would start it with empty volumes.
     #[error("{0} has the space's volumes and is unreachable")]
     VolumesAway(String),
+    /// The operation would exceed a quota of the space's owner.
     #[error("quota exceeded: {wanted} {kind} requested, the limit is {max}")]
-    OverLimit { kind: &'static str, max: u64, wanted: u64 },
+    OverLimit {
+        /// `spaces`, `compute units` or `storage units`.
+        kind: &'static str,
+        /// The owner's limit.
+        max: u64,
+        /// The total that the operation would reach.
+        wanted: u64,
+    },
+    /// `reveal_tokens` is off in this server's configuration.
     #[error("revealing tokens is disabled on this server")]
     RevealsNone,
+    /// The token's secret is not stored under the owner's current password.
     #[error("this token cannot be shown again: it was not stored, or the password has changed")]
     NotSealed,
+    /// The record can be changed only on a cluster server.
     #[error("users, roles, groups, templates and variables are read-only on a leaf")]
     ReadOnlyOnLeaf,
+    /// An offline leaf has no recent verifier with which to check the password.
     #[error("this leaf has been offline for too long, or you have not logged in on it while it was online")]
     NeedsCluster,
+    /// The leaf has no cluster to check the password, because it is signed out.
     #[error("this leaf is signed out of its cluster")]
     LeafSignedOut,
+    /// The leaf does not hold the space's template.
     #[error("the space's template is no longer available on this leaf")]
     TemplateWithdrawn,
+    /// The request is for leaves, and this is a cluster or standalone server.
     #[error("this server is not a leaf")]
     NotALeaf,
+    /// Backups and restores need a cluster or standalone server.
     #[error("a leaf cannot back up or restore")]
     NoBackupOnLeaf,
+    /// The request is for servers that accept leaves.
     #[error("this server has no leaves of its own")]
     ServesNoLeaves,
+    /// A fixed limit on the number of records is reached.
     #[error("the limit of {max} {kind} has been reached")]
-    TooMany { kind: &'static str, max: usize },
+    TooMany {
+        /// What is counted, in the plural.
+        kind: &'static str,
+        /// The most that may exist.
+        max: usize,
+    },
     /// Names a collection or a document.
     #[error("this leaf has not fetched {0:?} from its cluster")]
     NotFetched(String),

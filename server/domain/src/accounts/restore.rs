@@ -38,6 +38,7 @@ pub fn portable_value(id: &DocumentId, value: Value) -> Option<Value> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Restored {
+    /// The restore wrote a new change.
     Changed,
     /// The cluster already had this value.
     Unchanged,

@@ -13,11 +13,15 @@ use super::unicode::has_bidi_controls;
 /// The built-in role with all permissions. It has no document and is immutable.
 pub const ADMINISTRATOR: &str = "00000000000000000000000000000000";
 
+/// Applies to the names of roles and groups.
 pub const NAME_BYTES_MAX: usize = 64;
 
+/// A named set of permissions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Role {
+    /// The document's key: 32 hexadecimal digits.
     pub id: String,
+    /// The claimed name. [`Directory::role_name`](super::Directory::role_name) returns the effective one.
     pub name: String,
     /// When the name was claimed.
     pub name_at: i64,
@@ -26,6 +30,7 @@ pub struct Role {
 }
 
 impl Role {
+    /// The built-in role, with every permission that this release knows.
     #[must_use]
     pub fn administrator() -> Self {
         let permissions = Permission::ALL.iter().map(|permission| permission.id().to_string()).collect();
@@ -43,16 +48,19 @@ impl Role {
         })
     }
 
+    /// The permissions that the role grants here. Unknown ids grant nothing.
     #[must_use]
     pub fn allows(&self) -> Permissions {
         self.permissions.iter().filter_map(|id| Permission::of(id.parse().ok()?)).collect()
     }
 
+    /// The value to store for a new role.
     #[must_use]
     pub fn document(&self) -> Value {
         json!({"name": self.name, "name_at": self.name_at, "permissions": fields::set_value(&self.permissions)})
     }
 
+    /// The minimal merge patch to `wanted`, or `None` if nothing differs.
     #[must_use]
     pub fn patch(&self, wanted: &Self) -> Option<Value> {
         let mut patch = Map::new();
@@ -69,11 +77,17 @@ impl Role {
 /// A group's quotas are added to each member's.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Group {
+    /// The document's key: 32 hexadecimal digits.
     pub id: String,
+    /// The claimed name. [`Directory::group_name`](super::Directory::group_name) returns the effective one.
     pub name: String,
+    /// When the name was claimed, in Unix milliseconds.
     pub name_at: i64,
+    /// Added to [`User::max_spaces`](super::User::max_spaces), unless that is unlimited.
     pub max_spaces: u32,
+    /// Added to [`User::compute_units`](super::User::compute_units), unless that is unlimited.
     pub compute_units: u32,
+    /// Added to [`User::storage_units`](super::User::storage_units), unless that is unlimited.
     pub storage_units: u32,
 }
 
@@ -91,11 +105,13 @@ impl Group {
         })
     }
 
+    /// The value to store for a new group. It omits quotas of zero.
     #[must_use]
     pub fn document(&self) -> Value {
         Self::default().patch(self).unwrap_or_else(|| json!({}))
     }
 
+    /// The minimal merge patch to `wanted`, or `None` if nothing differs.
     #[must_use]
     pub fn patch(&self, wanted: &Self) -> Option<Value> {
         let mut patch = Map::new();

@@ -85,6 +85,7 @@ impl Sealed {
 const NONCE: [u8; 12] = [0; 12];
 
 impl Accounts {
+    /// Whether this server creates and reveals revealable tokens.
     #[must_use]
     pub fn reveals_tokens(&self) -> bool {
         self.reveals_tokens

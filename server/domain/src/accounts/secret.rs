@@ -11,6 +11,7 @@ use serde::Deserialize;
 pub struct Secret(String);
 
 impl Secret {
+    /// Wraps a password or token, without validating it.
     #[must_use]
     pub fn new(text: impl Into<String>) -> Self {
         Self(text.into())
@@ -22,6 +23,7 @@ impl Secret {
         Self(BASE64URL.encode(&bytes))
     }
 
+    /// The clear text. Do not log it.
     #[must_use]
     pub fn reveal(&self) -> &str {
         &self.0
@@ -34,6 +36,7 @@ impl Secret {
         HEXLOWER.encode(&hash[..16])
     }
 
+    /// Whether the text has no characters.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()

@@ -97,6 +97,7 @@ impl Accounts {
         }
     }
 
+    /// Allows revealable tokens, which are off by default.
     #[must_use]
     pub fn revealing_tokens(self, reveals_tokens: bool) -> Self {
         Self { reveals_tokens, ..self }
@@ -108,14 +109,17 @@ impl Accounts {
         Self { retention, login_history, ..self }
     }
 
+    /// The retention that [`Accounts::retaining`] set; unlimited by default.
     pub fn retention(&self) -> &Retention {
         &self.retention
     }
 
+    /// Plants a bug for the simulator. It has no effect without the feature `planted`.
     pub fn with(self, defect: Option<Defect>) -> Self {
         Self { defect, ..self }
     }
 
+    /// Whether this bug is planted. Always false in production builds.
     #[inline]
     pub fn has(&self, defect: Defect) -> bool {
         defect.is_planted(self.defect)
@@ -163,6 +167,7 @@ impl Accounts {
         self.random.lock().unwrap_or_else(PoisonError::into_inner).bytes16()
     }
 
+    /// The handle of the replica that stores the records. Calls through it check no permissions.
     pub fn handle(&self) -> &Handle {
         &self.handle
     }
@@ -245,6 +250,7 @@ impl Accounts {
         }
     }
 
+    /// Writes an audit entry with `what` as its properties. A failure is only logged.
     pub async fn note_about<const N: usize>(
         &self,
         by: &Caller,

@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use super::fields::{text, time};
 use super::secret::Secret;
 
+/// A session lasts 14 days from login. Use does not extend it.
 pub const SESSION_MS: i64 = 14 * 24 * 3_600 * 1_000;
 const AGENT_BYTES_MAX: usize = 256;
 
@@ -13,10 +14,15 @@ const AGENT_BYTES_MAX: usize = 256;
 pub struct Session {
     /// The digest of its secret.
     pub id: String,
+    /// The owner's id.
     pub user: String,
+    /// The time of the login.
     pub created_at: i64,
+    /// The first instant at which the session is invalid.
     pub expires_at: i64,
+    /// The client's IP address at login.
     pub address: String,
+    /// The client's `User-Agent` at login, without control characters and cut to 256 bytes.
     pub agent: String,
     /// Identifies the password used at login.
     pub password: String,
@@ -25,6 +31,7 @@ pub struct Session {
 }
 
 impl Session {
+    /// A session that begins at `now`. The caller sets `password`.
     #[must_use]
     pub fn new(user: &str, secret: &Secret, now: i64, address: String, agent: &str) -> Self {
         let mut agent: String = agent.chars().filter(|c| !c.is_control()).collect();
@@ -50,6 +57,7 @@ impl Session {
         })
     }
 
+    /// The value to store for a new session. The user and id are in its [key](Session::key).
     #[must_use]
     pub fn document(&self) -> Value {
         json!({
@@ -58,16 +66,19 @@ impl Session {
         })
     }
 
+    /// The document's key, which starts with the user's id so that a prefix lists a user's sessions.
     #[must_use]
     pub fn key(&self) -> String {
         format!("{}.{}", self.user, self.id)
     }
 
+    /// The merge patch that ends a session.
     #[must_use]
     pub fn revocation(at: i64) -> Value {
         json!({"revoked_at": at})
     }
 
+    /// Whether the session is neither revoked nor expired. The caller must also check `password` and the user.
     #[must_use]
     pub fn is_good(&self, now: i64) -> bool {
         self.revoked_at.is_none() && now < self.expires_at
@@ -77,11 +88,14 @@ impl Session {
 /// The client's credential, formatted as `{user}.{secret}`.
 #[derive(Clone, Debug)]
 pub struct SessionKey {
+    /// The owner's id.
     pub user: String,
+    /// The random part, of which servers store only the digest.
     pub secret: Secret,
 }
 
 impl SessionKey {
+    /// `None` unless the text starts with a user id and a dot. It does not check that the session exists.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let (user, secret) = text.split_once('.')?;
@@ -89,11 +103,13 @@ impl SessionKey {
         is_id.then(|| Self { user: user.to_owned(), secret: Secret::new(secret) })
     }
 
+    /// The form for a cookie or bearer token, which [`SessionKey::parse`] reads.
     #[must_use]
     pub fn text(&self) -> Secret {
         Secret::new(format!("{}.{}", self.user, self.secret.reveal()))
     }
 
+    /// The key of the session's document, which does not reveal the secret.
     #[must_use]
     pub fn document_key(&self) -> String {
         format!("{}.{}", self.user, self.secret.digest())

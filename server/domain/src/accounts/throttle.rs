@@ -24,6 +24,7 @@ const COUNTED_MAX: usize = 20_000;
 const HOUR_MS: i64 = 3_600_000;
 const MINUTE_MS: i64 = 60_000;
 
+/// This server's counters of login attempts. They are in memory, so a restart resets them.
 #[derive(Debug, Default)]
 pub struct Tries {
     accounts: Mutex<HashMap<[u8; 16], Window>>,
@@ -89,6 +90,7 @@ impl Tries {
         if account.starts_with('?') { &self.unknown_names } else { &self.accounts }
     }
 
+    /// Counts an attempt from `host`, and fails beyond [`HOST_TRIES_MAX`] in one minute. `now` is Unix milliseconds.
     pub fn count_host(&self, host: [u8; 8], now: i64) -> Result<(), Refusal> {
         let mut hosts = self.hosts.lock().unwrap_or_else(PoisonError::into_inner);
         if count_in(&mut hosts, host, now.div_euclid(MINUTE_MS), now) <= HOST_TRIES_MAX {

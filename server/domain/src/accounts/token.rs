@@ -11,10 +11,13 @@ use super::refusal::Refusal;
 use super::secret::Secret;
 use super::unicode::tidy;
 
+/// A name also needs at least one visible character.
 pub const TOKEN_NAME_BYTES_MAX: usize = 64;
 /// The field that marks a token as removed for inactivity. Holds its last use, or 0.
 pub(super) const UNUSED: &str = "unused";
+/// Per token.
 pub const SCOPES_MAX: usize = 32;
+/// Counts unrevoked tokens, and limits local creation only.
 pub const TOKENS_A_USER_MAX: usize = 1_000;
 
 /// Times are Unix milliseconds.
@@ -22,12 +25,17 @@ pub const TOKENS_A_USER_MAX: usize = 1_000;
 pub struct Token {
     /// The digest of the secret.
     pub id: String,
+    /// The owner's id.
     pub user: String,
+    /// A label for the owner; it need not be unique.
     pub name: String,
+    /// The text forms of [`TokenScope`], including unknown ones.
     pub scopes: BTreeSet<String>,
     /// If set, empty `scopes` allow nothing. Concurrent scope removals must not yield an unrestricted token.
     pub limited: bool,
+    /// By the clock of the server that created it.
     pub created_at: i64,
+    /// `None` if the token has no fixed expiry. It can still expire for lack of use.
     pub expires_at: Option<i64>,
     /// Never cleared. A concurrent use on another server therefore cannot revive the token.
     pub revoked_at: Option<i64>,
@@ -41,6 +49,7 @@ impl Token {
         Self { id: secret.digest(), name: tidy(&name), scopes, limited, expires_at, ..Self::default() }
     }
 
+    /// Reads a stored token. One that was deleted or expired for lack of use reads as revoked at time 0.
     #[must_use]
     pub fn read(id: &str, value: &Value) -> Self {
         Self {
@@ -56,6 +65,7 @@ impl Token {
         }
     }
 
+    /// The value to store for a new token.
     #[must_use]
     pub fn document(&self) -> Value {
         let mut value = json!({
@@ -68,11 +78,13 @@ impl Token {
         value
     }
 
+    /// The merge patch that revokes a token.
     #[must_use]
     pub fn revocation(at: i64) -> Value {
         json!({"revoked_at": at})
     }
 
+    /// Whether the token is neither revoked nor past `expires_at`. The caller must also check the user.
     #[must_use]
     pub fn is_good(&self, now: i64) -> bool {
         self.revoked_at.is_none() && self.expires_at.is_none_or(|at| now < at)
@@ -85,6 +97,7 @@ impl Token {
         is_limited.then(|| self.scopes.iter().map(|scope| scope.parse().unwrap_or(TokenScope::Nothing)).collect())
     }
 
+    /// Validates the name and scopes.
     pub fn check(&self) -> Result<(), Refusal> {
         if self.name.trim().is_empty()
             || self.name.len() > TOKEN_NAME_BYTES_MAX
@@ -106,8 +119,11 @@ impl Token {
 /// A token allows the union of its scopes, within its user's permissions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TokenScope {
+    /// `read`: requests that change nothing.
     Read,
+    /// `documents:NAME`: reads and writes of that collection's documents.
     Collection(String),
+    /// `leaf`: connecting a leaf, and no other request.
     Leaf,
     /// A scope from a newer version.
     Nothing,

@@ -9,12 +9,14 @@ use super::fields::{self, flag, number, set, text, time};
 use super::refusal::Refusal;
 use super::unicode::has_bidi_controls;
 
+/// Names are ASCII, so this is also their limit in bytes.
 pub const USERNAME_CHARS_MAX: usize = 64;
 /// From RFC 5321.
 pub const EMAIL_BYTES_MAX: usize = 254;
 /// Fits a 16,384-bit SSH key (2.8 kB).
 pub const TEXT_BYTES_MAX: usize = 8 << 10;
 const ID_DIGITS: usize = 32;
+/// A user has at most this many roles, and as many groups.
 pub const MEMBERSHIPS_MAX: usize = 256;
 
 /// Times are Unix milliseconds. A quota of zero is unlimited.
@@ -26,23 +28,35 @@ pub struct User {
     pub username: String,
     /// When the name was claimed.
     pub username_at: i64,
+    /// May be empty. If two users claim one address, only the earlier can log in with it.
     pub email: String,
+    /// When the address was claimed.
     pub email_at: i64,
+    /// An inactive user cannot log in, and their sessions and tokens are refused.
     pub active: bool,
     /// Role ids.
     pub roles: BTreeSet<String>,
     /// Group ids.
     pub groups: BTreeSet<String>,
+    /// How many spaces the user may own, before their groups' quotas are added.
     pub max_spaces: u32,
+    /// The quota of running spaces, before their groups' quotas are added.
     pub compute_units: u32,
+    /// The quota of all spaces, running or not, before their groups' quotas are added.
     pub storage_units: u32,
     /// Default zone for new spaces.
     pub zone: String,
+    /// An IANA name for `.user.timezone` in templates; empty for the server's.
     pub timezone: String,
+    /// Stored for clients; the server does not use it.
     pub preferred_shell: String,
+    /// Stored for clients; the server does not use it. It may have several lines.
     pub ssh_public_key: String,
+    /// Stored for clients; the server does not use it.
     pub github_username: String,
+    /// By the clock of the server that created the user.
     pub created_at: i64,
+    /// The last change of this record. The password is a separate record.
     pub updated_at: i64,
 }
 
@@ -75,6 +89,7 @@ impl User {
         })
     }
 
+    /// The value to store for a new user.
     #[must_use]
     pub fn document(&self) -> Value {
         let mut value = json!({
@@ -145,6 +160,8 @@ impl User {
         })
     }
 
+    /// Validates the e-mail address, the texts and the number of roles and groups. It does not check the name's form or
+    /// uniqueness.
     pub fn check(&self) -> Result<(), Refusal> {
         check_email(&self.email)?;
         let memberships = self.roles.len().max(self.groups.len());

@@ -10,24 +10,33 @@ use super::record::{Report, SpaceRecord, State, Wanted};
 /// An observed container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Seen {
+    /// From the container's label.
     pub space_id: String,
+    /// The start that created the container, from its label.
     pub generation: u64,
+    /// The runtime's id for it.
     pub container_id: String,
+    /// What the runtime reports.
     pub state: Container,
     /// Unix milliseconds; 0 if never started.
     pub started_at: i64,
 }
 
+/// The state of a container in the runtime.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Container {
+    /// It exists but has not been started.
     Created,
+    /// It is running or paused.
     Running,
+    /// It has ended with this exit status.
     Exited(i64),
 }
 
 /// The runtime's inventory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Here {
+    /// The containers with this server's labels, in any state.
     pub containers: Vec<Seen>,
     /// Ids of spaces with volumes.
     pub kept: BTreeSet<String>,
@@ -38,19 +47,28 @@ pub struct Here {
 pub enum Step {
     /// Replaces any other generation.
     Start {
+        /// The space whose container to create and start.
         space_id: String,
+        /// The start to carry out, with which the container is labelled.
         generation: u64,
     },
     /// Keeps the container for inspection.
     Stop {
+        /// The space whose containers to stop.
         space_id: String,
     },
+    /// Removes the local containers of a space that was deleted or has moved.
     Remove {
+        /// The space to clean up.
         space_id: String,
+        /// Set only for a deleted space. One that has moved keeps its volumes here.
         with_volumes: bool,
     },
+    /// Publishes what this server observes.
     Report {
+        /// The space that the report describes.
         space_id: String,
+        /// Replaces this server's previous report.
         report: Report,
     },
 }
@@ -58,10 +76,14 @@ pub enum Step {
 /// By space, then by server.
 pub type Reports = BTreeMap<String, BTreeMap<String, Report>>;
 
+/// The replicated state from which one server decides its steps.
 #[derive(Clone, Copy, Debug)]
 pub struct Knowledge<'a> {
+    /// The id of the deciding server.
     pub node_id: &'a str,
+    /// The desired state of every space, by id.
     pub records: &'a BTreeMap<String, SpaceRecord>,
+    /// The observed state, from all servers.
     pub reports: &'a Reports,
     /// `(space, generation)` known at startup. These may have been superseded during downtime.
     pub missed: &'a BTreeSet<(String, u64)>,
@@ -106,11 +128,13 @@ pub fn without_runtime(known: Knowledge<'_>, missing: &str) -> Vec<Step> {
     steps
 }
 
+/// The report that the assigned server has begun the record's start.
 #[must_use]
 pub fn starting(record: &SpaceRecord) -> Report {
     report(record, State::Starting)
 }
 
+/// The report that the record's start has failed. A long `error` is cut to 2 KiB.
 #[must_use]
 pub fn failed(record: &SpaceRecord, error: &str) -> Report {
     let end = error.floor_char_boundary(super::record::ERROR_BYTES_MAX);

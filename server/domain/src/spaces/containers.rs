@@ -9,14 +9,18 @@ use super::runtime::{Progress, Runtime, RuntimeError, Start};
 use super::spec::ContainerSpec;
 use crate::templates::Platform;
 
+/// A pending call to the runtime.
 pub type Doing<'a, T> = Pin<Box<dyn Future<Output = Result<T, RuntimeError>> + Send + 'a>>;
 
 /// Calls for one space are sequential.
 pub trait Containers: fmt::Debug + Send + Sync {
+    /// Docker or Podman, for matching against a template's platform.
     fn platform(&self) -> Platform;
 
+    /// The runtime's name and version, such as `Podman 4.3.1`.
     fn name(&self) -> String;
 
+    /// The containers and volumes that belong to this server.
     fn list(&self) -> Doing<'_, Here>;
 
     /// Pulls the image, which may be slow.
@@ -25,8 +29,10 @@ pub trait Containers: fmt::Debug + Send + Sync {
     /// Idempotent. Returns the container id.
     fn start<'a>(&'a self, start: Start<'a>) -> Doing<'a, String>;
 
+    /// Stops the space's containers and keeps them. Succeeds if there are none.
     fn stop<'a>(&'a self, space_id: &'a str) -> Doing<'a, ()>;
 
+    /// Stops and removes the space's containers, and with `with_volumes` its named volumes. Succeeds if there are none.
     fn remove<'a>(&'a self, space_id: &'a str, with_volumes: bool) -> Doing<'a, ()>;
 }
 
@@ -60,6 +66,7 @@ impl Containers for Runtime {
     }
 }
 
+/// Whether this server can run spaces.
 #[derive(Clone, Debug, Default)]
 pub enum Hosting {
     /// Disabled, or not probed yet.
@@ -67,10 +74,12 @@ pub enum Hosting {
     Not,
     /// No runtime, with the reason.
     Without(String),
+    /// This runtime has been found.
     On(Arc<dyn Containers>),
 }
 
 impl Hosting {
+    /// `None` without a runtime.
     #[must_use]
     pub fn platform(&self) -> Option<Platform> {
         match self {

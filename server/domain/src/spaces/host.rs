@@ -32,19 +32,23 @@ const LIST_FAILURES_MAX: u32 = 3;
 /// Minimum time between reports of storage size.
 const SIZES_INTERVAL: Duration = Duration::from_secs(600);
 
+/// Where [`Spaces::host`] gets its container runtime.
 #[derive(Clone, Debug)]
 pub enum Source {
     /// The path is the data directory, for size reports.
     Runtime(Sockets, PathBuf),
+    /// A runtime that a test supplies.
     Simulated(Arc<dyn Containers>),
 }
 
+/// Where to look for the socket of Docker or Podman.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Sockets {
     /// Hosting is disabled.
     None,
     /// `DOCKER_HOST` or the default paths.
     Usual,
+    /// Only this path.
     At(PathBuf),
 }
 

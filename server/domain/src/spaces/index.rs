@@ -19,12 +19,16 @@ pub const SERVERS: &str = "knot.servers";
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Stub {
+    /// The same id as in the zone's record.
     pub space_id: String,
+    /// The owner, so that quotas count the space in every zone.
     pub user_id: String,
+    /// The zone that stores the record.
     pub zone: String,
 }
 
 impl Stub {
+    /// The stub that should exist for this record.
     #[must_use]
     pub fn of(record: &SpaceRecord) -> Self {
         Self { space_id: record.id.clone(), user_id: record.user_id.clone(), zone: record.zone.clone() }
@@ -35,6 +39,7 @@ impl Stub {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Facts {
+    /// When the server process began hosting.
     pub started_at: i64,
     /// One of [`Platform::NAMES`]; empty without a runtime.
     pub platform: String,
@@ -42,18 +47,23 @@ pub struct Facts {
     pub runtime: String,
     /// Why there is no runtime.
     pub missing: String,
+    /// Live documents in all of its scopes. It republishes sizes after a change of a tenth, at most every ten minutes.
     pub documents: u64,
+    /// The size of the files in its data directory.
     pub bytes: u64,
+    /// When the server took these measurements.
     pub at: i64,
 }
 
 impl Facts {
+    /// `None` without a runtime, or for a platform that this release does not know.
     #[must_use]
     pub fn platform(&self) -> Option<Platform> {
         Platform::named(&self.platform)
     }
 }
 
+/// The records, reports, stubs and server facts that this server holds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Known {
     records: BTreeMap<String, SpaceRecord>,
@@ -95,6 +105,7 @@ impl Known {
         }
     }
 
+    /// Includes the reports of servers that ran a space earlier.
     #[must_use]
     pub fn reports(&self) -> &Reports {
         &self.reports
@@ -106,6 +117,7 @@ impl Known {
         self.reports.get(&record.id)?.get(&record.node_id)
     }
 
+    /// The highest generation that any server has reported for the space; 0 if none has.
     #[must_use]
     pub fn last_generation(&self, space_id: &str) -> u64 {
         let reports = self.reports.get(space_id).into_iter().flatten();
@@ -127,6 +139,7 @@ impl Known {
         self.stubs.values().filter(|stub| !self.records.contains_key(&stub.space_id))
     }
 
+    /// Finds a space that is resident in another zone. `None` if this server holds its record.
     #[must_use]
     pub fn stub(&self, space_id: &str) -> Option<&Stub> {
         self.stubs.get(space_id).filter(|_| !self.records.contains_key(space_id))
@@ -143,6 +156,7 @@ impl Known {
         self.reports.retain(|space_id, _| here.containers.iter().any(|seen| seen.space_id == *space_id));
     }
 
+    /// What the server with this id last published about itself.
     #[must_use]
     pub fn server(&self, node_id: &str) -> Option<&Facts> {
         self.servers.get(node_id)

@@ -13,11 +13,16 @@ use crate::accounts::{AccountError, Caller, Directory, Permission, Refusal, User
 use crate::records;
 use crate::templates::Template;
 
+/// The input of [`Spaces::create`].
 #[derive(Clone, Debug, Default)]
 pub struct NewSpace {
+    /// A DNS label that is unique among the owner's spaces, ignoring case.
     pub name: String,
+    /// Free text of up to 4 KiB.
     pub description: String,
+    /// Free text of up to 4 KiB, beside the description.
     pub note: String,
+    /// The template must be active and allow the zone.
     pub template_id: String,
     /// Defaults to the owner's zone, then the server's.
     pub zone: Option<String>,
@@ -25,19 +30,24 @@ pub struct NewSpace {
     pub resident: bool,
     /// Defaults to the caller.
     pub user_id: Option<String>,
+    /// Values for fields that the template declares. Omitted fields are empty.
     pub custom_fields: Vec<CustomValue>,
 }
 
 /// `None` leaves a field unchanged.
 #[derive(Clone, Debug, Default)]
 pub struct SpaceChange {
+    /// A DNS label that is unique among the owner's spaces, ignoring case.
     pub name: Option<String>,
+    /// Free text of up to 4 KiB.
     pub description: Option<String>,
+    /// Free text of up to 4 KiB, beside the description.
     pub note: Option<String>,
     /// Takes effect at the next start.
     pub custom_fields: Option<Vec<CustomValue>>,
 }
 
+/// Where and whether [`Spaces::start`] starts a space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Start<'a> {
     /// On the previous server, or else the least loaded. No-op if running.
@@ -119,6 +129,8 @@ impl Spaces {
         Ok(record.id)
     }
 
+    /// Edits a space, for its owner or a caller with `ManageSpaces`. Custom fields that `change` omits keep their
+    /// values.
     pub async fn change(&self, by: &Caller, id: &str, change: SpaceChange) -> Result<(), AccountError> {
         let (_turn, by) = &self.accounts.take_turn(by).await?;
         let mut record = self.editable(by, id).await?;
@@ -144,6 +156,7 @@ impl Spaces {
         Ok(self.accounts.caught_up().await?)
     }
 
+    /// Assigns a server and records that the space should run. It returns before the container starts.
     pub async fn start(&self, by: &Caller, id: &str, start: Start<'_>) -> Result<(), AccountError> {
         let servers = self.servers().await?;
         let (_turn, by) = &self.accounts.take_turn(by).await?;
@@ -203,6 +216,8 @@ impl Spaces {
         Ok(self.accounts.caught_up().await?)
     }
 
+    /// Gives the space to the user with the id, name or e-mail address `to`, within that user's quotas. The caller
+    /// needs `ManageSpaces`, or must own the space and have `TransferSpaces`.
     pub async fn transfer(&self, by: &Caller, id: &str, to: &str) -> Result<(), AccountError> {
         let (_turn, by) = &self.accounts.take_turn(by).await?;
         let mut record = self.editable_with(by, id, Permission::TransferSpaces).await?;

@@ -5,12 +5,18 @@ use std::collections::BTreeMap;
 use super::record::{SpaceRecord, Wanted};
 use crate::templates::{Platform, Template};
 
+/// A server that [`place`] considers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Candidate {
+    /// The lowest id wins among equal loads.
     pub node_id: String,
+    /// For requests that name a server, and for errors.
     pub name: String,
+    /// Only servers of the space's zone qualify.
     pub zone: String,
+    /// Includes servers that are only suspected.
     pub is_alive: bool,
+    /// `None` if the server cannot run containers.
     pub runtime: Option<Platform>,
     /// See [`loads`].
     pub load: u64,
@@ -20,18 +26,50 @@ pub struct Candidate {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Unplaceable {
+    /// The template does not allow the space's zone.
     #[error(
         "template {template} is not allowed in zone {zone}: choose another zone, or have its zones ({zones}) changed"
     )]
-    Zone { template: String, zone: String, zones: String },
+    Zone {
+        /// The template's name.
+        template: String,
+        /// The space's zone.
+        zone: String,
+        /// The template's zone list, separated by commas.
+        zones: String,
+    },
+    /// The template's platform is `manual`, or unknown to this release.
     #[error("spaces of template {template} are not started by a server: its platform is {platform}")]
-    Platform { template: String, platform: String },
+    Platform {
+        /// The template's name.
+        template: String,
+        /// The platform as the template spells it.
+        platform: String,
+    },
+    /// The zone has no member.
     #[error("no server is in zone {zone}: start one there, or choose another zone")]
-    NoServer { zone: String },
+    NoServer {
+        /// The space's zone.
+        zone: String,
+    },
+    /// All servers of the zone are down.
     #[error("no server of zone {zone} answers{}", advice(servers, "start one of them, or choose another zone"))]
-    NoneAlive { zone: String, servers: String },
+    NoneAlive {
+        /// The space's zone.
+        zone: String,
+        /// Their names, separated by commas.
+        servers: String,
+    },
+    /// No live server of the zone has the runtime that the template needs.
     #[error("no server of zone {zone} has {runtime}{}", advice(servers, "install it on one of them"))]
-    NoRuntime { zone: String, runtime: &'static str, servers: String },
+    NoRuntime {
+        /// The space's zone.
+        zone: String,
+        /// What is needed, such as `Docker or Podman`.
+        runtime: &'static str,
+        /// The names of the live servers, separated by commas.
+        servers: String,
+    },
     /// The requested server and the eligible ones.
     #[error("server {} cannot run this space: use automatic placement{}", .0, choice(.1))]
     NotThisOne(String, String),

@@ -18,47 +18,68 @@ pub const SPACE_STATES: &str = "knot.space-states";
 
 /// The length of a DNS label.
 pub const NAME_BYTES_MAX: usize = 63;
+/// Applies to the description and to the note.
 pub const DESCRIPTION_BYTES_MAX: usize = 4 << 10;
+/// The number of users with whom one space can be shared.
 pub const SHARES_MAX: usize = 64;
+/// A longer error is cut before it enters a [`Report`].
 pub const ERROR_BYTES_MAX: usize = 2 << 10;
 
+/// What users have asked of a space. The assigned server acts on it and answers with a [`Report`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SpaceRecord {
+    /// The document's key.
     #[serde(rename = "space_id")]
     pub id: String,
+    /// A DNS label. Each server keeps it unique among the owner's spaces.
     pub name: String,
+    /// Free text; cleared on deletion.
     pub description: String,
+    /// Free text beside the description; cleared on deletion.
     pub note: String,
+    /// The owner, against whose quotas the space counts.
     pub user_id: String,
+    /// The template is resolved at each start. It may have been deleted.
     pub template_id: String,
+    /// The zone whose servers may run the space.
     pub zone: String,
     /// Store the space's documents only in its zone.
     pub resident: bool,
     /// User ids, as a map so that concurrent shares merge.
     pub shares: BTreeMap<String, bool>,
+    /// The values of `${{ .custom.* }}`.
     pub custom_fields: Vec<CustomValue>,
+    /// The state that the assigned server should bring about.
     pub wanted: Wanted,
     /// Incremented by each start. Containers carry it, which makes starts idempotent.
     pub generation: u64,
     /// The assigned server; empty before the first start.
     pub node_id: String,
+    /// By the clock of the server that created the space.
     pub created_at: i64,
 }
 
+/// A user's value for one custom field of a template.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CustomValue {
+    /// Must be a field that the template declares.
     pub name: String,
+    /// Up to 16 KiB.
     pub value: String,
 }
 
+/// The desired state of a space.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Wanted {
+    /// The assigned server should start this generation, once.
     Running,
+    /// No container should run. The volumes are kept.
     #[default]
     Stopped,
+    /// Every server should remove the containers and volumes. This is final.
     Deleted,
 }
 
@@ -86,21 +107,25 @@ impl SpaceRecord {
         patch
     }
 
+    /// The scope that stores the record: its zone if it is resident, else the global one.
     #[must_use]
     pub fn scope(&self) -> Scope {
         if self.resident { Scope::Zone(self.zone.as_str().into()) } else { Scope::Global }
     }
 
+    /// Whether the user with this id owns the space or has it shared with them.
     #[must_use]
     pub fn is_for(&self, user: &str) -> bool {
         self.user_id == user || self.shares.get(user) == Some(&true)
     }
 
+    /// The merge patch that turns `document` into this record, or `None` if nothing differs.
     #[must_use]
     pub fn patch(&self, document: &Value) -> Option<Value> {
         records::patch(document, self)
     }
 
+    /// Validates the name, texts, shares and custom fields. The result is empty if they are valid.
     #[must_use]
     pub fn check(&self, template: &Template) -> Vec<Complaint> {
         let mut complaints = Vec::new();
@@ -165,37 +190,53 @@ fn is_host_label(text: &str) -> bool {
         && !text.ends_with('-')
 }
 
+/// What one server has observed of one space.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Report {
+    /// The reporting server, which is the document's only writer.
     pub node_id: String,
+    /// The start that the report describes.
     pub generation: u64,
+    /// How far that start has got.
     pub state: State,
+    /// The runtime's id; empty without a container.
     pub container_id: String,
     /// 0 if never started.
     pub started_at: i64,
+    /// Why the state is [`State::Failed`]; otherwise empty.
     pub error: String,
+    /// When the server wrote the report.
     pub at: i64,
 }
 
+/// The state of a space as its server reports it. Users see [`Shown`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum State {
+    /// The server is pulling the image or creating the container.
     Starting,
+    /// The container is running or paused.
     Running,
+    /// The server is ending the container.
     Stopping,
+    /// The container was stopped, or has exited with status 0.
     #[default]
     Stopped,
+    /// The start failed, or the container ended with an error. The server does not retry.
     Failed,
+    /// The space was deleted, and this server has removed its containers and volumes.
     Removed,
 }
 
 impl Report {
+    /// Reads a stored report. A missing or mistyped field takes its default.
     #[must_use]
     pub fn read(document: &Value) -> Self {
         records::read(document)
     }
 
+    /// The merge patch that turns `document` into this report, or `None` if nothing differs.
     #[must_use]
     pub fn patch(&self, document: &Value) -> Option<Value> {
         records::patch(document, self)
@@ -209,11 +250,14 @@ impl Report {
     }
 }
 
+/// Whether a space's server is reachable from this one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Server {
+    /// Alive or only suspected.
     Alive,
     /// Unreachable since this time.
     Silent(i64),
+    /// Not a member, or evicted.
     Unknown,
 }
 
@@ -223,11 +267,17 @@ pub enum Server {
 pub enum Shown {
     /// The server has not acted yet.
     Pending,
+    /// The server is pulling the image or creating the container.
     Starting,
+    /// The server is reachable and reports a running container.
     Running,
+    /// A stop was requested, and the server has not confirmed it.
     Stopping,
+    /// The space was never started, was stopped, or has exited with status 0.
     Stopped,
+    /// The space should run, but its start failed or its container ended with an error.
     Failed {
+        /// The reason, from the server's report.
         error: String,
     },
     /// The space may still be running.
@@ -235,10 +285,14 @@ pub enum Shown {
         /// `None` if the server is unknown and never reported.
         since: Option<i64>,
     },
+    /// The space was deleted, and its server has not confirmed the removal.
     Deleting,
+    /// The deletion is complete, so lists omit the space.
     Removed,
 }
 
+/// Combines the desired state, the assigned server's report and its reachability. A report of an earlier start is
+/// ignored.
 #[must_use]
 pub fn shown(record: &SpaceRecord, report: Option<&Report>, server: Server) -> Shown {
     let report = report.filter(|report| report.is_of(record));

@@ -26,14 +26,18 @@ use super::agent::{Container, Here, Seen};
 use super::spec::ContainerSpec;
 use crate::templates::Platform;
 
+/// A server refuses to create a container while it has this many.
 pub const CONTAINERS_MAX: usize = 2_000;
 /// Generous, because the first connection may start the runtime.
 pub const GREETING_TIMEOUT: Duration = Duration::from_secs(20);
+/// The limit of a call other than the greeting or a pull. Stopping and removing add [`STOP_GRACE`].
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a container has to end after `SIGTERM` before it is killed.
 pub const STOP_GRACE: Duration = Duration::from_secs(10);
 const REMOVAL_POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// A pull fails after this long without progress.
 pub const PULL_IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+/// The limit of a whole pull.
 pub const PULL_TIMEOUT: Duration = Duration::from_secs(1800);
 
 const LABEL_CLUSTER: &str = "knot.cluster";
@@ -47,27 +51,35 @@ const CONFLICT: u16 = 409;
 /// Container labels that let several servers share a runtime.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Owner {
+    /// Names the cluster to which the server belongs.
     pub cluster: String,
     /// The server's id.
     pub node_id: String,
 }
 
+/// One start of one space.
 #[derive(Clone, Copy, Debug)]
 pub struct Start<'a> {
+    /// Becomes a label of the container and its volumes.
     pub space_id: &'a str,
+    /// Becomes a label, so that a repeated call finds the same container.
     pub generation: u64,
+    /// The container to create.
     pub spec: &'a ContainerSpec,
 }
 
+/// One update during the pull of an image.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Progress {
     /// The layer; empty for the whole image.
     pub part: String,
+    /// The runtime's words, such as `Downloading`.
     pub status: String,
     /// Downloaded and total.
     pub bytes: Option<(i64, i64)>,
 }
 
+/// A client of one Docker or Podman socket.
 #[derive(Clone, Debug)]
 pub struct Runtime {
     client: Client,
@@ -84,6 +96,7 @@ impl Runtime {
         find::find(sockets, owner).await
     }
 
+    /// Docker or Podman, as the runtime identified itself.
     #[must_use]
     pub fn platform(&self) -> Platform {
         self.platform
@@ -96,11 +109,13 @@ impl Runtime {
         format!("{name} {}", self.version)
     }
 
+    /// The path at which the runtime was found.
     #[must_use]
     pub fn socket(&self) -> &Path {
         self.client.socket()
     }
 
+    /// The containers and volumes with this server's labels. Containers that are being removed are omitted.
     pub async fn list(&self) -> Result<Here, RuntimeError> {
         let mut here = Here::default();
         for summary in self.containers(None).await? {
@@ -152,6 +167,7 @@ impl Runtime {
         }
     }
 
+    /// Stops the space's containers and keeps them. Each has [`STOP_GRACE`] to end.
     pub async fn stop(&self, space_id: &str) -> Result<(), RuntimeError> {
         for container in self.containers_of(space_id).await? {
             self.end(&container).await?;
@@ -159,6 +175,7 @@ impl Runtime {
         Ok(())
     }
 
+    /// Stops and removes the space's containers, and with `with_volumes` its named volumes.
     pub async fn remove(&self, space_id: &str, with_volumes: bool) -> Result<(), RuntimeError> {
         for container in self.containers_of(space_id).await? {
             self.remove_container(&container).await?;

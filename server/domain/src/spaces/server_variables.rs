@@ -5,12 +5,14 @@ use std::path::Path;
 const REGISTRY: &str = "docker.io";
 const VALUE_BYTES_MAX: usize = 255;
 
+/// The values of this server's configuration that templates can use.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerVariables {
     /// `.server.timezone`: an IANA name such as `Europe/Berlin`.
     pub timezone: String,
     /// Such as `.spaces.example.com`; may be empty.
     pub wildcard_domain: String,
+    /// A prefix for image names, without a trailing slash; `docker.io` by default.
     pub base_image_registry: String,
 }
 

@@ -26,11 +26,13 @@ pub struct Member {
 pub struct Servers(BTreeMap<String, Member>);
 
 impl Servers {
+    /// Finds a member by id, whether it is alive or not.
     #[must_use]
     pub fn get(&self, node_id: &str) -> Option<&Member> {
         self.0.get(node_id)
     }
 
+    /// Whether the server with this id is reachable.
     #[must_use]
     pub fn state(&self, node_id: &str) -> Server {
         self.get(node_id).map_or(Server::Unknown, |member| member.server)
@@ -58,6 +60,7 @@ impl Servers {
         there.filter(|member| !member.url.is_empty()).map(|member| member.url.clone()).collect()
     }
 
+    /// Every zone with a member, including members that are down.
     #[must_use]
     pub fn zones(&self) -> std::collections::BTreeSet<String> {
         self.0.values().map(|member| member.zone.clone()).collect()
@@ -67,15 +70,22 @@ impl Servers {
 /// A server with its space counts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Place {
+    /// The member's display name.
     pub name: String,
+    /// The zone whose spaces it can run.
     pub zone: String,
+    /// Includes servers that are only suspected.
     pub is_alive: bool,
+    /// `None` until the server has published its facts.
     pub facts: Option<Facts>,
+    /// Its spaces that are shown as running.
     pub running: usize,
+    /// Its spaces in any state, until their removal is complete.
     pub placed: usize,
 }
 
 impl Spaces {
+    /// Every member that is not evicted, by id. The counts omit spaces that are resident in other zones.
     pub async fn places(&self) -> Result<BTreeMap<String, Place>, Stopped> {
         let servers = self.servers().await?;
         let directory = self.accounts.directory();
@@ -97,6 +107,7 @@ impl Spaces {
         Ok(places)
     }
 
+    /// A snapshot of the membership as this server sees it.
     pub async fn servers(&self) -> Result<Servers, Stopped> {
         let wall = (self.wall)();
         let look = move |engine: &mut ServerEngine, now| {

@@ -11,6 +11,7 @@ use super::index::Facts;
 use super::server_variables::ServerVariables;
 use crate::accounts::Accounts;
 
+/// Creates, starts and lists spaces on behalf of callers, and runs those that are placed on this server.
 pub struct Spaces {
     pub(super) accounts: Arc<Accounts>,
     pub(super) node_id: String,
@@ -47,16 +48,19 @@ impl Spaces {
         }
     }
 
+    /// Replaces the defaults: the machine's time zone, no wildcard domain and `docker.io`.
     #[must_use]
     pub fn with_server_variables(self, variables: ServerVariables) -> Self {
         Self { variables, ..self }
     }
 
+    /// The values that templates get as `.server.*`.
     #[must_use]
     pub fn server_variables(&self) -> &ServerVariables {
         &self.variables
     }
 
+    /// The latest result of looking for a container runtime.
     #[must_use]
     pub fn hosting(&self) -> Hosting {
         self.hosting.borrow().clone()

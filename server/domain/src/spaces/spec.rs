@@ -7,9 +7,13 @@ use crate::templates::{
 /// A validated container. Empty values select defaults.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ContainerSpec {
+    /// If empty, the name is `knot-{space}-{generation}`.
     pub name: String,
+    /// The space's id unless the job sets one; empty if it shares another container's network.
     pub hostname: String,
+    /// Pulled only if the server lacks it.
     pub image: String,
+    /// The login for the pull; `None` pulls anonymously.
     pub registry: Option<Credentials>,
     /// The program that the container runs, with its first arguments; empty for the image's `ENTRYPOINT`.
     pub entrypoint: Vec<String>,
@@ -17,26 +21,40 @@ pub struct ContainerSpec {
     pub command: Vec<String>,
     /// `NAME=value`.
     pub environment: Vec<String>,
+    /// Ports to publish on the server.
     pub ports: Vec<PortMapping>,
+    /// Volumes and host paths to mount.
     pub binds: Vec<Bind>,
     /// Persistent volumes.
     pub volumes: Vec<String>,
+    /// Devices of the server to expose.
     pub devices: Vec<Device>,
+    /// Lifts the container's isolation from the server.
     pub is_privileged: bool,
+    /// Linux capabilities to add, such as `CAP_NET_ADMIN`.
     pub cap_add: Vec<String>,
+    /// Linux capabilities to remove.
     pub cap_drop: Vec<String>,
+    /// The runtime's network mode, such as a network's name or `container:NAME`.
     pub network: String,
+    /// IP addresses of name servers.
     pub dns: Vec<String>,
+    /// Search domains.
     pub dns_search: Vec<String>,
     /// `name:address`.
     pub extra_hosts: Vec<String>,
+    /// `None` is unlimited.
     pub memory_bytes: Option<i64>,
+    /// Billionths of a core; `None` is unlimited.
     pub nano_cpus: Option<i64>,
 }
 
+/// The login of an image registry.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Credentials {
+    /// The account at the registry.
     pub username: String,
+    /// In clear text. `Debug` omits it.
     pub password: String,
 }
 
@@ -49,6 +67,7 @@ impl std::fmt::Debug for Credentials {
 const PORT_VARIABLES: [(&str, &str); 3] =
     [("http", "KNOT_HTTP_PORT"), ("https", "KNOT_HTTPS_PORT"), ("tcp", "KNOT_TCP_PORT")];
 
+/// Substitutes `facts` into the template's job and validates the result.
 pub fn container(template: &Template, facts: &Facts) -> Result<ContainerSpec, Vec<Complaint>> {
     let job = Job::read(&template.job, &template.volumes, facts)?;
     let understood = "the job was checked for this when it was read";

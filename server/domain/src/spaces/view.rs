@@ -7,37 +7,51 @@ use super::servers::Servers;
 use super::service::Spaces;
 use crate::accounts::{AccountError, Caller, Directory, Refusal};
 
+/// A space as one caller sees it, with ids resolved to names.
 #[derive(Clone, Debug)]
 pub struct View {
+    /// The desired state.
     pub record: SpaceRecord,
+    /// The status to display.
     pub shown: Shown,
+    /// The assigned server's report, unless it describes an earlier start.
     pub report: Option<Report>,
+    /// The owner's name; empty if the user was deleted.
     pub owner: String,
+    /// The template's name; empty if it was deleted.
     pub template: String,
+    /// The assigned server's name, or its id if it is unknown; empty before the first start.
     pub server: String,
     /// User ids and names.
     pub shares: Vec<(String, String)>,
     /// Available only on the server that pulls the image.
     pub progress: Option<String>,
+    /// Whether the caller owns or manages the space. A user with a share may only start and stop it.
     pub may_change: bool,
 }
 
 /// A space resident in another zone.
 #[derive(Clone, Debug)]
 pub struct Away {
+    /// All that this server stores about the space.
     pub stub: Stub,
+    /// The owner's name; empty if the user was deleted.
     pub owner: String,
+    /// The API addresses of the zone's live servers.
     pub urls: Vec<String>,
 }
 
+/// The spaces that a caller may see.
 #[derive(Clone, Debug, Default)]
 pub struct Views {
     /// Sorted by name.
     pub here: Vec<View>,
+    /// Spaces that are resident in other zones.
     pub away: Vec<Away>,
 }
 
 impl View {
+    /// The status as the API spells it.
     #[must_use]
     pub fn state(&self) -> &'static str {
         match self.shown {
@@ -53,18 +67,19 @@ impl View {
         }
     }
 
+    /// The reason, if the space has failed.
     #[must_use]
     pub fn error(&self) -> Option<&str> {
         if let Shown::Failed { error } = &self.shown { Some(error) } else { None }
     }
 
-    // Unix milliseconds.
+    /// When the space's server became unreachable, in Unix milliseconds.
     #[must_use]
     pub fn silent_since(&self) -> Option<i64> {
         if let Shown::Unreachable { since } = self.shown { since } else { None }
     }
 
-    // Unix milliseconds.
+    /// When a space that may be running was started, in Unix milliseconds.
     #[must_use]
     pub fn started_at(&self) -> Option<i64> {
         let runs = matches!(self.shown, Shown::Running | Shown::Unreachable { .. });
@@ -73,6 +88,7 @@ impl View {
 }
 
 impl Spaces {
+    /// The caller's own and shared spaces, or all spaces with `ManageSpaces`.
     pub async fn list(&self, by: &Caller) -> Result<Views, AccountError> {
         self.accounts.caught_up().await?;
         let servers = self.servers().await?;
@@ -86,6 +102,7 @@ impl Spaces {
         Ok(Views { here, away })
     }
 
+    /// One space. Fails with [`AccountError::Elsewhere`] if it is resident in another zone.
     pub async fn read(&self, by: &Caller, id: &str) -> Result<View, AccountError> {
         self.accounts.caught_up().await?;
         let servers = self.servers().await?;

@@ -12,43 +12,105 @@ const MESSAGE_BYTES_MAX: usize = 1024;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Missing {
+    /// None of the sockets exists.
     #[error(
         "no container runtime was found at {places}: install Podman and run `systemctl enable --now knot-podman.socket` (without knot's package: `podman.socket`), or install Docker, or set DOCKER_HOST"
     )]
-    Nowhere { places: String },
+    Nowhere {
+        /// The paths that were tried.
+        places: String,
+    },
+    /// A socket exists but did not answer as Docker or Podman.
     #[error("{} is not a container runtime: {message}", socket.display())]
-    NotOne { socket: PathBuf, message: String },
+    NotOne {
+        /// The path that was tried.
+        socket: PathBuf,
+        /// What went wrong.
+        message: String,
+    },
+    /// `DOCKER_HOST` has this value, which is not a Unix socket.
     #[error("DOCKER_HOST is {0}, and knot supports only local runtimes: use unix:///path/to/socket")]
     NotLocal(String),
 }
 
+/// Why a call to the runtime failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RuntimeError {
+    /// The call took too long. The runtime may still complete it.
     #[error("{runtime} did not {what} within {limit:?}: check it with `podman ps` or `docker ps`")]
-    Timeout { runtime: String, what: String, limit: Duration },
+    Timeout {
+        /// The runtime's name and version.
+        runtime: String,
+        /// The action, such as `list containers`.
+        what: String,
+        /// How long the server waited.
+        limit: Duration,
+    },
+    /// The socket is gone, or the connection failed.
     #[error("{runtime} does not answer at {}: {message}; check that it is running", socket.display())]
-    Unreachable { runtime: String, socket: PathBuf, message: String },
+    Unreachable {
+        /// The runtime's name and version.
+        runtime: String,
+        /// The path that was used.
+        socket: PathBuf,
+        /// The cause, as one line.
+        message: String,
+    },
+    /// The runtime answered with an error.
     #[error("{runtime} did not {what}: {message}")]
-    Refused { runtime: String, what: String, status: u16, message: String },
+    Refused {
+        /// The runtime's name and version.
+        runtime: String,
+        /// The action, such as `list containers`.
+        what: String,
+        /// The HTTP status.
+        status: u16,
+        /// The runtime's explanation, as one line.
+        message: String,
+    },
+    /// The pull failed.
     #[error(
         "image {image} is not on this server and could not be fetched: {message}; check its name and the connection to the registry"
     )]
-    NoImage { image: String, message: String },
+    NoImage {
+        /// The image as the template names it.
+        image: String,
+        /// The cause of the failure.
+        message: String,
+    },
+    /// A container of a later generation exists.
     #[error("start {asked} of space {space} was superseded by start {here}: start the space again")]
-    Newer { space: String, asked: u64, here: u64 },
+    Newer {
+        /// The space's id.
+        space: String,
+        /// The generation of this start.
+        asked: u64,
+        /// The highest generation among the local containers.
+        here: u64,
+    },
+    /// The container's name belongs to a container of another space or program.
     #[error(
         "another container is called {name}: the template's container_name should include ${{{{ .space.id }}}}, or leave it out"
     )]
-    NameTaken { name: String },
+    NameTaken {
+        /// The name that is in use.
+        name: String,
+    },
+    /// A volume of that name exists, and this space did not create it.
     #[error("volume {name} belongs to {}: its name should include ${{{{ .space.id }}}}", if owner.is_empty() { "something else".to_owned() } else { format!("space {owner}") })]
     ForeignVolume {
+        /// The volume's name, with variables resolved.
         name: String,
         /// A space id, or empty.
         owner: String,
     },
+    /// The server has reached [`CONTAINERS_MAX`](super::CONTAINERS_MAX).
     #[error("this server has {found} containers and the limit is {CONTAINERS_MAX}: remove spaces, or add servers")]
-    TooMany { found: usize },
+    TooMany {
+        /// Its containers, running or not.
+        found: usize,
+    },
 }
 
 impl RuntimeError {

@@ -32,6 +32,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Each check of expiring files records a failure.
 const FILES_INTERVAL: Duration = Duration::from_secs(60);
 
+/// Keeps this server on the cluster's shared certificate. Run [`SharedCertificate::follow`] on every server, and offer
+/// the value as a [`Task`] so that a coordinator renews the certificate.
 pub struct SharedCertificate {
     accounts: Arc<Accounts>,
     config: TlsConfig,
@@ -68,6 +70,8 @@ enum CertificateError {
 }
 
 impl SharedCertificate {
+    /// `config` says whether this server brings certificate files. If it does not, it installs the shared certificate
+    /// in `data_dir` and reloads `served`.
     pub fn new(accounts: Arc<Accounts>, config: TlsConfig, data_dir: PathBuf, served: Arc<Certificate>) -> Self {
         Self { accounts, config, data_dir, served, state: Mutex::default() }
     }

@@ -5,8 +5,10 @@ use knot_engine::documents::{ZONE_BYTES_MAX, is_label};
 
 use crate::nearest::nearest;
 
+/// The most entries that one list may have.
 pub const ZONES_MAX: usize = 256;
 
+/// Whether the list allows `zone`. An empty list allows every zone.
 #[must_use]
 pub fn allows(zones: &[String], zone: &str) -> bool {
     let mut names_any = false;
@@ -28,18 +30,40 @@ pub fn allows(zones: &[String], zone: &str) -> bool {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ZonesError {
+    /// The list has this many entries, more than [`ZONES_MAX`].
     #[error("a list of zones must have at most {ZONES_MAX} entries, not {0}")]
     TooMany(usize),
+    /// An entry is not a zone name.
     #[error(
         "\"{entry}\" is not a valid zone: write 1 to {ZONE_BYTES_MAX} letters, digits, '.', '_' or '-', with a '!' in front to exclude it"
     )]
-    NoZone { at: usize, entry: String },
+    NoZone {
+        /// The entry's index.
+        at: usize,
+        /// The entry, cut to the length of a zone name.
+        entry: String,
+    },
+    /// The list both includes and excludes a zone.
     #[error("{zone} is both named and excluded, so it is excluded: remove one of \"{zone}\" and \"!{zone}\"")]
-    Both { at: usize, zone: String },
+    Both {
+        /// The index of the later entry.
+        at: usize,
+        /// The name without `!`.
+        zone: String,
+    },
+    /// No server is in the zone, but a zone with a similar name exists.
     #[error("no server is in zone {zone}: did you mean {near}?")]
-    Unknown { at: usize, zone: String, near: String },
+    Unknown {
+        /// The entry's index.
+        at: usize,
+        /// The name without `!`.
+        zone: String,
+        /// The similar name.
+        near: String,
+    },
 }
 
+/// Finds malformed and contradictory entries. It does not check that the zones exist; see [`misspelt`].
 #[must_use]
 pub fn check(zones: &[String]) -> Vec<ZonesError> {
     if zones.len() > ZONES_MAX {

@@ -24,30 +24,42 @@ const MANIFEST: u8 = 0;
 const BLOCK: u8 = 1;
 const END: u8 = 2;
 
+/// Says where and when a backup was taken. It is the file's first frame.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Manifest {
+    /// Unix time, by the server's corrected clock.
     pub created_ms: i64,
+    /// The release that the server ran.
     pub version: String,
+    /// The server's name.
     pub server: String,
+    /// The server's zone. The backup holds its documents and the global ones.
     pub zone: String,
     /// Their documents are not included.
     pub other_zones: BTreeSet<String>,
+    /// The cluster's id.
     pub cluster: String,
+    /// The cluster's configured name.
     pub cluster_name: String,
+    /// The ids of the server's cluster keys; the keys themselves are not included.
     pub key_ids: Vec<String>,
     /// The server had not finished its first sync, so the cluster may hold more.
     #[serde(default)]
     pub is_partial: bool,
 }
 
+/// The totals of a backup. They are the file's last frame.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Contents {
+    /// Live documents, including system collections.
     pub documents: u64,
+    /// Deleted documents that have not been purged.
     pub deleted: u64,
     /// Left out because they were damaged on the server.
     pub damaged: u64,
+    /// The first 20 damaged documents whose names are known.
     pub damaged_names: Vec<String>,
 }
 
@@ -59,6 +71,7 @@ pub struct Backup {
 }
 
 impl Backup {
+    /// Takes a snapshot of the storage. Later writes do not enter the backup.
     pub async fn begin(accounts: &Accounts) -> Result<Self, BackupError> {
         let (handle, now) = (accounts.handle(), accounts.now());
         let manifest = handle
@@ -94,6 +107,7 @@ impl Backup {
     }
 }
 
+/// Reads a backup entry by entry, and verifies each frame as it arrives.
 pub struct BackupReader<'a> {
     frames: FrameReader<'a>,
     manifest: Manifest,
@@ -111,6 +125,7 @@ impl<'a> BackupReader<'a> {
         Ok(Self { frames, manifest, contents: None, block: Vec::new(), unread_bytes: 0 })
     }
 
+    /// Available before the first entry is read.
     pub fn manifest(&self) -> &Manifest {
         &self.manifest
     }
@@ -120,10 +135,12 @@ impl<'a> BackupReader<'a> {
         self.contents.as_ref()
     }
 
+    /// Whether the file needed a passphrase.
     pub fn is_encrypted(&self) -> bool {
         self.frames.is_encrypted()
     }
 
+    /// How much of the input has been consumed, for progress reports.
     pub fn bytes_read(&self) -> u64 {
         self.frames.position
     }

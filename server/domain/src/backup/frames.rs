@@ -19,8 +19,10 @@ const ARGON2_MEMORY_KIB: u32 = 64 << 10;
 const ARGON2_PASSES: u32 = 3;
 const ARGON2_LANES: u32 = 4;
 
+/// The inputs from which argon2id derives a backup's key.
 #[derive(Debug)]
 pub struct Encryption {
+    /// Normalized as passwords are.
     pub passphrase: Secret,
     /// Must be random for each file, because nonces count from zero.
     pub salt: [u8; SALT_BYTES],

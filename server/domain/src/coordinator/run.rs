@@ -10,13 +10,17 @@ pub const TASKS: &str = "knot.tasks";
 
 pub(crate) const KINDS: &[Kind] = &[Kind { read: Some(Permission::ClusterInfo), ..Kind::new(TASKS) }];
 
+/// The last run of a task that did something or failed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct Run {
     /// The start, in Unix milliseconds.
     pub at: i64,
+    /// The name of the server that coordinated it.
     pub server: String,
+    /// Whether the task returned an error.
     pub failed: bool,
+    /// The task's summary, or its error.
     pub outcome: String,
 }

@@ -22,7 +22,10 @@ const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(60);
 const ALONE_TIMEOUT: Duration = Duration::from_secs(30);
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
+/// Periodic work that one server does for the cluster or for a zone. Partitioned servers can each run it, so a second
+/// run must do no harm.
 pub trait Task: Send + Sync {
+    /// Identifies the task across servers and releases, and keys the record of its last run.
     fn name(&self) -> &'static str;
 
     /// Whether each zone has its own coordinator.

@@ -12,26 +12,32 @@ use crate::{backup, records};
 
 const RECORDED_MAX: usize = 1_024;
 
+/// The scheduled tasks as this server sees them.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Coordination {
     /// The first choice for the tasks that it offers.
     pub server: Option<String>,
+    /// By `name`, or `name/zone` for a zonal task. Includes tasks that ran earlier and are no longer configured.
     pub tasks: BTreeMap<String, TaskStatus>,
     /// Zones whose live servers schedule no backup, although another zone's do.
     pub zones_without_backup: BTreeSet<String>,
 }
 
+/// Who runs a task, and how its last run went.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct TaskStatus {
+    /// The name of its coordinator; `None` if no live server both has the task and may coordinate.
     pub server: Option<String>,
     /// Whether any live server has the task in its configuration.
     pub is_configured: bool,
+    /// `None` if no run is recorded.
     pub last: Option<Run>,
 }
 
 impl TaskStatus {
+    /// Whether a configured task has no coordinator, or failed in its last run.
     #[must_use]
     pub fn is_failing(&self) -> bool {
         self.is_configured && (self.server.is_none() || self.last.as_ref().is_some_and(|last| last.failed))
@@ -39,6 +45,7 @@ impl TaskStatus {
 }
 
 impl Accounts {
+    /// Derives each task's coordinator from the offers of the live members.
     pub async fn coordination(&self) -> Result<Coordination, AccountError> {
         let look = |engine: &mut ServerEngine, _| {
             (engine.me().record.node, live_members(engine), engine.list(&Scope::Global, TASKS, "", None, RECORDED_MAX))

@@ -15,11 +15,13 @@ pub struct Kind {
     pub is_zonal: bool,
     /// Required to read the raw documents. `None` denies even the admin token.
     pub read: Option<Permission>,
+    /// Whether and how the [`Directory`] holds the records.
     pub index: Index,
     /// Load the index after the server is ready. For large collections.
     pub is_deferred: bool,
     /// The pages that refresh when a record changes.
     pub topics: &'static [Topic],
+    /// Where a record names its user, for personal topics and for `affects_rights`.
     pub owner: OwnedBy,
     /// Whether a change reauthorizes the owner's open streams, or all streams if there is no owner.
     pub affects_rights: bool,
@@ -69,6 +71,7 @@ impl Kind {
 /// can miss a purged tombstone.
 #[derive(Clone, Copy, Debug)]
 pub enum Index {
+    /// The records are not kept in memory.
     None,
     /// Available through [`Directory::documents`].
     ByKey,
@@ -79,7 +82,9 @@ pub enum Index {
 /// Where a record names its user.
 #[derive(Clone, Copy, Debug)]
 pub enum OwnedBy {
+    /// The records belong to no user.
     None,
+    /// The key is the user's id.
     Key,
     /// The key up to its first dot.
     KeyPrefix,
@@ -101,6 +106,7 @@ impl OwnedBy {
 /// A page's subscription: `/live?watch={name}`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Topic {
+    /// The value of `watch`.
     pub name: &'static str,
     /// A viewer needs one of these to get events. An open page closes when its viewer loses all of them.
     pub permissions: &'static [Permission],
@@ -109,11 +115,13 @@ pub struct Topic {
 }
 
 impl Topic {
+    /// A topic that is not personal.
     #[must_use]
     pub const fn new(name: &'static str, permissions: &'static [Permission]) -> Self {
         Self { name, permissions, is_personal: false }
     }
 
+    /// Whether `granted` includes one of the permissions. A topic without permissions is open to every viewer.
     #[must_use]
     pub fn is_open_to(&self, granted: Permissions) -> bool {
         self.permissions.is_empty() || self.permissions.iter().any(|permission| granted.has(*permission))

@@ -19,15 +19,18 @@ const KINDS: &[&[Kind]] = &[
     crate::coordinator::run::KINDS,
 ];
 
+/// Every declared kind, in the order in which the directory loads them.
 pub fn kinds() -> impl Iterator<Item = &'static Kind> {
     KINDS.iter().copied().flatten()
 }
 
+/// `None` for user collections, and for system collections that declare no kind.
 #[must_use]
 pub fn kind(collection: &str) -> Option<&'static Kind> {
     kinds().find(|kind| kind.collection == collection)
 }
 
+/// Finds a topic that some kind notifies.
 #[must_use]
 pub fn topic(name: &str) -> Option<&'static Topic> {
     kinds().flat_map(|kind| kind.topics).find(|topic| topic.name == name)

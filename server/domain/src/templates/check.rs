@@ -22,6 +22,7 @@ pub fn check(template: &Template, variables: Option<&[String]>) -> Vec<Complaint
     complaints
 }
 
+/// Validates a variable's name, zones and size. The result is empty if they are valid.
 #[must_use]
 pub fn check_variable(variable: &TemplateVariable) -> Vec<Complaint> {
     let mut complaints = of_zones(&variable.zones);

@@ -19,6 +19,7 @@ use crate::nearest::nearest;
 use crate::records;
 use crate::zones::ZONES_MAX;
 
+/// [`read_file`] refuses a longer text.
 pub const FILE_BYTES_MAX: u64 = 1 << 20;
 const EXCERPTS_MAX: usize = 16;
 
@@ -80,13 +81,17 @@ const PROTOCOLS: [&str; 3] = ["http", "https", "tcp"];
 /// Generous, so that invalid zones get the more specific error.
 const ZONE_ENTRY_BYTES_MAX: usize = 256;
 
+/// Why a template file was refused.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum FileError {
+    /// The file's extension names neither TOML nor YAML.
     #[error("{} has an unsupported extension: use .toml, .yaml or .yml", .0.display())]
     NoFormat(PathBuf),
+    /// The file exceeds [`FILE_BYTES_MAX`].
     #[error("{} is larger than {FILE_BYTES_MAX} bytes: a template holds one job, not what is inside its image", .0.display())]
     TooLarge(PathBuf),
+    /// The file has syntax errors or invalid values.
     #[error("{0}")]
     Wrong(Mistakes),
 }
@@ -181,11 +186,13 @@ fn wrong(path: &Path, text: &str, faults: Vec<Fault>) -> FileError {
     FileError::Wrong(Mistakes { excerpts: faults.into_iter().take(EXCERPTS_MAX).map(excerpt).collect(), more })
 }
 
+/// Exports a template in the form that [`read_file`] reads, without its id and most defaults.
 #[must_use]
 pub fn to_toml(template: &Template) -> String {
     toml::to_string_pretty(&InOrder(portable(template))).expect("texts, numbers, flags and lists of tables are TOML")
 }
 
+/// Like [`to_toml`], in YAML.
 #[must_use]
 pub fn to_yaml(template: &Template) -> String {
     let mut text = String::new();

@@ -10,21 +10,30 @@ use serde_json::Value;
 use super::tree;
 use crate::{records, zones};
 
+/// The collection of [`Template`]s, by id.
 pub const TEMPLATES: &str = "knot.templates";
+/// The collection of [`TemplateVariable`]s, by id. The document API never serves it.
 pub const TEMPLATE_VARIABLES: &str = "knot.template-variables";
 
+/// Applies to the names of templates, variables, custom fields and ports.
 pub const NAME_BYTES_MAX: usize = 64;
+/// Applies to descriptions and to `health_check_config`.
 pub const DESCRIPTION_BYTES_MAX: usize = 4 << 10;
+/// Applies to `job` and to `volumes`, before variables are substituted.
 pub const JOB_BYTES_MAX: usize = 128 << 10;
+/// Applies to `icon_url`.
 pub const URL_BYTES_MAX: usize = 2 << 10;
 /// Applies to template variables and custom fields.
 pub const VALUE_BYTES_MAX: usize = 16 << 10;
 /// Applies to groups, ports and custom fields.
 pub const LIST_MAX: usize = 64;
 
+/// The runtime that a template needs, or that a server has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Platform {
+    /// Docker only.
     Docker,
+    /// Podman only.
     Podman,
     /// Docker or Podman.
     Container,
@@ -33,9 +42,11 @@ pub enum Platform {
 }
 
 impl Platform {
+    /// Each platform with its name in files and in the API.
     pub const NAMES: [(&str, Self); 4] =
         [("container", Self::Container), ("docker", Self::Docker), ("manual", Self::Manual), ("podman", Self::Podman)];
 
+    /// The platform with exactly this name.
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {
         Self::NAMES.iter().find(|(known, _)| *known == name).map(|(_, platform)| *platform)
@@ -46,13 +57,17 @@ impl Platform {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Template {
+    /// The document's key; empty in a template that was read from a file.
     #[serde(rename = "template_id")]
     pub id: String,
+    /// The claimed name. After a conflict, the directory shows it with a suffix.
     pub name: String,
+    /// Free text for users who choose a template.
     #[serde(deserialize_with = "lines")]
     pub description: String,
     /// One of [`Platform::NAMES`], unless a newer version wrote it.
     pub platform: String,
+    /// A picture for clients. It does not affect containers.
     pub icon_url: String,
     /// The container, in YAML.
     #[serde(deserialize_with = "lines")]
@@ -60,38 +75,59 @@ pub struct Template {
     /// Persistent volumes, in YAML.
     #[serde(deserialize_with = "lines")]
     pub volumes: String,
+    /// Whether users may create new spaces from it.
     pub active: bool,
     /// Names of the allowed groups; empty allows all users.
     pub groups: Vec<String>,
     /// See [`zones::allows`].
     pub zones: Vec<String>,
+    /// What each running space costs of its owner's compute quota. Placement also counts it as load.
     pub compute_units: u32,
+    /// What each space, running or not, costs of its owner's storage quota.
     pub storage_units: u32,
+    /// The values that a user supplies for each space.
     pub custom_fields: Vec<CustomField>,
+    /// Passed to the container in `KNOT_HTTP_PORT`, `KNOT_HTTPS_PORT` and `KNOT_TCP_PORT`. Only the job's `ports` are
+    /// published.
     pub ports: Vec<Port>,
+    /// Would offer a web terminal. Stored only.
     pub with_terminal: bool,
+    /// Would offer a VS Code tunnel. Stored only.
     pub with_vscode_tunnel: bool,
+    /// Would offer code-server. Stored only.
     pub with_code_server: bool,
+    /// Would offer SSH access. Stored only.
     pub with_ssh: bool,
+    /// Would let users run commands remotely. Stored only.
     pub with_run_command: bool,
+    /// Whether a later start may choose another server, where the space has empty volumes.
     pub allow_node_migration: bool,
+    /// Would apply `schedule`. Stored only.
     pub schedule_enabled: bool,
+    /// Would start spaces without a request. Stored only.
     pub auto_start: bool,
     /// Starts on Sunday.
     pub schedule: Vec<ScheduleDay>,
+    /// Would limit a run, in `max_uptime_unit`s. Stored only.
     pub max_uptime: u32,
     /// `disabled`, `minute`, `hour` or `day`.
     pub max_uptime_unit: String,
+    /// `none`, `agent`, `tcp`, `http`, `program` or `custom`. knot stores the health check and does not run it.
     pub health_check_type: String,
+    /// The check's settings as free text. Stored only.
     #[serde(deserialize_with = "lines")]
     pub health_check_config: String,
+    /// Would let the check accept any certificate. Stored only.
     pub health_check_skip_ssl_verify: bool,
     /// In seconds.
     pub health_check_timeout: u32,
     /// In seconds.
     pub health_check_interval: u32,
+    /// The failures that the check would tolerate. Stored only.
     pub health_check_max_failures: u32,
+    /// Would restart an unhealthy space. Stored only.
     pub health_check_auto_restart: bool,
+    /// Would turn off the tracking of user activity. Stored only.
     pub disable_user_activity: bool,
 }
 
@@ -139,15 +175,20 @@ impl Default for Template {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CustomField {
+    /// Unique within the template.
     pub name: String,
+    /// Tells the user what to enter.
     #[serde(deserialize_with = "lines")]
     pub description: String,
 }
 
+/// A service inside the container.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Port {
+    /// A label, such as `Web`.
     pub name: String,
+    /// The port inside the container; not 0.
     pub port: u16,
     /// `http`, `https` or `tcp`.
     pub protocol: String,
@@ -157,8 +198,11 @@ pub struct Port {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ScheduleDay {
+    /// Whether the day has a period.
     pub enabled: bool,
+    /// The start of the period; may be empty.
     pub from: String,
+    /// The end of the period; may be empty.
     pub to: String,
 }
 
@@ -172,21 +216,25 @@ pub(super) fn unix_lines(text: &str) -> Cow<'_, str> {
 }
 
 impl Template {
+    /// Reads a stored template. A missing or mistyped field takes its default.
     #[must_use]
     pub fn read(document: &Value) -> Self {
         records::read(document)
     }
 
+    /// The merge patch that turns `document` into this template, or `None` if nothing differs.
     #[must_use]
     pub fn patch(&self, document: &Value) -> Option<Value> {
         records::patch(document, self)
     }
 
+    /// `None` for a platform that this release does not know.
     #[must_use]
     pub fn platform(&self) -> Option<Platform> {
         Platform::named(&self.platform)
     }
 
+    /// Whether the template's `zones` allow spaces in `zone`.
     #[must_use]
     pub fn is_allowed_in(&self, zone: &str) -> bool {
         zones::allows(&self.zones, zone)
@@ -197,10 +245,14 @@ impl Template {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TemplateVariable {
+    /// The document's key.
     #[serde(rename = "templatevar_id")]
     pub id: String,
+    /// Several variables may share a name; [`effective`] picks one for each zone.
     pub name: String,
+    /// Where the value applies; empty for all zones. See [`zones::allows`].
     pub zones: Vec<String>,
+    /// Up to [`VALUE_BYTES_MAX`] bytes, stored in clear text.
     pub value: String,
     /// The value is never shown.
     pub protected: bool,
@@ -211,11 +263,13 @@ pub struct TemplateVariable {
 }
 
 impl TemplateVariable {
+    /// Reads a stored variable. A missing or mistyped field takes its default.
     #[must_use]
     pub fn read(document: &Value) -> Self {
         records::read(document)
     }
 
+    /// The merge patch that turns `document` into this variable, or `None` if nothing differs.
     #[must_use]
     pub fn patch(&self, document: &Value) -> Option<Value> {
         records::patch(document, self)
@@ -245,11 +299,14 @@ pub struct Complaint {
     pub line: Option<usize>,
     /// Path within that field; may be empty.
     pub path: String,
+    /// What is wrong, worded to follow the field's name.
     pub message: String,
+    /// How to correct it.
     pub hint: Option<String>,
 }
 
 impl Complaint {
+    /// A complaint about a whole field, without a line or path.
     pub fn of(field: &str, message: &str, hint: &str) -> Self {
         let (field, message, hint) = (field.to_owned(), message.to_owned(), Some(hint.to_owned()));
         Self { field, line: None, path: String::new(), message, hint }

@@ -70,16 +70,23 @@ pub(super) fn extra_host(text: &str) -> Result<(), String> {
     }
 }
 
+/// A port that the runtime publishes, written `host:container[/udp]`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PortMapping {
+    /// The port on the server; not 0.
     pub host: u16,
+    /// The port inside the container; not 0.
     pub container: u16,
+    /// TCP unless the text ends with `/udp`.
     pub protocol: Protocol,
 }
 
+/// The transport of a published port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
+    /// The default, or the suffix `/tcp`.
     Tcp,
+    /// The suffix `/udp`.
     Udp,
 }
 
@@ -97,11 +104,14 @@ pub(crate) fn port_mapping(text: &str) -> Result<PortMapping, String> {
     Ok(PortMapping { host: number(host)?, container: number(container)?, protocol })
 }
 
+/// A mount, written `source:target[:options]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bind {
     /// A volume name or host path.
     pub source: String,
+    /// An absolute path inside the container.
     pub target: String,
+    /// Mount options such as `ro`, separated by commas.
     pub options: Option<String>,
 }
 
@@ -128,9 +138,12 @@ pub(crate) fn bind(text: &str) -> Result<Bind, String> {
     Ok(Bind { source: source.to_owned(), target: target.to_owned(), options: options.map(str::to_owned) })
 }
 
+/// A device that the container may use, written `host:container`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Device {
+    /// Its absolute path on the server.
     pub host: String,
+    /// Its absolute path inside the container.
     pub container: String,
 }
 

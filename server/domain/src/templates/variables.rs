@@ -38,20 +38,33 @@ pub const NAMES: [&str; 18] = [
 /// The values of references.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Facts {
+    /// `space.id`.
     pub space_id: String,
+    /// `space.name`.
     pub space_name: String,
+    /// `space.first_boot`: whether this is the space's first start.
     pub is_first_boot: bool,
+    /// `user.id`, of the space's owner.
     pub user_id: String,
+    /// `user.username`.
     pub username: String,
+    /// `user.email`; may be empty.
     pub email: String,
     /// Defaults to the server's.
     pub user_timezone: String,
+    /// `template.id`.
     pub template_id: String,
+    /// `template.name`.
     pub template_name: String,
+    /// `server.url`, of the server that runs the space.
     pub server_url: String,
+    /// `server.zone`.
     pub zone: String,
+    /// `server.timezone`, an IANA name.
     pub server_timezone: String,
+    /// `server.wildcard_domain`, without the `*`.
     pub wildcard_domain: String,
+    /// `server.base_image_registry`, without a trailing slash.
     pub base_image_registry: String,
     /// `custom.*`.
     pub custom: BTreeMap<String, String>,
@@ -60,6 +73,7 @@ pub struct Facts {
 }
 
 impl Facts {
+    /// The value of a name without its leading dot, such as `space.id`; `None` if there is no such name.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&str> {
         if let Some(name) = name.strip_prefix("var.") {
@@ -95,6 +109,7 @@ impl Facts {
 pub struct Known {
     /// `None` accepts any name.
     pub variables: Option<BTreeSet<String>>,
+    /// The names of the template's custom fields.
     pub custom: BTreeSet<String>,
 }
 
@@ -129,6 +144,7 @@ pub(super) fn check(text: &str, at: &Range<usize>, known: &Known, faults_max: us
     parts(text, at).into_iter().filter_map(|part| faulty(part.reference?)).take(faults_max).collect()
 }
 
+/// The names that `text` refers to, without their leading dots. Malformed references are skipped.
 pub fn names_in(text: &str) -> BTreeSet<&str> {
     let references = parts(text, &(0..0)).into_iter().filter_map(|part| part.reference?.ok());
     references.map(|reference| reference.name).collect()

@@ -5,12 +5,14 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use knot_engine::{Query, Table, Write};
 
+/// The engine's tables as one ordered map. Clone it to take a backup.
 pub type Disk = BTreeMap<(Table, Bytes), Bytes>;
 
 /// A stored change is `format | quarantine reason | chunk`. Reason 0 means that it is live.
 const REASON_OFFSET: usize = 1;
 const DOES_NOT_APPLY: u8 = 7;
 
+/// Commits a batch. A write without a value deletes its key.
 pub fn apply(disk: &mut Disk, writes: impl IntoIterator<Item = Write>) {
     for Write { table, key, value } in writes {
         match value {

@@ -21,41 +21,61 @@ const NODES_MANY: usize = 120;
 /// The state that a client read before editing.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Base {
+    /// The document does not exist.
     Nothing,
+    /// The document is a tombstone with this etag.
     Deleted(Etag),
+    /// The document is live, with this etag and value.
     Present(Etag, Value),
 }
 
 /// An edit and its outcome if no other edit intervenes.
 #[derive(Clone, Debug)]
 pub struct Drawn {
+    /// May be invalid on purpose.
     pub edit: Edit,
+    /// Ties the edit to its base, or is wrong on purpose.
     pub precondition: Precondition,
+    /// What the engine must answer.
     pub expected: Expected,
 }
 
+/// The outcome that the oracle predicts.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Expected {
+    /// The edit succeeds, and the document then reads this.
     Value(Value),
+    /// The edit leaves a tombstone.
     Deleted,
+    /// The edit fails for this reason and changes nothing.
     Refused(Refusal),
     /// The precondition fails.
     Stale,
 }
 
+/// The oracle's reasons for refusing an edit, without the engine's wording.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
+    /// The document would not be a JSON object.
     NotAnObject,
+    /// The document would have too many levels.
     TooDeep,
+    /// The document would have too many fields and elements.
     TooManyNodes,
+    /// The change or the document would exceed a size limit.
     TooLarge,
+    /// The JSON Patch is malformed or does not apply.
     Patch,
+    /// The `test` operation at this index fails.
     PatchTest(usize),
+    /// The increment does not apply to its target.
     Increment,
+    /// The edit needs a document that is missing or deleted.
     Absent,
 }
 
 impl Refusal {
+    /// Whether the engine's error gives this reason.
     pub fn is_said_by(self, error: &EditError) -> bool {
         let EditError::Refused(refused) = error else {
             return self == Self::Absent && matches!(error, EditError::NotFound | EditError::Gone);

@@ -13,19 +13,27 @@ use knot_engine::documents::Actor;
 pub use self::history::{ForgedHistory, actor, genesis_of, writes};
 use crate::Backend;
 
+/// A change before it is encoded. Nothing checks that its fields are consistent.
 #[derive(Clone, Debug)]
 pub struct Draft {
+    /// The parents, in any order.
     pub deps: Vec<ChangeHash>,
+    /// The claimed author.
     pub actor: Actor,
+    /// Valid if it is 1, or one more than the actor's previous change.
     pub seq: u64,
+    /// The counter of the first operation. Valid if it follows the last operation of the parents.
     pub start_op: u64,
+    /// What the change does.
     pub content: Content,
 }
 
+/// The operations of a [`Draft`].
 #[derive(Clone, Debug)]
 pub enum Content {
     /// Sets top-level fields.
     Writes(Vec<(String, u64)>),
+    /// Deletes the document.
     Delete,
     /// Passes the gate but does not apply: it targets a missing object, or writes invalid JSON in a model document.
     Into(u64, Actor),

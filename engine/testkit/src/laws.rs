@@ -44,10 +44,12 @@ const OPERATIONS_MAX: usize = 1_000;
 pub struct Reading {
     /// `None` if the document is absent or deleted.
     pub value: Option<Value>,
+    /// Each with its winner first.
     pub conflicts: Vec<Conflict>,
 }
 
 impl Reading {
+    /// The reading of a live document.
     pub fn present(value: Value, conflicts: Vec<Conflict>) -> Self {
         Self { value: Some(value), conflicts }
     }

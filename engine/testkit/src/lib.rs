@@ -3,6 +3,8 @@
 //! To test engine behaviour, drive a [`TestNode`]. To test merging alone, use a [`replica::Replica`].
 //! [`laws`] holds the reference model of merging.
 
+#![deny(missing_docs)]
+
 pub mod components;
 pub mod disk;
 pub mod draw;
@@ -21,7 +23,9 @@ pub use self::node::TestNode;
 /// The implementation of `Document` under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Backend {
+    /// `ModelDocument`, a cheap last-writer-wins map.
     Model,
+    /// `AutomergeDocument`, which the server runs.
     Automerge,
 }
 

@@ -23,25 +23,38 @@ pub const ZONE: &str = "au";
 /// More outputs in a row mean that the engine is looping.
 const OUTPUTS_MAX: usize = 100_000;
 
+/// A peer that the test plays: its identity in the handshake, and its member record.
 pub type Peer = (PeerIdentity, Arc<Record>);
 
 /// An engine, with switches for I/O faults and a record of its outputs. Tests clear the records as needed.
 #[expect(missing_debug_implementations, reason = "a whole disk is too large to print")]
 pub struct TestNode<D = ModelDocument> {
+    /// After calling it directly, call [`Self::settle`] to perform its outputs.
     pub engine: Engine<D>,
+    /// The virtual clock, which [`Self::wait`] advances.
     pub now: Instant,
+    /// The committed writes. They survive a restart.
     pub disk: Disk,
+    /// Tests may change these at any time.
     pub faults: IoFaults,
 
+    /// The frames that the engine has sent, decoded.
     pub frames: Vec<(SessionId, Frame)>,
+    /// The encoded size of each sent frame.
     pub frame_bytes: Vec<usize>,
+    /// The events that the engine has reported to its application.
     pub events: Vec<Event>,
+    /// The connections that the engine has requested. Complete one with [`Self::answer`].
     pub dials: Vec<(SessionId, Address)>,
+    /// The sessions that the engine has closed.
     pub closed: Vec<SessionId>,
     /// Circuits that end here: session, relay, and whether this node is the opener.
     pub circuits: Vec<(SessionId, NodeId, bool)>,
+    /// What the engine has passed to the relayed sessions that end here.
     pub steps: Vec<(SessionId, Step)>,
+    /// The size of each completed load.
     pub load_bytes: Vec<usize>,
+    /// The number of outputs of any kind, including datagrams.
     pub outputs: usize,
 
     config: Config,
@@ -53,11 +66,14 @@ pub struct TestNode<D = ModelDocument> {
     pushes: u64,
 }
 
+/// Failures of a [`TestNode`]'s disk and workers. The default has none.
 #[derive(Debug, Default)]
 pub struct IoFaults {
     /// Commits wait until this is cleared.
     pub stalled: bool,
+    /// Commits fail with `Full` and write nothing.
     pub full: bool,
+    /// Loads fail with `LoadFailed`.
     pub reads_fail: bool,
     /// Commits fail until the next restart, but their writes are readable, as in a page cache.
     pub sync_fails: bool,
@@ -89,6 +105,7 @@ pub fn config(number: u8, zone: &str, limits: Limits) -> Config {
     }
 }
 
+/// The address that node `number` advertises.
 pub fn address(number: u8) -> Address {
     Address::from(format!("node-{number}:3100").as_str())
 }
@@ -151,6 +168,7 @@ impl<D: Document> TestNode<D> {
         }
     }
 
+    /// Stops cleanly, boots a new engine from the disk and settles.
     pub fn restart(&mut self) {
         self.begin_restart();
         self.settle();
@@ -194,6 +212,7 @@ impl<D: Document> TestNode<D> {
         session
     }
 
+    /// Opens an inbound session, sends the peer's member record and settles.
     pub fn open(&mut self, peer: Peer) -> SessionId {
         let session = self.accept(peer.0.clone());
         self.introduce(session, peer);
@@ -206,6 +225,7 @@ impl<D: Document> TestNode<D> {
         self.introduce(session, peer);
     }
 
+    /// The member record of the session's peer. Panics if no peer was introduced on it.
     pub fn peer_of(&self, session: SessionId) -> &Arc<Record> {
         &self.peers[&session].1
     }
@@ -239,6 +259,7 @@ impl<D: Document> TestNode<D> {
         self.frames.drain(..).filter_map(|(session, frame)| select(session, frame)).collect()
     }
 
+    /// Submits an edit and settles. Get the result from [`Self::edited`].
     pub fn edit(&mut self, request: EditRequest) -> EditId {
         let id = self.engine.edit(request, Wall(1), self.now);
         self.settle();
@@ -253,6 +274,7 @@ impl<D: Document> TestNode<D> {
         })
     }
 
+    /// Writes a whole document. Panics unless the write is acknowledged at once.
     pub fn put(&mut self, id: &DocumentId, value: Value) {
         let edit = self.edit(EditRequest::new(id.clone(), Edit::Put(value)));
         assert!(self.edited(edit).is_some(), "the put is still pending");
@@ -281,6 +303,7 @@ impl<D: Document> TestNode<D> {
         })
     }
 
+    /// The depth of the engine's queue with this name; `None` if there is no such queue.
     pub fn depth(&self, queue: &str) -> Option<usize> {
         self.engine.queues().iter().find(|known| known.name == queue).map(|known| known.depth)
     }

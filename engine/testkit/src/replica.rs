@@ -13,16 +13,23 @@ pub fn id() -> DocumentId {
     crate::id(Scope::Global, "ada")
 }
 
+/// One node's copy of the document [`id`], which authors changes and receives those of other replicas.
 #[derive(Clone, Debug)]
 pub struct Replica<D> {
+    /// The node to which `actor` is bound.
     pub node: NodeId,
+    /// The author of this replica's edits.
     pub actor: Actor,
+    /// The state after all changes that are not quarantined.
     pub doc: D,
+    /// The graph of changes, with the gate's verdicts.
     pub log: Log,
+    /// The encoded changes, at their indices in `log`.
     pub changes: Vec<Bytes>,
 }
 
 impl<D: Document> Replica<D> {
+    /// An empty replica. Replicas that exchange changes need distinct numbers.
     pub fn new(number: u8) -> Self {
         let node = NodeId([number; 16]);
         Self {
@@ -47,14 +54,17 @@ impl<D: Document> Replica<D> {
         Ok(Some(chunk))
     }
 
+    /// Applies an edit and returns its change, or `None` if it changes nothing. Panics if it is refused.
     pub fn edit(&mut self, edit: &Edit) -> Option<Bytes> {
         self.try_edit(edit).expect("a valid edit")
     }
 
+    /// [`Self::edit`] with a whole document.
     pub fn put(&mut self, value: Value) -> Option<Bytes> {
         self.edit(&Edit::Put(value))
     }
 
+    /// [`Self::edit`] with an increment of the counter at the JSON pointer.
     pub fn increment(&mut self, pointer: &str, by: i64) -> Option<Bytes> {
         self.edit(&Edit::Increment { pointer: pointer.to_owned(), by })
     }
@@ -109,6 +119,7 @@ impl<D: Document> Replica<D> {
         self.doc.apply(&live).expect("live changes apply");
     }
 
+    /// Receives every change that `other` holds and this replica lacks, in causal order.
     pub fn pull(&mut self, other: &Self)
     where
         D: Clone,

@@ -12,6 +12,7 @@ use knot_engine::documents::{Actor, CHANGE_DEPS_MAX, CHANGE_OPS_MAX, ChangeHeade
 /// A document's changes without its genesis.
 pub type Changes = BTreeMap<ChangeHash, ChangeHeader>;
 
+/// Why the rules quarantine a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Why {
     /// The change breaks a rule, and every replica reports this reason.

@@ -3,6 +3,8 @@
 //! A build script could do the same, but each commit would then rebuild its whole package and all that depends on it.
 //! This macro rebuilds only the crate that calls it, which for `knot` is `main.rs`.
 
+#![deny(missing_docs)]
+
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;

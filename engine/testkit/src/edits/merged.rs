@@ -8,10 +8,14 @@ use serde_json::Value;
 
 use crate::laws::{Model, Reading, Rejection};
 
+/// Two concurrent PUTs on one state.
 #[derive(Clone, Debug)]
 pub struct Pair {
+    /// The value that both writers had read.
     pub base: Value,
+    /// The body of one PUT.
     pub one: Value,
+    /// The body of the other PUT.
     pub other: Value,
     /// Whether values merge below the top level.
     pub deep: bool,

@@ -18,6 +18,7 @@ const CHANGES_MAX: usize = 40;
 const FORBIDDEN_PER_MILLE: u64 = 300;
 const KEYS: u64 = 4;
 
+/// The changes that a hostile node has written to one document, on which it drafts more.
 #[derive(Debug)]
 pub struct ForgedHistory {
     genesis: ChangeHash,
@@ -26,11 +27,13 @@ pub struct ForgedHistory {
     chunks: Vec<Bytes>,
 }
 
+/// Sets one or two of four fields, so that changes often collide.
 pub fn writes(draw: &mut Draw) -> Content {
     let count = 1 + draw.index(2);
     Content::Writes((0..count).map(|_| (format!("k{}", draw.between(0, KEYS)), draw.between(0, 1_000))).collect())
 }
 
+/// An actor that is bound to node `me`. `number` and the first bytes of `drawn` tell its actors apart.
 pub fn actor(me: NodeId, number: u8, drawn: &[u8]) -> Actor {
     let mut bytes = me.0.to_vec();
     bytes.push(number);
@@ -39,19 +42,23 @@ pub fn actor(me: NodeId, number: u8, drawn: &[u8]) -> Actor {
 }
 
 impl ForgedHistory {
+    /// An empty history with three authors, all bound to `me`.
     pub fn new(kind: Backend, id: &DocumentId, me: NodeId) -> Self {
         let authors = (0..AUTHORS).map(|number| actor(me, number, id.key().as_bytes())).collect();
         Self { genesis: genesis_of(kind, id), authors, headers: Vec::new(), chunks: Vec::new() }
     }
 
+    /// The hash on which the document's first changes depend.
     pub fn genesis(&self) -> ChangeHash {
         self.genesis
     }
 
+    /// The encoded changes, in the order in which they were added.
     pub fn chunks(&self) -> &[Bytes] {
         &self.chunks
     }
 
+    /// Makes a change available as a parent. The history ignores changes after the 40th.
     pub fn add(&mut self, header: ChangeHeader, chunk: Bytes) {
         if self.headers.len() < CHANGES_MAX {
             self.headers.push(header);
@@ -130,6 +137,7 @@ fn forbidden(draw: &mut Draw, me: NodeId, draft: Draft) -> Draft {
     }
 }
 
+/// The hash of the document's genesis, which differs between the backends.
 pub fn genesis_of(kind: Backend, document: &DocumentId) -> ChangeHash {
     match kind {
         Backend::Model => ModelDocument::genesis_hash(document),

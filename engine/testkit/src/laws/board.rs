@@ -11,15 +11,21 @@ use serde_json::{Value, json};
 pub enum Kind {
     /// Puts [`start`].
     Create,
+    /// Deletes the document.
     Delete,
     /// Creates the document with one field, or sets that field.
     Owner,
+    /// Like `Owner`, for the field `state`.
     State,
     /// Increments a field that is missing at first.
     Visit,
+    /// Sets that counter to a plain number.
     SetVisits,
+    /// Removes that counter.
     DropVisits,
+    /// Inserts a new item at the index `pick`.
     AddItem,
+    /// Removes the picked item by JSON Patch.
     RemoveItem,
     /// Removes an item and adds another in its place.
     SwapItem,
@@ -27,24 +33,37 @@ pub enum Kind {
     Promote,
     /// Increments a counter in an item.
     Vote,
+    /// Moves an item to the end, or the last item to the front.
     MoveItem,
+    /// Replaces an item with a new one in one `replace` operation.
     ReplaceItem,
+    /// Moves the first item to the end.
     PutRotated,
+    /// Changes an item's role.
     PutPromoted,
     /// Appends an item that is equal on all replicas.
     PutItem,
+    /// Omits the picked item.
     PutWithoutItem,
+    /// Appends a tag that is equal on all replicas.
     AppendMilk,
     /// Counts from the end.
     RemoveTag,
+    /// Appends the tag `milk`, or `eggs` if that is present.
     PutMilk,
+    /// Replaces a tag by JSON Patch.
     ReplaceTag,
+    /// Moves a tag to the end, or the last tag to the front.
     MoveTag,
     /// Sets the array: for an even `pick`, to a value that is equal on all replicas.
     SetTags,
+    /// Removes the array of tags.
     DropTags,
+    /// Replaces `meta` with a new object.
     SetMeta,
+    /// Sets one field inside `meta`.
     EditMeta,
+    /// Removes `meta`.
     DropMeta,
     /// Removes a field of `meta`.
     ShrinkMeta,
@@ -60,6 +79,7 @@ pub enum Kind {
     AddCell,
     /// Replaces a string.
     PutTag,
+    /// Reverses the items.
     PutReversed,
 }
 
@@ -120,6 +140,7 @@ pub const KINDS: [Kind; 50] = {
     ]
 };
 
+/// A new board: three items, no tags, one field in `meta` and one row.
 pub fn start() -> Value {
     json!({"items": [item("ann"), item("cy"), item("di")], "tags": [], "meta": {"a": 0}, "rows": [{"cells": [0]}]})
 }

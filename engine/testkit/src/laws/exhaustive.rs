@@ -20,6 +20,7 @@ use super::holder::{Holder, actor, wrong};
 use super::{Model, Reading, Rejection, describe};
 use crate::draw::Draw;
 
+/// The length of the longest histories in the full search, not counting the write of the start.
 pub const EDITS_MAX: usize = 5;
 const REPLICAS: usize = 3;
 
@@ -27,11 +28,13 @@ const REPLICAS: usize = 3;
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Alphabet {
+    /// Selects the alphabet on the command line, and seeds its sample.
     pub name: &'static str,
     start: Option<Value>,
     letters: Vec<(Kind, usize)>,
 }
 
+/// The alphabets that together make up the full search.
 pub fn alphabets() -> Vec<Alphabet> {
     use Kind::*;
 
@@ -61,6 +64,7 @@ pub fn alphabets() -> Vec<Alphabet> {
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Tally {
+    /// The histories that were checked, of every length.
     pub histories: u64,
     /// Replicas with a snapshot whose reads were compared.
     pub snapshots: u64,

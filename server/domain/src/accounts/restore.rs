@@ -18,6 +18,8 @@ use crate::templates::{TEMPLATE_VARIABLES, TEMPLATES};
 /// The other system collections describe servers or events of one cluster.
 pub const PORTABLE: [&str; 7] = [GROUPS, PASSWORDS, ROLES, TEMPLATES, TEMPLATE_VARIABLES, TOKENS, USERS];
 
+/// Whether a restore into a running cluster may write this document: any user document, or a global record of a
+/// [`PORTABLE`] collection.
 #[must_use]
 pub fn is_portable(id: &DocumentId) -> bool {
     !id.collection().starts_with(OWN_COLLECTIONS) || *id.scope() == Scope::Global && PORTABLE.contains(&id.collection())

@@ -1,22 +1,7 @@
-//! Tests your own application on simulated clusters. Implement [`Workload`] and pass it to [`rehearse`].
+//! Tests your own application on simulated clusters. Implement [`Workload`] and pass it to [`rehearse`], which has an
+//! example.
 //!
-//! ```no_run
-//! # use knot_sim::application::{Cluster, Draws, Finished, Planned, Workload, rehearse};
-//! # use knot_engine::documents::{DocumentId, Edit};
-//! # use serde_json::Value;
-//! # struct ShoppingList;
-//! # impl Workload for ShoppingList {
-//! #     type Command = ();
-//! #     fn generate(&self, _: &mut Draws, _: &Cluster) -> Vec<Planned<()>> { Vec::new() }
-//! #     fn document(&self, _: &()) -> DocumentId { DocumentId::new(knot_engine::documents::Scope::Global, "lists", "ours").unwrap() }
-//! #     fn apply(&self, _: &(), _: Option<&Value>) -> Option<Edit> { None }
-//! #     fn check(&self, _: &Finished<()>) -> Result<(), String> { Ok(()) }
-//! # }
-//! // In a test: 500 clusters with different faults.
-//! rehearse(ShoppingList).seeds(0..500).run();
-//! ```
-//!
-//! The simulator checks its own invariants too. See `sim/examples/shopping-list` for a complete example.
+//! The simulator checks its own invariants too.
 
 mod bound;
 mod rehearsal;
@@ -60,19 +45,25 @@ pub struct Planned<C> {
     pub at: Duration,
     /// An index into [`Cluster::servers`].
     pub server: usize,
+    /// What the client asks for.
     pub command: C,
 }
 
+/// What a [`Workload`] knows about a run when it plans its commands.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cluster {
+    /// The servers to which commands can be sent.
     pub servers: Vec<Server>,
     /// When commands and faults stop.
     pub until: Duration,
 }
 
+/// One simulated server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Server {
+    /// As failure reports spell it, such as `n0`.
     pub name: String,
+    /// Only servers of this zone hold its documents.
     pub zone: String,
 }
 
@@ -119,9 +110,12 @@ pub enum Outcome {
     NotAsked,
 }
 
+/// A command after the run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Done<C> {
+    /// The command as [`Workload::generate`] returned it.
     pub planned: Planned<C>,
+    /// What its client saw.
     pub outcome: Outcome,
 }
 

@@ -76,11 +76,15 @@ pub(crate) fn plant_option(planted: Faults) -> String {
 /// A range of seeds and how to run them.
 #[derive(Clone, Debug)]
 pub struct Campaign {
+    /// One run for each, unless the time limit or [`FAILURES_MAX`] ends the campaign first.
     pub seeds: Range<u64>,
     /// No new seed starts after this time.
     pub lasting: Option<Duration>,
+    /// Where each seed's scenario comes from.
     pub runs: Runs,
+    /// How much of the server is real.
     pub level: Level,
+    /// The bugs to plant in every run.
     pub planted: Faults,
     /// Number of parallel runs.
     pub jobs: usize,
@@ -109,6 +113,7 @@ impl Campaign {
         }
     }
 
+    /// The scenario that the campaign runs for `seed`.
     #[must_use]
     pub fn scenario(&self, seed: u64) -> Scenario {
         match &self.runs {
@@ -120,40 +125,52 @@ impl Campaign {
 
 /// Receives progress, on any worker thread.
 pub trait Listener: Sync {
+    /// Called after each run.
     fn on_progress(&self, _progress: &Progress) {}
 
+    /// Called as soon as a run has a violation, before its progress is reported.
     fn on_failure(&self, _report: &Report) {}
 }
 
 impl Listener for () {}
 
+/// The state of a running campaign.
 #[derive(Clone, Debug)]
 pub struct Progress {
     /// Finished runs.
     pub runs: u64,
     /// Total runs; `None` with a time limit.
     pub of: Option<u64>,
+    /// Real time since the campaign began.
     pub elapsed: Duration,
     /// The time limit.
     pub lasting: Option<Duration>,
+    /// The sum over the finished runs.
     pub simulated: Duration,
+    /// Faults injected in the finished runs.
     pub faults: u64,
     /// Distinct [`marks`] reached.
     pub marks: usize,
+    /// Runs with a violation.
     pub failures: usize,
 }
 
 /// The result of a campaign.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Summary {
+    /// Finished runs, including failed ones.
     pub runs: u64,
     /// Sorted by seed.
     pub failures: Vec<Report>,
+    /// The sum over all runs.
     pub simulated_s: f64,
+    /// Processor time of the worker threads, or real time where that is unavailable.
     pub cpu_s: f64,
     /// Median and maximum time to settle.
     pub settled_s: [f64; 2],
+    /// Sums over all runs.
     pub counts: Counts,
+    /// The fate of the acknowledged writes of all runs.
     pub account: Account,
     /// How many runs reached each mark.
     pub marks: BTreeMap<&'static str, u64>,
@@ -166,6 +183,7 @@ impl Summary {
         self.simulated_s / self.cpu_s.max(f64::MIN_POSITIVE)
     }
 
+    /// The coverage marks that no run reached.
     #[must_use]
     pub fn marks_missed(&self) -> Vec<&'static str> {
         self.marks.iter().filter(|(_, runs)| **runs == 0).map(|(mark, _)| *mark).collect()

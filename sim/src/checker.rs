@@ -87,53 +87,103 @@ use crate::tap::{ChangeNo, Tap};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Invariant {
+    /// An acknowledged write reaches every replica, despite crashes.
     AcknowledgedKept,
+    /// A write is acknowledged only once it is durable locally and on the requested number of peers.
     DurableBeforeAcknowledged,
+    /// A server sends a change only after storing it durably.
     DurableBeforeSent,
+    /// An actor and a sequence number identify exactly one change.
     ActorSeqUnique,
+    /// A log contains the dependencies of all its changes.
     LogClosed,
+    /// A document is deleted exactly when all its heads are deletes.
     DeletedStaysDeleted,
+    /// Every value comes from a client's write that was not refused.
     NoPhantom,
+    /// A zone's documents never leave it.
     ScopeEntitlement,
+    /// After faults stop, all replicas become equal in bounded time.
     Convergence,
+    /// Every edit and read gets a result or an error.
     Answered,
+    /// After faults stop, every view soon lists exactly the live servers.
     MembershipComplete,
+    /// A running, reachable server is not declared failed.
     MembershipAccurate,
+    /// In a healthy cluster, starts, moves, crashes and leaves propagate in bounded time.
     KnownInTime,
+    /// Each server probes its peers, measures round trips and keeps enough streams.
     HeardInTime,
+    /// The member table is persisted, so a restart needs no seed.
     MembersRemembered,
+    /// In a healthy cluster, writes are replicated and confirmed without delay.
     SpreadInTime,
+    /// Every reachable server drops a suspicion once it is refuted.
     DenialHeard,
+    /// An honest server's messages are never dropped as forged or malformed.
     HonestBelieved,
+    /// Created users exist under unique names, deletions and revocations are final, and no server removes its last
+    /// known administrator.
     Accounts,
+    /// A space runs only where requested and once per start, even if its container is removed. Deletion leaves nothing
+    /// behind. All servers eventually report where it actually runs.
     Spaces,
+    /// An evicted server receives only the eviction notice from servers that know of it.
     ShutOut,
+    /// Running servers that can reach each other have a stream.
     Connected,
+    /// A server's reads include the writes that it has acknowledged.
     ReadsOwnWrites,
+    /// A read that shows a write also shows the writes that it depends on.
     CausalReads,
+    /// Datagrams carry no documents, and sealed traffic contains no plaintext.
     NoPlaintext,
+    /// Replaying a server's log gives the state that it serves.
     ReplayEqual,
+    /// A write costs little more traffic than its size per replica.
     Amplification,
+    /// Equal replicas are not repaired repeatedly.
     RepairsNeeded,
+    /// Reads return only durable data.
     DurableBeforeShown,
+    /// The change feed lists every document once, in its latest state.
     FeedComplete,
+    /// Lists, view hashes, sync status and counters agree with the actual state.
     ViewsAgree,
+    /// Clock offset estimates are accurate to half a round trip.
     ClocksCompared,
+    /// A server does not suspect a member that it heard from during the probe.
     EvidenceHeld,
+    /// An honest server's changes are never quarantined.
     HonestAccepted,
+    /// All servers judge forged changes by the same rules, in any arrival order.
     ForgedJudged,
+    /// Edits follow RFC 6902, RFC 7396, the limits and the laws of merging; an etag denotes one state.
     EditedAsAsked,
+    /// A conditional edit applies exactly when its precondition holds.
     PreconditionHeld,
+    /// A process is fenced only if it has a duplicate.
     NotFenced,
+    /// Exactly one of two duplicate processes is fenced, in bounded time.
     OneStepsBack,
+    /// A fenced process refuses writes.
     FencedTakesNone,
+    /// An idle cluster stays within its traffic budget.
     Idle,
+    /// Every queue stays under its limit and drains when the server is idle.
     QueuesBounded,
+    /// The run meets the scenario's own time limits.
     Promised,
+    /// The application's own checks pass.
     Application,
+    /// The engine never loops on a timer or produces endless output.
     Progress,
+    /// This run fails on purpose, to test failure reporting.
     Canary,
+    /// The engine never panics on any input.
     NoPanic,
+    /// Expired history is dropped, but only once no member can send a concurrent change.
     HistoryBounded,
 }
 
@@ -262,10 +312,13 @@ impl fmt::Display for Invariant {
 /// A broken invariant.
 #[derive(Clone, Debug, Serialize)]
 pub struct Violation {
+    /// The property that does not hold.
     pub invariant: Invariant,
+    /// The virtual time of the detection.
     pub at_us: u64,
     /// The server on which it was detected.
     pub node: usize,
+    /// What the checker saw, for people to read.
     pub detail: String,
 }
 

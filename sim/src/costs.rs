@@ -5,10 +5,12 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
+/// Amounts by name. Reports always have it empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Costs(BTreeMap<String, u64>);
 
 impl Costs {
+    /// Adds to one counter, saturating at the maximum.
     pub fn add(&mut self, name: &str, amount: u64) {
         match self.0.get_mut(name) {
             Some(cost) => *cost = cost.saturating_add(amount),
@@ -18,10 +20,12 @@ impl Costs {
         }
     }
 
+    /// Adds every counter of `other`.
     pub fn add_all(&mut self, other: &Self) {
         other.iter().for_each(|(name, amount)| self.add(name, amount));
     }
 
+    /// In the order of the names.
     pub fn iter(&self) -> impl Iterator<Item = (&str, u64)> {
         self.0.iter().map(|(name, amount)| (name.as_str(), *amount))
     }

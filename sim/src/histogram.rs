@@ -39,6 +39,7 @@ pub struct Histogram {
 pub struct Class {
     /// Inclusive; `None` for the overflow bucket.
     pub up_to_us: Option<u64>,
+    /// The samples above the previous bucket's bound and within this one's.
     pub count: u64,
 }
 
@@ -56,6 +57,7 @@ impl Histogram {
         self.max_us = self.max_us.max(other.max_us);
     }
 
+    /// The number of samples.
     #[must_use]
     pub fn count(&self) -> u64 {
         self.counts.iter().sum()

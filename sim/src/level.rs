@@ -29,6 +29,7 @@ pub enum Level {
 }
 
 impl Level {
+    /// 1, 2 or 3, as `--level` takes it.
     #[must_use]
     pub fn number(self) -> u8 {
         match self {
@@ -159,14 +160,18 @@ impl Level {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum NotRun {
+    /// The level with this number was not compiled in.
     #[error("this knot-sim was built without level {0}")]
     NotBuilt(u8),
+    /// The scenario needs something that the level lacks.
     #[error("level {level} does not support: {}", missing.join(", "))]
     NotPlayed {
+        /// The level's number.
         level: u8,
         /// The unsupported keys and fault kinds.
         missing: Vec<&'static str>,
     },
+    /// The machine lacks what level 3 needs, or the run could not finish.
     #[cfg(all(feature = "l3", target_os = "linux"))]
     #[error("level 3 cannot be played: {0}")]
     Unready(#[from] Unready),
@@ -183,6 +188,7 @@ impl NotRun {
         }
     }
 
+    /// What the user can do about it.
     #[must_use]
     pub fn hint(&self) -> String {
         match self {

@@ -2,6 +2,7 @@
 
 use crate::scenario::{Scenario, ScenarioError};
 
+/// A scenario that is compiled into the simulator.
 #[derive(Clone, Copy, Debug)]
 pub struct Named {
     /// The file name without its extension.
@@ -59,6 +60,7 @@ library! {
     "zone-split",
 }
 
+/// Finds a built-in scenario by its exact name.
 #[must_use]
 pub fn named(name: &str) -> Option<&'static Named> {
     LIBRARY.iter().find(|known| known.name == name)

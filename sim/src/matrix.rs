@@ -17,7 +17,9 @@ use crate::shrink::shrink;
 /// The search result for one bug.
 #[derive(Clone, Debug, Serialize)]
 pub struct Detection {
+    /// The bug's subsystem, as `--area` takes it.
     pub area: &'static str,
+    /// The bug, as `--plant` takes it.
     pub name: &'static str,
     /// The bug's description.
     pub says: &'static str,
@@ -25,7 +27,9 @@ pub struct Detection {
     pub seeds: Option<u64>,
     /// The seed that found it.
     pub seed: Option<u64>,
+    /// The first invariant that the seed broke.
     pub invariant: Option<Invariant>,
+    /// The text of that violation.
     pub detail: Option<String>,
     /// Set if shrinking was requested.
     pub least: Option<Least>,
@@ -36,7 +40,9 @@ pub struct Detection {
 pub struct Least {
     /// Faults plus operations.
     pub events: usize,
+    /// The servers that remain.
     pub servers: usize,
+    /// The runs that shrinking took.
     pub replays: usize,
 }
 
@@ -96,12 +102,16 @@ pub fn least(fault: Fault, length: Option<Length>, seed: u64, replays_max: usize
     Some(Least { events: shrunk.events(), servers: shrunk.scenario.nodes.len(), replays: shrunk.replays })
 }
 
+/// A summary of the searches for many bugs.
 #[derive(Clone, Debug, Serialize)]
 pub struct Totals {
+    /// The bugs that were searched for.
     pub planted: usize,
+    /// The bugs that some seed found.
     pub found: usize,
     /// Median seeds per detected bug.
     pub median: Option<u64>,
+    /// The seeds within which 95 % of the detected bugs were found.
     pub p95: Option<u64>,
     /// Failures that shrank to at most [`EVENTS_FEW`] events.
     pub small: usize,
@@ -111,6 +121,7 @@ pub struct Totals {
 pub const EVENTS_FEW: usize = 10;
 
 impl Totals {
+    /// Percentiles count only the bugs that were found.
     #[must_use]
     pub fn of(detections: &[Detection]) -> Self {
         let mut seeds: Vec<u64> = detections.iter().filter_map(|detection| detection.seeds).collect();

@@ -14,9 +14,13 @@ use crate::recording::Recording;
 /// Totals of one or more runs.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Counts {
+    /// The events that the trace hash covers.
     pub events: u64,
+    /// Datagrams sent, including lost ones.
     pub datagrams: u64,
+    /// Datagrams that the network dropped.
     pub datagrams_lost: u64,
+    /// Frames sent on streams.
     pub frames: u64,
     /// Connection attempts.
     pub connects: u64,
@@ -26,11 +30,13 @@ pub struct Counts {
     pub refused: u64,
     /// Edits with an unknown outcome.
     pub unknown: u64,
+    /// Faults that began.
     pub faults: u64,
     /// Processes ended by faults.
     pub crashes: u64,
     /// Distinct stored changes.
     pub changes: u64,
+    /// Repairs that servers started.
     pub repairs: u64,
     /// Engine drops by reason.
     pub drops: BTreeMap<String, u64>,
@@ -91,18 +97,24 @@ impl Counts {
     }
 }
 
+/// The result of one run.
 #[derive(Clone, Debug, Serialize)]
 pub struct Report {
+    /// The scenario's seed.
     pub seed: u64,
+    /// The number of servers in the scenario.
     pub nodes: usize,
     /// Empty if the run passed.
     pub violations: Vec<Violation>,
     /// The hash of all events.
     pub trace: String,
+    /// Virtual time at the end of the run.
     pub simulated_us: u64,
     /// Time to settle after faults stopped; `None` if the cluster never did.
     pub settled_us: Option<u64>,
+    /// Traffic, edits and faults.
     pub counts: Counts,
+    /// The fate of the acknowledged writes.
     pub account: Account,
     /// Coverage marks reached.
     pub marks: Vec<&'static str>,

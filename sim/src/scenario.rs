@@ -41,6 +41,7 @@ pub enum DocumentKind {
 }
 
 impl DocumentKind {
+    /// As files and `--document` spell it.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -57,8 +58,10 @@ pub struct Scenario {
     /// The version of this format.
     #[serde(default = "current_format")]
     pub format: u32,
+    /// Determines every random choice of the run, such as latencies and the clients' requests.
     #[serde(default)]
     pub seed: u64,
+    /// The document type that the servers replicate.
     #[serde(default)]
     pub document: DocumentKind,
     /// Encrypts datagrams. Slower, and needed only for corruption faults.
@@ -78,14 +81,19 @@ pub struct Scenario {
     /// If set, only these servers are healed at `quiet_at_ms`; other faults stay active.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub core: Vec<usize>,
+    /// Conditions that hold throughout, beneath the faults.
     #[serde(default)]
     pub network: NetworkSpec,
+    /// Applies to the disk of every server.
     #[serde(default)]
     pub disk: DiskSpec,
+    /// Applies to the engine of every server.
     #[serde(default)]
     pub bounds: Bounds,
+    /// Deadlines of the scenario's own. A run fails if it misses one.
     #[serde(default, skip_serializing_if = "is_default")]
     pub promises: Promises,
+    /// The servers. Other fields refer to them by index.
     pub nodes: Vec<NodeSpec>,
     /// Periodic request generators.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -96,6 +104,7 @@ pub struct Scenario {
     /// Adds a workload on spaces. Level 2 only.
     #[serde(default, skip_serializing_if = "is_default")]
     pub tenants: bool,
+    /// When to inject which fault.
     #[serde(default)]
     pub faults: Vec<Fault>,
     /// Individual requests, in time order.
@@ -132,11 +141,15 @@ impl Scenario {
     }
 }
 
+/// One server of a scenario.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NodeSpec {
+    /// For reports and logs.
     pub name: String,
+    /// Selects its zone documents and its latencies to other servers.
     pub zone: String,
+    /// When it first starts, counted from the start of the run.
     #[serde(default)]
     pub start_at_ms: u64,
     /// Whether its seed list includes itself, as with a shared configuration.
@@ -145,6 +158,7 @@ pub struct NodeSpec {
     /// Starts as a separate empty cluster, then joins.
     #[serde(default, skip_serializing_if = "is_default")]
     pub own_cluster: bool,
+    /// Added to its wall clock.
     #[serde(default, skip_serializing_if = "is_default")]
     pub clock_offset_s: i64,
     /// Positive values run fast.
@@ -206,7 +220,9 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct DiskSpec {
+    /// The shortest time that a commit takes.
     pub commit_min_us: u64,
+    /// The longest time that a commit takes without a fault.
     pub commit_max_us: u64,
     /// Batches per commit; zero is unlimited.
     #[serde(skip_serializing_if = "is_default")]
@@ -225,12 +241,16 @@ impl Default for DiskSpec {
 pub struct Operation {
     /// Unique; encoded in the written value and the change's timestamp.
     pub id: u32,
+    /// When the request reaches the server.
     pub at_us: u64,
+    /// The index of the server that is asked.
     pub node: usize,
+    /// The kind of request.
     pub action: Action,
     /// Peers that must confirm the write before the answer.
     #[serde(default)]
     pub replicas: usize,
+    /// The document to read or write.
     pub target: Target,
 }
 
@@ -241,7 +261,9 @@ pub struct Target {
     /// `None` for a global document.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
+    /// A name that ends with [`GROWING`] makes the document add-only.
     pub collection: String,
+    /// The document's key within the collection.
     pub key: String,
 }
 
@@ -255,6 +277,7 @@ impl Target {
         DocumentId::new(self.scope(), &self.collection, &self.key).expect("a scenario's documents have valid names")
     }
 
+    /// The scope that replicates the document.
     #[must_use]
     pub fn scope(&self) -> Scope {
         match &self.zone {
@@ -263,6 +286,7 @@ impl Target {
         }
     }
 
+    /// Whether servers of `zone` hold the document.
     #[must_use]
     pub fn is_held_in(&self, zone: &str) -> bool {
         self.zone.as_deref().is_none_or(|held| held == zone)
@@ -281,6 +305,7 @@ pub const GROWING: &str = "notes";
 // No other name or value may contain it.
 pub const ZONE_MARK: &str = "only-in-";
 
+/// What a client does. Written values encode the operation's id, so that checkers can trace them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Action {
@@ -288,15 +313,19 @@ pub enum Action {
     Create,
     /// The same with a nested object.
     CreateNested,
+    /// Replace the whole document.
     Put,
     /// Merge a unique field.
     Merge,
     /// Merge a unique field into a nested object.
     Nest,
+    /// Add to the counter `/count`.
     Increment,
+    /// Delete the document.
     Delete,
     /// Read, then apply a random conditional edit.
     Patch,
+    /// Read the document.
     Read,
     /// An application command. Not available in files.
     #[serde(skip)]

@@ -40,9 +40,13 @@ const TIGHTENED: [fn(&mut Bounds) -> &mut usize; 8] = [
 /// A minimized failure.
 #[derive(Clone, Debug)]
 pub struct Shrunk {
+    /// The smallest scenario found that breaks the same invariant.
     pub scenario: Scenario,
+    /// How that scenario fails. The time and details can differ from the original's.
     pub violation: Violation,
+    /// The result of running it.
     pub report: Report,
+    /// The runs that the search took, including the first.
     pub replays: usize,
 }
 

@@ -9,22 +9,32 @@ use serde::Serialize;
 
 const DOCUMENTS_MAX: usize = 10_000;
 
+/// Whether a server's process is executing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ProcessState {
+    /// It handles events.
     Running,
+    /// It is suspended and keeps its memory.
     Paused,
+    /// There is no process.
     Down,
 }
 
+/// One server at one instant. The lists are empty while it is down.
 #[derive(Clone, Debug, Serialize)]
 pub struct NodeState {
+    /// Its index in the scenario.
     pub node: usize,
+    /// Its name in the scenario.
     pub name: String,
+    /// Its zone in the scenario.
     pub zone: String,
+    /// Whether it is running.
     pub process: ProcessState,
     /// Sorted by name.
     pub members: Vec<MemberState>,
+    /// The counts and root of each scope that it holds.
     pub scopes: Vec<ScopeStatus>,
     /// Etags by `scope/collection/key`, including tombstones.
     pub documents: BTreeMap<String, String>,
@@ -35,7 +45,9 @@ pub struct NodeState {
 /// A member as a server sees it.
 #[derive(Clone, Debug, Serialize)]
 pub struct MemberState {
+    /// The name in the member's record.
     pub name: String,
+    /// One of the words of [`status_name`].
     pub status: &'static str,
     /// `starts.refutations`.
     pub incarnation: String,
@@ -43,6 +55,7 @@ pub struct MemberState {
     pub for_ms: u64,
 }
 
+/// The status in lower case, as the API spells it.
 #[must_use]
 pub fn status_name(status: Status) -> &'static str {
     match status {

@@ -9,33 +9,42 @@ use crate::scenario::{Action, Scenario, words};
 /// The output of `knot-sim explain`.
 #[derive(Clone, Debug, Serialize)]
 pub struct Explanation {
+    /// Sorted by name. Their order also labels `latencies_ms`.
     pub zones: Vec<Zone>,
     /// One-way latency without jitter, from the row's zone to the column's.
     pub latencies_ms: Vec<Vec<f64>>,
     /// Baseline network, disk and server settings.
     pub conditions: Vec<String>,
+    /// Sentences that summarize the requests.
     pub clients: Vec<String>,
     /// In time order.
     pub events: Vec<Event>,
+    /// Sentences that say what the run must guarantee.
     pub promises: Vec<String>,
 }
 
+/// One zone of a scenario.
 #[derive(Clone, Debug, Serialize)]
 pub struct Zone {
+    /// The zone's name.
     pub zone: String,
+    /// The names of its servers, in the scenario's order.
     pub servers: Vec<String>,
 }
 
 /// A fault or a late start.
 #[derive(Clone, Debug, Serialize)]
 pub struct Event {
+    /// Time since the start of the run.
     pub at_ms: u64,
     /// `None` if permanent.
     pub for_ms: Option<u64>,
+    /// What happens, with servers by name.
     pub text: String,
 }
 
 impl Explanation {
+    /// Describes a scenario without running it.
     #[must_use]
     pub fn of(scenario: &Scenario) -> Self {
         let mut events = late_starts(scenario);

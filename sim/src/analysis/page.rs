@@ -33,10 +33,15 @@ pub(crate) fn file_name(run: &str) -> String {
 /// The input for a page.
 #[derive(Clone, Copy, Debug)]
 pub struct Page<'a> {
+    /// The page's title.
     pub name: &'a str,
+    /// The level at which the run was played.
     pub level: Level,
+    /// The input of the run.
     pub scenario: &'a Scenario,
+    /// The bugs that were planted in it.
     pub planted: Faults,
+    /// The result, whose recording supplies the timeline.
     pub report: &'a Report,
     /// Measurements over several runs, if any.
     pub plan: Option<&'a Plan>,

@@ -20,10 +20,15 @@ use crate::scenario::Scenario;
 /// A distribution in milliseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct Times {
+    /// The number of samples. Without any, the other fields are zero.
     pub count: usize,
+    /// The median.
     pub p50: f64,
+    /// 95 % of the samples took at most this long.
     pub p95: f64,
+    /// 99 % of the samples took at most this long.
     pub p99: f64,
+    /// The longest sample.
     pub max: f64,
 }
 
@@ -41,6 +46,7 @@ impl Times {
 /// Replication latency for writes from one zone.
 #[derive(Clone, Debug, Serialize)]
 pub struct Convergence {
+    /// The zone of the servers that accepted the writes.
     pub writer_zone: String,
     /// From the acknowledgement until a majority of replicas has the write.
     pub most_ms: Times,
@@ -53,10 +59,13 @@ pub struct Convergence {
 /// Traffic from one zone or server to another.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Traffic {
+    /// The name of the sending zone or server.
     pub from: String,
+    /// The name of the receiving zone or server.
     pub to: String,
     /// Mean bytes per run, before sealing and compression and without IP headers.
     pub bytes: u64,
+    /// The mean over all simulated time.
     pub bytes_per_s: u64,
     /// In the busiest second of any run.
     pub peak_bytes_per_s: u64,
@@ -67,6 +76,7 @@ pub struct Traffic {
 /// Failure detection times.
 #[derive(Clone, Debug, Serialize)]
 pub struct Detection {
+    /// All crashes in all runs, detected or not.
     pub crashes: usize,
     /// Crashed servers that restarted before detection.
     pub back_first: usize,
@@ -79,12 +89,17 @@ pub struct Detection {
 /// The output of `knot-sim plan`.
 #[derive(Clone, Debug, Serialize)]
 pub struct Plan {
+    /// One run for each seed.
     pub runs: u64,
+    /// The sum over all runs.
     pub simulated_s: f64,
+    /// One entry for each zone, sorted by name.
     pub convergence: Vec<Convergence>,
+    /// Traffic between and within zones, with one entry for each direction.
     pub zones: Vec<Traffic>,
     /// The busiest link between two servers.
     pub busiest: Option<Traffic>,
+    /// How soon servers noticed crashes.
     pub detection: Detection,
     /// From the end of the last fault until convergence.
     pub settled_ms: Times,

@@ -38,6 +38,7 @@ const FAR_US: (u64, u64) = (4_000, 120_000);
 
 /// Reports this process's resource use.
 pub trait Meter {
+    /// The processor time used so far. Only differences count.
     fn cpu(&self) -> Duration;
     /// In bytes.
     fn memory(&self) -> u64;
@@ -46,7 +47,9 @@ pub trait Meter {
 /// Results for one cluster size. Times are simulated; `None` means a timeout.
 #[derive(Clone, Debug, Serialize)]
 pub struct Row {
+    /// The size of the cluster.
     pub nodes: usize,
+    /// The number of zones over which the servers are spread.
     pub zones: usize,
     /// From a simultaneous start to complete views. `None` above [`JOIN_MAX`].
     pub join_all_ms: Option<u64>,

@@ -33,7 +33,55 @@ pub struct Rehearsal<W> {
     planted: Faults,
 }
 
-/// Prepares 100 runs with Automerge documents and the default faults.
+/// Prepares to test an application on simulated clusters. [`Rehearsal::run`] starts the runs.
+///
+/// This shopping list keeps one field for each item. An item must be listed once its addition has been acknowledged:
+///
+/// ```no_run
+/// use std::time::Duration;
+///
+/// use knot_engine::documents::{DocumentId, Edit, Scope};
+/// use knot_sim::application::{Cluster, Draws, Finished, Outcome, Planned, Workload, rehearse};
+/// use serde_json::{Value, json};
+///
+/// struct ShoppingList;
+///
+/// impl Workload for ShoppingList {
+///     /// The item to add.
+///     type Command = String;
+///
+///     fn generate(&self, draws: &mut Draws, cluster: &Cluster) -> Vec<Planned<String>> {
+///         let plan = |server| Planned {
+///             at: Duration::from_millis(draws.between(1_000, 5_000)),
+///             server,
+///             command: draws.pick(&["milk", "bread", "tea"]).to_string(),
+///         };
+///         (0..cluster.servers.len()).map(plan).collect()
+///     }
+///
+///     fn document(&self, _: &String) -> DocumentId {
+///         DocumentId::new(Scope::Global, "lists", "ours").expect("a valid name")
+///     }
+///
+///     fn apply(&self, item: &String, _: Option<&Value>) -> Option<Edit> {
+///         Some(Edit::MergePatch(json!({ item: { "bought": false } })))
+///     }
+///
+///     fn check(&self, finished: &Finished<String>) -> Result<(), String> {
+///         for done in finished.commands.iter().filter(|done| done.outcome == Outcome::Acknowledged) {
+///             let item = &done.planned.command;
+///             let list = finished.document(&self.document(item));
+///             list.and_then(|list| list.get(item)).ok_or(format!("{item} is not on the list"))?;
+///         }
+///         Ok(())
+///     }
+/// }
+///
+/// rehearse(ShoppingList).seeds(0..60).servers(3..=5).run();
+/// ```
+///
+/// By default, it runs 100 seeds with Automerge documents and mixed faults. `sim/examples/shopping-list` is the complete
+/// example, and `docs/testing-your-application.md` explains its failure report.
 pub fn rehearse<W: Workload + 'static>(workload: W) -> Rehearsal<W> {
     Rehearsal {
         workload: Rc::new(workload),

@@ -13,15 +13,25 @@ const FULL_MESH_SMALL: usize = 4;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Bounds {
+    /// Sets [`Limits::window_bytes`].
     pub window_bytes: usize,
+    /// Sets [`Limits::document_cache_bytes`].
     pub document_cache_bytes: usize,
+    /// Sets [`Limits::log_cache_bytes`].
     pub log_cache_bytes: usize,
+    /// Sets [`Limits::orphans`].
     pub orphans: usize,
+    /// Sets [`Limits::orphan_bytes`].
     pub orphan_bytes: usize,
+    /// Sets [`Limits::persist_bytes`].
     pub persist_bytes: usize,
+    /// Sets [`Limits::waiters`].
     pub waiters: usize,
+    /// Sets [`Limits::incoming_bytes`].
     pub incoming_bytes: usize,
+    /// Sets [`Limits::peer_queue_bytes`].
     pub peer_queue_bytes: usize,
+    /// Sets [`Limits::serves_per_peer`].
     pub serves_per_peer: usize,
     /// The largest cluster that uses a full mesh.
     pub full_mesh: usize,

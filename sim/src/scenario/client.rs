@@ -5,12 +5,14 @@ use serde::{Deserialize, Serialize};
 use super::{Action, Operation, Scenario, Target, is_default};
 use crate::draw::Draw;
 
+/// A client that sends random requests at a steady rate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ClientSpec {
     /// Servers to pick from; empty for all.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub nodes: Vec<usize>,
+    /// When it begins. The first request follows one interval later.
     #[serde(default)]
     pub from_ms: u64,
     /// Defaults to `quiet_at_ms`.
@@ -24,6 +26,7 @@ pub struct ClientSpec {
     /// `None` for global documents.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
+    /// The collection of all its documents; `users` by default.
     #[serde(default = "usual_collection")]
     pub collection: String,
     /// The number of distinct documents.

@@ -12,6 +12,7 @@ pub(crate) const RESTART_AFTER: Duration = Duration::from_millis(500);
 /// A scheduled fault.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fault {
+    /// The start of the first occurrence, counted from the start of the run.
     pub at_ms: u64,
     /// `None` if permanent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -22,6 +23,7 @@ pub struct Fault {
     /// Total occurrences of a repeating fault.
     #[serde(default, skip_serializing_if = "is_default")]
     pub times: u64,
+    /// What goes wrong, and where.
     #[serde(flatten)]
     pub kind: FaultKind,
 }
@@ -32,65 +34,91 @@ pub struct Fault {
 pub enum FaultKind {
     /// Blocks `left` to `right`, and the reverse unless `one_way`.
     Partition {
+        /// The servers on one side.
         left: Vec<usize>,
+        /// The servers on the other side. Servers in neither list reach both sides.
         right: Vec<usize>,
+        /// Lets `right` still send to `left`.
         #[serde(default)]
         one_way: bool,
     },
     /// Blocks UDP only.
     DatagramsBlocked {
+        /// The servers on one side.
         left: Vec<usize>,
+        /// The servers on the other side. Both directions are blocked.
         right: Vec<usize>,
     },
     /// A slow, lossy link.
     Gray {
+        /// The servers on one side.
         left: Vec<usize>,
+        /// The servers on the other side.
         right: Vec<usize>,
+        /// Affects only `left` to `right`.
         #[serde(default)]
         one_way: bool,
+        /// Added to the latency.
         extra_ms: u64,
+        /// The share of packets that are lost.
         loss_per_mille: u64,
     },
+    /// Drops datagrams, and delays streams by retransmissions.
     Loss(Packets),
+    /// Delivers datagrams twice.
     Duplicate(Packets),
+    /// Delays datagrams, so that later ones overtake them.
     Reorder(Packets),
     /// Flips a bit in datagrams. Requires `sealed`.
     Corrupt(Packets),
     /// Delays all packets to and from a server.
     Lag {
+        /// The affected server.
         node: usize,
+        /// Added to the latency in each direction.
         extra_ms: u64,
     },
     /// Limits a server's send rate; datagrams that overflow the queue are dropped.
     Throttle {
+        /// The server whose uplink is limited.
         node: usize,
+        /// The rate of the uplink.
         bytes_per_s: u64,
+        /// How much may wait for the uplink.
         queue_bytes: u64,
     },
     /// Drops a server's datagrams above this size.
     Mtu {
+        /// The affected server.
         node: usize,
+        /// The largest payload that passes.
         bytes: usize,
     },
     /// Resets all streams of a server.
     Reset {
+        /// The server whose streams are reset.
         node: usize,
     },
     /// A middlebox drops a server's streams without notifying either end.
     HalfOpen {
+        /// The server whose streams are dropped.
         node: usize,
     },
     /// Stalls a server's streams; datagrams pass.
     StreamsStall {
+        /// The server whose streams stall.
         node: usize,
     },
     /// Limits the read rate of each stream.
     SlowReader {
+        /// The server that reads slowly.
         node: usize,
+        /// The rate for each of its streams.
         bytes_per_s: u64,
     },
     /// Kills the process and restarts it when the fault ends.
     Crash {
+        /// The server that crashes.
         node: usize,
         /// A power cut: unsynced data is lost and connections time out.
         power: bool,
@@ -100,13 +128,16 @@ pub enum FaultKind {
     },
     /// Crashes when a commit is requested, or just before its completion is reported.
     CrashAtStorage {
+        /// The server that crashes.
         node: usize,
         /// Which storage operation after the fault starts, counted from 1.
         operation: u64,
+        /// Whether the machine also loses power, and with it unsynced data.
         power: bool,
     },
     /// A graceful leave and restart.
     Stop {
+        /// The server that stops.
         node: usize,
         /// Restarts at a new address.
         #[serde(default)]
@@ -114,61 +145,83 @@ pub enum FaultKind {
     },
     /// Takes a backup at the start. At the end, cuts power and restarts from the backup.
     Restore {
+        /// The server that is backed up and restored.
         node: usize,
+        /// The time between the power cut and the restart.
         down_ms: u64,
     },
     /// Destroys the machine. At the end, an empty server takes its name and address.
     DiskLost {
+        /// The server whose machine is destroyed.
         node: usize,
     },
     /// Runs a copy of `node`'s data folder and key on `to`, which gets its own folder back at the end.
     Clone {
+        /// The server that is copied.
         node: usize,
+        /// The machine that runs the copy.
         to: usize,
     },
     /// Evicts a server and readmits it at the end.
     Evict {
+        /// The server that is evicted.
         node: usize,
         /// The server that takes the request; if it is down, the first running one.
         by: usize,
     },
     /// Suspends the process.
     Pause {
+        /// The server that is suspended.
         node: usize,
     },
     /// Adds processing time to every event.
     SlowCpu {
+        /// The server that is slowed.
         node: usize,
+        /// The time that each event takes.
         event_us: u64,
     },
     /// Shifts the wall clock.
     Clock {
+        /// The server whose clock is set.
         node: usize,
+        /// Added at the start of the fault, and subtracted at its end.
         offset_s: i64,
     },
     /// A sync fails, leaving data readable but not durable. The process restarts.
     FsyncFails {
+        /// The server whose sync fails.
         node: usize,
         /// Whether the machine loses power at the end.
         power: bool,
     },
+    /// Reads from the disk fail.
     ReadFails {
+        /// The server whose disk fails.
         node: usize,
     },
+    /// The disk refuses commits for lack of space.
     DiskFull {
+        /// The server whose disk is full.
         node: usize,
     },
+    /// Commits take longer.
     SlowDisk {
+        /// The server whose disk is slow.
         node: usize,
+        /// Added to the time of each commit.
         commit_ms: u64,
     },
     /// Cuts power and flips bits in the files. Level 2 only.
     BitRot {
+        /// The server whose files are damaged.
         node: usize,
+        /// How many bits are flipped.
         bits: u64,
     },
     /// A write lands at the wrong offset; power is cut at the end. Level 2 only.
     MisdirectedWrite {
+        /// The server whose files are damaged.
         node: usize,
     },
 }
@@ -176,10 +229,12 @@ pub enum FaultKind {
 /// The packets that a fault affects.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Packets {
+    /// The share of packets that are affected.
     pub per_mille: u64,
     /// Leave both sides empty for all links.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub left: Vec<usize>,
+    /// The servers on the other side from `left`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub right: Vec<usize>,
     /// Affects only `left` to `right`.
@@ -188,11 +243,13 @@ pub struct Packets {
 }
 
 impl Packets {
+    /// That share of the packets on all links.
     #[must_use]
     pub fn everywhere(per_mille: u64) -> Self {
         Self { per_mille, left: Vec::new(), right: Vec::new(), one_way: false }
     }
 
+    /// Whether no sides are given, so that all links are affected.
     #[must_use]
     pub fn is_everywhere(&self) -> bool {
         self.left.is_empty() && self.right.is_empty()

@@ -2,10 +2,13 @@
 
 use super::{Fault, Scenario};
 
+/// Why a scenario file was refused.
 #[derive(Debug, thiserror::Error)]
 pub enum ScenarioError {
+    /// The text is not TOML, or has an unknown key or a value of the wrong type.
     #[error("{0}")]
     Toml(#[from] Box<toml::de::Error>),
+    /// The file parses but breaks a rule. The text names the entry.
     #[error("{0}")]
     Invalid(String),
 }

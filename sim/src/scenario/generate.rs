@@ -52,9 +52,13 @@ pub enum Length {
 /// Constraints on a generated scenario. The seed chooses unset values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shape {
+    /// Which kinds of faults may occur.
     pub profile: Profile,
+    /// How long faults last.
     pub length: Option<Length>,
+    /// The number of servers.
     pub nodes: Option<usize>,
+    /// The document type that the servers replicate.
     pub document: DocumentKind,
     /// Fails one seed in a hundred on purpose.
     pub canary: bool,
@@ -87,6 +91,7 @@ const HOSTILE_PER_MILLE: u64 = 100;
 const CANARIES_PER_MILLE: u64 = 10;
 
 impl Scenario {
+    /// Draws a level 1 scenario. Equal arguments give equal scenarios.
     #[must_use]
     pub fn generate(seed: u64, shape: &Shape) -> Self {
         if shape.profile == Profile::Trimming {

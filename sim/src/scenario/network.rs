@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+/// The latencies and background fault rates of a run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct NetworkSpec {
@@ -11,9 +12,13 @@ pub struct NetworkSpec {
     pub far_us: u64,
     /// Extra latency, relative to the base.
     pub jitter_percent: u64,
+    /// How the jitter is distributed.
     pub spread: Spread,
+    /// The share of packets that are lost on every link.
     pub loss_per_mille: u64,
+    /// The share of datagrams that arrive twice.
     pub duplicate_per_mille: u64,
+    /// The share of datagrams that are delayed, so that later ones overtake them.
     pub reorder_per_mille: u64,
     /// Overrides for pairs of zones.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -68,6 +73,7 @@ pub enum Spread {
 pub struct LinkSpec {
     /// Name a zone twice for its internal network.
     pub between: [String; 2],
+    /// The latency from the first zone to the second, without jitter.
     pub one_way_us: u64,
     /// The reverse latency, if different.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -19,8 +19,10 @@ macro_rules! kinds {
         }
 
         impl Kind {
+            /// Every kind, with those of replication first.
             pub const ALL: &[Self] = &[$(Self::$kind),*];
 
+            /// The label in reports and pages.
             #[must_use]
             pub fn name(self) -> &'static str {
                 match self {
@@ -34,6 +36,7 @@ macro_rules! kinds {
 kinds! {
     /// Part of a sealed stream; counted as replication.
     Stream = "stream",
+    /// New changes for the receiver.
     Push = "push",
     /// New changes, to be passed on.
     Relay = "relay",
@@ -47,20 +50,27 @@ kinds! {
     Compare = "compare",
     /// The answer to a comparison.
     Differences = "differences",
+    /// The digests of scopes.
     Roots = "roots",
     /// A cluster's identity for an empty server.
     Adopt = "adopt",
     /// Membership tables, by stream.
     Sync = "sync",
+    /// A probe.
     Ping = "ping",
+    /// The answer to a probe.
     Ack = "ack",
+    /// Asks for an indirect probe.
     PingReq = "ping-req",
     /// An indirect acknowledgement.
     Vouch = "vouch",
     /// An indirect probe failed.
     Nack = "nack",
+    /// News about members.
     Gossip = "gossip",
+    /// A member announces that it stops.
     Leave = "leave",
+    /// Tells the receiver that it is evicted.
     Evicted = "evicted",
     /// Part of a relayed stream.
     Circuit = "circuit",
@@ -69,6 +79,7 @@ kinds! {
 }
 
 impl Kind {
+    /// Classifies a whole datagram. A sealed one is `Opaque`.
     #[must_use]
     pub fn of_datagram(bytes: &[u8]) -> Self {
         let body = bytes.get(HEADER_BYTES..bytes.len().saturating_sub(TAG_BYTES)).unwrap_or_default();
@@ -78,6 +89,7 @@ impl Kind {
         }
     }
 
+    /// Classifies an unencrypted frame. One that does not decode is `Opaque`.
     #[must_use]
     pub fn of_frame(bytes: &[u8]) -> Self {
         match Frame::decode(bytes) {

@@ -5,9 +5,12 @@
 use knot_engine::documents::{DocumentId, Edit, Scope};
 use serde_json::{Value, json};
 
+/// A command from a member of the household.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
+    /// Puts this item on the list.
     Add(String),
+    /// Removes this item, if the server has it listed.
     CrossOff(String),
 }
 

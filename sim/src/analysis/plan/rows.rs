@@ -4,10 +4,14 @@ use serde::Serialize;
 
 use super::{Plan, Times, Traffic};
 
+/// One line of a plan's table.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Row {
+    /// What was measured.
     pub name: String,
+    /// The cells, already formatted.
     pub numbers: Vec<String>,
+    /// A remark for the end of the line; usually empty.
     pub note: String,
 }
 

@@ -102,7 +102,7 @@ pub enum Observed {
         bytes: Bytes,
         /// The arrival of each copy; empty if lost.
         arrives: Vec<Instant>,
-        /// Whether a fault blocks datagrams on this link.
+        /// Whether a partition blocks this link.
         blocked: bool,
     },
     /// A frame is sent.

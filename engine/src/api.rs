@@ -23,36 +23,55 @@ macro_rules! number {
     };
 }
 
-number!(EditId);
-number!(ReadId);
-number!(BatchId);
-number!(LoadId);
+number!(
+    /// Matches an edit with its [`Event::Edited`].
+    EditId
+);
+number!(
+    /// Matches a read or review with the [`Event`] that answers it.
+    ReadId
+);
+number!(
+    /// Matches an [`Output::Persist`] with its [`StorageEvent`].
+    BatchId
+);
+number!(
+    /// Matches an [`Output::Load`] with its [`StorageEvent`].
+    LoadId
+);
 
 /// A command for the driver. Execute these in order.
 #[derive(Debug)]
 pub enum Output<D> {
     /// Best effort.
     SendDatagram {
+        /// The driver resolves it.
         to: Address,
         /// At most 1,200 bytes.
         bytes: Bytes,
     },
     /// Connect and handshake, then report [`SessionEvent::Opened`] or [`SessionEvent::Closed`].
     OpenSession {
+        /// The id under which to report this session's events.
         session: SessionId,
+        /// The driver resolves it for each attempt.
         address: Address,
     },
     /// Like [`Output::OpenSession`], over a circuit. Bytes travel in [`Output::Circuit`] and [`SessionEvent::Circuit`].
     /// The initial credit is [`CIRCUIT_WINDOW_BYTES`](crate::CIRCUIT_WINDOW_BYTES).
     OpenCircuit {
+        /// The id under which to report this session's events.
         session: SessionId,
+        /// The member that relays the circuit.
         carrier: NodeId,
         /// Whether this side initiates the handshake.
         opens: bool,
     },
     /// A circuit received bytes or credit, or ended.
     Circuit {
+        /// The session that runs on the circuit.
         session: SessionId,
+        /// What has arrived for it.
         step: Step,
     },
     /// Send a frame, in order.
@@ -64,12 +83,14 @@ pub enum Output<D> {
     },
     /// Report nothing further, except the end of an underlying circuit.
     CloseSession {
+        /// The session to close.
         session: SessionId,
         /// For the log.
         why: &'static str,
     },
     /// Persist `writes` atomically, after all earlier batches.
     Persist {
+        /// Identifies the batch in the [`StorageEvent`] that answers it.
         batch: BatchId,
         /// After refusing a batch, storage must refuse the rest of its epoch, which may depend on it.
         epoch: u32,
@@ -80,11 +101,14 @@ pub enum Output<D> {
     },
     /// Read a range of keys.
     Load {
+        /// Identifies the request in the [`StorageEvent`] that answers it.
         load: LoadId,
+        /// The range and its byte limit.
         query: Query,
     },
     /// Run the job on any thread and return its verdict.
     Verify(Job<D>),
+    /// Pass it to the application. It needs no answer.
     Event(Event),
 }
 
@@ -93,9 +117,11 @@ pub enum Output<D> {
 pub enum SessionEvent {
     /// The peer has proved that it has the cluster key.
     Opened(crate::identity::PeerIdentity),
+    /// One whole frame has arrived, decrypted and decompressed.
     Frame(Bytes),
     /// Report the bytes still queued whenever a frame leaves the queue.
     Writable {
+        /// The bytes that still wait to be sent on this session.
         queued: usize,
     },
     /// Closed, or failed to open.
@@ -115,21 +141,29 @@ pub enum StorageEvent {
     Failed(BatchId),
     /// Entries in key order.
     Loaded {
+        /// The id from [`Output::Load`].
         load: LoadId,
+        /// Keys with their values.
         entries: Vec<(Bytes, Bytes)>,
         /// False if the byte limit truncated the range.
         complete: bool,
     },
+    /// The read failed.
     LoadFailed(LoadId),
 }
 
+/// The input of [`Engine::edit`](crate::Engine::edit).
 #[derive(Clone, Debug)]
 pub struct EditRequest {
+    /// Its scope must be one that this node holds.
     pub document: DocumentId,
+    /// What to do to the document.
     pub edit: Edit,
+    /// Checked against this node's state only.
     pub precondition: Precondition,
     /// Peer acknowledgements to wait for, up to `timeout`.
     pub replicas: usize,
+    /// When it expires, the edit still succeeds, with [`Edited::replicated`] false.
     pub timeout: Duration,
 }
 
@@ -150,10 +184,12 @@ pub struct Precondition {
     pub if_none_match: Option<EtagMatch>,
 }
 
+/// The value of an `If-Match` or `If-None-Match` header.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EtagMatch {
     /// `*`: any existing document.
     Any,
+    /// An existing document with one of these etags.
     OneOf(Vec<Etag>),
 }
 
@@ -184,6 +220,7 @@ impl std::str::FromStr for Etag {
 /// A locally durable edit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Edited {
+    /// The document's state after the edit.
     pub etag: Etag,
     /// The document was absent or deleted.
     pub created: bool,
@@ -199,17 +236,22 @@ pub struct Edited {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum EditError {
+    /// The document belongs to another zone.
     #[error("this server is not in the document's zone")]
     NotHeldHere,
+    /// The edit itself is invalid.
     #[error(transparent)]
     Refused(#[from] EditRefused),
+    /// The request's [`Precondition`] does not hold.
     #[error("the document has changed")]
     Precondition {
         /// None if the document does not exist.
         current: Option<Etag>,
     },
+    /// The edit needs an existing document.
     #[error("no such document")]
     NotFound,
+    /// The document is deleted, and only [`Edit::Put`] recreates it.
     #[error("the document is deleted")]
     Gone,
     /// Reads continue. Writes resume once space is free.
@@ -218,8 +260,10 @@ pub enum EditError {
     /// Lasts until restart.
     #[error("this server's storage has failed")]
     StorageFailed,
+    /// A queue is at its limit. Retry later.
     #[error("too many edits are waiting")]
     Busy,
+    /// The document is damaged, or its load failed.
     #[error("the stored document cannot be read")]
     Unreadable,
     /// Also returned when fenced.
@@ -230,7 +274,9 @@ pub enum EditError {
 /// A document's durable state.
 #[derive(Clone, Debug, PartialEq)]
 pub struct DocumentView {
+    /// The etag and flags of this state.
     pub summary: Summary,
+    /// The content, with the winner of each conflict.
     pub value: Value,
     /// Empty unless requested.
     pub conflicts: Vec<Conflict>,
@@ -239,8 +285,11 @@ pub struct DocumentView {
 /// A document's index entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Summary {
+    /// The document's scope, collection and key.
     pub id: DocumentId,
+    /// Identifies the state. It differs after every new change.
     pub etag: Etag,
+    /// Whether the entry is a tombstone.
     pub deleted: bool,
     /// A concurrent edit overrode a delete.
     pub revived: bool,
@@ -248,27 +297,39 @@ pub struct Summary {
     pub sequence: u64,
     /// By the last author's clock.
     pub modified: Wall,
+    /// The length of the document's log.
     pub changes: u32,
 }
 
+/// Why a read has no value to return.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadError {
+    /// The document belongs to another zone.
     #[error("this server is not in the document's zone")]
     NotHeldHere,
+    /// This node has no such document, or has purged it.
     #[error("no such document")]
     NotFound,
+    /// The document is deleted.
     #[error("the document is deleted")]
-    Gone { etag: Etag },
+    Gone {
+        /// The tombstone's etag.
+        etag: Etag,
+    },
+    /// A queue is at its limit. Retry later.
     #[error("too many reads are waiting")]
     Busy,
+    /// The document is damaged, or its load failed.
     #[error("the stored document cannot be read")]
     Unreadable,
     /// The change may still arrive.
     #[error("the document's history has no such change here")]
     NoVersion,
+    /// The requested version needs a change that is quarantined for this reason.
     #[error("this change is in quarantine and was never applied: {0}")]
     NotApplied(Quarantine),
+    /// Rebuilding the version would exceed [`VERSION_BYTES_MAX`].
     #[error("more than {VERSION_BYTES_MAX} bytes of changes lead to this version")]
     VersionTooLong,
 }
@@ -281,12 +342,14 @@ pub const VERSION_BYTES_MAX: usize = 16 << 20;
 pub struct VersionView {
     /// If deleted, the value before the delete.
     pub value: Value,
+    /// Whether the document was deleted in this version.
     pub deleted: bool,
 }
 
 /// One change of a document's history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct HistoryEntry {
+    /// The change's hash, in hexadecimal.
     pub hash: String,
     /// Parent changes; empty for the first.
     pub deps: Vec<String>,
@@ -302,7 +365,9 @@ pub struct HistoryEntry {
     pub time: i64,
     /// `edit` or `delete`.
     pub kind: &'static str,
+    /// The size of the encoded change.
     pub bytes: usize,
+    /// Why the change is not applied, if it is quarantined.
     pub quarantine: Option<String>,
     /// See [`Review::Drop`].
     pub dropped: bool,
@@ -317,28 +382,38 @@ pub enum Review {
     Drop(ChangeHash),
 }
 
+/// The state of one change after a [`Review`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reviewed {
+    /// The change that was reviewed.
     pub change: ChangeHash,
     /// None if released.
     pub quarantine: Option<Quarantine>,
 }
 
+/// Why a [`Review`] failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReviewError {
+    /// The document belongs to another zone.
     #[error("this server is not in the document's zone")]
     NotHeldHere,
+    /// This node has no such document.
     #[error("no such document")]
     NotFound,
+    /// The named change is unknown, or is not quarantined.
     #[error("the document has no such change in quarantine")]
     NotQuarantined,
+    /// A queue is at its limit. Retry later.
     #[error("too many requests are waiting")]
     Busy,
+    /// The document is damaged, or its load failed.
     #[error("the stored document cannot be read")]
     Unreadable,
+    /// The result could not be stored. Retry once space is free.
     #[error("no room on this server's disk")]
     DiskFull,
+    /// Lasts until restart.
     #[error("this server's storage has failed")]
     StorageFailed,
 }
@@ -346,35 +421,50 @@ pub enum ReviewError {
 /// A response or notification.
 #[derive(Clone, Debug)]
 pub enum Event {
+    /// Answers [`Engine::edit`](crate::Engine::edit).
     Edited(EditId, Result<Edited, EditError>),
+    /// Answers [`Engine::read`](crate::Engine::read).
     Read(ReadId, Result<DocumentView, ReadError>),
     /// Oldest first.
     History(ReadId, Result<Vec<HistoryEntry>, ReadError>),
+    /// Answers a read of an earlier version.
     Version(ReadId, Result<VersionView, ReadError>),
     /// In log order.
     Reviewed(ReadId, Result<Vec<Reviewed>, ReviewError>),
     /// A document's durable state changed.
     Changed(Summary),
+    /// A member was discovered, or its status changed.
     Member(MemberChange),
     /// A member restarted at another address.
     AddressMoved {
+        /// The member that moved.
         node: NodeId,
+        /// Its new addresses.
         addresses: Vec<Address>,
     },
     /// Several live nodes use one name.
     NameTaken {
+        /// The name that they share.
         name: String,
+        /// Where those nodes are.
         addresses: Vec<Address>,
     },
+    /// A change failed validation. It is stored, but not applied.
     Quarantined {
+        /// The document to which the change belongs.
         document: DocumentId,
+        /// The invalid change.
         change: ChangeHash,
+        /// The rule that it breaks.
         why: Quarantine,
     },
     /// A peer has the key but another cluster's data. Nothing is exchanged.
     ForeignCluster {
+        /// The peer.
         node: NodeId,
+        /// The peer's cluster.
         theirs: ClusterId,
+        /// This node's cluster.
         ours: ClusterId,
     },
     /// This node is evicted.
@@ -384,6 +474,7 @@ pub enum Event {
     },
     /// An evicted node tried to connect.
     EvictedCame {
+        /// The evicted node.
         node: NodeId,
     },
     /// This empty node adopted a cluster's identity.
@@ -392,33 +483,45 @@ pub enum Event {
     Fenced,
     /// The departure has been announced.
     LeaveDone,
+    /// This node began to compare its data with a peer's.
     RepairStarted {
+        /// The peer from which it fetches.
         peer: NodeId,
+        /// The scope whose roots differ.
         scope: Scope,
     },
     /// The driver should stop.
     StorageFailed,
 }
 
+/// A change of one member's status in this node's view.
 #[derive(Clone, Debug)]
 pub struct MemberChange {
+    /// The member's id.
     pub node: NodeId,
+    /// The name in the member's record.
     pub name: String,
+    /// The zone in the member's record.
     pub zone: String,
     /// None for a new member.
     pub from: Option<Status>,
+    /// The new status.
     pub to: Status,
+    /// What caused the change.
     pub evidence: Evidence,
+    /// When this node made the change, by its own clock.
     pub at: Instant,
 }
 
 /// Whether a peer's data matched at the last comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum InStep {
+    /// The roots differed.
     No {
         /// The first consecutive mismatch.
         since: Instant,
     },
+    /// The roots were equal.
     Yes,
 }
 
@@ -428,6 +531,7 @@ pub struct ScopeStatus {
     /// Serialized as `global` or `zone:<name>`.
     #[serde(serialize_with = "as_text")]
     pub scope: Scope,
+    /// Live documents, without tombstones.
     pub documents: u64,
     /// Unpurged tombstones.
     pub deleted: u64,

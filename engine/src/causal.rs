@@ -42,8 +42,10 @@ pub struct CausalToken {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidToken {
+    /// The text does not decode, or its signature is wrong.
     #[error("the causal token is malformed")]
     Malformed,
+    /// A different issuer created the token.
     #[error("the causal token belongs to another cluster, standalone server or leaf")]
     Foreign,
 }
@@ -80,6 +82,7 @@ pub(crate) struct Envelope {
 }
 
 impl CausalToken {
+    /// Whether it covers nothing, so that there is nothing to wait for.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()

@@ -6,10 +6,14 @@ use crate::identity::{Address, NodeKey};
 use crate::membership;
 use crate::seal::KeyRing;
 
+/// What an engine must know at its start.
 #[derive(Clone, Debug)]
 pub struct Config {
+    /// The node's identity. Keep it across restarts, and never give it to two nodes.
     pub node_key: NodeKey,
+    /// For display. It should be unique, but the id identifies the node.
     pub name: String,
+    /// The node holds this zone's documents besides the global ones.
     pub zone: String,
     /// Best first.
     pub addresses: Vec<Address>,
@@ -21,7 +25,9 @@ pub struct Config {
     pub cluster_name: String,
     /// None disables encryption, for simulators and standalone servers.
     pub cluster_keys: Option<KeyRing>,
+    /// The timers and sizes of failure detection and gossip.
     pub membership: membership::Config,
+    /// The bounds of queues and caches.
     pub limits: Limits,
 }
 
@@ -38,6 +44,7 @@ pub struct Limits {
     pub incoming_bytes: usize,
     /// Changes with missing dependencies.
     pub orphans: usize,
+    /// The total size of the changes with missing dependencies.
     pub orphan_bytes: usize,
     /// Approximate heap size. Documents of 3 MiB or more do not count; together they may take eight times as much.
     pub document_cache_bytes: usize,
@@ -51,6 +58,7 @@ pub struct Limits {
     pub window_bytes: usize,
     /// Concurrent repair responses.
     pub serves_per_peer: usize,
+    /// Peer sessions that may be open at once.
     pub sessions: usize,
 }
 

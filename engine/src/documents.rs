@@ -63,8 +63,11 @@ impl IdempotencyKey {
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Signature<'a> {
+    /// The author of the change.
     pub actor: &'a Actor,
+    /// The time to record. It plays no part in merging.
     pub wall: Wall,
+    /// The user on whose behalf the author writes.
     pub editor: Option<&'a Editor>,
     /// Call [`Document::has_applied`] first.
     pub key: Option<IdempotencyKey>,
@@ -110,6 +113,7 @@ impl Actor {
         Self([&tag[..8], &salt.to_be_bytes(), &tag[8..16]].concat().into())
     }
 
+    /// Whether [`Actor::of_leaf`] derives this actor for that leaf and document.
     #[must_use]
     pub fn is_of_leaf(&self, node: NodeId, document: &DocumentId) -> bool {
         self.salt().is_some_and(|salt| *self == Self::of_leaf(node, document, salt))
@@ -132,7 +136,9 @@ impl Actor {
 /// Whether a change edits or deletes its document. A merge is an edit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChangeKind {
+    /// Anything other than a delete.
     Edit,
+    /// An empty change that marks the document as deleted.
     Delete,
 }
 
@@ -143,13 +149,17 @@ pub struct ChangeHeader {
     pub hash: ChangeHash,
     /// The heads that the author saw; never empty.
     pub deps: Vec<ChangeHash>,
+    /// With `seq`, it identifies the change.
     pub actor: Actor,
     /// The actor's sequence number, from 1.
     pub seq: u64,
     /// Counter of the first operation.
     pub start_op: u64,
+    /// The number of operations; zero for a delete.
     pub ops: u64,
+    /// By the author's clock.
     pub wall: Wall,
+    /// Whether the change deletes the document.
     pub kind: ChangeKind,
     /// Other actors that the operations refer to.
     pub refers_to: Vec<Actor>,
@@ -158,7 +168,9 @@ pub struct ChangeHeader {
 /// A locally created change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Authored {
+    /// The encoded change, as it is stored and sent.
     pub chunk: Bytes,
+    /// What [`Document::header`] reads from `chunk`.
     pub header: ChangeHeader,
 }
 
@@ -166,13 +178,16 @@ pub struct Authored {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Malformed {
+    /// The bytes exceed [`CHANGE_BYTES_MAX`].
     #[error("change is over {CHANGE_BYTES_MAX} bytes")]
     TooLong,
     /// Includes trailing bytes and empty or unsorted dependencies.
     #[error("not one uncompressed change chunk")]
     NotAChange,
+    /// The checksum in the chunk's header does not match its content.
     #[error("checksum does not match")]
     Checksum,
+    /// The encoded operations cannot be decoded within the limits.
     #[error("columns are malformed or exceed the limits")]
     Columns,
 }
@@ -183,22 +198,31 @@ pub enum Malformed {
 )]
 #[non_exhaustive]
 pub enum Quarantine {
+    /// It exceeds [`CHANGE_OPS_MAX`] or [`CHANGE_DEPS_MAX`].
     #[error("too many operations or dependencies")]
     TooLarge,
+    /// It skips or repeats a sequence number, or lost against another change with the same actor and number.
     #[error("sequence number is not the author's next")]
     SequenceGap,
+    /// Its first operation does not follow its dependencies, or its last exceeds [`OPERATION_COUNTER_MAX`].
     #[error("operation counter does not follow its dependencies")]
     OperationCounter,
+    /// An operation refers to an actor that wrote none of its ancestors.
     #[error("refers to an actor that its ancestors do not have")]
     UnknownActor,
+    /// Its actor does not have the form that contains a node id.
     #[error("actor is not bound to a node")]
     UnboundActor,
+    /// One of its ancestors is quarantined.
     #[error("depends on a change in quarantine")]
     Ancestor,
+    /// Its operations are invalid for the document.
     #[error("does not apply")]
     Apply,
+    /// Applying it caused a panic, which the engine caught.
     #[error("applying it panicked")]
     Panic,
+    /// It applies, but the resulting document cannot be loaded again.
     #[error("document does not reload")]
     Reload,
 }
@@ -214,9 +238,12 @@ pub enum Edit {
     JsonPatch(Value),
     /// Adds to the counter at an RFC 6901 pointer. An integer or missing field becomes a counter.
     Increment {
+        /// The field to add to, such as `/visits`.
         pointer: String,
+        /// The amount, which may be negative.
         by: i64,
     },
+    /// Leaves a tombstone. A concurrent edit revives the document.
     Delete,
 }
 
@@ -224,25 +251,34 @@ pub enum Edit {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum EditRefused {
+    /// The document would be a value of this other JSON type.
     #[error("a document is a JSON object, not {0}")]
     NotAnObject(&'static str),
+    /// The document would exceed [`JSON_DEPTH_MAX`].
     #[error("nested deeper than {JSON_DEPTH_MAX} levels")]
     TooDeep,
+    /// The document would exceed [`JSON_NODES_MAX`].
     #[error("more than {JSON_NODES_MAX} fields and elements")]
     TooManyNodes,
+    /// The change would exceed [`CHANGE_BYTES_MAX`] or [`CHANGE_OPS_MAX`].
     #[error("the edit makes a change of more than {CHANGE_BYTES_MAX} bytes or {CHANGE_OPS_MAX} operations")]
     TooLarge,
+    /// The JSON Patch is malformed or does not apply, for this reason.
     #[error("JSON Patch: {0}")]
     Patch(String),
+    /// The `test` operation at this index failed.
     #[error("JSON Patch: the test at operation {0} failed")]
     PatchTest(usize),
+    /// The increment does not apply, for this reason.
     #[error("cannot increment: {0}")]
     Increment(String),
     /// Fits neither a 64-bit integer nor a double.
     #[error("number out of range at {0}")]
     Number(String),
+    /// The document has recorded the [`IdempotencyKey`] for another edit.
     #[error("the idempotency key was used for a different edit of this document")]
     KeyReused,
+    /// The edit would grow the document beyond [`DOCUMENT_BYTES_MAX`].
     #[error("the document would grow beyond {} MiB", DOCUMENT_BYTES_MAX >> 20)]
     DocumentTooLarge,
 }
@@ -259,6 +295,7 @@ pub struct Conflict {
 /// One side of a [`Conflict`].
 #[derive(Clone, Debug, PartialEq, serde::Serialize)]
 pub struct ConflictValue {
+    /// What this side wrote.
     pub value: Value,
     /// The writer's node id in hexadecimal.
     pub node: String,
@@ -267,6 +304,7 @@ pub struct ConflictValue {
 /// The result of [`Document::trial`].
 #[derive(Debug)]
 pub struct Trial<D> {
+    /// The document with all accepted candidates applied.
     pub document: D,
     /// Rejected candidates and their descendants, in input order.
     pub refused: Vec<(ChangeHash, Quarantine)>,
@@ -353,6 +391,7 @@ pub trait Document: Sized + Send + std::fmt::Debug + 'static {
     /// The JSON value. Concurrent maps read as their union.
     fn value(&mut self) -> Value;
 
+    /// The locations that have concurrent values.
     fn conflicts(&mut self) -> Vec<Conflict>;
 
     /// JSON pointers to the fields that are counters.

@@ -44,17 +44,26 @@ pub(crate) mod all {
 /// The subsystem of a planted bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Area {
+    /// Failure detection, gossip, connections and circuits.
     Membership,
+    /// Sending new changes, and counting acknowledgements.
     Push,
+    /// Comparing roots and fetching differences.
     Repair,
+    /// Validating, caching and editing documents.
     Documents,
+    /// The order of syncing, acknowledging and sending.
     Persistence,
+    /// Tombstones, trimming and purging.
     Deletes,
+    /// Actors, incarnations, fencing and eviction.
     Identity,
+    /// The limits of queues.
     Backpressure,
 }
 
 impl Area {
+    /// In the order in which [`Fault::ALL`] groups its bugs.
     pub const ALL: [Self; 8] = [
         Self::Membership,
         Self::Push,
@@ -84,6 +93,7 @@ impl Area {
 
 macro_rules! faults {
     ($($area:ident { $($(#[doc = $says:literal])+ $fault:ident = $name:literal,)+ })+) => {
+        /// A bug that the simulator can plant.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         #[repr(u8)]
         pub enum Fault {
@@ -91,6 +101,7 @@ macro_rules! faults {
         }
 
         impl Fault {
+            /// Every bug, grouped by area.
             pub const ALL: &[Self] = &[$($(Self::$fault,)+)+];
 
             /// The command-line name.
@@ -101,6 +112,7 @@ macro_rules! faults {
                 }
             }
 
+            /// The subsystem that contains the bug.
             #[must_use]
             pub const fn area(self) -> Area {
                 match self {
@@ -383,6 +395,7 @@ faults! {
 }
 
 impl Fault {
+    /// The bug with this command-line name.
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|fault| fault.name() == name)
@@ -414,6 +427,7 @@ pub enum ReturnFault {
 pub struct Faults(u128);
 
 impl Faults {
+    /// Whether the bug is in the set. It takes effect only with the feature `planted`.
     #[must_use]
     pub const fn has(self, fault: Fault) -> bool {
         self.0 & (1 << fault as u32) != 0

@@ -55,6 +55,7 @@ pub(crate) fn words<const BYTES: usize>(id: &[u8; BYTES]) -> impl Iterator<Item 
     id.as_chunks().0.iter().map(|word| u64::from_be_bytes(*word))
 }
 
+/// A text is not an id of the expected length in hexadecimal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("expected {digits} hexadecimal digits")]
 pub struct NotHex {
@@ -88,6 +89,7 @@ pub struct NodeKey {
 }
 
 impl NodeKey {
+    /// The key pair for an X25519 secret. A new node needs 32 secret random bytes.
     #[must_use]
     pub fn from_bytes(bytes: [u8; 32]) -> Self {
         let secret = x25519_dalek::StaticSecret::from(bytes);
@@ -95,11 +97,13 @@ impl NodeKey {
         Self { secret, public, node_id: NodeId::of_public(&public) }
     }
 
+    /// The X25519 public key, which handshakes prove.
     #[must_use]
     pub fn public(&self) -> [u8; 32] {
         self.public
     }
 
+    /// The id that the public key determines.
     #[must_use]
     pub fn node_id(&self) -> NodeId {
         self.node_id
@@ -123,6 +127,7 @@ impl fmt::Debug for NodeKey {
 }
 
 impl NodeId {
+    /// The id of the node with this X25519 public key.
     #[must_use]
     pub fn of_public(public: &[u8; 32]) -> Self {
         let [id @ .., _, _, _, _, _, _, _, _, _, _, _, _, _, _, _, _] = *blake3::hash(public).as_bytes();
@@ -140,6 +145,7 @@ pub struct Span {
 }
 
 impl Span {
+    /// Whether `node` lies in the range, which may wrap around.
     #[must_use]
     pub fn holds(&self, node: &NodeId) -> bool {
         let offset = |node: &NodeId| u128::from_be_bytes(node.0).wrapping_sub(u128::from_be_bytes(self.from.0));
@@ -150,7 +156,9 @@ impl Span {
 /// Orders a member's records. Only `starts` is persisted, since a restart outranks all earlier refutations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Incarnation {
+    /// Rises with each start of the node. It is compared first.
     pub starts: u32,
+    /// Rises when the node refutes an accusation during one run.
     pub refutations: u32,
 }
 
@@ -165,6 +173,7 @@ impl fmt::Display for Incarnation {
 pub struct Address(pub Arc<str>);
 
 impl Address {
+    /// False for a URL, which only streams can use.
     #[must_use]
     pub fn takes_datagrams(&self) -> bool {
         // The first test is a fast path.
@@ -191,8 +200,11 @@ pub struct SessionId(pub u64);
 /// A peer's claims in an authenticated handshake.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerIdentity {
+    /// Its X25519 public key, which determines its id.
     pub public: [u8; 32],
+    /// Distinguishes this run of the peer from its other runs.
     pub boot: Boot,
+    /// The cluster to which its data belongs.
     pub cluster: ClusterId,
     /// It has no documents or peers, so it may adopt another cluster id.
     pub empty: bool,
@@ -201,6 +213,7 @@ pub struct PeerIdentity {
 }
 
 impl PeerIdentity {
+    /// The id that the public key determines.
     #[must_use]
     pub fn node(&self) -> NodeId {
         NodeId::of_public(&self.public)

@@ -4,9 +4,12 @@
 
 use std::cell::Cell;
 
+/// A state that a campaign must reach.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Mark {
+    /// The literal that [`sometimes!`](crate::sometimes) takes.
     pub name: &'static str,
+    /// The behaviour that stays untested if no run reaches the state.
     pub why: &'static str,
 }
 
@@ -15,6 +18,7 @@ pub const ENABLED: bool = cfg!(feature = "marks");
 
 macro_rules! marks {
     ($($name:literal: $why:literal,)+) => {
+        /// Every mark, grouped by subsystem.
         pub const MARKS: &[Mark] = &[$(Mark { name: $name, why: $why },)+];
     };
 }

@@ -4,6 +4,7 @@
 /// Production drivers draw it from the operating system.
 pub type Seed = [u8; 32];
 
+/// A reproducible stream of random values: keyed BLAKE3 over a counter.
 #[derive(Clone, Debug)]
 pub struct Random {
     key: Seed,
@@ -11,6 +12,7 @@ pub struct Random {
 }
 
 impl Random {
+    /// The stream of one component. Equal arguments give equal streams.
     #[must_use]
     pub fn new(seed: &Seed, part: &str) -> Self {
         Self { key: *blake3::keyed_hash(seed, part.as_bytes()).as_bytes(), counter: 0 }
@@ -22,16 +24,19 @@ impl Random {
         Self::new(&self.key, part)
     }
 
+    /// The next draw. It is unpredictable if the seed is secret.
     pub fn bytes(&mut self) -> [u8; 32] {
         self.counter += 1;
         *blake3::keyed_hash(&self.key, &self.counter.to_le_bytes()).as_bytes()
     }
 
+    /// The first half of one draw.
     pub fn bytes16(&mut self) -> [u8; 16] {
         let [bytes @ .., _, _, _, _, _, _, _, _, _, _, _, _, _, _, _, _] = self.bytes();
         bytes
     }
 
+    /// A uniform number, from one draw.
     pub fn next_u64(&mut self) -> u64 {
         let [a, b, c, d, e, f, g, h, ..] = self.bytes();
         u64::from_le_bytes([a, b, c, d, e, f, g, h])

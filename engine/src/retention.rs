@@ -34,6 +34,7 @@ impl Retention {
         Self { history, collections: BTreeMap::new(), versions: 100 }
     }
 
+    /// The collection's own retention, or else the default.
     #[must_use]
     pub fn of(&self, collection: &str) -> Duration {
         self.collections.get(collection).copied().unwrap_or(self.history)
@@ -59,9 +60,13 @@ pub struct HistoryStatus {
     pub unmet_seeds: Option<Vec<Address>>,
     /// Excludes purged documents.
     pub trimmed_changes: u64,
+    /// Tombstones that this node has removed.
     pub purged_documents: u64,
+    /// Damaged documents that this node has rebuilt.
     pub healed_documents: u64,
+    /// The [`Unplaced`] entries that exist now.
     pub unplaced: usize,
+    /// The [`Damaged`] entries that exist now.
     pub damaged: usize,
 }
 
@@ -71,7 +76,9 @@ pub struct HistoryStatus {
 pub struct Unplaced {
     /// A node-local id.
     pub number: u64,
+    /// The document that was edited.
     pub document: DocumentId,
+    /// Why the edits were not replayed.
     pub reason: UnplacedReason,
     /// The local value; none for a delete.
     pub value: Option<Value>,
@@ -83,6 +90,7 @@ pub struct Unplaced {
     pub modified: Wall,
 }
 
+/// Why a late edit is listed instead of replayed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum UnplacedReason {
@@ -112,40 +120,51 @@ pub struct Damaged {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Notice {
+    /// A stored record failed verification. The document is not served until it is healed.
     Damaged {
         /// None if its name is lost too.
         document: Option<DocumentId>,
     },
+    /// A damaged document is intact again.
     Healed {
+        /// The document that is served again.
         document: DocumentId,
     },
     /// No peer has the damaged changes.
     Lost {
         /// None if its name is lost too.
         document: Option<DocumentId>,
+        /// How many changes are gone.
         changes: u32,
     },
     /// A document's snapshot has replaced its damaged first changes.
     HistoryLost {
+        /// Its content is intact.
         document: DocumentId,
+        /// How many changes can no longer be read as history.
         changes: u32,
     },
     /// Edits on trimmed history were reapplied.
     Repeated {
+        /// The document that has the replayed edits.
         document: DocumentId,
     },
     /// See [`Unplaced`].
     Unplaced {
+        /// The entry's [`Unplaced::number`].
         number: u64,
+        /// The document that was edited.
         document: DocumentId,
     },
     /// A snapshot or the cache gave another value than the document's changes, and was dropped.
     Recomputed {
+        /// The document that is rebuilt from its changes.
         document: DocumentId,
     },
 }
 
 impl Notice {
+    /// False for the notices that report a successful recovery.
     #[must_use]
     pub const fn is_warning(&self) -> bool {
         !matches!(self, Self::Healed { .. } | Self::Repeated { .. })

@@ -47,19 +47,25 @@ const KEY_CONTEXT: &str = "knot 2026-11-21 datagram key v1";
 /// Why a datagram was dropped. Never reported to the sender.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub enum DatagramDrop {
+    /// It has no room for a header and a tag.
     #[error("too short to be a datagram")]
     TooShort,
+    /// It exceeds [`DATAGRAM_BYTES_MAX`].
     #[error("too long to be a datagram")]
     TooLong,
+    /// Its first byte is not [`DATAGRAM_VERSION`].
     #[error("unsupported version")]
     Version,
+    /// Its key id names none of this node's cluster keys.
     #[error("unknown cluster key")]
     UnknownKey,
+    /// This node knows no boot of the sender, so it cannot derive the key.
     #[error("unknown sender")]
     UnknownSender,
     /// Altered, or sealed for another node or boot.
     #[error("authentication failed")]
     Forged,
+    /// Its counter was seen before, or is older than the [`REPLAY_WINDOW`].
     #[error("replayed or too old")]
     Replayed,
     /// [`PEERS_MAX`] peers are active.

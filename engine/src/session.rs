@@ -44,6 +44,7 @@ pub const UNREAD_BYTES_MAX: usize = 8 << 20;
 /// A side of the handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
+    /// Opens the connection and sends the first message.
     Initiator,
     /// Stays silent until the peer proves the cluster key.
     Responder,
@@ -56,7 +57,9 @@ pub struct Config {
     pub keys: KeyRing,
     /// The cluster name; must match the peer's.
     pub cluster: String,
+    /// What this side claims in the handshake. It must match `node_key`.
     pub identity: PeerIdentity,
+    /// Proves the identity.
     pub node_key: NodeKey,
     /// Compress outgoing frames. Incoming frames may always be compressed.
     pub compression: bool,
@@ -67,6 +70,7 @@ pub struct Config {
 pub enum SessionEvent {
     /// The peer is authenticated. It may be this node itself.
     Established(PeerIdentity),
+    /// One whole frame, authenticated and decompressed.
     Frame(Bytes),
 }
 
@@ -82,10 +86,13 @@ pub trait Handshake: fmt::Debug + Send {
 
 /// The result of a handshake. The traffic keys must have no other use.
 pub struct Agreed {
+    /// The identity that the other side has proved.
     pub peer: PeerIdentity,
     /// The shared cluster key.
     pub key: KeyId,
+    /// Encrypts this side's segments.
     pub sending_key: [u8; 32],
+    /// Decrypts the peer's segments.
     pub receiving_key: [u8; 32],
 }
 

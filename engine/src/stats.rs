@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
+/// The totals of one kind of message in one direction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Traffic {
+    /// The number of datagrams or frames.
     pub messages: u64,
     /// Before encryption and compression.
     pub bytes: u64,
@@ -20,7 +22,9 @@ pub struct Stats {
     pub received: BTreeMap<&'static str, Traffic>,
     /// By reason. Repair or a retry recovers valid data.
     pub drops: BTreeMap<&'static str, u64>,
+    /// Edit requests.
     pub edits: u64,
+    /// Requests for a document, its history or an earlier version.
     pub reads: u64,
     /// Counted once durable.
     pub changes_authored: u64,
@@ -28,7 +32,9 @@ pub struct Stats {
     pub changes_received: u64,
     /// Counted once durable.
     pub batches: u64,
+    /// Repairs that this node started.
     pub repairs: u64,
+    /// Changes that this node put into quarantine. A release does not lower it.
     pub quarantined: u64,
     /// Suspicions that this node raised.
     pub suspicions: u64,
@@ -66,7 +72,10 @@ impl Traffic {
 /// A queue or cache and its bound.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct Queue {
+    /// The metrics label. A name that ends with `_bytes` counts bytes; others count entries.
     pub name: &'static str,
+    /// The present use, in the unit of `limit`.
     pub depth: usize,
+    /// The capacity.
     pub limit: usize,
 }

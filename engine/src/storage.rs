@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+/// One of three separate key spaces, each ordered by bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Table {
     /// Cluster id, start count and members.
@@ -17,8 +18,10 @@ impl Table {
     pub const ALL: [Self; 3] = [Self::Meta, Self::Documents, Self::Changes];
 }
 
+/// One put or delete within a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Write {
+    /// The key space of `key`.
     pub table: Table,
     /// At most 64 bytes.
     pub key: Bytes,
@@ -29,6 +32,7 @@ pub struct Write {
 /// A range of keys to read, in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Query {
+    /// The key space to read.
     pub table: Table,
     /// Inclusive.
     pub start: Bytes,

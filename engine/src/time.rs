@@ -11,13 +11,16 @@ use serde::{Deserialize, Serialize};
 pub struct Instant(u64);
 
 impl Instant {
+    /// The origin, which the driver chooses.
     pub const ZERO: Self = Self(0);
 
+    /// The instant this long after the origin.
     #[must_use]
     pub const fn from_micros(micros: u64) -> Self {
         Self(micros)
     }
 
+    /// The time since the origin.
     #[must_use]
     pub const fn as_micros(self) -> u64 {
         self.0

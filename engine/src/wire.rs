@@ -14,7 +14,9 @@ use crate::identity::{ChangeHash, ClusterId, Span};
 use crate::membership;
 use crate::replication::Sum;
 
+/// The newest version of these messages that this release supports. The handshake announces it.
 pub const WIRE_VERSION: u16 = 1;
+/// The limit of one encoded frame, before compression.
 pub const FRAME_BYTES_MAX: usize = 1 << 20;
 /// The length of a hashed name.
 pub const PREFIX_BYTES_MAX: usize = 16;
@@ -22,6 +24,7 @@ pub const PREFIX_BYTES_MAX: usize = 16;
 /// In causal order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DocumentChanges {
+    /// The document to which all of the changes belong.
     pub document: DocumentId,
     /// Uncompressed Automerge change chunks.
     pub changes: Vec<Bytes>,
@@ -30,10 +33,13 @@ pub struct DocumentChanges {
 /// A scope's fingerprint.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Root {
+    /// A scope that the sender holds.
     pub scope: Scope,
+    /// The sum of the fingerprints of its documents.
     pub sum: Sum,
 }
 
+/// A document with the heads that the sender holds of it.
 pub type DocumentHeads = (DocumentId, Vec<ChangeHash>);
 
 /// Approximate size, encoded or in memory.
@@ -58,6 +64,7 @@ pub(crate) fn name_bytes(id: &DocumentId) -> usize {
 pub enum Wanted {
     /// All documents whose hashed names begin with `prefix`.
     Range {
+        /// The scope to fetch from.
         scope: Scope,
         /// At most [`PREFIX_BYTES_MAX`] bytes.
         prefix: Vec<u8>,
@@ -66,6 +73,7 @@ pub enum Wanted {
     },
     /// The changes beyond the requester's heads.
     Documents {
+        /// Each with the requester's heads; at most 1,024.
         documents: Vec<DocumentHeads>,
         /// The previous window's `next`.
         after: Option<Bytes>,
@@ -75,6 +83,7 @@ pub enum Wanted {
 /// The responder's view of one key range.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Differences {
+    /// The responder's documents in those differing subranges that are small enough to list.
     pub documents: Vec<DocumentHeads>,
     /// Subranges to compare next.
     pub deeper: Vec<u8>,
@@ -89,26 +98,36 @@ pub enum Frame {
     Membership(membership::Message, Vec<Root>),
     /// New changes, durable at the sender; `ack` asks for [`Frame::Held`].
     Push {
+        /// The sender's number for this push, which [`Frame::Held`] repeats.
         seq: u64,
+        /// Whether the sender waits for an acknowledgement.
         ack: bool,
+        /// Grouped by document.
         changes: Vec<DocumentChanges>,
     },
     /// A push that the receiver forwards.
     Relay {
+        /// The sender's number for this push, which [`Frame::Held`] repeats.
         seq: u64,
+        /// Whether the sender waits for an acknowledgement.
         ack: bool,
         /// The recipients, within the receiver's zone.
         span: Span,
+        /// Grouped by document.
         changes: Vec<DocumentChanges>,
     },
     /// Acknowledges that a whole push is durable.
     Held {
+        /// The number of the push that is acknowledged.
         seq: u64,
     },
+    /// Announces the sender's roots, so that the receiver can detect a difference.
     Roots(Vec<Root>),
     /// Requests the differences under `prefix`.
     Compare {
+        /// The requester's number, which the answer repeats.
         request: u32,
+        /// The scope to compare.
         scope: Scope,
         /// At most [`PREFIX_BYTES_MAX`] bytes.
         prefix: Vec<u8>,
@@ -117,34 +136,46 @@ pub enum Frame {
     },
     /// Answers [`Frame::Compare`].
     Differences {
+        /// The number from the [`Frame::Compare`].
         request: u32,
+        /// What differs under its prefix.
         differences: Differences,
     },
+    /// Requests changes, one window at a time.
     Want {
+        /// The requester's number, which the answer repeats.
         request: u32,
+        /// Which changes to send.
         wanted: Wanted,
     },
     /// Answers [`Frame::Want`].
     Window {
+        /// The number from the [`Frame::Want`].
         request: u32,
+        /// Grouped by document.
         changes: Vec<DocumentChanges>,
         /// The cursor, if more follows.
         next: Option<Bytes>,
     },
     /// Hands a cluster's identity to an empty server.
     Adopt {
+        /// The id that the receiver adopts.
         cluster: ClusterId,
         /// The key for hashed names and sums.
         secret: [u8; 32],
     },
     /// The receiver is evicted.
     Evicted,
+    /// One step of a session that passes through a relay.
     Circuit {
+        /// Identifies the circuit on this session.
         circuit: CircuitId,
+        /// What happens on it.
         step: Step,
     },
 }
 
+/// A message of a known kind is malformed or exceeds a limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("frame does not decode")]
 pub struct BadFrame;
@@ -188,6 +219,7 @@ impl Frame {
         matches!(postcard::take_from_bytes::<(u8, u64, bool)>(bytes), Ok(((PUSH, _, false), _)))
     }
 
+    /// The inverse of [`Frame::decode`]. It does not enforce [`FRAME_BYTES_MAX`].
     #[must_use]
     pub fn encode(&self) -> Bytes {
         match self {
@@ -302,12 +334,14 @@ const CURSOR_BYTES_MAX: usize = 512;
 /// A datagram's content.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Packet {
+    /// Datagrams carry only membership messages.
     pub message: membership::Message,
     /// Only with probes and their replies.
     pub roots: Vec<Root>,
 }
 
 impl Packet {
+    /// The plaintext to seal, which [`Packet::decode`] reads.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         body(MEMBERSHIP, self)

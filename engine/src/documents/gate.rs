@@ -33,10 +33,12 @@ pub enum Judgement {
     Known,
     /// Must wait for dependencies.
     Orphan {
+        /// The direct dependencies that the log lacks.
         missing: Vec<ChangeHash>,
     },
     /// May proceed to a trial.
     Admit,
+    /// Must be stored without being applied, for this reason.
     Quarantine(Quarantine),
 }
 
@@ -174,6 +176,7 @@ impl Log {
         self.entries.len() + self.dropped
     }
 
+    /// Whether the log has no entries besides the genesis.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
@@ -215,6 +218,7 @@ impl Log {
         self.position(hash)?.checked_sub(1).map(|index| index as usize + self.dropped)
     }
 
+    /// The hash of the change at `index`; `None` if the log has no such entry.
     #[must_use]
     pub fn hash(&self, index: usize) -> Option<&ChangeHash> {
         self.entries.get(index.checked_sub(self.dropped)?).map(|entry| &entry.hash)

@@ -15,7 +15,9 @@ pub const KEY_BYTES_MAX: usize = 512;
 /// The unit of partial replication: which servers hold a document.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Scope {
+    /// Every server holds the document.
     Global,
+    /// Only the servers of this zone hold the document.
     Zone(Arc<str>),
 }
 
@@ -51,10 +53,13 @@ pub struct DocumentId {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum NameError {
+    /// The zone's name is not a [label](is_label) within [`ZONE_BYTES_MAX`].
     #[error("a zone name is 1 to {ZONE_BYTES_MAX} letters, digits, '.', '_' or '-'")]
     Zone,
+    /// The collection's name is not a [label](is_label) within [`COLLECTION_BYTES_MAX`].
     #[error("a collection name is 1 to {COLLECTION_BYTES_MAX} letters, digits, '.', '_' or '-'")]
     Collection,
+    /// The key is empty, exceeds [`KEY_BYTES_MAX`] or has a control character.
     #[error("a key is 1 to {KEY_BYTES_MAX} bytes of text without control characters")]
     Key,
 }
@@ -95,16 +100,19 @@ impl DocumentId {
         (self.scope, self.collection, self.key)
     }
 
+    /// Which servers hold the document.
     #[must_use]
     pub fn scope(&self) -> &Scope {
         &self.scope
     }
 
+    /// The collection's name. System collections start with `knot.`.
     #[must_use]
     pub fn collection(&self) -> &str {
         &self.collection
     }
 
+    /// The name within the collection. It may contain slashes.
     #[must_use]
     pub fn key(&self) -> &str {
         &self.key

@@ -25,8 +25,13 @@ pub struct ClusterKey {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum BadClusterKey {
+    /// The text is too short or too long.
     #[error("the cluster key has {found} bytes, expected {CLUSTER_KEY_CHARACTERS}; `knot genkey` prints a new one")]
-    Length { found: usize },
+    Length {
+        /// Its length in bytes.
+        found: usize,
+    },
+    /// The text has a character that a key may not have.
     #[error(
         "character {position} of the cluster key is a space or not printable ASCII; `knot genkey` prints a new one"
     )]
@@ -52,6 +57,7 @@ impl ClusterKey {
         Ok(Self { text, id: KeyId([a, b, c, d]) })
     }
 
+    /// A short hash that is safe to send and to log.
     #[must_use]
     pub fn id(&self) -> KeyId {
         self.id
@@ -125,6 +131,7 @@ impl KeyRing {
         std::iter::once(&self.first).chain(&self.others)
     }
 
+    /// The key that a peer's key id selects, if this ring has it.
     #[must_use]
     pub fn by_id(&self, id: KeyId) -> Option<&ClusterKey> {
         self.iter().find(|key| key.id() == id)

@@ -50,6 +50,7 @@ impl Seen {
 }
 
 impl ReplayWindow {
+    /// A window in which every counter is fresh.
     #[must_use]
     pub fn new() -> Self {
         Self::default()

@@ -19,7 +19,7 @@ macro_rules! kinds {
         }
 
         impl Kind {
-            /// Every kind, with those of replication first.
+            /// Every kind. The replication kinds come first.
             pub const ALL: &[Self] = &[$(Self::$kind),*];
 
             /// The label in reports and pages.
@@ -89,7 +89,7 @@ impl Kind {
         }
     }
 
-    /// Classifies an unencrypted frame. One that does not decode is `Opaque`.
+    /// Classifies an unencrypted frame. If it does not decode, it is `Opaque`.
     #[must_use]
     pub fn of_frame(bytes: &[u8]) -> Self {
         match Frame::decode(bytes) {

@@ -32,7 +32,7 @@ pub struct Caller {
 }
 
 impl Caller {
-    /// The holder of `admin.token`, who has every permission.
+    /// The caller behind `admin.token`, with every permission.
     #[must_use]
     pub fn machine() -> Self {
         Self { who: Who::Machine, permissions: Permissions::all(), limits: None }

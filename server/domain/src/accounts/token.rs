@@ -49,7 +49,7 @@ impl Token {
         Self { id: secret.digest(), name: tidy(&name), scopes, limited, expires_at, ..Self::default() }
     }
 
-    /// Reads a stored token. One that was deleted or expired for lack of use reads as revoked at time 0.
+    /// Reads a stored token. If it was deleted or has expired for lack of use, it reads as revoked at time 0.
     #[must_use]
     pub fn read(id: &str, value: &Value) -> Self {
         Self {

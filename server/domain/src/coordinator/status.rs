@@ -24,7 +24,7 @@ pub struct Coordination {
     pub zones_without_backup: BTreeSet<String>,
 }
 
-/// Who runs a task, and how its last run went.
+/// The coordinator of a task, and how its last run went.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct TaskStatus {

@@ -61,7 +61,7 @@ pub enum Step {
     Remove {
         /// The space to clean up.
         space_id: String,
-        /// Set only for a deleted space. One that has moved keeps its volumes here.
+        /// Set only for a deleted space. A space that has moved keeps its volumes here.
         with_volumes: bool,
     },
     /// Publishes what this server observes.

@@ -49,13 +49,24 @@ pub const IDEMPOTENCY_KEYS_KEPT: usize = 10_000;
 
 /// A client's name for one request, so that a retry is recognised. It is scoped to a document and an [`Editor`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct IdempotencyKey([u8; 16]);
+pub struct IdempotencyKey {
+    hash: [u8; 16],
+    is_shared: bool,
+}
 
 impl IdempotencyKey {
     /// Hashes the client's key, which may have any length.
     #[must_use]
     pub fn new(key: &[u8]) -> Self {
-        Self(blake3::derive_key("knot 2026 idempotency key", key).first_chunk().copied().unwrap_or_default())
+        let hash = blake3::derive_key("knot 2026 idempotency key", key).first_chunk().copied().unwrap_or_default();
+        Self { hash, is_shared: false }
+    }
+
+    /// A key that names one request whichever editor sends it. It never equals the key of a client.
+    #[must_use]
+    pub fn shared(key: &[u8]) -> Self {
+        let hash = blake3::derive_key("knot 2026 shared key", key).first_chunk().copied().unwrap_or_default();
+        Self { hash, is_shared: true }
     }
 }
 

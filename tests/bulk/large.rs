@@ -121,26 +121,63 @@ fn a_full_document_is_replaced_and_a_larger_one_changes_nothing() {
 }
 
 #[test]
-fn an_interrupted_creation_is_marked_and_can_be_repeated() {
+fn an_interrupted_creation_can_be_repeated() {
     let server = standalone();
     let client = server.client();
-    let value = json!({"list": [text("a", 600_000), text("b", 600_000), text("c", 600_000)]});
+    let rows: Vec<Value> = (0..3).map(|_| json!({"x": text("x", 600_000), "y/~": text("y", 600_000)})).collect();
+    let value = json!({"a": 1, "rows": rows});
     import(&server, &value, "--mode create", 0);
     let history = client.get(&format!("{BIG}/history")).json();
     let hashes: Vec<&str> =
         history["data"].as_array().unwrap().iter().map(|row| row["hash"].as_str().unwrap()).collect();
     let mut parts: Vec<Value> = hashes.iter().map(|hash| client.get(&format!("{BIG}?at={hash}")).json()).collect();
     parts.retain(|part| *part != value);
-    assert!(parts.len() >= 3 && parts.len() == hashes.len() - 1);
+    assert_eq!(parts.len(), 5);
     // Each of these versions is what a crash can leave.
-    for (part, mode) in parts.iter().zip(["create", "merge", "replace"].iter().cycle()) {
-        assert_eq!(part["knot.incomplete"], true);
+    for (part, mode) in parts.iter().zip(["create", "merge", "create", "replace"].iter().cycle()) {
+        client.delete(BIG).expect(200);
         import(&server, part, "", 0);
+        assert_has(&import(&server, &value, &format!("--mode {mode} --dry-run"), 0), " 1 changed");
         assert_has(&import(&server, &value, &format!("--mode {mode}"), 0), " 1 changed");
         assert_holds(&server, &value);
     }
     assert_has(&import(&server, &json!({"other": value}), "--mode create", 0), " 1 unchanged");
     assert_holds(&server, &value);
+}
+
+#[test]
+fn a_complete_document_is_not_taken_for_an_interrupted_one() {
+    let server = standalone();
+    let value = json!({"a": 1, "b": text("b", 600_000), "c": text("c", 600_000)});
+    server.client().put(BIG, &json!({"a": 1})).expect(201);
+    assert_has(&import(&server, &value, "--mode create", 0), " 1 unchanged");
+    import(&server, &value, "", 0);
+    server.client().patch(BIG, "application/merge-patch+json", &json!({"c": null})).expect(200);
+    assert_has(&import(&server, &value, "--mode create", 0), " 1 unchanged");
+    assert_holds(&server, &json!({"a": 1, "b": value["b"]}));
+}
+
+#[test]
+fn a_creation_that_another_user_repeats_on_another_server_reads_as_one() {
+    let mut servers = cluster::start(Setup::cluster(&["au"; 2]));
+    let (admin, password) = (servers[1].client(), "correct horse battery");
+    let post = |route: &str, body: Value| admin.request("POST", route, &[], Some(body.to_string().as_bytes())).json();
+    let role = post("/api/roles", json!({"name": "editor", "permissions": [1001, 1002]}))["role_id"].take();
+    post("/api/users", json!({"username": "ann", "email": "ann@example.org", "password": password, "roles": [role]}));
+    let session = post("/api/auth", json!({"email": "ann", "password": password}))["token"].take();
+    cluster::wait_until_equal(&servers, TIMEOUT);
+    let list =
+        |letters: &str| json!({"list": letters.chars().map(|one| text(&one.to_string(), 600_000)).collect::<Vec<_>>()});
+    servers[1].kill();
+    import(&servers[0], &list("abc"), "", 0);
+    servers[0].kill();
+    servers[1].restart();
+    let line = json!({"key": "big", "value": list("abcd")}).to_string();
+    let ann = servers[1].client().with_token(session.as_str());
+    assert_has(&ann.request("POST", "/api/documents/d", &[], Some(line.as_bytes())).text(), "201");
+    servers[0].restart();
+    cluster::wait_until_equal(&servers, TIMEOUT);
+    servers.iter().for_each(|server| assert_holds(server, &list("abcd")));
 }
 
 #[test]

@@ -44,8 +44,8 @@ pub(super) struct Increment {
 
 impl Receipt {
     pub(super) fn new(key: IdempotencyKey, editor: Option<&Editor>, edit: &Edit) -> Self {
-        let editor = editor.map(Editor::message).unwrap_or_default();
-        let key = blake3::Hasher::new().update(&key.0).update(editor.as_bytes()).finalize();
+        let editor = editor.filter(|_| !key.is_shared).map(Editor::message).unwrap_or_default();
+        let key = blake3::Hasher::new().update(&key.hash).update(editor.as_bytes()).finalize();
         let text = match edit {
             Edit::Put(value) => format!("put {value}"),
             Edit::MergePatch(patch) => format!("merge {patch}"),

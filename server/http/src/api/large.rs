@@ -4,13 +4,21 @@
 //! [`write()`] reaches the same value by a series of JSON Patches. Each requires the etag of the one before, so success
 //! means that the document had exactly that value. The series starts from whatever the document holds, so repeating an
 //! interrupted write continues it.
+//!
+//! A write that spares existing documents must still continue its own creation, so [`is_interrupted`] recognises one by
+//! its value and its history. A mark in the document would not do: if the write is repeated on a server that lacks
+//! the first attempt, the merge would bring that attempt's mark back.
 
 mod plan;
 
+use std::collections::BTreeMap;
+
 use knot_engine::documents::{DocumentId, Edit, EditRefused, Editor, IdempotencyKey, JSON_NODES_MAX};
-use knot_engine::{DocumentView, EditError, EditRequest, Edited, Etag, EtagMatch, Precondition, ReadError};
+use knot_engine::{
+    DocumentView, EditError, EditRequest, Edited, Etag, EtagMatch, HistoryEntry, Precondition, ReadError,
+};
 use knot_node::handle::{Handle, Stopped};
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 use tokio::sync::OwnedSemaphorePermit;
 
 pub use self::plan::check_document;
@@ -18,20 +26,17 @@ use self::plan::{Plan, fits_one_step};
 use super::error::ApiError;
 use super::state::Api;
 
-/// Marks a new document until its last step. Without it, a write that spares existing documents could not continue.
-const INCOMPLETE: &str = "knot.incomplete";
 /// Plans for a document that other writers keep changing.
 const ATTEMPTS_MAX: usize = 8;
+/// Interrupted creations on this many servers that had not synced are still recognised as one.
+const CONCURRENT_ATTEMPTS_MAX: u32 = 4;
 
 /// Like [`Handle::edit_by`], for a PUT or merge patch of any size. After an error, a part may have been written.
 pub(super) async fn write(
     handle: &Handle,
     editor: Option<Editor>,
-    mut request: EditRequest,
+    request: EditRequest,
 ) -> Result<Result<Edited, EditError>, Stopped> {
-    if let Edit::MergePatch(Value::Object(fields)) = &mut request.edit {
-        fields.entry(INCOMPLETE).or_insert(Value::Null);
-    }
     let is_create = request.precondition.if_none_match.is_some();
     match handle.edit_by(editor.clone(), request.clone()).await? {
         Err(EditError::Refused(EditRefused::TooLarge)) if request.edit != Edit::Delete => {}
@@ -40,7 +45,12 @@ pub(super) async fn write(
     }
     let mut created = false;
     for _ in 0..ATTEMPTS_MAX {
-        let (current, target) = match resolve(&request, handle.read(request.document.clone(), false).await?) {
+        let stored = handle.read(request.document.clone(), false).await?;
+        let may_continue = match continues(handle, &request, &stored).await? {
+            Ok(may_continue) => may_continue,
+            Err(error) => return Ok(Err(error)),
+        };
+        let (current, target) = match resolve(&request, stored, may_continue) {
             Ok(resolved) => resolved,
             Err(error) => return Ok(Err(error)),
         };
@@ -58,9 +68,44 @@ pub(super) fn is_large(value: &Value) -> bool {
     !fits_one_step(value)
 }
 
-/// Whether an interrupted write has created this value.
-pub(super) fn is_incomplete(value: &Value) -> bool {
-    value.get(INCOMPLETE).is_some()
+/// Whether a request that spares existing documents continues the creation of the stored one.
+pub(super) async fn continues(
+    handle: &Handle,
+    request: &EditRequest,
+    stored: &Result<DocumentView, ReadError>,
+) -> Result<Result<bool, EditError>, Stopped> {
+    match (stored, &request.edit, &request.precondition.if_none_match) {
+        (Ok(view), Edit::Put(target), Some(EtagMatch::Any)) => is_interrupted(handle, view, target).await,
+        _ => Ok(Ok(false)),
+    }
+}
+
+/// Whether the document is what an interrupted creation of `target` has left, and nobody has edited it since.
+pub(super) async fn is_interrupted(
+    handle: &Handle,
+    DocumentView { summary, value, .. }: &DocumentView,
+    target: &Value,
+) -> Result<Result<bool, EditError>, Stopped> {
+    let Some((steps, _)) = is_large(target).then(|| Plan::resume(value, target)).flatten() else {
+        return Ok(Ok(false));
+    };
+    // The same value results if a user has removed the end of the complete document, but from more changes.
+    let first = summary.changes.saturating_sub(steps * CONCURRENT_ATTEMPTS_MAX + 1);
+    let history = handle.history_part(summary.id.clone(), first..summary.changes).await?;
+    Ok(history.map(|history| edits_since_creation(&history) <= steps).map_err(|_| EditError::Busy))
+}
+
+/// The longest chain of edits that ends the history. `u32::MAX` if one begins before `history` does.
+fn edits_since_creation(history: &[HistoryEntry]) -> u32 {
+    let (mut lengths, mut heads) = (BTreeMap::new(), BTreeMap::new());
+    for HistoryEntry { hash, deps, kind, .. } in history {
+        let before = deps.iter().map(|dep| lengths.get(dep).copied().unwrap_or(u32::MAX)).max().unwrap_or(0);
+        let length = if *kind == "delete" { 0 } else { before.saturating_add(1) };
+        heads.retain(|head, _| !deps.contains(*head));
+        heads.insert(hash, length);
+        lengths.insert(hash, length);
+    }
+    heads.into_values().max().unwrap_or(u32::MAX)
 }
 
 /// RFC 7396.
@@ -120,6 +165,7 @@ pub(crate) fn has_too_many_values(text: &[u8]) -> bool {
 fn resolve(
     request: &EditRequest,
     stored: Result<DocumentView, ReadError>,
+    may_continue: bool,
 ) -> Result<(Option<DocumentView>, Value), EditError> {
     let current = match (stored, &request.edit) {
         (Ok(view), _) => Some(view),
@@ -132,7 +178,7 @@ fn resolve(
     let matches = |wanted: &EtagMatch| etag.is_some_and(|etag| super::etag::matches(wanted, etag));
     let Precondition { if_match, if_none_match } = &request.precondition;
     if if_match.as_ref().is_some_and(|wanted| !matches(wanted))
-        || if_none_match.as_ref().is_some_and(matches) && !held.is_some_and(is_incomplete)
+        || if_none_match.as_ref().is_some_and(matches) && !may_continue
     {
         return Err(EditError::Precondition { current: etag });
     }
@@ -166,20 +212,23 @@ impl Steps<'_> {
         created: &mut bool,
     ) -> Result<Result<Edited, EditError>, Stopped> {
         let id = &self.request.document;
-        let (mut etag, held) = match current {
-            Some(view) => (view.summary.etag, view.value),
+        let (mut etag, mut plan) = match current {
+            Some(DocumentView { summary, value, .. }) => {
+                // Steps that follow the same plan leave a value that can be recognised again.
+                let resumed = Plan::resume(&value, target).map(|(_, plan)| plan);
+                (summary.etag, resumed.unwrap_or_else(|| Plan::new(&value, target)))
+            }
             None => {
-                let marked = json!({INCOMPLETE: true});
-                match self.edit(conditional(id, Edit::Put(marked.clone()), None)).await? {
+                let (first, plan) = Plan::creation(target);
+                match self.edit(conditional(id, Edit::Put(first), None)).await? {
                     Ok(edited) => {
                         *created = true;
-                        (edited.etag, marked)
+                        (edited.etag, plan)
                     }
                     Err(error) => return Ok(Err(error)),
                 }
             }
         };
-        let mut plan = Plan::new(&held, target);
         loop {
             let mut step = conditional(id, Edit::JsonPatch(plan.next_step()), Some(etag));
             if plan.is_done() {
@@ -193,11 +242,11 @@ impl Steps<'_> {
         }
     }
 
-    /// An interrupted write may be repeated on a server that lacks its steps. Equal keys make the elements that both
-    /// insert the same elements, instead of two copies.
+    /// An interrupted write may be repeated by any user, on a server that lacks its steps. Equal keys make the elements
+    /// that both insert the same elements, instead of two copies.
     async fn step(&self, request: EditRequest) -> Result<Result<Edited, EditError>, Stopped> {
         let Edit::JsonPatch(patch) = &request.edit else { return self.edit(request).await };
-        let key = IdempotencyKey::new(patch.to_string().as_bytes());
+        let key = IdempotencyKey::shared(patch.to_string().as_bytes());
         match self.handle.edit_once(self.editor.clone(), request.clone(), key).await? {
             // The document remembers the key from an earlier write of the same value.
             Ok(Edited { changed: false, .. }) => self.edit(request).await,

@@ -35,12 +35,13 @@ impl DryRun {
     pub(super) async fn predict(&mut self, handle: &Handle, requests: Vec<EditRequest>) -> GroupOutcomes {
         let read = |request: EditRequest| async move {
             let permit = handle.value_permit().await?;
-            handle.read(request.document.clone(), false).await.map(|stored| (request, stored, permit))
+            let stored = handle.read(request.document.clone(), false).await?;
+            large::continues(handle, &request, &stored).await.map(|continues| (request, stored, continues, permit))
         };
         let (mut reads, mut outcomes) = (stream::iter(requests).map(read).buffered(READS_MAX), Vec::new());
         while let Some(read) = reads.next().await {
-            let (request, stored, _permit) = read?;
-            outcomes.push(self.on_request(request, stored));
+            let (request, stored, continues, _permit) = read?;
+            outcomes.push(continues.and_then(|continues| self.on_request(request, stored, continues)));
         }
         Ok(outcomes)
     }
@@ -54,6 +55,7 @@ impl DryRun {
         &mut self,
         request: EditRequest,
         stored: Result<DocumentView, ReadError>,
+        continues: bool,
     ) -> Result<Edited, EditError> {
         let before = match (self.written.get(&request.document), stored) {
             (Some(Some(text)), _) => State::Live(text.parse().map_err(|_| EditError::Unreadable)?),
@@ -63,7 +65,7 @@ impl DryRun {
             (None, Err(ReadError::Busy)) => return Err(EditError::Busy),
             (None, Err(_)) => return Err(EditError::Unreadable),
         };
-        let edited = apply(&request, &before)?;
+        let edited = apply(&request, &before, continues && !self.written.contains_key(&request.document))?;
         if edited.changed {
             let after = outcome(&request.edit, &before).map(|value| value.to_string());
             self.remember(request.document, after);
@@ -83,13 +85,13 @@ impl DryRun {
     }
 }
 
-fn apply(request: &EditRequest, before: &State) -> Result<Edited, EditError> {
+fn apply(request: &EditRequest, before: &State, continues: bool) -> Result<Edited, EditError> {
     let held = match (before, &request.edit) {
         (State::Live(value), _) => Some(value),
         (State::Deleted, Edit::MergePatch(_)) => return Err(EditError::Gone),
         (State::Absent | State::Deleted, _) => None,
     };
-    if request.precondition.if_none_match.is_some() && held.is_some_and(|value| !large::is_incomplete(value)) {
+    if request.precondition.if_none_match.is_some() && held.is_some() && !continues {
         return Err(EditError::Precondition { current: Some(NO_ETAG) });
     }
     let is_large = matches!(&request.edit, Edit::Put(value) | Edit::MergePatch(value) if large::is_large(value));

@@ -15,11 +15,15 @@ use knot_engine::documents::{
 };
 use serde_json::{Map, Value, json};
 
-use super::INCOMPLETE;
-use crate::pointer::escape;
+use crate::pointer::{escape, unescape};
 
 /// The estimated size of a step's change. Only a single string exceeds it.
 const STEP_BYTES_MAX: usize = CHANGE_BYTES_MAX / 2;
+/// A step takes a large string beyond [`STEP_BYTES_MAX`] rather than stay below this size. A small first step could
+/// equal a complete document by chance.
+const STEP_BYTES_MIN: usize = STEP_BYTES_MAX / 2;
+/// The limit of such a step. It leaves room for the change's header.
+const STRETCHED_BYTES_MAX: usize = CHANGE_BYTES_MAX - (16 << 10);
 /// What a change spends on a field or element besides its content, at most.
 const NODE_BYTES: usize = 64;
 /// The pointers of one step. They repeat long field names, which the change does not.
@@ -53,7 +57,6 @@ pub(super) fn fits_one_step(value: &Value) -> bool {
 pub(super) struct Plan<'a> {
     shrinking: VecDeque<Operation<'a>>,
     growing: VecDeque<Operation<'a>>,
-    removes_mark: bool,
 }
 
 struct Operation<'a> {
@@ -86,10 +89,28 @@ struct Size {
 impl<'a> Plan<'a> {
     /// Both values are objects.
     pub(super) fn new(held: &Value, target: &'a Value) -> Self {
-        let removes_mark = held.get(INCOMPLETE).is_some() && target.get(INCOMPLETE).is_none();
-        let mut plan = Self { removes_mark, ..Self::default() };
+        let mut plan = Self::default();
         plan.differ(&Arc::default(), held, target);
         plan
+    }
+
+    /// The value with which a new document begins, and the steps that follow.
+    pub(super) fn creation(target: &'a Value) -> (Value, Self) {
+        let (mut first, mut plan) = (json!({}), Self::new(&json!({}), target));
+        plan.build_step(&mut first);
+        (first, plan)
+    }
+
+    /// If `held` is what some but not all steps of a [creation](Plan::creation) write: their number, and the others.
+    pub(super) fn resume(held: &Value, target: &'a Value) -> Option<(u32, Self)> {
+        let held_nodes = Size::of(held).nodes;
+        let (mut built, mut nodes, mut steps) = (json!({}), 0, 0);
+        let mut plan = Self::new(&json!({}), target);
+        while nodes < held_nodes && !plan.is_done() {
+            nodes += plan.build_step(&mut built);
+            steps += 1;
+        }
+        (steps > 0 && !plan.is_done() && built == *held).then_some((steps, plan))
     }
 
     pub(super) fn is_done(&self) -> bool {
@@ -98,24 +119,46 @@ impl<'a> Plan<'a> {
 
     /// A JSON Patch with at least one operation, unless the values were equal.
     pub(super) fn next_step(&mut self) -> Value {
-        let (mut patch, mut change_bytes, mut pointers_bytes) = (Vec::new(), 0, 0);
+        let encode = |(path, operation): (String, Operation<'_>)| match operation.action {
+            Action::Remove => json!({"op": "remove", "path": path}),
+            Action::Add(value) => json!({"op": "add", "path": path, "value": value}),
+            Action::AddEmpty(value) => json!({"op": "add", "path": path, "value": value}),
+        };
+        self.take_step().into_iter().map(encode).collect()
+    }
+
+    /// The operations of the next step, with their pointers.
+    fn take_step(&mut self) -> Vec<(String, Operation<'a>)> {
+        let (mut step, mut change_bytes, mut pointers_bytes) = (Vec::new(), 0, 0);
         while pointers_bytes < POINTERS_BYTES_MAX {
             let queue = if self.shrinking.is_empty() { &mut self.growing } else { &mut self.shrinking };
+            let bytes_max = if change_bytes < STEP_BYTES_MIN { STRETCHED_BYTES_MAX } else { STEP_BYTES_MAX };
             change_bytes += queue.front().map_or(0, Operation::change_bytes);
-            let fits = patch.is_empty() || change_bytes <= STEP_BYTES_MAX;
-            let Some(Operation { place, action }) = queue.pop_front_if(|_| fits) else { break };
-            let path = place.pointer();
-            pointers_bytes += path.len();
-            patch.push(match action {
-                Action::Remove => json!({"op": "remove", "path": path}),
-                Action::Add(value) => json!({"op": "add", "path": path, "value": value}),
-                Action::AddEmpty(value) => json!({"op": "add", "path": path, "value": value}),
-            });
+            let Some(operation) = queue.pop_front_if(|_| step.is_empty() || change_bytes <= bytes_max) else { break };
+            let pointer = operation.place.pointer();
+            pointers_bytes += pointer.len();
+            step.push((pointer, operation));
         }
-        if self.is_done() && self.removes_mark {
-            patch.push(json!({"op": "remove", "path": format!("/{INCOMPLETE}")}));
+        step
+    }
+
+    /// Applies the next step of a creation, which only adds fields and appends elements. Returns how many.
+    fn build_step(&mut self, built: &mut Value) -> usize {
+        let mut nodes = 0;
+        for (pointer, Operation { place, action }) in self.take_step() {
+            let value = match action {
+                Action::Add(value) => value.clone(),
+                Action::AddEmpty(value) => value,
+                Action::Remove => unreachable!("a creation removes nothing"),
+            };
+            nodes += 1 + Size::of(&value).nodes;
+            match built.pointer_mut(&pointer[..pointer.len() - place.token.len() - 1]) {
+                Some(Value::Object(fields)) => drop(fields.insert(unescape(&place.token), value)),
+                Some(Value::Array(elements)) => elements.push(value),
+                _ => unreachable!("a container is added before its content"),
+            }
         }
-        Value::Array(patch)
+        nodes
     }
 
     fn differ(&mut self, place: &Arc<Place>, held: &Value, target: &'a Value) {
@@ -137,8 +180,7 @@ impl<'a> Plan<'a> {
     }
 
     fn differ_fields(&mut self, place: &Arc<Place>, held: &Map<String, Value>, target: &'a Map<String, Value>) {
-        let is_mark = |name: &str| place.parent.is_none() && name == INCOMPLETE;
-        for name in held.keys().filter(|name| !target.contains_key(*name) && !is_mark(name)) {
+        for name in held.keys().filter(|name| !target.contains_key(*name)) {
             self.remove(place.child(name));
         }
         for (name, value) in target {

@@ -128,7 +128,11 @@ pub(crate) async fn rewrite(
         };
         let etag = current.as_ref().map(|view| view.summary.etag);
         // An interrupted attempt has left only a part of the whole document.
-        let edit = match wanted(current.map(|view| view.value).filter(|value| !large::is_incomplete(value))) {
+        let is_part = match (&current, wanted(None)) {
+            (Some(view), Some(whole)) => large::is_interrupted(&api.handle, view, &whole).await??,
+            _ => false,
+        };
+        let edit = match wanted(current.map(|view| view.value).filter(|_| !is_part)) {
             Some(value) => Edit::Put(value),
             None if etag.is_some() => Edit::Delete,
             None => return Ok(()),

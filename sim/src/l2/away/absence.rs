@@ -14,7 +14,7 @@ const AWAY_MS: (u64, u64) = (6_000, 9_000);
 #[serde(tag = "kind", rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Absence {
-    /// Servers lose their machines. The new ones start partitioned from the others.
+    /// Servers are destroyed. Their replacements start partitioned from the cluster.
     Replaced {
         servers: Vec<usize>,
         /// They start from this server's backup, as with `--same-cluster`, or else empty.

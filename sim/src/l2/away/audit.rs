@@ -1,4 +1,4 @@
-//! Waits until all machines agree, and reads what they hold and list.
+//! Waits for convergence, then reads all documents and all unplaced and refused edits.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -7,6 +7,7 @@
 //! | `jobs` | creates a document with a field of its own, or deletes the fields that it has read | the field exists |
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use knot_engine::Instant;
 use serde_json::Value;
@@ -19,6 +20,9 @@ use crate::workload::field;
 const DIGITS: u32 = 30;
 /// A report shows this many writes of the document before the wrong one, and as many from it on.
 const WRITES_SHOWN: usize = 4;
+/// A creation that meets the purge of its tombstone is dropped, and replayed within this time. Until then, the other
+/// machines see a free name.
+const REPLAYED_WITHIN: Duration = Duration::from_secs(4);
 
 /// What a write may turn into, from the weakest claim to the strongest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -155,7 +159,7 @@ impl Ledger {
     pub(super) fn audit(&mut self, state: &State) -> Vec<Breach> {
         let deletes = self.writes.iter().filter(|write| write.claim > Claim::Absent);
         let deleted: BTreeSet<u32> = deletes.flat_map(Write::seen).copied().collect();
-        let mut breaches = Vec::new();
+        let (contested, mut breaches) = (self.contested_creations(), Vec::new());
         for (number, write) in (0..).zip(&mut self.writes) {
             let times = write.times_in(number, state.documents.get(&write.document).unwrap_or(&Value::Null));
             let mut entries = state.listed.iter().filter(|(document, _)| *document == write.document);
@@ -169,7 +173,9 @@ impl Ledger {
                     Some((Invariant::NoPhantom, "was refused, but is visible"))
                 }
                 Claim::Visible if is_missing && write.is_audited => Some((lost, "was on every machine, and is undone")),
-                Claim::Visible if is_missing && is_listed => Some((lost, "is listed without a conflict")),
+                Claim::Visible if is_missing && is_listed && !contested.contains(&number) => {
+                    Some((lost, "is listed without a conflict"))
+                }
                 Claim::Visible | Claim::VisibleOrListed if is_missing && !is_listed => {
                     Some((lost, "is neither visible nor listed"))
                 }
@@ -187,6 +193,18 @@ impl Ledger {
         self.doubted.clear();
         self.entries += state.listed.len() as u64;
         breaches.into_iter().map(|(invariant, number, what)| self.describe(invariant, number, what, state)).collect()
+    }
+
+    /// The creations whose name another machine took soon afterwards. A replay must stay out of that later document.
+    fn contested_creations(&self) -> BTreeSet<u32> {
+        let is_creation = |write: &Write| matches!(write.effect, Effect::Create) && write.claim > Claim::Absent;
+        let is_contested = |(number, write): &(u32, &Write)| {
+            let later = self.writes[*number as usize..].iter();
+            let mut soon = later.take_while(|other| other.at.since(write.at) <= REPLAYED_WITHIN);
+            soon.any(|other| is_creation(other) && other.document == write.document && other.node != write.node)
+        };
+        let creations = (0..).zip(&self.writes).filter(|(_, write)| is_creation(write));
+        creations.filter(is_contested).map(|(number, _)| number).collect()
     }
 
     fn describe(&self, invariant: Invariant, number: u32, what: &str, state: &State) -> Breach {

@@ -311,7 +311,7 @@ impl<D: Document> Engine<D> {
     }
 
     /// Asks the peers whether they stay while this node retires. From now on, [`Engine::is_held_elsewhere`] counts only
-    /// those that agree. Call it again to ask the others again.
+    /// peers that have confirmed. Another call repeats the question to the remaining peers.
     pub fn begin_handover(&mut self, now: Instant) {
         self.run_retention(retention::InEvent::BeginHandover, now);
         self.settle(now);

@@ -195,6 +195,45 @@ fn a_restored_cluster_that_purges_an_old_tombstone_erases_no_later_document() {
 }
 
 #[test]
+fn a_restored_folder_that_purges_an_old_tombstone_erases_no_later_document() {
+    let mut cluster = Cluster::start(1, "30d");
+    let ann = cluster.user("ann");
+    for name in ["notes/job", "notes/done"] {
+        merge(&cluster.servers[0], name, &json!({"run": 1}));
+    }
+    cluster.admin().delete(&path("notes/job")).expect(200);
+    let backup = back_up(&mut cluster.servers[0]);
+    cluster.admin().put(&path("notes/job"), &json!({"run": 2})).expect(201);
+    let leaf = cluster.leaf(&ann);
+    cluster.cut();
+
+    let server = &mut cluster.servers[0];
+    server.configure(|setup| setup.variables.push(("KNOT_HISTORY", "1s".to_owned())));
+    restore(server, &backup);
+    server.client().delete(&path("notes/done")).expect(200);
+    ["notes/job", "notes/done"].into_iter().for_each(|name| wait_for_code(server, name, 404));
+    cluster.connect(0);
+    ["notes/job", "notes/done"].into_iter().for_each(|name| wait_for_code(&leaf, name, 404));
+    assert_eq!(refused(&leaf), json!({"job": {"run": 2}}));
+}
+
+#[test]
+fn a_recreated_document_that_a_running_server_purges_is_not_listed() {
+    let mut cluster = Cluster::start(1, "2s");
+    let (admin, ann) = (cluster.admin(), cluster.user("ann"));
+    admin.put(&path("notes/job"), &json!({"run": 1})).expect(201);
+    admin.delete(&path("notes/job")).expect(200);
+    admin.put(&path("notes/job"), &json!({"run": 2})).expect(201);
+    let leaf = cluster.leaf(&ann);
+    cluster.cut();
+    admin.delete(&path("notes/job")).expect(200);
+    wait_for_code(&cluster.servers[0], "notes/job", 404);
+    cluster.connect(0);
+    wait_for_code(&leaf, "notes/job", 404);
+    assert_eq!(refused(&leaf), json!({}));
+}
+
+#[test]
 fn a_folder_that_is_restored_twice_creates_no_document_twice() {
     let mut cluster = Cluster::start(1, "1s");
     let (admin, ann) = (cluster.admin(), cluster.user("ann"));

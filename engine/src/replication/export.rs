@@ -103,6 +103,23 @@ impl StoredDocument {
         self.record.as_ref().is_some_and(|record| record.deleted)
     }
 
+    /// Whether the document exists and is not deleted.
+    #[must_use]
+    pub fn is_live(&self) -> bool {
+        self.record.as_ref().is_some_and(|record| !record.deleted)
+    }
+
+    /// Whether the document was created again after a delete that its creator had seen. `None` if it cannot be read.
+    pub fn is_recreated<D: Document>(&self, scan: Scan<'_>) -> Option<bool> {
+        let verified = self.record.as_ref()?.verified;
+        let (snapshot, stored, log) = self.logs::<D>(scan).next()?;
+        let applied = stored.changes.iter().filter(|change| log.quarantined(change.order as usize).is_none());
+        let snapshot = snapshot.as_ref().or(stored.base_snapshot());
+        let mut document = Chunks::of(applied, verified).build::<D>(&self.id, snapshot).ok()?.document;
+        let lineage = catch_unwind(AssertUnwindSafe(|| document.lineage())).ok()?;
+        Some(lineage.creations.iter().any(|birth| birth.counter != 0))
+    }
+
     /// Whether the holder must adopt this replica's base.
     #[must_use]
     pub fn outranks(&self, holding: &Holding) -> bool {
@@ -123,7 +140,7 @@ impl StoredDocument {
     /// The actor of a leaf's first unsent change, if that change creates the document.
     pub fn unsent_creator<D: Document>(&self, scan: Scan<'_>, node: NodeId) -> Option<Actor> {
         let (before, root) = (&self.unsent.as_ref()?.before, D::genesis_hash(&self.id));
-        let (_, stored, log) = self.logs::<D>(scan).last()?;
+        let (stored, log) = self.whole_log::<D>(scan)?;
         let follows = |deps: &[ChangeHash]| match before.as_slice() {
             [] => deps == [root],
             heads => heads.iter().all(|head| log.is_delete(head) && deps.contains(head)),
@@ -137,7 +154,7 @@ impl StoredDocument {
     /// What a leaf's unsent changes have added to counters and arrays.
     pub fn unsent_additions<D: Document>(&self, scan: Scan<'_>, node: NodeId) -> Option<Additions> {
         let (unsent, verified) = (self.unsent.as_ref()?, self.record.as_ref()?.verified);
-        let (_, mut stored, log) = self.logs::<D>(scan).last()?;
+        let (mut stored, log) = self.whole_log::<D>(scan)?;
         // Without earlier heads, the leaf has created the document.
         let lacking = if unsent.before.is_empty() { None } else { Some(log.lacking(&unsent.before)?) };
         let is_unsent =
@@ -259,14 +276,22 @@ impl StoredDocument {
                 .filter(|snapshot| snapshot.is_usable::<D>(record))
         });
         latest.map(Some).into_iter().chain([None]).filter_map(move |snapshot| {
-            let first = snapshot.as_ref().map_or(0, |snapshot| snapshot.cut.changes());
-            let query = changes_between(&self.key, first, self.changes(), usize::MAX);
-            let rows = if first < self.changes() { scan(&query)? } else { Vec::new() };
-            let mut stored =
-                Stored::read::<D>(&rows, snapshot.as_ref(), &D::genesis_hash(&self.id), Faults::default())?;
-            let log = stored.log.take().filter(|log| self.record.is_none() || log.heads() == self.heads())?;
+            let (stored, log) = self.log_after::<D>(scan, snapshot.as_ref())?;
             Some((snapshot, stored, log))
         })
+    }
+
+    fn whole_log<D: Document>(&self, scan: Scan<'_>) -> Option<(Stored, Log)> {
+        self.log_after::<D>(scan, None)
+    }
+
+    fn log_after<D: Document>(&self, scan: Scan<'_>, snapshot: Option<&Snapshot>) -> Option<(Stored, Log)> {
+        let first = snapshot.map_or(0, |snapshot| snapshot.cut.changes());
+        let query = changes_between(&self.key, first, self.changes(), usize::MAX);
+        let rows = if first < self.changes() { scan(&query)? } else { Vec::new() };
+        let mut stored = Stored::read::<D>(&rows, snapshot, &D::genesis_hash(&self.id), Faults::default())?;
+        let log = stored.log.take().filter(|log| self.record.is_none() || log.heads() == self.heads())?;
+        Some((stored, log))
     }
 
     fn changes(&self) -> u32 {

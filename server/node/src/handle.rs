@@ -17,7 +17,7 @@ use std::sync::{Arc, OnceLock};
 
 use knot_engine::documents::{AutomergeDocument, DocumentId, Editor};
 use knot_engine::seal::KeyRing;
-use knot_engine::transfer::Transfer;
+use knot_engine::transfer::{Scan, Transfer};
 use knot_engine::{
     ChangeHash, DocumentView, EditError, EditRequest, Edited, Engine, HistoryEntry, ReadError, Review, ReviewError,
     Reviewed, Summary, VersionView,
@@ -226,6 +226,14 @@ impl Handle {
         job: impl FnOnce(&dyn Storage) -> T + Send + 'static,
     ) -> Result<T, Stopped> {
         self.ask(|answer| Command::Storage(Box::new(move |storage| drop(answer.send(job(storage)))))).await
+    }
+
+    /// Like [`Handle::with_storage`], for the methods of [`StoredDocument`](knot_engine::transfer::StoredDocument).
+    pub async fn with_scan<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(Scan<'_>) -> T + Send + 'static,
+    ) -> Result<T, Stopped> {
+        self.with_storage(|storage| job(&|query| Some(storage.scan(query).ok()?.entries))).await
     }
 
     /// Replaces the cluster keys and closes streams that use a removed key.

@@ -9,9 +9,6 @@ use serde_json::Value;
 use crate::accounts::AccountError;
 use crate::accounts::leaf_access::NoAccess;
 
-/// The reason of a refused change.
-pub(super) const OF_ANOTHER_AUTHOR: &str =
-    "the cluster lacked these edits of another server or leaf, which may have delivered them since";
 /// The detail of [`Problem::Unreachable`] from a server that turns leaves away.
 pub(super) const NOT_SYNCED: &str = "the server has not synced with the other servers yet";
 
@@ -225,13 +222,15 @@ pub struct RefusedEdit {
     /// Once a refused change has a higher number, the document may hold some of the additions without showing it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) certain_until: Option<u64>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) awaits_author: bool,
 }
 
 impl RefusedEdit {
     /// Whether some of the edits are another author's, whose server or leaf may still deliver them.
     #[must_use]
-    pub fn awaits_author(&self) -> bool {
-        self.change.reason == OF_ANOTHER_AUTHOR
+    pub const fn awaits_author(&self) -> bool {
+        self.awaits_author
     }
 }
 

@@ -4,6 +4,7 @@ mod connection;
 mod creations;
 mod documents;
 mod mirror;
+mod reason;
 mod receipt;
 mod resend;
 mod session;
@@ -21,6 +22,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 pub use self::connection::Dial;
 use self::connection::{Connection, Ended};
+use self::reason::Reason;
 pub use self::receipt::Receipt;
 use self::session::{LoginRequest, Session};
 use self::store::Store;
@@ -392,11 +394,13 @@ impl Uplink {
 
     async fn run_session(
         &self,
-        connection: Connection,
+        mut connection: Connection,
         selection: Selection,
         server: &str,
         logins: &mut mpsc::Receiver<LoginRequest>,
     ) -> Result<(Ended, Option<u32>), AccountError> {
+        connection.running_since =
+            connection.uptime_ms.map(|uptime_ms| self.store.accounts.now().saturating_sub_unsigned(uptime_ms));
         let is_renamed =
             self.store.inspect(|saved| saved.cluster.is_some_and(|known| known != connection.grant.cluster));
         self.store.save(|saved| saved.is_in_doubt |= connection.is_push_lost || is_renamed).await?;
@@ -405,7 +409,7 @@ impl Uplink {
             mirror::clear(&self.store).await?;
             // A restored cluster may have lost the account too. The sync then lists what it lacks.
             if !(saved.is_in_doubt && connection.grant.may_read) {
-                self.store.hold(Selection::default(), Some("the leaf now belongs to another user")).await?;
+                self.store.hold(Selection::default(), Some(&Reason::OtherUser)).await?;
             }
         }
         let (token, origin) = (self.origin.token.digest(), self.origin.server.clone());
@@ -437,7 +441,7 @@ impl Uplink {
         self.store.observed().warnings.clear();
         self.note_problem(why.clone());
         mirror::clear(&self.store).await?;
-        self.store.hold(Selection::default(), is_final.then(|| why.to_string()).as_deref()).await
+        self.store.hold(Selection::default(), is_final.then_some(Reason::SignedOut(why)).as_ref()).await
     }
 
     fn note_problem(&self, problem: Problem) {

@@ -83,6 +83,8 @@ pub(super) enum Addendum {
         url: String,
         /// Like [`Addendum::PushLost`], for a grant without Read Documents.
         is_push_lost: bool,
+        /// The server's data folder has not been replaced for this long.
+        uptime_ms: u64,
     },
     /// After a denial: the cluster lacks the token and has not purged it, so it was restored to an earlier state.
     TokenLost,

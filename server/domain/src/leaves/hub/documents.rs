@@ -9,9 +9,8 @@ use futures_util::future::try_join_all;
 use knot_engine::documents::{Actor, AutomergeDocument, CHANGE_DEPS_MAX, Document, DocumentId, Scope};
 use knot_engine::membership::Status;
 use knot_engine::transfer::{Export, Holding, Rejection, Scan, StoredDocument, Transfer};
-use knot_engine::{ChangeHash, Etag, NodeId, Query};
+use knot_engine::{ChangeHash, Etag, NodeId};
 use knot_node::handle::{ServerEngine, Stopped};
-use knot_node::storage::Storage;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
@@ -219,12 +218,12 @@ impl Documents {
         mut work: impl FnMut(Scan<'_>, I) -> Option<T> + Send + 'static,
     ) -> Result<(Vec<T>, Duration), Stopped> {
         let _permit = self.jobs.acquire().await.map_err(|_| Stopped)?;
-        let job = move |storage: &dyn Storage| {
-            let (began, scan) = (Instant::now(), |query: &Query| Some(storage.scan(query).ok()?.entries));
+        let job = move |scan: Scan<'_>| {
+            let began = Instant::now();
             let items = items.into_iter().enumerate().take_while(|(at, _)| *at == 0 || began.elapsed() < SLICE);
-            (items.map_while(|(_, item)| work(&scan, item)).collect(), began.elapsed())
+            (items.map_while(|(_, item)| work(scan, item)).collect(), began.elapsed())
         };
-        self.accounts.handle().with_storage(job).await
+        self.accounts.handle().with_scan(job).await
     }
 }
 

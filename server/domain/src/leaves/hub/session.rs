@@ -52,6 +52,7 @@ pub(super) struct Services {
     records: Records,
     connections: watch::Sender<u64>,
     allows_leaves: bool,
+    started: Instant,
 }
 
 struct Session<'a> {
@@ -87,6 +88,7 @@ impl Services {
             records: Records::default(),
             connections: watch::Sender::default(),
             allows_leaves,
+            started: Instant::now(),
         }
     }
 
@@ -160,7 +162,8 @@ impl Services {
             let token_actor = self.documents.token_actor(&leaf.token_id, node).await?;
             let may_read = access.caller.may(Permission::ReadDocuments);
             let is_push_lost = !may_read && self.is_push_lost(greeting, node, &budget).await?;
-            welcome = Some(Addendum::Welcome { token_actor, url: me.url.clone(), is_push_lost });
+            let uptime_ms = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
+            welcome = Some(Addendum::Welcome { token_actor, url: me.url.clone(), is_push_lost, uptime_ms });
         }
         let session = format!("{}.{}", me.boot, self.accounts.fresh_id());
         let listing = Listing::new(leaf, session, greeting.map(|greeting| greeting.run.as_str()));

@@ -42,6 +42,10 @@ pub(super) struct Connection {
     pub(super) is_copied: bool,
     /// See [`Addendum::Welcome`].
     pub(super) is_push_lost: bool,
+    /// As of the hello. Release 4847fd2 does not report it.
+    pub(super) uptime_ms: Option<u64>,
+    /// When the server started, in Unix milliseconds of the leaf's clock.
+    pub(super) running_since: Option<i64>,
 }
 
 pub(super) struct Ended {
@@ -77,10 +81,12 @@ impl Connection {
                 (FromHub::Grant(grant), addendum) => (grant, addendum),
                 _ => return Err(unexpected()),
             };
-            let (token_actor, url, is_push_lost) = match addendum {
-                Some(Addendum::Welcome { token_actor, url, is_push_lost }) => (token_actor, Some(url), is_push_lost),
+            let (token_actor, url, is_push_lost, uptime_ms) = match addendum {
+                Some(Addendum::Welcome { token_actor, url, is_push_lost, uptime_ms }) => {
+                    (token_actor, Some(url), is_push_lost, Some(uptime_ms))
+                }
                 Some(Addendum::TokenLost | Addendum::Copied | Addendum::PushLost | Addendum::CreationsPurged)
-                | None => (None, None, false),
+                | None => (None, None, false, None),
             };
             link.has_progress = url.is_some();
             Ok(Self {
@@ -95,6 +101,8 @@ impl Connection {
                 url,
                 is_copied: false,
                 is_push_lost,
+                uptime_ms,
+                running_since: None,
             })
         };
         timeout(OPEN_TIMEOUT, open).await.map_err(|_| timed_out())?

@@ -13,10 +13,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use knot_engine::NodeId;
 use knot_engine::documents::{Actor, AutomergeDocument, DocumentId};
-use knot_engine::transfer::StoredDocument;
-use knot_engine::{NodeId, Query};
-use knot_node::storage::Storage;
+use knot_engine::transfer::{Scan, StoredDocument};
 
 use super::connection::{Connection, Ended};
 use super::store::Store;
@@ -34,14 +33,13 @@ pub(super) async fn note(
     if documents.is_empty() {
         return Ok(BTreeMap::new());
     }
-    let find = move |storage: &dyn Storage| -> BTreeMap<_, _> {
-        let scan = |query: &Query| Some(storage.scan(query).ok()?.entries);
+    let find = move |scan: Scan<'_>| -> BTreeMap<_, _> {
         let creator = |stored: StoredDocument| {
-            stored.unsent_creator::<AutomergeDocument>(&scan, node).map(|actor| (stored.id, actor))
+            stored.unsent_creator::<AutomergeDocument>(scan, node).map(|actor| (stored.id, actor))
         };
         documents.into_iter().filter_map(creator).collect()
     };
-    let creators = store.handle().with_storage(find).await?;
+    let creators = store.handle().with_scan(find).await?;
     let found = creators.iter().map(|(id, actor)| Creation { id: id.clone(), actor: actor.0.to_vec() });
     store.save(|saved| saved.creations.extend(found.take(NOTED_MAX.saturating_sub(saved.creations.len())))).await?;
     Ok(creators)
@@ -54,14 +52,13 @@ pub(super) async fn report_dropped(store: &Store, connection: &mut Connection) -
         return Ok(());
     }
     let documents = store.stored(noted.iter().map(|creation| creation.id.clone()).collect()).await?;
-    let find = move |storage: &dyn Storage| -> BTreeSet<Creation> {
-        let scan = |query: &Query| Some(storage.scan(query).ok()?.entries);
+    let find = move |scan: Scan<'_>| -> BTreeSet<Creation> {
         let is_dropped = |(creation, stored): &(Creation, StoredDocument)| {
-            stored.greatest_seq::<AutomergeDocument>(&scan, &Actor(creation.actor.clone().into())) == Some(0)
+            stored.greatest_seq::<AutomergeDocument>(scan, &Actor(creation.actor.clone().into())) == Some(0)
         };
         noted.into_iter().zip(documents).filter(is_dropped).map(|(creation, _)| creation).collect()
     };
-    let mut dropped = store.handle().with_storage(find).await?;
+    let mut dropped = store.handle().with_scan(find).await?;
     loop {
         // A request names each document once.
         let mut batch: Vec<Creation> = dropped.iter().take(BATCH_MAX).cloned().collect();

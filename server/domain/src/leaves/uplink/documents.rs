@@ -6,15 +6,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use knot_engine::documents::{Actor, AutomergeDocument, Document, DocumentId, Edit};
-use knot_engine::transfer::{Export, Holding, StoredDocument, Transfer};
-use knot_engine::{ChangeHash, EditRequest, EtagMatch, NodeId, Precondition, Query};
+use knot_engine::transfer::{Export, Holding, Scan, StoredDocument, Transfer};
+use knot_engine::{ChangeHash, EditRequest, EtagMatch, NodeId, Precondition};
 use knot_node::handle::ServerEngine;
-use knot_node::storage::Storage;
 use tokio::time::Instant;
 
 use super::connection::{Connection, Ended, unexpected};
 use super::creations;
-use super::store::{DELETED, DELETED_OR_LOST, RECEIVED_BEFORE, Store, UNREADABLE};
+use super::reason::Reason;
+use super::store::Store;
 use crate::leaves::selection::Selection;
 use crate::leaves::wire::{BATCH_MAX, LastPush, Pull, Pulled, Pushed, Request, Response, WINDOW_BYTES, bytes_of};
 
@@ -22,7 +22,6 @@ const RETRY_MIN: Duration = Duration::from_millis(500);
 const RETRY_MAX: Duration = Duration::from_secs(15);
 /// If a server with the data of all members lacks changes for this long, the cluster has lost them.
 const LOST_AFTER: Duration = Duration::from_secs(30);
-const NAME_REUSED: &str = "the cluster has purged this document, and holds another one of the same name";
 
 /// The documents that may differ. Each is queued at most once.
 pub(super) struct Backlog<'a> {
@@ -118,7 +117,7 @@ impl<'a> Backlog<'a> {
             self.resume.clear();
             for stored in self.store.stored(batch).await? {
                 if stored.unsent.is_some() {
-                    self.store.discard(&stored.id, UNREADABLE, false).await?;
+                    self.store.discard(&stored.id, &Reason::Unreadable, false).await?;
                 }
             }
         }
@@ -127,12 +126,11 @@ impl<'a> Backlog<'a> {
 
     async fn pull(&mut self, connection: &mut Connection, batch: Vec<DocumentId>) -> Result<(Current, bool), Ended> {
         let (store, node, stored) = (self.store, self.node, self.store.stored(batch).await?);
-        let describe = move |storage: &dyn Storage| -> Vec<_> {
-            let scan = |query: &Query| Some(storage.scan(query).ok()?.entries);
-            stored.into_iter().map(|stored| (stored.holding::<AutomergeDocument>(&scan, node), stored)).collect()
+        let describe = move |scan: Scan<'_>| -> Vec<_> {
+            stored.into_iter().map(|stored| (stored.holding::<AutomergeDocument>(scan, node), stored)).collect()
         };
         let (mut pulls, mut asked) = (Vec::new(), Vec::new());
-        for (holding, stored) in store.handle().with_storage(describe).await? {
+        for (holding, stored) in store.handle().with_scan(describe).await? {
             let Some(holding) = holding else {
                 // The read makes the engine salvage a damaged log.
                 store.handle().read(stored.id.clone(), false).await?.ok();
@@ -189,12 +187,7 @@ impl<'a> Backlog<'a> {
         for (stored, with_latest_actor) in purged {
             match creators.remove(&stored.id) {
                 Some(creator) => self.on_purged_creation(connection, stored.id, creator).await?,
-                // The purge may be of an earlier document, whose tombstone was in the backup.
-                None if store.inspect(|saved| saved.is_in_doubt) && !stored.is_deleted() => {
-                    self.replace(stored.id, DELETED_OR_LOST, true, false).await?;
-                }
-                // A server may have confirmed edits and then lost them.
-                None => self.replace(stored.id, DELETED, !with_latest_actor && stored.unsent.is_none(), false).await?,
+                None => self.on_purged(connection.running_since, stored, with_latest_actor).await?,
             }
         }
         if has_creations {
@@ -203,13 +196,37 @@ impl<'a> Backlog<'a> {
         Ok((current, is_complete))
     }
 
+    /// Removes a document that has changes of a purged actor. The purge is of this very document, unless a restore has
+    /// brought back the tombstone of an earlier one.
+    async fn on_purged(
+        &mut self,
+        running_since: Option<i64>,
+        stored: StoredDocument,
+        with_latest_actor: bool,
+    ) -> Result<(), Ended> {
+        let (is_in_doubt, may_be_restored) =
+            self.store.inspect(|saved| (saved.is_in_doubt, saved.may_have_missed_restore(running_since)));
+        if stored.is_live() && is_in_doubt {
+            return self.replace(stored.id, &Reason::DeletedOrLost, true, false).await;
+        }
+        if stored.is_live() && may_be_restored {
+            let document = stored.clone();
+            let is_recreated = move |scan: Scan<'_>| document.is_recreated::<AutomergeDocument>(scan);
+            if self.store.handle().with_scan(is_recreated).await? != Some(false) {
+                return self.replace(stored.id, &Reason::EarlierDeleted, true, false).await;
+            }
+        }
+        // A server may have confirmed edits and then lost them.
+        self.replace(stored.id, &Reason::Deleted, !with_latest_actor && stored.unsent.is_none(), false).await
+    }
+
     /// A document under a purged name is usually a later one. It can also be a replay of the one that the user edited.
     async fn settle_purged(&mut self, current: &Current) -> Result<(), Ended> {
         for (id, _) in current {
             let Some(PurgedEntry { number, is_delete }) = self.purged.remove(id) else { continue };
             let stored = self.store.stored(vec![id.clone()]).await?;
-            if stored.iter().any(|stored| stored.etag().is_some() && !stored.is_deleted()) {
-                self.store.give_up(number, NAME_REUSED).await?;
+            if stored.iter().any(StoredDocument::is_live) {
+                self.store.give_up(number, &Reason::NameReused).await?;
             } else if is_delete {
                 self.store.dismiss(number).await?;
             }
@@ -231,7 +248,7 @@ impl<'a> Backlog<'a> {
         creator: Actor,
     ) -> Result<(), Ended> {
         match connection.is_purged(&id, [creator.clone()]).await?.0 {
-            Some(true) => return self.replace(id, RECEIVED_BEFORE, false, false).await,
+            Some(true) => return self.replace(id, &Reason::ReceivedBefore, false, false).await,
             Some(false) if self.store.handle().transfer(id.clone(), Transfer::Recreate(creator)).await? => {
                 self.add_first(id);
             }
@@ -241,7 +258,7 @@ impl<'a> Backlog<'a> {
     }
 
     /// Discards a document. `is_new` then writes its value as a new document.
-    async fn replace(&mut self, id: DocumentId, reason: &str, is_whole: bool, is_new: bool) -> Result<(), Ended> {
+    async fn replace(&mut self, id: DocumentId, reason: &Reason, is_whole: bool, is_new: bool) -> Result<(), Ended> {
         let handle = self.store.handle();
         if let Some(entry) = self.store.discard(&id, reason, is_whole).await? {
             let is_settled = match entry.value {
@@ -253,7 +270,7 @@ impl<'a> Backlog<'a> {
                         .is_ok()
                 }
                 None if is_new => true,
-                Some(_) if reason != DELETED => false,
+                Some(_) if *reason != Reason::Deleted => false,
                 value => {
                     self.add_purged(id.clone(), entry.number, value.is_none());
                     false
@@ -278,8 +295,7 @@ impl<'a> Backlog<'a> {
             };
             let actors: Vec<_> = changes.iter().filter_map(actor).collect();
             if actors.iter().any(|actor| actor.node() == Some(node)) {
-                self.replace(stored.id, "the document was written before this server became a leaf", true, true)
-                    .await?;
+                self.replace(stored.id, &Reason::BeforeLeaf, true, true).await?;
                 continue;
             }
             let own = actors.iter().filter(|actor| actor.is_of_leaf(node, &stored.id)).count();
@@ -313,7 +329,9 @@ impl<'a> Backlog<'a> {
                     Some(Pushed::Refused(reason)) => {
                         // Changes that a server confirmed and then lost do not count as unsent.
                         let unsent = stored.unsent.map_or(0, |unsent| unsent.changes as usize);
-                        store.discard_for_cluster(&stored.id, &reason, unsent < total.unwrap_or(1)).await?;
+                        store
+                            .discard_for_cluster(&stored.id, &Reason::Rejected(reason), unsent < total.unwrap_or(1))
+                            .await?;
                         self.add_first(stored.id);
                     }
                 }
@@ -336,17 +354,17 @@ impl<'a> Backlog<'a> {
             current.into_iter().map(|(id, heads)| (engine.stored(&id), Holding::at(heads))).collect()
         };
         let current = self.store.handle().look(look).await?;
-        let export = move |storage: &dyn Storage| -> Vec<_> {
-            let (mut bytes, scan) = (0, |query: &Query| Some(storage.scan(query).ok()?.entries));
+        let export = move |scan: Scan<'_>| -> Vec<_> {
+            let mut bytes = 0;
             let export = |(stored, theirs): (StoredDocument, Holding)| {
                 let room = WINDOW_BYTES.checked_sub(bytes).filter(|room| *room > 0)?;
-                let export = stored.export::<AutomergeDocument>(&scan, &theirs, room);
+                let export = stored.export::<AutomergeDocument>(scan, &theirs, room);
                 bytes += export.as_ref().map_or(0, |export| bytes_of(&export.changes));
                 Some((stored, export))
             };
             current.into_iter().map_while(export).collect()
         };
-        let exports = self.store.handle().with_storage(export).await?;
+        let exports = self.store.handle().with_scan(export).await?;
         ids.into_iter().skip(exports.len()).for_each(|id| self.add(id));
         Ok(exports)
     }
@@ -356,9 +374,7 @@ impl<'a> Backlog<'a> {
     async fn on_lacking(&mut self, id: DocumentId, is_complete: bool) -> Result<(), Ended> {
         let since = self.lacking_since.remove(&id).filter(|_| is_complete).unwrap_or_else(Instant::now);
         if since.elapsed() >= LOST_AFTER {
-            self.store
-                .discard_for_cluster(&id, "the cluster has lost changes of this document, as after a restore", true)
-                .await?;
+            self.store.discard_for_cluster(&id, &Reason::ChangesLost, true).await?;
             self.add_first(id);
         } else {
             self.lacking_since.insert(id.clone(), since);

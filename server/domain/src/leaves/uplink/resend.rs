@@ -8,14 +8,14 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use knot_engine::documents::{Actor, AutomergeDocument, ChangeKind, Document, DocumentId};
-use knot_engine::transfer::{Holding, StoredDocument};
+use knot_engine::transfer::{Holding, Scan, StoredDocument};
 use knot_engine::{Query, Table};
-use knot_node::storage::Storage;
 use serde::{Deserialize, Serialize};
 
 use super::connection::{Connection, Ended, unexpected};
 use super::documents::{Backlog, last_push};
-use super::store::{DELETED, Store, failed};
+use super::reason::Reason;
+use super::store::{Store, failed};
 use crate::accounts::AccountError;
 use crate::leaves::wire::{Pushed, Request, Response, WINDOW_BYTES};
 
@@ -38,7 +38,7 @@ enum Unsent {
     /// Another session may succeed.
     Later,
     Purged,
-    Refused(String),
+    Refused(Reason),
 }
 
 /// One session's pass over the kept changes.
@@ -78,7 +78,7 @@ impl Resend {
                     backlog.add(kept.id);
                 }
                 Err(Unsent::Purged) => {
-                    store.give_up(self.after, DELETED).await?;
+                    store.give_up(self.after, &Reason::Deleted).await?;
                     backlog.add_purged(kept.id, self.after, kept.changes.last().is_some_and(is_delete));
                 }
                 Err(Unsent::Refused(reason)) => store.give_up(self.after, &reason).await?,
@@ -94,17 +94,16 @@ impl Resend {
 pub(super) async fn keep(store: &Store, number: u64, stored: &StoredDocument) -> Result<(), AccountError> {
     let (stored, user) = (stored.clone(), store.saved().user);
     let node = store.handle().look(|engine, _| engine.me().record.node).await?;
-    let export = move |storage: &dyn Storage| {
-        let scan = |query: &Query| Some(storage.scan(query).ok()?.entries);
+    let export = move |scan: Scan<'_>| {
         let before = Holding::at(stored.unsent.as_ref()?.before.clone());
-        let export = stored.export::<AutomergeDocument>(&scan, &before, CHANGES_BYTES_MAX)?;
+        let export = stored.export::<AutomergeDocument>(scan, &before, CHANGES_BYTES_MAX)?;
         let mut changes = export.next.is_none().then_some(export.changes)?;
         changes.retain(|chunk| AutomergeDocument::reread(chunk).is_ok_and(|it| it.actor.is_of_leaf(node, &stored.id)));
-        let origin = stored.holding::<AutomergeDocument>(&scan, node)?.actors.into_iter().next();
+        let origin = stored.holding::<AutomergeDocument>(scan, node)?.actors.into_iter().next();
         let kept = (!changes.is_empty()).then_some(Kept { user, id: stored.id, changes, origin })?;
         postcard::to_extend(&kept, Vec::new()).ok()
     };
-    match store.handle().with_storage(export).await? {
+    match store.handle().with_scan(export).await? {
         Some(bytes) => store.write_bytes(key(number), Some(bytes.into())).await,
         None => Ok(()),
     }
@@ -142,9 +141,9 @@ async fn send(connection: &mut Connection, kept: &Kept) -> Result<Result<(), Uns
         let Response::Pushed(verdicts) = connection.ask(&push).await? else { return Err(unexpected()) };
         match verdicts.first() {
             Some(Pushed::Stored(count @ 1..)) => rest = rest.get(*count..).ok_or_else(unexpected)?,
-            Some(Pushed::Refused(reason)) => return Ok(Err(Unsent::Refused(reason.clone()))),
+            Some(Pushed::Refused(reason)) => return Ok(Err(Unsent::Refused(Reason::Rejected(reason.clone())))),
             Some(Pushed::Stored(_) | Pushed::Retry) | None if is_complete => {
-                return Ok(Err(Unsent::Refused("the cluster no longer has the history of these edits".to_owned())));
+                return Ok(Err(Unsent::Refused(Reason::HistoryGone)));
             }
             Some(Pushed::Stored(_) | Pushed::Retry) | None => return Ok(Err(Unsent::Later)),
         }

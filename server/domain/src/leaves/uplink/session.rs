@@ -15,8 +15,9 @@ use super::connection::{Connection, Ended, unexpected};
 use super::creations;
 use super::documents::Backlog;
 use super::mirror::Mirror;
+use super::reason::Reason;
 use super::resend::Resend;
-use super::store::{Store, UNREADABLE};
+use super::store::{Saved, Store};
 use crate::accounts::{AccountError, Secret};
 use crate::leaves::catalog::{Bucket, Catalog, fingerprint};
 use crate::leaves::link::HEARTBEAT;
@@ -35,7 +36,6 @@ const STALLED_AFTER: Duration = Duration::from_secs(90);
 /// the first complete sync, so that a link that stalls for longer still gets every transfer through.
 const PING_INTERVAL: Duration = Duration::from_secs(5);
 const PATIENCE: Duration = Duration::from_secs(8);
-const DESELECTED: &str = "the collection is no longer selected";
 const EDITED_MAX: usize = 8_192;
 const FORBIDDEN_PAUSE: Duration = Duration::from_millis(250);
 
@@ -186,10 +186,18 @@ impl<'a> Session<'a> {
             return Ok(self.selection.patterns().is_empty());
         }
         store.save(|saved| saved.is_in_doubt = false).await?;
+        let (now, running_since) = (store.accounts.now(), self.connection.running_since);
+        let is_outdated = |saved: &Saved| {
+            saved.synced_at.is_none_or(|at| at.abs_diff(now) > CONTACT_MS || Some(at) < running_since.min(Some(now)))
+        };
+        if store.inspect(is_outdated) {
+            // An earlier time is safe, so a full disk need not end the session.
+            store.save(|saved| saved.synced_at = Some(now)).await.ok();
+        }
         if self.selection == store.configured {
             return Ok(true);
         }
-        store.hold(store.configured.clone(), Some(DESELECTED)).await?;
+        store.hold(store.configured.clone(), Some(&Reason::Deselected)).await?;
         Ok(false)
     }
 
@@ -215,11 +223,11 @@ impl<'a> Session<'a> {
         store.attribute_edits().await?;
         store.set_warning(Warning::Unreadable, !grant.may_read && !store.configured.patterns().is_empty());
         if grant.may_read {
-            store.hold(self.selection.clone(), Some(DESELECTED)).await?;
+            store.hold(self.selection.clone(), Some(&Reason::Deselected)).await?;
         } else {
             (self.comparison, self.has_compared) = (None, false);
             self.backlog.awaited.clear();
-            store.hold(Selection::default(), Some(UNREADABLE)).await?;
+            store.hold(Selection::default(), Some(&Reason::Unreadable)).await?;
         }
         self.mirror.sync(store, &mut self.connection).await?;
         store.update(|status| (status.signed_out, status.user, status.password_mark) = (false, user, mark));

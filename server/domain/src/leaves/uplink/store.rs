@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use knot_engine::documents::{Actor, AutomergeDocument, DocumentId, Editor, Scope};
-use knot_engine::transfer::{Additions, StoredDocument, Transfer};
+use knot_engine::transfer::{Additions, Scan, StoredDocument, Transfer};
 use knot_engine::{ClusterId, EditError, ReadError, Summary, Table, Unplaced, UnplacedReason, Write};
 use knot_node::handle::{Handle, ServerEngine, Stopped};
 use knot_node::storage::{Query, Storage, StorageError, for_each_row, read_meta};
@@ -17,19 +17,13 @@ use serde_json::{Map, Value, json};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 
+use super::reason::Reason;
 use super::resend;
 use crate::accounts::{AccountError, Accounts};
 use crate::leaves::selection::Selection;
-use crate::leaves::status::{OF_ANOTHER_AUTHOR, Problem, RefusedChange, RefusedEdit, Status, Warning};
+use crate::leaves::status::{Problem, RefusedChange, RefusedEdit, Status, Warning};
 use crate::leaves::wire::{BATCH_MAX, Creation, LastPush, WINDOW_BYTES};
 use crate::records::difference;
-
-pub(super) const DELETED: &str = "the document was deleted in the cluster";
-pub(super) const DELETED_OR_LOST: &str =
-    "the cluster was restored from a backup, and has deleted a document of this name";
-pub(super) const RECEIVED_BEFORE: &str =
-    "the cluster has received this document from the leaf before, and may have deleted it since";
-pub(super) const UNREADABLE: &str = "the user may not read this collection";
 
 const STATE: &[u8] = b"leaf/state";
 /// Present while the files may hold removed rows.
@@ -68,6 +62,8 @@ pub(super) struct Saved {
     pub(super) is_unreadable: bool,
     /// The cluster may have lost changes that it had confirmed. The next complete sync settles that.
     pub(super) is_in_doubt: bool,
+    /// Unix milliseconds of a moment at which the cluster held all that the leaf held. Later ones may be unrecorded.
+    pub(super) synced_at: Option<i64>,
     pub(super) token_actor: Option<Vec<u8>>,
     pub(super) last_push: Option<LastPush>,
     pub(super) last_refused: u64,
@@ -80,6 +76,12 @@ impl Saved {
     pub(super) fn has_fetched(&self, collection: &str) -> bool {
         self.fetched.as_ref().is_some_and(|fetched| fetched.matches(collection))
             && !self.incomplete.contains(collection)
+    }
+
+    /// Whether a server that has been running since this time may have been restored to before the leaf's last sync.
+    /// A restore from a copy of the data folder leaves no other trace.
+    pub(super) fn may_have_missed_restore(&self, running_since: Option<i64>) -> bool {
+        running_since.zip(self.synced_at).is_none_or(|(running_since, synced_at)| running_since > synced_at)
     }
 
     pub(super) fn has_fetched_all(&self, selection: &Selection) -> bool {
@@ -203,7 +205,7 @@ impl Store {
     pub(super) async fn discard_for_cluster(
         &self,
         id: &DocumentId,
-        reason: &str,
+        reason: &Reason,
         is_whole: bool,
     ) -> Result<(), AccountError> {
         if self.inspect(|saved| saved.replaced.len() < REPLACED_MAX) {
@@ -322,7 +324,7 @@ impl Store {
     }
 
     /// Removes the cluster's documents outside `kept`. Without a reason, documents with unsent changes stay.
-    pub(super) async fn hold(&self, kept: Selection, reason: Option<&str>) -> Result<(), AccountError> {
+    pub(super) async fn hold(&self, kept: Selection, reason: Option<&Reason>) -> Result<(), AccountError> {
         let held = self.saved().held;
         if held == kept {
             return Ok(());
@@ -345,7 +347,7 @@ impl Store {
     }
 
     /// Also erases the documents from the files. While the cluster is in doubt, confirmed edits count as unsent.
-    pub(super) async fn remove(&self, ids: Vec<DocumentId>, reason: Option<&str>) -> Result<(), AccountError> {
+    pub(super) async fn remove(&self, ids: Vec<DocumentId>, reason: Option<&Reason>) -> Result<(), AccountError> {
         let mut has_removed = false;
         for batch in ids.chunks(BATCH_MAX) {
             let mut batch = self.stored(batch.to_vec()).await?;
@@ -375,22 +377,21 @@ impl Store {
             return Ok(BTreeSet::new());
         }
         let (batch, node) = (batch.to_vec(), self.handle().look(|engine, _| engine.me().record.node).await?);
-        let find = move |storage: &dyn Storage| {
-            let scan = |query: &Query| Some(storage.scan(query).ok()?.entries);
+        let find = move |scan: Scan<'_>| {
             let is_edited = |stored: &StoredDocument| {
-                let latest = stored.holding::<AutomergeDocument>(&scan, node).and_then(|mut held| held.actors.pop());
+                let latest = stored.holding::<AutomergeDocument>(scan, node).and_then(|mut held| held.actors.pop());
                 latest.is_some_and(|actor| Actor(actor).is_of_leaf(node, &stored.id))
             };
             batch.into_iter().filter(is_edited).map(|stored| stored.id).collect()
         };
-        self.handle().with_storage(find).await
+        self.handle().with_scan(find).await
     }
 
     /// Forgets a document and returns the entry for its edits. `is_whole` lists the whole value, even without unsent changes.
     pub(super) async fn discard(
         &self,
         id: &DocumentId,
-        reason: &str,
+        reason: &Reason,
         is_whole: bool,
     ) -> Result<Option<RefusedChange>, AccountError> {
         let _turn = self.discarding.lock().await;
@@ -448,27 +449,23 @@ impl Store {
 
     async fn additions(&self, stored: StoredDocument) -> Result<Option<Additions>, Stopped> {
         let node = self.handle().look(|engine, _| engine.me().record.node).await?;
-        let find = move |storage: &dyn Storage| {
-            stored.unsent_additions::<AutomergeDocument>(&|query| Some(storage.scan(query).ok()?.entries), node)
-        };
-        self.handle().with_storage(find).await
+        let find = move |scan: Scan<'_>| stored.unsent_additions::<AutomergeDocument>(scan, node);
+        self.handle().with_scan(find).await
     }
 
     /// Lists the engine's unplaced edits as refused. Returns the documents of pending edits, for which `reason` has none.
     pub(super) async fn refuse_unplaced<'a>(
         &self,
-        reason: impl Fn(&DocumentId) -> Option<&'a str>,
+        reason: impl Fn(&DocumentId) -> Option<&'a Reason>,
     ) -> Result<Vec<DocumentId>, AccountError> {
         let (mut pending, mut after) = (Vec::new(), 0);
         while let Some(entry) = self.handle().look(move |engine, _| engine.unplaced(after, 1).pop()).await? {
             after = entry.number;
             let why = match reason(&entry.document) {
                 Some(reason) => reason,
-                None if entry.awaits_author => OF_ANOTHER_AUTHOR,
-                None if entry.reason == UnplacedReason::Deleted => DELETED,
-                None if entry.reason == UnplacedReason::Conflict => {
-                    "the cluster has trimmed the history of these edits, and has other values in their fields"
-                }
+                None if entry.awaits_author => &Reason::OfAnotherAuthor,
+                None if entry.reason == UnplacedReason::Deleted => &Reason::Deleted,
+                None if entry.reason == UnplacedReason::Conflict => &Reason::Conflict,
                 None => {
                     pending.push(entry.document);
                     continue;
@@ -480,7 +477,12 @@ impl Store {
         Ok(pending)
     }
 
-    async fn refuse(&self, id: &DocumentId, reason: &str, edits: Option<Edits>) -> Result<RefusedChange, AccountError> {
+    async fn refuse(
+        &self,
+        id: &DocumentId,
+        reason: &Reason,
+        edits: Option<Edits>,
+    ) -> Result<RefusedChange, AccountError> {
         self.save(|saved| saved.last_refused += 1).await?;
         let (collection, key) = (id.collection().to_owned(), id.key().to_owned());
         let (value, nulls, additions) =
@@ -489,11 +491,13 @@ impl Store {
             number: self.saved().last_refused,
             collection,
             key,
-            reason: reason.to_owned(),
+            reason: reason.to_string(),
             at: self.accounts.now(),
             value,
         };
-        let stored = RefusedEdit { change, nulls, additions, certain_until: (reason == RECEIVED_BEFORE).then_some(0) };
+        let certain_until = (*reason == Reason::ReceivedBefore).then_some(0);
+        let awaits_author = *reason == Reason::OfAnotherAuthor;
+        let stored = RefusedEdit { change, nulls, additions, certain_until, awaits_author };
         self.write(refused_key(stored.change.number), Some(json!(stored))).await?;
         let entry = stored.change;
         tracing::warn!(document = id.to_string(), reason = entry.reason, "a change is listed as refused");
@@ -530,8 +534,8 @@ impl Store {
     }
 
     /// Stops resending an entry, and replaces its reason.
-    pub(super) async fn give_up(&self, number: u64, reason: &str) -> Result<(), AccountError> {
-        self.amend(number, |entry| reason.clone_into(&mut entry.change.reason)).await?;
+    pub(super) async fn give_up(&self, number: u64, reason: &Reason) -> Result<(), AccountError> {
+        self.amend(number, |entry| entry.change.reason = reason.to_string()).await?;
         resend::forget(self, number).await
     }
 

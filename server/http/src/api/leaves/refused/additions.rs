@@ -6,9 +6,8 @@
 use knot_domain::accounts::Caller;
 use knot_domain::leaves::RefusedChange;
 use knot_engine::documents::{Actor, AutomergeDocument, CHANGE_BYTES_MAX, DocumentId, Edit, IdempotencyKey};
-use knot_engine::transfer::Additions;
+use knot_engine::transfer::{Additions, Scan};
 use knot_engine::{EditError, EditRequest};
-use knot_node::storage::Storage;
 use serde_json::{Value, json};
 
 use crate::api::error::ApiError;
@@ -27,13 +26,11 @@ pub(super) async fn ensure_absent(
 ) -> Result<(), ApiError> {
     let (id, (actor, first)) = (id.clone(), additions.first.clone());
     let stored = api.handle.look(move |engine, _| engine.stored(&id)).await?;
-    if !is_certain && stored.etag().is_some() && !stored.is_deleted() {
+    if !is_certain && stored.is_live() {
         return Err(ApiError::PartlyStored);
     }
-    let latest = move |storage: &dyn Storage| {
-        stored.greatest_seq::<AutomergeDocument>(&|query| Some(storage.scan(query).ok()?.entries), &Actor(actor.into()))
-    };
-    let latest = api.handle.with_storage(latest).await?.ok_or(EditError::Busy)?;
+    let latest = move |scan: Scan<'_>| stored.greatest_seq::<AutomergeDocument>(scan, &Actor(actor.into()));
+    let latest = api.handle.with_scan(latest).await?.ok_or(EditError::Busy)?;
     if latest < first { Ok(()) } else { Err(ApiError::PartlyStored) }
 }
 

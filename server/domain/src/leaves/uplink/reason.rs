@@ -1,0 +1,39 @@
+//! Why a leaf lists edits as refused.
+
+use crate::leaves::status::Problem;
+
+/// An entry stores only the text, so whatever depends on the reason is decided when the entry is written.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Reason {
+    #[error("the document was deleted in the cluster")]
+    Deleted,
+    #[error("the cluster was restored from a backup, and has deleted a document of this name")]
+    DeletedOrLost,
+    #[error("the cluster has deleted a document of this name; if it was restored since, that may be an earlier one")]
+    EarlierDeleted,
+    #[error("the cluster has purged this document, and holds another one of the same name")]
+    NameReused,
+    #[error("the cluster has received this document from the leaf before, and may have deleted it since")]
+    ReceivedBefore,
+    #[error("the cluster has lost changes of this document, as after a restore")]
+    ChangesLost,
+    #[error("the cluster no longer has the history of these edits")]
+    HistoryGone,
+    #[error("the cluster has trimmed the history of these edits, and has other values in their fields")]
+    Conflict,
+    #[error("the cluster lacked these edits of another server or leaf, which may have delivered them since")]
+    OfAnotherAuthor,
+    #[error("the document was written before this server became a leaf")]
+    BeforeLeaf,
+    #[error("the user may not read this collection")]
+    Unreadable,
+    #[error("the collection is no longer selected")]
+    Deselected,
+    #[error("the leaf now belongs to another user")]
+    OtherUser,
+    #[error("{0}")]
+    SignedOut(Problem),
+    /// In the server's words.
+    #[error("{0}")]
+    Rejected(String),
+}

@@ -181,7 +181,7 @@ fn mass_suspicion_delays_failures() {
     let mut machine = machine();
     meet(&mut machine, record(PEER, Incarnation { starts: 1, refutations: 0 }));
     machine.handle_message(NodeId([PEER; 16]), Via::Stream, crowd(1..1_000), Instant::ZERO);
-    let Message::Sync { updates, .. } = crowd(1..500) else { return };
+    let Message::Sync { updates, .. } = crowd(1..500) else { panic!("a crowd is a sync message") };
     let suspects = updates.into_iter().map(|update| match update {
         Update::Full { record, .. } => {
             let standing = Standing { status: Status::Suspect, accuser: Some(NodeId([PEER; 16])), ..Standing::ALIVE };

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use std::sync::{LazyLock, Mutex, PoisonError};
 
 use serde_json::json;
-use support::{Server, Setup, cluster, say};
+use support::{Server, Setup, cluster, say, skip};
 
 const FILES: [&str; 11] = [
     "package.json",
@@ -73,12 +73,12 @@ fn drive(script: &str, start: fn() -> Vec<Server>) {
     static SCRIPTS: LazyLock<Mutex<Result<PathBuf, String>>> = LazyLock::new(|| Mutex::new(prepare()));
     let browser = BROWSERS.iter().find_map(|name| find(name));
     let (Some(browser), Some(node)) = (browser, find("node")) else {
-        return say("SKIPPED the pages in a browser: there is no Chromium here, or no Node.js");
+        return skip("the pages in a browser", &["browser"], "there is no Chromium here, or no Node.js");
     };
     let prepared = SCRIPTS.lock().unwrap_or_else(PoisonError::into_inner);
     let scripts = match &*prepared {
         Ok(scripts) => scripts,
-        Err(why) => return say(&format!("SKIPPED the pages in a browser: {why}").replace('\n', " ")),
+        Err(why) => return skip("the pages in a browser", &["npm"], why),
     };
     let mut servers = start();
     let urls: Vec<String> = servers.iter().map(|server| server.setup.url()).collect();

@@ -9,7 +9,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use serde_json::json;
-use support::{Server, Setup, free_port, say, wait_for};
+use support::{Server, Setup, free_port, skip, wait_for};
 
 const ROOM_TIMEOUT: Duration = Duration::from_secs(15);
 const DISK_BYTES: usize = 16 << 20;
@@ -69,9 +69,7 @@ fn a_full_disk_refuses_writes_and_recovers_by_itself() {
     let mut server = Server::prepare(Setup::new("n1", "au"));
     let disk = match Disk::mount(&server.data_dir()) {
         Ok(disk) => disk,
-        Err(why) => {
-            return say(&format!("SKIPPED the full disk: no small file system can be mounted here ({})", why.trim()));
-        }
+        Err(why) => return skip("the full disk", &["tmpfs"], &why),
     };
     server.restart();
     let client = server.client();
@@ -159,7 +157,7 @@ fn the_first_failed_sync_ends_the_server_and_nothing_acknowledged_is_lost() {
     }
     let fault = match SyncFault::attach(server.pid()) {
         Ok(fault) => fault,
-        Err(why) => return say(&format!("SKIPPED the failed sync: strace cannot attach here ({why})")),
+        Err(why) => return skip("the failed sync", &["strace"], &why),
     };
     let refused = client.try_request("PUT", "/api/documents/notes/refused", &[], Some(b"{}"));
     assert!(!refused.as_ref().is_ok_and(|reply| reply.status < 300), "{refused:?}");

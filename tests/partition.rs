@@ -8,7 +8,7 @@ use serde_json::json;
 use support::cluster::{self, HEAL_TIMEOUT, statuses, wait_for_status, wait_until_equal, wait_until_reads};
 use support::load::{self, Bounds, Load};
 use support::netns::Net;
-use support::{Cluster, Server, Setup, say};
+use support::{Cluster, Server, Setup, say, skip};
 
 const PARTITION: Duration = Duration::from_secs(60);
 const ONE_WAY: Duration = Duration::from_secs(20);
@@ -27,7 +27,7 @@ const BOUNDS: Bounds = Bounds { edits: 6_000, time: Duration::from_secs(150), pa
 fn with_servers(name: &str, test: impl FnOnce(&Net, &mut [Server]) + Send) {
     let net = match Net::new(3) {
         Ok(net) => net,
-        Err(why) => return say(&format!("SKIPPED {name}: no network namespaces here ({why})")),
+        Err(why) => return skip(name, &["namespaces"], &why),
     };
     let run = || {
         net.enter();

@@ -2,7 +2,10 @@
 
 #![cfg(target_os = "linux")]
 
-use std::io::Write as _;
+#[expect(unreachable_pub, reason = "the file belongs to the library in tests/support")]
+#[path = "../../tests/support/skip.rs"]
+mod skip;
+
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output};
@@ -82,8 +85,7 @@ fn machine() -> Option<MutexGuard<'static, ()>> {
         return Some(machine);
     }
     let why = String::from_utf8_lossy(&looked.stderr).lines().next().unwrap_or_default().to_owned();
-    // Seen without --nocapture, and repeated at the end of `.ci/run`.
-    let _ = writeln!(std::io::stderr(), "SKIPPED level 3: {why}");
+    skip::skip("level 3", &["namespaces", "tun"], &why);
     None
 }
 

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use knot_netcheck::{Cause, Path, Verdict};
 use support::netns::Net;
-use support::{Server, Setup, cluster, say};
+use support::{Server, Setup, cluster, say, skip};
 
 use super::{OTHER_KEY, expect, netcheck, settings};
 
@@ -18,7 +18,7 @@ impl Lab {
     pub(super) fn new(zones: &[&str]) -> Option<(Self, Vec<Setup>)> {
         let nodes = u8::try_from(zones.len()).unwrap();
         let lab = Net::new(nodes).map(Self).and_then(|lab| lab.run(0, &["nft", "add table ip test"]).map(|_| lab));
-        let lab = lab.map_err(|error| say(&format!("SKIPPED: netcheck behind firewalls: {error}"))).ok()?;
+        let lab = lab.map_err(|error| skip("netcheck behind firewalls", &["namespaces", "nft"], &error)).ok()?;
         lab.0.enter();
         let addresses: Vec<String> = (0..nodes).map(|node| format!("{}:3100", lab.0.cluster_address(node))).collect();
         let mut setups = Setup::cluster(zones);

@@ -34,7 +34,7 @@ fn the_rpm_provides_the_owners_of_its_files() {
 fn the_tarball_creates_the_folders_that_its_unit_writes_to() {
     let Some(shell) = build("tarball", &["systemd-sysusers", "systemd-tmpfiles"]) else { return };
     if shell.run("id -u").trim() != "0" {
-        return support::say("SKIPPED the installation of the tarball: it needs root");
+        return support::skip("the installation of the tarball", &["root"], "the user is not root");
     }
     shell.run("mkdir -p root/etc root/usr/local && tar -xf *.tar.gz -C root/usr/local --strip-components=1");
     shell.run("systemd-sysusers --root $HOME/root && systemd-tmpfiles --root $HOME/root --create knot.conf");

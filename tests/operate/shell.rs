@@ -59,7 +59,7 @@ impl Shell {
     pub(crate) fn has(&self, program: &str) -> bool {
         let has = self.command(&format!("command -v {program}")).output().unwrap().status.success();
         if !has {
-            support::say(&format!("SKIPPED a test of deploy/: there is no {program}"));
+            support::skip("a test of deploy/", &[program], "it is not installed");
         }
         has
     }

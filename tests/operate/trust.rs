@@ -1,7 +1,7 @@
 //! The authorities that knot trusts, and the certificates that other programs must trust.
 
 use support::authority::Authority;
-use support::{Server, Setup, say};
+use support::{Server, Setup, skip};
 
 use super::shell::Shell;
 
@@ -59,7 +59,7 @@ fn every_client_takes_authorities_from_the_openssl_variables() {
 fn every_client_finds_the_authorities_of_debian_and_fedora() {
     let shell = Shell::new();
     if !shell.command("unshare --mount mount -t tmpfs none /etc").output().unwrap().status.success() {
-        return say("SKIPPED the distributions' trust stores: a private /etc needs root");
+        return skip("the distributions' trust stores", &["unshare"], "a private /etc needs root");
     }
     let only = |bundle: &str| {
         format!(r#"unshare --mount sh -c 'mount -t tmpfs none /etc && install -D ca.pem {bundle} && exec "$@"' -"#)

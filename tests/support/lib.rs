@@ -15,6 +15,7 @@ pub mod netns;
 pub mod podman;
 pub mod proxy;
 pub mod releases;
+mod skip;
 
 use std::fmt::Write as _;
 use std::fs::{self, File};
@@ -26,6 +27,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 pub use self::client::{Client, Events, Reply};
+pub use self::skip::skip;
 
 pub const START_TIMEOUT: Duration = Duration::from_secs(30);
 pub const STOP_TIMEOUT: Duration = Duration::from_secs(10);

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use super::{say, wait_for};
+use super::{skip, wait_for};
 
 pub const IMAGE: &str = "localhost/knot-test:1";
 pub const BUSYBOX: &str = "/bin/busybox";
@@ -22,7 +22,7 @@ impl Podman {
     /// Prints a skip notice if Podman is unavailable.
     pub fn start() -> Option<Self> {
         let started = Self::try_start();
-        started.map_err(|why| say(&format!("SKIPPED spaces in a real container runtime: {why}"))).ok()
+        started.map_err(|why| skip("spaces in a real container runtime", &["containers"], &why)).ok()
     }
 
     fn try_start() -> Result<Self, String> {

@@ -5,7 +5,7 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use super::say;
+use super::skip;
 
 /// Both releases call themselves 0.1.0, so tests name them by commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,7 +40,7 @@ fn named() -> Vec<Release> {
 pub fn with_each(what: &str, test: impl Fn(&Release) + Sync) {
     let releases = named();
     if releases.is_empty() {
-        say(&format!("SKIPPED: {what}, as KNOT_OLD_BINARY names no earlier release"));
+        skip(what, &["releases"], "KNOT_OLD_BINARY names no earlier release");
     }
     std::thread::scope(|scope| {
         for release in &releases {
@@ -54,7 +54,7 @@ pub fn with_each(what: &str, test: impl Fn(&Release) + Sync) {
 pub fn binary(commit: Commit, what: &str) -> Option<PathBuf> {
     let found = named().into_iter().find(|release| release.commit == commit);
     if found.is_none() {
-        say(&format!("SKIPPED: {what}, as KNOT_OLD_BINARY does not name {commit:?}"));
+        skip(what, &["releases"], &format!("KNOT_OLD_BINARY does not name {commit:?}"));
     }
     found.map(|release| release.binary)
 }

@@ -1,3 +1,7 @@
+#[expect(unreachable_pub, reason = "the file belongs to the library in tests/support")]
+#[path = "../../../../../tests/support/skip.rs"]
+mod skip;
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
@@ -243,8 +247,7 @@ impl Drop for Tmpfs {
 #[test]
 fn a_real_disk_that_fills_up_recovers_unaided() {
     let Some(disk) = Tmpfs::mount(12) else {
-        eprintln!("skipped: mounting a tmpfs is not allowed here");
-        return;
+        return skip::skip("storage on a full disk", &["tmpfs"], "mounting is not allowed here");
     };
     let data_dir = disk.0.path().join("data");
     let store = RedbStorage::open(&data_dir).expect("made");

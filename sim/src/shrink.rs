@@ -250,7 +250,13 @@ impl<E> Shrinker<'_, E> {
 
 fn without_server(scenario: &mut Scenario, gone: usize) {
     let zones: Vec<String> = scenario.zones().into_iter().map(str::to_owned).collect();
+    // Logs and violations call a server by its index. Generated names do too, and must follow it.
+    let by_index = |index: usize| format!("n{index}");
+    let is_generated = scenario.nodes.iter().enumerate().all(|(index, node)| node.name == by_index(index));
     scenario.nodes.remove(gone);
+    if is_generated {
+        scenario.nodes.iter_mut().enumerate().for_each(|(index, node)| node.name = by_index(index));
+    }
     scenario.operations.retain(|operation| operation.node != gone);
     let renumber = |node: &mut usize| *node -= usize::from(*node > gone);
     scenario.operations.iter_mut().for_each(|operation| renumber(&mut operation.node));

@@ -7,6 +7,7 @@ mod away;
 mod diff;
 mod explain;
 mod failure;
+mod junit;
 #[cfg(feature = "l2")]
 mod leaves;
 mod list;
@@ -95,7 +96,7 @@ impl CliError {
                 Some("`knot-sim scenario 1` prints an example; docs/scenarios.md lists the keys".to_owned())
             }
             Self::Write { what, .. } if what == STDOUT => None,
-            Self::Write { .. } => Some("choose a writable path with --out or --page".to_owned()),
+            Self::Write { .. } => Some("choose a writable path with --out, --page or --junit".to_owned()),
             Self::NotPlayed { why, .. } | Self::NotRun(why) => Some(why.hint()),
             Self::Usage(_) | Self::Toml(_) | Self::Json(_) => None,
         }

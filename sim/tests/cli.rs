@@ -209,6 +209,91 @@ fn whole_servers_that_fail_leave_a_page_too() {
 }
 
 #[test]
+fn a_campaign_ends_with_its_verdict() {
+    let campaign = |more: &[&str], code| {
+        let folder = folder("verdict");
+        let run = ["run", "--length", "tiny", "--out", path(&folder), "--seeds"];
+        let lines = printed(&[&run[..], more].concat(), code);
+        std::fs::remove_dir_all(folder).expect("removed");
+        lines
+    };
+    let (plain, with_drops) = (campaign(&["0..20"], 0), campaign(&["0..20", "--drops"], 0));
+    assert!(!plain.contains("\ndropped ") && with_drops.contains("\ndropped "), "{plain}{with_drops}");
+    for (lines, verdict) in [
+        (plain, "PASSED     no run broke a guarantee"),
+        (with_drops, "PASSED     no run broke a guarantee"),
+        (campaign(&["0..2", "--plant", "ack_before_persist"], 1), "FAILED     seeds 0, 1 broke a guarantee"),
+        (campaign(&["0..2", "--require-marks"], 1), "FAILED     required marks were not reached"),
+    ] {
+        assert_eq!(lines.lines().last(), Some(verdict), "{lines}");
+    }
+}
+
+fn assert_holds(file: &Path, parts: &[&str]) {
+    let text = std::fs::read_to_string(file).expect("readable");
+    for part in parts {
+        assert!(text.contains(part), "{part} is not in {text}");
+    }
+}
+
+#[test]
+fn junit_lists_failed_seeds_and_keeps_names_as_text() {
+    let folder = folder("junit");
+    let (scenario, report) = (folder.join("<a&\"b\u{1}>.toml"), folder.join("new/junit.xml"));
+    std::fs::write(&scenario, printed(&["scenario", "brief-outage"], 0)).expect("written");
+    let run = |more: &[&str], code| {
+        printed(&[&["run", "--seeds", "0..2", "--out", path(&folder), "--junit", path(&report)], more].concat(), code)
+    };
+    run(&["--scenario", path(&scenario), "--plant", "push_before_persist"], 1);
+    let name = "/&lt;a&amp;&quot;b\u{fffd}&gt;.toml";
+    let failure = r#"<failure message="sent before durable">"#;
+    assert_holds(&report, &[r#"tests="2" failures="2" errors="0""#, r#"name="seed 1""#, failure, name, "replay: "]);
+    let xml = std::fs::read_to_string(&report).expect("readable");
+    assert!(!xml.contains("<a&") && !xml.contains('\u{1}'), "{xml}");
+    run(&["--length", "blink", "--json"], 0);
+    assert_holds(&report, &[r#"tests="1" failures="0" errors="0""#, "2 passed"]);
+    run(&["--length", "blink", "--require-marks"], 1);
+    assert_holds(&report, &[r#"tests="2" failures="1""#, "not reached: "]);
+    run(&["--minutes", "0.0000000001"], 2);
+    assert_holds(&report, &[r#"errors="1""#, "the campaign did not finish"]);
+    assert!(usage_error(&["run", "--junit", "/dev/null/junit.xml"]).contains("--junit"));
+    std::fs::remove_dir_all(folder).expect("removed");
+}
+
+#[test]
+#[cfg(feature = "l2")]
+fn a_campaign_with_leaves_writes_junit_too() {
+    let folder = folder("junit-leaves");
+    let report = folder.join("junit.xml");
+    printed(&["leaves", "--seeds", "0..1", "--plant", "collection_ignored", "--junit", path(&report)], 1);
+    let replay = "replay: knot-sim leaves --seeds 0..1 --plant collection_ignored";
+    assert_holds(&report, &[r#"name="leaves" tests="1" failures="1""#, replay]);
+    std::fs::remove_dir_all(folder).expect("removed");
+}
+
+#[test]
+fn the_nightly_workflow_keeps_a_report_and_the_failure_pages() {
+    let workflow = include_str!("../examples/nightly.yml");
+    let (_, step) = workflow.split_once("run: >-\n").expect("the campaign step");
+    let words: Vec<&str> = step.lines().take_while(|line| !line.is_empty()).map(str::trim).collect();
+    let folder = folder("nightly");
+    let scenario = printed(&["scenario", "brief-outage"], 0).replace("canary = false", "canary = true");
+    std::fs::write(folder.join("mine.toml"), scenario).expect("written");
+    let output = Command::new("/bin/sh")
+        .args(["-ec", &words.join(" ")])
+        .current_dir(&folder)
+        .env("PATH", Path::new(env!("CARGO_BIN_EXE_knot-sim")).with_file_name(""))
+        .envs([("SCENARIO", "mine.toml"), ("MINUTES", "0.02"), ("GITHUB_RUN_NUMBER", "7")])
+        .output()
+        .expect("sh starts");
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    let kept = workflow.lines().find_map(|line| line.trim().strip_prefix("path: ")).expect("the kept folder");
+    assert_holds(&folder.join(kept).join("junit.xml"), &[r#"name="seed 70000000""#]);
+    assert_holds(&folder.join(kept).join("knot-sim-mine-seed-70000000.html"), &["<!doctype html>"]);
+    std::fs::remove_dir_all(folder).expect("removed");
+}
+
+#[test]
 fn campaign_reports_progress() {
     let output = knot_sim(&["run", "--seeds", "0..2"]);
     let stderr = String::from_utf8(output.stderr).expect("text");

@@ -14,5 +14,5 @@ EXAMPLES:
 pub(super) type AwayArgs = SeedsArgs<Sabotage>;
 
 pub(super) fn perform(args: &AwayArgs) -> Result<Exit, CliError> {
-    seeds::perform(args, run, |seed| json!(absences(seed)))
+    seeds::perform("away", args, run, |seed| json!(absences(seed)))
 }

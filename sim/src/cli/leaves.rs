@@ -14,5 +14,5 @@ EXAMPLES:
 pub(super) type LeavesArgs = SeedsArgs<Sabotage>;
 
 pub(super) fn perform(args: &LeavesArgs) -> Result<Exit, CliError> {
-    seeds::perform(args, run, |seed| json!(scenario(seed).faults))
+    seeds::perform("leaves", args, run, |seed| json!(scenario(seed).faults))
 }

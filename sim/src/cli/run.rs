@@ -1,6 +1,8 @@
 //! `knot-sim run`.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use clap::Args;
@@ -10,11 +12,13 @@ use super::arguments::{
     LevelArgs, RunOptions, Seeds, Selection, ShapeArgs, check_played, jobs, jobs_by_number, pick, planted_by_name,
     read_scenario,
 };
+use super::junit::{Case, JunitFile};
 use super::output::{print, print_json};
 use super::progress::ProgressLine;
 use super::{CliError, Exit, account, failure};
 use crate::analysis::page;
 use crate::campaign::{self, Campaign, FAILURES_MAX, Listener, Progress, Runs, Summary};
+use crate::jobs::{gathered, lock};
 use crate::level::Level;
 use crate::report::Report;
 use crate::scenario::Shape;
@@ -26,6 +30,7 @@ EXAMPLES:
   knot-sim run --minutes 10 --seeds 5000..        from seed 5000 on, for ten minutes
   knot-sim run --scenario region-lost             a built-in scenario
   knot-sim run --scenario mine.toml --seeds 0..200
+  knot-sim run --seeds 0..200 --junit junit.xml   with a report for a CI system
   knot-sim run --level 2 --seeds 0..50            whole servers, with HTTP, sessions and storage
   knot-sim run --level 3 --scenario zone-split    real processes, in real time
 
@@ -34,6 +39,7 @@ The campaign stops after ten failures.";
 
 /// A short campaign misses too many marks to list.
 const MARKS_LISTED_MAX: usize = 12;
+const MARKS_MISSED: &str = "required marks were not reached";
 
 #[derive(Debug, Args)]
 pub(super) struct RunArgs {
@@ -66,6 +72,12 @@ pub(super) struct RunArgs {
     /// Print JSON
     #[arg(long)]
     json: bool,
+    /// Also write the result as JUnit XML
+    #[arg(long, value_name = "FILE")]
+    junit: Option<PathBuf>,
+    /// Also count what the servers dropped, by reason; --json always does
+    #[arg(long)]
+    drops: bool,
     #[command(flatten)]
     shape: ShapeArgs,
 }
@@ -124,6 +136,8 @@ struct Reporter<'a> {
     out: PathBuf,
     /// Sends failures to stderr, keeping stdout for JSON.
     json: bool,
+    /// By seed. The campaign ends at [`FAILURES_MAX`] of them.
+    failed: Mutex<BTreeMap<u64, Case>>,
 }
 
 impl Reporter<'_> {
@@ -138,10 +152,12 @@ impl Listener for Reporter<'_> {
     }
 
     fn on_failure(&self, report: &Report) {
-        let Ok(picked) = self.picked(report.seed) else {
-            return;
+        let lines = match self.picked(report.seed) {
+            Ok(picked) => failure::lines(&picked, report, failure::write_page(&picked, report, &self.out)),
+            // The scenario file has changed during the campaign.
+            Err(error) => format!("seed {} FAILED, and has no page: {error}", report.seed),
         };
-        let lines = failure::lines(&picked, report, failure::write_page(&picked, report, &self.out));
+        lock(&self.failed).insert(report.seed, Case::failed_seed(report, lines.clone()));
         if self.json {
             self.line.say(&lines);
         } else {
@@ -161,11 +177,14 @@ pub(super) fn perform(args: &RunArgs) -> Result<Exit, CliError> {
         how: RunOptions { planted: campaign.planted, level: campaign.level },
         out: args.out.clone().unwrap_or_else(page::default_folder),
         json: args.json,
+        failed: Mutex::default(),
     };
     // Fail now, not hours into the campaign.
     if reporter.out.exists() && !reporter.out.is_dir() {
         return Err(CliError::Usage(format!("{} is not a folder; choose another with --out", reporter.out.display())));
     }
+    let suite = args.scenario.as_deref().unwrap_or("generated scenarios");
+    let junit = args.junit.as_deref().map(|path| JunitFile::create(path, suite)).transpose()?;
     let summary = campaign::run(&campaign, &reporter);
     reporter.line.clear();
     let summary = summary?;
@@ -175,10 +194,42 @@ pub(super) fn perform(args: &RunArgs) -> Result<Exit, CliError> {
     if args.json {
         print_json(&with_lines(&summary, &reporter)?)?;
     } else {
-        print(text(&summary, args.require_marks, campaign.level))?;
+        print(text(&summary, args, campaign.level))?;
     }
-    let missed = args.require_marks && !summary.marks_missed().is_empty();
-    Ok(Exit::held(summary.failures.is_empty() && !missed))
+    if let Some(junit) = junit {
+        let mut cases: Vec<Case> = gathered(reporter.failed).into_values().collect();
+        cases.extend(Case::passing_seeds(summary.runs - summary.failures.len() as u64));
+        cases.extend(args.require_marks.then(|| marks_case(&summary)));
+        junit.write(&cases)?;
+    }
+    Ok(Exit::held(problems(&summary, args.require_marks).is_empty()))
+}
+
+/// Why the campaign fails. Empty if it passes.
+fn problems(summary: &Summary, require_marks: bool) -> Vec<String> {
+    let seeds: Vec<String> = summary.failures.iter().map(|report| report.seed.to_string()).collect();
+    let mut problems = match seeds.as_slice() {
+        [] => Vec::new(),
+        [seed] => vec![format!("seed {seed} broke a guarantee")],
+        seeds => vec![format!("seeds {} broke a guarantee", seeds.join(", "))],
+    };
+    if require_marks && !summary.marks_missed().is_empty() {
+        problems.push(MARKS_MISSED.to_owned());
+    }
+    problems
+}
+
+fn verdict(summary: &Summary, require_marks: bool) -> String {
+    match problems(summary, require_marks).as_slice() {
+        [] => "PASSED     no run broke a guarantee".to_owned(),
+        problems => format!("FAILED     {}", problems.join("; ")),
+    }
+}
+
+fn marks_case(summary: &Summary) -> Case {
+    const NAME: &str = "coverage marks";
+    let text = marks(summary, true).join("\n");
+    if summary.marks_missed().is_empty() { Case::passed(NAME, text) } else { Case::failed(NAME, MARKS_MISSED, text) }
 }
 
 /// Adds the page and the replay and shrink commands to each failure.
@@ -194,7 +245,7 @@ fn with_lines(summary: &Summary, reporter: &Reporter<'_>) -> Result<serde_json::
     Ok(value)
 }
 
-fn text(summary: &Summary, all_marks: bool, level: Level) -> String {
+fn text(summary: &Summary, args: &RunArgs, level: Level) -> String {
     let counts = &summary.counts;
     let [middle, most] = summary.settled_s;
     let enough = if summary.failures.len() >= FAILURES_MAX { "; remaining seeds skipped" } else { "" };
@@ -214,11 +265,14 @@ fn text(summary: &Summary, all_marks: bool, level: Level) -> String {
     ];
     let mut lines: Vec<String> = rows.iter().map(|(name, value)| format!("{name:<10} {value}")).collect();
     lines.extend(account::lines(&summary.account, 10));
-    lines.extend(counts.drops.iter().map(|(reason, count)| format!("dropped    {count:>8}  {reason}")));
+    if args.drops {
+        lines.extend(counts.drops.iter().map(|(reason, count)| format!("dropped    {count:>8}  {reason}")));
+    }
     // Required marks are defined only for level 1.
     if level == Level::Engines {
-        lines.extend(marks(summary, all_marks));
+        lines.extend(marks(summary, args.require_marks));
     }
+    lines.push(verdict(summary, args.require_marks));
     lines.join("\n")
 }
 
@@ -229,8 +283,5 @@ fn marks(summary: &Summary, all: bool) -> Vec<String> {
     let reached = summary.marks.len() - missed.len();
     let mut lines = vec![format!("marks      {reached} of {} reached{rest}", summary.marks.len())];
     lines.extend(missed.iter().filter(|_| !is_long).map(|mark| format!("           not reached: {mark}")));
-    if all && !missed.is_empty() {
-        lines.push("FAILED     required marks were not reached".to_owned());
-    }
     lines
 }

@@ -2,7 +2,7 @@
 
 use std::process::{Command, Output};
 
-use knot_engine::{Area, Fault, Faults};
+use knot_engine::{Fault, Faults};
 use knot_sim::campaign::{self, Campaign, Summary, replay_line, run_scenario, run_seed};
 use knot_sim::checker::Invariant;
 use knot_sim::level::Level;
@@ -12,51 +12,6 @@ use knot_sim::scenario::{DocumentKind, Length, Profile, Scenario, Shape};
 use knot_sim::shrink::shrink;
 
 const FEW_SEEDS: u64 = 30;
-
-/// Bugs that a few tiny seeds find, chosen to trip different checkers. `knot-sim matrix` searches for all bugs.
-const REPRESENTATIVE: &[Fault] = &[
-    Fault::AccusationIgnored,
-    Fault::RestoredKept,
-    Fault::LeftIsFinal,
-    Fault::MembersUnsaved,
-    Fault::ClockStandsStill,
-    Fault::PushBeforePersist,
-    Fault::HeldOnSend,
-    Fault::ScopeIgnored,
-    Fault::SumKept,
-    Fault::AnyHeadKnown,
-    Fault::GapAccepted,
-    Fault::VerdictWakesNobody,
-    Fault::PreconditionOnIndex,
-    Fault::HeadsUnsorted,
-    Fault::PatchCutShort,
-    Fault::AckBeforePersist,
-    Fault::ReadUnsynced,
-    Fault::OrderFromIndex,
-    Fault::SequenceRestarts,
-    Fault::DeleteBeatsEdit,
-    Fault::DeletedByArrival,
-    Fault::TombstoneNotRecovered,
-    Fault::DeletedStillShown,
-    Fault::ActorShared,
-    Fault::RestartUnnoticed,
-    Fault::WaitersLeak,
-    Fault::VersionsLeak,
-];
-
-const TRIMMED: &str = include_str!("../scenarios/trimmed-history.toml");
-const AWAY: &str = include_str!("../scenarios/trimmed-while-away.toml");
-const STALLED: &str = include_str!("../corpus/trimmed-behind-a-slow-link.toml");
-const INSERTS: &str = include_str!("../corpus/trimmed-between-concurrent-inserts.toml");
-/// The planted bugs that need a retention, each with a scenario that finds it. Tiny seeds end before much expires.
-const IN_TRIMMING: [(Fault, &str); 6] = [
-    (Fault::TrimmedEarly, TRIMMED),
-    (Fault::DownMemberForgotten, TRIMMED),
-    (Fault::LateChangeBeforeCut, STALLED),
-    (Fault::ListTombstoneDropped, INSERTS),
-    (Fault::PurgeForgotten, AWAY),
-    (Fault::UnplacedDropped, AWAY),
-];
 
 fn knot_sim(arguments: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_knot-sim")).args(arguments).output().expect("knot-sim starts")
@@ -113,24 +68,11 @@ fn runs_are_deterministic_across_processes() {
     }
 }
 
+/// `planted.rs` replays a seed for each bug.
 #[test]
-fn planted_bugs_are_found_in_every_part_of_the_engine() {
-    for area in Area::ALL {
-        assert!(REPRESENTATIVE.iter().filter(|fault| fault.area() == area).count() >= 2, "{}", area.name());
-    }
-    for &fault in REPRESENTATIVE {
-        assert!(detect(fault, Some(Length::Tiny), 0, FEW_SEEDS, 1).seed.is_some(), "{fault} is not found");
-    }
-}
-
-#[test]
-fn planted_bugs_in_trimming_are_found() {
-    for (fault, text) in IN_TRIMMING {
-        let scenario = Scenario::from_toml(text).expect("it is a scenario");
-        let finds =
-            |seed| !run_scenario(Scenario { seed, ..scenario.clone() }, fault.into(), None).violations.is_empty();
-        assert!((scenario.seed..scenario.seed + FEW_SEEDS).any(finds), "{fault} is not found");
-    }
+fn the_matrix_finds_a_planted_bug() {
+    let detection = detect(Fault::PushBeforePersist, Some(Length::Tiny), 0, FEW_SEEDS, 1);
+    assert_eq!(detection.invariant, Some(Invariant::DurableBeforeSent));
 }
 
 #[test]
@@ -292,6 +234,9 @@ fn failures_shrink_to_few_events() {
         let seed = (0..FEW_SEEDS).find(broken).expect("it is found");
         let shrunk = shrink(Scenario::generate(seed, &shape), faults, 200, &|_, _| {}).expect("it fails");
         assert!(shrunk.events() <= 10, "{fault}: {} events after {} runs", shrunk.events(), shrunk.replays);
+        for (index, node) in shrunk.scenario.nodes.iter().enumerate() {
+            assert_eq!(node.name, format!("n{index}"), "{fault}: names agree with the log");
+        }
         let again = run_scenario(shrunk.scenario.clone(), faults, None).violations;
         assert_eq!(again.first().map(|violation| violation.invariant), Some(shrunk.violation.invariant));
         assert!(run_scenario(shrunk.scenario, Faults::default(), None).violations.is_empty());

@@ -36,9 +36,7 @@ use crate::faults::{Faults, planted};
 use crate::identity::{Address, Boot, ChangeHash, ClusterId, Incarnation, NodeId, SessionId};
 use crate::membership::{ForceLeaveError, Membership, Record, STARTS_MAX};
 use crate::random::{Random, Seed};
-use crate::replication::batch::Flush;
-use crate::replication::records::NodeRecord;
-use crate::replication::{Author, Recovered, Replica, Verdict};
+use crate::replication::{Author, Flush, NodeRecord, Recovered, Replica, Verdict};
 use crate::retention::{Notice, Retention};
 use crate::seal::{DatagramDrop, Datagrams, KeyRing};
 use crate::sometimes;
@@ -137,7 +135,7 @@ impl<D: Document> Engine<D> {
         let mut membership =
             Membership::new(config.membership.clone(), me, Random::new(&seed, "membership"), faults, now);
         membership.restore(std::mem::take(&mut recovered.members), now);
-        let author = Author { node, boot, zone: config.zone.clone() };
+        let author = Author::new(node, boot, config.zone.clone());
         let rewrite_tail = recovered.unclean;
         planted!(faults, DirtyTailTrusted, let rewrite_tail = false);
         let mut replica = Replica::new(author, record.secret, recovered, config.limits.clone(), faults);
@@ -478,7 +476,7 @@ impl<D: Document> Engine<D> {
 
     /// Drain it after every call.
     pub fn poll_notice(&mut self) -> Option<Notice> {
-        self.replica.pop_notice()
+        self.replica.poll_notice()
     }
 
     /// Drain it after every call.

@@ -36,9 +36,7 @@ pub mod wire;
 
 /// Exchanges documents with leaves.
 pub mod transfer {
-    pub use crate::replication::export::{Export, Holding, Rejection, Scan, StoredDocument};
-    pub use crate::replication::leaf::{Transfer, Unsent};
-    pub use crate::replication::replay::Additions;
+    pub use crate::replication::{Additions, Export, Holding, Rejection, Scan, StoredDocument, Transfer, Unsent};
 }
 
 pub use self::api::*;

@@ -1,56 +1,48 @@
-//! Replicates documents to every server of their scope.
+//! One node's copy of the documents of its scopes.
 //!
-//! The stored log of changes is the source of truth. An in-memory [`index`] holds each document's heads; logs and
-//! content load on demand ([`open`]). The index changes only when a [`batch`] is durable, so no peer or client sees a
-//! change that a crash could undo.
+//! The stored log of changes is the source of truth. An index in memory holds each document's heads, and logs and
+//! content load on demand. The protocols that move changes between nodes are in [`crate::engine`].
 //!
-//! Push and repair live in [`crate::engine`]. Repair compares the sums in [`tree`], and [`serve`] answers its requests.
+//! The replica consists of parts. Each owns its fields, and may use only the parts above it in this table:
 //!
-//! To bound history, [`rounds`] find the changes that all members hold. After [`expiry`], [`trim`] replaces them with a
-//! [`base`] and [`purge`] removes tombstones. A node [`rebuild`]s an outdated or [`damage`]d log. It [`replay`]s the
-//! edits that no longer fit, or keeps them as [`unplaced`]. The [`scrub`] checks snapshots and the cache against the log.
+//! | Part | Owns |
+//! |---|---|
+//! | [`store`] | the row formats, the batches, the index and its sums, and the outbox of effects |
+//! | [`open`] | the documents in memory, their state machine and their queues |
+//! | [`readers`] | repair responses, history listings and earlier versions |
+//! | [`retention`] | stability rounds, expiry, trimming and purging |
+//! | [`recovery`] | rebuilds, unplaced edits and their replay, healing, and the scrub |
+//! | [`leaf`] | a leaf's unsent changes, and its transfers |
+//! | [`archive`] | nothing; it converts rows to the entries of a backup |
+//! | [`replica`] | the parts; it routes requests, rows, verdicts and completions between them |
+//!
+//! A lower part never calls a higher one. It returns a value instead, such as a [`Step`](open::Step), a job or a
+//! [`Completion`](store::batch::Completion), and the replica passes that on. `tests/tidy.rs` checks the imports.
 
-pub(crate) mod actors;
-mod admit;
 pub mod archive;
-pub(crate) mod base;
-pub(crate) mod batch;
-mod causal;
-mod compaction;
-mod content;
-mod damage;
-mod edit;
-mod expiry;
-pub(crate) mod export;
-mod history;
-pub(crate) mod index;
-mod job;
-mod late;
-pub(crate) mod leaf;
-mod maintenance;
-mod missing;
+mod leaf;
 mod open;
-pub(crate) mod orphans;
-mod purge;
-mod rebuild;
-pub(crate) mod records;
-pub(crate) mod replay;
+mod readers;
+mod recovery;
 mod replica;
-mod retained;
-mod review;
-pub(crate) mod rounds;
-mod scrub;
-pub(crate) mod serve;
-mod stored;
-mod timeline;
-pub(crate) mod tree;
-mod trim;
-mod unplaced;
-mod version;
+mod retention;
+mod store;
 
-pub use self::job::{Job, Verdict};
-pub(crate) use self::open::Origin;
-pub use self::records::{Corrupt, Recovered};
-pub(crate) use self::replica::{Author, DurableEdit, Effect, Replica, Ticket};
-pub(crate) use self::retained::Newcomer;
-pub use self::tree::Sum;
+pub use self::leaf::export::{Export, Holding, Rejection, Scan, StoredDocument};
+pub use self::leaf::{Transfer, Unsent};
+pub use self::recovery::replay::Additions;
+pub use self::replica::job::{Job, Verdict};
+pub use self::replica::recovered::Recovered;
+pub(crate) use self::replica::{Outgoing, Replica};
+pub(crate) use self::retention::actors::{BUCKETS, RANGES_MAX};
+pub(crate) use self::retention::first_sync::Newcomer;
+pub(crate) use self::retention::rounds::Report;
+pub(crate) use self::store::Author;
+pub(crate) use self::store::base::Rank;
+pub(crate) use self::store::batch::{Flush, Origin};
+pub(crate) use self::store::index::summary;
+pub(crate) use self::store::outbox::{ActorRange, DurableEdit, Effect, Ticket};
+pub use self::store::records::Corrupt;
+pub(crate) use self::store::records::{DocKey, NodeRecord};
+pub(crate) use self::store::tree::FANOUT;
+pub use self::store::tree::Sum;

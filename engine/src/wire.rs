@@ -296,7 +296,7 @@ impl Frame {
         match self {
             Self::Membership(message, _) => message.is_valid(),
             Self::Compare { prefix, sums, .. } => {
-                prefix.len() < PREFIX_BYTES_MAX && sums.len() == crate::replication::tree::FANOUT
+                prefix.len() < PREFIX_BYTES_MAX && sums.len() == crate::replication::FANOUT
             }
             Self::Want { wanted: Wanted::Range { prefix, after, .. }, .. } => {
                 prefix.len() <= PREFIX_BYTES_MAX && after.as_ref().is_none_or(|after| after.len() <= AFTER_BYTES_MAX)

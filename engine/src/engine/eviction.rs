@@ -42,7 +42,7 @@ impl<D: Document> Engine<D> {
         for document in self.damaged(0, usize::MAX).into_iter().filter_map(|damaged| damaged.document) {
             let index = self.replica.index();
             if let Some(record) = index.record(&index.key(&document)) {
-                self.apply_eviction(&crate::replication::index::summary(&record), now);
+                self.apply_eviction(&crate::replication::summary(&record), now);
             }
         }
         let mut after: Option<String> = None;

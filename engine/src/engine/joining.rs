@@ -2,7 +2,7 @@
 //!
 //! A new or restored server knows no members, so it looks like a cluster of one. If it acted as one, it would purge
 //! documents that the cluster has created again, and its bases would outrank the cluster's. So it stays in
-//! [round](crate::replication::rounds) 0, where nothing expires, until one of these holds:
+//! [round](crate::replication::Report) 0, where nothing expires, until one of these holds:
 //!
 //! - It has synced with a member that has left round 0. That member vouches for the list of members.
 //! - It has met most of the servers that its seeds name. This is how a new cluster begins. A replacement knows that the

@@ -1,4 +1,4 @@
-//! Bounded history between peers: reports of [rounds](crate::replication::rounds), purged actors, diverged documents.
+//! Bounded history between peers: reports of [rounds](crate::replication::Report), purged actors, diverged documents.
 //!
 //! A node may count a peer's report only once it holds everything that the peer held. Equal roots prove that. In a busy cluster
 //! roots are seldom equal, so the node runs a *full sync*: a repair that leaves no document out and counts only if it is complete.
@@ -13,9 +13,7 @@ use crate::documents::{Document, DocumentId, Scope};
 use crate::faults::{Faults, planted};
 use crate::identity::{NodeId, SessionId};
 use crate::membership::{Membership, Status};
-use crate::replication::actors::{ActorRange, RANGES_MAX};
-use crate::replication::records::DocKey;
-use crate::replication::rounds::Report;
+use crate::replication::{ActorRange, DocKey, RANGES_MAX, Report};
 use crate::retention::Retention;
 use crate::time::Instant;
 use crate::wire::history::HistoryMessage;
@@ -240,7 +238,7 @@ impl Retainer {
             return;
         }
         for scope in cx.scopes.clone() {
-            cx.replica.scope_state_mut(&scope).map(|state| state.uncompared.remove(&peer));
+            cx.replica.end_comparing_purged(&scope, peer);
             self.peers.remove(&(scope, peer));
         }
         self.send_progress(cx, &Scope::Global, &[(peer, session)]);
@@ -267,10 +265,10 @@ impl Retainer {
                 if !std::mem::replace(&mut known.keeps_notes, keeps_notes) && keeps_notes {
                     self.send_progress(cx, &scope, &[from]);
                 }
-                if cx.replica.scope_state(&scope).is_some_and(|state| ![0, state.purged.digest()].contains(&purged)) {
+                if cx.replica.scope_state(&scope).is_some_and(|state| ![0, state.purged().digest()].contains(&purged)) {
                     want_purged(cx, from, &scope, None);
                 } else {
-                    cx.replica.scope_state_mut(&scope).map(|state| state.uncompared.remove(&peer));
+                    cx.replica.end_comparing_purged(&scope, peer);
                 }
                 self.on_report(cx, repair, peer, Root { scope, sum: root }, report, now);
             }
@@ -283,12 +281,12 @@ impl Retainer {
             HistoryMessage::Purged { ranges, documents } => self.on_purged(cx, scope, &ranges, documents),
             HistoryMessage::WantPurged { sums, after } => {
                 let Some(state) = cx.replica.scope_state(&scope) else { return };
-                let (ranges, next) = state.purged.missing_from(&sums, after);
+                let (ranges, next) = state.purged().missing_from(&sums, after);
                 send_history(cx, &[from], &scope, &HistoryMessage::PurgedPage { ranges, next });
             }
             HistoryMessage::PurgedPage { ranges, next } => {
                 self.on_purged(cx, scope.clone(), &ranges, Vec::new());
-                let was_asked = cx.replica.scope_state_mut(&scope).is_some_and(|state| state.uncompared.remove(&peer));
+                let was_asked = cx.replica.end_comparing_purged(&scope, peer);
                 if was_asked && next.is_some() {
                     want_purged(cx, from, &scope, next);
                 }
@@ -372,9 +370,7 @@ impl Retainer {
             }
             if wanted > 0 && may_place && self.is_synced(cx, repair, &scope, wanted) {
                 self.place_after = now + PLACE_INTERVAL;
-                cx.replica.scope_state_mut(&scope).into_iter().for_each(|state| state.syncs_done = wanted);
-                cx.replica.conclude_healing(&scope, now, cx.stats);
-                cx.replica.place_pending(&scope, now, cx.stats);
+                cx.replica.on_synced(&scope, wanted, now, cx.stats);
             }
         }
     }
@@ -384,7 +380,7 @@ impl Retainer {
         let Some(state) = cx.replica.scope_state(scope) else { return false };
         let root = cx.replica.index().root(scope);
         let is_synced = |(node, _): &(NodeId, SessionId)| match self.peers.get(&(scope.clone(), *node)) {
-            Some(peer) => peer.synced >= wanted && !state.uncompared.contains(node),
+            Some(peer) => peer.synced >= wanted && !state.is_comparing(*node),
             // An earlier version runs no full sync.
             None => repair.in_step(scope, root).any(|peer| peer == *node),
         };
@@ -415,8 +411,8 @@ impl Retainer {
 
     fn send_progress(&self, cx: &mut Context<'_, impl Document>, scope: &Scope, peers: &[(NodeId, SessionId)]) {
         let Some(state) = cx.replica.scope_state(scope) else { return };
-        let rounds = if cx.replica.is_healing() { Report::new() } else { state.rounds.report(cx.node) };
-        let (root, purged) = (cx.replica.index().root(scope), state.purged.digest());
+        let rounds = if cx.replica.is_healing() { Report::new() } else { state.rounds().report(cx.node) };
+        let (root, purged) = (cx.replica.index().root(scope), state.purged().digest());
         let keeps_notes = |node: NodeId| self.peers.get(&(scope.clone(), node)).is_some_and(|peer| peer.keeps_notes);
         let (current, others): (Vec<_>, Vec<_>) = peers.iter().partition(|(node, _)| keeps_notes(*node));
         for (peers, mut report) in [(current, rounds), (others, Report::new())] {
@@ -455,21 +451,18 @@ fn send_diverged(cx: &mut Context<'_, impl Document>, document: DocumentId, peer
 }
 
 fn want_purged(cx: &mut Context<'_, impl Document>, from: (NodeId, SessionId), scope: &Scope, after: Option<u128>) {
-    let Some(state) = cx.replica.scope_state_mut(scope) else { return };
-    state.uncompared.retain(|peer| cx.sessions.of(*peer).is_some());
-    state.uncompared.insert(from.0);
-    let sums = state.purged.sums().to_vec();
+    let is_connected = |peer| cx.sessions.of(peer).is_some();
+    let Some(sums) = cx.replica.begin_comparing_purged(scope, from.0, is_connected) else { return };
     send_history(cx, &[from], scope, &HistoryMessage::WantPurged { sums, after });
 }
 
 fn is_news(cx: &Context<'_, impl Document>, scope: &Scope, report: &Report) -> bool {
-    cx.replica.scope_state(scope).is_some_and(|state| state.rounds.is_news(report))
+    cx.replica.scope_state(scope).is_some_and(|state| state.rounds().is_news(report))
 }
 
 /// The sync number that the replica waits for.
 fn syncs_wanted(cx: &Context<'_, impl Document>, scope: &Scope) -> Option<u64> {
-    let state = cx.replica.scope_state(scope)?;
-    (state.syncs_done < state.syncs_wanted).then_some(state.syncs_wanted)
+    cx.replica.scope_state(scope)?.sync_wanted()
 }
 
 /// The other replicas of a scope, including failed members.

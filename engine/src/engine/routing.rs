@@ -12,7 +12,7 @@ use crate::documents::Document;
 use crate::faults::planted;
 use crate::identity::{NodeId, SessionId};
 use crate::membership::{Action, Closed, Via};
-use crate::replication::{Effect, Origin, Ticket};
+use crate::replication::{Effect, Origin, Outgoing, Ticket};
 use crate::sometimes;
 use crate::time::Instant;
 use crate::wire::{Frame, Packet, Root};
@@ -61,8 +61,11 @@ impl<D: Document> Engine<D> {
     /// Routes the events of the replica and membership until both are idle.
     pub(super) fn settle(&mut self, now: Instant) {
         loop {
-            if let Some(effect) = self.replica.pop_effect() {
-                self.on_effect(effect, now);
+            if let Some(outgoing) = self.replica.poll_outgoing() {
+                match outgoing {
+                    Outgoing::Effect(effect) => self.on_effect(effect, now),
+                    Outgoing::Job(job) => self.outputs.push_back(Output::Verify(job)),
+                }
             } else if self.started
                 && let Some(action) = self.membership.poll_action()
             {
@@ -164,10 +167,9 @@ impl<D: Document> Engine<D> {
         }
     }
 
-    fn on_effect(&mut self, effect: Effect<D>, now: Instant) {
+    fn on_effect(&mut self, effect: Effect, now: Instant) {
         match effect {
             Effect::Load { load, query } => self.outputs.push_back(Output::Load { load, query }),
-            Effect::Verify(job) => self.outputs.push_back(Output::Verify(job)),
             Effect::Event(event) => {
                 let mut eviction = None;
                 if let Event::Changed(summary) = &event {

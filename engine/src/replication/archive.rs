@@ -9,14 +9,15 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::actors::ActorRange;
-use super::base::Rank;
-use super::damage::Damage;
-use super::records::{
-    DocKey, DocumentRecord, NODE_KEY, NodeRecord, SNAPSHOTS, Snapshot, change_key, decode, encode, prefix_end,
+use super::recovery::damage::Damage;
+use super::retention::first_sync::Newcomer;
+use super::store::base::Rank;
+use super::store::meta::{DAMAGED, NEWCOMER, PURGED, TRIMMED, UNPLACED};
+use super::store::outbox::ActorRange;
+use super::store::records::{
+    DocKey, DocumentRecord, NODE, NodeRecord, SNAPSHOTS, Snapshot, change_key, decode, encode, prefix_end,
 };
-use super::retained::{DAMAGED, NEWCOMER, Newcomer, PURGED, TRIMMED, UNPLACED};
-use super::stored::{Chunks, Stored, content_at};
+use super::store::stored::{Chunks, Stored, content_at};
 use crate::documents::{Document, DocumentId, Scope};
 use crate::faults::Faults;
 use crate::identity::ClusterId;
@@ -60,9 +61,7 @@ pub fn export<E>(
     visit: &mut dyn FnMut(ArchiveEntry) -> Result<(), E>,
 ) -> Result<(), E> {
     let meta = |prefix| Cursor::new(scan, Table::Meta, prefix);
-    if let Some(Ok(NodeRecord { cluster, secret, .. })) =
-        meta(NODE_KEY).seek(&[])?.map(|row| decode(Table::Meta, &row.1))
-    {
+    if let Some(Ok(NodeRecord { cluster, secret, .. })) = meta(NODE).seek(&[])?.map(|row| decode(Table::Meta, &row.1)) {
         visit(ArchiveEntry::Cluster(ClusterIdentity { id: cluster, secret }))?;
     }
     for mut rows in [TRIMMED, PURGED, UNPLACED].map(meta) {

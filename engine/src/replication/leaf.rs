@@ -1,40 +1,39 @@
 //! Imports and removals for leaves, and a leaf's record of unsent changes.
 
-use std::collections::{BTreeMap, BTreeSet};
+pub(crate) mod export;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::actors::number_of;
-use super::base::is_part;
-use super::batch::Completion;
-use super::export::StoredDocument;
-use super::index::etag;
-use super::maintenance::Task;
-use super::open::Origin;
-use super::rebuild::Cause;
-use super::records::DocKey;
-use super::replica::{Delivery, Replica, Ticket};
-use super::retained::{UNSENT, meta_write};
+use self::export::StoredDocument;
+use super::open::Documents;
+use super::open::queue::Cause;
+use super::recovery::{Context, Recovery};
+use super::retention::actors::number_of;
+use super::store::batch::Completion;
+use super::store::index::etag;
+use super::store::meta::{UNSENT, document_in, meta_write};
+use super::store::outbox::Ticket;
+use super::store::records::{Corrupt, DocKey, decode};
+use super::store::{Author, Store};
 use crate::api::Etag;
-use crate::documents::{Actor, Document, DocumentId, Editor, Log};
+use crate::documents::{Actor, Document, DocumentId, Log};
 use crate::faults::planted;
-use crate::identity::{ChangeHash, NodeId};
-use crate::stats::Stats;
-use crate::time::Instant;
-use crate::wire::DocumentChanges;
+use crate::identity::ChangeHash;
+use crate::storage::Table;
 
-/// The sender of imports. It has no session, so the engine sends it no replies.
-const OUTSIDE: NodeId = NodeId([0; 16]);
 /// These bits of a salt count recreations. The others identify the run.
 const RECREATIONS: u64 = 0xffff;
-const SYSTEM_PREFIX: &str = "knot.";
 
+/// A change to one document that comes from outside the cluster's own protocols.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Transfer {
     /// Stores [checked](StoredDocument::check) changes and pushes them to peers.
     FromLeaf(Vec<Bytes>),
+    /// On a leaf: stores an [`Export`](export::Export) of a server.
     FromCluster(Vec<Bytes>),
     /// Removes the document without a tombstone, if it still has this etag.
     Forget(Option<Etag>),
@@ -49,175 +48,182 @@ pub enum Transfer {
 /// A leaf's unconfirmed changes of one document. Stored in the same batch as each change.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Unsent {
+    /// How many there are.
     pub changes: u32,
     /// The heads before the first change.
     pub before: Vec<ChangeHash>,
+    /// The latest of them.
     pub last: ChangeHash,
 }
 
+/// The unsent changes of a leaf. On a server it stays empty.
 #[derive(Debug, Default)]
-pub(super) struct LeafRole {
-    pub(super) is_leaf: bool,
-    pub(super) editor: Option<Editor>,
+pub(crate) struct Leaf {
+    unsent: BTreeMap<DocumentId, Unsent>,
+    /// What each pending write of `unsent` has replaced, in the order of their completions.
+    undo: VecDeque<(DocumentId, Option<Unsent>)>,
 }
 
-impl LeafRole {
-    /// Only the cluster trims and purges these collections.
-    pub(super) fn tracks(&self, collection: &str) -> bool {
-        self.is_leaf && !collection.starts_with(SYSTEM_PREFIX)
+impl Leaf {
+    /// Ignores unrelated keys.
+    pub(crate) fn recover(&mut self, key: &[u8], value: &[u8]) -> Result<(), Corrupt> {
+        if key.starts_with(UNSENT) {
+            let (document, unsent) = decode(Table::Meta, value)?;
+            self.unsent.insert(document, unsent);
+        }
+        Ok(())
     }
 
-    /// The cluster accepts a leaf's changes only in the name of its user.
-    pub(super) fn editor_of(&self, id: &DocumentId) -> Option<&Editor> {
-        self.editor.as_ref().filter(|_| self.tracks(id.collection()))
-    }
-}
-
-impl<D: Document> Replica<D> {
-    pub(crate) fn become_leaf(&mut self, editor: Option<Editor>) {
-        self.leaf = LeafRole { is_leaf: true, editor };
+    /// Restores a damaged row from memory. Ignores unrelated keys.
+    pub(crate) fn rewrite(&self, store: &mut Store, key: &[u8]) {
+        if let Some(id) = document_in(key, UNSENT).and_then(|document| store.index().id(&document)) {
+            store.write(meta_write(key, &[], self.unsent.get_key_value(&id).as_ref()));
+        }
     }
 
-    pub(crate) fn stored(&self, id: &DocumentId) -> StoredDocument {
-        let key = self.index.key(id);
-        let record = self.index.record(&key);
-        let staged = self.open.get(&key).and_then(|open| open.record.as_ref()).map_or(0, |record| record.changes);
+    pub(crate) const fn unsent(&self) -> &BTreeMap<DocumentId, Unsent> {
+        &self.unsent
+    }
+
+    pub(crate) fn stored(&self, store: &Store, open: &Documents<impl Document>, id: &DocumentId) -> StoredDocument {
+        let key = store.index().key(id);
+        let record = store.index().record(&key);
+        let staged = open.get(&key).and_then(|open| open.record()).map_or(0, |record| record.changes);
         let in_flight = staged.saturating_sub(record.as_ref().map_or(0, |record| record.changes));
         let durable = |unsent: &Unsent| Unsent { changes: unsent.changes.saturating_sub(in_flight), ..unsent.clone() };
-        let may_have_snapshot = record.as_ref().is_some_and(|record| self.may_be_cut(record));
-        StoredDocument {
-            id: id.clone(),
-            unsent: self.retained.unsent.get(id).map(durable),
-            key,
-            record,
-            may_have_snapshot,
-        }
+        let may_have_snapshot = record.as_ref().is_some_and(|record| open.may_be_cut(record));
+        StoredDocument { id: id.clone(), unsent: self.unsent.get(id).map(durable), key, record, may_have_snapshot }
     }
 
-    pub(crate) fn is_replaying(&self, id: &DocumentId) -> bool {
-        self.retained.holds.contains(id) || self.replacing.contains(&self.index.key(id))
-    }
-
-    pub(crate) fn unsent(&self) -> &BTreeMap<DocumentId, Unsent> {
-        &self.retained.unsent
-    }
-
-    pub(crate) fn transfer(
+    /// Call before appending a local change.
+    pub(crate) fn note_unsent(
         &mut self,
-        ticket: Ticket,
-        document: DocumentId,
-        transfer: Transfer,
-        now: Instant,
-        stats: &mut Stats,
+        store: &mut Store,
+        open: &Documents<impl Document>,
+        key: DocKey,
+        last: ChangeHash,
     ) {
-        self.tickets.insert(ticket, Delivery { outstanding: 1, complete: true });
-        let (origin, changes) = match transfer {
-            _ if self.closed => return self.delivered(Some(ticket), 1, false),
-            Transfer::FromLeaf(changes) => (Origin::Leaf, changes),
-            Transfer::FromCluster(changes) => {
-                if changes.first().is_some_and(|chunk| is_part(chunk)) {
-                    self.note_outranked(&document);
-                }
-                (Origin::Repair, changes)
-            }
-            Transfer::Forget(etag) => return self.queue_task(&document, Task::Forget { ticket, etag }, now, stats),
-            Transfer::Recreate(creator) => {
-                return self.queue_task(&document, Task::Recreate { ticket, creator }, now, stats);
-            }
-            Transfer::PurgeCreator(creator) => {
-                return self.queue_task(&document, Task::PurgeCreator { ticket, creator }, now, stats);
-            }
-        };
-        self.receive(OUTSIDE, origin, vec![DocumentChanges { document, changes }], Some(ticket), now, stats);
+        let Some(open) = open.get(&key).filter(|open| store.author.tracks(open.id().collection())) else { return };
+        let before = open.record().map(|record| record.heads.clone()).unwrap_or_default();
+        let known = self.unsent.get(open.id()).cloned().unwrap_or(Unsent { changes: 0, before, last });
+        let unsent = Unsent { changes: known.changes.saturating_add(1), last, ..known };
+        self.set_unsent(store, key, open.id().clone(), Some(unsent));
     }
 
-    pub(super) fn recreate(&mut self, key: DocKey, ticket: Ticket, creator: &Actor) {
-        let actors = self.open.get(&key).and_then(|open| open.log.as_ref()).into_iter().flat_map(Log::actors);
-        let mut others: BTreeSet<Actor> = actors.cloned().collect();
-        if others.remove(creator) {
-            self.start_rebuild(key, Cause::Purged(others, Some(ticket)));
-        } else {
-            self.delivered(Some(ticket), 1, false);
-        }
-    }
-
-    pub(super) fn purge_creator(&mut self, key: DocKey, ticket: Ticket, creator: &Actor) {
-        let open = self.open.get(&key).filter(|_| !self.index.is_hidden(&key));
-        let Some((id, log)) = open.and_then(|open| Some((&open.id, open.log.as_ref()?))) else {
-            return self.delivered(Some(ticket), 1, false);
-        };
-        let is_unused = log.actors().all(|actor| actor != creator);
-        planted!(self.faults, CreatorKept, let is_unused = false);
-        let Some(number) = number_of(creator).filter(|_| is_unused) else {
-            return self.delivered(Some(ticket), 1, true);
-        };
-        let scope = id.scope().clone();
-        self.purge_actors(&scope, vec![number], None);
-        // A batch needs a write, even if the actor was purged already.
-        self.scope_state_mut(&scope).into_iter().for_each(|state| state.purged.save_again([number]));
-        self.save_purged();
-        self.batches.then(Completion::Ticket(ticket));
-    }
-
-    pub(super) fn forget(&mut self, key: DocKey, ticket: Ticket, expected: Option<Etag>) {
-        let Some(open) = self.open.get(&key).filter(|_| self.index.heads(&key).map(etag) == expected) else {
-            return self.delivered(Some(ticket), 1, false);
-        };
-        self.set_unsent(key, open.id.clone(), None);
-        // The document may return without this run's latest changes, whose numbers must not be reused.
-        self.generation += 1;
-        self.clear(key);
-        self.remove_record(key, true);
-        self.end_damage(key);
-        self.batches.then(Completion::Ticket(ticket));
-    }
-
-    /// Call before appending the change.
-    pub(super) fn note_unsent(&mut self, key: DocKey, last: ChangeHash) {
-        let Some(open) = self.open.get(&key).filter(|open| self.leaf.tracks(open.id.collection())) else { return };
-        let before = open.record.as_ref().map(|record| record.heads.clone()).unwrap_or_default();
-        let known = self.retained.unsent.get(&open.id).cloned().unwrap_or(Unsent { changes: 0, before, last });
-        self.set_unsent(key, open.id.clone(), Some(Unsent { changes: known.changes.saturating_add(1), last, ..known }));
-    }
-
-    pub(crate) fn confirm(&mut self, stored: &StoredDocument) {
-        let (Some(sent), Some(known)) = (&stored.unsent, self.retained.unsent.get(&stored.id)) else { return };
+    /// Records that the cluster holds all of `stored`.
+    pub(crate) fn confirm(&mut self, store: &mut Store, stored: &StoredDocument) {
+        let (Some(sent), Some(known)) = (&stored.unsent, self.unsent.get(&stored.id)) else { return };
         let changes = known.changes.saturating_sub(sent.changes);
         let rest = (changes > 0).then(|| Unsent { changes, before: stored.heads().to_vec(), last: known.last });
-        self.set_unsent(stored.key, stored.id.clone(), rest);
+        self.set_unsent(store, stored.key, stored.id.clone(), rest);
     }
 
-    pub(super) fn forget_unsent(&mut self, key: DocKey, id: &DocumentId) {
-        if self.retained.unsent.contains_key(id) {
-            self.set_unsent(key, id.clone(), None);
+    pub(crate) fn forget_unsent(&mut self, store: &mut Store, key: DocKey, id: &DocumentId) {
+        if self.unsent.contains_key(id) {
+            self.set_unsent(store, key, id.clone(), None);
         }
     }
 
-    fn set_unsent(&mut self, key: DocKey, id: DocumentId, unsent: Option<Unsent>) {
+    fn set_unsent(&mut self, store: &mut Store, key: DocKey, id: DocumentId, unsent: Option<Unsent>) {
         let entry = unsent.map(|unsent| (id.clone(), unsent));
-        self.batches.write(meta_write(UNSENT, &key.0, entry.as_ref()));
-        let previous = self.retained.unsent.remove(&id).map(Box::new);
-        self.retained.unsent.extend(entry);
-        self.batches.then(Completion::Unsent { id, previous });
+        store.write(meta_write(UNSENT, &key.0, entry.as_ref()));
+        store.then(Completion::Unsent);
+        let previous = self.unsent.remove(&id);
+        self.unsent.extend(entry);
+        self.undo.push_back((id, previous));
     }
 
-    pub(super) fn roll_back_unsent(&mut self, refused: &[Completion]) {
-        for done in refused.iter().rev() {
-            if let Completion::Unsent { id, previous } = done {
-                self.retained.unsent.remove(id);
-                self.retained.unsent.extend(previous.clone().map(|previous| (id.clone(), *previous)));
-            }
+    pub(crate) fn on_saved(&mut self) {
+        self.undo.pop_front();
+    }
+
+    /// Call when the disk has refused all pending batches.
+    pub(crate) fn roll_back(&mut self) {
+        while let Some((id, previous)) = self.undo.pop_back() {
+            self.unsent.remove(&id);
+            self.unsent.extend(previous.map(|previous| (id, previous)));
         }
     }
 
-    /// A recreation gets a new actor, which shows whether a purge has seen it.
-    pub(super) fn leaf_actor(&self, key: &DocKey, id: &DocumentId) -> Option<Actor> {
-        self.leaf.tracks(id.collection()).then_some(())?;
-        let (node, log) = (self.author.node, self.open.get(key)?.log.as_ref()?);
-        let run = u64::from_be_bytes(*Actor::new(node, &self.author.boot, id, self.generation).0.last_chunk()?)
-            & !RECREATIONS;
-        let used = log.actors().filter_map(Actor::salt).filter(|salt| salt & !RECREATIONS == run).max();
-        let count = used.map_or(0, |salt| (salt & RECREATIONS) + u64::from(log.is_deleted()));
-        Some(Actor::of_leaf(node, id, run | count.min(RECREATIONS)))
+    /// Runs [`Transfer::Forget`].
+    pub(crate) fn forget(
+        &mut self,
+        cx: &mut Context<'_, impl Document>,
+        recovery: &mut Recovery,
+        (key, ticket): (DocKey, Ticket),
+        expected: Option<Etag>,
+    ) {
+        let Some(open) = cx.open.get(&key).filter(|_| cx.store.index().heads(&key).map(etag) == expected) else {
+            return cx.store.outbox.delivered(Some(ticket), 1, false);
+        };
+        self.set_unsent(cx.store, key, open.id().clone(), None);
+        // The document may return without this run's latest changes, whose numbers must not be reused.
+        cx.store.author.renew_actors();
+        cx.retained.clear(cx.store, cx.open, key);
+        cx.open.remove_record(cx.store, key, true);
+        recovery.healing.end(cx, key);
+        cx.store.then(Completion::Ticket(ticket));
+    }
+}
+
+/// Runs [`Transfer::Recreate`].
+pub(crate) fn recreate(
+    cx: &mut Context<'_, impl Document>,
+    recovery: &mut Recovery,
+    (key, ticket): (DocKey, Ticket),
+    creator: &Actor,
+) {
+    let mut others: BTreeSet<Actor> = cx.open.log(&key).into_iter().flat_map(Log::actors).cloned().collect();
+    if others.remove(creator) {
+        recovery.rebuilds.start(cx, key, Cause::Purged(others, Some(ticket)));
+    } else {
+        cx.store.outbox.delivered(Some(ticket), 1, false);
+    }
+}
+
+/// Runs [`Transfer::PurgeCreator`].
+pub(crate) fn purge_creator(cx: &mut Context<'_, impl Document>, (key, ticket): (DocKey, Ticket), creator: &Actor) {
+    let open = cx.open.get(&key).filter(|_| !cx.store.index().is_hidden(&key));
+    let Some((scope, log)) = open.and_then(|open| Some((open.id().scope(), open.log()?))) else {
+        return cx.store.outbox.delivered(Some(ticket), 1, false);
+    };
+    let is_unused = log.actors().all(|actor| actor != creator);
+    planted!(cx.store.faults(), CreatorKept, let is_unused = false);
+    let Some(number) = number_of(creator).filter(|_| is_unused) else {
+        return cx.store.outbox.delivered(Some(ticket), 1, true);
+    };
+    cx.retained.purge_actors(cx.store, scope, vec![number], None);
+    // A batch needs a write, even if the actor was purged already.
+    cx.retained.save_again(scope, vec![number]);
+    cx.retained.save_purged(cx.store);
+    cx.store.then(Completion::Ticket(ticket));
+}
+
+/// The actor for a leaf's edit of a synced document. A recreation gets a new one, which shows whether a purge has seen it.
+pub(crate) fn actor(author: &Author, id: &DocumentId, log: Option<&Log>) -> Option<Actor> {
+    let (node, log) = (author.node(), log.filter(|_| author.tracks(id.collection()))?);
+    let run =
+        u64::from_be_bytes(*Actor::new(node, author.boot(), id, author.generation()).0.last_chunk()?) & !RECREATIONS;
+    let used = log.actors().filter_map(Actor::salt).filter(|salt| salt & !RECREATIONS == run).max();
+    let count = used.map_or(0, |salt| (salt & RECREATIONS) + u64::from(log.is_deleted()));
+    Some(Actor::of_leaf(node, id, run | count.min(RECREATIONS)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replication::store::tests::{id, store};
+
+    #[test]
+    fn a_refused_batch_restores_the_durable_count() {
+        let (mut store, mut leaf) = (store(), Leaf::default());
+        let key = store.index().key(&id("one"));
+        for changes in 1..=3 {
+            let unsent = Unsent { changes, before: Vec::new(), last: ChangeHash([0; 32]) };
+            leaf.set_unsent(&mut store, key, id("one"), Some(unsent));
+        }
+        leaf.on_saved();
+        leaf.roll_back();
+        assert_eq!(leaf.unsent()[&id("one")].changes, 1);
     }
 }

@@ -1,303 +1,374 @@
-//! The LRU cache of logs and content.
+//! The open documents: their logs and content in memory, and what waits for each.
+//!
+//! A document's *log* lists its changes by hash, author and dependencies. That is enough to [`admit`] a peer's change.
+//! Its *content* is the result of applying the changes, which only reads and [`edit`]s need. Both load on demand, and
+//! the [`cache`] evicts them. Each document is in one [`State`]:
+//!
+//! ```text
+//!                       a request, or a change without a log
+//!                 .----------------------------------------.
+//!                 |                                        v
+//! Rewriting <-- Absent <---- only the log was wanted --- Loading
+//!     |          ^ ^                                       |
+//!     `----------' |                                       | the content is wanted
+//!   rows replaced  |         trial or compaction           v
+//!                  `-- Ready --------------------------> InJob
+//!   evicted, or no       ^                                 |
+//!   longer true          `----------- verdict -------------'
+//! ```
+//!
+//! A new document goes from `Absent` straight to `Ready`. Content is dropped, also while it is in a job, if a change in
+//! it is displaced or the disk refuses its batch. A [`Task`] starts only while the document is quiet: `Absent` or
+//! `Ready`, with all its writes durable. Only a rebuild then enters `Rewriting`.
+//!
+//! Three [`queue`]s wait on a document, in this order of priority: tasks, incoming changes, requests.
+//! [`Documents::next_step`] says which may go on.
 
-use std::collections::{BTreeMap, VecDeque};
+pub(crate) mod admit;
+mod cache;
+mod compaction;
+mod document;
+pub(crate) mod edit;
+pub(crate) mod load;
+mod orphans;
+pub(crate) mod queue;
+mod review;
+mod rewrite;
+pub(crate) mod update;
+
+use std::collections::VecDeque;
 use std::ops::RangeBounds;
 
-use bytes::Bytes;
-
-use super::base::Base;
-use super::maintenance::Task;
-use super::records::{DocKey, DocumentRecord};
-use super::replica::Ticket;
-use crate::api::{BatchId, EditId, EditRequest, LoadId, ReadId, Review};
-use crate::documents::gate::Log;
-use crate::documents::{Document, DocumentId, Editor, IdempotencyKey};
-use crate::identity::{ChangeHash, NodeId};
+use self::cache::Cache;
+pub(crate) use self::compaction::Compaction;
+use self::document::{Open, State};
+use self::orphans::Orphans;
+use self::queue::{Incoming, Task, Waiter};
+use self::update::Update;
+use super::store::Store;
+use super::store::records::DocKey;
+use crate::config::Limits;
+use crate::documents::{Document, DocumentId, Log};
+use crate::faults::{Faults, planted};
 use crate::sometimes;
-use crate::storage::Write;
-use crate::time::Wall;
+use crate::stats::Queue;
 
-/// A request that needs the content.
-#[derive(Debug)]
-pub(super) enum Waiter {
-    Edit {
-        id: EditId,
-        request: Box<EditRequest>,
-        editor: Option<Editor>,
-        once: Option<IdempotencyKey>,
-        wall: Wall,
-    },
-    Read {
-        id: ReadId,
-        conflicts: bool,
-    },
-    /// `tried` is filled once the log is reloaded.
-    Review {
-        id: ReadId,
-        review: Review,
-        begun: bool,
-        tried: Vec<ChangeHash>,
-    },
-    /// Merges the unplaced edit of this number.
-    Place(u64),
-    Scrub,
-}
+/// After this many consecutive trials, requests take priority, so remote writes cannot starve them.
+const TRIALS_AWAITED_MAX: u8 = 2;
 
 #[derive(Debug)]
-pub(super) struct Incoming {
-    pub(super) chunk: Bytes,
-    pub(super) ticket: Option<Ticket>,
-    pub(super) from: Option<NodeId>,
-    pub(super) origin: Origin,
+pub(crate) struct Documents<D> {
+    cache: Cache<D>,
+    orphans: Orphans,
+    compaction: Compaction,
+    /// The waiters of all documents.
+    waiting: usize,
+    /// The incoming changes of all documents.
+    incoming_bytes: usize,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Origin {
-    Here,
-    Push,
-    Repair,
-    Leaf,
-}
-
+/// What a document can do next, apart from its tasks.
 #[derive(Debug)]
-pub(super) enum Content<D> {
-    Absent,
-    Ready(D),
-    /// Lent to this job.
-    InJob(u64),
+pub(crate) enum Step {
+    /// It waits for storage or a job, or has nothing to do.
+    Blocked,
+    /// Its state has changed, so ask again.
+    Again,
+    Admit(Incoming),
+    /// It is the turn of the first waiter. See [`Documents::next_request`].
+    Request,
 }
 
+/// What the first waiter needs.
 #[derive(Debug)]
-pub(super) struct Open<D> {
-    pub(super) id: DocumentId,
-    /// Includes changes that are not durable yet.
-    pub(super) log: Option<Log>,
-    /// Present while `log` begins at the document's base.
-    pub(super) base: Option<Box<Base>>,
-    pub(super) content: Content<D>,
-    pub(super) record: Option<DocumentRecord>,
-    /// Changes not yet in `content`, with their log indexes.
-    pub(super) unapplied: Vec<(usize, Bytes)>,
-    pub(super) load: Option<LoadId>,
-    pub(super) waiters: VecDeque<Waiter>,
-    pub(super) incoming: VecDeque<Incoming>,
-    pub(super) tasks: VecDeque<Task>,
-    /// Compaction needs the content.
-    pub(super) wants_content: bool,
-    pub(super) trials_awaited: u8,
-    /// The last batch that writes this document.
-    pub(super) batch: Option<BatchId>,
-    /// Load the full log, ignoring snapshots.
-    pub(super) is_whole: bool,
-    /// Load from a snapshot before this index.
-    pub(super) start_before: Option<usize>,
-    /// Replaces snapshots later than the log's start. Written with the next change or snapshot.
-    pub(super) outdated_snapshots: Vec<Write>,
-    /// Raises the compaction threshold.
-    pub(super) changes_max: usize,
-    /// Raises the number of changes that compaction keeps.
-    pub(super) changes_kept: usize,
-    used: u64,
-    log_weight: usize,
-    content_weight: usize,
+pub(crate) enum Request<D> {
+    Blocked,
+    Again,
+    /// The content lacks changes that have not been verified.
+    Trial(Update<D>),
+    /// The content is ready and current.
+    Serve(Waiter),
 }
 
-/// Documents with waiters or pending writes are never evicted.
-#[derive(Debug)]
-pub(super) struct OpenDocuments<D> {
-    documents: BTreeMap<DocKey, Open<D>>,
-    order: BTreeMap<u64, DocKey>,
-    uses: u64,
-    log_weight: usize,
-    /// Without the `large` documents.
-    content_weight: usize,
-    /// Their weights. They have a limit of their own, or two of them would evict each other and all the rest.
-    large: BTreeMap<DocKey, usize>,
-    log_weight_max: usize,
-    content_weight_max: usize,
-}
-
-/// About 3,500 fields and elements.
-const LARGE_BYTES: usize = 3 << 20;
-/// The limit for large documents, in multiples of the limit for the others. By default it holds two of the largest.
-const LARGE_SHARE: usize = 8;
-const EVICTIONS_TRIED: usize = 16;
-/// In a larger cache, an oldest document that is still in use indicates a burst, so searching on is futile.
-const BURST_DOCUMENTS: usize = 2_048;
-
-impl<D: Document> OpenDocuments<D> {
-    pub(super) fn new(log_weight_max: usize, content_weight_max: usize) -> Self {
+impl<D: Document> Documents<D> {
+    pub(crate) fn new(limits: &Limits, faults: Faults) -> Self {
         Self {
-            documents: BTreeMap::new(),
-            order: BTreeMap::new(),
-            uses: 0,
-            log_weight: 0,
-            content_weight: 0,
-            large: BTreeMap::new(),
-            log_weight_max,
-            content_weight_max,
+            cache: Cache::new(limits.log_cache_bytes, limits.document_cache_bytes),
+            orphans: Orphans::new(limits.orphans, limits.orphan_bytes, faults),
+            compaction: Compaction::default(),
+            waiting: 0,
+            incoming_bytes: 0,
         }
     }
 
-    pub(super) fn get(&self, key: &DocKey) -> Option<&Open<D>> {
-        self.documents.get(key)
+    /// Call when the secret changes, and with it every [`DocKey`].
+    pub(crate) fn forget_all(&mut self, limits: &Limits, faults: Faults) {
+        let Self { cache, orphans, .. } = Self::new(limits, faults);
+        (self.cache, self.orphans) = (cache, orphans);
     }
 
-    pub(super) fn get_mut(&mut self, key: &DocKey) -> Option<&mut Open<D>> {
-        self.documents.get_mut(key)
+    /// Only for a planted bug.
+    pub(crate) fn forget(&mut self, key: &DocKey) {
+        self.cache.remove(key);
     }
 
-    pub(super) fn len(&self) -> usize {
-        self.documents.len()
+    pub(crate) fn get(&self, key: &DocKey) -> Option<&Open<D>> {
+        self.cache.get(key)
     }
 
-    pub(super) fn keys(&self) -> Vec<DocKey> {
-        self.documents.keys().copied().collect()
+    pub(crate) fn log(&self, key: &DocKey) -> Option<&Log> {
+        self.cache.get(key)?.log()
     }
 
-    pub(super) fn first_in(&self, keys: impl RangeBounds<DocKey>) -> Option<DocKey> {
-        self.documents.range(keys).next().map(|(key, _)| *key)
+    /// `None` unless the document is ready. Reading needs `mut`, but the caller must not edit.
+    pub(crate) fn content(&mut self, key: &DocKey) -> Option<&mut D> {
+        self.cache.get_mut(key)?.content_mut()
     }
 
-    pub(super) fn remove(&mut self, key: &DocKey) {
-        if let Some(open) = self.documents.remove(key) {
-            self.order.remove(&open.used);
-            self.log_weight -= open.log_weight;
-            self.content_weight -= open.content_weight;
-            self.large.remove(key);
+    pub(crate) fn len(&self) -> usize {
+        self.cache.len()
+    }
+
+    pub(crate) fn keys(&self) -> Vec<DocKey> {
+        self.cache.keys()
+    }
+
+    pub(crate) fn first_in(&self, keys: impl RangeBounds<DocKey>) -> Option<DocKey> {
+        self.cache.first_in(keys)
+    }
+
+    pub(crate) const fn compaction(&self) -> Compaction {
+        self.compaction
+    }
+
+    pub(crate) fn set_compaction(&mut self, compaction: Compaction) {
+        self.compaction = compaction;
+    }
+
+    pub(crate) const fn waiting(&self) -> usize {
+        self.waiting
+    }
+
+    pub(crate) const fn incoming_bytes(&self) -> usize {
+        self.incoming_bytes
+    }
+
+    pub(crate) fn push_waiter(&mut self, key: DocKey, id: &DocumentId, waiter: Waiter) {
+        self.cache.touch(key, id).waiters.push_back(waiter);
+        self.waiting += 1;
+    }
+
+    /// Puts a waiter before those of an open document.
+    pub(crate) fn push_first_waiter(&mut self, key: &DocKey, waiter: Waiter) {
+        if let Some(open) = self.cache.get_mut(key) {
+            open.waiters.push_front(waiter);
+            self.waiting += 1;
         }
     }
 
-    pub(super) fn remove_if_idle(&mut self, key: &DocKey) {
-        if self.documents.get(key).is_some_and(Open::is_idle) {
-            self.remove(key);
+    pub(crate) fn take_waiters(&mut self, key: &DocKey) -> VecDeque<Waiter> {
+        let waiters = self.cache.get_mut(key).map(|open| std::mem::take(&mut open.waiters)).unwrap_or_default();
+        self.waiting -= waiters.len();
+        waiters
+    }
+
+    pub(crate) fn push_incoming(&mut self, key: DocKey, id: &DocumentId, changes: impl IntoIterator<Item = Incoming>) {
+        let open = self.cache.touch(key, id);
+        for change in changes {
+            self.incoming_bytes += change.chunk.len();
+            open.incoming.push_back(change);
         }
     }
 
-    pub(super) fn touch(&mut self, key: DocKey, id: &DocumentId) -> &mut Open<D> {
-        self.uses += 1;
-        let uses = self.uses;
-        let open = self.documents.entry(key).or_insert_with(|| Open::new(id.clone()));
-        self.order.remove(&open.used);
-        open.used = uses;
-        self.order.insert(uses, key);
-        open
+    pub(crate) fn drop_incoming(&mut self, store: &mut Store, key: &DocKey) {
+        for change in self.cache.get_mut(key).map(|open| std::mem::take(&mut open.incoming)).unwrap_or_default() {
+            self.incoming_bytes -= change.chunk.len();
+            store.outbox.delivered(change.ticket, 1, false);
+        }
     }
 
-    /// Updates a document's weight and evicts other documents as needed.
-    pub(super) fn settle(&mut self, key: &DocKey, pending: impl Fn(BatchId) -> bool) {
-        if let Some(open) = self.documents.get_mut(key) {
-            let (log, mut content) = open.weigh();
-            if content >= LARGE_BYTES {
-                self.large.insert(*key, std::mem::take(&mut content));
-            } else {
-                self.large.remove(key);
+    /// The document need not exist.
+    pub(crate) fn push_task(&mut self, key: DocKey, id: &DocumentId, task: Task) {
+        self.cache.touch(key, id).tasks.push_back(task);
+    }
+
+    /// For a document that is being advanced. Its place in the cache stays as it is.
+    pub(crate) fn append_task(&mut self, key: &DocKey, task: Task) {
+        if let Some(open) = self.cache.get_mut(key) {
+            open.tasks.push_back(task);
+        }
+    }
+
+    /// Call before each step. Returns whether anything waits for the document.
+    pub(crate) fn begin_step(&mut self, key: &DocKey) -> bool {
+        let Some(open) = self.cache.get_mut(key) else { return false };
+        if open.waiters.is_empty() || !matches!(open.state(), State::Ready(_) | State::InJob(_)) {
+            open.trials_awaited = 0;
+        }
+        open.is_awaited()
+    }
+
+    /// Starts the loads that the document needs.
+    pub(crate) fn next_step(&mut self, store: &mut Store, key: DocKey) -> Step {
+        let again_if = |may_go_on: bool| if may_go_on { Step::Again } else { Step::Blocked };
+        let Some(open) = self.cache.get_mut(&key) else { return Step::Blocked };
+        if let Some(Waiter::Review { begun: false, .. }) = open.waiters.front() {
+            return again_if(self.begin_review(store, &key));
+        }
+        if open.log.is_none() {
+            return again_if(self.start_log(store, key));
+        }
+        // Incoming changes wait, because the load can begin only while the whole log is durable.
+        if open.wants_content && !open.awaits_rows() {
+            return again_if(self.start_content(store, key));
+        }
+        if open.trials_awaited < TRIALS_AWAITED_MAX
+            && let Some(incoming) = open.incoming.pop_front()
+        {
+            let bytes = incoming.chunk.len();
+            planted!(store.faults(), IncomingLeak if incoming.ticket.is_none(), let bytes = 0);
+            self.incoming_bytes -= bytes;
+            return Step::Admit(incoming);
+        }
+        if open.waiters.is_empty() || open.awaits_rows() || !store.is_started() { Step::Blocked } else { Step::Request }
+    }
+
+    /// Lets incoming changes pass a request that has to wait. Returns whether there are any.
+    pub(crate) fn yield_to_incoming(&mut self, key: &DocKey) -> bool {
+        let Some(open) = self.cache.get_mut(key) else { return false };
+        open.trials_awaited = 0;
+        !open.incoming.is_empty()
+    }
+
+    /// Call after [`Step::Request`].
+    pub(crate) fn next_request(&mut self, store: &mut Store, key: DocKey) -> Request<D> {
+        let Some(open) = self.cache.get_mut(&key) else { return Request::Blocked };
+        match open.state() {
+            State::Loading(_) | State::InJob(_) | State::Rewriting => Request::Blocked,
+            State::Absent => {
+                if self.start_content(store, key) {
+                    Request::Again
+                } else {
+                    Request::Blocked
+                }
             }
-            self.log_weight = self.log_weight - open.log_weight + log;
-            self.content_weight = self.content_weight - open.content_weight + content;
-            (open.log_weight, open.content_weight) = (log, content);
-        }
-        for _ in 0..EVICTIONS_TRIED {
-            let Some((used, oldest)) = self.next_victim(key) else { return };
-            self.order.remove(&used);
-            let documents = self.documents.len();
-            self.evict(oldest, &pending);
-            if self.documents.len() == documents && documents > BURST_DOCUMENTS {
-                return;
+            State::Ready(_) if open.unapplied.is_empty() => {
+                let Some(waiter) = open.waiters.pop_front() else { return Request::Blocked };
+                self.waiting -= 1;
+                planted!(store.faults(), WaitersLeak if matches!(waiter, Waiter::Read { .. }), self.waiting += 1);
+                Request::Serve(waiter)
+            }
+            State::Ready(_) => {
+                open.trials_awaited = open.trials_awaited.saturating_add(1);
+                sometimes!("tried on content");
+                self.begin_update(store, &key, None).map_or(Request::Blocked, Request::Trial)
             }
         }
     }
 
-    /// The least recently used document whose eviction helps, and its place in `order`.
-    fn next_victim(&self, spared: &DocKey) -> Option<(u64, DocKey)> {
-        if self.log_weight > self.log_weight_max || self.content_weight > self.content_weight_max {
-            return self.order.iter().find(|(_, key)| *key != spared).map(|(used, key)| (*used, *key));
-        }
-        (self.large.values().sum::<usize>() > self.content_weight_max.saturating_mul(LARGE_SHARE)).then_some(())?;
-        self.large.keys().filter(|key| *key != spared).filter_map(|key| Some((self.get(key)?.used, *key))).min()
+    /// Call after the last step. Evicts other documents if this one has grown.
+    pub(crate) fn settle(&mut self, store: &Store, key: &DocKey) {
+        planted!(store.faults(), EvictsPending, return self.cache.settle(key, |_| false));
+        self.cache.settle(key, |batch| store.is_pending(batch));
     }
 
-    pub(super) const fn weights(&self) -> [usize; 2] {
-        [self.log_weight, self.content_weight]
+    /// Call when a record of the document is durable. Returns whether anything waits for it.
+    pub(crate) fn on_updated(&mut self, store: &Store, key: &DocKey) -> bool {
+        let Some(open) = self.cache.get_mut(key) else { return false };
+        if matches!(open.state(), State::Absent) {
+            open.unapplied.clear();
+        }
+        planted!(store.faults(), PersistWakesNobody, return false);
+        open.is_awaited()
     }
 
-    fn evict(&mut self, key: DocKey, pending: &impl Fn(BatchId) -> bool) {
-        let Some(open) = self.documents.get_mut(&key) else { return };
-        if open.is_idle() && !open.batch.is_some_and(pending) {
-            self.log_weight -= open.log_weight;
-            self.content_weight -= open.content_weight;
-            self.large.remove(&key);
-            sometimes!("evicted");
-            self.documents.remove(&key);
-            return;
+    /// The documents with writes that are not durable yet.
+    pub(crate) fn with_pending_writes(&self, store: &Store) -> Vec<DocKey> {
+        let mut keys = self.keys();
+        keys.retain(|key| self.get(key).is_some_and(|open| open.pending_batch(store).is_some()));
+        keys
+    }
+
+    /// Forgets what the disk has refused.
+    pub(crate) fn on_refused(&mut self, store: &mut Store, key: &DocKey) {
+        self.end_refused_review(store, key);
+        planted!(store.faults(), RefusedKept, return);
+        if let Some(open) = self.cache.get_mut(key) {
+            open.reset();
         }
-        sometimes!("spared");
-        self.uses += 1;
-        open.used = self.uses;
-        self.order.insert(self.uses, key);
+    }
+
+    pub(crate) fn queues(&self, limits: &Limits) -> [Queue; 3] {
+        [
+            Queue { name: "incoming_bytes", depth: self.incoming_bytes, limit: limits.incoming_bytes },
+            Queue { name: "orphans", depth: self.orphans.len(), limit: limits.orphans },
+            Queue { name: "orphan_bytes", depth: self.orphans.bytes(), limit: limits.orphan_bytes },
+        ]
+    }
+
+    pub(crate) fn caches(&self, limits: &Limits) -> [Queue; 2] {
+        let [logs, contents] = self.cache.weights();
+        [
+            Queue { name: "log_cache_bytes", depth: logs, limit: limits.log_cache_bytes },
+            Queue { name: "document_cache_bytes", depth: contents, limit: limits.document_cache_bytes },
+        ]
     }
 }
 
-impl<D: Document> Open<D> {
-    fn new(id: DocumentId) -> Self {
-        Self {
-            id,
-            log: None,
-            base: None,
-            tasks: VecDeque::new(),
-            wants_content: false,
-            trials_awaited: 0,
-            content: Content::Absent,
-            record: None,
-            unapplied: Vec::new(),
-            load: None,
-            waiters: VecDeque::new(),
-            incoming: VecDeque::new(),
-            batch: None,
-            is_whole: false,
-            start_before: None,
-            outdated_snapshots: Vec::new(),
-            changes_max: 0,
-            changes_kept: 0,
-            used: 0,
-            log_weight: 0,
-            content_weight: 0,
-        }
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::api::ReadId;
+    use crate::documents::AutomergeDocument;
+    use crate::replication::store::batch::Origin;
+    use crate::replication::store::outbox::Effect;
+    use crate::replication::store::tests::{id, insert, store};
+
+    const READ: Waiter = Waiter::Read { id: ReadId(1), conflicts: false };
+
+    fn documents(store: &Store) -> Documents<AutomergeDocument> {
+        Documents::new(store.limits(), store.faults())
     }
 
-    pub(super) fn is_awaited(&self) -> bool {
-        !self.waiters.is_empty() || !self.incoming.is_empty() || !self.tasks.is_empty() || self.wants_content
+    #[test]
+    fn a_new_document_becomes_ready_without_a_load_and_admits_changes_first() {
+        let mut store = store();
+        let (mut open, key) = (documents(&store), store.index().key(&id("new")));
+        open.push_waiter(key, &id("new"), READ);
+        let change = Incoming { chunk: Bytes::from_static(b"change"), ticket: None, from: None, origin: Origin::Push };
+        open.push_incoming(key, &id("new"), [change]);
+        assert!(matches!(open.next_step(&mut store, key), Step::Again));
+        assert!(matches!(open.next_step(&mut store, key), Step::Admit(_)));
+        assert!(matches!(open.next_step(&mut store, key), Step::Request));
+        assert!(matches!(open.next_request(&mut store, key), Request::Again));
+        assert!(matches!(open.next_request(&mut store, key), Request::Serve(Waiter::Read { .. })));
+        assert_eq!((open.waiting(), open.incoming_bytes(), open.begin_step(&key)), (0, 0, false));
+        assert!(store.outbox.poll_effect().is_none());
     }
 
-    fn is_idle(&self) -> bool {
-        self.load.is_none() && !self.is_awaited() && !matches!(self.content, Content::InJob(_))
+    #[test]
+    fn a_stored_document_loads_once_and_is_not_quiet_meanwhile() {
+        let mut store = store();
+        let (mut open, key) = (documents(&store), insert(&mut store, "stored"));
+        open.push_waiter(key, &id("stored"), READ);
+        assert!(open.is_quiet(&store, &key));
+        (0..2).for_each(|_| assert!(matches!(open.next_step(&mut store, key), Step::Blocked)));
+        assert!(matches!(store.outbox.poll_effect(), Some(Effect::Load { .. })));
+        assert!(store.outbox.poll_effect().is_none() && !open.is_quiet(&store, &key));
     }
 
-    fn weigh(&self) -> (usize, usize) {
-        let unapplied: usize = self.unapplied.iter().map(|(_, chunk)| chunk.len()).sum();
-        let content = match &self.content {
-            Content::Ready(document) => document.weight(),
-            Content::Absent | Content::InJob(_) => 0,
-        };
-        (
-            OPEN_BYTES + self.log.as_ref().map_or(0, Log::weight),
-            content + unapplied + self.base.as_deref().map_or(0, Base::weight),
-        )
-    }
-
-    /// Forces a reload from storage.
-    pub(super) fn reset(&mut self) {
-        self.log = None;
-        self.base = None;
-        self.start_before = None;
-        self.outdated_snapshots.clear();
-        self.wants_content = false;
-        self.content = Content::Absent;
-        self.record = None;
-        self.unapplied.clear();
-        self.batch = None;
+    #[test]
+    fn requests_wait_for_a_rewrite_and_for_its_batch() {
+        let mut store = store();
+        let (mut open, key) = (documents(&store), insert(&mut store, "stored"));
+        open.push_waiter(key, &id("stored"), READ);
+        open.begin_rewrite(&key);
+        assert!(matches!(open.next_step(&mut store, key), Step::Blocked));
+        open.end_load(&key);
+        open.rewrite_record(&mut store, key);
+        assert!(matches!(open.next_step(&mut store, key), Step::Blocked));
+        assert!(store.outbox.poll_effect().is_none() && open.with_pending_writes(&store) == [key]);
     }
 }
-
-/// Overhead per entry: 600 bytes in a map two-thirds full, plus its LRU slot.
-const OPEN_BYTES: usize = 1_024;

@@ -6,12 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::{BadFrame, PREFIX_BYTES_MAX, body, whole};
 use crate::documents::{DocumentId, Scope};
 use crate::membership::{MEMBERS_MAX, MISSING_MAX};
-use crate::replication::Sum;
-use crate::replication::actors::{ActorRange, BUCKETS, RANGES_MAX};
-use crate::replication::base::Rank;
-use crate::replication::records::DocKey;
-use crate::replication::rounds::Report;
-use crate::replication::tree::FANOUT;
+use crate::replication::{ActorRange, BUCKETS, DocKey, FANOUT, RANGES_MAX, Rank, Report, Sum};
 
 const KIND: u8 = 13;
 /// Unreachable in practice, and safe from overflow.

@@ -1,7 +1,7 @@
 use super::*;
 use crate::config::{PULL_TIMEOUT, RECENT};
 use crate::engine::fixture::{Fixture, NOW, document, node, session};
-use crate::replication::tree::FANOUT;
+use crate::replication::FANOUT;
 
 const UNKNOWN_ROOT: Sum = Sum { count: 9, sum: 9 };
 

@@ -1,0 +1,114 @@
+//! Replaces old changes in memory with a snapshot. The stored log is unchanged.
+//!
+//! A change concurrent with the snapshot needs an earlier one. Up to six are kept at growing distances, so its cost
+//! depends on its lateness, not on the history's length.
+
+use super::Documents;
+use super::document::State;
+use super::update::Update;
+use crate::documents::Document;
+use crate::replication::store::Store;
+use crate::replication::store::records::{DocKey, DocumentRecord, Snapshot};
+use crate::storage::Write;
+
+/// Snapshot bytes that cost about as much as one edit.
+const BYTES_PER_CHANGE: usize = 128;
+/// Slot pairs: first slot, and distance in multiples of [`Compaction::after`]. The slots alternate, so one is always
+/// that far back.
+const EARLIER_SLOTS: [(u8, usize); 3] = [(1, 4), (3, 64), (5, 1_024)];
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Compaction {
+    /// Log length that triggers compaction.
+    pub(crate) after: usize,
+    /// Recent changes kept for concurrent edits.
+    pub(crate) kept: usize,
+}
+
+impl Default for Compaction {
+    fn default() -> Self {
+        Self { after: 128, kept: 64 }
+    }
+}
+
+impl Compaction {
+    fn pairs(self) -> impl Iterator<Item = (u8, usize)> {
+        EARLIER_SLOTS.into_iter().map(move |(slot, factor)| (slot, self.after.max(1).saturating_mul(factor)))
+    }
+
+    pub(crate) fn removals(self, key: DocKey, changes: usize) -> impl Iterator<Item = Write> {
+        let latest = (changes >= self.after).then(|| Snapshot::removal(&key, 0));
+        latest.into_iter().chain(self.removals_beyond(key, 0, changes))
+    }
+
+    /// Removes snapshots that are obsolete once only `stored` changes remain.
+    pub(super) fn removals_beyond(self, key: DocKey, stored: usize, changes: usize) -> impl Iterator<Item = Write> {
+        let pairs = self.pairs().filter(move |(_, distance)| stored < *distance && *distance <= changes);
+        pairs.flat_map(|(slot, _)| [slot, slot + 1]).map(move |slot| Snapshot::removal(&key, slot))
+    }
+}
+
+impl<D: Document> Documents<D> {
+    /// Whether a snapshot of the document may be stored. Quarantined changes need the full log.
+    pub(crate) fn may_be_cut(&self, record: &DocumentRecord) -> bool {
+        D::COMPACTS && record.quarantined == 0 && record.changes as usize >= self.compaction.after
+    }
+
+    /// Returns the job, if a compaction is due. That includes documents that are never read, to bound their logs.
+    pub(crate) fn compact(&mut self, store: &mut Store, key: DocKey) -> Option<Update<D>> {
+        let may_write = D::COMPACTS && store.is_started() && !store.is_failed() && !store.is_full();
+        let open = self.cache.get_mut(&key).filter(|_| may_write)?;
+        let (log, record) = (open.log.as_ref()?, open.record.as_ref()?);
+        let kept = self.compaction.kept.max(open.changes_kept);
+        let is_due = log.held() >= open.changes_max.max(self.compaction.after).max(kept * 2);
+        if !is_due || record.quarantined > 0 || open.is_awaited() {
+            return None;
+        }
+        match open.state() {
+            State::Loading(_) | State::InJob(_) | State::Rewriting => {}
+            State::Absent => open.wants_content = true,
+            State::Ready(_) => match log.cut(kept) {
+                Some(cut) => return self.begin_update(store, &key, Some(cut)),
+                None => self.postpone_compaction(key),
+            },
+        }
+        None
+    }
+
+    /// `log_len` is the log length when the job began.
+    pub(super) fn on_compacted(&mut self, store: &mut Store, key: DocKey, snapshot: Option<&Snapshot>, log_len: usize) {
+        let Some(snapshot) = snapshot else { return self.postpone_compaction(key) };
+        let Some(open) = self.cache.get_mut(&key) else { return };
+        let (Some(log), Some(record)) = (&mut open.log, &open.record) else { return };
+        if log.len() > log_len && !log.follow_from(log_len, &snapshot.cut) {
+            // A change that needs more than the snapshot has arrived meanwhile.
+            open.drop_content();
+            return self.postpone_compaction(key);
+        }
+        let before = log.start();
+        *log = log.since(&snapshot.cut);
+        (open.is_whole, open.base, open.start_before) = (false, None, None);
+        open.changes_kept -= open.changes_kept / 4;
+        // Amortise large snapshots over more edits.
+        open.changes_max = log_len.saturating_sub(log.start()) + snapshot.kept.len() / BYTES_PER_CHANGE;
+        if !store.is_failed() {
+            // The record says that the snapshot's changes have passed their trial.
+            store.write(record.write(&key));
+            store.extend(open.outdated_snapshots.drain(..));
+            let stored = (record.changes - record.base.changes) as usize;
+            let due = self
+                .compaction
+                .pairs()
+                .filter(|(_, distance)| *distance <= stored && before / distance < log.start() / distance);
+            let slots = due.map(|(slot, distance)| slot + u8::from(log.start() / distance % 2 == 1));
+            store.extend(slots.chain([0]).map(|slot| snapshot.write(&key, slot)));
+        }
+    }
+
+    pub(crate) fn postpone_compaction(&mut self, key: DocKey) {
+        if let Some(open) = self.cache.get_mut(&key) {
+            let held = open.log.as_ref().map_or(0, |log| log.held());
+            open.changes_max = held + self.compaction.after.max(held / 4);
+        }
+    }
+}

@@ -1,0 +1,203 @@
+//! One document in memory, and its [`State`].
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+
+use super::queue::{Incoming, Task, Waiter};
+use crate::api::{BatchId, LoadId};
+use crate::documents::{Document, DocumentId, Log};
+use crate::replication::store::Store;
+use crate::replication::store::base::Base;
+use crate::replication::store::records::DocumentRecord;
+use crate::storage::Write;
+
+/// Overhead per entry: 600 bytes in a map two-thirds full, plus its LRU slot.
+const OPEN_BYTES: usize = 1_024;
+
+/// Where a document's content is. The [module](super) draws the transitions.
+#[derive(Debug)]
+pub(super) enum State<D> {
+    /// Only in storage. The log may be in memory, which is enough to admit changes.
+    Absent,
+    /// Storage is reading the rows, or a job is decoding them. Answers to any other load are stale.
+    Loading(LoadId),
+    Ready(D),
+    /// Lent to the job of this number. The verdict of any other job is stale.
+    InJob(u64),
+    /// A rebuild is replacing the rows.
+    Rewriting,
+}
+
+#[derive(Debug)]
+pub(crate) struct Open<D> {
+    pub(super) id: DocumentId,
+    state: State<D>,
+    /// Includes changes that are not durable yet.
+    pub(super) log: Option<Log>,
+    /// Present while `log` begins at the document's base.
+    pub(super) base: Option<Box<Base>>,
+    /// Describes `log`, so it can be ahead of the index.
+    pub(super) record: Option<DocumentRecord>,
+    /// Changes not yet in the content, with their log indexes.
+    pub(super) unapplied: Vec<(usize, Bytes)>,
+    pub(super) waiters: VecDeque<Waiter>,
+    pub(super) incoming: VecDeque<Incoming>,
+    pub(super) tasks: VecDeque<Task>,
+    /// Compaction needs the content.
+    pub(super) wants_content: bool,
+    pub(super) trials_awaited: u8,
+    /// The last batch that writes this document.
+    pub(super) batch: Option<BatchId>,
+    /// Load the full log, ignoring snapshots.
+    pub(super) is_whole: bool,
+    /// Load from a snapshot before this index.
+    pub(super) start_before: Option<usize>,
+    /// Replaces snapshots later than the log's start. Written with the next change or snapshot.
+    pub(super) outdated_snapshots: Vec<Write>,
+    /// Raises the compaction threshold.
+    pub(super) changes_max: usize,
+    /// Raises the number of changes that compaction keeps.
+    pub(super) changes_kept: usize,
+}
+
+impl<D: Document> Open<D> {
+    pub(super) fn new(id: DocumentId) -> Self {
+        Self {
+            id,
+            state: State::Absent,
+            log: None,
+            base: None,
+            record: None,
+            unapplied: Vec::new(),
+            waiters: VecDeque::new(),
+            incoming: VecDeque::new(),
+            tasks: VecDeque::new(),
+            wants_content: false,
+            trials_awaited: 0,
+            batch: None,
+            is_whole: false,
+            start_before: None,
+            outdated_snapshots: Vec::new(),
+            changes_max: 0,
+            changes_kept: 0,
+        }
+    }
+
+    pub(crate) const fn id(&self) -> &DocumentId {
+        &self.id
+    }
+
+    pub(crate) const fn log(&self) -> Option<&Log> {
+        self.log.as_ref()
+    }
+
+    pub(crate) const fn record(&self) -> Option<&DocumentRecord> {
+        self.record.as_ref()
+    }
+
+    pub(crate) fn first_waiter(&self) -> Option<&Waiter> {
+        self.waiters.front()
+    }
+
+    pub(crate) fn has_tasks(&self) -> bool {
+        !self.tasks.is_empty()
+    }
+
+    /// The batch after which everything in memory is durable.
+    pub(crate) fn pending_batch(&self, store: &Store) -> Option<BatchId> {
+        self.batch.filter(|batch| store.is_pending(*batch))
+    }
+
+    pub(super) const fn state(&self) -> &State<D> {
+        &self.state
+    }
+
+    pub(super) fn content_mut(&mut self) -> Option<&mut D> {
+        if let State::Ready(document) = &mut self.state { Some(document) } else { None }
+    }
+
+    pub(super) const fn awaits_rows(&self) -> bool {
+        matches!(self.state, State::Loading(_) | State::Rewriting)
+    }
+
+    pub(super) const fn is_in_job(&self) -> bool {
+        matches!(self.state, State::InJob(_))
+    }
+
+    /// Whether no write, load or job is in flight.
+    pub(super) fn is_quiet(&self, store: &Store) -> bool {
+        self.pending_batch(store).is_none() && !self.awaits_rows() && !self.is_in_job()
+    }
+
+    pub(super) fn is_awaited(&self) -> bool {
+        !self.waiters.is_empty() || !self.incoming.is_empty() || !self.tasks.is_empty() || self.wants_content
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        !self.awaits_rows() && !self.is_awaited() && !self.is_in_job()
+    }
+
+    /// A load can be followed by another one: first the snapshot, then the changes after it.
+    pub(super) fn begin_load(&mut self, load: LoadId) {
+        assert!(matches!(self.state, State::Absent | State::Loading(_)), "a load would replace content or a rebuild");
+        self.state = State::Loading(load);
+    }
+
+    pub(super) fn begin_rewrite(&mut self) {
+        self.reset();
+        self.state = State::Rewriting;
+    }
+
+    /// Ends a load or a rebuild, with or without success.
+    pub(super) fn end_load(&mut self) {
+        if self.awaits_rows() {
+            self.state = State::Absent;
+        }
+    }
+
+    /// Returns the content, unless the job is to build it.
+    pub(super) fn begin_job(&mut self, number: u64) -> Option<D> {
+        assert!(self.log.is_some(), "a job brings the content up to a log");
+        match std::mem::replace(&mut self.state, State::InJob(number)) {
+            State::Ready(document) => Some(document),
+            State::Absent => None,
+            State::Loading(_) | State::InJob(_) | State::Rewriting => unreachable!("the document is busy"),
+        }
+    }
+
+    pub(super) fn set_content(&mut self, document: D) {
+        assert!(self.log.is_some() && !self.awaits_rows(), "content belongs to a log in memory");
+        self.state = State::Ready(document);
+    }
+
+    /// A running job's verdict becomes stale. A load goes on.
+    pub(super) fn drop_content(&mut self) {
+        if !self.awaits_rows() {
+            self.state = State::Absent;
+        }
+    }
+
+    /// Forces a reload from storage.
+    pub(super) fn reset(&mut self) {
+        self.drop_content();
+        self.log = None;
+        self.base = None;
+        self.start_before = None;
+        self.outdated_snapshots.clear();
+        self.wants_content = false;
+        self.record = None;
+        self.unapplied.clear();
+        self.batch = None;
+    }
+
+    /// The bytes of the log, and those of the content.
+    pub(super) fn weigh(&self) -> (usize, usize) {
+        let unapplied: usize = self.unapplied.iter().map(|(_, chunk)| chunk.len()).sum();
+        let content = if let State::Ready(document) = &self.state { document.weight() } else { 0 };
+        (
+            OPEN_BYTES + self.log.as_ref().map_or(0, Log::weight),
+            content + unapplied + self.base.as_deref().map_or(0, Base::weight),
+        )
+    }
+}

@@ -1,0 +1,112 @@
+//! The task queue, and the steps with which tasks remove or replace a document's rows.
+
+use std::collections::VecDeque;
+
+use super::Documents;
+use super::queue::Task;
+use crate::documents::Document;
+use crate::replication::store::Store;
+use crate::replication::store::base::Base;
+use crate::replication::store::batch::{Completion, Origin};
+use crate::replication::store::records::{DocKey, DocumentRecord};
+
+impl<D: Document> Documents<D> {
+    /// Whether no write, load or job of the document is in flight, so that a task may start.
+    pub(crate) fn is_quiet(&self, store: &Store, key: &DocKey) -> bool {
+        self.cache.get(key).is_some_and(|open| open.is_quiet(store)) && store.is_started()
+    }
+
+    /// Whether the first task needs only a quiet document.
+    pub(crate) fn is_task_ready(&self, key: &DocKey) -> bool {
+        let Some(open) = self.cache.get(key) else { return false };
+        open.tasks.front().is_some_and(|task| match task {
+            Task::Check | Task::Purge { .. } | Task::Recreate { .. } | Task::PurgeCreator { .. } => open.log.is_some(),
+            Task::EndHealing => open.incoming.is_empty(),
+            Task::StartTrim { .. }
+            | Task::CommitTrim
+            | Task::Rebuild(_)
+            | Task::RewriteRecord
+            | Task::Recompute
+            | Task::Forget { .. } => true,
+        })
+    }
+
+    pub(crate) fn pop_task(&mut self, key: &DocKey) -> Option<Task> {
+        self.cache.get_mut(key)?.tasks.pop_front()
+    }
+
+    /// Also cancels a compaction that waits for the content.
+    pub(crate) fn take_tasks(&mut self, key: &DocKey) -> VecDeque<Task> {
+        let Some(open) = self.cache.get_mut(key) else { return VecDeque::new() };
+        open.wants_content = false;
+        std::mem::take(&mut open.tasks)
+    }
+
+    /// Blocks the document until [`Documents::end_load`].
+    pub(crate) fn begin_rewrite(&mut self, key: &DocKey) {
+        if let Some(open) = self.cache.get_mut(key) {
+            open.begin_rewrite();
+        }
+    }
+
+    /// Removes the document's changes and snapshots. The caller must then stage or remove the record.
+    pub(crate) fn clear(&mut self, store: &mut Store, key: DocKey) {
+        let record = store.index().record(&key);
+        if let Some(record) = &record {
+            store.remove_rows(&key, record.base.rows().start..record.changes);
+        }
+        store.extend(self.compaction.removals(key, record.map_or(usize::MAX, |record| record.changes as usize)));
+        self.drop_orphans(store, &key);
+        store.begin_replacing(key);
+        if let Some(open) = self.cache.get_mut(&key) {
+            open.reset();
+            open.tasks.retain(Task::outlasts_rewrite);
+        }
+    }
+
+    pub(crate) fn remove_record(&mut self, store: &mut Store, key: DocKey, purged: bool) {
+        let batch = store.remove_record(key, purged);
+        if let Some(open) = self.cache.get_mut(&key) {
+            open.batch = Some(batch);
+        }
+    }
+
+    pub(crate) fn on_removed(&mut self, key: &DocKey) {
+        self.cache.remove_if_idle(key);
+    }
+
+    /// Writes the record again at a new feed position, so that clients read the document again.
+    pub(crate) fn rewrite_record(&mut self, store: &mut Store, key: DocKey) {
+        let Some(mut record) = store.index().record(&key) else { return };
+        record.sequence = store.next_sequence();
+        if let Some(open) = self.cache.get_mut(&key) {
+            open.reset();
+        }
+        self.stage(store, key, record, None, Origin::Repair);
+    }
+
+    /// Replaces the changes before `base` with it. `record` is the durable one.
+    pub(crate) fn replace_with_base(
+        &mut self,
+        store: &mut Store,
+        key: DocKey,
+        mut record: DocumentRecord,
+        base: &Base,
+    ) {
+        store.remove_rows(&key, record.base.rows().start..base.rank.rows().start);
+        store.extend(base.writes(&key));
+        let stored = (record.changes - base.rank.changes) as usize;
+        store.extend(self.compaction.removals_beyond(key, stored, record.changes as usize));
+        (record.base, record.verified) = (base.rank, record.verified.max(base.rank.changes));
+        store.note_removal(0);
+        let batch = store.write(record.write(&key));
+        store.then(Completion::Trimmed { key, base: base.rank });
+        let Some(open) = self.cache.get_mut(&key) else { return };
+        if open.log.as_ref().is_some_and(|log| log.start() > base.rank.changes as usize) {
+            open.record.iter_mut().for_each(|record| record.base = base.rank);
+        } else {
+            open.reset();
+        }
+        open.batch = Some(batch);
+    }
+}

@@ -1,0 +1,20 @@
+//! Reads of stored rows that bypass the open documents, so that they evict nothing and wait for no edit.
+//!
+//! [`serve`] answers the repair requests of peers, [`history`] lists changes, and [`version`] builds an earlier value.
+//! No reader writes a row.
+
+pub(crate) mod history;
+mod missing;
+pub(crate) mod serve;
+pub(crate) mod version;
+
+use self::history::Histories;
+use self::serve::Serves;
+use self::version::Versions;
+
+#[derive(Debug, Default)]
+pub(crate) struct Readers {
+    pub(crate) serves: Serves,
+    pub(crate) histories: Histories,
+    pub(crate) versions: Versions,
+}

@@ -1,0 +1,188 @@
+//! History listings.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use bytes::Bytes;
+use data_encoding::HEXLOWER;
+
+use crate::api::{Event, HistoryEntry, ReadError, ReadId};
+use crate::documents::{ChangeHeader, ChangeKind, Document, DocumentId, Quarantine};
+use crate::faults::Faults;
+use crate::identity::ChangeHash;
+use crate::replication::open::update::INLINE_BYTES_MAX;
+use crate::replication::store::Store;
+use crate::replication::store::base::Base;
+use crate::replication::store::outbox::LoadPurpose;
+use crate::replication::store::records::{DocKey, DocumentRecord, StoredChange, changes_between, changes_of};
+use crate::replication::store::stored::{extend_log, log_at, read_from};
+use crate::storage::Query;
+
+/// Reads one extra change at each end, to join deletes with their editors. Quarantine reasons need the full log.
+fn query(key: &DocKey, record: &DocumentRecord, changes: &Range<u32>) -> Query {
+    if record.quarantined > 0 {
+        return changes_of(key);
+    }
+    let end = changes.end.saturating_add(1).min(record.changes);
+    changes_between(key, changes.start.saturating_sub(1).max(record.base.changes).min(end), end, usize::MAX)
+}
+
+/// The listings in progress.
+#[derive(Debug, Default)]
+pub(crate) struct Histories {
+    /// Requests that wait for the start. Until then, recovered data may exist only in the page cache.
+    early: Vec<(ReadId, DocumentId, Range<u32>)>,
+    /// Those that are loading or in a job.
+    running: usize,
+}
+
+impl Histories {
+    pub(crate) fn len(&self) -> usize {
+        self.early.len() + self.running
+    }
+
+    pub(crate) fn start(&mut self, store: &mut Store, id: ReadId, document: &DocumentId, changes: Range<u32>) {
+        let key = store.index().key(document);
+        if !store.is_started() && store.is_failed() || store.index().is_hidden(&key) {
+            store.outbox.event(Event::History(id, Err(ReadError::Unreadable)));
+        } else if !store.is_started() {
+            self.early.push((id, document.clone(), changes));
+        } else if let Some(record) = store.index().record(&key) {
+            self.running += 1;
+            store.outbox.load(query(&key, &record, &changes), LoadPurpose::History(id, key, changes));
+        } else {
+            store.outbox.event(Event::History(id, Err(ReadError::NotFound)));
+        }
+    }
+
+    /// Call when the store has started or failed.
+    pub(crate) fn resume_early(&mut self, store: &mut Store) {
+        for (id, document, changes) in std::mem::take(&mut self.early) {
+            self.start(store, id, &document, changes);
+        }
+    }
+
+    pub(crate) fn on_loaded<D: Document>(
+        &mut self,
+        store: &mut Store,
+        (id, key, changes): (ReadId, DocKey, Range<u32>),
+        rows: Vec<(Bytes, Bytes)>,
+    ) -> Option<HistoryPage> {
+        let Some(record) = store.index().record(&key) else {
+            self.finish(store, id, Err(ReadError::NotFound));
+            return None;
+        };
+        let genesis = D::genesis_hash(&store.genesis(&record.id));
+        Some(HistoryPage { id, changes, durable: record.changes, genesis, rows, faults: store.faults() })
+    }
+
+    pub(crate) fn finish(&mut self, store: &mut Store, id: ReadId, answer: Result<Vec<HistoryEntry>, ReadError>) {
+        self.running -= 1;
+        store.outbox.event(Event::History(id, answer));
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct HistoryPage {
+    id: ReadId,
+    changes: Range<u32>,
+    /// The index's change count; storage may be ahead.
+    durable: u32,
+    genesis: ChangeHash,
+    rows: Vec<(Bytes, Bytes)>,
+    faults: Faults,
+}
+
+impl HistoryPage {
+    pub(crate) const fn id(&self) -> ReadId {
+        self.id
+    }
+
+    pub(crate) fn is_small(&self) -> bool {
+        self.rows.iter().map(|(_, value)| value.len()).sum::<usize>() <= INLINE_BYTES_MAX
+    }
+
+    pub(crate) fn run<D: Document>(&self) -> Result<Vec<HistoryEntry>, ReadError> {
+        let (changes, genesis) = (&self.changes, self.genesis);
+        let (base, rows) = Base::split(&self.rows, &genesis);
+        let first =
+            rows.first().and_then(|(key, value)| StoredChange::read(key, value)).map_or(0, |change| change.order);
+        let rows = rows.get(..self.durable.saturating_sub(first) as usize).unwrap_or(rows);
+        let (stored, headers) = read_from::<D>(rows, first).ok_or(ReadError::Unreadable)?;
+        // Inherited quarantine is derived from the log.
+        let log = if first == 0 || base.is_some() {
+            let start = log_at(&genesis, base.as_ref().map(|base| &base.snapshot));
+            Some(extend_log(start, &stored, &headers, self.faults).ok_or(ReadError::Unreadable)?)
+        } else {
+            None
+        };
+        let is_selected = |change: &StoredChange| changes.contains(&change.order);
+        let selected: BTreeSet<String> = stored
+            .iter()
+            .zip(&headers)
+            .filter(|(change, _)| is_selected(change))
+            .map(|(_, header)| header.hash.to_string())
+            .collect();
+        let entry = |(change, header): (&StoredChange, &ChangeHeader)| {
+            let editor = D::editor(&change.chunk).map(|editor| editor.to_string());
+            let is_signature = editor.is_some() && header.ops == 0 && header.kind == ChangeKind::Edit;
+            let quarantine = log.as_ref().and_then(|log| log.quarantined(change.order as usize));
+            (HistoryEntry { editor, ..entry(change, header, &genesis, quarantine) }, is_signature)
+        };
+        let mut history = signed(stored.iter().zip(&headers).map(entry).collect());
+        history.retain(|entry| selected.contains(&entry.hash));
+        Ok(history)
+    }
+}
+
+/// Merges each delete with the preceding flagged change, which names its editor.
+fn signed(entries: Vec<(HistoryEntry, bool)>) -> Vec<HistoryEntry> {
+    let mut signatures: BTreeMap<String, HistoryEntry> = BTreeMap::new();
+    let mut joined = BTreeSet::new();
+    let mut history: Vec<HistoryEntry> = Vec::with_capacity(entries.len());
+    for (mut entry, is_signature) in entries {
+        let is_own = |dep: &String| {
+            let signature = signatures.get(dep).filter(|_| entry.kind == "delete");
+            signature.is_some_and(|signature| signature.actor == entry.actor && signature.seq + 1 == entry.seq)
+        };
+        if let Some(own) = entry.deps.iter().position(is_own)
+            && let Some(signature) = signatures.remove(&entry.deps.swap_remove(own))
+        {
+            entry.editor = signature.editor;
+            entry.deps.extend(signature.deps);
+            entry.deps.sort_unstable();
+            entry.deps.dedup();
+            joined.insert(signature.hash);
+        }
+        if is_signature {
+            signatures.insert(entry.hash.clone(), entry.clone());
+        }
+        history.push(entry);
+    }
+    history.retain(|entry| !joined.contains(&entry.hash));
+    history
+}
+
+fn entry(
+    change: &StoredChange,
+    header: &ChangeHeader,
+    genesis: &ChangeHash,
+    quarantine: Option<Quarantine>,
+) -> HistoryEntry {
+    HistoryEntry {
+        hash: header.hash.to_string(),
+        deps: header.deps.iter().filter(|dep| *dep != genesis).map(ToString::to_string).collect(),
+        node: header.actor.node().map(|node| node.to_string()).unwrap_or_default(),
+        editor: None,
+        actor: HEXLOWER.encode(&header.actor.0),
+        seq: header.seq,
+        time: header.wall.0,
+        kind: match header.kind {
+            ChangeKind::Edit => "edit",
+            ChangeKind::Delete => "delete",
+        },
+        bytes: change.chunk.len(),
+        quarantine: quarantine.map(|why| why.to_string()),
+        dropped: quarantine.is_some() && change.dropped,
+    }
+}

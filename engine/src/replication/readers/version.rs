@@ -1,0 +1,173 @@
+//! Reads a document as of given heads. Tries the latest snapshot first, then the full log. All servers that hold these
+//! changes return the same value.
+
+use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use bytes::Bytes;
+
+use crate::api::{Event, LoadId, ReadError, ReadId, VERSION_BYTES_MAX, VersionView};
+use crate::documents::{Document, DocumentId};
+use crate::faults::{Faults, planted};
+use crate::identity::ChangeHash;
+use crate::replication::open::Documents;
+use crate::replication::open::update::INLINE_BYTES_MAX;
+use crate::replication::store::Store;
+use crate::replication::store::outbox::LoadPurpose;
+use crate::replication::store::records::{DocKey, DocumentRecord, Snapshot, changes_between};
+use crate::replication::store::stored::{Chunks, Stored, content_at, extend_log, log_at};
+
+/// Allows for keys and concurrent changes.
+const ROW_BYTES_MAX: usize = 4 * VERSION_BYTES_MAX;
+
+#[derive(Debug)]
+pub(crate) struct Version {
+    id: ReadId,
+    key: DocKey,
+    heads: Vec<ChangeHash>,
+    genesis: DocumentId,
+    record: DocumentRecord,
+    snapshot: Option<Snapshot>,
+    rows: Vec<(Bytes, Bytes)>,
+    /// Whether `rows` reach the end of the log.
+    is_complete: bool,
+    faults: Faults,
+}
+
+impl Version {
+    pub(crate) const fn key(&self) -> DocKey {
+        self.key
+    }
+
+    pub(crate) fn is_small(&self) -> bool {
+        let snapshot = self.snapshot.as_ref().map_or(0, |snapshot| snapshot.kept.len());
+        let bytes = snapshot + self.rows.iter().map(|(_, value)| value.len()).sum::<usize>();
+        self.record.verified == self.record.changes && bytes <= INLINE_BYTES_MAX
+    }
+
+    pub(crate) fn run<D: Document>(&mut self) -> Result<VersionView, ReadError> {
+        let rows = std::mem::take(&mut self.rows);
+        catch_unwind(AssertUnwindSafe(|| self.build::<D>(&rows))).unwrap_or(Err(ReadError::Unreadable))
+    }
+
+    fn build<D: Document>(&self, rows: &[(Bytes, Bytes)]) -> Result<VersionView, ReadError> {
+        let root = D::genesis_hash(&self.genesis);
+        let stored =
+            Stored::read::<D>(rows, self.snapshot.as_ref(), &root, self.faults).ok_or(ReadError::Unreadable)?;
+        let log = stored.log.as_ref().ok_or(ReadError::Unreadable)?;
+        for head in &self.heads {
+            planted!(self.faults, VersionGuessed if log.index_of(head).is_none(), continue);
+            let index = match log.index_of(head) {
+                Some(index) => index,
+                None if self.is_complete => return Err(ReadError::NoVersion),
+                None => return Err(ReadError::VersionTooLong),
+            };
+            if let Some(why) = log.quarantined(index) {
+                return Err(ReadError::NotApplied(why));
+            }
+        }
+        let later = log.lacking(&[&self.heads[..], &[root]].concat()).ok_or(ReadError::NoVersion)?;
+        let both = stored.changes.iter().cloned().zip(stored.headers.iter().cloned());
+        let (changes, headers): (Vec<_>, Vec<_>) =
+            both.filter(|(change, _)| later.binary_search(&change.order).is_err()).unzip();
+        if changes.iter().map(|change| change.chunk.len()).sum::<usize>() > VERSION_BYTES_MAX {
+            return Err(ReadError::VersionTooLong);
+        }
+        let start = self.snapshot.as_ref().or(stored.base_snapshot());
+        let then = extend_log(log_at(&root, start), &changes, &headers, self.faults).ok_or(ReadError::Unreadable)?;
+        let chunks = Chunks::of(changes.iter(), self.record.verified);
+        let trial = content_at::<D>(&self.genesis, start).and_then(|document| chunks.apply_to(document));
+        let mut trial = trial.map_err(|_| ReadError::Unreadable)?;
+        match trial.refused.first() {
+            Some((_, why)) => Err(ReadError::NotApplied(*why)),
+            None => Ok(VersionView { value: trial.document.value(), deleted: then.is_deleted() }),
+        }
+    }
+}
+
+/// The reads in progress.
+#[derive(Debug, Default)]
+pub(crate) struct Versions {
+    loading: BTreeMap<LoadId, Box<Version>>,
+    /// Includes those in a job.
+    pending: usize,
+}
+
+impl Versions {
+    pub(crate) const fn len(&self) -> usize {
+        self.pending
+    }
+
+    pub(crate) fn start<D: Document>(
+        &mut self,
+        store: &mut Store,
+        open: &Documents<D>,
+        id: ReadId,
+        document: &DocumentId,
+        heads: Vec<ChangeHash>,
+    ) {
+        let key = store.index().key(document);
+        let record = if store.is_failed() || store.index().is_hidden(&key) {
+            Err(ReadError::Unreadable)
+        } else if !store.is_started() || self.pending >= store.limits().versions {
+            Err(ReadError::Busy)
+        } else {
+            store.index().record(&key).ok_or(ReadError::NotFound)
+        };
+        let record = match record {
+            Ok(record) => record,
+            Err(error) => return store.outbox.event(Event::Version(id, Err(error))),
+        };
+        self.pending += 1;
+        let (genesis, rows, faults) = (store.genesis(document), Vec::new(), store.faults());
+        let version = Version { id, key, heads, genesis, record, snapshot: None, rows, is_complete: true, faults };
+        if open.may_be_cut(&version.record) {
+            self.loading.insert(store.outbox.load(Snapshot::of(&key), LoadPurpose::VersionSnapshot), Box::new(version));
+        } else {
+            self.load_changes(store, Box::new(version), None);
+        }
+    }
+
+    pub(crate) fn on_snapshot_loaded<D: Document>(&mut self, store: &mut Store, load: LoadId, rows: &[(Bytes, Bytes)]) {
+        let version = self.end_load(load);
+        let snapshot = Snapshot::read(&version.key, rows).filter(|found| found.is_usable::<D>(&version.record));
+        self.load_changes(store, version, snapshot);
+    }
+
+    fn load_changes(&mut self, store: &mut Store, mut version: Box<Version>, snapshot: Option<Snapshot>) {
+        let from = snapshot.as_ref().map_or(0, |snapshot| snapshot.cut.changes());
+        version.snapshot = snapshot;
+        let query = changes_between(&version.key, from, version.record.changes, ROW_BYTES_MAX);
+        self.loading.insert(store.outbox.load(query, LoadPurpose::Version), version);
+    }
+
+    /// Returns the job that builds the value.
+    pub(crate) fn on_loaded(&mut self, load: LoadId, rows: Vec<(Bytes, Bytes)>, is_complete: bool) -> Box<Version> {
+        let mut version = self.end_load(load);
+        (version.rows, version.is_complete) = (rows, is_complete);
+        version
+    }
+
+    pub(crate) fn on_load_failed(&mut self, store: &mut Store, load: LoadId) {
+        let version = self.end_load(load);
+        self.on_built(store, version, Err(ReadError::Unreadable));
+    }
+
+    fn end_load(&mut self, load: LoadId) -> Box<Version> {
+        self.loading.remove(&load).expect("each load is answered once")
+    }
+
+    pub(crate) fn on_built(
+        &mut self,
+        store: &mut Store,
+        version: Box<Version>,
+        answer: Result<VersionView, ReadError>,
+    ) {
+        if answer.is_err() && version.snapshot.is_some() {
+            return self.load_changes(store, version, None);
+        }
+        self.pending -= 1;
+        planted!(store.faults(), VersionsLeak, self.pending += 1);
+        store.outbox.event(Event::Version(version.id, answer));
+    }
+}

@@ -1,0 +1,129 @@
+//! Brings a log back in line with the cluster when changes cannot simply be merged, and loses no edit over it.
+//!
+//! | A log | is noticed by | and then |
+//! |---|---|---|
+//! | has changes that do not follow a peer's base | [`late`] | is [rebuilt](rebuild) on that base |
+//! | has changes of purged actors | the retention part | is rebuilt without them |
+//! | has damaged or missing rows | [`damage`] | is rebuilt from the intact rows, and refetched |
+//! | reads otherwise than its snapshot or cache | the [`scrub`] | loses those |
+//!
+//! # A late change of a trimmed document
+//!
+//! Server B was force-left and kept writing. Meanwhile the cluster has trimmed the document. When B returns:
+//!
+//! 1. Server A refuses B's change, because it does not descend from A's base, and replies with the rank of that base.
+//! 2. B has the lower rank. It [fetches the base](late) and queues a rebuild of the document.
+//! 3. The [`rebuild`] writes a new log that begins at the base. The same batch stores what B's late changes did as an
+//!    [`unplaced`] edit, so a crash loses neither.
+//! 4. Requests for the document [wait](holds) while B fetches the rest in a full sync.
+//! 5. B [`replay`]s the edits as a new change, which replicates like any other. A field that the cluster has changed too
+//!    stays listed, until an operator applies or dismisses it.
+
+pub(crate) mod damage;
+mod holds;
+pub(crate) mod late;
+pub(crate) mod rebuild;
+pub(crate) mod replay;
+pub(crate) mod scrub;
+pub(crate) mod unplaced;
+
+use self::damage::Healing;
+pub(crate) use self::damage::RowCounts;
+use self::late::Bases;
+use self::rebuild::{Rebuilds, Rebuilt};
+use self::scrub::Scrub;
+use self::unplaced::UnplacedEdits;
+use super::open::Documents;
+use super::open::queue::Cause;
+use super::retention::Retained;
+use super::retention::purge::Dropped;
+use super::store::Store;
+use super::store::batch::Completion;
+use super::store::records::{Corrupt, DocKey};
+use crate::documents::{Document, DocumentId};
+use crate::retention::HistoryStatus;
+
+/// Each field owns its state. The methods here are those that involve several.
+#[derive(Debug, Default)]
+pub(crate) struct Recovery {
+    pub(crate) bases: Bases,
+    pub(crate) rebuilds: Rebuilds,
+    pub(crate) unplaced: UnplacedEdits,
+    pub(crate) healing: Healing,
+    pub(crate) scrub: Scrub,
+}
+
+/// The lower parts, which recovery borrows while it handles an event.
+pub(crate) struct Context<'a, D> {
+    pub(crate) store: &'a mut Store,
+    pub(crate) open: &'a mut Documents<D>,
+    pub(crate) retained: &'a mut Retained<D>,
+}
+
+impl Recovery {
+    /// Ignores unrelated keys.
+    pub(crate) fn recover(&mut self, key: &[u8], value: &[u8]) -> Result<(), Corrupt> {
+        self.unplaced.recover(key, value)?;
+        self.healing.recover(key, value)
+    }
+
+    /// Restores a damaged row from memory. Ignores unrelated keys.
+    pub(crate) fn rewrite(&self, store: &mut Store, key: &[u8]) {
+        self.unplaced.rewrite(store, key);
+        self.healing.rewrite(store, key);
+    }
+
+    /// The greatest number among the unplaced edits and damage reports.
+    pub(crate) fn last_report(&self) -> Option<u64> {
+        self.unplaced.last_number().max(self.healing.last_number())
+    }
+
+    pub(crate) fn add_status(&self, status: HistoryStatus) -> HistoryStatus {
+        let healed_documents = self.healing.healed() + self.scrub.recomputed();
+        HistoryStatus { unplaced: self.unplaced.len(), damaged: self.healing.len(), healed_documents, ..status }
+    }
+
+    /// Removes a document that holds changes of purged actors, or rebuilds it without them.
+    pub(crate) fn drop_purged(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey) {
+        match cx.retained.drop_purged(cx.store, cx.open, key) {
+            Some(Dropped::Whole) => self.healing.end(cx, key),
+            Some(Dropped::HasNews(purged)) => self.rebuilds.start(cx, key, Cause::Purged(purged, None)),
+            None => {}
+        }
+    }
+
+    /// Puts a rebuilt log and what it has left out into one batch.
+    pub(crate) fn commit_rebuild(
+        &mut self,
+        cx: &mut Context<'_, impl Document>,
+        (key, id): (DocKey, DocumentId),
+        cause: &Cause,
+        mut new: Rebuilt,
+    ) {
+        // This run's actor may have changes that are not in the new log, and must not use their numbers again.
+        if !new.left_out.is_empty() || !matches!(cause, Cause::Base(..)) {
+            cx.store.author.renew_actors();
+        }
+        cx.retained.clear(cx.store, cx.open, key);
+        cx.store.extend(std::mem::take(&mut new.writes));
+        if let Some((edits, losers)) = new.edits.take() {
+            self.unplaced.add(cx, id.clone(), edits, losers);
+        }
+        match cause {
+            Cause::Damage(_) => self.healing.on_salvaged(cx, key, &id, &new),
+            Cause::Purged(..) => {
+                self.healing.end(cx, key);
+                cx.retained.purge_left_out(cx.store, key, &new.left_out);
+            }
+            Cause::Base(..) => {}
+        }
+        if new.log.is_empty() {
+            cx.open.remove_record(cx.store, key, matches!(cause, Cause::Purged(..)));
+        } else {
+            new.stage(cx, key, id);
+        }
+        if let Some(ticket) = cause.ticket() {
+            cx.store.then(Completion::Ticket(ticket));
+        }
+    }
+}

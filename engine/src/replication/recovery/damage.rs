@@ -1,0 +1,305 @@
+//! Heals documents with damaged or missing rows.
+//!
+//! 1. The node hides the document and [rebuilds](super::rebuild) its log from the intact changes.
+//! 2. Its root now differs, so repair fetches the rest.
+//! 3. The document is healed once its former heads return. Otherwise the node reports a loss.
+//!
+//! After a loss, a node serves its peers' version. Without peers, the document stays unreadable until it is replaced or
+//! deleted, or the report is dismissed.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::Context;
+use super::rebuild::{Rebuilds, Rebuilt};
+use crate::documents::{Document, DocumentId, Scope};
+use crate::identity::ChangeHash;
+use crate::replication::open::queue::{Cause, Incoming, Task};
+use crate::replication::store::Store;
+use crate::replication::store::batch::{Completion, Origin};
+use crate::replication::store::index::Index;
+use crate::replication::store::meta::{DAMAGED, document_in, meta_write};
+use crate::replication::store::outbox::LoadPurpose;
+use crate::replication::store::records::{Corrupt, DocKey, Snapshot, decode};
+use crate::retention::{Damaged, Notice};
+use crate::storage::Table;
+
+/// The latest detached changes are kept, since peers are least likely to have them.
+const DETACHED_BYTES_MAX: usize = 8 << 20;
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Damage {
+    number: u64,
+    document: Option<DocumentId>,
+    /// Former heads still missing; empty if unknown.
+    heads: Vec<ChangeHash>,
+    changes: u32,
+    missing: u32,
+    /// Intact changes that depend on damaged changes.
+    detached: Vec<Bytes>,
+    is_salvaged: bool,
+    is_lost: bool,
+    pub(crate) is_readable: bool,
+}
+
+/// Row count and end index per document in a salvaged store.
+pub(crate) type RowCounts = BTreeMap<DocKey, (u32, u32)>;
+
+#[derive(Debug, Default)]
+pub(crate) struct Healing {
+    damaged: BTreeMap<DocKey, Damage>,
+    /// The new states that await storage, in the order of their completions. `None` ends a report.
+    saving: VecDeque<Option<Damage>>,
+    healed: u64,
+}
+
+impl Healing {
+    /// Ignores unrelated keys.
+    pub(crate) fn recover(&mut self, key: &[u8], value: &[u8]) -> Result<(), Corrupt> {
+        if let Some(document) = document_in(key, DAMAGED) {
+            self.damaged.insert(document, decode(Table::Meta, value)?);
+        }
+        Ok(())
+    }
+
+    /// Restores a damaged row from memory. Ignores unrelated keys.
+    pub(crate) fn rewrite(&self, store: &mut Store, key: &[u8]) {
+        if let Some(document) = document_in(key, DAMAGED) {
+            store.write(meta_write(key, &[], self.damaged.get(&document)));
+        }
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.damaged.len()
+    }
+
+    pub(crate) const fn healed(&self) -> u64 {
+        self.healed
+    }
+
+    pub(crate) fn last_number(&self) -> Option<u64> {
+        self.damaged.values().map(|damage| damage.number).max()
+    }
+
+    /// Hides previously damaged and incomplete documents.
+    pub(crate) fn recall(&mut self, cx: &mut Context<'_, impl Document>, rows: Option<RowCounts>) {
+        for (key, damage) in &self.damaged {
+            cx.store.set_hidden(*key, !damage.is_readable);
+        }
+        let Some(mut rows) = rows else { return };
+        let mut incomplete = Vec::new();
+        for (key, record) in cx.store.index().updated_after(0) {
+            if rows.remove(&key) != Some((record.changes - record.base.rows().start, record.changes)) {
+                incomplete.push((key, record.changes));
+            }
+        }
+        for (key, changes) in incomplete.into_iter().chain(rows.into_iter().map(|(key, (_, end))| (key, end))) {
+            self.note_damage(cx, key, changes);
+        }
+    }
+
+    pub(crate) fn on_corrupt_log(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey) {
+        let record = cx.store.index().record(&key).filter(|_| cx.retained.is_enabled() && !cx.store.is_failed());
+        if let Some(record) = record {
+            self.note_damage(cx, key, record.changes);
+            cx.open.push_task(key, &record.id, Task::Check);
+        }
+    }
+
+    fn note_damage(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey, changes: u32) {
+        if self.needs_salvage(&key) {
+            return;
+        }
+        let mut damage = self
+            .damaged
+            .remove(&key)
+            .unwrap_or_else(|| Damage { number: cx.retained.next_report_number(), ..Damage::default() });
+        damage.document = cx.store.index().id(&key).or(damage.document);
+        (damage.changes, damage.missing) = (damage.changes.max(changes), changes);
+        (damage.is_salvaged, damage.is_lost, damage.is_readable) = (false, false, false);
+        cx.store.outbox.notify(Notice::Damaged { document: damage.document.clone() });
+        cx.store.write(meta_write(DAMAGED, &key.0, Some(&damage)));
+        self.damaged.insert(key, damage);
+        cx.store.set_hidden(key, true);
+        cx.retained.on_data_lost();
+    }
+
+    pub(crate) fn needs_salvage(&self, key: &DocKey) -> bool {
+        self.damaged.get(key).is_some_and(|damage| !damage.is_salvaged)
+    }
+
+    pub(crate) fn is_healing(&self) -> bool {
+        self.damaged.values().any(|damage| !damage.is_lost)
+    }
+
+    pub(crate) fn is_lost(&self, key: &DocKey) -> bool {
+        self.damaged.get(key).is_some_and(|damage| damage.is_lost)
+    }
+
+    /// The stored documents that wait for their rebuild.
+    pub(crate) fn unsalvaged(&self, index: &Index) -> Vec<DocKey> {
+        self.damaged.keys().filter(|key| self.needs_salvage(key) && index.contains(key)).copied().collect()
+    }
+
+    pub(crate) fn on_salvaged(
+        &mut self,
+        cx: &mut Context<'_, impl Document>,
+        key: DocKey,
+        id: &DocumentId,
+        new: &Rebuilt,
+    ) {
+        let Some(mut damage) = self.damaged.get(&key).cloned() else { return };
+        let record = cx.store.index().record(&key);
+        damage.heads.extend(record.iter().flat_map(|record| &record.heads));
+        damage.heads.extend(new.left_out.last().map(|(_, header)| header.hash));
+        damage.heads.retain(|head| !new.log.contains(head));
+        if let Some(record) = &record {
+            if new.log.start() > record.base.changes as usize {
+                let changes = u32::try_from(new.log.start()).unwrap_or(u32::MAX);
+                cx.store.outbox.notify(Notice::HistoryLost { document: id.clone(), changes });
+            }
+            if damage.heads.is_empty() {
+                self.save(cx, key, None);
+                return;
+            }
+        }
+        let mut bytes = 0;
+        let detached = new.left_out.iter().map(|(chunk, _)| chunk).chain(&damage.detached).rev().take_while(|chunk| {
+            bytes += chunk.len();
+            bytes <= DETACHED_BYTES_MAX
+        });
+        damage.detached = detached.cloned().collect();
+        damage.detached.reverse();
+        damage.missing = damage.changes.saturating_sub(u32::try_from(new.log.len()).unwrap_or(u32::MAX));
+        (damage.document, damage.is_salvaged, damage.is_lost) = (Some(id.clone()), true, false);
+        self.save(cx, key, Some(damage));
+    }
+
+    pub(crate) fn on_appended(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey, hash: &ChangeHash) {
+        let Some(damage) = self.damaged.get(&key).filter(|damage| damage.heads.contains(hash)) else { return };
+        let log = cx.open.log(&key);
+        let mut damage = damage.clone();
+        damage.heads.retain(|head| !log.is_some_and(|log| log.contains(head)));
+        self.save(cx, key, Some(damage).filter(|damage| !damage.heads.is_empty()));
+    }
+
+    pub(crate) fn end(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey) {
+        if self.damaged.contains_key(&key) {
+            self.save(cx, key, None);
+        }
+    }
+
+    /// The reports to [conclude](Healing::conclude) after a full sync of the scope.
+    pub(crate) fn reports_of(&self, index: &Index, scope: &Scope) -> Vec<(DocKey, Damage)> {
+        // Documents of a zone that this node has left go with the present zone's.
+        let global = index.key_prefix(&Scope::Global, &[]);
+        let due = self.damaged.iter().filter(|(key, _)| key.0.starts_with(&global) == (*scope == Scope::Global));
+        due.map(|(key, damage)| (*key, damage.clone())).collect()
+    }
+
+    /// Retries the detached changes, and then reports the rest as lost. Returns whether the document has work queued.
+    pub(crate) fn conclude(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey, damage: Damage) -> bool {
+        match &damage.document {
+            Some(id) if damage.is_salvaged => {
+                let (from, origin) = (Some(cx.store.author.node()), Origin::Repair);
+                let detached = damage.detached.into_iter().map(|chunk| Incoming { chunk, ticket: None, from, origin });
+                cx.open.push_incoming(key, id, detached);
+                cx.open.append_task(&key, Task::EndHealing);
+                return true;
+            }
+            _ if damage.is_lost || cx.open.get(&key).is_some() => {}
+            _ => self.save(cx, key, Some(Damage { is_lost: true, ..damage })),
+        }
+        false
+    }
+
+    pub(crate) fn end_healing(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey) {
+        cx.open.drop_orphans(cx.store, &key);
+        let damage = self.damaged.get(&key).filter(|damage| damage.is_salvaged && !damage.is_lost);
+        let Some(mut damage) = damage.cloned() else { return };
+        let changes = cx.store.index().record(&key).map_or(0, |record| record.changes);
+        let is_whole = damage.heads.is_empty() && changes >= damage.changes;
+        damage.missing = damage.changes.saturating_sub(changes).max(1);
+        damage.is_lost = true;
+        damage.is_readable = damage.document.as_ref().is_some_and(|id| !is_alone_in(cx, id.scope()));
+        self.save(cx, key, Some(damage).filter(|_| !is_whole));
+        // The change feed skipped the document while it was hidden.
+        cx.open.rewrite_record(cx.store, key);
+    }
+
+    /// Takes effect once durable.
+    fn save(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey, damage: Option<Damage>) {
+        cx.store.write(meta_write(DAMAGED, &key.0, damage.as_ref()));
+        cx.store.then(Completion::Damage { key });
+        self.saving.push_back(damage);
+    }
+
+    /// The next full sync leads to the same report again.
+    pub(crate) fn on_refused(&mut self, cx: &mut Context<'_, impl Document>) {
+        self.saving.pop_front();
+        cx.retained.want_all_syncs();
+    }
+
+    pub(crate) fn on_saved(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey) {
+        let damage = self.saving.pop_front().expect("completions return in order");
+        let Some(before) = self.damaged.remove(&key) else { return };
+        cx.store.set_hidden(key, damage.as_ref().is_some_and(|damage| !damage.is_readable));
+        let Some(damage) = damage else {
+            if let Some(document) = before.document.filter(|_| !before.is_lost) {
+                self.healed += 1;
+                cx.store.outbox.notify(Notice::Healed { document });
+            }
+            return;
+        };
+        if damage.is_lost && !before.is_lost {
+            cx.store.outbox.notify(Notice::Lost { document: damage.document.clone(), changes: damage.missing });
+        }
+        if let Some(document) = damage.document.as_ref().filter(|_| !before.is_salvaged) {
+            let [global, zone] = cx.store.author.scopes();
+            cx.retained.want_sync(if *document.scope() == global { &global } else { &zone });
+        }
+        self.damaged.insert(key, damage);
+    }
+
+    pub(crate) fn list(&self, after: u64, limit: usize) -> Vec<Damaged> {
+        let mut later: Vec<&Damage> = self.damaged.values().filter(|damage| damage.number > after).collect();
+        later.sort_unstable_by_key(|damage| damage.number);
+        let shown = |damage: &Damage| Damaged {
+            number: damage.number,
+            document: damage.document.clone(),
+            lost: damage.is_lost,
+            changes: damage.missing,
+        };
+        later.into_iter().take(limit).map(shown).collect()
+    }
+
+    /// Removes a report and unhides its document, whose record must then be rewritten.
+    pub(crate) fn dismiss(&mut self, cx: &mut Context<'_, impl Document>, number: u64) -> Option<DocKey> {
+        let found = self.damaged.iter().find(|(_, damage)| damage.number == number);
+        let (key, changes) = found.map(|(key, damage)| (*key, damage.changes))?;
+        if self.needs_salvage(&key) && !cx.store.index().contains(&key) && cx.open.get(&key).is_none() {
+            cx.store.remove_rows(&key, 0..changes);
+            cx.store.extend(cx.open.compaction().removals(key, usize::MAX));
+        }
+        self.damaged.remove(&key);
+        cx.store.set_hidden(key, false);
+        self.save(cx, key, None);
+        Some(key)
+    }
+}
+
+/// Starts the rebuild of a damaged log. Without peers, the snapshot is loaded first: it may replace damaged changes.
+pub(crate) fn start_salvage(cx: &mut Context<'_, impl Document>, rebuilds: &mut Rebuilds, key: DocKey) {
+    if cx.open.get(&key).is_some_and(|open| is_alone_in(cx, open.id().scope())) {
+        cx.store.outbox.load(Snapshot::of(&key), LoadPurpose::Salvage(key));
+        cx.open.begin_rewrite(&key);
+    } else {
+        rebuilds.start(cx, key, Cause::Damage(None));
+    }
+}
+
+fn is_alone_in(cx: &Context<'_, impl Document>, scope: &Scope) -> bool {
+    cx.retained.scope(scope).is_none_or(|state| state.rounds().is_alone())
+}

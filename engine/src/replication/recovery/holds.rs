@@ -1,0 +1,93 @@
+//! Keeps requests for a document waiting until this server has replayed its own late edits.
+//!
+//! A write that came first would be overridden by the older edit, or would turn it into a conflict. A read would miss
+//! writes that this server has acknowledged.
+//!
+//! The replay normally follows a full sync. That can take long, or never end in a partition. So after [`WAIT_MAX`] a
+//! request makes the server replay on what it holds. The result merges with the rest like any concurrent write.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::Context;
+use crate::documents::{Document, DocumentId};
+use crate::faults::planted;
+use crate::replication::open::queue::Waiter;
+use crate::replication::store::records::DocKey;
+use crate::time::Instant;
+
+/// From the moment at which the late changes are dropped. The rest of the document arrives well within it.
+const WAIT_MAX: Duration = Duration::from_secs(3);
+
+/// The documents with pending unplaced edits of this server.
+#[derive(Debug, Default)]
+pub(crate) struct Holds {
+    documents: BTreeMap<DocumentId, Hold>,
+    /// The ends of the holds that requests wait for.
+    awaited: BTreeSet<(Instant, DocKey)>,
+}
+
+#[derive(Debug)]
+struct Hold {
+    until: Instant,
+    entries: BTreeSet<u64>,
+}
+
+impl Holds {
+    pub(super) fn add(&mut self, document: &DocumentId, entry: u64, now: Instant) {
+        let new = Hold { until: now + WAIT_MAX, entries: BTreeSet::new() };
+        self.documents.entry(document.clone()).or_insert(new).entries.insert(entry);
+    }
+
+    pub(super) fn remove(&mut self, document: &DocumentId, entry: u64) {
+        let Some(hold) = self.documents.get_mut(document) else { return };
+        hold.entries.remove(&entry);
+        if hold.entries.is_empty() {
+            self.documents.remove(document);
+        }
+    }
+
+    /// Lets the next request start the replay at once.
+    pub(super) fn expire(&mut self, document: &DocumentId) {
+        if let Some(hold) = self.documents.get_mut(document) {
+            hold.until = Instant::ZERO;
+        }
+    }
+
+    pub(crate) fn contains(&self, document: &DocumentId) -> bool {
+        self.documents.contains_key(document)
+    }
+
+    pub(crate) fn poll_timeout(&self) -> Option<Instant> {
+        self.awaited.first().map(|(until, _)| *until)
+    }
+
+    /// A document whose requests have waited long enough.
+    pub(crate) fn pop_ended(&mut self, now: Instant) -> Option<DocKey> {
+        self.poll_timeout().filter(|until| *until <= now)?;
+        self.awaited.pop_first().map(|(_, key)| key)
+    }
+
+    /// Returns whether the first waiter of the document must go on waiting. Once the hold is over, the replay takes its
+    /// place.
+    pub(crate) fn holds_back(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey, now: Instant) -> bool {
+        planted!(cx.store.faults(), ReplayUnawaited, return false);
+        let Some(open) = cx.open.get(&key) else { return false };
+        let may_replay = |_: &&Hold| !cx.store.is_failed() && !cx.store.index().is_hidden(&key);
+        let Some(hold) = self.documents.get(open.id()).filter(may_replay) else { return false };
+        match open.first_waiter() {
+            // A full disk refuses the replay, and must not refuse reads.
+            Some(Waiter::Read { .. }) if cx.store.is_full() => return false,
+            Some(Waiter::Edit { .. } | Waiter::Read { .. }) => {}
+            Some(Waiter::Review { .. } | Waiter::Place(_) | Waiter::Scrub) | None => return false,
+        }
+        if now < hold.until {
+            self.awaited.insert((hold.until, key));
+            return true;
+        }
+        for entry in self.documents.remove(open.id()).into_iter().flat_map(|hold| hold.entries).rev() {
+            cx.open.push_first_waiter(&key, Waiter::Place(entry));
+        }
+        false
+    }
+}

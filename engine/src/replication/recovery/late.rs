@@ -1,0 +1,133 @@
+//! Handles changes and bases that conflict with trimmed or purged history.
+//!
+//! A node rejects a change that does not follow its base and replies with its [`Rank`](crate::replication::Rank). The lower-ranked node adopts
+//! the other's base. Ranks only rise, so they converge. Equal bases admit the same changes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use super::Context;
+use super::damage::Healing;
+use crate::documents::{Actor, Document, DocumentId};
+use crate::identity::NodeId;
+use crate::replication::open::queue::{Cause, Incoming, Task};
+use crate::replication::retention::actors::number_of;
+use crate::replication::store::Store;
+use crate::replication::store::base::{Base, read_part};
+use crate::replication::store::outbox::Effect;
+use crate::replication::store::records::DocKey;
+use crate::stats::Stats;
+
+/// An evicted entry returns with the next rejection.
+const OUTRANKED_MAX: usize = 4_096;
+const ARRIVING_MAX: usize = 9;
+
+/// The bases that this node is fetching.
+#[derive(Debug, Default)]
+pub(crate) struct Bases {
+    /// Documents that wait for a peer's base.
+    outranked: BTreeSet<DocKey>,
+    arriving: ArrivingBases,
+}
+
+impl Bases {
+    pub(crate) fn note_outranked(&mut self, key: DocKey) {
+        if self.outranked.len() >= OUTRANKED_MAX {
+            self.outranked.pop_first();
+        }
+        self.outranked.insert(key);
+    }
+
+    /// Whether repair must request the whole document, to get the base.
+    pub(crate) fn is_outranked(&self, store: &Store, document: &DocumentId) -> bool {
+        !self.outranked.is_empty() && self.outranked.contains(&store.index().key(document))
+    }
+
+    /// Queues a rebuild once a higher base has arrived whole. Returns an actor of the base that is purged here.
+    pub(crate) fn admit_part(
+        &mut self,
+        cx: &mut Context<'_, impl Document>,
+        key: DocKey,
+        incoming: &Incoming,
+        stats: &mut Stats,
+    ) -> Option<Actor> {
+        let parts = incoming.from.and_then(|from| self.arriving.push(key, from, incoming.chunk.clone()));
+        let (Some(parts), Some(open)) = (parts, cx.open.get(&key)) else {
+            cx.store.outbox.delivered(incoming.ticket, 1, true);
+            return None;
+        };
+        let (id, log) = (open.id().clone(), open.log()?);
+        let Some(base) = Base::decode(parts, log.genesis()) else {
+            stats.dropped("malformed base");
+            cx.open.refuse(cx.store, key, incoming);
+            return None;
+        };
+        let is_known = base.snapshot.cut.is_within(log);
+        let is_higher = open.record().is_none_or(|record| record.base < base.rank);
+        let is_purged = |actor: &Actor| cx.retained.is_purged(id.scope(), actor);
+        let purged = base.snapshot.cut.known().map(|(actor, ..)| Actor(actor.clone())).find(is_purged);
+        let is_outranked = self.outranked.remove(&key);
+        if purged.is_some() {
+            return purged;
+        } else if is_known && !(is_higher && is_outranked) {
+            cx.open.on_duplicate(cx.store, key, incoming);
+        } else if may_reuse_name(cx, &key, incoming) {
+            cx.open.refuse(cx.store, key, incoming);
+        } else if !is_higher {
+            cx.open.refuse_late(cx.store, key, incoming, stats);
+        } else {
+            cx.open.append_task(&key, Task::Rebuild(Cause::Base(Box::new(base), incoming.ticket)));
+        }
+        None
+    }
+}
+
+/// The sender may have purged and recreated the document. The two must not merge, so purged actors are compared first.
+pub(crate) fn may_reuse_name(cx: &Context<'_, impl Document>, key: &DocKey, incoming: &Incoming) -> bool {
+    let (Some(record), Some(from)) = (cx.open.get(key).and_then(|open| open.record()), incoming.from) else {
+        return false;
+    };
+    cx.retained.scope(record.id.scope()).is_some_and(|state| state.is_comparing(from))
+}
+
+/// Refuses a change of a purged actor, and tells its sender of the purge.
+pub(crate) fn refuse_purged(
+    cx: &mut Context<'_, impl Document>,
+    healing: &mut Healing,
+    key: DocKey,
+    (actor, incoming): (&Actor, &Incoming),
+    stats: &mut Stats,
+) {
+    stats.dropped("change of a purged document");
+    if incoming.from == Some(cx.store.author.node()) {
+        healing.end(cx, key);
+    } else if let (Some(_), Some(open)) = (incoming.from, cx.open.get(&key)) {
+        let ranges = number_of(actor).map(|number| (number, number)).into_iter().collect();
+        let scope = open.id().scope().clone();
+        cx.store.outbox.emit(Effect::Purged { to: incoming.from, scope, ranges, documents: vec![key] });
+    }
+    cx.open.refuse(cx.store, key, incoming);
+}
+
+/// Reassembles bases across repair windows.
+#[derive(Debug, Default)]
+struct ArrivingBases(BTreeMap<(DocKey, NodeId), Vec<Bytes>>);
+
+impl ArrivingBases {
+    /// Returns all parts once the last arrives.
+    fn push(&mut self, key: DocKey, from: NodeId, part: Bytes) -> Option<Vec<Bytes>> {
+        let (rank, index, _) = read_part(&part)?;
+        let mut parts = self.0.remove(&(key, from)).unwrap_or_default();
+        parts.truncate(index);
+        parts.push(part);
+        if index + 1 >= rank.parts() {
+            return Some(parts);
+        }
+        if self.0.len() >= ARRIVING_MAX {
+            self.0.pop_first();
+        }
+        self.0.insert((key, from), parts);
+        None
+    }
+}

@@ -1,0 +1,263 @@
+//! Replaces a document's log with the part of it that the cluster can still accept.
+//!
+//! | cause | the new log has | the other changes |
+//! |---|---|---|
+//! | a peer's base | that base, and the changes that follow it | become [unplaced](super::unplaced) edits |
+//! | purged actors | the changes that do not depend on them | become unplaced edits |
+//! | damage | the changes whose ancestors are intact | are admitted again once peers have filled the [gap](super::damage) |
+//!
+//! One batch holds the new log and what was left out, so a crash loses neither.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use bytes::Bytes;
+
+use super::Context;
+use super::replay::{LateChanges, show_losers};
+use super::unplaced::{Authors, Edits};
+use crate::api::LoadId;
+use crate::documents::{Actor, ChangeHeader, ChangeKind, Document, DocumentId, Judgement, Log, judge};
+use crate::faults::Faults;
+use crate::identity::{ChangeHash, NodeId};
+use crate::replication::open::queue::Cause;
+use crate::replication::retention::actors::number_of;
+use crate::replication::store::base::{Base, Fit, Rank};
+use crate::replication::store::batch::Origin;
+use crate::replication::store::outbox::LoadPurpose;
+use crate::replication::store::records::{DocKey, DocumentRecord, Snapshot, StoredChange, change_write, changes_of};
+use crate::replication::store::stored::{Chunks, Stored, content_at, extend_log, log_at};
+use crate::storage::{Table, Write};
+use crate::time::Wall;
+
+#[derive(Debug)]
+pub(crate) struct Rebuild {
+    key: DocKey,
+    genesis: DocumentId,
+    node: NodeId,
+    record: Option<DocumentRecord>,
+    rows: Vec<(Bytes, Bytes)>,
+    cause: Cause,
+}
+
+#[derive(Debug)]
+pub(crate) struct Rebuilt {
+    pub(super) log: Log,
+    base: Rank,
+    pub(super) writes: Vec<Write>,
+    modified: Wall,
+    pub(super) left_out: Vec<(Bytes, ChangeHeader)>,
+    /// With the fields in which this node's edits had lost a conflict.
+    pub(super) edits: Option<(Edits, Vec<String>)>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum NotRebuilt {
+    /// The rows do not match the record.
+    Damaged,
+    /// The peer's base is invalid, or storage failed.
+    Unusable,
+}
+
+impl Rebuild {
+    pub(crate) fn run<D: Document>(self) -> (Cause, Result<Rebuilt, NotRebuilt>) {
+        let root = D::genesis_hash(&self.genesis);
+        let work = || match &self.cause {
+            Cause::Damage(snapshot) => Ok(self.salvage::<D>(&root, snapshot.as_deref())),
+            Cause::Purged(actors, _) => self.rebase::<D>(&root, None, actors).ok_or(NotRebuilt::Damaged),
+            Cause::Base(base, _) => {
+                content_at::<D>(&self.genesis, Some(&base.snapshot)).map_err(|_| NotRebuilt::Unusable)?.value();
+                self.rebase::<D>(&root, Some(base), &BTreeSet::new()).ok_or(NotRebuilt::Damaged)
+            }
+        };
+        let rebuilt = catch_unwind(AssertUnwindSafe(work)).unwrap_or(Err(NotRebuilt::Unusable));
+        (self.cause, rebuilt)
+    }
+
+    fn salvage<D: Document>(&self, root: &ChangeHash, snapshot: Option<&Snapshot>) -> Rebuilt {
+        let (base, rows) = Base::split(&self.rows, root);
+        let read = |(key, value): &(Bytes, Bytes)| {
+            let change = StoredChange::read(key, value)?;
+            D::header(&change.chunk).ok().map(|header| (change, header))
+        };
+        let (changes, headers): (Vec<_>, Vec<_>) = rows.iter().filter_map(read).unzip();
+        let intact = self.admit(root, base.as_ref(), &changes, &headers, &BTreeSet::new());
+        let from_snapshot = |snapshot: &Snapshot| {
+            let first = changes.partition_point(|change| change.order < snapshot.cut.changes());
+            let log = extend_log(
+                log_at(root, Some(snapshot)),
+                changes.get(first..)?,
+                headers.get(first..)?,
+                Faults::default(),
+            )?;
+            Base::new(snapshot.clone(), &log).filter(|_| log.len() > intact.log.len())
+        };
+        match snapshot.and_then(from_snapshot) {
+            Some(base) => self.admit(root, Some(&base), &changes, &headers, &BTreeSet::new()),
+            None => intact,
+        }
+    }
+
+    fn rebase<D: Document>(&self, root: &ChangeHash, base: Option<&Base>, purged: &BTreeSet<Actor>) -> Option<Rebuilt> {
+        let old = Stored::read::<D>(&self.rows, None, root, Faults::default())?;
+        let changes = self.record.as_ref().map_or(0, |record| record.changes as usize);
+        let log = old.log.as_ref().filter(|log| log.len() == changes)?;
+        let mut new = self.admit(root, base, &old.changes, &old.headers, purged);
+        let dropped_heads: Vec<_> = log.live_heads().into_iter().filter(|head| !new.log.includes(log, head)).collect();
+        let only_deletes = dropped_heads.iter().all(|head| log.is_delete(head));
+        if dropped_heads.is_empty() || base.is_none() && only_deletes && (new.log.is_deleted() || !log.is_deleted()) {
+            return Some(new);
+        }
+        let left_out = || new.left_out.iter().map(|(_, header)| header);
+        let is_own = |header: &ChangeHeader| {
+            header.actor.node() == Some(self.node) || header.actor.is_of_leaf(self.node, &self.genesis)
+        };
+        let late: BTreeSet<ChangeHash> = left_out().map(|header| header.hash).collect();
+        let can_merge = base.is_some() && old.base.as_ref().is_none_or(|own| own.snapshot.cut.is_within(&new.log));
+        // List the edits as their authors saw them. A concurrent change that arrived later may hide their values.
+        let seen = with_ancestors(late.clone(), &old.headers);
+        let mut document = self.content::<D>(&old, |hash| !can_merge || seen.contains(hash))?;
+        let mut value = (!log.is_deleted()).then(|| document.value());
+        let own = left_out().filter(|header| is_own(header)).filter_map(|header| header.actor.node());
+        let own = own.map(|node| node.to_string()).collect();
+        let earlier = || {
+            let document = self.content::<D>(&old, |hash| seen.contains(hash) && !late.contains(hash));
+            document.map(|mut document| document.conflicts()).unwrap_or_default()
+        };
+        let losers = value.as_mut().map(|value| show_losers(value, &document.conflicts(), &own, earlier));
+        let modified = left_out().next_back().map_or(new.modified, |header| header.wall);
+        let mut edits = Edits::new(value, modified);
+        let verified = self.record.as_ref().map_or(0, |record| record.verified);
+        let changes = LateChanges { genesis: &self.genesis, stored: &old, verified, late: &late, is_own: &is_own };
+        if base.is_none() {
+            let recreates = |header: &&ChangeHeader| {
+                let is_first_edit = header.seq == 1 && header.kind == ChangeKind::Edit;
+                is_first_edit && !purged.contains(&header.actor) && header.deps.iter().all(|dep| log.is_delete(dep))
+            };
+            if let Some(header) = left_out().rfind(recreates) {
+                let authors = if is_own(header) { Authors::ThisNode } else { Authors::Peers };
+                edits.set_segments(changes.segments::<D>(&header.hash), authors);
+                edits.created_by = number_of(&header.actor);
+            }
+        } else if can_merge {
+            let authors = match left_out().filter(|header| is_own(header)).count() {
+                0 => Authors::Peers,
+                own if own < new.left_out.len() => Authors::Mixed,
+                _ => Authors::ThisNode,
+            };
+            let is_applied = |hash: &ChangeHash| log.index_of(hash).is_some_and(|at| log.quarantined(at).is_none());
+            let first = left_out().map(|header| header.hash).find(is_applied);
+            edits.set_segments(first.and_then(|first| changes.segments::<D>(&first)), authors);
+            let creation = left_out().find(|header| header.deps == [*root] && is_own(header));
+            edits.created_by = creation.and_then(|header| number_of(&header.actor));
+            edits.actors = log.actors().filter_map(number_of).collect();
+        }
+        new.edits = Some((edits, losers.unwrap_or_default()));
+        Some(new)
+    }
+
+    fn content<D: Document>(&self, stored: &Stored, is_applied: impl Fn(&ChangeHash) -> bool) -> Option<D> {
+        let log = stored.log.as_ref()?;
+        let changes = stored.changes.iter().zip(&stored.headers).filter_map(|(change, header)| {
+            (log.quarantined(change.order as usize).is_none() && is_applied(&header.hash)).then_some(change)
+        });
+        let verified = self.record.as_ref().map_or(0, |record| record.verified);
+        Some(Chunks::of(changes, verified).build::<D>(&self.genesis, stored.base_snapshot()).ok()?.document)
+    }
+
+    fn admit(
+        &self,
+        root: &ChangeHash,
+        base: Option<&Base>,
+        changes: &[StoredChange],
+        headers: &[ChangeHeader],
+        purged: &BTreeSet<Actor>,
+    ) -> Rebuilt {
+        let mut log = log_at(root, base.map(|base| &base.snapshot));
+        let removal = |(key, _): &(Bytes, Bytes)| Write { table: Table::Changes, key: key.clone(), value: None };
+        let mut writes: Vec<Write> = self.rows.iter().map(removal).collect();
+        writes.extend(base.into_iter().flat_map(|base| base.writes(&self.key)));
+        let mut modified = self.record.as_ref().map(DocumentRecord::modified).unwrap_or_default();
+        let mut left_out = Vec::new();
+        for (change, header) in changes.iter().zip(headers) {
+            let fit = base.map_or(Fit::Follows, |base| base.fit(&log, header));
+            let is_accepted = fit == Fit::Follows && !purged.contains(&header.actor);
+            let quarantine = match judge(&log, header) {
+                _ if fit == Fit::Trimmed => continue,
+                Judgement::Known => continue,
+                Judgement::Admit if is_accepted => None,
+                Judgement::Quarantine(why) if is_accepted => Some(why),
+                Judgement::Admit | Judgement::Quarantine(_) | Judgement::Orphan { .. } => {
+                    left_out.push((change.chunk.clone(), header.clone()));
+                    continue;
+                }
+            };
+            let order = u32::try_from(log.len()).unwrap_or(u32::MAX);
+            writes.push(change_write(&self.key, order, quarantine, &change.chunk));
+            log.push(header, quarantine);
+            modified = header.wall;
+        }
+        Rebuilt { log, base: base.map(|base| base.rank).unwrap_or_default(), writes, modified, left_out, edits: None }
+    }
+}
+
+/// `headers` are in causal order.
+fn with_ancestors(mut hashes: BTreeSet<ChangeHash>, headers: &[ChangeHeader]) -> BTreeSet<ChangeHash> {
+    for header in headers.iter().rev() {
+        if hashes.contains(&header.hash) {
+            hashes.extend(&header.deps);
+        }
+    }
+    hashes
+}
+
+impl Rebuilt {
+    pub(super) fn stage(&self, cx: &mut Context<'_, impl Document>, key: DocKey, id: DocumentId) {
+        let Self { log, base, modified, .. } = self;
+        let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+        if base.changes > 0 {
+            cx.store.note_removal(0);
+        }
+        let record = DocumentRecord {
+            id,
+            heads: log.heads(),
+            deleted: log.is_deleted(),
+            revived: log.is_revived(),
+            sequence: cx.store.next_sequence(),
+            modified: modified.0,
+            changes: number(log.len()),
+            verified: base.changes,
+            quarantined: number((log.start()..log.len()).filter_map(|index| log.quarantined(index)).count()),
+            base: *base,
+        };
+        cx.open.stage(cx.store, key, record, None, Origin::Repair);
+    }
+}
+
+/// The causes of the rebuilds whose rows are loading.
+#[derive(Debug, Default)]
+pub(crate) struct Rebuilds(BTreeMap<LoadId, Cause>);
+
+impl Rebuilds {
+    /// Blocks the document until the job has returned.
+    pub(crate) fn start(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey, cause: Cause) {
+        self.0.insert(cx.store.outbox.load(changes_of(&key), LoadPurpose::Rebuild(key)), cause);
+        cx.open.begin_rewrite(&key);
+    }
+
+    /// Returns the job.
+    pub(crate) fn on_loaded(
+        &mut self,
+        cx: &Context<'_, impl Document>,
+        (key, load): (DocKey, LoadId),
+        rows: Vec<(Bytes, Bytes)>,
+    ) -> Option<Rebuild> {
+        let cause = self.end_load(load);
+        let (genesis, record) = (cx.store.genesis(cx.open.get(&key)?.id()), cx.store.index().record(&key));
+        Some(Rebuild { key, genesis, node: cx.store.author.node(), record, rows, cause })
+    }
+
+    pub(crate) fn end_load(&mut self, load: LoadId) -> Cause {
+        self.0.remove(&load).expect("each load is answered once")
+    }
+}

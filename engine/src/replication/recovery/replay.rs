@@ -1,0 +1,137 @@
+//! Replays *late* changes. A change is late if it builds on history that the cluster has trimmed or purged.
+//!
+//! Such a change cannot be merged, so its server writes the same edit again as a new change:
+//!
+//! 1. When the server drops the late changes, it stores what they did as [`segments`] of an
+//!    [unplaced edit](super::unplaced).
+//! 2. Requests for the document [wait](super::holds) until the replay is done, so no later write comes before it.
+//! 3. After a full sync, the server [plans](plan) each segment against the present document, and writes what is certain.
+//!    The rest stays listed, with the [`losers`] of conflicts between late changes.
+//!
+//! The new change records which late changes it replays, and that record survives trimming. A disk that is restored
+//! again therefore adds nothing.
+//!
+//! A server replays only its own increments, so each counts once. If it has late changes of its own, it also replays the
+//! edits of other late servers that are their [`foundations`].
+
+mod additions;
+mod difference;
+mod foundations;
+mod losers;
+mod plan;
+mod segments;
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+
+pub use self::additions::Additions;
+pub(super) use self::losers::show_losers;
+use self::plan::{Permit, Plan, WHOLE};
+pub(crate) use self::segments::{LateChanges, Segment};
+use crate::documents::{Edit, Editor, Lineage};
+use crate::faults::{Faults, planted};
+use crate::replication::open::edit::Attribution;
+
+/// The document into which a replay writes. The replica provides it, because an edit involves all its parts.
+pub(crate) trait Target {
+    /// The value, unless the document is absent or deleted, and its lineage. `None` if the content is unusable.
+    fn read(&mut self) -> Option<(Option<Value>, Lineage)>;
+
+    /// Returns false if the edit is refused. An edit whose key the document remembers counts as written.
+    fn write(&mut self, edit: &Edit, by: Attribution<'_>) -> bool;
+}
+
+/// The replay of one unplaced edit.
+#[derive(Debug)]
+pub(crate) struct Replay<'a> {
+    pub(super) segments: &'a [Segment],
+    /// Without it, the replay only compares.
+    pub(super) may_write: bool,
+    /// Lets the first segment create a document that does not exist.
+    pub(super) may_create: bool,
+    pub(super) faults: Faults,
+}
+
+/// What a replay has done. Fields are JSON pointers, and the empty one is the whole document.
+#[derive(Debug, Default)]
+pub(crate) struct Outcome {
+    pub(super) has_written: bool,
+    pub(super) conflicts: BTreeSet<String>,
+    /// Fields whose edits another server has yet to replay.
+    pub(super) awaited: BTreeSet<String>,
+}
+
+impl Outcome {
+    pub(super) fn whole_conflict() -> Self {
+        Self { conflicts: BTreeSet::from([WHOLE.to_owned()]), ..Self::default() }
+    }
+
+    pub(super) fn is_whole_conflict(&self) -> bool {
+        self.conflicts.contains(WHOLE)
+    }
+}
+
+impl Replay<'_> {
+    pub(crate) fn run(&self, target: &mut impl Target) -> Outcome {
+        let Self { segments, may_write, mut may_create, .. } = *self;
+        let mut outcome = Outcome::default();
+        for (segment, is_needed) in segments.iter().zip(foundations::needed(segments)) {
+            let permit = Permit { may_write: may_write && is_needed, may_create, may_set: true };
+            let has_conflicts = !outcome.conflicts.is_empty();
+            // If the fields do not fit into a change or into the document, they are listed one by one.
+            let plan = [permit, Permit { may_set: false, ..permit }]
+                .into_iter()
+                .find_map(|permit| self.replay_segment(target, segment, permit, has_conflicts));
+            let Some(mut plan) = plan else {
+                outcome.conflicts.insert(WHOLE.to_owned());
+                break;
+            };
+            if !is_needed {
+                plan.awaited.extend(plan.conflicts.extract_if(.., |field| field != WHOLE));
+            }
+            for field in &plan.settled {
+                outcome.conflicts.remove(field);
+                outcome.awaited.remove(field);
+            }
+            outcome.conflicts.extend(plan.conflicts.clone());
+            outcome.awaited.extend(plan.awaited.clone());
+            if outcome.is_whole_conflict() {
+                break;
+            }
+            outcome.has_written |= !plan.edits.is_empty();
+            may_create = plan.edits.last() == Some(&Edit::Delete) || may_create && plan.edits.is_empty();
+        }
+        outcome
+    }
+
+    /// `None` if an edit is refused. Planning again is safe, because each increment has an idempotency key.
+    fn replay_segment(
+        &self,
+        target: &mut impl Target,
+        segment: &Segment,
+        permit: Permit,
+        has_conflicts: bool,
+    ) -> Option<Plan> {
+        let (present, lineage) = target.read()?;
+        let plan = Plan::new(segment, present, &lineage, permit);
+        let has_conflicts = has_conflicts || !plan.conflicts.is_empty();
+        self.write_plan(target, segment, &plan, has_conflicts).then_some(plan)
+    }
+
+    /// Returns false if an edit is refused.
+    fn write_plan(&self, target: &mut impl Target, segment: &Segment, plan: &Plan, has_conflicts: bool) -> bool {
+        let editor = segment.editor.as_deref().and_then(Editor::new);
+        let record = segment.record(&plan.conflicts, has_conflicts);
+        // A delete has no room for the record.
+        let last = plan.edits.iter().rposition(|edit| *edit != Edit::Delete);
+        plan.edits.iter().enumerate().all(|(index, edit)| {
+            // Two copies of one disk may replay at the same time.
+            let once = if let Edit::Increment { pointer, .. } = edit { Some(segment.key(pointer)) } else { None };
+            let replays = (Some(index) == last).then_some(&record);
+            planted!(self.faults, ReplayUnrecorded, let once = None);
+            planted!(self.faults, ReplayUnrecorded, let replays = None);
+            target.write(edit, Attribution { wall: segment.wall, editor: editor.as_ref(), key: once, replays })
+        })
+    }
+}

@@ -1,0 +1,79 @@
+//! Finds what a leaf's unsent changes have only added to. Such edits can be repeated whatever others wrote meanwhile.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+use super::difference::{Counter, Place};
+use super::plan::WHOLE;
+use super::segments::Segment;
+use crate::documents::{ChangeHeader, pointer_push};
+
+/// What some changes have added to counters and to the ends of arrays, by JSON pointer. Leaves store it as JSON.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Additions {
+    pub amounts: BTreeMap<String, i64>,
+    pub elements: BTreeMap<String, Vec<Value>>,
+    /// The actor and sequence number of the first change. A document that holds it has some of the additions already.
+    pub first: (Vec<u8>, u64),
+}
+
+struct Collector {
+    additions: Additions,
+    /// Values that a change has set or removed. Their final value counts, and no addition inside them.
+    written: BTreeSet<String>,
+}
+
+impl Additions {
+    /// `None` if there are none.
+    pub(crate) fn of(first: &ChangeHeader, segments: &[Segment]) -> Option<Self> {
+        let ((amounts, elements), first) = (Default::default(), (first.actor.0.to_vec(), first.seq));
+        let mut collector = Collector { additions: Self { amounts, elements, first }, written: BTreeSet::new() };
+        for segment in segments {
+            let parse = |json: &Option<String>| serde_json::from_str::<Map<String, Value>>(json.as_ref()?).ok();
+            collector.object(segment, WHOLE, &parse(&segment.before).unwrap_or_default(), &parse(&segment.after)?);
+        }
+        let Collector { mut additions, written } = collector;
+        let is_written =
+            |at: &str| written.contains(at) || at.match_indices('/').any(|(end, _)| written.contains(&at[..end]));
+        additions.amounts.retain(|at, _| !is_written(at));
+        additions.elements.retain(|at, _| !is_written(at));
+        (!additions.amounts.is_empty() || !additions.elements.is_empty()).then_some(additions)
+    }
+}
+
+impl Collector {
+    fn object(&mut self, segment: &Segment, at: &str, before: &Map<String, Value>, after: &Map<String, Value>) {
+        for field in before.keys().chain(after.keys()).collect::<BTreeSet<_>>() {
+            let mut pointer = at.to_owned();
+            pointer_push(&mut pointer, field);
+            if self.field(segment, &pointer, before.get(field), after.get(field)).is_none() {
+                self.written.insert(pointer);
+            }
+        }
+    }
+
+    /// `None` if the segment has set or removed the field.
+    fn field(&mut self, segment: &Segment, at: &str, before: Option<&Value>, after: Option<&Value>) -> Option<()> {
+        match (before, after?) {
+            (None, Value::Object(after)) => self.object(segment, at, &Map::new(), after),
+            (Some(Value::Object(before)), Value::Object(after)) => {
+                segment.places.get(at).filter(|place| matches!(place, Place::Entered(_)))?;
+                self.object(segment, at, before, after);
+            }
+            (Some(Value::Array(before)), Value::Array(after)) => {
+                let appended = after.strip_prefix(before.as_slice())?;
+                self.additions.elements.entry(at.to_owned()).or_default().extend_from_slice(appended);
+            }
+            (before, after) => {
+                segment.counters.get(at).filter(|counter| **counter != Counter::Set)?;
+                let by = after.as_i64()?.checked_sub(before.map_or(Some(0), Value::as_i64)?)?;
+                let amount = self.additions.amounts.entry(at.to_owned()).or_default();
+                *amount = amount.checked_add(by)?;
+            }
+        }
+        Some(())
+    }
+}

@@ -1,0 +1,51 @@
+//! Finds this server's late writes that had lost a conflict already.
+//!
+//! A replay writes only the winners, so these must be listed, or they would vanish with the late changes.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+
+use crate::documents::{Conflict, ConflictValue, pointer_tokens};
+
+/// Puts each new loser of the `own` nodes into `value`, and returns the fields that hold them. `earlier` gives the
+/// conflicts without the late changes.
+pub(crate) fn show_losers(
+    value: &mut Value,
+    conflicts: &[Conflict],
+    own: &BTreeSet<String>,
+    earlier: impl FnOnce() -> Vec<Conflict>,
+) -> Vec<String> {
+    let mut losers = own_losers(conflicts, own);
+    if !losers.is_empty() {
+        let earlier = earlier();
+        let earlier = own_losers(&earlier, own);
+        losers.retain(|loser| !earlier.contains(loser));
+    }
+    losers.into_iter().map(|(pointer, loser)| show(value, pointer, loser)).collect()
+}
+
+fn own_losers<'a>(conflicts: &'a [Conflict], own: &BTreeSet<String>) -> Vec<(&'a str, &'a Value)> {
+    let loser = |Conflict { pointer, values }: &'a Conflict| {
+        let (winner, losers) = values.split_first()?;
+        let is_lost = |side: &&ConflictValue| own.contains(&side.node) && side.value != winner.value;
+        losers.iter().find(is_lost).map(|side| (pointer.as_str(), &side.value))
+    };
+    conflicts.iter().filter_map(loser).collect()
+}
+
+/// Returns the pointer of the field. An array counts as one value.
+fn show(document: &mut Value, pointer: &str, loser: &Value) -> String {
+    let (parent, _) = pointer.rsplit_once('/').unwrap_or_default();
+    let last = pointer_tokens(pointer).and_then(|mut tokens| tokens.pop()).unwrap_or_default();
+    match document.pointer_mut(parent) {
+        Some(Value::Object(fields)) => drop(fields.insert(last, loser.clone())),
+        Some(Value::Array(elements)) => match last.parse().ok().and_then(|index: usize| elements.get_mut(index)) {
+            Some(element) => element.clone_from(loser),
+            None => elements.push(loser.clone()),
+        },
+        Some(Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_)) | None => {}
+    }
+    let mut parents = pointer.match_indices('/').filter_map(|(end, _)| pointer.get(..end));
+    parents.find(|parent| document.pointer(parent).is_some_and(Value::is_array)).unwrap_or(pointer).to_owned()
+}

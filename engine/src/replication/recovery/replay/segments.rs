@@ -1,0 +1,258 @@
+//! Reduces late changes to what they did to the value.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::difference::{Counter, Difference, Place};
+use crate::documents::lineage::{ActorBytes, Birth, EditHash, KeyHash, ReplayRecord, Replayed};
+use crate::documents::{
+    Actor, CHANGE_BYTES_MAX, ChangeHeader, ChangeKind, Document, DocumentId, IdempotencyKey, Lineage,
+};
+use crate::identity::ChangeHash;
+use crate::replication::retention::actors::number_of;
+use crate::replication::store::records::StoredChange;
+use crate::replication::store::stored::{Chunks, Stored, log_at};
+use crate::time::Wall;
+
+/// Each segment costs a read and an edit of the document. The last one takes all further changes.
+const SEGMENTS_MAX: usize = 64;
+/// The replay of a segment is one change, so a segment takes no more changes than fit into one.
+const SEGMENT_CHANGES_BYTES_MAX: usize = CHANGE_BYTES_MAX / 2;
+/// They take the place of clients' idempotency keys. Beyond it, a second restore lists every field that differs.
+const CONFLICTS_RECORDED_MAX: usize = 8;
+/// Of all values together. Beyond it, nothing is replayed.
+const BYTES_MAX: usize = 16 << 20;
+
+/// Consecutive late changes of one actor and one editor. Values are JSON text.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Segment {
+    /// The first and last sequence number. Only the last segment can have several actors.
+    pub(super) changes: BTreeMap<ActorBytes, (u64, u64)>,
+    /// This server wrote all the changes.
+    pub(crate) is_own: bool,
+    pub(super) editor: Option<String>,
+    pub(super) wall: Wall,
+    /// The creations of the edited document that are not late themselves.
+    pub(super) creations: Vec<Birth>,
+    /// `None` if the document did not exist. If both values exist, they hold only the fields that differ.
+    pub(super) before: Option<String>,
+    pub(super) after: Option<String>,
+    /// By JSON pointer: the places of `before`, and the counters in `after`.
+    pub(super) places: BTreeMap<String, Place>,
+    pub(super) counters: BTreeMap<String, Counter>,
+    /// The idempotency keys of the changes, and what they recorded if they are replays themselves.
+    pub(super) recorded: ReplayRecord,
+}
+
+/// A log that holds late changes.
+pub(crate) struct LateChanges<'a> {
+    pub(crate) genesis: &'a DocumentId,
+    pub(crate) stored: &'a Stored,
+    pub(crate) verified: u32,
+    pub(crate) late: &'a BTreeSet<ChangeHash>,
+    pub(crate) is_own: &'a dyn Fn(&ChangeHeader) -> bool,
+}
+
+/// A change that is not in quarantine.
+struct Entry<'a> {
+    change: &'a StoredChange,
+    header: &'a ChangeHeader,
+    /// Whether the document exists before and after it.
+    exists: [bool; 2],
+}
+
+/// The document between two segments.
+pub(super) struct Reading {
+    pub(super) value: Option<Value>,
+    pub(super) lineage: Lineage,
+}
+
+impl Segment {
+    /// What a replay of this segment records in its change. Another server's keys are left to that server, which would
+    /// take them for retries. `conflicts` are this segment's, and `has_conflicts` includes those of earlier ones.
+    pub(super) fn record(&self, conflicts: &[String], has_conflicts: bool) -> ReplayRecord {
+        let progress = |(actor, (_, last)): (&ActorBytes, &(u64, u64))| {
+            let until = |is_done: bool| if is_done { *last } else { 0 };
+            (*actor, Replayed { fields: *last, increments: until(self.is_own), conflicts: until(has_conflicts) })
+        };
+        let mut record = if self.is_own { self.recorded.clone() } else { ReplayRecord::default() };
+        record.changes.extend(self.changes.iter().map(progress));
+        if self.is_own && conflicts.len() <= CONFLICTS_RECORDED_MAX {
+            // The document forgets keys from the oldest on, so the first of these vouches for the others.
+            let listed = [None].into_iter().chain(conflicts.iter().map(|field| Some(field.as_str())));
+            record.keys.extend(listed.map(|field| (self.listing_key(field), EditHash::default())));
+        }
+        record
+    }
+
+    /// Whether an earlier replay has listed this field. `None` if the document does not remember.
+    pub(super) fn was_listed(&self, field: &str, present: &Lineage) -> Option<bool> {
+        let is_recorded = |field| present.keys.contains_key(&self.listing_key(field));
+        is_recorded(None).then(|| is_recorded(Some(field)))
+    }
+
+    /// Says that the replay has listed this field. Without a field, says that all listed fields have such a key.
+    fn listing_key(&self, field: Option<&str>) -> KeyHash {
+        let material = postcard::to_stdvec(&(&self.changes, field)).expect("the map has a known length");
+        blake3::derive_key("knot 2026 listed field", &material).first_chunk().copied().unwrap_or_default()
+    }
+
+    /// The number of the actor that began on this server by creating the document. The cluster has none of its changes.
+    pub(crate) fn creator(&self) -> Option<u128> {
+        let is_creation = self.is_own && self.before.is_none() && self.changes.len() == 1;
+        let (actor, _) = self.changes.first_key_value().filter(|(_, (first, _))| is_creation && *first == 1)?;
+        number_of(&Actor(actor.to_vec().into()))
+    }
+
+    /// Names the replay of one counter's increments.
+    pub(super) fn key(&self, pointer: &str) -> IdempotencyKey {
+        IdempotencyKey::new(&postcard::to_stdvec(&(&self.changes, pointer)).expect("the map has a known length"))
+    }
+
+    fn bytes(&self) -> usize {
+        self.before.iter().chain(&self.after).map(String::len).sum()
+    }
+}
+
+impl LateChanges<'_> {
+    /// The segments from the late change `first` on. `None` if they cannot be computed or stored.
+    ///
+    /// The log is in order of arrival. So the state before one of this server's changes is the state that it edited.
+    pub(crate) fn segments<D: Document>(&self, first: &ChangeHash) -> Option<Vec<Segment>> {
+        // Each segment that edits an array stores all of it, so short segments can need more room than long ones.
+        self.split::<D>(first, SEGMENT_CHANGES_BYTES_MAX).or_else(|| self.split::<D>(first, usize::MAX))
+    }
+
+    fn split<D: Document>(&self, first: &ChangeHash, changes_bytes_max: usize) -> Option<Vec<Segment>> {
+        let entries = self.entries::<D>();
+        let first = entries.iter().position(|entry| entry.header.hash == *first)?;
+        let chunks =
+            |range: Range<usize>| Some(Chunks::of(entries.get(range)?.iter().map(|entry| entry.change), self.verified));
+        let mut document = chunks(0..first)?.build::<D>(self.genesis, self.stored.base_snapshot()).ok()?.document;
+        let (mut segments, mut applied, initial) = (Vec::new(), first, document.lineage());
+        for range in self.ranges::<D>(&entries, first, changes_bytes_max) {
+            let changes = entries.get(range.clone())?;
+            document = chunks(applied..range.start)?.apply_to(document).ok()?.document;
+            let before = Reading::of(&mut document, changes.first()?.exists[0]);
+            document = chunks(range.clone())?.apply_to(document).ok()?.document;
+            let after = Reading::of(&mut document, changes.last()?.exists[1]);
+            if before.value.is_some() || after.value.is_some() {
+                segments.push(self.segment::<D>(changes, &initial, before, after)?);
+            }
+            (segments.iter().map(Segment::bytes).sum::<usize>() <= BYTES_MAX).then_some(())?;
+            applied = range.end;
+        }
+        Some(segments)
+    }
+
+    fn entries<D: Document>(&self) -> Vec<Entry<'_>> {
+        let mut log = log_at(&D::genesis_hash(self.genesis), self.stored.base_snapshot());
+        let mut entries = Vec::new();
+        for (change, header) in self.stored.changes.iter().zip(&self.stored.headers) {
+            let quarantine = self.stored.log.as_ref().and_then(|all| all.quarantined(change.order as usize));
+            let existed = !log.is_empty() && !log.is_deleted();
+            log.push(header, quarantine);
+            if quarantine.is_none() {
+                entries.push(Entry { change, header, exists: [existed, !log.is_deleted()] });
+            }
+        }
+        entries
+    }
+
+    /// Splits the late entries from `first` on. A delete ends its segment.
+    fn ranges<D: Document>(&self, entries: &[Entry<'_>], first: usize, bytes_max: usize) -> Vec<Range<usize>> {
+        let continues = |earlier: &Entry<'_>, next: &Entry<'_>| {
+            let has_same_editor = match next.header.kind {
+                // An empty change before a delete names its editor.
+                ChangeKind::Delete => earlier.header.ops == 0 || D::editor(&earlier.change.chunk).is_none(),
+                ChangeKind::Edit => D::editor(&earlier.change.chunk) == D::editor(&next.change.chunk),
+            };
+            earlier.header.kind == ChangeKind::Edit && earlier.header.actor == next.header.actor && has_same_editor
+        };
+        let (mut ranges, mut bytes): (Vec<Range<usize>>, usize) = (Vec::new(), 0);
+        for (at, entry) in entries.iter().enumerate().skip(first).filter(|(_, entry)| self.is_late(entry)) {
+            let is_full = ranges.len() == SEGMENTS_MAX;
+            bytes += entry.change.chunk.len();
+            let has_room = bytes <= bytes_max || entry.header.kind == ChangeKind::Delete;
+            let follows = |last: &Range<usize>| {
+                has_room && last.end == at && entries.get(at - 1).is_some_and(|earlier| continues(earlier, entry))
+            };
+            match ranges.last_mut().filter(|last| is_full || follows(last)) {
+                Some(last) => last.end = at + 1,
+                None => {
+                    ranges.push(at..at + 1);
+                    bytes = entry.change.chunk.len();
+                }
+            }
+        }
+        ranges
+    }
+
+    fn segment<D: Document>(
+        &self,
+        entries: &[Entry<'_>],
+        initial: &Lineage,
+        before: Reading,
+        after: Reading,
+    ) -> Option<Segment> {
+        let mut changes = BTreeMap::new();
+        for Entry { header, .. } in entries.iter().filter(|entry| self.is_late(entry)) {
+            changes.entry(header.actor.0[..].try_into().ok()?).or_insert((header.seq, header.seq)).1 = header.seq;
+        }
+        let edits = entries.iter().filter(|entry| entry.header.kind == ChangeKind::Edit);
+        let mut editors: Vec<_> = edits.map(|entry| D::editor(&entry.change.chunk)).collect();
+        editors.dedup();
+        let (was, is, late_change) = (&before.lineage, &after.lineage, self.late_changes());
+        let is_shared = |birth: &Birth| late_change(birth).is_none();
+        // An edit has revived the document beside a late delete. Writing it anew would lose its counters and elements.
+        (before.value.is_some() || !is.creations.iter().any(is_shared)).then_some(())?;
+        let replayed = is.replayed.iter().filter(|(actor, now)| was.replayed.get(*actor) != Some(now));
+        let keys = is.keys.iter().filter(|(key, _)| !was.keys.contains_key(*key));
+        let recorded = ReplayRecord {
+            changes: replayed.map(|(actor, replayed)| (*actor, *replayed)).collect(),
+            keys: keys.map(|(key, edit)| (*key, *edit)).collect(),
+        };
+        let creations = was.creations.iter().copied().filter(is_shared).collect();
+        let Difference { before, after, places, counters } = Difference::of(before, after, initial, &late_change);
+        Some(Segment {
+            changes,
+            is_own: entries.iter().all(|entry| self.is_late(entry) && (self.is_own)(entry.header)),
+            editor: if let [Some(editor)] = &editors[..] { Some(editor.to_string()) } else { None },
+            wall: entries.last()?.header.wall,
+            creations,
+            before: before.map(|value| value.to_string()),
+            after: after.map(|value| value.to_string()),
+            places,
+            counters,
+            recorded,
+        })
+    }
+
+    /// Finds the actor and sequence number of the change that holds an operation, if that change is late.
+    fn late_changes(&self) -> impl Fn(&Birth) -> Option<(ActorBytes, u64)> {
+        let late = self.stored.headers.iter().filter(|header| self.late.contains(&header.hash));
+        let start = |header: &ChangeHeader| Some(((header.actor.0[..].try_into().ok()?, header.start_op), header.seq));
+        let starts: BTreeMap<(ActorBytes, u64), u64> = late.filter_map(start).collect();
+        // All changes of an actor after a late one are late too.
+        move |Birth { actor, counter }| {
+            starts.range((*actor, 0)..=(*actor, u64::from(*counter).max(1))).next_back().map(|(_, seq)| (*actor, *seq))
+        }
+    }
+
+    fn is_late(&self, entry: &Entry<'_>) -> bool {
+        self.late.contains(&entry.header.hash)
+    }
+}
+
+impl Reading {
+    fn of(document: &mut impl Document, exists: bool) -> Self {
+        let mut lineage = document.lineage();
+        if !exists {
+            (lineage.creations, lineage.values) = Default::default();
+        }
+        Self { value: exists.then(|| document.value()), lineage }
+    }
+}

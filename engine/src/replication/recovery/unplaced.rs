@@ -1,0 +1,372 @@
+//! Edits that build on trimmed or purged history.
+//!
+//! The node stores an entry in the batch that drops such edits. After a full sync it [replays](super::replay) them.
+//! Whatever it cannot replay stays listed until an operator dismisses it.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Bound;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::Context;
+use super::holds::Holds;
+use super::replay::{Outcome, Replay, Segment, Target};
+use crate::documents::{Document, DocumentId};
+use crate::faults::{Faults, planted};
+use crate::replication::open::queue::Waiter;
+use crate::replication::store::Store;
+use crate::replication::store::batch::Completion;
+use crate::replication::store::index::Index;
+use crate::replication::store::meta::{UNPLACED, meta_write};
+use crate::replication::store::records::{Corrupt, DocKey, decode};
+use crate::retention::{Notice, Unplaced, UnplacedReason};
+use crate::storage::{Table, Write};
+use crate::time::{Instant, Wall};
+
+/// Syncs to wait for the author before reporting its edits.
+const CHECKS: u8 = 4;
+
+/// Values are JSON text.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Edits {
+    /// None if the edits deleted the document.
+    value: Option<String>,
+    /// Release 4847fd2 replays from this value. It is `None` in new entries, so that release only lists them.
+    before: Option<String>,
+    authors: Authors,
+    /// The actor of a late change that created the document, or created it again during a purge.
+    pub(super) created_by: Option<u128>,
+    /// If one of these actors is purged, the edits belong to an earlier document of the same name.
+    pub(super) actors: Vec<u128>,
+    modified: Wall,
+    /// `None` if the edits cannot be replayed. Stored after the entry, where earlier releases do not look.
+    #[serde(skip)]
+    segments: Option<Vec<Segment>>,
+}
+
+/// Only an author repeats edits. Stored: only append variants.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Authors {
+    #[default]
+    Peers,
+    Mixed,
+    ThisNode,
+}
+
+impl Edits {
+    pub(super) fn new(value: Option<Value>, modified: Wall) -> Self {
+        let value = value.map(|value| value.to_string());
+        Self {
+            value,
+            before: None,
+            authors: Authors::Peers,
+            created_by: None,
+            actors: Vec::new(),
+            modified,
+            segments: None,
+        }
+    }
+
+    pub(super) fn set_segments(&mut self, segments: Option<Vec<Segment>>, authors: Authors) {
+        (self.segments, self.authors) = (segments, authors);
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Entry {
+    number: u64,
+    document: DocumentId,
+    edits: Edits,
+    checks_left: u8,
+    reason: UnplacedReason,
+    fields: Vec<String>,
+    /// Once listed: the `fields` that stay when other servers have replayed their part. Stored after the entry.
+    #[serde(skip)]
+    own_fields: Option<Vec<String>>,
+    /// The document's index position at the last comparison.
+    #[serde(skip)]
+    compared: u64,
+    /// A newer state awaits storage.
+    #[serde(skip)]
+    is_outdated: bool,
+}
+
+impl Entry {
+    fn read(row: &[u8]) -> Result<Self, Corrupt> {
+        let Ok((mut entry, rest)) = decode::<(Self, _)>(Table::Meta, row) else { return decode(Table::Meta, row) };
+        (entry.edits.segments, entry.own_fields) = rest;
+        Ok(entry)
+    }
+
+    /// `None` removes the row.
+    fn write(number: u64, entry: Option<&Self>) -> Write {
+        meta_write(
+            UNPLACED,
+            &number.to_be_bytes(),
+            entry.map(|entry| (entry, (&entry.edits.segments, &entry.own_fields))).as_ref(),
+        )
+    }
+
+    fn awaits_own_replay(&self) -> bool {
+        self.reason == UnplacedReason::Pending && self.edits.authors != Authors::Peers && self.edits.segments.is_some()
+    }
+
+    /// What is left of a pending entry. It is listed once no other server's replay is worth waiting for.
+    fn after_replay(mut self, outcome: &Outcome, document_exists: bool) -> Self {
+        let is_author = std::mem::take(&mut self.edits.authors) != Authors::Peers;
+        let is_final = is_author && (outcome.awaited.is_empty() || outcome.is_whole_conflict());
+        self.checks_left = if is_final { 0 } else { self.checks_left.saturating_sub(1) };
+        if is_author {
+            self.fields.extend(outcome.conflicts.iter().cloned());
+        }
+        self.edits.segments.iter_mut().for_each(|segments| segments.retain(|segment| !segment.is_own));
+        if self.checks_left == 0 {
+            self.reason = if document_exists { UnplacedReason::Conflict } else { UnplacedReason::Deleted };
+            self.own_fields = (!is_final && self.edits.segments.is_some()).then(|| self.fields.clone());
+            self.fields.extend(outcome.conflicts.iter().chain(&outcome.awaited).cloned());
+            self.fields.retain(|_| !outcome.is_whole_conflict());
+            self.fields.sort_unstable();
+            self.fields.dedup();
+            self.edits.before = None;
+            self.edits.segments.take_if(|_| is_final);
+        }
+        self
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct UnplacedEdits {
+    pub(crate) holds: Holds,
+    entries: BTreeMap<u64, Entry>,
+    /// The new states that await storage, in the order of their completions. `None` removes an entry.
+    saving: VecDeque<Option<Entry>>,
+}
+
+/// An entry between [`UnplacedEdits::begin_placing`] and [`UnplacedEdits::end_placing`].
+#[derive(Debug)]
+pub(crate) struct Placement {
+    entry: Entry,
+    may_write: bool,
+    may_create: bool,
+    faults: Faults,
+}
+
+impl Placement {
+    pub(crate) const fn document(&self) -> &DocumentId {
+        &self.entry.document
+    }
+
+    pub(crate) fn replay(&self, target: &mut impl Target) -> Outcome {
+        let Self { may_write, may_create, faults, .. } = *self;
+        let Some(segments) = &self.entry.edits.segments else { return Outcome::whole_conflict() };
+        Replay { segments, may_write, may_create, faults }.run(target)
+    }
+}
+
+impl UnplacedEdits {
+    /// Ignores unrelated keys.
+    pub(super) fn recover(&mut self, key: &[u8], value: &[u8]) -> Result<(), Corrupt> {
+        if key.starts_with(UNPLACED) {
+            let entry = Entry::read(value)?;
+            self.entries.insert(entry.number, entry);
+        }
+        Ok(())
+    }
+
+    /// Restores a damaged row from memory. Ignores unrelated keys.
+    pub(super) fn rewrite(&self, store: &mut Store, key: &[u8]) {
+        if let Some(number) = key.strip_prefix(UNPLACED).and_then(<[u8]>::last_chunk) {
+            let number = u64::from_be_bytes(*number);
+            store.write(Entry::write(number, self.entries.get(&number)));
+        }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    pub(super) fn last_number(&self) -> Option<u64> {
+        self.entries.keys().next_back().copied()
+    }
+
+    /// `fields` are listed whatever the replay finds.
+    pub(super) fn add(
+        &mut self,
+        cx: &mut Context<'_, impl Document>,
+        document: DocumentId,
+        edits: Edits,
+        fields: Vec<String>,
+    ) {
+        planted!(cx.store.faults(), UnplacedDropped, return);
+        let (number, reason) = (cx.retained.next_report_number(), UnplacedReason::Pending);
+        let entry = Entry {
+            number,
+            document,
+            edits,
+            checks_left: CHECKS,
+            reason,
+            fields,
+            own_fields: None,
+            compared: 0,
+            is_outdated: false,
+        };
+        self.save(cx.store, number, Some(entry));
+    }
+
+    /// Takes effect once durable.
+    fn save(&mut self, store: &mut Store, number: u64, entry: Option<Entry>) {
+        if let Some(known) = self.entries.get_mut(&number) {
+            known.is_outdated = true;
+        }
+        store.write(Entry::write(number, entry.as_ref()));
+        store.then(Completion::Unplaced { number });
+        self.saving.push_back(entry);
+    }
+
+    pub(crate) fn on_saved(&mut self, cx: &mut Context<'_, impl Document>, number: u64, now: Instant) {
+        self.entries.remove(&number);
+        let Some(entry) = self.saving.pop_front().expect("completions return in order") else { return };
+        assert_eq!(entry.number, number, "completions return in order");
+        if entry.awaits_own_replay() {
+            self.holds.add(&entry.document, number, now);
+        }
+        if entry.reason == UnplacedReason::Pending {
+            cx.retained.want_sync(entry.document.scope());
+        } else {
+            cx.store.outbox.notify(Notice::Unplaced { number, document: entry.document.clone() });
+        }
+        self.entries.insert(number, entry);
+    }
+
+    pub(crate) fn on_refused(&mut self, cx: &mut Context<'_, impl Document>, number: u64) {
+        self.saving.pop_front();
+        self.retry(cx, number);
+    }
+
+    /// Places the entry after the next full sync, or before the next request for its document.
+    pub(crate) fn retry(&mut self, cx: &mut Context<'_, impl Document>, number: u64) {
+        let Some(entry) = self.entries.get_mut(&number) else { return };
+        entry.is_outdated = false;
+        if entry.awaits_own_replay() {
+            self.holds.add(&entry.document, number, Instant::ZERO);
+            self.holds.expire(&entry.document);
+        }
+        cx.retained.want_sync(entry.document.scope());
+    }
+
+    /// Call once, when the node starts.
+    pub(crate) fn hold_recovered(&mut self, now: Instant) {
+        for entry in self.entries.values().filter(|entry| entry.awaits_own_replay()) {
+            self.holds.add(&entry.document, entry.number, now);
+        }
+    }
+
+    /// Returns whether the entry existed.
+    pub(crate) fn dismiss(&mut self, store: &mut Store, number: u64) -> bool {
+        let Some(entry) = self.entries.remove(&number) else { return false };
+        self.holds.remove(&entry.document, number);
+        self.save(store, number, None);
+        true
+    }
+
+    /// The entries that have yet to be replayed or listed.
+    pub(crate) fn pending(&self) -> impl Iterator<Item = (u64, &DocumentId)> {
+        let pending = self.entries.values().filter(|entry| entry.reason == UnplacedReason::Pending);
+        pending.map(|entry| (entry.number, &entry.document))
+    }
+
+    /// Queues a pending entry on its document.
+    pub(crate) fn queue(&mut self, cx: &mut Context<'_, impl Document>, number: u64, document: &DocumentId) -> DocKey {
+        let key = cx.store.index().key(document);
+        self.holds.expire(document);
+        cx.open.push_waiter(key, document, Waiter::Place(number));
+        key
+    }
+
+    /// Up to `room` listed edits of other servers whose documents have changed: the author may have returned.
+    pub(crate) fn take_changed(&mut self, index: &Index, room: usize) -> Vec<(DocKey, DocumentId, u64)> {
+        let mut due = Vec::new();
+        for entry in self.entries.values_mut().filter(|entry| entry.own_fields.is_some()) {
+            let key = index.key(&entry.document);
+            let position = index.record(&key).map_or(0, |record| record.sequence);
+            if position != entry.compared && due.len() < room {
+                entry.compared = position;
+                due.push((key, entry.document.clone(), entry.number));
+            }
+        }
+        due
+    }
+
+    /// Serves [`Waiter::Place`]. `None` if nothing is left to replay or compare.
+    pub(crate) fn begin_placing(
+        &mut self,
+        cx: &Context<'_, impl Document>,
+        key: DocKey,
+        number: u64,
+    ) -> Option<Placement> {
+        let entry = self.entries.get(&number).filter(|entry| !entry.is_outdated)?.clone();
+        let Entry { document, edits, .. } = &entry;
+        if entry.reason == UnplacedReason::Pending {
+            self.holds.remove(document, number);
+        } else if entry.own_fields.is_none() {
+            return None;
+        }
+        let is_purged = |actor: &u128| cx.retained.is_number_purged(document.scope(), *actor) != Some(false);
+        let is_obsolete = edits.actors.iter().chain(&edits.created_by).any(is_purged);
+        let may_write = edits.authors != Authors::Peers && !is_obsolete;
+        let may_create = edits.created_by.is_some() && cx.open.get(&key).is_some_and(|open| open.record().is_none());
+        Some(Placement { entry, may_write, may_create, faults: cx.store.faults() })
+    }
+
+    /// Removes the entry, lists what is left of it, or keeps it for another attempt.
+    pub(crate) fn end_placing(
+        &mut self,
+        cx: &mut Context<'_, impl Document>,
+        key: DocKey,
+        Placement { mut entry, may_write, .. }: Placement,
+        outcome: &Outcome,
+    ) {
+        let Entry { number, document, edits, .. } = &entry;
+        if outcome.has_written {
+            cx.store.outbox.notify(Notice::Repeated { document: document.clone() });
+        }
+        // The record of a replay ends with the document. A restored disk must not create the document again after that.
+        let is_replayed = may_write && (outcome.has_written || outcome.conflicts.is_empty());
+        planted!(cx.store.faults(), CreatorKept, let is_replayed = false);
+        let creators = edits.segments.iter().flatten().filter_map(Segment::creator);
+        let creators: Vec<u128> = creators.chain(edits.created_by).collect();
+        if is_replayed && !creators.is_empty() {
+            cx.retained.purge_actors(cx.store, document.scope(), creators, None);
+        }
+        let (number, is_settled) = (*number, outcome.conflicts.is_empty() && outcome.awaited.is_empty());
+        if entry.reason != UnplacedReason::Pending {
+            if let Some(own_fields) = entry.own_fields.take().filter(|_| is_settled) {
+                (entry.fields, entry.edits.segments) = (own_fields, None);
+                self.save(cx.store, number, Some(entry).filter(|entry| !entry.fields.is_empty()));
+            }
+        } else if let Some(present) = cx.open.value(&key) {
+            let is_equal = outcome.is_whole_conflict() && parsed(entry.edits.value.as_ref()) == present;
+            let is_done = is_equal || is_settled && entry.fields.is_empty();
+            self.save(cx.store, number, (!is_done).then(|| entry.after_replay(outcome, present.is_some())));
+        }
+    }
+
+    pub(crate) fn list(&self, after: u64, limit: usize) -> Vec<Unplaced> {
+        let entries = self.entries.range((Bound::Excluded(after), Bound::Unbounded));
+        let shown = |(number, entry): (&u64, &Entry)| Unplaced {
+            number: *number,
+            document: entry.document.clone(),
+            reason: entry.reason,
+            value: parsed(entry.edits.value.as_ref()),
+            fields: entry.fields.clone(),
+            awaits_author: entry.own_fields.as_ref().is_some_and(|own| *own != entry.fields),
+            modified: entry.edits.modified,
+        };
+        entries.take(limit).map(shown).collect()
+    }
+}
+
+fn parsed(json: Option<&String>) -> Option<Value> {
+    serde_json::from_str(json?).ok()
+}

@@ -1,0 +1,183 @@
+//! The three ways into a log: a peer's change, a client's edit, and a replay. All end in [`Replica::append`].
+
+use bytes::Bytes;
+use serde_json::Value;
+
+use super::Replica;
+use crate::api::{EditError, EditId, EditRequest, Edited, Etag, Event, Precondition};
+use crate::documents::{
+    Authored, ChangeHeader, ChangeKind, Document, DocumentId, Edit, Editor, IdempotencyKey, Lineage, Quarantine,
+    Signature,
+};
+use crate::faults::planted;
+use crate::replication::leaf;
+use crate::replication::open::admit::Admission;
+use crate::replication::open::edit::Attribution;
+use crate::replication::open::queue::{Incoming, Task};
+use crate::replication::recovery::late;
+use crate::replication::recovery::replay::Target;
+use crate::replication::store::base::is_part;
+use crate::replication::store::batch::Origin;
+use crate::replication::store::outbox::{DurableEdit, Ticket};
+use crate::replication::store::records::DocKey;
+use crate::stats::Stats;
+use crate::time::{Instant, Wall};
+
+impl<D: Document> Replica<D> {
+    /// Returns false if the change must wait for more of the log.
+    pub(super) fn admit(&mut self, key: DocKey, incoming: Incoming, now: Instant, stats: &mut Stats) -> bool {
+        if is_part(&incoming.chunk) {
+            let (recovery, mut cx) = self.recovery();
+            if let Some(purged) = recovery.bases.admit_part(&mut cx, key, &incoming, stats) {
+                late::refuse_purged(&mut cx, &mut recovery.healing, key, (&purged, &incoming), stats);
+            }
+            return true;
+        }
+        let Ok(header) = D::header(&incoming.chunk) else {
+            stats.dropped("malformed change");
+            self.store.outbox.delivered(incoming.ticket, 1, false);
+            return true;
+        };
+        planted!(self.store.faults(), TombstoneDropped if self.skip_delete(&header, incoming.ticket), return true);
+        let (recovery, mut cx) = self.recovery();
+        if cx.open.get(&key).is_some_and(|open| cx.retained.is_purged(open.id().scope(), &header.actor)) {
+            late::refuse_purged(&mut cx, &mut recovery.healing, key, (&header.actor, &incoming), stats);
+            return true;
+        }
+        let may_reuse_name = late::may_reuse_name(&cx, &key, &incoming);
+        match self.open.admit(&mut self.store, key, (header, incoming), may_reuse_name, now, stats) {
+            Admission::Handled => {}
+            Admission::Blocked => return false,
+            Admission::Store(header, Incoming { chunk, ticket, origin, .. }, quarantine) => {
+                self.append(key, (&header, chunk), quarantine, origin, stats);
+                self.open.on_stored(&mut self.store, key, ticket, origin);
+            }
+        }
+        true
+    }
+
+    /// Only for a planted bug: acknowledges a delete without storing it.
+    fn skip_delete(&mut self, header: &ChangeHeader, ticket: Option<Ticket>) -> bool {
+        let ticket = ticket.filter(|_| header.kind == ChangeKind::Delete);
+        self.store.outbox.delivered(ticket, 1, true);
+        ticket.is_some()
+    }
+
+    pub(super) fn perform_edit(
+        &mut self,
+        key: DocKey,
+        id: EditId,
+        (request, by, once): (EditRequest, Option<Editor>, Option<IdempotencyKey>),
+        wall: Wall,
+        stats: &mut Stats,
+    ) {
+        let EditRequest { document: name, edit, precondition, replicas, timeout } = request;
+        let faults = self.store.faults();
+        planted!(faults, IfMatchIgnored, let precondition = Precondition { if_match: None, ..precondition });
+        planted!(faults, PatchCutShort, let edit = without_last_operation(edit));
+        // Only an unconditional overwrite can replace a document that lost changes.
+        let is_damaged = self.index().is_hidden(&key);
+        let replaces = matches!(edit, Edit::Put(_) | Edit::Delete) && precondition == Precondition::default();
+        if is_damaged && !(replaces && self.recovery.healing.is_lost(&key)) {
+            return self.store.outbox.event(Event::Edited(id, Err(EditError::Unreadable)));
+        }
+        let by = Attribution { wall, editor: by.as_ref(), key: once, replays: None };
+        let made =
+            self.open.first_attempt(&self.store, &key, &edit, (by.editor, once)).transpose().unwrap_or_else(|| {
+                self.open.check_edit(&self.store, &key, &edit, &precondition)?;
+                self.make_edit(key, &name, &edit, by, stats)
+            });
+        if is_damaged && matches!(made, Ok(_) | Err(EditError::NotFound | EditError::Gone)) {
+            let (recovery, mut cx) = self.recovery();
+            recovery.healing.end(&mut cx, key);
+            self.open.push_task(key, &name, Task::RewriteRecord);
+        }
+        match made {
+            Ok(edited) => {
+                let (edited, scope) = (Edited { replicated: replicas == 0, ..edited }, name.scope().clone());
+                self.open.answer_when_durable(
+                    &mut self.store,
+                    &key,
+                    DurableEdit { id, edited, scope, replicas, timeout },
+                );
+            }
+            Err(error) => self.store.outbox.event(Event::Edited(id, Err(error))),
+        }
+    }
+
+    fn make_edit(
+        &mut self,
+        key: DocKey,
+        name: &DocumentId,
+        edit: &Edit,
+        Attribution { wall, editor, key: once, replays }: Attribution<'_>,
+        stats: &mut Stats,
+    ) -> Result<Edited, EditError> {
+        let author = &self.store.author;
+        let actor = leaf::actor(author, name, self.open.log(&key))
+            .or_else(|| self.retained.numbered_actor(&self.store, &self.open, &key))
+            .unwrap_or_else(|| author.hashed_actor(name, self.store.faults()));
+        let by = Signature { actor: &actor, wall, editor: author.editor_of(name, editor), key: once, replays };
+        let (mut edited, changes) = self.open.edit(&key, by, edit, stats)?;
+        for Authored { chunk, header } in changes {
+            self.open.check_own(&key, &header, stats)?;
+            self.leaf.note_unsent(&mut self.store, &self.open, key, header.hash);
+            edited.etag = self.append(key, (&header, chunk), None, Origin::Here, stats);
+            self.retained.on_actor_used(name.scope(), &actor);
+        }
+        Ok(edited)
+    }
+
+    /// Replays an unplaced edit, or compares it with the document.
+    pub(super) fn place(&mut self, key: DocKey, number: u64, stats: &mut Stats) {
+        let (recovery, cx) = self.recovery();
+        let Some(placement) = recovery.unplaced.begin_placing(&cx, key, number) else { return };
+        let outcome = placement.replay(&mut Replayed { replica: self, key, id: placement.document(), stats });
+        let (recovery, mut cx) = self.recovery();
+        recovery.unplaced.end_placing(&mut cx, key, placement, &outcome);
+    }
+
+    fn append(
+        &mut self,
+        key: DocKey,
+        (header, chunk): (&ChangeHeader, Bytes),
+        quarantine: Option<Quarantine>,
+        origin: Origin,
+        stats: &mut Stats,
+    ) -> Etag {
+        let appended = self.open.append(&mut self.store, key, (header, chunk), quarantine, origin, stats);
+        self.retained.on_appended(key, header);
+        // A healed document must be unhidden before its record is durable, or the change feed would skip it.
+        let (recovery, mut cx) = self.recovery();
+        recovery.healing.on_appended(&mut cx, key, &header.hash);
+        self.open.stage_appended(&mut self.store, key, appended)
+    }
+}
+
+/// The document of a replay.
+struct Replayed<'a, D> {
+    replica: &'a mut Replica<D>,
+    key: DocKey,
+    id: &'a DocumentId,
+    stats: &'a mut Stats,
+}
+
+impl<D: Document> Target for Replayed<'_, D> {
+    fn read(&mut self) -> Option<(Option<Value>, Lineage)> {
+        self.replica.open.value(&self.key).zip(self.replica.open.lineage(&self.key))
+    }
+
+    fn write(&mut self, edit: &Edit, by: Attribution<'_>) -> bool {
+        let Self { replica, key, id, stats } = self;
+        let first = replica.open.first_attempt(&replica.store, key, edit, (by.editor, by.key));
+        first.is_ok_and(|first| first.is_some() || replica.make_edit(*key, id, edit, by, stats).is_ok())
+    }
+}
+
+/// Only for a planted bug.
+fn without_last_operation(mut edit: Edit) -> Edit {
+    if let Edit::JsonPatch(Value::Array(operations)) = &mut edit {
+        operations.pop();
+    }
+    edit
+}

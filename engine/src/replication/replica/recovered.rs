@@ -1,0 +1,84 @@
+//! What a replica reads from storage when it starts.
+
+use bytes::Bytes;
+
+use crate::documents::DocumentId;
+use crate::replication::leaf::Leaf;
+use crate::replication::recovery::{Recovery, RowCounts};
+use crate::replication::retention::StoredRetained;
+use crate::replication::store::meta::TRIMMED;
+use crate::replication::store::records::{
+    Corrupt, DocKey, DocumentRecord, KnownMember, MEMBERS, NODE, NodeRecord, SNAPSHOTS, decode,
+};
+use crate::storage::Table;
+
+/// State read at startup. The driver pushes every entry in [`Recovered::ranges`].
+#[derive(Debug, Default)]
+pub struct Recovered {
+    pub(crate) unclean: bool,
+    pub(crate) node: Option<NodeRecord>,
+    pub(crate) members: Vec<KnownMember>,
+    pub(super) documents: Vec<(DocKey, DocumentRecord)>,
+    pub(super) removed: Option<u64>,
+    pub(super) retained: StoredRetained,
+    pub(super) recovery: Recovery,
+    pub(super) leaf: Leaf,
+    pub(super) rows: Option<RowCounts>,
+}
+
+impl Recovered {
+    /// The document that a row of [`Table::Documents`] describes.
+    #[must_use]
+    pub fn document_id(key: &[u8], value: &[u8]) -> Option<DocumentId> {
+        DocumentRecord::read(key, value).ok().map(|(_, record)| record.id)
+    }
+
+    /// `unclean` means that the previous run did not close storage, so its last writes may be unsynced.
+    #[must_use]
+    pub fn new(unclean: bool) -> Self {
+        Self { unclean, ..Self::default() }
+    }
+
+    /// Declares that records may be lost. The driver must also push every key of [`Table::Changes`], with any value, so
+    /// the engine can heal incomplete documents.
+    pub fn salvaged(&mut self) {
+        self.rows.get_or_insert_default();
+    }
+
+    /// The half-open key ranges to read. An empty end is unbounded.
+    #[must_use]
+    pub fn ranges() -> [(Table, Bytes, Bytes); 3] {
+        let [snapshots, behind] = SNAPSHOTS.map(Bytes::from_static);
+        [
+            (Table::Meta, Bytes::new(), snapshots),
+            (Table::Meta, behind, Bytes::new()),
+            (Table::Documents, Bytes::new(), Bytes::new()),
+        ]
+    }
+
+    /// Adds an entry.
+    ///
+    /// # Errors
+    /// If it does not decode.
+    pub fn push(&mut self, table: Table, key: &[u8], value: &[u8]) -> Result<(), Corrupt> {
+        match (table, key) {
+            (Table::Meta, NODE) => self.node = Some(decode(table, value)?),
+            (Table::Meta, MEMBERS) => self.members = decode(table, value)?,
+            (Table::Meta, TRIMMED) => self.removed = Some(decode(table, value)?),
+            (Table::Meta, _) => {
+                self.retained.recover(key, value)?;
+                self.recovery.recover(key, value)?;
+                self.leaf.recover(key, value)?;
+            }
+            (Table::Changes, _) => {
+                if let (Some(rows), Some(document), Some(order)) = (&mut self.rows, key.first_chunk(), key.last_chunk())
+                {
+                    let (count, end) = rows.entry(DocKey(*document)).or_default();
+                    (*count, *end) = (*count + 1, u32::from_be_bytes(*order).saturating_add(1));
+                }
+            }
+            (Table::Documents, _) => self.documents.push(DocumentRecord::read(key, value)?),
+        }
+        Ok(())
+    }
+}

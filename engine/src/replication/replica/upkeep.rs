@@ -1,0 +1,246 @@
+//! What the engine's retention protocol may ask of a replica, and tell it.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::Replica;
+use crate::documents::{Actor, Document, DocumentId, Scope};
+use crate::identity::NodeId;
+use crate::replication::open::queue::{Task, Waiter};
+use crate::replication::retention::ScopeState;
+use crate::replication::retention::first_sync::Newcomer;
+use crate::replication::retention::rounds::Report;
+use crate::replication::store::outbox::ActorRange;
+use crate::replication::store::records::DocKey;
+use crate::retention::{Damaged, HistoryStatus, Retention, Unplaced};
+use crate::stats::Stats;
+use crate::time::Instant;
+
+/// Rounds, trimming and purging.
+impl<D: Document> Replica<D> {
+    pub(crate) fn retain(&mut self, retention: Retention, now: Instant) {
+        self.retained.enable(&self.store, retention, now);
+    }
+
+    pub(crate) fn scope_state(&self, scope: &Scope) -> Option<&ScopeState> {
+        self.retained.scope(scope)
+    }
+
+    pub(crate) fn is_established(&self) -> bool {
+        self.retained.is_established()
+    }
+
+    pub(crate) const fn newcomer(&self) -> Option<Newcomer> {
+        self.retained.first_sync.newcomer()
+    }
+
+    /// Returns whether the first sync is still to come.
+    pub(crate) fn begin_first_sync(&mut self, knows_members: bool) -> bool {
+        let is_new = !knows_members && !self.is_established();
+        self.retained.first_sync.begin(&mut self.store, is_new)
+    }
+
+    pub(crate) const fn is_fetching(&self) -> bool {
+        self.retained.first_sync.is_fetching()
+    }
+
+    pub(crate) fn set_fetching(&mut self, is_fetching: bool) {
+        self.retained.first_sync.set_fetching(&mut self.store, is_fetching);
+    }
+
+    pub(crate) fn end_first_sync(&mut self) {
+        self.retained.first_sync.end(&mut self.store);
+    }
+
+    pub(crate) fn set_members(&mut self, scope: &Scope, members: BTreeSet<NodeId>) {
+        self.retained.set_members(&mut self.store, scope, members);
+    }
+
+    /// This node must hold everything that the peer held when it sent `report`.
+    pub(crate) fn collect(&mut self, scope: &Scope, report: &Report, now: Instant) {
+        self.retained.collect(&self.store, scope, report, now);
+    }
+
+    pub(crate) fn advance_rounds(&mut self, is_joining: bool, now: Instant) {
+        let is_settled = !is_joining && !self.is_healing();
+        self.retained.advance_rounds(&mut self.store, is_settled, now);
+    }
+
+    pub(crate) fn save_history(&mut self, now: Instant) {
+        self.retained.save_history(&mut self.store, now);
+    }
+
+    pub(crate) fn is_sweeping(&self) -> bool {
+        self.retained.is_sweeping() && !self.store.is_failed() && !self.is_closed
+    }
+
+    pub(crate) fn sweep(&mut self, now: Instant, stats: &mut Stats) {
+        for (key, task) in self.retained.sweep(&mut self.store, now) {
+            self.maintain(key, task, now, stats);
+        }
+    }
+
+    pub(crate) fn expire_orphans(&mut self) {
+        self.open.expire_orphans(&mut self.store);
+    }
+
+    pub(crate) fn is_purged(&self, scope: &Scope, actor: &Actor) -> bool {
+        self.retained.is_purged(scope, actor)
+    }
+
+    /// Queues `documents` for a check and returns the new ranges.
+    pub(crate) fn learn_purged(
+        &mut self,
+        scope: &Scope,
+        ranges: &[ActorRange],
+        documents: &[DocKey],
+    ) -> Vec<ActorRange> {
+        self.retained.learn_purged(&self.store, scope, ranges, documents)
+    }
+
+    /// Until the comparison ends, the peer's new documents are refused if their names exist here. Returns the sums of
+    /// the purged actors.
+    pub(crate) fn begin_comparing_purged(
+        &mut self,
+        scope: &Scope,
+        peer: NodeId,
+        is_connected: impl Fn(NodeId) -> bool,
+    ) -> Option<Vec<u64>> {
+        self.retained.begin_comparing(scope, peer, is_connected)
+    }
+
+    /// Returns whether a comparison was running.
+    pub(crate) fn end_comparing_purged(&mut self, scope: &Scope, peer: NodeId) -> bool {
+        self.retained.end_comparing(scope, peer)
+    }
+
+    pub(crate) fn uptime(&self, now: Instant) -> Duration {
+        self.retained.uptime(now)
+    }
+
+    pub(crate) fn history_status(&self, now: Instant) -> HistoryStatus {
+        self.recovery.add_status(self.retained.status(now))
+    }
+}
+
+/// Late changes and damage.
+impl<D: Document> Replica<D> {
+    /// A peer has a higher base of the document.
+    pub(crate) fn note_outranked(&mut self, document: &DocumentId) {
+        self.recovery.bases.note_outranked(self.store.index().key(document));
+    }
+
+    pub(crate) fn is_outranked(&self, document: &DocumentId) -> bool {
+        self.recovery.bases.is_outranked(&self.store, document)
+    }
+
+    pub(crate) fn is_replaying(&self, id: &DocumentId) -> bool {
+        self.recovery.unplaced.holds.contains(id) || self.store.is_replacing(&self.index().key(id))
+    }
+
+    pub(crate) fn is_healing(&self) -> bool {
+        self.recovery.healing.is_healing()
+    }
+
+    /// Returns whether any rebuild was queued.
+    pub(crate) fn salvage_all(&mut self, now: Instant, stats: &mut Stats) -> bool {
+        let keys = self.recovery.healing.unsalvaged(self.store.index());
+        keys.iter().for_each(|key| self.maintain(*key, Task::Check, now, stats));
+        !keys.is_empty()
+    }
+
+    /// The [wanted](ScopeState::sync_wanted) full sync is complete, so whatever the peers hold is here.
+    pub(crate) fn on_synced(&mut self, scope: &Scope, wanted: u64, now: Instant, stats: &mut Stats) {
+        self.retained.on_synced(scope, wanted);
+        for (key, damage) in self.recovery.healing.reports_of(self.store.index(), scope) {
+            let (recovery, mut cx) = self.recovery();
+            if recovery.healing.conclude(&mut cx, key, damage) {
+                self.advance(key, now, stats);
+            }
+        }
+        // Only its uplink knows when a leaf's document is current.
+        if !self.store.author.is_leaf() {
+            self.place_where(scope, |id| id.scope() == scope, now, stats);
+        }
+    }
+
+    /// Replays the pending unplaced edits of the documents that are current.
+    pub(crate) fn place_where(
+        &mut self,
+        scope: &Scope,
+        is_current: impl Fn(&DocumentId) -> bool,
+        now: Instant,
+        stats: &mut Stats,
+    ) {
+        let due = self.recovery.unplaced.pending().filter(|(_, document)| is_current(document));
+        let due: Vec<_> = due.map(|(number, document)| (number, document.clone())).collect();
+        let room = self.room_for_replays();
+        if due.len() > room {
+            self.retained.want_sync(scope);
+        }
+        for (number, document) in due.into_iter().take(room) {
+            let (recovery, mut cx) = self.recovery();
+            let key = recovery.unplaced.queue(&mut cx, number, &document);
+            self.advance(key, now, stats);
+        }
+    }
+
+    /// Compares the listed edits of other servers with their documents again.
+    pub(crate) fn review_listed(&mut self, now: Instant, stats: &mut Stats) {
+        let room = self.room_for_replays();
+        for (key, document, number) in self.recovery.unplaced.take_changed(self.store.index(), room) {
+            self.open.push_waiter(key, &document, Waiter::Place(number));
+            self.advance(key, now, stats);
+        }
+    }
+
+    /// Clients keep at least half of the waiters.
+    fn room_for_replays(&self) -> usize {
+        (self.store.limits().waiters / 2).saturating_sub(self.waiting())
+    }
+
+    pub(crate) fn poll_hold_timeout(&self) -> Option<Instant> {
+        self.recovery.unplaced.holds.poll_timeout()
+    }
+
+    pub(crate) fn end_holds(&mut self, now: Instant, stats: &mut Stats) {
+        while let Some(key) = self.recovery.unplaced.holds.pop_ended(now) {
+            self.advance(key, now, stats);
+        }
+    }
+
+    pub(crate) fn scrub(&mut self, now: Instant, stats: &mut Stats) {
+        if self.is_closed {
+            return;
+        }
+        let has_room = self.waiting() < self.store.limits().waiters;
+        let (recovery, mut cx) = self.recovery();
+        if let Some(key) = recovery.scrub.poll(&mut cx, has_room, now) {
+            self.advance(key, now, stats);
+        }
+    }
+
+    pub(crate) fn unplaced(&self, after: u64, limit: usize) -> Vec<Unplaced> {
+        self.recovery.unplaced.list(after, limit)
+    }
+
+    pub(crate) fn damaged(&self, after: u64, limit: usize) -> Vec<Damaged> {
+        self.recovery.healing.list(after, limit)
+    }
+
+    /// Removes an unplaced edit or damage report. Returns whether it existed.
+    pub(crate) fn dismiss(&mut self, number: u64, now: Instant, stats: &mut Stats) -> bool {
+        if self.store.is_failed() {
+            return false;
+        }
+        // The record has the last number, which must not be used again after a restart.
+        self.save_history(now);
+        let (recovery, mut cx) = self.recovery();
+        if recovery.unplaced.dismiss(cx.store, number) {
+            return true;
+        }
+        let Some(key) = recovery.healing.dismiss(&mut cx, number) else { return false };
+        self.maintain(key, Task::RewriteRecord, now, stats);
+        true
+    }
+}

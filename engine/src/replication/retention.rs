@@ -1,0 +1,294 @@
+//! Decides which history may be dropped, and drops it. `docs/decisions/bounded-history.md` works through an example.
+//!
+//! 1. [`rounds`] find the index position up to which every member holds this node's changes.
+//! 2. The [`timeline`] finds the position that is older than the retention.
+//! 3. After each round, [`expiry`] sweeps for documents behind both positions, and queues a task for each.
+//! 4. [`trim`] replaces a document's old changes with a base. [`purge`] removes a tombstone, and records its [`actors`].
+//!
+//! This part never keeps an edit. What builds on dropped history belongs to the recovery part.
+
+pub(crate) mod actors;
+mod expiry;
+pub(crate) mod first_sync;
+pub(crate) mod purge;
+pub(crate) mod rounds;
+mod timeline;
+pub(crate) mod trim;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::RangeBounds;
+use std::time::Duration;
+
+use self::actors::{OwnActors, PurgedActors};
+use self::expiry::{Marks, Sweep};
+use self::first_sync::FirstSync;
+use self::rounds::{Report, Rounds};
+use self::timeline::Timeline;
+use self::trim::Trim;
+use super::open::Documents;
+use super::store::meta::{HISTORY, MARKS, PURGED, document_in, meta_removal, meta_write};
+use super::store::outbox::ActorRange;
+use super::store::records::{Corrupt, DocKey, decode};
+use super::store::{Author, Store};
+use crate::documents::{Document, Scope};
+use crate::identity::NodeId;
+use crate::retention::{HistoryStatus, Retention};
+use crate::storage::Table;
+use crate::time::Instant;
+
+#[derive(Debug)]
+pub(crate) struct Retained<D> {
+    pub(crate) first_sync: FirstSync,
+    /// None keeps everything and runs no rounds.
+    retention: Option<Retention>,
+    timeline: Timeline,
+    scopes: BTreeMap<Scope, ScopeState>,
+    /// Only documents long enough to trim.
+    marks: BTreeMap<DocKey, Marks>,
+    /// The index position up to which `marks` is complete.
+    marked: u64,
+    is_marking: bool,
+    /// One document is trimmed at a time.
+    trim: Option<Trim<D>>,
+    /// Documents purged by peers, awaiting a local check.
+    announced: VecDeque<DocKey>,
+    /// The last number of an unplaced edit or damage report. It is stored with the rounds.
+    last_report: u64,
+    trimmed_changes: u64,
+    purged_documents: u64,
+}
+
+#[derive(Debug)]
+pub(crate) struct ScopeState {
+    rounds: Rounds,
+    purged: PurgedActors,
+    actors: OwnActors,
+    /// Peers whose purged actors this node may lack. Their new documents may reuse the names of purged documents.
+    uncompared: BTreeSet<NodeId>,
+    /// Rises when unplaced edits or damage need a full sync.
+    syncs_wanted: u64,
+    syncs_done: u64,
+    sweep: Sweep,
+}
+
+/// The rows of this part, as read at a start.
+#[derive(Debug, Default)]
+pub(crate) struct StoredRetained {
+    first_sync: FirstSync,
+    timeline: Timeline,
+    rounds: BTreeMap<Scope, Rounds>,
+    purged: BTreeMap<Scope, PurgedActors>,
+    marks: BTreeMap<DocKey, Marks>,
+    last_report: u64,
+}
+
+impl StoredRetained {
+    /// Ignores unrelated keys.
+    pub(crate) fn recover(&mut self, key: &[u8], value: &[u8]) -> Result<(), Corrupt> {
+        if key == HISTORY {
+            (self.timeline, self.rounds, self.last_report) = decode(Table::Meta, value)?;
+        } else if key.starts_with(PURGED) {
+            let (scope, range): (Scope, ActorRange) = decode(Table::Meta, value)?;
+            self.purged.entry(scope).or_default().insert(range);
+        } else if let Some(document) = document_in(key, MARKS) {
+            self.marks.insert(document, decode(Table::Meta, value)?);
+        }
+        self.first_sync.recover(key, value)
+    }
+
+    /// The last index position that an earlier run has recorded.
+    pub(crate) fn position(&self) -> u64 {
+        self.timeline.position()
+    }
+
+    /// `last_report` is the greatest number among the stored unplaced edits and damage reports.
+    pub(crate) fn open<D>(mut self, author: &Author, last_report: Option<u64>) -> Retained<D> {
+        let state = |scope: Scope| {
+            let mut purged = self.purged.remove(&scope).unwrap_or_default();
+            purged.take_unsaved();
+            let state = ScopeState {
+                rounds: self.rounds.remove(&scope).unwrap_or_default(),
+                purged,
+                actors: OwnActors::new(author.node(), author.boot(), &scope),
+                uncompared: BTreeSet::new(),
+                syncs_wanted: last_report.is_some().into(),
+                syncs_done: 0,
+                sweep: Sweep::default(),
+            };
+            (scope, state)
+        };
+        Retained {
+            scopes: author.scopes().map(state).into(),
+            first_sync: self.first_sync,
+            retention: None,
+            timeline: self.timeline,
+            marks: self.marks,
+            marked: 0,
+            is_marking: false,
+            trim: None,
+            announced: VecDeque::new(),
+            last_report: self.last_report.max(last_report.unwrap_or(0)),
+            trimmed_changes: 0,
+            purged_documents: 0,
+        }
+    }
+}
+
+impl ScopeState {
+    pub(crate) const fn rounds(&self) -> &Rounds {
+        &self.rounds
+    }
+
+    pub(crate) const fn purged(&self) -> &PurgedActors {
+        &self.purged
+    }
+
+    /// Whether this node may lack actors that the peer has purged.
+    pub(crate) fn is_comparing(&self, peer: NodeId) -> bool {
+        self.uncompared.contains(&peer)
+    }
+
+    /// The number of the full sync that the replica waits for.
+    pub(crate) fn sync_wanted(&self) -> Option<u64> {
+        (self.syncs_done < self.syncs_wanted).then_some(self.syncs_wanted)
+    }
+}
+
+impl<D: Document> Retained<D> {
+    pub(crate) fn enable(&mut self, store: &Store, retention: Retention, now: Instant) {
+        self.retention = Some(retention);
+        self.timeline.tick(store.index().sequence(), now);
+    }
+
+    pub(crate) const fn is_enabled(&self) -> bool {
+        self.retention.is_some()
+    }
+
+    /// `None` unless this node replicates the scope.
+    pub(crate) fn scope(&self, scope: &Scope) -> Option<&ScopeState> {
+        self.scopes.get(scope)
+    }
+
+    /// Whether this node, or a peer that it has synced with, has completed a stability round.
+    pub(crate) fn is_established(&self) -> bool {
+        self.scope(&Scope::Global).is_some_and(|state| state.rounds.has_begun())
+    }
+
+    pub(crate) fn set_members(&mut self, store: &mut Store, scope: &Scope, members: BTreeSet<NodeId>) {
+        // A retired member may keep running and purge documents. New actors mark later edits as unseen by it.
+        if self.scopes.get_mut(scope).is_some_and(|state| state.rounds.set_members(members, store.sequence())) {
+            store.author.renew_actors();
+        }
+    }
+
+    pub(crate) fn collect(&mut self, store: &Store, scope: &Scope, report: &Report, now: Instant) {
+        if let Some(state) = self.scopes.get_mut(scope) {
+            state.rounds.collect(report, store.author.node(), self.timeline.clock_ms(now));
+        }
+    }
+
+    /// Unless `is_settled`, this node may lack data, so it stays in its round.
+    pub(crate) fn advance_rounds(&mut self, store: &mut Store, is_settled: bool, now: Instant) {
+        let position = store.index().sequence();
+        self.timeline.tick(position, now);
+        self.is_marking = D::COMPACTS && self.marked < position;
+        let clock_ms = self.timeline.clock_ms(now);
+        let scopes: Vec<Scope> = self.scopes.keys().filter(|_| is_settled).cloned().collect();
+        for scope in scopes {
+            if self.scopes.get_mut(&scope).is_some_and(|state| state.rounds.advance(position, clock_ms, store.faults()))
+            {
+                self.plan_sweep(store, &scope);
+            }
+        }
+        self.save_history(store, now);
+    }
+
+    pub(crate) fn save_history(&mut self, store: &mut Store, now: Instant) {
+        if store.is_failed() || self.retention.is_none() {
+            return;
+        }
+        self.timeline.tick(store.index().sequence(), now);
+        let rounds: BTreeMap<_, _> = self.scopes.iter().map(|(scope, state)| (scope, &state.rounds)).collect();
+        store.write(meta_write(HISTORY, &[], Some(&(&self.timeline, rounds, self.last_report))));
+    }
+
+    /// Restores a damaged row from memory. Ignores unrelated keys.
+    pub(crate) fn rewrite(&mut self, store: &mut Store, key: &[u8], now: Instant) {
+        if key == HISTORY {
+            self.save_history(store, now);
+        } else if let Some(first) = key.strip_prefix(PURGED).and_then(<[u8]>::last_chunk) {
+            self.scopes.values_mut().for_each(|state| state.purged.save_again([u128::from_be_bytes(*first)]));
+            self.save_purged(store);
+        } else if let Some(document) = document_in(key, MARKS) {
+            store.write(meta_write(key, &[], self.marks.get(&document)));
+        }
+        self.first_sync.rewrite(store, key);
+    }
+
+    /// Removes a document's changes, and all that is derived from them. The caller must then stage or remove the record.
+    pub(crate) fn clear(&mut self, store: &mut Store, open: &mut Documents<D>, key: DocKey) {
+        open.clear(store, key);
+        if self.marks.remove(&key).is_some() {
+            store.write(meta_removal(MARKS, &key.0));
+        }
+        self.trim.take_if(|trim| trim.key == key);
+    }
+
+    /// The first document in the range that is long enough to trim.
+    pub(crate) fn first_long_in(&self, keys: impl RangeBounds<DocKey>) -> Option<DocKey> {
+        self.marks.range(keys).next().map(|(key, _)| *key)
+    }
+
+    /// The number for a new unplaced edit or damage report.
+    pub(crate) fn next_report_number(&mut self) -> u64 {
+        self.last_report += 1;
+        self.last_report
+    }
+
+    pub(crate) fn want_sync(&mut self, scope: &Scope) {
+        if let Some(state) = self.scopes.get_mut(scope) {
+            state.syncs_wanted += 1;
+        }
+    }
+
+    pub(crate) fn want_all_syncs(&mut self) {
+        self.scopes.values_mut().for_each(|state| state.syncs_wanted += 1);
+    }
+
+    /// `wanted` was the [wanted sync](ScopeState::sync_wanted) when the sync began.
+    pub(crate) fn on_synced(&mut self, scope: &Scope, wanted: u64) {
+        if let Some(state) = self.scopes.get_mut(scope) {
+            state.syncs_done = wanted;
+        }
+    }
+
+    /// The reports that this node has counted are no longer true of it.
+    pub(crate) fn on_data_lost(&mut self) {
+        self.scopes.values_mut().for_each(|state| state.rounds.forget_collected());
+        self.want_all_syncs();
+    }
+
+    /// The running time of all runs together.
+    pub(crate) fn uptime(&self, now: Instant) -> Duration {
+        Duration::from_millis(self.timeline.clock_ms(now))
+    }
+
+    /// Without the figures of the recovery part.
+    pub(crate) fn status(&self, now: Instant) -> HistoryStatus {
+        let Self { trimmed_changes, purged_documents, .. } = *self;
+        let mut status = HistoryStatus { trimmed_changes, purged_documents, ..HistoryStatus::default() };
+        let Some(retention) = &self.retention else { return status };
+        for ScopeState { rounds, .. } in self.scopes.values() {
+            let waited = Duration::from_millis(self.timeline.clock_ms(now).saturating_sub(rounds.entered_ms()));
+            // Members enter a round up to one interval apart.
+            let overdue = waited.saturating_sub(retention.round() * 2);
+            if !overdue.is_zero() && rounds.awaited().next().is_some() {
+                status.held_back = status.held_back.max(overdue);
+                status.held_back_by.extend(rounds.awaited());
+            }
+        }
+        status.held_back_by.sort_unstable();
+        status.held_back_by.dedup();
+        status
+    }
+}

@@ -1,0 +1,178 @@
+//! Numbers actors, so that a few ranges describe all purged documents.
+//!
+//! A run numbers its actors consecutively from a random start, and each actor writes one document. [`PurgedActors`]
+//! only grows, so replicas merge it by union. It stays compact: each gap between its ranges is an actor of an existing
+//! document or the end of a run.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+
+use crate::documents::{Actor, Log, Scope};
+use crate::identity::{Boot, NodeId};
+use crate::replication::store::outbox::ActorRange;
+
+pub(crate) const BUCKETS: usize = 64;
+/// Per message.
+pub(crate) const RANGES_MAX: usize = 8_192;
+
+pub(crate) fn number_of(actor: &Actor) -> Option<u128> {
+    actor.node()?;
+    let (node, suffix) = (actor.0.first_chunk()?, actor.0.last_chunk()?);
+    Some(u128::from(u64::from_be_bytes(*node)) << 64 | u128::from(u64::from_be_bytes(*suffix)))
+}
+
+#[derive(Debug)]
+pub(super) struct OwnActors {
+    node: NodeId,
+    /// Actors below this number are not used again.
+    first: u64,
+    next: u64,
+    generation: u32,
+}
+
+impl OwnActors {
+    pub(super) fn new(node: NodeId, boot: &Boot, scope: &Scope) -> Self {
+        let material = [&boot.0[..], scope.to_string().as_bytes()].concat();
+        // Halved, so that counting up cannot overflow.
+        let first = leading_u64(&blake3::derive_key("knot 2026 first actor", &material)) / 2;
+        Self { node, first, next: first, generation: 0 }
+    }
+
+    pub(super) fn used_in(&mut self, log: &Log, generation: u32) -> Option<Actor> {
+        if generation != self.generation {
+            (self.generation, self.first) = (generation, self.next);
+        }
+        let usable = self.actor(self.first)..self.actor(self.next);
+        log.actors().filter(|actor| actor.node().is_some() && usable.contains(*actor)).max().cloned()
+    }
+
+    /// Stable until [`OwnActors::note_used`], so a rejected edit leaves no gap.
+    pub(super) fn unused(&self) -> Actor {
+        self.actor(self.next)
+    }
+
+    pub(super) fn note_used(&mut self, actor: &Actor) {
+        self.next += u64::from(*actor == self.unused());
+    }
+
+    fn actor(&self, suffix: u64) -> Actor {
+        Actor([&self.node.0[..], &suffix.to_be_bytes()].concat().into())
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct PurgedActors {
+    /// Ranges neither overlap nor touch, so equal sets have equal ranges.
+    ranges: BTreeMap<u128, u128>,
+    sums: [u64; BUCKETS],
+    /// Starts of ranges modified since the last write.
+    unsaved: BTreeSet<u128>,
+}
+
+impl Default for PurgedActors {
+    fn default() -> Self {
+        Self { ranges: BTreeMap::new(), sums: [0; BUCKETS], unsaved: BTreeSet::new() }
+    }
+}
+
+impl PurgedActors {
+    pub(super) fn contains(&self, actor: &Actor) -> bool {
+        !self.ranges.is_empty() && number_of(actor).is_some_and(|number| self.covers((number, number)))
+    }
+
+    pub(super) fn covers(&self, (first, last): ActorRange) -> bool {
+        self.ranges.range(..=first).next_back().is_some_and(|(_, end)| *end >= last)
+    }
+
+    /// Returns whether the set grew.
+    pub(super) fn insert(&mut self, (mut first, mut last): ActorRange) -> bool {
+        if self.covers((first, last)) {
+            return false;
+        }
+        while let Some((&start, &end)) = self.ranges.range(..=last.saturating_add(1)).next_back()
+            && end.saturating_add(1) >= first
+        {
+            self.ranges.remove(&start);
+            self.note_change((start, end));
+            (first, last) = (first.min(start), last.max(end));
+        }
+        self.ranges.insert(first, last);
+        self.note_change((first, last));
+        true
+    }
+
+    fn note_change(&mut self, range: ActorRange) {
+        let (bucket, hash) = hash_of(range);
+        self.sums[bucket] ^= hash;
+        self.unsaved.insert(range.0);
+    }
+
+    pub(crate) const fn sums(&self) -> &[u64; BUCKETS] {
+        &self.sums
+    }
+
+    pub(crate) fn digest(&self) -> u64 {
+        self.sums.iter().fold(0, |digest, sum| digest ^ sum)
+    }
+
+    /// A page of ranges that the peer may lack, and the next cursor.
+    pub(crate) fn missing_from(&self, sums: &[u64], after: Option<u128>) -> (Vec<ActorRange>, Option<u128>) {
+        let rest = self.ranges.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
+        let mut page: Vec<ActorRange> = rest.take(RANGES_MAX).map(|(first, last)| (*first, *last)).collect();
+        let next = page.last().filter(|_| page.len() == RANGES_MAX).map(|(first, _)| *first);
+        page.retain(|range| {
+            let (bucket, _) = hash_of(*range);
+            sums.get(bucket) != self.sums.get(bucket)
+        });
+        (page, next)
+    }
+
+    /// A removed range has no end.
+    pub(super) fn take_unsaved(&mut self) -> Vec<(u128, Option<u128>)> {
+        std::mem::take(&mut self.unsaved).into_iter().map(|first| (first, self.ranges.get(&first).copied())).collect()
+    }
+
+    pub(super) fn save_again(&mut self, firsts: impl IntoIterator<Item = u128>) {
+        self.unsaved.extend(firsts);
+    }
+}
+
+fn hash_of((first, last): ActorRange) -> (usize, u64) {
+    let hash = *blake3::hash([first.to_le_bytes(), last.to_le_bytes()].as_flattened()).as_bytes();
+    (usize::from(hash[31]) % BUCKETS, leading_u64(&hash))
+}
+
+fn leading_u64(hash: &[u8; 32]) -> u64 {
+    hash.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn set_of<'a>(ranges: impl Iterator<Item = &'a (u8, u8)>) -> PurgedActors {
+        let mut set = PurgedActors::default();
+        for (first, length) in ranges {
+            set.insert((u128::from(*first), u128::from(*first) + u128::from(length % 4)));
+        }
+        set
+    }
+
+    #[test]
+    fn sets_that_exchange_their_differences_become_the_union() {
+        fn check(ours: Vec<(u8, u8)>, theirs: Vec<(u8, u8)>) -> bool {
+            let (mut set, union) = (set_of(ours.iter()), set_of(theirs.iter().chain(&ours)));
+            for range in set_of(theirs.iter()).missing_from(set.sums(), None).0 {
+                set.insert(range);
+            }
+            let is_named = |number: u8| {
+                ours.iter()
+                    .chain(&theirs)
+                    .any(|(first, length)| (*first..=first.saturating_add(length % 4)).contains(&number))
+            };
+            let is_exact = (0..=u8::MAX).all(|number| set.covers((number.into(), number.into())) == is_named(number));
+            is_exact && set.ranges == union.ranges && set.digest() == union.digest()
+        }
+        quickcheck::quickcheck(check as fn(Vec<(u8, u8)>, Vec<(u8, u8)>) -> bool);
+    }
+}

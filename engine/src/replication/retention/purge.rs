@@ -1,0 +1,193 @@
+//! Removes expired tombstones and prevents resurrection.
+//!
+//! Changes by [purged actors](super::actors) are never admitted. A node that holds one drops it and its descendants.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use super::Retained;
+use super::actors::number_of;
+use crate::documents::{Actor, ChangeHeader, Document, Scope};
+use crate::faults::planted;
+use crate::identity::{ChangeHash, NodeId};
+use crate::replication::open::Documents;
+use crate::replication::store::Store;
+use crate::replication::store::batch::Completion;
+use crate::replication::store::meta::{PURGED, meta_write};
+use crate::replication::store::outbox::{ActorRange, Effect};
+use crate::replication::store::records::{DocKey, scope_tag};
+
+/// Repair finds purged documents beyond this limit.
+const ANNOUNCED_MAX: usize = 65_536;
+
+/// What has become of a document that holds changes of purged actors.
+#[derive(Debug)]
+#[must_use]
+pub(crate) enum Dropped {
+    Whole,
+    /// It may hold edits that the purging node has not seen. It must be rebuilt without these actors.
+    HasNews(BTreeSet<Actor>),
+}
+
+impl<D: Document> Retained<D> {
+    pub(crate) fn is_purged(&self, scope: &Scope, actor: &Actor) -> bool {
+        self.scopes.get(scope).is_some_and(|state| state.purged.contains(actor))
+    }
+
+    /// `None` unless this node replicates the scope.
+    pub(crate) fn is_number_purged(&self, scope: &Scope, actor: u128) -> Option<bool> {
+        self.scopes.get(scope).map(|state| state.purged.covers((actor, actor)))
+    }
+
+    /// False if the log is not in memory.
+    pub(crate) fn has_purged_actor(&self, open: &Documents<D>, key: &DocKey) -> bool {
+        let Some(document) = open.get(key) else { return false };
+        let (Some(log), Some(state)) = (document.log(), self.scopes.get(document.id().scope())) else { return false };
+        log.actors().any(|actor| state.purged.contains(actor))
+    }
+
+    /// Does nothing unless the tombstone is still at the index position `sequence`.
+    pub(crate) fn purge_tombstone(&mut self, store: &mut Store, open: &mut Documents<D>, key: DocKey, sequence: u64) {
+        let Some((log, record)) = open.get(&key).and_then(|open| open.log().zip(open.record())) else { return };
+        // The actor of a change in quarantine may be forged, and belong to another document.
+        let is_clean = log.heads() == log.live_heads() && !store.index().is_hidden(&key);
+        if record.sequence != sequence || !record.deleted || !is_clean {
+            return;
+        }
+        let (scope, actors) = (record.id.scope().clone(), log.actors().filter_map(number_of).collect());
+        planted!(store.faults(), PurgeForgotten, return self.remove_purged(store, open, key));
+        self.purge_actors(store, &scope, actors, Some(key));
+        self.remove_purged(store, open, key);
+    }
+
+    fn remove_purged(&mut self, store: &mut Store, open: &mut Documents<D>, key: DocKey) {
+        self.clear(store, open, key);
+        open.remove_record(store, key, true);
+    }
+
+    pub(crate) fn count_purged_document(&mut self) {
+        self.purged_documents += 1;
+    }
+
+    /// Also announces them to all peers.
+    pub(crate) fn purge_actors(
+        &mut self,
+        store: &mut Store,
+        scope: &Scope,
+        actors: Vec<u128>,
+        document: Option<DocKey>,
+    ) {
+        let ranges: Vec<ActorRange> = actors.into_iter().map(|number| (number, number)).collect();
+        self.learn_purged(store, scope, &ranges, &[]);
+        let documents = document.into_iter().collect();
+        store.outbox.emit(Effect::Purged { to: None, scope: scope.clone(), ranges, documents });
+    }
+
+    /// Queues `documents` for a check and returns the new ranges.
+    pub(crate) fn learn_purged(
+        &mut self,
+        store: &Store,
+        scope: &Scope,
+        ranges: &[ActorRange],
+        documents: &[DocKey],
+    ) -> Vec<ActorRange> {
+        let Some(state) = self.scopes.get_mut(scope) else { return Vec::new() };
+        let news = ranges.iter().copied().filter(|range| state.purged.insert(*range)).collect();
+        let room = ANNOUNCED_MAX.saturating_sub(self.announced.len());
+        self.announced.extend(documents.iter().filter(|key| store.index().contains(key)).take(room));
+        news
+    }
+
+    /// Returns the sums to send to the peer. Forgets comparisons with peers that are no longer connected.
+    pub(crate) fn begin_comparing(
+        &mut self,
+        scope: &Scope,
+        peer: NodeId,
+        is_connected: impl Fn(NodeId) -> bool,
+    ) -> Option<Vec<u64>> {
+        let state = self.scopes.get_mut(scope)?;
+        state.uncompared.retain(|peer| is_connected(*peer));
+        state.uncompared.insert(peer);
+        Some(state.purged.sums().to_vec())
+    }
+
+    /// Returns whether a comparison was running.
+    pub(crate) fn end_comparing(&mut self, scope: &Scope, peer: NodeId) -> bool {
+        self.scopes.get_mut(scope).is_some_and(|state| state.uncompared.remove(&peer))
+    }
+
+    /// Purged actors must be durable no later than the removal of their documents.
+    pub(crate) fn save_purged(&mut self, store: &mut Store) {
+        store.save_removals();
+        for (scope, state) in &mut self.scopes {
+            let unsaved = state.purged.take_unsaved();
+            if unsaved.is_empty() {
+                continue;
+            }
+            // Not keyed with the cluster's secret, which changes when an empty node joins.
+            let prefix = [PURGED, &scope_tag(&[0; 32], scope)].concat();
+            for (first, last) in &unsaved {
+                let range = last.map(|last| (scope, (first, last)));
+                store.write(meta_write(&prefix, &first.to_be_bytes(), range.as_ref()));
+            }
+            let firsts = unsaved.into_iter().map(|(first, _)| first).collect();
+            store.then(Completion::Purged { scope: scope.clone(), firsts });
+        }
+    }
+
+    /// The next [`Retained::save_purged`] writes the ranges that begin at these actors.
+    pub(crate) fn save_again(&mut self, scope: &Scope, firsts: Vec<u128>) {
+        if let Some(state) = self.scopes.get_mut(scope) {
+            state.purged.save_again(firsts);
+        }
+    }
+
+    /// The document must [have a purged actor](Retained::has_purged_actor).
+    pub(crate) fn drop_purged(&mut self, store: &mut Store, open: &mut Documents<D>, key: DocKey) -> Option<Dropped> {
+        let (log, record) = open.get(&key).and_then(|open| open.log().zip(open.record()))?;
+        let state = self.scopes.get(record.id.scope())?;
+        let are_actors_known = log.actors().all(|actor| state.purged.contains(actor));
+        // Another server made these edits and this one found them in a backup, so they are not its to list.
+        let is_inherited = record.sequence <= self.timeline.inherited()
+            && log.actors().all(|actor| actor.node() != Some(store.author.node()));
+        // A purge names only actors that it has seen, so it has seen their first changes.
+        let is_first = |head: &ChangeHash| log.author_of(head).is_some_and(|(_, seq)| seq == 1);
+        let is_seen = state.rounds.is_confirmed(record.sequence) || is_inherited || record.heads.iter().all(is_first);
+        let has_no_news = record.deleted || is_seen || store.index().is_hidden(&key);
+        if !(are_actors_known && has_no_news) {
+            return Some(Dropped::HasNews(
+                log.actors().filter(|actor| state.purged.contains(actor)).cloned().collect(),
+            ));
+        }
+        self.remove_purged(store, open, key);
+        Some(Dropped::Whole)
+    }
+
+    /// If the document is deleted, purges actors that began on its dropped history. Otherwise one could repeat a
+    /// recreation that the delete no longer covers.
+    pub(crate) fn purge_left_out(&mut self, store: &mut Store, key: DocKey, left_out: &[(Bytes, ChangeHeader)]) {
+        if let Some(record) = store.index().record(&key).filter(|record| record.deleted && record.quarantined == 0) {
+            let first = left_out.iter().filter(|(_, header)| header.seq == 1);
+            let actors = first.filter_map(|(_, header)| number_of(&header.actor)).collect();
+            self.purge_actors(store, record.id.scope(), actors, Some(key));
+        }
+    }
+
+    /// The actor for a local edit. `None` without a retention.
+    pub(crate) fn numbered_actor(&mut self, store: &Store, open: &Documents<D>, key: &DocKey) -> Option<Actor> {
+        let (retention, document) = (self.retention.as_ref()?, open.get(key)?);
+        let actors = &mut self.scopes.get_mut(document.id().scope())?.actors;
+        // A peer may be purging this tombstone now. A new actor shows that the purge did not see this edit.
+        let old = || self.timeline.older_than(retention.of(document.id().collection()) / 2);
+        let may_be_purged = document.record().is_some_and(|record| record.deleted && record.sequence <= old());
+        let used = actors.used_in(document.log()?, store.author.generation()).filter(|_| !may_be_purged);
+        Some(used.unwrap_or_else(|| actors.unused()))
+    }
+
+    pub(crate) fn on_actor_used(&mut self, scope: &Scope, actor: &Actor) {
+        if let Some(state) = self.scopes.get_mut(scope) {
+            state.actors.note_used(actor);
+        }
+    }
+}

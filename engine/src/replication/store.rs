@@ -1,0 +1,428 @@
+//! The lowest part: rows, batches, and the index of what is durable.
+//!
+//! A write goes into the open [`batch`], together with a [`Completion`]. The [`index`] changes only when that batch is
+//! durable, so no peer or client sees a change that a crash could undo.
+//!
+//! ```text
+//!            refused               a batch is durable
+//! Working -------------> Full ------------------------> Working
+//!    |                    |
+//!    `--------------------+--> Failed, until the next start
+//! ```
+
+mod author;
+pub(crate) mod base;
+pub(crate) mod batch;
+pub(crate) mod index;
+pub(crate) mod meta;
+pub(crate) mod outbox;
+pub(crate) mod records;
+pub(crate) mod stored;
+pub(crate) mod tree;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::time::Duration;
+
+pub(crate) use self::author::Author;
+use self::base::Rank;
+use self::batch::{Batches, Completion, Flush, Origin};
+use self::index::{Index, summary};
+use self::meta::{TRIMMED, meta_write};
+use self::outbox::{Effect, Outbox};
+use self::records::{DocKey, DocumentRecord, change_key};
+use crate::api::{BatchId, Event, Summary};
+use crate::config::{Limits, RECENT};
+use crate::documents::DocumentId;
+use crate::faults::{Faults, planted};
+use crate::identity::NodeId;
+use crate::sometimes;
+use crate::storage::{Table, Write};
+use crate::time::Instant;
+
+#[derive(Debug)]
+pub(crate) struct Store {
+    pub(crate) author: Author,
+    pub(crate) outbox: Outbox,
+    limits: Limits,
+    faults: Faults,
+    index: Index,
+    batches: Batches,
+    phase: Phase,
+    disk: Disk,
+    /// The last index position that was given out. The index reaches it when the batches are durable.
+    sequence: u64,
+    removed: Removed,
+    /// Documents whose rows a pending batch replaces or removes.
+    replacing: BTreeSet<DocKey>,
+    /// Recently pushed documents, which repair skips.
+    recent: BTreeMap<DocKey, Instant>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    /// After a crash, recovered data may exist only in the page cache.
+    Starting,
+    /// The node record is durable, and with it everything that was recovered.
+    Running,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Disk {
+    Working,
+    /// Writes are tried again from `until` on.
+    Full {
+        until: Instant,
+    },
+    Failed,
+}
+
+/// The greatest position that the change feed has lost to a purge. `None` before the first trim or purge.
+#[derive(Debug)]
+struct Removed {
+    sequence: Option<u64>,
+    is_saved: bool,
+}
+
+impl Store {
+    /// `removed` is the stored value of [`TRIMMED`]. No index position up to `reached` is given out again.
+    pub(crate) fn new(
+        author: Author,
+        secret: [u8; 32],
+        documents: Vec<(DocKey, DocumentRecord)>,
+        (removed, reached): (Option<u64>, u64),
+        limits: Limits,
+        faults: Faults,
+    ) -> Self {
+        let mut index = empty_index(&author, secret, faults);
+        for (key, record) in documents {
+            planted!(faults, TombstoneNotRecovered if record.deleted, continue);
+            index.update(key, record);
+        }
+        index.recall(removed.unwrap_or(0), reached);
+        let sequence = index.sequence();
+        planted!(faults, SequenceRestarts, let sequence = 0);
+        Self {
+            author,
+            outbox: Outbox::default(),
+            limits,
+            faults,
+            index,
+            batches: Batches::new(),
+            phase: Phase::Starting,
+            disk: Disk::Working,
+            sequence,
+            removed: Removed { sequence: removed, is_saved: true },
+            replacing: BTreeSet::new(),
+            recent: BTreeMap::new(),
+        }
+    }
+
+    /// Adopts another cluster's secret.
+    pub(crate) fn adopt(&mut self, secret: [u8; 32]) {
+        assert!(self.index.is_empty(), "a node with documents keeps its secret");
+        self.index = empty_index(&self.author, secret, self.faults);
+        // Pending deliveries belong to the old cluster.
+        self.outbox.fail_deliveries();
+    }
+
+    pub(crate) const fn limits(&self) -> &Limits {
+        &self.limits
+    }
+
+    pub(crate) const fn faults(&self) -> Faults {
+        self.faults
+    }
+
+    pub(crate) const fn index(&self) -> &Index {
+        &self.index
+    }
+
+    /// The name from which a document's first change descends.
+    pub(crate) fn genesis(&self, id: &DocumentId) -> DocumentId {
+        planted!(self.faults, GenesisUnshared, return node_specific(id, self.author.node()));
+        id.clone()
+    }
+
+    /// Pending writes count too.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.index.is_empty() && self.sequence == 0
+    }
+
+    pub(crate) fn is_started(&self) -> bool {
+        self.phase == Phase::Running
+    }
+
+    /// Returns false if it had started before.
+    pub(crate) fn start(&mut self) -> bool {
+        std::mem::replace(&mut self.phase, Phase::Running) == Phase::Starting
+    }
+
+    pub(crate) fn is_failed(&self) -> bool {
+        self.disk == Disk::Failed
+    }
+
+    /// The disk has refused the last batch.
+    pub(crate) const fn is_full(&self) -> bool {
+        matches!(self.disk, Disk::Full { .. })
+    }
+
+    /// The disk is full, and it is too early for another attempt.
+    pub(crate) fn is_backing_off(&self, now: Instant) -> bool {
+        matches!(self.disk, Disk::Full { until } if now < until)
+    }
+
+    /// Whether the pending writes have reached their limit.
+    pub(crate) fn is_crowded(&self) -> bool {
+        self.batches.bytes_waiting() >= self.limits.persist_bytes
+    }
+
+    pub(crate) fn bytes_waiting(&self) -> usize {
+        self.batches.bytes_waiting()
+    }
+
+    pub(crate) fn write(&mut self, write: Write) -> BatchId {
+        self.batches.write(write)
+    }
+
+    pub(crate) fn extend(&mut self, writes: impl IntoIterator<Item = Write>) {
+        self.batches.extend(writes);
+    }
+
+    /// `done` returns with the open batch.
+    pub(crate) fn then(&mut self, done: Completion) {
+        self.batches.then(done);
+    }
+
+    pub(crate) fn after(&mut self, batch: BatchId, done: Completion) {
+        assert!(self.batches.is_pending(batch), "a finished batch completes nothing more");
+        self.batches.after(batch, done);
+    }
+
+    pub(crate) fn is_pending(&self, batch: BatchId) -> bool {
+        self.batches.is_pending(batch)
+    }
+
+    pub(crate) fn flush(&mut self) -> Option<Flush> {
+        self.batches.flush()
+    }
+
+    pub(crate) fn on_persisted(&mut self, batch: BatchId) -> Vec<Completion> {
+        sometimes!("disk has room again", self.is_full());
+        if self.is_full() {
+            self.disk = Disk::Working;
+        }
+        planted!(self.faults, NextBatchCounted, let batch = BatchId(batch.0 + 1));
+        self.batches.persisted(batch)
+    }
+
+    /// Discards all pending batches, and returns their completions.
+    pub(crate) fn on_full(&mut self, until: Instant) -> Vec<Completion> {
+        if !self.is_failed() {
+            self.disk = Disk::Full { until };
+        }
+        self.discard()
+    }
+
+    /// Like [`Store::on_full`], for good.
+    pub(crate) fn on_failed(&mut self) -> Vec<Completion> {
+        self.disk = Disk::Failed;
+        self.discard()
+    }
+
+    fn discard(&mut self) -> Vec<Completion> {
+        self.replacing.clear();
+        self.sequence = self.sequence.max(self.index.sequence());
+        self.batches.refused()
+    }
+
+    pub(crate) const fn sequence(&self) -> u64 {
+        self.sequence
+    }
+
+    /// The index position for the next record.
+    pub(crate) fn next_sequence(&mut self) -> u64 {
+        self.sequence += 1;
+        self.sequence
+    }
+
+    /// Enters a durable record into the index.
+    pub(crate) fn on_updated(&mut self, key: DocKey, record: DocumentRecord, origin: Origin, now: Instant) {
+        // Repaired changes are not being pushed, so repair must not skip them.
+        if origin != Origin::Repair {
+            self.recent.insert(key, now);
+        }
+        if self.replacing.remove(&key) || self.index.is_hidden(&key) {
+            self.outbox.emit(Effect::Shrunk(record.id.scope().clone()));
+        }
+        self.index.update(key, record);
+        if let Some(summary) = self.index.summary(&key) {
+            self.outbox.event(Event::Changed(summary));
+        }
+    }
+
+    pub(crate) fn remove_rows(&mut self, key: &DocKey, rows: Range<u32>) {
+        for order in rows {
+            self.write(Write { table: Table::Changes, key: change_key(key, order), value: None });
+        }
+    }
+
+    /// The index does not describe the document's rows until its record is updated or removed.
+    pub(crate) fn begin_replacing(&mut self, key: DocKey) {
+        self.replacing.insert(key);
+    }
+
+    pub(crate) fn is_replacing(&self, key: &DocKey) -> bool {
+        self.replacing.contains(key)
+    }
+
+    /// The feed reports a purged live document as deleted.
+    pub(crate) fn remove_record(&mut self, key: DocKey, purged: bool) -> BatchId {
+        let mut deleted = None;
+        if let Some(summary) = self.index.record(&key).filter(|_| purged).as_ref().map(summary) {
+            self.note_removal(summary.sequence);
+            if !summary.deleted {
+                let sequence = self.next_sequence();
+                self.note_removal(sequence);
+                deleted = Some(Box::new(Summary { deleted: true, revived: false, sequence, ..summary }));
+            }
+        }
+        let batch = self.write(Write { table: Table::Documents, key: key.0.to_vec().into(), value: None });
+        self.then(Completion::Removed { key, purged, deleted });
+        batch
+    }
+
+    /// Returns whether the index had the document.
+    pub(crate) fn on_removed(&mut self, key: DocKey, purged: bool, deleted: Option<Summary>) -> bool {
+        self.replacing.remove(&key);
+        self.recent.remove(&key);
+        let Some(id) = self.index.id(&key) else { return false };
+        if purged {
+            self.index.purge(&key, deleted.clone());
+        } else {
+            self.index.remove(&key);
+        }
+        self.outbox.emit(Effect::Shrunk(id.scope().clone()));
+        if let Some(summary) = deleted {
+            self.outbox.event(Event::Changed(summary));
+        }
+        true
+    }
+
+    /// Only for a planted bug.
+    pub(crate) fn forget(&mut self, key: &DocKey) {
+        self.index.remove(key);
+    }
+
+    /// `sequence` is the removed document's, or zero for a trim.
+    pub(crate) fn note_removal(&mut self, sequence: u64) {
+        self.removed = Removed { sequence: self.removed.sequence.max(Some(sequence)), is_saved: false };
+    }
+
+    pub(crate) fn save_removals(&mut self) {
+        if !std::mem::replace(&mut self.removed.is_saved, true) {
+            self.write_removals();
+        }
+    }
+
+    pub(crate) fn write_removals(&mut self) {
+        self.write(meta_write(TRIMMED, &[], self.removed.sequence.as_ref()));
+    }
+
+    pub(crate) fn set_hidden(&mut self, key: DocKey, is_hidden: bool) {
+        self.index.set_hidden(key, is_hidden);
+    }
+
+    pub(crate) fn set_verified(&mut self, key: &DocKey, verified: u32) {
+        self.index.set_verified(key, verified);
+    }
+
+    /// Returns the number of newly trimmed changes.
+    pub(crate) fn set_base(&mut self, key: &DocKey, base: Rank) -> u32 {
+        self.index.set_base(key, base)
+    }
+
+    pub(crate) fn is_recent(&self, key: &DocKey, now: Instant, window: Duration) -> bool {
+        self.recent.get(key).is_some_and(|at| now.since(*at) < window)
+    }
+
+    pub(crate) fn forget_recent(&mut self, now: Instant) {
+        self.recent.retain(|_, at| now.since(*at) < RECENT);
+    }
+}
+
+fn empty_index(author: &Author, secret: [u8; 32], faults: Faults) -> Index {
+    let mut index = Index::new(secret, faults);
+    author.scopes().into_iter().for_each(|scope| index.hold(scope));
+    index
+}
+
+/// Only for a planted bug.
+fn node_specific(id: &DocumentId, node: NodeId) -> DocumentId {
+    DocumentId::from_parts(id.scope().clone(), id.collection().into(), format!("{}{node}", id.key()).into())
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+    use crate::documents::Scope;
+    use crate::identity::{Boot, ChangeHash};
+
+    /// An empty store that has started.
+    pub(crate) fn store() -> Store {
+        let author = Author::new(NodeId([1; 16]), Boot([2; 16]), "au".to_owned());
+        let mut store = Store::new(author, [3; 32], Vec::new(), (None, 0), Limits::default(), Faults::default());
+        store.start();
+        store
+    }
+
+    pub(crate) fn id(key: &str) -> DocumentId {
+        DocumentId::new(Scope::Global, "notes", key).unwrap()
+    }
+
+    /// Enters a live document with one change into the index.
+    pub(crate) fn insert(store: &mut Store, name: &str) -> DocKey {
+        let key = store.index().key(&id(name));
+        let record = DocumentRecord {
+            id: id(name),
+            heads: vec![ChangeHash([4; 32])],
+            deleted: false,
+            revived: false,
+            sequence: store.next_sequence(),
+            modified: 0,
+            changes: 1,
+            verified: 1,
+            quarantined: 0,
+            base: Rank::default(),
+        };
+        store.on_updated(key, record, Origin::Repair, Instant::ZERO);
+        while store.outbox.poll_effect().is_some() {}
+        key
+    }
+
+    #[test]
+    fn a_full_disk_works_again_but_a_failed_one_does_not() {
+        let (mut store, until) = (store(), Instant::ZERO + Duration::from_secs(1));
+        store.on_full(until);
+        assert!(store.is_backing_off(Instant::ZERO) && !store.is_backing_off(until) && store.is_full());
+        store.on_persisted(BatchId(9));
+        assert!(!store.is_full());
+        store.on_failed();
+        store.on_full(until);
+        store.on_persisted(BatchId(10));
+        assert!(store.is_failed());
+    }
+
+    #[test]
+    fn a_purged_live_document_leaves_the_index_as_a_delete_once_that_is_durable() {
+        let mut store = store();
+        let key = insert(&mut store, "one");
+        let batch = store.remove_record(key, true);
+        store.flush().unwrap();
+        assert!(store.index().contains(&key));
+        let Some(Completion::Removed { deleted, .. }) = store.on_persisted(batch).pop() else { panic!("no removal") };
+        assert!(store.on_removed(key, true, deleted.map(|summary| *summary)));
+        let feed: Vec<_> = store.index().changes_since(1, 9).into_iter().map(|it| (it.id, it.deleted)).collect();
+        assert_eq!(feed, [(id("one"), true)]);
+    }
+}

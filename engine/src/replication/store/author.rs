@@ -1,0 +1,94 @@
+//! In whose name a node writes.
+
+use crate::documents::{Actor, DocumentId, Editor, Scope};
+use crate::faults::{Faults, planted};
+use crate::identity::{Boot, NodeId};
+
+const SYSTEM_PREFIX: &str = "knot.";
+
+#[derive(Debug)]
+pub(crate) struct Author {
+    node: NodeId,
+    boot: Boot,
+    zone: String,
+    role: Role,
+    generation: u32,
+}
+
+#[derive(Debug)]
+enum Role {
+    Member,
+    /// With the user whose token it holds.
+    Leaf(Option<Editor>),
+}
+
+impl Author {
+    pub(crate) const fn new(node: NodeId, boot: Boot, zone: String) -> Self {
+        Self { node, boot, zone, role: Role::Member, generation: 0 }
+    }
+
+    pub(crate) const fn node(&self) -> NodeId {
+        self.node
+    }
+
+    pub(crate) const fn boot(&self) -> &Boot {
+        &self.boot
+    }
+
+    pub(crate) fn zone(&self) -> &str {
+        &self.zone
+    }
+
+    /// The scopes that this node replicates.
+    pub(crate) fn scopes(&self) -> [Scope; 2] {
+        [Scope::Global, Scope::Zone(self.zone.as_str().into())]
+    }
+
+    pub(crate) fn holds(&self, id: &DocumentId) -> bool {
+        id.scope().is_held_in(&self.zone)
+    }
+
+    /// Actors of an earlier generation are not used again.
+    pub(crate) const fn generation(&self) -> u32 {
+        self.generation
+    }
+
+    /// Call after discarding changes that may be this node's. Their sequence numbers must not name other changes.
+    pub(crate) fn renew_actors(&mut self) {
+        self.generation += 1;
+    }
+
+    /// The actor of a node without a retention.
+    pub(crate) fn hashed_actor(&self, name: &DocumentId, faults: Faults) -> Actor {
+        let boot = self.boot;
+        planted!(faults, ActorReused, let boot = Boot([0; 16]));
+        planted!(faults, ActorShared, let name = &without_key(name));
+        Actor::new(self.node, &boot, name, self.generation)
+    }
+
+    pub(crate) fn become_leaf(&mut self, editor: Option<Editor>) {
+        self.role = Role::Leaf(editor);
+    }
+
+    pub(crate) const fn is_leaf(&self) -> bool {
+        matches!(self.role, Role::Leaf(_))
+    }
+
+    /// Whether this node is a leaf that syncs the collection. Only the cluster trims and purges it.
+    pub(crate) fn tracks(&self, collection: &str) -> bool {
+        self.is_leaf() && !collection.starts_with(SYSTEM_PREFIX)
+    }
+
+    /// The cluster accepts a leaf's changes only in the name of its user, whichever editor made the request.
+    pub(crate) fn editor_of<'a>(&'a self, id: &DocumentId, requested: Option<&'a Editor>) -> Option<&'a Editor> {
+        match &self.role {
+            Role::Leaf(Some(user)) if self.tracks(id.collection()) => Some(user),
+            Role::Leaf(_) | Role::Member => requested,
+        }
+    }
+}
+
+/// Only for a planted bug.
+fn without_key(id: &DocumentId) -> DocumentId {
+    DocumentId::from_parts(id.scope().clone(), id.collection().into(), "".into())
+}

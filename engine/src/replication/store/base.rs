@@ -1,0 +1,135 @@
+//! A base replaces a document's trimmed changes.
+//!
+//! Its parts occupy the rows just before the first retained change, so loads and repairs handle them like changes.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::records::{DocKey, Snapshot, StoredChange, change_write};
+use crate::documents::{ChangeHeader, Log};
+use crate::identity::ChangeHash;
+use crate::storage::Write;
+
+/// Distinguishes parts from changes.
+const MAGIC: &[u8] = b"knot-base";
+/// With 255 parts, a base holds up to 32 MiB.
+const PART_BYTES: usize = 128 << 10;
+
+/// Orders a document's bases. If replicas cannot exchange changes, the higher rank wins. The default means no base.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Rank {
+    /// The number of replaced changes.
+    pub(crate) changes: u32,
+    checksum: [u8; 7],
+    parts: u8,
+}
+
+impl Rank {
+    pub(crate) fn parts(&self) -> usize {
+        self.parts.into()
+    }
+
+    pub(crate) fn rows(&self) -> Range<u32> {
+        self.changes.saturating_sub(self.parts.into())..self.changes
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Base {
+    pub(crate) rank: Rank,
+    pub(crate) snapshot: Snapshot,
+    /// Retained changes concurrent with trimmed ones. The snapshot keeps the values that they refer to.
+    concurrent: BTreeSet<ChangeHash>,
+    parts: Vec<Bytes>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Fit {
+    /// The base replaces it.
+    Trimmed,
+    Follows,
+    /// A dependency is trimmed, or has not arrived.
+    Orphan,
+    /// Its author had not seen all trimmed changes.
+    Late,
+}
+
+impl Base {
+    /// `log` must begin at the snapshot's cut.
+    pub(crate) fn new(snapshot: Snapshot, log: &Log) -> Option<Self> {
+        let concurrent: BTreeSet<ChangeHash> = log.concurrent_with_cut().collect();
+        let bytes = postcard::to_stdvec(&(&snapshot, &concurrent)).ok()?;
+        let parts = u8::try_from(bytes.len().div_ceil(PART_BYTES)).ok()?;
+        let rank = Rank { changes: snapshot.cut.changes(), checksum: checksum(log.genesis(), &bytes), parts };
+        let part = |(index, piece): (u8, &[u8])| {
+            let header = postcard::to_extend(&(rank, index), MAGIC.to_vec()).ok()?;
+            Some(Bytes::from([&header[..], piece].concat()))
+        };
+        let parts = (0..parts).zip(bytes.chunks(PART_BYTES)).map(part).collect::<Option<_>>()?;
+        Some(Self { rank, snapshot, concurrent, parts }).filter(|base| base.is_valid(log.genesis()))
+    }
+
+    pub(crate) fn decode(parts: Vec<Bytes>, genesis: &ChangeHash) -> Option<Self> {
+        let (rank, ..) = read_part(parts.first()?)?;
+        let mut bytes = Vec::new();
+        for (index, part) in parts.iter().enumerate() {
+            let (.., piece) = read_part(part).filter(|(of, at, _)| *of == rank && *at == index)?;
+            bytes.extend_from_slice(piece);
+        }
+        (checksum(genesis, &bytes) == rank.checksum).then_some(())?;
+        let (snapshot, concurrent) = postcard::from_bytes(&bytes).ok()?;
+        Some(Self { rank, snapshot, concurrent, parts }).filter(|base| base.is_valid(genesis))
+    }
+
+    fn is_valid(&self, genesis: &ChangeHash) -> bool {
+        let cut = &self.snapshot.cut;
+        let has_rows = self.rank.rows().len() == self.parts.len() && self.parts.len() == usize::from(self.rank.parts);
+        cut.is_valid(genesis) && cut.changes() == self.rank.changes && has_rows
+    }
+
+    /// Separates base and changes. Omits a damaged base.
+    pub(crate) fn split<'a>(rows: &'a [(Bytes, Bytes)], genesis: &ChangeHash) -> (Option<Self>, &'a [(Bytes, Bytes)]) {
+        let chunks = rows.iter().map_while(|(key, value)| StoredChange::read(key, value)).map(|row| row.chunk);
+        let parts: Vec<Bytes> = chunks.take_while(|chunk| is_part(chunk)).collect();
+        let changes = rows.get(parts.len()..).unwrap_or_default();
+        (Self::decode(parts, genesis), changes)
+    }
+
+    pub(crate) fn writes(&self, key: &DocKey) -> impl Iterator<Item = Write> {
+        self.rank.rows().zip(&self.parts).map(move |(order, part)| change_write(key, order, None, part))
+    }
+
+    /// `log` must begin at this base.
+    pub(crate) fn fit(&self, log: &Log, header: &ChangeHeader) -> Fit {
+        if header.seq <= log.greatest_seq(&header.actor) && self.snapshot.cut.covers(&header.actor, header.seq) {
+            Fit::Trimmed
+        } else if !log.knows_all(&header.deps) {
+            Fit::Orphan
+        } else if self.concurrent.contains(&header.hash) || log.descend_from_cut(&header.deps) {
+            Fit::Follows
+        } else {
+            Fit::Late
+        }
+    }
+
+    pub(crate) fn weight(&self) -> usize {
+        2 * self.parts.iter().map(Bytes::len).sum::<usize>()
+    }
+}
+
+pub(crate) fn is_part(chunk: &[u8]) -> bool {
+    chunk.starts_with(MAGIC)
+}
+
+/// The rank of the base, the index of the part, and its payload.
+pub(crate) fn read_part(part: &[u8]) -> Option<(Rank, usize, &[u8])> {
+    let ((rank, index), piece) = postcard::take_from_bytes::<(Rank, u8)>(part.strip_prefix(MAGIC)?).ok()?;
+    (piece.len() <= PART_BYTES).then_some((rank, index.into(), piece))
+}
+
+fn checksum(genesis: &ChangeHash, bytes: &[u8]) -> [u8; 7] {
+    blake3::keyed_hash(&genesis.0, bytes).as_bytes().first_chunk().copied().unwrap_or_default()
+}

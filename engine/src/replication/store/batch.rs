@@ -1,0 +1,225 @@
+//! Write batches and their completions.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+
+use super::base::Rank;
+use super::outbox::{DurableEdit, Ticket};
+use super::records::{DocKey, DocumentRecord};
+use crate::api::{BatchId, DocumentView, ReadError, ReadId, Reviewed, Summary};
+use crate::documents::Scope;
+use crate::sometimes;
+use crate::storage::Write;
+
+/// How a change has reached this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Origin {
+    Here,
+    Push,
+    Repair,
+    Leaf,
+}
+
+/// Returns when a batch is durable or refused, in the order of [`Batches::then`]. A part can therefore keep the details
+/// of its completions in a queue of its own.
+#[derive(Debug)]
+pub(crate) enum Completion {
+    Node,
+    /// `authored` holds the change if it is local or a leaf's.
+    Update {
+        key: DocKey,
+        record: Box<DocumentRecord>,
+        authored: Option<Bytes>,
+        origin: Origin,
+    },
+    Edit(DurableEdit),
+    Read {
+        id: ReadId,
+        key: DocKey,
+        conflicts: bool,
+        answer: Box<Result<DocumentView, ReadError>>,
+    },
+    Review {
+        id: ReadId,
+        answer: Vec<Reviewed>,
+    },
+    Ticket(Ticket),
+    Unsent,
+    /// `deleted` is for the change feed.
+    Removed {
+        key: DocKey,
+        purged: bool,
+        deleted: Option<Box<Summary>>,
+    },
+    Trimmed {
+        key: DocKey,
+        base: Rank,
+    },
+    Purged {
+        scope: Scope,
+        firsts: Vec<u128>,
+    },
+    Unplaced {
+        number: u64,
+    },
+    Damage {
+        key: DocKey,
+    },
+}
+
+#[derive(Debug)]
+struct Batch {
+    id: BatchId,
+    bytes: usize,
+    done: Vec<Completion>,
+}
+
+/// At this limit, further writes accumulate in the open batch.
+const IN_FLIGHT_MAX: usize = 64;
+
+/// The open batch and the batches in flight, oldest first.
+#[derive(Debug)]
+pub(crate) struct Batches {
+    next: u64,
+    epoch: u32,
+    writes: Vec<Write>,
+    bytes: usize,
+    done: Vec<Completion>,
+    in_flight: VecDeque<Batch>,
+    in_flight_bytes: usize,
+}
+
+#[derive(Debug)]
+pub(crate) struct Flush {
+    pub(crate) batch: BatchId,
+    pub(crate) epoch: u32,
+    pub(crate) writes: Vec<Write>,
+}
+
+impl Batches {
+    pub(crate) fn new() -> Self {
+        Self {
+            next: 1,
+            epoch: 0,
+            writes: Vec::new(),
+            bytes: 0,
+            done: Vec::new(),
+            in_flight: VecDeque::new(),
+            in_flight_bytes: 0,
+        }
+    }
+
+    pub(crate) fn write(&mut self, write: Write) -> BatchId {
+        self.bytes += write.key.len() + write.value.as_ref().map_or(0, Bytes::len);
+        self.writes.push(write);
+        BatchId(self.next)
+    }
+
+    pub(crate) fn extend(&mut self, writes: impl IntoIterator<Item = Write>) {
+        for write in writes {
+            self.write(write);
+        }
+    }
+
+    pub(crate) fn then(&mut self, done: Completion) {
+        self.done.push(done);
+    }
+
+    pub(crate) fn is_pending(&self, batch: BatchId) -> bool {
+        batch.0 >= self.in_flight.front().map_or(self.next, |oldest| oldest.id.0)
+    }
+
+    /// `batch` must be pending.
+    pub(crate) fn after(&mut self, batch: BatchId, done: Completion) {
+        match self.in_flight.iter_mut().find(|known| known.id == batch) {
+            Some(known) => {
+                sometimes!("joined a batch under way");
+                known.done.push(done);
+            }
+            None => self.done.push(done),
+        }
+    }
+
+    pub(crate) fn bytes_waiting(&self) -> usize {
+        self.bytes + self.in_flight_bytes
+    }
+
+    pub(crate) fn flush(&mut self) -> Option<Flush> {
+        sometimes!("batches waiting", self.in_flight.len() >= 3);
+        if self.writes.is_empty() || self.in_flight.len() >= IN_FLIGHT_MAX {
+            return None;
+        }
+        let batch = BatchId(self.next);
+        self.next += 1;
+        let bytes = std::mem::take(&mut self.bytes);
+        self.in_flight_bytes += bytes;
+        self.in_flight.push_back(Batch { id: batch, bytes, done: std::mem::take(&mut self.done) });
+        Some(Flush { batch, epoch: self.epoch, writes: std::mem::take(&mut self.writes) })
+    }
+
+    /// Completes `batch` and all earlier batches.
+    pub(crate) fn persisted(&mut self, batch: BatchId) -> Vec<Completion> {
+        let mut done = Vec::new();
+        while self.in_flight.front().is_some_and(|oldest| oldest.id <= batch) {
+            if let Some(oldest) = self.in_flight.pop_front() {
+                self.in_flight_bytes -= oldest.bytes;
+                done.extend(oldest.done);
+            }
+        }
+        done
+    }
+
+    /// Discards all pending batches and starts a new epoch.
+    pub(crate) fn refused(&mut self) -> Vec<Completion> {
+        self.epoch += 1;
+        self.writes.clear();
+        self.bytes = 0;
+        self.in_flight_bytes = 0;
+        let mut done: Vec<Completion> = self.in_flight.drain(..).flat_map(|batch| batch.done).collect();
+        done.append(&mut self.done);
+        // Never reuse an id: completions of refused batches may still arrive.
+        self.next += 1;
+        done
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::Table;
+
+    /// Flushes a batch with one write and one completion.
+    fn flush(batches: &mut Batches, ticket: u64) -> Flush {
+        batches.write(Write { table: Table::Meta, key: Bytes::from_static(b"key"), value: None });
+        batches.then(Completion::Ticket(Ticket(ticket)));
+        batches.flush().unwrap()
+    }
+
+    fn tickets(done: &[Completion]) -> Vec<u64> {
+        done.iter()
+            .filter_map(|done| if let Completion::Ticket(ticket) = done { Some(ticket.0) } else { None })
+            .collect()
+    }
+
+    #[test]
+    fn a_durable_batch_completes_the_earlier_ones_in_order() {
+        let mut batches = Batches::new();
+        let [first, second, third] = [1, 2, 3].map(|ticket| flush(&mut batches, ticket).batch);
+        batches.after(first, Completion::Ticket(Ticket(4)));
+        assert_eq!(tickets(&batches.persisted(second)), [1, 4, 2]);
+        assert!(!batches.is_pending(second) && batches.is_pending(third));
+        assert_eq!(batches.bytes_waiting(), b"key".len());
+    }
+
+    #[test]
+    fn a_refusal_returns_every_completion_and_starts_a_new_epoch() {
+        let mut batches = Batches::new();
+        let refused = flush(&mut batches, 1);
+        batches.then(Completion::Ticket(Ticket(2)));
+        assert_eq!(tickets(&batches.refused()), [1, 2]);
+        let next = flush(&mut batches, 3);
+        assert!(next.epoch > refused.epoch && !batches.is_pending(refused.batch));
+        assert!(batches.persisted(refused.batch).is_empty());
+    }
+}

@@ -1,0 +1,34 @@
+//! The keys of [`Table::Meta`] that belong to the parts of a replica. A key that ends in `/` is a prefix.
+
+use serde::Serialize;
+
+use super::records::{DocKey, encode};
+use crate::storage::{Table, Write};
+
+/// The timeline and the stability rounds.
+pub(crate) const HISTORY: &[u8] = b"history";
+/// The greatest removed sequence number. Exists after the first trim or purge.
+pub(crate) const TRIMMED: &[u8] = b"trimmed";
+/// Exists until the first sync is complete.
+pub(crate) const NEWCOMER: &[u8] = b"newcomer";
+/// Exists while the first sync fetches what a peer holds.
+pub(crate) const FETCHING: &[u8] = b"fetching";
+pub(crate) const PURGED: &[u8] = b"purged/";
+pub(crate) const MARKS: &[u8] = b"marks/";
+pub(crate) const UNPLACED: &[u8] = b"unplaced/";
+pub(crate) const DAMAGED: &[u8] = b"damaged/";
+pub(crate) const UNSENT: &[u8] = b"unsent/";
+
+/// `None` removes the row.
+pub(crate) fn meta_write<T: Serialize>(prefix: &[u8], name: &[u8], record: Option<&T>) -> Write {
+    Write { table: Table::Meta, key: [prefix, name].concat().into(), value: record.map(encode) }
+}
+
+pub(crate) fn meta_removal(prefix: &[u8], name: &[u8]) -> Write {
+    meta_write::<()>(prefix, name, None)
+}
+
+/// The document that `key` names after `prefix`.
+pub(crate) fn document_in(key: &[u8], prefix: &[u8]) -> Option<DocKey> {
+    key.strip_prefix(prefix).and_then(DocKey::from_slice)
+}

@@ -1,0 +1,204 @@
+//! What the parts of a replica send out, and the loads and deliveries that await an answer.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use super::records::{DocKey, Snapshot};
+use crate::api::{EditId, Edited, Event, LoadId, ReadId};
+use crate::documents::{DocumentId, Scope};
+use crate::identity::{NodeId, SessionId};
+use crate::retention::Notice;
+use crate::sometimes;
+use crate::storage::Query;
+use crate::wire::DocumentChanges;
+
+/// The oldest notices are dropped beyond this.
+const NOTICES_MAX: usize = 1_024;
+
+/// The first and the last number of consecutive actors.
+pub(crate) type ActorRange = (u128, u128);
+
+/// Identifies a delivery of changes from a peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Ticket(pub(crate) u64);
+
+/// What the replica asks of the engine, or tells it.
+#[derive(Debug)]
+pub(crate) enum Effect {
+    Load {
+        load: LoadId,
+        query: Query,
+    },
+    Event(Event),
+    /// The node record is durable, so the node may send.
+    Started,
+    /// The disk had no space for the node record.
+    NodeRefused,
+    /// Push these local changes, then answer their edits.
+    Durable {
+        authored: Vec<(DocumentId, Bytes)>,
+        edits: Vec<DurableEdit>,
+    },
+    /// `complete` means that the whole delivery is durable.
+    Delivered {
+        ticket: Ticket,
+        complete: bool,
+    },
+    /// A change arrived without its dependencies.
+    Missing {
+        document: DocumentId,
+        from: NodeId,
+    },
+    /// A peer's change does not follow the local base.
+    Late {
+        document: DocumentId,
+        peer: NodeId,
+    },
+    /// Announce purged actors to one peer or all.
+    Purged {
+        to: Option<NodeId>,
+        scope: Scope,
+        ranges: Vec<ActorRange>,
+        documents: Vec<DocKey>,
+    },
+    /// The node dropped data of this scope.
+    Shrunk(Scope),
+    /// A repair response.
+    Window {
+        session: SessionId,
+        request: u32,
+        changes: Vec<DocumentChanges>,
+        next: Option<Bytes>,
+    },
+}
+
+/// A locally durable edit that may await acknowledgements.
+#[derive(Debug)]
+pub(crate) struct DurableEdit {
+    pub(crate) id: EditId,
+    pub(crate) edited: Edited,
+    pub(crate) scope: Scope,
+    pub(crate) replicas: usize,
+    pub(crate) timeout: std::time::Duration,
+}
+
+/// Which part receives the rows of a load. A part with more to remember keeps that under the [`LoadId`].
+#[derive(Debug)]
+pub(crate) enum LoadPurpose {
+    Snapshot(DocKey),
+    Open(DocKey, Option<Box<Snapshot>>),
+    History(ReadId, DocKey, Range<u32>),
+    VersionSnapshot,
+    Version,
+    Trim(u64),
+    Salvage(DocKey),
+    Rebuild(DocKey),
+    Serve(u64),
+    Scrub,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Outbox {
+    effects: VecDeque<Effect>,
+    notices: VecDeque<Notice>,
+    loads: BTreeMap<LoadId, LoadPurpose>,
+    deliveries: BTreeMap<Ticket, Delivery>,
+    last_number: u64,
+}
+
+#[derive(Debug)]
+struct Delivery {
+    outstanding: usize,
+    complete: bool,
+}
+
+impl Outbox {
+    pub(crate) fn emit(&mut self, effect: Effect) {
+        self.effects.push_back(effect);
+    }
+
+    pub(crate) fn event(&mut self, event: Event) {
+        self.emit(Effect::Event(event));
+    }
+
+    pub(crate) fn poll_effect(&mut self) -> Option<Effect> {
+        self.effects.pop_front()
+    }
+
+    pub(crate) fn notify(&mut self, notice: Notice) {
+        if self.notices.len() >= NOTICES_MAX {
+            self.notices.pop_front();
+        }
+        self.notices.push_back(notice);
+    }
+
+    pub(crate) fn poll_notice(&mut self) -> Option<Notice> {
+        self.notices.pop_front()
+    }
+
+    /// Never repeats in a run, so a late answer cannot be taken for a newer one.
+    pub(crate) fn next_number(&mut self) -> u64 {
+        self.last_number += 1;
+        self.last_number
+    }
+
+    pub(crate) fn load(&mut self, query: Query, purpose: LoadPurpose) -> LoadId {
+        let load = LoadId(self.next_number());
+        self.loads.insert(load, purpose);
+        self.emit(Effect::Load { load, query });
+        load
+    }
+
+    /// `None` if the load was answered before.
+    pub(crate) fn end_load(&mut self, load: LoadId) -> Option<LoadPurpose> {
+        self.loads.remove(&load)
+    }
+
+    pub(crate) fn loads_pending(&self) -> usize {
+        self.loads.len()
+    }
+
+    /// [`Effect::Delivered`] follows once this many parts are [settled](Outbox::delivered).
+    pub(crate) fn begin_delivery(&mut self, ticket: Ticket, parts: usize) {
+        self.deliveries.insert(ticket, Delivery { outstanding: parts, complete: true });
+    }
+
+    /// Settles parts of a delivery. `complete` means that they are durable.
+    pub(crate) fn delivered(&mut self, ticket: Option<Ticket>, parts: usize, complete: bool) {
+        let Some(ticket) = ticket else { return };
+        let Some(delivery) = self.deliveries.get_mut(&ticket) else { return };
+        delivery.outstanding = delivery.outstanding.saturating_sub(parts);
+        delivery.complete &= complete;
+        if delivery.outstanding == 0 {
+            sometimes!("delivery not whole", !delivery.complete);
+            let complete = delivery.complete;
+            self.deliveries.remove(&ticket);
+            self.emit(Effect::Delivered { ticket, complete });
+        }
+    }
+
+    pub(super) fn fail_deliveries(&mut self) {
+        let tickets = std::mem::take(&mut self.deliveries).into_keys();
+        self.effects.extend(tickets.map(|ticket| Effect::Delivered { ticket, complete: false }));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_delivery_ends_once_and_is_complete_only_if_all_parts_are() {
+        let (mut outbox, ticket) = (Outbox::default(), Ticket(7));
+        outbox.begin_delivery(ticket, 3);
+        outbox.delivered(Some(ticket), 1, false);
+        outbox.delivered(Some(ticket), 1, true);
+        assert!(outbox.poll_effect().is_none());
+        outbox.delivered(Some(ticket), 1, true);
+        outbox.delivered(Some(ticket), 1, true);
+        assert!(matches!(outbox.poll_effect(), Some(Effect::Delivered { ticket: Ticket(7), complete: false })));
+        assert!(outbox.poll_effect().is_none());
+    }
+}

@@ -92,6 +92,44 @@ fn setup_link_works_on_every_member_and_nowhere_else() {
 }
 
 #[test]
+fn ended_setup_links_stay_invalid_when_all_users_are_removed() {
+    for setups in [vec![standalone()], Setup::cluster(&["au", "gb"]).into_iter().map(cheap).collect()] {
+        let mut servers: Vec<Server> = setups.into_iter().map(Server::start).collect();
+        let codes: Vec<String> = servers.iter().map(Server::setup_code).collect();
+        let open = |server: &Server, code: &str| server.client().get(&format!("/setup?code={code}")).status;
+        let state = |servers: &[Server], arguments: &[&str]| {
+            let mut command = Command::new(support::knot());
+            let output =
+                command.arg("state").args(arguments).arg("--config").arg(servers[0].config()).output().unwrap();
+            assert!(output.status.success(), "{output:?}");
+            cluster::wait_until_equal(servers, SPREAD_TIMEOUT);
+        };
+        let [with_ann, without_users] =
+            ["ann.json", "none.json"].map(|name| servers[0].config().with_file_name(name).display().to_string());
+        std::fs::write(&without_users, r#"{"knot_state": 1, "system": {}}"#).unwrap();
+        make_user(&servers[0].client(), "ann", &[ADMINISTRATOR]);
+        state(&servers, &["get", "--out", &with_ann]);
+        state(&servers, &["set", "--yes", "--file", &without_users]);
+        for (server, code) in servers.iter().flat_map(|server| codes.iter().map(move |code| (server, code))) {
+            assert_eq!(open(server, code), 403);
+        }
+
+        // A restart offers a new link, which ends in turn when the deleted user is restored.
+        servers[0].stop();
+        servers[0].restart();
+        let fresh = wait_for("a new link", support::START_TIMEOUT, || {
+            let code = servers[0].log().rsplit_once("/setup?code=")?.1.split_once('\n')?.0.to_owned();
+            (code != codes[0]).then_some(code)
+        });
+        assert!(servers.iter().all(|server| open(server, &fresh) == 200));
+        for file in [&with_ann, &without_users] {
+            state(&servers, &["set", "--yes", "--file", file]);
+            assert!(servers.iter().all(|server| open(server, &fresh) == 403));
+        }
+    }
+}
+
+#[test]
 fn logout_and_password_change_end_sessions() {
     let server = Server::start(standalone());
     let machine = server.client();

@@ -26,6 +26,8 @@ pub const ROLES_MAX: usize = 10_000;
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Directory {
     users: BTreeMap<String, User>,
+    /// When each was deleted. Their records are never purged.
+    deleted_users: BTreeMap<String, i64>,
     usernames: Names,
     emails: Names,
     roles: BTreeMap<String, Role>,
@@ -50,6 +52,10 @@ pub struct Limits {
     pub compute_units: Option<u64>,
     pub storage_units: Option<u64>,
 }
+
+/// See [`Directory::vacancy`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Vacancy(pub(super) [u8; 32]);
 
 impl Directory {
     /// The undeleted documents of a kind that is indexed by key.
@@ -83,6 +89,10 @@ impl Directory {
 
     pub(super) fn set_user(&mut self, id: &str, value: Option<&Value>) {
         let user = value.and_then(|value| User::read(id, value));
+        match value.filter(|value| is_deleted(value)) {
+            Some(value) => self.deleted_users.insert(id.to_owned(), time(value, "deleted_at").unwrap_or_default()),
+            None => self.deleted_users.remove(id),
+        };
         if let Some(old) = self.users.remove(id) {
             self.usernames.remove(&old.username, old.username_at, id);
             self.emails.remove(&old.email, old.email_at, id);
@@ -167,6 +177,17 @@ impl Directory {
 
     pub fn users(&self) -> impl ExactSizeIterator<Item = &User> {
         self.users.values()
+    }
+
+    /// Identifies the current period without users, by the deletions that led to it. `None` while a user exists.
+    pub(super) fn vacancy(&self) -> Option<Vacancy> {
+        self.users.is_empty().then(|| {
+            let mut hasher = blake3::Hasher::new();
+            for (id, deleted_at) in &self.deleted_users {
+                hasher.update(id.as_bytes()).update(&[0]).update(&deleted_at.to_be_bytes());
+            }
+            Vacancy(*hasher.finalize().as_bytes())
+        })
     }
 
     #[must_use]

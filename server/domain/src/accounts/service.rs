@@ -17,7 +17,7 @@ use super::audit::{self, AuditEntry};
 use super::caller::Caller;
 use super::clock;
 use super::collections::AUDIT;
-use super::directory::Directory;
+use super::directory::{Directory, Vacancy};
 use super::elapsed;
 use super::error::AccountError;
 use super::on_leaf::OnLeaf;
@@ -284,6 +284,7 @@ fn document(scope: Scope, collection: &str, key: &str) -> Result<DocumentId, Acc
 #[derive(Clone, Debug)]
 pub(super) struct Setup {
     pub(super) digest: String,
+    pub(super) vacancy: Vacancy,
     /// Monotonic, because machines often boot before their clock is set.
     pub(super) until: Instant,
 }

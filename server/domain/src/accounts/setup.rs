@@ -2,6 +2,9 @@
 //!
 //! Behind a load balancer, a link can land on any member. So in a cluster, the code is its expiry time, signed with the
 //! cluster key. A replicated record would not do: a new server can adopt its cluster's identity only while it is empty.
+//!
+//! A code is bound to the period without users in which it was issued. So it stays invalid
+//! after the first account, even if a restore deletes all users again.
 
 use std::sync::PoisonError;
 use std::time::Duration;
@@ -12,6 +15,7 @@ use knot_node::hosts;
 use tokio::time::Instant;
 
 use super::caller::Caller;
+use super::directory::Vacancy;
 use super::error::AccountError;
 use super::login::LoginFrom;
 use super::operations::NewUser;
@@ -31,17 +35,15 @@ impl Accounts {
     /// Issues a code that works until a user exists. A standalone server forgets its previous one. `None` if users exist.
     pub async fn open_setup(&self) -> Result<Option<Secret>, AccountError> {
         self.ready().await?;
-        if self.is_leaf() || self.directory().users().len() > 0 {
-            return Ok(None);
-        }
+        let Some(vacancy) = self.vacancy() else { return Ok(None) };
         let (me, secrets) =
             self.handle.look(|engine, _| (engine.me().record.node, engine.derive_secrets(KEY_PURPOSE))).await?;
         let code = match secrets.first() {
-            Some((_, secret)) => sign(secret, me, self.now().saturating_add(SETUP_MS)),
+            Some((_, secret)) => sign(secret, me, vacancy, self.now().saturating_add(SETUP_MS)),
             None => self.fresh_secret(),
         };
-        let setup =
-            Setup { digest: code.digest(), until: Instant::now() + Duration::from_millis(SETUP_MS.unsigned_abs()) };
+        let until = Instant::now() + Duration::from_millis(SETUP_MS.unsigned_abs());
+        let setup = Setup { digest: code.digest(), vacancy, until };
         *self.setup.lock().unwrap_or_else(PoisonError::into_inner) = Some(setup);
         Ok(Some(code))
     }
@@ -49,8 +51,9 @@ impl Accounts {
     /// Knows only the latest code of this server. See [`Accounts::accepts_setup_code`].
     pub fn is_setup_open(&self, code: &Secret) -> bool {
         let setup = self.setup.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let is_given = setup.is_some_and(|setup| setup.digest == code.digest() && Instant::now() < setup.until);
-        is_given && self.directory().users().len() == 0
+        setup.is_some_and(|setup| {
+            setup.digest == code.digest() && Instant::now() < setup.until && self.vacancy() == Some(setup.vacancy)
+        })
     }
 
     /// Whether `code` is a valid code of this server or of another member.
@@ -62,9 +65,7 @@ impl Accounts {
         let is_current =
             |until_ms: &i64| (1..=SETUP_MS + CLOCK_LEAD_MS_MAX).contains(&until_ms.saturating_sub(self.now()));
         let Some(until_ms) = expiry_ms(code).filter(is_current) else { return Ok(false) };
-        if self.is_leaf() || self.directory().users().len() > 0 {
-            return Ok(false);
-        }
+        let Some(vacancy) = self.vacancy() else { return Ok(false) };
         let look = self.handle.look(|engine, now| {
             let members: Vec<NodeId> = engine.members().map(|member| member.record.node).collect();
             (members, engine.derive_secrets(KEY_PURPOSE), engine.first_sync(now).is_some())
@@ -72,12 +73,13 @@ impl Accounts {
         // A new server lacks the cluster's users until it has met the members and synced with them.
         let (members, secrets, has_synced) = look.await?;
         let digest = code.digest();
-        let is_signed_by = |member| secrets.iter().any(|(_, secret)| sign(secret, member, until_ms).digest() == digest);
+        let is_signed_by =
+            |member| secrets.iter().any(|(_, secret)| sign(secret, member, vacancy, until_ms).digest() == digest);
         if !has_synced || !members.into_iter().any(is_signed_by) {
             return Ok(false);
         }
         self.caught_up().await?;
-        Ok(self.directory().users().len() == 0)
+        Ok(self.vacancy() == Some(vacancy))
     }
 
     /// Creates the administrator, consumes the code and starts a session.
@@ -94,13 +96,19 @@ impl Accounts {
         let user = self.directory().user(&id).cloned().ok_or(Refusal::Unknown("user"))?;
         self.begin_session(&user, self.password_mark(&id).await?, &from).await
     }
+
+    /// A leaf gets its users from its cluster, so it is never set up.
+    fn vacancy(&self) -> Option<Vacancy> {
+        if self.is_leaf() { None } else { self.directory().vacancy() }
+    }
 }
 
 /// `expiry in Unix milliseconds (8) | tag (24)`
-fn sign(secret: &[u8; 32], issuer: NodeId, until_ms: i64) -> Secret {
+fn sign(secret: &[u8; 32], issuer: NodeId, vacancy: Vacancy, until_ms: i64) -> Secret {
     let expiry = until_ms.to_be_bytes();
-    let tag = blake3::Hasher::new_keyed(secret).update(issuer.to_string().as_bytes()).update(&expiry).finalize();
-    let mut code = *tag.as_bytes();
+    let mut hasher = blake3::Hasher::new_keyed(secret);
+    hasher.update(issuer.to_string().as_bytes()).update(&vacancy.0).update(&expiry);
+    let mut code = *hasher.finalize().as_bytes();
     code[..expiry.len()].copy_from_slice(&expiry);
     Secret::fresh(code)
 }

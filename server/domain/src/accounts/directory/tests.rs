@@ -44,8 +44,10 @@ fn the_order_in_which_documents_come_does_not_matter() {
 fn deletion_wins_over_concurrent_edits() {
     let mut directory = holding(&[user("1", "ann", 1, &[])]);
     directory.apply(USERS, "1", Some(&json!({"username": "ann", "deleted_at": 2, "active": true})));
-    assert_eq!(directory, holding(&[]));
-    assert_eq!(directory.find_user("ann"), None);
+    let mut never_held = holding(&[]);
+    never_held.apply(USERS, "1", Some(&json!({"deleted_at": 2})));
+    assert_eq!(directory, never_held);
+    assert_eq!((directory.users().len(), directory.find_user("ann")), (0, None));
 }
 
 #[test]

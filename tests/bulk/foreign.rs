@@ -52,6 +52,69 @@ fn each_export_is_read_as_written_and_as_jq_rewrites_it() {
     assert_eq!(as_is.0[2][1]["value"], "MDA3");
 }
 
+/// The records of an export without their wrapper.
+fn records(export: &str) -> Vec<Value> {
+    let export: Value = export.parse().unwrap();
+    [&export, &export["kvs"], &export["rows"]].into_iter().find_map(Value::as_array).unwrap().clone()
+}
+
+#[test]
+fn records_without_their_wrapper_are_decoded() {
+    for export in [ETCD, COUCH, CONSUL] {
+        let lines: Vec<String> = records(export).iter().map(Value::to_string).collect();
+        for text in [lines.join("\n"), format!("[{}]", lines.join(","))] {
+            assert_eq!(read(&text), read(export), "{text}");
+        }
+    }
+}
+
+#[test]
+fn a_near_miss_of_an_export_is_refused() {
+    for (export, field, value, words) in [
+        (CONSUL, "flags", json!("0"), "`flags` is not"),
+        (CONSUL, "flags", json!(1.5e19), "`flags` is not"),
+        (CONSUL, "flags", json!(-1), "`flags` is not"),
+        (CONSUL, "flags", json!(null), "`flags` is not"),
+        (CONSUL, "value", json!("decoded text"), "`value` is not Base64"),
+        (CONSUL, "session", json!("a"), "the field `session`"),
+        (ETCD, "key", json!("/app/db"), "`key` is not Base64"),
+        (ETCD, "value", json!({"port": 1}), "`value` is not Base64"),
+        (ETCD, "note", json!(1), "the field `note`"),
+        (COUCH, "note", json!(1), "the field `note`"),
+    ] {
+        for (altered, stored) in [(0, 0), (1, records(export).len() - 1)] {
+            let mut records = records(export);
+            records[altered][field] = value.clone();
+            let text = json!(records).to_string();
+            let (documents, messages) = read(&text);
+            assert_eq!(documents.as_array().unwrap().len(), stored, "{text}: {documents}");
+            assert!(messages.contains(words) && messages.contains("--key key"), "{text}: {messages}");
+            let as_is = entries(text.as_bytes(), &Options { key: Some("key".to_owned()), ..Options::default() });
+            assert_eq!(as_is.0[altered][1], records[altered]);
+        }
+    }
+    for (text, stored, words) in [
+        (r#"[{"LockIndex":0,"Key":"a","Flags":0,"Value":"MDA3","ModifyIndex":7}]"#, 0, "consul kv export"),
+        (r#"[{"id":"a","key":"a","value":{"rev":"1-a"}}]"#, 0, "include_docs=true"),
+        (r#"[{"key":"a","flags":0,"value":""},{"key":"b","name":"MDA3"}]"#, 1, "this one is not"),
+        (r#"[{"key":"a"},{"key":"b","flags":0,"value":"MDA3"}]"#, 1, "the first is not"),
+    ] {
+        let (documents, messages) = read(text);
+        assert!(documents.as_array().unwrap().len() == stored && messages.contains(words), "{text}: {messages}");
+    }
+}
+
+#[test]
+fn ordinary_data_with_the_field_names_of_an_export_stays_as_it_is() {
+    for records in [
+        json!([{"key": "a", "flags": ["new"], "value": "on"}, {"key": "b", "flags": [], "value": "true"}]),
+        json!([{"key": "a", "value": "test"}, {"key": "b", "value": "MDA3"}]),
+        json!([{"id": 1, "key": "a", "value": {"rev": "draft"}}, {"id": 2, "key": "b", "value": 7}]),
+    ] {
+        assert_eq!(read(&records.to_string()), (json!([["a", records[0]], ["b", records[1]]]), String::new()));
+    }
+}
+
 #[test]
 fn an_incomplete_export_is_reported() {
     for (text, words) in [

@@ -3,7 +3,7 @@
 use knot_engine::documents::Scope;
 use serde_json::{Map, Value};
 
-use super::foreign::{self, BINARY_FIELD, Origin};
+use super::foreign::{BINARY_FIELD, Origin, Shape};
 use super::input::Problem;
 use super::keys::{KeyField, Repeats};
 use super::{Entry, Options};
@@ -16,8 +16,8 @@ const ENVELOPE_FIELDS: [&str; 7] = ["key", "value", "deleted", "collection", "zo
 pub(super) enum Container<'a> {
     /// Holds the name of the key column.
     Table(Option<&'a str>),
+    /// JSON Lines, an array, or objects one after another.
     Sequence,
-    Array,
     Export(Origin),
 }
 
@@ -26,7 +26,8 @@ pub(super) struct Entries {
     key_field: KeyField,
     allows_several_collections: bool,
     first_source: Option<(Scope, String)>,
-    is_consul: Option<bool>,
+    /// Of the first record outside a wrapper.
+    shape: Option<Shape>,
     /// Whether a record of `key` and `value` wraps its document, or is one.
     has_envelopes: Option<bool>,
     has_binary_values: bool,
@@ -41,7 +42,7 @@ impl Entries {
             key_field: KeyField::new(options),
             allows_several_collections: options.allows_several_collections,
             first_source: None,
-            is_consul: None,
+            shape: None,
             has_envelopes: None,
             has_binary_values: false,
             repeats: Repeats::default(),
@@ -57,12 +58,12 @@ impl Entries {
             Container::Export(origin) => self.on_foreign(line, origin, fields),
             Container::Table(Some(name)) => KeyField::Named(name.to_owned()).entry(line, fields),
             Container::Table(None) => self.key_field.entry(line, fields),
-            _ if self.key_field.is_chosen() => self.key_field.entry(line, fields),
-            Container::Array if *self.is_consul.get_or_insert_with(|| foreign::is_consul_entry(&fields)) => {
-                self.on_foreign(line, Origin::Consul, fields)
-            }
-            Container::Array | Container::Sequence if self.is_envelope(&fields)? => self.on_envelope(line, fields),
-            Container::Array | Container::Sequence => self.key_field.entry(line, fields),
+            Container::Sequence if self.key_field.is_chosen() => self.key_field.entry(line, fields),
+            Container::Sequence => match self.origin_of(&fields)? {
+                Some(origin) => self.on_foreign(line, origin, fields),
+                None if self.is_envelope(&fields)? => self.on_envelope(line, fields),
+                None => self.key_field.entry(line, fields),
+            },
         }?;
         self.warnings.extend(self.repeats.handle_entry(line, &entry));
         Ok(entry)
@@ -70,6 +71,29 @@ impl Entries {
 
     pub(super) fn handle_end(&mut self) {
         self.warnings.extend(self.repeats.handle_end());
+    }
+
+    /// `None` for ordinary data. If the first record is a near miss, the format is in doubt, and all records fail.
+    fn origin_of(&mut self, fields: &Map<String, Value>) -> Result<Option<Origin>, Problem> {
+        let (shape, is_first) = (Shape::of(fields), self.shape.is_none());
+        let error = match (&*self.shape.get_or_insert_with(|| shape.clone()), &shape) {
+            (Shape::Plain, Shape::Plain | Shape::Near(..)) => return Ok(None),
+            (Shape::Exact(first), Shape::Exact(origin)) if first == origin => return Ok(Some(*origin)),
+            (Shape::Near(origin, flaw), _) if !is_first => {
+                format!("the first record resembles {}, but {flaw}", origin.name())
+            }
+            (Shape::Near(origin, flaw), _) | (Shape::Exact(_), Shape::Near(origin, flaw)) => {
+                format!("the record resembles {}, but {flaw}", origin.name())
+            }
+            (Shape::Plain, Shape::Exact(origin)) => {
+                format!("the record is from {}, but the first is not", origin.name())
+            }
+            (Shape::Exact(origin), _) => format!("the first record is from {}, but this one is not", origin.name()),
+        };
+        Err(Problem::new(
+            error,
+            "import the unchanged export, or store the records as they are with --key key (?key=key)",
+        ))
     }
 
     fn on_foreign(&mut self, line: u64, origin: Origin, record: Map<String, Value>) -> Result<Entry, Problem> {

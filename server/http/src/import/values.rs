@@ -91,7 +91,6 @@ impl Values {
     pub(super) fn container(&self) -> Container<'static> {
         match self.layout {
             Layout::Export(origin, _) => Container::Export(origin),
-            Layout::Stream if self.is_in_array => Container::Array,
             Layout::Unknown | Layout::NeedsSample | Layout::Lines | Layout::Stream => Container::Sequence,
         }
     }

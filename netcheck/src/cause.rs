@@ -3,22 +3,29 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+/// One fault of one pair. Its sentences are for people, and a release may reword them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Finding {
+    /// The stable code that programs should match on.
     pub cause: Cause,
     /// The server to look at first, if the evidence points to one.
     pub at: Option<String>,
+    /// What is wrong, in one sentence.
     pub summary: String,
+    /// The observation that supports it.
     pub evidence: String,
+    /// What to change. If several faults look alike, it lists them, likeliest first.
     pub remedy: String,
 }
 
 impl Finding {
+    /// Uses the cause's standard sentences, and calls the other end "its peer".
     #[must_use]
     pub fn new(cause: Cause, at: Option<&str>, evidence: impl Into<String>) -> Self {
         Self::between(cause, at, "its peer", evidence.into())
     }
 
+    /// Like [`Finding::new`], but the sentences name `peer`.
     #[must_use]
     pub fn between(cause: Cause, at: Option<&str>, peer: &str, evidence: String) -> Self {
         Self::on_port(cause, at, peer, None, evidence)
@@ -55,7 +62,8 @@ impl Cause {
 
 macro_rules! causes {
     ($($name:ident $code:literal: $summary:literal => $remedy:literal,)*) => {
-        /// Sorted so that a cause precedes its possible effects.
+        /// Sorted so that a cause precedes its possible effects. docs/netcheck.md lists the evidence for each.
+        #[expect(missing_docs, reason = "comments on variants would turn the OpenAPI `enum` into a `oneOf`")]
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
         #[non_exhaustive]
         pub enum Cause {
@@ -63,8 +71,10 @@ macro_rules! causes {
         }
 
         impl Cause {
+            /// In sort order.
             pub const ALL: &[Self] = &[$(Self::$name,)*];
 
+            /// The name in JSON and in reports. It stays the same across releases.
             #[must_use]
             pub fn code(self) -> &'static str {
                 match self {

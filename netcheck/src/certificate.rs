@@ -13,17 +13,25 @@ use crate::observation::excerpt;
 
 const NAMES_MAX: usize = 4;
 
+/// A server's leaf certificate, as presented for one host. Its signature is not verified.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Certificate {
+    /// The distinguished name, escaped and cut to 80 bytes.
     pub issuer: String,
+    /// The first four DNS names that it covers.
     pub names: Vec<String>,
+    /// The name or IP address that the prober asked for.
     pub host: String,
+    /// Judged by all of its names, including those that `names` omits.
     pub covers_host: bool,
+    /// The start of its validity, in Unix seconds.
     pub not_before_s: u64,
+    /// The end of its validity, in Unix seconds.
     pub not_after_s: u64,
 }
 
 impl Certificate {
+    /// `None` if `der` is no X.509 certificate, or `host` is no valid server name.
     #[must_use]
     pub fn inspect(der: &[u8], host: &str) -> Option<Self> {
         let parsed = x509_cert::Certificate::from_der(der).ok()?;
@@ -41,6 +49,7 @@ impl Certificate {
         })
     }
 
+    /// The cause and evidence if the dates or names rule the certificate out, whichever authority signed it.
     #[must_use]
     pub fn defect(&self, now_unix_s: u64) -> Option<(Cause, String)> {
         if now_unix_s > self.not_after_s {

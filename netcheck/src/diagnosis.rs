@@ -19,35 +19,51 @@ use crate::cause::{Cause, Finding};
 use crate::observation::{Greeting, Observation, Udp};
 use crate::pair::{Pair, Party};
 
+/// The verdict on one pair of servers. A measurement that was not made is absent.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Diagnosis {
+    /// The name of the server that began the check.
     pub from: String,
+    /// Empty if unknown.
     pub from_zone: String,
+    /// The name of the other server, or its address if the name is unknown.
     pub to: String,
+    /// Empty if unknown.
     pub to_zone: String,
+    /// Healthy only if a probe proved it.
     pub verdict: Verdict,
+    /// The best transport that works, if any does.
     pub path: Option<Path>,
+    /// Whether each server probed the other.
     pub both_directions: bool,
+    /// The median of the pings on a working path, or else the time of its greeting.
     pub round_trip_ms: Option<f64>,
+    /// Of the worst path on which any ping was answered.
     pub loss_percent: Option<u32>,
     /// The sample behind `loss_percent`.
     pub pings: Option<u32>,
+    /// The 90th percentile of the round trips minus the 10th, on the worst path.
     pub jitter_ms: Option<f64>,
+    /// The upload rate of the slowest path.
     pub bytes_per_s: Option<u64>,
+    /// Every fault found, with the likeliest root cause first.
     pub findings: Vec<Finding>,
 }
 
+/// Best first: `well` is healthy, `degraded` has a path but also a finding, and `unreachable` cannot replicate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
+#[expect(missing_docs, reason = "comments on variants would turn the OpenAPI `enum` into a `oneOf`")]
 pub enum Verdict {
     Well,
     Degraded,
     Unreachable,
 }
 
-/// Best first.
+/// Best first: TCP with UDP, TCP alone, a WebSocket, a relay through another member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
+#[expect(missing_docs, reason = "comments on variants would turn the OpenAPI `enum` into a `oneOf`")]
 pub enum Path {
     Udp,
     Tcp,
@@ -55,6 +71,7 @@ pub enum Path {
     Relayed,
 }
 
+/// Depends on nothing but `pair`, so stored observations can be diagnosed again.
 #[must_use]
 pub fn diagnose(pair: &Pair) -> Diagnosis {
     let mut findings = Vec::new();
@@ -108,6 +125,7 @@ pub fn diagnose(pair: &Pair) -> Diagnosis {
 }
 
 impl Diagnosis {
+    /// Healthy, without a path or measurements. [`Diagnosis::add`] makes it worse.
     #[must_use]
     pub fn new(from: &Party, to: &Party) -> Self {
         Self {
@@ -137,6 +155,7 @@ impl Diagnosis {
         Some(format!("{}% loss in {} pings", self.loss_percent?, self.pings?))
     }
 
+    /// Appends a finding. The verdict becomes `verdict` only if that is worse.
     pub fn add(&mut self, finding: Finding, verdict: Verdict) {
         self.findings.push(finding);
         self.verdict = self.verdict.max(verdict);
@@ -144,6 +163,7 @@ impl Diagnosis {
 }
 
 impl Verdict {
+    /// 0, 1 or 3. The commands keep 2 for invalid usage.
     #[must_use]
     pub fn exit_code(self) -> u8 {
         match self {

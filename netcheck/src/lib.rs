@@ -4,6 +4,8 @@
 //! 2. [`diagnose`], a pure function, turns the observations of a [`Pair`] into a verdict and its causes.
 //! 3. A [`Report`] groups the causes of many pairs.
 
+#![deny(missing_docs)]
+
 mod cause;
 mod certificate;
 mod diagnosis;

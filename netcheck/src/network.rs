@@ -18,35 +18,48 @@ use crate::os;
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(15);
 const SMALL_SEGMENT_BYTES: u32 = 536;
 
+/// A byte stream that can be boxed: TCP, TLS, a tunnel or a WebSocket.
 pub trait Pipe: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Pipe for T {}
 
+/// The size of a connection's TCP segments. A path that passes only small ones has an MTU black hole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Segments {
+    /// As large as the interface allows, like those of replication.
     Full,
+    /// At most 536 bytes, which every IP path carries.
     Small,
 }
 
+/// Everything that a probe needs from its machine. The prober sets the timeouts.
 pub trait Network: Send + Sync {
+    /// The addresses of a name or IP address, in the order to try them.
     fn resolve<'a>(&'a self, host: &'a str, port: u16) -> BoxFuture<'a, io::Result<Vec<SocketAddr>>>;
 
+    /// Asks the kernel without sending a packet. `None` if there is no route.
     fn route(&self, to: SocketAddr) -> Option<Route>;
 
+    /// Opens a TCP connection. The error names the sender of an ICMP error where the system reveals it.
     fn connect(&self, to: SocketAddr, segments: Segments) -> BoxFuture<'_, Result<Box<dyn Pipe>, ConnectError>>;
 
+    /// A socket for the pings of one probe.
     fn datagrams(&self, to: SocketAddr) -> io::Result<Box<dyn Datagrams>>;
 
+    /// The wall clock, for certificate dates and clock skew.
     fn unix_ms(&self) -> i64;
 }
 
+/// A UDP socket that sends to one address. It may also receive datagrams that are meant for other probes.
 pub trait Datagrams: Send {
+    /// Must not block. Success does not mean that the datagram arrives.
     fn send(&mut self, bytes: &[u8]) -> io::Result<()>;
 
     /// Must be cancel safe.
     fn receive<'a>(&'a mut self, buffer: &'a mut [u8]) -> BoxFuture<'a, io::Result<usize>>;
 }
 
+/// Real sockets and the system's resolver. It pings from an ephemeral port.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct OsNetwork;
 

@@ -25,6 +25,7 @@ use crate::wire::{Channel, Hello, Key, Request, random};
 
 /// Excludes [`Prober::hold`].
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(60);
+/// A longer [`Prober::hold`] is cut to this.
 pub const HOLD_MAX: Duration = Duration::from_secs(3_600);
 /// Longer than a failing ARP lookup, and shorter than the responder's wait for a hello.
 const STEP_TIMEOUT: Duration = Duration::from_secs(4);
@@ -41,27 +42,37 @@ const SEGMENT_BYTES_MAX: u16 = 16 << 10;
 const BANDWIDTH_BYTES: u16 = 32 << 10;
 const BANDWIDTH_ROUNDS: usize = 3;
 
+/// The asking side: its credentials, and how much it measures.
 #[derive(Clone)]
 pub struct Prober {
+    /// The operating system's, unless a server shares its socket or a simulator replaces it.
     pub network: Arc<dyn Network>,
     /// `None` stops before the greeting.
     pub key: Option<Key>,
+    /// Sent in the greeting.
     pub identity: Identity,
     /// `None` trusts the system's authorities.
     pub tls: Option<Arc<ClientConfig>>,
+    /// Whether URLs follow the proxy variables of the environment.
     pub use_proxies: bool,
+    /// Adds 100 pings and a bandwidth test.
     pub thorough: bool,
+    /// How long to keep the stream mostly idle afterwards, to see whether something cuts it.
     pub hold: Duration,
+    /// A first transfer below `bytes_per_s` triggers the bandwidth test.
     pub limits: Limits,
 }
 
 impl Prober {
+    /// A quick check over the operating system's network, with its authorities and proxies.
     #[must_use]
     pub fn new(key: Option<Key>, identity: Identity) -> Self {
         let (network, limits) = (Arc::new(OsNetwork), Limits::default());
         Self { network, key, identity, tls: None, use_proxies: true, thorough: false, hold: Duration::ZERO, limits }
     }
 
+    /// Runs every step, within [`PROBE_TIMEOUT`] plus the hold. A failure is part of the observation. The channel
+    /// remains for requests, if a stream still works.
     pub async fn probe(&self, target: &Target) -> (Observation, Option<Channel>) {
         let mut probe = Probe::new(self, target);
         let channel = timeout(PROBE_TIMEOUT + self.hold.min(HOLD_MAX), Box::pin(probe.run())).await;
@@ -69,12 +80,14 @@ impl Prober {
         (probe.seen, channel.ok().flatten())
     }
 
+    /// Greets without measuring. Uses small segments, so that requests pass a path MTU black hole.
     pub async fn connect(&self, target: &Target) -> Option<Channel> {
         let mut probe = Probe::new(self, target);
         probe.resolve().await?;
         Box::pin(probe.greet(random(), Segments::Small)).await
     }
 
+    /// Stops before the greeting, so that the caller can speak another protocol on the stream.
     pub async fn open(&self, target: &Target) -> (Observation, Option<Box<dyn Pipe>>) {
         let mut probe = Probe::new(self, target);
         probe.resolve().await;

@@ -77,7 +77,7 @@ impl Proxies {
     }
 }
 
-/// Whether an entry of `no_proxy` covers a host.
+/// Whether an entry of `no_proxy` covers a host. Unlike in curl, `*` also counts within a list, as in release 4847fd2.
 fn covers(entry: &str, host: &str, address: Option<IpAddr>) -> bool {
     if entry == "*" {
         return true;

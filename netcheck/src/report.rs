@@ -14,22 +14,33 @@ const LISTED_MAX: usize = 4;
 /// Stands for the port in a remedy, so that findings which differ only in the port form one problem.
 const ANY_PORT: &str = "{port}";
 
+/// The result of a check. `Display` gives the text of the commands.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "NetcheckReport")]
 pub struct Report {
+    /// The version of the JSON layout, now 1. New fields and causes do not change it.
     pub format: u32,
+    /// The worst verdict of any pair.
     pub verdict: Verdict,
+    /// One diagnosis for each checked pair. A server's own settings appear as a pair with itself.
     pub pairs: Vec<Diagnosis>,
+    /// The findings of all pairs, grouped. A cause precedes its possible effects.
     pub problems: Vec<Problem>,
 }
 
+/// Findings that share a cause, a zone and a remedy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "NetcheckProblem")]
 pub struct Problem {
+    /// The stable code that programs should match on.
     pub cause: Cause,
+    /// The servers to look at first. Empty if the evidence points to none.
     pub servers: Vec<String>,
+    /// What is wrong, in one sentence for all of the servers.
     pub summary: String,
+    /// The observations behind it, sorted and without repeats.
     pub evidence: Vec<String>,
+    /// What to change, with the ports concerned.
     pub remedy: String,
 }
 
@@ -49,6 +60,7 @@ struct Group<'a> {
 }
 
 impl Report {
+    /// Groups the findings into problems. Without pairs, the verdict is healthy.
     #[must_use]
     pub fn new(pairs: Vec<Diagnosis>) -> Self {
         let verdict = pairs.iter().map(|pair| pair.verdict).max().unwrap_or(Verdict::Well);

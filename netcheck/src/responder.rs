@@ -23,15 +23,20 @@ const RUNS_MAX: usize = 16_384;
 const RUN_INTERVAL: Duration = Duration::from_millis(20);
 const RUN_BURST: u32 = 256;
 
+/// What a [`Responder`] needs from the program that hosts it.
 pub trait Service: Send + Sync {
+    /// The keys to accept. Called for every datagram and stream, so they can change at any time.
     fn keys(&self) -> Vec<Key>;
 
+    /// Sent to each admitted prober.
     fn identity(&self) -> Identity;
 
+    /// An evicted prober is told so in the greeting, and gets no further answer.
     fn is_evicted(&self, _id: &str) -> bool {
         false
     }
 
+    /// The wall clock that probers compare with their own.
     fn unix_ms(&self) -> i64 {
         system_unix_ms()
     }
@@ -40,6 +45,7 @@ pub trait Service: Send + Sync {
     fn answer<'a>(&'a self, caller: &'a Identity, from: SocketAddr, request: Vec<u8>) -> BoxFuture<'a, Vec<u8>>;
 }
 
+/// Answers probes on sockets that its owner reads. Clones share the rate limit and the ping counts.
 #[derive(Clone)]
 pub struct Responder {
     service: Arc<dyn Service>,
@@ -64,12 +70,14 @@ struct Runs {
 }
 
 impl Responder {
+    /// Opens no socket and starts no task.
     #[must_use]
     pub fn new(service: Arc<dyn Service>) -> Self {
         let runs = Runs { by_id: BTreeMap::new(), order: VecDeque::new(), refilled_at: Instant::now() };
         Self { service, runs: Arc::new(Mutex::new(runs)), streams: Arc::new(Semaphore::new(STREAMS_MAX)) }
     }
 
+    /// Returns the pong to send to `from`. `None` for anything but an authentic, new ping within the rate limit.
     #[must_use]
     pub fn handle_datagram(&self, bytes: &[u8], from: SocketAddr) -> Option<Vec<u8>> {
         let opened = self.service.keys().into_iter().find_map(|key| Some((Datagram::open(&key, bytes)?, key)));
@@ -84,6 +92,8 @@ impl Responder {
         self.service.keys().iter().any(|key| matches!(Datagram::open(key, bytes), Some(Datagram::Pong { .. })))
     }
 
+    /// Answers one prober until its stream ends. Drops `permit` once the prober has proved its key, so that the
+    /// caller can limit unauthenticated streams.
     pub async fn serve(&self, stream: impl Pipe + 'static, from: SocketAddr, permit: impl Send) {
         let accepted = timeout(HELLO_TIMEOUT, Channel::accept(Box::new(stream), self.service.keys())).await;
         let Ok(Some((mut channel, hello))) = accepted else { return };
@@ -102,6 +112,7 @@ impl Responder {
         }
     }
 
+    /// How many distinct pings of an [`Observation::run`](crate::Observation::run) arrived. 0 for a forgotten run.
     #[must_use]
     pub fn heard(&self, run: u64) -> u32 {
         self.runs().by_id.get(&run.to_le_bytes()).map_or(0, Run::pings)

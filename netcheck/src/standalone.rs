@@ -31,7 +31,7 @@ EXAMPLES:
   netcheck HOST --code CODE     on the other
 
 EXIT CODES:
-  0 well   1 degraded   2 invalid usage   3 unreachable";
+  0 healthy   1 degraded   2 invalid usage   3 unreachable";
 
 /// Test the ports that knot needs between two machines
 #[derive(Parser)]
@@ -96,6 +96,7 @@ enum CliError {
     Io(#[from] io::Error),
 }
 
+/// Parses the arguments of the process, runs the check and prints its report.
 #[must_use]
 pub fn main() -> ExitCode {
     let exit_code = run(&Cli::parse()).map(Verdict::exit_code).unwrap_or_else(|error| {

@@ -3,32 +3,45 @@
 use std::fmt;
 use std::net::Ipv6Addr;
 
+/// The default for a target without a scheme, for both TCP and UDP.
 pub const CLUSTER_PORT: u16 = 3100;
 pub(crate) const STREAM_PATH: &str = "/api/cluster/stream";
 const TEXT_BYTES_MAX: usize = 512;
 
+/// A host and port, or a URL. `Display` omits a URL's default port and the stream's path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {
+    /// A name or an IP address, without brackets.
     pub host: String,
+    /// Never 0 after [`Target::parse`].
     pub port: u16,
     /// `None` for TCP and UDP.
     pub web: Option<Web>,
 }
 
+/// The HTTP request that opens the stream to a URL.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Web {
+    /// True for `wss://` and `https://`.
     pub tls: bool,
+    /// The whole path, including a reverse proxy's prefix.
     pub path: String,
+    /// The token for `Authorization`. `Debug` omits it.
     pub bearer: Option<String>,
     /// `false` sends a plain GET.
     pub upgrade: bool,
 }
 
+/// Names the invalid part of an address without repeating it, since it may hold a password.
 #[derive(Debug, thiserror::Error)]
 #[error("invalid {0}: expected HOST, HOST:PORT or wss://HOST/PREFIX")]
 pub struct TargetError(&'static str);
 
 impl Target {
+    /// Reads `HOST`, `HOST:PORT` or a URL. A URL's path is the prefix of the cluster's stream endpoint.
+    ///
+    /// # Errors
+    /// If the text exceeds 512 bytes, or its scheme, host, port or path is invalid.
     pub fn parse(text: &str) -> Result<Self, TargetError> {
         if text.len() > TEXT_BYTES_MAX {
             return Err(TargetError("length"));

@@ -25,8 +25,11 @@ use crate::identity::Identity;
 use crate::network::Pipe;
 use crate::observation::{Greeting, excerpt};
 
+/// The first byte of every probe datagram and stream. It lets probes share a port with cluster traffic.
 pub const MARK: u8 = b'N';
+/// The UDP payload of a 1,280-byte IPv4 packet. Longer datagrams are ignored.
 pub const DATAGRAM_BYTES_MAX: usize = 1_252;
+/// Limits a [`Channel::request`] and its reply.
 pub const REQUEST_BYTES_MAX: usize = 4 << 20;
 /// The line breaks provoke an answer from text protocols.
 const PREFACE: [u8; 5] = [MARK, b'\r', b'\n', b'\r', b'\n'];
@@ -34,6 +37,7 @@ const GREETING_BYTES_MAX: usize = 2_048;
 const FRAME_BYTES_MAX: usize = REQUEST_BYTES_MAX + 64;
 const TAG_BYTES: usize = 16;
 
+/// Encrypts and authenticates probes. A responder stays silent to a prober with another key.
 #[derive(Clone, Debug)]
 pub struct Key(Arc<LessSafeKey>);
 
@@ -72,6 +76,7 @@ pub struct Channel {
 }
 
 impl Key {
+    /// Hashes `secret` without stretching it, so the secret must be hard to guess.
     #[must_use]
     pub fn derive(secret: &[u8]) -> Self {
         let bytes = blake3::derive_key("knot 2026-12-25 netcheck key v1", secret);
@@ -107,6 +112,10 @@ impl Datagram {
 }
 
 impl Channel {
+    /// Sends `request` to the responder's [`Service::answer`](crate::Service::answer), and returns the reply.
+    ///
+    /// # Errors
+    /// If the stream breaks, a message is too large, or the exchange takes longer than `within`.
     pub async fn request(&mut self, request: Vec<u8>, within: Duration) -> io::Result<Vec<u8>> {
         self.call::<Bytes>(&Request::Service(request.into()), 0, within).await.map(Vec::from)
     }

@@ -384,7 +384,7 @@ impl Client {
                 // Sessions are keyed by URL, so none leaks to another cluster.
                 (None, Credential::Login) => match sessions::saved_session(&endpoint.url) {
                     Some(session) => {
-                        // Most users who log in cannot read the file.
+                        // An unreadable `admin.token` is no error here: it is only the fallback for an expired session.
                         spare = own().unwrap_or_default();
                         Some(session)
                     }

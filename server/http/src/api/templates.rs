@@ -96,7 +96,8 @@ struct Validation {
 
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 struct ValidateQuery {
-    /// Also runs the checks of saving: `new` for those of a create, or a template's id for those of an update.
+    /// Makes the request a dry run of a create (`new`) or of an update (the template's id). It then fails as the real
+    /// request would, for example on a taken name, and reports `changes`.
     save_as: Option<String>,
 }
 

@@ -1,10 +1,10 @@
-//! Compares a configuration file with the one that replaces it.
+//! `knot init --force` starts from the defaults, so it lists the settings that the operator would otherwise lose unseen.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use toml::{Table, Value};
 
-/// Names whose values stay off the terminal.
+/// The output of `init` can end up in CI logs, so a change of these settings is reported without its values.
 const SECRETS: [&str; 3] = ["key", "keys", "token"];
 
 /// One sentence for each setting that differs.

@@ -1,4 +1,4 @@
-//! Peers that are names of several servers, or of the server itself.
+//! Discovery through DNS. Each server gets its own /etc/hosts, so the tests use the system's real resolver.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -8,11 +8,14 @@ use std::process::Command;
 
 use knot_netcheck::{Cause, Verdict};
 use serde_json::{Value, json};
+use support::authority::Authority;
+use support::between::Between;
 use support::cluster::{self, JOIN_TIMEOUT};
 use support::{Server, Setup, wait_for};
 
 use super::firewalls::Lab;
-use super::{SETTLE_TIMEOUT, expect, settings, wait_for_status};
+use super::paths::forward;
+use super::{SETTLE_TIMEOUT, expect, netcheck, settings, wait_for_status};
 
 const QUERIES_MAX: usize = 1_000;
 const HEADER_BYTES: usize = 12;
@@ -53,7 +56,7 @@ fn joining(server: &Server) -> Value {
     server.client().get("/api/cluster/status").json()["history"]["joining"].clone()
 }
 
-/// Truncates every answer over UDP, and answers every query over TCP with SRV records for `targets`.
+/// A name server with SRV records for `targets`. It truncates over UDP, so the server must repeat its query over TCP.
 fn serve_srv(at: Ipv4Addr, targets: &'static [&str]) {
     let (udp, tcp) = (UdpSocket::bind((at, 53)).unwrap(), TcpListener::bind((at, 53)).unwrap());
     std::thread::spawn(move || {
@@ -96,6 +99,43 @@ fn one_name_forms_a_cluster_and_each_of_its_addresses_counts_as_a_peer() {
     }
     cluster::wait_until_alive(&servers);
     wait_for_status(&servers[0], "healthy: 3 servers");
+}
+
+#[test]
+fn each_address_of_a_wss_name_counts_as_a_peer() {
+    let Some((_lab, mut setups)) = Lab::new(&["au", "au", "au"]) else { return };
+    let _etc = Etc::new(&setups, "10.77.0.101 all n0\n10.77.0.102 all n1\n10.77.0.103 all n2\n");
+    set_peers(&mut setups, "wss://all");
+    let dir = tempfile::tempdir().unwrap();
+    let authority = Authority::new(dir.path(), "authority");
+    let own_names = ["n0", "n1", "n2"].map(|name| rcgen::SanType::DnsName(name.try_into().unwrap()));
+    let signed = authority.sign("gate", "all", |params| params.subject_alt_names.extend(own_names));
+    let (mut servers, mut gates) = (Vec::new(), Vec::new());
+    let unmet = [json!(["wss://all at 10.77.0.102", "wss://all at 10.77.0.103"]), Value::Null, Value::Null];
+    for ((number, mut setup), unmet) in (101..).zip(setups).zip(unmet) {
+        let (ip, gate) =
+            (format!("10.77.0.{number}"), Between::ending_tls(&signed, "", (setup.host, setup.port).into()));
+        assert!(
+            Command::new("ip")
+                .args(["address", "add", &format!("{ip}/24"), "dev", "bridge"])
+                .status()
+                .unwrap()
+                .success()
+        );
+        forward(TcpListener::bind((ip, 443)).unwrap(), vec![gate.address.to_string()]);
+        gates.push(gate);
+        settings(&mut setup).address = format!("wss://{}", setup.name);
+        setup.extra += &format!("[server.cluster.tls]\nca_file = {:?}\n", authority.file);
+        servers.push(Server::start(setup));
+        wait_for("the unmet peers", JOIN_TIMEOUT, || (joining(&servers[0])["unmet_peers"] == unmet).then_some(()));
+        if servers.len() == 2 {
+            let report = netcheck(&servers[0], &[]);
+            assert!(report.verdict != Verdict::Well && report.to_string().contains("at 10.77.0.103"), "{report}");
+        }
+    }
+    cluster::wait_until_alive(&servers);
+    wait_for_status(&servers[0], "healthy: 3 servers");
+    expect(&servers[0], &[], Verdict::Well, &[]);
 }
 
 #[test]

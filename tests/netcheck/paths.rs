@@ -1,10 +1,10 @@
-//! Paths that treat the cluster's traffic differently from small probes, and members that are gone.
+//! Faults that small probes miss or misread. Status and netcheck must neither call them healthy nor blame the wrong thing.
 
 use std::io::{self, Read};
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use knot_netcheck::{Cause, Verdict};
+use knot_netcheck::{Cause, Path, Verdict};
 use serde_json::json;
 use support::cluster::{self, JOIN_TIMEOUT};
 use support::{Server, Setup, wait_for};
@@ -12,12 +12,15 @@ use support::{Server, Setup, wait_for};
 use super::firewalls::Lab;
 use super::{address, expect, netcheck, settings, wait_for_status};
 
+const LARGE: &str = "/api/documents/large/one";
+/// The documented limit.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 const CONNECTIONS_MAX: usize = 1_000;
 /// Covers the TCP timeout, on a busy machine.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Passes connections to `backends` in turn, and closes those whose backend refuses.
-fn forward(listener: TcpListener, backends: Vec<String>) {
+/// Like a TCP load balancer, it accepts before it dials. A dead backend thus looks like a server that rejects the key.
+pub(super) fn forward(listener: TcpListener, backends: Vec<String>) {
     let copy = |mut from: TcpStream, mut to: TcpStream| {
         std::thread::spawn(move || {
             let _ = io::copy(&mut from, &mut to);
@@ -34,20 +37,25 @@ fn forward(listener: TcpListener, backends: Vec<String>) {
     });
 }
 
-/// Makes both servers drop packets above `bytes` without an ICMP error.
+/// Affects only the path between the first two servers.
 fn black_hole(lab: &Lab, bytes: u32) {
     for node in 0..2 {
+        // With segmentation offload, the filter would see many segments as one packet.
         lab.run(node, &["ip", "link", "set", "cluster", "gso_max_segs", "1"]).unwrap();
-        lab.rule(node, "input", &format!("iifname cluster meta length > {bytes} drop"));
+        lab.rule(node, "input", &format!("ip saddr {} meta length > {bytes} drop", lab.0.cluster_address(1 - node)));
     }
 }
 
-/// Writes a document that compression cannot fit into one segment.
-fn write_large(server: &Server) {
+/// The text is random, since compression would fit anything else into one small segment.
+fn write_large(server: &Server, path: &str) {
     let mut noise = [0; 12_000];
     std::fs::File::open("/dev/urandom").unwrap().read_exact(&mut noise).unwrap();
     let value = json!({"noise": noise.iter().map(|byte| char::from(b'A' + byte % 26)).collect::<String>()});
-    server.client().put("/api/documents/large/one", &value).expect(201);
+    server.client().put(path, &value).expect(201);
+}
+
+fn wait_for_document(server: &Server, path: &str) {
+    wait_for("the document arrives", RECOVERY_TIMEOUT, || (server.client().get(path).status == 200).then_some(()));
 }
 
 fn stalled_members(server: &Server) -> String {
@@ -60,9 +68,8 @@ fn replication_passes_a_black_hole_with_small_segments() {
     let Some((lab, setups)) = Lab::new(&["au", "gb"]) else { return };
     let servers = cluster::start(setups);
     black_hole(&lab, 1_400);
-    write_large(&servers[0]);
-    let has_arrived = || servers[1].client().get("/api/documents/large/one").status == 200;
-    wait_for("the document arrives", RECOVERY_TIMEOUT, || has_arrived().then_some(()));
+    write_large(&servers[0], LARGE);
+    wait_for_document(&servers[1], LARGE);
     assert!(servers.iter().any(|server| server.log().contains("small TCP segments")));
     wait_for_status(&servers[0], "healthy");
     expect(&servers[0], &[], Verdict::Degraded, &[(Cause::MtuBlackHole, "")]);
@@ -72,16 +79,60 @@ fn replication_passes_a_black_hole_with_small_segments() {
 fn a_stall_with_a_live_member_is_reported_until_it_ends() {
     let Some((lab, setups)) = Lab::new(&["au", "gb"]) else { return };
     let servers = cluster::start(setups);
+    let body = json!({"code": servers[0].setup_code(), "username": "ann", "password": "correct horse battery"});
+    let login = super::post(&servers[0].client().with_token(None), "/api/auth/setup", &body).expect(200);
+    let cookie = login.header("set-cookie").unwrap().split(';').next().unwrap();
+    let cluster_info = || {
+        let headers = [("cookie", cookie), ("accept", "text/html")];
+        servers[0].client().with_token(None).request("GET", "/cluster-info", &headers, None).expect(200).text()
+    };
     assert_eq!(stalled_members(&servers[0]), "0");
     // Below the small segments, and above the pings of failure detection.
     black_hole(&lab, 560);
-    write_large(&servers[0]);
+    assert!(!cluster_info().contains("is stalled"));
+    write_large(&servers[0], LARGE);
     let status = wait_for_status(&servers[0], "n1 is alive, but replication with it is stalled");
     assert!(status.contains("next: knot netcheck n1"), "{status}");
     assert_eq!(stalled_members(&servers[0]), "1");
     assert!(servers[0].log().contains("knot netcheck n1"));
+    let page = cluster_info();
+    let line = page.lines().find(|line| line.contains("Replication with n1 is stalled"));
+    assert!(line.is_some_and(|line| line.contains(r#"href="/cluster-info/network""#)), "{page}");
     (0..2).for_each(|node| _ = lab.run(node, &["nft", "flush table ip test"]).unwrap());
     wait_for("the stall ends", RECOVERY_TIMEOUT, || (stalled_members(&servers[0]) == "0").then_some(()));
+    assert!(!cluster_info().contains("is stalled"));
+}
+
+#[test]
+fn without_udp_a_stall_shows_in_time_and_small_segments_end_it() {
+    let Some((lab, setups)) = Lab::new(&["au", "au"]) else { return };
+    (0..2).for_each(|node| lab.rule(node, "input", "iifname cluster meta l4proto udp drop"));
+    let servers = cluster::start(setups);
+    black_hole(&lab, 1_400);
+    write_large(&servers[0], LARGE);
+    wait_for("the stall is logged", STALL_TIMEOUT, || servers[0].log().find("knot netcheck n1"));
+    wait_for_document(&servers[1], LARGE);
+}
+
+#[test]
+fn a_relay_takes_over_where_small_segments_fail() {
+    // The third server is in another zone, so it cannot pass the document on by replication.
+    let Some((lab, setups)) = Lab::new(&["au", "au", "gb"]) else { return };
+    let servers = cluster::start(setups);
+    black_hole(&lab, 560);
+    let path = "/api/zones/au/documents/large/one";
+    write_large(&servers[0], path);
+    wait_for_document(&servers[1], path);
+    let is_relayed = |at: usize| cluster::member(&servers[at].client(), ["n1", "n0"][at]).unwrap()["through"] == "n2";
+    // An ordinary circuit gives way within 5 s to a direct stream that connects.
+    let begun = Instant::now();
+    wait_for("the relay lasts", RECOVERY_TIMEOUT, || {
+        assert!(is_relayed(0) && is_relayed(1));
+        (begun.elapsed() > Duration::from_secs(12)).then_some(())
+    });
+    wait_for_status(&servers[0], "healthy");
+    let report = expect(&servers[0], &["n1"], Verdict::Degraded, &[(Cause::MtuBlackHole, "")]);
+    assert_eq!(report.pairs[0].path, Some(Path::Relayed));
 }
 
 #[test]

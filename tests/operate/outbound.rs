@@ -103,6 +103,7 @@ fn the_variables_select_the_proxy_as_in_curl() {
         ("https_proxy=$P HTTPS_PROXY=socks5://$P", "https://127.0.0.1", true),
         ("http_proxy=$P", "https://127.0.0.1", false),
         ("HTTPS_PROXY=$P NO_PROXY='*'", "https://127.0.0.1", false),
+        ("HTTPS_PROXY=$P NO_PROXY='x,*'", "https://127.0.0.1", false),
         ("HTTPS_PROXY=$P NO_PROXY='a, 127.0.0.0/8'", "https://127.0.0.1", false),
         ("HTTPS_PROXY=$P no_proxy= NO_PROXY=127.0.0.1", "https://127.0.0.1", false),
         ("HTTPS_PROXY=$P NO_PROXY=0.0.1,127.0.0.2/32,,", "https://127.0.0.1", true),

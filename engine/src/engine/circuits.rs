@@ -1,4 +1,5 @@
-//! Circuits: reaches a member through another one, the *carrier*, when none of its addresses works.
+//! Circuits: reaches a member through another one, the *carrier*, when none of its addresses works, or
+//! when its direct streams [carry no data](super::sessions).
 //!
 //! The design resembles libp2p's circuit relay. [`crate::circuit`] describes the messages and flow control.
 //!
@@ -30,7 +31,7 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 const QUEUE_SHARE: usize = 4;
 
 pub(super) enum InEvent {
-    /// No address of this member works. Membership keeps retrying them.
+    /// No address of this member works, or its direct route is avoided.
     Unreachable(NodeId),
     HandshakeFailed {
         target: NodeId,
@@ -134,14 +135,14 @@ impl Circuits {
 
     fn try_next_carrier(&mut self, cx: &mut Context<'_, impl Document>, target: NodeId, now: Instant) {
         let Some(search) = self.searches.get(&target) else { return };
-        let is_possible = |(peer, session): &(NodeId, SessionId)| {
-            *peer != target && !search.tried.contains(peer) && cx.sessions.is_direct(*session)
+        let is_possible = |(peer, _): &(NodeId, SessionId)| {
+            *peer != target && !search.tried.contains(peer) && cx.sessions.can_carry(*peer)
         };
         let distance = |(peer, _): &(NodeId, SessionId)| {
             let rtt = cx.membership.member(peer).and_then(|member| member.rtt);
             (rtt.unwrap_or(Duration::MAX), *peer)
         };
-        let is_needed = cx.sessions.of(target).is_none() && self.has_room_for_circuit(cx);
+        let is_needed = cx.sessions.needs_circuit(target) && self.has_room_for_circuit(cx);
         let nearest = cx.sessions.peers().filter(is_possible).min_by_key(distance);
         let Some((peer, session)) = nearest.filter(|_| is_needed) else {
             self.searches.remove(&target);
@@ -233,7 +234,7 @@ impl Circuits {
             self.try_next_carrier(cx, id.target, now);
             return;
         }
-        if cx.sessions.of(id.target).is_some() || !self.has_room_for_circuit(cx) {
+        if !cx.sessions.needs_circuit(id.target) || !self.has_room_for_circuit(cx) {
             sometimes!("circuit no longer needed");
             self.searches.remove(&id.target);
             send_step(cx, via, id, Step::End);
@@ -329,7 +330,7 @@ impl Circuits {
             self.carried.remove(&former);
             sides.into_iter().for_each(|side| send_step(cx, side, former, Step::End));
         }
-        let target = cx.sessions.of(id.target).filter(|session| cx.sessions.is_direct(*session));
+        let target = cx.sessions.of(id.target).filter(|_| cx.sessions.can_carry(id.target));
         let has_room = self.carried.len() < CIRCUITS_MAX && others.len() < CIRCUITS_OF_ONE_MAX;
         let Some(target) = target.filter(|_| has_room && !cx.has_left) else {
             refuse(cx, opener, id, &Step::Open);

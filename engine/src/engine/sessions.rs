@@ -1,6 +1,16 @@
 //! The session lifecycle: one active session per peer.
+//!
+//! A direct stream can connect and still carry no data. The driver notices that, and moves the pair to a circuit
+//! without giving up the direct session first:
+//!
+//! 1. One end calls [`Engine::avoid_direct_route`]. It opens a circuit, which stands by at both ends.
+//! 2. Its driver asks the other end, over that circuit, to call [`Engine::switch_to_circuit`]. Both ends have the
+//!    circuit by then, so neither answers the end of the direct session with a new dial.
+//! 3. While the circuit lasts, neither end dials the other until [`Engine::allow_direct_route`].
+//!
+//! If no member can carry the circuit, the direct session stays.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::{Engine, circuits, relay, repair, retention};
@@ -16,6 +26,8 @@ use crate::wire::{BadFrame, Frame};
 
 /// Sessions opened this close together are simultaneous. Covers connecting and the handshake.
 const COLLISION_WINDOW: Duration = Duration::from_secs(7);
+/// How much longer the higher node id waits before it opens a standby circuit. Two at once would close each other.
+const CIRCUIT_COURTESY: Duration = Duration::from_secs(5);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const IDLE_TIMEOUT_CROWDED: Duration = Duration::from_secs(5);
@@ -53,6 +65,8 @@ impl Session {
 pub(super) struct Sessions {
     sessions: BTreeMap<SessionId, Session>,
     by_peer: BTreeMap<NodeId, SessionId>,
+    /// Members whose direct streams carry no data.
+    avoided: BTreeSet<NodeId>,
     opened: u64,
 }
 
@@ -103,6 +117,20 @@ impl Sessions {
 
     pub(super) fn is_direct(&self, session: SessionId) -> bool {
         self.sessions.get(&session).is_some_and(|session| session.route != Route::Circuit)
+    }
+
+    /// Whether `peer` has a direct session that is not known to stall.
+    pub(super) fn can_carry(&self, peer: NodeId) -> bool {
+        self.of(peer).is_some_and(|session| self.is_direct(session)) && !self.avoided.contains(&peer)
+    }
+
+    pub(super) fn needs_circuit(&self, peer: NodeId) -> bool {
+        let has_circuit = || self.all_of(peer).into_iter().any(|session| !self.is_direct(session));
+        self.of(peer).is_none() || self.avoided.contains(&peer) && !has_circuit()
+    }
+
+    fn stays_on_circuit(&self, peer: NodeId) -> bool {
+        self.avoided.contains(&peer) && self.of(peer).is_some_and(|session| !self.is_direct(session))
     }
 
     pub(super) fn add_circuit(&mut self, expected_peer: NodeId, outbound: bool) -> SessionId {
@@ -156,6 +184,49 @@ impl Sessions {
 }
 
 impl<D: Document> Engine<D> {
+    /// Reports that direct streams to the member `peer` connect but carry no data.
+    ///
+    /// The engine looks for a circuit to stand by, which takes over when the direct session ends or the peer calls
+    /// [`Engine::switch_to_circuit`]. Each call makes at most one search, so repeat it every few seconds.
+    pub fn avoid_direct_route(&mut self, peer: NodeId, now: Instant) {
+        if self.membership.let_in(&peer).is_none() {
+            return;
+        }
+        self.sessions.avoided.insert(peer);
+        // A younger direct session would win against the circuit as a simultaneous one.
+        let age_min = COLLISION_WINDOW + if self.node < peer { Duration::ZERO } else { CIRCUIT_COURTESY };
+        if self.sessions.of(peer).is_some_and(|session| self.sessions.age(session, now) > age_min) {
+            self.run_circuits(circuits::InEvent::Unreachable(peer), now);
+        }
+        self.settle(now);
+    }
+
+    /// Makes an established circuit the active session of its peer, and avoids the direct route to that peer. Does
+    /// nothing for any other session.
+    pub fn switch_to_circuit(&mut self, session: SessionId, now: Instant) {
+        let Some(peer) = self.sessions.peer(session).filter(|_| !self.sessions.is_direct(session)) else { return };
+        self.sessions.avoided.insert(peer);
+        if self.sessions.of(peer) != Some(session) {
+            self.activate(session, peer, now);
+        }
+        self.settle(now);
+    }
+
+    /// Undoes [`Engine::avoid_direct_route`] and [`Engine::switch_to_circuit`]. A pair on a circuit returns to the
+    /// direct route with the next periodic attempt.
+    pub fn allow_direct_route(&mut self, peer: NodeId, now: Instant) {
+        if !self.sessions.avoided.remove(&peer) {
+            return;
+        }
+        for session in self.sessions.all_of(peer) {
+            let stands_by = self.sessions.of(peer) != Some(session);
+            if stands_by && !self.sessions.is_direct(session) && self.sessions.is_outbound(session) {
+                self.close_session(session, "standby circuit no longer needed", now);
+            }
+        }
+        self.settle(now);
+    }
+
     pub(super) fn connect(&mut self, address: Address, peer: Option<NodeId>, now: Instant) {
         let connecting = |session: &Session| session.peer.is_none() && session.address() == Some(&address);
         if self.sessions.len() >= self.config.limits.sessions || self.sessions.sessions.values().any(connecting) {
@@ -163,6 +234,10 @@ impl<D: Document> Engine<D> {
         }
         let open = peer.and_then(|peer| Some((peer, self.sessions.of(peer)?)));
         if open.is_some_and(|(peer, open)| self.better_addresses(open, peer) == 0) {
+            return;
+        }
+        if peer.is_some_and(|peer| self.sessions.stays_on_circuit(peer)) {
+            self.membership.on_connect_failed(&address, Closed::Local, now);
             return;
         }
         let session =
@@ -280,7 +355,7 @@ impl<D: Document> Engine<D> {
     ///
     /// Between simultaneous sessions, a direct one wins, then the one opened by the lower node id. Otherwise the opener
     /// decides, since only it knows why it reconnected: an outbound session replaces a worse route or closes, and an
-    /// inbound session stands by until its first frame.
+    /// inbound session stands by until its first frame. A circuit beside an avoided direct route stands by at both ends.
     fn establish(&mut self, id: SessionId, peer: NodeId, now: Instant) {
         let Some(old) = self.sessions.of(peer).filter(|old| self.same_boot(*old, id)) else {
             self.activate(id, peer, now);
@@ -290,13 +365,16 @@ impl<D: Document> Engine<D> {
         let collided = self.sessions.is_fresh(old, now) && rank(old) != rank(id);
         sometimes!("sessions collided", collided);
         let is_outbound = self.sessions.is_outbound(id);
-        let is_better = self.better_addresses(id, peer) < self.better_addresses(old, peer);
+        let is_better =
+            self.better_addresses(id, peer) < self.better_addresses(old, peer) && !self.sessions.stays_on_circuit(peer);
+        let is_standby_circuit =
+            self.sessions.avoided.contains(&peer) && self.sessions.is_direct(old) && !self.sessions.is_direct(id);
         if collided && rank(old) > rank(id) {
             self.close_session(id, "duplicate session", now);
         } else if is_outbound && (collided || is_better) {
             sometimes!("better way found", is_better && !collided);
             self.activate(id, peer, now);
-        } else if is_outbound {
+        } else if is_outbound && !is_standby_circuit {
             sometimes!("peer by another name");
             let address = self.sessions.address(id);
             self.close_session(id, "already connected at another address", now);

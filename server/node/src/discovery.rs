@@ -5,8 +5,10 @@
 //!
 //! | Peer | Seeds |
 //! |---|---|
-//! | a name of one server, or a `wss://` URL | the peer itself |
+//! | a name of one server | the peer itself |
 //! | a name of several servers | each address |
+//! | a `wss://` URL whose name has several addresses | the URL, [pinned](pin) to each address |
+//! | a `wss://` URL that a member advertises, or that an outbound proxy resolves | the peer itself |
 //! | `_service._tcp.domain` | the seeds of each SRV target |
 //! | whatever resolves to an address that this server advertises | that advertised address |
 
@@ -14,21 +16,29 @@ mod srv;
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 
 use futures_util::future::join_all;
 use knot_engine::Address;
 use knot_engine::membership::SEEDS_MAX;
 
 use crate::address::HostPort;
-use crate::endpoint::Endpoint;
+use crate::endpoint::{Endpoint, WebSocketUrl};
 use crate::net::{Network, reaches};
+use crate::websocket::Dialer;
 
-/// This server's own addresses.
+/// No valid address contains a space.
+const PIN: &str = " at ";
+
+/// What this server knows before it looks up a peer.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Home {
     pub(crate) advertised: Vec<Address>,
     pub(crate) bound: Option<SocketAddr>,
+    /// The `wss://` peers that members advertise. Each stands for one server, however many gateways lead to it.
+    pub(crate) member_urls: BTreeSet<Address>,
+    /// Tells which URLs go through a proxy.
+    pub(crate) dialer: Option<Dialer>,
 }
 
 /// The advertised TCP addresses, each with what it resolves to.
@@ -37,7 +47,11 @@ type Resolved<'a> = Vec<(&'a Address, Vec<SocketAddr>)>;
 impl Home {
     /// Fails if `peer` does not resolve.
     pub(crate) async fn seeds(&self, network: &impl Network, peer: &Address) -> io::Result<BTreeSet<Address>> {
-        let Some(host) = direct(peer) else { return Ok([peer.clone()].into()) };
+        let host = match peer.0.parse() {
+            Ok(Endpoint::Direct(host)) => host,
+            Ok(Endpoint::WebSocket(url)) => return self.seeds_of_url(network, peer, &url).await,
+            Err(_) => return Ok([peer.clone()].into()),
+        };
         let own = self.resolve(network).await;
         if !is_service(peer) {
             return Ok(self.seeds_of(peer, &resolve(network, &host).await?, &own));
@@ -65,6 +79,24 @@ impl Home {
             }
         }
         resolved
+    }
+
+    /// A gateway routes by name and path, so only a handshake can tell that an address leads to this server.
+    async fn seeds_of_url(
+        &self,
+        network: &impl Network,
+        peer: &Address,
+        url: &WebSocketUrl,
+    ) -> io::Result<BTreeSet<Address>> {
+        let is_one_server = self.advertised.contains(peer) || self.member_urls.contains(peer);
+        if is_one_server || self.dialer.as_ref().is_some_and(|dialer| dialer.is_proxied(url)) {
+            return Ok([peer.clone()].into());
+        }
+        let servers = self.servers(&resolve(network, &url.host).await?);
+        if servers.len() <= 1 {
+            return Ok([peer.clone()].into());
+        }
+        Ok(servers.iter().take(SEEDS_MAX).map(|server| pin(peer, server.ip())).collect())
     }
 
     fn seeds_of(&self, name: &Address, found: &[SocketAddr], own: &Resolved<'_>) -> BTreeSet<Address> {
@@ -95,6 +127,29 @@ impl Home {
         let prefers_v4 =
             self.bound.is_some_and(|bound| bound.is_ipv4()) || found.first().is_some_and(SocketAddr::is_ipv4);
         if (v4.len(), prefers_v4) > (v6.len(), !prefers_v4) { v4 } else { v6 }
+    }
+}
+
+/// Spells a seed such as `wss://knot.internal at 10.0.0.2`. TLS and HTTP need the name, so the IP cannot replace it.
+fn pin(url: &Address, ip: IpAddr) -> Address {
+    format!("{url}{PIN}{ip}").as_str().into()
+}
+
+/// Splits a seed into its address and the IP that it is [pinned](pin) to.
+pub(crate) fn unpin(seed: &Address) -> (&str, Option<IpAddr>) {
+    let pinned = seed.0.split_once(PIN).and_then(|(url, ip)| Some((url, Some(ip.parse().ok()?))));
+    pinned.unwrap_or((&seed.0, None))
+}
+
+/// Whether `seed` is a numeric or pinned spelling of `endpoint`, whose name resolves to `at`.
+pub(crate) fn is_alias(seed: &Address, endpoint: &Endpoint, at: SocketAddr) -> bool {
+    match (unpin(seed), endpoint) {
+        ((seed, None), Endpoint::Direct(_)) => seed.parse() == Ok(at),
+        ((url, Some(ip)), Endpoint::WebSocket(own)) => {
+            let is_same = |url: &WebSocketUrl| SocketAddr::new(ip, url.host.port()) == at && url.prefix == own.prefix;
+            url.parse::<Endpoint>().is_ok_and(|url| url.websocket().is_some_and(is_same))
+        }
+        ((_, None), Endpoint::WebSocket(_)) | ((_, Some(_)), Endpoint::Direct(_)) => false,
     }
 }
 
@@ -164,7 +219,7 @@ mod tests {
     #[test]
     fn a_name_becomes_one_seed_for_each_server() {
         let me = Address::from("me:1");
-        let home = Home { advertised: vec![me.clone()], bound: Some("0.0.0.0:1".parse().unwrap()) };
+        let home = Home { advertised: vec![me.clone()], bound: Some("0.0.0.0:1".parse().unwrap()), ..Home::default() };
         for (own, found, seeds) in [
             ("10.0.0.9:1", "", "all:1"),
             ("10.0.0.9:1", "10.0.0.1:1", "all:1"),

@@ -348,9 +348,14 @@ impl Driver {
             Input::Session(session, ..) if !self.streams.contains_key(&session) => {}
             Input::Session(_, SessionEvent::Frame(frame), _) if self.persistent.answered.handle_frame(&frame) => {}
             Input::Session(session, SessionEvent::Frame(frame), _) if self.on_check_frame(session, &frame) => {}
+            Input::Session(session, SessionEvent::Frame(frame), _) if self.on_detour_frame(session, &frame, now) => {}
             Input::Session(session, event, _room) => {
+                let has_opened = matches!(event, SessionEvent::Opened(_));
                 self.note_session_event(session, &event);
                 self.engine.handle_session(session, event, now);
+                if has_opened {
+                    self.offer_detour(session);
+                }
             }
             Input::Circuit(session, step) => {
                 if step == Step::End {
@@ -402,7 +407,7 @@ impl Driver {
     fn on_ended(&mut self, session: SessionId, peer: &str, role: Role, error: &StreamError, now: Instant) {
         let stream = self.remove_stream(session);
         if let Some(peer) = stream.as_ref().and_then(|stream| stream.peer) {
-            self.note_stream_end(peer, error, now);
+            self.note_stream_end(session, peer, error, now);
         }
         if stream.as_ref().is_some_and(|stream| self.is_harmless(&stream.address.as_str().into(), error)) {
             return self.engine.handle_session(session, SessionEvent::Closed(error.closed()), now);

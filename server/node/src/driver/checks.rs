@@ -47,6 +47,7 @@ impl Driver {
                 let troubles = self.parts.links.troubles((self.parts.wall)());
                 let symptoms = Symptoms {
                     stalled: self.parts.links.stalls().iter().map(|stall| stall.node).collect(),
+                    detoured: self.detoured(),
                     // Only an incoming stream's problem has an address without a port.
                     refused_hosts: troubles.iter().filter_map(|trouble| trouble.address.parse().ok()).collect(),
                     leading_home: self.seeds.leading_home.clone(),

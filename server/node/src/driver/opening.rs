@@ -12,6 +12,7 @@ use super::circuit::CircuitHandle;
 use super::input::Input;
 use super::reserve::Reserve;
 use super::stream::{self, HANDSHAKE_TIMEOUT, StreamError, StreamHandle};
+use crate::discovery;
 use crate::endpoint::Endpoint;
 use crate::links::Pipe;
 use crate::net::Network;
@@ -20,7 +21,8 @@ use crate::websocket;
 impl Driver {
     pub(super) fn open(&mut self, session: SessionId, address: Address) {
         let Some(config) = self.parts.session.clone() else { return };
-        let endpoint: Result<Endpoint, String> = address.0.parse();
+        let (unpinned, ip) = discovery::unpin(&address);
+        let endpoint: Result<Endpoint, String> = unpinned.parse();
         let is_websocket = endpoint.as_ref().is_ok_and(|endpoint| endpoint.websocket().is_some());
         let pipe = if is_websocket { Pipe::WebSocket } else { Pipe::Tcp };
         let (handle, outbox) = StreamHandle::new(config.peer_queue_bytes, pipe, address.to_string());
@@ -44,7 +46,7 @@ impl Driver {
                     }
                     Err(error) => (address.to_string(), StreamError::Connect(error)),
                 },
-                Ok(Endpoint::WebSocket(url)) => match dialer.dial(&network, &url).await {
+                Ok(Endpoint::WebSocket(url)) => match dialer.dial(&network, &url, ip).await {
                     Ok((stream, deadline)) => {
                         let ended = stream::run(stream, session, machine, outbox, inputs.clone(), deadline, None).await;
                         (address.to_string(), ended)

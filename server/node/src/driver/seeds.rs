@@ -13,6 +13,7 @@ use super::Driver;
 use super::input::Input;
 use super::stream::StreamError;
 use crate::discovery::{self, Home};
+use crate::endpoint::Endpoint;
 use crate::net::BoxedNetwork;
 use crate::websocket::DialError;
 
@@ -80,6 +81,7 @@ impl Driver {
         let unresolved = |peer: &Address| (peer.clone(), Peer { seeds: [peer.clone()].into(), most: 0 });
         self.seeds.peers = peers.iter().take(SEEDS_MAX).map(unresolved).collect();
         self.seeds.home.advertised.clone_from(&self.engine.me().record.addresses);
+        self.seeds.home.dialer = Some(self.parts.dialer.clone());
         self.seeds.look_up_at = Some(Instant::ZERO);
     }
 
@@ -90,6 +92,9 @@ impl Driver {
             return;
         }
         self.settle_aliases();
+        let advertised = self.engine.members().flat_map(|member| member.record.addresses.clone());
+        self.seeds.home.member_urls =
+            advertised.filter(|address| !address.takes_datagrams() && self.seeds.peers.contains_key(address)).collect();
         let (home, peers) = (self.seeds.home.clone(), self.seeds.peers.keys().cloned().collect::<Vec<_>>());
         let (network, inputs) = (self.parts.network.clone(), self.inputs.clone());
         tokio::spawn(async move {
@@ -115,7 +120,8 @@ impl Driver {
     pub(super) fn on_seeds(&mut self, peer: &Address, seeds: BTreeSet<Address>, now: Instant) {
         let (before, is_joining) = (self.seeds.all(), self.engine.is_joining());
         let Some(known) = self.seeds.peers.get_mut(peer) else { return };
-        known.handle_answer(seeds, is_joining);
+        // A member's own URL names one server, so no other can hide behind an address that the answer omits.
+        known.handle_answer(seeds, is_joining && !self.seeds.home.member_urls.contains(peer));
         let after = self.seeds.all();
         if after == before {
             return;
@@ -184,13 +190,17 @@ impl Driver {
         self.seeds.leading_home = found;
     }
 
-    /// Clears the errors of numeric seeds whose server has since connected under its advertised name.
+    /// Clears the errors of numeric and pinned seeds whose server has since connected under its advertised name.
     fn settle_aliases(&mut self) {
         let is_connected = |node| self.engine.is_direct_to(node);
         let connected: Vec<_> = self.engine.members().filter(|member| is_connected(member.record.node)).collect();
-        for address in connected.iter().flat_map(|member| &member.record.addresses).filter(|at| at.takes_datagrams()) {
-            let numeric = self.resolver.datagram_address(address).map(|at| Address::from(at.to_string().as_str()));
-            if let Some(seed) = numeric.filter(|seed| seed != address && self.seeds.contains(seed)) {
+        for address in connected.iter().flat_map(|member| &member.record.addresses) {
+            let Ok(endpoint) = address.0.parse::<Endpoint>() else { continue };
+            let Some(at) = self.resolver.datagram_address(&endpoint.host().to_string().as_str().into()) else {
+                continue;
+            };
+            let seeds = self.seeds.peers.values().flat_map(|peer| &peer.seeds);
+            for seed in seeds.filter(|seed| *seed != address && discovery::is_alias(seed, &endpoint, at)) {
                 self.parts.links.forget(&seed.0);
             }
         }

@@ -6,21 +6,28 @@
 //! - the roots have differed for [`STALLED_AFTER`] while no data moved, or
 //! - its stream timed out although it is alive.
 //!
-//! Time during which a member is suspected does not count, since that is how a plain partition begins.
+//! Time during which a member is suspected does not count, since that is how a plain partition begins. The exception
+//! is a member that keeps accepting new streams. Without UDP, its pings wait behind the data that does not pass, so it
+//! is suspected again soon after each handshake.
 //!
-//! New streams to a stalled member use small TCP segments, which pass a path MTU black hole.
+//! There are two remedies, in this order:
+//!
+//! 1. New streams to a stalled member use small TCP segments, which pass a path MTU black hole.
+//! 2. If the stall goes on, the pair moves to a circuit for [`DETOUR_FOR`]. The end that opens the circuit sends
+//!    [`DETOUR_FRAME`] on it, and the other end switches. An earlier release skips that frame.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::time::Duration;
 
+use bytes::Bytes;
 use knot_engine::membership::Status;
 use knot_engine::{Address, InStep, Instant, NodeId, SessionId};
 
 use super::Driver;
 use super::stream::{StreamError, StreamHandle};
 use crate::handle::ServerEngine;
-use crate::links::Stall;
+use crate::links::{Pipe, Stall};
 
 const STALLED_AFTER: Duration = Duration::from_secs(20);
 /// A stream that lasts this long has outlived the TCP timeout, so its data arrives.
@@ -30,12 +37,21 @@ const SETTLED_AFTER: Duration = Duration::from_secs(3);
 /// A longer gap between samples means that this process was suspended, which is no fault of its peers.
 const SAMPLE_GAP_MAX: Duration = Duration::from_secs(3);
 const SMALL_SEGMENTS_FOR: Duration = Duration::from_secs(3_600);
+/// Only real traffic shows whether the direct route has recovered, so each return to it risks another stall.
+const DETOUR_FOR: Duration = Duration::from_secs(600);
+const DETOUR_SEARCH_INTERVAL: Duration = Duration::from_secs(2);
+/// Asks the receiver to prefer this circuit to the direct route. The frame is this kind without a body.
+const DETOUR_FRAME: u8 = 67;
+/// A handshake shows for this long that the member is reachable. A partition adds no more to a stall.
+const REACHABLE_FOR: Duration = Duration::from_secs(12);
+/// A stream that times out within this age has never carried its data.
+const YOUNG_FOR: Duration = Duration::from_secs(60);
 /// More than comparisons and pings send within a second.
 const DATA_BYTES_MIN: u64 = 4 << 10;
 /// Up to this size, every member has a stream to every other.
 const FULL_MESH_MAX: usize = 32;
 
-/// Has at most one entry for each live member.
+/// Has at most one entry for each member that is live or has just had a stream.
 #[derive(Debug, Default)]
 pub(super) struct Stalls {
     members: BTreeMap<NodeId, Progress>,
@@ -48,10 +64,24 @@ pub(super) struct Stalls {
 struct Progress {
     /// Since the data was last equal or moving.
     still_for: Duration,
-    /// The stream, and when it was first sampled.
-    stream: Option<(SessionId, Instant)>,
+    /// The latest stream, which may have ended.
+    stream: Option<Stream>,
     is_stalled: bool,
     small_segments_until: Instant,
+    detour_until: Option<Instant>,
+    search_at: Instant,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Stream {
+    session: SessionId,
+    is_direct: bool,
+    /// When it was first sampled.
+    since: Instant,
+    /// Whether it began after a stall had called for small segments.
+    follows_stall: bool,
+    /// Whether it replaced another stream, and the data has not been equal or moving since.
+    is_retry: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,27 +94,70 @@ enum Sample {
 
 impl Progress {
     fn new(now: Instant) -> Self {
-        Self { still_for: Duration::ZERO, stream: None, is_stalled: false, small_segments_until: now }
+        Self {
+            still_for: Duration::ZERO,
+            stream: None,
+            is_stalled: false,
+            small_segments_until: now,
+            detour_until: None,
+            search_at: now,
+        }
     }
 
-    fn handle_sample(&mut self, sample: Sample, session: Option<SessionId>, elapsed: Duration, now: Instant) {
-        if session != self.stream.map(|(known, _)| known) {
-            self.stream = session.map(|session| (session, now));
+    /// `open` is the member's session, and whether that is direct.
+    fn handle_sample(&mut self, sample: Sample, open: Option<(SessionId, bool)>, elapsed: Duration, now: Instant) {
+        self.detour_until.take_if(|until| *until <= now);
+        if let Some((session, is_direct)) = open.filter(|open| self.stream.is_none_or(|known| known.session != open.0))
+        {
+            let (follows_stall, is_retry) = (now < self.small_segments_until, self.stream.is_some());
+            self.stream = Some(Stream { session, is_direct, since: now, follows_stall, is_retry });
         }
-        let age_min = if self.is_stalled { PROVEN_AFTER } else { SETTLED_AFTER };
-        let is_proven = self.stream.is_some_and(|(_, since)| now.since(since) >= age_min);
+        let age = self.stream.filter(|_| open.is_some()).map(|stream| now.since(stream.since));
+        let is_proven = age >= Some(if self.is_stalled { PROVEN_AFTER } else { SETTLED_AFTER });
         if sample == Sample::InSync || sample == Sample::Moving && is_proven {
             (self.still_for, self.is_stalled) = (Duration::ZERO, false);
-        } else if sample != Sample::Suspected {
-            self.still_for += elapsed;
-            if self.still_for >= STALLED_AFTER {
-                self.stall(now);
+            if let Some(stream) = self.stream.as_mut().filter(|_| is_proven) {
+                stream.is_retry = false;
             }
+            return;
         }
+        if sample == Sample::Suspected && !self.is_reconnecting(now) {
+            return;
+        }
+        self.still_for += elapsed;
+        if self.still_for >= STALLED_AFTER {
+            self.stall(now);
+        }
+        if sample == Sample::Moving {
+            return;
+        }
+        match open {
+            Some((_, true)) if self.still_for >= 2 * STALLED_AFTER => self.begin_detour(now),
+            // The circuit is no better.
+            Some((_, false)) if self.is_stalled && age >= Some(PROVEN_AFTER) => self.detour_until = None,
+            Some(_) | None => {}
+        }
+    }
+
+    fn handle_stream_timeout(&mut self, now: Instant) {
+        match self.stream {
+            Some(Stream { is_direct: false, .. }) => self.detour_until = None,
+            Some(Stream { follows_stall: true, since, .. }) if now.since(since) < YOUNG_FOR => self.begin_detour(now),
+            Some(_) | None => {}
+        }
+        self.stall(now);
+    }
+
+    fn is_reconnecting(&self, now: Instant) -> bool {
+        self.stream.is_some_and(|stream| stream.is_retry && now.since(stream.since) < REACHABLE_FOR)
     }
 
     fn stall(&mut self, now: Instant) {
         (self.is_stalled, self.small_segments_until) = (true, now + SMALL_SEGMENTS_FOR);
+    }
+
+    fn begin_detour(&mut self, now: Instant) {
+        self.detour_until.get_or_insert(now + DETOUR_FOR);
     }
 }
 
@@ -95,9 +168,15 @@ impl Driver {
         let (engine, me) = (&self.engine, self.engine.me().record.node);
         let has_stored = std::mem::replace(&mut self.stalls.sequence, engine.sequence()) != engine.sequence();
         let is_watched = |node: NodeId| node != me && !engine.evicted().contains(&node) && !engine.has_left();
-        let live = engine.members().filter(|member| member.status <= Status::Suspect);
+        let is_reconnecting = |node: NodeId| {
+            let progress = self.stalls.members.get(&node);
+            progress.is_some_and(|progress| progress.is_reconnecting(now) || engine.stream_to(node).is_some())
+        };
+        let live = engine.members().filter(|member| {
+            member.status <= Status::Suspect || member.status == Status::Failed && is_reconnecting(member.record.node)
+        });
         let live: BTreeSet<NodeId> = live.map(|member| member.record.node).filter(|node| is_watched(*node)).collect();
-        self.stalls.members.retain(|node, _| live.contains(node));
+        let gone: Vec<NodeId> = self.stalls.members.keys().filter(|node| !live.contains(node)).copied().collect();
         for &node in &live {
             let session = engine.stream_to(node);
             let traffic = session.and_then(|session| self.streams.get_mut(&session)).map(StreamHandle::take_traffic);
@@ -109,25 +188,67 @@ impl Driver {
                 _ if received > 0 && (has_stored || sent.max(received) >= DATA_BYTES_MIN) => Sample::Moving,
                 Some(InStep::No { .. }) | None => Sample::Still,
             };
-            self.stalls
-                .members
-                .entry(node)
-                .or_insert_with(|| Progress::new(now))
-                .handle_sample(sample, session, elapsed, now);
+            let open = session.map(|session| (session, engine.is_direct_to(node)));
+            let progress = self.stalls.members.entry(node).or_insert_with(|| Progress::new(now));
+            progress.handle_sample(sample, open, elapsed, now);
+        }
+        for node in gone {
+            self.stalls.members.remove(&node);
+            self.engine.allow_direct_route(node, now);
+        }
+        for (node, progress) in &mut self.stalls.members {
+            if progress.detour_until.is_none() {
+                self.engine.allow_direct_route(*node, now);
+            } else if progress.search_at <= now {
+                progress.search_at = now + DETOUR_SEARCH_INTERVAL;
+                self.engine.avoid_direct_route(*node, now);
+            }
         }
         self.publish_stalls();
     }
 
     /// Call when an established stream ends.
-    pub(super) fn note_stream_end(&mut self, peer: NodeId, error: &StreamError, now: Instant) {
+    pub(super) fn note_stream_end(&mut self, session: SessionId, peer: NodeId, error: &StreamError, now: Instant) {
         let has_timed_out = matches!(error, StreamError::Stalled | StreamError::WriteStalled)
             || matches!(error, StreamError::Io(error) if error.kind() == ErrorKind::TimedOut);
-        if let Some(progress) =
-            self.stalls.members.get_mut(&peer).filter(|_| has_timed_out && is_alive(&self.engine, peer))
-        {
-            progress.stall(now);
+        let is_news = has_timed_out && is_alive(&self.engine, peer) && self.engine.stream_to(peer) == Some(session);
+        if let Some(progress) = self.stalls.members.get_mut(&peer).filter(|_| is_news) {
+            progress.handle_stream_timeout(now);
             self.publish_stalls();
         }
+    }
+
+    /// Call after the engine has learnt of a handshake.
+    pub(super) fn offer_detour(&mut self, session: SessionId) {
+        let progress = self.peer_on_circuit(session).and_then(|peer| self.stalls.members.get(&peer));
+        if progress.is_some_and(|progress| progress.detour_until.is_some()) {
+            self.send_frame(session, Bytes::from_static(&[DETOUR_FRAME]));
+        }
+    }
+
+    /// Returns false for other frame kinds.
+    pub(super) fn on_detour_frame(&mut self, session: SessionId, frame: &[u8], now: Instant) -> bool {
+        if frame.first() != Some(&DETOUR_FRAME) {
+            return false;
+        }
+        if let Some(peer) = self.peer_on_circuit(session)
+            && let Some(progress) = self.stalls.members.get_mut(&peer)
+        {
+            progress.begin_detour(now);
+            self.engine.switch_to_circuit(session, now);
+        }
+        true
+    }
+
+    /// Members whose circuit replaces a direct route that carries no data.
+    pub(super) fn detoured(&self) -> BTreeSet<NodeId> {
+        let avoided = self.stalls.members.iter().filter(|(_, progress)| progress.detour_until.is_some());
+        let is_relayed = |node: &NodeId| self.engine.stream_to(*node).is_some() && !self.engine.is_direct_to(*node);
+        avoided.map(|(node, _)| *node).filter(is_relayed).collect()
+    }
+
+    fn peer_on_circuit(&self, session: SessionId) -> Option<NodeId> {
+        self.streams.get(&session).filter(|stream| matches!(stream.pipe, Pipe::Circuit { .. }))?.peer
     }
 
     pub(super) fn needs_small_segments(&self, address: &Address) -> bool {
@@ -142,21 +263,21 @@ impl Driver {
         let (before, wall) = (self.parts.links.stalls(), (self.parts.wall)());
         let stalled = self.stalls.members.iter().filter(|(_, progress)| progress.is_stalled);
         let stall = |(node, _): (&NodeId, _)| {
+            let (record, _) = self.engine.record_and_status(node).filter(|(_, status)| *status <= Status::Suspect)?;
             if let Some(known) = before.iter().find(|known| known.node == *node) {
                 return Some(known.clone());
             }
-            let name = self.engine.record_and_status(node)?.0.name.clone();
+            let name = record.name.clone();
             tracing::warn!(
                 name,
                 hint = format!("run `knot netcheck {name}`"),
-                "replication with a live member is stalled; new streams to it use small TCP segments"
+                "replication with a live member is stalled; new streams to it use small TCP segments, and then a relay"
             );
             Some(Stall { node: *node, name, since: wall })
         };
         let after: Vec<Stall> = stalled.filter_map(stall).collect();
-        for over in
-            before.iter().filter(|known| !after.contains(known) && self.stalls.members.contains_key(&known.node))
-        {
+        let has_resumed = |known: &&Stall| self.stalls.members.get(&known.node).is_some_and(|it| !it.is_stalled);
+        for over in before.iter().filter(has_resumed) {
             tracing::info!(name = over.name, "replication has resumed");
         }
         self.parts.links.set_stalls(after);
@@ -172,16 +293,32 @@ mod tests {
     use super::Sample::{InSync, Moving, Still, Suspected};
     use super::*;
 
-    /// Each step is a sample, its stream and how many seconds it repeats.
+    /// Streams from this number on are circuits.
+    const CIRCUIT: u64 = 100;
+
     fn is_stalled_after(steps: &[(Sample, u64, u32)]) -> bool {
+        progress_after(steps).0.is_stalled
+    }
+
+    fn has_detour_after(steps: &[(Sample, u64, u32)]) -> bool {
+        progress_after(steps).0.detour_until.is_some()
+    }
+
+    /// Each step is a sample, its stream and how many seconds it repeats.
+    fn progress_after(steps: &[(Sample, u64, u32)]) -> (Progress, Instant) {
         let (mut progress, mut now) = (Progress::new(Instant::ZERO), Instant::ZERO);
         for &(sample, session, seconds) in steps {
             for _ in 0..seconds {
                 now = now + Duration::from_secs(1);
-                progress.handle_sample(sample, Some(SessionId(session)), Duration::from_secs(1), now);
+                progress.handle_sample(
+                    sample,
+                    Some((SessionId(session), session < CIRCUIT)),
+                    Duration::from_secs(1),
+                    now,
+                );
             }
         }
-        progress.is_stalled
+        (progress, now)
     }
 
     #[test]
@@ -192,6 +329,32 @@ mod tests {
         assert!(!is_stalled_after(&[(Moving, 1, 600), (Still, 1, 19)]), "load and catching up are no stall");
         assert!(!is_stalled_after(&[(Still, 1, 5), (Suspected, 1, 60), (Still, 2, 5)]), "nor is a partition");
         assert!(is_stalled_after(&[(Still, 1, 10), (Suspected, 1, 9), (Moving, 2, 1), (Still, 2, 9)]), "without UDP");
+    }
+
+    #[test]
+    fn suspicions_count_only_while_new_streams_keep_opening() {
+        let mut steps = vec![(InSync, 1, 60), (Suspected, 1, 5)];
+        steps.extend((2..5).flat_map(|stream| [(Still, stream, 2), (Suspected, stream, 5)]));
+        assert!(is_stalled_after(&steps));
+        assert!(!is_stalled_after(&[(InSync, 1, 60), (Still, 2, 2), (Suspected, 2, 600), (Still, 3, 5)]));
+    }
+
+    #[test]
+    fn a_detour_follows_small_segments_and_ends_by_itself() {
+        assert!(!has_detour_after(&[(Still, 1, 39)]));
+        assert!(has_detour_after(&[(Still, 1, 40), (InSync, CIRCUIT, 599)]));
+        assert!(!has_detour_after(&[(Still, 1, 40), (InSync, CIRCUIT, 600)]));
+        assert!(!has_detour_after(&[(Still, 1, 20), (Moving, 2, 60)]), "small segments have helped");
+        assert!(!has_detour_after(&[(Still, 1, 40), (Still, CIRCUIT, 26)]), "the circuit stalls too");
+        for (steps, has_detour) in [
+            (&[(InSync, 1, 20)][..], false),
+            (&[(Still, 1, 20), (InSync, 2, 20)], true),
+            (&[(Still, 1, 20), (InSync, 2, 600)], false),
+        ] {
+            let (mut progress, now) = progress_after(steps);
+            progress.handle_stream_timeout(now);
+            assert_eq!(progress.detour_until.is_some(), has_detour, "{steps:?}");
+        }
     }
 
     #[test]

@@ -141,6 +141,8 @@ impl Checker {
         } else if let Some(peer) = &peer {
             (server.party.name, server.party.id) = (peer.name.clone(), Some(peer.id.clone()));
         }
+        // The probe's stream may lose even small segments, while the relay is known to work.
+        let channel = channel.filter(|_| !server.is_relayed || forward.iter().any(Observation::works));
         let mut pair = new_pair(view, &server, forward);
         let is_earlier = peer.as_ref().is_some_and(is_earlier_release);
         let (mut gaps, mut has_session) = (Vec::new(), false);

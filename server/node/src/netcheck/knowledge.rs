@@ -13,7 +13,9 @@ use super::view::{Server, View};
 pub(crate) struct Symptoms {
     /// Live members with which replication makes no progress.
     pub(crate) stalled: BTreeSet<NodeId>,
-    /// Hosts whose handshakes this server refuses.
+    /// Members that are relayed because their direct streams stalled.
+    pub(crate) detoured: BTreeSet<NodeId>,
+    /// A member that dials in from one of these is running, so a connection that it closes does point to its key.
     pub(crate) refused_hosts: BTreeSet<IpAddr>,
     /// Configured peers, if they all lead to this server.
     pub(crate) leading_home: Vec<Address>,
@@ -47,18 +49,28 @@ impl View {
                 ..Finding::new(Cause::NotChecked, None, format!("{} and {name} stay out of sync", pair.from.name))
             };
             diagnosis.add(finding, Verdict::Degraded);
+        } else if diagnosis.verdict == Verdict::Well
+            && server.node.is_some_and(|it| self.symptoms.detoured.contains(&it))
+        {
+            let finding = Finding {
+                summary: format!("{name} is relayed, because direct streams to it stalled"),
+                remedy: format!(
+                    "knot tries the direct route again within 10 minutes; if it stalls again, run `knot netcheck {name} --thorough --hold 60`"
+                ),
+                ..Finding::new(Cause::NotChecked, None, format!("probes to {name} pass"))
+            };
+            diagnosis.path = Some(Path::Relayed);
+            diagnosis.add(finding, Verdict::Degraded);
         } else if !is_stalled
             && server.has_session
             && !diagnosis.findings.is_empty()
             && diagnosis.findings.iter().all(is_black_hole)
         {
-            // Streams fall back to small segments.
+            // Streams fall back to small segments, or to a relay.
             diagnosis.verdict = diagnosis.verdict.min(Verdict::Degraded);
-            diagnosis.path = diagnosis.path.or(Some(if pair.forward.iter().all(|seen| seen.is_web) {
-                Path::Wss
-            } else {
-                Path::Tcp
-            }));
+            let known = if server.is_relayed { Some(Path::Relayed) } else { diagnosis.path };
+            diagnosis.path =
+                known.or(Some(if pair.forward.iter().all(|seen| seen.is_web) { Path::Wss } else { Path::Tcp }));
         }
     }
 
@@ -99,7 +111,7 @@ impl View {
         })
     }
 
-    /// A live member answers at the address of one that is down.
+    /// A replacement inherits its predecessor's address. The probes take that for a conflict between two servers.
     fn replaced_member(&self, server: &Server, seen: &Observation, finding: &Finding) -> Option<Finding> {
         let (old, name, answered) = (server.node.filter(|_| !server.is_alive)?, &server.party.name, seen.peer()?);
         let is_successor = |other: &&Server| other.is_alive && other.party.id.as_ref() == Some(&answered.id);

@@ -15,7 +15,8 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::handshake;
-use super::network::ClusterNetwork;
+use super::network::{ClusterNetwork, Pinned};
+use crate::discovery;
 use crate::websocket::Dialer;
 
 const WIRE_VERSION_MIN: u16 = 1;
@@ -89,13 +90,14 @@ impl Local {
     }
 
     pub(super) async fn probe(&self, addresses: &[Address], depth: Depth) -> Vec<(Observation, Option<Channel>)> {
-        let prober = Prober { thorough: depth.thorough, hold: depth.hold, ..self.prober() };
-        join_all(targets(addresses).into_iter().map(|target| self.probe_target(&prober, target))).await
+        let probes = self.targets(addresses).into_iter().map(|(prober, target)| async move {
+            self.probe_target(&Prober { thorough: depth.thorough, hold: depth.hold, ..prober }, target).await
+        });
+        join_all(probes).await
     }
 
     pub(super) async fn connect(&self, addresses: &[Address]) -> Option<Channel> {
-        let prober = self.prober();
-        for target in targets(addresses) {
+        for (prober, target) in self.targets(addresses) {
             if let Some(channel) = prober.connect(&target).await {
                 return Some(channel);
             }
@@ -103,9 +105,17 @@ impl Local {
         None
     }
 
-    fn prober(&self) -> Prober {
-        let key = probe_key(self.keys.borrow().first());
-        Prober { network: self.network.clone(), ..self.dialer.prober(Some(key), self.identity()) }
+    fn targets(&self, addresses: &[Address]) -> Vec<(Prober, Target)> {
+        let prober = self.dialer.prober(Some(probe_key(self.keys.borrow().first())), self.identity());
+        let target = |address| {
+            let (address, ip) = discovery::unpin(address);
+            let prober = match ip {
+                Some(ip) => Prober { network: Arc::new(Pinned(ip)), ..prober.clone() },
+                None => Prober { network: self.network.clone(), ..prober.clone() },
+            };
+            Some((prober, Target::parse(address).ok()?))
+        };
+        addresses.iter().take(ADDRESSES_MAX).filter_map(target).collect()
     }
 
     async fn probe_target(&self, prober: &Prober, target: Target) -> (Observation, Option<Channel>) {
@@ -165,8 +175,4 @@ pub(super) fn is_earlier_release(peer: &Identity) -> bool {
 
 fn probe_key(key: &ClusterKey) -> Key {
     Key::derive(&key.netcheck_secret())
-}
-
-fn targets(addresses: &[Address]) -> Vec<Target> {
-    addresses.iter().take(ADDRESSES_MAX).filter_map(|address| Target::parse(&address.0).ok()).collect()
 }

@@ -1,7 +1,7 @@
 //! Sends pings from the cluster's own UDP socket, so that firewalls and NATs treat them as they treat its traffic.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -20,6 +20,9 @@ pub(crate) struct ClusterNetwork {
     socket: OnceLock<(Sender, SocketAddr)>,
     pongs: broadcast::Sender<Bytes>,
 }
+
+/// Resolves every name to one IP, for a [pinned](crate::discovery::unpin) seed.
+pub(super) struct Pinned(pub(super) IpAddr);
 
 struct Pings {
     send: Sender,
@@ -68,6 +71,28 @@ impl Network for ClusterNetwork {
             Some((send, _)) => Ok(Box::new(Pings { send: send.clone(), to, pongs: self.pongs.subscribe() })),
             None => OsNetwork.datagrams(to),
         }
+    }
+
+    fn unix_ms(&self) -> i64 {
+        OsNetwork.unix_ms()
+    }
+}
+
+impl Network for Pinned {
+    fn resolve<'a>(&'a self, _: &'a str, port: u16) -> BoxFuture<'a, io::Result<Vec<SocketAddr>>> {
+        Box::pin(async move { Ok(vec![SocketAddr::new(self.0, port)]) })
+    }
+
+    fn route(&self, to: SocketAddr) -> Option<Route> {
+        OsNetwork.route(to)
+    }
+
+    fn connect(&self, to: SocketAddr, segments: Segments) -> BoxFuture<'_, Result<Box<dyn Pipe>, ConnectError>> {
+        OsNetwork.connect(to, segments)
+    }
+
+    fn datagrams(&self, to: SocketAddr) -> io::Result<Box<dyn Datagrams>> {
+        OsNetwork.datagrams(to)
     }
 
     fn unix_ms(&self) -> i64 {

@@ -47,7 +47,7 @@ impl Preflight {
     ) -> Result<Vec<Diagnosis>, CheckError> {
         let Self { node, party, cluster, keys, mut advertised, peers, dialer, sockets } = self;
         let bound = sockets.as_ref().and_then(|(_, listener)| listener.local_addr().ok());
-        let home = Home { advertised: advertised.clone(), bound };
+        let home = Home { advertised: advertised.clone(), bound, dialer: Some(dialer.clone()), ..Home::default() };
         let peers = other_seeds(&home, &peers).await;
         let symptoms = Symptoms { mismatch: home.mismatch(&OsNetwork).await, ..Symptoms::default() };
         for address in advertised.iter().filter(|address| !address.takes_datagrams()) {

@@ -11,6 +11,7 @@ use super::checker::{Checker, MATRIX_SERVERS_MAX};
 use super::local::Depth;
 use super::requests::{Envelope, Reply, Request};
 use super::view::{Server, View};
+use crate::discovery;
 use crate::endpoint::Endpoint;
 
 const ROWS_AT_ONCE: usize = 8;
@@ -79,7 +80,10 @@ fn find(view: &View, target: &str, allows_any: bool) -> Result<Vec<Server>, Chec
     let address = Address::from(&target.parse::<Endpoint>().map_err(CheckError::BadTarget)?);
     found.extend(everyone().filter(|server| server.addresses.contains(&address)).cloned());
     found.iter_mut().for_each(|server| server.addresses = vec![address.clone()]);
-    if found.is_empty() && (allows_any || view.seeds.contains(&address)) {
+    if found.is_empty() {
+        found.extend(view.seeds.iter().filter(|seed| discovery::unpin(seed).0 == &*address.0).map(Server::at));
+    }
+    if found.is_empty() && allows_any {
         found.push(Server::at(&address));
     }
     if found.is_empty() { Err(CheckError::Unknown) } else { Ok(found) }

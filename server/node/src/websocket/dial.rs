@@ -4,7 +4,7 @@ pub(super) mod origin;
 
 use std::fmt;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -107,10 +107,24 @@ impl Dialer {
         Self { proxies: Some(Arc::new(Proxies::of_environment())), ..self }
     }
 
-    /// Also returns the handshake deadline.
-    pub(crate) async fn dial<N: Network>(&self, network: &N, url: &WebSocketUrl) -> Result<(Open, Instant), DialError> {
+    /// An unusable proxy variable counts too, since it rules out a direct connection.
+    pub(crate) fn is_proxied(&self, url: &WebSocketUrl) -> bool {
+        !matches!(self.proxy(&url.host, true), Ok(None))
+    }
+
+    /// Without a proxy, `ip` replaces the lookup of the URL's name. Also returns the handshake deadline.
+    pub(crate) async fn dial<N: Network>(
+        &self,
+        network: &N,
+        url: &WebSocketUrl,
+        ip: Option<IpAddr>,
+    ) -> Result<(Open, Instant), DialError> {
         let proxy = self.proxy(&url.host, true)?;
-        let first = proxy.as_ref().map_or_else(|| url.host.to_string(), |proxy| proxy.address.to_string());
+        let first = match (&proxy, ip) {
+            (Some(proxy), _) => proxy.address.to_string(),
+            (None, Some(ip)) => SocketAddr::new(ip, url.host.port()).to_string(),
+            (None, None) => url.host.to_string(),
+        };
         let (stream, _) = connect(network, &first).await.map_err(|source| match &proxy {
             Some(proxy) => DialError::ProxyUnreachable { proxy: proxy.to_string(), source },
             None => DialError::Connect(source),

@@ -9,7 +9,9 @@ use rustix::fs::Access;
 
 use super::backend::{DataFile, SyncSteps, Watched};
 use super::error::{LostFile, StorageError};
-use super::folder::{CLEAN, LOCK_BYTES_MAX, LOCK_NAME, length, refuse_unfinished_restore, unavailable};
+use super::folder::{
+    CLEAN, LOCK_BYTES_MAX, LOCK_NAME, folder_unavailable, length, refuse_unfinished_restore, unavailable,
+};
 use super::journal::Journal;
 use super::names::{ACCEPT_LOSS_NAME, FILE_NAME, JOURNAL_NAME, SERVER_FILE};
 use super::redb::RedbStorage;
@@ -83,6 +85,9 @@ pub fn check_writable(dir: &Path) -> Result<(), (&Path, io::Error)> {
 
 fn check_permissions(data_dir: &Path) -> Result<(), StorageError> {
     check_writable(data_dir).map_err(|(path, error)| {
+        if error.kind() == io::ErrorKind::PermissionDenied {
+            return folder_unavailable(data_dir, error);
+        }
         let is_file = error.kind() == io::ErrorKind::NotADirectory;
         unavailable(path, if is_file { io::Error::other("it is a file; name a folder as data_dir") } else { error })
     })?;

@@ -53,7 +53,7 @@ impl Folder {
         if path.exists() && !path.is_dir() {
             return Err(unavailable(path, io::Error::other("it is a file; name a folder as data_dir")));
         }
-        DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(|error| unavailable(path, error))?;
+        DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(|error| folder_unavailable(path, error))?;
         let lock_path = path.join(LOCK_NAME);
         let mut options = OpenOptions::new();
         let opened = options.read(true).write(true).create(true).truncate(false).mode(0o600).open(&lock_path);
@@ -321,26 +321,63 @@ pub(super) fn unavailable(path: &Path, error: io::Error) -> StorageError {
     StorageError::Unavailable { path: path.to_owned(), source: with_remedy(path, error) }
 }
 
+/// Like [`unavailable`], for the data folder itself, which may not exist yet.
+pub(super) fn folder_unavailable(folder: &Path, error: io::Error) -> StorageError {
+    StorageError::Unavailable { path: folder.to_owned(), source: remedy_in(folder, folder, error) }
+}
+
+/// `path` is a file of the data folder.
 pub(super) fn with_remedy(path: &Path, error: io::Error) -> io::Error {
-    let code = error.raw_os_error();
-    if code == Some(Errno::ROFS.raw_os_error()) {
+    remedy_in(path.parent().filter(|folder| *folder != Path::new("")).unwrap_or(Path::new(".")), path, error)
+}
+
+fn remedy_in(folder: &Path, path: &Path, error: io::Error) -> io::Error {
+    if error.raw_os_error() == Some(Errno::ROFS.raw_os_error()) {
         return io::Error::new(error.kind(), "the file system is mounted read-only; mount it for writing");
     }
-    if error.kind() != io::ErrorKind::PermissionDenied {
-        return error;
+    let is_denied = error.kind() == io::ErrorKind::PermissionDenied;
+    match is_denied.then(|| denial(folder, path, rustix::process::geteuid().as_raw())).flatten() {
+        Some(why) => io::Error::new(error.kind(), format!("permission denied: {why}")),
+        None => error,
     }
+}
+
+/// Explains why `user` cannot use `path`. Never advises a new owner for anything outside `folder`, nor for a folder
+/// that holds only the files of others.
+fn denial(folder: &Path, path: &Path, user: u32) -> Option<String> {
     // The file itself may not exist.
-    let found = path.ancestors().find_map(|path| Some((path, fs::metadata(path).ok()?)));
-    let user = rustix::process::geteuid().as_raw();
-    match found {
-        Some((place, found)) if found.uid() != user => io::Error::new(
-            error.kind(),
-            format!(
-                "permission denied: {} belongs to user {} and this server runs as user {user}; run it as that user, or change the owner with `chown -R {user}`",
-                place.display(),
-                found.uid()
-            ),
-        ),
-        _ => error,
+    let (place, found) = path.ancestors().find_map(|path| Some((path, fs::metadata(path).ok()?)))?;
+    let is_foreign = || {
+        let names: Vec<_> = fs::read_dir(folder).into_iter().flatten().flatten().map(|it| it.file_name()).collect();
+        names.iter().any(|name| name != "lost+found")
+            && ![LOCK_NAME, FILE_NAME, NODE_KEY_FILE].iter().any(|own| names.iter().any(|name| name == own))
+    };
+    let shown = folder.display();
+    let remedy = match fs::metadata(folder).map_err(|error| error.kind()) {
+        Err(io::ErrorKind::NotFound) => format!("create the data folder with `install -d -m 700 -o {user} {shown}`"),
+        Err(_) => format!("set `data_dir` to a folder that user {user} can reach"),
+        Ok(_) if is_foreign() => format!("{shown} holds other files, so set `data_dir` to a folder of its own"),
+        Ok(_) => format!("run it as that user, or change the owner with `chown -R {user} {shown}`"),
+    };
+    let (place, owner) = (place.display(), found.uid());
+    (owner != user).then(|| format!("{place} belongs to user {owner} and this server runs as user {user}; {remedy}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_data_folder_is_advised_to_change_its_owner() {
+        let dir = tempfile::tempdir().unwrap();
+        let (parent, folder) = (dir.path(), dir.path().join("knot"));
+        let advice = |folder: &Path| denial(folder, folder, rustix::process::geteuid().as_raw() + 1).unwrap();
+        assert!(advice(&folder).contains("install -d") && !advice(&folder).contains("chown"));
+        fs::create_dir(&folder).unwrap();
+        assert!(advice(parent).contains("holds other files") && !advice(parent).contains("chown"));
+        let is_chown = |advice: String| advice.contains("chown -R") && advice.ends_with("/knot`");
+        assert!(is_chown(advice(&folder)));
+        fs::write(folder.join(LOCK_NAME), "").unwrap();
+        assert!(is_chown(advice(&folder)));
     }
 }

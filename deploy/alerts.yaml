@@ -20,6 +20,11 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} misses a member; run knot status"}
+      - alert: KnotPeersUnmet
+        expr: knot_peers_unmet > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} has not met its cluster; run knot netcheck"}
       - alert: KnotReplicationStalled
         expr: knot_members_stalled > 0
         labels: {severity: critical}

@@ -65,6 +65,32 @@ impl Drop for Disk {
 }
 
 #[test]
+fn a_member_with_a_full_disk_is_stalled_for_the_others() {
+    let mut servers: Vec<Server> = Setup::cluster(&["au", "au"]).into_iter().map(Server::prepare).collect();
+    let Ok(disk) = Disk::mount(&servers[1].data_dir()) else { return say("SKIPPED the full disk of a member") };
+    servers.iter_mut().for_each(Server::restart);
+    support::cluster::wait_until_alive(&servers);
+    let ballast = disk.fill();
+    let (client, timeout) = (servers[0].client(), Duration::from_secs(60));
+    let run = |command: &str| {
+        Command::new(support::knot()).args([command, "--config"]).arg(servers[0].config()).output().unwrap()
+    };
+    let mut keys = 0..;
+    wait_for("the full disk is reported", timeout, || {
+        let text: String = (0..2_000_u64).map(|at| at.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_string()).collect();
+        client.put(&format!("/api/documents/notes/{}", keys.next().unwrap()), &json!({"text": text})).expect(201);
+        (client.get("/api/cluster").json()["stalled"][0]["reason"] == "disk_full").then_some(())
+    });
+    for output in ["status", "netcheck"].map(run) {
+        let names_it = String::from_utf8_lossy(&output.stdout).contains("its disk is full");
+        assert!(names_it && output.status.code() == Some(1), "{output:?}");
+    }
+    fs::remove_file(ballast).unwrap();
+    wait_for("the stall ends", timeout, || client.get("/api/cluster").json()["stalled"].is_null().then_some(()));
+    servers[1].kill();
+}
+
+#[test]
 fn a_full_disk_refuses_writes_and_recovers_by_itself() {
     let mut server = Server::prepare(Setup::new("n1", "au"));
     let disk = match Disk::mount(&server.data_dir()) {

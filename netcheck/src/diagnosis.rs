@@ -85,6 +85,13 @@ pub fn diagnose(pair: &Pair) -> Diagnosis {
         if found.is_empty() && (way.seen.is_incomplete || !way.seen.works()) && !way.is_congested() {
             found.push(way.finding(Cause::NotChecked, Side::Neither, "the probe ended early"));
         }
+        if has_explained_replies(pair, &way) {
+            found.retain(|finding| finding.cause != Cause::OneWay);
+            // TCP works here, so a firewall may drop the UDP as well.
+            for finding in found.iter_mut().filter(|finding| finding.cause == Cause::UdpBlocked) {
+                finding.remedy = format!("correct the route or address first; if this remains, {}", finding.remedy);
+            }
+        }
         findings.append(&mut found);
         usable.extend((way.seen.works() && !way.is_too_slow_to_connect()).then_some(way.seen));
     }
@@ -122,6 +129,16 @@ pub fn diagnose(pair: &Pair) -> Diagnosis {
         findings,
         ..Diagnosis::new(&pair.from, &pair.to)
     }
+}
+
+/// Whether the pings arrive, and their replies need a route that the opposite probes have found broken.
+fn has_explained_replies(pair: &Pair, way: &Direction<'_>) -> bool {
+    let is_misrouted = |back: Direction<'_>| {
+        reach::failure(&back).is_some_and(|it| matches!(it.cause, Cause::NoRoute | Cause::AdvertisedUnreachable))
+    };
+    let mut opposite = Direction::all(pair).filter(|back| std::ptr::eq(back.from, way.to));
+    let has_lost_replies = way.seen.udp.as_ref().is_some_and(|udp| udp.answered == 0 && udp.delivered > Some(0));
+    has_lost_replies && !way.opposite.is_empty() && opposite.all(is_misrouted)
 }
 
 impl Diagnosis {

@@ -30,6 +30,8 @@ use crate::config::{self, ClusterConfig, Config, Endpoint, HostPort, OriginConfi
 use crate::origin_check;
 use crate::simulated::Simulated;
 
+pub(crate) const SHARED_WITHOUT_EFFECT: &str =
+    "`shared` in [server.tls] has no effect: it requires TLS and a cluster key";
 /// A server's environment.
 pub struct Platform<N> {
     pub network: N,
@@ -361,7 +363,7 @@ fn shared_certificate(
         return None;
     }
     let (Some(tls), Some(source), Some(_)) = (tls, config.tls.clone(), &config.cluster) else {
-        tracing::warn!("`shared` in [server.tls] has no effect: it requires TLS and a cluster key");
+        tracing::warn!("{SHARED_WITHOUT_EFFECT}");
         return None;
     };
     Some(Arc::new(SharedCertificate::new(accounts.clone(), source, config.data_dir.clone(), tls.certificate.clone())))

@@ -33,6 +33,7 @@ use crate::{Stop, config};
 const CERTIFICATE_POLL: Duration = Duration::from_secs(5);
 /// Time for users to replicate before setup is offered.
 const SETUP_PAUSE: Duration = Duration::from_secs(3);
+const SETUP_POLL: Duration = Duration::from_secs(1);
 const WARNING_INTERVAL: Duration = Duration::from_secs(24 * 3_600);
 /// A disk that needs more salvages per process must be replaced.
 const SALVAGES_MAX: usize = 8;
@@ -301,6 +302,13 @@ async fn run_until_stopped(
 async fn offer_setup(accounts: Arc<Accounts>, url: String, is_clustered: bool) {
     if is_clustered {
         tokio::time::sleep(SETUP_PAUSE).await;
+        let is_waiting = async || accounts.knows_all_users().await.is_ok_and(|knows| !knows);
+        if is_waiting().await && accounts.directory().users().len() == 0 {
+            tracing::info!("no users yet: a setup link follows once this server has met most of its peers and synced");
+        }
+        while is_waiting().await {
+            tokio::time::sleep(SETUP_POLL).await;
+        }
     }
     if let Ok(Some(code)) = accounts.open_setup().await {
         let link = format!("{url}/setup?code={}", code.reveal());

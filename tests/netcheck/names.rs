@@ -152,6 +152,16 @@ fn a_name_that_leads_only_home_is_a_problem_until_it_names_another_server() {
 }
 
 #[test]
+fn an_only_peer_that_is_a_copied_advertise_addr_is_a_problem() {
+    let Some((_lab, mut setups)) = Lab::new(&["au", "au"]) else { return };
+    set_peers(&mut setups, "10.77.0.1:3100");
+    settings(&mut setups[1]).advertised = Some("10.77.0.1:3100".to_owned());
+    let copy = Server::start(setups.remove(1));
+    wait_for_status(&copy, "it is this server's `advertise_addr`, but does not answer");
+    expect(&copy, &[], Verdict::Degraded, &[(Cause::Misconfigured, "n1")]);
+}
+
+#[test]
 fn srv_records_form_a_cluster() {
     let Some((_lab, mut setups)) = Lab::new(&["au", "au"]) else { return };
     let etc = Etc::new(&setups[..1], "10.77.0.1 first\n10.77.0.2 second\n");

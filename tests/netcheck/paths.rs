@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use knot_netcheck::{Cause, Path, Verdict};
 use serde_json::json;
 use support::cluster::{self, JOIN_TIMEOUT};
+use support::releases::{self, Commit};
 use support::{Server, Setup, wait_for};
 
 use super::firewalls::Lab;
@@ -133,6 +134,63 @@ fn a_relay_takes_over_where_small_segments_fail() {
     wait_for_status(&servers[0], "healthy");
     let report = expect(&servers[0], &["n1"], Verdict::Degraded, &[(Cause::MtuBlackHole, "")]);
     assert_eq!(report.pairs[0].path, Some(Path::Relayed));
+}
+
+#[test]
+fn a_link_that_is_slower_than_the_writes_is_a_stall() {
+    let Some((lab, setups)) = Lab::new(&["au", "gb"]) else { return };
+    let servers = cluster::start(setups);
+    // This write lets the first pulse pass.
+    write_large(&servers[0], LARGE);
+    wait_for_document(&servers[1], LARGE);
+    let throttle = "tc qdisc add dev cluster root tbf rate 48kbit burst 4k latency 300ms";
+    lab.run(0, &throttle.split(' ').collect::<Vec<_>>()).unwrap();
+    let (begun, mut written) = (Instant::now(), 0);
+    wait_for("the backlog is reported", RECOVERY_TIMEOUT, || {
+        // About 24 kB/s.
+        if written < 2 * begun.elapsed().as_secs() {
+            written += 1;
+            write_large(&servers[0], &format!("{LARGE}{written}"));
+        }
+        (stalled_members(&servers[0]) == "1").then_some(())
+    });
+}
+
+#[test]
+fn small_segments_also_reach_an_earlier_release() {
+    let Some(binary) = releases::binary(Commit::C4847fd2, "a black hole in a mixed cluster") else { return };
+    let Some((lab, mut setups)) = Lab::new(&["au", "gb"]) else { return };
+    setups[1].binary = Some(binary);
+    let servers = cluster::start(setups);
+    black_hole(&lab, 1_400);
+    write_large(&servers[0], LARGE);
+    wait_for_document(&servers[1], LARGE);
+}
+
+#[test]
+fn a_firewall_that_admits_only_the_bound_address_is_named() {
+    let Some((lab, mut setups)) = Lab::new(&["au", "gb"]) else { return };
+    lab.run(0, &["ip", "address", "add", "10.77.0.101/24", "dev", "cluster"]).unwrap();
+    settings(&mut setups[0]).address = "10.77.0.101:3100".to_owned();
+    settings(&mut setups[0]).peers = vec!["10.77.0.2:3100".to_owned()];
+    settings(&mut setups[1]).peers.clear();
+    lab.rule(1, "input", "ip saddr 10.77.0.1 drop");
+    let servers: Vec<Server> = setups.into_iter().map(Server::start).collect();
+    let report = netcheck(&servers[0], &[]).to_string();
+    assert!(report.contains("allow TCP on port 3100 from 10.77.0.1,"), "{report}");
+}
+
+#[test]
+fn a_dead_member_whose_address_another_cluster_took_is_down() {
+    let setups = Setup::cluster(&["au", "gb"]);
+    let mut stranger = Setup { name: "y".to_owned(), extra: "name = \"other\"\n".to_owned(), ..setups[1].clone() };
+    settings(&mut stranger).peers.clear();
+    let mut servers = cluster::start(setups);
+    servers[1].kill();
+    cluster::wait_for_status(&servers[0], "n1", "failed", JOIN_TIMEOUT);
+    let _stranger = Server::start(stranger);
+    let report = expect(&servers[0], &["n1"], Verdict::Unreachable, &[(Cause::HostDown, "n1")]);
+    assert!(report.problems[0].summary.contains("a server of another cluster now has its address"), "{report}");
 }
 
 #[test]

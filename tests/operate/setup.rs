@@ -95,6 +95,36 @@ fn check_finds_wrong_certificates_ports_and_settings() {
 }
 
 #[test]
+fn check_warns_of_settings_that_cut_a_member_off() {
+    let mut server = Server::start(Setup::cluster(&["au"]).remove(0));
+    let shell = Shell::on(&server);
+    server.stop();
+    server.configure(|setup| setup.cluster.as_mut().unwrap().advertised = Some("192.0.2.1:3100".to_owned()));
+    shell.expect(CHECK, 0, "only this machine can reach");
+    server.configure(|setup| setup.extra = "name = \"other\"\n".to_owned());
+    shell.expect(CHECK, 0, "(before: knot, now: other)");
+    server.configure(|setup| (setup.cluster, setup.extra) = (None, "[server.tls]\nshared = true\n".to_owned()));
+    shell.expect(CHECK, 0, "(before: knot, now: none)");
+    shell.expect(CHECK, 0, "has no effect");
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn local_commands_accept_a_shared_certificate_that_omits_the_listen_address() {
+    let start = |mut setup: Setup| {
+        (setup.host, setup.tls) = ([127, 0, 0, 9].into(), Some("use_tls = true\nshared = true".to_owned()));
+        let mut server = Server::prepare(setup);
+        let config = fs::read_to_string(server.config()).unwrap();
+        fs::write(server.config(), config.replace(&server.setup.url(), "https://knot.example.com")).unwrap();
+        server.spawn();
+        server
+    };
+    let servers: Vec<Server> = Setup::cluster(&["au", "au"]).into_iter().map(start).collect();
+    wait_for("the shared certificate", START_TIMEOUT, || servers[0].log().find("installed the shared certificate"));
+    Shell::on(&servers[0]).expect("knot cluster members", 0, "n1");
+}
+
+#[test]
 fn a_server_notifies_systemd_and_serves_while_it_drains() {
     let shell = Shell::new();
     let socket = UnixDatagram::bind(shell.path("notify")).unwrap();

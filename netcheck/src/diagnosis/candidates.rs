@@ -37,10 +37,13 @@ pub(super) fn other_address(way: &Direction<'_>, attempt: &Attempt, seen_as: IpA
     let address = format!(
         "{dialed} does not lead to {name} (`ip address` there, `ip route get {dialed}` on its peers): set `advertise_addr` to an address that does, perhaps {seen_as}"
     );
+    let return_route = format!(
+        "{name} answers through another interface, and reverse path filtering drops what arrives on this one (`ip route get` of the peer's address and `sysctl -ar '\\.rp_filter'` there): correct its route"
+    );
     let is_translated = way.source_of_target().is_some_and(|(source, _)| source != seen_as);
     let candidates = match attempt.error {
         Some(ConnectError::Refused) => [other_socket(name, port), address, firewall].to_vec(),
-        Some(ConnectError::TimedOut) if !is_translated => [firewall, address].to_vec(),
+        Some(ConnectError::TimedOut) if !is_translated => [firewall, return_route, address].to_vec(),
         _ => [address, firewall].to_vec(),
     };
     Finding { remedy: numbered(&candidates), ..way.finding(Cause::AdvertisedUnreachable, Side::Target, evidence) }

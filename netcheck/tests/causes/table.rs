@@ -288,12 +288,28 @@ fn an_unknown_boot_proves_no_copy() {
 }
 
 #[test]
+fn replies_that_a_missing_route_loses_are_no_second_fault() {
+    let mut pair = pair();
+    fail(&mut pair.forward[0], ConnectError::NoRoute);
+    fail(&mut pair.backward[0], ConnectError::TimedOut);
+    for (seen, delivered) in [(&mut pair.forward[0], 0), (&mut pair.backward[0], 3)] {
+        seen.udp = Some(knot_netcheck::Udp { sent: 3, delivered: Some(delivered), ..Default::default() });
+    }
+    assert_eq!(diagnose(&pair).findings.iter().map(|finding| finding.cause).collect::<Vec<_>>(), [Cause::NoRoute]);
+}
+
+#[test]
 fn faults_that_look_alike_are_named_in_order_with_commands() {
     // The error, the target's own source address, the address that it is seen as, and the candidates.
     for (error, source, seen_as, candidates) in [
         (ConnectError::TimedOut, 7, 2, &["(1) a firewall", "(2) the NAT"][..]),
         (ConnectError::Refused, 7, 2, &["(1) the NAT", "(2) b does not listen", "(3) a firewall"]),
-        (ConnectError::TimedOut, 7, 7, &["(1) a firewall", "(2) 10.0.0.2 does not lead to b"]),
+        (
+            ConnectError::TimedOut,
+            7,
+            7,
+            &["(1) a firewall", "(2) b answers through another interface", "(3) 10.0.0.2 does not lead to b"],
+        ),
         (ConnectError::TimedOut, 2, 7, &["(1) 10.0.0.2 does not lead to b", "(2) a firewall"]),
         (ConnectError::NoRoute, 7, 7, &["(1) 10.0.0.2 does not lead to b", "(2) a firewall"]),
         (ConnectError::Refused, 2, 2, &["(1) b does not listen", "(2) a firewall"]),

@@ -55,6 +55,7 @@ pub struct Metrics {
     failing_tasks: Gauge,
     zones_without_backup: Gauge,
     stalled_members: Gauge,
+    unmet_peers: Gauge,
 }
 
 impl Default for Metrics {
@@ -68,6 +69,7 @@ impl Default for Metrics {
             failing_tasks: Gauge::default(),
             zones_without_backup: Gauge::default(),
             stalled_members: Gauge::default(),
+            unmet_peers: Gauge::default(),
         }
     }
 }
@@ -96,6 +98,10 @@ impl Metrics {
 
     pub(crate) fn set_stalled_members(&self, members: usize) {
         self.stalled_members.set(i64::try_from(members).unwrap_or(i64::MAX));
+    }
+
+    pub(crate) fn set_unmet_peers(&self, peers: usize) {
+        self.unmet_peers.set(i64::try_from(peers).unwrap_or(i64::MAX));
     }
 
     pub(crate) fn set_zones_without_backup(&self, zones: usize) {
@@ -143,6 +149,8 @@ impl Metrics {
         registry.register("zones_without_backup", help, self.zones_without_backup.clone());
         let help = "Live members with which replication makes no progress";
         registry.register("members_stalled", help, self.stalled_members.clone());
+        let help = "Configured peers that have not led to another server, until this server has met its cluster";
+        registry.register("peers_unmet", help, self.unmet_peers.clone());
         if let Some(bytes) = resident_bytes() {
             gauge(registry, "process_resident_memory_bytes", "Resident memory size", bytes);
         }

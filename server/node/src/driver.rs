@@ -17,6 +17,7 @@ mod log;
 mod opening;
 mod pacing;
 mod persistent;
+mod pulse;
 mod rate_limited;
 mod reserve;
 mod resolver;
@@ -348,7 +349,7 @@ impl Driver {
             Input::Session(session, ..) if !self.streams.contains_key(&session) => {}
             Input::Session(_, SessionEvent::Frame(frame), _) if self.persistent.answered.handle_frame(&frame) => {}
             Input::Session(session, SessionEvent::Frame(frame), _) if self.on_check_frame(session, &frame) => {}
-            Input::Session(session, SessionEvent::Frame(frame), _) if self.on_detour_frame(session, &frame, now) => {}
+            Input::Session(session, SessionEvent::Frame(frame), _) if self.on_progress_frame(session, &frame, now) => {}
             Input::Session(session, event, _room) => {
                 let has_opened = matches!(event, SessionEvent::Opened(_));
                 self.note_session_event(session, &event);
@@ -409,7 +410,9 @@ impl Driver {
         if let Some(peer) = stream.as_ref().and_then(|stream| stream.peer) {
             self.note_stream_end(session, peer, error, now);
         }
-        if stream.as_ref().is_some_and(|stream| self.is_harmless(&stream.address.as_str().into(), error)) {
+        let dialed = stream.as_ref().map(|stream| Address::from(stream.address.as_str()));
+        if let Some(address) = dialed.filter(|address| self.is_harmless(address, error)) {
+            self.on_unanswered(address);
             return self.engine.handle_session(session, SessionEvent::Closed(error.closed()), now);
         }
         // The relay reports why a circuit ended. Log only session errors.
@@ -634,12 +637,12 @@ impl Driver {
         let stream = self.streams.values().find(|stream| stream.peer == Some(node));
         if let Some(address) = stream.map(|stream| stream.address.clone()) {
             let error = format!(
-                "server {node} has the cluster key, but its data is another cluster's; empty the data_dir of one of the two servers to let it join"
+                "server {node} has the cluster key, but its data is another cluster's; correct `peers` or the cluster name, or to move one server to the other cluster, back it up and then empty its data_dir"
             );
             self.parts.links.trouble(&address, error, (self.parts.wall)());
         }
         self.log.report(Cause::OtherData, &node.to_string(), |suppressed| {
-            tracing::warn!(%node, %theirs, %ours, suppressed, "a server holds the key but its data is another cluster's; empty its data_dir to let it join");
+            tracing::warn!(%node, %theirs, %ours, suppressed, "a server holds the key but its data is another cluster's; to let it join, back it up and then empty its data_dir");
         });
     }
 

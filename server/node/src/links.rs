@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use knot_engine::seal::KeyId;
-use knot_engine::{NodeId, SessionId, Wall};
+use knot_engine::{Instant, NodeId, SessionId, Wall};
 
 pub use self::addresses::{SharedAddress, settled_addresses, shared_addresses};
 
@@ -66,6 +66,34 @@ pub struct Stall {
     pub name: String,
     /// When this server noticed.
     pub since: Wall,
+    /// The most specific one, if several apply.
+    pub reason: StallReason,
+    /// Since when the data has differed, across reconnects.
+    pub differs_since: Option<Instant>,
+}
+
+/// Why a [`Stall`] is reported.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum StallReason {
+    /// The data differs and none moves, or the stream timed out.
+    NoProgress,
+    /// The member says that it cannot store anything.
+    DiskFull,
+    /// Data moves, but waits 20 s or longer in the stream.
+    Backlog,
+}
+
+impl StallReason {
+    /// The name in the API.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::NoProgress => "no_progress",
+            Self::DiskFull => "disk_full",
+            Self::Backlog => "backlog",
+        }
+    }
 }
 
 /// Written by the driver, read by the API.
@@ -77,6 +105,7 @@ struct State {
     streams: HashMap<SessionId, (Link, String)>,
     troubles: BTreeMap<String, Trouble>,
     stalls: Vec<Stall>,
+    unmet_peers: usize,
 }
 
 impl Links {
@@ -102,6 +131,16 @@ impl Links {
     #[must_use]
     pub fn stalls(&self) -> Vec<Stall> {
         self.state().stalls.clone()
+    }
+
+    /// How many addresses of `peers` have not led to another server. 0 once this server has met its cluster.
+    #[must_use]
+    pub fn unmet_peers(&self) -> usize {
+        self.state().unmet_peers
+    }
+
+    pub(crate) fn set_unmet_peers(&self, peers: usize) {
+        self.state().unmet_peers = peers;
     }
 
     pub(crate) fn set_stalls(&self, stalls: Vec<Stall>) {

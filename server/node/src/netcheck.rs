@@ -28,6 +28,8 @@ pub use self::local::Depth;
 pub(crate) use self::local::{Local, Standing};
 pub(crate) use self::network::ClusterNetwork;
 pub use self::preflight::Preflight;
+#[doc(hidden)]
+pub use self::preflight::address_mismatch;
 pub(crate) use self::requests::Call;
 pub use self::survey::{CheckError, Selection};
 pub(crate) use self::view::View;

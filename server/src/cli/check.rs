@@ -4,10 +4,14 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
 
+use knot_engine::Address;
 use knot_node::net::OsNetwork;
+use knot_node::netcheck::address_mismatch;
 use knot_node::quiet;
 use knot_node::storage::{self, ACCEPT_LOSS_NAME, FolderState, NODE_KEY_FILE, StorageError};
 use knot_node::tls::{CERT_FILE, KEY_FILE, TlsConfig, WARNED_BEFORE, server_tls};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
 use serde_json::json;
 
 use super::error::CliError;
@@ -16,8 +20,11 @@ use super::server::ServerArgs;
 use crate::backups::{check_writable, read_passphrase};
 use crate::config::{Config, HostDefaults, Loaded};
 use crate::logging;
-use crate::run::{RunError, addresses, bind_cluster, check_addresses, listen};
+use crate::run::{RunError, SHARED_WITHOUT_EFFECT, addresses, bind_cluster, check_addresses, listen};
 use crate::start::{StartError, covers, dialer, record, refuse_retired, wall};
+
+/// The issuer of every self-signed certificate of releases 4524b05 and 4847fd2.
+const EARLIER_ISSUER: &str = "CN=knot self-signed";
 
 enum Outcome {
     Passed(String),
@@ -32,6 +39,10 @@ pub(super) async fn run(args: &ServerArgs) -> Result<(), CliError> {
     let source = source.map_or_else(|| "no knot.toml found".to_owned(), |path| path.display().to_string());
     let mut checks = vec![("configuration", Outcome::Passed(source))];
     checks.extend(warnings.into_iter().map(|warning| ("configuration", Outcome::Warning(warning))));
+    if config.shared_certificate && (config.tls.is_none() || config.cluster.is_none()) {
+        checks.push(("configuration", Outcome::Warning(SHARED_WITHOUT_EFFECT.to_owned())));
+    }
+    checks.extend(mismatch(&config).await.map(|warning| ("configuration", Outcome::Warning(warning))));
     let failed = |error: StartError| Outcome::Failed(error.to_string());
     checks.push(("certificates", certificates(&config).unwrap_or_else(failed)));
     let (folder, changes) = match folder(&config, host_defaults) {
@@ -92,8 +103,27 @@ fn certificates(config: &Config) -> Result<Outcome, StartError> {
         }
         // A proxy may serve the URL with another certificate.
         (_, Some(url)) => Outcome::Warning(format!("{file} does not cover {url}")),
+        (_, None)
+            if config.cluster.is_some() && !config.shared_certificate && has_earlier_issuer(certificate.file()) =>
+        {
+            Outcome::Warning(format!(
+                "{file} has the same subject as every certificate of an earlier release, so OpenSSL accepts only one of them in a CA file; to renew it, delete it and {KEY_FILE}, and restart"
+            ))
+        }
         (_, None) => Outcome::Passed(file.to_string()),
     })
+}
+
+fn has_earlier_issuer(file: &Path) -> bool {
+    let inspect = |der: CertificateDer<'_>| knot_netcheck::Certificate::inspect(&der, "localhost");
+    CertificateDer::from_pem_file(file).ok().and_then(inspect).is_some_and(|found| found.issuer == EARLIER_ISSUER)
+}
+
+async fn mismatch(config: &Config) -> Option<String> {
+    let cluster = config.cluster.as_ref()?;
+    let bound = *addresses(&OsNetwork, cluster.bind_addr.as_ref()?).await.ok()?.first()?;
+    let mismatch = address_mismatch(bound, cluster.advertise_addr.iter().map(Address::from).collect()).await?;
+    Some(format!("{mismatch}, unless something forwards the connections"))
 }
 
 /// Also returns the warnings of the next start.

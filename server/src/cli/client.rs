@@ -488,9 +488,11 @@ impl Client {
                     continue;
                 }
                 Err(Failure::Unauthenticated(_)) if self.targets[at].switch_to_spare() => {
-                    eprintln!(
+                    // A command that polls creates a client for each request.
+                    static WARNING: std::sync::Once = std::sync::Once::new();
+                    WARNING.call_once(|| eprintln!(
                         "warning: the saved login has ended, so this command uses {ADMIN_TOKEN_FILE}; run `knot logout` or `knot login NAME`"
-                    );
+                    ));
                     continue;
                 }
                 Err(failure) => failure,

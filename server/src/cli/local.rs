@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use knot_node::tls::CERT_FILE;
+
 use super::client::{ClientArgs, ClientError};
 use super::connect::Endpoint;
 use crate::config::{Config, HostPort, TlsConfig};
@@ -27,11 +29,13 @@ impl Local {
             }
             Err(error) => return Err(error.into()),
         };
+        let data_dir = args.data_dir.clone().unwrap_or_else(|| resolve_path(&config.data_dir, folder.as_deref()));
         let certificate = match &config.tls {
             Some(TlsConfig::Files { cert, .. }) => Some(resolve_path(cert, folder.as_deref())),
+            // The cluster's certificate need not cover the address that this server listens on.
+            Some(TlsConfig::SelfSigned) if config.shared_certificate => Some(data_dir.join(CERT_FILE)),
             Some(TlsConfig::SelfSigned) | None => None,
         };
-        let data_dir = args.data_dir.clone().unwrap_or_else(|| resolve_path(&config.data_dir, folder.as_deref()));
         let listen = config.tls.is_some().then(|| reachable(&config.listen));
         Ok(Self { url: local_url(&config), listen, data_dir, certificate, config_error })
     }

@@ -151,8 +151,14 @@ fn findings(status: &Value, members: &Value) -> Vec<Finding> {
         };
         find(format!("{state}: {}", shown.join(", ")), &next);
     }
-    for name in rows(members, "stalled").iter().map(|member| text(member, "name")) {
-        find(format!("{name} is alive, but replication with it is stalled"), &format!("knot netcheck {name}"));
+    for member in rows(members, "stalled") {
+        let name = text(member, "name");
+        let (why, next) = match text(member, "reason").as_str() {
+            "disk_full" => (": its disk is full", format!("df -h, on {name}")),
+            "backlog" => (": data waits 20 s or longer on the way", format!("knot netcheck {name} --thorough")),
+            _ => ("", format!("knot netcheck {name}")),
+        };
+        find(format!("{name} is alive, but replication with it is stalled{why}"), &next);
     }
     for shared in rows(members, "shared_addresses") {
         find(shared_address(shared), "give each its own `advertise_addr` in [server.cluster], and restart it");

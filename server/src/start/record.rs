@@ -39,6 +39,9 @@ pub(super) struct ServerRecord {
     /// rejoining.
     #[serde(default)]
     cluster: String,
+    /// `name` in `[server.cluster]`. Empty without a cluster key.
+    #[serde(default)]
+    cluster_name: String,
 }
 
 /// A difference between the configuration and the last start.
@@ -56,11 +59,18 @@ enum Change {
         "node.key has changed: this server is a new member, and the others wait for the old one until `knot cluster force-leave` removes it"
     )]
     Node { before: String, now: String },
+    #[error(
+        "the cluster's `name` has changed, or its `key` is gone: this server no longer replicates with servers that keep the old settings in [server.cluster]"
+    )]
+    Cluster { before: String, now: String },
 }
 
 impl Change {
     fn values(&self) -> (&str, &str) {
-        let (Self::Zone { before, now } | Self::Name { before, now } | Self::Node { before, now }) = self;
+        let (Self::Zone { before, now }
+        | Self::Name { before, now }
+        | Self::Node { before, now }
+        | Self::Cluster { before, now }) = self;
         (before, now)
     }
 }
@@ -119,6 +129,7 @@ impl ServerRecord {
         let surplus = now.earlier_zones.len().saturating_sub(EARLIER_ZONES_MAX);
         now.earlier_zones.drain(..surplus);
         (now.zone, now.name, now.node) = (config.zone.clone(), config.name.clone(), node.to_owned());
+        now.cluster_name = cluster_name(config);
         if written.as_ref() != Some(&now) {
             now.write(&path);
         }
@@ -169,6 +180,7 @@ impl ServerRecord {
             Change::Zone { before: self.zone.clone(), now: config.zone.clone() },
             Change::Name { before: self.name.clone(), now: config.name.clone() },
             Change::Node { before: self.node.clone(), now: node.to_owned() },
+            Change::Cluster { before: self.cluster_name.clone(), now: cluster_name(config) },
         ];
         let differs = |(before, now): (&str, &str)| !before.is_empty() && before != now;
         changes.into_iter().filter(|change| differs(change.values())).collect()
@@ -209,6 +221,10 @@ pub(crate) fn role_conflict(config: &Config, storage: &dyn Storage) -> Result<Op
         }
         _ => Ok(None),
     }
+}
+
+fn cluster_name(config: &Config) -> String {
+    config.cluster.as_ref().map(|cluster| cluster.name.clone()).unwrap_or_default()
 }
 
 fn hidden_documents(zone: &str, own_zone: &str) -> String {

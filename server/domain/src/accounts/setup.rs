@@ -56,8 +56,20 @@ impl Accounts {
         })
     }
 
+    /// Whether this server has met its configured peers and synced with them. Until then, its cluster may have users
+    /// that it lacks, so it accepts no setup code.
+    pub async fn knows_all_users(&self) -> Result<bool, AccountError> {
+        let has_joined = self.handle.look(|engine, now| !engine.is_joining() && engine.first_sync(now).is_some());
+        let has_joined = has_joined.await?;
+        self.caught_up().await?;
+        Ok(has_joined)
+    }
+
     /// Whether `code` is a valid code of this server or of another member.
     pub async fn accepts_setup_code(&self, code: &Secret) -> Result<bool, AccountError> {
+        if !self.knows_all_users().await? {
+            return Ok(false);
+        }
         let own = self.setup.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map(|setup| setup.digest.clone());
         if own == Some(code.digest()) {
             return Ok(self.is_setup_open(code));
@@ -66,20 +78,15 @@ impl Accounts {
             |until_ms: &i64| (1..=SETUP_MS + CLOCK_LEAD_MS_MAX).contains(&until_ms.saturating_sub(self.now()));
         let Some(until_ms) = expiry_ms(code).filter(is_current) else { return Ok(false) };
         let Some(vacancy) = self.vacancy() else { return Ok(false) };
-        let look = self.handle.look(|engine, now| {
+        let look = self.handle.look(|engine, _| {
             let members: Vec<NodeId> = engine.members().map(|member| member.record.node).collect();
-            (members, engine.derive_secrets(KEY_PURPOSE), engine.first_sync(now).is_some())
+            (members, engine.derive_secrets(KEY_PURPOSE))
         });
-        // A new server lacks the cluster's users until it has met the members and synced with them.
-        let (members, secrets, has_synced) = look.await?;
+        let (members, secrets) = look.await?;
         let digest = code.digest();
         let is_signed_by =
             |member| secrets.iter().any(|(_, secret)| sign(secret, member, vacancy, until_ms).digest() == digest);
-        if !has_synced || !members.into_iter().any(is_signed_by) {
-            return Ok(false);
-        }
-        self.caught_up().await?;
-        Ok(self.vacancy() == Some(vacancy))
+        Ok(members.into_iter().any(is_signed_by))
     }
 
     /// Creates the administrator, consumes the code and starts a session.

@@ -126,6 +126,8 @@ struct StalledRow {
     id: String,
     name: String,
     since: String,
+    /// `no_progress`, `disk_full` or `backlog`. Releases may add others.
+    reason: &'static str,
 }
 
 /// A stopped or failed server that was not retired.
@@ -232,8 +234,12 @@ pub(super) async fn members(State(api): State<Shared>, uri: Uri) -> Result<Respo
     let missing = Some(missing).filter(|missing: &Vec<MissingRow>| api.is_clustered || !missing.is_empty());
     let shared =
         shared.iter().map(|one| SharedRow { address: one.address.to_string(), servers: one.names() }).collect();
-    let stall =
-        |Stall { node, name, since, .. }| StalledRow { id: node.to_string(), name, since: timestamp::rfc3339(since) };
+    let stall = |Stall { node, name, since, reason, .. }| StalledRow {
+        id: node.to_string(),
+        name,
+        since: timestamp::rfc3339(since),
+        reason: reason.name(),
+    };
     let stalled = api.handle.links().stalls().into_iter().map(stall).collect();
     let members = Members { total: data.len(), data, troubles, missing, shared_addresses: shared, stalled };
     Ok(axum::Json(members).into_response())

@@ -203,6 +203,7 @@ pub(super) async fn metrics(State(api): State<Shared>) -> Result<Response, ApiEr
     let expires_s = api.certificate.as_ref().and_then(|certificate| certificate.identity().expires_s);
     api.metrics.set_conflicts(api.handle.conflicts().count(|_, _| true));
     api.metrics.set_stalled_members(api.handle.links().stalls().len());
+    api.metrics.set_unmet_peers(api.handle.links().unmet_peers());
     if let Ok(coordination) = api.accounts.coordination().await {
         api.metrics.set_failing_tasks(coordination.tasks.values().filter(|task| task.is_failing()).count());
         api.metrics.set_zones_without_backup(coordination.zones_without_backup.len());

@@ -98,6 +98,9 @@ impl Row {
         let is_me = record.node == engine.me().record.node;
         let state = if engine.evicted().contains(&record.node) { EVICTED } else { status_name(member.status) };
         let step = engine.step_with(record.node).filter(|_| !is_me && state == "alive");
+        // The engine's comparison starts again with each stream.
+        let stall = links.stalls().into_iter().find(|stall| stall.node == record.node && state == "alive");
+        let step = stall.and_then(|stall| stall.differs_since).map(|since| InStep::No { since }).or(step);
         let differs_for = match step {
             Some(InStep::No { since }) => Some(now.since(since)).filter(|long| *long >= BEHIND_AFTER),
             Some(InStep::Yes) | None => None,

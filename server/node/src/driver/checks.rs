@@ -46,11 +46,13 @@ impl Driver {
                 self.publish_standing();
                 let troubles = self.parts.links.troubles((self.parts.wall)());
                 let symptoms = Symptoms {
-                    stalled: self.parts.links.stalls().iter().map(|stall| stall.node).collect(),
+                    stalled: self.parts.links.stalls().iter().map(|stall| (stall.node, stall.reason)).collect(),
                     detoured: self.detoured(),
                     // Only an incoming stream's problem has an address without a port.
                     refused_hosts: troubles.iter().filter_map(|trouble| trouble.address.parse().ok()).collect(),
                     leading_home: self.seeds.leading_home.clone(),
+                    unanswered: self.seeds.unanswered.clone(),
+                    bound: self.seeds.home.bound,
                     mismatch: self.seeds.mismatch.clone(),
                 };
                 let _ = sender.send(View::of(&self.engine, &self.seeds.all(), symptoms, self.now()));

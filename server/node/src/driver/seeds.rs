@@ -22,15 +22,23 @@ const LOOKUP_INTERVAL_SHORT: Duration = Duration::from_secs(3);
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(30);
 const LEADS_HOME: &str =
     "it leads only to this server; if there is no other server, list this server's `advertise_addr` in `peers` instead";
+const OWN_UNANSWERED: &str = "it is this server's `advertise_addr`, but does not answer; if it belongs to another machine, correct `advertise_addr`; a single server behind a NAT needs no `peers`";
+/// Servers that start together meet within this time.
+const UNMET_WARNING_AFTER: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Default)]
 pub(super) struct Seeds {
     pub(super) home: Home,
     /// Empty in a simulation, where the engine dials the peers as configured.
     peers: BTreeMap<Address, Peer>,
+    /// Seeds that the engine knows by a member's advertised address instead.
+    aliases: BTreeMap<Address, Address>,
     /// Seeds at which this server answered last.
     reached_self: BTreeSet<Address>,
-    /// Peers that are reported because they lead only to this server.
+    /// Advertised addresses at which nothing answered last.
+    pub(super) unanswered: BTreeSet<Address>,
+    has_warned_of_unmet: bool,
+    /// Peers that are reported because they lead to no other server.
     pub(super) leading_home: Vec<Address>,
     /// See [`Home::mismatch`].
     pub(super) mismatch: Option<String>,
@@ -51,7 +59,13 @@ impl Seeds {
         let mut ranked: Vec<_> = self.peers.values().flat_map(|peer| peer.seeds.iter().enumerate()).collect();
         ranked.sort_unstable();
         let mut seen = BTreeSet::new();
-        ranked.into_iter().map(|(_, seed)| seed).filter(|seed| seen.insert(*seed)).take(SEEDS_MAX).cloned().collect()
+        ranked
+            .into_iter()
+            .map(|(_, seed)| self.aliases.get(seed).unwrap_or(seed))
+            .filter(|seed| seen.insert(*seed))
+            .take(SEEDS_MAX)
+            .cloned()
+            .collect()
     }
 
     fn contains(&self, address: &Address) -> bool {
@@ -88,10 +102,12 @@ impl Driver {
     /// Call every second.
     pub(super) fn refresh_seeds(&mut self, now: Instant) {
         self.report_solitude();
+        self.report_unmet(now);
+        self.settle_troubles();
         if self.seeds.look_up_at.take_if(|at| *at <= now).is_none() {
             return;
         }
-        self.settle_aliases();
+        self.settle_aliases(now);
         let advertised = self.engine.members().flat_map(|member| member.record.addresses.clone());
         self.seeds.home.member_urls =
             advertised.filter(|address| !address.takes_datagrams() && self.seeds.peers.contains_key(address)).collect();
@@ -145,12 +161,20 @@ impl Driver {
 
     /// Reports which server answered at a dialed address.
     pub(super) fn on_answered(&mut self, address: Address, is_self: bool) {
+        self.seeds.unanswered.remove(&address);
         if is_self && self.seeds.contains(&address) {
             self.seeds.reached_self.insert(address);
         } else {
             self.seeds.reached_self.remove(&address);
         }
         self.report_solitude();
+    }
+
+    /// Reports a [harmless](Self::is_harmless) failure.
+    pub(super) fn on_unanswered(&mut self, address: Address) {
+        if self.seeds.home.advertised.contains(&address) {
+            self.seeds.unanswered.insert(address);
+        }
     }
 
     /// Whether a failed dial says nothing about another server.
@@ -170,40 +194,82 @@ impl Driver {
 
     /// A server whose peers all lead back to it has no failing connection, but no cluster either.
     fn report_solitude(&mut self) {
-        let Seeds { home, peers, reached_self, .. } = &self.seeds;
+        let Seeds { home, peers, reached_self, unanswered, .. } = &self.seeds;
         let is_home = |seed: &Address| home.advertised.contains(seed) || reached_self.contains(seed);
         let is_alone =
             peers.values().flat_map(|peer| &peer.seeds).all(is_home) && self.engine.members().nth(1).is_none();
         let name = &self.engine.me().record.name;
-        let may_name_others =
-            |peer: &&Address| !home.advertised.contains(peer) && !discovery::names_this_machine(peer, name);
+        // An `advertise_addr` that does not answer may have been copied from another server's file.
+        let is_unproven = |peer: &Address| !home.advertised.contains(peer) || unanswered.contains(peer);
+        let may_name_others = |peer: &&Address| is_unproven(peer) && !discovery::names_this_machine(peer, name);
         let found: Vec<Address> = peers.keys().filter(|_| is_alone).filter(may_name_others).cloned().collect();
         for peer in self.seeds.leading_home.iter().filter(|peer| !found.contains(peer)) {
             self.parts.links.forget(&peer.0);
         }
         for peer in &found {
+            let why = if unanswered.contains(peer) { OWN_UNANSWERED } else { LEADS_HOME };
             if !self.seeds.leading_home.contains(peer) {
-                tracing::warn!(%peer, "no configured peer was met: {LEADS_HOME}");
+                tracing::warn!(%peer, "no configured peer was met: {why}");
             }
-            self.parts.links.trouble(&peer.0, LEADS_HOME.to_owned(), (self.parts.wall)());
+            self.parts.links.trouble(&peer.0, why.to_owned(), (self.parts.wall)());
         }
         self.seeds.leading_home = found;
     }
 
-    /// Clears the errors of numeric and pinned seeds whose server has since connected under its advertised name.
-    fn settle_aliases(&mut self) {
-        let is_connected = |node| self.engine.is_direct_to(node);
-        let connected: Vec<_> = self.engine.members().filter(|member| is_connected(member.record.node)).collect();
-        for address in connected.iter().flat_map(|member| &member.record.addresses) {
+    /// A server that has met no member misses none, so the other metrics look healthy.
+    fn report_unmet(&mut self, now: Instant) {
+        let unmet = self.unmet_seeds(now);
+        self.parts.links.set_unmet_peers(unmet.len() + self.seeds.leading_home.len());
+        let is_overdue = !unmet.is_empty() && now.since(Instant::ZERO) >= UNMET_WARNING_AFTER;
+        if is_overdue && !std::mem::replace(&mut self.seeds.has_warned_of_unmet, true) {
+            let (unmet, hint) = (super::listed(&unmet), "run `knot netcheck`");
+            tracing::warn!(unmet, hint, "this server has not met most of its configured peers");
+        }
+    }
+
+    /// A member may connect from its side. An earlier error must not come back when that stream ends.
+    fn settle_troubles(&self) {
+        let (links, wall) = (&self.parts.links, (self.parts.wall)());
+        for trouble in links.troubles(wall) {
+            let address = Address::from(trouble.address.as_str());
+            let mut members = self.engine.members();
+            if members.any(|it| it.record.addresses.contains(&address) && self.engine.is_direct_to(it.record.node)) {
+                links.well(&trouble.address, wall);
+            }
+        }
+    }
+
+    /// Finds the numeric and pinned seeds whose server has since connected under its advertised name. Their errors
+    /// are over, and they count as met, although this server has never reached them itself.
+    fn settle_aliases(&mut self, now: Instant) {
+        let (before, unmet, old) = (self.seeds.all(), self.unmet_seeds(now), std::mem::take(&mut self.seeds.aliases));
+        let mut addresses = Vec::new();
+        for member in self.engine.members() {
+            let is_connected = self.engine.is_direct_to(member.record.node);
+            let is_wanted = |address: &&Address| is_connected || old.values().any(|known| known == *address);
+            addresses.extend(member.record.addresses.iter().filter(is_wanted).cloned());
+        }
+        for address in addresses {
             let Ok(endpoint) = address.0.parse::<Endpoint>() else { continue };
             let Some(at) = self.resolver.datagram_address(&endpoint.host().to_string().as_str().into()) else {
                 continue;
             };
             let seeds = self.seeds.peers.values().flat_map(|peer| &peer.seeds);
-            for seed in seeds.filter(|seed| *seed != address && discovery::is_alias(seed, &endpoint, at)) {
+            for seed in seeds.filter(|seed| **seed != address && discovery::is_alias(seed, &endpoint, at)) {
                 self.parts.links.forget(&seed.0);
+                if unmet.contains(seed) || old.contains_key(seed) {
+                    self.seeds.aliases.insert(seed.clone(), address.clone());
+                }
             }
         }
+        let after = self.seeds.all();
+        if after != before {
+            self.engine.join(after, now);
+        }
+    }
+
+    fn unmet_seeds(&self, now: Instant) -> Vec<Address> {
+        self.engine.is_joining().then(|| self.engine.history_status(now).unmet_seeds).flatten().unwrap_or_default()
     }
 }
 

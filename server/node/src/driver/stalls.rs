@@ -4,7 +4,8 @@
 //! prove nothing, because busy servers and a server that catches up differ all the time. A member is *stalled* if
 //!
 //! - the roots have differed for [`STALLED_AFTER`] while no data moved, or
-//! - its stream timed out although it is alive.
+//! - its stream timed out although it is alive and out of sync, or
+//! - its [pulse](super::pulse) shows a full disk or a backlog. The remedies below would not help there.
 //!
 //! Time during which a member is suspected does not count, since that is how a plain partition begins. The exception
 //! is a member that keeps accepting new streams. Without UDP, its pings wait behind the data that does not pass, so it
@@ -21,13 +22,14 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 use bytes::Bytes;
-use knot_engine::membership::Status;
-use knot_engine::{Address, InStep, Instant, NodeId, SessionId};
+use knot_engine::membership::{Closed, Status};
+use knot_engine::{Address, InStep, Instant, NodeId, SessionEvent, SessionId};
 
 use super::Driver;
+use super::pulse::{self, Pulse};
 use super::stream::{StreamError, StreamHandle};
 use crate::handle::ServerEngine;
-use crate::links::{Pipe, Stall};
+use crate::links::{Pipe, Stall, StallReason};
 
 const STALLED_AFTER: Duration = Duration::from_secs(20);
 /// A stream that lasts this long has outlived the TCP timeout, so its data arrives.
@@ -46,6 +48,12 @@ const DETOUR_FRAME: u8 = 67;
 const REACHABLE_FOR: Duration = Duration::from_secs(12);
 /// A stream that times out within this age has never carried its data.
 const YOUNG_FOR: Duration = Duration::from_secs(60);
+/// An older stream no longer counts as simultaneous with a new one, so the new one replaces it.
+const REDIAL_AGE: Duration = Duration::from_secs(8);
+/// A server behind a NAT may be unable to dial, and each attempt costs it the stream.
+const REDIAL_INTERVAL: Duration = Duration::from_secs(60);
+/// Enough to connect and shake hands.
+const ABANDONED_FOR: Duration = Duration::from_secs(5);
 /// More than comparisons and pings send within a second.
 const DATA_BYTES_MIN: u64 = 4 << 10;
 /// Up to this size, every member has a stream to every other.
@@ -70,6 +78,12 @@ struct Progress {
     small_segments_until: Instant,
     detour_until: Option<Instant>,
     search_at: Instant,
+    redial_at: Instant,
+    /// A stream that stays open until then, so that the member does not dial again before this server has.
+    abandoned: Option<(StreamHandle, Instant)>,
+    /// Since when the data has differed, on any stream.
+    differs_since: Option<Instant>,
+    pulse: Pulse,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -101,6 +115,10 @@ impl Progress {
             small_segments_until: now,
             detour_until: None,
             search_at: now,
+            redial_at: now,
+            abandoned: None,
+            differs_since: None,
+            pulse: Pulse::default(),
         }
     }
 
@@ -111,7 +129,10 @@ impl Progress {
         {
             let (follows_stall, is_retry) = (now < self.small_segments_until, self.stream.is_some());
             self.stream = Some(Stream { session, is_direct, since: now, follows_stall, is_retry });
+            self.pulse.handle_new_stream();
         }
+        self.abandoned.take_if(|(_, until)| *until <= now);
+        self.differs_since = self.differs_since.or(Some(now)).filter(|_| sample != Sample::InSync);
         let age = self.stream.filter(|_| open.is_some()).map(|stream| now.since(stream.since));
         let is_proven = age >= Some(if self.is_stalled { PROVEN_AFTER } else { SETTLED_AFTER });
         if sample == Sample::InSync || sample == Sample::Moving && is_proven {
@@ -121,7 +142,7 @@ impl Progress {
             }
             return;
         }
-        if sample == Sample::Suspected && !self.is_reconnecting(now) {
+        if sample == Sample::Suspected && !self.is_reconnecting(now) || self.pulse.is_disk_full() {
             return;
         }
         self.still_for += elapsed;
@@ -146,6 +167,30 @@ impl Progress {
             Some(_) | None => {}
         }
         self.stall(now);
+        // A third member may carry the data. The path then needs the remedies, but replication has not stopped.
+        self.is_stalled &= self.differs_since.is_some();
+    }
+
+    fn reason(&self) -> Option<StallReason> {
+        let reasons = [
+            (self.pulse.is_disk_full(), StallReason::DiskFull),
+            (self.is_stalled, StallReason::NoProgress),
+            (self.pulse.has_backlog(), StallReason::Backlog),
+        ];
+        reasons.into_iter().find_map(|(holds, reason)| holds.then_some(reason))
+    }
+
+    /// The stream to replace with one of this server's own. Only the end that dials chooses the segment size, and an
+    /// earlier release never chooses small ones.
+    fn take_redial(&mut self, now: Instant) -> Option<SessionId> {
+        // Incoming streams have odd ids.
+        let is_replaceable = |stream: &Stream| {
+            stream.is_direct && !stream.session.0.is_multiple_of(2) && now.since(stream.since) >= REDIAL_AGE
+        };
+        let is_due = self.is_stalled && !self.pulse.has_answered() && self.redial_at <= now;
+        let stream = self.stream.filter(is_replaceable).filter(|_| is_due)?;
+        self.redial_at = now + REDIAL_INTERVAL;
+        Some(stream.session)
     }
 
     fn is_reconnecting(&self, now: Instant) -> bool {
@@ -177,6 +222,7 @@ impl Driver {
         });
         let live: BTreeSet<NodeId> = live.map(|member| member.record.node).filter(|node| is_watched(*node)).collect();
         let gone: Vec<NodeId> = self.stalls.members.keys().filter(|node| !live.contains(node)).copied().collect();
+        let (mut questions, mut redials) = (Vec::new(), Vec::new());
         for &node in &live {
             let session = engine.stream_to(node);
             let traffic = session.and_then(|session| self.streams.get_mut(&session)).map(StreamHandle::take_traffic);
@@ -191,7 +237,16 @@ impl Driver {
             let open = session.map(|session| (session, engine.is_direct_to(node)));
             let progress = self.stalls.members.entry(node).or_insert_with(|| Progress::new(now));
             progress.handle_sample(sample, open, elapsed, now);
+            let Some(session) = session.filter(|_| sample != Sample::Suspected) else { continue };
+            if progress.pulse.handle_tick(sample == Sample::InSync, elapsed) {
+                questions.push(session);
+            }
+            if sample == Sample::Still && progress.take_redial(now) == Some(session) {
+                redials.push((node, session));
+            }
         }
+        questions.into_iter().for_each(|session| self.send_frame(session, pulse::QUESTION));
+        redials.into_iter().for_each(|(node, session)| self.redial(node, session, now));
         for node in gone {
             self.stalls.members.remove(&node);
             self.engine.allow_direct_route(node, now);
@@ -226,18 +281,38 @@ impl Driver {
         }
     }
 
-    /// Returns false for other frame kinds.
-    pub(super) fn on_detour_frame(&mut self, session: SessionId, frame: &[u8], now: Instant) -> bool {
-        if frame.first() != Some(&DETOUR_FRAME) {
-            return false;
+    /// Returns false for the frames of other protocols.
+    pub(super) fn on_progress_frame(&mut self, session: SessionId, frame: &[u8], now: Instant) -> bool {
+        match pulse::Frame::decode(frame) {
+            Some(pulse::Frame::Question) => self.send_frame(session, pulse::answer(self.engine.is_disk_full())),
+            Some(pulse::Frame::Answer { is_disk_full }) => {
+                let peer = self.streams.get(&session).and_then(|stream| stream.peer);
+                if let Some(progress) = peer.and_then(|peer| self.stalls.members.get_mut(&peer)) {
+                    progress.pulse.handle_answer(is_disk_full);
+                }
+            }
+            None if frame.first() == Some(&DETOUR_FRAME) => self.on_detour(session, now),
+            None => return false,
         }
+        true
+    }
+
+    /// The engine dials at once when it loses a stream.
+    fn redial(&mut self, node: NodeId, session: SessionId, now: Instant) {
+        let stream = self.remove_stream(session);
+        if let Some(progress) = self.stalls.members.get_mut(&node) {
+            progress.abandoned = stream.map(|stream| (stream, now + ABANDONED_FOR));
+        }
+        self.engine.handle_session(session, SessionEvent::Closed(Closed::Timeout), now);
+    }
+
+    fn on_detour(&mut self, session: SessionId, now: Instant) {
         if let Some(peer) = self.peer_on_circuit(session)
             && let Some(progress) = self.stalls.members.get_mut(&peer)
         {
             progress.begin_detour(now);
             self.engine.switch_to_circuit(session, now);
         }
-        true
     }
 
     /// Members whose circuit replaces a direct route that carries no data.
@@ -261,26 +336,32 @@ impl Driver {
 
     fn publish_stalls(&self) {
         let (before, wall) = (self.parts.links.stalls(), (self.parts.wall)());
-        let stalled = self.stalls.members.iter().filter(|(_, progress)| progress.is_stalled);
-        let stall = |(node, _): (&NodeId, _)| {
+        let stall = |(node, progress): (&NodeId, &Progress)| {
+            let reason = progress.reason()?;
             let (record, _) = self.engine.record_and_status(node).filter(|(_, status)| *status <= Status::Suspect)?;
-            if let Some(known) = before.iter().find(|known| known.node == *node) {
-                return Some(known.clone());
-            }
+            let known = before.iter().find(|known| known.node == *node);
             let name = record.name.clone();
-            tracing::warn!(
-                name,
-                hint = format!("run `knot netcheck {name}`"),
-                "replication with a live member is stalled; new streams to it use small TCP segments, and then a relay"
-            );
-            Some(Stall { node: *node, name, since: wall })
+            if known.is_none_or(|known| known.reason != reason) {
+                let hint = format!("run `knot netcheck {name}`");
+                tracing::warn!(name, hint, "replication with a live member is stalled: {}", explanation(reason));
+            }
+            let since = known.map_or(wall, |known| known.since);
+            Some(Stall { node: *node, name, since, reason, differs_since: progress.differs_since })
         };
-        let after: Vec<Stall> = stalled.filter_map(stall).collect();
-        let has_resumed = |known: &&Stall| self.stalls.members.get(&known.node).is_some_and(|it| !it.is_stalled);
+        let after: Vec<Stall> = self.stalls.members.iter().filter_map(stall).collect();
+        let has_resumed = |known: &&Stall| self.stalls.members.get(&known.node).is_some_and(|it| it.reason().is_none());
         for over in before.iter().filter(has_resumed) {
             tracing::info!(name = over.name, "replication has resumed");
         }
         self.parts.links.set_stalls(after);
+    }
+}
+
+fn explanation(reason: StallReason) -> &'static str {
+    match reason {
+        StallReason::NoProgress => "no data moves; new streams to it use small TCP segments, and then a relay",
+        StallReason::DiskFull => "its disk is full",
+        StallReason::Backlog => "data waits 20 s or longer on the way",
     }
 }
 
@@ -354,6 +435,15 @@ mod tests {
             let (mut progress, now) = progress_after(steps);
             progress.handle_stream_timeout(now);
             assert_eq!(progress.detour_until.is_some(), has_detour, "{steps:?}");
+        }
+    }
+
+    #[test]
+    fn a_timeout_is_no_stall_while_the_data_is_in_sync() {
+        for (sample, is_stalled) in [(InSync, false), (Moving, true)] {
+            let (mut progress, now) = progress_after(&[(sample, 1, 20)]);
+            progress.handle_stream_timeout(now);
+            assert!(progress.is_stalled == is_stalled && now < progress.small_segments_until);
         }
     }
 

@@ -1,24 +1,29 @@
 //! Corrects a diagnosis with what the cluster knows and the probes cannot see.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use knot_engine::{Address, NodeId};
 use knot_netcheck::{Cause, Diagnosis, Finding, Observation, Pair, Path, Verdict};
 
 use super::view::{Server, View};
+use crate::links::StallReason;
 
 /// What this server has noticed without probing.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Symptoms {
     /// Live members with which replication makes no progress.
-    pub(crate) stalled: BTreeSet<NodeId>,
+    pub(crate) stalled: BTreeMap<NodeId, StallReason>,
     /// Members that are relayed because their direct streams stalled.
     pub(crate) detoured: BTreeSet<NodeId>,
     /// A member that dials in from one of these is running, so a connection that it closes does point to its key.
     pub(crate) refused_hosts: BTreeSet<IpAddr>,
     /// Configured peers, if they all lead to this server.
     pub(crate) leading_home: Vec<Address>,
+    /// This server's advertised addresses that it has failed to reach.
+    pub(crate) unanswered: BTreeSet<Address>,
+    /// The cluster socket. Datagrams leave from it, while TCP leaves from the address that the route chooses.
+    pub(crate) bound: Option<SocketAddr>,
     /// How the bound and the advertised address disagree.
     pub(crate) mismatch: Option<String>,
 }
@@ -28,6 +33,7 @@ impl View {
         for (seen, finding) in findings_of(&pair.from.name, &pair.forward, diagnosis) {
             let better = self.closed_member(server, seen, finding);
             let better = better.or_else(|| self.replaced_member(server, seen, finding));
+            let better = better.or_else(|| self.other_source(server, seen, finding));
             let better = better.or_else(|| same_nat(&self.me, server, seen, finding));
             if let Some(better) = better.or_else(|| unrouted(pair, server, seen, finding)) {
                 *finding = better;
@@ -39,10 +45,17 @@ impl View {
                 *finding = better;
             }
         }
-        let (name, is_stalled) =
-            (&server.party.name, server.node.is_some_and(|it| self.symptoms.stalled.contains(&it)));
+        let (name, stall) = (&server.party.name, server.node.and_then(|it| self.symptoms.stalled.get(&it)));
+        let is_stalled = stall.is_some();
         let is_black_hole = |finding: &Finding| finding.cause == Cause::MtuBlackHole;
-        if is_stalled && diagnosis.verdict == Verdict::Well {
+        if stall == Some(&StallReason::DiskFull) {
+            let finding = Finding {
+                summary: format!("replication with {name} is stalled, because its disk is full"),
+                remedy: format!("free space in the data folder of {name} (`df -h` there)"),
+                ..Finding::new(Cause::NotChecked, Some(name), format!("{name} reports that it stores nothing"))
+            };
+            diagnosis.add(finding, Verdict::Degraded);
+        } else if is_stalled && diagnosis.verdict == Verdict::Well {
             let finding = Finding {
                 summary: format!("replication with {name} is stalled, although probes pass"),
                 remedy: format!("run `knot status` on {name}, then `knot netcheck {name} --thorough --hold 60` here"),
@@ -77,11 +90,23 @@ impl View {
     /// Findings about this server's own settings, given the checks of its peers.
     pub(super) fn own_findings(&self, row: &[Diagnosis]) -> Vec<Finding> {
         let me = self.me.party.name.as_str();
-        let leading_home = self.symptoms.leading_home.iter().map(|peer| Finding {
-            summary: format!("{me} has met none of its configured peers"),
-            remedy: "make `peers` name the other servers; if there are none, list this server's `advertise_addr`"
-                .to_owned(),
-            ..Finding::new(Cause::Misconfigured, Some(me), format!("{peer} leads only to {me}"))
+        let leading_home = self.symptoms.leading_home.iter().map(|peer| {
+            let (evidence, remedy) = if self.symptoms.unanswered.contains(peer) {
+                (
+                    format!("{peer} is the `advertise_addr` of {me}, but does not answer"),
+                    "if it belongs to another machine (`ip address`), correct `advertise_addr`; a single server behind a NAT needs no `peers`",
+                )
+            } else {
+                (
+                    format!("{peer} leads only to {me}"),
+                    "make `peers` name the other servers; if there are none, list this server's `advertise_addr`",
+                )
+            };
+            Finding {
+                summary: format!("{me} has met none of its configured peers"),
+                remedy: remedy.to_owned(),
+                ..Finding::new(Cause::Misconfigured, Some(me), evidence)
+            }
         });
         // A peer's probe is better evidence, since something may forward the connections.
         let mismatch = self.symptoms.mismatch.iter().filter(|_| !row.iter().any(|pair| pair.both_directions));
@@ -111,13 +136,36 @@ impl View {
         })
     }
 
+    /// A firewall that admits only the servers' advertised addresses passes the pings, and stops TCP.
+    fn other_source(&self, server: &Server, seen: &Observation, finding: &Finding) -> Option<Finding> {
+        let bound = self.symptoms.bound?.ip();
+        let (source, port) = (seen.route?.source, seen.attempts.last()?.address.port());
+        let has_echoes = seen.udp.as_ref().is_some_and(|udp| udp.answered > 0);
+        let differs = !bound.is_unspecified() && bound.is_ipv4() == source.is_ipv4() && bound != source;
+        let (me, name) = (&self.me.party.name, &server.party.name);
+        (matches!(finding.cause, Cause::PortFiltered | Cause::PortRejected) && has_echoes && differs).then(|| Finding {
+            evidence: format!("{}; TCP leaves from {source}, and UDP from {bound}", finding.evidence),
+            remedy: format!(
+                "likeliest first: (1) the firewall of {name} admits {bound} but not {source} (`nft list ruleset` there): allow TCP on port {port} from {source}, or set `src {bound}` in the route on {me}; (2) it blocks all TCP to that port: allow it"
+            ),
+            ..finding.clone()
+        })
+    }
+
     /// A replacement inherits its predecessor's address. The probes take that for a conflict between two servers.
     fn replaced_member(&self, server: &Server, seen: &Observation, finding: &Finding) -> Option<Finding> {
         let (old, name, answered) = (server.node.filter(|_| !server.is_alive)?, &server.party.name, seen.peer()?);
         let is_successor = |other: &&Server| other.is_alive && other.party.id.as_ref() == Some(&answered.id);
-        let successor = self.members.values().chain([&self.me]).find(is_successor)?;
+        let own = &seen.observer;
+        let is_foreign = answered.cluster_name != own.cluster_name
+            || answered.cluster_id.as_ref().zip(own.cluster_id.as_ref()).is_some_and(|(theirs, ours)| theirs != ours);
+        let successor = match self.members.values().chain([&self.me]).find(is_successor) {
+            Some(member) if member.party.name == *name => "another server of that name",
+            Some(member) => &member.party.name,
+            None => is_foreign.then_some("a server of another cluster")?,
+        };
         matches!(finding.cause, Cause::DuplicateAddress | Cause::WrongMachine).then(|| Finding {
-            summary: format!("{name} ({:.8}) is down, and {} now has its address", old.to_string(), successor.party.name),
+            summary: format!("{name} ({:.8}) is down, and {successor} now has its address", old.to_string()),
             remedy: format!(
                 "if it was replaced for good: `knot cluster force-leave --id {old}`; otherwise start it at another address"
             ),

@@ -1,6 +1,7 @@
 //! Checks the peers of a server that is not running, and answers their probes on its ports meanwhile.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
@@ -49,7 +50,7 @@ impl Preflight {
         let bound = sockets.as_ref().and_then(|(_, listener)| listener.local_addr().ok());
         let home = Home { advertised: advertised.clone(), bound, dialer: Some(dialer.clone()), ..Home::default() };
         let peers = other_seeds(&home, &peers).await;
-        let symptoms = Symptoms { mismatch: home.mismatch(&OsNetwork).await, ..Symptoms::default() };
+        let symptoms = Symptoms { mismatch: home.mismatch(&OsNetwork).await, bound, ..Symptoms::default() };
         for address in advertised.iter().filter(|address| !address.takes_datagrams()) {
             let finding = Finding {
                 summary: format!("the advertised address of {} is unverified", party.name),
@@ -104,6 +105,12 @@ impl Preflight {
         tasks.shutdown().await;
         Ok(pairs)
     }
+}
+
+/// Says why connections to an advertised address would miss a cluster socket at `bound`, as a start warns.
+#[doc(hidden)]
+pub async fn address_mismatch(bound: SocketAddr, advertised: Vec<Address>) -> Option<String> {
+    Home { advertised, bound: Some(bound), ..Home::default() }.mismatch(&OsNetwork).await
 }
 
 /// A peer that does not resolve stays, so that its check says so.

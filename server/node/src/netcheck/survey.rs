@@ -146,7 +146,7 @@ fn missing_row(server: &Server) -> Diagnosis {
     let name = &server.party.name;
     let finding = Finding {
         summary: format!("the paths from {name} are unchecked"),
-        remedy: format!("run `knot netcheck` on {name}; upgrade it if it lacks the command"),
+        remedy: format!("run `knot netcheck` on {name}; release 4524b05 lacks the command"),
         ..Finding::new(Cause::NotChecked, Some(name), format!("{name} sent no results"))
     };
     note(server, finding, Verdict::Degraded)

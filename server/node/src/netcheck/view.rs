@@ -34,6 +34,8 @@ pub(super) struct Server {
     pub(super) is_alive: bool,
     pub(super) has_session: bool,
     pub(super) is_relayed: bool,
+    /// Missing for longer than `failed_retention`, so the engine no longer dials it.
+    is_forgotten: bool,
     has_datagrams: bool,
     status_age: Duration,
 }
@@ -80,7 +82,7 @@ impl View {
         // The engine stops listing a member after `failed_retention`, but `knot status` still reports it.
         for Missing { record, .. } in engine.departures().missing() {
             known.extend(record.addresses.iter().cloned());
-            members.entry(record.node).or_insert_with(|| Server::of_record(record));
+            members.entry(record.node).or_insert_with(|| Server { is_forgotten: true, ..Server::of_record(record) });
         }
         // A server without members has only its seeds, and a copy's former address belongs to the original.
         if !members.is_empty() {
@@ -112,9 +114,15 @@ impl View {
         } else {
             return;
         };
+        let remedy = match server.addresses.first().filter(|_| server.is_forgotten) {
+            Some(address) => format!(
+                "{me} no longer dials it after `failed_retention`: add {address} to `peers` on {me}, and restart {me}"
+            ),
+            None => "retry in a minute, then check `knot status` and the firewalls on both".to_owned(),
+        };
         let finding = Finding {
             summary: format!("{name} {summary}"),
-            remedy: "retry in a minute, then check `knot status` and the firewalls on both".to_owned(),
+            remedy,
             ..Finding::new(Cause::NotChecked, None, format!("probes to {name} pass, but {me} {evidence}"))
         };
         diagnosis.add(finding, Verdict::Degraded);

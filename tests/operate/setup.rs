@@ -101,6 +101,10 @@ fn check_warns_of_settings_that_cut_a_member_off() {
     server.stop();
     server.configure(|setup| setup.cluster.as_mut().unwrap().advertised = Some("192.0.2.1:3100".to_owned()));
     shell.expect(CHECK, 0, "only this machine can reach");
+    let of_earlier_release = Authority::new(&shell.path(""), "knot self-signed").sign("old", "127.0.0.1", |_| {});
+    server.configure(|setup| setup.tls = Some(of_earlier_release.toml()));
+    shell.expect(CHECK, 0, "OpenSSL accepts only one");
+    server.configure(|setup| setup.tls = None);
     server.configure(|setup| setup.extra = "name = \"other\"\n".to_owned());
     shell.expect(CHECK, 0, "(before: knot, now: other)");
     server.configure(|setup| (setup.cluster, setup.extra) = (None, "[server.tls]\nshared = true\n".to_owned()));

@@ -104,6 +104,17 @@ impl Directory {
         }
     }
 
+    /// Identifies the current period without users, by the deletions that led to it. `None` while a user exists.
+    pub(super) fn vacancy(&self) -> Option<Vacancy> {
+        self.users.is_empty().then(|| {
+            let mut hasher = blake3::Hasher::new();
+            for (id, deleted_at) in &self.deleted_users {
+                hasher.update(id.as_bytes()).update(&[0]).update(&deleted_at.to_be_bytes());
+            }
+            Vacancy(*hasher.finalize().as_bytes())
+        })
+    }
+
     pub(super) fn set_role(&mut self, id: &str, value: Option<&Value>) {
         let role = value.and_then(|value| Role::read(id, value));
         if let Some(old) = self.roles.remove(id) {
@@ -177,17 +188,6 @@ impl Directory {
 
     pub fn users(&self) -> impl ExactSizeIterator<Item = &User> {
         self.users.values()
-    }
-
-    /// Identifies the current period without users, by the deletions that led to it. `None` while a user exists.
-    pub(super) fn vacancy(&self) -> Option<Vacancy> {
-        self.users.is_empty().then(|| {
-            let mut hasher = blake3::Hasher::new();
-            for (id, deleted_at) in &self.deleted_users {
-                hasher.update(id.as_bytes()).update(&[0]).update(&deleted_at.to_be_bytes());
-            }
-            Vacancy(*hasher.finalize().as_bytes())
-        })
     }
 
     #[must_use]

@@ -92,6 +92,74 @@ fn setup_link_works_on_every_member_and_nowhere_else() {
 }
 
 #[test]
+fn ended_setup_links_stay_invalid_when_all_users_are_removed() {
+    for setups in [vec![standalone()], Setup::cluster(&["au", "gb"]).into_iter().map(cheap).collect()] {
+        let mut servers: Vec<Server> = setups.into_iter().map(Server::start).collect();
+        let codes: Vec<String> = servers.iter().map(Server::setup_code).collect();
+        let open = |server: &Server, code: &str| server.client().get(&format!("/setup?code={code}")).status;
+        let state = |servers: &[Server], arguments: &[&str]| {
+            let mut command = Command::new(support::knot());
+            let output =
+                command.arg("state").args(arguments).arg("--config").arg(servers[0].config()).output().unwrap();
+            assert!(output.status.success(), "{output:?}");
+            cluster::wait_until_equal(servers, SPREAD_TIMEOUT);
+        };
+        let [with_ann, without_users] =
+            ["ann.json", "none.json"].map(|name| servers[0].config().with_file_name(name).display().to_string());
+        std::fs::write(&without_users, r#"{"knot_state": 1, "system": {}}"#).unwrap();
+        make_user(&servers[0].client(), "ann", &[ADMINISTRATOR]);
+        state(&servers, &["get", "--out", &with_ann]);
+        state(&servers, &["set", "--yes", "--file", &without_users]);
+        for (server, code) in servers.iter().flat_map(|server| codes.iter().map(move |code| (server, code))) {
+            assert_eq!(open(server, code), 403);
+        }
+
+        // A restart offers a new link, which ends in turn when the deleted user is restored.
+        servers[0].stop();
+        servers[0].restart();
+        let fresh = wait_for("a new link", support::START_TIMEOUT, || {
+            let code = servers[0].log().rsplit_once("/setup?code=")?.1.split_once('\n')?.0.to_owned();
+            (code != codes[0]).then_some(code)
+        });
+        assert!(servers.iter().all(|server| open(server, &fresh) == 200));
+        for file in [&with_ann, &without_users] {
+            state(&servers, &["set", "--yes", "--file", file]);
+            assert!(servers.iter().all(|server| open(server, &fresh) == 403));
+        }
+    }
+}
+
+#[test]
+fn a_server_offers_no_setup_until_it_has_met_its_peers() {
+    for has_users in [true, false] {
+        let mut setups: Vec<Setup> = Setup::cluster(&["au", "gb"]).into_iter().map(cheap).collect();
+        let (newcomer, mut founder) = (setups.remove(1), setups.remove(0));
+        founder.cluster.as_mut().unwrap().peers.clear();
+        let mut founder = Server::start(founder);
+        if has_users {
+            make_user(&founder.client(), "ann", &[ADMINISTRATOR]);
+        }
+        founder.stop();
+        let newcomer = Server::start(newcomer);
+        wait_for("the newcomer waits", support::START_TIMEOUT, || newcomer.log().find("a setup link follows once"));
+        assert!(!newcomer.log().contains("/setup?code="));
+        let unmet = |count: u8| {
+            let line = format!("\nknot_peers_unmet {count}\n");
+            wait_for(&line, cluster::JOIN_TIMEOUT, || newcomer.client().get("/metrics").text().find(&line));
+        };
+        unmet(1);
+        founder.restart();
+        unmet(0);
+        if has_users {
+            cluster::wait_until_equal([&founder, &newcomer], SPREAD_TIMEOUT);
+            assert!(!newcomer.log().contains("/setup?code="));
+        } else {
+            newcomer.client().get(&format!("/setup?code={}", newcomer.setup_code())).expect(200);
+        }
+    }
+}
+
+#[test]
 fn logout_and_password_change_end_sessions() {
     let server = Server::start(standalone());
     let machine = server.client();

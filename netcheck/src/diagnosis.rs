@@ -19,35 +19,51 @@ use crate::cause::{Cause, Finding};
 use crate::observation::{Greeting, Observation, Udp};
 use crate::pair::{Pair, Party};
 
+/// The verdict on one pair of servers. A measurement that was not made is absent.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Diagnosis {
+    /// The name of the server that began the check.
     pub from: String,
+    /// Empty if unknown.
     pub from_zone: String,
+    /// The name of the other server, or its address if the name is unknown.
     pub to: String,
+    /// Empty if unknown.
     pub to_zone: String,
+    /// Healthy only if a probe proved it.
     pub verdict: Verdict,
+    /// The best transport that works, if any does.
     pub path: Option<Path>,
+    /// Whether each server probed the other.
     pub both_directions: bool,
+    /// The median of the pings on a working path, or else the time of its greeting.
     pub round_trip_ms: Option<f64>,
+    /// Of the worst path on which any ping was answered.
     pub loss_percent: Option<u32>,
     /// The sample behind `loss_percent`.
     pub pings: Option<u32>,
+    /// The 90th percentile of the round trips minus the 10th, on the worst path.
     pub jitter_ms: Option<f64>,
+    /// The upload rate of the slowest path.
     pub bytes_per_s: Option<u64>,
+    /// Every fault found, with the likeliest root cause first.
     pub findings: Vec<Finding>,
 }
 
+/// Best first: `well` is healthy, `degraded` has a path but also a finding, and `unreachable` cannot replicate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
+#[expect(missing_docs, reason = "comments on variants would turn the OpenAPI `enum` into a `oneOf`")]
 pub enum Verdict {
     Well,
     Degraded,
     Unreachable,
 }
 
-/// Best first.
+/// Best first: TCP with UDP, TCP alone, a WebSocket, a relay through another member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
+#[expect(missing_docs, reason = "comments on variants would turn the OpenAPI `enum` into a `oneOf`")]
 pub enum Path {
     Udp,
     Tcp,
@@ -55,6 +71,7 @@ pub enum Path {
     Relayed,
 }
 
+/// Depends on nothing but `pair`, so stored observations can be diagnosed again.
 #[must_use]
 pub fn diagnose(pair: &Pair) -> Diagnosis {
     let mut findings = Vec::new();
@@ -67,6 +84,13 @@ pub fn diagnose(pair: &Pair) -> Diagnosis {
         let mut found = [Vec::from_iter(reach::failure(&way)), peer::findings(&way), quality::findings(&way)].concat();
         if found.is_empty() && (way.seen.is_incomplete || !way.seen.works()) && !way.is_congested() {
             found.push(way.finding(Cause::NotChecked, Side::Neither, "the probe ended early"));
+        }
+        if has_explained_replies(pair, &way) {
+            found.retain(|finding| finding.cause != Cause::OneWay);
+            // TCP works here, so a firewall may drop the UDP as well.
+            for finding in found.iter_mut().filter(|finding| finding.cause == Cause::UdpBlocked) {
+                finding.remedy = format!("correct the route or address first; if this remains, {}", finding.remedy);
+            }
         }
         findings.append(&mut found);
         usable.extend((way.seen.works() && !way.is_too_slow_to_connect()).then_some(way.seen));
@@ -107,7 +131,18 @@ pub fn diagnose(pair: &Pair) -> Diagnosis {
     }
 }
 
+/// Whether the pings arrive, and their replies need a route that the opposite probes have found broken.
+fn has_explained_replies(pair: &Pair, way: &Direction<'_>) -> bool {
+    let is_misrouted = |back: Direction<'_>| {
+        reach::failure(&back).is_some_and(|it| matches!(it.cause, Cause::NoRoute | Cause::AdvertisedUnreachable))
+    };
+    let mut opposite = Direction::all(pair).filter(|back| std::ptr::eq(back.from, way.to));
+    let has_lost_replies = way.seen.udp.as_ref().is_some_and(|udp| udp.answered == 0 && udp.delivered > Some(0));
+    has_lost_replies && !way.opposite.is_empty() && opposite.all(is_misrouted)
+}
+
 impl Diagnosis {
+    /// Healthy, without a path or measurements. [`Diagnosis::add`] makes it worse.
     #[must_use]
     pub fn new(from: &Party, to: &Party) -> Self {
         Self {
@@ -137,6 +172,7 @@ impl Diagnosis {
         Some(format!("{}% loss in {} pings", self.loss_percent?, self.pings?))
     }
 
+    /// Appends a finding. The verdict becomes `verdict` only if that is worse.
     pub fn add(&mut self, finding: Finding, verdict: Verdict) {
         self.findings.push(finding);
         self.verdict = self.verdict.max(verdict);
@@ -144,6 +180,7 @@ impl Diagnosis {
 }
 
 impl Verdict {
+    /// 0, 1 or 3. The commands keep 2 for invalid usage.
     #[must_use]
     pub fn exit_code(self) -> u8 {
         match self {

@@ -384,7 +384,7 @@ impl Client {
                 // Sessions are keyed by URL, so none leaks to another cluster.
                 (None, Credential::Login) => match sessions::saved_session(&endpoint.url) {
                     Some(session) => {
-                        // Most users who log in cannot read the file.
+                        // An unreadable `admin.token` is no error here: it is only the fallback for an expired session.
                         spare = own().unwrap_or_default();
                         Some(session)
                     }
@@ -488,9 +488,11 @@ impl Client {
                     continue;
                 }
                 Err(Failure::Unauthenticated(_)) if self.targets[at].switch_to_spare() => {
-                    eprintln!(
+                    // A command that polls creates a client for each request.
+                    static WARNING: std::sync::Once = std::sync::Once::new();
+                    WARNING.call_once(|| eprintln!(
                         "warning: the saved login has ended, so this command uses {ADMIN_TOKEN_FILE}; run `knot logout` or `knot login NAME`"
-                    );
+                    ));
                     continue;
                 }
                 Err(failure) => failure,

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use knot_engine::membership::Status;
+use knot_node::endpoint::Endpoint;
 use knot_node::handle::{ServerEngine, Stopped};
 use knot_node::net::BoxedFuture;
 use knot_node::tls::{Authority, Bundle, Certificate, TlsConfig, TlsError};
@@ -216,12 +217,14 @@ impl Candidate {
     }
 }
 
-/// Loopback, and each member's name and URL host.
+/// Loopback, and each member's name, URL host and advertised hosts.
 fn names(engine: &ServerEngine) -> Vec<String> {
     let mut names = BTreeSet::from(["localhost", "127.0.0.1", "::1"].map(str::to_owned));
     for member in engine.members().filter(|member| member.durable || member.status == Status::Alive) {
         let url = member.record.url.parse::<hyper::Uri>().unwrap_or_default();
-        let own = url.host().into_iter().chain([member.record.name.as_str()]);
+        let endpoints: Vec<Endpoint> = member.record.addresses.iter().filter_map(|it| it.0.parse().ok()).collect();
+        let advertised = endpoints.iter().map(|endpoint| endpoint.host().host());
+        let own = url.host().into_iter().chain([member.record.name.as_str()]).chain(advertised);
         names.extend(own.map(|name| name.trim_matches(['[', ']', '.']).to_ascii_lowercase()));
     }
     names.into_iter().collect()

@@ -135,6 +135,30 @@ fn the_engine_reads_no_clock_and_iterates_over_no_hash_map() {
 }
 
 #[test]
+fn the_parts_of_the_replica_import_in_one_direction() {
+    const PARTS: [&str; 8] = ["store", "open", "readers", "retention", "recovery", "leaf", "archive", "replica"];
+    check(|source, complaints| {
+        let Ok(inside) = source.path.strip_prefix("engine/src/replication") else { return };
+        let (depth, first) = (inside.components().count(), inside.iter().next().unwrap().to_string_lossy());
+        let Some(own) = PARTS.iter().position(|part| *part == first.trim_end_matches(".rs")) else {
+            return complaints.push("1: belongs to no part".to_owned());
+        };
+        for (number, line) in source.code() {
+            for (at, path) in
+                ["replication::", &"super::".repeat(depth)].into_iter().flat_map(|path| line.match_indices(path))
+            {
+                let name = line[at + path.len()..].split(|c: char| !c.is_alphanumeric()).next().unwrap();
+                // Names that the root exports would hide their part.
+                let is_root = path == "replication::" && !PARTS.contains(&name);
+                if is_root || PARTS[own + 1..].contains(&name) {
+                    complaints.push(format!("{number}: {} may not use {path}{name}", PARTS[own]));
+                }
+            }
+        }
+    });
+}
+
+#[test]
 fn linux_only_calls_stay_in_the_os_modules() {
     const LINUX_ONLY: [&str; 7] =
         ["cfg(target_os", "cfg!(target_os", "os::linux", "\"/proc/", "\"/sys/", "set_tcp_user_timeout", "fadvise"];

@@ -73,7 +73,48 @@ pub enum TimerKind {
     Circuits,
 }
 
-/// One node.
+/// One node. It does no I/O: a driver performs each [`Output`], and reports the result with a `handle_*` method.
+///
+/// This driver has no peers, and only pretends to store. `examples/two_nodes.rs` adds a network and a disk.
+///
+/// ```
+/// use knot_engine::documents::{AutomergeDocument, DocumentId, Edit, Scope};
+/// use knot_engine::{
+///     Config, EditRequest, Engine, Event, Faults, Instant, Limits, NodeKey, Output, Recovered, StorageEvent, Wall,
+/// };
+///
+/// let config = Config {
+///     node_key: NodeKey::from_bytes([1; 32]),
+///     name: "one".to_owned(),
+///     zone: "au".to_owned(),
+///     addresses: vec!["one:3100".into()],
+///     version: "0".to_owned(),
+///     url: String::new(),
+///     cluster_name: "example".to_owned(),
+///     cluster_keys: None,
+///     membership: Default::default(),
+///     limits: Limits::default(),
+/// };
+/// let (seed, now) = ([7; 32], Instant::ZERO);
+/// let mut engine: Engine<AutomergeDocument> = Engine::new(config, Recovered::new(false), seed, Faults::default(), now);
+///
+/// let id = DocumentId::new(Scope::Global, "notes", "first")?;
+/// engine.edit(EditRequest::new(id.clone(), Edit::Put(serde_json::json!({"city": "Perth"}))), Wall(0), now);
+/// // Nobody sees the document before it is durable.
+/// assert_eq!(engine.summary(&id), None);
+///
+/// let mut answer = None;
+/// while let Some(output) = engine.poll_output() {
+///     match output {
+///         // A real driver syncs the batch's writes to disk first.
+///         Output::Persist { batch, .. } => engine.handle_storage(StorageEvent::Persisted(batch), now),
+///         Output::Event(Event::Edited(_, edited)) => answer = Some(edited?),
+///         _ => {}
+///     }
+/// }
+/// assert!(answer.is_some_and(|edited| edited.created) && engine.summary(&id).is_some());
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Debug)]
 pub struct Engine<D> {
     config: Config,

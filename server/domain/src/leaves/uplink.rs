@@ -394,13 +394,11 @@ impl Uplink {
 
     async fn run_session(
         &self,
-        mut connection: Connection,
+        connection: Connection,
         selection: Selection,
         server: &str,
         logins: &mut mpsc::Receiver<LoginRequest>,
     ) -> Result<(Ended, Option<u32>), AccountError> {
-        connection.running_since =
-            connection.uptime_ms.map(|uptime_ms| self.store.accounts.now().saturating_sub_unsigned(uptime_ms));
         let is_renamed =
             self.store.inspect(|saved| saved.cluster.is_some_and(|known| known != connection.grant.cluster));
         self.store.save(|saved| saved.is_in_doubt |= connection.is_push_lost || is_renamed).await?;

@@ -8,7 +8,7 @@ use std::fmt;
 use bytes::Bytes;
 use knot_engine::documents::DocumentId;
 use knot_engine::transfer::{Export, Holding};
-use knot_engine::{ChangeHash, ClusterId};
+use knot_engine::{Boot, ChangeHash, ClusterId};
 use serde::{Deserialize, Serialize};
 
 pub use super::catalog::{Bucket, Contents};
@@ -83,8 +83,8 @@ pub(super) enum Addendum {
         url: String,
         /// Like [`Addendum::PushLost`], for a grant without Read Documents.
         is_push_lost: bool,
-        /// The server's data folder has not been replaced for this long.
-        uptime_ms: u64,
+        /// The present run of this server, then those of other live members.
+        runs: Vec<Boot>,
     },
     /// After a denial: the cluster lacks the token and has not purged it, so it was restored to an earlier state.
     TokenLost,

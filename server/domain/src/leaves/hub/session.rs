@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use knot_engine::documents::{Actor, CHANGE_BYTES_MAX, DocumentId, Scope};
-use knot_engine::{ClusterId, NodeId};
+use knot_engine::membership::Status;
+use knot_engine::{Boot, ClusterId, NodeId};
 use knot_node::handle::ServerEngine;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -52,7 +53,6 @@ pub(super) struct Services {
     records: Records,
     connections: watch::Sender<u64>,
     allows_leaves: bool,
-    started: Instant,
 }
 
 struct Session<'a> {
@@ -88,7 +88,6 @@ impl Services {
             records: Records::default(),
             connections: watch::Sender::default(),
             allows_leaves,
-            started: Instant::now(),
         }
     }
 
@@ -162,8 +161,8 @@ impl Services {
             let token_actor = self.documents.token_actor(&leaf.token_id, node).await?;
             let may_read = access.caller.may(Permission::ReadDocuments);
             let is_push_lost = !may_read && self.is_push_lost(greeting, node, &budget).await?;
-            let uptime_ms = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
-            welcome = Some(Addendum::Welcome { token_actor, url: me.url.clone(), is_push_lost, uptime_ms });
+            let runs = self.accounts.handle().look(|engine, _| live_runs(engine)).await?;
+            welcome = Some(Addendum::Welcome { token_actor, url: me.url.clone(), is_push_lost, runs });
         }
         let session = format!("{}.{}", me.boot, self.accounts.fresh_id());
         let listing = Listing::new(leaf, session, greeting.map(|greeting| greeting.run.as_str()));
@@ -438,6 +437,13 @@ impl Session<'_> {
         let about = [("leaf_id", leaf.id.as_str()), ("token_id", &leaf.token_id), ("user_id", &leaf.user_id)];
         Box::pin(self.hub.accounts.note_about(&self.by.caller, event, details, about)).await;
     }
+}
+
+/// This server's comes first.
+fn live_runs(engine: &ServerEngine) -> Vec<Boot> {
+    let own = engine.me().record.boot;
+    let live = engine.members().filter(|member| member.status == Status::Alive).map(|member| member.record.boot);
+    [own].into_iter().chain(live.filter(|boot| *boot != own)).take(SERVERS_MAX).collect()
 }
 
 /// Returns their number. Changes of a repeated document would escape a joint check.

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use knot_engine::ClusterId;
 use knot_engine::documents::{Actor, DocumentId};
 use knot_engine::transfer::Holding;
+use knot_engine::{Boot, ClusterId};
 use knot_node::net::{BoxedFuture, BoxedStream};
 use serde::Serialize;
 use tokio::time::timeout;
@@ -42,10 +42,8 @@ pub(super) struct Connection {
     pub(super) is_copied: bool,
     /// See [`Addendum::Welcome`].
     pub(super) is_push_lost: bool,
-    /// As of the hello. Release 4847fd2 does not report it.
-    pub(super) uptime_ms: Option<u64>,
-    /// When the server started, in Unix milliseconds of the leaf's clock.
-    pub(super) running_since: Option<i64>,
+    /// See [`Addendum::Welcome`]. Release 4847fd2 reports none.
+    pub(super) runs: Vec<Boot>,
 }
 
 pub(super) struct Ended {
@@ -81,12 +79,12 @@ impl Connection {
                 (FromHub::Grant(grant), addendum) => (grant, addendum),
                 _ => return Err(unexpected()),
             };
-            let (token_actor, url, is_push_lost, uptime_ms) = match addendum {
-                Some(Addendum::Welcome { token_actor, url, is_push_lost, uptime_ms }) => {
-                    (token_actor, Some(url), is_push_lost, Some(uptime_ms))
+            let (token_actor, url, is_push_lost, runs) = match addendum {
+                Some(Addendum::Welcome { token_actor, url, is_push_lost, runs }) => {
+                    (token_actor, Some(url), is_push_lost, runs)
                 }
                 Some(Addendum::TokenLost | Addendum::Copied | Addendum::PushLost | Addendum::CreationsPurged)
-                | None => (None, None, false, None),
+                | None => (None, None, false, Vec::new()),
             };
             link.has_progress = url.is_some();
             Ok(Self {
@@ -101,8 +99,7 @@ impl Connection {
                 url,
                 is_copied: false,
                 is_push_lost,
-                uptime_ms,
-                running_since: None,
+                runs,
             })
         };
         timeout(OPEN_TIMEOUT, open).await.map_err(|_| timed_out())?

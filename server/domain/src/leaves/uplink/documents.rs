@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use knot_engine::documents::{Actor, AutomergeDocument, Document, DocumentId, Edit};
 use knot_engine::transfer::{Export, Holding, Scan, StoredDocument, Transfer};
-use knot_engine::{ChangeHash, EditRequest, EtagMatch, NodeId, Precondition};
+use knot_engine::{Boot, ChangeHash, EditRequest, EtagMatch, NodeId, Precondition};
 use knot_node::handle::ServerEngine;
 use tokio::time::Instant;
 
@@ -187,7 +187,7 @@ impl<'a> Backlog<'a> {
         for (stored, with_latest_actor) in purged {
             match creators.remove(&stored.id) {
                 Some(creator) => self.on_purged_creation(connection, stored.id, creator).await?,
-                None => self.on_purged(connection.running_since, stored, with_latest_actor).await?,
+                None => self.on_purged(connection.runs.first().copied(), stored, with_latest_actor).await?,
             }
         }
         if has_creations {
@@ -197,15 +197,15 @@ impl<'a> Backlog<'a> {
     }
 
     /// Removes a document that has changes of a purged actor. The purge is of this very document, unless a restore has
-    /// brought back the tombstone of an earlier one.
+    /// brought back the tombstone of an earlier one. `run` is the server's.
     async fn on_purged(
         &mut self,
-        running_since: Option<i64>,
+        run: Option<Boot>,
         stored: StoredDocument,
         with_latest_actor: bool,
     ) -> Result<(), Ended> {
         let (is_in_doubt, may_be_restored) =
-            self.store.inspect(|saved| (saved.is_in_doubt, saved.may_have_missed_restore(running_since)));
+            self.store.inspect(|saved| (saved.is_in_doubt, run.is_none_or(|run| !saved.synced_runs.contains(&run))));
         if stored.is_live() && is_in_doubt {
             return self.replace(stored.id, &Reason::DeletedOrLost, true, false).await;
         }

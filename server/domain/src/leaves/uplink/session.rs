@@ -17,7 +17,7 @@ use super::documents::Backlog;
 use super::mirror::Mirror;
 use super::reason::Reason;
 use super::resend::Resend;
-use super::store::{Saved, Store};
+use super::store::Store;
 use crate::accounts::{AccountError, Secret};
 use crate::leaves::catalog::{Bucket, Catalog, fingerprint};
 use crate::leaves::link::HEARTBEAT;
@@ -186,14 +186,8 @@ impl<'a> Session<'a> {
             return Ok(self.selection.patterns().is_empty());
         }
         store.save(|saved| saved.is_in_doubt = false).await?;
-        let (now, running_since) = (store.accounts.now(), self.connection.running_since);
-        let is_outdated = |saved: &Saved| {
-            saved.synced_at.is_none_or(|at| at.abs_diff(now) > CONTACT_MS || Some(at) < running_since.min(Some(now)))
-        };
-        if store.inspect(is_outdated) {
-            // An earlier time is safe, so a full disk need not end the session.
-            store.save(|saved| saved.synced_at = Some(now)).await.ok();
-        }
+        // Outdated runs only make the leaf list more, so a full disk need not end the session.
+        store.save(|saved| saved.synced_runs.clone_from(&self.connection.runs)).await.ok();
         if self.selection == store.configured {
             return Ok(true);
         }

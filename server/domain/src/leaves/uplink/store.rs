@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use knot_engine::documents::{Actor, AutomergeDocument, DocumentId, Editor, Scope};
 use knot_engine::transfer::{Additions, Scan, StoredDocument, Transfer};
-use knot_engine::{ClusterId, EditError, ReadError, Summary, Table, Unplaced, UnplacedReason, Write};
+use knot_engine::{Boot, ClusterId, EditError, ReadError, Summary, Table, Unplaced, UnplacedReason, Write};
 use knot_node::handle::{Handle, ServerEngine, Stopped};
 use knot_node::storage::{Query, Storage, StorageError, for_each_row, read_meta};
 use serde::{Deserialize, Serialize};
@@ -62,8 +62,9 @@ pub(super) struct Saved {
     pub(super) is_unreadable: bool,
     /// The cluster may have lost changes that it had confirmed. The next complete sync settles that.
     pub(super) is_in_doubt: bool,
-    /// Unix milliseconds of a moment at which the cluster held all that the leaf held. Later ones may be unrecorded.
-    pub(super) synced_at: Option<i64>,
+    /// Runs of servers that were in the cluster when it held all that the leaf held. A restore from a copy of the data
+    /// folder leaves no trace but a new run.
+    pub(super) synced_runs: Vec<Boot>,
     pub(super) token_actor: Option<Vec<u8>>,
     pub(super) last_push: Option<LastPush>,
     pub(super) last_refused: u64,
@@ -76,12 +77,6 @@ impl Saved {
     pub(super) fn has_fetched(&self, collection: &str) -> bool {
         self.fetched.as_ref().is_some_and(|fetched| fetched.matches(collection))
             && !self.incomplete.contains(collection)
-    }
-
-    /// Whether a server that has been running since this time may have been restored to before the leaf's last sync.
-    /// A restore from a copy of the data folder leaves no other trace.
-    pub(super) fn may_have_missed_restore(&self, running_since: Option<i64>) -> bool {
-        running_since.zip(self.synced_at).is_none_or(|(running_since, synced_at)| running_since > synced_at)
     }
 
     pub(super) fn has_fetched_all(&self, selection: &Selection) -> bool {

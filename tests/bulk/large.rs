@@ -1,5 +1,7 @@
 //! Documents that exceed one change come back through imports, restores and `state set`.
 
+use std::io::Write;
+use std::net::TcpStream;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -120,29 +122,42 @@ fn a_full_document_is_replaced_and_a_larger_one_changes_nothing() {
     assert_eq!(server.client().get(BIG).etag(), etag);
 }
 
+/// Kills and restarts the server while it creates the document. Returns the part that it has written.
+fn interrupt(server: &mut Server, value: &Value) -> Value {
+    let line = json!({"key": "big", "value": value}).to_string();
+    let head = format!(
+        "POST /api/documents/d HTTP/1.1\r\nhost: localhost\r\nauthorization: Bearer {}\r\ncontent-length: {}\r\n\r\n",
+        std::fs::read_to_string(server.data_dir().join("admin.token")).unwrap().trim(),
+        line.len()
+    );
+    // The kill races with the last step.
+    wait_for("an interrupted write", TIMEOUT * 5, || {
+        let mut stream = TcpStream::connect(server.address()).unwrap();
+        stream.write_all((head.clone() + &line).as_bytes()).unwrap();
+        let exists = || server.client().get("/api/documents/d").text().contains("big").then_some(());
+        wait_for("the first step", TIMEOUT, exists);
+        server.kill();
+        server.restart();
+        let part = server.client().get(BIG).json();
+        if part == *value {
+            server.client().delete(BIG).expect(200);
+        }
+        (part != *value).then_some(part)
+    })
+}
+
 #[test]
 fn an_interrupted_creation_can_be_repeated() {
-    let server = standalone();
-    let client = server.client();
-    let rows: Vec<Value> = (0..3).map(|_| json!({"x": text("x", 600_000), "y/~": text("y", 600_000)})).collect();
+    let mut server = standalone();
+    let rows: Vec<Value> = (0..8).map(|_| json!({"x": text("x", 600_000), "y/~": text("y", 600_000)})).collect();
     let value = json!({"a": 1, "rows": rows});
-    import(&server, &value, "--mode create", 0);
-    let history = client.get(&format!("{BIG}/history")).json();
-    let hashes: Vec<&str> =
-        history["data"].as_array().unwrap().iter().map(|row| row["hash"].as_str().unwrap()).collect();
-    let mut parts: Vec<Value> = hashes.iter().map(|hash| client.get(&format!("{BIG}?at={hash}")).json()).collect();
-    parts.retain(|part| *part != value);
-    assert_eq!(parts.len(), 5);
-    // Each of these versions is what a crash can leave.
-    for (part, mode) in parts.iter().zip(["create", "merge", "create", "replace"].iter().cycle()) {
-        client.delete(BIG).expect(200);
-        import(&server, part, "", 0);
+    for mode in ["create", "merge", "create", "replace"] {
+        assert_eq!(interrupt(&mut server, &value)["a"], 1);
         assert_has(&import(&server, &value, &format!("--mode {mode} --dry-run"), 0), " 1 changed");
         assert_has(&import(&server, &value, &format!("--mode {mode}"), 0), " 1 changed");
         assert_holds(&server, &value);
+        server.client().delete(BIG).expect(200);
     }
-    assert_has(&import(&server, &json!({"other": value}), "--mode create", 0), " 1 unchanged");
-    assert_holds(&server, &value);
 }
 
 #[test]
@@ -155,6 +170,14 @@ fn a_complete_document_is_not_taken_for_an_interrupted_one() {
     server.client().patch(BIG, "application/merge-patch+json", &json!({"c": null})).expect(200);
     assert_has(&import(&server, &value, "--mode create", 0), " 1 unchanged");
     assert_holds(&server, &json!({"a": 1, "b": value["b"]}));
+    // An earlier version of a growing array equals the first steps of a later one.
+    let list = |length: usize| json!({"list": vec![text("x", 600_000); length]});
+    for length in [4, 2] {
+        server.client().delete(BIG).expect(200);
+        import(&server, &list(length), "", 0);
+    }
+    assert_has(&import(&server, &list(4), "--mode create", 0), " 1 unchanged");
+    assert_holds(&server, &list(2));
 }
 
 #[test]
@@ -184,22 +207,24 @@ fn a_creation_that_another_user_repeats_on_another_server_reads_as_one() {
 fn an_import_on_two_servers_inserts_each_element_once() {
     let mut servers = cluster::start(Setup::cluster(&["au"; 2]));
     servers[0].client().put(BIG, &json!({"list": []})).expect(201);
-    cluster::wait_until_equal(&servers, TIMEOUT);
     let list =
         |letters: &str| json!({"list": letters.chars().map(|one| text(&one.to_string(), 600_000)).collect::<Vec<_>>()});
-    // The first server gets as far as an interrupted import of the whole list would.
-    servers[1].kill();
-    import(&servers[0], &list("ab"), "", 0);
-    servers[0].kill();
-    servers[1].restart();
-    import(&servers[1], &list("abcd"), "", 0);
-    servers[0].restart();
-    cluster::wait_until_equal(&servers, TIMEOUT);
-    servers.iter().for_each(|server| assert_holds(server, &list("abcd")));
+    let import_on_both = |servers: &mut Vec<Server>| {
+        cluster::wait_until_equal(servers.iter(), TIMEOUT);
+        // The first server gets as far as an interrupted import of the whole list would.
+        servers[1].kill();
+        import(&servers[0], &list("ab"), "", 0);
+        servers[0].kill();
+        servers[1].restart();
+        import(&servers[1], &list("abcd"), "", 0);
+        servers[0].restart();
+        cluster::wait_until_equal(servers.iter(), TIMEOUT);
+        servers.iter().for_each(|server| assert_holds(server, &list("abcd")));
+    };
+    import_on_both(&mut servers);
     // The document remembers the keys of those steps.
     servers[1].client().put(BIG, &json!({"list": []})).expect(200);
-    import(&servers[1], &list("abcd"), "", 0);
-    assert_holds(&servers[1], &list("abcd"));
+    import_on_both(&mut servers);
 }
 
 #[test]

@@ -6,18 +6,20 @@
 //! interrupted write continues it.
 //!
 //! A write that spares existing documents must still continue its own creation, so [`is_interrupted`] recognises one by
-//! its value and its history. A mark in the document would not do: if the write is repeated on a server that lacks
+//! its value, its history and the idempotency key of its first change. A mark in the document would not do: if the write is repeated on a server that lacks
 //! the first attempt, the merge would bring that attempt's mark back.
 
 mod plan;
 
 use std::collections::BTreeMap;
 
-use knot_engine::documents::{DocumentId, Edit, EditRefused, Editor, IdempotencyKey, JSON_NODES_MAX};
+use knot_engine::documents::{
+    DocumentId, Edit, EditRefused, Editor, IDEMPOTENCY_KEYS_KEPT, IdempotencyKey, JSON_NODES_MAX,
+};
 use knot_engine::{
     DocumentView, EditError, EditRequest, Edited, Etag, EtagMatch, HistoryEntry, Precondition, ReadError,
 };
-use knot_node::handle::{Handle, Stopped};
+use knot_node::handle::{Handle, ServerEngine, Stopped};
 use serde_json::{Map, Value};
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -91,21 +93,40 @@ pub(super) async fn is_interrupted(
     };
     // The same value results if a user has removed the end of the complete document, but from more changes.
     let first = summary.changes.saturating_sub(steps * CONCURRENT_ATTEMPTS_MAX + 1);
-    let history = handle.history_part(summary.id.clone(), first..summary.changes).await?;
-    Ok(history.map(|history| edits_since_creation(&history) <= steps).map_err(|_| EditError::Busy))
+    let Ok(history) = handle.history_part(summary.id.clone(), first..summary.changes).await? else {
+        return Ok(Err(EditError::Busy));
+    };
+    let Some(creation) = creation_within(&history, steps) else { return Ok(Ok(false)) };
+    // It also results from the complete write of a shorter value, whose creation has another key. A retry is answered
+    // before its precondition is checked, and this one never holds, so nothing is written.
+    let precondition = Precondition { if_match: Some(EtagMatch::OneOf(Vec::new())), if_none_match: None };
+    let retry =
+        EditRequest { precondition, ..EditRequest::new(summary.id.clone(), Edit::Put(Plan::creation(target).0)) };
+    Ok(match handle.edit_once(None, retry, creation_key(target, creation.deps.clone())).await? {
+        Ok(_) => Ok(true),
+        Err(EditError::Precondition { .. }) => Ok(false),
+        Err(error) => Err(error),
+    })
 }
 
-/// The longest chain of edits that ends the history. `u32::MAX` if one begins before `history` does.
-fn edits_since_creation(history: &[HistoryEntry]) -> u32 {
-    let (mut lengths, mut heads) = (BTreeMap::new(), BTreeMap::new());
-    for HistoryEntry { hash, deps, kind, .. } in history {
+/// The change that created the document, if no chain of edits from there to the end of the history exceeds `edits`.
+fn creation_within(history: &[HistoryEntry], edits: u32) -> Option<&HistoryEntry> {
+    let (mut lengths, mut heads, mut creation) = (BTreeMap::new(), BTreeMap::new(), None);
+    for entry @ HistoryEntry { hash, deps, kind, .. } in history {
         let before = deps.iter().map(|dep| lengths.get(dep).copied().unwrap_or(u32::MAX)).max().unwrap_or(0);
         let length = if *kind == "delete" { 0 } else { before.saturating_add(1) };
         heads.retain(|head, _| !deps.contains(*head));
         heads.insert(hash, length);
         lengths.insert(hash, length);
+        creation = if length == 1 { Some(entry) } else { creation };
     }
-    heads.into_values().max().unwrap_or(u32::MAX)
+    creation.filter(|_| heads.values().all(|length| *length <= edits))
+}
+
+/// Names the creation of `target` after the deletes with these hashes.
+fn creation_key(target: &Value, mut deletes: Vec<String>) -> IdempotencyKey {
+    deletes.sort_unstable();
+    IdempotencyKey::shared(format!("{} {target}", deletes.join(",")).as_bytes())
 }
 
 /// RFC 7396.
@@ -220,7 +241,7 @@ impl Steps<'_> {
             }
             None => {
                 let (first, plan) = Plan::creation(target);
-                match self.edit(conditional(id, Edit::Put(first), None)).await? {
+                match self.create(first, target).await? {
                     Ok(edited) => {
                         *created = true;
                         (edited.etag, plan)
@@ -230,32 +251,46 @@ impl Steps<'_> {
             }
         };
         loop {
-            let mut step = conditional(id, Edit::JsonPatch(plan.next_step()), Some(etag));
+            let patch = plan.next_step();
+            let hash = blake3::hash(patch.to_string().as_bytes());
+            let mut step = conditional(id, Edit::JsonPatch(patch), Some(etag));
             if plan.is_done() {
                 // A server that holds the last change holds all.
                 (step.replicas, step.timeout) = (self.request.replicas, self.request.timeout);
             }
-            match self.step(step).await? {
+            match self.step(step, &hash).await? {
                 Ok(edited) if !plan.is_done() => etag = edited.etag,
                 outcome => return Ok(outcome.map(|edited| Edited { created: *created, ..edited })),
             }
         }
     }
 
-    /// An interrupted write may be repeated by any user, on a server that lacks its steps. Equal keys make the elements
-    /// that both insert the same elements, instead of two copies.
-    async fn step(&self, request: EditRequest) -> Result<Result<Edited, EditError>, Stopped> {
-        let Edit::JsonPatch(patch) = &request.edit else { return self.edit(request).await };
-        let key = IdempotencyKey::shared(patch.to_string().as_bytes());
-        match self.handle.edit_once(self.editor.clone(), request.clone(), key).await? {
-            // The document remembers the key from an earlier write of the same value.
-            Ok(Edited { changed: false, .. }) => self.edit(request).await,
-            outcome => Ok(outcome),
-        }
+    /// Writes the value with which a new document begins.
+    async fn create(&self, first: Value, target: &Value) -> Result<Result<Edited, EditError>, Stopped> {
+        let id = self.request.document.clone();
+        let request = conditional(&id, Edit::Put(first), None);
+        let heads =
+            move |engine: &mut ServerEngine, _| engine.stored(&id).heads().iter().map(ToString::to_string).collect();
+        let key = creation_key(target, self.handle.look(heads).await?);
+        Ok(match self.handle.edit_once(self.editor.clone(), request, key).await? {
+            // An equal write has come first.
+            Ok(Edited { changed: false, etag, .. }) => Err(EditError::Precondition { current: Some(etag) }),
+            outcome => outcome,
+        })
     }
 
-    async fn edit(&self, request: EditRequest) -> Result<Result<Edited, EditError>, Stopped> {
-        self.handle.edit_by(self.editor.clone(), request).await
+    /// An interrupted write may be repeated by any user, on a server that lacks its steps. Equal keys make the elements
+    /// that both insert the same elements, instead of two copies.
+    async fn step(&self, request: EditRequest, patch: &blake3::Hash) -> Result<Result<Edited, EditError>, Stopped> {
+        let mut earlier = 0;
+        loop {
+            let key = IdempotencyKey::shared(format!("{earlier} {patch}").as_bytes());
+            match self.handle.edit_once(self.editor.clone(), request.clone(), key).await? {
+                // The document remembers the key from an earlier write of this step. Both servers take the next one.
+                Ok(Edited { changed: false, .. }) if earlier < IDEMPOTENCY_KEYS_KEPT => earlier += 1,
+                outcome => return Ok(outcome),
+            }
+        }
     }
 }
 

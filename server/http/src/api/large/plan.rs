@@ -19,11 +19,6 @@ use crate::pointer::{escape, unescape};
 
 /// The estimated size of a step's change. Only a single string exceeds it.
 const STEP_BYTES_MAX: usize = CHANGE_BYTES_MAX / 2;
-/// A step takes a large string beyond [`STEP_BYTES_MAX`] rather than stay below this size. A small first step could
-/// equal a complete document by chance.
-const STEP_BYTES_MIN: usize = STEP_BYTES_MAX / 2;
-/// The limit of such a step. It leaves room for the change's header.
-const STRETCHED_BYTES_MAX: usize = CHANGE_BYTES_MAX - (16 << 10);
 /// What a change spends on a field or element besides its content, at most.
 const NODE_BYTES: usize = 64;
 /// The pointers of one step. They repeat long field names, which the change does not.
@@ -132,9 +127,10 @@ impl<'a> Plan<'a> {
         let (mut step, mut change_bytes, mut pointers_bytes) = (Vec::new(), 0, 0);
         while pointers_bytes < POINTERS_BYTES_MAX {
             let queue = if self.shrinking.is_empty() { &mut self.growing } else { &mut self.shrinking };
-            let bytes_max = if change_bytes < STEP_BYTES_MIN { STRETCHED_BYTES_MAX } else { STEP_BYTES_MAX };
             change_bytes += queue.front().map_or(0, Operation::change_bytes);
-            let Some(operation) = queue.pop_front_if(|_| step.is_empty() || change_bytes <= bytes_max) else { break };
+            let Some(operation) = queue.pop_front_if(|_| step.is_empty() || change_bytes <= STEP_BYTES_MAX) else {
+                break;
+            };
             let pointer = operation.place.pointer();
             pointers_bytes += pointer.len();
             step.push((pointer, operation));

@@ -67,7 +67,10 @@ impl Drop for Disk {
 #[test]
 fn a_member_with_a_full_disk_is_stalled_for_the_others() {
     let mut servers: Vec<Server> = Setup::cluster(&["au", "au"]).into_iter().map(Server::prepare).collect();
-    let Ok(disk) = Disk::mount(&servers[1].data_dir()) else { return say("SKIPPED the full disk of a member") };
+    let disk = match Disk::mount(&servers[1].data_dir()) {
+        Ok(disk) => disk,
+        Err(why) => return skip("the full disk of a member", &["tmpfs"], &why),
+    };
     servers.iter_mut().for_each(Server::restart);
     support::cluster::wait_until_alive(&servers);
     let ballast = disk.fill();

@@ -129,6 +129,22 @@ fn local_commands_accept_a_shared_certificate_that_omits_the_listen_address() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn a_shared_certificate_covers_the_advertised_host() {
+    let mut setup = Setup::cluster(&["au"]).remove(0);
+    (setup.host, setup.tls) = ([127, 0, 0, 9].into(), Some("use_tls = true\nshared = true".to_owned()));
+    let cluster = setup.cluster.as_mut().unwrap();
+    (cluster.address, cluster.peers) = (cluster.address.replace("127.0.0.1", "127.0.0.9"), Vec::new());
+    let (url, mut server) = (setup.url(), Server::prepare(setup));
+    let config = fs::read_to_string(server.config()).unwrap();
+    fs::write(server.config(), config.replace(&url, "https://knot.example.com")).unwrap();
+    server.spawn();
+    wait_for("the shared certificate", START_TIMEOUT, || server.log().find("installed the shared certificate"));
+    let certificate = server.data_dir().join("cert.pem");
+    Shell::new().expect(&format!("knot ping --server {url} --cacert {}", certificate.display()), 0, "ok");
+}
+
+#[test]
 fn a_server_notifies_systemd_and_serves_while_it_drains() {
     let shell = Shell::new();
     let socket = UnixDatagram::bind(shell.path("notify")).unwrap();

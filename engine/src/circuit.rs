@@ -28,9 +28,12 @@ pub const CIRCUITS_MAX: usize = 256;
 /// Carried circuits per opener, and inbound circuits per carrier.
 pub const CIRCUITS_OF_ONE_MAX: usize = 32;
 
+/// Identifies a circuit at its opener, its carrier and its target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct CircuitId {
+    /// The node that requested the circuit.
     pub opener: NodeId,
+    /// The node that the opener wants to reach.
     pub target: NodeId,
     /// Unique within the opener's run, and probably across runs.
     pub number: u64,

@@ -57,6 +57,7 @@ use self::sessions::Sessions;
 /// The reason for a timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TimerKind {
+    /// A timer of the membership protocol.
     Membership(crate::membership::TimerKind),
     /// Root comparison or retention work.
     Roots,
@@ -64,6 +65,7 @@ pub enum TimerKind {
     Pull,
     /// An edit waiting for replicas.
     Replicas,
+    /// A pending write of the member table to storage.
     Members,
     /// The idle session sweep.
     Streams,
@@ -273,11 +275,13 @@ impl<D: Document> Engine<D> {
         self.settle(now);
     }
 
+    /// Takes the result of an [`Output::Verify`] job.
     pub fn handle_verdict(&mut self, verdict: Verdict<D>, now: Instant) {
         self.replica.verdict(verdict, now, &mut self.stats);
         self.settle(now);
     }
 
+    /// Does the work that is due at `now`. Calling it early is harmless.
     pub fn handle_timeout(&mut self, now: Instant) {
         if self.started {
             if self.membership.poll_timeout().is_some_and(|(at, _)| at <= now) {

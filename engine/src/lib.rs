@@ -13,6 +13,8 @@
 //!
 //! It is deterministic: the same seed and calls produce the same bytes in any process.
 
+#![deny(missing_docs)]
+
 mod api;
 pub mod causal;
 mod circuit;

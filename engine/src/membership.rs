@@ -56,11 +56,15 @@ use crate::time::Instant;
 /// A node's self-description, spread by gossip.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Record {
+    /// The node's identity, which survives restarts.
     pub node: NodeId,
+    /// Identifies the run of the node that published this record.
     pub boot: Boot,
     /// Orders the records of one node. Only that node raises it.
     pub incarnation: Incarnation,
+    /// The name that operators see. Duplicates are reported by [`Action::NameTaken`], not rejected.
     pub name: String,
+    /// Selects the zone scope that the node replicates. Probes between zones may take longer before they time out.
     pub zone: String,
     /// Listen addresses, preferred first.
     pub addresses: Vec<Address>,
@@ -85,6 +89,7 @@ pub const MEMBERS_MAX: usize = 16_384;
 /// A member's status. At equal incarnations the later variant wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Status {
+    /// Not under suspicion.
     Alive,
     /// Missed direct and indirect probes, and may still refute.
     Suspect,
@@ -97,7 +102,9 @@ pub enum Status {
 /// The local view of a member.
 #[derive(Clone, Debug)]
 pub struct Member {
+    /// The member's latest known self-description.
     pub record: Arc<Record>,
+    /// What this node believes. Other nodes may differ until gossip reaches them.
     pub status: Status,
     /// When `status` last changed.
     pub since: Instant,
@@ -105,6 +112,7 @@ pub struct Member {
     pub last_seen: Option<Instant>,
     /// Smoothed round-trip time of probes.
     pub rtt: Option<Duration>,
+    /// `None` until a probe reply has allowed a comparison of the wall clocks.
     pub clock: Option<ClockOffset>,
     /// Whether datagrams from its current boot are arriving.
     pub datagrams: bool,

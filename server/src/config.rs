@@ -39,6 +39,7 @@ pub use self::settings::{SETTINGS, Setting};
 pub use self::source::{known_variables, unknown_variables};
 pub use self::value::parse_duration;
 
+/// The name of the configuration file that is searched for if no path is given.
 pub const FILE_NAME: &str = "knot.toml";
 /// Default retention of failed members (serf's `reconnect_timeout`).
 pub const FAILED_RETENTION: Duration = Duration::from_secs(72 * 3600);
@@ -50,12 +51,17 @@ const SHUTDOWN_DELAY_MAX: Duration = Duration::from_secs(60);
 /// A validated configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
+    /// Where the HTTP API listens; `127.0.0.1:3000` by default.
     pub listen: HostPort,
     /// The API's public URL.
     pub url: Option<String>,
+    /// Selects the zone scope that this server replicates. Defaults to the host name.
     pub zone: String,
+    /// The name that operators see. Defaults to the host name.
     pub name: String,
+    /// The folder of the store and the server's secrets; `./knot-data` by default.
     pub data_dir: PathBuf,
+    /// The format of log lines.
     pub log: LogFormat,
     /// How long the server keeps serving after a stop signal, while readiness checks fail.
     pub shutdown_delay: Duration,
@@ -69,15 +75,19 @@ pub struct Config {
     pub origin: Option<OriginConfig>,
     /// Also applies to a standalone server.
     pub allow_leaf_nodes: bool,
+    /// The Argon2 parameters for new password hashes.
     pub password_cost: PasswordCost,
     /// Allows storing tokens encrypted with the user's password.
     pub reveal_tokens: bool,
     /// Proxies trusted to report the client address.
     pub trusted_proxies: Vec<IpNet>,
+    /// Where to look for the container runtime that runs spaces.
     pub spaces: Sockets,
     /// Whether this server may run coordinated tasks.
     pub coordinator: bool,
+    /// `None` if no backups are scheduled.
     pub backup: Option<BackupConfig>,
+    /// The values that templates see under `.server`.
     pub server_variables: ServerVariables,
     /// How long changes and deleted documents are kept.
     pub retention: Retention,
@@ -85,13 +95,17 @@ pub struct Config {
     pub login_history: Option<Duration>,
 }
 
+/// How the server writes its log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LogFormat {
+    /// Lines for people to read.
     #[default]
     Text,
+    /// One JSON object on each line.
     Json,
 }
 
+/// The settings of `[server.cluster]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterConfig {
     /// Name and key determine the cluster id.
@@ -104,24 +118,35 @@ pub struct ClusterConfig {
     pub keys: KeyRing,
     /// Seeds, dialed at startup and while alone.
     pub peers: Vec<Endpoint>,
+    /// How to verify the certificates of `wss://` peers.
     pub trust: Trust,
+    /// Whether to compress traffic between servers. On by default.
     pub compression: bool,
+    /// How long a failed server stays listed; 72 hours by default.
     pub failed_retention: Duration,
+    /// Whether leaves may connect. On by default.
     pub allow_leaf_nodes: bool,
 }
 
+/// A configuration, with what was learned while loading it.
 #[derive(Clone, Debug)]
 pub struct Loaded {
+    /// The validated settings, after environment variables have overridden the file.
     pub config: Config,
+    /// The file that was read, if any.
     pub source: Option<PathBuf>,
+    /// Messages for the operator that do not prevent a start.
     pub warnings: Vec<String>,
+    /// Which settings fell back to the host name.
     pub host_defaults: HostDefaults,
 }
 
 /// Settings that defaulted to the host name. A restarted server keeps their previous values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HostDefaults {
+    /// The zone was not configured.
     pub zone: bool,
+    /// The server's name was not configured.
     pub name: bool,
 }
 

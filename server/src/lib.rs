@@ -1,5 +1,7 @@
 //! The knot server: engine driver, storage, HTTP API and command line.
 
+#![deny(missing_docs)]
+
 mod backups;
 pub mod cli;
 pub mod config;

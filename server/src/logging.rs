@@ -13,11 +13,14 @@ pub const FILTER_VARIABLE: &str = "KNOT_LOG_FILTER";
 /// Automerge opens an `info` span per change, which wastes formatting.
 const FILTER_DEFAULT: &str = "info,automerge=warn";
 
+/// Why logging could not be set up.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LoggingError {
+    /// The log filter in the environment cannot be parsed.
     #[error("variable {FILTER_VARIABLE}: {0}")]
     Filter(#[from] tracing_subscriber::filter::ParseError),
+    /// The process already has a global logger.
     #[error(transparent)]
     Started(#[from] TryInitError),
 }

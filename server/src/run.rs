@@ -34,18 +34,25 @@ pub(crate) const SHARED_WITHOUT_EFFECT: &str =
     "`shared` in [server.tls] has no effect: it requires TLS and a cluster key";
 /// A server's environment.
 pub struct Platform<N> {
+    /// The operating system's network, or a simulated one.
     pub network: N,
+    /// The store, already open.
     pub storage: Arc<dyn Storage>,
+    /// The private key that proves this node's identity to its peers.
     pub node_key: NodeKey,
     /// The HTTP API's admin token.
     pub token: Arc<str>,
+    /// `None` if the API serves plain HTTP.
     pub tls: Option<ServerTls>,
+    /// Opens WebSockets to peers, or to a leaf's origin.
     pub dialer: Dialer,
     /// Must be unique per start.
     pub seed: Seed,
     /// Used for timestamps.
     pub wall: WallClock,
+    /// Receives the API's requests to reload the configuration. `None` if reloading is not supported.
     pub reload: Option<Reload>,
+    /// The simulator's controls. `None` in production.
     pub simulated: Option<Simulated>,
 }
 
@@ -58,34 +65,58 @@ impl<N> std::fmt::Debug for Platform<N> {
 /// Handles of a running server.
 #[derive(Clone, Debug)]
 pub struct Running {
+    /// Reads and edits documents without the HTTP API.
     pub handle: Handle,
+    /// Users, roles, tokens and logins.
     pub accounts: Arc<Accounts>,
+    /// The service that manages spaces.
     pub spaces: Arc<Spaces>,
+    /// The address that the HTTP API is bound to, with the actual port.
     pub http: SocketAddr,
+    /// The API's public URL: the configured one, or else a derived one.
     pub url: String,
     /// In order of preference.
     pub advertised: Vec<Address>,
 }
 
+/// Why a server could not start serving, or stopped unasked.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RunError {
+    /// The HTTP port could not be bound.
     #[error("cannot listen on {address} for HTTP: {source}; change `listen` in [server], or free the port")]
-    Http { address: String, source: std::io::Error },
+    Http {
+        /// The address that was tried.
+        address: String,
+        /// The operating system's error.
+        source: std::io::Error,
+    },
+    /// The TCP or UDP port for peers could not be bound.
     #[error(
         "cannot listen on {address} for other servers: {source}; change `bind_addr` in [server.cluster], or free the port"
     )]
-    Cluster { address: String, source: std::io::Error },
+    Cluster {
+        /// The address that was tried.
+        address: String,
+        /// The operating system's error.
+        source: std::io::Error,
+    },
+    /// Argon2 rejected the configured cost.
     #[error("invalid password hashing parameters: {0}; change [server.accounts]")]
     Passwords(#[from] argon2::Error),
+    /// The operating system refused to create a thread.
     #[error("cannot start a thread: {0}")]
     Thread(std::io::Error),
+    /// The store could not be read or written.
     #[error(transparent)]
     Storage(#[from] StorageError),
+    /// Stored data that the server needs at startup cannot be decoded.
     #[error(transparent)]
     Corrupt(#[from] Corrupt),
+    /// A task panicked. Holds a description of the panic.
     #[error("a server task panicked, which is a bug in knot: {0}")]
     Panicked(String),
+    /// The store failed while the server was running.
     #[error("storage failed: nothing after the failure was acknowledged; restart the server to recover")]
     StorageFailed,
 }

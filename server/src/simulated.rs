@@ -14,9 +14,13 @@ pub use knot_node::hooks::{Defect, Later};
 pub struct Simulated {
     /// How long the next commit takes.
     pub commit_takes: Arc<dyn Fn() -> Duration + Send + Sync>,
+    /// Adjusts the engine's configuration before the engine starts.
     pub tune: Arc<dyn Fn(&mut knot_engine::Config) + Send + Sync>,
+    /// The planted bugs to enable in the engine.
     pub faults: Faults,
+    /// The planted bug to enable outside the engine.
     pub defect: Option<Defect>,
+    /// A simulated container runtime for spaces. With `None`, the server has no runtime.
     pub containers: Option<Arc<dyn Containers>>,
     /// Generates messages of a future protocol version after each frame.
     pub later: Option<Arc<dyn Fn() -> Later + Send + Sync>>,

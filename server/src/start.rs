@@ -38,21 +38,29 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(24 * 3_600);
 /// A disk that needs more salvages per process must be replaced.
 const SALVAGES_MAX: usize = 8;
 
+/// Why the server process could not start, or ended with an error.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
+    /// The data folder or its store could not be opened or read.
     #[error(transparent)]
     Storage(#[from] StorageError),
+    /// The node key or the admin token could not be read or created.
     #[error(transparent)]
     Secret(#[from] SecretError),
+    /// The TLS setup failed.
     #[error(transparent)]
     Tls(#[from] TlsError),
+    /// The data folder was used in another role than the configured one, such as by a leaf. Holds the explanation.
     #[error("{0}, or set another `data_dir` in [server]")]
     WrongRole(&'static str),
+    /// The operating system supplied no random bytes.
     #[error("no randomness: {0}")]
     Random(#[from] getrandom::Error),
+    /// The asynchronous runtime could not be set up.
     #[error("cannot start the runtime: {0}")]
     Runtime(#[from] io::Error),
+    /// The server failed while it started its services, or later.
     #[error(transparent)]
     Run(#[from] RunError),
     /// Holds the path of the mark.

@@ -9,6 +9,8 @@
 //!
 //! All protocol logic is in the engine. Runs are deterministic: nothing depends on real time, threads or hash order.
 
+#![deny(missing_docs)]
+
 pub mod analysis;
 pub mod application;
 pub mod campaign;

@@ -20,11 +20,13 @@ impl<D: Document> Engine<D> {
         self.replica.become_leaf(editor);
     }
 
+    /// The document's durable state, which can be read on another thread. It has no heads if the document is unknown.
     #[must_use]
     pub fn stored(&self, document: &DocumentId) -> StoredDocument {
         self.replica.stored(document)
     }
 
+    /// Whether this node knows that the actor was purged in `scope`. False for a scope that it does not replicate.
     #[must_use]
     pub fn is_purged(&self, scope: &Scope, actor: &Actor) -> bool {
         self.replica.is_purged(scope, actor)
@@ -50,6 +52,7 @@ impl<D: Document> Engine<D> {
         self.transfers.done.pop_front()
     }
 
+    /// The documents in which this leaf has changes that the cluster has not confirmed.
     #[must_use]
     pub fn unsent(&self) -> &BTreeMap<DocumentId, Unsent> {
         self.replica.unsent()

@@ -18,6 +18,7 @@ use crate::time::Instant;
 use crate::wire::WIRE_VERSION;
 
 impl<D: Document> Engine<D> {
+    /// This node's own entry in the member table.
     #[must_use]
     pub fn me(&self) -> &Member {
         self.membership.me()
@@ -28,6 +29,7 @@ impl<D: Document> Engine<D> {
         self.membership.members()
     }
 
+    /// The local view of a member. `None` if the node is not in the member table.
     #[must_use]
     pub fn member(&self, node: &NodeId) -> Option<Member> {
         self.membership.member(node)
@@ -92,11 +94,13 @@ impl<D: Document> Engine<D> {
         }
     }
 
+    /// The id of this node's cluster. It is stored, so it survives restarts.
     #[must_use]
     pub fn cluster(&self) -> ClusterId {
         self.record.cluster
     }
 
+    /// The configured name. It affects the cluster id only at the first start.
     #[must_use]
     pub fn cluster_name(&self) -> &str {
         &self.config.cluster_name
@@ -169,6 +173,7 @@ impl<D: Document> Engine<D> {
         self.replica.index().sequence()
     }
 
+    /// The document counts and root hash of each scope in the local index.
     #[must_use]
     pub fn scopes(&self) -> Vec<ScopeStatus> {
         self.replica.index().scopes()
@@ -232,6 +237,7 @@ impl<D: Document> Engine<D> {
         self.membership.members().filter(|member| member.durable).count().saturating_sub(1)
     }
 
+    /// Counters since this engine was created.
     #[must_use]
     pub fn stats(&self) -> &Stats {
         &self.stats
@@ -275,6 +281,7 @@ impl<D: Document> Engine<D> {
         self.replica.cached_documents()
     }
 
+    /// The number of quarantined changes in all documents.
     #[must_use]
     pub fn quarantined_changes(&self) -> u64 {
         self.replica.index().quarantined()
@@ -290,6 +297,7 @@ impl<D: Document> Engine<D> {
         index.with_quarantined().collect()
     }
 
+    /// Whether storage has failed. A full disk does not count as a failure.
     #[must_use]
     pub fn is_storage_failed(&self) -> bool {
         self.replica.is_failed()

@@ -24,9 +24,11 @@ pub(super) struct Reading {
 /// How far a member's wall clock is ahead of this node's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClockOffset {
+    /// Negative if the member's clock is behind.
     pub ahead_ms: i64,
     /// Error bound: half the round trip plus 3 ms.
     pub within: Duration,
+    /// When the sample was taken.
     pub at: Instant,
 }
 

@@ -9,14 +9,17 @@ use super::records::Records;
 pub struct Config {
     /// Multiplied by the local health factor (1 to 9). The default of 1 s follows memberlist.
     pub probe_interval: Duration,
+    /// Lower bound of the direct probe timeout, which is otherwise four times the round-trip time.
     pub probe_timeout_min: Duration,
     /// Upper bound within a zone; also used until a round trip is measured. The default of 500 ms follows memberlist.
     pub probe_timeout_max: Duration,
+    /// Replaces `probe_timeout_max` for a member in another zone.
     pub cross_zone_timeout_max: Duration,
     /// Members asked to probe after a direct probe times out.
     pub indirect_probes: usize,
     /// The default of 200 ms follows memberlist.
     pub gossip_interval: Duration,
+    /// Members that receive each round of gossip.
     pub gossip_fanout: usize,
     /// Timeout of a fully confirmed suspicion, multiplied by log10(max(members, 10)).
     pub suspicion_min: Duration,
@@ -30,30 +33,37 @@ pub struct Config {
     pub seed_retry: Duration,
     /// Replaces `seed_retry` after `seed_patience` of isolation.
     pub seed_retry_slow: Duration,
+    /// How long an isolated node retries its seeds at the `seed_retry` interval.
     pub seed_patience: Duration,
     /// Interval for trying an unconnected seed while not isolated.
     pub seed_refresh: Duration,
     /// Initial reconnect backoff; doubles up to `connect_retry_max`.
     pub connect_retry_min: Duration,
+    /// Upper bound of the reconnect backoff.
     pub connect_retry_max: Duration,
     /// Retry interval for a better route to a connected member.
     pub better_retry: Duration,
+    /// How long a connection attempt may stay unanswered before it counts as failed.
     pub connect_timeout: Duration,
     /// How long the higher id waits for the lower to connect.
     pub connect_courtesy: Duration,
     /// Reconnect interval for members failed for longer than `failed_patience`.
     pub failed_retry: Duration,
+    /// How long a failed member is dialled with the normal backoff, before `failed_retry` applies.
     pub failed_patience: Duration,
     /// Interval of round-robin pings to suspect and failed members.
     pub failed_probe: Duration,
     /// How long a failed member stays listed.
     pub failed_retention: Duration,
+    /// How long a member that left stays listed.
     pub left_retention: Duration,
     /// How long a member from the previous run may stay silent before it fails.
     pub restored_grace: Duration,
+    /// Upper bound on the time spent announcing a graceful leave.
     pub leave_timeout: Duration,
     /// Largest cluster in which every pair of members keeps a stream.
     pub full_mesh: usize,
+    /// Lets engines in one process share equal records. The default shares nothing.
     pub records: Records,
 }
 

@@ -27,9 +27,11 @@ const LAYOUT: u8 = 1;
 /// A member that failed or stopped, and was not retired.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Missing {
+    /// The member's last known record.
     pub record: Arc<Record>,
     /// Whether it left gracefully.
     pub stopped: bool,
+    /// When it failed or stopped. `None` if this node's wall clock was not set.
     pub since: Option<Wall>,
 }
 
@@ -124,6 +126,7 @@ impl Departures {
 }
 
 impl Membership {
+    /// The missing members and vacated addresses that this node knows of.
     #[must_use]
     pub const fn departures(&self) -> &Departures {
         &self.departures

@@ -20,6 +20,7 @@ pub enum Evidence {
     Started,
     /// Refuted an accusation.
     Denied,
+    /// Suspected or declared failed, because nodes could not reach it.
     Accused(Accusation),
     /// Known from the previous run, and silent since.
     Unheard,
@@ -27,6 +28,7 @@ pub enum Evidence {
     Goodbye,
     /// Removed by force-leave.
     TakenOut {
+        /// The node that ordered the force-leave.
         by: NodeId,
     },
     /// Evicted.
@@ -64,6 +66,7 @@ impl Evidence {
         }
     }
 
+    /// The details of [`Self::Accused`]; `None` for any other evidence.
     #[must_use]
     pub const fn accusation(&self) -> Option<&Accusation> {
         if let Self::Accused(accusation) = self { Some(accusation) } else { None }

@@ -70,6 +70,7 @@ impl Timer {
 pub struct Stats {
     /// Suspicions raised locally.
     pub suspicions: u64,
+    /// Times this node raised its incarnation to override a claim about itself.
     pub refutations: u64,
     /// Table syncs started.
     pub syncs: u64,
@@ -79,6 +80,7 @@ pub struct Stats {
     pub disowned: u64,
     /// Records dropped because the table was full.
     pub table_full: u64,
+    /// Actions dropped because [`ACTIONS_MAX`] were already queued.
     pub actions_dropped: u64,
 }
 
@@ -467,6 +469,7 @@ impl Membership {
         matches!(self.phase, Phase::Fenced)
     }
 
+    /// A copy of the counters since startup.
     #[must_use]
     pub const fn stats(&self) -> Stats {
         self.stats

@@ -22,7 +22,9 @@ pub const BUCKETS: usize = 64;
 /// A message's transport.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Via {
+    /// Unreliable and unordered. A message holds at most [`DATAGRAM_BYTES_MAX`].
     Datagram,
+    /// The session with the member: reliable and ordered while it lasts.
     Stream,
 }
 
@@ -31,38 +33,53 @@ pub enum Via {
 pub enum Message {
     /// A direct probe.
     Ping {
+        /// Chosen by the sender, to match the reply to this probe.
         seq: u32,
         /// The sender's [`view_hash`](super::Membership::view_hash), little-endian.
         view: [u8; 8],
+        /// Piggybacked gossip, at most [`UPDATES_MAX`] updates.
         updates: Vec<Update>,
     },
+    /// The reply to a [`Message::Ping`].
     Ack {
+        /// The `seq` of the ping.
         seq: u32,
+        /// The sender's [`view_hash`](super::Membership::view_hash), little-endian.
         view: [u8; 8],
+        /// The sender's wall clock, from which the receiver estimates a [`ClockOffset`](super::ClockOffset).
         clock: Option<Wall>,
+        /// Piggybacked gossip, at most [`UPDATES_MAX`] updates.
         updates: Vec<Update>,
     },
     /// Requests an indirect probe.
     PingReq {
+        /// Chosen by the sender, to match the [`Message::Vouch`] or [`Message::Nack`] to its probe.
         seq: u32,
+        /// The member that the receiver should ping.
         target: NodeId,
     },
     /// The indirect probe succeeded.
     Vouch {
+        /// The `seq` of the [`Message::PingReq`].
         seq: u32,
     },
     /// The indirect probe failed.
     Nack {
+        /// The `seq` of the [`Message::PingReq`].
         seq: u32,
     },
+    /// Spreads updates between probes. It has no reply.
     Gossip {
+        /// At most [`UPDATES_MAX`] updates.
         updates: Vec<Update>,
     },
     /// Starts a table sync. Stream only.
     SyncDigest {
+        /// The sender's own record.
         record: Arc<Record>,
         /// Whether the receiver should send the differing buckets.
         answer: bool,
+        /// A hash of each bucket of the sender's table; exactly [`BUCKETS`] of them.
         buckets: Vec<u64>,
     },
     /// The sender's entries in some buckets, possibly in several parts. Stream only.
@@ -71,12 +88,16 @@ pub enum Message {
         mask: u64,
         /// Requests the receiver's entries. Set on the last part only.
         answer: bool,
+        /// At most [`SYNC_UPDATES_MAX`] entries.
         updates: Vec<Update>,
     },
     /// A graceful leave.
     Leave {
+        /// The run of the sender that is ending.
         boot: Boot,
+        /// The sender's current incarnation.
         incarnation: Incarnation,
+        /// Whether the sender also leaves the durable set.
         retired: bool,
     },
 }
@@ -84,15 +105,22 @@ pub enum Message {
 /// Gossip about one member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Update {
+    /// Carries the whole record, so it can introduce a member or a new run.
     Full {
+        /// The member's self-description.
         record: Arc<Record>,
+        /// What is claimed about that version of the record.
         standing: Standing,
     },
     /// For receivers that already have the record.
     Brief {
+        /// The subject of the update.
         node: NodeId,
+        /// The run that the claim is about.
         boot: Boot,
+        /// The incarnation that the claim is about.
         incarnation: Incarnation,
+        /// What is claimed about that version of the record.
         standing: Standing,
     },
 }
@@ -100,6 +128,7 @@ pub enum Update {
 /// A member's status and its source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Standing {
+    /// The status that is claimed for the member.
     pub status: Status,
     /// With [`Status::Left`]: it also left the durable set.
     pub retired: bool,
@@ -149,6 +178,7 @@ impl Update {
         }
     }
 
+    /// What the update claims about its subject.
     #[must_use]
     pub const fn standing(&self) -> &Standing {
         match self {

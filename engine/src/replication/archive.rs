@@ -33,14 +33,18 @@ type Row = (Bytes, Bytes);
 pub enum ArchiveEntry {
     /// Comes first.
     Cluster(ClusterIdentity),
+    /// The key and value of a row of [`Table::Meta`], such as a range of purged actors.
     Meta(Bytes, Bytes),
+    /// One intact document or tombstone.
     Document(Box<ArchivedDocument>),
     /// Stands for a document that was left out.
     Damaged(Option<DocumentId>),
 }
 
+/// What a restored store needs in order to belong to a cluster.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub struct ClusterIdentity {
+    /// The id that all members of the cluster share.
     pub id: ClusterId,
     /// Keys the hashes of document names.
     pub secret: [u8; 32],
@@ -116,6 +120,7 @@ impl ArchiveEntry {
         }
     }
 
+    /// Appends the entry to `to`, in the postcard encoding that [`Self::decode`] reads.
     pub fn encode(&self, to: &mut Vec<u8>) {
         postcard::to_io(self, to).expect("writing to memory cannot fail");
     }
@@ -148,11 +153,13 @@ impl ArchiveEntry {
 }
 
 impl ArchivedDocument {
+    /// The document's scope, collection and key.
     #[must_use]
     pub fn id(&self) -> &DocumentId {
         &self.record.id
     }
 
+    /// Whether this is a tombstone.
     #[must_use]
     pub fn is_deleted(&self) -> bool {
         self.record.deleted

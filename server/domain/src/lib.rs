@@ -1,5 +1,7 @@
 //! Accounts, templates, spaces and zones: typed records on top of replicated documents.
 
+#![deny(missing_docs)]
+
 pub mod accounts;
 pub mod backup;
 pub mod certificates;

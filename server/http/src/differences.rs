@@ -8,14 +8,19 @@ use crate::pointer::escape;
 
 pub(crate) const DIFFERENCES_MAX: usize = 500;
 
+/// What happened to the value at one pointer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
+    /// It exists only in the later version.
     Added,
+    /// It exists only in the earlier version.
     Removed,
+    /// It exists in both versions, and differs.
     Changed,
 }
 
 impl Kind {
+    /// The lower-case label for display.
     pub fn word(self) -> &'static str {
         match self {
             Self::Added => "added",
@@ -25,17 +30,23 @@ impl Kind {
     }
 }
 
+/// One place at which two JSON values differ.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Difference {
     /// RFC 6901; empty for the whole value.
     pub pointer: String,
+    /// Tells which of `before` and `after` are present.
     pub kind: Kind,
+    /// The earlier value; `None` if it was added.
     pub before: Option<Value>,
+    /// The later value; `None` if it was removed.
     pub after: Option<Value>,
 }
 
+/// The result of comparing two JSON values, bounded for display.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Differences {
+    /// The first differences found, at most 500.
     pub shown: Vec<Difference>,
     /// Differences beyond `DIFFERENCES_MAX`.
     pub more: usize,
@@ -49,6 +60,7 @@ impl Differences {
         found
     }
 
+    /// Whether the comparison found no difference.
     pub fn is_empty(&self) -> bool {
         self.shown.is_empty()
     }

@@ -26,40 +26,51 @@ use self::input::{Input, Item, RECORD_BYTES_MAX};
 use self::values::Values;
 use crate::api::DOCUMENT_TEXT_BYTES_MAX;
 
+/// The syntax of an import's input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
     /// An array, JSON Lines, or indented objects.
     Json,
+    /// One JSON value on each line.
     JsonLines,
+    /// A header row, then one row for each document.
     Csv,
 }
 
+/// How to read an import. The default detects the format and the key field.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
     /// Detected if absent.
     pub format: Option<Format>,
     /// A field, a JSON Pointer, or a path such as `owner.email`.
     pub key: Option<String>,
+    /// Generate a key for each record. Takes precedence over `key`.
     pub generate_keys: bool,
     /// CSV columns that stay text; `*` is all.
     pub text: Vec<String>,
+    /// The decimal separator of CSV numbers. Detected if absent.
     pub decimal: Option<Decimal>,
     /// Accept an export of several collections.
     pub allows_several_collections: bool,
 }
 
+/// One record of the input, valid or not.
 #[derive(Debug, PartialEq)]
 pub struct Record {
     /// Where the record begins, from 1.
     pub line: u64,
+    /// The record's size in the input.
     pub bytes: usize,
+    /// The write that it asks for, or why it cannot be imported.
     pub entry: Result<Entry, Problem>,
 }
 
+/// A write of one document.
 #[derive(Debug, PartialEq)]
 pub struct Entry {
     /// The collection that an exported document came from.
     pub source: Option<(Scope, String)>,
+    /// The key of the document to write.
     pub key: String,
     /// `None` deletes.
     pub value: Option<Value>,
@@ -68,16 +79,22 @@ pub struct Entry {
 /// Records by outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counts {
+    /// Records that created a document.
     pub created: u64,
+    /// Records that changed an existing document.
     pub changed: u64,
+    /// Records that left their document as it was.
     pub unchanged: u64,
+    /// Records that deleted a document.
     pub deleted: u64,
+    /// Records that were invalid, or whose write was refused.
     pub failed: u64,
     /// Writes, counted above too, for which `w` timed out.
     pub unreplicated: u64,
 }
 
 impl Counts {
+    /// All records, each counted once.
     #[must_use]
     pub fn total(&self) -> u64 {
         self.created + self.changed + self.unchanged + self.deleted + self.failed
@@ -95,6 +112,7 @@ impl std::ops::AddAssign for Counts {
     }
 }
 
+/// Turns chunks of input into [`Record`]s. The caller supplies the chunks, so it works on a file or a request body.
 #[derive(Debug)]
 pub struct Parser {
     options: Options,
@@ -113,6 +131,7 @@ enum Syntax {
 }
 
 impl Parser {
+    /// Creates a parser at the start of its input, with a limit of 2 MiB on a JSON record.
     #[must_use]
     pub fn new(options: Options) -> Self {
         let (input, entries) = (Input::default(), Entries::new(&options));

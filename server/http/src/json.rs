@@ -18,10 +18,12 @@ use serde_json::{Map, Value};
 
 use self::number::Floats;
 
+/// Why a text was not accepted as JSON, and where.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{what} (line {line}, column {column})")]
 pub struct JsonError {
     pub(crate) what: String,
+    /// What the user can do about it.
     pub hint: Cow<'static, str>,
     /// 1-based.
     pub(crate) line: usize,

@@ -6,14 +6,20 @@ use knot_domain::accounts::Refusal;
 use knot_domain::leaves::{Hub, Selection, Uplink};
 use knot_engine::documents::{DocumentId, Scope};
 
+/// The part that this server plays in the leaf protocol.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub enum LeafRole {
+    /// It neither serves leaves nor is one.
     #[default]
     None,
+    /// It answers the connections of leaves.
     Hub(Arc<Hub>),
+    /// It is a leaf of a cluster.
     Leaf {
+        /// The connection to that cluster.
         uplink: Arc<Uplink>,
+        /// The collections that it is configured to sync.
         collections: Selection,
     },
 }

@@ -1,5 +1,7 @@
 //! The HTTP API, the pages and the metrics.
 
+#![deny(missing_docs)]
+
 pub mod api;
 pub mod build;
 pub mod differences;

@@ -5,7 +5,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use crate::os;
 
+/// The default TCP and UDP port for traffic between servers.
 pub const CLUSTER_PORT: u16 = 3100;
+/// The default port of the HTTP API.
 pub const HTTP_PORT: u16 = 3000;
 /// Longest host name (RFC 1035, section 2.3.4).
 const HOST_BYTES_MAX: usize = 253;
@@ -78,16 +80,19 @@ impl HostPort {
         &self.host
     }
 
+    /// The TCP or UDP port number.
     #[must_use]
     pub fn port(&self) -> u16 {
         self.port
     }
 
+    /// `None` if the host is a name. Does not resolve it.
     #[must_use]
     pub fn ip(&self) -> Option<IpAddr> {
         self.host.parse().ok()
     }
 
+    /// Whether the host is a loopback address, `localhost`, or a name under `.localhost`.
     #[must_use]
     pub fn is_loopback(&self) -> bool {
         match self.ip() {
@@ -96,6 +101,7 @@ impl HostPort {
         }
     }
 
+    /// Whether the host is `0.0.0.0` or `::`, which a server can bind but peers cannot dial.
     #[must_use]
     pub fn is_unspecified(&self) -> bool {
         self.ip().is_some_and(|ip| ip.is_unspecified())

@@ -11,6 +11,7 @@ const TLS_PORT: u16 = 443;
 /// Bounded because addresses are gossiped.
 const PREFIX_BYTES_MAX: usize = 128;
 
+/// A parsed address at which a server accepts its peers.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Endpoint {
     /// TCP and UDP on one port.
@@ -19,6 +20,7 @@ pub enum Endpoint {
     WebSocket(WebSocketUrl),
 }
 
+/// Where to open a WebSocket, without the scheme and the fixed part of the path.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WebSocketUrl {
     /// The certificate must cover this host.
@@ -28,6 +30,7 @@ pub struct WebSocketUrl {
 }
 
 impl Endpoint {
+    /// The host and port to connect to, for either transport.
     #[must_use]
     pub fn host(&self) -> &HostPort {
         match self {
@@ -36,6 +39,7 @@ impl Endpoint {
         }
     }
 
+    /// `None` for a direct endpoint.
     #[must_use]
     pub fn websocket(&self) -> Option<&WebSocketUrl> {
         match self {

@@ -39,7 +39,9 @@ use crate::netcheck::Netcheck;
 use crate::storage::Storage;
 use crate::transitions::Transitions;
 
+/// Reads the wall clock. The simulator substitutes its own.
 pub type WallClock = Arc<dyn Fn() -> knot_engine::Wall + Send + Sync>;
+/// The engine as the server runs it, with Automerge documents.
 pub type ServerEngine = Engine<AutomergeDocument>;
 
 /// Capacity of the command queue. Senders wait when it is full.
@@ -90,6 +92,7 @@ impl fmt::Debug for Command {
     }
 }
 
+/// The node has stopped or is stopping, so it gave no answer.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error("the server is shutting down")]
 pub struct Stopped;
@@ -146,6 +149,7 @@ impl Handle {
         self.draining.get_or_init(|| ());
     }
 
+    /// Whether [`Handle::drain`] has been called.
     #[must_use]
     pub fn is_draining(&self) -> bool {
         self.draining.get().is_some()
@@ -170,6 +174,7 @@ impl Handle {
         self.ask(command).await.inspect(|outcome| CausalContext::record_edit(&document, outcome))
     }
 
+    /// Reads a document's current value. With `conflicts`, the view also lists its conflicting values.
     pub async fn read(&self, id: DocumentId, conflicts: bool) -> Result<Result<DocumentView, ReadError>, Stopped> {
         self.ask(|answer| Command::Read(id, conflicts, answer)).await
     }
@@ -252,21 +257,25 @@ impl Handle {
         self.feed.subscribe()
     }
 
+    /// The open streams to peers, and recent connection problems.
     #[must_use]
     pub fn links(&self) -> &Links {
         &self.links
     }
 
+    /// Runs network checks from this server.
     #[must_use]
     pub fn netcheck(&self) -> &Netcheck {
         &self.netcheck
     }
 
+    /// The recent status changes of members.
     #[must_use]
     pub fn transitions(&self) -> &Transitions {
         &self.transitions
     }
 
+    /// Tells open streams when to reauthorize their readers.
     pub fn rights(&self) -> &Rights {
         &self.rights
     }
@@ -287,6 +296,7 @@ impl Handle {
         self.runs.get_or_init(|| Arc::new(Runs::begin(storage, engine)));
     }
 
+    /// The runs that give meaning to feed positions. If none was recorded, positions last only until a restart.
     pub fn runs(&self, engine: &ServerEngine) -> Arc<Runs> {
         self.runs.get_or_init(|| Arc::new(Runs::unrecorded(engine))).clone()
     }
@@ -296,10 +306,12 @@ impl Handle {
         self.values.acquire().await.map_err(|_| Stopped)
     }
 
+    /// The index of documents with conflicts. It is updated in the background, so it can lag behind writes.
     pub fn conflicts(&self) -> &Conflicts {
         &self.conflicts
     }
 
+    /// Whether the node still accepts commands.
     #[must_use]
     pub fn is_running(&self) -> bool {
         !self.commands.is_closed()

@@ -12,7 +12,9 @@ use knot_engine::Faults;
 pub struct Hooks {
     /// How long the next commit takes.
     pub commit_takes: Arc<dyn Fn() -> Duration + Send + Sync>,
+    /// The planted bugs to enable in the engine.
     pub faults: Faults,
+    /// The planted bug to enable outside the engine.
     pub defect: Option<Defect>,
     /// Generates messages of a future protocol version after each frame.
     pub later: Option<Arc<dyn Fn() -> Later + Send + Sync>>,
@@ -21,7 +23,9 @@ pub struct Hooks {
 /// Extra messages for the same peer.
 #[derive(Clone, Debug, Default)]
 pub struct Later {
+    /// Sent on the stream.
     pub frame: Option<Bytes>,
+    /// Sent as a datagram.
     pub datagram: Option<Bytes>,
 }
 
@@ -53,8 +57,10 @@ pub enum Defect {
 }
 
 impl Defect {
+    /// The defects that are planted in accounts.
     pub const IN_ACCOUNTS: [Self; 4] =
         [Self::NamesByArrival, Self::DeletedUserReturns, Self::UseUnrevokes, Self::LastAdministratorGoes];
+    /// The defects that are planted in spaces.
     pub const IN_SPACES: [Self; 3] = [Self::DeletedSpaceReturns, Self::SilentIsTakenOver, Self::StartIsRepeated];
 
     /// Constant `false` without the feature `planted`, so production builds contain no planted bug.

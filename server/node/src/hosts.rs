@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 /// An IPv4 address or an IPv6 /64, the usual allocation per customer.
 pub type Host = [u8; 8];
 
+/// Counts a resource, such as connections, by remote [`Host`]. Clones share the counts.
 #[derive(Clone, Debug)]
 pub struct Hosts {
     per_host_max: usize,
@@ -21,6 +22,7 @@ pub struct Counted {
 }
 
 impl Hosts {
+    /// Each host may hold up to `per_host_max` entries at once.
     pub fn new(per_host_max: usize) -> Self {
         Self { per_host_max, counts: Arc::default() }
     }
@@ -55,6 +57,7 @@ impl Drop for Counted {
     }
 }
 
+/// The host that an address counts against: a whole IPv4 address, even if mapped, or an IPv6 /64 prefix.
 pub fn host(address: IpAddr) -> Host {
     match address.to_canonical() {
         IpAddr::V4(address) => {

@@ -1,6 +1,8 @@
 //! A running replica: the engine with storage, sockets and TLS. [`Node`] starts one, and [`handle::Handle`] reads and
 //! writes its documents.
 
+#![deny(missing_docs)]
+
 pub mod address;
 mod discovery;
 mod driver;

@@ -20,15 +20,19 @@ const STABLE_AFTER_MS: i64 = 30_000;
 /// A stream's transport.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pipe {
+    /// A direct TCP connection.
     Tcp,
+    /// A WebSocket to or from an HTTP port, possibly through a proxy.
     WebSocket,
     /// Relayed by `carrier`.
     Circuit {
+        /// The member that forwards the encrypted bytes.
         carrier: NodeId,
     },
 }
 
 impl Pipe {
+    /// The label for display: `tcp`, `wss` or `circuit`.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -39,8 +43,10 @@ impl Pipe {
     }
 }
 
+/// How an open stream to a peer is carried and secured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Link {
+    /// The transport under the session.
     pub pipe: Pipe,
     /// Set by the handshake.
     pub key: Option<KeyId>,
@@ -51,8 +57,11 @@ pub struct Link {
 pub struct Trouble {
     /// The dialed address, or the refused host.
     pub address: String,
+    /// What went wrong, as a message for the operator.
     pub error: String,
+    /// When this error began. It resets if the error changes, or returns after a stable period.
     pub since: Wall,
+    /// When it last occurred.
     pub last: Wall,
     /// When a handshake first succeeded again.
     well: Option<Wall>,
@@ -62,7 +71,9 @@ pub struct Trouble {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Stall {
+    /// The peer at the other end of the stream.
     pub node: NodeId,
+    /// That peer's server name.
     pub name: String,
     /// When this server noticed.
     pub since: Wall,
@@ -109,6 +120,7 @@ struct State {
 }
 
 impl Links {
+    /// `None` if the session has no open stream.
     #[must_use]
     pub fn get(&self, session: SessionId) -> Option<Link> {
         self.state().streams.get(&session).map(|(link, _)| *link)
@@ -120,6 +132,7 @@ impl Links {
         self.state().streams.get(&session).map(|(_, address)| address.clone())
     }
 
+    /// The problems that occurred recently, and that no successful handshake has followed.
     #[must_use]
     pub fn troubles(&self, now: Wall) -> Vec<Trouble> {
         let is_present =

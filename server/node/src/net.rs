@@ -24,6 +24,7 @@ const USER_TIMEOUT: Duration = Duration::from_secs(20);
 const SMALL_SEGMENT_BYTES: u32 = 536;
 const BACKLOG: i32 = 1_024;
 
+/// A bound UDP socket, real or simulated.
 pub trait Datagrams: Send + Sync + 'static {
     /// Drops the datagram if the buffer is full.
     fn send(&self, bytes: &[u8], to: SocketAddr);
@@ -34,22 +35,32 @@ pub trait Datagrams: Send + Sync + 'static {
         Ok(())
     }
 
+    /// Waits for a datagram and copies it into `buffer`. Returns its length and its sender.
     fn receive(&self, buffer: &mut [u8]) -> impl Future<Output = io::Result<(usize, SocketAddr)>> + Send;
 }
 
+/// A listening TCP socket, real or simulated.
 pub trait Listener: Send + 'static {
+    /// An accepted connection.
     type Stream: AsyncRead + AsyncWrite + Unpin + Send + 'static;
 
+    /// Waits for a connection, and returns it with the remote address.
     fn accept(&mut self) -> impl Future<Output = io::Result<(Self::Stream, SocketAddr)>> + Send;
 
+    /// The bound address, with the actual port if port 0 was requested.
     fn local_addr(&self) -> io::Result<SocketAddr>;
 }
 
+/// The sockets and name resolution that a server uses. The simulator substitutes its own.
 pub trait Network: Clone + Send + Sync + 'static {
+    /// The socket that [`Network::bind`] returns.
     type Datagrams: Datagrams;
+    /// The socket that [`Network::listen`] returns.
     type Listener: Listener<Stream = Self::Stream>;
+    /// A connection, dialed or accepted.
     type Stream: AsyncRead + AsyncWrite + Unpin + Send + 'static;
 
+    /// Opens a UDP socket on the local address `to`.
     fn bind(&self, to: SocketAddr) -> impl Future<Output = io::Result<Self::Datagrams>> + Send;
 
     /// Listens for clients, which may read slowly.
@@ -60,6 +71,7 @@ pub trait Network: Clone + Send + Sync + 'static {
         self.listen(on)
     }
 
+    /// Opens a TCP connection to `to`.
     fn connect(&self, to: SocketAddr) -> impl Future<Output = io::Result<Self::Stream>> + Send;
 
     /// Like `connect`, but both ends send segments that pass a path MTU black hole.
@@ -128,6 +140,7 @@ impl Datagrams for Arc<UdpSocket> {
     }
 }
 
+/// A TCP listener of the operating system. It sets socket options on each connection that it accepts.
 #[derive(Debug)]
 pub struct OsListener {
     listener: TcpListener,

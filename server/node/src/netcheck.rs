@@ -65,6 +65,7 @@ struct Matrix {
 }
 
 impl Netcheck {
+    /// Checks the selected paths from this server. Fails instead of waiting if too many checks are running.
     pub async fn run(&self, selection: &Selection, depth: Depth) -> Result<Report, CheckError> {
         let _permit = self.0.runs.try_acquire().map_err(|_| CheckError::Busy)?;
         let pairs = match (self.0.role.get(), selection) {

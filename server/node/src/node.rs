@@ -22,28 +22,38 @@ const ARRIVALS_MAX: usize = 64;
 pub struct NodeOptions {
     /// Without cluster keys the node runs standalone.
     pub engine: knot_engine::Config,
+    /// How long history and deleted documents are kept.
     pub retention: Retention,
     /// Dialed at startup and while the node is alone.
     pub peers: Vec<Address>,
+    /// Whether to compress sessions with peers.
     pub compression: bool,
+    /// Resolves and dials peers.
     pub network: BoxedNetwork,
     /// Bound to one port. `None` if peers connect only by WebSocket.
     pub sockets: Option<(BoxedDatagrams, BoxedListener)>,
+    /// Opens streams to `wss://` peers.
     pub dialer: Dialer,
     /// Close it after the node has stopped.
     pub storage: Arc<dyn Storage>,
     /// Must be unique per start.
     pub seed: Seed,
+    /// The source of timestamps.
     pub wall: WallClock,
+    /// The simulator's controls. `None` in production.
     pub hooks: Option<Hooks>,
 }
 
+/// Why a node could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
+    /// The operating system refused to create a thread.
     #[error("cannot start a thread: {0}")]
     Thread(io::Error),
+    /// The store could not be read or written.
     #[error(transparent)]
     Storage(#[from] StorageError),
+    /// Stored data that the node needs at startup cannot be decoded.
     #[error(transparent)]
     Corrupt(#[from] Corrupt),
 }
@@ -99,6 +109,7 @@ impl Node {
         Ok(Self { driver, handle, arrivals, supervisor })
     }
 
+    /// A new handle for requests to this node.
     #[must_use]
     pub fn handle(&self) -> Handle {
         self.handle.clone()

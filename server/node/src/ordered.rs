@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use tokio::sync::{Notify, watch};
 
+/// Publishes the latest value. Dropping it closes the channel and wakes all receivers.
 #[derive(Debug, Default)]
 pub struct Sender<T> {
     value: watch::Sender<T>,
@@ -14,6 +15,7 @@ pub struct Sender<T> {
     wake: WakeOnDrop,
 }
 
+/// Observes the latest value. It can miss values in between.
 #[derive(Debug)]
 pub struct Receiver<T> {
     value: watch::Receiver<T>,
@@ -24,22 +26,27 @@ pub struct Receiver<T> {
 struct WakeOnDrop(Arc<Notify>);
 
 impl<T> Sender<T> {
+    /// Creates a channel that holds `value` and has no receivers yet.
     pub fn new(value: T) -> Self {
         Self { value: watch::Sender::new(value), wake: WakeOnDrop::default() }
     }
 
+    /// Creates a receiver for which the current value counts as seen.
     pub fn subscribe(&self) -> Receiver<T> {
         Receiver { value: self.value.subscribe(), wake: self.wake.0.clone() }
     }
 
+    /// The current value. The guard blocks sending, so do not hold it across an `await`.
     pub fn borrow(&self) -> watch::Ref<'_, T> {
         self.value.borrow()
     }
 
+    /// Replaces the value and wakes the receivers. It stores the value even if there are none.
     pub fn send(&self, value: T) {
         self.send_modify(|old| *old = value);
     }
 
+    /// Changes the value in place and wakes the receivers, even if it stays equal.
     pub fn send_modify(&self, modify: impl FnOnce(&mut T)) {
         self.value.send_modify(modify);
         self.wake.0.notify_waiters();
@@ -54,10 +61,12 @@ impl<T> Sender<T> {
 }
 
 impl<T> Receiver<T> {
+    /// The current value, without marking it as seen. The guard blocks sending.
     pub fn borrow(&self) -> watch::Ref<'_, T> {
         self.value.borrow()
     }
 
+    /// The current value, which then counts as seen. The guard blocks sending.
     pub fn borrow_and_update(&mut self) -> watch::Ref<'_, T> {
         self.value.borrow_and_update()
     }
@@ -75,6 +84,7 @@ impl<T> Receiver<T> {
         }
     }
 
+    /// Waits until the value satisfies `is_met`, starting with the current one. Fails if the sender is dropped first.
     pub async fn wait_for(&mut self, mut is_met: impl FnMut(&T) -> bool) -> Result<(), watch::error::RecvError> {
         while !is_met(&self.borrow_and_update()) {
             self.changed().await?;

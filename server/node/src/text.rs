@@ -8,8 +8,11 @@ use std::borrow::Cow;
     "line {line} has the byte 0x{byte:02X}, which is not UTF-8: the text is in a code page such as Windows-1252; save it as UTF-8"
 )]
 pub struct NotText {
+    /// Lines are separated by line feeds.
     pub line: usize,
+    /// In characters, not bytes.
     pub column: usize,
+    /// The first byte of the sequence that is not UTF-8.
     pub byte: u8,
 }
 

@@ -28,26 +28,53 @@ use crate::storage::write_private;
 
 /// The self-signed certificate in the data folder.
 pub const CERT_FILE: &str = "cert.pem";
+/// The private key of [`CERT_FILE`], in the same folder.
 pub const KEY_FILE: &str = "key.pem";
 
+/// Why a certificate or key could not be loaded, generated or used.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TlsError {
+    /// A file could not be read or written.
     #[error("cannot use {}: {source}", path.display())]
-    File { path: PathBuf, source: io::Error },
+    File {
+        /// The file.
+        path: PathBuf,
+        /// The operating system's error.
+        source: io::Error,
+    },
+    /// A file lacks the PEM section that it should hold.
     #[error("{} holds no {expected} in PEM", path.display())]
-    Malformed { path: PathBuf, expected: &'static str },
+    Malformed {
+        /// The file.
+        path: PathBuf,
+        /// What was looked for, in words.
+        expected: &'static str,
+    },
+    /// The key does not match the certificate, or is not supported.
     #[error("{} and {} cannot be used together: {source}", cert.display(), key.display())]
-    Pair { cert: PathBuf, key: PathBuf, source: rustls::Error },
+    Pair {
+        /// The file of the certificate chain.
+        cert: PathBuf,
+        /// The file of the private key.
+        key: PathBuf,
+        /// Why rustls rejected them.
+        source: rustls::Error,
+    },
+    /// Generating a key or signing a certificate failed.
     #[error("cannot generate a certificate: {0}")]
     Make(#[from] rcgen::Error),
+    /// rustls rejected the configuration.
     #[error(transparent)]
     Setup(#[from] rustls::Error),
 }
 
+/// The TLS setup of the HTTP API.
 #[derive(Clone, Debug)]
 pub struct ServerTls {
+    /// For accepting connections. It presents `certificate`.
     pub config: Arc<ServerConfig>,
+    /// The certificate in use, which can be reloaded without a new `config`.
     pub certificate: Arc<Certificate>,
 }
 

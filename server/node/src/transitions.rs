@@ -14,13 +14,19 @@ const TOTAL_MAX: usize = 1_024;
 /// A status change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Transition {
+    /// The member whose status changed.
     pub node: NodeId,
+    /// Its server name at that time.
     pub name: String,
+    /// Its zone at that time.
     pub zone: String,
     /// `None` for a new member.
     pub from: Option<Status>,
+    /// The new status.
     pub to: Status,
+    /// When this server noticed, by its own clock.
     pub at: Wall,
+    /// The reason for the change.
     pub evidence: Evidence,
     names: BTreeMap<NodeId, String>,
 }
@@ -101,6 +107,7 @@ pub enum Retirement {
     Open,
     /// No peer had all the data in time.
     Refused,
+    /// The server has retired from the cluster, and stops.
     Done,
     /// Interrupted by a shutdown.
     Stopped,
@@ -136,6 +143,7 @@ impl Transitions {
         self.0.count.subscribe()
     }
 
+    /// Watches the outcome of retirement requests. The current outcome counts as seen.
     #[must_use]
     pub fn watch_retirement(&self) -> watch::Receiver<Retirement> {
         let mut retirement = self.0.retirement.subscribe();

@@ -16,4 +16,5 @@ pub use self::frames::WebSocket;
 
 /// Follows the prefix of the advertised address.
 pub const PATH: &str = "/api/cluster/stream";
+/// The path at which leaves open their WebSocket, after the prefix of the server's URL.
 pub const LEAF_PATH: &str = "/api/leaves/stream";

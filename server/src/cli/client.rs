@@ -91,30 +91,78 @@ fn path_or_nothing() -> impl TypedValueParser<Value = PathBuf> {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClientError {
+    /// This text cannot be parsed as a server's URL.
     #[error("`{0}` is not a server's URL such as http://127.0.0.1:3000")]
     BadUrl(String),
+    /// The connection to a server failed.
     #[error("cannot reach {url}: {source}")]
-    Unreachable { url: String, source: io::Error },
+    Unreachable {
+        /// The server's URL.
+        url: String,
+        /// The network error.
+        source: io::Error,
+    },
+    /// One of several servers gave no response to a write. It may have taken effect, so the client tried no other.
     #[error("no response from {url}: {source}")]
-    Unanswered { url: String, source: io::Error },
+    Unanswered {
+        /// The server's URL.
+        url: String,
+        /// The network error.
+        source: io::Error,
+    },
+    /// Several URLs were given to a command that acts on one server.
     #[error("this command acts on one server: give --server a single URL")]
     SeveralServers,
+    /// The server's certificate failed verification.
     #[error("cannot trust {url}: {source}")]
-    Untrusted { url: String, source: io::Error },
+    Untrusted {
+        /// The server's URL.
+        url: String,
+        /// The TLS error.
+        source: io::Error,
+    },
+    /// The URL says `https` and the server speaks plain HTTP, or the reverse.
     #[error("the server at {url} does not speak {}", if url.starts_with("https:") { "TLS" } else { "HTTP" })]
-    WrongScheme { url: String },
+    WrongScheme {
+        /// The URL that was tried.
+        url: String,
+    },
+    /// The server answered with an error.
     #[error("{error}")]
-    Refused { status: StatusCode, error: String, hint: Option<String> },
+    Refused {
+        /// The response's HTTP status.
+        status: StatusCode,
+        /// What went wrong, as a message for the user.
+        error: String,
+        /// What the user can do about it, if known.
+        hint: Option<String>,
+    },
+    /// The response is not what a knot server sends.
     #[error("{url} does not answer like a knot server: {what}")]
-    Malformed { url: String, what: String },
+    Malformed {
+        /// The server's URL.
+        url: String,
+        /// What was wrong with the response.
+        what: String,
+    },
+    /// A part of the request is not valid in HTTP. Holds the name of that part.
     #[error("{0} contains invalid characters")]
     Unsendable(&'static str),
+    /// The HTTP proxy could not be used.
     #[error("cannot use the proxy for {url}: {why}")]
-    Proxy { url: String, why: String },
+    Proxy {
+        /// The server's URL, not the proxy's.
+        url: String,
+        /// The cause, as a message for the user.
+        why: String,
+    },
+    /// The client's TLS setup failed.
     #[error(transparent)]
     Tls(#[from] TlsError),
+    /// The local admin token could not be read.
     #[error(transparent)]
     Token(#[from] SecretError),
+    /// The local configuration could not be loaded.
     #[error(transparent)]
     Config(#[from] ConfigError),
 }
@@ -199,6 +247,7 @@ impl Ask {
         Self { method, path, headers: HeaderMap::new(), body: Bytes::new(), wait: ANSWER_TIMEOUT }
     }
 
+    /// Sets the request's body. `kind` is its `Content-Type`.
     #[must_use]
     pub fn body(mut self, kind: &'static str, body: impl Into<Bytes>) -> Self {
         self.headers.insert(CONTENT_TYPE, HeaderValue::from_static(kind));
@@ -226,6 +275,7 @@ impl Ask {
 /// A successful response.
 #[derive(Clone, Debug)]
 pub struct Reply {
+    /// The HTTP status, which tells for example a creation from an update.
     pub status: StatusCode,
     /// The document's etag, without quotes.
     pub etag: Option<String>,
@@ -403,6 +453,7 @@ impl Client {
         Ok(Self { causal, ..Self::over(targets, trusted, local.config_error) })
     }
 
+    /// A client for the same servers that authenticates with `token`. Fails if it is not valid in a header.
     pub fn with_token(&self, token: &str) -> Result<Self, ClientError> {
         let targets = self.targets.iter().map(|target| Target::new(target.endpoint.clone(), Some(token)));
         Ok(Self { targets: targets.collect::<Result<_, _>>()?, ..self.clone() })

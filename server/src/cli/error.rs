@@ -14,14 +14,19 @@ use crate::start::StartError;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Exit {
+    /// The command succeeded.
     Ok = 0,
+    /// A failure that has no code of its own.
     Failure = 1,
+    /// The arguments or the configuration are invalid.
     Usage = 2,
     /// The server is unreachable or untrusted.
     Unreachable = 3,
     /// The token is missing, wrong, or not enough.
     Denied = 4,
+    /// The document or other object does not exist.
     NotFound = 5,
+    /// The request conflicts with the current state, as when a precondition fails.
     Conflict = 6,
 }
 
@@ -35,12 +40,16 @@ impl From<Exit> for ExitCode {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CliError {
+    /// A request to the server failed.
     #[error(transparent)]
     Client(#[from] ClientError),
+    /// The configuration could not be loaded.
     #[error(transparent)]
     Config(#[from] ConfigError),
+    /// The arguments are invalid. Holds the whole message.
     #[error("{0}")]
     Usage(String),
+    /// The cluster of a leaf is unreachable, or refuses the leaf.
     #[error(transparent)]
     Origin(#[from] Problem),
     /// No object has this name.
@@ -52,31 +61,55 @@ pub enum CliError {
     /// `knot status` found problems.
     #[error("problems were found")]
     Unwell,
+    /// A network check found an unreachable peer. Its report is the only output.
     #[error("a peer is unreachable")]
     PeerUnreachable,
     /// The reader of a stream has gone, as `head` does when it has enough.
     #[error("the output is closed")]
     Unread,
+    /// The cluster keys in the configuration file could not be changed.
     #[error(transparent)]
     Keys(#[from] KeyChangeError),
     /// The file was updated, but the reload failed.
     #[error("{} was updated, but the server did not reload it: {source}", path.display())]
-    Untold { path: PathBuf, source: Box<ClientError> },
+    Untold {
+        /// The configuration file.
+        path: PathBuf,
+        /// Why the reload request failed.
+        source: Box<ClientError>,
+    },
+    /// Local input or output failed.
     #[error("{what}: {source}")]
-    Io { what: String, source: std::io::Error },
+    Io {
+        /// The operation, as the start of the message.
+        what: String,
+        /// The operating system's error.
+        source: std::io::Error,
+    },
+    /// Logging could not be set up.
     #[error(transparent)]
     Logging(#[from] crate::logging::LoggingError),
+    /// The server could not start, or stopped with an error.
     #[error(transparent)]
     Start(#[from] StartError),
+    /// The data folder could not be converted for an earlier release.
     #[error(transparent)]
     Downgrade(#[from] knot_node::storage::DowngradeError),
+    /// The operating system supplied no random bytes.
     #[error("no randomness: {0}")]
     Random(#[from] getrandom::Error),
     /// Durable locally, but on too few replicas.
     #[error("stored durably on this server, but only {held_by} of {wanted} replicas confirmed in time")]
-    NotReplicated { held_by: u64, wanted: usize },
+    NotReplicated {
+        /// The replicas that confirmed the write in time.
+        held_by: u64,
+        /// The replicas that the command asked for.
+        wanted: usize,
+    },
+    /// A stream of changes ended before the user stopped it.
     #[error("the watch ended: {reason}")]
     WatchEnded {
+        /// Why it ended, as a message for the user.
         reason: String,
         /// The id of the last event.
         last: Option<String>,

@@ -13,12 +13,17 @@ const INTERVAL_MAX: Duration = Duration::from_secs(365 * 86_400);
 const KEEP: u32 = 7;
 const KEEP_MAX: u32 = 10_000;
 
+/// The settings of `[server.backup]`, which schedule backups. Not available on a leaf.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BackupConfig {
+    /// The folder that receives the backups.
     pub dir: PathBuf,
+    /// The time between backups, from 1 second to 365 days; 24 hours by default.
     pub interval: Duration,
+    /// How many backups to keep; at least 1, and 7 by default.
     pub keep: u32,
+    /// The file that holds the passphrase. Without it, backups are not encrypted.
     pub passphrase_file: Option<PathBuf>,
 }
 

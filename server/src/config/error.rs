@@ -5,17 +5,46 @@ use std::path::PathBuf;
 
 use knot_domain::excerpt::Excerpt;
 
+/// Why the configuration could not be loaded.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConfigError {
+    /// A file could not be opened or read.
     #[error("cannot read {}: {source}", path.display())]
-    Unreadable { path: PathBuf, source: io::Error },
+    Unreadable {
+        /// The file.
+        path: PathBuf,
+        /// The operating system's error.
+        source: io::Error,
+    },
+    /// The file exceeds the size limit.
     #[error("{} is larger than {bytes_max} bytes", path.display())]
-    TooLarge { path: PathBuf, bytes_max: u64 },
+    TooLarge {
+        /// The file.
+        path: PathBuf,
+        /// The limit.
+        bytes_max: u64,
+    },
+    /// The file is neither UTF-8 nor UTF-16.
     #[error("{}: {message}", path.display())]
-    Encoding { path: PathBuf, message: String },
+    Encoding {
+        /// The file.
+        path: PathBuf,
+        /// Names the first invalid byte and its line.
+        message: String,
+    },
+    /// The file has a syntax error or an invalid setting.
     #[error("{excerpt}")]
-    File { excerpt: Box<Excerpt> },
+    File {
+        /// The message, with the place in the file that it refers to.
+        excerpt: Box<Excerpt>,
+    },
+    /// An environment variable has an invalid value.
     #[error("variable {name}: {message}")]
-    Variable { name: &'static str, message: String },
+    Variable {
+        /// The variable, such as `KNOT_LISTEN`.
+        name: &'static str,
+        /// What is wrong with its value.
+        message: String,
+    },
 }

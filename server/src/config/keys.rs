@@ -11,6 +11,7 @@ use toml_edit::{Array, DocumentMut, Item, Value};
 
 use super::{ClusterKey, Config, ConfigError, KeyRing, host_name, source};
 
+/// One step of a key rotation, applied to the configuration file.
 #[derive(Clone, Debug)]
 pub enum KeyChange {
     /// Adds a secondary key.
@@ -21,31 +22,52 @@ pub enum KeyChange {
     Remove(String),
 }
 
+/// Why the cluster keys in the configuration file were not changed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum KeyChangeError {
+    /// The configuration cannot be read, or is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
+    /// No configuration file was named or found.
     #[error("no knot.toml was found to change; name one with --config")]
     NoFile,
+    /// This environment variable sets the keys, so a change of the file would have no effect.
     #[error("the keys come from the variable {0}: change it in the server's environment")]
     Variable(&'static str),
+    /// This file has no cluster key to rotate.
     #[error("{} has no cluster key: set `key` in [server.cluster]", .0.display())]
     NoCluster(PathBuf),
+    /// No key in the file has the requested id.
     #[error("no key {asked} is in the file; it holds {held}")]
-    Unknown { asked: String, held: String },
+    Unknown {
+        /// The requested id.
+        asked: String,
+        /// The ids of the file's keys, separated by commas.
+        held: String,
+    },
+    /// The key with this id is primary, so it cannot be removed.
     #[error("{0} is the primary key: promote another one first")]
     First(String),
+    /// The key with this id is the only one, so it cannot be removed.
     #[error("{0} is the only key of this server: first add another with `knot cluster keys add` and promote it")]
     Only(String),
+    /// The file could not be locked, read or replaced.
     #[error("cannot change {}: {source}", path.display())]
-    Io { path: PathBuf, source: io::Error },
+    Io {
+        /// The configuration file.
+        path: PathBuf,
+        /// The operating system's error.
+        source: io::Error,
+    },
 }
 
 /// The result of [`change_keys`]. Blocks other changes until dropped.
 #[derive(Debug)]
 pub struct ChangedKeys {
+    /// The configuration file.
     pub path: PathBuf,
+    /// The keys that the file now holds, primary first.
     pub keys: KeyRing,
     _lock: fs::File,
 }

@@ -17,12 +17,17 @@ const TOKEN_BYTES_MAX: usize = 256;
 const SERVER: &str = "server.origin.server";
 const COLLECTIONS: &str = "server.origin.collections";
 
+/// The settings of `[server.origin]`, which make this server a leaf.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct OriginConfig {
+    /// The URL of the preferred cluster server.
     pub server: OriginUrl,
+    /// An API token of that cluster. The leaf acts as this token's user.
     pub token: Secret,
+    /// The collections to sync; none by default.
     pub collections: Selection,
+    /// How to verify the certificates of the cluster's servers.
     pub trust: Trust,
     /// Counted from the last contact with the cluster.
     pub offline_login: Duration,

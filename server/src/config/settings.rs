@@ -13,12 +13,14 @@ use toml::de::{DeTable, DeValue};
 use super::error::ConfigError;
 use super::source::{list, plain, typographic_hint, unknown_variable};
 
+/// A configuration key, with its environment variable.
 #[derive(Clone, Copy, Debug)]
 pub struct Setting {
     /// Its dotted path in the file.
     pub path: &'static str,
     /// The variable that overrides it.
     pub variable: &'static str,
+    /// A short description. A default is given in parentheses at the end.
     pub help: &'static str,
     kind: Kind,
 }
@@ -41,6 +43,7 @@ macro_rules! settings {
     };
 }
 
+/// The settings that can be given in the file or by an environment variable.
 pub const SETTINGS: &[Setting] = settings![
     "server.listen" "KNOT_LISTEN" Text "where the HTTP API listens (127.0.0.1:3000)",
     "server.url" "KNOT_URL" Text "public URL",

@@ -24,6 +24,7 @@ const OTHER_VARIABLES: &[&str] = &[
     "KNOT_TCP_PORT",
 ];
 
+/// The environment variables of all settings, and those that the CLI and space containers use.
 pub fn known_variables() -> impl Iterator<Item = &'static str> {
     SETTINGS.iter().map(|setting| setting.variable).chain(OTHER_VARIABLES.iter().copied())
 }

@@ -33,7 +33,9 @@ pub type Scan<'a> = &'a dyn Fn(&Query) -> Option<Vec<(Bytes, Bytes)>>;
 /// A document's durable state at one moment. Reads fail if its rows have been replaced since.
 #[derive(Clone, Debug)]
 pub struct StoredDocument {
+    /// The document that was asked for. It need not exist.
     pub id: DocumentId,
+    /// On a leaf, the unconfirmed changes. The count leaves out changes that are not yet on disk.
     pub unsent: Option<Unsent>,
     pub(super) key: DocKey,
     pub(super) record: Option<DocumentRecord>,
@@ -43,6 +45,7 @@ pub struct StoredDocument {
 /// What a replica holds of a document.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Holding {
+    /// The holder's latest changes. Empty if it lacks the document.
     pub heads: Vec<ChangeHash>,
     /// Ancestors, in case the heads are unknown.
     pub earlier: Vec<ChangeHash>,
@@ -52,6 +55,7 @@ pub struct Holding {
 }
 
 impl Holding {
+    /// A holding of which only the heads are known.
     #[must_use]
     pub fn at(heads: Vec<ChangeHash>) -> Self {
         Self { heads, ..Self::default() }
@@ -61,6 +65,7 @@ impl Holding {
 /// Changes in causal order, possibly after the parts of a base.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Export {
+    /// Each element is one encoded change, or one part of a base.
     pub changes: Vec<Bytes>,
     /// Continue with [`StoredDocument::export_from`].
     pub next: Option<u32>,
@@ -73,31 +78,40 @@ pub struct Export {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Rejection {
+    /// The changes do not follow from the retained history, or that history could not be read.
     #[error("the stored history has changed")]
     Outdated,
+    /// A change depends on a change that is neither stored nor earlier in the batch.
     #[error("a change depends on an unknown change")]
     Gap,
+    /// A change's actor is not this leaf's, or its editor is not the leaf's user.
     #[error("a change names another author")]
     Author,
+    /// The document would have too many heads, or too many fields and elements.
     #[error("the document would have more than {HEADS_MAX} concurrent versions or {NODES_MAX} fields and elements")]
     Limit,
+    /// A change cannot be decoded.
     #[error("malformed change: {0}")]
     Malformed(#[from] Malformed),
+    /// A change would be quarantined if it were stored.
     #[error("invalid change: {0}")]
     Invalid(#[from] Quarantine),
 }
 
 impl StoredDocument {
+    /// The changes that no other change depends on. Empty if the document is unknown.
     #[must_use]
     pub fn heads(&self) -> &[ChangeHash] {
         self.record.as_ref().map_or(&[], |record| &record.heads)
     }
 
+    /// The etag of the heads, for a tombstone too. `None` if the document is unknown.
     #[must_use]
     pub fn etag(&self) -> Option<Etag> {
         self.record.as_ref().map(|record| etag(&record.heads))
     }
 
+    /// Whether the document is a tombstone. False if it is unknown.
     #[must_use]
     pub fn is_deleted(&self) -> bool {
         self.record.as_ref().is_some_and(|record| record.deleted)
@@ -126,6 +140,8 @@ impl StoredDocument {
         self.record.as_ref().is_some_and(|record| record.base > holding.base)
     }
 
+    /// Describes what the leaf `node` holds, as the input of a peer's [`Self::export`]. `None` if the history cannot be
+    /// read.
     pub fn holding<D: Document>(&self, scan: Scan<'_>, node: NodeId) -> Option<Holding> {
         let Some(record) = &self.record else { return Some(Holding::default()) };
         let (.., log) = self.logs::<D>(scan).next()?;
@@ -197,6 +213,8 @@ impl StoredDocument {
         self.export_from(scan, 0, bytes_max)
     }
 
+    /// About `bytes_max` of the stored changes, starting at position `first`. `None` if there are none, or if they
+    /// cannot be read.
     pub fn export_from(&self, scan: Scan<'_>, first: u32, bytes_max: usize) -> Option<Export> {
         let end = self.changes();
         let rows = scan(&changes_between(&self.key, first.min(end), end, bytes_max))?;

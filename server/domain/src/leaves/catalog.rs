@@ -23,9 +23,12 @@ pub struct Bucket {
     digits: u64,
 }
 
+/// What one side holds in a [`Bucket`]: a list if it has few documents there, otherwise sums.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Contents {
+    /// The wrapping sum of the fingerprints in each child bucket, indexed by the next hexadecimal digit.
     Sums([u64; FANOUT]),
+    /// Every selected document in the bucket with its fingerprint, including tombstones.
     Documents(Vec<(DocumentId, u64)>),
 }
 

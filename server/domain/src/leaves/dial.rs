@@ -7,6 +7,7 @@ use knot_node::websocket::{Dialer, OriginError};
 
 use super::{Dial, Problem};
 
+/// Returns a [`Dial`] that opens a WebSocket to a server's URL over `network`.
 #[must_use]
 pub fn dial(dialer: Dialer, network: BoxedNetwork) -> Dial {
     Arc::new(move |url| {

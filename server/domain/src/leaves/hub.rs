@@ -21,6 +21,8 @@ use crate::accounts::{AccountError, Accounts, Caller};
 pub struct Hub(Services);
 
 impl Hub {
+    /// Creates a hub; spawn [`Hub::run`] next. Unless `allows_leaves`, it refuses leaves with
+    /// [`Problem::Disabled`](super::Problem::Disabled).
     #[must_use]
     pub fn new(accounts: Arc<Accounts>, allows_leaves: bool) -> Arc<Self> {
         Arc::new(Self(Services::new(accounts, allows_leaves)))
@@ -31,6 +33,7 @@ impl Hub {
         let _ = self.0.feed.follow(&self.0.accounts).await;
     }
 
+    /// Serves one leaf until its session ends or the hub stops. `from` is the leaf's address.
     pub async fn serve(self: Arc<Self>, stream: BoxedStream, from: IpAddr) {
         tokio::select! {
             biased;

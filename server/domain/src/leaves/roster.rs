@@ -19,6 +19,7 @@ use crate::accounts::{AccountError, Accounts, Caller, Permission, Refusal};
 use crate::records;
 use crate::records::kind::{Index, Kind, Topic};
 
+/// The system collection that lists the cluster's leaves.
 pub const LEAVES: &str = "knot.leaves";
 pub(crate) const KINDS: &[Kind] =
     &[Kind { index: Index::ByKey, topics: &[Topic::new("leaves", &[])], ..Kind::new(LEAVES) }];
@@ -32,15 +33,22 @@ const TEXT_CHARS_MAX: usize = 80;
 /// A leaf's description of itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
+    /// The leaf's configured server name.
     pub name: String,
+    /// The version of knot that the leaf runs.
     pub version: String,
+    /// The spaces on the leaf. The cluster keeps the first 64.
     pub spaces: Vec<LeafSpace>,
 }
 
+/// A space on a leaf, as the leaf last reported it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LeafSpace {
+    /// The space's name on the leaf.
     pub name: String,
+    /// The name of its template; empty if the template was deleted.
     pub template: String,
+    /// For example `starting`, `running`, `stopped` or `failed`.
     pub state: String,
 }
 
@@ -48,18 +56,31 @@ pub struct LeafSpace {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Leaf {
+    /// The leaf's node id. Leaves that run on copies of one data folder share it.
     pub id: String,
+    /// The name that the leaf reports for itself.
     pub name: String,
+    /// The version of knot that the leaf runs.
     pub version: String,
+    /// The id of the user who owns the leaf's token.
     pub user_id: String,
+    /// That user's current name.
     pub username: String,
+    /// The id of the token that the leaf connects with.
     pub token_id: String,
+    /// The name of that token when the leaf last connected.
     pub token_name: String,
+    /// The name of the cluster server that the leaf last connected to.
     pub server: String,
+    /// The leaf's IP address, as that server saw it.
     pub address: String,
+    /// Whether the leaf has an open connection to a server that is alive.
     pub connected: bool,
+    /// When the latest connection began.
     pub connected_at: i64,
+    /// When the cluster last recorded contact with the leaf. The current time while it is connected.
     pub last_contact: i64,
+    /// The spaces that the leaf last reported, at most 64.
     pub spaces: Vec<LeafSpace>,
 }
 

@@ -17,18 +17,23 @@ const PATTERNS_MAX: usize = 64;
 #[serde(try_from = "Vec<String>", into = "Vec<String>")]
 pub struct Selection(Vec<String>);
 
+/// Why a list of patterns is not a valid [`Selection`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SelectionError {
+    /// There are more than 64 patterns.
     #[error("at most {PATTERNS_MAX} collections can be listed; use a pattern such as \"inventory.*\"")]
     TooMany,
+    /// This pattern is not a collection name, a prefix followed by `*`, or `*` alone.
     #[error("{0:?} is neither a collection name nor a prefix followed by `*`")]
     Pattern(String),
+    /// This pattern starts with the prefix of the system collections.
     #[error("{0:?} names system collections, which cannot be selected")]
     System(String),
 }
 
 impl Selection {
+    /// Checks the patterns. `*` alone selects all but the system collections, and an empty list selects nothing.
     pub fn new(patterns: Vec<String>) -> Result<Self, SelectionError> {
         if patterns.len() > PATTERNS_MAX {
             return Err(SelectionError::TooMany);
@@ -44,11 +49,13 @@ impl Selection {
         Ok(Self(patterns))
     }
 
+    /// Whether a pattern covers the collection. Always false for a system collection.
     #[must_use]
     pub fn matches(&self, collection: &str) -> bool {
         !collection.starts_with(OWN_COLLECTIONS) && self.covers(collection)
     }
 
+    /// The patterns as they were given, in the same order.
     #[must_use]
     pub fn patterns(&self) -> &[String] {
         &self.0

@@ -12,75 +12,107 @@ use crate::accounts::leaf_access::NoAccess;
 /// The detail of [`Problem::Unreachable`] from a server that turns leaves away.
 pub(super) const NOT_SYNCED: &str = "the server has not synced with the other servers yet";
 
+/// A snapshot of a leaf's connection to its cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Status {
+    /// Whether the leaf has a session with a cluster server.
     pub online: bool,
     /// Nothing is left to send or fetch.
     pub synced: bool,
+    /// The URL of the server of the current or latest session; at first, the configured one.
     pub server: String,
+    /// The URLs that the cluster has announced for failover.
     pub servers: Vec<String>,
+    /// The last contact with the cluster, or the start of this run if there was none. `None` while online.
     pub offline_since: Option<i64>,
+    /// Why the leaf is offline. `None` while online, and until the first attempt fails.
     pub problem: Option<Problem>,
+    /// Whether the leaf has lost its access, or was disconnected.
     pub signed_out: bool,
+    /// The id of the token's user. `None` before the first session, and while signed out.
     pub user: Option<String>,
     /// Changes with the user's password.
     pub password_mark: Option<String>,
     /// Unsent changes.
     pub waiting: u64,
+    /// The number of [`RefusedChange`] entries that are still listed.
     pub refused: u64,
+    /// Bytes of protocol messages sent to the cluster since the leaf started.
     pub bytes_sent: u64,
+    /// Bytes of protocol messages received from the cluster since the leaf started.
     pub bytes_received: u64,
 }
 
 /// Why a leaf is offline. Part of the protocol: only append variants.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Problem {
+    /// The connection failed or ended, or the server cannot serve leaves yet. Holds the cause.
     #[error("cannot reach the cluster: {0}")]
     Unreachable(String),
+    /// The server's TLS certificate failed verification. Holds the cause.
     #[error("the cluster's certificate is not valid: {0}")]
     Certificate(String),
+    /// The URL is invalid, or something other than a knot server answered. Holds the cause.
     #[error("the address is not a knot server that supports leaves: {0}")]
     NotKnot(String),
+    /// The HTTP proxy could not be used. Holds the cause.
     #[error("cannot use the proxy: {0}")]
     Proxy(String),
+    /// The server does not have `allow_leaf_nodes` set.
     #[error("the cluster does not allow leaves")]
     Disabled,
+    /// The server has reached a limit on sessions, in total or for this user.
     #[error("the server is busy, or this user has too many leaves")]
     Busy,
+    /// The leaf and the server do not speak the same protocol version.
     #[error("the cluster uses another version of the leaf protocol")]
     Version,
+    /// The server's cluster is not the one that the leaf's data came from.
     #[error("the server belongs to another cluster")]
     OtherCluster,
+    /// A message was invalid or unexpected. Holds the details.
     #[error("protocol error: {0}")]
     Protocol(String),
+    /// Reading or writing stored data failed. Holds the cause.
     #[error("cannot read or store data: {0}")]
     Storage(String),
+    /// The cluster has no record of the token, not even a tombstone.
     #[error("the cluster does not know the token")]
     TokenUnknown,
+    /// The token is marked as revoked.
     #[error("the token was revoked")]
     TokenRevoked,
+    /// The token is past its expiry time.
     #[error("the token has expired")]
     TokenExpired,
+    /// The token lapsed after two weeks without use.
     #[error("the token was removed after two weeks without use")]
     TokenUnused,
+    /// The token is valid, but may not connect a leaf.
     #[error("the token lacks the scope \"Connect a leaf\"")]
     TokenScope,
+    /// The token's user is deactivated or deleted.
     #[error("the token's user was deactivated or deleted")]
     UserInactive,
+    /// The leaf was disconnected on request, with [`Uplink::disconnect`](super::Uplink::disconnect).
     #[error("this leaf was disconnected from the cluster")]
     Disconnected,
+    /// Only the token's tombstone is left, so the cluster cannot tell why it ended.
     #[error("the token was deleted: it was revoked, expired or unused for two weeks")]
     TokenDeleted,
+    /// The session was open and changes were waiting, but the leaf made no progress.
     #[error("the server answers, but does not store this leaf's changes")]
     Stalled,
 }
 
 impl Problem {
+    /// A `snake_case` identifier of the variant, for programs.
     #[must_use]
     pub fn code(&self) -> &'static str {
         self.describe().0
     }
 
+    /// What the user can do about it, as a lower-case hint.
     #[must_use]
     pub fn remedy(&self) -> &'static str {
         self.describe().1
@@ -126,19 +158,29 @@ impl Problem {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Warning {
+    /// Collections are selected, but the token's user may not read documents.
     #[error("the user lacks the permission Read Documents, so no collection is synced")]
     Unreadable,
+    /// The cluster sees another running leaf with the same node id.
     #[error("another running leaf uses a copy of this data folder")]
     Copied,
+    /// The cluster no longer knows the token, probably after a restore. The leaf keeps its data.
     #[error(
         "the cluster has forgotten this leaf's token, as after a restore from a backup, so the leaf keeps its data"
     )]
     Restored,
+    /// A server other than the configured one cannot be used.
     #[error("cannot fail over to {server}: {problem}")]
-    Failover { server: String, problem: Problem },
+    Failover {
+        /// That server's URL.
+        server: String,
+        /// Why the attempt failed.
+        problem: Problem,
+    },
 }
 
 impl Warning {
+    /// A `snake_case` identifier of the variant, for programs.
     #[must_use]
     pub fn code(&self) -> &'static str {
         match self {
@@ -149,6 +191,7 @@ impl Warning {
         }
     }
 
+    /// What the user can do about it, as a lower-case hint.
     #[must_use]
     pub fn remedy(&self) -> &'static str {
         match self {
@@ -198,10 +241,15 @@ impl From<Stopped> for Problem {
 /// A leaf's edits of one document that the cluster did not accept.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RefusedChange {
+    /// Identifies the entry on this leaf. Later entries have higher numbers.
     pub number: u64,
+    /// The collection of the edited document.
     pub collection: String,
+    /// The key of the edited document.
     pub key: String,
+    /// Why the edits were not accepted, as a message for the user.
     pub reason: String,
+    /// When the leaf listed the entry, in Unix milliseconds.
     pub at: i64,
     /// A merge patch of the edited fields; null for a delete.
     pub value: Option<Value>,
@@ -211,6 +259,7 @@ pub struct RefusedChange {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct RefusedEdit {
+    /// The part that the API shows.
     #[serde(flatten)]
     pub change: RefusedChange,
     /// The part of the merge patch whose nulls are values, not removals. Release 4847fd2 stored none.
@@ -234,18 +283,28 @@ impl RefusedEdit {
     }
 }
 
+/// The cluster's confirmation of a password that was entered on a leaf.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Login {
+    /// The user's id.
     pub user: String,
+    /// Changes with the user's password, so the leaf can tell when this login is out of date.
     pub password_mark: String,
 }
 
+/// Why the cluster did not confirm a login on a leaf.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum LoginError {
+    /// The leaf is offline, or the cluster gave no verdict in time.
     #[error("the cluster is unreachable")]
     Offline,
+    /// The name and password are not those of the token's user.
     #[error("wrong name or password")]
     WrongPassword,
+    /// The cluster is throttling logins after repeated failures.
     #[error("too many failed logins")]
-    TooManyTries { wait_s: u64 },
+    TooManyTries {
+        /// Seconds until the next attempt is allowed.
+        wait_s: u64,
+    },
 }

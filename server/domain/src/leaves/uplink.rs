@@ -56,8 +56,11 @@ const RECENT_CONTACT_MS: u64 = 13 * 24 * 3_600_000;
 /// The settings of `[server.origin]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Origin {
+    /// The URL of the preferred cluster server. After a failover, the leaf returns to it.
     pub server: String,
+    /// An API token with the scope "Connect a leaf". The leaf acts as this token's user.
     pub token: Secret,
+    /// The collections to hold and sync.
     pub collections: Selection,
 }
 
@@ -96,6 +99,7 @@ pub async fn hold(dial: &Dial, server: &str, token: &Secret, duration: Duration)
 }
 
 impl Uplink {
+    /// Creates an uplink, which does nothing until [`Uplink::run`] is spawned.
     #[must_use]
     pub fn new(accounts: Arc<Accounts>, origin: Origin, dial: Dial, report: Report) -> Arc<Self> {
         let (logins, requests) = mpsc::channel(LOGINS_MAX);
@@ -132,6 +136,7 @@ impl Uplink {
         let _ = self.is_ready.subscribe().wait_for(|is_ready| *is_ready).await;
     }
 
+    /// The latest status. [`Uplink::refresh`] brings its count of unsent changes up to date.
     pub fn status(&self) -> Status {
         self.store.status.borrow().clone()
     }
@@ -142,6 +147,7 @@ impl Uplink {
         self.store.count_waiting().await
     }
 
+    /// What the user should correct now. A leaf can have warnings while it is online.
     pub fn warnings(&self) -> Vec<Warning> {
         self.store.observed().warnings.clone()
     }
@@ -196,10 +202,12 @@ impl Uplink {
         self.store.last_contact()
     }
 
+    /// Subscribes to changes of the status.
     pub fn watch(&self) -> watch::Receiver<Status> {
         self.store.status.subscribe()
     }
 
+    /// Replaces the spaces that the leaf reports to the cluster. An unchanged list causes no new report.
     pub fn set_spaces(&self, spaces: Vec<LeafSpace>) {
         self.report.send_if_modified(|report| std::mem::replace(&mut report.spaces, spaces) != report.spaces);
     }
@@ -258,6 +266,7 @@ impl Uplink {
         self.store.inspect(|saved| saved.last_refused)
     }
 
+    /// Deletes a refused change without applying it. Returns false if no entry has this number.
     pub async fn dismiss(&self, number: u64) -> Result<bool, AccountError> {
         self.ready().await;
         self.store.dismiss(number).await

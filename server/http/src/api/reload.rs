@@ -8,6 +8,7 @@ pub type Reload = mpsc::Sender<oneshot::Sender<Result<Reloaded, String>>>;
 /// How much of a reload took effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reloaded {
+    /// The running server now matches the configuration.
     Whole,
     /// Only the keys. Other changes need a restart.
     Keys,

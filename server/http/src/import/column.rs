@@ -22,7 +22,9 @@ const EXACT_DIGITS: usize = 15;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Decimal {
+    /// As in `1.5`.
     Point,
+    /// As in `1,5`.
     Comma,
 }
 

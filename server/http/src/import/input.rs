@@ -10,10 +10,13 @@ use serde_json::Value;
 pub(super) const RECORD_BYTES_MAX: usize = 2 << 20;
 const FIRST_LINE_BYTES: usize = 64;
 
+/// Why a record, or the whole input, cannot be imported.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, thiserror::Error)]
 #[error("{error}; {hint}")]
 pub struct Problem {
+    /// What is wrong with the input.
     pub error: Cow<'static, str>,
+    /// What the user can do about it.
     pub hint: Cow<'static, str>,
 }
 

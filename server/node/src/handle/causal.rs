@@ -42,12 +42,16 @@ struct State {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CausalError {
+    /// The token cannot be used here, so waiting would not help.
     #[error(transparent)]
     Invalid(#[from] InvalidToken),
+    /// The writes that the token covers did not arrive in time.
     #[error("this server does not hold the writes of the causal token yet")]
     Behind,
+    /// The limit on waiting requests is reached.
     #[error("too many requests are waiting for the writes of their causal tokens")]
     Busy,
+    /// The node stopped before it could answer.
     #[error("the server is shutting down")]
     Stopped,
 }
@@ -56,6 +60,7 @@ pub enum CausalError {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct IssuedToken {
+    /// The encoded token, which the client sends back with a later request.
     pub text: String,
     /// It covers nothing, like every token of a standalone server or leaf.
     pub is_empty: bool,

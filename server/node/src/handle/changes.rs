@@ -17,6 +17,7 @@ use super::{Handle, ServerEngine, Stopped};
 /// Lookups per call into the driver.
 const LOOKUPS_MAX: usize = 512;
 
+/// A cursor over this server's document updates, in the order of their sequence numbers.
 #[derive(Debug)]
 pub struct ChangeStream {
     handle: Handle,
@@ -48,6 +49,7 @@ impl ChangeStream {
         self.cursor = cursor;
     }
 
+    /// Reads up to `limit` updates after the cursor from the index, and moves the cursor past them.
     pub async fn next_page(&mut self, limit: usize) -> Result<ChangePage, Stopped> {
         self.live = self.handle.subscribe();
         let cursor = self.cursor;
@@ -71,6 +73,7 @@ impl ChangeStream {
         }
     }
 
+    /// Like [`ChangeStream::recv`], but fails instead of waiting.
     pub fn try_recv(&mut self) -> Result<Summary, TryRecvError> {
         loop {
             let summary = self.live.try_recv()?;

@@ -22,8 +22,10 @@ const PAUSE: Duration = Duration::from_millis(250);
 const REST: u32 = 4;
 const BUSY_PAUSE: Duration = Duration::from_millis(50);
 
+/// A document that had conflicts when it was last read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Conflicted {
+    /// Its scope, collection and key.
     pub id: DocumentId,
     /// Number of conflicting paths.
     pub places: usize,
@@ -33,6 +35,7 @@ pub struct Conflicted {
 
 type Collection = (Scope, String);
 
+/// The index of documents with conflicts. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub struct Conflicts(Arc<State>);
 
@@ -106,18 +109,21 @@ impl Conflicts {
         }
     }
 
+    /// Counts the documents with conflicts in the collections that `is_wanted` accepts.
     pub fn count(&self, is_wanted: impl Fn(&Scope, &str) -> bool) -> usize {
         let entries = self.entries();
         let wanted = entries.collections.iter().filter(|((scope, name), _)| is_wanted(scope, name));
         wanted.map(|(_, documents)| documents.len()).sum()
     }
 
+    /// Lists the documents with conflicts in the collections that `is_wanted` accepts.
     pub fn list(&self, is_wanted: impl Fn(&Scope, &str) -> bool) -> Vec<Conflicted> {
         let entries = self.entries();
         let wanted = entries.collections.iter().filter(|((scope, name), _)| is_wanted(scope, name));
         wanted.flat_map(|(_, documents)| documents.values().cloned()).collect()
     }
 
+    /// Whether the index lists the document. It can lag behind the latest write.
     pub fn has(&self, id: &DocumentId) -> bool {
         let collection = (id.scope().clone(), id.collection().to_owned());
         self.entries().collections.get(&collection).is_some_and(|documents| documents.contains_key(id.key()))

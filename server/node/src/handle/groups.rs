@@ -13,6 +13,7 @@ use super::{CausalContext, Command, Handle, Stopped};
 
 /// A group is full at this many edits, or at [`GROUP_BYTES`].
 pub const GROUP_EDITS: usize = 128;
+/// A group is full at this many bytes of JSON, or at [`GROUP_EDITS`].
 pub const GROUP_BYTES: usize = 64 << 10;
 
 /// Small new documents in flight, across all requests. Well below the engine's limits.
@@ -21,6 +22,7 @@ const SLOT_BYTES: usize = 1 << 10;
 /// An existing document needs a load and 13 kB until it is durable.
 const LOAD_SLOTS: usize = 16;
 
+/// The outcome of each edit of a group, in the order of the requests.
 pub type GroupOutcomes = Result<Vec<Result<Edited, EditError>>, Stopped>;
 
 impl Handle {

@@ -23,7 +23,9 @@ const LAYOUT: u8 = 1;
 /// Formatted as `{run}-{sequence}`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Position {
+    /// The run of the server that assigned the sequence number.
     pub run: Boot,
+    /// An update's number in this server's feed. It means nothing on another server.
     pub sequence: u64,
 }
 
@@ -102,6 +104,7 @@ impl Runs {
         Self { starts, runs: self.runs }
     }
 
+    /// Pairs a sequence number with the run that assigned it, or with the oldest run that is still recorded.
     pub fn position(&self, sequence: u64) -> Position {
         let later = self.runs.partition_point(|run| run.first <= sequence);
         // Updates of runs that are no longer recorded are named after the oldest recorded run.
@@ -116,6 +119,7 @@ impl Runs {
         position.sequence <= last
     }
 
+    /// Whether `run` is one of this server's recorded runs.
     pub fn knows(&self, run: Boot) -> bool {
         self.runs.iter().any(|known| known.id == run)
     }

@@ -14,13 +14,16 @@ const CHUNK_BYTES: usize = 64 << 10;
 /// Decides when a stream must check its reader's access. The check itself belongs to the layer that knows accounts.
 #[derive(Debug)]
 pub struct Reader {
+    /// Signals that the reader's access may have changed.
     pub right: Right,
     stopping: watch::Receiver<bool>,
     heartbeat: Interval,
 }
 
+/// Why a stream must stop waiting for updates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Interrupt {
+    /// The server is stopping: end the stream.
     Shutdown,
     /// Reauthorize the reader, and end the stream if it has lost access.
     RightsChanged,
@@ -29,6 +32,7 @@ pub enum Interrupt {
 }
 
 impl Reader {
+    /// The first heartbeat is due one `heartbeat` from now. `stopping` announces the shutdown.
     pub fn new(right: Right, heartbeat: Duration, stopping: watch::Receiver<bool>) -> Self {
         let mut heartbeat = tokio::time::interval(heartbeat);
         heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -55,14 +59,17 @@ pub struct Outbox {
 }
 
 impl Outbox {
+    /// The chunk being filled. Append whole events to it.
     pub fn buffer(&mut self) -> &mut Vec<u8> {
         &mut self.filling
     }
 
+    /// Whether nothing is buffered or waiting to be sent.
     pub fn is_empty(&self) -> bool {
         self.filling.is_empty() && self.sending.is_empty()
     }
 
+    /// Whether the chunk being filled has reached its size. Add no more events until it is sent.
     pub fn is_full(&self) -> bool {
         self.filling.len() >= CHUNK_BYTES
     }

@@ -21,6 +21,7 @@ const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
 
 type Counters = [u64; BUCKETS];
 
+/// Broadcasts that access rights have changed. Clones share the channel.
 #[derive(Clone, Debug)]
 pub struct Rights(Arc<ordered::Sender<Counters>>);
 

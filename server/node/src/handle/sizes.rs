@@ -18,6 +18,7 @@ const PAGE_BYTES: usize = 256 << 10;
 const QUICK: Duration = Duration::from_millis(100);
 const REST: u32 = 10;
 
+/// The stored size of each collection, as of one scan.
 #[derive(Debug, Default)]
 pub struct CollectionSizes(BTreeMap<(Scope, String), u64>);
 

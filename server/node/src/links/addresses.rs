@@ -13,7 +13,9 @@ const SETTLED_AFTER: Duration = Duration::from_secs(5);
 /// An address that several live servers advertise.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SharedAddress {
+    /// The address, as it appears in their records.
     pub address: Address,
+    /// The id and name of each server, sorted by id. There are at least two.
     pub servers: Vec<(NodeId, String)>,
 }
 
@@ -28,6 +30,7 @@ impl SharedAddress {
     }
 }
 
+/// Finds addresses that several members advertise. Ignores members that are evicted, not alive, or only recently alive.
 pub fn shared_addresses(engine: &knot_engine::Engine<AutomergeDocument>, now: Instant) -> Vec<SharedAddress> {
     let is_settled = |member: &Member| {
         member.status == Status::Alive

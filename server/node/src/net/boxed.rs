@@ -11,23 +11,30 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::{Datagrams, Listener, Network};
 
+/// A future that a trait object can return.
 pub type BoxedFuture<'a, T> = std::pin::Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+/// A connection of any [`Network`], or a protocol layered on one.
 pub type BoxedStream = Box<dyn Duplex>;
 
+/// Combines reading and writing for one trait object. Every suitable stream implements it.
 pub trait Duplex: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Duplex for S {}
 
+/// Any [`Network`] behind one type, so that its users need not be generic.
 #[derive(Clone)]
 pub struct BoxedNetwork {
     inner: Arc<dyn DynNetwork>,
     has_small_segments: bool,
 }
 
+/// Any [`Listener`] behind one type. It accepts [`BoxedStream`]s.
 pub struct BoxedListener(Box<dyn DynListener>);
+/// Any [`Datagrams`] socket behind one type.
 pub struct BoxedDatagrams(Box<dyn DynDatagrams>);
 
 impl BoxedNetwork {
+    /// Erases the network's type. Clones of the result share `network`.
     pub fn new(network: impl Network) -> Self {
         Self { inner: Arc::new(network), has_small_segments: false }
     }
@@ -39,6 +46,7 @@ impl BoxedNetwork {
 }
 
 impl BoxedListener {
+    /// Erases the type of a listener that is already bound.
     pub fn new(listener: impl Listener) -> Self {
         Self(Box::new(listener))
     }

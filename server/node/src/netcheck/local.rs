@@ -30,7 +30,9 @@ static BOOT: LazyLock<u64> = LazyLock::new(|| getrandom::u64().unwrap_or(1).max(
 /// Optional measurements, as in [`Prober`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Depth {
+    /// Adds 100 pings and a bandwidth test.
     pub thorough: bool,
+    /// How long to keep the stream mostly idle afterwards, to see whether something cuts it.
     pub hold: Duration,
 }
 

@@ -26,15 +26,24 @@ use crate::websocket::Dialer;
 
 const STREAMS_MAX: usize = 128;
 
+/// What a network check needs in order to stand in for a server that is not running.
 #[derive(Debug)]
 pub struct Preflight {
+    /// The id to present to peers.
     pub node: NodeId,
+    /// How the report names this server.
     pub party: Party,
+    /// The cluster's name.
     pub cluster: String,
+    /// The cluster keys for handshakes.
     pub keys: KeyRing,
+    /// The addresses that the server would advertise.
     pub advertised: Vec<Address>,
+    /// The configured seeds.
     pub peers: Vec<Address>,
+    /// Opens streams to `wss://` peers.
     pub dialer: Dialer,
+    /// The bound cluster port, on which the check answers probes. With `None`, it answers none.
     pub sockets: Option<(Arc<UdpSocket>, OsListener)>,
 }
 

@@ -18,6 +18,7 @@ const ROWS_AT_ONCE: usize = 8;
 /// The sampled members, and as many configured peers.
 const ROW_PAIRS_MAX: usize = 2 * MATRIX_SERVERS_MAX;
 
+/// The servers that a network check probes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Selection {
     /// Members and configured peers.
@@ -30,16 +31,22 @@ pub enum Selection {
     Any(String),
 }
 
+/// Why a network check did not run.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CheckError {
+    /// The server is neither a cluster member nor a leaf.
     #[error("this server is not a member of a cluster")]
     NoCluster,
+    /// A leaf was asked for a target or for a thorough check.
     #[error("a leaf checks only its origin, without a target or `thorough`")]
     Leaf,
+    /// The limit on concurrent checks is reached.
     #[error("this server is busy with other checks")]
     Busy,
+    /// A [`Selection::Known`] target matches no member and no configured peer.
     #[error("the target is neither a member nor a configured peer")]
     Unknown,
+    /// The target is neither a member's name nor a valid address. Holds what is wrong with it as an address.
     #[error("no member has this name, and {0}")]
     BadTarget(String),
 }

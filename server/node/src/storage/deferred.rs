@@ -11,6 +11,7 @@ use knot_engine::storage::{Query, Table, Write};
 use super::error::StorageError;
 use super::store::{Scan, Storage, StoreSnapshot};
 
+/// A store that keeps startup writes in memory while the disk is full.
 #[derive(Debug)]
 pub struct DeferredStart<S> {
     inner: Arc<S>,
@@ -19,6 +20,7 @@ pub struct DeferredStart<S> {
 }
 
 impl<S: Storage> DeferredStart<S> {
+    /// Wraps `inner`. Deferring ends with its first successful commit.
     pub fn new(inner: Arc<S>) -> Self {
         Self { inner, deferred: Mutex::new(Some(Vec::new())) }
     }

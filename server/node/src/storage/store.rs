@@ -63,11 +63,13 @@ pub trait Storage: Send + Sync + 'static {
     }
 }
 
+/// A read-only view of a store at one moment. Later commits do not affect it.
 pub trait StoreSnapshot: Send + std::fmt::Debug {
     /// Like [`Storage::scan`]. Fails once the store has closed or reopened its file.
     fn scan(&self, query: &Query) -> Result<Scan, StorageError>;
 }
 
+/// Reads one row of [`Table::Meta`]. `None` if it does not exist.
 pub fn read_meta(storage: &dyn Storage, key: &'static [u8]) -> Result<Option<Bytes>, StorageError> {
     let query = Query { table: Table::Meta, start: key.into(), end: after(key), bytes_max: SCAN_BYTES };
     Ok(storage.scan(&query)?.entries.pop().map(|(_, value)| value))

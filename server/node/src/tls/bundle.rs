@@ -25,6 +25,7 @@ const PEM_LINE_BYTES: usize = 48;
 /// All texts are PEM.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bundle {
+    /// The certificate chain, the server's own certificate first.
     pub chain: String,
     key: String,
     /// `None` for an operator's files.
@@ -40,6 +41,7 @@ pub struct Authority {
 }
 
 impl Bundle {
+    /// Reads a chain and its private key from PEM files. It does not check that they match.
     pub fn read(cert: &Path, key: &Path) -> Result<Self, TlsError> {
         // Encoded again, because the file may also hold the private key.
         let encode = |der: &CertificateDer<'_>| {
@@ -94,6 +96,7 @@ impl Bundle {
 }
 
 impl Authority {
+    /// Creates a self-signed authority with a new key. `created_s` is the current Unix time.
     pub fn generate(created_s: u64) -> Result<Self, TlsError> {
         let key = KeyPair::generate()?;
         let certificate = authority_params(created_s).self_signed(&key)?.pem();

@@ -17,6 +17,7 @@ use super::{TlsError, certificates, fingerprint, pem_error, provider};
 /// Warning period before expiry.
 pub const WARNED_BEFORE: Duration = Duration::from_secs(14 * 24 * 3_600);
 
+/// The chain and private key that the API presents, with the files that they come from.
 pub struct Certificate {
     cert: PathBuf,
     key: PathBuf,
@@ -30,6 +31,7 @@ struct Loaded {
     stamps: Stamps,
 }
 
+/// What an operator needs to recognize a certificate and renew it in time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
     /// SHA-256 of the server's own certificate, in hexadecimal with colons.
@@ -56,11 +58,13 @@ impl Certificate {
         Ok(Arc::new(Self { cert, key, current }))
     }
 
+    /// The path of the certificate chain.
     #[must_use]
     pub fn file(&self) -> &Path {
         &self.cert
     }
 
+    /// Describes the certificate in use, which can differ from the file until the next reload.
     #[must_use]
     pub fn identity(&self) -> Identity {
         self.current().identity

@@ -14,12 +14,14 @@ use tokio_tungstenite::tungstenite::handshake::server::create_response;
 use super::WebSocket;
 use crate::net::BoxedStream;
 
+/// The upgraded connection under a [`WebSocket`]. Every suitable stream implements it.
 pub trait Pipe: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Pipe for T {}
 
 /// An incoming, unauthenticated WebSocket.
 pub struct Arrival {
+    /// Ready for the session handshake.
     pub stream: WebSocket<Box<dyn Pipe>>,
     /// The peer or its proxy.
     pub from: SocketAddr,
@@ -43,6 +45,8 @@ impl Arrival {
 #[derive(Clone, Copy, Debug)]
 pub struct Switched;
 
+/// Builds the `101 Switching Protocols` response, marked with [`Switched`]. Fails if the request is not a valid
+/// WebSocket upgrade.
 pub fn switch(request: &Request<Body>) -> Result<Response, String> {
     let mut asked = Request::new(());
     *asked.method_mut() = request.method().clone();
@@ -64,12 +68,14 @@ impl fmt::Debug for LeafUpgrade {
 }
 
 impl LeafUpgrade {
+    /// Passes the upgraded connection to the callback. `early` holds the bytes that were read past the request.
     pub async fn complete(&self, stream: BoxedStream, early: &[u8]) {
         let stream = WebSocket::accepted_leaf(stream, early).await;
         (self.0)(Box::new(stream));
     }
 }
 
+/// Like [`switch`], but adds a [`LeafUpgrade`] to the response, so that `serve` receives the stream.
 pub fn switch_to_leaf(
     request: &Request<Body>,
     serve: impl Fn(BoxedStream) + Send + Sync + 'static,

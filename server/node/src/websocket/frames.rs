@@ -26,6 +26,7 @@ const LEAF_READ_BYTES: usize = 4 << 10;
 /// Keeps proxies from closing idle streams (nginx: 60 s).
 const PING_INTERVAL: Duration = Duration::from_secs(25);
 
+/// Reads and writes a stream of bytes as WebSocket messages. Message boundaries have no meaning.
 pub struct WebSocket<S> {
     inner: WebSocketStream<S>,
     message_bytes: usize,

@@ -16,21 +16,27 @@ const AWAY_MS: (u64, u64) = (6_000, 9_000);
 pub enum Absence {
     /// Servers are destroyed. Their replacements start partitioned from the cluster.
     Replaced {
+        /// The machine numbers of the destroyed servers.
         servers: Vec<usize>,
         /// They start from this server's backup, as with `--same-cluster`, or else empty.
         backup_of: Option<usize>,
+        /// How long the replacements stay partitioned.
         isolated_ms: u64,
     },
     /// A machine is partitioned, and force-left if it is a server. It then returns with late edits.
     Partitioned {
+        /// The number of the server or leaf.
         machine: usize,
+        /// How long the partition lasts.
         for_ms: u64,
         /// How often the machine returns again, from a copy of the disk that it first returned with.
         restores: usize,
     },
     /// All servers are replaced by a new cluster from one server's backup, while the leaves keep running.
     ClusterRestored {
+        /// The server whose backup starts the new cluster.
         backup_of: usize,
+        /// How long the old cluster keeps running after the backup.
         backup_age_ms: u64,
         /// The leaves got their tokens after the backup.
         loses_tokens: bool,

@@ -14,7 +14,9 @@ use crate::documents::{ChangeHeader, pointer_push};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Additions {
+    /// The net amount added to each counter; negative for a decrease.
     pub amounts: BTreeMap<String, i64>,
+    /// The elements appended to each array, in order.
     pub elements: BTreeMap<String, Vec<Value>>,
     /// The actor and sequence number of the first change. A document that holds it has some of the additions already.
     pub first: (Vec<u8>, u64),

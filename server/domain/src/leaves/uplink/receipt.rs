@@ -16,6 +16,7 @@ pub struct Receipt {
 }
 
 impl Uplink {
+    /// Call before a write: the receipt notices only the refusals that come after it.
     #[must_use]
     pub fn receipt(self: &Arc<Self>) -> Receipt {
         Receipt { uplink: self.clone(), last_refused: self.store.inspect(|saved| saved.last_refused) }

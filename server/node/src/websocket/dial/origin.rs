@@ -23,7 +23,9 @@ const DEFAULT_PORT: u16 = 3_000;
 /// The base URL of a server's HTTP API.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OriginUrl {
+    /// Whether the scheme is `https`.
     pub is_tls: bool,
+    /// The host, port and path prefix.
     pub at: WebSocketUrl,
 }
 
@@ -74,14 +76,19 @@ impl fmt::Display for OriginUrl {
     }
 }
 
+/// Why a leaf could not open a WebSocket to its origin. Each variant holds a message for the user.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OriginError {
+    /// The connection failed, or the server is not available.
     #[error("{0}")]
     Unreachable(String),
+    /// The HTTP proxy could not be used.
     #[error("{0}")]
     Proxy(String),
+    /// The server's TLS certificate failed verification.
     #[error("{0}")]
     Certificate(String),
+    /// Something answered, but not as a knot server that supports leaves.
     #[error("{0}")]
     NotKnot(String),
 }

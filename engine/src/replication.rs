@@ -3,7 +3,7 @@
 //! The stored log of changes is the source of truth. An index in memory holds each document's heads, and logs and
 //! content load on demand. The protocols that move changes between nodes are in [`crate::engine`].
 //!
-//! The replica consists of parts. Each owns its fields, and may use only the parts above it in this table:
+//! The replica consists of parts. Each owns its state, and may use only lower parts. The lowest comes first:
 //!
 //! | Part | Owns |
 //! |---|---|
@@ -16,8 +16,12 @@
 //! | [`archive`] | nothing; it converts rows to the entries of a backup |
 //! | [`replica`] | the parts; it routes requests, rows, verdicts and completions between them |
 //!
-//! A lower part never calls a higher one. It returns a value instead, such as a [`Step`](open::Step), a job or a
+//! A lower part never names a higher one. It returns a value instead, such as a [`Step`](open::Step), a job or a
 //! [`Completion`](store::batch::Completion), and the replica passes that on. `tests/tidy.rs` checks the imports.
+//!
+//! A *job* is pure work that the driver may run on another thread, and its *verdict* is the result. A *trial* is the job
+//! that applies a peer's changes for the first time, and so verifies them. A *full sync* is a repair that leaves no
+//! document out, after which this node holds all that the peer held.
 
 pub mod archive;
 mod leaf;

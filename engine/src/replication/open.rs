@@ -21,7 +21,8 @@
 //! it is displaced or the disk refuses its batch. A [`Task`] starts only while the document is quiet: `Absent` or
 //! `Ready`, with all its writes durable. Only a rebuild then enters `Rewriting`.
 //!
-//! Three [`queue`]s wait on a document, in this order of priority: tasks, incoming changes, requests.
+//! Three [`queue`]s wait on a document, in this order of priority: tasks, incoming changes, requests. A review
+//! overtakes incoming changes, and so does a request that has waited for two trials. The end of healing waits for them.
 //! [`Documents::next_step`] says which may go on.
 
 pub(crate) mod admit;

@@ -1,4 +1,4 @@
-//! Reads of stored rows that bypass the open documents, so that they evict nothing and wait for no edit.
+//! Reads of stored rows that open no document, so that they evict nothing and wait for no edit.
 //!
 //! [`serve`] answers the repair requests of peers, [`history`] lists changes, and [`version`] builds an earlier value.
 //! No reader writes a row.

@@ -1,7 +1,7 @@
 //! The lowest part: rows, batches, and the index of what is durable.
 //!
-//! A write goes into the open [`batch`], together with a [`Completion`]. The [`index`] changes only when that batch is
-//! durable, so no peer or client sees a change that a crash could undo.
+//! A write goes into the open [`batch`], together with a [`Completion`]. A change enters the [`index`] only when that
+//! batch is durable, so no peer or client sees a change that a crash could undo.
 //!
 //! ```text
 //!            refused               a batch is durable

@@ -112,11 +112,15 @@ fn check_warns_of_settings_that_cut_a_member_off() {
     shell.expect(CHECK, 0, "has no effect");
 }
 
-#[test]
+/// Two servers that listen on 127.0.0.9, which their `url` does not name, once they share a certificate.
 #[cfg(target_os = "linux")]
-fn local_commands_accept_a_shared_certificate_that_omits_the_listen_address() {
+fn sharing_a_certificate(advertised_host: &str) -> Vec<Server> {
     let start = |mut setup: Setup| {
         (setup.host, setup.tls) = ([127, 0, 0, 9].into(), Some("use_tls = true\nshared = true".to_owned()));
+        let cluster = setup.cluster.as_mut().unwrap();
+        for address in cluster.peers.iter_mut().chain([&mut cluster.address]) {
+            *address = address.replace("127.0.0.1", advertised_host);
+        }
         let mut server = Server::prepare(setup);
         let config = fs::read_to_string(server.config()).unwrap();
         fs::write(server.config(), config.replace(&server.setup.url(), "https://knot.example.com")).unwrap();
@@ -125,22 +129,21 @@ fn local_commands_accept_a_shared_certificate_that_omits_the_listen_address() {
     };
     let servers: Vec<Server> = Setup::cluster(&["au", "au"]).into_iter().map(start).collect();
     wait_for("the shared certificate", START_TIMEOUT, || servers[0].log().find("installed the shared certificate"));
+    servers
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn local_commands_accept_a_shared_certificate_that_omits_the_listen_address() {
+    let servers = sharing_a_certificate("127.0.0.1");
     Shell::on(&servers[0]).expect("knot cluster members", 0, "n1");
 }
 
 #[test]
 #[cfg(target_os = "linux")]
 fn a_shared_certificate_covers_the_advertised_host() {
-    let mut setup = Setup::cluster(&["au"]).remove(0);
-    (setup.host, setup.tls) = ([127, 0, 0, 9].into(), Some("use_tls = true\nshared = true".to_owned()));
-    let cluster = setup.cluster.as_mut().unwrap();
-    (cluster.address, cluster.peers) = (cluster.address.replace("127.0.0.1", "127.0.0.9"), Vec::new());
-    let (url, mut server) = (setup.url(), Server::prepare(setup));
-    let config = fs::read_to_string(server.config()).unwrap();
-    fs::write(server.config(), config.replace(&url, "https://knot.example.com")).unwrap();
-    server.spawn();
-    wait_for("the shared certificate", START_TIMEOUT, || server.log().find("installed the shared certificate"));
-    let certificate = server.data_dir().join("cert.pem");
+    let servers = sharing_a_certificate("127.0.0.9");
+    let (url, certificate) = (servers[0].setup.url(), servers[0].data_dir().join("cert.pem"));
     Shell::new().expect(&format!("knot ping --server {url} --cacert {}", certificate.display()), 0, "ok");
 }
 

@@ -6,8 +6,8 @@
 //! interrupted write continues it.
 //!
 //! A write that spares existing documents must still continue its own creation, so [`is_interrupted`] recognises one by
-//! its value, its history and the idempotency key of its first change. A mark in the document would not do: if the write is repeated on a server that lacks
-//! the first attempt, the merge would bring that attempt's mark back.
+//! its value, its history and the idempotency key of its first change. A mark in the document would not do: if the
+//! write is repeated on a server that lacks the first attempt, the merge would bring that attempt's mark back.
 
 mod plan;
 
@@ -20,7 +20,7 @@ use knot_engine::{
     DocumentView, EditError, EditRequest, Edited, Etag, EtagMatch, HistoryEntry, Precondition, ReadError,
 };
 use knot_node::handle::{Handle, ServerEngine, Stopped};
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 use tokio::sync::OwnedSemaphorePermit;
 
 pub use self::plan::check_document;
@@ -251,14 +251,12 @@ impl Steps<'_> {
             }
         };
         loop {
-            let patch = plan.next_step();
-            let hash = blake3::hash(patch.to_string().as_bytes());
-            let mut step = conditional(id, Edit::JsonPatch(patch), Some(etag));
+            let mut step = conditional(id, Edit::JsonPatch(plan.next_step()), Some(etag));
             if plan.is_done() {
                 // A server that holds the last change holds all.
                 (step.replicas, step.timeout) = (self.request.replicas, self.request.timeout);
             }
-            match self.step(step, &hash).await? {
+            match self.step(step).await? {
                 Ok(edited) if !plan.is_done() => etag = edited.etag,
                 outcome => return Ok(outcome.map(|edited| Edited { created: *created, ..edited })),
             }
@@ -281,7 +279,14 @@ impl Steps<'_> {
 
     /// An interrupted write may be repeated by any user, on a server that lacks its steps. Equal keys make the elements
     /// that both insert the same elements, instead of two copies.
-    async fn step(&self, request: EditRequest, patch: &blake3::Hash) -> Result<Result<Edited, EditError>, Stopped> {
+    async fn step(&self, request: EditRequest) -> Result<Result<Edited, EditError>, Stopped> {
+        let patch = match &request.edit {
+            Edit::JsonPatch(patch) if *patch != json!([]) => blake3::hash(patch.to_string().as_bytes()),
+            // The values were equal, so only the precondition and the wait for replicas are left.
+            Edit::JsonPatch(_) | Edit::Put(_) | Edit::MergePatch(_) | Edit::Increment { .. } | Edit::Delete => {
+                return self.handle.edit_by(self.editor.clone(), request).await;
+            }
+        };
         let mut earlier = 0;
         loop {
             let key = IdempotencyKey::shared(format!("{earlier} {patch}").as_bytes());

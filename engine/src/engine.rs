@@ -98,7 +98,7 @@ pub enum TimerKind {
 ///     limits: Limits::default(),
 /// };
 /// let (seed, now) = ([7; 32], Instant::ZERO);
-/// let mut engine: Engine<AutomergeDocument> = Engine::new(config, Recovered::new(false), seed, Faults::default(), now);
+/// let mut engine = Engine::<AutomergeDocument>::new(config, Recovered::new(false), seed, Faults::default(), now);
 ///
 /// let id = DocumentId::new(Scope::Global, "notes", "first")?;
 /// engine.edit(EditRequest::new(id.clone(), Edit::Put(serde_json::json!({"city": "Perth"}))), Wall(0), now);

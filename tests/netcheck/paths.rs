@@ -1,4 +1,5 @@
-//! Faults that small probes miss or misread. Status and netcheck must neither call them healthy nor blame the wrong thing.
+//! Faults that small probes miss or misread. Status and netcheck must neither call them healthy nor blame the wrong
+//! thing.
 
 use std::io::{self, Read};
 use std::net::{Shutdown, TcpListener, TcpStream};

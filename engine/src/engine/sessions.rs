@@ -355,7 +355,8 @@ impl<D: Document> Engine<D> {
     ///
     /// Between simultaneous sessions, a direct one wins, then the one opened by the lower node id. Otherwise the opener
     /// decides, since only it knows why it reconnected: an outbound session replaces a worse route or closes, and an
-    /// inbound session stands by until its first frame. A circuit beside an avoided direct route stands by at both ends.
+    /// inbound session stands by until its first frame. A circuit beside an avoided direct route stands by at both
+    /// ends.
     fn establish(&mut self, id: SessionId, peer: NodeId, now: Instant) {
         let Some(old) = self.sessions.of(peer).filter(|old| self.same_boot(*old, id)) else {
             self.activate(id, peer, now);

@@ -199,7 +199,8 @@ pub(crate) fn purge_creator(cx: &mut Context<'_, impl Document>, (key, ticket): 
     cx.store.then(Completion::Ticket(ticket));
 }
 
-/// The actor for a leaf's edit of a synced document. A recreation gets a new one, which shows whether a purge has seen it.
+/// The actor for a leaf's edit of a synced document. A recreation gets a new one, which shows whether a purge has seen
+/// it.
 pub(crate) fn actor(author: &Author, id: &DocumentId, log: Option<&Log>) -> Option<Actor> {
     let (node, log) = (author.node(), log.filter(|_| author.tracks(id.collection()))?);
     let run =

@@ -16,8 +16,8 @@
 //! 3. The [`rebuild`] writes a new log that begins at the base. The same batch stores what B's late changes did as an
 //!    [`unplaced`] edit, so a crash loses neither.
 //! 4. Requests for the document [wait](holds) while B fetches the rest in a full sync.
-//! 5. B [`replay`]s the edits as a new change, which replicates like any other. A field that the cluster has changed too
-//!    stays listed, until an operator applies or dismisses it.
+//! 5. B [`replay`]s the edits as a new change, which replicates like any other. A field that the cluster has changed
+//!    too stays listed, until an operator applies or dismisses it.
 
 pub(crate) mod damage;
 mod holds;

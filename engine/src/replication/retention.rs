@@ -3,7 +3,8 @@
 //! 1. [`rounds`] find the index position up to which every member holds this node's changes.
 //! 2. The [`timeline`] finds the position that is older than the retention.
 //! 3. After each round, [`expiry`] sweeps for documents behind both positions, and queues a task for each.
-//! 4. [`trim`] replaces a document's old changes with a base. [`purge`] removes a tombstone, and records its [`actors`].
+//! 4. [`trim`] replaces a document's old changes with a base. [`purge`] removes a tombstone, and records its
+//!    [`actors`].
 //!
 //! This part never keeps an edit. What builds on dropped history belongs to the recovery part.
 
@@ -225,7 +226,8 @@ impl<D: Document> Retained<D> {
         self.first_sync.rewrite(store, key);
     }
 
-    /// Removes a document's changes, and all that is derived from them. The caller must then stage or remove the record.
+    /// Removes a document's changes, and all that is derived from them. The caller must then stage or remove the
+    /// record.
     pub(crate) fn clear(&mut self, store: &mut Store, open: &mut Documents<D>, key: DocKey) {
         open.clear(store, key);
         if self.marks.remove(&key).is_some() {

@@ -80,8 +80,8 @@ pub struct Rehearsal<W> {
 /// rehearse(ShoppingList).seeds(0..60).servers(3..=5).run();
 /// ```
 ///
-/// By default, it runs 100 seeds with Automerge documents and mixed faults. `sim/examples/shopping-list` is the complete
-/// example, and `docs/testing-your-application.md` explains its failure report.
+/// By default, it runs 100 seeds with Automerge documents and mixed faults. `sim/examples/shopping-list` is the
+/// complete example, and `docs/testing-your-application.md` explains its failure report.
 pub fn rehearse<W: Workload + 'static>(workload: W) -> Rehearsal<W> {
     Rehearsal {
         workload: Rc::new(workload),

@@ -1,7 +1,7 @@
 //! Handles changes and bases that conflict with trimmed or purged history.
 //!
-//! A node rejects a change that does not follow its base and replies with its [`Rank`](crate::replication::Rank). The lower-ranked node adopts
-//! the other's base. Ranks only rise, so they converge. Equal bases admit the same changes.
+//! A node rejects a change that does not follow its base and replies with its [`Rank`](crate::replication::Rank). The
+//! lower-ranked node adopts the other's base. Ranks only rise, so they converge. Equal bases admit the same changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 

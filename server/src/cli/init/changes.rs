@@ -1,4 +1,5 @@
-//! `knot init --force` starts from the defaults, so it lists the settings that the operator would otherwise lose unseen.
+//! `knot init --force` starts from the defaults, so it lists the settings that the operator would otherwise lose
+//! unseen.
 
 use std::collections::{BTreeMap, BTreeSet};
 

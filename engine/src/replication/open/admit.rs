@@ -23,6 +23,7 @@ const RELOADED_CHANGES_MAX: usize = 1_024;
 
 /// What has become of an incoming change.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "it is matched at once, and a box would cost an allocation per change")]
 pub(crate) enum Admission {
     /// It was known, refused or kept as an orphan, or its document is loading again for it.
     Handled,

@@ -171,7 +171,7 @@ pub struct Welcome {
 pub struct Udp {
     /// Counts small pings only.
     pub sent: u32,
-    /// The small pings whose pong came back.
+    /// The number of small pings that received a pong.
     pub answered: u32,
     /// The answered pings before the first lost one. A rate limit passes many, and random loss few.
     pub answered_before_loss: u32,

@@ -67,7 +67,7 @@ pub enum Observed {
     },
     /// A process is paused or resumed.
     Pauses {
-        /// The server whose process it is.
+        /// The index of the server.
         node: usize,
         /// True for the pause, false for the resumption.
         on: bool,
@@ -87,7 +87,7 @@ pub enum Observed {
     },
     /// A write is durable on a server.
     Holds {
-        /// The server whose disk has it.
+        /// The index of the server that stored the write.
         node: usize,
         /// The operation's id.
         write: u32,
@@ -128,7 +128,7 @@ pub enum Observed {
     },
     /// A member's status changes in one view.
     Member {
-        /// The server whose view changes.
+        /// The index of the observing server.
         observer: usize,
         /// The member that it judges.
         subject: usize,

@@ -21,7 +21,7 @@ struct Table {
     /// The test that finds the bug, as `file::function` from the root of the repository.
     #[serde(default)]
     tests: BTreeMap<String, String>,
-    /// What was tried, and what is known about the cause.
+    /// Planted bugs without a seed, each with the searches that failed and the suspected reason.
     #[serde(default)]
     unfound: BTreeMap<String, String>,
 }

@@ -20,7 +20,7 @@ use super::{SETTLE_TIMEOUT, expect, netcheck, settings, wait_for_status};
 const QUERIES_MAX: usize = 1_000;
 const HEADER_BYTES: usize = 12;
 
-/// Files that `ip netns exec` mounts over those of /etc.
+/// Per-namespace configuration files, which `ip netns exec` bind-mounts into /etc.
 struct Etc(Vec<PathBuf>);
 
 impl Etc {

@@ -80,7 +80,7 @@ pub enum FaultKind {
     },
     /// Limits a server's send rate; datagrams that overflow the queue are dropped.
     Throttle {
-        /// The server whose uplink is limited.
+        /// The index of the affected server.
         node: usize,
         /// The rate of the uplink.
         bytes_per_s: u64,
@@ -96,17 +96,17 @@ pub enum FaultKind {
     },
     /// Resets all streams of a server.
     Reset {
-        /// The server whose streams are reset.
+        /// The index of the affected server.
         node: usize,
     },
     /// A middlebox drops a server's streams without notifying either end.
     HalfOpen {
-        /// The server whose streams are dropped.
+        /// The index of the affected server.
         node: usize,
     },
     /// Stalls a server's streams; datagrams pass.
     StreamsStall {
-        /// The server whose streams stall.
+        /// The index of the affected server.
         node: usize,
     },
     /// Limits the read rate of each stream.
@@ -152,7 +152,7 @@ pub enum FaultKind {
     },
     /// Destroys the machine. At the end, an empty server takes its name and address.
     DiskLost {
-        /// The server whose machine is destroyed.
+        /// The index of the affected server.
         node: usize,
     },
     /// Runs a copy of `node`'s data folder and key on `to`, which gets its own folder back at the end.
@@ -183,45 +183,45 @@ pub enum FaultKind {
     },
     /// Shifts the wall clock.
     Clock {
-        /// The server whose clock is set.
+        /// The index of the affected server.
         node: usize,
         /// Added at the start of the fault, and subtracted at its end.
         offset_s: i64,
     },
     /// A sync fails, leaving data readable but not durable. The process restarts.
     FsyncFails {
-        /// The server whose sync fails.
+        /// The index of the affected server.
         node: usize,
         /// Whether the machine loses power at the end.
         power: bool,
     },
     /// Reads from the disk fail.
     ReadFails {
-        /// The server whose disk fails.
+        /// The index of the affected server.
         node: usize,
     },
     /// The disk refuses commits for lack of space.
     DiskFull {
-        /// The server whose disk is full.
+        /// The index of the affected server.
         node: usize,
     },
     /// Commits take longer.
     SlowDisk {
-        /// The server whose disk is slow.
+        /// The index of the affected server.
         node: usize,
         /// Added to the time of each commit.
         commit_ms: u64,
     },
     /// Cuts power and flips bits in the files. Level 2 only.
     BitRot {
-        /// The server whose files are damaged.
+        /// The index of the affected server.
         node: usize,
         /// How many bits are flipped.
         bits: u64,
     },
     /// A write lands at the wrong offset; power is cut at the end. Level 2 only.
     MisdirectedWrite {
-        /// The server whose files are damaged.
+        /// The index of the affected server.
         node: usize,
     },
 }

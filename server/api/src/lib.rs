@@ -1,0 +1,3 @@
+//! The requests and responses of the HTTP API.
+
+#![deny(missing_docs)]

@@ -1,0 +1,3 @@
+//! An async client for a knot cluster.
+
+#![deny(missing_docs)]

@@ -11,22 +11,42 @@
 //! A node that misses replies lowers its local health and probes more slowly, so it accuses fewer healthy members.
 //!
 //! [`Membership`] does no I/O: messages, session events and timeouts go in, [`Action`]s come out.
+//!
+//! Every step of SWIM reads the member table and sets timers, so the steps are methods of [`Membership`], with one file
+//! for each job. State that belongs to one job has private fields in that file:
+//!
+//! | File | Job | Private state |
+//! |---|---|---|
+//! | `probe` | steps 1 and 2: direct and indirect probes | `Prober` |
+//! | `accuse` | steps 2 and 3: raising, confirming and expiring suspicions | |
+//! | `updates` | steps 3 and 4: refutation, gossip and table sync | |
+//! | `install` | applying a member's new state, and reaping | |
+//! | `seeds` | dialing seeds and members, with backoff | `Seeds` |
+//! | `mesh` | choosing the members to keep streams with | `Mesh` |
+//!
+//! The other parts are plain types that know nothing of [`Membership`]: `table`, `me`, `health`, `gossip`, `suspicion`,
+//! `streams`, `attempts`, `reaped` and `timers`.
 
 mod accuse;
 mod action;
+mod attempts;
 mod clock;
 mod config;
 mod departures;
 mod evidence;
 mod gossip;
+mod health;
 mod install;
 mod machine;
+mod me;
 mod mesh;
 mod message;
 mod probe;
+mod reaped;
 mod records;
 mod route;
 mod seeds;
+mod streams;
 mod suspicion;
 mod table;
 mod timers;
@@ -42,7 +62,6 @@ pub use self::clock::ClockOffset;
 pub use self::config::Config;
 pub use self::departures::{Departures, MISSING_MAX, Missing, VACATED_MAX};
 pub use self::evidence::{Accusation, Evidence};
-pub(crate) use self::machine::STRANGERS_MAX;
 pub use self::machine::{ACTIONS_MAX, Membership, Stats};
 pub use self::message::{
     BUCKETS, DATAGRAM_BYTES_MAX, Message, SYNC_BYTES_MAX, SYNC_UPDATES_MAX, Standing, UPDATES_MAX, Update, Via,
@@ -50,6 +69,7 @@ pub use self::message::{
 pub use self::records::Records;
 pub use self::route::Route;
 pub use self::seeds::SEEDS_MAX;
+pub(crate) use self::streams::STRANGERS_MAX;
 use crate::identity::{Address, Boot, Incarnation, NodeId};
 use crate::time::Instant;
 

@@ -143,8 +143,8 @@ impl Membership {
             return;
         }
         let (since, refused) = (suspicion.since, !suspicion.refused.is_empty());
-        let held = !refused && (self.seems_partitioned(now) || self.is_zone_suspect(&entry.record().zone));
-        sometimes!("cut off", self.seems_partitioned(now));
+        let held = !refused && (self.health.seems_partitioned(now) || self.is_zone_suspect(&entry.record().zone));
+        sometimes!("cut off", self.health.seems_partitioned(now));
         sometimes!("zone suspect at once", self.is_zone_suspect(&entry.record().zone));
         if held && now.since(since) < self.longest_hold() {
             self.timers.arm(Timer::Suspicion(node), now + HOLD_STEP);

@@ -45,8 +45,8 @@ impl ClockOffset {
     }
 
     fn agrees_with(&self, later: &Self) -> bool {
-        let apart = Duration::from_millis(self.ahead_ms.abs_diff(later.ahead_ms));
-        apart <= self.within_at(later.at) + later.within
+        let difference = Duration::from_millis(self.ahead_ms.abs_diff(later.ahead_ms));
+        difference <= self.within_at(later.at) + later.within
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::action::Action;
 use super::evidence::{Before, Evidence};
-use super::machine::{Membership, REAPED_MAX, STRANGERS_MAX, Timer};
+use super::machine::{Membership, Timer};
 use super::message::Standing;
 use super::table::{Entry, MemberState};
 use super::{MEMBERS_MAX, Record, Status};
@@ -90,7 +90,7 @@ impl Membership {
     /// A connected peer displaces a member known only from gossip.
     fn make_room(&mut self, newcomer: &NodeId) -> bool {
         let is_gossip_only = |entry: &Entry| entry.contact().last_seen.is_none() && !entry.is_open() && !entry.restored;
-        if !self.strangers.contains_key(newcomer) {
+        if !self.streams.is_stranger(newcomer) {
             return false;
         }
         let Some(node) = self.table.next_after(newcomer, is_gossip_only) else {
@@ -110,7 +110,7 @@ impl Membership {
 
     fn newcomer(&mut self, state: &MemberState, now: Instant) -> Entry {
         let mut entry = Entry::new(state.clone(), now);
-        if let Some(route) = self.strangers.remove(&state.record.node) {
+        if let Some(route) = self.streams.introduce(&state.record.node) {
             sometimes!("stranger introduced");
             entry.contact_mut().last_seen = Some(now);
             let link = entry.link_mut();
@@ -199,19 +199,14 @@ impl Membership {
         planted!(self.faults, GoneKept, return);
         if let Some(entry) = self.table.remove(&node) {
             sometimes!("member forgotten");
-            if self.reaped.len() == REAPED_MAX {
-                self.reaped.pop_front();
-            }
-            self.reaped.push_back((node, entry.version()));
+            self.reaped.push(node, entry.version());
             self.suspicions.remove(&node);
             self.timers.disarm(&Timer::Connect(node));
             self.clear_stream_request(&node);
             self.timers.disarm(&Timer::Suspicion(node));
             self.timers.disarm(&Timer::Reap(node));
-            if entry.is_open() && self.strangers.len() < STRANGERS_MAX {
-                self.strangers.insert(node, entry.link().route.clone());
-            } else if entry.is_open() {
-                self.sessions = self.sessions.saturating_sub(1);
+            if entry.is_open() {
+                self.streams.estrange(node, entry.link().route.clone());
             }
             self.dirty = true;
             self.act(Action::Reaped { record: Arc::clone(entry.record()), durable: entry.durable });

@@ -5,21 +5,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::action::{Action, ForceLeaveError, TimerKind};
+use super::attempts::Attempts;
 use super::clock::Reading;
 use super::config::Config;
 use super::departures::Departures;
 use super::gossip::Queue;
+use super::health::LocalHealth;
+use super::me::Me;
 use super::mesh::Mesh;
 use super::message::{BUCKETS, Message, Standing, Update, Via};
-use super::probe::{Outcome, Probe, Relay};
-use super::route::Route;
-use super::seeds::{Attempt, Seeds};
+use super::probe::Prober;
+use super::reaped::Reaped;
+use super::seeds::Seeds;
+use super::streams::Streams;
 use super::suspicion::Suspicion;
-use super::table::{Entry, MemberState, Table, bucket, state_hash};
+use super::table::{Entry, MemberState, Table, bucket};
 use super::timers::Timers;
-use super::{MEMBERS_MAX, Member, Record, STARTS_MAX, STARTS_SKIPPED_MAX, Status};
+use super::{MEMBERS_MAX, Member, Record, Status};
 use crate::faults::Faults;
-use crate::identity::{Address, Boot, Incarnation, NodeId};
+use crate::identity::NodeId;
 use crate::random::Random;
 use crate::time::Instant;
 use crate::{drain, sometimes};
@@ -27,16 +31,14 @@ use crate::{drain, sometimes};
 /// Capacity of the action queue. Overflow is dropped and counted; gossip and sync repair the loss.
 pub const ACTIONS_MAX: usize = 4 * MEMBERS_MAX;
 const TIMERS_PER_CALL_MAX: usize = 65_536;
-/// Limit on sessions with peers whose record has not arrived.
-pub(crate) const STRANGERS_MAX: usize = 1_024;
-pub(super) const REAPED_MAX: usize = 1_024;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Timer {
     Probe,
     ProbeDirect(u32),
     ProbeEnd(u32),
-    Relay(u32),
+    /// Of a probe that this node makes for another.
+    Delegated(u32),
     Suspicion(NodeId),
     Gossip,
     Connect(NodeId),
@@ -52,7 +54,7 @@ impl Timer {
         match self {
             Self::Probe => TimerKind::Probe,
             Self::ProbeDirect(_) | Self::ProbeEnd(_) => TimerKind::ProbeTimeout,
-            Self::Relay(_) => TimerKind::Relay,
+            Self::Delegated(_) => TimerKind::Relay,
             Self::Suspicion(_) => TimerKind::Suspicion,
             Self::Gossip => TimerKind::Gossip,
             Self::Connect(_) => TimerKind::Connect,
@@ -98,36 +100,21 @@ pub struct Membership {
     pub(super) faults: Faults,
     pub(super) random: Random,
     pub(super) reading: Option<Reading>,
-    pub(super) me: Member,
-    /// This node's term of the view hash.
-    own_hash: u64,
-    /// The highest start count that peers can force during this run.
-    pub(super) starts_max: u32,
+    pub(super) me: Me,
     pub(super) phase: Phase,
     pub(super) table: Table,
     pub(super) timers: Timers<Timer>,
     pub(super) gossip: Queue,
     pub(super) suspicions: BTreeMap<NodeId, Suspicion>,
-    pub(super) strangers: BTreeMap<NodeId, Route>,
-    pub(super) evicted: BTreeSet<NodeId>,
-    /// Recently reaped members and their last versions.
-    pub(super) reaped: VecDeque<(NodeId, (Incarnation, Boot))>,
+    evicted: BTreeSet<NodeId>,
+    pub(super) reaped: Reaped,
     pub(super) departures: Departures,
-    pub(super) unanswered: BTreeSet<NodeId>,
     pub(super) mesh: Mesh,
     pub(super) seeds: Seeds,
-    pub(super) attempts: BTreeMap<Address, Attempt>,
-    pub(super) sessions: usize,
-    pub(super) probes: BTreeMap<u32, Probe>,
-    pub(super) relays: BTreeMap<u32, Relay>,
-    pub(super) rotation: Vec<NodeId>,
-    pub(super) outcomes: VecDeque<Outcome>,
-    pub(super) health_penalty: u32,
-    pub(super) seq: u32,
-    pub(super) probe_count: u64,
-    pub(super) failed_cursor: NodeId,
-    /// Other boots with this node's id, and how often each outbid this one.
-    pub(super) duplicate_boots: BTreeMap<Boot, u8>,
+    pub(super) attempts: Attempts,
+    pub(super) streams: Streams,
+    pub(super) prober: Prober,
+    pub(super) health: LocalHealth,
     pub(super) stats: Stats,
     actions: VecDeque<Action>,
     pub(super) dirty: bool,
@@ -140,18 +127,7 @@ impl Membership {
         let departures = Departures::new(&me);
         let mut machine = Self {
             departures,
-            own_hash: state_hash(&me, Status::Alive, true),
-            starts_max: me.incarnation.starts.saturating_add(STARTS_SKIPPED_MAX).min(STARTS_MAX),
-            me: Member {
-                record: config.records.share(Arc::new(me)),
-                status: Status::Alive,
-                since: now,
-                last_seen: Some(now),
-                rtt: None,
-                clock: None,
-                datagrams: false,
-                durable: true,
-            },
+            me: Me::new(config.records.share(Arc::new(me)), now),
             seeds: Seeds::new(now),
             config,
             faults,
@@ -162,22 +138,13 @@ impl Membership {
             timers: Timers::new(),
             gossip: Queue::default(),
             suspicions: BTreeMap::new(),
-            strangers: BTreeMap::new(),
-            reaped: VecDeque::new(),
-            unanswered: BTreeSet::new(),
+            reaped: Reaped::default(),
             evicted: BTreeSet::new(),
             mesh: Mesh::default(),
-            attempts: BTreeMap::new(),
-            sessions: 0,
-            probes: BTreeMap::new(),
-            relays: BTreeMap::new(),
-            rotation: Vec::new(),
-            outcomes: VecDeque::new(),
-            health_penalty: 0,
-            seq: 0,
-            probe_count: 0,
-            failed_cursor: NodeId([0; 16]),
-            duplicate_boots: BTreeMap::new(),
+            attempts: Attempts::default(),
+            streams: Streams::default(),
+            prober: Prober::new(),
+            health: LocalHealth::default(),
             stats: Stats::default(),
             actions: VecDeque::new(),
             dirty: true,
@@ -290,7 +257,7 @@ impl Membership {
                 Timer::Probe => self.on_probe_due(now),
                 Timer::ProbeDirect(seq) => self.on_probe_direct(seq, now),
                 Timer::ProbeEnd(seq) => self.on_probe_end(seq, now),
-                Timer::Relay(seq) => self.on_relay_missed(seq),
+                Timer::Delegated(seq) => self.on_delegated_missed(seq),
                 Timer::Suspicion(node) => self.on_suspicion_timeout(node, now),
                 Timer::Gossip => self.on_gossip_due(now),
                 Timer::Connect(node) => self.on_connect_due(node, now),
@@ -321,10 +288,7 @@ impl Membership {
             return;
         }
         self.phase = Phase::Leaving;
-        self.me.status = Status::Left;
-        self.me.durable = !retire;
-        self.me.since = now;
-        self.update_own_hash();
+        self.me.leave(retire, now);
         self.timers.clear();
         let Record { node, boot, incarnation, .. } = *self.me.record;
         let live: Vec<_> = self.table.iter().filter(|entry| entry.is_live()).map(Entry::node).collect();
@@ -396,14 +360,14 @@ impl Membership {
 
     /// All members, this node first.
     pub fn members(&self) -> impl Iterator<Item = Member> {
-        std::iter::once(self.me.clone()).chain(self.table.iter().map(Entry::member))
+        std::iter::once(self.me().clone()).chain(self.table.iter().map(Entry::member))
     }
 
     /// Looks up a member, which may be this node.
     #[must_use]
     pub fn member(&self, node: &NodeId) -> Option<Member> {
         if *node == self.me.record.node {
-            return Some(self.me.clone());
+            return Some(self.me().clone());
         }
         self.table.get(node).map(Entry::member)
     }
@@ -438,7 +402,7 @@ impl Membership {
     /// This node as a member.
     #[must_use]
     pub const fn me(&self) -> &Member {
-        &self.me
+        self.me.member()
     }
 
     /// Member count, including this node.
@@ -450,17 +414,17 @@ impl Membership {
     /// A hash of the member table, ignoring suspicions.
     #[must_use]
     pub fn view_hash(&self) -> u64 {
-        self.table.view().wrapping_add(self.own_hash)
+        self.table.view().wrapping_add(self.me.hash())
     }
 
     pub(crate) fn strangers(&self) -> usize {
-        self.strangers.len()
+        self.streams.strangers()
     }
 
     /// Whether no stream is open.
     #[must_use]
     pub const fn isolated(&self) -> bool {
-        self.sessions == 0
+        self.streams.is_empty()
     }
 
     /// See [`Action::Fenced`].
@@ -493,14 +457,9 @@ impl Membership {
         let mut buckets = self.table.buckets().to_vec();
         debug_assert_eq!(buckets.len(), BUCKETS);
         if let Some(mine) = buckets.get_mut(bucket(&self.me.record.node)) {
-            *mine = mine.wrapping_add(self.own_hash);
+            *mine = mine.wrapping_add(self.me.hash());
         }
         buckets
-    }
-
-    /// Call after every change to `me`.
-    pub(super) fn update_own_hash(&mut self) {
-        self.own_hash = state_hash(&self.me.record, self.me.status, self.me.durable);
     }
 
     pub(super) fn act(&mut self, action: Action) {
@@ -525,11 +484,5 @@ impl Membership {
 
     pub(super) fn is_running(&self) -> bool {
         self.phase == Phase::Running
-    }
-
-    pub(super) fn add_unknown_peer(&mut self, peer: NodeId, route: Route) {
-        if self.strangers.len() < STRANGERS_MAX {
-            self.strangers.insert(peer, route);
-        }
     }
 }

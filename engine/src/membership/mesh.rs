@@ -79,7 +79,7 @@ impl Membership {
     pub fn call(&mut self, node: NodeId, now: Instant) {
         let Some(entry) = self.table.get(&node) else { return };
         let is_possible = !entry.is_open() && entry.status != Status::Left && self.is_running();
-        if is_possible && !self.is_connecting(&node) && self.mesh.requested.len() < REQUESTS_MAX {
+        if is_possible && !self.attempts.is_connecting(&node) && self.mesh.requested.len() < REQUESTS_MAX {
             self.mesh.requested.insert(node);
             self.timers.arm_by(Timer::Connect(node), now);
         }

@@ -1,5 +1,6 @@
-//! Direct and indirect probes, and local health.
+//! Direct and indirect probes.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::Status;
@@ -17,21 +18,32 @@ const WATCHERS_MIN: usize = 3;
 /// Every nth probe targets any zone.
 const CROSS_EVERY: u64 = 10;
 const PROBES_MAX: usize = 1_024;
-const RELAYS_MAX: usize = 256;
-/// Intervals are multiplied by the penalty plus one.
-const HEALTH_PENALTY_MAX: u32 = 8;
+const DELEGATED_MAX: usize = 256;
 /// Consecutive lost datagram probes before falling back to the stream.
 const DATAGRAMS_MISSED_MAX: u8 = 5;
 /// Consecutive lost datagram probes before trying the next address.
 const UNANSWERED_MAX: u8 = 3;
 const UNANSWERED_KEPT_MAX: usize = 1_024;
-const OUTCOMES_MAX: usize = 16;
-const OUTCOMES_AGE: Duration = Duration::from_secs(15);
-/// Fewer silent members may simply have crashed together.
-const PARTITION_TARGETS_MIN: usize = 3;
+
+/// The probes in progress, and whose turn is next.
+#[derive(Clone, Debug)]
+pub(super) struct Prober {
+    /// By sequence number, as is `delegated`.
+    pending: BTreeMap<u32, Probe>,
+    delegated: BTreeMap<u32, Delegated>,
+    last_seq: u32,
+    /// The members still to probe in this pass, the next one last.
+    rotation: Vec<NodeId>,
+    /// Probe intervals since startup.
+    rounds: u64,
+    /// The suspect or failed member that was pinged last.
+    failed_cursor: NodeId,
+    /// See [`Membership::poll_unanswered`].
+    unanswered: BTreeSet<NodeId>,
+}
 
 #[derive(Clone, Debug)]
-pub(super) struct Probe {
+struct Probe {
     target: NodeId,
     sent: Instant,
     timeout: Duration,
@@ -51,26 +63,39 @@ pub(super) struct Contested {
     pub(super) version: (Incarnation, Boot),
 }
 
+/// A probe that this node makes for `origin`, as part of that node's indirect probe.
 #[derive(Clone, Debug)]
-pub(super) struct Relay {
+struct Delegated {
     origin: NodeId,
     via: Via,
     seq: u32,
     target: NodeId,
 }
 
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Outcome {
-    at: Instant,
-    target: NodeId,
-    answered: bool,
+impl Prober {
+    pub(super) const fn new() -> Self {
+        Self {
+            pending: BTreeMap::new(),
+            delegated: BTreeMap::new(),
+            last_seq: 0,
+            rotation: Vec::new(),
+            rounds: 0,
+            failed_cursor: NodeId([0; 16]),
+            unanswered: BTreeSet::new(),
+        }
+    }
+
+    const fn next_seq(&mut self) -> u32 {
+        self.last_seq = self.last_seq.wrapping_add(1);
+        self.last_seq
+    }
 }
 
 impl Membership {
     pub(super) fn on_probe_due(&mut self, now: Instant) {
-        self.timers.arm(Timer::Probe, now + self.config.probe_interval * (self.health_penalty + 1));
-        self.probe_count += 1;
-        let across = self.probe_count.is_multiple_of(CROSS_EVERY);
+        self.timers.arm(Timer::Probe, now + self.config.probe_interval * self.health.slowdown());
+        self.prober.rounds += 1;
+        let across = self.prober.rounds.is_multiple_of(CROSS_EVERY);
         let target = if across { self.any_live() } else { self.next_in_rotation() };
         if let Some(target) = target {
             self.probe(target, false, None, now);
@@ -84,7 +109,7 @@ impl Membership {
 
     fn next_in_rotation(&mut self) -> Option<NodeId> {
         for _ in 0..2 {
-            while let Some(node) = self.rotation.pop() {
+            while let Some(node) = self.prober.rotation.pop() {
                 if self.table.get(&node).is_some_and(|entry| entry.is_live() && self.watches(entry)) {
                     return Some(node);
                 }
@@ -93,7 +118,7 @@ impl Membership {
             let mut round: Vec<_> = watched.map(Entry::node).collect();
             planted!(self.faults, RoundCutShort if round.len() > 1, round.pop());
             self.random.shuffle(&mut round);
-            self.rotation = round;
+            self.prober.rotation = round;
         }
         None
     }
@@ -103,9 +128,9 @@ impl Membership {
         let mine = &self.me.record.zone;
         let watched = |zone: &String| zone == mine || self.is_small(zone) || self.is_small(mine);
         let may_watch = self.is_full_mesh() || zone.is_some_and(watched);
-        if may_watch && !self.rotation.contains(&node) {
-            let place = self.random.index(self.rotation.len() + 1);
-            self.rotation.insert(place, node);
+        if may_watch && !self.prober.rotation.contains(&node) {
+            let place = self.random.index(self.prober.rotation.len() + 1);
+            self.prober.rotation.insert(place, node);
         }
     }
 
@@ -144,14 +169,14 @@ impl Membership {
     }
 
     pub(super) fn probe(&mut self, target: NodeId, urgent: bool, contested: Option<Contested>, now: Instant) {
-        let running = self.probes.iter_mut().find(|(_, probe)| probe.target == target);
+        let running = self.prober.pending.iter_mut().find(|(_, probe)| probe.target == target);
         if let Some((_, probe)) = running
             && (contested.is_none() || probe.contested.is_some())
         {
             probe.urgent |= urgent;
             return;
         }
-        if self.probes.len() >= PROBES_MAX || !self.is_running() {
+        if self.prober.pending.len() >= PROBES_MAX || !self.is_running() {
             return;
         }
         let Some(entry) = self.table.get(&target) else {
@@ -160,16 +185,16 @@ impl Membership {
         let (datagrams, stream) = (entry.link().datagrams, entry.is_open());
         let mut timeout = self.timeout_of(entry);
         if !urgent {
-            timeout *= self.health_penalty + 1;
+            timeout *= self.health.slowdown();
         }
-        let seq = self.next_seq();
+        let seq = self.prober.next_seq();
         // Always send a datagram, or the path would never be verified.
         self.ping(target, Via::Datagram, seq, now);
         if stream && (!datagrams || urgent) {
             self.ping(target, Via::Stream, seq, now);
         }
         let probe = Probe { target, sent: now, timeout, urgent, contested, helpers: 0, nacks: 0, indirect: false };
-        self.probes.insert(seq, probe);
+        self.prober.pending.insert(seq, probe);
         self.timers.arm(Timer::ProbeDirect(seq), now + timeout);
     }
 
@@ -184,15 +209,10 @@ impl Membership {
         if self.is_full_mesh() {
             return;
         }
-        let waiting = self.probes.iter().find(|(_, probe)| probe.target == peer && probe.indirect);
+        let waiting = self.prober.pending.iter().find(|(_, probe)| probe.target == peer && probe.indirect);
         if let Some(seq) = waiting.map(|(seq, _)| *seq) {
             self.ping(peer, Via::Stream, seq, now);
         }
-    }
-
-    fn next_seq(&mut self) -> u32 {
-        self.seq = self.seq.wrapping_add(1);
-        self.seq
     }
 
     fn timeout_of(&self, entry: &Entry) -> Duration {
@@ -209,19 +229,19 @@ impl Membership {
     }
 
     pub(super) fn on_probe_direct(&mut self, seq: u32, now: Instant) {
-        let Some(probe) = self.probes.get(&seq) else {
+        let Some(probe) = self.prober.pending.get(&seq) else {
             return;
         };
         let (target, contested, sent) = (probe.target, probe.contested, probe.sent);
         let Some(entry) = self.table.get(&target).filter(|entry| entry.is_live()) else {
-            self.probes.remove(&seq);
+            self.prober.pending.remove(&seq);
             return;
         };
         if let Some(Contested { standing, version }) = contested {
             let silent = entry.contact().last_seen.is_none_or(|seen| seen < sent);
             let is_current = entry.version() == version;
             planted!(self.faults, ContestOutlivesBoot, let is_current = true);
-            self.probes.remove(&seq);
+            self.prober.pending.remove(&seq);
             sometimes!("contest overtaken", silent && !is_current);
             if silent && is_current {
                 sometimes!("contest lost");
@@ -234,8 +254,8 @@ impl Membership {
         let wait = self.timeout_max(entry) + probe.timeout;
         if refused {
             sometimes!("probe refused");
-            self.probes.remove(&seq);
-            self.note_outcome(target, false, now);
+            self.prober.pending.remove(&seq);
+            self.health.note_miss(target, now);
             self.suspect(target, true, now);
             return;
         }
@@ -249,7 +269,7 @@ impl Membership {
         for (helper, via) in helpers {
             self.send(helper, via, Message::PingReq { seq, target });
         }
-        if let Some(probe) = self.probes.get_mut(&seq) {
+        if let Some(probe) = self.prober.pending.get_mut(&seq) {
             probe.indirect = true;
             probe.helpers = count;
         }
@@ -268,14 +288,14 @@ impl Membership {
     }
 
     pub(super) fn on_probe_end(&mut self, seq: u32, now: Instant) {
-        let Some(probe) = self.probes.remove(&seq) else {
+        let Some(probe) = self.prober.pending.remove(&seq) else {
             return;
         };
-        planted!(self.faults, ProbeKept, self.probes.insert(seq, probe.clone()));
+        planted!(self.faults, ProbeKept, self.prober.pending.insert(seq, probe.clone()));
         if probe.nacks < probe.helpers || probe.helpers == 0 {
-            self.lower_local_health();
+            self.health.lower();
         }
-        self.note_outcome(probe.target, false, now);
+        self.health.note_miss(probe.target, now);
         let Some(entry) = self.table.get(&probe.target) else {
             return;
         };
@@ -294,39 +314,17 @@ impl Membership {
     }
 
     pub(super) fn on_refused(&mut self, node: NodeId, now: Instant) {
-        let settled = self.probes.iter().find(|(_, probe)| probe.target == node && probe.indirect).map(|(seq, _)| *seq);
+        let settled =
+            self.prober.pending.iter().find(|(_, probe)| probe.target == node && probe.indirect).map(|(seq, _)| *seq);
         if let Some(seq) = settled {
             sometimes!("probe settled by refusal");
-            self.probes.remove(&seq);
+            self.prober.pending.remove(&seq);
             self.timers.disarm(&Timer::ProbeEnd(seq));
-            self.note_outcome(node, false, now);
+            self.health.note_miss(node, now);
             self.suspect(node, true, now);
         } else {
             self.probe(node, true, None, now);
         }
-    }
-
-    fn note_outcome(&mut self, target: NodeId, answered: bool, now: Instant) {
-        if self.outcomes.len() >= OUTCOMES_MAX {
-            self.outcomes.pop_front();
-        }
-        self.outcomes.push_back(Outcome { at: now, target, answered });
-    }
-
-    pub(super) fn seems_partitioned(&self, now: Instant) -> bool {
-        // Probes slow down during a partition, so count all misses since the last reply.
-        let last = self.outcomes.iter().rfind(|outcome| outcome.answered).map(|outcome| outcome.at);
-        let is_recent = |at: Instant| now.since(at) <= OUTCOMES_AGE || last.is_none_or(|last| at > last);
-        let recent = || self.outcomes.iter().filter(|outcome| is_recent(outcome.at));
-        let missed: std::collections::BTreeSet<_> =
-            recent().filter(|outcome| !outcome.answered).map(|outcome| outcome.target).collect();
-        let answered = recent().filter(|outcome| outcome.answered).count();
-        missed.len() >= PARTITION_TARGETS_MIN && missed.len() > answered
-    }
-
-    pub(super) fn lower_local_health(&mut self) {
-        self.health_penalty = (self.health_penalty + 1).min(HEALTH_PENALTY_MAX);
-        sometimes!("sick as can be", self.health_penalty == HEALTH_PENALTY_MAX);
     }
 
     pub(super) fn on_ping(&mut self, from: NodeId, via: Via, seq: u32, now: Instant) {
@@ -340,14 +338,14 @@ impl Membership {
         if let (Via::Datagram, Some(entry)) = (via, self.table.get_mut(&from)) {
             entry.link_mut().unanswered = 0;
         }
-        if self.relays.get(&seq).is_some_and(|relay| relay.target == from) {
-            self.timers.disarm(&Timer::Relay(seq));
-            if let Some(relay) = self.relays.remove(&seq) {
-                self.send(relay.origin, relay.via, Message::Vouch { seq: relay.seq });
+        if self.prober.delegated.get(&seq).is_some_and(|probe| probe.target == from) {
+            self.timers.disarm(&Timer::Delegated(seq));
+            if let Some(probe) = self.prober.delegated.remove(&seq) {
+                self.send(probe.origin, probe.via, Message::Vouch { seq: probe.seq });
             }
             return;
         }
-        if self.probes.get(&seq).is_none_or(|probe| probe.target != from) {
+        if self.prober.pending.get(&seq).is_none_or(|probe| probe.target != from) {
             return;
         }
         let Some(probe) = self.finish(seq, now) else {
@@ -392,15 +390,15 @@ impl Membership {
         if link.unanswered >= UNANSWERED_MAX {
             link.unanswered = 0;
             link.datagram_turn = link.datagram_turn.wrapping_add(1);
-            if self.unanswered.len() < UNANSWERED_KEPT_MAX {
-                self.unanswered.insert(node);
+            if self.prober.unanswered.len() < UNANSWERED_KEPT_MAX {
+                self.prober.unanswered.insert(node);
             }
         }
     }
 
     /// The next member whose datagram address was rotated after repeated losses.
     pub fn poll_unanswered(&mut self) -> Option<NodeId> {
-        self.unanswered.pop_first()
+        self.prober.unanswered.pop_first()
     }
 
     /// How often a member's datagram address was rotated.
@@ -410,11 +408,10 @@ impl Membership {
     }
 
     fn finish(&mut self, seq: u32, now: Instant) -> Option<Probe> {
-        let probe = self.probes.remove(&seq)?;
+        let probe = self.prober.pending.remove(&seq)?;
         self.timers.disarm(&Timer::ProbeDirect(seq));
         self.timers.disarm(&Timer::ProbeEnd(seq));
-        self.health_penalty = self.health_penalty.saturating_sub(1);
-        self.note_outcome(probe.target, true, now);
+        self.health.note_answer(probe.target, now);
         Some(probe)
     }
 
@@ -425,27 +422,27 @@ impl Membership {
         }
         let full = self.is_full_mesh();
         let reachable = self.table.get(&target).filter(|entry| entry.is_reachable() || !full && entry.is_live());
-        let Some(entry) = reachable.filter(|_| self.relays.len() < RELAYS_MAX && self.is_running()) else {
+        let Some(entry) = reachable.filter(|_| self.prober.delegated.len() < DELEGATED_MAX && self.is_running()) else {
             self.send(origin, via, Message::Nack { seq });
             return;
         };
         let timeout = self.timeout_of(entry);
         let transport = if entry.link().datagrams || !entry.is_open() { Via::Datagram } else { Via::Stream };
-        let own = self.next_seq();
-        self.relays.insert(own, Relay { origin, via, seq, target });
+        let own = self.prober.next_seq();
+        self.prober.delegated.insert(own, Delegated { origin, via, seq, target });
         self.ping(target, transport, own, now);
-        self.timers.arm(Timer::Relay(own), now + timeout);
+        self.timers.arm(Timer::Delegated(own), now + timeout);
     }
 
-    pub(super) fn on_relay_missed(&mut self, seq: u32) {
-        if let Some(relay) = self.relays.remove(&seq) {
+    pub(super) fn on_delegated_missed(&mut self, seq: u32) {
+        if let Some(probe) = self.prober.delegated.remove(&seq) {
             sometimes!("helper in vain");
-            self.send(relay.origin, relay.via, Message::Nack { seq: relay.seq });
+            self.send(probe.origin, probe.via, Message::Nack { seq: probe.seq });
         }
     }
 
     pub(super) fn on_indirect_ack(&mut self, from: NodeId, seq: u32, now: Instant) {
-        if self.probes.get(&seq).is_some_and(|probe| probe.indirect && probe.target != from) {
+        if self.prober.pending.get(&seq).is_some_and(|probe| probe.indirect && probe.target != from) {
             sometimes!("saved by a helper");
             // Indirect acknowledgements may always beat the stream, so they count as datagram losses too.
             if let Some(probe) = self.finish(seq, now).filter(|probe| !probe.urgent) {
@@ -456,7 +453,7 @@ impl Membership {
     }
 
     pub(super) fn on_nack(&mut self, from: NodeId, seq: u32) {
-        if let Some(probe) = self.probes.get_mut(&seq).filter(|probe| probe.target != from) {
+        if let Some(probe) = self.prober.pending.get_mut(&seq).filter(|probe| probe.target != from) {
             probe.nacks = probe.nacks.saturating_add(1).min(probe.helpers);
         }
     }
@@ -465,12 +462,12 @@ impl Membership {
     /// poor.
     pub(super) fn on_failed_due(&mut self, now: Instant) {
         let missed = |entry: &Entry| matches!(entry.status, Status::Suspect | Status::Failed);
-        let Some(node) = self.table.next_after(&self.failed_cursor, missed) else {
+        let Some(node) = self.table.next_after(&self.prober.failed_cursor, missed) else {
             return;
         };
         sometimes!("knocked");
-        self.failed_cursor = node;
-        let seq = self.next_seq();
+        self.prober.failed_cursor = node;
+        let seq = self.prober.next_seq();
         self.ping(node, Via::Datagram, seq, now);
         if self.should_retry_stream() {
             self.call(node, now);

@@ -3,29 +3,21 @@
 use std::time::Duration;
 
 use super::action::{Action, Closed};
+use super::attempts::ATTEMPTS_MAX;
 use super::machine::{Membership, Timer};
 use super::route::Route;
 use super::table::Entry;
 use super::{Record, Status};
 use crate::faults::planted;
-use crate::identity::{Address, Boot, NodeId};
+use crate::identity::{Address, NodeId};
 use crate::sometimes;
 use crate::time::Instant;
 
 /// Further seeds are ignored.
 pub const SEEDS_MAX: usize = 64;
-const ATTEMPTS_MAX: usize = 64;
 /// A shorter session counts as a failed attempt, so that incompatible peers back off.
 const SHORT_SESSION: Duration = Duration::from_secs(5);
 const DOUBLINGS_MAX: u32 = 8;
-
-#[derive(Clone, Debug)]
-pub(super) struct Attempt {
-    node: NodeId,
-    /// A refusal says nothing about a later boot.
-    boot: Boot,
-    since: Instant,
-}
 
 #[derive(Clone, Debug)]
 pub(super) struct Seeds {
@@ -50,24 +42,19 @@ impl Membership {
     }
 
     pub(super) fn on_seeds_due(&mut self, now: Instant) {
-        let wait = if self.has_no_member_session() {
+        let wait = if self.streams.reaches_a_member() {
+            self.refresh_one_seed();
+            self.config.seed_refresh * self.retry_slowdown()
+        } else {
             sometimes!("isolated");
             for address in self.seeds.addresses.clone() {
                 self.act(Action::Connect { address, peer: None });
             }
             let patient = now.since(self.seeds.isolated_since) < self.config.seed_patience;
             if patient { self.config.seed_retry } else { self.config.seed_retry_slow }
-        } else {
-            self.refresh_one_seed();
-            self.config.seed_refresh * self.retry_slowdown()
         };
         let early = self.jitter(wait / 8);
         self.timers.arm(Timer::Seeds, now + wait.saturating_sub(early));
-    }
-
-    /// Ignores peers without a record: a host may accept streams for a hung process.
-    fn has_no_member_session(&self) -> bool {
-        self.sessions <= self.strangers.len()
     }
 
     /// An unconnected seed may lead to servers that joined during a partition.
@@ -91,7 +78,7 @@ impl Membership {
         if peer == self.me.record.node {
             return;
         }
-        let known = self.table.get_mut(&peer).map(|entry| {
+        let was_open = self.table.get_mut(&peer).map(|entry| {
             let link = entry.link_mut();
             link.refused = false;
             link.challenged = None;
@@ -99,18 +86,15 @@ impl Membership {
             link.upgrade_failures = 0;
             link.open.replace(now).is_some()
         });
-        match known {
-            Some(was_open) => self.sessions += usize::from(!was_open),
-            None if self.strangers.contains_key(&peer) => self.add_unknown_peer(peer, route),
-            None => {
-                self.add_unknown_peer(peer, route);
-                self.sessions += usize::from(self.strangers.contains_key(&peer));
-            }
+        match was_open {
+            Some(true) => {}
+            Some(false) => self.streams.open_to_member(),
+            None => self.streams.open_to_stranger(peer, route),
         }
         self.timers.disarm(&Timer::Connect(peer));
         self.schedule_route_upgrade(peer, now);
         self.clear_stream_request(&peer);
-        self.attempts.retain(|_, attempt| attempt.node != peer);
+        self.attempts.abandon(&peer, &[]);
         if self.is_running() {
             let answer = self.me.record.node < peer;
             self.send_digest(peer, answer, now);
@@ -120,7 +104,7 @@ impl Membership {
 
     /// Reports that the last session with `peer` closed.
     pub fn on_session_closed(&mut self, peer: NodeId, why: Closed, now: Instant) {
-        if self.strangers.remove(&peer).is_some() {
+        if self.streams.close_to_stranger(&peer) {
             self.note_session_gone(now);
             return;
         }
@@ -133,6 +117,7 @@ impl Membership {
         let short = now.since(opened) < SHORT_SESSION;
         entry.link_mut().failures = if short { entry.link().failures.saturating_add(1) } else { 0 };
         let live = entry.is_live();
+        self.streams.close_to_member();
         self.note_session_gone(now);
         if !self.is_running() {
             return;
@@ -149,7 +134,6 @@ impl Membership {
     }
 
     fn note_session_gone(&mut self, now: Instant) {
-        self.sessions = self.sessions.saturating_sub(1);
         if self.isolated() && !self.seeds.addresses.is_empty() && self.is_running() {
             self.seeds.isolated_since = now;
             self.timers.arm_by(Timer::Seeds, now + self.config.seed_retry);
@@ -158,7 +142,7 @@ impl Membership {
 
     /// Reports a failed [`Action::Connect`].
     pub fn on_connect_failed(&mut self, address: &Address, why: Closed, now: Instant) {
-        let Some(Attempt { node, boot, .. }) = self.attempts.remove(address) else {
+        let Some((node, boot)) = self.attempts.end(address) else {
             return;
         };
         let is_same_boot = self.table.get(&node).is_some_and(|entry| entry.record().boot == boot);
@@ -258,17 +242,13 @@ impl Membership {
         let turn = usize::try_from(failures).unwrap_or(0).checked_rem(ways).unwrap_or(0);
         let address = addresses.get(turn).cloned();
         let guard = self.config.connect_timeout;
-        let expired = |attempt: &Attempt| now.since(attempt.since) >= guard;
-        let unanswered = self.attempts.values().any(|attempt| attempt.node == node && expired(attempt));
-        self.attempts.retain(|_, attempt| !expired(attempt));
-        if unanswered {
+        if self.attempts.expire(&node, guard, now) {
             sometimes!("attempt unanswered");
             self.connect_failed(node, false, now);
             return;
         }
-        let under_way = self.is_connecting(&node);
         let is_open = entry.is_open();
-        let Some(address) = address.filter(|_| !under_way && self.attempts.len() < ATTEMPTS_MAX) else {
+        let Some(address) = address.filter(|_| self.attempts.may_begin(&node)) else {
             if is_open {
                 self.schedule_route_upgrade(node, now);
                 return;
@@ -280,7 +260,7 @@ impl Membership {
             return;
         };
         let boot = entry.record().boot;
-        self.attempts.insert(address.clone(), Attempt { node, boot, since: now });
+        self.attempts.begin(address.clone(), node, boot, now);
         self.act(Action::Connect { address, peer: Some(node) });
         // Retry if the driver never reports back.
         self.timers.arm(Timer::Connect(node), now + guard);
@@ -289,15 +269,8 @@ impl Membership {
     /// Abandons attempts at former addresses, which would block until they time out.
     pub(super) fn on_address_change(&mut self, node: NodeId, now: Instant) {
         let Some(entry) = self.table.get(&node) else { return };
-        let Record { addresses, .. } = &**entry.record();
-        let tried = self.attempts.len();
-        self.attempts.retain(|address, attempt| attempt.node != node || addresses.contains(address));
-        if self.attempts.len() < tried {
+        if self.attempts.abandon(&node, &entry.record().addresses) {
             self.timers.arm(Timer::Connect(node), now);
         }
-    }
-
-    pub(super) fn is_connecting(&self, node: &NodeId) -> bool {
-        self.attempts.values().any(|attempt| attempt.node == *node)
     }
 }

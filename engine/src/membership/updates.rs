@@ -19,7 +19,6 @@ use crate::time::Instant;
 const HEAD_BYTES: usize = 24;
 /// Fits records that are too large for a datagram.
 const STREAM_GOSSIP_BYTES_MAX: usize = 32 << 10;
-const DUPLICATE_BOOTS_MAX: usize = 64;
 /// How often another boot must outbid this node to count as running.
 const DUPLICATE_OUTBIDS_MIN: u8 = 3;
 const RESEND_INTERVAL: Duration = Duration::from_millis(200);
@@ -46,7 +45,7 @@ impl Membership {
         let Some(mut state) = self.state_of(from, update) else {
             return;
         };
-        if self.evicted.contains(&state.record.node) {
+        if self.evicted().contains(&state.record.node) {
             (state.status, state.retired) = (Status::Left, true);
             (standing.status, standing.retired) = (Status::Left, true);
         }
@@ -149,12 +148,10 @@ impl Membership {
         Duration::from_secs(u64::from(standing.age_s)) >= retention
     }
 
-    /// A restarted peer resets its retention timers, so it may gossip members that were reaped here.
     fn was_reaped(&self, state: &MemberState) -> bool {
         let is_gone = state.status > Status::Suspect;
         planted!(self.faults, ForgottenTaken, return false);
-        let same = |(node, version): &(NodeId, _)| *node == state.record.node && *version >= state.version();
-        is_gone && self.reaped.iter().any(same)
+        is_gone && self.reaped.covers(&state.record.node, state.version())
     }
 
     /// Tells a peer to reap a member, and whether it was retired.
@@ -192,12 +189,11 @@ impl Membership {
     fn on_duplicate_boot(&mut self, from: NodeId, incarnation: Incarnation, boot: Boot, now: Instant) {
         planted!(self.faults, IncarnationNotRaised, return);
         sometimes!("former start heard of");
-        if self.next_incarnation(incarnation).is_none() {
+        if self.me.outbid(incarnation).is_none() {
             self.disown(from, now);
             return;
         }
-        let risen = self.duplicate_boots.get(&boot).map_or(0, |risen| risen.saturating_add(1));
-        let is_alive = risen >= DUPLICATE_OUTBIDS_MIN;
+        let is_alive = self.me.note_duplicate(boot) >= DUPLICATE_OUTBIDS_MIN;
         planted!(self.faults, DoubleIgnored, let is_alive = false);
         let yields = is_alive && boot > self.me.record.boot;
         planted!(self.faults, FencedAtOnce, let yields = true);
@@ -208,24 +204,20 @@ impl Membership {
             self.act(Action::Fenced { boot });
             return;
         }
-        if risen > 0 || self.duplicate_boots.len() < DUPLICATE_BOOTS_MAX {
-            self.duplicate_boots.insert(boot, risen);
-        }
         self.refute(from, incarnation, now);
     }
 
     fn refute(&mut self, from: NodeId, heard: Incarnation, now: Instant) {
         planted!(self.faults, RefutesOwn, let heard = self.me.record.incarnation);
-        let Some(raised) = self.next_incarnation(heard.max(self.me.record.incarnation)) else {
+        let Some(raised) = self.me.outbid(heard.max(self.me.record.incarnation)) else {
             self.disown(from, now);
             return;
         };
         let new_start = raised.starts != self.me.record.incarnation.starts;
-        self.me.record = self.config.records.share(with_incarnation(&self.me.record, raised));
-        self.update_own_hash();
+        self.me.raise(self.config.records.share(with_incarnation(&self.me.record, raised)));
         sometimes!("refuted");
         self.stats.refutations += 1;
-        self.lower_local_health();
+        self.health.lower();
         self.dirty = true;
         self.act(Action::Refuted { incarnation: raised });
         self.gossip.push(self.me.record.node, new_start);
@@ -251,14 +243,6 @@ impl Membership {
         self.send_on_both_transports(from, vec![refutation]);
     }
 
-    fn next_incarnation(&self, incarnation: Incarnation) -> Option<Incarnation> {
-        let next = match incarnation.refutations.checked_add(1) {
-            Some(refutations) => Incarnation { refutations, ..incarnation },
-            None => Incarnation { starts: incarnation.starts.checked_add(1)?, refutations: 0 },
-        };
-        (next.starts <= self.starts_max).then_some(next)
-    }
-
     /// Answers a claim that is too high to outbid with a first-hand record.
     fn disown(&mut self, from: NodeId, now: Instant) {
         self.stats.disowned += 1;
@@ -275,7 +259,7 @@ impl Membership {
 
     pub(super) fn update_of(&self, node: &NodeId, full: bool, now: Instant) -> Option<Update> {
         // A peer unaware of the eviction would forward this, and the evicted node would refute it endlessly.
-        if self.evicted.contains(node) {
+        if self.evicted().contains(node) {
             return None;
         }
         if *node == self.me.record.node {

@@ -1,0 +1,94 @@
+//! This node's own entry in the cluster: its record, its status, and the limits on raising its incarnation.
+
+use std::collections::BTreeMap;
+use std::ops::Deref;
+use std::sync::Arc;
+
+use super::table::state_hash;
+use super::{Member, Record, STARTS_MAX, STARTS_SKIPPED_MAX, Status};
+use crate::identity::{Boot, Incarnation};
+use crate::time::Instant;
+
+const DUPLICATE_BOOTS_MAX: usize = 64;
+
+/// Reads as a [`Member`]. Only its methods change it, so its hash is always current.
+#[derive(Clone, Debug)]
+pub(super) struct Me {
+    member: Member,
+    /// This node's term of the view hash.
+    hash: u64,
+    /// The highest start count that peers can force during this run.
+    starts_max: u32,
+    /// Other boots with this node's id, and how often each has outbid this one again.
+    duplicate_boots: BTreeMap<Boot, u8>,
+}
+
+impl Me {
+    pub(super) fn new(record: Arc<Record>, now: Instant) -> Self {
+        Self {
+            hash: state_hash(&record, Status::Alive, true),
+            starts_max: record.incarnation.starts.saturating_add(STARTS_SKIPPED_MAX).min(STARTS_MAX),
+            member: Member {
+                record,
+                status: Status::Alive,
+                since: now,
+                last_seen: Some(now),
+                rtt: None,
+                clock: None,
+                datagrams: false,
+                durable: true,
+            },
+            duplicate_boots: BTreeMap::new(),
+        }
+    }
+
+    pub(super) const fn member(&self) -> &Member {
+        &self.member
+    }
+
+    pub(super) const fn hash(&self) -> u64 {
+        self.hash
+    }
+
+    pub(super) fn leave(&mut self, retire: bool, now: Instant) {
+        (self.member.status, self.member.durable, self.member.since) = (Status::Left, !retire, now);
+        self.update_hash();
+    }
+
+    /// Replaces the record with one of a higher incarnation.
+    pub(super) fn raise(&mut self, record: Arc<Record>) {
+        assert!(record.incarnation > self.record.incarnation, "an incarnation only rises");
+        self.member.record = record;
+        self.update_hash();
+    }
+
+    /// The incarnation that outbids `heard`. `None` if it would skip too many starts.
+    pub(super) fn outbid(&self, heard: Incarnation) -> Option<Incarnation> {
+        let next = match heard.refutations.checked_add(1) {
+            Some(refutations) => Incarnation { refutations, ..heard },
+            None => Incarnation { starts: heard.starts.checked_add(1)?, refutations: 0 },
+        };
+        (next.starts <= self.starts_max).then_some(next)
+    }
+
+    /// Notes that another boot has outbid this one. Returns how often it had done so before.
+    pub(super) fn note_duplicate(&mut self, boot: Boot) -> u8 {
+        let before = self.duplicate_boots.get(&boot).map_or(0, |count| count.saturating_add(1));
+        if before > 0 || self.duplicate_boots.len() < DUPLICATE_BOOTS_MAX {
+            self.duplicate_boots.insert(boot, before);
+        }
+        before
+    }
+
+    fn update_hash(&mut self) {
+        self.hash = state_hash(&self.record, self.status, self.durable);
+    }
+}
+
+impl Deref for Me {
+    type Target = Member;
+
+    fn deref(&self) -> &Member {
+        &self.member
+    }
+}

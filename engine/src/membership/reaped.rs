@@ -1,0 +1,27 @@
+//! Remembers the members that were recently dropped from the table.
+//!
+//! A restarted peer resets its retention timers, so it may gossip members that were reaped here.
+
+use std::collections::VecDeque;
+
+use crate::identity::{Boot, Incarnation, NodeId};
+
+const REAPED_MAX: usize = 1_024;
+
+/// Each member with its last version, oldest first.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Reaped(VecDeque<(NodeId, (Incarnation, Boot))>);
+
+impl Reaped {
+    pub(super) fn push(&mut self, node: NodeId, version: (Incarnation, Boot)) {
+        if self.0.len() == REAPED_MAX {
+            self.0.pop_front();
+        }
+        self.0.push_back((node, version));
+    }
+
+    /// Whether `node` was reaped at this version or a later one.
+    pub(super) fn covers(&self, node: &NodeId, version: (Incarnation, Boot)) -> bool {
+        self.0.iter().any(|(reaped, last)| reaped == node && *last >= version)
+    }
+}

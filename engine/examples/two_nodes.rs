@@ -55,7 +55,7 @@ impl World {
                 return true;
             }
             let arrival = self.travelling.keys().next().map(|(at, _)| *at);
-            let timeouts = self.nodes.iter().filter_map(|node| node.engine.poll_timeout()).map(|(at, _)| at);
+            let timeouts = self.nodes.iter().filter_map(|node| node.engine.poll_deadline()).map(|(at, _)| at);
             let Some(next) = timeouts.chain(arrival).min().filter(|next| *next <= end) else { return false };
             self.now = self.now.max(next);
             while let Some(entry) = self.travelling.first_entry().filter(|entry| entry.key().0 <= self.now) {

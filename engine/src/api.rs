@@ -515,7 +515,7 @@ pub struct MemberChange {
 
 /// Whether a peer's data matched at the last comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum InStep {
+pub enum InSync {
     /// The roots differed.
     No {
         /// The first consecutive mismatch.
@@ -524,6 +524,9 @@ pub enum InStep {
     /// The roots were equal.
     Yes,
 }
+
+/// The earlier name of [`InSync`].
+pub use InSync as InStep;
 
 /// A scope's local state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]

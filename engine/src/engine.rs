@@ -1,8 +1,9 @@
 //! The engine's interface to its driver.
 //!
-//! A driver calls the `handle_*` methods, drains [`Engine::poll_output`], then sleeps until [`Engine::poll_timeout`].
+//! A driver calls the `handle_*` methods, drains [`Engine::poll_output`], then sleeps until [`Engine::poll_deadline`].
 //! Bad input from a peer results in a counter, a closed session or an event, never an error.
 
+mod broadcast;
 mod causal;
 mod circuits;
 mod context;
@@ -13,14 +14,15 @@ mod handover;
 mod joining;
 mod leaves;
 mod push;
-mod relay;
 mod repair;
 mod retention;
 mod routing;
 mod sessions;
+mod timeouts;
 mod views;
 
 pub use self::eviction::{EVICTED, eviction_of};
+pub use self::timeouts::{TimeoutReason, TimerKind};
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -45,35 +47,14 @@ use crate::storage::Table;
 use crate::time::{Instant, Wall};
 use crate::wire::Frame;
 
+use self::broadcast::BroadcastTree;
 use self::circuits::Circuits;
 use self::context::{Ids, context};
 use self::joining::Joining;
 use self::push::Push;
-use self::relay::Relay;
 use self::repair::Repair;
 use self::retention::Retainer;
 use self::sessions::Sessions;
-
-/// The reason for a timeout.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum TimerKind {
-    /// A timer of the membership protocol.
-    Membership(crate::membership::TimerKind),
-    /// Root comparison or retention work.
-    Roots,
-    /// A stalled repair.
-    Pull,
-    /// An edit waiting for replicas.
-    Replicas,
-    /// A pending write of the member table to storage.
-    Members,
-    /// The idle session sweep.
-    Streams,
-    /// A pending relay.
-    Relays,
-    /// An unanswered circuit request.
-    Circuits,
-}
 
 /// One node. It does no I/O: a driver performs each [`Output`], and reports the result with a `handle_*` method.
 ///
@@ -138,7 +119,7 @@ pub struct Engine<D> {
     retainer: Retainer,
     joining: Joining,
     push: Push,
-    relay: Relay,
+    broadcast_tree: BroadcastTree,
     circuits: Circuits,
     ids: Ids,
     transfers: leaves::Transfers,
@@ -199,7 +180,7 @@ impl<D: Document> Engine<D> {
             retainer: Retainer::default(),
             joining: Joining::default(),
             push: Push::new(faults),
-            relay: Relay::default(),
+            broadcast_tree: BroadcastTree::default(),
             circuits: Circuits::new(boot),
             ids: Ids::default(),
             transfers: leaves::Transfers::default(),
@@ -229,7 +210,7 @@ impl<D: Document> Engine<D> {
             return;
         }
         let membership = &self.membership;
-        let boot_of = |node: NodeId| membership.let_in(&node).map(|record| record.boot);
+        let boot_of = |node: NodeId| membership.admitted(&node).map(|record| record.boot);
         match self.datagrams.open(&bytes, boot_of) {
             Ok((from, body)) => self.on_packet(from, &body, now),
             Err(drop) => {
@@ -293,7 +274,7 @@ impl<D: Document> Engine<D> {
             self.run_retention(retention::InEvent::Timeout { is_joining }, now);
             self.replica.end_holds(now, &mut self.stats);
             self.close_idle_sessions(now);
-            self.run_relay(relay::InEvent::Timeout, now);
+            self.run_broadcast(broadcast::InEvent::Timeout, now);
             self.run_circuits(circuits::InEvent::Timeout, now);
             self.run_push(push::InEvent::Timeout, now);
             if self.save_members.is_some_and(|at| at <= now) {
@@ -307,22 +288,28 @@ impl<D: Document> Engine<D> {
         self.settle(now);
     }
 
-    /// When to call [`Engine::handle_timeout`], and why.
+    /// Like [`Engine::poll_deadline`], with a coarser reason.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<(Instant, TimerKind)> {
+        self.poll_deadline().map(|(at, reason)| (at, reason.into()))
+    }
+
+    /// When to call [`Engine::handle_timeout`], and why.
+    #[must_use]
+    pub fn poll_deadline(&self) -> Option<(Instant, TimeoutReason)> {
         if !self.started {
             return None;
         }
         [
-            self.membership.poll_timeout().map(|(at, kind)| (at, TimerKind::Membership(kind))),
+            self.membership.poll_timeout().map(|(at, kind)| (at, TimeoutReason::Membership(kind))),
             self.repair.poll_timeout(),
-            self.retainer.poll_timeout().map(|at| (at, TimerKind::Roots)),
-            self.replica.poll_hold_timeout().map(|at| (at, TimerKind::Roots)),
-            self.push.poll_timeout().map(|at| (at, TimerKind::Replicas)),
-            self.save_members.map(|at| (at, TimerKind::Members)),
-            self.sweep_at.map(|at| (at, TimerKind::Streams)),
-            self.relay.poll_timeout().map(|at| (at, TimerKind::Relays)),
-            self.circuits.poll_timeout().map(|at| (at, TimerKind::Circuits)),
+            self.retainer.poll_timeout().map(|at| (at, TimeoutReason::Retention)),
+            self.replica.poll_hold_timeout().map(|at| (at, TimeoutReason::ReplayHold)),
+            self.push.poll_timeout().map(|at| (at, TimeoutReason::Replicas)),
+            self.save_members.map(|at| (at, TimeoutReason::SaveMembers)),
+            self.sweep_at.map(|at| (at, TimeoutReason::IdleSessions)),
+            self.broadcast_tree.poll_timeout().map(|at| (at, TimeoutReason::Broadcast)),
+            self.circuits.poll_timeout().map(|at| (at, TimeoutReason::CircuitRequest)),
         ]
         .into_iter()
         .flatten()
@@ -547,7 +534,7 @@ impl<D: Document> Engine<D> {
         if !mine.is_empty() && !mine.iter().any(Address::takes_datagrams) {
             return;
         }
-        let Some(record) = self.membership.let_in(&to) else { return };
+        let Some(record) = self.membership.admitted(&to) else { return };
         let turn = self.membership.datagram_turn(&to);
         let Some(address) = datagram_address(record, turn).cloned() else { return };
         let boot = record.boot;

@@ -92,12 +92,12 @@ impl Area {
 }
 
 macro_rules! faults {
-    ($($area:ident { $($(#[doc = $says:literal])+ $fault:ident = $name:literal,)+ })+) => {
+    ($($area:ident { $($(#[doc = $text:literal])+ $fault:ident = $name:literal,)+ })+) => {
         /// A bug that the simulator can plant.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         #[repr(u8)]
         pub enum Fault {
-            $($($(#[doc = $says])+ $fault,)+)+
+            $($($(#[doc = $text])+ $fault,)+)+
         }
 
         impl Fault {
@@ -122,10 +122,17 @@ macro_rules! faults {
 
             /// A one-line description.
             #[must_use]
-            pub const fn says(self) -> &'static str {
+            pub const fn description(self) -> &'static str {
                 match self {
-                    $($(Self::$fault => concat!($($says),+).trim_ascii(),)+)+
+                    $($(Self::$fault => concat!($($text),+).trim_ascii(),)+)+
                 }
+            }
+
+            /// The earlier name of [`Self::description`].
+            #[deprecated = "use `description`"]
+            #[must_use]
+            pub const fn says(self) -> &'static str {
+                self.description()
             }
         }
     };

@@ -8,7 +8,7 @@
 //!                                        |
 //!        membership -- sessions -- repair -- push -- replica (index, log, documents)
 //!                                        |
-//!                            poll_output        poll_timeout
+//!                            poll_output        poll_deadline
 //! ```
 //!
 //! It is deterministic: the same seed and calls produce the same bytes in any process.
@@ -44,7 +44,7 @@ pub mod transfer {
 pub use self::api::*;
 pub use self::circuit::*;
 pub use self::config::{Config, Limits};
-pub use self::engine::{EVICTED, Engine, TimerKind, eviction_of};
+pub use self::engine::{EVICTED, Engine, TimeoutReason, TimerKind, eviction_of};
 pub use self::faults::{Area, Fault, Faults, ReturnFault};
 pub use self::identity::*;
 pub use self::random::{Random, Seed};

@@ -85,7 +85,7 @@ pub fn detect(fault: Fault, length: Option<Length>, first: u64, seeds_max: u64, 
     Detection {
         area: fault.area().name(),
         name: fault.name(),
-        says: fault.says(),
+        says: fault.description(),
         seeds: seed.map(|seed| seed - first + 1),
         seed,
         invariant: violation.as_ref().map(|violation| violation.invariant),

@@ -389,7 +389,7 @@ impl<D: Document> World<D> {
             return;
         }
         running.wake_at = None;
-        let due = |engine: &Engine<D>| engine.poll_timeout().filter(|(at, _)| *at <= local);
+        let due = |engine: &Engine<D>| engine.poll_deadline().filter(|(at, _)| *at <= local);
         if due(&running.engine).is_some() {
             self.trace.add(now, process.node, "wake", &[]);
             running.engine.handle_timeout(local);
@@ -413,7 +413,7 @@ impl<D: Document> World<D> {
         let Some(running) = &mut node.running else {
             return;
         };
-        let Some((at, _)) = running.engine.poll_timeout() else {
+        let Some((at, _)) = running.engine.poll_deadline() else {
             return;
         };
         let at = node.clock.shows_at(at).max(now);

@@ -211,7 +211,7 @@ impl Circuits {
         let ends = of_carrier.map(|(session, end)| (*session, end.id.opener));
         let (former, others): (Vec<_>, Vec<_>) = ends.partition(|(_, opener)| *opener == id.opener);
         former.into_iter().for_each(|(session, _)| self.abort(cx, session));
-        let is_known = cx.membership.let_in(&id.opener).is_some();
+        let is_known = cx.membership.admitted(&id.opener).is_some();
         if !is_known || others.len() >= CIRCUITS_OF_ONE_MAX || !self.has_room_for_circuit(cx) {
             refuse(cx, via, id, &Step::Open);
             return;

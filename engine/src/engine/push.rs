@@ -4,7 +4,7 @@
 //! best effort: [`repair`](super::repair) delivers whatever a disconnected or congested peer misses.
 //!
 //! 1. The author groups changes by scope into numbered `Push` frames.
-//! 2. In a full mesh it sends them to every peer of the scope. Otherwise [`relay`](super::relay) broadcasts them.
+//! 2. In a full mesh it sends them to every peer of the scope. Otherwise the [broadcast tree](super::broadcast) forwards them.
 //! 3. If an edit waits for replicas, each receiver acknowledges with `Held` once the frame is durable there.
 //! 4. The edit completes when enough peers have acknowledged or reported an equal root, or when it times out.
 
@@ -15,8 +15,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 
 use self::acks::PendingAcks;
+use super::broadcast::Broadcast;
 use super::context::Context;
-use super::relay::Broadcast;
 use super::repair::Repair;
 use crate::api::{EditId, Edited, Event};
 use crate::documents::{Document, DocumentId, Scope};
@@ -182,7 +182,7 @@ impl Push {
     ) {
         if edit.replicas > 0 {
             let scope = edit.scope.clone();
-            let holders: Vec<NodeId> = repair.in_step(&scope, cx.replica.index().root(&scope)).collect();
+            let holders: Vec<NodeId> = repair.in_sync(&scope, cx.replica.index().root(&scope)).collect();
             edit.edited.held_by = holders.len();
             edit.edited.replicated = holders.len() >= edit.replicas;
             if waits && !edit.edited.replicated {

@@ -26,9 +26,9 @@ use bytes::Bytes;
 use self::pull::{Pull, Task};
 use self::respond::respond;
 use self::roots::RootHistory;
-use super::TimerKind;
+use super::TimeoutReason;
 use super::context::Context;
-use crate::api::{Event, InStep};
+use crate::api::{Event, InSync};
 use crate::config::{ROOT_MISMATCHES, ROOT_TICK};
 use crate::documents::{Document, DocumentId, Scope};
 use crate::faults::planted;
@@ -193,9 +193,9 @@ impl Repair {
         self.events.pop_front()
     }
 
-    pub(super) fn poll_timeout(&self) -> Option<(Instant, TimerKind)> {
-        let pulls = self.pulls.iter().map(|pull| (pull.deadline, TimerKind::Pull));
-        pulls.chain(self.tick.map(|at| (at, TimerKind::Roots))).min()
+    pub(super) fn poll_timeout(&self) -> Option<(Instant, TimeoutReason)> {
+        let pulls = self.pulls.iter().map(|pull| (pull.deadline, TimeoutReason::StalledPull));
+        pulls.chain(self.tick.map(|at| (at, TimeoutReason::RootComparison))).min()
     }
 
     /// Whether the local state includes everything under `root`.
@@ -203,7 +203,7 @@ impl Repair {
         self.history.held_until(scope, root, now).is_some()
     }
 
-    pub(super) fn in_step(&self, scope: &Scope, ours: Sum) -> impl Iterator<Item = NodeId> {
+    pub(super) fn in_sync(&self, scope: &Scope, ours: Sum) -> impl Iterator<Item = NodeId> {
         let holds =
             move |scopes: &BTreeMap<Scope, PeerScope>| scopes.get(scope).and_then(|peer| peer.theirs) == Some(ours);
         self.peers.iter().filter(move |(_, scopes)| holds(scopes)).map(|(peer, _)| *peer)
@@ -223,10 +223,10 @@ impl Repair {
         }
     }
 
-    pub(super) fn step_with(&self, peer: NodeId, scope: &Scope) -> Option<InStep> {
+    pub(super) fn in_sync_with(&self, peer: NodeId, scope: &Scope) -> Option<InSync> {
         let state = self.peers.get(&peer)?.get(scope)?;
         state.theirs?;
-        Some(state.differs_since.map_or(InStep::Yes, |since| InStep::No { since }))
+        Some(state.differs_since.map_or(InSync::Yes, |since| InSync::No { since }))
     }
 
     /// When the local scope last had a root that `peer` reported in this session.

@@ -382,7 +382,7 @@ impl Retainer {
         let is_synced = |(node, _): &(NodeId, SessionId)| match self.peers.get(&(scope.clone(), *node)) {
             Some(peer) => peer.synced >= wanted && !state.is_comparing(*node),
             // An earlier version runs no full sync.
-            None => repair.in_step(scope, root).any(|peer| peer == *node),
+            None => repair.in_sync(scope, root).any(|peer| peer == *node),
         };
         let holders = cx.holders(scope);
         holders.iter().all(is_synced)

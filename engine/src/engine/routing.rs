@@ -1,11 +1,11 @@
 //! Routes frames and events between membership, the replica and the protocols.
 //!
-//! [`push`], [`relay`], [`repair`], [`circuits`] and [`retention`] each own their state. A protocol handles an
+//! [`push`], [`broadcast`], [`repair`], [`circuits`] and [`retention`] each own their state. A protocol handles an
 //! `InEvent`, sends frames through its [`Context`](super::context::Context), and queues `OutEvent`s for other
 //! protocols, which the `run_*` methods deliver immediately. Push and retention build on repair and borrow it.
 
 use super::context::context;
-use super::{EVICTED, Engine, circuits, push, relay, repair, retention};
+use super::{EVICTED, Engine, broadcast, circuits, push, repair, retention};
 use crate::api::{Event, MemberChange, Output};
 use crate::config::{MEMBERS_SAVE, MEMBERS_SAVED_AT_ONCE};
 use crate::documents::Document;
@@ -21,17 +21,17 @@ impl<D: Document> Engine<D> {
     pub(super) fn run_push(&mut self, event: push::InEvent<'_>, now: Instant) {
         self.push.handle(&mut context!(self), &self.repair, event, now);
         while let Some(push::OutEvent::Broadcast(broadcast)) = self.push.poll_event() {
-            self.run_relay(relay::InEvent::Broadcast(broadcast), now);
+            self.run_broadcast(broadcast::InEvent::Broadcast(broadcast), now);
         }
     }
 
-    pub(super) fn run_relay(&mut self, event: relay::InEvent<'_>, now: Instant) {
-        self.relay.handle(&mut context!(self), event, now);
-        while let Some(event) = self.relay.poll_event() {
+    pub(super) fn run_broadcast(&mut self, event: broadcast::InEvent<'_>, now: Instant) {
+        self.broadcast_tree.handle(&mut context!(self), event, now);
+        while let Some(event) = self.broadcast_tree.poll_event() {
             match event {
-                relay::OutEvent::Connect(peer) => self.membership.call(peer, now),
+                broadcast::OutEvent::Connect(peer) => self.membership.call(peer, now),
                 // `run_push` would recurse once for every queued broadcast.
-                relay::OutEvent::Sent { seq, session } => {
+                broadcast::OutEvent::Sent { seq, session } => {
                     self.push.handle(&mut context!(self), &self.repair, push::InEvent::Sent { seq, session }, now);
                 }
             }
@@ -119,7 +119,7 @@ impl<D: Document> Engine<D> {
             }
             Frame::Relay { seq, ack, span, changes } => {
                 let ticket = if ack { self.ticket_with_ack(session, seq, now) } else { self.ids.next_ticket() };
-                self.run_relay(relay::InEvent::Forward { ticket, span, changes: &changes }, now);
+                self.run_broadcast(broadcast::InEvent::Forward { ticket, span, changes: &changes }, now);
                 self.replica.receive(peer, Origin::Push, changes, Some(ticket), now, &mut self.stats);
             }
             Frame::Held { seq } => self.run_push(push::InEvent::Ack { seq, session, peer }, now),
@@ -159,8 +159,8 @@ impl<D: Document> Engine<D> {
     fn on_delivered(&mut self, ticket: Ticket, complete: bool, now: Instant) {
         if self.transfers.pending.remove(&ticket) {
             self.transfers.done.push_back((ticket.0, complete));
-        } else if self.relay.awaits(ticket) || self.push.awaits(ticket) {
-            self.run_relay(relay::InEvent::Delivered { ticket, complete }, now);
+        } else if self.broadcast_tree.awaits(ticket) || self.push.awaits(ticket) {
+            self.run_broadcast(broadcast::InEvent::Delivered { ticket, complete }, now);
             self.run_push(push::InEvent::Delivered { ticket, complete }, now);
         } else {
             self.run_repair(repair::InEvent::Delivered { ticket, complete }, now);

@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::{Engine, circuits, relay, repair, retention};
+use super::{Engine, broadcast, circuits, repair, retention};
 use crate::api::{Event, Output};
 use crate::documents::Document;
 use crate::faults::planted;
@@ -189,7 +189,7 @@ impl<D: Document> Engine<D> {
     /// The engine looks for a circuit to stand by, which takes over when the direct session ends or the peer calls
     /// [`Engine::switch_to_circuit`]. Each call makes at most one search, so repeat it every few seconds.
     pub fn avoid_direct_route(&mut self, peer: NodeId, now: Instant) {
-        if self.membership.let_in(&peer).is_none() {
+        if self.membership.admitted(&peer).is_none() {
             return;
         }
         self.sessions.avoided.insert(peer);
@@ -403,7 +403,7 @@ impl<D: Document> Engine<D> {
         self.membership.on_session_opened(peer, route, now);
         self.run_repair(repair::InEvent::SessionOpened { peer, session: id }, now);
         self.run_retention(retention::InEvent::SessionOpened { peer, session: id }, now);
-        self.run_relay(relay::InEvent::SessionOpened { peer, session: id }, now);
+        self.run_broadcast(broadcast::InEvent::SessionOpened { peer, session: id }, now);
     }
 
     /// Counts the peer's addresses that rank above the session's route.

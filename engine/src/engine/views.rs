@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::Engine;
 use super::context::shared_scopes;
 use super::retention::durable_members;
-use crate::api::{InStep, ScopeStatus, Summary};
+use crate::api::{InSync, ScopeStatus, Summary};
 use crate::circuit::CIRCUITS_MAX;
 use crate::documents::{Document, DocumentId, Scope};
 use crate::identity::{ClusterId, NodeId, PeerIdentity, SessionId};
@@ -147,10 +147,17 @@ impl<D: Document> Engine<D> {
 
     /// Compares all shared scopes; none until the peer has reported them.
     #[must_use]
-    pub fn step_with(&self, peer: NodeId) -> Option<InStep> {
-        let steps = shared_scopes(&self.scopes, &self.membership, peer).map(|scope| self.repair.step_with(peer, scope));
-        let steps: Option<Vec<InStep>> = steps.collect();
-        steps.and_then(|steps| steps.into_iter().min())
+    pub fn in_sync_with(&self, peer: NodeId) -> Option<InSync> {
+        let scopes = shared_scopes(&self.scopes, &self.membership, peer);
+        let states: Option<Vec<InSync>> = scopes.map(|scope| self.repair.in_sync_with(peer, scope)).collect();
+        states?.into_iter().min()
+    }
+
+    /// The earlier name of [`Engine::in_sync_with`].
+    #[deprecated = "use `in_sync_with`"]
+    #[must_use]
+    pub fn step_with(&self, peer: NodeId) -> Option<InSync> {
+        self.in_sync_with(peer)
     }
 
     /// The latest time at which this server held exactly what `peer` has reported, taking the earliest of their shared
@@ -185,7 +192,7 @@ impl<D: Document> Engine<D> {
         let index = self.replica.index();
         let held = |scope: &Scope| {
             let root = index.root(scope);
-            root.count == 0 || self.repair.in_step(scope, root).any(|peer| self.retainer.relies_on(peer))
+            root.count == 0 || self.repair.in_sync(scope, root).any(|peer| self.retainer.relies_on(peer))
         };
         self.is_last_member() || self.scopes.iter().all(held)
     }
@@ -224,7 +231,7 @@ impl<D: Document> Engine<D> {
     /// Whether every durable member has reported an equal global root.
     #[must_use]
     pub fn is_held_by_all(&self) -> bool {
-        self.repair.in_step(&Scope::Global, self.replica.index().root(&Scope::Global)).count() >= self.durable_peers()
+        self.repair.in_sync(&Scope::Global, self.replica.index().root(&Scope::Global)).count() >= self.durable_peers()
     }
 
     /// Whether every durable member's reported global state is present here. Can hold during writes.
@@ -248,7 +255,7 @@ impl<D: Document> Engine<D> {
     pub fn queues(&self) -> Vec<Queue> {
         let limits = &self.config.limits;
         let (repairs, repairs_max) = self.repair.active_pulls();
-        let [relays, relay_bytes] = self.relay.queues();
+        let [relays, relay_bytes] = self.broadcast_tree.queues();
         let mut queues = self.replica.queues();
         queues.extend([
             Queue { name: "peer_queue_bytes", depth: self.sessions.queued_max(), limit: limits.peer_queue_bytes },

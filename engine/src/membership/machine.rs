@@ -389,8 +389,15 @@ impl Membership {
 
     /// The record of a member that is not evicted.
     #[must_use]
-    pub fn let_in(&self, node: &NodeId) -> Option<&Record> {
+    pub fn admitted(&self, node: &NodeId) -> Option<&Record> {
         self.record(node).filter(|_| !self.evicted.contains(node))
+    }
+
+    /// The earlier name of [`Self::admitted`].
+    #[deprecated = "use `admitted`"]
+    #[must_use]
+    pub fn let_in(&self, node: &NodeId) -> Option<&Record> {
+        self.admitted(node)
     }
 
     /// A member's accuser, and whether its connection was refused.

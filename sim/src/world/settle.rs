@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use knot_engine::documents::{Document, DocumentId};
 use knot_engine::membership::{Member, Status};
-use knot_engine::{DocumentView, Engine, Etag, HistoryEntry, InStep, Instant, Queue, ReadError, VersionView, Wall};
+use knot_engine::{DocumentView, Engine, Etag, HistoryEntry, InSync, Instant, Queue, ReadError, VersionView, Wall};
 use serde_json::Value;
 
 use super::World;
@@ -587,7 +587,7 @@ impl<D: Document> World<D> {
         (0..self.nodes.len()).find_map(|node| {
             let here = self.active(node)?;
             let mut others = (0..self.nodes.len()).filter(|other| *other != node);
-            let behind = others.find(|other| here.engine.step_with(self.id_of(*other)) != Some(InStep::Yes));
+            let behind = others.find(|other| here.engine.in_sync_with(self.id_of(*other)) != Some(InSync::Yes));
             let held_by_all = self.checkers.has_replaced() || here.engine.is_held_by_all();
             (behind.is_some() || !held_by_all).then_some((node, behind))
         })

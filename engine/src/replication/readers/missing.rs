@@ -53,9 +53,9 @@ impl MissingRanges {
     }
 
     pub(super) fn is_valid(&self, changes: u32) -> bool {
-        let apart = self.0.iter().zip(self.0.iter().skip(1)).all(|((_, end), (start, _))| end < start);
+        let are_disjoint = self.0.iter().zip(self.0.iter().skip(1)).all(|((_, end), (start, _))| end < start);
         let runs = self.0.iter().all(|(start, end)| start < end && *end <= changes);
-        apart && runs && self.0.len() <= RUNS_MAX
+        are_disjoint && runs && self.0.len() <= RUNS_MAX
     }
 
     fn push_front(&mut self, start: u32, end: u32) {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use knot_engine::InStep;
+use knot_engine::InSync;
 use knot_engine::documents::Scope;
 use knot_node::handle::ServerEngine;
 use knot_node::net::BoxedFuture;
@@ -145,5 +145,5 @@ fn is_current(engine: &ServerEngine, is_zonal: bool) -> bool {
     if is_zonal && peers.iter().any(|peer| peer.zone == me.zone) {
         peers.retain(|peer| peer.zone == me.zone);
     }
-    engine.lacks_nothing() || peers.iter().any(|peer| engine.step_with(peer.node) == Some(InStep::Yes))
+    engine.lacks_nothing() || peers.iter().any(|peer| engine.in_sync_with(peer.node) == Some(InSync::Yes))
 }

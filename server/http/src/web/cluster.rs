@@ -17,7 +17,7 @@ use knot_domain::coordinator::{Coordination, Run};
 use knot_domain::spaces::Place;
 use knot_engine::documents::Scope;
 use knot_engine::membership::{ClockOffset, Member, Missing};
-use knot_engine::{InStep, Instant, NodeId};
+use knot_engine::{InSync, Instant, NodeId};
 use knot_node::handle::ServerEngine;
 use knot_node::links::{Links, Pipe, SharedAddress, settled_addresses, shared_addresses};
 
@@ -82,7 +82,7 @@ struct Row {
     clock: Option<ClockOffset>,
     version: String,
     is_me: bool,
-    step: Option<InStep>,
+    step: Option<InSync>,
     /// The documents that both servers hold, if they are in sync.
     shared_documents: Option<u64>,
     is_in_own_zone: bool,
@@ -97,13 +97,13 @@ impl Row {
         let record = &member.record;
         let is_me = record.node == engine.me().record.node;
         let state = if engine.evicted().contains(&record.node) { EVICTED } else { status_name(member.status) };
-        let step = engine.step_with(record.node).filter(|_| !is_me && state == "alive");
+        let step = engine.in_sync_with(record.node).filter(|_| !is_me && state == "alive");
         // The engine's comparison starts again with each stream.
         let stall = links.stalls().into_iter().find(|stall| stall.node == record.node && state == "alive");
-        let step = stall.and_then(|stall| stall.differs_since).map(|since| InStep::No { since }).or(step);
+        let step = stall.and_then(|stall| stall.differs_since).map(|since| InSync::No { since }).or(step);
         let differs_for = match step {
-            Some(InStep::No { since }) => Some(now.since(since)).filter(|long| *long >= BEHIND_AFTER),
-            Some(InStep::Yes) | None => None,
+            Some(InSync::No { since }) => Some(now.since(since)).filter(|long| *long >= BEHIND_AFTER),
+            Some(InSync::Yes) | None => None,
         };
         let own_zone = &engine.me().record.zone;
         Self {

@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use knot_engine::membership::{Closed, Status};
-use knot_engine::{Address, InStep, Instant, NodeId, SessionEvent, SessionId};
+use knot_engine::{Address, InSync, Instant, NodeId, SessionEvent, SessionId};
 
 use super::Driver;
 use super::pulse::{self, Pulse};
@@ -227,12 +227,12 @@ impl Driver {
             let session = engine.stream_to(node);
             let traffic = session.and_then(|session| self.streams.get_mut(&session)).map(StreamHandle::take_traffic);
             let (sent, received) = traffic.unwrap_or_default();
-            let sample = match engine.step_with(node) {
+            let sample = match engine.in_sync_with(node) {
                 _ if !is_alive(engine, node) => Sample::Suspected,
-                Some(InStep::Yes) => Sample::InSync,
+                Some(InSync::Yes) => Sample::InSync,
                 None if live.len() >= FULL_MESH_MAX => Sample::InSync,
                 _ if received > 0 && (has_stored || sent.max(received) >= DATA_BYTES_MIN) => Sample::Moving,
-                Some(InStep::No { .. }) | None => Sample::Still,
+                Some(InSync::No { .. }) | None => Sample::Still,
             };
             let open = session.map(|session| (session, engine.is_direct_to(node)));
             let progress = self.stalls.members.entry(node).or_insert_with(|| Progress::new(now));

@@ -1,4 +1,4 @@
-//! Relay: broadcasts a push along a tree when the cluster is too large for a full mesh.
+//! Broadcast: forwards a push along a tree when the cluster is too large for a full mesh.
 //!
 //! The tree partitions a ring, as in El-Ansary et al., "Efficient Broadcast in Structured P2P Networks" (2003).
 //!
@@ -75,7 +75,7 @@ pub(super) struct Broadcast {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Relay {
+pub(super) struct BroadcastTree {
     /// Waiting to become durable, oldest first.
     forwards: BTreeMap<Ticket, Forward>,
     forward_bytes: usize,
@@ -113,7 +113,7 @@ struct SpanSend {
     deadline: Instant,
 }
 
-impl Relay {
+impl BroadcastTree {
     pub(super) fn handle(&mut self, cx: &mut Context<'_, impl Document>, event: InEvent<'_>, now: Instant) {
         match event {
             InEvent::Broadcast(broadcast) => self.broadcast(cx, broadcast, now),

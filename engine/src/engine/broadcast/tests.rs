@@ -12,7 +12,7 @@ fn broadcast(acks_needed: usize) -> InEvent<'static> {
 #[test]
 fn spans_cover_every_other_member_once() {
     let mut local = Fixture::connected(&["a"; 40]);
-    Relay::default().handle(&mut local.cx(), broadcast(0), NOW);
+    BroadcastTree::default().handle(&mut local.cx(), broadcast(0), NOW);
     let frames = local.frames();
     assert_eq!(frames.len(), FANOUT);
     for n in 0..=40 {
@@ -24,37 +24,37 @@ fn spans_cover_every_other_member_once() {
 #[test]
 fn forwards_only_what_becomes_durable_in_time() {
     for (complete, at, forwarded) in [(true, NOW, 2), (false, NOW, 0), (true, NOW + FORWARD_TIMEOUT, 0)] {
-        let (mut relay, mut local) = (Relay::default(), Fixture::connected(&["a", "a", "b"]));
+        let (mut tree, mut local) = (BroadcastTree::default(), Fixture::connected(&["a", "a", "b"]));
         let (ticket, span) = (Ticket(1), Span { from: node(3), to: node(3) });
-        relay.handle(&mut local.cx(), InEvent::Forward { ticket, span, changes: &changes() }, NOW);
-        relay.handle(&mut local.cx(), InEvent::Timeout, at);
+        tree.handle(&mut local.cx(), InEvent::Forward { ticket, span, changes: &changes() }, NOW);
+        tree.handle(&mut local.cx(), InEvent::Timeout, at);
         assert!(local.frames().is_empty());
-        relay.handle(&mut local.cx(), InEvent::Delivered { ticket, complete }, at);
+        tree.handle(&mut local.cx(), InEvent::Delivered { ticket, complete }, at);
         assert_eq!(local.frames().len(), forwarded);
-        assert!(relay.queues().iter().all(|queue| queue.depth == 0));
+        assert!(tree.queues().iter().all(|queue| queue.depth == 0));
     }
 }
 
 #[test]
 fn sends_once_the_head_is_connected() {
-    let (mut relay, mut local) = (Relay::default(), Fixture::disconnected(&["a"]));
-    relay.handle(&mut local.cx(), broadcast(1), NOW);
-    assert_eq!(relay.poll_event(), Some(OutEvent::Connect(node(1))));
+    let (mut tree, mut local) = (BroadcastTree::default(), Fixture::disconnected(&["a"]));
+    tree.handle(&mut local.cx(), broadcast(1), NOW);
+    assert_eq!(tree.poll_event(), Some(OutEvent::Connect(node(1))));
     local.connect(1, NOW);
-    relay.handle(&mut local.cx(), InEvent::SessionOpened { peer: node(1), session: session(1) }, NOW);
+    tree.handle(&mut local.cx(), InEvent::SessionOpened { peer: node(1), session: session(1) }, NOW);
     assert!(matches!(local.frames()[..], [(1, Frame::Push { ack: true, .. })]));
-    assert_eq!(relay.poll_event(), Some(OutEvent::Sent { seq: 1, session: session(1) }));
+    assert_eq!(tree.poll_event(), Some(OutEvent::Sent { seq: 1, session: session(1) }));
 }
 
 #[test]
 fn tries_other_heads_then_gives_up() {
-    let (mut relay, mut local) = (Relay::default(), Fixture::disconnected(&["b"; 5]));
-    relay.handle(&mut local.cx(), broadcast(0), NOW);
+    let (mut tree, mut local) = (BroadcastTree::default(), Fixture::disconnected(&["b"; 5]));
+    tree.handle(&mut local.cx(), broadcast(0), NOW);
     let mut tried = Vec::new();
-    while let Some(event) = relay.poll_event() {
+    while let Some(event) = tree.poll_event() {
         assert!(!tried.contains(&event));
         tried.push(event);
-        relay.handle(&mut local.cx(), InEvent::Timeout, relay.poll_timeout().unwrap());
+        tree.handle(&mut local.cx(), InEvent::Timeout, tree.poll_timeout().unwrap());
     }
-    assert_eq!((tried.len(), relay.poll_timeout()), (TRIES_MAX, None));
+    assert_eq!((tried.len(), tree.poll_timeout()), (TRIES_MAX, None));
 }

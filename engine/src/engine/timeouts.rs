@@ -1,0 +1,65 @@
+//! Why the engine wants to be woken.
+
+use crate::membership;
+
+/// The reason for a timeout, from [`Engine::poll_deadline`](super::Engine::poll_deadline).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum TimeoutReason {
+    /// A timer of the membership protocol.
+    Membership(membership::TimerKind),
+    /// Compare roots with peers, and announce those that have changed.
+    RootComparison,
+    /// Advance the stability rounds, trim, purge and scrub.
+    Retention,
+    /// Stop holding back the writes to a document that waits for its replay.
+    ReplayHold,
+    /// Give up a repair that makes no progress.
+    StalledPull,
+    /// Answer an edit whose replicas have not acknowledged it.
+    Replicas,
+    /// Write the member table to storage.
+    SaveMembers,
+    /// Close idle sessions.
+    IdleSessions,
+    /// Go on with a push along the broadcast tree.
+    Broadcast,
+    /// Give up a circuit request that has no answer.
+    CircuitRequest,
+}
+
+/// A coarser [`TimeoutReason`], from [`Engine::poll_timeout`](super::Engine::poll_timeout).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum TimerKind {
+    /// A timer of the membership protocol.
+    Membership(membership::TimerKind),
+    /// Root comparison, retention work, or the end of a replay hold.
+    Roots,
+    /// A stalled repair.
+    Pull,
+    /// An edit waiting for replicas.
+    Replicas,
+    /// A pending write of the member table to storage.
+    Members,
+    /// The idle session sweep.
+    Streams,
+    /// A pending push along the broadcast tree.
+    Relays,
+    /// An unanswered circuit request.
+    Circuits,
+}
+
+impl From<TimeoutReason> for TimerKind {
+    fn from(reason: TimeoutReason) -> Self {
+        match reason {
+            TimeoutReason::Membership(kind) => Self::Membership(kind),
+            TimeoutReason::RootComparison | TimeoutReason::Retention | TimeoutReason::ReplayHold => Self::Roots,
+            TimeoutReason::StalledPull => Self::Pull,
+            TimeoutReason::Replicas => Self::Replicas,
+            TimeoutReason::SaveMembers => Self::Members,
+            TimeoutReason::IdleSessions => Self::Streams,
+            TimeoutReason::Broadcast => Self::Relays,
+            TimeoutReason::CircuitRequest => Self::Circuits,
+        }
+    }
+}

@@ -20,6 +20,8 @@ pub fn start(setups: Vec<Setup>) -> Vec<Server> {
     servers.iter_mut().for_each(Server::spawn);
     servers.iter_mut().for_each(Server::wait_until_ready);
     wait_until_alive(&servers);
+    // A server that was ready before it met its peers may be fetching their data now.
+    servers.iter_mut().for_each(Server::wait_until_ready);
     servers
 }
 

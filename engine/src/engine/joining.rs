@@ -160,6 +160,8 @@ impl Joining {
         let has_joined = || has_synced() && self.has_met_seeds(cx.membership, cx.replica.newcomer());
         if self.phase == Phase::Waiting && (cx.replica.is_established() && !is_unclear || has_joined()) {
             self.phase = Phase::Done;
+            // A node that restarts without members takes itself for a new one.
+            cx.replica.save_members(&cx.membership.persistent());
             cx.replica.end_first_sync();
         }
     }

@@ -142,6 +142,19 @@ fn the_first_sync_goes_on_after_a_restart() {
 }
 
 #[test]
+fn a_crash_right_after_the_first_sync_does_not_repeat_it() {
+    let mut cluster = Cluster::new(1);
+    cluster.start(1, Disk::new());
+    // Less than the delay with which the member table is usually saved.
+    cluster.run(100);
+    assert!(cluster.nodes[1].engine.first_sync(cluster.now).is_some());
+    cluster.partition(&[1]);
+    cluster.restart(1);
+    let engine = &cluster.nodes[1].engine;
+    assert_eq!((engine.members().count(), engine.first_sync(cluster.now)), (2, Some(0)));
+}
+
+#[test]
 fn servers_that_retire_together_do_not_rely_on_each_other() {
     let mut cluster = Cluster::new(2);
     cluster.patch(0, &named("ann"), json!({"x": 1}));

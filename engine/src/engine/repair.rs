@@ -69,6 +69,11 @@ pub(super) enum InEvent<'a> {
         peer: NodeId,
         roots: Vec<Root>,
     },
+    /// Roots that a datagram has brought. Later ones may have overtaken them.
+    UnorderedRoots {
+        peer: NodeId,
+        roots: Vec<Root>,
+    },
     Request {
         peer: NodeId,
         session: SessionId,
@@ -174,6 +179,10 @@ impl Repair {
                 self.pulls.retain(|pull| pull.peer != peer);
             }
             InEvent::Roots { peer, roots } => self.on_roots(cx, peer, roots, now),
+            InEvent::UnorderedRoots { peer, mut roots } => {
+                roots.retain(|root| !self.is_overtaken(peer, root, now));
+                self.on_roots(cx, peer, roots, now);
+            }
             InEvent::Request { peer, session, request, body } => respond(cx, peer, session, request, body, now),
             InEvent::Differences { peer, request, differences } => {
                 self.on_differences(cx, peer, request, differences, now)
@@ -242,6 +251,14 @@ impl Repair {
 
     pub(super) fn active_pulls(&self) -> (usize, usize) {
         (self.pulls.len(), PULLS_MAX)
+    }
+
+    /// Whether the local scope had this root before the one that `peer` has reported already. A peer whose root really
+    /// returns to an earlier one announces that on its stream.
+    fn is_overtaken(&self, peer: NodeId, Root { scope, sum }: &Root, now: Instant) -> bool {
+        let held_until = |sum: &Sum| self.history.held_until(scope, sum, now);
+        let reported = self.peers.get(&peer).and_then(|scopes| scopes.get(scope)?.theirs);
+        held_until(sum).zip(reported.as_ref().and_then(held_until)).is_some_and(|(this, reported)| this < reported)
     }
 
     fn on_roots(&mut self, cx: &mut Context<'_, impl Document>, peer: NodeId, mut roots: Vec<Root>, now: Instant) {

@@ -96,7 +96,7 @@ impl<D: Document> Engine<D> {
             Ok(Some(packet)) => {
                 self.stats.received("datagram", body.len());
                 self.membership.on_datagram_verified(from, now);
-                self.run_repair(repair::InEvent::Roots { peer: from, roots: packet.roots }, now);
+                self.run_repair(repair::InEvent::UnorderedRoots { peer: from, roots: packet.roots }, now);
                 self.membership.handle_message(from, Via::Datagram, packet.message, now);
             }
             Ok(None) => {

@@ -46,6 +46,21 @@ fn earlier_root_starts_a_pull_only_after_the_scope_shrank() {
 }
 
 #[test]
+fn only_the_stream_takes_a_peer_back_to_an_earlier_root() {
+    let (mut repair, mut local) = setup();
+    let earlier = local.cx().replica.index().root(&Scope::Global);
+    local.write(DocumentId::new(Scope::Global, "notes", "second").unwrap(), NOW);
+    repair.handle(&mut local.cx(), InEvent::ScopeChanged(&Scope::Global), NOW);
+    let (current, later) = (local.cx().replica.index().root(&Scope::Global), NOW + ROOT_TICK);
+    repair.handle(&mut local.cx(), root(1, current), later);
+    let roots = vec![Root { scope: Scope::Global, sum: earlier }];
+    repair.handle(&mut local.cx(), InEvent::UnorderedRoots { peer: node(1), roots }, later);
+    assert_eq!(repair.in_sync(&Scope::Global, current).count(), 1);
+    repair.handle(&mut local.cx(), root(1, earlier), later);
+    assert_eq!(repair.in_sync(&Scope::Global, current).count(), 0);
+}
+
+#[test]
 fn requests_the_next_window_once_the_last_is_durable() {
     let (mut repair, mut local) = setup();
     let peer = node(1);

@@ -6,6 +6,7 @@ mod changes;
 mod conflicts;
 mod groups;
 mod positions;
+mod queries;
 mod reader;
 mod retries;
 mod rights;
@@ -207,7 +208,7 @@ impl Handle {
         self.ask(|answer| Command::Review(id, review, answer)).await
     }
 
-    /// Runs `look` on the driver's task. Keep it short: it blocks the engine.
+    /// Like [`Handle::query`], but `look` may change the engine.
     pub async fn look<T: Send + 'static>(
         &self,
         look: impl FnOnce(&mut ServerEngine, knot_engine::Instant) -> T + Send + 'static,
@@ -218,6 +219,11 @@ impl Handle {
             }))
         })
         .await
+    }
+
+    /// Removes an unplaced edit or a damage report. Returns whether there was one with this number.
+    pub async fn dismiss(&self, number: u64) -> Result<bool, Stopped> {
+        self.look(move |engine, now| engine.dismiss(number, now)).await
     }
 
     /// Returns whether the whole transfer is durable.

@@ -112,7 +112,7 @@ pub fn diagnose(pair: &Pair) -> Diagnosis {
     let path = path.filter(|_| !findings.iter().any(is_fatal));
     let verdict = match path {
         None if !is_busy || findings.iter().any(is_fatal) => Verdict::Unreachable,
-        Some(_) if findings.is_empty() => Verdict::Well,
+        Some(_) if findings.is_empty() => Verdict::HEALTHY,
         _ => Verdict::Degraded,
     };
     let millis = |micros: u32| f64::from(micros) / 1_000.0;
@@ -150,7 +150,7 @@ impl Diagnosis {
             from_zone: from.zone.clone(),
             to: to.name.clone(),
             to_zone: to.zone.clone(),
-            verdict: Verdict::Well,
+            verdict: Verdict::HEALTHY,
             path: None,
             both_directions: false,
             round_trip_ms: None,
@@ -180,6 +180,9 @@ impl Diagnosis {
 }
 
 impl Verdict {
+    /// The preferred name of [`Verdict::Well`]. JSON keeps the word `well`.
+    pub const HEALTHY: Self = Self::Well;
+
     /// 0, 1 or 3. The commands keep 2 for invalid usage.
     #[must_use]
     pub fn exit_code(self) -> u8 {

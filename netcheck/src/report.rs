@@ -63,7 +63,7 @@ impl Report {
     /// Groups the findings into problems. Without pairs, the verdict is healthy.
     #[must_use]
     pub fn new(pairs: Vec<Diagnosis>) -> Self {
-        let verdict = pairs.iter().map(|pair| pair.verdict).max().unwrap_or(Verdict::Well);
+        let verdict = pairs.iter().map(|pair| pair.verdict).max().unwrap_or(Verdict::HEALTHY);
         Self { format: FORMAT, verdict, problems: problems(&pairs), pairs }
     }
 }
@@ -144,7 +144,7 @@ fn listed(items: &[&str]) -> String {
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let healthy = self.pairs.iter().filter(|pair| pair.verdict == Verdict::Well).count();
+        let healthy = self.pairs.iter().filter(|pair| pair.verdict == Verdict::HEALTHY).count();
         match &self.pairs[..] {
             [] => write!(f, "{}: no peers to check", self.verdict)?,
             [only] => write!(f, "{only}")?,

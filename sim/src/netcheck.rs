@@ -25,7 +25,7 @@ const CASES: u64 = 19;
 pub(crate) struct Tally {
     pub(crate) runs: u64,
     pub(crate) right: u64,
-    pub(crate) false_well: u64,
+    pub(crate) falsely_healthy: u64,
     pub(crate) wrong_side: u64,
     pub(crate) first_causes: BTreeMap<&'static str, u64>,
 }
@@ -120,7 +120,7 @@ impl Tally {
         let is_blamed = |node: usize| diagnosis.findings.iter().any(|finding| finding.at == Some(node.to_string()));
         self.runs += 1;
         self.right += u64::from(first == truth.cause);
-        self.false_well += u64::from(truth.cause.is_some() && diagnosis.verdict == Verdict::Well);
+        self.falsely_healthy += u64::from(truth.cause.is_some() && diagnosis.verdict == Verdict::HEALTHY);
         self.wrong_side += u64::from(truth.innocent().is_some_and(is_blamed));
         *self.first_causes.entry(first.map_or("well", Cause::code)).or_default() += 1;
     }

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::bounds::Bounds;
 pub use self::client::ClientSpec;
-pub(crate) use self::disk_faults::Ailments;
+pub(crate) use self::disk_faults::DiskFaults;
 pub(crate) use self::fault::RESTART_AFTER;
 pub use self::fault::{Fault, FaultKind, Packets};
 pub use self::file::ScenarioError;

@@ -45,7 +45,7 @@ use crate::network::{Delivery, Links, Plan, Process, RETRANSMIT, Streams};
 use crate::node::{Node, ReadFor};
 use crate::recording::Recording;
 use crate::report::{Counts, Report};
-use crate::scenario::{Action, Ailments, DocumentKind, Operation, Scenario};
+use crate::scenario::{Action, DiskFaults, DocumentKind, Operation, Scenario};
 use crate::tap::Tap;
 use crate::trace::Trace;
 use crate::watch::{Observed, Watch};
@@ -90,7 +90,7 @@ pub(crate) struct World<D: Document> {
     nodes: Vec<Node<D>>,
     /// Events waiting for a paused or busy process.
     backlogs: Vec<VecDeque<SimEvent<D>>>,
-    disk_faults: Ailments,
+    disk_faults: DiskFaults,
     links: Links,
     streams: Streams,
     /// Peer identities for stream ends that have not opened yet.
@@ -181,7 +181,7 @@ impl<D: Document> World<D> {
             false_failures: 0,
             audit: settle::Audit::default(),
             backlogs: nodes.iter().map(|_| VecDeque::new()).collect(),
-            disk_faults: Ailments::default(),
+            disk_faults: DiskFaults::default(),
             nodes,
             scenario,
         };

@@ -100,11 +100,11 @@ fn canary_is_reported_replayed_and_shrunk() {
     let printed = String::from_utf8(campaign.stdout).expect("text");
     let failed = printed.lines().filter(|line| line.trim().starts_with("canary at")).count();
     assert!((1..=20).contains(&failed), "{printed}");
-    for (command, well) in [("replay", 1), ("shrink", 0)] {
+    for (command, exit_code) in [("replay", 1), ("shrink", 0)] {
         let prefix = format!("{command}: knot-sim ");
         let line = printed.lines().find_map(|line| line.trim().strip_prefix(&prefix)).expect("such a line");
         let again = knot_sim(&line.split_whitespace().collect::<Vec<_>>());
-        assert_eq!(again.status.code(), Some(well), "{line}");
+        assert_eq!(again.status.code(), Some(exit_code), "{line}");
         let printed = String::from_utf8(again.stdout).expect("text");
         assert!(printed.contains("canary at"), "{line}");
     }

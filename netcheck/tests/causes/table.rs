@@ -180,7 +180,7 @@ fn assert_names(pair: &Pair, expected: &[(Cause, Option<&str>)]) -> Verdict {
 }
 
 #[test]
-fn well_needs_proof() {
+fn a_healthy_verdict_needs_proof() {
     assert_names(&pair(), &[]);
     assert_names(&Pair::default(), &[(NotChecked, None)]);
     assert_names(&Pair { forward: vec![Observation::default()], ..pair() }, &[(NotChecked, None)]);

@@ -424,7 +424,7 @@ impl Driver {
         if let Some(stream) = stream.filter(|stream| stream.key.is_none() && !is_circuit)
             && error.needs_operator(role)
         {
-            self.parts.links.trouble(&stream.address, error.to_string(), (self.parts.wall)());
+            self.parts.links.report(&stream.address, error.to_string(), (self.parts.wall)());
         }
         self.engine.handle_session(session, SessionEvent::Closed(error.closed()), now);
     }
@@ -629,7 +629,7 @@ impl Driver {
         } else if let Some(stream) = self.streams.get_mut(&session) {
             stream.key = Some(key);
             self.parts.links.agreed(session, key);
-            self.parts.links.well(&stream.address, (self.parts.wall)());
+            self.parts.links.resolve(&stream.address, (self.parts.wall)());
         }
     }
 
@@ -639,7 +639,7 @@ impl Driver {
             let error = format!(
                 "server {node} has the cluster key, but its data is another cluster's; correct `peers` or the cluster name, or to move one server to the other cluster, back it up and then empty its data_dir"
             );
-            self.parts.links.trouble(&address, error, (self.parts.wall)());
+            self.parts.links.report(&address, error, (self.parts.wall)());
         }
         self.log.report(Cause::OtherData, &node.to_string(), |suppressed| {
             tracing::warn!(%node, %theirs, %ours, suppressed, "a server holds the key but its data is another cluster's; to let it join, back it up and then empty its data_dir");
@@ -687,7 +687,7 @@ impl Driver {
                 let known = self.engine.member(&by).and_then(|member| member.record.addresses.first().cloned());
                 let address = address.or(known).map_or_else(|| by.to_string(), |address| address.to_string());
                 let error = "it refuses this server, which was evicted from the cluster; `knot cluster readmit` there undoes that";
-                self.parts.links.trouble(&address, error.to_owned(), (self.parts.wall)());
+                self.parts.links.report(&address, error.to_owned(), (self.parts.wall)());
                 self.log.report(Cause::EvictedHere, &address, |suppressed| tracing::error!(%by, suppressed, "{error}"));
             }
             Event::EvictedCame { node } => self.log.report(Cause::EvictedThere, &node.to_string(), |suppressed| {

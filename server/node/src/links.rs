@@ -10,7 +10,7 @@ use knot_engine::{Instant, NodeId, SessionId, Wall};
 
 pub use self::addresses::{SharedAddress, settled_addresses, shared_addresses};
 
-const TROUBLES_MAX: usize = 64;
+const PROBLEMS_MAX: usize = 64;
 /// A problem expires unless it recurs. Retries are at most minutes apart.
 const EXPIRY_MS: i64 = 15 * 60_000;
 
@@ -52,7 +52,7 @@ pub struct Link {
     pub key: Option<KeyId>,
 }
 
-/// A connection problem.
+/// A connection problem. New code calls it [`LinkProblem`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Trouble {
     /// The dialed address, or the refused host.
@@ -64,8 +64,11 @@ pub struct Trouble {
     /// When it last occurred.
     pub last: Wall,
     /// When a handshake first succeeded again.
-    well: Option<Wall>,
+    resolved_at: Option<Wall>,
 }
+
+/// The preferred name of [`Trouble`].
+pub type LinkProblem = Trouble;
 
 /// A live member with which replication makes no progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -114,7 +117,7 @@ pub struct Links(Arc<Mutex<State>>);
 #[derive(Debug, Default)]
 struct State {
     streams: HashMap<SessionId, (Link, String)>,
-    troubles: BTreeMap<String, Trouble>,
+    problems: BTreeMap<String, LinkProblem>,
     stalls: Vec<Stall>,
     unmet_peers: usize,
 }
@@ -134,10 +137,16 @@ impl Links {
 
     /// The problems that occurred recently, and that no successful handshake has followed.
     #[must_use]
-    pub fn troubles(&self, now: Wall) -> Vec<Trouble> {
+    pub fn problems(&self, now: Wall) -> Vec<LinkProblem> {
         let is_present =
-            |trouble: &&Trouble| trouble.well.is_none() && now.0.saturating_sub(trouble.last.0) < EXPIRY_MS;
-        self.state().troubles.values().filter(is_present).cloned().collect()
+            |problem: &&LinkProblem| problem.resolved_at.is_none() && now.0.saturating_sub(problem.last.0) < EXPIRY_MS;
+        self.state().problems.values().filter(is_present).cloned().collect()
+    }
+
+    /// The earlier name of [`Links::problems`].
+    #[must_use]
+    pub fn troubles(&self, now: Wall) -> Vec<Trouble> {
+        self.problems(now)
     }
 
     /// The live members with which replication makes no progress.
@@ -162,7 +171,7 @@ impl Links {
 
     /// Drops the problem of an address that no longer matters.
     pub(crate) fn forget(&self, address: &str) {
-        self.state().troubles.remove(address);
+        self.state().problems.remove(address);
     }
 
     pub(crate) fn opened(&self, session: SessionId, pipe: Pipe, address: String) {
@@ -180,30 +189,33 @@ impl Links {
     }
 
     /// Marks the problem as tentatively resolved.
-    pub(crate) fn well(&self, address: &str, now: Wall) {
-        if let Some(known) = self.state().troubles.get_mut(address) {
-            known.well = known.well.or(Some(now));
+    pub(crate) fn resolve(&self, address: &str, now: Wall) {
+        if let Some(known) = self.state().problems.get_mut(address) {
+            known.resolved_at = known.resolved_at.or(Some(now));
         }
     }
 
-    pub(crate) fn trouble(&self, address: &str, error: String, now: Wall) {
+    pub(crate) fn report(&self, address: &str, error: String, now: Wall) {
         let mut state = self.state();
-        if let Some(known) = state.troubles.get_mut(address) {
-            let is_over = known.well.take().is_some_and(|well| now.0.saturating_sub(well.0) >= STABLE_AFTER_MS);
+        if let Some(known) = state.problems.get_mut(address) {
+            let is_over = known
+                .resolved_at
+                .take()
+                .is_some_and(|resolved_at| now.0.saturating_sub(resolved_at.0) >= STABLE_AFTER_MS);
             if known.error != error || is_over {
                 (known.error, known.since) = (error, now);
             }
             known.last = now;
             return;
         }
-        if state.troubles.len() >= TROUBLES_MAX {
-            let oldest = state.troubles.values().min_by_key(|trouble| trouble.last.0);
-            if let Some(oldest) = oldest.map(|trouble| trouble.address.clone()) {
-                state.troubles.remove(&oldest);
+        if state.problems.len() >= PROBLEMS_MAX {
+            let oldest = state.problems.values().min_by_key(|problem| problem.last.0);
+            if let Some(oldest) = oldest.map(|problem| problem.address.clone()) {
+                state.problems.remove(&oldest);
             }
         }
-        let trouble = Trouble { address: address.to_owned(), error, since: now, last: now, well: None };
-        state.troubles.insert(address.to_owned(), trouble);
+        let problem = LinkProblem { address: address.to_owned(), error, since: now, last: now, resolved_at: None };
+        state.problems.insert(address.to_owned(), problem);
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -218,31 +230,31 @@ mod tests {
     #[test]
     fn problems_expire_or_resolve() {
         let links = Links::default();
-        links.trouble("a:1", "refused".to_owned(), Wall(1));
-        links.trouble("a:1", "refused".to_owned(), Wall(5));
-        let [trouble] = &links.troubles(Wall(6))[..] else { panic!("one") };
-        assert_eq!((trouble.since, trouble.last), (Wall(1), Wall(5)));
-        links.trouble("a:1", "expired".to_owned(), Wall(7));
-        assert_eq!(links.troubles(Wall(7))[0].since, Wall(7), "another trouble is a new one");
-        assert!(links.troubles(Wall(7 + EXPIRY_MS)).is_empty());
-        links.well("a:1", Wall(8));
-        assert!(links.troubles(Wall(8)).is_empty());
+        links.report("a:1", "refused".to_owned(), Wall(1));
+        links.report("a:1", "refused".to_owned(), Wall(5));
+        let [problem] = &links.problems(Wall(6))[..] else { panic!("one") };
+        assert_eq!((problem.since, problem.last), (Wall(1), Wall(5)));
+        links.report("a:1", "expired".to_owned(), Wall(7));
+        assert_eq!(links.problems(Wall(7))[0].since, Wall(7), "another problem is a new one");
+        assert!(links.problems(Wall(7 + EXPIRY_MS)).is_empty());
+        links.resolve("a:1", Wall(8));
+        assert!(links.problems(Wall(8)).is_empty());
     }
 
     #[test]
     fn refusal_after_each_handshake_is_one_problem() {
         let links = Links::default();
-        let refused = |at: i64| links.trouble("a:1", "evicted".to_owned(), Wall(at));
+        let refused = |at: i64| links.report("a:1", "evicted".to_owned(), Wall(at));
         refused(1);
         for at in [10_000, 70_000] {
-            links.well("a:1", Wall(at));
+            links.resolve("a:1", Wall(at));
             refused(at + 5);
-            assert_eq!(links.troubles(Wall(at + 5))[0].since, Wall(1));
+            assert_eq!(links.problems(Wall(at + 5))[0].since, Wall(1));
         }
-        links.well("a:1", Wall(90_000));
+        links.resolve("a:1", Wall(90_000));
         refused(90_000 + STABLE_AFTER_MS);
         assert_eq!(
-            links.troubles(Wall(90_000 + STABLE_AFTER_MS))[0].since,
+            links.problems(Wall(90_000 + STABLE_AFTER_MS))[0].since,
             Wall(90_000 + STABLE_AFTER_MS),
             "a stream has lasted"
         );
@@ -252,10 +264,10 @@ mod tests {
     fn oldest_problems_are_evicted() {
         let links = Links::default();
         for at in 0..200 {
-            links.trouble(&format!("host{at}"), "refused".to_owned(), Wall(at));
+            links.report(&format!("host{at}"), "refused".to_owned(), Wall(at));
         }
-        let kept = links.troubles(Wall(200));
-        assert_eq!(kept.len(), TROUBLES_MAX);
-        assert!(kept.iter().any(|trouble| trouble.address == "host199"));
+        let kept = links.problems(Wall(200));
+        assert_eq!(kept.len(), PROBLEMS_MAX);
+        assert!(kept.iter().any(|problem| problem.address == "host199"));
     }
 }

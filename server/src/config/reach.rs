@@ -97,7 +97,7 @@ mod tests {
         assert_eq!(web_url("HTTP://knot.internal:3000//"), Ok("http://knot.internal:3000".to_owned()));
         assert_eq!(web_url("https://[fd00::2]:3000"), Ok("https://[fd00::2]:3000".to_owned()));
         assert_eq!(web_url("https://bücher.example"), Ok("https://bücher.example".to_owned()));
-        for (text, says) in [
+        for (text, expected) in [
             ("http://gate.example/knot1", "root of a host"),
             ("https://knot.internal?a=b", "root of a host"),
             ("https://knot.internal/#top", "root of a host"),
@@ -112,7 +112,7 @@ mod tests {
             ("http://[::]", "every address of this machine"),
         ] {
             let error = web_url(text).expect_err(text);
-            assert!(error.contains(says), "{text}: {error}");
+            assert!(error.contains(expected), "{text}: {error}");
         }
     }
 

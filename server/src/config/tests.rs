@@ -116,7 +116,7 @@ fn a_misspelt_key_is_shown_with_its_line_and_the_nearest_one() {
 #[test]
 fn wrong_values_and_types_are_shown_with_their_line() {
     let key = "key = 'NDJuIFxrRbWLp6tKhVzyqNs5H5fCK1Cl'";
-    for (text, place, says) in [
+    for (text, place, expected) in [
         ("[server]\nzone = 5".to_owned(), "knot.toml:2:8: `zone`", "must be a string, found an integer"),
         ("[server]\nzone = 'a b'".to_owned(), "knot.toml:2:8: `zone`", "letters"),
         ("[server]\nlog = 'xml'".to_owned(), "knot.toml:2:7: `log`", "\"text\" or \"json\""),
@@ -133,7 +133,7 @@ fn wrong_values_and_types_are_shown_with_their_line() {
         ("[server]\nzone = 'a'\nzone = 'b'".to_owned(), "knot.toml:3:1: ", "duplicate key"),
     ] {
         let message = refusal(&text);
-        assert!(message.starts_with(place) && message.contains(says), "{text:?} gave\n{message}");
+        assert!(message.starts_with(place) && message.contains(expected), "{text:?} gave\n{message}");
     }
 }
 
@@ -285,14 +285,14 @@ fn a_file_is_read_however_an_editor_saved_it() {
 
 #[test]
 fn a_typographic_character_is_named_as_the_cause() {
-    for (text, says) in [
+    for (text, expected) in [
         ("[server]\nzone = \u{201C}au\u{201D}\n", "(U+201C) is a typographic character"),
         ("[server]\nzone = 'au\u{2019}\nname = 'x'\n", "(U+2019) is a typographic character"),
         ("[server]\n\u{A0}zone = 'au'\n", "invisible character, U+00A0"),
         ("```toml\n[server]\nzone = 'au'\n```\n", "marks code in Markdown"),
     ] {
         let message = refusal(text);
-        assert!(message.contains(says), "{message}");
+        assert!(message.contains(expected), "{message}");
     }
 }
 

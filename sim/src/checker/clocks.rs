@@ -28,8 +28,8 @@ impl Checkers {
         shown: Clocks,
         now: Instant,
     ) {
-        let apart = Duration::from_millis(seen.ahead_ms.abs_diff(shown.ahead_ms));
-        if apart > seen.within + shown.drift + ROUNDING {
+        let difference = Duration::from_millis(seen.ahead_ms.abs_diff(shown.ahead_ms));
+        if difference > seen.within + shown.drift + ROUNDING {
             self.report(Invariant::ClocksCompared, now, node, || {
                 let (name, within) = (&member.record.name, seen.within);
                 let (estimate, is) = (seen.ahead_ms, shown.ahead_ms);

@@ -27,10 +27,17 @@ impl Checkers {
     }
 
     /// A relayed stream must become direct within two attempts.
-    pub(crate) fn check_direct(&mut self, node: usize, other: usize, retry: Duration, well: Duration, now: Instant) {
-        if well >= (retry + CONNECT_TIMEOUT) * 2 {
+    pub(crate) fn check_direct(
+        &mut self,
+        node: usize,
+        other: usize,
+        retry: Duration,
+        healthy_for: Duration,
+        now: Instant,
+    ) {
+        if healthy_for >= (retry + CONNECT_TIMEOUT) * 2 {
             self.report(Invariant::Connected, now, node, || {
-                format!("still uses a relay to n{other} {well:?} after the direct path recovered")
+                format!("still uses a relay to n{other} {healthy_for:?} after the direct path recovered")
             });
         }
     }

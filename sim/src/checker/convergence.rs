@@ -84,8 +84,8 @@ impl Checkers {
                     if member.record.boot != other.me.record.boot
                         || member.record.addresses != other.me.record.addresses
                     {
-                        let (has, says) = (member.record.incarnation, other.me.record.incarnation);
-                        return gap(format!("n{node} has a stale record (incarnation {has}, actually {says})"));
+                        let (has, actual) = (member.record.incarnation, other.me.record.incarnation);
+                        return gap(format!("n{node} has a stale record (incarnation {has}, actually {actual})"));
                     }
                 }
                 (None, Some(member)) if member.status <= Status::Suspect => {

@@ -13,10 +13,10 @@ pub(crate) struct Tally {
 }
 
 impl Checkers {
-    pub(crate) fn check_disk(&mut self, node: usize, says: bool, is: bool, now: Instant) {
-        if says != is {
+    pub(crate) fn check_disk(&mut self, node: usize, reported: bool, is: bool, now: Instant) {
+        if reported != is {
             let full = |is: bool| if is { "full" } else { "not full" };
-            let detail = || format!("reports its disk as {}, but it is {}", full(says), full(is));
+            let detail = || format!("reports its disk as {}, but it is {}", full(reported), full(is));
             self.report(Invariant::ViewsAgree, now, node, detail);
         }
     }

@@ -24,10 +24,16 @@ impl Checkers {
         self.report(Invariant::OneStepsBack, now, node, || format!("n{duplicate}, its duplicate, is already fenced"));
     }
 
-    pub(crate) fn check_doubles(&mut self, [node, duplicate]: [usize; 2], fenced: usize, well: Duration, now: Instant) {
-        if fenced != 1 && well >= FENCED_WITHIN {
+    pub(crate) fn check_doubles(
+        &mut self,
+        [node, duplicate]: [usize; 2],
+        fenced: usize,
+        healthy_for: Duration,
+        now: Instant,
+    ) {
+        if fenced != 1 && healthy_for >= FENCED_WITHIN {
             self.report(Invariant::OneStepsBack, now, node, || {
-                format!("n{duplicate} is the same server; after {well:?} {fenced} of the two are fenced")
+                format!("n{duplicate} is the same server; after {healthy_for:?} {fenced} of the two are fenced")
             });
         }
     }

@@ -34,9 +34,9 @@ pub(super) fn perform(args: &NetcheckArgs) -> Result<Exit, CliError> {
         rows.add_row([Cell::new(fault), number(tally.runs), number(tally.right), Cell::new(causes.join(", "))]);
     }
     let total = |count: fn(&Tally) -> u64| tallies.values().map(count).sum::<u64>();
-    let (right, false_well) = (total(|tally| tally.right), total(|tally| tally.false_well));
+    let (right, falsely_healthy) = (total(|tally| tally.right), total(|tally| tally.falsely_healthy));
     let wrong_side = total(|tally| tally.wrong_side);
     print(text_of(rows))?;
-    print(format!("\n{right} of {} right, {false_well} falsely well, {wrong_side} on the wrong side", args.runs))?;
-    Ok(Exit::held(right * 100 >= args.runs * RIGHT_PERCENT_MIN && false_well == 0 && wrong_side == 0))
+    print(format!("\n{right} of {} right, {falsely_healthy} falsely well, {wrong_side} on the wrong side", args.runs))?;
+    Ok(Exit::held(right * 100 >= args.runs * RIGHT_PERCENT_MIN && falsely_healthy == 0 && wrong_side == 0))
 }

@@ -8,7 +8,7 @@ use turmoil::Sim;
 
 use super::host::Host;
 use super::wires::Wires;
-use crate::scenario::{Ailments, FaultKind, RESTART_AFTER, Scenario};
+use crate::scenario::{DiskFaults, FaultKind, RESTART_AFTER, Scenario};
 use crate::servers::{Command, Schedule};
 use crate::shared::Shared;
 use crate::watch::{End, Observed, Observer};
@@ -22,15 +22,15 @@ pub(super) struct Stage<'a> {
     held_down: Vec<u32>,
     /// Armed storage crashes by fault index: (node, power cut).
     fuses: BTreeMap<usize, (usize, bool)>,
-    ailments: Ailments,
+    disk_faults: DiskFaults,
     pub(super) crashes: u64,
 }
 
 impl<'a> Stage<'a> {
     pub(super) fn new(scenario: &'a Scenario, hosts: &'a [Host], wires: &'a Wires, schedule: Schedule) -> Self {
         let held_down = vec![0; hosts.len()];
-        let (fuses, ailments) = (BTreeMap::new(), Ailments::default());
-        Self { scenario, hosts, wires, schedule, held_down, fuses, ailments, crashes: 0 }
+        let (fuses, disk_faults) = (BTreeMap::new(), DiskFaults::default());
+        Self { scenario, hosts, wires, schedule, held_down, fuses, disk_faults, crashes: 0 }
     }
 
     /// Runs until the clients finish or `is_over`. Fails if turmoil times out.
@@ -143,10 +143,10 @@ impl<'a> Stage<'a> {
     }
 
     fn update_disk_faults(&mut self, node: usize, change: (usize, bool)) {
-        let ailing = self.ailments.change(change, &self.scenario.faults, node);
-        self.hosts[node].disk.set_full(ailing.full);
-        self.hosts[node].disk.set_reads_fail(ailing.reads_fail);
-        self.hosts[node].set_slow(ailing.slow.unwrap_or_default());
+        let condition = self.disk_faults.change(change, &self.scenario.faults, node);
+        self.hosts[node].disk.set_full(condition.full);
+        self.hosts[node].disk.set_reads_fail(condition.reads_fail);
+        self.hosts[node].set_slow(condition.slow.unwrap_or_default());
     }
 
     /// Faults outside the core remain.

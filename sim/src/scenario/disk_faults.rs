@@ -15,9 +15,9 @@ pub(crate) struct DiskCondition {
 
 /// Indices of the active disk faults.
 #[derive(Debug, Default)]
-pub(crate) struct Ailments(BTreeSet<usize>);
+pub(crate) struct DiskFaults(BTreeSet<usize>);
 
-impl Ailments {
+impl DiskFaults {
     /// Starts or ends a fault and returns the resulting state of `node`'s disk.
     #[expect(clippy::wildcard_enum_match_arm, reason = "the others leave disks as they are")]
     pub(crate) fn change(&mut self, (index, on): (usize, bool), faults: &[Fault], node: usize) -> DiskCondition {
@@ -26,18 +26,18 @@ impl Ailments {
         } else {
             self.0.remove(&index);
         }
-        let mut ailing = DiskCondition::default();
+        let mut condition = DiskCondition::default();
         for fault in self.0.iter().filter_map(|index| faults.get(*index)) {
             match fault.kind {
-                FaultKind::DiskFull { node: of } if of == node => ailing.full = true,
-                FaultKind::ReadFails { node: of } if of == node => ailing.reads_fail = true,
+                FaultKind::DiskFull { node: of } if of == node => condition.full = true,
+                FaultKind::ReadFails { node: of } if of == node => condition.reads_fail = true,
                 FaultKind::SlowDisk { node: of, commit_ms } if of == node => {
-                    ailing.slow = ailing.slow.max(Some(Duration::from_millis(commit_ms)));
+                    condition.slow = condition.slow.max(Some(Duration::from_millis(commit_ms)));
                 }
                 _ => {}
             }
         }
-        ailing
+        condition
     }
 }
 
@@ -50,8 +50,8 @@ mod tests {
         let faults =
             [FaultKind::DiskFull { node: 1 }, FaultKind::DiskFull { node: 1 }, FaultKind::ReadFails { node: 0 }];
         let faults = faults.map(|kind| Fault::new(0, Some(1), kind));
-        let mut ailments = Ailments::default();
-        let mut change = |index, on| ailments.change((index, on), &faults, 1);
+        let mut disk_faults = DiskFaults::default();
+        let mut change = |index, on| disk_faults.change((index, on), &faults, 1);
         assert!(change(0, true).full && change(1, true).full && change(1, false).full);
         assert!(!change(2, true).reads_fail, "the fault is on another server");
         assert_eq!(change(0, false), DiskCondition::default());

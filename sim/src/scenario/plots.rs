@@ -263,14 +263,14 @@ fn degrades(draw: &mut Draw, nodes: &[NodeSpec], times: Times) -> Vec<Fault> {
     let tenths = |draw: &mut Draw, from: u64, to: u64| draw.between(from, to) * unit_ms / 10;
     let is_deaf = draw.chance(400);
     let degraded_ms = if is_deaf { tenths(draw, 60, 200) } else { tenths(draw, 15, 90) };
-    let well_ms = if is_deaf { 0 } else { tenths(draw, 3, 40) };
+    let healthy_ms = if is_deaf { 0 } else { tenths(draw, 3, 40) };
     let dies_ms = quiet_at_ms.saturating_sub(1 + tenths(draw, 0, 60));
-    let Some(at_ms) = dies_ms.checked_sub(degraded_ms + well_ms).filter(|at_ms| *at_ms > begin_ms) else {
+    let Some(at_ms) = dies_ms.checked_sub(degraded_ms + healthy_ms).filter(|at_ms| *at_ms > begin_ms) else {
         return Vec::new();
     };
     let node = draw.index(count);
     let others: Vec<usize> = (0..count).filter(|other| *other != node).collect();
-    let ailing = if is_deaf {
+    let degradation = if is_deaf {
         FaultKind::Partition { left: others.clone(), right: vec![node], one_way: true }
     } else {
         FaultKind::Pause { node }
@@ -283,7 +283,7 @@ fn degrades(draw: &mut Draw, nodes: &[NodeSpec], times: Times) -> Vec<Fault> {
         _ => FaultKind::Crash { node, power: true, moves: false },
     };
     let until_ms = if is_deaf { quiet_at_ms - at_ms } else { degraded_ms };
-    let mut plot = vec![Fault::new(at_ms, Some(until_ms), ailing), Fault::new(dies_ms, None, end)];
+    let mut plot = vec![Fault::new(at_ms, Some(until_ms), degradation), Fault::new(dies_ms, None, end)];
     let back_ms = at_ms + degraded_ms;
     let lasting_ms = tenths(draw, 10, 160).min(quiet_at_ms - back_ms);
     if !is_deaf && draw.chance(500) && lasting_ms > 0 {

@@ -96,11 +96,11 @@ impl<R: Transport> FenceMonitor<R> {
         for fault in &self.scenario.faults {
             let (Some([node, to]), Some(since)) = (clone_pair(fault), active_since(fault, now)) else { continue };
             let fenced = [node, to].map(|node| answers[node]);
-            let well = self.calm_since(since, now).map(|since| now.since(since)).unwrap_or_default();
-            let is_late = fenced == [Some(false); 2] && well >= FENCED_WITHIN + SLACK;
+            let healthy_for = self.calm_since(since, now).map(|since| now.since(since)).unwrap_or_default();
+            let is_late = fenced == [Some(false); 2] && healthy_for >= FENCED_WITHIN + SLACK;
             if fenced == [Some(true); 2] || is_late {
                 let count = fenced.iter().filter(|fenced| **fenced == Some(true)).count();
-                let detail = format!("{count} of 2 processes fenced after {well:?} with duplicate n{to}");
+                let detail = format!("{count} of 2 processes fenced after {healthy_for:?} with duplicate n{to}");
                 self.violation(Invariant::OneStepsBack, node, detail);
             }
         }

@@ -151,9 +151,9 @@ impl<D: Document> World<D> {
     }
 
     fn set_disk_fault(&mut self, node: usize, change: (usize, bool)) {
-        let ailing = self.disk_faults.change(change, &self.scenario.faults, node);
+        let condition = self.disk_faults.change(change, &self.scenario.faults, node);
         let disk = &mut self.nodes[node].disk;
-        (disk.full, disk.reads_fail, disk.slow) = (ailing.full, ailing.reads_fail, ailing.slow);
+        (disk.full, disk.reads_fail, disk.slow) = (condition.full, condition.reads_fail, condition.slow);
     }
 
     fn links_changed(&mut self) {

@@ -223,15 +223,15 @@ impl<D: Document> World<D> {
         }
         let accused = here.engine.members().filter(|member| is_accused(member.status)).count();
         let refuted: Vec<usize> = (0..self.nodes.len()).filter(|other| self.is_refuted(here, *other)).collect();
-        let well: BTreeMap<usize, Duration> = refuted
+        let healthy_for: BTreeMap<usize, Duration> = refuted
             .iter()
             .filter_map(|other| Some((*other, self.both_healthy_for(here, self.active(*other)?))))
             .collect();
         self.pairs.accused.retain(|(of, other), _| *of != node || refuted.contains(other));
-        for (other, well) in well {
+        for (other, healthy_for) in healthy_for {
             let (since, most) = self.pairs.accused.entry((node, other)).or_insert((now, accused));
             *most = accused.max(*most);
-            let (lasting, most) = (now.since(*since).min(well), *most);
+            let (lasting, most) = (now.since(*since).min(healthy_for), *most);
             self.checkers.check_denial((node, other), lasting, most, now);
         }
     }

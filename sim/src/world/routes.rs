@@ -79,9 +79,9 @@ impl<D: Document> World<D> {
     fn expect_direct(&mut self, node: usize, other: usize) {
         let Some((here, there)) = self.active(node).zip(self.active(other)) else { return };
         if self.is_relayed(here, other) {
-            let well = self.both_healthy_for(here, there);
+            let healthy_for = self.both_healthy_for(here, there);
             let retry = self.nodes[node].membership().better_retry;
-            self.checkers.check_direct(node, other, retry, well, self.now);
+            self.checkers.check_direct(node, other, retry, healthy_for, self.now);
         }
     }
 }

@@ -66,11 +66,11 @@ impl<D: Document> World<D> {
         if self.now >= self.scenario.quiet_at() {
             return;
         }
-        let is_well = !self.is_disturbed() && self.is_healthy();
-        let well =
-            if is_well { self.now.since(self.last_disturbance().max(self.pairs.changed_at())) } else { Duration::ZERO };
-        if well < REST {
-            self.insert(self.now + (REST - well), SimEvent::Overdue(number));
+        let is_calm = !self.is_disturbed() && self.is_healthy();
+        let healthy_for =
+            if is_calm { self.now.since(self.last_disturbance().max(self.pairs.changed_at())) } else { Duration::ZERO };
+        if healthy_for < REST {
+            self.insert(self.now + (REST - healthy_for), SimEvent::Overdue(number));
             return;
         }
         let Some(write) = self.checkers.tap.change(number).write.and_then(|id| self.checkers.ledger.get(id)) else {

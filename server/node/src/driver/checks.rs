@@ -44,12 +44,12 @@ impl Driver {
         match call {
             Call::View(sender) => {
                 self.publish_standing();
-                let troubles = self.parts.links.troubles((self.parts.wall)());
+                let problems = self.parts.links.problems((self.parts.wall)());
                 let symptoms = Symptoms {
                     stalled: self.parts.links.stalls().iter().map(|stall| (stall.node, stall.reason)).collect(),
                     detoured: self.detoured(),
                     // Only an incoming stream's problem has an address without a port.
-                    refused_hosts: troubles.iter().filter_map(|trouble| trouble.address.parse().ok()).collect(),
+                    refused_hosts: problems.iter().filter_map(|problem| problem.address.parse().ok()).collect(),
                     leading_home: self.seeds.leading_home.clone(),
                     unanswered: self.seeds.unanswered.clone(),
                     bound: self.seeds.home.bound,

@@ -103,7 +103,7 @@ impl Driver {
     pub(super) fn refresh_seeds(&mut self, now: Instant) {
         self.report_solitude();
         self.report_unmet(now);
-        self.settle_troubles();
+        self.settle_problems();
         if self.seeds.look_up_at.take_if(|at| *at <= now).is_none() {
             return;
         }
@@ -211,7 +211,7 @@ impl Driver {
             if !self.seeds.leading_home.contains(peer) {
                 tracing::warn!(%peer, "no configured peer was met: {why}");
             }
-            self.parts.links.trouble(&peer.0, why.to_owned(), (self.parts.wall)());
+            self.parts.links.report(&peer.0, why.to_owned(), (self.parts.wall)());
         }
         self.seeds.leading_home = found;
     }
@@ -228,13 +228,13 @@ impl Driver {
     }
 
     /// A member may connect from its side. An earlier error must not come back when that stream ends.
-    fn settle_troubles(&self) {
+    fn settle_problems(&self) {
         let (links, wall) = (&self.parts.links, (self.parts.wall)());
-        for trouble in links.troubles(wall) {
-            let address = Address::from(trouble.address.as_str());
+        for problem in links.problems(wall) {
+            let address = Address::from(problem.address.as_str());
             let mut members = self.engine.members();
             if members.any(|it| it.record.addresses.contains(&address) && self.engine.is_direct_to(it.record.node)) {
-                links.well(&trouble.address, wall);
+                links.resolve(&problem.address, wall);
             }
         }
     }

@@ -55,14 +55,14 @@ impl View {
                 ..Finding::new(Cause::NotChecked, Some(name), format!("{name} reports that it stores nothing"))
             };
             diagnosis.add(finding, Verdict::Degraded);
-        } else if is_stalled && diagnosis.verdict == Verdict::Well {
+        } else if is_stalled && diagnosis.verdict == Verdict::HEALTHY {
             let finding = Finding {
                 summary: format!("replication with {name} is stalled, although probes pass"),
                 remedy: format!("run `knot status` on {name}, then `knot netcheck {name} --thorough --hold 60` here"),
                 ..Finding::new(Cause::NotChecked, None, format!("{} and {name} stay out of sync", pair.from.name))
             };
             diagnosis.add(finding, Verdict::Degraded);
-        } else if diagnosis.verdict == Verdict::Well
+        } else if diagnosis.verdict == Verdict::HEALTHY
             && server.node.is_some_and(|it| self.symptoms.detoured.contains(&it))
         {
             let finding = Finding {

@@ -70,7 +70,7 @@ impl Preflight {
                     format!("only a running server answers at {address}"),
                 )
             };
-            own.add(finding, Verdict::Well);
+            own.add(finding, Verdict::HEALTHY);
         }
         advertised.retain(|address| sockets.is_some() && address.takes_datagrams());
         let (keys, standing) = (watch::channel(keys).1, watch::Sender::default());

@@ -120,7 +120,7 @@ async fn other_rows(checker: &Checker, view: &View, depth: Depth) -> Vec<Diagnos
             remedy: "run `knot netcheck` on a server to check all of its paths".to_owned(),
             ..Finding::new(Cause::NotChecked, None, evidence)
         };
-        pairs.push(note(&view.me, finding, Verdict::Well));
+        pairs.push(note(&view.me, finding, Verdict::HEALTHY));
     }
     pairs
 }

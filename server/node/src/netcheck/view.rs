@@ -100,7 +100,7 @@ impl View {
             let remedy = "remove node.key from one copy, and restart both".to_owned();
             diagnosis.add(Finding { remedy, ..finding }, Verdict::Unreachable);
         }
-        if diagnosis.verdict != Verdict::Well || server.node.is_none() || server.node == self.me.node {
+        if diagnosis.verdict != Verdict::HEALTHY || server.node.is_none() || server.node == self.me.node {
             return;
         }
         let (summary, evidence) = if !server.is_alive {
@@ -141,7 +141,7 @@ impl View {
             remedy: format!("upgrade {name} for a full check"),
             ..Finding::new(Cause::NotChecked, Some(name), format!("{name} accepts the key; {traffic}"))
         };
-        diagnosis.add(finding, if is_proven { Verdict::Well } else { Verdict::Degraded });
+        diagnosis.add(finding, if is_proven { Verdict::HEALTHY } else { Verdict::Degraded });
     }
 
     fn lacks_datagrams(&self, server: &Server) -> bool {

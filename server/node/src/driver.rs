@@ -2,18 +2,36 @@
 //!
 //! The driver makes no protocol decisions and never blocks. Other tasks and threads do the I/O and report through one
 //! bounded channel.
+//!
+//! [`Driver`] routes between the engine and these parts. Each part owns its state, and borrows the engine for a call.
+//!
+//! | Part | Owns |
+//! |---|---|
+//! | [`PeerStreams`] | the open streams |
+//! | [`StreamOpener`] | what a new session needs, and the pipes of circuits |
+//! | [`Pacing`] | the pushes that are held back during a burst |
+//! | [`Committer`] | the queue of batches |
+//! | [`Workers`] | whatever runs commits, loads and verifications |
+//! | [`Observers`] | discovery, stall detection, network checks and spare descriptors |
+//! | [`PersistentState`] | the driver's own records |
+//! | [`DamageWatch`] | the salvage mark |
+//! | [`Leaving`] | the progress of a goodbye or retirement |
+//! | [`Upkeep`] | the schedule of periodic tasks |
+//!
+//! The [`Environment`] supplies the workers and the observers at startup.
 
 mod acceptor;
 mod answered;
-mod checks;
 mod circuit;
 mod committer;
 mod damage;
+mod environment;
 mod half_open;
 mod input;
 mod leaving;
 mod loader;
 mod log;
+mod observers;
 mod opening;
 mod pacing;
 mod persistent;
@@ -22,9 +40,12 @@ mod rate_limited;
 mod reserve;
 mod resolver;
 mod seeds;
+mod simulated;
 mod stalls;
 mod stream;
+mod streams;
 mod supervisor;
+mod threads;
 mod upkeep;
 
 use std::collections::HashMap;
@@ -38,31 +59,31 @@ use knot_engine::seal::{KeyId, KeyRing};
 use knot_engine::session::{self, Role};
 use knot_engine::{
     Address, ClusterId, EditError, EditId, Edited, Event, HistoryEntry, Instant, LoadId, NodeId, Output, PeerIdentity,
-    Query, Random, ReadError, ReadId, ReviewError, Reviewed, SessionEvent, SessionId, Step, StorageEvent, VersionView,
+    Query, ReadError, ReadId, ReviewError, Reviewed, Seed, SessionEvent, SessionId, Step, StorageEvent, VersionView,
 };
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 
-use self::acceptor::Acceptor;
-use self::circuit::CircuitHandle;
 use self::committer::{Batch, Committer};
+use self::damage::DamageWatch;
+pub(crate) use self::environment::{Environment, RealMachine};
+use self::environment::{FrameTap, Startup, Workers};
 use self::input::Input;
 use self::leaving::Leaving;
-use self::loader::Loader;
+use self::observers::Observers;
+use self::opening::StreamOpener;
 use self::pacing::Pacing;
 use self::persistent::PersistentState;
 use self::rate_limited::{Cause, RateLimited};
-use self::reserve::Reserve;
 use self::resolver::Resolver;
-use self::seeds::Seeds;
-use self::stalls::Stalls;
-use self::stream::{StreamError, StreamHandle};
+use self::stream::StreamError;
+use self::streams::PeerStreams;
 pub(crate) use self::supervisor::Supervisor;
+use self::upkeep::Upkeep;
 use crate::handle::{Command, KeyedEdit, ServerEngine, WallClock};
-use crate::hooks::Hooks;
-use crate::links::{Links, Pipe, SharedAddress};
+use crate::links::{Links, Pipe};
 use crate::net::{BoxedDatagrams, BoxedListener, BoxedNetwork, Datagrams, Listener};
-use crate::netcheck::Checker;
-use crate::storage::{SALVAGED_KEY, Storage, read_meta};
+use crate::netcheck::{Call, Checker, Netcheck};
+use crate::storage::Storage;
 use crate::transitions::Transitions;
 use crate::websocket::{Arrival, Dialer};
 
@@ -88,14 +109,15 @@ pub(crate) struct Parts {
     pub(crate) network: BoxedNetwork,
     pub(crate) storage: Arc<dyn Storage>,
     pub(crate) wall: WallClock,
-    pub(crate) random: Random,
+    pub(crate) seed: Seed,
+    pub(crate) peers: Vec<Address>,
     /// `None` without a cluster.
     pub(crate) session: Option<SessionConfig>,
     pub(crate) dialer: Dialer,
     pub(crate) links: Links,
     pub(crate) transitions: Transitions,
     pub(crate) supervisor: Supervisor,
-    pub(crate) simulated: Option<Hooks>,
+    pub(crate) netcheck: Netcheck,
 }
 
 #[derive(Clone, Debug)]
@@ -118,14 +140,15 @@ pub(crate) struct Driver {
     keyed_edits: mpsc::Receiver<KeyedEdit>,
     feed: broadcast::Sender<knot_engine::Summary>,
     committer: Committer,
-    /// None in a simulation.
-    loader: Option<Loader>,
+    workers: Box<dyn Workers>,
+    observers: Observers,
+    tap: Option<Box<dyn FrameTap>>,
     resolver: Resolver<BoxedNetwork>,
     datagrams: Option<Arc<BoxedDatagrams>>,
     arrived: Option<mpsc::Receiver<Bytes>>,
-    identity: watch::Sender<PeerIdentity>,
-    streams: HashMap<SessionId, StreamHandle>,
-    circuits: HashMap<SessionId, CircuitHandle>,
+    streams: PeerStreams,
+    /// `None` without a cluster.
+    opener: Option<StreamOpener>,
     edits: HashMap<EditId, oneshot::Sender<Result<Edited, EditError>>>,
     reads: HashMap<ReadId, oneshot::Sender<Result<DocumentView, ReadError>>>,
     histories: HashMap<ReadId, oneshot::Sender<Result<Vec<HistoryEntry>, ReadError>>>,
@@ -135,43 +158,38 @@ pub(crate) struct Driver {
     log: RateLimited,
     pacing: Pacing,
     persistent: PersistentState,
-    reserve: Reserve,
-    checks: Option<Arc<Checker>>,
-    seeds: Seeds,
-    stalls: Stalls,
-    /// Addresses that several servers advertise, as last logged.
-    shared: Vec<SharedAddress>,
-    check_at: Instant,
-    share_at: Instant,
+    damage: DamageWatch,
+    upkeep: Upkeep,
     stop: Option<Stop>,
     leaving: Leaving,
     /// All command senders are gone.
     is_abandoned: bool,
-    /// The salvage mark is still to be removed.
-    is_salvaged: bool,
 }
 
 impl Driver {
     pub(crate) fn new(
         mut engine: ServerEngine,
         parts: Parts,
+        environment: &dyn Environment,
         origin: tokio::time::Instant,
         commands: mpsc::Receiver<Command>,
         keyed_edits: mpsc::Receiver<KeyedEdit>,
         feed: broadcast::Sender<knot_engine::Summary>,
     ) -> std::io::Result<Self> {
         let (inputs, reports) = mpsc::channel(INPUTS_MAX);
-        let (identity, _) = watch::channel(engine.identity());
+        let persistent = PersistentState::restore(&*parts.storage, &mut engine);
+        let startup = Startup { engine: &engine, parts: &parts, inputs: &inputs };
+        let (committer, commits) = Committer::new(parts.storage.clone(), inputs.clone(), environment.defect());
         Ok(Self {
-            committer: Committer::start(&parts, inputs.clone())?,
-            loader: parts.simulated.is_none().then(|| Loader::start(&parts, &inputs)).transpose()?,
+            committer,
+            workers: environment.start_workers(commits, &startup)?,
+            observers: environment.start_observers(&startup),
+            tap: environment.frame_tap(),
             resolver: Resolver::new(parts.network.clone(), inputs.clone()),
-            persistent: PersistentState::restore(&*parts.storage, &mut engine),
-            reserve: Reserve::default(),
-            checks: None,
-            seeds: Seeds::default(),
-            stalls: Stalls::default(),
-            is_salvaged: matches!(read_meta(&*parts.storage, SALVAGED_KEY), Ok(Some(_))),
+            streams: PeerStreams::new(parts.links.clone()),
+            opener: StreamOpener::new(&startup, persistent.answered.clone()),
+            persistent,
+            damage: DamageWatch::new(parts.storage.clone()),
             engine,
             parts,
             origin,
@@ -182,9 +200,6 @@ impl Driver {
             feed,
             datagrams: None,
             arrived: None,
-            identity,
-            streams: HashMap::new(),
-            circuits: HashMap::new(),
             edits: HashMap::new(),
             reads: HashMap::new(),
             histories: HashMap::new(),
@@ -193,9 +208,7 @@ impl Driver {
             transfers: HashMap::new(),
             log: RateLimited::default(),
             pacing: Pacing::default(),
-            shared: Vec::new(),
-            check_at: Instant::ZERO,
-            share_at: Instant::ZERO,
+            upkeep: Upkeep::new(),
             stop: None,
             leaving: Leaving::default(),
             is_abandoned: false,
@@ -213,28 +226,18 @@ impl Driver {
         arrivals: mpsc::Receiver<Arrival>,
         tasks: &mut tokio::task::JoinSet<()>,
     ) {
-        let Some(config) = self.parts.session.clone() else { return };
-        let random = self.parts.random.fork("accept");
-        // A simulated server shares its process with others.
-        if self.parts.simulated.is_none() {
-            self.reserve = Reserve::take();
-        }
-        let answered = self.persistent.answered.clone();
-        let reserve = self.reserve.clone();
-        let probes = self.checks.as_ref().map(|checker| checker.responder.clone());
-        let acceptor =
-            Acceptor::new(config, self.identity.subscribe(), self.inputs.clone(), random, answered, reserve, probes);
+        let Some(acceptor) = self.opener.as_ref().map(|opener| opener.acceptor(&self.observers)) else { return };
         if let Some((datagrams, listener)) = sockets {
             let (datagrams, bound) = (Arc::new(datagrams), listener.local_addr().ok());
             self.resolver.bound_to(bound);
-            self.seeds.home.bound = bound;
-            if let (Some(checker), Some(bound)) = (&self.checks, bound) {
+            self.observers.seeds.home.bound = bound;
+            if let (Some(checker), Some(bound)) = (&self.observers.checker, bound) {
                 checker.local.network.share(datagrams.clone(), bound);
             }
             let (arrivals, arrived) = mpsc::channel(DATAGRAMS_MAX);
             self.arrived = Some(arrived);
             self.datagrams = Some(datagrams.clone());
-            tasks.spawn(receive(datagrams, arrivals, self.checks.clone()));
+            tasks.spawn(receive(datagrams, arrivals, self.observers.checker.clone()));
             tasks.spawn(acceptor.clone().listen(listener));
         }
         tasks.spawn(acceptor.take_arrivals(arrivals));
@@ -246,20 +249,17 @@ impl Driver {
             self.perform();
             if let Some(stop) = self.stop {
                 self.persist_state();
-                self.end_salvage();
-                let Self { committer, loader, reports, .. } = self;
-                // Unblocks a committer that waits for channel capacity.
+                self.damage.end_salvage(&self.committer);
+                let Self { committer, workers, reports, .. } = self;
+                // Unblocks the workers that wait for channel capacity.
                 drop(reports);
-                committer.finish().await;
-                if let Some(loader) = loader {
-                    loader.finish();
-                }
+                drop(committer);
+                workers.finish().await;
                 return stop;
             }
             let wake = self.engine.poll_timeout().map(|(at, _)| at).into_iter();
-            // The scrub may find damage while the server is idle.
-            let upkeep = self.parts.simulated.is_none().then_some(self.share_at);
-            let wake = wake.chain(self.leaving.next()).chain(self.pacing.poll_timeout()).chain(upkeep).min();
+            let wake = wake.chain(self.leaving.poll_timeout()).chain(self.pacing.poll_timeout());
+            let wake = wake.chain(self.observers.poll_timeout()).min();
             let sleep = wake.map(|at| self.origin + Duration::from_micros(at.as_micros()));
             // Biased for determinism. No branch starves, since each also drains the later ones.
             tokio::select! {
@@ -291,6 +291,29 @@ impl Driver {
     fn now(&self) -> Instant {
         let micros = self.origin.elapsed().as_micros();
         Instant::from_micros(u64::try_from(micros).unwrap_or(u64::MAX))
+    }
+
+    fn on_timeout(&mut self) {
+        let now = self.now();
+        self.engine.handle_timeout(now);
+        self.stop = self.leaving.handle_timeout(&mut self.engine, &self.parts, now).or(self.stop);
+        if self.persistent.is_due(&self.engine, now) {
+            self.persist_state();
+        }
+        self.observers.handle_timeout(&mut self.engine, &mut self.streams, &mut self.resolver, now);
+        if self.upkeep.shares.take_due(now) {
+            self.streams.share_answered(&self.persistent.answered, &mut self.engine, now);
+            self.engine.scrub(now);
+            self.report_damage(now);
+            // An idle server has no commit that would report it.
+            if self.parts.storage.has_failed() {
+                self.stop = Some(Stop::StorageFailed);
+            }
+        }
+        if self.upkeep.checks.take_due(now) {
+            self.observers.reserve.refill();
+            self.upkeep.warn_of_shared_addresses(&self.engine, now);
+        }
     }
 
     fn on_inputs(&mut self, first: Input) {
@@ -346,73 +369,77 @@ impl Driver {
         let now = self.now();
         match input {
             // Late event of a closed stream.
-            Input::Session(session, ..) if !self.streams.contains_key(&session) => {}
+            Input::Session(session, ..) if self.streams.get(session).is_none() => {}
             Input::Session(_, SessionEvent::Frame(frame), _) if self.persistent.answered.handle_frame(&frame) => {}
-            Input::Session(session, SessionEvent::Frame(frame), _) if self.on_check_frame(session, &frame) => {}
-            Input::Session(session, SessionEvent::Frame(frame), _) if self.on_progress_frame(session, &frame, now) => {}
+            Input::Session(session, SessionEvent::Frame(frame), _)
+                if self.observers.handle_frame(session, &frame, &mut self.engine, &mut self.streams, now) => {}
             Input::Session(session, event, _room) => {
                 let has_opened = matches!(event, SessionEvent::Opened(_));
                 self.note_session_event(session, &event);
                 self.engine.handle_session(session, event, now);
                 if has_opened {
-                    self.offer_detour(session);
+                    self.observers.stalls.offer_detour(session, &mut self.engine, &mut self.streams, now);
                 }
             }
             Input::Circuit(session, step) => {
-                if step == Step::End {
-                    self.circuits.remove(&session);
+                if let (Step::End, Some(opener)) = (&step, &mut self.opener) {
+                    opener.close_circuit(session);
                 }
                 self.engine.handle_session(session, SessionEvent::Circuit(step), now);
             }
-            Input::Accepted(handle, session) => self.add_stream(session, handle),
+            Input::Accepted(handle, session) => self.streams.add(session, handle),
             Input::Agreed(session, key) => self.on_agreed(session, key),
             Input::Ended(session, peer, role, error) => self.on_ended(session, &peer, role, &error, now),
             Input::Storage(event) => {
                 if matches!(event, StorageEvent::Full(_)) {
                     self.persistent.was_refused();
                     // The engine's list of damaged documents may not be stored.
-                    self.is_salvaged = false;
+                    self.damage.keep_mark();
                 }
                 self.report_damage(now);
                 self.engine.handle_storage(event, now);
             }
             Input::Verdict(verdict) => self.engine.handle_verdict(*verdict, now),
-            Input::Check(call) => self.on_check_call(call),
+            Input::Check(call) => self.on_check_call(call, now),
             Input::Resolved(address, found) => self.resolver.resolved(&address, found),
-            Input::Seeds(peer, seeds) => self.on_seeds(&peer, seeds, now),
-            Input::LookedUp(mismatch) => self.on_looked_up(mismatch, now),
+            Input::Seeds(peer, seeds) => self.observers.seeds.handle_resolved(&peer, seeds, &mut self.engine, now),
+            Input::LookedUp(mismatch) => self.observers.seeds.handle_looked_up(mismatch, &self.engine, now),
         }
     }
 
     fn note_session_event(&mut self, session: SessionId, event: &SessionEvent) {
-        let Some(stream) = self.streams.get_mut(&session) else { return };
+        let Some(stream) = self.streams.get_mut(session) else { return };
         if let SessionEvent::Frame(frame) = event {
             stream.received_bytes += frame.len() as u64;
         } else if let SessionEvent::Opened(peer) = event {
             stream.peer = Some(peer.node());
             let address = stream.address.as_str().into();
-            self.on_answered(address, peer.node() == self.engine.me().record.node);
+            self.observers.seeds.handle_answered(address, peer.node(), &self.engine);
         }
     }
 
-    fn add_stream(&mut self, session: SessionId, handle: StreamHandle) {
-        self.parts.links.opened(session, handle.pipe, handle.address.clone());
-        self.streams.insert(session, handle);
-    }
-
-    fn remove_stream(&mut self, session: SessionId) -> Option<StreamHandle> {
-        self.parts.links.closed(session);
-        self.streams.remove(&session)
+    fn on_check_call(&mut self, call: Call, now: Instant) {
+        match call {
+            Call::View(sender) => {
+                let problems = self.parts.links.problems((self.parts.wall)());
+                let _ = sender.send(self.observers.view(&self.engine, &problems, now));
+            }
+            Call::SendFrame(peer, frame) => {
+                if let Some(session) = self.engine.stream_to(peer) {
+                    self.send_frame(session, frame);
+                }
+            }
+        }
     }
 
     fn on_ended(&mut self, session: SessionId, peer: &str, role: Role, error: &StreamError, now: Instant) {
-        let stream = self.remove_stream(session);
+        let stream = self.streams.remove(session);
         if let Some(peer) = stream.as_ref().and_then(|stream| stream.peer) {
-            self.note_stream_end(session, peer, error, now);
+            self.observers.stalls.handle_stream_end(session, peer, error, &self.engine, now);
         }
         let dialed = stream.as_ref().map(|stream| Address::from(stream.address.as_str()));
-        if let Some(address) = dialed.filter(|address| self.is_harmless(address, error)) {
-            self.on_unanswered(address);
+        if let Some(address) = dialed.filter(|address| self.observers.seeds.is_harmless(address, error, &self.engine)) {
+            self.observers.seeds.handle_unanswered(address);
             return self.engine.handle_session(session, SessionEvent::Closed(error.closed()), now);
         }
         // The relay reports why a circuit ended. Log only session errors.
@@ -462,10 +489,9 @@ impl Driver {
             Command::Transfer(document, transfer, answer) => {
                 self.transfers.insert(self.engine.transfer(document, transfer, now), answer);
             }
-            Command::Storage(job) if self.parts.simulated.is_some() => job(&*self.parts.storage),
             Command::Storage(job) => {
                 let storage = self.parts.storage.clone();
-                self.parts.supervisor.spawn_blocking("storage job", move || job(&*storage));
+                self.workers.run_storage_job(Box::new(move || job(&*storage)));
             }
             Command::SetKeys(keys) => self.set_keys(keys),
             Command::Leave(retire) => self.leave(retire),
@@ -486,24 +512,27 @@ impl Driver {
         while let Some(output) = self.engine.poll_output() {
             match output {
                 Output::SendDatagram { to, bytes } => self.send_datagram(&to, &bytes),
-                Output::OpenSession { session, address } => self.open(session, address),
-                Output::OpenCircuit { session, carrier, opens } => self.open_circuit(session, carrier, opens),
+                Output::OpenSession { session, address } => {
+                    let now = self.now();
+                    if let Some(opener) = &mut self.opener {
+                        self.streams.add(session, opener.open(session, address, &self.observers, &self.engine, now));
+                    }
+                }
+                Output::OpenCircuit { session, carrier, opens } => {
+                    if let Some(opener) = &mut self.opener {
+                        self.streams.add(session, opener.open_circuit(session, carrier, opens, &self.engine));
+                    }
+                }
                 Output::Circuit { session, step } => {
-                    if self.circuits.get(&session).is_some_and(|circuit| !circuit.send(step)) {
-                        self.circuits.remove(&session);
+                    if let Some(opener) = &mut self.opener {
+                        opener.feed_circuit(session, step);
                     }
                 }
-                Output::SendFrame { session, frame } => {
-                    if !self.pacing.hold(session, &frame, self.now()) {
-                        self.send_held();
-                        self.send_frame(session, frame);
-                        self.send_future_messages(session);
-                    }
-                }
+                Output::SendFrame { session, frame } => self.send_paced(session, frame),
                 Output::CloseSession { session, why } => {
                     tracing::debug!(session = session.0, why, "closing a stream");
                     self.send_held();
-                    if let Some(stream) = self.remove_stream(session) {
+                    if let Some(stream) = self.streams.remove(session) {
                         stream.finish();
                     }
                 }
@@ -525,19 +554,28 @@ impl Driver {
         while let Some(address) = self.engine.poll_unanswered() {
             self.resolver.try_another(&address);
         }
-        self.log_notices();
-        let identity = self.engine.identity();
-        self.identity.send_if_modified(|known| {
-            let changed = *known != identity;
-            *known = identity;
-            changed
-        });
+        self.log.notices(&mut self.engine);
+        if let Some(opener) = &self.opener {
+            opener.set_identity(self.engine.identity());
+        }
     }
 
     fn send_datagram(&mut self, to: &Address, bytes: &[u8]) {
         let Some(datagrams) = self.datagrams.clone() else { return };
         if let Some(to) = self.resolver.datagram_address(to) {
             datagrams.send(bytes, to);
+        }
+    }
+
+    fn send_paced(&mut self, session: SessionId, frame: Bytes) {
+        let now = self.now();
+        if self.pacing.hold(session, &frame, now) {
+            return;
+        }
+        self.send_held();
+        self.send_frame(session, frame);
+        if let Some(tap) = &self.tap {
+            tap.handle_sent(session, &mut self.streams, &mut self.engine, now);
         }
     }
 
@@ -549,72 +587,43 @@ impl Driver {
 
     fn send_frame(&mut self, session: SessionId, frame: Bytes) {
         let now = self.now();
-        let Some(stream) = self.streams.get_mut(&session) else { return };
-        stream.sent_bytes += frame.len() as u64;
-        match stream.send(frame) {
-            Some(queued) => self.engine.handle_session(session, SessionEvent::Writable { queued }, now),
-            None => {
-                // The peer is slow or gone. Repair catches it up later.
-                self.remove_stream(session);
-                self.engine.handle_session(session, SessionEvent::Closed(knot_engine::membership::Closed::Local), now);
-            }
-        }
+        self.streams.send(session, frame, &mut self.engine, now);
     }
 
-    /// Simulation only: sends the extra messages of a future protocol version.
-    fn send_future_messages(&mut self, session: SessionId) {
-        let Some(generate) = self.parts.simulated.as_ref().and_then(|simulated| simulated.later.clone()) else {
-            return;
-        };
-        let later = generate();
-        if let Some(frame) = later.frame {
-            self.send_frame(session, frame);
-        }
-        if let Some(datagram) = later.datagram {
-            let nodes: Vec<NodeId> = self.engine.members().map(|member| member.record.node).collect();
-            let peer = nodes.into_iter().find(|node| self.engine.stream_to(*node) == Some(session));
-            peer.into_iter().for_each(|peer| self.engine.send_sealed(peer, &datagram));
-        }
-    }
-
-    /// Synchronous in a simulation, for determinism.
     fn load(&mut self, load: LoadId, query: Query) {
-        let event = match &self.loader {
-            Some(loader) => (!loader.load(load, query)).then_some(StorageEvent::LoadFailed(load)),
-            None => Some(loader::read(&*self.parts.storage, load, &query)),
-        };
-        if let Some(event) = event {
+        if let Some(event) = self.workers.load(load, query) {
             self.on_input(Input::Storage(event));
         }
     }
 
     fn verify(&self, job: knot_engine::Job<AutomergeDocument>) {
         let inputs = self.inputs.clone();
-        if self.parts.simulated.is_some() {
-            tokio::spawn(async move {
-                let _ = inputs.send(Input::Verdict(Box::new(job.run()))).await;
-            });
-        } else {
-            self.parts.supervisor.spawn_blocking("verifier", move || {
-                let _ = inputs.blocking_send(Input::Verdict(Box::new(job.run())));
-            });
+        self.workers.verify(Box::pin(async move {
+            let _ = inputs.send(Input::Verdict(Box::new(job.run()))).await;
+        }));
+    }
+
+    fn persist_state(&mut self) {
+        let writes = self.persistent.take_writes(&self.engine);
+        if !writes.is_empty() {
+            // When the queue is full, the next change writes them.
+            self.committer.commit_own(writes);
         }
     }
 
-    /// Closes streams that use a removed key, and outgoing streams that do not use the primary key.
-    fn set_keys(&mut self, keys: KeyRing) {
-        let is_gone = |session: SessionId, stream: &StreamHandle| {
-            // Outgoing streams have even ids.
-            let is_outdated = |key: KeyId| session.0.is_multiple_of(2) && key != keys.first().id();
-            stream.key.is_some_and(|key| keys.by_id(key).is_none() || is_outdated(key))
-        };
-        let streams = self.streams.iter().filter(|(session, stream)| is_gone(**session, stream));
-        let mut gone: Vec<SessionId> = streams.map(|(session, _)| *session).collect();
-        // For determinism.
-        gone.sort_unstable();
-        for session in gone {
-            self.remove_stream(session);
+    fn report_damage(&mut self, now: Instant) {
+        if self.damage.report(&mut self.engine, &self.committer, now) {
+            self.stop = Some(Stop::StorageFailed);
         }
+    }
+
+    fn leave(&mut self, retire: bool) {
+        let now = self.now();
+        self.leaving.begin(retire, &mut self.engine, &self.parts, now);
+    }
+
+    fn set_keys(&mut self, keys: KeyRing) {
+        self.streams.close_outdated(&keys);
         self.engine.set_keys(keys.clone());
         if let Some(session) = &self.parts.session {
             session.keys.send_replace(keys);
@@ -625,8 +634,8 @@ impl Driver {
     fn on_agreed(&mut self, session: SessionId, key: KeyId) {
         let held = self.parts.session.as_ref().is_some_and(|config| config.keys.borrow().by_id(key).is_some());
         if !held {
-            self.remove_stream(session);
-        } else if let Some(stream) = self.streams.get_mut(&session) {
+            self.streams.remove(session);
+        } else if let Some(stream) = self.streams.get_mut(session) {
             stream.key = Some(key);
             self.parts.links.agreed(session, key);
             self.parts.links.resolve(&stream.address, (self.parts.wall)());
@@ -634,12 +643,11 @@ impl Driver {
     }
 
     fn on_foreign(&mut self, node: NodeId, theirs: ClusterId, ours: ClusterId) {
-        let stream = self.streams.values().find(|stream| stream.peer == Some(node));
-        if let Some(address) = stream.map(|stream| stream.address.clone()) {
+        if let Some(address) = self.streams.address_of(node) {
             let error = format!(
                 "server {node} has the cluster key, but its data is another cluster's; correct `peers` or the cluster name, or to move one server to the other cluster, back it up and then empty its data_dir"
             );
-            self.parts.links.report(&address, error, (self.parts.wall)());
+            self.parts.links.report(address, error, (self.parts.wall)());
         }
         self.log.report(Cause::OtherData, &node.to_string(), |suppressed| {
             tracing::warn!(%node, %theirs, %ours, suppressed, "a server holds the key but its data is another cluster's; to let it join, back it up and then empty its data_dir");
@@ -699,7 +707,7 @@ impl Driver {
                     "another live server runs on a copy of this data: this server now rejects writes; remove node.key from one of the copies"
                 );
             }
-            Event::LeaveDone => self.has_left(),
+            Event::LeaveDone => self.stop = self.leaving.finish(&self.parts).or(self.stop),
             Event::RepairStarted { peer, scope } => tracing::debug!(%peer, %scope, "repair"),
             Event::StorageFailed => self.stop = Some(Stop::StorageFailed),
         }

@@ -71,11 +71,17 @@ impl Defect {
     }
 }
 
-impl Hooks {
-    pub(crate) fn has(&self, defect: Defect) -> bool {
-        defect.is_planted(self.defect)
-    }
+/// Marks a planted bug, on a line of its own: evaluates `$effect` if `$chosen` is that [`Defect`].
+///
+/// Without the feature `planted` the condition is the constant `false`: the line is type-checked but generates no code.
+macro_rules! planted {
+    ($chosen:expr, $defect:ident, $effect:expr) => {
+        if $crate::hooks::Defect::$defect.is_planted($chosen) {
+            $effect;
+        }
+    };
 }
+pub(crate) use planted;
 
 impl fmt::Debug for Hooks {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

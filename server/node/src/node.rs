@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::{fmt, io};
 
 use bytes::Bytes;
-use knot_engine::{Address, Corrupt, Engine, Faults, Instant, Random, Recovered, Retention, Seed, Table};
+use knot_engine::{Address, Corrupt, Engine, Instant, Recovered, Retention, Seed, Table};
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet};
 
-use crate::driver::{Driver, Parts, SessionConfig, Stop, Supervisor};
+use crate::driver::{Driver, Environment, Parts, RealMachine, SessionConfig, Stop, Supervisor};
 use crate::handle::{Handle, WallClock};
 use crate::hooks::Hooks;
 use crate::net::{BoxedDatagrams, BoxedListener, BoxedNetwork};
@@ -70,6 +70,7 @@ impl Node {
     /// Reads the index from storage, and spawns the socket listeners into `tasks`. Poll them for panics.
     pub fn open(options: NodeOptions, tasks: &mut JoinSet<()>) -> Result<Self, OpenError> {
         let NodeOptions { engine: config, storage, seed, hooks, .. } = options;
+        let environment = hooks.as_ref().map_or(&RealMachine as &dyn Environment, |hooks| hooks);
         let (mut handle, commands, feed) = Handle::new();
         let keyed_edits = handle.open_keyed_edits();
         let origin = tokio::time::Instant::now();
@@ -80,8 +81,7 @@ impl Node {
             compression: options.compression,
             peer_queue_bytes: config.limits.peer_queue_bytes,
         });
-        let faults = hooks.as_ref().map_or_else(Faults::default, |hooks| hooks.faults);
-        let mut engine = Engine::new(config, recover(&*storage)?, seed, faults, Instant::ZERO);
+        let mut engine = Engine::new(config, recover(&*storage)?, seed, environment.faults(), Instant::ZERO);
         engine.retain(options.retention, Instant::ZERO);
         handle.record_run(&*storage, &engine);
         if session.is_some() {
@@ -92,19 +92,18 @@ impl Node {
             network: options.network,
             storage,
             wall: options.wall,
-            random: Random::new(&seed, "sessions"),
+            seed,
+            peers: options.peers,
             session,
             dialer: options.dialer,
             links: handle.links().clone(),
             transitions: handle.transitions().clone(),
             supervisor: supervisor.clone(),
-            simulated: hooks,
+            netcheck: handle.netcheck().clone(),
         };
-        let driver = Driver::new(engine, parts, origin, commands, keyed_edits, feed);
+        let driver = Driver::new(engine, parts, environment, origin, commands, keyed_edits, feed);
         let mut driver = Box::new(driver.map_err(OpenError::Thread)?);
         let (arrivals, arrived) = mpsc::channel(ARRIVALS_MAX);
-        driver.discover(&options.peers);
-        driver.enable_checks(handle.netcheck());
         driver.listen(options.sockets, arrived, tasks);
         Ok(Self { driver, handle, arrivals, supervisor })
     }

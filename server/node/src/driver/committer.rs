@@ -5,9 +5,8 @@ use std::sync::Arc;
 use knot_engine::{BatchId, StorageEvent, Write};
 use tokio::sync::mpsc;
 
-use super::Parts;
 use super::input::Input;
-use crate::hooks::Defect;
+use crate::hooks::{Defect, planted};
 use crate::storage::{Storage, StorageError};
 
 /// The engine bounds the bytes.
@@ -22,53 +21,20 @@ pub(super) struct Batch {
     pub(super) writes: Vec<Write>,
 }
 
+/// The driver's end of the queue. When it is dropped, the [`CommitLoop`] drains the queue and ends.
 #[derive(Debug)]
 pub(super) struct Committer {
     batches: mpsc::Sender<Batch>,
-    writer: Running,
-}
-
-#[derive(Debug)]
-enum Running {
-    Thread(std::thread::JoinHandle<()>),
-    Task(tokio::task::JoinHandle<()>),
 }
 
 impl Committer {
-    /// Runs on a thread, or on a task in a simulation.
-    pub(super) fn start(parts: &Parts, inputs: mpsc::Sender<Input>) -> std::io::Result<Self> {
-        let (batches, mut waiting) = mpsc::channel::<Batch>(QUEUE_MAX);
-        let mut writer = Writer { storage: parts.storage.clone(), refused: None, failed: false };
-        if let Some(simulated) = parts.simulated.clone() {
-            let task = tokio::spawn(async move {
-                let mut group = Vec::new();
-                while waiting.recv_many(&mut group, GROUP_MAX).await > 0 {
-                    assert!(!simulated.has(Defect::CommitterPanics), "planted: the committer panics");
-                    if simulated.has(Defect::AnsweredUnwritten)
-                        && let Some(last) = group.iter().rev().find_map(|batch| batch.id)
-                    {
-                        let _ = inputs.send(Input::Storage(StorageEvent::Persisted(last))).await;
-                    }
-                    tokio::time::sleep((simulated.commit_takes)()).await;
-                    for event in writer.write(group.drain(..)) {
-                        let _ = inputs.send(Input::Storage(event)).await;
-                    }
-                }
-            });
-            return Ok(Self { batches, writer: Running::Task(task) });
-        }
-        let supervisor = parts.supervisor.clone();
-        let thread = std::thread::Builder::new().name("committer".to_owned()).spawn(move || {
-            supervisor.run("committer", || {
-                let mut group = Vec::new();
-                while waiting.blocking_recv_many(&mut group, GROUP_MAX) > 0 {
-                    for event in writer.write(group.drain(..)) {
-                        let _ = inputs.blocking_send(Input::Storage(event));
-                    }
-                }
-            });
-        })?;
-        Ok(Self { batches, writer: Running::Thread(thread) })
+    pub(super) fn new(
+        storage: Arc<dyn Storage>,
+        inputs: mpsc::Sender<Input>,
+        defect: Option<Defect>,
+    ) -> (Self, CommitLoop) {
+        let (batches, waiting) = mpsc::channel(QUEUE_MAX);
+        (Self { batches }, CommitLoop { waiting, storage, inputs, refused: None, failed: false, defect })
     }
 
     /// Returns false if the queue is full or closed.
@@ -76,54 +42,74 @@ impl Committer {
         self.batches.try_send(batch).is_ok()
     }
 
-    /// Drains the queue. Drop the event receiver first.
-    pub(super) async fn finish(self) {
-        let Self { batches, writer } = self;
-        drop(batches);
-        let panicked = match writer {
-            Running::Thread(thread) => thread.join().is_err(),
-            Running::Task(task) => task.await.is_err(),
-        };
-        if panicked {
-            tracing::error!("the committer panicked");
-        }
+    /// Queues writes of the driver itself. They are lost if the queue is full.
+    pub(super) fn commit_own(&self, writes: Vec<Write>) {
+        self.commit(Batch { id: None, epoch: 0, writes });
     }
 }
 
-struct Writer {
+/// The writing end of the queue.
+pub(crate) struct CommitLoop {
+    waiting: mpsc::Receiver<Batch>,
     storage: Arc<dyn Storage>,
+    inputs: mpsc::Sender<Input>,
     /// Batches up to this epoch depend on a refused batch.
     refused: Option<u32>,
     failed: bool,
+    defect: Option<Defect>,
 }
 
-impl Writer {
-    fn write(&mut self, group: impl Iterator<Item = Batch>) -> Vec<StorageEvent> {
+impl CommitLoop {
+    /// Blocks its thread during each commit. Awaits `latency` between taking a group and writing it.
+    pub(super) async fn run<F: Future<Output = ()>>(mut self, latency: impl Fn() -> F) {
+        let mut group = Vec::new();
+        while self.waiting.recv_many(&mut group, GROUP_MAX).await > 0 {
+            planted!(self.defect, CommitterPanics, panic!("planted: the committer panics"));
+            planted!(self.defect, AnsweredUnwritten, self.report(persisted(&group)).await);
+            latency().await;
+            let outcome = self.write(group.drain(..));
+            self.report(outcome).await;
+        }
+    }
+
+    fn write(&mut self, group: impl Iterator<Item = Batch>) -> Option<StorageEvent> {
         let is_refused =
             |batch: &Batch| batch.id.is_some() && self.refused.is_some_and(|refused| batch.epoch <= refused);
         let group: Vec<Batch> = group.filter(|batch| !self.failed && !is_refused(batch)).collect();
         if group.is_empty() {
-            return Vec::new();
+            return None;
         }
-        let last = group.iter().rev().find_map(|batch| Some((batch.id?, batch.epoch)));
-        match (self.commit(&group), last) {
-            (Ok(()), last) => last.map(|(id, _)| StorageEvent::Persisted(id)).into_iter().collect(),
-            (Err(StorageError::Full), None) => Vec::new(),
-            (Err(StorageError::Full), Some((id, epoch))) => {
+        let writes: Vec<&[Write]> = group.iter().map(|batch| batch.writes.as_slice()).collect();
+        match self.storage.commit(&writes) {
+            Ok(()) => persisted(&group),
+            Err(StorageError::Full) => {
+                let (id, epoch) = last_of_engine(&group)?;
                 self.refused = Some(epoch);
                 tracing::warn!("no room on disk: writes are refused until space is freed");
-                vec![StorageEvent::Full(id)]
+                Some(StorageEvent::Full(id))
             }
-            (Err(error), last) => {
+            Err(error) => {
                 self.failed = true;
                 tracing::error!(%error, "storage failed: nothing more is acknowledged");
-                vec![StorageEvent::Failed(last.map_or(BatchId(0), |(id, _)| id))]
+                Some(StorageEvent::Failed(last_of_engine(&group).map_or(BatchId(0), |(id, _)| id)))
             }
         }
     }
 
-    fn commit(&self, group: &[Batch]) -> Result<(), StorageError> {
-        let writes: Vec<&[Write]> = group.iter().map(|batch| batch.writes.as_slice()).collect();
-        self.storage.commit(&writes)
+    async fn report(&self, outcome: Option<StorageEvent>) {
+        if let Some(event) = outcome {
+            // Fails only if the driver has stopped.
+            let _ = self.inputs.send(Input::Storage(event)).await;
+        }
     }
+}
+
+/// One event covers all batches up to the one that it names.
+fn persisted(group: &[Batch]) -> Option<StorageEvent> {
+    last_of_engine(group).map(|(id, _)| StorageEvent::Persisted(id))
+}
+
+/// The id and epoch of the engine's last batch.
+fn last_of_engine(group: &[Batch]) -> Option<(BatchId, u32)> {
+    group.iter().rev().find_map(|batch| Some((batch.id?, batch.epoch)))
 }

@@ -1,49 +1,50 @@
-//! Reports storage damage to the engine and logs recovery.
+//! Reports storage damage to the engine, and removes the salvage mark once the engine has recorded the loss.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use knot_engine::{Instant, Notice};
+use knot_engine::Instant;
 
-use super::committer::Batch;
-use super::rate_limited::Cause;
-use super::{Driver, Stop};
-use crate::storage::salvaged_mark;
+use super::committer::Committer;
+use crate::handle::ServerEngine;
+use crate::storage::{SALVAGED_KEY, Storage, read_meta, salvaged_mark};
 
 /// By this time after a start on salvaged data, the engine has stored its list of damaged documents.
 const SALVAGE_RECORDED_AFTER: Duration = Duration::from_secs(10);
 
-impl Driver {
-    pub(super) fn report_damage(&mut self, now: Instant) {
-        for (table, key) in self.parts.storage.take_damaged() {
-            self.engine.handle_damage(table, &key, now);
+pub(super) struct DamageWatch {
+    storage: Arc<dyn Storage>,
+    /// The salvage mark is still to be removed.
+    is_salvaged: bool,
+}
+
+impl DamageWatch {
+    pub(super) fn new(storage: Arc<dyn Storage>) -> Self {
+        Self { is_salvaged: matches!(read_meta(&*storage, SALVAGED_KEY), Ok(Some(_))), storage }
+    }
+
+    /// Passes newly damaged rows to the engine. Returns true if the damage needs a restart.
+    pub(super) fn report(&mut self, engine: &mut ServerEngine, committer: &Committer, now: Instant) -> bool {
+        for (table, key) in self.storage.take_damaged() {
+            engine.handle_damage(table, &key, now);
             // The new loss needs the mark until the engine has recorded it too.
-            self.is_salvaged = false;
-        }
-        if self.parts.storage.damage().is_some() {
-            self.stop = Some(Stop::StorageFailed);
+            self.keep_mark();
         }
         if now.since(Instant::ZERO) >= SALVAGE_RECORDED_AFTER {
-            self.end_salvage();
+            self.end_salvage(committer);
         }
+        self.storage.damage().is_some()
+    }
+
+    /// Leaves the salvage mark for the next start.
+    pub(super) fn keep_mark(&mut self) {
+        self.is_salvaged = false;
     }
 
     /// Spares the next start the search for incomplete documents.
-    pub(super) fn end_salvage(&mut self) {
+    pub(super) fn end_salvage(&mut self, committer: &Committer) {
         if std::mem::take(&mut self.is_salvaged) {
-            self.committer.commit(Batch { id: None, epoch: 0, writes: vec![salvaged_mark(false)] });
-        }
-    }
-
-    /// Lines beyond the rate limit are only counted. The API has the complete lists.
-    pub(super) fn log_notices(&mut self) {
-        while let Some(notice) = self.engine.poll_notice() {
-            let text = notice.to_string();
-            if notice.is_warning() {
-                let cause = if matches!(notice, Notice::Damaged { .. }) { Cause::Damaged } else { Cause::Lost };
-                self.log.report(cause, &text, |suppressed| tracing::warn!(suppressed, "{text}"));
-            } else {
-                self.log.report(Cause::Recovered, &text, |suppressed| tracing::info!(suppressed, "{text}"));
-            }
+            committer.commit_own(vec![salvaged_mark(false)]);
         }
     }
 }

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use knot_engine::Instant;
 
-use super::{Driver, Stop};
+use super::{Parts, Stop};
+use crate::handle::ServerEngine;
 use crate::transitions::Retirement;
 
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -30,67 +31,63 @@ impl Leaving {
         self.goodbye.is_some()
     }
 
-    pub(super) fn next(&self) -> Option<Instant> {
+    pub(super) fn poll_timeout(&self) -> Option<Instant> {
         self.goodbye.map(|(_, at)| at).into_iter().chain(self.draining.map(|drain| drain.next)).min()
     }
-}
 
-impl Driver {
-    pub(super) fn leave(&mut self, retire: bool) {
-        let now = self.now();
-        if self.leaving.has_begun() {
+    pub(super) fn begin(&mut self, retire: bool, engine: &mut ServerEngine, parts: &Parts, now: Instant) {
+        if self.has_begun() {
             return;
         }
         if retire {
-            self.engine.begin_handover(now);
+            engine.begin_handover(now);
         }
-        if retire && self.holds_last_copy(now) {
-            let until = self.leaving.draining.map_or(now + DRAIN_TIMEOUT, |drain| drain.until);
-            self.leaving.draining = Some(Drain { until, next: now + DRAIN_INTERVAL });
+        if retire && self.holds_last_copy(engine, now) {
+            let until = self.draining.map_or(now + DRAIN_TIMEOUT, |drain| drain.until);
+            self.draining = Some(Drain { until, next: now + DRAIN_INTERVAL });
             return;
         }
         // The last member hands nothing over, so its data must stay usable. The driver waits for this one sync, because
         // the mark must be durable before a peer hears the goodbye.
         if retire
-            && !self.engine.is_last_member()
-            && let Err(error) = self.parts.storage.mark_retired()
+            && !engine.is_last_member()
+            && let Err(error) = parts.storage.mark_retired()
         {
             tracing::warn!(%error, "cannot record the retirement: this server joins again if it is restarted");
         }
-        self.leaving = Leaving { goodbye: Some((retire, now + LEAVE_TIMEOUT)), draining: None };
-        self.engine.leave(retire, now);
+        *self = Self { goodbye: Some((retire, now + LEAVE_TIMEOUT)), draining: None };
+        engine.leave(retire, now);
     }
 
     /// Unplaced edits are not replicated, so equal roots do not cover them.
-    fn holds_last_copy(&self, now: Instant) -> bool {
-        let has_unplaced = !self.engine.is_last_member() && self.engine.history_status(now).unplaced > 0;
+    fn holds_last_copy(&self, engine: &ServerEngine, now: Instant) -> bool {
+        let has_unplaced = !engine.is_last_member() && engine.history_status(now).unplaced > 0;
         // The other members have left meanwhile.
-        let is_left_over = self.leaving.draining.is_some() && self.engine.is_last_member();
-        has_unplaced || is_left_over || !self.engine.is_held_elsewhere()
+        let is_left_over = self.draining.is_some() && engine.is_last_member();
+        has_unplaced || is_left_over || !engine.is_held_elsewhere()
     }
 
-    pub(super) fn advance_leave(&mut self, now: Instant) {
-        if let Some(drain) = self.leaving.draining.filter(|drain| drain.next <= now) {
+    /// Returns why to stop, if the goodbye has timed out.
+    pub(super) fn handle_timeout(&mut self, engine: &mut ServerEngine, parts: &Parts, now: Instant) -> Option<Stop> {
+        if let Some(drain) = self.draining.filter(|drain| drain.next <= now) {
             if drain.until <= now {
-                self.leaving.draining = None;
-                self.engine.cancel_handover(now);
-                self.parts.transitions.set_retirement(Retirement::Refused);
+                self.draining = None;
+                engine.cancel_handover(now);
+                parts.transitions.set_retirement(Retirement::Refused);
                 tracing::error!(
                     "stays in the cluster: no server that stays has all of this server's data; reconnect it, resolve its unplaced edits, and retire one server at a time"
                 );
             } else {
-                self.leave(true);
+                self.begin(true, engine, parts, now);
             }
         }
-        if self.leaving.goodbye.is_some_and(|(_, until)| until <= now) {
-            self.has_left();
-        }
+        self.goodbye.filter(|(_, until)| *until <= now).and_then(|_| self.finish(parts))
     }
 
-    pub(super) fn has_left(&mut self) {
-        if let Some((retired, _)) = self.leaving.goodbye {
-            self.parts.transitions.set_retirement(if retired { Retirement::Done } else { Retirement::Stopped });
-            self.stop = Some(if retired { Stop::Retired } else { Stop::Asked });
-        }
+    /// Returns why to stop, unless no goodbye has begun.
+    pub(super) fn finish(&self, parts: &Parts) -> Option<Stop> {
+        let (retired, _) = self.goodbye?;
+        parts.transitions.set_retirement(if retired { Retirement::Done } else { Retirement::Stopped });
+        Some(if retired { Stop::Retired } else { Stop::Asked })
     }
 }

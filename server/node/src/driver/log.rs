@@ -1,9 +1,11 @@
-//! Log lines for closed streams.
+//! Log lines for closed streams and for the engine's notices.
 
+use knot_engine::Notice;
 use knot_engine::session::{Role, SESSION_VERSION, SessionError};
 
 use super::rate_limited::{Cause, RateLimited};
 use super::stream::StreamError;
+use crate::handle::ServerEngine;
 
 /// Higher first bytes belong to other protocols, such as HTTP or TLS.
 const VERSIONS_END: u8 = 16;
@@ -14,6 +16,19 @@ pub(super) fn is_knot(version: u8) -> bool {
 }
 
 impl RateLimited {
+    /// Lines beyond the rate limit are only counted. The API has the complete lists.
+    pub(super) fn notices(&mut self, engine: &mut ServerEngine) {
+        while let Some(notice) = engine.poll_notice() {
+            let text = notice.to_string();
+            if notice.is_warning() {
+                let cause = if matches!(notice, Notice::Damaged { .. }) { Cause::Damaged } else { Cause::Lost };
+                self.report(cause, &text, |suppressed| tracing::warn!(suppressed, "{text}"));
+            } else {
+                self.report(Cause::Recovered, &text, |suppressed| tracing::info!(suppressed, "{text}"));
+            }
+        }
+    }
+
     /// Warns if an operator must act. Rate limited per `host`.
     pub(super) fn stream_ended(&mut self, peer: &str, host: &str, role: Role, error: &StreamError) {
         match error {

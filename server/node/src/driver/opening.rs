@@ -1,37 +1,102 @@
 //! Opens outgoing and relayed streams.
 
+use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use knot_engine::session::{self, NoiseHandshake, Role, Session};
-use knot_engine::{Address, NodeId, SessionId};
+use knot_engine::{Address, Instant, NodeId, PeerIdentity, Random, SessionId, Step};
+use tokio::sync::{mpsc, watch};
 
-use super::Driver;
+use super::SessionConfig;
+use super::acceptor::Acceptor;
 use super::answered::Answered;
 use super::circuit::CircuitHandle;
+use super::environment::Startup;
 use super::input::Input;
+use super::observers::Observers;
 use super::reserve::Reserve;
 use super::stream::{self, HANDSHAKE_TIMEOUT, StreamError, StreamHandle};
 use crate::discovery;
 use crate::endpoint::Endpoint;
+use crate::handle::ServerEngine;
 use crate::links::Pipe;
-use crate::net::Network;
-use crate::websocket;
+use crate::net::{BoxedNetwork, Network};
+use crate::websocket::{self, Dialer};
 
-impl Driver {
-    pub(super) fn open(&mut self, session: SessionId, address: Address) {
-        let Some(config) = self.parts.session.clone() else { return };
+/// Starts the sessions of a cluster member. A standalone node has none.
+pub(super) struct StreamOpener {
+    config: SessionConfig,
+    network: BoxedNetwork,
+    dialer: Dialer,
+    inputs: mpsc::Sender<Input>,
+    answered: Answered,
+    random: Random,
+    /// How this node introduces itself in a handshake.
+    identity: watch::Sender<PeerIdentity>,
+    circuits: HashMap<SessionId, CircuitHandle>,
+}
+
+impl StreamOpener {
+    /// `None` without a cluster.
+    pub(super) fn new(Startup { engine, parts, inputs }: &Startup<'_>, answered: Answered) -> Option<Self> {
+        Some(Self {
+            config: parts.session.clone()?,
+            network: parts.network.clone(),
+            dialer: parts.dialer.clone(),
+            inputs: (*inputs).clone(),
+            answered,
+            random: Random::new(&parts.seed, "sessions"),
+            identity: watch::Sender::new(engine.identity()),
+            circuits: HashMap::new(),
+        })
+    }
+
+    /// Its counterpart for incoming streams.
+    pub(super) fn acceptor(&self, observers: &Observers) -> Acceptor {
+        Acceptor::new(
+            self.config.clone(),
+            self.identity.subscribe(),
+            self.inputs.clone(),
+            self.random.fork("accept"),
+            self.answered.clone(),
+            observers.reserve.clone(),
+            observers.checker.as_ref().map(|checker| checker.responder.clone()),
+        )
+    }
+
+    pub(super) fn set_identity(&self, identity: PeerIdentity) {
+        self.identity.send_if_modified(|known| {
+            let changed = *known != identity;
+            *known = identity;
+            changed
+        });
+    }
+
+    /// Dials `address` on a task of its own, which reports through the inputs.
+    pub(super) fn open(
+        &mut self,
+        session: SessionId,
+        address: Address,
+        observers: &Observers,
+        engine: &ServerEngine,
+        now: Instant,
+    ) -> StreamHandle {
+        let config = self.config.clone();
         let (unpinned, ip) = discovery::unpin(&address);
         let endpoint: Result<Endpoint, String> = unpinned.parse();
         let is_websocket = endpoint.as_ref().is_ok_and(|endpoint| endpoint.websocket().is_some());
         let pipe = if is_websocket { Pipe::WebSocket } else { Pipe::Tcp };
         let (handle, outbox) = StreamHandle::new(config.peer_queue_bytes, pipe, address.to_string());
-        self.add_stream(session, handle);
         let config = config.with(self.identity.borrow().clone());
-        let machine = Session::new(Role::Initiator, config, self.parts.random.bytes());
-        let (network, dialer, inputs) = (self.parts.network.clone(), self.parts.dialer.clone(), self.inputs.clone());
-        let network = if self.needs_small_segments(&address) { network.with_small_segments() } else { network };
-        let (reserve, lookup) = (self.reserve.clone(), self.look_up_first(&address));
+        let machine = Session::new(Role::Initiator, config, self.random.bytes());
+        let (network, dialer, inputs) = (self.network.clone(), self.dialer.clone(), self.inputs.clone());
+        let network = if observers.stalls.needs_small_segments(&address, engine, now) {
+            network.with_small_segments()
+        } else {
+            network
+        };
+        let (reserve, lookup) = (observers.reserve.clone(), observers.seeds.look_up_first(&address));
         tokio::spawn(async move {
             if let Err(error) = lookup.await {
                 let _ = inputs.send(Input::Ended(session, address.to_string(), Role::Initiator, error)).await;
@@ -60,23 +125,26 @@ impl Driver {
             };
             let _ = inputs.send(Input::Ended(session, peer, Role::Initiator, error)).await;
         });
+        handle
     }
 
-    pub(super) fn open_circuit(&mut self, session: SessionId, carrier: NodeId, opens: bool) {
-        let Some(config) = self.parts.session.clone() else { return };
-        let name =
-            self.engine.member(&carrier).map_or_else(|| carrier.to_string(), |member| member.record.name.clone());
+    /// Starts either end of a session that `carrier` forwards.
+    pub(super) fn open_circuit(
+        &mut self,
+        session: SessionId,
+        carrier: NodeId,
+        opens: bool,
+        engine: &ServerEngine,
+    ) -> StreamHandle {
+        let config = self.config.clone();
+        let name = engine.member(&carrier).map_or_else(|| carrier.to_string(), |member| member.record.name.clone());
         let peer = format!("through {name}");
         let (handle, outbox) = StreamHandle::new(config.peer_queue_bytes, Pipe::Circuit { carrier }, peer.clone());
-        self.add_stream(session, handle);
         let role = if opens { Role::Initiator } else { Role::Responder };
         let config = config.with(self.identity.borrow().clone());
-        let random = self.parts.random.bytes();
-        let machine = if opens {
-            Session::new(role, config, random)
-        } else {
-            responder(config, random, &self.persistent.answered)
-        };
+        let random = self.random.bytes();
+        let machine =
+            if opens { Session::new(role, config, random) } else { responder(config, random, &self.answered) };
         let inputs = self.inputs.clone();
         let (stream, circuit) = CircuitHandle::open(session, inputs.clone());
         self.circuits.insert(session, circuit);
@@ -85,6 +153,18 @@ impl Driver {
             let ended = stream::run(stream, session, machine, outbox, inputs.clone(), deadline, None).await;
             let _ = inputs.send(Input::Ended(session, peer, role, ended)).await;
         });
+        handle
+    }
+
+    /// Passes a step that has arrived from the carrier to its session.
+    pub(super) fn feed_circuit(&mut self, session: SessionId, step: Step) {
+        if self.circuits.get(&session).is_some_and(|circuit| !circuit.send(step)) {
+            self.close_circuit(session);
+        }
+    }
+
+    pub(super) fn close_circuit(&mut self, session: SessionId) {
+        self.circuits.remove(&session);
     }
 }
 

@@ -25,11 +25,11 @@ use bytes::Bytes;
 use knot_engine::membership::{Closed, Status};
 use knot_engine::{Address, InSync, Instant, NodeId, SessionEvent, SessionId};
 
-use super::Driver;
 use super::pulse::{self, Pulse};
 use super::stream::{StreamError, StreamHandle};
-use crate::handle::ServerEngine;
-use crate::links::{Pipe, Stall, StallReason};
+use super::streams::PeerStreams;
+use crate::handle::{ServerEngine, WallClock};
+use crate::links::{Links, Pipe, Stall, StallReason};
 
 const STALLED_AFTER: Duration = Duration::from_secs(20);
 /// A stream that lasts this long has outlived the TCP timeout, so its data arrives.
@@ -60,8 +60,9 @@ const DATA_BYTES_MIN: u64 = 4 << 10;
 const FULL_MESH_MAX: usize = 32;
 
 /// Has at most one entry for each member that is live or has just had a stream.
-#[derive(Debug, Default)]
 pub(super) struct Stalls {
+    links: Links,
+    wall: WallClock,
     members: BTreeMap<NodeId, Progress>,
     /// The local sequence number at the last sample.
     sequence: u64,
@@ -206,26 +207,30 @@ impl Progress {
     }
 }
 
-impl Driver {
+impl Stalls {
+    pub(super) fn new(links: Links, wall: WallClock) -> Self {
+        Self { links, wall, members: BTreeMap::new(), sequence: 0, sampled_at: Instant::ZERO }
+    }
+
     /// Call every second.
-    pub(super) fn watch_progress(&mut self, now: Instant) {
-        let elapsed = now.since(std::mem::replace(&mut self.stalls.sampled_at, now)).min(SAMPLE_GAP_MAX);
-        let (engine, me) = (&self.engine, self.engine.me().record.node);
-        let has_stored = std::mem::replace(&mut self.stalls.sequence, engine.sequence()) != engine.sequence();
+    pub(super) fn sample(&mut self, engine: &mut ServerEngine, streams: &mut PeerStreams, now: Instant) {
+        let elapsed = now.since(std::mem::replace(&mut self.sampled_at, now)).min(SAMPLE_GAP_MAX);
+        let me = engine.me().record.node;
+        let has_stored = std::mem::replace(&mut self.sequence, engine.sequence()) != engine.sequence();
         let is_watched = |node: NodeId| node != me && !engine.evicted().contains(&node) && !engine.has_left();
         let is_reconnecting = |node: NodeId| {
-            let progress = self.stalls.members.get(&node);
+            let progress = self.members.get(&node);
             progress.is_some_and(|progress| progress.is_reconnecting(now) || engine.stream_to(node).is_some())
         };
         let live = engine.members().filter(|member| {
             member.status <= Status::Suspect || member.status == Status::Failed && is_reconnecting(member.record.node)
         });
         let live: BTreeSet<NodeId> = live.map(|member| member.record.node).filter(|node| is_watched(*node)).collect();
-        let gone: Vec<NodeId> = self.stalls.members.keys().filter(|node| !live.contains(node)).copied().collect();
+        let gone: Vec<NodeId> = self.members.keys().filter(|node| !live.contains(node)).copied().collect();
         let (mut questions, mut redials) = (Vec::new(), Vec::new());
         for &node in &live {
             let session = engine.stream_to(node);
-            let traffic = session.and_then(|session| self.streams.get_mut(&session)).map(StreamHandle::take_traffic);
+            let traffic = session.and_then(|session| streams.get_mut(session)).map(StreamHandle::take_traffic);
             let (sent, received) = traffic.unwrap_or_default();
             let sample = match engine.in_sync_with(node) {
                 _ if !is_alive(engine, node) => Sample::Suspected,
@@ -235,7 +240,7 @@ impl Driver {
                 Some(InSync::No { .. }) | None => Sample::Still,
             };
             let open = session.map(|session| (session, engine.is_direct_to(node)));
-            let progress = self.stalls.members.entry(node).or_insert_with(|| Progress::new(now));
+            let progress = self.members.entry(node).or_insert_with(|| Progress::new(now));
             progress.handle_sample(sample, open, elapsed, now);
             let Some(session) = session.filter(|_| sample != Sample::Suspected) else { continue };
             if progress.pulse.handle_tick(sample == Sample::InSync, elapsed) {
@@ -245,100 +250,126 @@ impl Driver {
                 redials.push((node, session));
             }
         }
-        questions.into_iter().for_each(|session| self.send_frame(session, pulse::QUESTION));
-        redials.into_iter().for_each(|(node, session)| self.redial(node, session, now));
+        questions.into_iter().for_each(|session| streams.send(session, pulse::QUESTION, engine, now));
+        redials.into_iter().for_each(|(node, session)| self.redial(node, session, engine, streams, now));
         for node in gone {
-            self.stalls.members.remove(&node);
-            self.engine.allow_direct_route(node, now);
+            self.members.remove(&node);
+            engine.allow_direct_route(node, now);
         }
-        for (node, progress) in &mut self.stalls.members {
+        for (node, progress) in &mut self.members {
             if progress.detour_until.is_none() {
-                self.engine.allow_direct_route(*node, now);
+                engine.allow_direct_route(*node, now);
             } else if progress.search_at <= now {
                 progress.search_at = now + DETOUR_SEARCH_INTERVAL;
-                self.engine.avoid_direct_route(*node, now);
+                engine.avoid_direct_route(*node, now);
             }
         }
-        self.publish_stalls();
+        self.publish(engine);
     }
 
     /// Call when an established stream ends.
-    pub(super) fn note_stream_end(&mut self, session: SessionId, peer: NodeId, error: &StreamError, now: Instant) {
+    pub(super) fn handle_stream_end(
+        &mut self,
+        session: SessionId,
+        peer: NodeId,
+        error: &StreamError,
+        engine: &ServerEngine,
+        now: Instant,
+    ) {
         let has_timed_out = matches!(error, StreamError::Stalled | StreamError::WriteStalled)
             || matches!(error, StreamError::Io(error) if error.kind() == ErrorKind::TimedOut);
-        let is_news = has_timed_out && is_alive(&self.engine, peer) && self.engine.stream_to(peer) == Some(session);
-        if let Some(progress) = self.stalls.members.get_mut(&peer).filter(|_| is_news) {
+        let is_news = has_timed_out && is_alive(engine, peer) && engine.stream_to(peer) == Some(session);
+        if let Some(progress) = self.members.get_mut(&peer).filter(|_| is_news) {
             progress.handle_stream_timeout(now);
-            self.publish_stalls();
+            self.publish(engine);
         }
     }
 
     /// Call after the engine has learnt of a handshake.
-    pub(super) fn offer_detour(&mut self, session: SessionId) {
-        let progress = self.peer_on_circuit(session).and_then(|peer| self.stalls.members.get(&peer));
+    pub(super) fn offer_detour(
+        &self,
+        session: SessionId,
+        engine: &mut ServerEngine,
+        streams: &mut PeerStreams,
+        now: Instant,
+    ) {
+        let progress = peer_on_circuit(streams, session).and_then(|peer| self.members.get(&peer));
         if progress.is_some_and(|progress| progress.detour_until.is_some()) {
-            self.send_frame(session, Bytes::from_static(&[DETOUR_FRAME]));
+            streams.send(session, Bytes::from_static(&[DETOUR_FRAME]), engine, now);
         }
     }
 
     /// Returns false for the frames of other protocols.
-    pub(super) fn on_progress_frame(&mut self, session: SessionId, frame: &[u8], now: Instant) -> bool {
+    pub(super) fn handle_frame(
+        &mut self,
+        session: SessionId,
+        frame: &[u8],
+        engine: &mut ServerEngine,
+        streams: &mut PeerStreams,
+        now: Instant,
+    ) -> bool {
         match pulse::Frame::decode(frame) {
-            Some(pulse::Frame::Question) => self.send_frame(session, pulse::answer(self.engine.is_disk_full())),
+            Some(pulse::Frame::Question) => streams.send(session, pulse::answer(engine.is_disk_full()), engine, now),
             Some(pulse::Frame::Answer { is_disk_full }) => {
-                let peer = self.streams.get(&session).and_then(|stream| stream.peer);
-                if let Some(progress) = peer.and_then(|peer| self.stalls.members.get_mut(&peer)) {
+                if let Some(progress) = streams.peer(session).and_then(|peer| self.members.get_mut(&peer)) {
                     progress.pulse.handle_answer(is_disk_full);
                 }
             }
-            None if frame.first() == Some(&DETOUR_FRAME) => self.on_detour(session, now),
+            None if frame.first() == Some(&DETOUR_FRAME) => self.on_detour(session, engine, streams, now),
             None => return false,
         }
         true
     }
 
     /// The engine dials at once when it loses a stream.
-    fn redial(&mut self, node: NodeId, session: SessionId, now: Instant) {
-        let stream = self.remove_stream(session);
-        if let Some(progress) = self.stalls.members.get_mut(&node) {
+    fn redial(
+        &mut self,
+        node: NodeId,
+        session: SessionId,
+        engine: &mut ServerEngine,
+        streams: &mut PeerStreams,
+        now: Instant,
+    ) {
+        let stream = streams.remove(session);
+        if let Some(progress) = self.members.get_mut(&node) {
             progress.abandoned = stream.map(|stream| (stream, now + ABANDONED_FOR));
         }
-        self.engine.handle_session(session, SessionEvent::Closed(Closed::Timeout), now);
+        engine.handle_session(session, SessionEvent::Closed(Closed::Timeout), now);
     }
 
-    fn on_detour(&mut self, session: SessionId, now: Instant) {
-        if let Some(peer) = self.peer_on_circuit(session)
-            && let Some(progress) = self.stalls.members.get_mut(&peer)
+    fn on_detour(&mut self, session: SessionId, engine: &mut ServerEngine, streams: &PeerStreams, now: Instant) {
+        if let Some(peer) = peer_on_circuit(streams, session)
+            && let Some(progress) = self.members.get_mut(&peer)
         {
             progress.begin_detour(now);
-            self.engine.switch_to_circuit(session, now);
+            engine.switch_to_circuit(session, now);
         }
     }
 
     /// Members whose circuit replaces a direct route that carries no data.
-    pub(super) fn detoured(&self) -> BTreeSet<NodeId> {
-        let avoided = self.stalls.members.iter().filter(|(_, progress)| progress.detour_until.is_some());
-        let is_relayed = |node: &NodeId| self.engine.stream_to(*node).is_some() && !self.engine.is_direct_to(*node);
+    pub(super) fn detoured(&self, engine: &ServerEngine) -> BTreeSet<NodeId> {
+        let avoided = self.members.iter().filter(|(_, progress)| progress.detour_until.is_some());
+        let is_relayed = |node: &NodeId| engine.stream_to(*node).is_some() && !engine.is_direct_to(*node);
         avoided.map(|(node, _)| *node).filter(is_relayed).collect()
     }
 
-    fn peer_on_circuit(&self, session: SessionId) -> Option<NodeId> {
-        self.streams.get(&session).filter(|stream| matches!(stream.pipe, Pipe::Circuit { .. }))?.peer
+    /// The stalls that the API shows.
+    pub(super) fn published(&self) -> Vec<Stall> {
+        self.links.stalls()
     }
 
-    pub(super) fn needs_small_segments(&self, address: &Address) -> bool {
-        let now = self.now();
-        let mut affected = self.stalls.members.iter().filter(|(_, progress)| now < progress.small_segments_until);
+    pub(super) fn needs_small_segments(&self, address: &Address, engine: &ServerEngine, now: Instant) -> bool {
+        let mut affected = self.members.iter().filter(|(_, progress)| now < progress.small_segments_until);
         affected.any(|(node, _)| {
-            self.engine.record_and_status(node).is_some_and(|(record, _)| record.addresses.contains(address))
+            engine.record_and_status(node).is_some_and(|(record, _)| record.addresses.contains(address))
         })
     }
 
-    fn publish_stalls(&self) {
-        let (before, wall) = (self.parts.links.stalls(), (self.parts.wall)());
+    fn publish(&self, engine: &ServerEngine) {
+        let (before, wall) = (self.published(), (self.wall)());
         let stall = |(node, progress): (&NodeId, &Progress)| {
             let reason = progress.reason()?;
-            let (record, _) = self.engine.record_and_status(node).filter(|(_, status)| *status <= Status::Suspect)?;
+            let (record, _) = engine.record_and_status(node).filter(|(_, status)| *status <= Status::Suspect)?;
             let known = before.iter().find(|known| known.node == *node);
             let name = record.name.clone();
             if known.is_none_or(|known| known.reason != reason) {
@@ -348,12 +379,12 @@ impl Driver {
             let since = known.map_or(wall, |known| known.since);
             Some(Stall { node: *node, name, since, reason, differs_since: progress.differs_since })
         };
-        let after: Vec<Stall> = self.stalls.members.iter().filter_map(stall).collect();
-        let has_resumed = |known: &&Stall| self.stalls.members.get(&known.node).is_some_and(|it| it.reason().is_none());
+        let after: Vec<Stall> = self.members.iter().filter_map(stall).collect();
+        let has_resumed = |known: &&Stall| self.members.get(&known.node).is_some_and(|it| it.reason().is_none());
         for over in before.iter().filter(has_resumed) {
             tracing::info!(name = over.name, "replication has resumed");
         }
-        self.parts.links.set_stalls(after);
+        self.links.set_stalls(after);
     }
 }
 
@@ -363,6 +394,10 @@ fn explanation(reason: StallReason) -> &'static str {
         StallReason::DiskFull => "its disk is full",
         StallReason::Backlog => "data waits 20 s or longer on the way",
     }
+}
+
+fn peer_on_circuit(streams: &PeerStreams, session: SessionId) -> Option<NodeId> {
+    streams.get(session).filter(|stream| matches!(stream.pipe, Pipe::Circuit { .. }))?.peer
 }
 
 fn is_alive(engine: &ServerEngine, node: NodeId) -> bool {

@@ -16,7 +16,7 @@ use redb::StorageBackend;
 
 use super::backend::{Watched, full_or_failed};
 use super::error::StorageError;
-use crate::hooks::Defect;
+use crate::hooks::{Defect, planted};
 
 const BLOCK_BYTES: usize = 4 << 10;
 const HALF_BLOCKS: usize = 512;
@@ -182,12 +182,15 @@ impl Journal {
             rest => self.backend.write((offset + BLOCK_BYTES) as u64, rest),
         };
         written.and_then(|()| self.backend.write(offset as u64, first)).map_err(full_or_failed)?;
-        if !Defect::JournalUnsynced.is_planted(self.defect) {
-            self.backend.sync_data().map_err(StorageError::Failed)?;
-        }
+        self.sync()?;
         self.block += blocks;
         self.number = self.number.wrapping_add(1);
         Ok(())
+    }
+
+    fn sync(&self) -> Result<(), StorageError> {
+        planted!(self.defect, JournalUnsynced, return Ok(()));
+        self.backend.sync_data().map_err(StorageError::Failed)
     }
 }
 

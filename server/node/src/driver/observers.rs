@@ -1,0 +1,129 @@
+//! The parts of the driver that look at the real machine and its network, beside the engine.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use knot_engine::{Instant, SessionId};
+use tokio::sync::watch;
+
+use super::SessionConfig;
+use super::environment::Startup;
+use super::input::Input;
+use super::reserve::Reserve;
+use super::resolver::Resolver;
+use super::seeds::Seeds;
+use super::stalls::Stalls;
+use super::streams::PeerStreams;
+use super::upkeep::{SHARE_INTERVAL, Ticker};
+use crate::handle::ServerEngine;
+use crate::links::LinkProblem;
+use crate::net::BoxedNetwork;
+use crate::netcheck::{Checker, ClusterNetwork, Local, Standing, Symptoms, View};
+
+/// An observer that was not started ignores what the driver tells it.
+pub(crate) struct Observers {
+    /// Spare file descriptors.
+    pub(super) reserve: Reserve,
+    /// Runs and answers network checks.
+    pub(super) checker: Option<Arc<Checker>>,
+    /// Looks up the configured peers in DNS.
+    pub(super) seeds: Seeds,
+    /// Samples the progress of replication.
+    pub(super) stalls: Stalls,
+    samples: Option<Ticker>,
+}
+
+impl Observers {
+    /// Starts every observer that applies. Most need a cluster.
+    pub(super) fn all(startup: &Startup<'_>) -> Self {
+        let mut observers = Self { samples: Some(Ticker::new(SHARE_INTERVAL)), ..Self::none(startup) };
+        if let Some(config) = &startup.parts.session {
+            observers.reserve = Reserve::take();
+            observers.checker = Some(start_checker(config, startup));
+            observers.seeds.discover(&startup.parts.peers, startup.parts.dialer.clone(), startup.engine);
+        }
+        observers
+    }
+
+    /// Starts none. The engine dials the peers as they are configured.
+    pub(super) fn none(Startup { parts, inputs, .. }: &Startup<'_>) -> Self {
+        Self {
+            reserve: Reserve::default(),
+            checker: None,
+            seeds: Seeds::new(parts.network.clone(), (*inputs).clone(), parts.links.clone(), parts.wall.clone()),
+            stalls: Stalls::new(parts.links.clone(), parts.wall.clone()),
+            samples: None,
+        }
+    }
+
+    /// The time of the next sample. It also wakes an idle node for its [upkeep](super::upkeep).
+    pub(super) fn poll_timeout(&self) -> Option<Instant> {
+        self.samples.as_ref().map(Ticker::next)
+    }
+
+    pub(super) fn handle_timeout(
+        &mut self,
+        engine: &mut ServerEngine,
+        streams: &mut PeerStreams,
+        resolver: &mut Resolver<BoxedNetwork>,
+        now: Instant,
+    ) {
+        if self.samples.as_mut().is_some_and(|samples| samples.take_due(now)) {
+            self.publish_standing(engine);
+            self.seeds.refresh(engine, resolver, now);
+            self.stalls.sample(engine, streams, now);
+        }
+    }
+
+    /// Returns false for the engine's frames.
+    pub(super) fn handle_frame(
+        &mut self,
+        session: SessionId,
+        frame: &Bytes,
+        engine: &mut ServerEngine,
+        streams: &mut PeerStreams,
+        now: Instant,
+    ) -> bool {
+        let is_check =
+            |checker: &Arc<Checker>| streams.peer(session).is_some_and(|peer| checker.handle_frame(peer, frame));
+        self.checker.as_ref().is_some_and(is_check) || self.stalls.handle_frame(session, frame, engine, streams, now)
+    }
+
+    /// What a network check needs to know about the cluster.
+    pub(super) fn view(&self, engine: &ServerEngine, problems: &[LinkProblem], now: Instant) -> View {
+        self.publish_standing(engine);
+        let symptoms = Symptoms {
+            stalled: self.stalls.published().iter().map(|stall| (stall.node, stall.reason)).collect(),
+            detoured: self.stalls.detoured(engine),
+            // Only an incoming stream's problem has an address without a port.
+            refused_hosts: problems.iter().filter_map(|problem| problem.address.parse().ok()).collect(),
+            leading_home: self.seeds.leading_home.clone(),
+            unanswered: self.seeds.unanswered.clone(),
+            bound: self.seeds.home.bound,
+            mismatch: self.seeds.mismatch.clone(),
+        };
+        View::of(engine, &self.seeds.all(), symptoms, now)
+    }
+
+    fn publish_standing(&self, engine: &ServerEngine) {
+        if let Some(checker) = &self.checker {
+            checker.local.standing.send_replace(Standing::of(engine));
+        }
+    }
+}
+
+fn start_checker(config: &SessionConfig, Startup { engine, parts, inputs }: &Startup<'_>) -> Arc<Checker> {
+    let local = Local {
+        node: config.node_key.node_id(),
+        name: engine.me().record.name.clone(),
+        cluster: config.cluster.clone(),
+        keys: config.keys.subscribe(),
+        standing: watch::Sender::new(Standing::of(engine)),
+        dialer: parts.dialer.clone(),
+        network: ClusterNetwork::new(),
+    };
+    let inputs = (*inputs).clone();
+    let checker = Checker::new(local, move |call| drop(inputs.try_send(Input::Check(call))));
+    parts.netcheck.set_checker(checker.clone());
+    checker
+}

@@ -11,6 +11,7 @@ mod origin_check;
 pub mod run;
 pub mod simulated;
 pub mod start;
+mod wiring;
 
 pub use knot_domain::{accounts, leaves, records, spaces, templates, zones};
 pub use knot_http::{api, build, metrics, serve};

@@ -8,7 +8,7 @@ use knot_domain::accounts::{Accounts, Passwords};
 use knot_domain::certificates::SharedCertificate;
 use knot_domain::coordinator::{Task, coordinate};
 use knot_domain::leaves::{self, Hub, Origin, Report, Uplink};
-use knot_domain::spaces::{Source, Spaces};
+use knot_domain::spaces::Spaces;
 use knot_engine::{Address, Corrupt, Limits, NodeKey, Seed, membership};
 use knot_http::api::{self, ApiState, LeafRole};
 pub use knot_http::api::{Reload, Reloaded};
@@ -27,8 +27,8 @@ use tokio::task::{JoinError, JoinHandle, JoinSet};
 
 use crate::backups::ScheduledBackup;
 use crate::config::{self, ClusterConfig, Config, Endpoint, HostPort, OriginConfig};
-use crate::origin_check;
 use crate::simulated::Simulated;
+use crate::wiring::Wiring;
 
 pub(crate) const SHARED_WITHOUT_EFFECT: &str =
     "`shared` in [server.tls] has no effect: it requires TLS and a cluster key";
@@ -161,6 +161,7 @@ async fn run_server(
     ready: oneshot::Sender<Running>,
     shutdown: watch::Receiver<bool>,
 ) -> Result<Stop, RunError> {
+    let wiring = platform.simulated.as_ref().map_or_else(|| Wiring::real(&config, &platform.dialer), Simulated::wiring);
     let network = platform.network.clone();
     let storage = platform.storage.clone();
     let http = listen(&network, &config.listen)
@@ -183,7 +184,7 @@ async fn run_server(
         advertised = advertise(cluster, bound);
     }
     let options = NodeOptions {
-        engine: engine_config(&config, &platform, &url, &advertised),
+        engine: engine_config(&config, &platform, &wiring, &url, &advertised),
         retention: config.retention.clone(),
         peers: config.cluster.iter().flat_map(|cluster| &cluster.peers).map(Address::from).collect(),
         compression: config.cluster.as_ref().is_some_and(|cluster| cluster.compression),
@@ -193,7 +194,7 @@ async fn run_server(
         storage: storage.clone(),
         seed: platform.seed,
         wall: platform.wall.clone(),
-        hooks: platform.simulated.as_ref().map(Simulated::hooks),
+        hooks: wiring.hooks.clone(),
     };
     let mut tasks = JoinSet::new();
     let mut node = Node::open(options, &mut tasks)?;
@@ -201,11 +202,11 @@ async fn run_server(
         node.become_leaf();
     }
     let (handle, arrivals) = (node.handle(), node.arrivals());
-    if let Some(check) = origin_check::of(&config, &platform.dialer).filter(|_| platform.simulated.is_none()) {
+    let (stopping, stopped) = watch::channel(false);
+    let accounts = accounts(&config, &platform, &wiring, &handle)?;
+    if let Some(check) = wiring.origin_check {
         handle.netcheck().set_origin(check);
     }
-    let (stopping, stopped) = watch::channel(false);
-    let accounts = accounts(&config, &platform, &handle)?;
     tasks.spawn(accounts.clone().follow());
     tasks.spawn(accounts.clone().keep());
     let mut coordinated = coordinated(&config, &accounts);
@@ -218,7 +219,7 @@ async fn run_server(
     let node_id = platform.node_key.node_id().to_string();
     let spaces = Spaces::new(accounts.clone(), node_id, &config.zone, &url, platform.wall.clone());
     let spaces = Arc::new(spaces.with_server_variables(config.server_variables.clone()));
-    if let Some(source) = source(&config, &platform) {
+    if let Some(source) = wiring.containers {
         tasks.spawn(spaces.clone().host(source, cluster_name(&config), config.cluster.is_none()));
     }
     let leaf_role = start_leaf_role(&config, &platform, &spaces, &accounts, &mut tasks);
@@ -361,7 +362,13 @@ pub(crate) fn advertise(cluster: &ClusterConfig, bound: Option<SocketAddr>) -> V
     vec![address]
 }
 
-fn engine_config<N>(config: &Config, platform: &Platform<N>, url: &str, advertised: &[Address]) -> knot_engine::Config {
+fn engine_config<N>(
+    config: &Config,
+    platform: &Platform<N>,
+    wiring: &Wiring,
+    url: &str,
+    advertised: &[Address],
+) -> knot_engine::Config {
     let defaults = membership::Config::default();
     let cluster = config.cluster.as_ref();
     let mut tuned = knot_engine::Config {
@@ -379,9 +386,7 @@ fn engine_config<N>(config: &Config, platform: &Platform<N>, url: &str, advertis
         },
         limits: Limits::default(),
     };
-    if let Some(simulated) = &platform.simulated {
-        (simulated.tune)(&mut tuned);
-    }
+    (wiring.tune)(&mut tuned);
     tuned
 }
 
@@ -404,10 +409,15 @@ fn cluster_name(config: &Config) -> String {
     config.cluster.as_ref().map_or_else(|| "knot".to_owned(), |cluster| cluster.name.clone())
 }
 
-fn accounts<N>(config: &Config, platform: &Platform<N>, handle: &Handle) -> Result<Arc<Accounts>, RunError> {
-    let passwords = Passwords::new(config.password_cost, platform.simulated.is_some())?;
+fn accounts<N>(
+    config: &Config,
+    platform: &Platform<N>,
+    wiring: &Wiring,
+    handle: &Handle,
+) -> Result<Arc<Accounts>, RunError> {
+    let passwords = Passwords::new(config.password_cost, wiring.hashes_inline)?;
     let wall = platform.wall.clone();
-    let defect = platform.simulated.as_ref().and_then(|simulated| simulated.defect);
+    let defect = wiring.hooks.as_ref().and_then(|hooks| hooks.defect);
     let accounts = Accounts::new(handle.clone(), passwords, wall, &platform.seed, &config.zone);
     let accounts = accounts.retaining(config.retention.clone(), config.login_history);
     Ok(Arc::new(accounts.revealing_tokens(config.reveal_tokens).with(defect)))
@@ -442,13 +452,6 @@ fn coordinated(config: &Config, accounts: &Arc<Accounts>) -> Vec<Arc<dyn Task>> 
         tasks.push(Arc::new(ScheduledBackup { config, accounts: accounts.clone() }));
     }
     tasks
-}
-
-fn source<N>(config: &Config, platform: &Platform<N>) -> Option<Source> {
-    let Some(simulated) = &platform.simulated else {
-        return Some(Source::Runtime(config.spaces.clone(), config.data_dir.clone()));
-    };
-    simulated.containers.clone().map(Source::Simulated)
 }
 
 fn serving<N>(

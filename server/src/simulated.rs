@@ -4,10 +4,12 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use knot_domain::spaces::Containers;
+use knot_domain::spaces::{Containers, Source};
 use knot_engine::Faults;
 use knot_node::hooks::Hooks;
 pub use knot_node::hooks::{Defect, Later};
+
+use crate::wiring::Wiring;
 
 /// A simulated server spawns no threads.
 #[derive(Clone)]
@@ -27,9 +29,16 @@ pub struct Simulated {
 }
 
 impl Simulated {
-    pub(crate) fn hooks(&self) -> Hooks {
-        let Self { commit_takes, faults, defect, later, .. } = self.clone();
-        Hooks { commit_takes, faults, defect, later }
+    pub(crate) fn wiring(&self) -> Wiring {
+        let Self { commit_takes, tune, faults, defect, containers, later } = self.clone();
+        Wiring {
+            hooks: Some(Hooks { commit_takes, faults, defect, later }),
+            tune,
+            hashes_inline: true,
+            containers: containers.map(Source::Simulated),
+            // Probes use real sockets.
+            origin_check: None,
+        }
     }
 }
 

@@ -35,6 +35,14 @@ pub struct Detection {
     pub least: Option<Least>,
 }
 
+impl Detection {
+    /// The preferred name of [`Detection::says`].
+    #[must_use]
+    pub fn description(&self) -> &'static str {
+        self.says
+    }
+}
+
 /// The size of a minimized failure.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct Least {

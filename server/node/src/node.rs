@@ -59,6 +59,104 @@ pub enum OpenError {
 }
 
 /// A recovered replica. Its handle answers after [`Node::spawn`].
+///
+/// # Example
+///
+/// Two nodes on loopback form a cluster. A document that is written to the first arrives at the second:
+///
+/// ```
+/// use std::error::Error;
+/// use std::path::Path;
+/// use std::sync::Arc;
+/// use std::time::{Duration, SystemTime, UNIX_EPOCH};
+///
+/// use knot_engine::documents::{DocumentId, Edit, Scope};
+/// use knot_engine::seal::ClusterKey;
+/// use knot_engine::{Address, Config, EditRequest, Limits, NodeKey, Retention, Wall, membership};
+/// use knot_node::net::{BoxedNetwork, Listener, Network, OsNetwork};
+/// use knot_node::storage::{JournaledStorage, Storage};
+/// use knot_node::tls::Trust;
+/// use knot_node::websocket::Dialer;
+/// use knot_node::{Node, NodeOptions, Stop};
+/// use serde_json::json;
+/// use tokio::sync::watch;
+/// use tokio::task::JoinSet;
+///
+/// #[tokio::main]
+/// async fn main() -> Result<(), Box<dyn Error>> {
+///     let folder = tempfile::tempdir()?;
+///     let first = options("first", folder.path(), Vec::new()).await?;
+///     let second = options("second", folder.path(), first.engine.addresses.clone()).await?;
+///     let stores = [first.storage.clone(), second.storage.clone()];
+///
+///     let mut listeners = JoinSet::new();
+///     let (first, second) = (Node::open(first, &mut listeners)?, Node::open(second, &mut listeners)?);
+///     let (writer, reader) = (first.handle(), second.handle());
+///     let mut changes = reader.subscribe();
+///     let (stop, stopped) = watch::channel(false);
+///     let running = [first.spawn(stopped.clone()), second.spawn(stopped)];
+///
+///     // The outer error means that the node has stopped, the inner one that it refused the request.
+///     let ann = DocumentId::new(Scope::Global, "users", "ann")?;
+///     writer.edit(EditRequest::new(ann.clone(), Edit::Put(json!({"city": "Perth"})))).await??;
+/// #   let arrival = async {
+///     assert_eq!(changes.recv().await?.id, ann);
+/// #   Ok::<(), Box<dyn Error>>(()) };
+/// #   tokio::time::timeout(Duration::from_secs(60), arrival).await??;
+///     assert_eq!(reader.read(ann, false).await??.value, json!({"city": "Perth"}));
+///
+///     stop.send(true)?;
+///     for (node, store) in running.into_iter().zip(stores) {
+///         assert_eq!(node.await?, Stop::Asked);
+///         store.close()?;
+///     }
+///     Ok(())
+/// }
+///
+/// async fn options(name: &str, folder: &Path, peers: Vec<Address>) -> Result<NodeOptions, Box<dyn Error>> {
+///     // A node needs one port for both TCP and UDP.
+///     let network = BoxedNetwork::new(OsNetwork);
+///     let listener = network.listen_for_servers("127.0.0.1:0".parse()?).await?;
+/// #   // Another test may hold this port for UDP.
+/// #   let mut listener = listener;
+/// #   for _ in 0..16 {
+/// #       if std::net::UdpSocket::bind(listener.local_addr()?).is_ok() { break }
+/// #       listener = network.listen_for_servers("127.0.0.1:0".parse()?).await?;
+/// #   }
+///     let address = listener.local_addr()?;
+///     let datagrams = network.bind(address).await?;
+///     let random = || {
+///         let mut bytes = [0; 32];
+///         getrandom::fill(&mut bytes).map(|()| bytes).expect("the system has randomness")
+///     };
+///     Ok(NodeOptions {
+///         engine: Config {
+///             // A real program stores this key beside the data, and reuses it on every start.
+///             node_key: NodeKey::from_bytes(random()),
+///             name: name.to_owned(),
+///             zone: "au".to_owned(),
+///             addresses: vec![address.to_string().as_str().into()],
+///             version: "1.0".to_owned(),
+///             url: String::new(),
+///             cluster_name: "example".to_owned(),
+///             // `knot genkey` prints a real one.
+///             cluster_keys: Some(ClusterKey::new("an-example-key-that-is-no-secret")?.into()),
+///             membership: membership::Config::default(),
+///             limits: Limits::default(),
+///         },
+///         retention: Retention::new(Duration::from_secs(7 * 24 * 3_600)),
+///         peers,
+///         compression: true,
+///         network,
+///         sockets: Some((datagrams, listener)),
+///         dialer: Dialer::new(&Trust::default())?,
+///         storage: Arc::new(JournaledStorage::open(&folder.join(name))?),
+///         seed: random(),
+///         wall: Arc::new(|| Wall(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as i64)),
+///         hooks: None,
+///     })
+/// }
+/// ```
 pub struct Node {
     driver: Box<Driver>,
     handle: Handle,

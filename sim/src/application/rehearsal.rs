@@ -37,7 +37,7 @@ pub struct Rehearsal<W> {
 ///
 /// This shopping list keeps one field for each item. An item must be listed once its addition has been acknowledged:
 ///
-/// ```no_run
+/// ```
 /// use std::time::Duration;
 ///
 /// use knot_engine::documents::{DocumentId, Edit, Scope};
@@ -77,7 +77,7 @@ pub struct Rehearsal<W> {
 ///     }
 /// }
 ///
-/// rehearse(ShoppingList).seeds(0..60).servers(3..=5).run();
+/// rehearse(ShoppingList).seeds(0..3).servers(3..=5).run();
 /// ```
 ///
 /// By default, it runs 100 seeds with Automerge documents and mixed faults. `sim/examples/shopping-list` is the

@@ -9,6 +9,8 @@
 mod cause;
 mod certificate;
 mod diagnosis;
+#[doc(hidden)]
+pub mod dial;
 mod identity;
 mod network;
 mod observation;

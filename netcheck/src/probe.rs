@@ -13,6 +13,7 @@ use tokio::time::{Instant, timeout};
 
 use self::echo::Echo;
 use self::web::WebProbe;
+use crate::dial::WebRoute;
 use crate::identity::Identity;
 use crate::network::{Network, OsNetwork, Pipe, Segments};
 use crate::observation::{
@@ -21,6 +22,7 @@ use crate::observation::{
 use crate::pair::Limits;
 use crate::proxy::{Proxies, Proxy, ProxyError};
 use crate::target::Target;
+use crate::trust;
 use crate::wire::{Channel, Hello, Key, Request, random};
 
 /// Excludes [`Prober::hold`].
@@ -224,14 +226,11 @@ impl<'a> Probe<'a> {
         (self.seen.greeting, self.seen.web_failure) = (None, None);
         let (stream, address) = self.connect(segments).await?;
         let Some(web) = &self.target.web else { return Some(stream) };
-        let probe = WebProbe {
-            network: &*self.prober.network,
-            address,
-            proxy: self.proxy.as_ref().ok().and_then(Option::as_ref),
-            target: self.target,
-            web,
-        };
-        let opened = timeout(TRANSFER_TIMEOUT, Box::pin(probe.open(stream, self.prober.tls.clone()))).await;
+        let proxy = self.proxy.as_ref().ok().and_then(Option::as_ref);
+        let tls = web.tls.then(|| self.prober.tls.clone().unwrap_or_else(|| trust::verifying(Vec::new())));
+        let route = WebRoute::new(&self.target.host, self.target.port, proxy, tls);
+        let probe = WebProbe { network: &*self.prober.network, address, route, target: self.target, web };
+        let opened = timeout(TRANSFER_TIMEOUT, Box::pin(probe.open(stream))).await;
         opened.unwrap_or(Err(WebFailure::TimedOut)).map_err(|failure| self.seen.web_failure = Some(failure)).ok()
     }
 

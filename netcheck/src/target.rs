@@ -76,16 +76,22 @@ impl Target {
         Ok(Self { host: host.to_owned(), port, web: None })
     }
 
-    pub(crate) fn host_and_port(&self) -> String {
-        let Self { host, port, .. } = self;
-        if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
-    }
-
     pub(crate) fn authority(&self) -> String {
-        let default = self.web.as_ref().map_or("", |web| if web.tls { ":443" } else { ":80" });
-        let full = self.host_and_port();
-        full.strip_suffix(default).unwrap_or(&full).to_owned()
+        match &self.web {
+            Some(web) => authority(&self.host, self.port, web.tls),
+            None => host_and_port(&self.host, self.port),
+        }
     }
+}
+
+pub(crate) fn host_and_port(host: &str, port: u16) -> String {
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+}
+
+/// Omits the scheme's default port.
+pub(crate) fn authority(host: &str, port: u16, is_tls: bool) -> String {
+    let full = host_and_port(host, port);
+    full.strip_suffix(if is_tls { ":443" } else { ":80" }).unwrap_or(&full).to_owned()
 }
 
 impl fmt::Display for Target {

@@ -38,7 +38,10 @@ enum Policy {
 fn config(policy: Policy) -> Arc<ClientConfig> {
     let builder = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()));
     let builder = builder.with_safe_default_protocol_versions().expect("the provider supports the default versions");
-    Arc::new(builder.dangerous().with_custom_certificate_verifier(Arc::new(policy)).with_no_client_auth())
+    let mut config = builder.dangerous().with_custom_certificate_verifier(Arc::new(policy)).with_no_client_auth();
+    // As a server offers, since a proxy may route by it.
+    config.alpn_protocols = vec![b"http/1.1".to_vec()];
+    Arc::new(config)
 }
 
 fn algorithms() -> WebPkiSupportedAlgorithms {

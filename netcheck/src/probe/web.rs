@@ -1,27 +1,16 @@
-//! The steps between TCP and a WebSocket: outbound proxy, TLS and the HTTP upgrade.
+//! [Dials](crate::dial) a URL as a server does, and explains a stage that fails.
 
+use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
 
-use bytes::Bytes;
-use http_body_util::Empty;
-use hyper::body::Incoming;
 use hyper::header::{self, HeaderValue};
-use hyper::http::request::Builder;
-use hyper::{Request, Response, StatusCode, Uri};
-use hyper_util::rt::TokioIo;
-use rustls::ClientConfig;
-use rustls::pki_types::ServerName;
-use tokio_rustls::TlsConnector;
-use tokio_rustls::client::TlsStream;
-use tokio_tungstenite::WebSocketStream;
-use tokio_tungstenite::tungstenite::handshake::{client::generate_key, derive_accept_key};
-use tokio_tungstenite::tungstenite::protocol::Role;
+use hyper::{Request, Response, Uri};
+use tokio_tungstenite::tungstenite::error::{Error, ProtocolError};
 
 use crate::certificate::Certificate;
+use crate::dial::{StageError, WebRoute, rustls_error, secure, send};
 use crate::network::{Network, Pipe, Segments};
 use crate::observation::{WebFailure, excerpt};
-use crate::proxy::Proxy;
 use crate::target::{Target, Web};
 use crate::trust;
 use crate::websocket::BinaryStream;
@@ -32,82 +21,87 @@ const IMPOSSIBLE_NAME: &str = "netcheck.invalid";
 pub(super) struct WebProbe<'a> {
     pub(super) network: &'a dyn Network,
     pub(super) address: SocketAddr,
-    pub(super) proxy: Option<&'a Proxy>,
+    pub(super) route: WebRoute<'a>,
     pub(super) target: &'a Target,
     pub(super) web: &'a Web,
 }
 
 impl WebProbe<'_> {
-    pub(super) async fn open(
-        &self,
-        stream: Box<dyn Pipe>,
-        tls: Option<Arc<ClientConfig>>,
-    ) -> Result<Box<dyn Pipe>, WebFailure> {
-        let mut stream = self.tunnel(stream).await?;
-        if self.web.tls {
-            let tls = tls.unwrap_or_else(|| trust::verifying(Vec::new()));
-            stream = match handshake(tls, &self.target.host, stream).await {
-                Ok(secured) => Box::new(secured),
-                Err(error) => {
-                    let explained = match error.get_ref().and_then(|inner| inner.downcast_ref()) {
-                        Some(rustls::Error::InvalidCertificate(_)) => Box::pin(self.inspect()).await,
-                        Some(rustls::Error::InvalidMessage(_)) => Box::pin(self.without_tls()).await,
-                        _ => None,
-                    };
-                    return Err(explained.unwrap_or_else(|| WebFailure::Tls(error.to_string())));
-                }
-            };
-        }
-        self.get(stream, self.web.bearer.as_deref()).await
+    pub(super) async fn open(&self, stream: Box<dyn Pipe>) -> Result<Box<dyn Pipe>, WebFailure> {
+        let bearer = self.web.bearer.as_deref();
+        let error = if self.web.upgrade {
+            match self.route.open_websocket(stream, &self.web.path, bearer, BinaryStream::config()).await {
+                Ok(socket) => return Ok(Box::new(BinaryStream::new(socket))),
+                Err(error) => error,
+            }
+        } else {
+            match self.route.open(stream).await {
+                Ok(stream) => return self.fetch(stream).await,
+                Err(error) => error,
+            }
+        };
+        Err(Box::pin(self.explain(error)).await)
     }
 
-    async fn tunnel(&self, stream: Box<dyn Pipe>) -> Result<Box<dyn Pipe>, WebFailure> {
-        let Some(proxy) = self.proxy else { return Ok(stream) };
-        let to = self.target.host_and_port();
-        let mut request = Request::connect(&to).header(header::HOST, &to);
-        if let Some(authorization) = &proxy.authorization {
-            request = request.header(header::PROXY_AUTHORIZATION, authorization);
-        }
-        let response = send(stream, request).await.map_err(WebFailure::Tunnel)?;
-        match response.status().as_u16() {
-            200..300 => upgraded(response).await.map_err(WebFailure::Tunnel),
-            300..400 | 511 => Err(self.refusal(&response)),
-            code => Err(WebFailure::Tunnel(format!("HTTP {code}"))),
-        }
-    }
-
-    async fn get(&self, stream: Box<dyn Pipe>, bearer: Option<&str>) -> Result<Box<dyn Pipe>, WebFailure> {
-        let mut request = Request::get(&self.web.path).header(header::HOST, self.target.authority());
-        if let Some(token) = bearer {
-            request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
-        }
-        let key = generate_key();
-        if self.web.upgrade {
-            request = request
-                .header(header::CONNECTION, "Upgrade")
-                .header(header::UPGRADE, "websocket")
-                .header(header::SEC_WEBSOCKET_VERSION, "13")
-                .header(header::SEC_WEBSOCKET_KEY, &key);
-        }
-        let response = send(stream, request).await.map_err(WebFailure::NotHttp)?;
-        let field = |name| response.headers().get(name).map_or(&[][..], HeaderValue::as_bytes);
-        if !self.web.upgrade && response.status().is_success() && !field(header::CONTENT_TYPE).starts_with(b"text/html")
-        {
+    /// A plain GET leaves no stream to use. An HTML page is not the API, but a login or a portal.
+    async fn fetch(&self, stream: Box<dyn Pipe>) -> Result<Box<dyn Pipe>, WebFailure> {
+        let response = self.get(stream, self.web.bearer.as_deref()).await;
+        let response = response.map_err(|error| WebFailure::NotHttp(error.to_string()))?;
+        let content_type = response.headers().get(header::CONTENT_TYPE).map_or(&[][..], HeaderValue::as_bytes);
+        if response.status().is_success() && !content_type.starts_with(b"text/html") {
             return Ok(Box::new(tokio::io::empty()));
         }
-        let has_switched = response.status() == StatusCode::SWITCHING_PROTOCOLS
-            && field(header::UPGRADE).eq_ignore_ascii_case(b"websocket")
-            && field(header::CONNECTION).eq_ignore_ascii_case(b"upgrade")
-            && field(header::SEC_WEBSOCKET_ACCEPT) == derive_accept_key(key.as_bytes()).as_bytes();
-        if !has_switched {
-            return Err(self.refusal(&response));
-        }
-        let stream = upgraded(response).await.map_err(WebFailure::NotHttp)?;
-        let socket = WebSocketStream::from_raw_socket(stream, Role::Client, Some(BinaryStream::config())).await;
-        Ok(Box::new(BinaryStream::new(socket)))
+        Err(self.refusal(&response))
     }
 
-    fn refusal(&self, response: &Response<Incoming>) -> WebFailure {
+    async fn explain(&self, error: StageError) -> WebFailure {
+        match error {
+            StageError::ProxyRefused { response, .. } => match response.status().as_u16() {
+                300..400 | 511 => self.refusal(&response),
+                code => WebFailure::Tunnel(format!("HTTP {code}")),
+            },
+            StageError::ProxyBroken { source, .. } => WebFailure::Tunnel(source.to_string()),
+            StageError::Tls(error) => {
+                let explained = match rustls_error(&error) {
+                    Some(rustls::Error::InvalidCertificate(_)) => self.inspect().await,
+                    Some(rustls::Error::InvalidMessage(_)) => self.without_tls().await,
+                    _ => None,
+                };
+                explained.unwrap_or_else(|| WebFailure::Tls(error.to_string()))
+            }
+            StageError::Upgrade(Error::Http(response)) => self.refusal(&response),
+            StageError::Upgrade(Error::Protocol(
+                ProtocolError::MissingUpgradeWebSocketHeader
+                | ProtocolError::MissingConnectionUpgradeHeader
+                | ProtocolError::SecWebSocketAcceptKeyMismatch
+                | ProtocolError::SecWebSocketSubProtocolError(_),
+            )) => WebFailure::Status { code: 101, redirect_host: None },
+            StageError::Upgrade(Error::Protocol(ProtocolError::WrongHttpVersion)) => {
+                self.ask_again().await.unwrap_or_else(|| WebFailure::NotHttp("it answers in HTTP/1.0".to_owned()))
+            }
+            StageError::Upgrade(Error::Protocol(ProtocolError::HandshakeIncomplete)) => {
+                WebFailure::NotHttp("connection closed before message completed".to_owned())
+            }
+            StageError::Upgrade(error) => WebFailure::NotHttp(error.to_string()),
+        }
+    }
+
+    /// The WebSocket handshake discards a response in HTTP/1.0, which many captive portals send.
+    async fn ask_again(&self) -> Option<WebFailure> {
+        let stream = self.route.open(self.reconnect().await?).await.ok()?;
+        Some(self.refusal(&self.get(stream, self.web.bearer.as_deref()).await.ok()?))
+    }
+
+    /// Sends the target's request only to read the response.
+    async fn get(&self, stream: Box<dyn Pipe>, bearer: Option<&str>) -> io::Result<Response<()>> {
+        let upgrade = self.route.upgrade_request(&self.web.path, bearer).map_err(io::Error::other)?;
+        let is_sent = |name| self.web.upgrade || name == header::HOST || name == header::AUTHORIZATION;
+        let headers = upgrade.headers().iter().filter(|(name, _)| is_sent(*name));
+        let request = headers.fold(Request::get(&self.web.path), |request, (name, value)| request.header(name, value));
+        Ok(send(stream, request).await?.map(drop))
+    }
+
+    fn refusal<B>(&self, response: &Response<B>) -> WebFailure {
         let location = response.headers().get(header::LOCATION).and_then(|value| Uri::try_from(value.as_bytes()).ok());
         let host = location.as_ref().and_then(host_of).filter(|host| !host.eq_ignore_ascii_case(&self.target.host));
         WebFailure::Status {
@@ -127,46 +121,29 @@ impl WebProbe<'_> {
     }
 
     async fn without_tls(&self) -> Option<WebFailure> {
-        let portal = self.portal(self.reconnect().await?).await;
+        let portal = self.portal(self.tunnel_again().await?).await;
         portal.or_else(|| Some(WebFailure::Tls("the port does not speak TLS".to_owned())))
     }
 
     async fn portal(&self, stream: Box<dyn Pipe>) -> Option<WebFailure> {
-        self.get(stream, None).await.err().filter(|failure| {
+        Some(self.refusal(&self.get(stream, None).await.ok()?)).filter(|failure| {
             matches!(failure, WebFailure::Status { code: 511, .. } | WebFailure::Status { redirect_host: Some(_), .. })
         })
     }
 
     async fn certificate_for(&self, name: &str) -> Option<(Box<dyn Pipe>, Certificate)> {
-        let stream = handshake(trust::inspecting(), name, self.reconnect().await?).await.ok()?;
+        let stream = secure(trust::inspecting(), name, self.tunnel_again().await?).await.ok()?;
         let certificate = Certificate::inspect(stream.get_ref().1.peer_certificates()?.first()?, name)?;
         Some((Box::new(stream), certificate))
     }
 
-    async fn reconnect(&self) -> Option<Box<dyn Pipe>> {
-        self.tunnel(self.network.connect(self.address, Segments::Small).await.ok()?).await.ok()
+    async fn tunnel_again(&self) -> Option<Box<dyn Pipe>> {
+        self.route.tunnel(self.reconnect().await?).await.ok()
     }
-}
 
-async fn handshake(
-    tls: Arc<ClientConfig>,
-    name: &str,
-    stream: Box<dyn Pipe>,
-) -> std::io::Result<TlsStream<Box<dyn Pipe>>> {
-    let name = ServerName::try_from(name.to_owned()).map_err(std::io::Error::other)?;
-    TlsConnector::from(tls).connect(name, stream).await
-}
-
-async fn send(stream: Box<dyn Pipe>, request: Builder) -> Result<Response<Incoming>, String> {
-    let request = request.body(Empty::<Bytes>::new()).map_err(|error| error.to_string())?;
-    let opened = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
-    let (mut sender, connection) = opened.map_err(|error| error.to_string())?;
-    tokio::spawn(connection.with_upgrades());
-    sender.send_request(request).await.map_err(|error| error.to_string())
-}
-
-async fn upgraded(response: Response<Incoming>) -> Result<Box<dyn Pipe>, String> {
-    Ok(Box::new(TokioIo::new(hyper::upgrade::on(response).await.map_err(|error| error.to_string())?)))
+    async fn reconnect(&self) -> Option<Box<dyn Pipe>> {
+        self.network.connect(self.address, Segments::Small).await.ok()
+    }
 }
 
 fn host_of(uri: &Uri) -> Option<String> {

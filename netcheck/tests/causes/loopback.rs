@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::process::Command;
 use std::sync::Arc;
 
-use knot_netcheck::{BoxFuture, Greeting, Identity, Key, Prober, Responder, Service, Target};
+use knot_netcheck::{BoxFuture, Greeting, Identity, Key, Prober, Responder, Service, Target, WebFailure};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, UdpSocket};
 
@@ -96,6 +96,29 @@ async fn another_program_is_quoted() {
     let (mut stream, _) = listener.accept().await.unwrap();
     stream.write_all(b"SSH-2.0\x1b\r\n").await.unwrap();
     assert_eq!(probe.await.unwrap().greeting, Some(Greeting::Foreign("SSH-2.0\\x1b".into())));
+}
+
+#[tokio::test]
+async fn a_failed_upgrade_keeps_its_status() {
+    let status = |code, host: Option<&str>| WebFailure::Status { code, redirect_host: host.map(str::to_owned) };
+    for (response, expected) in [
+        ("HTTP/1.1 302 Found\r\nlocation: http://hotel.example/\r\n\r\n", status(302, Some("hotel.example"))),
+        ("HTTP/1.0 302 Found\r\nlocation: http://hotel.example/\r\n\r\n", status(302, Some("hotel.example"))),
+        ("HTTP/1.1 101 Switching Protocols\r\n\r\n", status(101, None)),
+        ("", WebFailure::NotHttp("connection closed before message completed".to_owned())),
+    ] {
+        let (listener, address) = listen().await;
+        let server = tokio::spawn(async move {
+            for _ in 0..2 {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                stream.read_buf(&mut Vec::with_capacity(2_048)).await.unwrap();
+                stream.write_all(response.as_bytes()).await.unwrap();
+            }
+        });
+        let (seen, _) = prober().open(&Target::parse(&format!("ws://{address}")).unwrap()).await;
+        assert_eq!(seen.web_failure, Some(expected), "{response:?}");
+        server.abort();
+    }
 }
 
 #[test]

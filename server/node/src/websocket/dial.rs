@@ -1,4 +1,4 @@
-//! Dials TCP, an optional proxy, TLS and the WebSocket upgrade.
+//! Dials peers by WebSocket. The stages after TCP are in [`knot_netcheck::dial`], so that probes take the same path.
 
 pub(super) mod origin;
 
@@ -7,22 +7,14 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use bytes::Bytes;
-use http_body_util::Empty;
-use hyper::client::conn::http1;
-use hyper::header::{HOST, PROXY_AUTHORIZATION};
-use hyper::{Request, StatusCode, Uri};
-use hyper_util::rt::TokioIo;
+use hyper::StatusCode;
+use knot_netcheck::dial::{StageError, WebRoute, rustls_error};
 use knot_netcheck::proxy::{Proxies, Proxy, ProxyError};
-use knot_netcheck::{Identity, Key, Prober};
-use rustls::pki_types::ServerName;
+use knot_netcheck::{Identity, Key, Pipe, Prober};
 use rustls::{CertificateError, ClientConfig, OtherError};
 use tokio::time::{Duration, Instant, timeout, timeout_at};
-use tokio_rustls::{TlsConnector, client::TlsStream};
-use tokio_tungstenite::client_async_with_config;
 use tokio_tungstenite::tungstenite::Error;
 
-use super::accept::Pipe;
 use super::frames::limits;
 use super::{PATH, WebSocket};
 use crate::address::HostPort;
@@ -57,37 +49,41 @@ pub(crate) enum DialError {
     ProxyUnreachable { proxy: String, source: io::Error },
     #[error(transparent)]
     ProxyVariable(#[from] ProxyError),
-    #[error("{proxy} refused the connection: {status}")]
-    ProxyRefused { proxy: String, status: StatusCode },
-    #[error("{proxy} sent an invalid response: {source}")]
-    ProxyBroken { proxy: String, source: hyper::Error },
+    #[error(transparent)]
+    Stage(StageError),
     #[error("{0}")]
     Untrusted(Arc<dyn std::error::Error + Send + Sync>),
-    #[error("TLS handshake failed: {0}")]
-    Tls(io::Error),
     #[error("the peer closed the connection: check the address")]
     Eof,
     #[error("not a knot cluster endpoint (HTTP {0}): check the address and path")]
     NotKnot(StatusCode),
-    #[error("WebSocket handshake failed: {0}")]
-    WebSocket(Error),
     #[error("no answer within {} s", OPEN_TIMEOUT.as_secs())]
     Timeout,
 }
 
-impl DialError {
-    fn of_tls(error: io::Error) -> Self {
-        match error.get_ref().and_then(|inner| inner.downcast_ref()) {
-            Some(rustls::Error::InvalidCertificate(CertificateError::Other(OtherError(why)))) => {
-                Self::Untrusted(why.clone())
+impl From<StageError> for DialError {
+    /// Singles out the failures that have a remedy.
+    fn from(error: StageError) -> Self {
+        if let StageError::Tls(error) = &error
+            && let Some(rustls::Error::InvalidCertificate(CertificateError::Other(OtherError(why)))) =
+                rustls_error(error)
+        {
+            return Self::Untrusted(why.clone());
+        }
+        match &error {
+            StageError::Tls(error) | StageError::Upgrade(Error::Io(error))
+                if error.kind() == io::ErrorKind::UnexpectedEof =>
+            {
+                Self::Eof
             }
-            _ if error.kind() == io::ErrorKind::UnexpectedEof => Self::Eof,
-            _ => Self::Tls(error),
+            StageError::Upgrade(Error::Http(response)) => Self::NotKnot(response.status()),
+            StageError::ProxyRefused { .. }
+            | StageError::ProxyBroken { .. }
+            | StageError::Tls(_)
+            | StageError::Upgrade(_) => Self::Stage(error),
         }
     }
 }
-
-type Open = WebSocket<TlsStream<Box<dyn Pipe>>>;
 
 impl Dialer {
     /// Uses no proxy.
@@ -118,68 +114,48 @@ impl Dialer {
         network: &N,
         url: &WebSocketUrl,
         ip: Option<IpAddr>,
-    ) -> Result<(Open, Instant), DialError> {
+    ) -> Result<(WebSocket<Box<dyn Pipe>>, Instant), DialError> {
         let proxy = self.proxy(&url.host, true)?;
-        let first = match (&proxy, ip) {
-            (Some(proxy), _) => proxy.address.to_string(),
-            (None, Some(ip)) => SocketAddr::new(ip, url.host.port()).to_string(),
-            (None, None) => url.host.to_string(),
-        };
-        let (stream, _) = connect(network, &first).await.map_err(|source| match &proxy {
-            Some(proxy) => DialError::ProxyUnreachable { proxy: proxy.to_string(), source },
-            None => DialError::Connect(source),
-        })?;
+        let stream = connect_first_hop(network, proxy.as_ref(), &url.host, ip).await?;
         let deadline = Instant::now() + OPEN_TIMEOUT;
-        let opening = async {
-            let stream: Box<dyn Pipe> = match &proxy {
-                Some(proxy) => tunnel(proxy, stream, &url.host).await?,
-                None => Box::new(stream),
-            };
-            self.open(stream, url).await
-        };
-        let opened = timeout_at(deadline, opening).await.map_err(|_| DialError::Timeout)?;
-        Ok((opened?, deadline))
+        let (route, path) = (self.route(&url.host, proxy.as_ref(), true), format!("{}{PATH}", url.prefix));
+        let opened = timeout_at(deadline, route.open_websocket(stream, &path, None, limits())).await;
+        Ok((WebSocket::new(opened.map_err(|_| DialError::Timeout)??), deadline))
     }
 
     fn proxy(&self, to: &HostPort, is_tls: bool) -> Result<Option<Proxy>, ProxyError> {
         self.proxies.as_ref().map_or(Ok(None), |proxies| proxies.select(to.host(), is_tls))
     }
 
-    async fn open(&self, stream: Box<dyn Pipe>, url: &WebSocketUrl) -> Result<Open, DialError> {
-        let host = ServerName::try_from(url.host.host().to_owned())
-            .map_err(|error| DialError::Tls(io::Error::other(error)))?;
-        let stream = TlsConnector::from(self.tls.clone()).connect(host, stream).await.map_err(DialError::of_tls)?;
-        let uri = format!("wss://{}{}{PATH}", url.authority(), url.prefix).parse::<Uri>();
-        let uri = uri.map_err(|error| DialError::WebSocket(Error::HttpFormat(error.into())))?;
-        match client_async_with_config(uri, stream, Some(limits())).await {
-            Ok((stream, _)) => Ok(WebSocket::new(stream)),
-            Err(Error::Http(answer)) => Err(DialError::NotKnot(answer.status())),
-            Err(Error::Io(error)) if error.kind() == io::ErrorKind::UnexpectedEof => Err(DialError::Eof),
-            Err(error) => Err(DialError::WebSocket(error)),
-        }
+    fn route<'a>(&self, to: &'a HostPort, proxy: Option<&'a Proxy>, is_tls: bool) -> WebRoute<'a> {
+        WebRoute::new(to.host(), to.port(), proxy, is_tls.then(|| self.tls.clone()))
     }
 }
 
 /// Asks `proxy` to connect `stream` to `to`. The caller sets the deadline.
 #[doc(hidden)]
 pub async fn open_tunnel(proxy: &Proxy, stream: BoxedStream, to: &HostPort) -> io::Result<BoxedStream> {
-    Ok(Box::new(tunnel(proxy, stream, to).await.map_err(io::Error::other)?))
+    let route = WebRoute::new(to.host(), to.port(), Some(proxy), None);
+    Ok(Box::new(route.open(Box::new(stream)).await.map_err(io::Error::other)?))
 }
 
-async fn tunnel(proxy: &Proxy, stream: impl Pipe + 'static, to: &HostPort) -> Result<Box<dyn Pipe>, DialError> {
-    let broken = |source| DialError::ProxyBroken { proxy: proxy.to_string(), source };
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
-    tokio::spawn(connection.with_upgrades());
-    let mut request = Request::connect(to.to_string()).header(HOST, to.to_string());
-    if let Some(authorization) = &proxy.authorization {
-        request = request.header(PROXY_AUTHORIZATION, authorization);
-    }
-    let request = request.body(Empty::<Bytes>::new()).map_err(|error| DialError::Connect(io::Error::other(error)))?;
-    let answer = sender.send_request(request).await.map_err(broken)?;
-    if !answer.status().is_success() {
-        return Err(DialError::ProxyRefused { proxy: proxy.to_string(), status: answer.status() });
-    }
-    Ok(Box::new(TokioIo::new(hyper::upgrade::on(answer).await.map_err(broken)?)))
+/// Connects to the proxy if there is one, and otherwise to `ip` or to `host`.
+async fn connect_first_hop<N: Network>(
+    network: &N,
+    proxy: Option<&Proxy>,
+    host: &HostPort,
+    ip: Option<IpAddr>,
+) -> Result<Box<dyn Pipe>, DialError> {
+    let address = match (proxy, ip) {
+        (Some(proxy), _) => proxy.address.to_string(),
+        (None, Some(ip)) => SocketAddr::new(ip, host.port()).to_string(),
+        (None, None) => host.to_string(),
+    };
+    let (stream, _) = connect(network, &address).await.map_err(|source| match proxy {
+        Some(proxy) => DialError::ProxyUnreachable { proxy: proxy.to_string(), source },
+        None => DialError::Connect(source),
+    })?;
+    Ok(Box::new(stream))
 }
 
 /// Tries each resolved address in order.

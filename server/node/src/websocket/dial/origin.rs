@@ -5,12 +5,13 @@ use std::{fmt, io};
 
 use hyper::header::LOCATION;
 use hyper::{Response, StatusCode, Uri};
-use rustls::pki_types::ServerName;
-use tokio_rustls::TlsConnector;
-use tokio_tungstenite::client_async_with_config;
+use knot_netcheck::Pipe;
+use knot_netcheck::dial::{StageError, rustls_error};
+use knot_netcheck::proxy::Proxy;
+use rustls::pki_types::InvalidDnsNameError;
 use tokio_tungstenite::tungstenite::error::{Error, ProtocolError};
 
-use super::{DialError, Dialer, connect, tunnel};
+use super::{DialError, Dialer, connect_first_hop};
 use crate::address::HostPort;
 use crate::endpoint::{Endpoint, WebSocketUrl};
 use crate::net::{BoxedStream, Network};
@@ -96,56 +97,59 @@ pub enum OriginError {
 impl Dialer {
     /// Opens a leaf's WebSocket. The caller sets the deadline.
     pub async fn dial_origin<N: Network>(&self, network: &N, url: &OriginUrl) -> Result<BoxedStream, OriginError> {
-        let stream = self.connect_origin(network, url).await?;
-        let scheme = if url.is_tls { "wss" } else { "ws" };
-        let uri = format!("{scheme}://{}{}{LEAF_PATH}", url.authority(), url.at.prefix);
-        match client_async_with_config(uri, stream, Some(leaf_limits())).await {
-            Ok((stream, _)) => Ok(Box::new(WebSocket::of_leaf(stream))),
-            Err(Error::Http(response)) => Err(explain_response(&response)),
-            Err(Error::Io(error)) => Err(OriginError::Unreachable(error.to_string())),
-            Err(Error::Protocol(ProtocolError::HandshakeIncomplete)) => {
-                Err(OriginError::Unreachable("the connection was closed".to_owned()))
-            }
-            Err(_) if !url.is_tls => Err(url.explain_scheme()),
-            Err(error) => Err(OriginError::NotKnot(error.to_string())),
-        }
+        let (proxy, stream) = self.connect_towards(network, url).await?;
+        let (route, path) =
+            (self.route(&url.at.host, proxy.as_ref(), url.is_tls), format!("{}{LEAF_PATH}", url.at.prefix));
+        let opened = route.open_websocket(stream, &path, None, leaf_limits()).await;
+        Ok(Box::new(WebSocket::of_leaf(opened.map_err(|error| explain_stage(error, url))?)))
     }
 
     /// Opens a connection for HTTP.
     pub async fn connect_origin<N: Network>(&self, network: &N, url: &OriginUrl) -> Result<BoxedStream, OriginError> {
-        let host = &url.at.host;
-        let proxy = self.proxy(host, url.is_tls).map_err(|error| OriginError::Proxy(error.to_string()))?;
-        let stream: BoxedStream = match proxy {
-            Some(proxy) => {
-                let tunneled = async {
-                    let failed = |source| DialError::ProxyUnreachable { proxy: proxy.to_string(), source };
-                    let (stream, _) = connect(network, &proxy.address.to_string()).await.map_err(failed)?;
-                    tunnel(&proxy, stream, host).await
-                };
-                Box::new(tunneled.await.map_err(|error| OriginError::Proxy(error.to_string()))?)
-            }
-            None => {
-                let connected = connect(network, &host.to_string()).await;
-                Box::new(connected.map_err(|error| url.explain_unreachable(&error))?.0)
-            }
-        };
-        if !url.is_tls {
-            return Ok(stream);
+        let (proxy, stream) = self.connect_towards(network, url).await?;
+        let opened = self.route(&url.at.host, proxy.as_ref(), url.is_tls).open(stream).await;
+        Ok(Box::new(opened.map_err(|error| explain_stage(error, url))?))
+    }
+
+    /// Opens TCP to the origin, or to the proxy that it returns.
+    async fn connect_towards<N: Network>(
+        &self,
+        network: &N,
+        url: &OriginUrl,
+    ) -> Result<(Option<Proxy>, Box<dyn Pipe>), OriginError> {
+        let proxy = self.proxy(&url.at.host, url.is_tls).map_err(|error| OriginError::Proxy(error.to_string()))?;
+        match connect_first_hop(network, proxy.as_ref(), &url.at.host, None).await {
+            Ok(stream) => Ok((proxy, stream)),
+            Err(DialError::Connect(error)) => Err(url.explain_unreachable(&error)),
+            Err(error) => Err(OriginError::Proxy(error.to_string())),
         }
-        let name =
-            ServerName::try_from(host.host().to_owned()).map_err(|error| OriginError::NotKnot(error.to_string()))?;
-        let connected = TlsConnector::from(self.tls.clone()).connect(name, stream).await;
-        Ok(Box::new(connected.map_err(|error| explain_tls(error, url))?))
+    }
+}
+
+fn explain_stage(error: StageError, url: &OriginUrl) -> OriginError {
+    match error {
+        StageError::ProxyRefused { .. } | StageError::ProxyBroken { .. } => OriginError::Proxy(error.to_string()),
+        StageError::Tls(error) => explain_tls(error, url),
+        StageError::Upgrade(Error::Http(response)) => explain_response(&response),
+        StageError::Upgrade(Error::Io(error)) => OriginError::Unreachable(error.to_string()),
+        StageError::Upgrade(Error::Protocol(ProtocolError::HandshakeIncomplete)) => {
+            OriginError::Unreachable("the connection was closed".to_owned())
+        }
+        StageError::Upgrade(_) if !url.is_tls => url.explain_scheme(),
+        StageError::Upgrade(error) => OriginError::NotKnot(error.to_string()),
     }
 }
 
 fn explain_tls(error: io::Error, url: &OriginUrl) -> OriginError {
-    match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+    match rustls_error(&error) {
         Some(rustls::Error::InvalidCertificate(_)) => {
-            let why = DialError::of_tls(error).to_string().replacen("its certificate", "it", 1);
+            let why = DialError::from(StageError::Tls(error)).to_string().replacen("its certificate", "it", 1);
             OriginError::Certificate(why.replace("[server.cluster.tls]", "[server.origin.tls]"))
         }
         Some(rustls::Error::InvalidMessage(_)) => url.explain_scheme(),
+        _ if error.get_ref().is_some_and(|inner| inner.is::<InvalidDnsNameError>()) => {
+            OriginError::NotKnot(error.to_string())
+        }
         _ => OriginError::Unreachable(error.to_string()),
     }
 }

@@ -2,6 +2,8 @@
 
 use std::borrow::Cow;
 
+use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE};
+
 /// The first invalid byte. Line and column count from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
@@ -18,27 +20,29 @@ pub struct NotText {
 
 /// Strips a byte order mark. Detects unmarked UTF-16 by assuming an ASCII first character.
 pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, NotText> {
-    let utf16 = match bytes {
-        [0xFF, 0xFE, rest @ ..] => Some((rest, u16::from_le_bytes as fn([u8; 2]) -> u16)),
-        [0xFE, 0xFF, rest @ ..] => Some((rest, u16::from_be_bytes as fn([u8; 2]) -> u16)),
-        [1..0x80, 0, ..] => Some((bytes, u16::from_le_bytes as fn([u8; 2]) -> u16)),
-        [0, 1..0x80, ..] => Some((bytes, u16::from_be_bytes as fn([u8; 2]) -> u16)),
-        _ => None,
-    };
-    if let Some((units, unit)) = utf16 {
-        let (units, rest) = units.as_chunks::<2>();
-        let text: Result<String, _> = char::decode_utf16(units.iter().map(|bytes| unit(*bytes))).collect();
-        if let (Ok(text), []) = (text, rest) {
-            return Ok(Cow::Owned(text));
-        }
+    let (encoding, mark_bytes) = detect(bytes);
+    if let Some(text) = encoding.decode_without_bom_handling_and_without_replacement(&bytes[mark_bytes..]) {
+        return Ok(text);
     }
-    let bytes = bytes.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(bytes);
+    // Invalid UTF-16 is read again as UTF-8, from the first byte.
+    let bytes = if encoding == UTF_8 { &bytes[mark_bytes..] } else { bytes };
     std::str::from_utf8(bytes).map(Cow::Borrowed).map_err(|error| {
         let (text, rest) = bytes.split_at(error.valid_up_to());
         let line = 1 + text.iter().filter(|byte| **byte == b'\n').count();
         let before = text.rsplit(|byte| *byte == b'\n').next().map(String::from_utf8_lossy).unwrap_or_default();
         NotText { line, column: before.chars().count() + 1, byte: rest.first().copied().unwrap_or_default() }
     })
+}
+
+/// The encoding that the first three bytes indicate, and the length of its byte order mark.
+#[doc(hidden)]
+#[must_use]
+pub fn detect(start: &[u8]) -> (&'static Encoding, usize) {
+    match start {
+        [1..0x80, 0, ..] => (UTF_16LE, 0),
+        [0, 1..0x80, ..] => (UTF_16BE, 0),
+        _ => Encoding::for_bom(start).unwrap_or((UTF_8, 0)),
+    }
 }
 
 #[cfg(test)]

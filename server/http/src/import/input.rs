@@ -3,6 +3,8 @@
 use std::borrow::Cow;
 use std::mem;
 
+use encoding_rs::{Decoder, DecoderResult, UTF_8};
+use knot_node::text;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -44,17 +46,19 @@ pub(super) struct Item {
     pub(super) value: Result<Value, Problem>,
 }
 
-#[derive(Clone, Copy, Debug)]
-enum Encoding {
+#[derive(Debug)]
+enum Decoding {
+    /// UTF-8 or a code page. The reader of each format checks the bytes.
     Bytes,
-    Utf16(fn([u8; 2]) -> u16),
+    Utf16(Decoder),
     Invalid,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Input {
-    encoding: Option<Encoding>,
-    undecoded: Vec<u8>,
+    decoding: Option<Decoding>,
+    /// The first bytes, until they suffice to detect the encoding.
+    start: Vec<u8>,
     text: Vec<u8>,
     taken_bytes: usize,
     taken_lines: u64,
@@ -70,40 +74,36 @@ impl Input {
             // Frees the room of a large record.
             self.text.shrink_to(2 * RECORD_BYTES_MAX);
         }
-        let mut raw = mem::take(&mut self.undecoded);
+        let (mut raw, is_last) = (mem::take(&mut self.start), bytes.is_none());
         raw.extend_from_slice(bytes.unwrap_or_default());
-        if self.encoding.is_none() && (raw.len() >= 3 || bytes.is_none()) {
-            let (encoding, mark_bytes) = match raw[..] {
-                [0xEF, 0xBB, 0xBF, ..] => (Encoding::Bytes, 3),
-                [0xFF, 0xFE, ..] => (Encoding::Utf16(u16::from_le_bytes), 2),
-                [0xFE, 0xFF, ..] => (Encoding::Utf16(u16::from_be_bytes), 2),
-                [1..0x80, 0, ..] => (Encoding::Utf16(u16::from_le_bytes), 0),
-                [0, 1..0x80, ..] => (Encoding::Utf16(u16::from_be_bytes), 0),
-                _ => (Encoding::Bytes, 0),
-            };
-            self.encoding = Some(encoding);
+        if self.decoding.is_none() && (raw.len() >= 3 || is_last) {
+            let (encoding, mark_bytes) = text::detect(&raw);
+            let decoder = (encoding != UTF_8).then(|| encoding.new_decoder_without_bom_handling());
+            self.decoding = Some(decoder.map_or(Decoding::Bytes, Decoding::Utf16));
             raw.drain(..mark_bytes);
         }
-        match self.encoding {
-            None => self.undecoded = raw,
-            Some(Encoding::Bytes) => self.text.extend_from_slice(&raw),
-            Some(Encoding::Utf16(unit)) => {
-                let units = raw.as_chunks().0.iter().map(|pair| unit(*pair));
-                let text: String = char::decode_utf16(units).map_while(Result::ok).collect();
+        match &mut self.decoding {
+            None => self.start = raw,
+            Some(Decoding::Bytes) => self.text.extend_from_slice(&raw),
+            Some(Decoding::Utf16(decoder)) => {
+                let room = decoder.max_utf8_buffer_length_without_replacement(raw.len());
+                let mut text = String::with_capacity(room.unwrap_or_default());
+                let (result, _) = decoder.decode_to_string_without_replacement(&raw, &mut text, is_last);
                 self.text.extend_from_slice(text.as_bytes());
-                self.undecoded = raw.split_off(2 * text.encode_utf16().count());
-                // Up to three bytes may begin a surrogate pair.
-                if self.undecoded.len() > bytes.map_or(0, |_| 3) {
-                    self.encoding = Some(Encoding::Invalid);
+                if result != DecoderResult::InputEmpty {
+                    self.decoding = Some(Decoding::Invalid);
+                } else if is_last {
+                    // A decoder panics if it is used after its last input.
+                    *decoder = decoder.encoding().new_decoder_without_bom_handling();
                 }
             }
-            Some(Encoding::Invalid) => {}
+            Some(Decoding::Invalid) => {}
         }
-        self.has_ended = bytes.is_none() && self.check().is_ok();
+        self.has_ended = is_last && self.check().is_ok();
     }
 
     pub(super) fn check(&self) -> Result<(), Problem> {
-        if matches!(self.encoding, Some(Encoding::Invalid)) {
+        if matches!(self.decoding, Some(Decoding::Invalid)) {
             let line = self.line() + line_ends(self.rest(), self.follows_return);
             return Err(Problem::new("the text is not valid UTF-16", "save it as UTF-8").at(line));
         }

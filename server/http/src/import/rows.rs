@@ -2,9 +2,9 @@
 
 use std::mem;
 
+use encoding_rs::WINDOWS_1252;
+
 pub(super) const COLUMNS_MAX: usize = 16_384;
-/// Windows-1252 from 0x80 to 0x9F. The other bytes equal their code points.
-const WINDOWS_1252: &str = "€\u{81}‚ƒ„…†‡ˆ‰Š‹Œ\u{8D}Ž\u{8F}\u{90}‘’“”•–—˜™š›œ\u{9D}žŸ";
 /// More consecutive non-ASCII bytes indicate another script.
 const WESTERN_RUN_MAX: usize = 3;
 
@@ -124,10 +124,7 @@ fn decode(bytes: &[u8]) -> (String, Charset) {
     if let Ok(text) = str::from_utf8(bytes) {
         return (text.to_owned(), if text.is_ascii() { Charset::Ascii } else { Charset::Utf8 });
     }
-    let character = |&byte: &u8| {
-        let special = byte.checked_sub(0x80).and_then(|index| WINDOWS_1252.chars().nth(index.into()));
-        special.unwrap_or(char::from(byte))
-    };
+    let (text, _) = WINDOWS_1252.decode_without_bom_handling(bytes);
     let is_western = bytes.split(u8::is_ascii).all(|run| run.len() <= WESTERN_RUN_MAX);
-    (bytes.iter().map(character).collect(), if is_western { Charset::Windows1252 } else { Charset::Unknown })
+    (text.into_owned(), if is_western { Charset::Windows1252 } else { Charset::Unknown })
 }

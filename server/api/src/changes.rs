@@ -1,0 +1,141 @@
+//! The change feed, `GET /api/changes`.
+//!
+//! The response is a stream of server-sent events. Each has a name, JSON data, and usually an id from which a later
+//! request can resume. [`FeedEvent::parse`] turns the name and data into a value.
+
+use schemars::JsonSchema;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// Change feed options.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct ChangesQuery {
+    /// The id of the last event received. Without it, the feed begins with every document.
+    pub since: Option<String>,
+    /// Only this collection.
+    pub collection: Option<String>,
+    /// Only keys that begin with this text.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    #[schemars(!skip_serializing_if)]
+    pub prefix: String,
+    /// Also send the documents' values.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schemars(!skip_serializing_if)]
+    pub values: bool,
+}
+
+/// One event of the feed. It serializes as its data alone, because the name travels beside the data.
+#[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
+#[serde(untagged)]
+#[non_exhaustive]
+pub enum FeedEvent<T = Value> {
+    /// A document was written or deleted.
+    Change(DocumentChange<T>),
+    /// The reader has the current state. Live changes follow.
+    SnapshotEnd(FeedProgress),
+    /// The feed is alive, and complete up to here.
+    Heartbeat(FeedProgress),
+    /// With an id, the feed starts over: discard your state, because a full snapshot follows. Without an id, the feed
+    /// ends, and the reader must reconnect.
+    Reset(FeedReset),
+}
+
+/// The latest state of one document.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct DocumentChange<T = Value> {
+    /// The position in this server's commit order.
+    pub sequence: u64,
+    /// `global`, or the zone's scope.
+    pub scope: String,
+    /// The document's collection.
+    pub collection: String,
+    /// The document's key.
+    pub key: String,
+    /// The document's state.
+    pub etag: String,
+    /// The document is deleted.
+    pub deleted: bool,
+    /// Sent with `values=true`, unless the document is deleted or damaged. It may be newer than `sequence`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub value: Option<T>,
+}
+
+/// How far the feed is complete.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct FeedProgress {
+    /// The server has sent every change up to here.
+    pub sequence: u64,
+}
+
+/// Why the feed cannot continue.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct FeedReset {
+    /// The number of changes that a reader may fall behind.
+    pub buffer: usize,
+    /// A message for people.
+    pub reason: String,
+    /// The server has sent every change up to here. It is 0 if the feed starts over.
+    pub sequence: u64,
+}
+
+impl<T> FeedEvent<T> {
+    /// The event's name in the stream.
+    #[must_use]
+    pub fn name(&self) -> &'static str {
+        match self {
+            Self::Change(_) => "change",
+            Self::SnapshotEnd(_) => "snapshot-end",
+            Self::Heartbeat(_) => "heartbeat",
+            Self::Reset(_) => "reset",
+        }
+    }
+}
+
+impl<T: DeserializeOwned> FeedEvent<T> {
+    /// Returns `None` for an event that a later release has added. Fails if `data` does not fit the event.
+    pub fn parse(name: &str, data: &str) -> serde_json::Result<Option<Self>> {
+        Ok(Some(match name {
+            "change" => Self::Change(serde_json::from_str(data)?),
+            "snapshot-end" => Self::SnapshotEnd(serde_json::from_str(data)?),
+            "heartbeat" => Self::Heartbeat(serde_json::from_str(data)?),
+            "reset" => Self::Reset(serde_json::from_str(data)?),
+            _ => return Ok(None),
+        }))
+    }
+}
+
+impl FeedProgress {
+    /// The feed is complete up to `sequence`.
+    #[must_use]
+    pub fn new(sequence: u64) -> Self {
+        Self { sequence }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn events_read_back_and_unknown_ones_are_skipped() {
+        let progress = FeedProgress::new(7);
+        let events: [FeedEvent; 4] = [
+            FeedEvent::Change(DocumentChange::default()),
+            FeedEvent::SnapshotEnd(progress),
+            FeedEvent::Heartbeat(progress),
+            FeedEvent::Reset(FeedReset::default()),
+        ];
+        for event in events {
+            let data = serde_json::to_string(&event).unwrap().replacen('{', r#"{"new":1,"#, 1);
+            assert_eq!(FeedEvent::parse(event.name(), &data).unwrap(), Some(event));
+        }
+        assert_eq!(FeedEvent::<Value>::parse("new", "?").unwrap(), None);
+    }
+}

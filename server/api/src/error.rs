@@ -1,0 +1,140 @@
+//! The body of every error response.
+
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
+use serde::{Deserialize, Deserializer, Serialize};
+
+/// An error message and a suggested fix.
+// `error` and `hint` are for people, and may be reworded. Programs use the status and the other fields.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Error")]
+#[non_exhaustive]
+pub struct ErrorBody {
+    /// With 401: whether the request lacked valid credentials, or had a wrong password in its body.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "auth_schema")]
+    pub auth: Option<AuthFailure>,
+    /// With 400 and 503: the request was refused for its Knot-Causal header, and had no effect.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "causal_schema")]
+    pub causal: Option<CausalRefusal>,
+    /// What went wrong.
+    pub error: String,
+    /// With 410 and 412: the document's current ETag, or null if it does not exist.
+    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>")]
+    pub etag: Option<Option<String>>,
+    /// What the user can do about it.
+    #[serde(default)]
+    #[schemars(!default)]
+    pub hint: String,
+    /// With 421: servers of the zone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Vec<String>")]
+    pub urls: Option<Vec<String>>,
+}
+
+/// Why a server answered 401.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum AuthFailure {
+    /// The token or session is missing, invalid or expired.
+    Required,
+    /// The name or password in the request's body is wrong.
+    WrongPassword,
+    /// A reason that a later release has added.
+    #[serde(other)]
+    Unknown,
+}
+
+/// Why a server refused a request for its causal token. The request has had no effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum CausalRefusal {
+    /// The token is malformed, or from another cluster.
+    Invalid,
+    /// The token's writes did not arrive in time.
+    Behind,
+    /// Too many requests are waiting for writes.
+    Busy,
+    /// A reason that a later release has added.
+    #[serde(other)]
+    Unknown,
+}
+
+impl ErrorBody {
+    /// A body without the optional fields.
+    #[must_use]
+    pub fn new(error: impl Into<String>, hint: impl Into<String>) -> Self {
+        Self { error: error.into(), hint: hint.into(), ..Self::default() }
+    }
+
+    /// Like the field `auth`, but also for releases that do not send it.
+    #[must_use]
+    pub fn auth_failure(&self) -> Option<AuthFailure> {
+        self.auth.or_else(|| auth_failure_of_earlier_release(&self.error))
+    }
+}
+
+/// Releases without the field `auth` differ only in their message. No other code may match a message.
+fn auth_failure_of_earlier_release(message: &str) -> Option<AuthFailure> {
+    match message {
+        "authentication required" => Some(AuthFailure::Required),
+        "wrong name or password" => Some(AuthFailure::WrongPassword),
+        _ => None,
+    }
+}
+
+/// Tells a null field from a missing one.
+fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Option<String>>, D::Error> {
+    Option::deserialize(deserializer).map(Some)
+}
+
+fn auth_schema(_: &mut SchemaGenerator) -> Schema {
+    json_schema!({"enum": [AuthFailure::Required, AuthFailure::WrongPassword]})
+}
+
+fn causal_schema(_: &mut SchemaGenerator) -> Schema {
+    json_schema!({"enum": [CausalRefusal::Invalid, CausalRefusal::Behind, CausalRefusal::Busy]})
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn a_null_etag_differs_from_a_missing_one() {
+        for text in [r#"{"error":"e","etag":null,"hint":"h"}"#, r#"{"error":"e","hint":"h"}"#] {
+            let body: ErrorBody = serde_json::from_str(text).unwrap();
+            assert_eq!(serde_json::to_string(&body).unwrap(), text);
+        }
+    }
+
+    #[test]
+    fn bodies_of_earlier_and_later_releases_are_understood() {
+        let read = |body: Value| ErrorBody::deserialize(body).unwrap();
+        let later = read(json!({"error": "reworded", "hint": "", "auth": "required", "causal": "new", "new": 1}));
+        assert_eq!((later.auth_failure(), later.causal), (Some(AuthFailure::Required), Some(CausalRefusal::Unknown)));
+        assert_eq!(read(json!({"error": "wrong name or password"})).auth_failure(), Some(AuthFailure::WrongPassword));
+    }
+
+    #[test]
+    fn the_schema_keeps_its_published_form() {
+        let mut schema = schemars::schema_for!(ErrorBody).to_value();
+        for property in schema["properties"].as_object_mut().unwrap().values_mut() {
+            property.as_object_mut().unwrap().remove("description");
+        }
+        let properties = json!({
+            "auth": {"enum": ["required", "wrong_password"]},
+            "causal": {"enum": ["invalid", "behind", "busy"]},
+            "error": {"type": "string"},
+            "etag": {"type": ["string", "null"]},
+            "hint": {"type": "string"},
+            "urls": {"type": "array", "items": {"type": "string"}},
+        });
+        assert_eq!((&schema["properties"], &schema["required"]), (&properties, &json!(["error", "hint"])));
+    }
+}

@@ -16,6 +16,7 @@ use axum::routing::post;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use http_body_util::BodyExt;
+use knot_api::bulk::{BulkQuery, JSON_LINES};
 use knot_domain::accounts::Caller;
 use knot_engine::EditRequest;
 use knot_engine::documents::Edit;
@@ -26,7 +27,7 @@ use tokio::time::{Instant, timeout};
 
 use self::answers::{Answers, Group, Line};
 use self::dry_run::DryRun;
-use self::options::{BulkQuery, Target};
+use self::options::Target;
 use super::documents::ensure_held;
 use super::error::{ApiError, RequestError};
 use super::leaves::ClusterWait;
@@ -46,9 +47,9 @@ pub(super) fn operations() -> [Operation; 2] {
         op::post(path, "Documents", "Write many documents", Needs::Collection, || post(write))
             .query::<BulkQuery>()
             .takes::<Vec<Map<String, Value>>>()
-            .takes_as::<String>(answers::MEDIA_TYPE)
+            .takes_as::<String>(JSON_LINES)
             .takes_as::<String>("text/csv")
-            .gives_as::<String>(answers::MEDIA_TYPE)
+            .gives_as::<String>(JSON_LINES)
     })
 }
 
@@ -63,7 +64,7 @@ async fn write(
     ensure_held(&api, &target.scope).await?;
     api.leaf_role.ensure_fetched(&target.scope, &target.collection, true).await?;
     body::ensure_plain(&parts.headers)?;
-    let parser = Parser::new(query.parsing(&parts.headers)?).with_large_documents();
+    let parser = Parser::new(options::parsing(&query, &parts.headers)?).with_large_documents();
     let respond = Arc::new(Notify::new());
     let (answers, response) = Answers::new(&query, api.bulk_answers.clone(), respond.clone());
     let (headers, authorized_at) = (parts.headers, Instant::now());
@@ -91,7 +92,7 @@ impl Upload {
         self.audit(answers.counts()).await;
         let token = self.api.handle.issue_token(&CausalContext::current()).await.ok();
         let warnings: Vec<String> = self.parser.take_warnings().into_iter().chain(self.dry_run.warning()).collect();
-        answers.finish(answered.and(read), &warnings, token.map(|token| token.text));
+        answers.finish(answered.and(read), warnings, token.map(|token| token.text));
         // A client that reads only after sending would otherwise see a reset.
         let discard = async { while let Some(Ok(_)) = body.frame().await {} };
         let _ = timeout(self.api.limits.body_timeout, discard).await;

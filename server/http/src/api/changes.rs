@@ -7,9 +7,10 @@
 //! The body is produced on demand, so a slow reader holds at most one chunk plus one document.
 
 use std::collections::VecDeque;
-use std::fmt;
+use std::fmt::{self, Write as _};
 use std::future::Future;
-use std::io::Write;
+use std::io::Write as _;
+use std::mem;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -21,18 +22,17 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, header};
 use axum::response::{IntoResponse, Response};
 use http_body_util::BodyExt;
 use hyper::body::Frame;
+use knot_api::changes::{ChangesQuery, DocumentChange, FeedEvent, FeedProgress, FeedReset};
 use knot_domain::accounts::{Caller, Permission};
 use knot_engine::documents::{COLLECTION_BYTES_MAX, NameError, Scope, is_label};
 use knot_engine::{ReadError, Summary};
 use knot_node::handle::{ChangeStream, FEED_EVENTS_MAX, Interrupt, Outbox, Position, Reader, Runs, Stopped};
-use serde::Serialize;
-use serde_json::{Value, json};
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 
 use super::error::{ApiError, RequestError};
 use super::guard;
 use super::operation::Needs;
-use super::query::{self, ChangesQuery};
+use super::query;
 use super::state::Shared;
 
 const PAGE: usize = 256;
@@ -177,19 +177,9 @@ struct Feed {
     page: VecDeque<Summary>,
     has_more: bool,
     changes: ChangeStream,
+    /// The previous change, whose strings the next one reuses.
+    spare: DocumentChange,
     out: Outbox,
-}
-
-#[derive(Serialize)]
-struct Change<'a> {
-    sequence: u64,
-    scope: String,
-    collection: &'a str,
-    key: &'a str,
-    etag: String,
-    deleted: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    value: Option<Value>,
 }
 
 enum End {
@@ -223,6 +213,7 @@ impl Feed {
             phase: Phase::Snapshot,
             page: VecDeque::new(),
             has_more: true,
+            spare: DocumentChange::default(),
             out: Outbox::default(),
         }
     }
@@ -283,8 +274,7 @@ impl Feed {
         if self.page.is_empty() && !self.has_more {
             self.phase = Phase::Live;
             self.cursor = self.changes.cursor();
-            let data = json!({"sequence": self.cursor});
-            self.push("snapshot-end", Some(self.cursor), &data);
+            self.push(Some(self.cursor), &FeedEvent::SnapshotEnd(FeedProgress::new(self.cursor)));
         }
         Ok(())
     }
@@ -304,7 +294,7 @@ impl Feed {
         }
         self.reauthorize().await?;
         if interrupt == Interrupt::Heartbeat {
-            self.push("heartbeat", Some(self.cursor), &json!({"sequence": self.cursor}));
+            self.push(Some(self.cursor), &FeedEvent::Heartbeat(FeedProgress::new(self.cursor)));
         }
         Ok(())
     }
@@ -350,22 +340,19 @@ impl Feed {
         let asked = self.query.collection.as_deref().is_none_or(|name| name == id.collection());
         let may_read = self.caller.may_read(id.collection());
         if asked && may_read && id.key().starts_with(&self.query.prefix) {
-            let mut change = Change {
-                sequence: summary.sequence,
-                scope: id.scope().to_string(),
-                collection: id.collection(),
-                key: id.key(),
-                etag: summary.etag.to_string(),
-                deleted: summary.deleted,
-                value: None,
-            };
+            let mut change = describe(summary, mem::take(&mut self.spare));
             let with_value = self.query.values && !summary.deleted;
             let permit = if with_value { Some(self.api.handle.value_permit().await?) } else { None };
             if with_value {
                 fill_value(&self.api, summary, &mut change).await?;
             }
-            let event = self.event_id(summary.sequence);
-            push(self.out.buffer(), "change", Some(event), &change);
+            let event = FeedEvent::Change(change);
+            let id = self.event_id(summary.sequence);
+            push(self.out.buffer(), Some(id), &event);
+            if let FeedEvent::Change(change) = event {
+                self.spare = change;
+                self.spare.value = None;
+            }
             drop(permit);
         }
         self.cursor = summary.sequence;
@@ -385,18 +372,33 @@ impl Feed {
 
     /// Without `sequence`, the reader keeps its last event id.
     fn push_reset(&mut self, reason: &'static str, sequence: Option<u64>) {
-        let data = json!({"reason": reason, "sequence": self.cursor, "buffer": FEED_EVENTS_MAX});
-        self.push("reset", sequence, &data);
+        let mut reset = FeedReset::default();
+        (reset.reason, reset.sequence, reset.buffer) = (reason.to_owned(), self.cursor, FEED_EVENTS_MAX);
+        self.push(sequence, &FeedEvent::Reset(reset));
     }
 
-    fn push(&mut self, name: &str, sequence: Option<u64>, data: &impl Serialize) {
+    fn push(&mut self, sequence: Option<u64>, event: &FeedEvent) {
         let id = sequence.map(|sequence| self.event_id(sequence));
-        push(self.out.buffer(), name, id, data);
+        push(self.out.buffer(), id, event);
     }
 }
 
+/// Overwrites `change`, so that an event allocates nothing.
+fn describe(summary: &Summary, mut change: DocumentChange) -> DocumentChange {
+    let set = |text: &mut String, to: &dyn fmt::Display| {
+        text.clear();
+        let _ = write!(text, "{to}");
+    };
+    set(&mut change.scope, summary.id.scope());
+    set(&mut change.etag, &summary.etag);
+    summary.id.collection().clone_into(&mut change.collection);
+    summary.id.key().clone_into(&mut change.key);
+    (change.sequence, change.deleted) = (summary.sequence, summary.deleted);
+    change
+}
+
 /// The value may be newer than the change, so the etag is updated too.
-async fn fill_value(api: &Shared, summary: &Summary, change: &mut Change<'_>) -> Result<(), End> {
+async fn fill_value(api: &Shared, summary: &Summary, change: &mut DocumentChange) -> Result<(), End> {
     match api.handle.read(summary.id.clone(), false).await? {
         Ok(view) => {
             change.etag = view.summary.etag.to_string();
@@ -415,14 +417,14 @@ async fn fill_value(api: &Shared, summary: &Summary, change: &mut Change<'_>) ->
     Ok(())
 }
 
-fn push(out: &mut Vec<u8>, name: &str, id: Option<EventId>, data: &impl Serialize) {
+fn push(out: &mut Vec<u8>, id: Option<EventId>, event: &FeedEvent) {
     // These writes cannot fail, and compact JSON has no line breaks.
-    let _ = writeln!(out, "event: {name}");
+    let _ = writeln!(out, "event: {}", event.name());
     if let Some(id) = id {
         let _ = writeln!(out, "id: {id}");
     }
     out.extend_from_slice(b"data: ");
-    let _ = serde_json::to_writer(&mut *out, data);
+    let _ = serde_json::to_writer(&mut *out, event);
     out.extend_from_slice(b"\n\n");
 }
 
@@ -479,11 +481,13 @@ mod tests {
     #[test]
     fn an_event_is_framed_on_lines_of_its_own() {
         let mut out = Vec::new();
-        push(&mut out, "change", EventId::parse(&format!("{RUN}-1")), &json!({"key": "a\nb"}));
-        let expected = format!("event: change\nid: {RUN}-1\ndata: {{\"key\":\"a\\nb\"}}\n\n");
-        assert_eq!(out, expected.as_bytes());
+        let mut reset = FeedReset::default();
+        reset.reason = "a\nb".to_owned();
+        push(&mut out, EventId::parse(&format!("{RUN}-1")), &FeedEvent::Reset(reset));
+        let data = r#"{"buffer":0,"reason":"a\nb","sequence":0}"#;
+        assert_eq!(out, format!("event: reset\nid: {RUN}-1\ndata: {data}\n\n").as_bytes());
         out.clear();
-        push(&mut out, "reset", None, &json!({}));
-        assert_eq!(out, b"event: reset\ndata: {}\n\n");
+        push(&mut out, None, &FeedEvent::Heartbeat(FeedProgress::new(7)));
+        assert_eq!(out, b"event: heartbeat\ndata: {\"sequence\":7}\n\n");
     }
 }

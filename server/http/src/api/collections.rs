@@ -6,10 +6,9 @@ use axum::extract::State;
 use axum::http::Uri;
 use axum::routing::get;
 use axum::{Extension, Json};
+use knot_api::documents::{CollectionList, CollectionRow, CollectionsQuery};
 use knot_domain::accounts::{Caller, OWN_COLLECTIONS, Permission};
 use knot_engine::documents::Scope;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 
 use super::error::ApiError;
 use super::operation::{self as op, Needs, Operation};
@@ -25,44 +24,25 @@ pub(super) fn operations() -> [Operation; 1] {
         .gives::<CollectionList>()]
 }
 
-#[derive(Default, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct CollectionsQuery {
-    /// True by default.
-    sizes: Option<bool>,
-}
-
-#[derive(Serialize, JsonSchema)]
-struct CollectionList {
-    data: Vec<CollectionRow>,
-}
-
-#[derive(Serialize, JsonSchema)]
-struct CollectionRow {
-    name: String,
-    zone: Option<String>,
-    documents: usize,
-    /// Includes history, before compression. Null until measured.
-    bytes: Option<u64>,
-}
-
 async fn list(
     State(api): State<Shared>,
     Extension(by): Extension<Caller>,
     uri: Uri,
 ) -> Result<Json<CollectionList>, ApiError> {
-    let CollectionsQuery { sizes } = query::parse(&uri)?;
+    let CollectionsQuery { sizes, .. } = query::parse(&uri)?;
     api.leaf_role.ensure_all_fetched().await?;
     let sizes = if sizes == Some(false) { None } else { Some(api.handle.collection_sizes(SIZES_TIMEOUT).await?) };
-    let mut data = Vec::new();
+    let mut list = CollectionList::default();
     for (scope, zone) in [(Scope::Global, None), (Scope::Zone(api.zone.clone()), Some(api.zone.to_string()))] {
         let wanted = scope.clone();
         for (name, documents) in api.handle.look(move |engine, _| engine.collections(&wanted)).await? {
             if !name.starts_with(OWN_COLLECTIONS) && by.may_read(&name) {
-                let bytes = sizes.as_ref().and_then(|sizes| sizes.bytes(&scope, &name));
-                data.push(CollectionRow { name: name.to_string(), zone: zone.clone(), documents, bytes });
+                let mut row = CollectionRow::default();
+                row.bytes = sizes.as_ref().and_then(|sizes| sizes.bytes(&scope, &name));
+                (row.name, row.zone, row.documents) = (name.to_string(), zone.clone(), documents);
+                list.data.push(row);
             }
         }
     }
-    Ok(Json(CollectionList { data }))
+    Ok(Json(list))
 }

@@ -8,25 +8,30 @@ use axum::extract::{Request, State};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete as on_delete, get as on_get, patch as on_patch, put as on_put};
+use knot_api::changes::ChangesQuery;
+use knot_api::documents::{
+    ConflictSide, ConflictView, DocumentPage, EditQuery, FieldConflict, INCREMENT, Increment, JSON_PATCH, ListQuery,
+    MERGE_PATCH, PAGE_ROWS_MAX, REPLICAS_MAX, ReadQuery, WriteResult,
+};
 use knot_domain::accounts::{Caller, Permission};
-use knot_engine::documents::{CHANGE_DEPS_MAX, DocumentId, Edit, Scope};
+use knot_engine::documents::{CHANGE_DEPS_MAX, Conflict, DocumentId, Edit, Scope};
 use knot_engine::membership::{MEMBERS_MAX, Status};
 use knot_engine::{ChangeHash, EditRequest, Edited, Etag, Precondition, ReadError};
-use knot_node::hooks::Defect;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
-use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 
 use super::error::{ApiError, RequestError};
 use super::leaves::ClusterWait;
-use super::limits::{REPLICAS_TIMEOUT_DEFAULT, REPLICAS_TIMEOUT_MAX};
+use super::limits::{LIMIT_MAX, REPLICAS_TIMEOUT_DEFAULT, REPLICAS_TIMEOUT_MAX};
 use super::operation::{self as op, Needs, Operation};
 use super::path::{Resource, ensure_addressable, resource};
-use super::query::{self, ChangesQuery, EditQuery, ListQuery, ReadQuery};
 use super::state::{Api, Shared};
-use super::{body, changes, etag, history, idempotency, list};
+use super::{body, changes, etag, history, idempotency, list, query};
 
 const TAG: &str = "Documents";
+
+// The OpenAPI document publishes the limits of `knot_api`, and the handlers enforce ours.
+const _: () = assert!(REPLICAS_MAX == MEMBERS_MAX && PAGE_ROWS_MAX == LIMIT_MAX);
 
 pub(super) fn operations() -> Vec<Operation> {
     const C: Needs = Needs::Collection;
@@ -44,7 +49,7 @@ pub(super) fn operations() -> Vec<Operation> {
         operations.extend([
             op::get(collection, TAG, "List a collection", C, || on_get(list::list))
                 .query::<ListQuery>()
-                .gives::<list::Listed>(),
+                .gives::<DocumentPage>(),
             op::get(document, TAG, "Read a document or its history", C, || on_get(get))
                 .conditional()
                 .query::<ReadQuery>()
@@ -55,23 +60,23 @@ pub(super) fn operations() -> Vec<Operation> {
                 .takes_idempotency_key()
                 .query::<EditQuery>()
                 .takes::<Map<String, Value>>()
-                .gives::<EditAnswer>()
+                .gives::<WriteResult>()
                 .also(201)
                 .also(202),
             op::patch(document, TAG, "Patch a document", C, || on_patch(patch))
                 .conditional()
                 .takes_idempotency_key()
                 .query::<EditQuery>()
-                .takes_as::<Map<String, Value>>("application/merge-patch+json")
-                .takes_as::<JsonPatch>("application/json-patch+json")
-                .takes_as::<Increment>("application/vnd.knot.increment+json")
-                .gives::<EditAnswer>()
+                .takes_as::<Map<String, Value>>(MERGE_PATCH)
+                .takes_as::<JsonPatch>(JSON_PATCH)
+                .takes_as::<Increment>(INCREMENT)
+                .gives::<WriteResult>()
                 .also(201)
                 .also(202),
             op::delete(document, TAG, "Delete a document", C, || on_delete(delete))
                 .conditional()
                 .query::<EditQuery>()
-                .gives::<EditAnswer>()
+                .gives::<WriteResult>()
                 .also(202),
         ]);
     }
@@ -99,23 +104,6 @@ impl JsonSchema for JsonPatch {
     }
 }
 
-/// A counter increment.
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct Increment {
-    pointer: String,
-    by: i64,
-}
-
-/// The result of an edit.
-#[derive(Serialize, JsonSchema)]
-struct EditAnswer {
-    etag: String,
-    created: bool,
-    changed: bool,
-    held_by: usize,
-}
-
 pub(super) async fn put(State(api): State<Shared>, request: Request) -> Result<Response, ApiError> {
     edit(&api, request, async |api, headers, body| Ok(Edit::Put(body::json(api, headers, body).await?))).await
 }
@@ -128,7 +116,7 @@ pub(super) async fn patch(State(api): State<Shared>, request: Request) -> Result
             Patch::Merge => Edit::MergePatch(value),
             Patch::Json => Edit::JsonPatch(value),
             Patch::Increment => {
-                let Ok(Increment { pointer, by }) = serde_json::from_value(value) else {
+                let Ok(Increment { pointer, by, .. }) = serde_json::from_value(value) else {
                     return Err(
                         RequestError::BadBody("send {\"pointer\": \"/visits\", \"by\": 1}, with an integer").into()
                     );
@@ -169,10 +157,9 @@ async fn edit(
         idempotency::key(&parts.headers)?
     };
     let (replicas, timeout) = durability(query::parse(&parts.uri)?)?;
-    let precondition = match etag::precondition(&parts.headers)? {
-        _ if parts.method == Method::PATCH && api.accounts.has(Defect::ConditionUnchecked) => Precondition::default(),
-        precondition => precondition,
-    };
+    let precondition = etag::precondition(&parts.headers)?;
+    #[cfg(feature = "planted")]
+    let precondition = plant_unchecked_condition(api, &parts.method, precondition);
     let edit = form(api, &parts.headers, body).await?;
     let mut request = EditRequest { document, edit, precondition, replicas, timeout };
     let Some(caller) = parts.extensions.get::<Caller>() else { return Err(ApiError::Unauthorized) };
@@ -183,6 +170,12 @@ async fn edit(
     }
     let [outcome] = outcome;
     Ok(edited(outcome?))
+}
+
+#[cfg(feature = "planted")]
+fn plant_unchecked_condition(api: &Api, method: &Method, precondition: Precondition) -> Precondition {
+    let is_planted = method == Method::PATCH && api.accounts.has(knot_node::hooks::Defect::ConditionUnchecked);
+    if is_planted { Precondition::default() } else { precondition }
 }
 
 pub(super) fn durability(query: EditQuery) -> Result<(usize, Duration), ApiError> {
@@ -210,17 +203,14 @@ pub(super) fn status(edited: &Edited) -> StatusCode {
 }
 
 fn edited(edited: Edited) -> Response {
-    let answer = EditAnswer {
-        etag: edited.etag.to_string(),
-        created: edited.created,
-        changed: edited.changed,
-        held_by: edited.held_by,
-    };
+    let mut answer = WriteResult::default();
+    answer.etag = edited.etag.to_string();
+    (answer.created, answer.changed, answer.held_by) = (edited.created, edited.changed, edited.held_by);
     (status(&edited), [(header::ETAG, etag::header(edited.etag))], axum::Json(answer)).into_response()
 }
 
 async fn read(api: &Api, id: DocumentId, uri: &Uri, headers: &HeaderMap) -> Result<Response, ApiError> {
-    let ReadQuery { conflicts, at } = query::parse(uri)?;
+    let ReadQuery { conflicts, at, .. } = query::parse(uri)?;
     ensure_held(api, id.scope()).await?;
     api.leaf_role.ensure_document(&id, false).await?;
     if let Some(at) = at {
@@ -252,11 +242,16 @@ async fn read(api: &Api, id: DocumentId, uri: &Uri, headers: &HeaderMap) -> Resu
         return Ok(response);
     }
     let body = if conflicts {
-        json!({"value": view.value, "conflicts": view.conflicts, "revived": view.summary.revived})
+        let conflicts = view.conflicts.into_iter().map(field_conflict).collect();
+        axum::Json(ConflictView::new(view.value, conflicts, view.summary.revived)).into_response()
     } else {
-        view.value
+        axum::Json(view.value).into_response()
     };
-    Ok(([(header::ETAG, etag::header(current))], axum::Json(body)).into_response())
+    Ok(([(header::ETAG, etag::header(current))], body).into_response())
+}
+
+fn field_conflict(Conflict { pointer, values }: Conflict) -> FieldConflict {
+    FieldConflict::new(pointer, values.into_iter().map(|side| ConflictSide::new(side.node, side.value)).collect())
 }
 
 /// Resolves comma-separated change hashes or prefixes.
@@ -337,9 +332,9 @@ impl Patch {
         let value = headers.get(header::CONTENT_TYPE).map(HeaderValue::to_str)?.ok()?;
         let essence = value.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
         match essence.as_str() {
-            "application/merge-patch+json" => Some(Self::Merge),
-            "application/json-patch+json" => Some(Self::Json),
-            "application/vnd.knot.increment+json" => Some(Self::Increment),
+            MERGE_PATCH => Some(Self::Merge),
+            JSON_PATCH => Some(Self::Json),
+            INCREMENT => Some(Self::Increment),
             _ => None,
         }
     }

@@ -9,6 +9,7 @@ use std::borrow::Cow;
 
 use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use knot_api::error::{AuthFailure, ErrorBody};
 use knot_domain::accounts::{AccountError, Permission, Refusal};
 use knot_engine::documents::{EditRefused, JSON_DEPTH_MAX, JSON_NODES_MAX, NameError};
 use knot_engine::{EditError, Etag, ReadError, ReviewError};
@@ -149,11 +150,7 @@ fn parts(status: StatusCode, error: impl Into<Cow<'static, str>>, hint: impl Int
 
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
-        let (status, error, hint) = self.parts();
-        let mut body = json!({"error": error, "hint": hint});
-        if let (Some(object), Some((name, value))) = (body.as_object_mut(), self.detail()) {
-            object.insert(name.to_owned(), value);
-        }
+        let (status, body) = self.body();
         let mut response = (status, axum::Json(body)).into_response();
         for (name, value) in self.headers(status) {
             response.headers_mut().insert(name, value);
@@ -165,8 +162,8 @@ impl IntoResponse for ApiError {
 impl ApiError {
     /// A serialized response, for closing a connection before a request is parsed.
     pub(super) fn raw(&self) -> Vec<u8> {
-        let (status, error, hint) = self.parts();
-        let body = json!({"error": error, "hint": hint}).to_string();
+        let (status, body) = self.body();
+        let body = json!(body).to_string();
         let retry = if status == StatusCode::SERVICE_UNAVAILABLE { "retry-after: 5\r\n" } else { "" };
         let length = body.len();
         let head = format!(
@@ -276,15 +273,25 @@ impl ApiError {
         }
     }
 
-    /// An extra field for the JSON body.
-    fn detail(&self) -> Option<(&'static str, serde_json::Value)> {
+    fn body(&self) -> (StatusCode, ErrorBody) {
+        let (status, error, hint) = self.parts();
+        let mut body = ErrorBody::new(error, hint);
+        body.auth = self.auth_failure();
+        body.etag = self.current_etag().map(|state| state.map(|etag| etag.to_string()));
         if let Self::Misdirected { urls, .. } = self {
-            return Some(("urls", json!(urls)));
+            body.urls = Some(urls.clone());
         }
         if let Self::Causal(error) = self {
-            return Some(("causal", json!(causal::code(*error))));
+            body.causal = Some(causal::refusal(*error));
         }
-        self.current_etag().map(|state| ("etag", json!(state.map(|etag| etag.to_string()))))
+        (status, body)
+    }
+
+    fn auth_failure(&self) -> Option<AuthFailure> {
+        if *self == Self::Refused(Refusal::WrongPassword) {
+            return Some(AuthFailure::WrongPassword);
+        }
+        (*self == Self::Unauthorized).then_some(AuthFailure::Required)
     }
 
     /// The ETag to retry with. `Some(None)` means the document does not exist.
@@ -301,7 +308,7 @@ impl ApiError {
     fn headers(&self, status: StatusCode) -> Vec<(HeaderName, HeaderValue)> {
         let mut headers = Vec::new();
         let mut add = |name, value| headers.push((name, HeaderValue::from_static(value)));
-        if matches!(self, Self::Unauthorized | Self::Refused(Refusal::WrongPassword)) {
+        if self.auth_failure().is_some() {
             add(header::WWW_AUTHENTICATE, "Bearer");
         }
         if *self == Self::HistoryIsReadOnly {

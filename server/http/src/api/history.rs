@@ -7,39 +7,25 @@ use axum::body::{Body, Bytes};
 use axum::http::{HeaderValue, Uri, header};
 use axum::response::{IntoResponse, Response};
 use futures_util::stream;
+use knot_api::documents::{HistoryPage, HistoryQuery, RecordedChange};
 use knot_domain::accounts::Accounts;
 use knot_engine::documents::DocumentId;
 use knot_engine::{HistoryEntry, ReadError};
 use knot_node::handle::Handle;
-use serde::Serialize;
 use serde_json::json;
 
 use super::documents::ensure_held;
 use super::error::{ApiError, RequestError};
 use super::limits::LIMIT_MAX;
-use super::query::{self, HistoryQuery};
+use super::query;
 use super::state::Api;
 
 /// Changes per read.
 const PART: u32 = 500;
 const LIMIT_DEFAULT: u32 = 100;
 
-#[derive(Serialize)]
-struct Version {
-    #[serde(flatten)]
-    change: HistoryEntry,
-    editor_name: Option<String>,
-}
-
-impl Version {
-    fn new(accounts: &Accounts, change: HistoryEntry) -> Self {
-        let editor_name = change.editor.as_ref().map(|editor| accounts.editor_name(editor));
-        Self { change, editor_name }
-    }
-}
-
 pub(super) async fn get(api: &Api, id: DocumentId, uri: &Uri) -> Result<Response, ApiError> {
-    let HistoryQuery { limit, before } = query::parse(uri)?;
+    let HistoryQuery { limit, before, .. } = query::parse(uri)?;
     let limit_max = u32::try_from(LIMIT_MAX).unwrap_or(u32::MAX);
     if limit.is_some_and(|limit| !(1..=limit_max).contains(&limit)) {
         return Err(RequestError::BadQuery(format!("limit must be 1 to {limit_max}")).into());
@@ -67,9 +53,22 @@ async fn kept(api: &Api, id: &DocumentId) -> Result<Range<u32>, ApiError> {
 async fn page(api: &Api, id: DocumentId, limit: u32, before: u32) -> Result<Response, ApiError> {
     let first = before.saturating_sub(limit);
     let changes = api.handle.history_part(id.clone(), first..before).await??;
-    let start = kept(api, &id).await?.start;
-    let data: Vec<Version> = changes.into_iter().map(|change| Version::new(&api.accounts, change)).collect();
-    Ok(axum::Json(json!({ "data": data, "next": (first > start).then_some(first), "start": start })).into_response())
+    let mut page = HistoryPage::default();
+    page.start = kept(api, &id).await?.start;
+    page.next = (first > page.start).then_some(first);
+    page.data = changes.into_iter().map(|change| recorded(&api.accounts, change)).collect();
+    // `json!` sorts the fields, which is the published order of a page.
+    Ok(axum::Json(json!(page)).into_response())
+}
+
+fn recorded(accounts: &Accounts, change: HistoryEntry) -> RecordedChange {
+    let HistoryEntry { hash, deps, node, editor, actor, seq, time, kind, bytes, quarantine, dropped } = change;
+    let mut row = RecordedChange::default();
+    row.editor_name = editor.as_ref().map(|editor| accounts.editor_name(editor));
+    (row.hash, row.deps, row.node, row.editor, row.actor) = (hash, deps, node, editor, actor);
+    (row.seq, row.time, row.kind, row.bytes) = (seq, time, kind.to_owned(), bytes);
+    (row.quarantine, row.dropped) = (quarantine, dropped);
+    row
 }
 
 /// Streams all changes. Reads the first batch eagerly, so that an error can set the status.
@@ -122,7 +121,7 @@ impl Parts {
                 json.push(b',');
             }
             // Serializing rows to memory cannot fail.
-            let _ = serde_json::to_writer(&mut json, &Version::new(&self.accounts, change));
+            let _ = serde_json::to_writer(&mut json, &recorded(&self.accounts, change));
         }
         self.left.start = end;
         if self.left.is_empty() {

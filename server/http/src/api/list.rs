@@ -1,6 +1,7 @@
 //! Lists a collection in key order.
 //!
-//! Pages are streamed: a request buffers only [`CHUNK_BYTES`] plus the documents being read.
+//! A page has the form of [`DocumentPage`](knot_api::documents::DocumentPage), but is
+//! streamed: a request buffers only [`CHUNK_BYTES`] plus the documents being read.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::mem;
@@ -10,10 +11,10 @@ use axum::extract::State;
 use axum::http::{HeaderValue, Uri, header};
 use axum::response::{IntoResponse, Response};
 use futures_util::stream;
+use knot_api::documents::{ListQuery, ListedDocument};
 use knot_engine::documents::DocumentId;
 use knot_engine::{ReadError, Summary};
 use knot_node::handle::Handle;
-use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::Value;
 use tokio::task::JoinSet;
@@ -21,9 +22,8 @@ use tokio::task::JoinSet;
 use super::documents::ensure_held;
 use super::error::{ApiError, RequestError};
 use super::limits::LIMIT_MAX;
-use super::query::{self, ListQuery};
 use super::state::Shared;
-use super::{path, timestamp};
+use super::{path, query, timestamp};
 
 pub(super) const LIMIT_DEFAULT: usize = 100;
 /// Damaged entries scanned per page.
@@ -36,33 +36,14 @@ const READS_FIRST: usize = 4;
 const READS_MAX: usize = 16;
 /// Target size of a batch of reads, estimated from the previous batch.
 const READS_BYTES: usize = 256 << 10;
-
-/// A page of documents.
-#[derive(JsonSchema)]
-#[expect(dead_code, reason = "only used for its schema")]
-pub(super) struct Listed {
-    data: Vec<Entry<'static>>,
-    /// The `after` value for the next page, or null.
-    next: Option<String>,
-    /// Keys skipped because they are damaged on this server. Omitted if empty.
-    #[schemars(default)]
-    damaged: Vec<String>,
-}
-
-#[derive(Serialize, JsonSchema)]
-struct Entry<'a> {
-    key: &'a str,
-    etag: String,
-    modified: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    value: Option<Value>,
-}
+/// Fits an entry with a short key and a small value, so that its buffer need not grow.
+const ENTRY_BYTES: usize = 256;
 
 pub(super) async fn list(State(api): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
     let (scope, collection) = path::collection(uri.path())?;
     ensure_held(&api, &scope).await?;
     api.leaf_role.ensure_fetched(&scope, &collection, false).await?;
-    let ListQuery { prefix, after, limit, values } = query::parse(&uri)?;
+    let ListQuery { prefix, after, limit, values, .. } = query::parse(&uri)?;
     let limit = limit.unwrap_or(LIMIT_DEFAULT);
     if !(1..=LIMIT_MAX).contains(&limit) {
         return Err(RequestError::BadQuery(format!("limit must be 1 to {LIMIT_MAX}")).into());
@@ -252,9 +233,9 @@ async fn read_one(handle: &Handle, id: DocumentId) -> Result<Option<Vec<u8>>, Ap
 }
 
 fn entry(summary: &Summary, value: Option<Value>) -> Result<Vec<u8>, ApiError> {
-    let (key, modified) = (summary.id.key(), timestamp::rfc3339(summary.modified));
-    let mut json = Vec::new();
-    write(&mut json, &Entry { key, etag: summary.etag.to_string(), modified, value })?;
+    let (key, modified) = (summary.id.key().to_owned(), timestamp::rfc3339(summary.modified));
+    let mut json = Vec::with_capacity(ENTRY_BYTES);
+    write(&mut json, &ListedDocument::new(key, summary.etag.to_string(), modified, value))?;
     Ok(json)
 }
 

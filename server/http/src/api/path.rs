@@ -4,6 +4,7 @@
 //! except that a trailing literal `/history` selects the history.
 
 use knot_engine::documents::{COLLECTION_BYTES_MAX, DocumentId, NameError, Scope, ZONE_BYTES_MAX, is_label};
+use percent_encoding::percent_decode_str;
 
 use super::error::{ApiError, RequestError};
 
@@ -56,36 +57,18 @@ fn scope(path: &str) -> Result<(Scope, &str), ApiError> {
 }
 
 pub(crate) fn decode(text: &str) -> Result<String, ApiError> {
-    const ESCAPE: RequestError = RequestError::BadPath("a % in the path is not followed by two hexadecimal digits");
-    let mut bytes = Vec::with_capacity(text.len());
-    let mut rest = text.bytes();
-    while let Some(byte) = rest.next() {
-        bytes.push(if byte == b'%' {
-            let high = rest.next().and_then(digit).ok_or(ESCAPE)?;
-            let low = rest.next().and_then(digit).ok_or(ESCAPE)?;
-            high << 4 | low
-        } else {
-            byte
-        });
+    // `percent_decode_str` would keep a malformed escape as it is.
+    let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
+    if !text.split('%').skip(1).all(is_escape) {
+        return Err(RequestError::BadPath("a % in the path is not followed by two hexadecimal digits").into());
     }
-    String::from_utf8(bytes).map_err(|_| RequestError::BadPath("the path is not UTF-8 when decoded").into())
+    let decoded = percent_decode_str(text).decode_utf8();
+    Ok(decoded.map_err(|_| RequestError::BadPath("the path is not UTF-8 when decoded"))?.into_owned())
 }
 
 /// Percent-encodes all but RFC 3986 unreserved characters.
 pub fn encode(text: &str) -> String {
-    let mut encoded = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~') {
-            encoded.push(char::from(byte));
-        } else {
-            encoded.push_str(&format!("%{byte:02X}"));
-        }
-    }
-    encoded
-}
-
-fn digit(byte: u8) -> Option<u8> {
-    char::from(byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok())
+    knot_api::documents::percent_encode(text)
 }
 
 #[cfg(test)]
@@ -138,6 +121,8 @@ mod tests {
             "/api/documents/users/%",
             "/api/documents/users/%2",
             "/api/documents/users/%zz",
+            "/api/documents/users/%%41",
+            "/api/documents/users/%4%41",
             "/api/documents/users/%FF",
         ] {
             assert!(matches!(resource(path), Err(ApiError::Request(RequestError::BadPath(_)))), "{path}");

@@ -2,7 +2,6 @@
 
 use axum::extract::Query;
 use axum::http::Uri;
-use knot_engine::membership::MEMBERS_MAX;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -10,65 +9,10 @@ use serde::de::DeserializeOwned;
 use super::error::{ApiError, RequestError};
 use super::limits::LIMIT_MAX;
 
-/// Edit options.
-#[derive(Debug, Default, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct EditQuery {
-    /// Number of peers that must persist the edit.
-    #[schemars(range(max = MEMBERS_MAX))]
-    pub(super) w: Option<usize>,
-    /// Replication timeout in milliseconds.
-    #[schemars(range(max = 60_000))]
-    pub(super) timeout: Option<u64>,
-}
-
-/// Read options.
-#[derive(Debug, Default, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct ReadQuery {
-    #[serde(default)]
-    pub(super) conflicts: bool,
-    /// Version to read: comma-separated change hashes or prefixes.
-    pub(super) at: Option<String>,
-}
-
 /// No parameters.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct NoQuery {}
-
-/// Listing options.
-#[derive(Debug, Default, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct ListQuery {
-    #[serde(default)]
-    pub(super) prefix: String,
-    pub(super) after: Option<String>,
-    #[schemars(range(min = 1, max = LIMIT_MAX))]
-    pub(super) limit: Option<usize>,
-    pub(super) values: Option<bool>,
-}
-
-/// History pagination.
-#[derive(Debug, Default, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct HistoryQuery {
-    #[schemars(range(min = 1, max = LIMIT_MAX))]
-    pub(super) limit: Option<u32>,
-    pub(super) before: Option<u32>,
-}
-
-/// Change feed options.
-#[derive(Debug, Default, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub(super) struct ChangesQuery {
-    pub(super) since: Option<String>,
-    pub(super) collection: Option<String>,
-    #[serde(default)]
-    pub(super) prefix: String,
-    #[serde(default)]
-    pub(super) values: bool,
-}
 
 /// Entry pagination.
 #[derive(Debug, Default, Deserialize, JsonSchema)]

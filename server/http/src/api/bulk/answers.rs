@@ -11,17 +11,15 @@ use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use futures_util::future::BoxFuture;
 use futures_util::stream;
+use knot_api::bulk::{BulkQuery, BulkSummary, JSON_LINES, RecordResult};
 use knot_engine::documents::DocumentId;
 use knot_engine::{EditError, Edited};
 use knot_node::handle::GroupOutcomes;
 use serde::Serialize;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
-use super::options::BulkQuery;
 use crate::api::error::{ApiError, RequestError};
 use crate::import::{Counts, Problem};
-
-pub(super) const MEDIA_TYPE: &str = "application/x-ndjson";
 
 pub(super) struct Group {
     pub(super) lines: Vec<Line>,
@@ -33,32 +31,6 @@ pub(super) struct Line {
     pub(super) number: u64,
     pub(super) document: Result<DocumentId, Problem>,
     pub(super) is_delete: bool,
-}
-
-#[derive(Default, Serialize)]
-struct Answer<'a> {
-    line: u64,
-    index: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    key: Option<&'a str>,
-    status: u16,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    etag: Option<String>,
-    #[serde(flatten)]
-    problem: Option<Problem>,
-}
-
-#[derive(Serialize)]
-struct LastLine<'a> {
-    done: bool,
-    #[serde(flatten)]
-    counts: Counts,
-    warnings: &'a [String],
-    /// The causal token. The header's token lacks the later records if the response began early.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    causal: Option<String>,
-    #[serde(flatten)]
-    problem: Option<Problem>,
 }
 
 pub(super) struct Answers {
@@ -100,7 +72,7 @@ impl Answers {
             let chunks = stream::poll_fn(move |context| {
                 waiting.poll_recv(context).map(|next| next.map(|(chunk, _permit)| Ok::<_, Infallible>(chunk)))
             });
-            Ok(([(header::CONTENT_TYPE, MEDIA_TYPE)], Body::from_stream(chunks)).into_response())
+            Ok(([(header::CONTENT_TYPE, JSON_LINES)], Body::from_stream(chunks)).into_response())
         };
         (answers, response)
     }
@@ -119,8 +91,9 @@ impl Answers {
             }
             let (mut outcomes, mut chunk) = (outcomes.into_iter(), Vec::new());
             for line in &lines {
-                let answer = self.answer(line, &mut outcomes);
-                if !self.errors_only || answer.problem.is_some() {
+                let mut answer = self.answer(line, &mut outcomes);
+                if !self.errors_only || answer.error.is_some() {
+                    answer.key = line.document.as_ref().ok().map(|document| document.key().to_owned());
                     write_line(&mut chunk, &answer);
                 }
             }
@@ -135,25 +108,36 @@ impl Answers {
     }
 
     /// An error before the first record sets the status instead.
-    pub(super) fn finish(self, result: Result<(), ApiError>, warnings: &[String], causal: Option<String>) {
-        let problem = result.as_ref().err().map(ApiError::parts).map(|(_, error, hint)| Problem { error, hint });
+    pub(super) fn finish(self, result: Result<(), ApiError>, warnings: Vec<String>, causal: Option<String>) {
+        let mut summary = BulkSummary::default();
+        (summary.done, summary.warnings, summary.causal) = (result.is_ok(), warnings, causal);
+        Counts {
+            created: summary.created,
+            changed: summary.changed,
+            unchanged: summary.unchanged,
+            deleted: summary.deleted,
+            failed: summary.failed,
+            unreplicated: summary.unreplicated,
+        } = self.counts;
+        if let Err((_, error, hint)) = result.as_ref().map_err(ApiError::parts) {
+            (summary.error, summary.hint) = (Some(error.into()), Some(hint.into()));
+        }
         let mut chunk = Vec::new();
-        write_line(&mut chunk, &LastLine { done: result.is_ok(), counts: self.counts, warnings, causal, problem });
+        write_line(&mut chunk, &summary);
         let _ = self.chunks.send((chunk, None));
         if let (Err(error), 0) = (result, self.counts.total()) {
             let _ = self.refusal.send(error);
         }
     }
 
-    fn answer<'a>(
-        &mut self,
-        line: &'a Line,
-        outcomes: &mut impl Iterator<Item = Result<Edited, EditError>>,
-    ) -> Answer<'a> {
-        let (counts, key) = (&mut self.counts, line.document.as_ref().ok().map(DocumentId::key));
-        let mut answer = Answer { line: line.number, index: counts.total(), key, status: 200, ..Answer::default() };
+    /// Leaves out the key, which only a written line needs.
+    fn answer(&mut self, line: &Line, outcomes: &mut impl Iterator<Item = Result<Edited, EditError>>) -> RecordResult {
+        let (counts, mut answer) = (&mut self.counts, RecordResult::default());
+        (answer.line, answer.index, answer.status) = (line.number, counts.total(), 200);
         match line.document.as_ref().map(|_| outcomes.next().expect("each edit has an outcome")) {
-            Err(problem) => (answer.status, answer.problem) = (400, Some(problem.clone())),
+            Err(Problem { error, hint }) => {
+                (answer.status, answer.error, answer.hint) = (400, Some(error.to_string()), Some(hint.to_string()));
+            }
             // Repeating a request must be harmless.
             Ok(Err(EditError::NotFound | EditError::Gone)) if line.is_delete => counts.unchanged += 1,
             Ok(Err(EditError::Precondition { .. })) => {
@@ -162,7 +146,7 @@ impl Answers {
             }
             Ok(Err(error)) => {
                 let (status, error, hint) = ApiError::Edit(error).parts();
-                (answer.status, answer.problem) = (status.as_u16(), Some(Problem { error, hint }));
+                (answer.status, answer.error, answer.hint) = (status.as_u16(), Some(error.into()), Some(hint.into()));
             }
             Ok(Ok(edited)) => {
                 match edited {
@@ -176,7 +160,7 @@ impl Answers {
                 answer.etag = (self.has_etags && !self.errors_only).then(|| edited.etag.to_string());
             }
         }
-        counts.failed += u64::from(answer.problem.is_some());
+        counts.failed += u64::from(answer.error.is_some());
         answer
     }
 

@@ -1,6 +1,7 @@
 //! Errors of requests with causal tokens. None of these requests has had an effect.
 
 use axum::http::StatusCode;
+use knot_api::error::CausalRefusal;
 use knot_node::handle::CausalError;
 
 use super::{ErrorParts, parts};
@@ -21,13 +22,13 @@ pub(super) fn describe(error: CausalError) -> ErrorParts {
 }
 
 /// The `causal` field of the response.
-pub(super) fn code(error: CausalError) -> &'static str {
+pub(super) fn refusal(error: CausalError) -> CausalRefusal {
     if matches!(error, CausalError::Invalid(_)) {
-        "invalid"
+        CausalRefusal::Invalid
     } else if error == CausalError::Behind {
-        "behind"
+        CausalRefusal::Behind
     } else {
-        "busy"
+        CausalRefusal::Busy
     }
 }
 

@@ -1,0 +1,167 @@
+//! The documents of one collection.
+
+use std::marker::PhantomData;
+
+use hyper::Method;
+use hyper::header::ETAG;
+use knot_api::documents::{
+    ConflictView, DocumentPage, HistoryPage, HistoryQuery, INCREMENT, Increment, JSON_PATCH, ListQuery, MERGE_PATCH,
+    ReadQuery, collection_path, document_path,
+};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use crate::client::Client;
+use crate::error::{Error, ErrorKind};
+use crate::request::ApiRequest;
+use crate::write::Write;
+
+/// Reads and writes the documents of one collection. A document is any value that serializes as a JSON object.
+#[derive(Clone, Debug)]
+pub struct Collection {
+    client: Client,
+    zone: Option<String>,
+    name: String,
+}
+
+/// A value, and the state of the document that it was read from.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Versioned<T> {
+    /// What was read.
+    pub value: T,
+    /// Pass it to [`Write::if_match`] to replace only this state.
+    pub etag: String,
+}
+
+/// A list that fetches its pages on demand. It is no snapshot: each page shows the documents as they are then.
+#[derive(Debug)]
+pub struct Pages<T = Value> {
+    collection: Collection,
+    /// `None` after the last page.
+    query: Option<ListQuery>,
+    document: PhantomData<fn() -> T>,
+}
+
+impl Collection {
+    /// The collection of this name that only the servers of `zone` hold. The client's list must include one of them.
+    #[must_use]
+    pub fn in_zone(self, zone: impl Into<String>) -> Self {
+        Self { zone: Some(zone.into()), ..self }
+    }
+
+    /// Reads a document. Returns `None` if it is missing or deleted.
+    pub async fn get<T: DeserializeOwned>(&self, key: &str) -> Result<Option<Versioned<T>>, Error> {
+        self.read(ApiRequest::get(self.path(key)?)).await
+    }
+
+    /// Like [`get`](Self::get), with the values that lost against concurrent writes.
+    pub async fn get_with_conflicts<T: DeserializeOwned>(
+        &self,
+        key: &str,
+    ) -> Result<Option<Versioned<ConflictView<T>>>, Error> {
+        let mut query = ReadQuery::default();
+        query.conflicts = true;
+        self.read(ApiRequest::get(self.path(key)?).query(&query)?).await
+    }
+
+    /// Reads the version that a change of the [history](Self::history) produced.
+    pub async fn get_at<T: DeserializeOwned>(&self, key: &str, hash: &str) -> Result<T, Error> {
+        let mut query = ReadQuery::default();
+        query.at = Some(hash.to_owned());
+        self.client.call(ApiRequest::get(self.path(key)?).query(&query)?).await
+    }
+
+    /// Creates or replaces a document. The server records only the differences, so concurrent edits of other fields
+    /// survive.
+    pub fn put(&self, key: &str, value: &(impl Serialize + ?Sized)) -> Write {
+        self.write(Method::PUT, key, |request| request.json(value))
+    }
+
+    /// Sets the fields of `patch`, and removes those that are null (RFC 7396). Creates a missing document.
+    pub fn merge(&self, key: &str, patch: &(impl Serialize + ?Sized)) -> Write {
+        self.write(Method::PATCH, key, |request| request.json_as(MERGE_PATCH, patch))
+    }
+
+    /// Applies an array of JSON Patch operations (RFC 6902).
+    pub fn patch(&self, key: &str, operations: &(impl Serialize + ?Sized)) -> Write {
+        self.write(Method::PATCH, key, |request| request.json_as(JSON_PATCH, operations))
+    }
+
+    /// Adds `by` to the counter at `pointer`, such as `/visits`. Increments on different servers add up.
+    pub fn increment(&self, key: &str, pointer: &str, by: i64) -> Write {
+        self.write(Method::PATCH, key, |request| request.json_as(INCREMENT, &Increment::new(pointer, by)))
+    }
+
+    /// Deletes a document. Fails with [`ErrorKind::NotFound`] or [`ErrorKind::Deleted`] if there is none.
+    pub fn delete(&self, key: &str) -> Write {
+        self.write(Method::DELETE, key, Ok)
+    }
+
+    /// Lists the documents in key order. `query.limit` is the size of a page.
+    #[must_use]
+    pub fn list<T: DeserializeOwned>(&self, query: &ListQuery) -> Pages<T> {
+        Pages { collection: self.clone(), query: Some(query.clone()), document: PhantomData }
+    }
+
+    /// Reads a document's history: all of it by default, or a page.
+    ///
+    /// Each server numbers the changes in its own order, so read several pages with a [pinned](Client::pinned) client.
+    /// Release 4524b05 has no pages.
+    pub async fn history(&self, key: &str, query: &HistoryQuery) -> Result<HistoryPage, Error> {
+        self.client.call(ApiRequest::get(self.path(key)? + "/history").query(query)?).await
+    }
+
+    pub(crate) fn new(client: Client, name: String) -> Self {
+        Self { client, zone: None, name }
+    }
+
+    async fn read<T: DeserializeOwned>(&self, request: ApiRequest) -> Result<Option<Versioned<T>>, Error> {
+        // A 404 without a body of ours comes from a proxy, and says nothing about the document.
+        let is_absent = |error: &Error| {
+            matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Deleted)
+                && error.response().is_some_and(|response| response.body.is_some())
+        };
+        let (head, value) = match self.client.call_with_head(&request).await {
+            Ok(response) => response.into_parts(),
+            Err(error) if is_absent(&error) => return Ok(None),
+            Err(error) => return Err(error),
+        };
+        let etag = head.headers.get(ETAG).and_then(|etag| etag.to_str().ok());
+        let etag = etag.ok_or_else(|| Error::decode(self.client.server(), "it has no ETag"))?;
+        Ok(Some(Versioned { value, etag: etag.trim_start_matches("W/").trim_matches('"').to_owned() }))
+    }
+
+    fn write(&self, method: Method, key: &str, body: impl FnOnce(ApiRequest) -> Result<ApiRequest, Error>) -> Write {
+        Write::new(self.client.clone(), self.path(key).and_then(|path| body(ApiRequest::new(method, path))))
+    }
+
+    /// An empty name would select another route.
+    fn path(&self, key: &str) -> Result<String, Error> {
+        if key.is_empty() {
+            return Err(Error::InvalidPart("the key"));
+        }
+        if self.name.is_empty() || self.zone.as_deref() == Some("") {
+            return Err(Error::InvalidPart("the collection or zone"));
+        }
+        Ok(document_path(self.zone.as_deref(), &self.name, key))
+    }
+}
+
+impl<T: DeserializeOwned> Pages<T> {
+    /// Returns `None` after the last page. After an error or a cancellation, the next call asks for the same page.
+    pub async fn next(&mut self) -> Result<Option<DocumentPage<T>>, Error> {
+        let (Collection { client, zone, name }, Some(query)) = (&self.collection, &mut self.query) else {
+            return Ok(None);
+        };
+        let request = ApiRequest::get(collection_path(zone.as_deref(), name)).query(query)?;
+        let page: DocumentPage<T> = client.call(request).await?;
+        match &page.next {
+            None => self.query = None,
+            next if *next > query.after => query.after.clone_from(next),
+            Some(_) => return Err(Error::decode(client.server(), "the pages do not advance")),
+        }
+        Ok(Some(page))
+    }
+}

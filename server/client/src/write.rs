@@ -1,0 +1,91 @@
+//! A write of one document, with its options.
+
+use std::pin::Pin;
+use std::time::Duration;
+
+use hyper::StatusCode;
+use knot_api::documents::{EditQuery, WriteResult};
+
+use crate::client::Client;
+use crate::error::Error;
+use crate::request::ApiRequest;
+
+/// A write that has not been sent yet. Add options, then await it.
+#[derive(Debug)]
+#[must_use = "a write is sent only when it is awaited"]
+pub struct Write {
+    client: Client,
+    request: Result<ApiRequest, Error>,
+    query: EditQuery,
+}
+
+/// A write that is durable on the server that took it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Written {
+    /// The document's state after the write.
+    pub etag: String,
+    /// The document was missing or deleted.
+    pub created: bool,
+    /// False if the write had no effect.
+    pub changed: bool,
+    /// The number of other servers known to hold the write durably.
+    pub held_by: usize,
+    /// False if [`Write::replicas`] timed out. The write still replicates when the other servers are reachable.
+    pub replicated: bool,
+}
+
+impl Write {
+    /// Writes only if the document has this etag. Each server checks that by itself, so two servers may both accept a
+    /// write; their edits then merge.
+    pub fn if_match(self, etag: &str) -> Self {
+        self.header("if-match", &format!("\"{}\"", etag.trim_matches('"')))
+    }
+
+    /// Writes only if the document exists.
+    pub fn if_exists(self) -> Self {
+        self.header("if-match", "*")
+    }
+
+    /// Writes only if the document is missing or deleted.
+    pub fn if_absent(self) -> Self {
+        self.header("if-none-match", "*")
+    }
+
+    /// Also waits until `count` other servers hold the write, for up to `timeout`, which must not exceed 60 s. Check
+    /// [`Written::replicated`].
+    pub fn replicas(self, count: usize, timeout: Duration) -> Self {
+        Self { query: EditQuery::new(Some(count), Some(timeout.as_millis().try_into().unwrap_or(u64::MAX))), ..self }
+    }
+
+    /// Names this write, so that repeating it counts once. Use 1 to 255 visible ASCII characters, such as a UUID. A
+    /// delete ignores the key.
+    pub fn idempotency_key(self, key: &str) -> Self {
+        self.header("idempotency-key", key)
+    }
+
+    pub(crate) fn new(client: Client, request: Result<ApiRequest, Error>) -> Self {
+        Self { client, request, query: EditQuery::default() }
+    }
+
+    fn header(self, name: &'static str, value: &str) -> Self {
+        Self { request: self.request.and_then(|request| request.header(name, value)), ..self }
+    }
+
+    async fn send(self) -> Result<Written, Error> {
+        let request = self.request?.query(&self.query)?.waiting(Duration::from_millis(self.query.timeout.unwrap_or(0)));
+        let response = self.client.call_with_head(&request).await?;
+        let replicated = response.status() != StatusCode::ACCEPTED;
+        let WriteResult { etag, created, changed, held_by, .. } = response.into_body();
+        Ok(Written { etag, created, changed, held_by, replicated })
+    }
+}
+
+impl IntoFuture for Write {
+    type Output = Result<Written, Error>;
+    type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.send())
+    }
+}

@@ -20,7 +20,6 @@ mod connect;
 pub mod demo;
 mod doc;
 mod error;
-mod events;
 mod init;
 mod leaf;
 mod local;
@@ -38,7 +37,6 @@ mod token;
 mod value;
 mod versions;
 mod wait;
-mod write_first;
 
 use std::process::ExitCode;
 use std::sync::LazyLock;

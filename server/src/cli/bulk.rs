@@ -11,11 +11,11 @@ mod import;
 use clap::Subcommand;
 use hyper::Method;
 use indicatif::DecimalBytes;
+use knot_api::documents::CollectionList;
 
-pub(super) use self::collection::collection_path;
 use super::client::{Ask, Client, ClientArgs};
 use super::error::CliError;
-use super::output::{number, print, print_table, table, text};
+use super::output::{number, print, print_table, printable, table};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum BulkCommand {
@@ -39,17 +39,18 @@ pub(super) async fn run(command: BulkCommand) -> Result<(), CliError> {
 }
 
 async fn collections(args: &ClientArgs) -> Result<(), CliError> {
-    let body = Client::from_args(args)?.ask(Ask::new(Method::GET, "/api/collections".to_owned())).await?.body;
+    let client = Client::from_args(args)?;
+    let body = client.ask(Ask::new(Method::GET, "/api/collections".to_owned())).await?.body;
     if args.json {
         return print(body);
     }
     let mut shown = table(&["COLLECTION", "ZONE", "DOCUMENTS", "SIZE"]);
-    for row in body["data"].as_array().into_iter().flatten() {
-        let size = row["bytes"].as_u64().map_or_else(|| "-".to_owned(), |bytes| DecimalBytes(bytes).to_string());
+    for row in client.view::<CollectionList>(&body)?.data {
+        let size = row.bytes.map_or_else(|| "-".to_owned(), |bytes| DecimalBytes(bytes).to_string());
         shown.add_row([
-            text(row, "name").into(),
-            text(row, "zone").into(),
-            number(text(row, "documents")),
+            printable(&row.name).into(),
+            printable(row.zone.as_deref().unwrap_or("-")).into(),
+            number(row.documents.to_string()),
             number(size),
         ]);
     }

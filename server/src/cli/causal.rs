@@ -11,12 +11,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use hyper::header::{HeaderName, HeaderValue};
+use knot_client::CausalToken;
 use knot_engine::causal::TOKEN_BYTES_MAX;
 
 use super::sessions;
 
-pub(super) const HEADER: HeaderName = HeaderName::from_static("knot-causal");
 /// What a server accepts in one request.
 const TOKENS_MAX: usize = 8;
 /// Counted from the latest write. The URL may belong to a reinstalled cluster by then.
@@ -42,9 +41,9 @@ impl CausalTokens {
         Self { tokens: Mutex::new(tokens), borrowed: Mutex::new(borrowed), files }
     }
 
-    pub(super) fn header(&self) -> Option<HeaderValue> {
+    pub(super) fn current(&self) -> CausalToken {
         let all: Vec<String> = self.tokens().iter().chain(&*self.borrowed()).cloned().collect();
-        HeaderValue::from_str(&all.join(",")).ok().filter(|list| !list.is_empty())
+        all.join(",").parse().unwrap_or_default()
     }
 
     /// A response's token covers the tokens of its request.

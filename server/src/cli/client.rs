@@ -1,18 +1,20 @@
-//! The HTTP API client.
+//! The CLI's client. It adds local configuration, saved tokens and the CLI's messages to [`knot_client`].
 
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser};
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::header::{AUTHORIZATION, CONTENT_TYPE, ETAG, HOST, HeaderName, HeaderValue};
-use hyper::{HeaderMap, Method, Request, StatusCode};
+use hyper::header::ETAG;
+use hyper::{HeaderMap, Method, StatusCode};
+use knot_api::error::AuthFailure;
+use knot_client::{ApiRequest, ErrorKind, ErrorResponse, Failover, ServerUrl};
+use knot_domain::accounts::Secret;
 use knot_http::api::BODY_BYTES_MAX;
 use knot_http::api::path::encode;
 use knot_http::json;
@@ -20,24 +22,20 @@ use knot_node::storage::{ADMIN_TOKEN_FILE, SecretError, read_admin_token};
 use knot_node::text;
 use knot_node::tls::{CERT_FILE, TlsError};
 use rustls::CertificateError;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::causal::{self, CausalTokens};
-use super::connect::{Answer, Connection, Endpoint, is_through_proxy};
+use super::causal::CausalTokens;
+use super::connect::{Answer, Endpoint, LocalRouting};
 use super::error::Exit;
 use super::local::{Local, may_have_our_token};
 use super::output::printable;
 use super::sessions;
 use crate::config::ConfigError;
 
-/// Added to any wait that the request specifies.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
-/// A page holds at most 4 MiB plus one document, which may have the maximum size.
-const ANSWER_BYTES_MAX: usize = 128 << 20;
-/// An overloaded server answers `/readyz` after 2 s.
-const READY_TIMEOUT: Duration = Duration::from_secs(3);
+const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 const PROXY_HINT: &str = "check the proxy variable, or add the server to NO_PROXY";
-const NONE_CHOSEN: usize = usize::MAX;
 
 /// Connection options.
 #[derive(Args, Clone, Debug, Default)]
@@ -218,6 +216,15 @@ impl ClientError {
     }
 }
 
+/// Marks an I/O error that concerns the proxy.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct ProxyFailure(String);
+
+fn is_through_proxy(error: &io::Error) -> bool {
+    error.get_ref().is_some_and(|inner| inner.is::<ProxyFailure>())
+}
+
 fn why_unreachable(error: &io::Error) -> &'static str {
     let kind = error.kind();
     let has_closed = [io::ErrorKind::UnexpectedEof, io::ErrorKind::ConnectionReset, io::ErrorKind::BrokenPipe];
@@ -232,43 +239,36 @@ fn why_unreachable(error: &io::Error) -> &'static str {
 
 /// A request builder.
 #[derive(Clone, Debug)]
-pub struct Ask {
-    method: Method,
-    path: String,
-    headers: HeaderMap,
-    body: Bytes,
-    wait: Duration,
-}
+pub struct Ask(ApiRequest);
 
 impl Ask {
     /// `path` must be percent-encoded and may include a query.
     #[must_use]
     pub fn new(method: Method, path: String) -> Self {
-        Self { method, path, headers: HeaderMap::new(), body: Bytes::new(), wait: ANSWER_TIMEOUT }
+        Self(ApiRequest::new(method, path))
     }
 
     /// Sets the request's body. `kind` is its `Content-Type`.
     #[must_use]
-    pub fn body(mut self, kind: &'static str, body: impl Into<Bytes>) -> Self {
-        self.headers.insert(CONTENT_TYPE, HeaderValue::from_static(kind));
-        self.body = body.into();
-        self
+    pub fn body(self, kind: &'static str, body: impl Into<Bytes>) -> Self {
+        Self(self.0.body(kind, body))
     }
 
     /// Sets the header if there is a value. Fails on invalid characters.
-    pub fn header(mut self, name: &'static str, value: Option<&str>) -> Result<Self, ClientError> {
-        if let Some(value) = value {
-            let value = HeaderValue::from_str(value).map_err(|_| ClientError::Unsendable(name))?;
-            self.headers.insert(HeaderName::from_static(name), value);
-        }
-        Ok(self)
+    pub fn header(self, name: &'static str, value: Option<&str>) -> Result<Self, ClientError> {
+        let Some(value) = value else { return Ok(self) };
+        self.0.header(name, value).map(Self).map_err(translate)
     }
 
     /// Extends the response timeout.
     #[must_use]
-    pub fn waiting(mut self, wait: Duration) -> Self {
-        self.wait += wait;
-        self
+    pub fn waiting(self, wait: Duration) -> Self {
+        Self(self.0.waiting(wait))
+    }
+
+    /// Appends the fields of `query` as parameters.
+    pub(super) fn parameters(self, query: &impl Serialize) -> Result<Self, ClientError> {
+        self.0.query(query).map(Self).map_err(translate)
     }
 }
 
@@ -291,78 +291,24 @@ enum Credential {
     Anonymous,
 }
 
-/// One server, and the token that it may receive.
-#[derive(Clone, Debug)]
-struct Target {
-    endpoint: Endpoint,
-    token: Option<HeaderValue>,
-    /// The admin token, if `token` is a saved session.
-    spare: Option<Arc<Spare>>,
-}
-
+/// What the CLI knows about the credentials of one server.
 #[derive(Debug)]
-struct Spare {
-    token: Option<HeaderValue>,
-    is_in_use: AtomicBool,
+struct Target {
+    url: ServerUrl,
+    has_token: bool,
+    /// The admin token, if the server gets a saved session.
+    spare: Option<Secret>,
+    uses_spare: AtomicBool,
 }
 
 impl Target {
-    fn new(endpoint: Endpoint, token: Option<&str>) -> Result<Self, ClientError> {
-        let token = token.map(|token| HeaderValue::from_str(&format!("Bearer {token}"))).transpose();
-        let mut token = token.map_err(|_| ClientError::Unsendable("the token"))?;
-        if let Some(token) = &mut token {
-            token.set_sensitive(true);
-        }
-        Ok(Self { endpoint, token, spare: None })
-    }
-
-    fn with_spare(self, token: &str) -> Result<Self, ClientError> {
-        let token = Self::new(self.endpoint.clone(), Some(token))?.token;
-        Ok(Self { spare: Some(Arc::new(Spare { token, is_in_use: false.into() })), ..self })
+    fn new(url: ServerUrl, has_token: bool, spare: Option<String>) -> Self {
+        Self { url, has_token, spare: spare.map(Secret::new), uses_spare: false.into() }
     }
 
     /// Returns whether the next request has another token.
     fn switch_to_spare(&self) -> bool {
-        self.spare.as_ref().is_some_and(|spare| !spare.is_in_use.swap(true, Ordering::Relaxed))
-    }
-
-    fn request(&self, ask: &Ask) -> Result<Request<Full<Bytes>>, ClientError> {
-        let mut request = Request::builder()
-            .method(&ask.method)
-            .uri(&ask.path)
-            .body(Full::new(ask.body.clone()))
-            .map_err(|_| ClientError::Unsendable("the path"))?;
-        *request.headers_mut() = ask.headers.clone();
-        let host = HeaderValue::from_str(self.endpoint.authority());
-        request.headers_mut().insert(HOST, host.map_err(|_| ClientError::Unsendable("the URL"))?);
-        let spare = self.spare.as_ref().filter(|spare| spare.is_in_use.load(Ordering::Relaxed));
-        if let Some(token) = spare.map_or(&self.token, |spare| &spare.token) {
-            request.headers_mut().insert(AUTHORIZATION, token.clone());
-        }
-        Ok(request)
-    }
-}
-
-/// Whether another server may receive a failed request.
-enum Failure {
-    Repeatable(ClientError),
-    Final(ClientError),
-    /// The server lacks the writes of the causal token, and did nothing.
-    Behind(ClientError),
-    /// The server cannot check the causal token, and did nothing.
-    InvalidToken(ClientError),
-    /// The server does not know the caller, and did nothing.
-    Unauthenticated(ClientError),
-}
-
-impl Failure {
-    fn into_error(self) -> ClientError {
-        let (Self::Repeatable(error)
-        | Self::Final(error)
-        | Self::Behind(error)
-        | Self::InvalidToken(error)
-        | Self::Unauthenticated(error)) = self;
-        error
+        self.spare.is_some() && !self.uses_spare.swap(true, Ordering::Relaxed)
     }
 }
 
@@ -372,10 +318,9 @@ impl Failure {
 /// Each request carries the causal token of the latest write, so that no server answers from an earlier state.
 #[derive(Clone, Debug)]
 pub struct Client {
-    /// Never empty.
-    targets: Vec<Target>,
-    chosen: Arc<AtomicUsize>,
-    trusted: Vec<PathBuf>,
+    inner: knot_client::Client,
+    /// One for each server that `inner` was built with.
+    targets: Arc<[Target]>,
     config_error: Option<String>,
     causal: Arc<CausalTokens>,
 }
@@ -383,13 +328,21 @@ pub struct Client {
 impl Client {
     /// `url` may list several servers, separated by commas.
     pub fn new(url: &str, token: Option<&str>, trusted: Vec<PathBuf>) -> Result<Self, ClientError> {
-        let targets = Endpoint::parse_list(url)?.into_iter().map(|endpoint| Target::new(endpoint, token));
-        Ok(Self::over(targets.collect::<Result<_, _>>()?, trusted, None))
+        let client = Self::over(Endpoint::parse_list(url)?, trusted)?;
+        match token {
+            Some(token) => client.with_token(token),
+            None => Ok(client),
+        }
     }
 
-    fn over(targets: Vec<Target>, trusted: Vec<PathBuf>, config_error: Option<String>) -> Self {
-        let chosen = if targets.len() == 1 { 0 } else { NONE_CHOSEN };
-        Self { targets, chosen: Arc::new(chosen.into()), trusted, config_error, causal: Arc::default() }
+    /// A client without credentials.
+    fn over(endpoints: Vec<Endpoint>, trusted: Vec<PathBuf>) -> Result<Self, ClientError> {
+        let targets = endpoints.iter().map(|endpoint| Target::new(endpoint.server.clone(), false, None)).collect();
+        let builder = knot_client::Client::builder().servers(endpoints.iter().map(|endpoint| &endpoint.url));
+        // A command's runtime stands still while it waits for input, and would miss that an idle connection has closed.
+        let builder = builder.without_connection_reuse().routing(LocalRouting { endpoints, trusted });
+        let inner = builder.on_failover(warn_of_failover).build().map_err(translate)?;
+        Ok(Self { inner, targets, config_error: None, causal: Arc::default() })
     }
 
     /// For commands that would do harm on another server than the intended one.
@@ -415,8 +368,8 @@ impl Client {
     fn of(args: &ClientArgs, credential: Credential) -> Result<Self, ClientError> {
         let args = &args.given();
         let local = Local::of(args)?;
-        let mut targets = Vec::new();
-        for mut endpoint in Endpoint::parse_list(args.server.as_ref().unwrap_or(&local.url))? {
+        let mut endpoints = Endpoint::parse_list(args.server.as_ref().unwrap_or(&local.url))?;
+        for endpoint in &mut endpoints {
             if args.server.is_none() {
                 endpoint.local = local.listen.clone();
                 endpoint.uses_proxies = false;
@@ -424,12 +377,20 @@ impl Client {
             if endpoint.is_local() {
                 endpoint.own_certificate = local.certificate.clone();
             }
-            let ours = may_have_our_token(args, &endpoint);
+        }
+        let mut trusted: Vec<PathBuf> = args.cacert.iter().cloned().collect();
+        let own = local.data_dir.join(CERT_FILE);
+        if endpoints.iter().any(|endpoint| endpoint.tls) && own.is_file() {
+            trusted.push(own);
+        }
+        let (mut inner, mut targets) = (Self::over(endpoints.clone(), trusted)?.inner, Vec::new());
+        for endpoint in &endpoints {
+            let ours = may_have_our_token(args, endpoint);
             let own = || if ours { read_admin_token(&local.data_dir) } else { Ok(None) };
             let mut spare = None;
             let token = match (&args.token, credential) {
                 (_, Credential::Anonymous) => None,
-                (Some(token), _) => Some(token.trim().to_owned()),
+                (Some(token), _) => Some(token.clone()),
                 (None, Credential::Machine) => own()?,
                 // Sessions are keyed by URL, so none leaks to another cluster.
                 (None, Credential::Login) => match sessions::saved_session(&endpoint.url) {
@@ -441,33 +402,30 @@ impl Client {
                     None => own()?,
                 },
             };
-            let target = Target::new(endpoint, token.as_deref())?;
-            targets.push(spare.as_deref().into_iter().try_fold(target, Target::with_spare)?);
+            if let Some(token) = &token {
+                inner = inner.with_token_for(&endpoint.server, token).map_err(translate)?;
+            }
+            targets.push(Target::new(endpoint.server.clone(), token.is_some(), spare));
         }
-        let mut trusted: Vec<PathBuf> = args.cacert.iter().cloned().collect();
-        let own = local.data_dir.join(CERT_FILE);
-        if targets.iter().any(|target| target.endpoint.tls) && own.is_file() {
-            trusted.push(own);
-        }
-        let causal = Arc::new(CausalTokens::load(targets.iter().map(|target| target.endpoint.url.as_str())));
-        Ok(Self { causal, ..Self::over(targets, trusted, local.config_error) })
+        let causal = Arc::new(CausalTokens::load(endpoints.iter().map(|endpoint| endpoint.url.as_str())));
+        Ok(Self { inner, targets: targets.into(), config_error: local.config_error, causal })
     }
 
     /// A client for the same servers that authenticates with `token`. Fails if it is not valid in a header.
     pub fn with_token(&self, token: &str) -> Result<Self, ClientError> {
-        let targets = self.targets.iter().map(|target| Target::new(target.endpoint.clone(), Some(token)));
-        Ok(Self { targets: targets.collect::<Result<_, _>>()?, ..self.clone() })
+        let targets = self.targets.iter().map(|target| Target::new(target.url.clone(), true, None)).collect();
+        Ok(Self { inner: self.inner.with_token(token).map_err(translate)?, targets, ..self.clone() })
     }
 
     /// The server in use.
     #[must_use]
     pub fn url(&self) -> &str {
-        &self.target().endpoint.url
+        self.inner.server().as_str()
     }
 
     /// A client for the server in use, without failover.
     pub(super) fn pinned(&self) -> Self {
-        Self { causal: self.causal.clone(), ..self.only(self.target()) }
+        Self { inner: self.inner.pinned(), ..self.clone() }
     }
 
     pub(super) fn causal_tokens(&self) -> &CausalTokens {
@@ -476,28 +434,25 @@ impl Client {
 
     /// A client without failover or causal token for each server.
     pub(super) fn each(&self) -> impl Iterator<Item = Self> {
-        self.targets.iter().map(|target| self.only(target))
-    }
-
-    fn only(&self, target: &Target) -> Self {
-        Self::over(vec![target.clone()], self.trusted.clone(), self.config_error.clone())
-    }
-
-    fn target(&self) -> &Target {
-        self.targets.get(self.chosen.load(Ordering::Relaxed)).unwrap_or(&self.targets[0])
+        self.inner.each_server().map(|inner| Self { inner, causal: Arc::default(), ..self.clone() })
     }
 
     /// Sends a request and parses the JSON response.
     pub async fn ask(&self, ask: Ask) -> Result<Reply, ClientError> {
         let answer = self.send(ask).await?;
         let (status, etag) = (answer.head.status, etag(&answer.head.headers));
-        let body = self.read(answer).await?;
+        let body = answer.body.read(BODY_TIMEOUT).await.map_err(translate)?;
         let body = if body.is_empty() {
             Value::Null
         } else {
             json::read(&body).map_err(|error| self.malformed(format!("the response is not JSON ({error})")))?
         };
         Ok(Reply { status, etag, body })
+    }
+
+    /// Reads a response's body as its type, and leaves the body for `--json`.
+    pub(super) fn view<T: DeserializeOwned>(&self, body: &Value) -> Result<T, ClientError> {
+        T::deserialize(body).map_err(|error| self.malformed(error.to_string()))
     }
 
     /// Fails on a bad token, so that a command learns of it before it reads and uploads its input.
@@ -510,53 +465,64 @@ impl Client {
     }
 
     /// Returns a streaming response.
+    ///
+    /// It repeats only a request that had no effect, and each time gives up a token, so the loop ends.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "every other kind of error is final")]
     pub(super) async fn send(&self, ask: Ask) -> Result<Answer, ClientError> {
-        let first = match self.chosen.load(Ordering::Relaxed) {
-            NONE_CHOSEN => Box::pin(self.first_ready()).await,
-            chosen => chosen,
-        };
-        let (mut at, mut is_behind, mut token) = (first, false, self.causal.header());
         loop {
-            self.chosen.store(at, Ordering::Relaxed);
-            let next = (at + 1) % self.targets.len();
-            let failure = match Box::pin(self.attempt(&self.targets[at], &ask, token.clone())).await {
-                Ok(answer) => return Ok(answer),
+            let saved = self.causal.current();
+            let client = self.authenticated()?.with_causal_token(&saved);
+            let outcome = client.send(ask.0.clone()).await;
+            let latest = client.short_causal_token();
+            if latest != saved {
+                self.causal.replace(&latest.encode());
+            }
+            let error = match outcome {
+                Ok(response) => return Ok(response.into()),
+                Err(error) => error,
+            };
+            match error.kind() {
                 // The latest write went to another cluster.
-                Err(Failure::InvalidToken(_)) if self.causal.drop_borrowed() => {
-                    token = self.causal.header();
-                    continue;
-                }
+                ErrorKind::InvalidCausalToken if self.causal.drop_borrowed() => {}
                 // The URL belongs to another cluster now.
-                Err(Failure::InvalidToken(_)) if token.is_some() => {
+                ErrorKind::InvalidCausalToken if !saved.is_empty() => {
                     self.causal.forget();
-                    token = None;
-                    continue;
                 }
                 // The user chose this server, and may know that it is partitioned.
-                Err(Failure::Behind(_)) if next == first && self.causal.give_up_borrowed() => {
+                ErrorKind::Behind if self.causal.give_up_borrowed() => {
                     eprintln!("warning: this server lacks your latest writes to another one; continuing without them");
-                    token = self.causal.header();
-                    continue;
                 }
-                Err(Failure::Unauthenticated(_)) if self.targets[at].switch_to_spare() => {
+                ErrorKind::Behind => return Err(self.give_up_token()),
+                ErrorKind::Unauthenticated if error.response().is_some_and(|refusal| self.switch_to_spare(refusal)) => {
                     // A command that polls creates a client for each request.
                     static WARNING: std::sync::Once = std::sync::Once::new();
                     WARNING.call_once(|| eprintln!(
                         "warning: the saved login has ended, so this command uses {ADMIN_TOKEN_FILE}; run `knot logout` or `knot login NAME`"
                     ));
-                    continue;
                 }
-                Err(failure) => failure,
-            };
-            is_behind |= matches!(failure, Failure::Behind(_));
-            let is_final =
-                matches!(failure, Failure::Final(_) | Failure::InvalidToken(_) | Failure::Unauthenticated(_));
-            if is_final || next == first {
-                return Err(if is_behind && !is_final { self.give_up_token() } else { failure.into_error() });
+                _ => return Err(self.explain(error)),
             }
-            eprintln!("warning: {}; trying {}", failure.into_error(), self.targets[next].endpoint.url);
-            at = next;
         }
+    }
+
+    pub(super) fn malformed(&self, what: String) -> ClientError {
+        ClientError::Malformed { url: self.url().to_owned(), what }
+    }
+
+    /// The inner client, with the admin token for each server that has refused the saved session.
+    fn authenticated(&self) -> Result<knot_client::Client, ClientError> {
+        let switched = self.targets.iter().filter(|target| target.uses_spare.load(Ordering::Relaxed));
+        let mut spares = switched.filter_map(|target| Some((&target.url, target.spare.as_ref()?.reveal())));
+        spares.try_fold(self.inner.clone(), |client, (url, token)| client.with_token_for(url, token)).map_err(translate)
+    }
+
+    fn switch_to_spare(&self, refusal: &ErrorResponse) -> bool {
+        auth_failure(refusal) == Some(AuthFailure::Required)
+            && self.target(refusal).is_some_and(Target::switch_to_spare)
+    }
+
+    fn target(&self, refusal: &ErrorResponse) -> Option<&Target> {
+        self.targets.iter().find(|target| target.url == refusal.url)
     }
 
     /// The writes may never arrive, so only one command fails for them.
@@ -571,102 +537,82 @@ impl Client {
         ClientError::Refused { status: StatusCode::SERVICE_UNAVAILABLE, error: error.to_owned(), hint: Some(hint) }
     }
 
-    /// Keeps writes away from servers that hang or drain. If none is ready, a draining one may still answer.
-    async fn first_ready(&self) -> usize {
-        let ask = Ask { wait: READY_TIMEOUT, ..Ask::new(Method::GET, "/readyz".to_owned()) };
-        for (at, target) in self.targets.iter().enumerate() {
-            match self.attempt(target, &ask, None).await {
-                Ok(_) => return at,
-                Err(failure) => eprintln!("warning: skipping {}: {}", target.endpoint.url, failure.into_error()),
+    /// Like [`translate`], with what only this client knows: its credentials, and whether it has other servers.
+    fn explain(&self, error: knot_client::Error) -> ClientError {
+        let is_unanswered = error.kind() == ErrorKind::OutcomeUnknown && self.inner.each_server().count() > 1;
+        let login_hint = error.response().and_then(|refusal| self.login_hint(refusal));
+        match (translate(error), login_hint) {
+            (ClientError::Unreachable { url, source }, _) if is_unanswered => ClientError::Unanswered { url, source },
+            (ClientError::Refused { status, error, .. }, hint @ Some(_)) => {
+                ClientError::Refused { status, error, hint }
             }
-        }
-        0
-    }
-
-    async fn attempt(&self, target: &Target, ask: &Ask, token: Option<HeaderValue>) -> Result<Answer, Failure> {
-        let is_read = ask.method.is_safe();
-        let mut request = target.request(ask).map_err(Failure::Final)?;
-        if let Some(token) = token {
-            request.headers_mut().insert(causal::HEADER, token);
-        }
-        let connection = Connection::open(&target.endpoint, &self.trusted).await.map_err(Failure::Repeatable)?;
-        let answer = match connection.send(&target.endpoint, request, ask.wait).await {
-            Ok(answer) => answer,
-            Err(error) if is_read => return Err(Failure::Repeatable(error)),
-            Err(ClientError::Unreachable { url, source }) if self.targets.len() > 1 => {
-                return Err(Failure::Final(ClientError::Unanswered { url, source }));
-            }
-            Err(error) => return Err(Failure::Final(error)),
-        };
-        let status = answer.head.status;
-        // After a 5xx, the saved token stays as it is, and so still expires.
-        if let Some(token) = answer.head.headers.get(causal::HEADER).filter(|_| !status.is_server_error()) {
-            self.causal.replace(token.to_str().unwrap_or_default());
-        }
-        if status.is_success() {
-            return Ok(answer);
-        }
-        let payload: Value = serde_json::from_slice(&self.read(answer).await.unwrap_or_default()).unwrap_or_default();
-        let error = self.refusal(target, status, &payload);
-        // A write may have been stored despite a 503.
-        let is_repeatable = status == StatusCode::MISDIRECTED_REQUEST || (is_read && status.is_server_error());
-        Err(match payload["causal"].as_str() {
-            Some("behind") => Failure::Behind(error),
-            Some("invalid") => Failure::InvalidToken(error),
-            Some(_) => Failure::Repeatable(error),
-            // A wrong password in the body is a 401 too.
-            None if status == StatusCode::UNAUTHORIZED && payload["error"] == "authentication required" => {
-                Failure::Unauthenticated(error)
-            }
-            None if is_repeatable => Failure::Repeatable(error),
-            None => Failure::Final(error),
-        })
-    }
-
-    pub(super) fn malformed(&self, what: String) -> ClientError {
-        ClientError::Malformed { url: self.url().to_owned(), what }
-    }
-
-    async fn read(&self, answer: Answer) -> Result<Bytes, ClientError> {
-        let reading = Limited::new(answer.body, ANSWER_BYTES_MAX).collect();
-        match tokio::time::timeout(ANSWER_TIMEOUT, reading).await {
-            Ok(Ok(body)) => Ok(body.to_bytes()),
-            Ok(Err(error)) => Err(self.malformed(format!("the response was truncated ({error})"))),
-            Err(_) => Err(self.malformed("the response timed out".to_owned())),
+            (error, _) => error,
         }
     }
 
-    fn refusal(&self, target: &Target, status: StatusCode, payload: &Value) -> ClientError {
-        let text = |name: &str| payload.get(name).and_then(Value::as_str).map(printable);
-        let hint = match status {
-            StatusCode::UNAUTHORIZED if payload.get("error") == Some(&Value::from("wrong name or password")) => {
-                text("hint")
-            }
-            StatusCode::UNAUTHORIZED if target.token.is_none() => {
-                let config_error =
-                    self.config_error.as_ref().map(|why| format!("; the configuration here was not used: {why}"));
-                Some(format!(
-                    "pass --token, run `knot login NAME`, or pass the --data-dir that contains {ADMIN_TOKEN_FILE}{}",
-                    config_error.unwrap_or_default()
-                ))
-            }
-            StatusCode::UNAUTHORIZED => Some(format!(
+    fn login_hint(&self, refusal: &ErrorResponse) -> Option<String> {
+        if refusal.status != StatusCode::UNAUTHORIZED || auth_failure(refusal) == Some(AuthFailure::WrongPassword) {
+            return None;
+        }
+        if self.target(refusal)?.has_token {
+            return Some(format!(
                 "the token is invalid or the session has expired: run `knot login NAME` or `knot logout`; each server has its own admin token, in {ADMIN_TOKEN_FILE} in its data folder"
-            )),
-            StatusCode::MISDIRECTED_REQUEST => payload.get("urls").and_then(Value::as_array).map(|urls| {
-                let urls: Vec<_> = urls.iter().filter_map(Value::as_str).map(printable).collect();
-                if urls.is_empty() {
-                    return "no live server is known in that zone: see `knot cluster members`".to_owned();
-                }
-                format!("ask a server inside the zone with --server: {}", urls.join(" "))
-            }),
-            _ => text("hint"),
-        };
-        ClientError::Refused {
-            status,
-            error: text("error").unwrap_or_else(|| format!("{} answered {status}", target.endpoint.url)),
-            hint,
+            ));
         }
+        let config_error =
+            self.config_error.as_ref().map(|why| format!("; the configuration here was not used: {why}"));
+        Some(format!(
+            "pass --token, run `knot login NAME`, or pass the --data-dir that contains {ADMIN_TOKEN_FILE}{}",
+            config_error.unwrap_or_default()
+        ))
+    }
+}
+
+pub(super) fn translate(error: knot_client::Error) -> ClientError {
+    use knot_client::Error;
+    match error {
+        Error::InvalidUrl(url) => ClientError::BadUrl(url),
+        Error::InvalidPart(part) => ClientError::Unsendable(part),
+        Error::Routing { url, source, .. } => match source.downcast() {
+            Ok(ours) => *ours,
+            Err(other) => ClientError::Unreachable { url: url.to_string(), source: io::Error::other(other) },
+        },
+        Error::Unreachable { url, source, .. } => ClientError::Unreachable { url: url.to_string(), source },
+        Error::Proxy { url, why, .. } => {
+            ClientError::Unreachable { url: url.to_string(), source: io::Error::other(ProxyFailure(why)) }
+        }
+        Error::Untrusted { url, source, .. } => ClientError::Untrusted { url: url.to_string(), source },
+        Error::WrongScheme(url) => ClientError::WrongScheme { url: url.to_string() },
+        Error::Interrupted { url, why, .. } | Error::Decode { url, why, .. } => {
+            ClientError::Malformed { url: url.to_string(), what: why }
+        }
+        Error::Refused(refusal) => refused(&refusal),
+        Error::OutcomeUnknown(cause) => translate(*cause),
+        Error::NoServer | Error::InvalidTls(_) | Error::Encode(_) | _ => ClientError::Unsendable("the request"),
+    }
+}
+
+fn refused(ErrorResponse { url, status, body, .. }: &ErrorResponse) -> ClientError {
+    let Some(body) = body else {
+        return ClientError::Refused { status: *status, error: format!("{url} answered {status}"), hint: None };
+    };
+    let hint = match body.urls.as_deref() {
+        _ if *status != StatusCode::MISDIRECTED_REQUEST => Some(body.hint.clone()).filter(|hint| !hint.is_empty()),
+        None => None,
+        Some([]) => Some("no live server is known in that zone: see `knot cluster members`".to_owned()),
+        Some(urls) => Some(format!("ask a server inside the zone with --server: {}", urls.join(" "))),
+    };
+    ClientError::Refused { status: *status, error: printable(&body.error), hint: hint.as_deref().map(printable) }
+}
+
+fn auth_failure(refusal: &ErrorResponse) -> Option<AuthFailure> {
+    refusal.body.as_ref()?.auth_failure()
+}
+
+fn warn_of_failover(Failover { from, error, to, .. }: Failover) {
+    match to {
+        Some(to) => eprintln!("warning: {}; trying {to}", translate(error)),
+        None => eprintln!("warning: skipping {from}: {}", translate(error)),
     }
 }
 
@@ -724,26 +670,5 @@ mod tests {
     fn queries_are_encoded() {
         let query = [("prefix", Some("a&b".to_owned())), ("after", None), ("limit", Some("5".to_owned()))];
         assert_eq!(with_query("/x", &query), "/x?prefix=a%26b&limit=5");
-    }
-
-    #[test]
-    fn a_server_is_a_scheme_a_host_and_a_port() {
-        let at = |url| Endpoint::parse(url).map(|e| (e.tls, e.host, e.port));
-        assert_eq!(at("http://127.0.0.1:3000/").expect("valid"), (false, "127.0.0.1".to_owned(), 3000));
-        assert_eq!(at("https://[::1]:3000").expect("valid"), (true, "::1".to_owned(), 3000));
-        assert_eq!(at("https://knot1.internal").expect("valid"), (true, "knot1.internal".to_owned(), 443));
-        for wrong in [
-            "knot1:3000",
-            "ftp://x",
-            "http://",
-            "http://x/api",
-            "http://x?y",
-            "http://x:99999",
-            "http://x:0",
-            "http://x:",
-            "http://user@x:1",
-        ] {
-            assert!(at(wrong).is_err(), "{wrong} was taken");
-        }
     }
 }

@@ -1,31 +1,28 @@
 //! `knot doc`.
 
 use std::collections::BTreeSet;
-use std::fmt::Display;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use http_body_util::BodyExt;
-use hyper::body::{Body, Frame};
 use hyper::{Method, StatusCode};
-use knot_http::api::path::encode;
-use serde_json::{Value, json};
-use tokio::time::timeout;
-
-use super::bulk::{self, BulkCommand, collection_path};
-use super::client::{Ask, Client, ClientArgs, Reply, with_query};
-use super::error::CliError;
-use super::events::{Event, Reader};
-use super::output::{
-    number, print, print_pretty, print_streamed, print_table, printable, shortened, table, text, time,
+use knot_api::changes::{ChangesQuery, DocumentChange, FeedEvent};
+use knot_api::documents::{
+    DocumentPage, EditQuery, HistoryPage, HistoryQuery, INCREMENT, JSON_PATCH, ListQuery, MERGE_PATCH, PAGE_ROWS_MAX,
+    ReadQuery, RecordedChange, WriteResult, collection_path, document_path,
 };
+use knot_client::{EventStream, EventStreamError, ServerEvent};
+use knot_engine::Wall;
+use knot_http::api::rfc3339;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::bulk::{self, BulkCommand};
+use super::client::{Ask, Client, ClientArgs};
+use super::error::CliError;
+use super::output::{number, print, print_pretty, print_streamed, print_table, printable, shortened, table};
 use super::value::{document_body, json_body};
 use super::versions;
 
-/// The server's page limit.
-const PAGE_MAX: usize = 1000;
-/// Three missed heartbeats.
-const SILENCE_MAX: Duration = Duration::from_secs(45);
 const VALUE_CHARACTERS: usize = 60;
 
 #[derive(Debug, Subcommand)]
@@ -252,9 +249,9 @@ pub(super) async fn run(command: DocCommand) -> Result<(), CliError> {
         }
         DocCommand::Patch { document, patch, as_is, json_patch, increment, idempotency_key, options, client } => {
             let (kind, is_whole) = match (json_patch, increment) {
-                (true, _) => ("application/json-patch+json", true),
-                (false, true) => ("application/vnd.knot.increment+json", true),
-                (false, false) => ("application/merge-patch+json", as_is),
+                (true, _) => (JSON_PATCH, true),
+                (false, true) => (INCREMENT, true),
+                (false, false) => (MERGE_PATCH, as_is),
             };
             let patch = patch.as_deref();
             let body = if is_whole { json_body(patch)? } else { document_body(patch, false)? };
@@ -269,31 +266,31 @@ pub(super) async fn run(command: DocCommand) -> Result<(), CliError> {
             write(Method::DELETE, None, None, &document, &options, &client).await
         }
         DocCommand::List { collection, prefix, after, limit, zone, client } => {
-            let path = collection_path(zone.as_deref(), &collection);
-            list(&path, prefix, after, limit, &client).await
+            let mut query = ListQuery::default();
+            (query.prefix, query.after) = (prefix.unwrap_or_default(), after);
+            list(&collection_path(zone.as_deref(), &collection), query, limit, &client).await
         }
-        DocCommand::History { document, limit, before, client } => history(&document, [limit, before], &client).await,
+        DocCommand::History { document, limit, before, client } => {
+            let mut query = HistoryQuery::default();
+            (query.limit, query.before) = (limit, before);
+            history(&document, &query, &client).await
+        }
         DocCommand::Diff { document, from, to, client } => {
             versions::diff(&document.path(), &from, to.as_deref(), &client).await
         }
         DocCommand::Watch { collection, prefix, since, values, once, client } => {
-            let path = with_query(
-                "/api/changes",
-                &[
-                    ("since", since),
-                    ("collection", collection),
-                    ("prefix", prefix),
-                    ("values", values.then(|| "true".to_owned())),
-                ],
-            );
-            watch(path, once, &client).await
+            let mut query = ChangesQuery::default();
+            (query.since, query.collection) = (since, collection);
+            (query.prefix, query.values) = (prefix.unwrap_or_default(), values);
+            watch(&query, once, &client).await
         }
     }
 }
 
 async fn get(document: &Document, conflicts: bool, at: Option<String>, args: &ClientArgs) -> Result<(), CliError> {
-    let path = with_query(&document.path(), &[("conflicts", conflicts.then(|| "true".to_owned())), ("at", at)]);
-    let reply = Client::from_args(args)?.ask(Ask::new(Method::GET, path)).await?;
+    let mut query = ReadQuery::default();
+    (query.conflicts, query.at) = (conflicts, at);
+    let reply = Client::from_args(args)?.ask(Ask::new(Method::GET, document.path()).parameters(&query)?).await?;
     if !args.json {
         return print_pretty(&reply.body);
     }
@@ -317,8 +314,8 @@ async fn write(
     args: &ClientArgs,
 ) -> Result<(), CliError> {
     let deleting = method == Method::DELETE;
-    let path = with_query(&document.path(), &options.query());
-    let mut ask = Ask::new(method, path)
+    let mut ask = Ask::new(method, document.path())
+        .parameters(&options.query())?
         .header("idempotency-key", idempotency_key.as_deref())?
         .header("if-match", options.if_match.as_deref().map(quoted).as_deref())?
         .header("if-none-match", options.if_none_match.as_deref().map(quoted).as_deref())?
@@ -327,62 +324,58 @@ async fn write(
         ask = ask.body(kind, body);
     }
     let reply = Client::from_args(args)?.ask(ask).await?;
+    // The status says that the write is stored, so an unexpected body must not fail the command.
+    let result = WriteResult::deserialize(&reply.body).ok();
     if args.json {
         print(&reply.body)?;
     } else {
-        print(written(document, deleting, &reply))?;
+        let etag = reply.etag.as_deref().or(result.as_ref().map(|result| result.etag.as_str())).unwrap_or("-");
+        let DocumentName { collection, key } = &document.name;
+        print(format_args!("{collection}/{key} {} {}", effect(deleting, result.as_ref()), printable(etag)))?;
     }
     if reply.status == StatusCode::ACCEPTED {
         return Err(CliError::NotReplicated {
-            held_by: reply.body.get("held_by").and_then(Value::as_u64).unwrap_or(0),
+            held_by: result.map_or(0, |result| result.held_by as u64),
             wanted: options.replicas.unwrap_or(0),
         });
     }
     Ok(())
 }
 
-fn written(document: &Document, deleting: bool, reply: &Reply) -> String {
-    let flag = |name: &str| reply.body.get(name).and_then(Value::as_bool);
-    let what = if deleting {
-        "deleted"
-    } else if flag("created") == Some(true) {
-        "created"
-    } else if flag("changed") == Some(false) {
-        "unchanged"
-    } else {
-        "changed"
-    };
-    let etag = reply.etag.clone().unwrap_or_else(|| text(&reply.body, "etag"));
-    format!("{}/{} {what} {}", document.name.collection, document.name.key, printable(&etag))
+fn effect(deleting: bool, result: Option<&WriteResult>) -> &'static str {
+    match result {
+        _ if deleting => "deleted",
+        Some(WriteResult { created: true, .. }) => "created",
+        Some(WriteResult { changed: false, .. }) => "unchanged",
+        _ => "changed",
+    }
 }
 
-async fn list(
-    path: &str,
-    prefix: Option<String>,
-    mut after: Option<String>,
-    limit: u32,
-    args: &ClientArgs,
-) -> Result<(), CliError> {
+/// A page's rows as the server sent them, with the fields that this release does not know.
+#[derive(Deserialize)]
+struct RawRows {
+    data: Vec<Value>,
+}
+
+async fn list(path: &str, mut query: ListQuery, limit: u32, args: &ClientArgs) -> Result<(), CliError> {
     let client = Client::from_args(args)?;
-    let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-    let mut rows = Vec::new();
-    let mut damaged = BTreeSet::new();
+    let mut left = usize::try_from(limit).unwrap_or(usize::MAX);
+    let (mut raw, mut shown, mut damaged) = (Vec::new(), table(&["KEY", "MODIFIED", "ETAG", "VALUE"]), BTreeSet::new());
     loop {
-        let parameters = [
-            ("prefix", prefix.clone()),
-            ("after", after.clone()),
-            ("limit", Some((limit - rows.len()).min(PAGE_MAX).to_string())),
-        ];
-        let mut page = client.ask(Ask::new(Method::GET, with_query(path, &parameters))).await?.body;
-        let Some(data) = page.get_mut("data").and_then(Value::as_array_mut) else {
-            return Err(client.malformed("a page has no `data`".to_owned()).into());
-        };
-        let got = data.len();
-        rows.append(data);
-        let keys = page.get("damaged").and_then(Value::as_array).into_iter().flatten();
-        damaged.extend(keys.filter_map(Value::as_str).map(printable));
-        after = page.get("next").and_then(Value::as_str).map(str::to_owned);
-        if after.is_none() || got == 0 || rows.len() >= limit {
+        query.limit = Some(left.min(PAGE_ROWS_MAX));
+        let body = client.ask(Ask::new(Method::GET, path.to_owned()).parameters(&query)?).await?.body;
+        let page: DocumentPage = client.view(&body)?;
+        if args.json {
+            raw.extend(client.view::<RawRows>(&body)?.data);
+        } else {
+            for row in &page.data {
+                let value = shortened(&row.value.as_ref().map_or("-".to_owned(), Value::to_string), VALUE_CHARACTERS);
+                shown.add_row([printable(&row.key), printable(&row.modified), abbreviated(&row.etag), value]);
+            }
+        }
+        damaged.extend(page.damaged.iter().map(|key| printable(key)));
+        (query.after, left) = (page.next, left.saturating_sub(page.data.len()));
+        if query.after.is_none() || page.data.is_empty() || left == 0 {
             break;
         }
     }
@@ -390,128 +383,101 @@ async fn list(
         eprintln!("{key} is damaged on this server and left out: see `knot cluster damaged list`");
     }
     if args.json {
-        return print(json!({"data": rows, "next": after}));
-    }
-    let mut shown = table(&["KEY", "MODIFIED", "ETAG", "VALUE"]);
-    for row in &rows {
-        let value = shortened(&text(row, "value"), VALUE_CHARACTERS);
-        shown.add_row([text(row, "key"), text(row, "modified"), shortened(&text(row, "etag"), 12), value]);
+        return print(json!({"data": raw, "next": query.after}));
     }
     print_table(shown)?;
-    if let Some(after) = after {
+    if let Some(after) = query.after {
         eprintln!("more results: continue with --after '{}'", printable(&after));
     }
     Ok(())
 }
 
-async fn history(document: &Document, part: [Option<u32>; 2], args: &ClientArgs) -> Result<(), CliError> {
+async fn history(document: &Document, query: &HistoryQuery, args: &ClientArgs) -> Result<(), CliError> {
     let client = Client::from_args(args)?;
-    let [limit, before] = part.map(|number| number.map(|number| number.to_string()));
-    let path = with_query(&format!("{}/history", document.path()), &[("limit", limit), ("before", before)]);
-    let body = client.ask(Ask::new(Method::GET, path)).await?.body;
+    let body = client.ask(Ask::new(Method::GET, document.path() + "/history").parameters(query)?).await?.body;
     if args.json {
         return print(body);
     }
-    let Some(rows) = body.get("data").and_then(Value::as_array) else {
-        return Err(client.malformed("the history has no `data`".to_owned()).into());
-    };
+    let page: HistoryPage = client.view(&body)?;
     let mut shown = table(&["TIME", "KIND", "NODE", "SEQ", "HASH", "USER"]);
-    for row in rows {
-        let (node, hash) = (shortened(&text(row, "node"), 12), shortened(&text(row, "hash"), 12));
-        let user = text(row, "editor_name");
+    for change in &page.data {
         shown.add_row(vec![
-            time(row).into(),
-            kind(row).into(),
-            node.into(),
-            number(text(row, "seq")),
-            hash.into(),
-            user.into(),
+            if change.time == 0 { "-".into() } else { rfc3339(Wall(change.time)).into() },
+            kind(change).into(),
+            abbreviated(&change.node).into(),
+            number(change.seq.to_string()),
+            abbreviated(&change.hash).into(),
+            printable(change.editor_name.as_deref().unwrap_or("-")).into(),
         ]);
     }
     print_table(shown)?;
-    if let Some(next) = body.get("next").and_then(Value::as_u64) {
+    if let Some(next) = page.next {
         eprintln!("earlier changes: --before {next}");
-    } else if let Some(start @ 1..) = body.get("start").and_then(Value::as_u64) {
-        eprintln!("the history begins here; earlier changes that were dropped after their retention: {start}");
+    } else if page.start > 0 {
+        eprintln!("the history begins here; earlier changes that were dropped after their retention: {}", page.start);
     }
     Ok(())
 }
 
-fn kind(row: &Value) -> String {
-    let kind = text(row, "kind");
-    match row.get("quarantine").and_then(Value::as_str) {
+fn kind(change: &RecordedChange) -> String {
+    let kind = printable(&change.kind);
+    match change.quarantine {
         None => kind,
-        Some(_) if row.get("dropped").and_then(Value::as_bool) == Some(true) => format!("{kind}, dropped"),
+        Some(_) if change.dropped => format!("{kind}, dropped"),
         Some(_) => format!("{kind}, in quarantine"),
     }
 }
 
-async fn watch(path: String, once: bool, args: &ClientArgs) -> Result<(), CliError> {
+/// The start of a hash or id.
+fn abbreviated(text: &str) -> String {
+    shortened(&printable(text), 12)
+}
+
+/// Ends when the connection does, so that a script can decide how to resume.
+async fn watch(query: &ChangesQuery, once: bool, args: &ClientArgs) -> Result<(), CliError> {
     let client = Client::from_args(args)?;
-    let mut answer = client.send(Ask::new(Method::GET, path)).await?;
-    let mut reader = Reader::default();
-    let mut last = None;
-    while let Some(frame) = next_frame(&mut answer.body).await.map_err(|reason| ended(reason, &last))? {
-        let Ok(bytes) = frame.into_data() else {
-            continue;
+    let answer = client.send(Ask::new(Method::GET, "/api/changes".to_owned()).parameters(query)?).await?;
+    let (mut events, mut last) = (EventStream::new(answer.body), None);
+    loop {
+        let event = match events.next().await {
+            Ok(event) => event,
+            Err(error @ EventStreamError::Invalid) => return Err(client.malformed(error.to_string()).into()),
+            Err(error) => return Err(ended(error.to_string(), &last)),
         };
-        let events = reader.read(&bytes).map_err(|_| client.malformed("the feed is no stream of events".to_owned()))?;
-        for event in events {
-            if event.name == "snapshot-end" && once {
+        match FeedEvent::parse(&event.name, &event.data).map_err(|error| client.malformed(error.to_string()))? {
+            Some(FeedEvent::Change(_)) if args.json => print_streamed(with_id(&event))?,
+            Some(FeedEvent::Change(change)) => print_streamed(change_line(&change))?,
+            Some(FeedEvent::SnapshotEnd(_)) if once => {
                 if let Some(id) = event.id.or(last) {
                     eprintln!("later changes: --since {}", printable(&id));
                 }
                 return Ok(());
             }
-            if event.name == "reset" && event.id.is_none() {
+            Some(FeedEvent::Reset(_)) if event.id.is_none() => {
                 return Err(ended("this reader was too far behind, or the server is overloaded".to_owned(), &last));
             }
-            show(&event, args.json)?;
-            last = event.id.or(last);
+            Some(FeedEvent::Reset(reset)) => eprintln!("the feed starts over: {}", printable(&reset.reason)),
+            // Markers, heartbeats and unknown events.
+            _ => {}
         }
-    }
-    Err(ended("the server closed it".to_owned(), &last))
-}
-
-async fn next_frame<B>(feed: &mut B) -> Result<Option<Frame<B::Data>>, String>
-where
-    B: Body<Error: Display> + Unpin,
-{
-    match timeout(SILENCE_MAX, feed.frame()).await {
-        Ok(frame) => frame.transpose().map_err(|error| error.to_string()),
-        Err(_) => Err(format!("the server has sent nothing for {} s, not even a heartbeat", SILENCE_MAX.as_secs())),
+        last = event.id.or(last);
     }
 }
 
-fn show(event: &Event, as_json: bool) -> Result<(), CliError> {
-    match event.name.as_str() {
-        "change" if as_json => {
-            let mut change: Value = serde_json::from_str(&event.data).unwrap_or_default();
-            if let (Some(change), Some(id)) = (change.as_object_mut(), &event.id) {
-                change.insert("id".to_owned(), id.as_str().into());
-            }
-            print_streamed(change)
-        }
-        "change" => print_streamed(change_line(&event.data)),
-        "reset" => {
-            eprintln!(
-                "the feed starts over: {}",
-                text(&serde_json::from_str(&event.data).unwrap_or_default(), "reason")
-            );
-            Ok(())
-        }
-        // Markers, heartbeats and unknown events.
-        _ => Ok(()),
+/// The event's data as the server sent it, plus its id.
+fn with_id(event: &ServerEvent) -> Value {
+    let mut data: Value = serde_json::from_str(&event.data).unwrap_or_default();
+    if let (Some(data), Some(id)) = (data.as_object_mut(), &event.id) {
+        data.insert("id".to_owned(), id.as_str().into());
     }
+    data
 }
 
-fn change_line(data: &str) -> String {
-    let change: Value = serde_json::from_str(data).unwrap_or_default();
-    let deleted = change.get("deleted").and_then(Value::as_bool) == Some(true);
-    let state = if deleted { "deleted".to_owned() } else { shortened(&text(&change, "etag"), 12) };
-    let value = change.get("value").map(|value| format!("  {value}")).unwrap_or_default();
-    let (scope, collection, key) = (text(&change, "scope"), text(&change, "collection"), text(&change, "key"));
-    format!("{}  {scope}  {collection}/{key}  {state}{value}", text(&change, "sequence"))
+fn change_line(change: &DocumentChange) -> String {
+    let DocumentChange { sequence, scope, collection, key, .. } = change;
+    let state = if change.deleted { "deleted".to_owned() } else { abbreviated(&change.etag) };
+    let value = change.value.as_ref().map(|value| format!("  {value}")).unwrap_or_default();
+    printable(&format!("{sequence}  {scope}  {collection}/{key}  {state}")) + &value
 }
 
 fn ended(reason: String, last: &Option<String>) -> CliError {
@@ -519,14 +485,14 @@ fn ended(reason: String, last: &Option<String>) -> CliError {
 }
 
 impl WriteOptions {
-    fn query(&self) -> [(&'static str, Option<String>); 2] {
-        [("w", self.replicas.map(|w| w.to_string())), ("timeout", self.timeout.map(|ms| ms.to_string()))]
+    fn query(&self) -> EditQuery {
+        EditQuery::new(self.replicas, self.timeout)
     }
 }
 
 impl Document {
     fn path(&self) -> String {
-        format!("{}/{}", collection_path(self.zone.as_deref(), &self.name.collection), encode(&self.name.key))
+        document_path(self.zone.as_deref(), &self.name.collection, &self.name.key)
     }
 }
 
@@ -542,22 +508,4 @@ fn document_name(text: &str) -> Result<DocumentName, String> {
 /// Quotes a bare etag.
 fn quoted(etag: &str) -> String {
     if etag == "*" || etag.contains('"') { etag.to_owned() } else { format!("\"{etag}\"") }
-}
-
-#[cfg(test)]
-mod tests {
-    use bytes::Bytes;
-    use http_body_util::{Full, StreamBody};
-
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn a_feed_without_heartbeats_ends_with_the_reason() {
-        let silent = futures_util::stream::pending::<Result<Frame<Bytes>, std::io::Error>>();
-        let reason = next_frame(&mut StreamBody::new(silent)).await.expect_err("nothing came");
-        assert!(reason.contains("sent nothing for 45 s"), "{reason}");
-        let mut feed = Full::new(Bytes::from_static(b"event"));
-        assert!(next_frame(&mut feed).await.expect("it came").is_some());
-        assert!(next_frame(&mut feed).await.expect("it has ended").is_none());
-    }
 }

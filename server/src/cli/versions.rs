@@ -1,10 +1,11 @@
 //! `knot doc diff`.
 
 use hyper::{Method, StatusCode};
+use knot_api::documents::ReadQuery;
 use knot_http::differences::{Difference, Differences};
 use serde_json::{Value, json};
 
-use super::client::{Ask, Client, ClientArgs, ClientError, with_query};
+use super::client::{Ask, Client, ClientArgs, ClientError};
 use super::error::CliError;
 use super::output::{print, printable};
 
@@ -29,7 +30,9 @@ pub(super) async fn diff(path: &str, from: &str, to: Option<&str>, args: &Client
 
 /// A deleted version reads as an empty object.
 async fn value(client: &Client, path: &str, at: Option<&str>) -> Result<Value, CliError> {
-    let ask = Ask::new(Method::GET, with_query(path, &[("at", at.map(str::to_owned))]));
+    let mut query = ReadQuery::default();
+    query.at = at.map(str::to_owned);
+    let ask = Ask::new(Method::GET, path.to_owned()).parameters(&query)?;
     match client.ask(ask).await {
         Ok(reply) => Ok(reply.body),
         Err(ClientError::Refused { status: StatusCode::GONE, .. }) => Ok(json!({})),

@@ -4,10 +4,9 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, Seek};
 use std::mem;
 
+use knot_api::bulk::BulkRecord;
 use knot_engine::documents::Scope;
 use knot_http::import::{Entry, Parser, Problem, Record};
-use serde::Serialize;
-use serde_json::Value;
 use tokio::sync::mpsc;
 
 use super::checkpoint::Checkpoint;
@@ -46,13 +45,6 @@ pub(super) struct Destination {
     pub(super) collection: Option<String>,
     pub(super) zone: Option<String>,
     pub(super) file_stem: Option<String>,
-}
-
-#[derive(Serialize)]
-#[serde(untagged)]
-enum Envelope {
-    Put { key: String, value: Value },
-    Delete { key: String, deleted: bool },
 }
 
 pub(super) struct Batcher {
@@ -159,11 +151,7 @@ impl Batcher {
 
     fn add_entry(&mut self, line: u64, Entry { source, key, value }: Entry) -> Result<(), CliError> {
         let collection = self.destination.resolve(source)?;
-        let envelope = match value {
-            Some(value) => Envelope::Put { key: key.clone(), value },
-            None => Envelope::Delete { key: key.clone(), deleted: true },
-        };
-        let mut text = serde_json::to_vec(&envelope).expect("JSON values serialize");
+        let mut text = serde_json::to_vec(&BulkRecord::new(key.clone(), value)).expect("JSON values serialize");
         text.push(b'\n');
         let record = Encoded { line, collection, text };
         match &mut self.grouping {

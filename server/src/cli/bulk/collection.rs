@@ -3,48 +3,21 @@
 use std::fmt;
 use std::time::Duration;
 
-use http_body_util::{BodyExt, Limited};
 use hyper::Method;
-use knot_http::api::path::encode;
+use knot_api::bulk::{self, BulkQuery, BulkSummary, JSON_LINES};
+use knot_api::documents::{DocumentPage, ListQuery, ListedDocument, PAGE_ROWS_MAX, collection_path};
 use knot_http::import::Counts;
-use serde::Deserialize;
-use serde::de::DeserializeOwned;
-use serde_json::Value;
 
-use crate::cli::client::{Ask, Client, ClientError, with_query};
+use crate::cli::client::{Ask, Client};
 use crate::cli::error::CliError;
-use crate::cli::output::text;
+use crate::cli::output::printable;
 
-const PAGE_DOCUMENTS: usize = 1_000;
 const TIMEOUT: Duration = Duration::from_secs(300);
-const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
-pub(in crate::cli) fn collection_path(zone: Option<&str>, collection: &str) -> String {
-    match zone {
-        Some(zone) => format!("/api/zones/{}/documents/{}", encode(zone), encode(collection)),
-        None => format!("/api/documents/{}", encode(collection)),
-    }
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Collection {
     pub(super) zone: Option<String>,
     pub(super) name: String,
-}
-
-#[derive(Deserialize)]
-pub(super) struct Listed {
-    pub(super) key: String,
-    #[serde(default)]
-    pub(super) value: Value,
-}
-
-#[derive(Deserialize)]
-struct Page {
-    data: Vec<Listed>,
-    next: Option<String>,
-    #[serde(default)]
-    damaged: Vec<String>,
 }
 
 pub(super) struct Written {
@@ -60,24 +33,21 @@ impl Collection {
         client: &Client,
         prefix: &str,
         with_values: bool,
-        mut visit: impl FnMut(Vec<Listed>) -> Result<(), CliError>,
+        mut visit: impl FnMut(Vec<ListedDocument>) -> Result<(), CliError>,
     ) -> Result<Vec<String>, CliError> {
-        let (mut client, mut after, mut damaged) = (client.clone(), None, Vec::new());
+        let (mut client, mut query, mut damaged) = (client.clone(), ListQuery::default(), Vec::new());
+        (query.prefix, query.limit, query.values) = (prefix.to_owned(), Some(PAGE_ROWS_MAX), Some(with_values));
         loop {
-            let path = self.path(&[
-                ("prefix", Some(prefix.to_owned())),
-                ("after", after.clone()),
-                ("limit", Some(PAGE_DOCUMENTS.to_string())),
-                ("values", Some(with_values.to_string())),
-            ]);
-            let page: Page = typed(&client, client.ask(Ask::new(Method::GET, path)).await?.body)?;
+            let body = client.ask(Ask::new(Method::GET, self.path()).parameters(&query)?).await?.body;
+            let page: DocumentPage =
+                serde_json::from_value(body).map_err(|error| client.malformed(error.to_string()))?;
             // Another server may lag behind.
             client = client.pinned();
             visit(page.data)?;
             damaged.extend(page.damaged);
-            after = match page.next {
+            query.after = match page.next {
                 None => return Ok(damaged),
-                next if next > after => next,
+                next if next > query.after => next,
                 Some(_) => return Err(client.malformed("the pages do not advance".to_owned()).into()),
             };
         }
@@ -87,32 +57,28 @@ impl Collection {
     pub(super) async fn write(
         &self,
         client: &Client,
-        query: &[(&str, Option<String>)],
+        mut query: BulkQuery,
         lines: Vec<u8>,
     ) -> Result<Written, CliError> {
-        let path = self.path(&[query, &[("errors_only", Some("true".to_owned()))]].concat());
-        let ask = Ask::new(Method::POST, path).body("application/x-ndjson", lines).waiting(TIMEOUT);
-        let response = client.send(ask).await?;
-        let body = tokio::time::timeout(TIMEOUT, Limited::new(response.body, RESPONSE_BYTES_MAX).collect()).await;
-        let Ok(Ok(body)) = body else { return Err(CliError::NotSo("the response was interrupted".to_owned())) };
-        let body = body.to_bytes();
-        let answers: Result<Vec<Value>, _> = serde_json::Deserializer::from_slice(&body).into_iter().collect();
-        let mut answers = answers.map_err(|error| client.malformed(error.to_string()))?;
-        let message = |answer: &Value| format!("{}; {}", text(answer, "error"), text(answer, "hint"));
-        let summary = answers.pop().unwrap_or_default();
-        client.causal_tokens().replace(summary["causal"].as_str().unwrap_or_default());
-        if summary["done"] == false {
-            return Err(CliError::NotSo(message(&summary)));
+        query.errors_only = true;
+        let ask = Ask::new(Method::POST, self.path()).parameters(&query)?.body(JSON_LINES, lines).waiting(TIMEOUT);
+        let body = client.send(ask).await?.body.read(TIMEOUT).await;
+        let body = body.map_err(|_| CliError::NotSo("the response was interrupted".to_owned()))?;
+        let (failed, summary) = bulk::parse_response(&body).map_err(|error| client.malformed(error.to_string()))?;
+        client.causal_tokens().replace(summary.causal.as_deref().unwrap_or_default());
+        if !summary.done {
+            return Err(CliError::NotSo(message(summary.error, summary.hint)));
         }
-        let failure = |answer: &Value| typed(client, answer["index"].clone()).map(|index| (index, message(answer)));
-        Ok(Written {
-            counts: typed(client, summary)?,
-            failures: answers.iter().map(failure).collect::<Result<_, _>>()?,
-        })
+        let BulkSummary { created, changed, unchanged, deleted, unreplicated, .. } = summary;
+        let counts = Counts { created, changed, unchanged, deleted, failed: summary.failed, unreplicated };
+        let failures = failed
+            .into_iter()
+            .map(|record| (usize::try_from(record.index).unwrap_or(usize::MAX), message(record.error, record.hint)));
+        Ok(Written { counts, failures: failures.collect() })
     }
 
-    fn path(&self, query: &[(&str, Option<String>)]) -> String {
-        with_query(&collection_path(self.zone.as_deref(), &self.name), query)
+    fn path(&self) -> String {
+        collection_path(self.zone.as_deref(), &self.name)
     }
 }
 
@@ -123,8 +89,8 @@ impl fmt::Display for Collection {
     }
 }
 
-pub(super) fn typed<T: DeserializeOwned>(client: &Client, value: Value) -> Result<T, ClientError> {
-    serde_json::from_value(value).map_err(|error| client.malformed(error.to_string()))
+fn message(error: Option<String>, hint: Option<String>) -> String {
+    printable(&format!("{}; {}", error.as_deref().unwrap_or("-"), hint.as_deref().unwrap_or("-")))
 }
 
 pub(super) fn ensure_complete(counts: &Counts) -> Result<(), CliError> {

@@ -3,11 +3,13 @@
 use std::io::{IsTerminal, stdin};
 
 use clap::Args;
+use knot_api::bulk::{BulkQuery, BulkRecord};
+use knot_api::documents::{EditQuery, ListedDocument};
 use knot_http::import::Counts;
 use serde_json::json;
 
 use super::batches::BATCH_RECORDS;
-use super::collection::{Collection, Listed, ensure_complete};
+use super::collection::{Collection, ensure_complete};
 use crate::cli::client::{Client, ClientArgs};
 use crate::cli::error::CliError;
 use crate::cli::output::{print, printable};
@@ -30,12 +32,12 @@ pub(in crate::cli) struct PrefixArgs {
 pub(in crate::cli) async fn run(
     (zone, name): (Option<String>, String),
     args: &PrefixArgs,
-    query: &[(&str, Option<String>)],
+    durability: &EditQuery,
     connection: &ClientArgs,
 ) -> Result<(), CliError> {
     let (client, collection) = (Client::from_args(connection)?, Collection { zone, name });
     let (prefix, mut keys) = (args.prefix.as_deref().unwrap_or_default(), Vec::new());
-    let gather = |page: Vec<Listed>| {
+    let gather = |page: Vec<ListedDocument>| {
         keys.extend(page.into_iter().map(|listed| listed.key));
         Ok(())
     };
@@ -51,10 +53,12 @@ pub(in crate::cli) async fn run(
     if !args.dry_run && !keys.is_empty() && !args.yes && !is_confirmed() {
         return Err(CliError::Usage("nothing was deleted: confirm with --yes".to_owned()));
     }
-    let query = [query, &[("dry_run", Some(args.dry_run.to_string()))]].concat();
+    let mut query = BulkQuery::default();
+    (query.w, query.timeout, query.dry_run) = (durability.w, durability.timeout, args.dry_run);
     for keys in keys.chunks(BATCH_RECORDS) {
-        let lines: Vec<String> = keys.iter().map(|key| json!({"key": key, "deleted": true}).to_string()).collect();
-        let written = collection.write(&client, &query, lines.join("\n").into_bytes()).await?;
+        let lines: Vec<String> =
+            keys.iter().map(|key| json!(BulkRecord::<()>::new(key.clone(), None)).to_string()).collect();
+        let written = collection.write(&client, query.clone(), lines.join("\n").into_bytes()).await?;
         counts += written.counts;
         for (index, message) in written.failures {
             eprintln!("{}: {message}", printable(keys.get(index).map_or("", String::as_str)));

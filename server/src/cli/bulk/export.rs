@@ -4,12 +4,14 @@ use std::collections::BTreeSet;
 
 use clap::Args;
 use hyper::Method;
-use serde_json::json;
+use knot_api::documents::{CollectionList, CollectionsQuery, ListedDocument};
+use serde::Deserialize;
+use serde_json::{Value, json};
 
-use super::collection::{Collection, Listed, typed};
+use super::collection::Collection;
 use crate::cli::client::{Ask, Client, ClientArgs};
 use crate::cli::error::CliError;
-use crate::cli::output::{print_streamed, printable, text};
+use crate::cli::output::{print_streamed, printable};
 
 pub(super) const EXAMPLES: &str = "EXAMPLES:
   knot doc export users > users.jsonl
@@ -43,8 +45,10 @@ pub(super) async fn run(args: &ExportArgs) -> Result<(), CliError> {
     for collection in &collections {
         let zone = collection.zone.as_ref().map(|zone| format!("\"zone\":{},", json!(zone))).unwrap_or_default();
         let source = format!("{zone}\"collection\":{}", json!(collection.name));
-        let line = |Listed { key, value }| format!("{{{source},\"key\":{},\"value\":{value}}}", json!(key));
-        let visit = |page: Vec<Listed>| {
+        let line = |ListedDocument::<Value> { key, value, .. }| {
+            format!("{{{source},\"key\":{},\"value\":{}}}", json!(key), value.unwrap_or_default())
+        };
+        let visit = |page: Vec<ListedDocument>| {
             exported += page.len();
             if page.is_empty() {
                 Ok(())
@@ -71,14 +75,25 @@ pub(super) async fn run(args: &ExportArgs) -> Result<(), CliError> {
     Ok(())
 }
 
+/// The part of the member list that an export needs.
+#[derive(Default, Deserialize)]
+struct MemberZones {
+    data: BTreeSet<MemberZone>,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+struct MemberZone {
+    zone: String,
+}
+
 async fn all_collections(client: &Client) -> Result<Vec<Collection>, CliError> {
-    let get = |path: &str| client.ask(Ask::new(Method::GET, path.to_owned()));
-    let collections = typed(client, get("/api/collections?sizes=false").await?.body["data"].clone())?;
+    let (get, mut query) = (|path: &str| Ask::new(Method::GET, path.to_owned()), CollectionsQuery::default());
+    query.sizes = Some(false);
+    let list: CollectionList = client.view(&client.ask(get("/api/collections").parameters(&query)?).await?.body)?;
     // The caller may lack the permission to see members.
-    let members = get("/api/cluster").await.map(|reply| reply.body).unwrap_or_default();
-    let zones = members["data"].as_array().into_iter().flatten().map(|member| text(member, "zone"));
-    if zones.collect::<BTreeSet<_>>().len() > 1 {
+    let members = client.ask(get("/api/cluster")).await.and_then(|reply| client.view::<MemberZones>(&reply.body));
+    if members.unwrap_or_default().data.len() > 1 {
         eprintln!("warning: documents of other zones are not included: export them from a server in each zone");
     }
-    Ok(collections)
+    Ok(list.data.into_iter().map(|row| Collection { zone: row.zone, name: row.name }).collect())
 }

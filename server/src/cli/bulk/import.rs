@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use knot_api::bulk::{BulkMode, BulkQuery};
 use knot_engine::documents::{COLLECTION_BYTES_MAX, is_label};
 use knot_http::import::{Counts, Decimal, Format, Options, Parser};
 use serde_json::json;
@@ -116,12 +117,7 @@ impl Import<'_> {
         warnings.iter().for_each(|warning| self.log(&format!("warning: {warning}")));
         let mut counts = Counts { failed: failures.len() as u64, ..Counts::default() };
         if let Some(collection) = collection {
-            let query = [
-                ("mode", Some(self.args.mode.clone())),
-                ("dry_run", Some(self.args.dry_run.to_string())),
-                ("w", self.args.replicas.map(|replicas| replicas.to_string())),
-            ];
-            let written = collection.write(&self.client, &query, body).await?;
+            let written = collection.write(&self.client, self.args.query(), body).await?;
             self.note_server();
             counts += written.counts;
             failures.extend(written.failures.into_iter().filter_map(|(index, why)| Some((*lines.get(index)?, why))));
@@ -210,6 +206,17 @@ impl ImportArgs {
             decimal: self.decimal.as_ref().map(|name| if name == "comma" { Decimal::Comma } else { Decimal::Point }),
             allows_several_collections: self.collection.is_none() && self.zone.is_none(),
         }
+    }
+
+    fn query(&self) -> BulkQuery {
+        let mut query = BulkQuery::default();
+        query.mode = Some(match self.mode.as_str() {
+            "create" => BulkMode::Create,
+            "merge" => BulkMode::Merge,
+            _ => BulkMode::Replace,
+        });
+        (query.dry_run, query.w) = (self.dry_run, self.replicas);
+        query
     }
 
     fn destination(&self) -> Destination {

@@ -12,6 +12,7 @@ mod bulk;
 mod causal;
 mod circuits;
 mod cli;
+mod client;
 mod cluster;
 mod demo;
 mod disk;

@@ -1,0 +1,384 @@
+//! `knot-client` against real servers.
+
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+use std::{fs, thread};
+
+use futures_util::future::join_all;
+use knot_api::changes::{ChangesQuery, FeedEvent};
+use knot_api::documents::{CollectionsQuery, HistoryQuery, ListQuery};
+use knot_api::error::AuthFailure;
+use knot_client::{
+    ApiRequest, CALLS_MAX, CausalToken, ChangeFeed, Client, ClientBuilder, Error, ErrorKind, HttpProxy, Method,
+};
+use serde_json::{Value, json};
+use support::authority::Authority;
+use support::between::Between;
+use support::cluster::{self, SPREAD_TIMEOUT, wait_until_equal, wait_until_reads};
+use support::proxy::Proxy;
+use support::{START_TIMEOUT, Server, Setup, releases, wait_for};
+use tokio::runtime::Runtime;
+use tokio::time::timeout;
+
+use crate::operate::shell::Shell;
+
+/// The example that opens the crate's documentation.
+mod documented {
+    include!("../server/client/src/example.rs");
+
+    pub(super) async fn run(urls: &[String], token: &str) {
+        example(urls, token).await.unwrap();
+    }
+}
+
+const TOKEN: &str = "a-token-that-all-of-them-share";
+
+fn alone() -> Setup {
+    Setup { token: Some(TOKEN.to_owned()), ..Setup::new("n1", "au") }
+}
+
+fn start<const N: usize>(zones: [&str; N]) -> [Server; N] {
+    cluster::start(Setup::cluster(&zones)).try_into().unwrap()
+}
+
+fn builder(servers: &[&Server]) -> ClientBuilder {
+    Client::builder().servers(servers.iter().map(|server| server.setup.url())).token(TOKEN)
+}
+
+fn client(servers: &[&Server]) -> Client {
+    builder(servers).build().unwrap()
+}
+
+/// The signal takes effect only when the process next runs.
+fn freeze(server: &Server) {
+    server.signal("STOP");
+    wait_for("the server has stopped", START_TIMEOUT, || {
+        let state = Command::new("ps").args(["-o", "stat=", "-p", &server.pid().to_string()]).output().unwrap();
+        state.stdout.trim_ascii().starts_with(b"T").then_some(())
+    });
+}
+
+/// Its threads keep running while the test blocks on a server process.
+fn runtime() -> Runtime {
+    tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap()
+}
+
+fn run(test: impl Future<Output = ()>) {
+    runtime().block_on(Box::pin(test));
+}
+
+async fn failure<T: std::fmt::Debug>(call: impl IntoFuture<Output = Result<T, Error>>) -> ErrorKind {
+    call.await.unwrap_err().kind()
+}
+
+async fn value(client: &Client, key: &str) -> Result<Option<Value>, Error> {
+    Ok(client.collection("c").get(key).await?.map(|document| document.value))
+}
+
+/// Returns the keys before the next `snapshot-end`, and `!` for a reset.
+async fn snapshot(feed: &mut ChangeFeed) -> Vec<String> {
+    let mut seen = Vec::new();
+    loop {
+        let event = timeout(START_TIMEOUT, feed.next()).await.unwrap().unwrap().unwrap();
+        if let FeedEvent::Change(change) = &event {
+            seen.push(change.key.clone());
+        }
+        match event.name() {
+            "reset" => seen.push("!".to_owned()),
+            "snapshot-end" => return seen,
+            _ => {}
+        }
+    }
+}
+
+fn changes_of(collection: &str) -> ChangesQuery {
+    let mut query = ChangesQuery::default();
+    (query.collection, query.values) = (Some(collection.to_owned()), true);
+    query
+}
+
+/// What every release supports.
+async fn exercise(client: &Client) {
+    let (documents, key) = (client.collection("c"), "a b/é+%/history");
+    assert_eq!(value(client, key).await.unwrap(), None);
+    let created = documents.put(key, &json!({"n": 1, "old": true})).if_absent().await.unwrap();
+    assert!(created.created && created.changed && created.replicated);
+    assert_eq!(documents.get::<Value>(key).await.unwrap().unwrap().etag, created.etag);
+    let merged = documents.merge(key, &json!({"old": null})).if_match(&created.etag).await.unwrap();
+    let stale = documents.put(key, &json!({})).if_match(&created.etag).await.unwrap_err();
+    assert_eq!(stale.kind(), ErrorKind::PreconditionFailed);
+    assert_eq!(stale.response().unwrap().body.as_ref().unwrap().etag, Some(Some(merged.etag)));
+    documents.patch(key, &json!([{"op": "add", "path": "/tags", "value": ["x"]}])).if_exists().await.unwrap();
+    let test = json!([{"op": "test", "path": "/n", "value": 9}]);
+    assert_eq!(failure(documents.patch(key, &test)).await, ErrorKind::Conflict);
+    documents.increment(key, "/n", 2).await.unwrap();
+    let view = documents.get_with_conflicts::<Value>(key).await.unwrap().unwrap().value;
+    assert_eq!((view.value, view.conflicts), (json!({"n": 3, "tags": ["x"]}), Vec::new()));
+    let history = documents.history(key, &HistoryQuery::default()).await.unwrap().data;
+    assert_eq!(history.len(), 4);
+    assert_eq!(documents.get_at::<Value>(key, &history[1].hash).await.unwrap(), json!({"n": 1}));
+    assert_eq!(failure(documents.get::<u8>(key)).await, ErrorKind::Decode);
+    documents.delete(key).await.unwrap();
+    assert_eq!(value(client, key).await.unwrap(), None);
+    assert_eq!(failure(documents.delete(key)).await, ErrorKind::Deleted);
+
+    let (listed, keys) = (client.collection("listed"), ["p &1", "p &2", "p &3", "q"]);
+    for key in keys {
+        listed.put(key, &json!({"key": key})).await.unwrap();
+    }
+    let mut query = ListQuery::default();
+    (query.prefix, query.limit) = ("p &".to_owned(), Some(2));
+    let (mut pages, mut found) = (listed.list::<Value>(&query), Vec::new());
+    while let Some(page) = pages.next().await.unwrap() {
+        found.push(page.data.into_iter().map(|row| row.key).collect::<Vec<_>>());
+    }
+    assert_eq!(found, [&keys[..2], &keys[2..3]]);
+    assert_eq!(snapshot(&mut client.changes(&changes_of("listed")).await.unwrap()).await, keys);
+    assert_eq!(failure(value(&client.with_token("wrong").unwrap(), "k")).await, ErrorKind::Unauthenticated);
+}
+
+#[test]
+fn the_documented_example_runs() {
+    let server = Server::start(alone());
+    run(documented::run(&[server.setup.url()], TOKEN));
+    assert!(include_str!("../docs/client.md").contains(include_str!("../server/client/src/example.rs")));
+}
+
+#[test]
+fn documents_are_written_read_and_listed() {
+    let server = Server::start(alone());
+    let client = client(&[&server]);
+    run(async {
+        exercise(&client).await;
+        let documents = client.collection("c");
+        let late = documents.put("k", &json!({})).replicas(1, Duration::from_millis(10)).await.unwrap();
+        assert!(late.created && !late.replicated);
+        documents.increment("k", "/n", 1).idempotency_key("once").await.unwrap();
+        assert_eq!(failure(documents.increment("k", "/n", 2).idempotency_key("once")).await, ErrorKind::Unprocessable);
+        assert_eq!(failure(documents.put("k", &[1])).await, ErrorKind::Invalid);
+        assert_eq!(failure(value(&client, "")).await, ErrorKind::Invalid);
+        let mut latest = HistoryQuery::default();
+        latest.limit = Some(1);
+        assert_eq!(documents.history("k", &latest).await.unwrap().next, Some(1));
+        assert_eq!(client.collections(&CollectionsQuery::default()).await.unwrap().data[0].name, "c");
+
+        let login =
+            ApiRequest::new(Method::POST, "/api/auth").json(&json!({"email": "no", "password": TOKEN})).unwrap();
+        let shown = format!("{login:?} {client:?} {:?} {:?}", builder(&[&server]), documents.put("k", &json!({})));
+        assert!(!shown.contains(TOKEN), "{shown}");
+        assert!(!format!("{:?}", client.causal_token()).contains(&client.short_causal_token().encode()));
+        let refused = client.call::<Value>(login).await.unwrap_err();
+        assert_eq!(refused.response().unwrap().body.as_ref().unwrap().auth, Some(AuthFailure::WrongPassword));
+    });
+}
+
+#[test]
+fn earlier_releases_work_with_the_client_and_the_commands() {
+    releases::with_each("the client", |release| {
+        let server = Server::start(Setup { binary: Some(release.binary.clone()), ..alone() });
+        run(exercise(&client(&[&server])));
+        let shell = Shell::on(&server);
+        shell.expect("knot doc put c/k {}", 0, "c/k created");
+        shell.expect("knot doc list listed --prefix 'p &'", 0, "p &3");
+        shell.expect("knot doc history c/k", 0, "edit");
+        shell.expect("knot doc watch listed --once --values", 0, "listed/q");
+        if release.commit == releases::Commit::C4847fd2 {
+            shell.expect("knot doc export listed | knot doc import - --collection copy", 0, "4 created");
+            shell.expect("knot doc delete copy --prefix p --yes", 0, "3 deleted");
+            shell.expect("knot doc collections", 0, "copy");
+        }
+    });
+}
+
+#[test]
+fn connections_are_reused_across_concurrent_and_cancelled_calls() {
+    let server = Server::start(alone());
+    let proxy = Proxy::start(server.address());
+    let client = Client::builder().server(format!("http://{}", proxy.address)).token(TOKEN).build().unwrap();
+    run(async {
+        for n in 0..20 {
+            client.collection("c").put(&n.to_string(), &json!({"n": n})).await.unwrap();
+            assert_eq!(value(&client, "none").await.unwrap(), None);
+        }
+        assert!(proxy.streams() < 5, "{} connections", proxy.streams());
+        let increments =
+            (0..2 * CALLS_MAX).map(|_| tokio::spawn(client.collection("c").increment("sum", "/n", 1).into_future()));
+        join_all(increments).await.into_iter().for_each(|result| drop(result.unwrap().unwrap()));
+        assert_eq!(value(&client, "sum").await.unwrap(), Some(json!({"n": 2 * CALLS_MAX})));
+
+        // A response to a cancelled call must not reach a later one.
+        freeze(&server);
+        assert!(timeout(Duration::from_millis(50), value(&client, "1")).await.is_err());
+        server.signal("CONT");
+        assert_eq!(value(&client, "2").await.unwrap(), Some(json!({"n": 2})));
+    });
+}
+
+#[test]
+fn calls_move_to_another_zone_and_away_from_failed_servers() {
+    let [mut a, b, gb] = start(["au", "au", "gb"]);
+    let failovers = Arc::new(AtomicUsize::new(0));
+    let counter = failovers.clone();
+    let client = builder(&[&a, &b, &gb]).on_failover(move |_| _ = counter.fetch_add(1, Ordering::Relaxed));
+    let client = client.build().unwrap();
+    let (documents, empty) = (client.collection("c"), json!({}));
+    run(async {
+        assert!(documents.put("k", &empty).replicas(2, SPREAD_TIMEOUT).await.unwrap().replicated);
+        let elsewhere = client.pinned().collection("c").in_zone("gb");
+        assert_eq!(failure(elsewhere.put("k", &empty)).await, ErrorKind::WrongZone);
+        a.kill();
+        assert_eq!(value(&client, "k").await.unwrap(), Some(json!({})));
+        assert_eq!((client.server().to_string(), failovers.load(Ordering::Relaxed)), (b.setup.url(), 1));
+
+        // The caller's deadline is shorter than the client's.
+        freeze(&b);
+        assert!(timeout(Duration::from_millis(50), value(&client, "k")).await.is_err());
+        assert!(documents.put("after", &empty).await.unwrap().created);
+        assert_eq!(client.server().to_string(), gb.setup.url());
+        b.signal("CONT");
+        assert!(documents.clone().in_zone("au").put("k", &empty).await.unwrap().created);
+        assert_eq!(client.server().to_string(), b.setup.url());
+    });
+}
+
+#[test]
+fn a_client_reads_its_own_writes_or_fails() {
+    let [mut a, mut b, mut gb] = start(["au", "au", "gb"]);
+    let (writer, empty) = (client(&[&a, &gb, &b]), json!({}));
+    run(async {
+        // `b` misses one write among concurrent ones. So many follow that no token of a later write covers it.
+        b.kill();
+        let (au, other) = (writer.collection("c").in_zone("au"), writer.collection("c").in_zone("gb"));
+        au.put("missed", &empty).await.unwrap();
+        let concurrent = (0..20).map(|n| other.put(&format!("concurrent-{n}"), &empty).into_future());
+        assert!(join_all(concurrent).await.iter().all(Result::is_ok));
+        for n in 0..60 {
+            other.put(&n.to_string(), &empty).await.unwrap();
+        }
+        a.kill();
+        gb.kill();
+        b.restart();
+
+        let (full, short) = (writer.causal_token().encode(), writer.short_causal_token());
+        let reader = client(&[&b]).with_causal_token(&full.parse().unwrap());
+        let keys = async |client: &Client| {
+            let page = client.collection("c").in_zone("au").list::<Value>(&ListQuery::default()).next().await?;
+            Ok::<_, Error>(page.unwrap().data.len())
+        };
+        assert_eq!(keys(&reader.with_causal_token(&short)).await.unwrap(), 0, "the short token has lost the write");
+        let kinds = tokio::join!(failure(keys(&writer)), failure(keys(&reader)), failure(au.put("refused", &empty)));
+        assert_eq!(kinds, (ErrorKind::Behind, ErrorKind::Behind, ErrorKind::Behind));
+        reader.drop_causal_token();
+        assert_eq!(keys(&reader).await.unwrap(), 0);
+
+        a.restart();
+        wait_until_equal([&a, &b], START_TIMEOUT);
+        a.kill();
+        assert_eq!(keys(&writer).await.unwrap(), 1);
+
+        reader.import_causal_token(&"foreign".parse::<CausalToken>().unwrap());
+        assert_eq!(failure(keys(&reader)).await, ErrorKind::InvalidCausalToken);
+    });
+}
+
+/// Forwards connections, but closes one when the server answers a `PATCH`.
+fn losing_responses(to: SocketAddr) -> String {
+    const CONNECTIONS_MAX: usize = 16;
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    thread::spawn(move || {
+        for mut near in listener.incoming().take(CONNECTIONS_MAX).flatten() {
+            let mut request = BufReader::new(near.try_clone().unwrap());
+            let is_lost = request.fill_buf().unwrap().starts_with(b"PATCH");
+            let Ok(mut far) = TcpStream::connect(to) else { continue };
+            let mut to_server = far.try_clone().unwrap();
+            thread::spawn(move || io::copy(&mut request, &mut to_server));
+            thread::spawn(move || {
+                let _ = if is_lost { far.read_exact(&mut [0]) } else { io::copy(&mut far, &mut near).map(drop) };
+                let _ = near.flush().and_then(|()| near.shutdown(Shutdown::Both));
+            });
+        }
+    });
+    url
+}
+
+#[test]
+fn a_write_with_a_lost_response_is_not_repeated() {
+    let [mut a, b] = start(["au"; 2]);
+    let urls = [losing_responses(a.address()), b.setup.url()];
+    let client = Client::builder().servers(urls).token(TOKEN).without_connection_reuse().build().unwrap();
+    let increment = || client.collection("c").increment("k", "/n", 1);
+    run(async {
+        assert_eq!(failure(increment()).await, ErrorKind::OutcomeUnknown);
+        assert_eq!(failure(increment().idempotency_key("second")).await, ErrorKind::OutcomeUnknown);
+        wait_until_reads([&a, &b], "/api/documents/c/k", &json!({"n": 2}));
+        a.kill();
+        assert!(!increment().idempotency_key("second").await.unwrap().changed);
+        assert_eq!(value(&client, "k").await.unwrap(), Some(json!({"n": 2})));
+    });
+}
+
+#[test]
+fn a_feed_resumes_on_its_server_and_starts_over_on_another() {
+    let [mut a, b] = start(["au"; 2]);
+    let put =
+        |server: &Server, key: &str| server.client().put(&format!("/api/documents/c/{key}"), &json!({})).expect(201);
+    put(&a, "first");
+    let (pinned, free) = (client(&[&a]), client(&[&a, &b]));
+    run(async {
+        let mut feed = pinned.changes(&changes_of("c")).await.unwrap();
+        assert_eq!(snapshot(&mut feed).await, ["first"]);
+        assert!(timeout(Duration::from_millis(20), feed.next()).await.is_err());
+        let mut resumed = changes_of("c");
+        resumed.since = feed.position().map(str::to_owned);
+        a.kill();
+        a.restart();
+        put(&a, "second");
+        assert_eq!(snapshot(&mut feed).await, ["second"]);
+
+        let mut feed = free.changes(&resumed).await.unwrap();
+        assert_eq!(snapshot(&mut feed).await, ["second"]);
+        wait_until_equal([&a, &b], START_TIMEOUT);
+        a.kill();
+        let mut seen = snapshot(&mut feed).await;
+        seen[1..].sort();
+        assert_eq!(seen, ["!", "first", "second"]);
+
+        let mut numbers = free.changes::<u8>(&changes_of("c")).await.unwrap();
+        for _ in 0..2 {
+            assert_eq!(numbers.next().await.unwrap().unwrap_err().kind(), ErrorKind::Decode);
+        }
+        assert!(matches!(numbers.next().await, Some(Ok(FeedEvent::SnapshotEnd(_)))));
+    });
+}
+
+#[test]
+fn tls_needs_a_trusted_certificate() {
+    let folder = tempfile::tempdir().unwrap();
+    let authority = Authority::new(folder.path(), "ours");
+    let signed = authority.sign("server", "127.0.0.1", |_| {});
+    let runtime = runtime();
+    for (tls, pem) in [(signed.toml(), Some(authority.file.clone())), ("use_tls = true".to_owned(), None)] {
+        let mut server = Server::prepare(Setup { tls: Some(tls), ..alone() });
+        server.spawn();
+        let ping = |builder: ClientBuilder| {
+            runtime
+                .block_on(builder.build().unwrap().call::<Value>(ApiRequest::get("/readyz")))
+                .map_err(|error| error.kind())
+        };
+        wait_for("the server shakes hands", START_TIMEOUT, || {
+            (ping(builder(&[&server])) == Err(ErrorKind::Untrusted)).then_some(())
+        });
+        let pem = fs::read(pem.unwrap_or_else(|| server.data_dir().join("cert.pem"))).unwrap();
+        let trusting = || builder(&[&server]).ca_certificate(pem.clone());
+        wait_for("the server is ready", START_TIMEOUT, || ping(trusting()).ok());
+        let proxy = Between::connecting();
+        ping(trusting().proxy(HttpProxy::new("127.0.0.1", proxy.address.port()))).unwrap();
+        assert!(!proxy.seen.lock().unwrap().is_empty());
+        assert!(matches!(builder(&[&server]).ca_certificate("no PEM").build(), Err(Error::InvalidTls(_))));
+    }
+}

@@ -2,7 +2,6 @@
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -56,10 +55,8 @@ fn client(servers: &[&Server]) -> Client {
 /// The signal takes effect only when the process next runs.
 fn freeze(server: &Server) {
     server.signal("STOP");
-    wait_for("the server has stopped", START_TIMEOUT, || {
-        let state = Command::new("ps").args(["-o", "stat=", "-p", &server.pid().to_string()]).output().unwrap();
-        state.stdout.trim_ascii().starts_with(b"T").then_some(())
-    });
+    let status = format!("/proc/{}/status", server.pid());
+    wait_for("the server has stopped", START_TIMEOUT, || fs::read_to_string(&status).unwrap().find("(stopped)"));
 }
 
 /// Its threads keep running while the test blocks on a server process.

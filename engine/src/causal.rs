@@ -14,6 +14,8 @@
 //! A token names documents by keyed hashes and is signed with the cluster key. A server therefore checks only what the
 //! cluster has issued, and can do so before it knows the client. `docs/protocol.md` has the format.
 
+use std::cmp::Reverse;
+
 use data_encoding::BASE64URL_NOPAD;
 use serde::{Deserialize, Serialize};
 
@@ -94,10 +96,21 @@ impl CausalToken {
         self.entries.iter().any(|entry| entry.is_system)
     }
 
-    /// Adds what `later` covers.
-    pub fn merge(&mut self, later: Self) {
-        self.entries.retain(|entry| !later.entries.contains(entry));
-        self.entries.extend(later.entries);
+    /// Covers what any of `tokens` covers.
+    ///
+    /// A full token drops its oldest entries, and the tokens of parallel requests share all but their newest. So an
+    /// entry's age is the greatest number of entries that follow it in one of the tokens.
+    #[must_use]
+    pub fn union(tokens: impl IntoIterator<Item = Self>) -> Self {
+        let mut aged: Vec<(usize, CoveredState)> = Vec::new();
+        for (age, entry) in tokens.into_iter().flat_map(|token| token.entries.into_iter().rev().enumerate()) {
+            match aged.iter_mut().find(|(_, known)| *known == entry) {
+                Some((known_age, _)) => *known_age = age.max(*known_age),
+                None => aged.push((age, entry)),
+            }
+        }
+        aged.sort_by_key(|(age, _)| Reverse(*age));
+        Self { entries: aged.into_iter().map(|(_, entry)| entry).collect() }
     }
 
     /// `state` must include the states of its document that the token covered so far.
@@ -156,4 +169,34 @@ fn signature(secret: &[u8; 32], signed: &[u8]) -> [u8; SIGNATURE_BYTES] {
 
 fn encode(value: &impl Serialize) -> Vec<u8> {
     postcard::to_stdvec(value).expect("entries have known lengths")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn token(documents: impl IntoIterator<Item = u8>) -> CausalToken {
+        let dots = vec![Dot { actor: [0; 16], seq: 1 }];
+        let entry = |name| CoveredState { zone: None, name, is_system: false, etag: [0; 4], dots: dots.clone() };
+        let whole = CausalToken { entries: documents.into_iter().map(|name| entry([name; NAME_BYTES])).collect() };
+        CausalToken { entries: whole.fitting().into_iter().cloned().collect() }
+    }
+
+    fn kept(tokens: impl IntoIterator<Item = CausalToken>) -> Vec<u8> {
+        CausalToken::union(tokens).fitting().iter().map(|entry| entry.name[0]).collect()
+    }
+
+    #[test]
+    fn parallel_writes_outlast_the_writes_before_them() {
+        let after_one = kept((100..108).map(|write| token((0..40).chain([write]))));
+        assert!(after_one.ends_with(&[39, 100, 101, 102, 103, 104, 105, 106, 107]), "{after_one:?}");
+        let uneven = kept([token((0..40).chain(100..115)), token((0..40).chain([115]))]);
+        assert!((100..116).all(|write| uneven.contains(&write)), "{uneven:?}");
+    }
+
+    #[test]
+    fn unrelated_tokens_keep_their_latest_writes() {
+        let kept = kept((0..8).map(|client| token(client * 30..(client + 1) * 30)));
+        assert!((0..8).all(|client| kept.contains(&(client * 30 + 29)) && kept.contains(&(client * 30 + 28))));
+    }
 }

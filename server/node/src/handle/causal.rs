@@ -121,10 +121,8 @@ impl Handle {
     pub async fn await_tokens(&self, context: &CausalContext, tokens: Vec<String>) -> Result<(), CausalError> {
         let began = Instant::now();
         let open = move |engine: &mut ServerEngine, now| {
-            let mut received = CausalToken::default();
-            for text in &tokens {
-                received.merge(engine.open_token(text)?);
-            }
+            let opened: Result<Vec<_>, _> = tokens.iter().map(|text| engine.open_token(text)).collect();
+            let received = CausalToken::union(opened?);
             let mut missing = received.clone();
             engine.remove_held(&mut missing, now);
             Ok::<_, InvalidToken>((received, missing))

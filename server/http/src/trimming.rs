@@ -5,16 +5,13 @@ use std::time::Duration;
 use knot_engine::membership::Status;
 use knot_engine::{Address, Instant, NodeId, Retention, Wall};
 use knot_node::handle::ServerEngine;
-use serde::{Serialize, Serializer};
-
-use crate::api::timestamp::rfc3339;
 
 /// The overdue threshold is the retention, clamped to these bounds.
 const OVERDUE_MIN: Duration = Duration::from_secs(10);
 const OVERDUE_MAX: Duration = Duration::from_secs(24 * 3_600);
 
-/// The `history` status field. Counters reset on restart.
-#[derive(Debug, Default, Serialize)]
+/// How far this server has trimmed, and what it waits for. Counters reset on restart.
+#[derive(Debug, Default)]
 pub(crate) struct Trimming {
     /// `None` means forever.
     pub(crate) retention_s: Option<u64>,
@@ -31,19 +28,18 @@ pub(crate) struct Trimming {
     pub(crate) damaged: usize,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug)]
 pub(crate) struct Awaited {
     pub(crate) id: String,
     /// Falls back to the id.
     pub(crate) name: String,
     /// `alive`, `stopped` or `failed`.
     pub(crate) state: &'static str,
-    #[serde(serialize_with = "as_text")]
     pub(crate) since: Wall,
     pub(crate) remedy: String,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug)]
 pub(crate) struct Joining {
     /// The configured peers at which the server has met no member.
     pub(crate) unmet_peers: Vec<String>,
@@ -108,8 +104,4 @@ impl Awaited {
         let since = missing.and_then(|missing| missing.since).unwrap_or(held_back_since);
         Self { id: node.to_string(), name, state, since, remedy }
     }
-}
-
-fn as_text<S: Serializer>(wall: &Wall, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.serialize_str(&rfc3339(*wall))
 }

@@ -8,15 +8,14 @@ use axum::extract::State;
 use axum::http::{HeaderMap, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::post as on_post;
+use knot_api::backup::{RestoreOutcome, RestoreRequest, SavedDocument};
 use knot_domain::accounts::{AccountError, Caller, OWN_COLLECTIONS, Permission, Refusal, Restored};
 use knot_domain::backup::{Backup, BackupError};
 use knot_engine::EditRequest;
 use knot_engine::documents::{DocumentId, Edit, Scope};
 use knot_node::handle::CausalContext;
 use knot_node::storage::StorageError;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
+use serde_json::Value;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
@@ -41,31 +40,6 @@ pub(super) fn operations() -> Vec<Operation> {
             .takes::<RestoreRequest>()
             .gives::<RestoreOutcome>(),
     ]
-}
-
-#[derive(Debug, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct RestoreRequest {
-    documents: Vec<SavedDocument>,
-}
-
-#[derive(Debug, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct SavedDocument {
-    zone: Option<String>,
-    collection: String,
-    key: String,
-    value: Option<Map<String, Value>>,
-    #[serde(default)]
-    delete: bool,
-}
-
-#[derive(Debug, Default, Serialize, JsonSchema)]
-struct RestoreOutcome {
-    changed: usize,
-    failed: Vec<String>,
-    /// Tokens that were not restored, because the cluster has revoked them.
-    skipped: Vec<String>,
 }
 
 async fn create(State(api): State<Shared>, Extension(by): Extension<Caller>, uri: Uri) -> Result<Response, ApiError> {
@@ -97,12 +71,12 @@ async fn restore(
     body: Body,
 ) -> Result<axum::Json<RestoreOutcome>, ApiError> {
     let NoQuery {} = query::parse(&uri)?;
-    let (RestoreRequest { documents }, _permit) = body::large_form(&api, &headers, body).await?;
+    let (RestoreRequest { documents, .. }, _permit) = body::large_form(&api, &headers, body).await?;
     ensure_allowed(&api, &by)?;
     if documents.len() > RESTORES_MAX {
         return Err(Refusal::Unfit(format!("more than {RESTORES_MAX} documents")).into());
     }
-    let documents: Vec<_> = documents.into_iter().map(SavedDocument::check).collect::<Result<_, _>>()?;
+    let documents: Vec<_> = documents.into_iter().map(check).collect::<Result<_, _>>()?;
     let mut writes = JoinSet::new();
     for (id, value) in documents {
         let (api, by) = (api.clone(), by.clone());
@@ -145,15 +119,13 @@ fn ensure_allowed(api: &Api, by: &Caller) -> Result<(), Refusal> {
     if missing.is_empty() { Ok(()) } else { Err(Refusal::AboveYou(missing)) }
 }
 
-impl SavedDocument {
-    fn check(self) -> Result<(DocumentId, Option<Value>), ApiError> {
-        let scope = self.zone.map_or(Scope::Global, |zone| Scope::Zone(zone.into()));
-        let id = DocumentId::new(scope, &self.collection, &self.key)?;
-        if self.delete == self.value.is_some() {
-            return Err(Refusal::Unfit(format!("{id} needs either `value` or `delete`")).into());
-        }
-        Ok((id, self.value.map(Value::Object)))
+fn check(saved: SavedDocument) -> Result<(DocumentId, Option<Value>), ApiError> {
+    let scope = saved.zone.map_or(Scope::Global, |zone| Scope::Zone(zone.into()));
+    let id = DocumentId::new(scope, &saved.collection, &saved.key)?;
+    if saved.delete == saved.value.is_some() {
+        return Err(Refusal::Unfit(format!("{id} needs either `value` or `delete`")).into());
     }
+    Ok((id, saved.value.map(Value::Object)))
 }
 
 /// The connection's write timeout bounds each wait.

@@ -1,7 +1,6 @@
 //! Cluster endpoints: listing and removing members.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -9,6 +8,13 @@ use axum::extract::{Request, State};
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete as on_delete, get as on_get, post as on_post};
+use knot_api::build;
+use knot_api::cluster::{
+    ConnectionProblem, EvictionRequest, ForceLeaveRequest, LeaveOutcome, LeaveRequest, LeaveState, MemberInfo,
+    MemberList, MemberOutcome, MemberStatus, MemberTimeline, MissingMember, ServerSummary, SharedAddressInfo,
+    StalledMember,
+};
+use knot_api::quarantine::ReviewRequest;
 use knot_domain::accounts::Permission;
 use knot_engine::membership::{ForceLeaveError, Member, Missing, Status};
 use knot_engine::{Instant, NodeId, Wall};
@@ -16,9 +22,7 @@ use knot_node::handle::ServerEngine;
 use knot_node::links::{Link, Pipe, Stall, Trouble, settled_addresses, shared_addresses};
 use knot_node::transitions::Retirement;
 use knot_node::websocket;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::error::{ApiError, MemberError, RequestError};
 use super::member_status::{EVICTED, STATUSES, status_name};
@@ -35,47 +39,40 @@ pub(super) const MANAGE: Needs = Needs::OneOf(&[Permission::ManageCluster]);
 
 pub(super) fn operations() -> Vec<Operation> {
     vec![
-        get("/api/cluster", TAG, "List servers", VIEW, || on_get(members)).query::<MembersQuery>().gives::<Members>(),
+        get("/api/cluster", TAG, "List servers", VIEW, || on_get(members))
+            .query::<MembersQuery>()
+            .gives::<MemberList>(),
         op::delete("/api/cluster", TAG, "Force a server to leave", MANAGE, || on_delete(force_leave))
-            .takes::<ForceLeave>()
+            .takes::<ForceLeaveRequest>()
             .gives::<Value>(),
-        get("/api/cluster-info", TAG, "List server summaries", VIEW, || on_get(info)).gives::<Vec<Info>>(),
+        get("/api/cluster-info", TAG, "List server summaries", VIEW, || on_get(info)).gives::<Vec<ServerSummary>>(),
         get("/api/cluster/status", TAG, "Get this server's status", VIEW, || on_get(status::status)).gives::<Value>(),
         get("/api/cluster/timeline", TAG, "Get the status history of servers", VIEW, || on_get(timeline::timeline))
             .query::<TimelineQuery>()
-            .gives::<timeline::Timeline>(),
+            .gives::<MemberTimeline>(),
         post("/api/cluster/evict", TAG, "Evict a server", MANAGE, || on_post(eviction::evict))
-            .takes::<eviction::EvictionRequest>()
+            .takes::<EvictionRequest>()
             .gives::<Value>(),
         post("/api/cluster/readmit", TAG, "Readmit an evicted server", MANAGE, || on_post(eviction::readmit))
-            .takes::<eviction::EvictionRequest>()
+            .takes::<EvictionRequest>()
             .gives::<Value>(),
         get("/api/cluster/quarantine", TAG, "List quarantined changes", VIEW, || on_get(quarantine::list))
             .gives::<Value>(),
         post("/api/cluster/quarantine/release", TAG, "Revalidate changes", MANAGE, || on_post(quarantine::release))
-            .takes::<quarantine::ReviewRequest>()
+            .takes::<ReviewRequest>()
             .gives::<Value>(),
         post("/api/cluster/quarantine/drop", TAG, "Drop a change on this server", MANAGE, || on_post(quarantine::drop))
-            .takes::<quarantine::ReviewRequest>()
+            .takes::<ReviewRequest>()
             .gives::<Value>(),
         post("/api/cluster/leave", TAG, "Retire and stop this server", MANAGE, || on_post(leave))
-            .takes::<Leave>()
+            .takes::<LeaveRequest>()
             .gives::<Value>()
             .status(202),
         post("/api/reload", TAG, "Reload the configuration", MANAGE, || on_post(status::reload)).gives::<Value>(),
     ]
 }
 
-/// A server summary.
-#[derive(Serialize, JsonSchema)]
-struct Info {
-    id: String,
-    address: String,
-    state: &'static str,
-    metadata: BTreeMap<&'static str, String>,
-}
-
-async fn info(State(api): State<Shared>) -> Result<axum::Json<Vec<Info>>, ApiError> {
+async fn info(State(api): State<Shared>) -> Result<axum::Json<Vec<ServerSummary>>, ApiError> {
     let places = api.spaces.places().await?;
     let info = move |member: Member| {
         let record = &member.record;
@@ -89,106 +86,14 @@ async fn info(State(api): State<Shared>) -> Result<axum::Json<Vec<Info>>, ApiErr
             ("api_endpoint", record.url.clone()),
             ("version", record.version.clone()),
         ];
-        Info {
+        build!(ServerSummary {
             id: record.node.to_string(),
             address: record.addresses.first().map(ToString::to_string).unwrap_or_default(),
-            state: status_name(member.status),
-            metadata: metadata.into(),
-        }
+            state: status_name(member.status).into(),
+            metadata: metadata.map(|(name, value)| (name.to_owned(), value)).into(),
+        })
     };
     Ok(axum::Json(api.handle.look(move |engine, _| engine.members().map(info).collect()).await?))
-}
-
-/// The member list.
-#[derive(Serialize, JsonSchema)]
-struct Members {
-    data: Vec<Row>,
-    total: usize,
-    /// Connection problems.
-    troubles: Vec<TroubleRow>,
-    /// Servers that are down and expected to return, even if absent from `data`. A standalone server omits an empty
-    /// list, and so do earlier releases.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(default, with = "Vec<MissingRow>")]
-    missing: Option<Vec<MissingRow>>,
-    /// Addresses advertised by several live servers. Omitted if empty.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[schemars(default)]
-    shared_addresses: Vec<SharedRow>,
-    /// Live members with which replication makes no progress. Omitted if empty.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[schemars(default)]
-    stalled: Vec<StalledRow>,
-}
-
-#[derive(Serialize, JsonSchema)]
-struct StalledRow {
-    id: String,
-    name: String,
-    since: String,
-    /// `no_progress`, `disk_full` or `backlog`. Releases may add others.
-    reason: &'static str,
-}
-
-/// A stopped or failed server that was not retired.
-#[derive(Serialize, JsonSchema)]
-pub(super) struct MissingRow {
-    id: String,
-    name: String,
-    zone: String,
-    address: Option<String>,
-    /// `stopped` or `failed`.
-    state: &'static str,
-    since: Option<String>,
-}
-
-#[derive(Serialize, JsonSchema)]
-struct SharedRow {
-    address: String,
-    /// Server names.
-    servers: Vec<String>,
-}
-
-#[derive(Serialize, JsonSchema)]
-struct TroubleRow {
-    address: String,
-    error: String,
-    since: String,
-}
-
-/// A member. Evicted servers may have only an id and status.
-#[derive(Default, Serialize, JsonSchema)]
-struct Row {
-    id: String,
-    name: Option<String>,
-    zone: Option<String>,
-    address: Option<String>,
-    addresses: Vec<String>,
-    via: Option<&'static str>,
-    through: Option<String>,
-    key: Option<String>,
-    url: Option<String>,
-    status: &'static str,
-    /// Time of the last observed status change.
-    since: Option<String>,
-    /// Whether the server left permanently.
-    retired: Option<bool>,
-    incarnation: Option<String>,
-    version: Option<String>,
-    rtt_ms: Option<f64>,
-    clock_ahead_ms: Option<i64>,
-    clock_within_ms: Option<f64>,
-    last_seen: Option<String>,
-}
-
-/// The server to remove.
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct ForceLeave {
-    name: Option<String>,
-    id: Option<String>,
-    #[serde(default)]
-    force: bool,
 }
 
 pub(super) async fn members(State(api): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
@@ -196,7 +101,7 @@ pub(super) async fn members(State(api): State<Shared>, uri: Uri) -> Result<Respo
     let wanted = status.as_deref().map(parse_status).transpose()?;
     let wall = (api.wall)();
     let links = api.handle.links().clone();
-    let (mut data, settled, missing, shared): (Vec<Row>, _, _, _) = api
+    let (mut data, settled, missing, shared): (Vec<MemberInfo>, _, _, _) = api
         .handle
         .look(move |engine, now| {
             let me = engine.me().record.node;
@@ -206,19 +111,23 @@ pub(super) async fn members(State(api): State<Shared>, uri: Uri) -> Result<Respo
                     Some(Pipe::Circuit { carrier }) => engine.member(&carrier).map(|member| member.record.name.clone()),
                     _ => None,
                 };
-                let mut row = Row { through, ..row(&member, me, link, now, wall) };
+                let mut row = row(&member, me, link, now, wall);
+                row.through = through;
                 // The departure may predate this run.
                 if let Some(since) = engine.departures().get(&member.record.node).and_then(|missing| missing.since) {
                     row.since = Some(timestamp::rfc3339(since));
                 }
-                let is_evicted = engine.evicted().contains(&member.record.node);
-                if is_evicted { Row { status: EVICTED, via: None, through: None, ..row } } else { row }
+                if engine.evicted().contains(&member.record.node) {
+                    (row.status, row.via, row.through) = (MemberStatus::Evicted, None, None);
+                }
+                row
             };
             let is_unknown = |node: &&NodeId| engine.member(node).is_none();
             let unknown = engine.evicted().iter().filter(is_unknown);
-            let unknown = unknown.map(|node| Row { id: node.to_string(), status: EVICTED, ..Row::default() });
+            let unknown =
+                unknown.map(|node| build!(MemberInfo { id: node.to_string(), status: MemberStatus::Evicted }));
             let rows = engine.members().map(row).chain(unknown);
-            let rows = rows.filter(|row| wanted.is_none_or(|wanted| row.status == wanted)).collect();
+            let rows = rows.filter(|row| wanted.is_none_or(|wanted| row.status.as_str() == wanted)).collect();
             (rows, settled_addresses(engine), missing(engine), shared_addresses(engine, now))
         })
         .await?;
@@ -227,32 +136,39 @@ pub(super) async fn members(State(api): State<Shared>, uri: Uri) -> Result<Respo
             row.name = eviction::name_of(&api, &node).await?;
         }
     }
-    let trouble =
-        |Trouble { address, error, since, .. }| TroubleRow { address, error, since: timestamp::rfc3339(since) };
-    let troubles = api.handle.links().troubles(wall).into_iter().filter(|trouble| !settled.contains(&trouble.address));
-    let troubles = troubles.map(trouble).collect();
-    let missing = Some(missing).filter(|missing: &Vec<MissingRow>| api.is_clustered || !missing.is_empty());
-    let shared =
-        shared.iter().map(|one| SharedRow { address: one.address.to_string(), servers: one.names() }).collect();
-    let stall = |Stall { node, name, since, reason, .. }| StalledRow {
-        id: node.to_string(),
-        name,
-        since: timestamp::rfc3339(since),
-        reason: reason.name(),
+    let problem = |Trouble { address, error, since, .. }| {
+        build!(ConnectionProblem { address, error, since: timestamp::rfc3339(since) })
+    };
+    let problems = api.handle.links().troubles(wall).into_iter().filter(|problem| !settled.contains(&problem.address));
+    let problems = problems.map(problem).collect();
+    let missing = Some(missing).filter(|missing: &Vec<MissingMember>| api.is_clustered || !missing.is_empty());
+    let shared = shared
+        .iter()
+        .map(|one| build!(SharedAddressInfo { address: one.address.to_string(), servers: one.names() }))
+        .collect();
+    let stall = |Stall { node, name, since, reason, .. }| {
+        build!(StalledMember {
+            id: node.to_string(),
+            name,
+            since: timestamp::rfc3339(since),
+            reason: reason.name().into(),
+        })
     };
     let stalled = api.handle.links().stalls().into_iter().map(stall).collect();
-    let members = Members { total: data.len(), data, troubles, missing, shared_addresses: shared, stalled };
+    let members = build!(MemberList { total: data.len(), data, problems, missing, shared_addresses: shared, stalled });
     Ok(axum::Json(members).into_response())
 }
 
-pub(super) fn missing(engine: &ServerEngine) -> Vec<MissingRow> {
-    let row = |Missing { record, stopped, since }: &Missing| MissingRow {
-        id: record.node.to_string(),
-        name: record.name.clone(),
-        zone: record.zone.clone(),
-        address: record.addresses.first().map(ToString::to_string),
-        state: if *stopped { "stopped" } else { "failed" },
-        since: since.map(timestamp::rfc3339),
+pub(super) fn missing(engine: &ServerEngine) -> Vec<MissingMember> {
+    let row = |Missing { record, stopped, since }: &Missing| {
+        build!(MissingMember {
+            id: record.node.to_string(),
+            name: record.name.clone(),
+            zone: record.zone.clone(),
+            address: record.addresses.first().map(ToString::to_string),
+            state: if *stopped { MemberStatus::Stopped } else { MemberStatus::Failed },
+            since: since.map(timestamp::rfc3339),
+        })
     };
     engine.departures().missing().map(row).collect()
 }
@@ -267,13 +183,18 @@ pub(super) async fn force_leave(
         "send {\"name\": \"n1\"} or {\"id\": \"<32 hexadecimal digits>\"}, optionally with \"force\": true",
     );
     let NoQuery {} = query::parse(&uri)?;
-    let request: ForceLeave = serde_json::from_value(body::json(&api, &headers, body).await?).map_err(|_| FORM)?;
+    let request: ForceLeaveRequest =
+        serde_json::from_value(body::json(&api, &headers, body).await?).map_err(|_| FORM)?;
     let selector = MemberSelector::of(request.name, request.id).ok_or(FORM)?;
     let left = api
         .handle
         .look(move |engine, now| {
             let (node, name) = force_leave_member(engine, &selector, request.force, now)?;
-            Ok::<_, MemberError>(json!({"id": node.to_string(), "name": name, "status": status_name(Status::Left)}))
+            Ok::<_, MemberError>(build!(MemberOutcome {
+                id: node.to_string(),
+                name: Some(name),
+                status: status_name(Status::Left).to_owned()
+            }))
         })
         .await??;
     Ok(axum::Json(left).into_response())
@@ -294,17 +215,9 @@ pub(crate) fn force_leave_member(
     Ok((node, name))
 }
 
-/// Retirement options.
-#[derive(Default, Deserialize, JsonSchema)]
-#[serde(default, deny_unknown_fields)]
-struct Leave {
-    /// Wait for the outcome instead of returning 202 immediately.
-    wait: bool,
-}
-
 async fn leave(State(api): State<Shared>, uri: Uri, headers: HeaderMap, body: Body) -> Result<Response, ApiError> {
     let NoQuery {} = query::parse(&uri)?;
-    let Leave { wait } = body::form_or_default(&api, &headers, body).await?;
+    let LeaveRequest { wait, .. } = body::form_or_default(&api, &headers, body).await?;
     // Older clients do not wait, and expect even the last server to stop.
     let is_last = api.handle.look(|engine, _| engine.is_last_member()).await?;
     if wait && is_last {
@@ -317,13 +230,17 @@ async fn leave(State(api): State<Shared>, uri: Uri, headers: HeaderMap, body: Bo
     let mut retirement = api.handle.transitions().watch_retirement();
     api.handle.leave(true).await?;
     if !wait {
-        return Ok((StatusCode::ACCEPTED, axum::Json(json!({"status": "leaving"}))).into_response());
+        let leaving = build!(LeaveOutcome { status: LeaveState::Leaving });
+        return Ok((StatusCode::ACCEPTED, axum::Json(leaving)).into_response());
     }
     // A storage failure sends no update, hence the timeout.
     let changed = tokio::time::timeout(RETIREMENT_TIMEOUT, retirement.changed()).await;
     let outcome = changed.ok().and_then(Result::ok).map(|()| *retirement.borrow());
     match outcome {
-        Some(Retirement::Done) => Ok(axum::Json(json!({"status": "left", "name": *api.name})).into_response()),
+        Some(Retirement::Done) => {
+            let left = build!(LeaveOutcome { status: LeaveState::Left, name: Some(api.name.to_string()) });
+            Ok(axum::Json(left).into_response())
+        }
         Some(Retirement::Refused) => Err(why_it_stays(&api).await?.into()),
         Some(Retirement::Stopped | Retirement::Open) | None => Err(ApiError::Stopping),
     }
@@ -421,20 +338,19 @@ pub(crate) fn via(pipe: Option<Pipe>, datagrams: bool) -> Option<&'static str> {
     }
 }
 
-fn row(member: &Member, me: NodeId, link: Option<Link>, now: Instant, wall: Wall) -> Row {
+fn row(member: &Member, me: NodeId, link: Option<Link>, now: Instant, wall: Wall) -> MemberInfo {
     let seen = if member.record.node == me { Some(now) } else { member.last_seen };
     let record = &member.record;
-    Row {
+    build!(MemberInfo {
         id: record.node.to_string(),
         name: Some(record.name.clone()),
         zone: Some(record.zone.clone()),
         address: record.addresses.first().map(ToString::to_string),
         addresses: record.addresses.iter().map(ToString::to_string).collect(),
-        via: via(link.map(|link| link.pipe), member.datagrams),
-        through: None,
+        via: via(link.map(|link| link.pipe), member.datagrams).map(str::to_owned),
         key: link.and_then(|link| link.key).map(|key| key.to_string()),
         url: Some(record.url.clone()),
-        status: status_name(member.status),
+        status: status_name(member.status).into(),
         since: Some(timestamp::rfc3339(before(wall, now.since(member.since)))),
         retired: (member.status == Status::Left).then_some(!member.durable),
         incarnation: Some(record.incarnation.to_string()),
@@ -443,7 +359,7 @@ fn row(member: &Member, me: NodeId, link: Option<Link>, now: Instant, wall: Wall
         clock_ahead_ms: member.clock.map(|clock| clock.ahead_ms),
         clock_within_ms: member.clock.map(|clock| clock.within.as_secs_f64() * 1_000.0),
         last_seen: seen.map(|seen| timestamp::rfc3339(before(wall, now.since(seen)))),
-    }
+    })
 }
 
 fn before(wall: Wall, elapsed: Duration) -> Wall {

@@ -4,12 +4,12 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::{HeaderMap, Uri};
 use axum::response::{IntoResponse, Response};
+use knot_api::build;
+use knot_api::cluster::{EvictionRequest, MemberOutcome};
 use knot_engine::documents::Edit;
 use knot_engine::{EditRequest, NodeId, Precondition, eviction_of};
 use knot_node::handle::ServerEngine;
-use schemars::JsonSchema;
-use serde::Deserialize;
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 
 use super::body;
 use super::cluster::{MemberSelector, find};
@@ -17,16 +17,6 @@ use super::error::{ApiError, MemberError, RequestError};
 use super::limits::REPLICAS_TIMEOUT_DEFAULT;
 use super::query::{self, NoQuery};
 use super::state::Shared;
-
-/// A server and an optional reason.
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(rename = "Asked")]
-pub(super) struct EvictionRequest {
-    name: Option<String>,
-    id: Option<String>,
-    reason: Option<String>,
-}
 
 const FORM: RequestError = RequestError::BadBody(
     "send {\"name\": \"n1\"} or {\"id\": \"<32 hexadecimal digits>\"}, optionally with a \"reason\"",
@@ -40,7 +30,8 @@ pub(super) async fn evict(
 ) -> Result<Response, ApiError> {
     let (selector, reason) = parse_request(&api, &uri, &headers, body).await?;
     let (node, name) = evict_member(&api, selector, reason).await?;
-    Ok(axum::Json(json!({"id": node.to_string(), "name": name, "status": "evicted"})).into_response())
+    let outcome = build!(MemberOutcome { id: node.to_string(), name, status: "evicted".to_owned() });
+    Ok(axum::Json(outcome).into_response())
 }
 
 pub(crate) async fn evict_member(
@@ -97,7 +88,8 @@ pub(super) async fn readmit(
         }
     };
     readmit_member(&api, node).await?;
-    Ok(axum::Json(json!({"id": node.to_string(), "name": name, "status": "readmitted"})).into_response())
+    let outcome = build!(MemberOutcome { id: node.to_string(), name, status: "readmitted".to_owned() });
+    Ok(axum::Json(outcome).into_response())
 }
 
 pub(crate) async fn readmit_member(api: &Shared, node: NodeId) -> Result<(), ApiError> {
@@ -125,7 +117,7 @@ async fn parse_request(
     body: Body,
 ) -> Result<(MemberSelector, Option<String>), ApiError> {
     let NoQuery {} = query::parse(uri)?;
-    let EvictionRequest { name, id, reason } =
+    let EvictionRequest { name, id, reason, .. } =
         serde_json::from_value(body::json(api, headers, body).await?).map_err(|_| FORM)?;
     Ok((MemberSelector::of(name, id).ok_or(FORM)?, reason))
 }

@@ -10,13 +10,16 @@ use axum::http::{Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete as on_delete, get as on_get, post as on_post};
 use axum::{Extension, Json};
+use knot_api::leaves::{LeafList, LeafProblem, LeafStatus, RefusedPage};
+use knot_api::recovery::{ResolvedEntries, ResolvedEntry};
+use knot_api::{Success, build};
 use knot_domain::accounts::{Caller, Permission, Refusal};
-use knot_domain::leaves::{Leaf, Receipt, RefusedChange, Selection, Warning};
+use knot_domain::leaves::{Leaf, Receipt, RefusedChange, Selection, Status, Uplink};
 use knot_engine::documents::DocumentId;
 use knot_engine::{EditError, EditRequest, Edited, Wall};
 use knot_node::websocket;
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use serde_json::json;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -25,10 +28,9 @@ pub(crate) use self::refused::{apply_refused, resolve_all_refused};
 use self::refused::{delete_all, post_apply, post_apply_all};
 use super::error::ApiError;
 use super::operation::{Needs, Operation, delete, get, post};
-use super::recovery::{Dismissed, Resolved};
 use super::state::{Api, Shared, stopped};
 use super::timestamp::rfc3339;
-use super::users::{DONE, Done};
+use super::users::SUCCESS;
 use super::{guard, query};
 use crate::leaf_role::LeafRole;
 
@@ -42,109 +44,66 @@ pub(super) fn operations() -> Vec<Operation> {
     const TAG: &str = "Leaves";
     const LOGIN: Needs = Needs::Login;
     vec![
-        get("/api/leaves", TAG, "List the leaves that you may see", LOGIN, || on_get(list)).gives::<LeafList>(),
+        get("/api/leaves", TAG, "List the leaves that you may see", LOGIN, || on_get(list)).gives::<LeafList<Leaf>>(),
         delete("/api/leaves/{leaf_id}", TAG, "Disconnect a leaf and revoke its token", LOGIN, || on_delete(revoke))
-            .gives::<Done>(),
+            .gives::<Success>(),
         get("/api/leaf", TAG, "Get this leaf's status", LOGIN, || on_get(status)).gives::<LeafStatus>(),
-        post("/api/leaf/retry", TAG, "Reconnect this leaf now", LOGIN, || on_post(retry)).gives::<Done>(),
+        post("/api/leaf/retry", TAG, "Reconnect this leaf now", LOGIN, || on_post(retry)).gives::<Success>(),
         post("/api/leaf/disconnect", TAG, "Sign this leaf out and remove cluster data", LOGIN, || on_post(disconnect))
-            .gives::<Done>(),
+            .gives::<Success>(),
         get("/api/leaf/refused", TAG, "List refused changes", LOGIN, || on_get(refused))
             .query::<RefusedQuery>()
-            .gives::<RefusedPage>(),
+            .gives::<RefusedPage<RefusedChange>>(),
         get("/api/leaf/refused.jsonl", TAG, "Export all refused changes", LOGIN, || on_get(export))
             .gives_as::<String>(JSON_LINES),
         delete("/api/leaf/refused/{number}", TAG, "Dismiss a refused change", LOGIN, || on_delete(dismiss))
-            .gives::<Done>(),
+            .gives::<Success>(),
         post("/api/leaf/refused/{number}/apply", TAG, "Apply a refused change", LOGIN, || on_post(post_apply))
-            .gives::<Dismissed>(),
+            .gives::<ResolvedEntry>(),
         post("/api/leaf/refused/apply", TAG, "Apply all refused changes", LOGIN, || on_post(post_apply_all))
-            .gives::<Resolved>(),
+            .gives::<ResolvedEntries>(),
         delete("/api/leaf/refused", TAG, "Dismiss all refused changes", LOGIN, || on_delete(delete_all))
-            .gives::<Resolved>(),
+            .gives::<ResolvedEntries>(),
     ]
 }
 
-#[derive(Debug, Serialize, JsonSchema)]
-struct LeafList {
-    data: Vec<Leaf>,
+/// `None` on a cluster server.
+pub(crate) fn status_of(api: &Api) -> Option<LeafStatus> {
+    let LeafRole::Leaf { uplink, collections } = &api.leaf_role else { return None };
+    Some(describe(api, uplink, collections, uplink.status()))
 }
 
-#[derive(Clone, Debug, Serialize, JsonSchema)]
-pub(crate) struct LeafStatus {
-    /// `connecting`, `online`, `offline` or `signed_out`.
-    pub(crate) state: &'static str,
-    pub(crate) connected: bool,
-    /// Connected, with nothing left to transfer: the cluster has stored or refused every acknowledged write.
-    pub(crate) synced: bool,
-    /// Every selected collection has arrived. Until then, requests for the missing ones return 503.
-    pub(crate) fetched: bool,
-    /// Time since the leaf and its server were last known to hold the same documents.
-    agreed_ms_ago: Option<u64>,
-    pub(crate) signed_out: bool,
-    pub(crate) server: String,
-    pub(crate) servers: Vec<String>,
-    username: Option<String>,
-    pub(crate) collections: Vec<String>,
-    #[serde(skip)]
-    pub(crate) selection: Selection,
-    offline_since: Option<String>,
-    #[serde(skip)]
-    pub(crate) offline_since_ms: Option<i64>,
-    /// Changes that the cluster has not acknowledged.
-    pub(crate) waiting: u64,
-    pub(crate) refused: u64,
-    bytes_sent: u64,
-    bytes_received: u64,
-    /// Why the leaf is offline, or else its first warning.
-    pub(crate) problem: Option<LeafProblem>,
-    /// Further problems.
-    pub(crate) warnings: Vec<LeafProblem>,
-}
-
-#[derive(Clone, Debug, Serialize, JsonSchema)]
-pub(crate) struct LeafProblem {
-    code: &'static str,
-    pub(crate) error: String,
-    pub(crate) hint: &'static str,
-}
-
-impl LeafStatus {
-    pub(crate) fn of(api: &Api) -> Option<Self> {
-        let LeafRole::Leaf { uplink, collections } = &api.leaf_role else { return None };
-        let status = uplink.status();
-        let warning =
-            |warning: Warning| LeafProblem { code: warning.code(), error: warning.to_string(), hint: warning.remedy() };
-        let problem =
-            status.problem.as_ref().map(|it| LeafProblem { code: it.code(), error: it.to_string(), hint: it.remedy() });
-        let mut problems = problem.into_iter().chain(uplink.warnings().into_iter().map(warning));
-        Some(Self {
-            state: match status.problem {
-                _ if status.online => "online",
-                _ if status.signed_out => "signed_out",
-                Some(_) => "offline",
-                None => "connecting",
-            },
-            connected: status.online,
-            synced: status.synced,
-            fetched: uplink.has_fetched(),
-            agreed_ms_ago: uplink.agreed_ago().and_then(|ago| ago.as_millis().try_into().ok()),
-            signed_out: status.signed_out,
-            server: status.server,
-            servers: status.servers,
-            username: status.user.map(|id| api.accounts.editor_name(&id)),
-            collections: collections.patterns().to_vec(),
-            selection: collections.clone(),
-            offline_since: status.offline_since.map(|at| rfc3339(Wall(at))),
-            offline_since_ms: status.offline_since,
-            waiting: status.waiting,
-            refused: status.refused,
-            bytes_sent: status.bytes_sent,
-            bytes_received: status.bytes_received,
-            problem: problems.next(),
-            warnings: problems.collect(),
-        })
-    }
+pub(crate) fn describe(api: &Api, uplink: &Uplink, collections: &Selection, status: Status) -> LeafStatus {
+    let problem =
+        |code: &str, error, hint: &str| build!(LeafProblem { code: code.to_owned(), error, hint: hint.to_owned() });
+    let offline = status.problem.as_ref().map(|it| problem(it.code(), it.to_string(), it.remedy()));
+    let warnings = uplink.warnings().into_iter().map(|it| problem(it.code(), it.to_string(), it.remedy()));
+    let mut problems = offline.into_iter().chain(warnings);
+    let state = match status.problem {
+        _ if status.online => "online",
+        _ if status.signed_out => "signed_out",
+        Some(_) => "offline",
+        None => "connecting",
+    };
+    build!(LeafStatus {
+        state: state.to_owned(),
+        connected: status.online,
+        synced: status.synced,
+        fetched: uplink.has_fetched(),
+        agreed_ms_ago: Some(uplink.agreed_ago().and_then(|ago| ago.as_millis().try_into().ok())),
+        signed_out: status.signed_out,
+        server: status.server,
+        servers: status.servers,
+        username: status.user.map(|id| api.accounts.editor_name(&id)),
+        collections: collections.patterns().to_vec(),
+        offline_since: status.offline_since.map(|at| rfc3339(Wall(at))),
+        waiting: status.waiting,
+        refused: status.refused,
+        bytes_sent: status.bytes_sent,
+        bytes_received: status.bytes_received,
+        problem: problems.next(),
+        warnings: problems.collect(),
+    })
 }
 
 /// The wait for `w` on a leaf, which has no peers: the cluster counts as one other server.
@@ -189,19 +148,14 @@ struct RefusedQuery {
     after: Option<u64>,
 }
 
-#[derive(Debug, Serialize, JsonSchema)]
-pub(crate) struct RefusedPage {
-    pub(crate) data: Vec<RefusedChange>,
-    pub(crate) next: Option<u64>,
-}
-
-impl RefusedPage {
-    pub(crate) async fn read(api: &Api, after: u64) -> Result<Self, ApiError> {
-        let mut data = api.leaf_role.uplink()?.refused(after, REFUSED_PAGE + 1).await?;
-        let has_more = data.len() > REFUSED_PAGE;
-        data.truncate(REFUSED_PAGE);
-        Ok(Self { next: data.last().filter(|_| has_more).map(|change| change.number), data })
-    }
+pub(crate) async fn refused_page(api: &Api, after: u64) -> Result<RefusedPage<RefusedChange>, ApiError> {
+    let mut data = api.leaf_role.uplink()?.refused(after, REFUSED_PAGE + 1).await?;
+    let has_more = data.len() > REFUSED_PAGE;
+    data.truncate(REFUSED_PAGE);
+    Ok(build!(RefusedPage::<RefusedChange> {
+        next: data.last().filter(|_| has_more).map(|change| change.number),
+        data
+    }))
 }
 
 /// No guard: the leaf sends its token inside the stream.
@@ -222,45 +176,45 @@ pub(crate) async fn visible(api: &Api, by: &Caller) -> Result<Vec<Leaf>, ApiErro
     Ok(leaves)
 }
 
-async fn list(State(api): State<Shared>, Extension(by): Extension<Caller>) -> Result<Json<LeafList>, ApiError> {
+async fn list(State(api): State<Shared>, Extension(by): Extension<Caller>) -> Result<Json<LeafList<Leaf>>, ApiError> {
     api.leaf_role.hub()?;
-    Ok(Json(LeafList { data: visible(&api, &by).await? }))
+    Ok(Json(build!(LeafList::<Leaf> { data: visible(&api, &by).await? })))
 }
 
 async fn revoke(
     State(api): State<Shared>,
     Extension(by): Extension<Caller>,
     Path(id): Path<String>,
-) -> Result<Json<Done>, ApiError> {
+) -> Result<Json<Success>, ApiError> {
     api.leaf_role.hub()?.disconnect(&by, &id).await?;
-    Ok(DONE)
+    Ok(SUCCESS)
 }
 
 async fn status(State(api): State<Shared>) -> Result<Json<LeafStatus>, ApiError> {
     api.leaf_role.uplink()?.refresh().await?;
-    Ok(Json(LeafStatus::of(&api).ok_or(Refusal::NotALeaf)?))
+    Ok(Json(status_of(&api).ok_or(Refusal::NotALeaf)?))
 }
 
-async fn retry(State(api): State<Shared>) -> Result<Json<Done>, ApiError> {
+async fn retry(State(api): State<Shared>) -> Result<Json<Success>, ApiError> {
     api.leaf_role.uplink()?.retry_now();
-    Ok(DONE)
+    Ok(SUCCESS)
 }
 
-async fn disconnect(State(api): State<Shared>) -> Result<Json<Done>, ApiError> {
+async fn disconnect(State(api): State<Shared>) -> Result<Json<Success>, ApiError> {
     api.leaf_role.uplink()?.disconnect().await?;
-    Ok(DONE)
+    Ok(SUCCESS)
 }
 
-async fn refused(State(api): State<Shared>, uri: Uri) -> Result<Json<RefusedPage>, ApiError> {
+async fn refused(State(api): State<Shared>, uri: Uri) -> Result<Json<RefusedPage<RefusedChange>>, ApiError> {
     let RefusedQuery { after } = query::parse(&uri)?;
-    Ok(Json(RefusedPage::read(&api, after.unwrap_or(0)).await?))
+    Ok(Json(refused_page(&api, after.unwrap_or(0)).await?))
 }
 
 async fn export(State(api): State<Shared>) -> Result<Response, ApiError> {
     api.leaf_role.uplink()?;
     let pages = futures_util::stream::try_unfold((api, Some(0)), |(api, after)| async move {
         let Some(after) = after else { return io::Result::Ok(None) };
-        let page = RefusedPage::read(&api, after).await.map_err(|error| io::Error::other(error.parts().1))?;
+        let page = refused_page(&api, after).await.map_err(|error| io::Error::other(error.parts().1))?;
         let lines: String = page.data.iter().map(|change| json!(change).to_string() + "\n").collect();
         Ok(Some((lines, (api, page.next))))
     });
@@ -268,8 +222,8 @@ async fn export(State(api): State<Shared>) -> Result<Response, ApiError> {
     Ok((headers, Body::from_stream(pages)).into_response())
 }
 
-async fn dismiss(State(api): State<Shared>, Path(number): Path<String>) -> Result<Json<Done>, ApiError> {
-    dismiss_refused(&api, &number).await.map(|()| DONE)
+async fn dismiss(State(api): State<Shared>, Path(number): Path<String>) -> Result<Json<Success>, ApiError> {
+    dismiss_refused(&api, &number).await.map(|()| SUCCESS)
 }
 
 pub(crate) async fn dismiss_refused(api: &Api, number: &str) -> Result<(), ApiError> {

@@ -6,11 +6,10 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::{HeaderMap, Uri};
 use axum::{Extension, Json};
+use knot_api::netcheck::{HOLD_S_MAX, NetcheckRequest};
 use knot_domain::accounts::{Caller, Permission};
 use knot_netcheck::{HOLD_MAX, Report};
 use knot_node::netcheck::{Depth, Selection};
-use schemars::JsonSchema;
-use serde::Deserialize;
 
 use super::body;
 use super::cluster::{MANAGE, TAG, VIEW};
@@ -19,27 +18,15 @@ use super::operation::{Operation, post};
 use super::query::{self, NoQuery};
 use super::state::{Shared, stopped};
 
+// The schema of the request states this limit.
+const _: () = assert!(HOLD_S_MAX == HOLD_MAX.as_secs());
+
 pub(super) fn operations() -> Vec<Operation> {
     vec![
         post("/api/cluster/netcheck", TAG, "Check the network", VIEW, || axum::routing::post(check))
             .takes::<NetcheckRequest>()
             .gives::<Report>(),
     ]
-}
-
-/// `thorough`, `hold_s` and addresses outside the cluster require Manage Cluster.
-#[derive(Default, Deserialize, JsonSchema)]
-#[serde(default, deny_unknown_fields)]
-struct NetcheckRequest {
-    /// A member's name or id, or an address. Defaults to all peers.
-    target: Option<String>,
-    /// Collect every server's checks.
-    all: bool,
-    /// Measure loss and bandwidth precisely.
-    thorough: bool,
-    /// Keep idle connections open this long.
-    #[schemars(range(max = HOLD_MAX.as_secs()))]
-    hold_s: u64,
 }
 
 async fn check(
@@ -50,7 +37,7 @@ async fn check(
     body: Body,
 ) -> Result<Json<Report>, ApiError> {
     let NoQuery {} = query::parse(&uri)?;
-    let NetcheckRequest { target, all, thorough, hold_s } = body::form_or_default(&api, &headers, body).await?;
+    let NetcheckRequest { target, all, thorough, hold_s, .. } = body::form_or_default(&api, &headers, body).await?;
     let (depth, may_manage) =
         (Depth { thorough, hold: Duration::from_secs(hold_s) }, caller.may(Permission::ManageCluster));
     if depth.hold > HOLD_MAX {

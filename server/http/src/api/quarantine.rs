@@ -6,11 +6,12 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::{HeaderMap, Uri};
 use axum::response::{IntoResponse, Response};
+use knot_api::build;
+use knot_api::quarantine::{
+    DropOutcome, QuarantineList, QuarantinedChange, ReleaseOutcome, RevalidatedChange, ReviewRequest,
+};
 use knot_engine::documents::{DocumentId, Scope};
 use knot_engine::{ChangeHash, HistoryEntry, ReadError, Review, ReviewError};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
-use serde_json::json;
 
 use super::body;
 use super::error::{ApiError, RequestError};
@@ -18,22 +19,6 @@ use super::query::{self, NoQuery};
 use super::state::Shared;
 
 const DOCUMENTS_MAX: usize = 100;
-
-#[derive(Serialize)]
-struct Quarantine {
-    data: Vec<Row>,
-    /// Includes documents beyond the list limit.
-    total: u64,
-}
-
-#[derive(Serialize)]
-struct Row {
-    document: String,
-    /// The authoring server's name, if known.
-    by: Option<String>,
-    #[serde(flatten)]
-    change: HistoryEntry,
-}
 
 pub(super) async fn list(State(api): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
     let NoQuery {} = query::parse(&uri)?;
@@ -54,28 +39,29 @@ pub(super) async fn list(State(api): State<Shared>, uri: Uri) -> Result<Response
             history => history?,
         };
         let refused = history.into_iter().filter(is_counted);
-        data.extend(refused.map(|change| Row {
-            document: document.to_string(),
-            by: names.get(&change.node).cloned(),
-            change,
-        }));
+        data.extend(refused.map(|change| describe(&document, names.get(&change.node).cloned(), change)));
     }
-    Ok(axum::Json(Quarantine { data, total }).into_response())
+    Ok(axum::Json(build!(QuarantineList { data, total })).into_response())
 }
 
-/// A document and, optionally, one change.
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-#[schemars(rename = "Asked")]
-pub(super) struct ReviewRequest {
-    document: String,
-    change: Option<String>,
-}
-
-#[derive(Serialize)]
-struct Outcome {
-    hash: String,
-    quarantine: Option<String>,
+fn describe(document: &DocumentId, by: Option<String>, change: HistoryEntry) -> QuarantinedChange {
+    let HistoryEntry { hash, deps, node, editor, actor, seq, time, kind, bytes, quarantine, dropped } = change;
+    let (document, kind) = (document.to_string(), kind.to_owned());
+    build!(QuarantinedChange {
+        document,
+        by,
+        hash,
+        deps,
+        node,
+        editor,
+        actor,
+        seq,
+        time,
+        kind,
+        bytes,
+        quarantine,
+        dropped
+    })
 }
 
 const FORM: RequestError = RequestError::BadBody(
@@ -92,13 +78,15 @@ pub(super) async fn release(
     body: Body,
 ) -> Result<Response, ApiError> {
     let (document, change) = parse_request(&api, &uri, &headers, body).await?;
-    let outcome = |reviewed: knot_engine::Reviewed| Outcome {
-        hash: reviewed.change.to_string(),
-        quarantine: reviewed.quarantine.map(|why| why.to_string()),
+    let outcome = |reviewed: knot_engine::Reviewed| {
+        build!(RevalidatedChange {
+            hash: reviewed.change.to_string(),
+            quarantine: reviewed.quarantine.map(|why| why.to_string()),
+        })
     };
-    let data: Vec<Outcome> =
+    let data: Vec<RevalidatedChange> =
         api.handle.review(document.clone(), Review::Release(change)).await??.into_iter().map(outcome).collect();
-    Ok(axum::Json(json!({"document": document.to_string(), "data": data})).into_response())
+    Ok(axum::Json(build!(ReleaseOutcome { document: document.to_string(), data })).into_response())
 }
 
 pub(super) async fn drop(
@@ -110,7 +98,8 @@ pub(super) async fn drop(
     let (document, change) = parse_request(&api, &uri, &headers, body).await?;
     let change = change.ok_or(FORM)?;
     api.handle.review(document.clone(), Review::Drop(change)).await??;
-    let dropped = json!({"document": document.to_string(), "hash": change.to_string(), "status": "dropped"});
+    let dropped =
+        build!(DropOutcome { document: document.to_string(), hash: change.to_string(), status: "dropped".to_owned() });
     Ok(axum::Json(dropped).into_response())
 }
 
@@ -125,7 +114,7 @@ async fn parse_request(
     body: Body,
 ) -> Result<(DocumentId, Option<ChangeHash>), ApiError> {
     let NoQuery {} = query::parse(uri)?;
-    let ReviewRequest { document, change } =
+    let ReviewRequest { document, change, .. } =
         serde_json::from_value(body::json(api, headers, body).await?).map_err(|_| FORM)?;
     let document = parse_document_id(&document)?;
     let Some(change) = change else { return Ok((document, None)) };

@@ -8,14 +8,13 @@ use axum::extract::State;
 use axum::http::Uri;
 use axum::routing::{delete as on_delete, get as on_get, post as on_post};
 use axum::{Extension, Json};
+use knot_api::build;
+use knot_api::recovery::{DamagedEntry, EntryPage, ResolvedEntries, ResolvedEntry, UnplacedEntry, UnplacedValue};
 use knot_domain::accounts::{Caller, SESSIONS, TOKENS, Token};
 use knot_engine::documents::{DocumentId, Edit, Scope};
 use knot_engine::{Damaged, EditRequest, Unplaced, UnplacedReason};
-use schemars::JsonSchema;
-use serde::Serialize;
-use serde_json::Value;
 
-pub(crate) use self::resolve::{Resolution, Resolved, apply_unplaced, resolve_all, rewrite};
+pub(crate) use self::resolve::{Resolution, apply_unplaced, count_entry, resolve_all, rewrite};
 use self::resolve::{delete_all, post_apply, post_apply_all};
 use super::cluster::{MANAGE, TAG, VIEW};
 use super::error::ApiError;
@@ -31,110 +30,56 @@ pub(super) fn operations() -> Vec<Operation> {
     vec![
         get("/api/cluster/unplaced", TAG, "List edits that could not be merged", VIEW, || on_get(get_unplaced))
             .query::<EntriesQuery>()
-            .gives::<Entries<UnplacedRow>>(),
+            .gives::<EntryPage<UnplacedEntry>>(),
         get(UNPLACED, TAG, "Read an unplaced edit with its value", VIEW, || on_get(get_value)).gives::<UnplacedValue>(),
-        delete(UNPLACED, TAG, "Dismiss an unplaced edit", MANAGE, || on_delete(delete_unplaced)).gives::<Dismissed>(),
+        delete(UNPLACED, TAG, "Dismiss an unplaced edit", MANAGE, || on_delete(delete_unplaced))
+            .gives::<ResolvedEntry>(),
         post("/api/cluster/unplaced/{number}/apply", TAG, "Apply an unplaced edit", MANAGE, || on_post(post_apply))
-            .gives::<Dismissed>(),
+            .gives::<ResolvedEntry>(),
         post("/api/cluster/unplaced/apply", TAG, "Apply all unplaced edits", MANAGE, || on_post(post_apply_all))
-            .gives::<Resolved>(),
+            .gives::<ResolvedEntries>(),
         delete("/api/cluster/unplaced", TAG, "Dismiss all unplaced edits", MANAGE, || on_delete(delete_all))
-            .gives::<Resolved>(),
+            .gives::<ResolvedEntries>(),
         get("/api/cluster/damaged", TAG, "List damaged documents", VIEW, || on_get(get_damaged))
             .query::<EntriesQuery>()
-            .gives::<Entries<DamagedRow>>(),
+            .gives::<EntryPage<DamagedEntry>>(),
         delete("/api/cluster/damaged/{number}", TAG, "Accept the loss of damaged changes", MANAGE, || {
             on_delete(delete_damaged)
         })
-        .gives::<Dismissed>(),
+        .gives::<ResolvedEntry>(),
     ]
 }
 
-/// A page of entries, oldest first.
-#[derive(Serialize, JsonSchema)]
-#[schemars(rename = "{T}s")]
-pub(crate) struct Entries<T> {
-    pub(crate) data: Vec<T>,
-    /// The `after` value for the next page, or null.
-    pub(crate) next: Option<u64>,
+/// An extra entry indicates a next page.
+fn page<T: Default>(mut data: Vec<T>, number: fn(&T) -> u64) -> EntryPage<T> {
+    let has_more = data.len() > PAGE;
+    data.truncate(PAGE);
+    build!(EntryPage::<T> { next: data.last().filter(|_| has_more).map(number), data })
 }
 
-impl<T> Entries<T> {
-    /// An extra row indicates a next page.
-    fn new(mut data: Vec<T>, number: fn(&T) -> u64) -> Self {
-        let has_more = data.len() > PAGE;
-        data.truncate(PAGE);
-        Self { next: data.last().filter(|_| has_more).map(number), data }
-    }
+fn describe(entry: &Unplaced, by: &Caller) -> UnplacedEntry {
+    let (reason, explanation) = match entry.reason {
+        UnplacedReason::Pending => ("pending", "the server will retry the edit once it has the current document"),
+        UnplacedReason::Deleted => ("deleted", "the cluster has deleted the document"),
+        UnplacedReason::Conflict => ("conflict", "the cluster has other values in the edited fields"),
+        _ => ("other", "see the server's log"),
+    };
+    let fields = by.may_read(entry.document.collection()).then(|| entry.fields.clone());
+    let (document, modified) = (entry.document.to_string(), rfc3339(entry.modified));
+    let (reason, explanation) = (reason.to_owned(), explanation.to_owned());
+    build!(UnplacedEntry { number: entry.number, document, reason, explanation, fields, modified })
 }
 
-/// Edits based on trimmed history that could not be merged.
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct UnplacedRow {
-    pub(crate) number: u64,
-    pub(crate) document: String,
-    /// `pending`, `deleted` or `conflict`.
-    pub(crate) reason: &'static str,
-    /// Human-readable reason.
-    pub(crate) explanation: &'static str,
-    /// JSON pointers; empty for the whole document. Null if the caller may not read the collection.
-    pub(crate) fields: Option<Vec<String>>,
-    /// The time of the last edit, by its author's clock.
-    pub(crate) modified: String,
-}
-
-impl UnplacedRow {
-    fn new(entry: &Unplaced, by: &Caller) -> Self {
-        let (reason, explanation) = match entry.reason {
-            UnplacedReason::Pending => ("pending", "the server will retry the edit once it has the current document"),
-            UnplacedReason::Deleted => ("deleted", "the cluster has deleted the document"),
-            UnplacedReason::Conflict => ("conflict", "the cluster has other values in the edited fields"),
-            _ => ("other", "see the server's log"),
-        };
-        let fields = by.may_read(entry.document.collection()).then(|| entry.fields.clone());
-        let (document, modified) = (entry.document.to_string(), rfc3339(entry.modified));
-        Self { number: entry.number, document, reason, explanation, fields, modified }
-    }
-}
-
-/// An unplaced edit with its value.
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct UnplacedValue {
-    #[serde(flatten)]
-    pub(crate) row: UnplacedRow,
-    /// This server's former version. Null for a deletion.
-    pub(crate) value: Option<Value>,
-}
-
-/// A document that failed verification.
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct DamagedRow {
-    pub(crate) number: u64,
-    /// Null if the name is lost too.
-    pub(crate) document: Option<String>,
-    /// `healing` while the server fetches it from its peers, `lost` if no peer has the changes.
-    pub(crate) state: &'static str,
-    /// Damaged changes, including their dependents.
-    pub(crate) changes: u32,
-}
-
-/// The entry that has left the list.
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct Dismissed {
-    pub(super) number: u64,
-    pub(super) document: Option<String>,
-}
-
-pub(crate) async fn unplaced(api: &Api, by: &Caller, mut after: u64) -> Result<Entries<UnplacedRow>, ApiError> {
+pub(crate) async fn unplaced(api: &Api, by: &Caller, mut after: u64) -> Result<EntryPage<UnplacedEntry>, ApiError> {
     let mut rows = Vec::new();
     // One at a time, because each entry carries a whole document.
     while rows.len() <= PAGE
         && let Some(entry) = api.handle.look(move |engine, _| engine.unplaced(after, 1).pop()).await?
     {
         after = entry.number;
-        rows.push(UnplacedRow::new(&entry, by));
+        rows.push(describe(&entry, by));
     }
-    Ok(Entries::new(rows, |row| row.number))
+    Ok(page(rows, |row| row.number))
 }
 
 /// Whether the first page has an entry that the server no longer retries.
@@ -142,15 +87,17 @@ pub(super) async fn has_settled_unplaced(api: &Api) -> Result<bool, ApiError> {
     Ok(unplaced(api, &Caller::machine(), 0).await?.data.iter().any(|row| row.reason != "pending"))
 }
 
-pub(crate) async fn damaged(api: &Api, after: u64) -> Result<Entries<DamagedRow>, ApiError> {
-    let row = |entry: Damaged| DamagedRow {
-        number: entry.number,
-        document: entry.document.map(|id| id.to_string()),
-        state: if entry.lost { "lost" } else { "healing" },
-        changes: entry.changes,
+pub(crate) async fn damaged(api: &Api, after: u64) -> Result<EntryPage<DamagedEntry>, ApiError> {
+    let row = |entry: Damaged| {
+        build!(DamagedEntry {
+            number: entry.number,
+            document: entry.document.map(|id| id.to_string()),
+            state: if entry.lost { "lost" } else { "healing" }.to_owned(),
+            changes: entry.changes,
+        })
     };
     let entries = api.handle.look(move |engine, _| engine.damaged(after, PAGE + 1)).await?;
-    Ok(Entries::new(entries.into_iter().map(row).collect(), |row| row.number))
+    Ok(page(entries.into_iter().map(row).collect(), |row| row.number))
 }
 
 pub(crate) async fn unplaced_value(api: &Api, by: &Caller, number: &str) -> Result<UnplacedValue, ApiError> {
@@ -158,10 +105,10 @@ pub(crate) async fn unplaced_value(api: &Api, by: &Caller, number: &str) -> Resu
     if !by.may_read(entry.document.collection()) {
         return Err(ApiError::Forbidden(Needs::Collection));
     }
-    Ok(UnplacedValue { row: UnplacedRow::new(&entry, by), value: entry.value })
+    Ok(build!(UnplacedValue { entry: describe(&entry, by), value: entry.value }))
 }
 
-pub(crate) async fn dismiss_unplaced(api: &Api, by: &Caller, number: &str) -> Result<Dismissed, ApiError> {
+pub(crate) async fn dismiss_unplaced(api: &Api, by: &Caller, number: &str) -> Result<ResolvedEntry, ApiError> {
     let Unplaced { number, document, reason, .. } = find_unplaced(api, number).await?;
     if reason == UnplacedReason::Pending {
         return Err(ApiError::EntryInProgress);
@@ -170,7 +117,7 @@ pub(crate) async fn dismiss_unplaced(api: &Api, by: &Caller, number: &str) -> Re
     Ok(audit(api, by, ("unplaced.dismiss", "dismissed an unplaced edit"), number, Some(document)).await)
 }
 
-pub(crate) async fn dismiss_damaged(api: &Api, by: &Caller, number: &str) -> Result<Dismissed, ApiError> {
+pub(crate) async fn dismiss_damaged(api: &Api, by: &Caller, number: &str) -> Result<ResolvedEntry, ApiError> {
     let number = parse(number)?;
     let entry = api.handle.look(move |engine, _| engine.damaged(number - 1, 1).pop()).await?;
     let Damaged { document, lost, .. } = entry.filter(|entry| entry.number == number).ok_or(ApiError::NoEntry)?;
@@ -209,24 +156,24 @@ async fn audit(
     (event, did): (&'static str, &str),
     number: u64,
     id: Option<DocumentId>,
-) -> Dismissed {
+) -> ResolvedEntry {
     let global = id.as_ref().filter(|id| *id.scope() == Scope::Global);
     let name = global.map_or_else(|| "a document".to_owned(), ToString::to_string);
     let details = format!("{did} of {name} on {}", api.name);
     api.accounts.note_about(by, event, details, [("server", &api.name), ("number", &number.to_string())]).await;
-    Dismissed { number, document: id.map(|id| id.to_string()) }
+    build!(ResolvedEntry { number, document: id.map(|id| id.to_string()) })
 }
 
 async fn get_unplaced(
     State(api): State<Shared>,
     Extension(by): Extension<Caller>,
     uri: Uri,
-) -> Result<Json<Entries<UnplacedRow>>, ApiError> {
+) -> Result<Json<EntryPage<UnplacedEntry>>, ApiError> {
     let EntriesQuery { after } = query::parse(&uri)?;
     unplaced(&api, &by, after).await.map(Json)
 }
 
-async fn get_damaged(State(api): State<Shared>, uri: Uri) -> Result<Json<Entries<DamagedRow>>, ApiError> {
+async fn get_damaged(State(api): State<Shared>, uri: Uri) -> Result<Json<EntryPage<DamagedEntry>>, ApiError> {
     let EntriesQuery { after } = query::parse(&uri)?;
     damaged(&api, after).await.map(Json)
 }
@@ -243,7 +190,7 @@ async fn delete_unplaced(
     State(api): State<Shared>,
     Extension(by): Extension<Caller>,
     uri: Uri,
-) -> Result<Json<Dismissed>, ApiError> {
+) -> Result<Json<ResolvedEntry>, ApiError> {
     dismiss_unplaced(&api, &by, number_in(&uri)?).await.map(Json)
 }
 
@@ -251,7 +198,7 @@ async fn delete_damaged(
     State(api): State<Shared>,
     Extension(by): Extension<Caller>,
     uri: Uri,
-) -> Result<Json<Dismissed>, ApiError> {
+) -> Result<Json<ResolvedEntry>, ApiError> {
     dismiss_damaged(&api, &by, number_in(&uri)?).await.map(Json)
 }
 

@@ -8,14 +8,15 @@ use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get as on_get, post as on_post, put as on_put};
+use knot_api::groups::{GroupCreated, GroupInfo, GroupList, GroupRequest};
+use knot_api::roles::{PermissionInfo, PermissionList, RoleCreated, RoleDetails, RoleInfo, RoleList, RoleRequest};
+use knot_api::{Success, build};
 use knot_domain::accounts::{Caller, Directory, Group, Permission, Refusal, Role};
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 
 use super::error::{ApiError, RequestError};
 use super::operation::{Needs, Operation, get, post, put};
 use super::state::Shared;
-use super::users::{DONE, Done};
+use super::users::SUCCESS;
 use super::{body, operation};
 
 pub(super) fn operations() -> Vec<Operation> {
@@ -35,9 +36,9 @@ pub(super) fn operations() -> Vec<Operation> {
             on_put(update_role)
         })
         .takes::<RoleRequest>()
-        .gives::<Done>(),
+        .gives::<Success>(),
         operation::delete("/api/roles/{role_id}", "Roles", "Delete a role", ROLES, || delete(remove_role))
-            .gives::<Done>(),
+            .gives::<Success>(),
         get("/api/groups", "Groups", "List groups", Needs::Login, || on_get(list_groups)).gives::<GroupList>(),
         post("/api/groups", "Groups", "Create a group", GROUPS, || on_post(create_group))
             .takes::<GroupRequest>()
@@ -49,108 +50,33 @@ pub(super) fn operations() -> Vec<Operation> {
             on_put(update_group)
         })
         .takes::<GroupRequest>()
-        .gives::<Done>(),
+        .gives::<Success>(),
         operation::delete("/api/groups/{group_id}", "Groups", "Delete a group", GROUPS, || delete(remove_group))
-            .gives::<Done>(),
+            .gives::<Success>(),
     ]
 }
 
-#[derive(Debug, Serialize, JsonSchema)]
-struct PermissionInfo {
-    id: u16,
-    name: &'static str,
-    group: &'static str,
-    description: &'static str,
-}
-
-#[derive(Debug, Serialize, JsonSchema)]
-struct PermissionList {
-    count: usize,
-    permissions: Vec<PermissionInfo>,
-}
-
-#[derive(Debug, Serialize, JsonSchema)]
-struct RoleInfo {
-    role_id: String,
-    name: String,
-}
-
-#[derive(Debug, Serialize, JsonSchema)]
-struct RoleList {
-    count: usize,
-    roles: Vec<RoleInfo>,
-}
-
-#[derive(Debug, Serialize, JsonSchema)]
-struct RoleDetails {
-    role_id: String,
-    name: String,
-    /// Ids from `/api/permissions`.
-    permissions: Vec<u16>,
-}
-
-#[derive(Debug, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct RoleRequest {
-    name: Option<String>,
-    /// Ids from `/api/permissions`.
-    permissions: Option<BTreeSet<u16>>,
-}
-
-#[derive(Debug, Serialize, JsonSchema)]
-struct RoleCreated {
-    status: bool,
-    role_id: String,
-}
-
-#[derive(Debug, Serialize, JsonSchema)]
-struct GroupInfo {
-    group_id: String,
-    name: String,
-    max_spaces: u32,
-    compute_units: u32,
-    storage_units: u32,
-}
-
-#[derive(Debug, Serialize, JsonSchema)]
-struct GroupList {
-    count: usize,
-    groups: Vec<GroupInfo>,
-}
-
-#[derive(Debug, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct GroupRequest {
-    name: Option<String>,
-    max_spaces: Option<u32>,
-    compute_units: Option<u32>,
-    storage_units: Option<u32>,
-}
-
-#[derive(Debug, Serialize, JsonSchema)]
-struct GroupCreated {
-    status: bool,
-    group_id: String,
-}
-
 async fn permissions() -> axum::Json<PermissionList> {
-    let info = |permission: &Permission| PermissionInfo {
-        id: permission.id(),
-        name: permission.title(),
-        group: permission.group(),
-        description: permission.help(),
+    let info = |permission: &Permission| {
+        build!(PermissionInfo {
+            id: permission.id(),
+            name: permission.title().to_owned(),
+            group: permission.group().to_owned(),
+            description: permission.help().to_owned(),
+        })
     };
     let permissions: Vec<_> = Permission::ALL.iter().map(info).collect();
-    axum::Json(PermissionList { count: permissions.len(), permissions })
+    axum::Json(build!(PermissionList { count: permissions.len(), permissions }))
 }
 
 async fn list_roles(State(api): State<Shared>) -> Result<axum::Json<RoleList>, ApiError> {
     api.accounts.ready().await?;
     let directory = api.accounts.directory();
-    let info = |role: &Role| RoleInfo { role_id: role.id.clone(), name: directory.role_name(role).into_owned() };
+    let info =
+        |role: &Role| build!(RoleInfo { role_id: role.id.clone(), name: directory.role_name(role).into_owned() });
     let mut roles: Vec<_> = directory.roles().map(|role| info(&role)).collect();
     roles.sort_by_cached_key(|role| (role.name.to_lowercase(), role.role_id.clone()));
-    Ok(axum::Json(RoleList { count: roles.len(), roles }))
+    Ok(axum::Json(build!(RoleList { count: roles.len(), roles })))
 }
 
 async fn read_role(State(api): State<Shared>, Path(id): Path<String>) -> Result<axum::Json<RoleDetails>, ApiError> {
@@ -158,7 +84,7 @@ async fn read_role(State(api): State<Shared>, Path(id): Path<String>) -> Result<
     let directory = api.accounts.directory();
     let role = directory.role(&id).ok_or(Refusal::Unknown("role"))?;
     let permissions = role.permissions.iter().filter_map(|id| id.parse().ok()).collect();
-    Ok(axum::Json(RoleDetails { role_id: id, name: directory.role_name(&role).into_owned(), permissions }))
+    Ok(axum::Json(build!(RoleDetails { role_id: id, name: directory.role_name(&role).into_owned(), permissions })))
 }
 
 async fn create_role(
@@ -171,7 +97,7 @@ async fn create_role(
     let name = request.name.ok_or(RequestError::BadBody("\"name\" is required"))?;
     let permissions = numbered(request.permissions.unwrap_or_default())?;
     let role_id = api.accounts.put_role(&by, None, |new| Ok(Role { name, permissions, ..new })).await?;
-    Ok((StatusCode::CREATED, axum::Json(RoleCreated { status: true, role_id })).into_response())
+    Ok((StatusCode::CREATED, axum::Json(build!(RoleCreated { status: true, role_id }))).into_response())
 }
 
 async fn update_role(
@@ -180,7 +106,7 @@ async fn update_role(
     Path(id): Path<String>,
     headers: HeaderMap,
     body: Body,
-) -> Result<axum::Json<Done>, ApiError> {
+) -> Result<axum::Json<Success>, ApiError> {
     let request: RoleRequest = body::form(&api, &headers, body).await?;
     let permissions = request.permissions.map(numbered).transpose()?;
     let change = |old: Role| {
@@ -193,16 +119,16 @@ async fn update_role(
         Ok(role)
     };
     api.accounts.put_role(&by, Some(&id), change).await?;
-    Ok(DONE)
+    Ok(SUCCESS)
 }
 
 async fn remove_role(
     State(api): State<Shared>,
     Extension(by): Extension<Caller>,
     Path(id): Path<String>,
-) -> Result<axum::Json<Done>, ApiError> {
+) -> Result<axum::Json<Success>, ApiError> {
     api.accounts.delete_role(&by, &id).await?;
-    Ok(DONE)
+    Ok(SUCCESS)
 }
 
 fn numbered(permissions: BTreeSet<u16>) -> Result<BTreeSet<String>, ApiError> {
@@ -212,31 +138,29 @@ fn numbered(permissions: BTreeSet<u16>) -> Result<BTreeSet<String>, ApiError> {
     Ok(permissions.into_iter().map(|id| id.to_string()).collect())
 }
 
-impl GroupInfo {
-    fn of(directory: &Directory, group: &Group) -> Self {
-        Self {
-            group_id: group.id.clone(),
-            name: directory.group_name(group).into_owned(),
-            max_spaces: group.max_spaces,
-            compute_units: group.compute_units,
-            storage_units: group.storage_units,
-        }
-    }
+fn describe_group(directory: &Directory, group: &Group) -> GroupInfo {
+    build!(GroupInfo {
+        group_id: group.id.clone(),
+        name: directory.group_name(group).into_owned(),
+        max_spaces: group.max_spaces,
+        compute_units: group.compute_units,
+        storage_units: group.storage_units,
+    })
 }
 
 async fn list_groups(State(api): State<Shared>) -> Result<axum::Json<GroupList>, ApiError> {
     api.accounts.ready().await?;
     let directory = api.accounts.directory();
-    let mut groups: Vec<_> = directory.groups().map(|group| GroupInfo::of(&directory, group)).collect();
+    let mut groups: Vec<_> = directory.groups().map(|group| describe_group(&directory, group)).collect();
     groups.sort_by_cached_key(|group| (group.name.to_lowercase(), group.group_id.clone()));
-    Ok(axum::Json(GroupList { count: groups.len(), groups }))
+    Ok(axum::Json(build!(GroupList { count: groups.len(), groups })))
 }
 
 async fn read_group(State(api): State<Shared>, Path(id): Path<String>) -> Result<axum::Json<GroupInfo>, ApiError> {
     api.accounts.ready().await?;
     let directory = api.accounts.directory();
     let group = directory.group(&id).ok_or(Refusal::Unknown("group"))?;
-    Ok(axum::Json(GroupInfo::of(&directory, group)))
+    Ok(axum::Json(describe_group(&directory, group)))
 }
 
 async fn create_group(
@@ -249,8 +173,8 @@ async fn create_group(
     if request.name.is_none() {
         return Err(RequestError::BadBody("\"name\" is required").into());
     }
-    let group_id = api.accounts.put_group(&by, None, |new| Ok(request.apply_to(new))).await?;
-    Ok((StatusCode::CREATED, axum::Json(GroupCreated { status: true, group_id })).into_response())
+    let group_id = api.accounts.put_group(&by, None, |new| Ok(changed_group(request, new))).await?;
+    Ok((StatusCode::CREATED, axum::Json(build!(GroupCreated { status: true, group_id }))).into_response())
 }
 
 async fn update_group(
@@ -259,29 +183,27 @@ async fn update_group(
     Path(id): Path<String>,
     headers: HeaderMap,
     body: Body,
-) -> Result<axum::Json<Done>, ApiError> {
+) -> Result<axum::Json<Success>, ApiError> {
     let request: GroupRequest = body::form(&api, &headers, body).await?;
-    api.accounts.put_group(&by, Some(&id), |old| Ok(request.apply_to(old))).await?;
-    Ok(DONE)
+    api.accounts.put_group(&by, Some(&id), |old| Ok(changed_group(request, old))).await?;
+    Ok(SUCCESS)
 }
 
 async fn remove_group(
     State(api): State<Shared>,
     Extension(by): Extension<Caller>,
     Path(id): Path<String>,
-) -> Result<axum::Json<Done>, ApiError> {
+) -> Result<axum::Json<Success>, ApiError> {
     api.accounts.delete_group(&by, &id).await?;
-    Ok(DONE)
+    Ok(SUCCESS)
 }
 
-impl GroupRequest {
-    fn apply_to(self, old: Group) -> Group {
-        Group {
-            name: self.name.unwrap_or(old.name),
-            max_spaces: self.max_spaces.unwrap_or(old.max_spaces),
-            compute_units: self.compute_units.unwrap_or(old.compute_units),
-            storage_units: self.storage_units.unwrap_or(old.storage_units),
-            ..old
-        }
+fn changed_group(request: GroupRequest, old: Group) -> Group {
+    Group {
+        name: request.name.unwrap_or(old.name),
+        max_spaces: request.max_spaces.unwrap_or(old.max_spaces),
+        compute_units: request.compute_units.unwrap_or(old.compute_units),
+        storage_units: request.storage_units.unwrap_or(old.storage_units),
+        ..old
     }
 }

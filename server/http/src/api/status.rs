@@ -7,22 +7,27 @@ use axum::extract::State;
 use axum::http::{Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get as on_get;
+use knot_api::build;
+use knot_api::status::{
+    AwaitedServer, CertificateInfo, CoordinatorStatus, HealthSummary, JoiningStatus, Pong, ProbeStatus,
+    QuarantinedDocument, QueueDepth, ReloadOutcome, ScopeSummary, ServerStatus, TaskInfo, TaskRun, TrimmingStatus,
+};
 use knot_domain::coordinator::{Coordination, Run, TaskStatus};
-use knot_engine::Wall;
+use knot_engine::{ScopeStatus, Wall};
 use knot_node::handle::ServerEngine;
 use knot_node::tls::{Certificate, Identity};
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
 
 use super::error::ApiError;
-use super::leaves::LeafStatus;
 use super::member_status::{EVICTED, status_name};
 use super::operation::{Needs, Operation, get};
 use super::query::{self, NoQuery};
 use super::reload::Reloaded;
 use super::state::{Api, Shared};
-use super::{cluster, timestamp};
+use super::{cluster, leaves, timestamp};
 use crate::metrics::EngineSample;
+use crate::trimming::{Awaited, Joining, Trimming};
 
 const TAG: &str = "Server";
 /// A slower driver counts as overloaded.
@@ -43,18 +48,19 @@ pub(super) fn operations() -> Vec<Operation> {
 }
 
 pub(super) async fn ping(State(api): State<Shared>) -> Response {
-    axum::Json(json!({"status": "ok", "version": *api.version, "zone": *api.zone})).into_response()
+    let (version, zone) = (api.version.to_string(), api.zone.to_string());
+    axum::Json(build!(Pong { status: "ok".to_owned(), version, zone })).into_response()
 }
 
 pub(super) async fn livez() -> Response {
-    axum::Json(json!({"status": "ok"})).into_response()
+    axum::Json(build!(ProbeStatus { status: "ok".to_owned() })).into_response()
 }
 
 /// A partition or a full disk does not affect readiness, because reads still work.
 pub(super) async fn readyz(State(api): State<Shared>) -> Result<Response, ApiError> {
     ensure_ready(&api).await?;
     ensure_synced(&api).await?;
-    Ok(axum::Json(json!({"status": "ready"})).into_response())
+    Ok(axum::Json(build!(ProbeStatus { status: "ready".to_owned() })).into_response())
 }
 
 pub(super) async fn health(State(api): State<Shared>) -> Response {
@@ -64,13 +70,13 @@ pub(super) async fn health(State(api): State<Shared>) -> Response {
         Err(_) => Some("the server is shutting down"),
     };
     let status = if problem.is_none() { "ok" } else { "failing" };
-    axum::Json(json!({
-        "status": status,
-        "problem": problem,
-        "name": *api.name,
-        "zone": *api.zone,
-        "version": *api.version,
-        "uptime_s": api.started.elapsed().as_secs(),
+    axum::Json(build!(HealthSummary {
+        status: status.to_owned(),
+        problem: problem.map(str::to_owned),
+        name: api.name.to_string(),
+        zone: api.zone.to_string(),
+        version: api.version.to_string(),
+        uptime_s: api.started.elapsed().as_secs()
     }))
     .into_response()
 }
@@ -112,16 +118,15 @@ pub(super) async fn status(State(api): State<Shared>, uri: Uri) -> Result<Respon
     if let Ok(uplink) = api.leaf_role.uplink() {
         uplink.refresh().await?;
     }
-    if let Some(status) = status.as_object_mut() {
-        status.insert("uptime_s".to_owned(), api.started.elapsed().as_secs().into());
-        status.extend(LeafStatus::of(&api).map(|leaf| ("leaf".to_owned(), json!(leaf))));
-        if !status.contains_key("leaf") {
-            status.insert("coordinator".to_owned(), api.accounts.coordination().await.ok().map(coordinator).into());
-        }
-        status.insert("history".to_owned(), json!(api.trimming().await?));
-        status.insert("tls".to_owned(), api.certificate.as_deref().map(certificate).into());
+    status.uptime_s = api.started.elapsed().as_secs();
+    status.leaf = leaves::status_of(&api);
+    if status.leaf.is_none() {
+        status.coordinator = Some(api.accounts.coordination().await.ok().map(coordinator));
     }
-    Ok(axum::Json(status).into_response())
+    status.history = Some(trimming(api.trimming().await?));
+    status.tls = api.certificate.as_deref().map(certificate);
+    // This route sorts its fields by name, at every depth.
+    Ok(axum::Json(json!(status)).into_response())
 }
 
 /// Equivalent to SIGHUP.
@@ -132,34 +137,55 @@ pub(super) async fn reload(State(api): State<Shared>, uri: Uri) -> Result<Respon
     reload.send(answer).await.map_err(|_| ApiError::Stopping)?;
     let reloaded = answered.await.map_err(|_| ApiError::Stopping)?.map_err(ApiError::BadConfig)?;
     let keys = api.handle.look(|engine, _| key_ids(engine)).await?;
-    Ok(axum::Json(json!({"keys": keys, "needs_restart": reloaded == Reloaded::Keys})).into_response())
+    Ok(axum::Json(build!(ReloadOutcome { keys, needs_restart: reloaded == Reloaded::Keys })).into_response())
 }
 
-fn coordinator(coordination: Coordination) -> Value {
+fn coordinator(coordination: Coordination) -> CoordinatorStatus {
     let run = |Run { at, server, failed, outcome, .. }| {
-        let at = timestamp::rfc3339(Wall(at));
-        json!({"at": at, "server": server, "failed": failed, "outcome": outcome})
+        build!(TaskRun { at: timestamp::rfc3339(Wall(at)), server, failed, outcome })
     };
     let task = |(name, task): (String, TaskStatus)| {
-        let last = task.last.map(run);
-        json!({"name": name, "server": task.server, "configured": task.is_configured, "last": last})
+        build!(TaskInfo { name, server: task.server, configured: task.is_configured, last: task.last.map(run) })
     };
-    let tasks: Vec<Value> = coordination.tasks.into_iter().map(task).collect();
-    json!({"server": coordination.server, "tasks": tasks, "zones_without_backup": coordination.zones_without_backup})
+    build!(CoordinatorStatus {
+        server: coordination.server,
+        tasks: coordination.tasks.into_iter().map(task).collect(),
+        zones_without_backup: coordination.zones_without_backup.into_iter().collect(),
+    })
+}
+
+fn trimming(trimming: Trimming) -> TrimmingStatus {
+    let awaited = |Awaited { id, name, state, since, remedy }| {
+        build!(AwaitedServer { id, name, state: state.into(), since: timestamp::rfc3339(since), remedy })
+    };
+    let joining = |Joining { unmet_peers, remedy }| build!(JoiningStatus { unmet_peers, remedy });
+    build!(TrimmingStatus {
+        retention_s: trimming.retention_s,
+        held_back_s: trimming.held_back_s,
+        overdue: trimming.overdue,
+        held_back_by: trimming.held_back_by.into_iter().map(awaited).collect(),
+        joining: trimming.joining.map(joining),
+        trimmed_changes: trimming.trimmed_changes,
+        purged_documents: trimming.purged_documents,
+        healed_documents: trimming.healed_documents,
+        unplaced: trimming.unplaced,
+        damaged: trimming.damaged,
+    })
 }
 
 fn key_ids(engine: &ServerEngine) -> Vec<String> {
     engine.key_ids().iter().map(ToString::to_string).collect()
 }
 
-fn certificate(certificate: &Certificate) -> Value {
+fn certificate(certificate: &Certificate) -> CertificateInfo {
     let Identity { fingerprint, expires_s } = certificate.identity();
     let expires =
         expires_s.and_then(|s| i64::try_from(s).ok()).map(|s| timestamp::rfc3339(Wall(s.saturating_mul(1_000))));
-    json!({"file": certificate.file(), "fingerprint": fingerprint, "expires": expires})
+    build!(CertificateInfo { file: certificate.file().display().to_string(), fingerprint, expires })
 }
 
-fn describe(engine: &ServerEngine) -> Value {
+/// The fields that the engine knows.
+fn describe(engine: &ServerEngine) -> ServerStatus {
     let me = &engine.me().record;
     let mut members = BTreeMap::from([("alive", 0), ("suspect", 0), ("failed", 0), ("left", 0)]);
     for member in engine.members() {
@@ -167,34 +193,33 @@ fn describe(engine: &ServerEngine) -> Value {
         let status = if is_evicted { EVICTED } else { status_name(member.status) };
         *members.entry(status).or_insert(0) += 1;
     }
-    let queues: Vec<Value> = engine
+    let scope = |ScopeStatus { scope, documents, deleted, root }| {
+        build!(ScopeSummary { scope: scope.to_string(), documents, deleted, root: root.to_string() })
+    };
+    let queues = engine
         .queues()
-        .iter()
-        .map(|queue| json!({"name": queue.name, "depth": queue.depth, "limit": queue.limit}))
-        .collect();
-    let quarantined: Vec<Value> = engine
-        .quarantined()
-        .iter()
-        .take(QUARANTINED_MAX)
-        .map(|(id, changes)| json!({"document": id.to_string(), "changes": changes}))
-        .collect();
-    json!({
-        "id": me.node.to_string(),
-        "name": me.name,
-        "zone": me.zone,
-        "cluster": engine.cluster().to_string(),
-        "keys": key_ids(engine),
-        "version": me.version,
-        "commit": crate::build::commit(),
-        "scopes": engine.scopes(),
-        "members": members,
-        "missing": cluster::missing(engine),
-        "queues": queues,
-        "sequence": engine.sequence(),
-        "evicted": engine.evicted().iter().map(ToString::to_string).collect::<Vec<_>>(),
-        "quarantined": quarantined,
-        "disk_full": engine.is_disk_full(),
-        "fenced": engine.is_fenced(),
+        .into_iter()
+        .map(|queue| build!(QueueDepth { name: queue.name.to_owned(), depth: queue.depth, limit: queue.limit }));
+    let quarantined = engine.quarantined().into_iter().take(QUARANTINED_MAX);
+    let quarantined =
+        quarantined.map(|(id, changes)| build!(QuarantinedDocument { document: id.to_string(), changes }));
+    build!(ServerStatus {
+        id: me.node.to_string(),
+        name: me.name.clone(),
+        zone: me.zone.clone(),
+        cluster: engine.cluster().to_string(),
+        keys: key_ids(engine),
+        version: me.version.clone(),
+        commit: crate::build::commit().map(str::to_owned),
+        scopes: engine.scopes().into_iter().map(scope).collect(),
+        members: members.into_iter().map(|(status, count)| (status.to_owned(), count)).collect(),
+        missing: cluster::missing(engine),
+        queues: queues.collect(),
+        sequence: engine.sequence(),
+        evicted: engine.evicted().iter().map(ToString::to_string).collect(),
+        quarantined: quarantined.collect(),
+        disk_full: engine.is_disk_full(),
+        fenced: engine.is_fenced(),
     })
 }
 

@@ -3,11 +3,11 @@
 use axum::Json;
 use axum::extract::State;
 use axum::routing::get as on_get;
+use knot_api::build;
+use knot_api::cluster::{PeerSync, SyncStatus};
 use knot_engine::Instant;
 use knot_engine::membership::{Member, Record, Status};
 use knot_node::handle::ServerEngine;
-use schemars::JsonSchema;
-use serde::Serialize;
 
 use super::cluster::{TAG, VIEW};
 use super::error::ApiError;
@@ -21,29 +21,9 @@ pub(super) fn operations() -> Vec<Operation> {
     ]
 }
 
-#[derive(Serialize, JsonSchema)]
-struct SyncStatus {
-    id: String,
-    zone: String,
-    clustered: bool,
-    peers: Vec<PeerSync>,
-}
-
-#[derive(Serialize, JsonSchema)]
-struct PeerSync {
-    id: String,
-    name: String,
-    zone: String,
-    /// Stopped or failed, and expected to return.
-    down: bool,
-    connected: bool,
-    /// Time since both servers were last known to hold the same data.
-    agreed_ms_ago: Option<u64>,
-}
-
 async fn sync(State(api): State<Shared>) -> Result<Json<SyncStatus>, ApiError> {
     let (id, peers) = api.handle.look(|engine, now| (engine.me().record.node.to_string(), peers(engine, now))).await?;
-    Ok(Json(SyncStatus { id, zone: api.zone.to_string(), clustered: api.is_clustered, peers }))
+    Ok(Json(build!(SyncStatus { id, zone: api.zone.to_string(), clustered: api.is_clustered, peers })))
 }
 
 fn expected(engine: &ServerEngine) -> impl Iterator<Item = Member> {
@@ -55,14 +35,14 @@ fn peers(engine: &ServerEngine, now: Instant) -> Vec<PeerSync> {
     let row = |record: &Record, down, last_seen: Option<Instant>| {
         // A silent peer may have taken writes since its last report.
         let agreed = engine.agreed_with(record.node, now).min(last_seen);
-        PeerSync {
+        build!(PeerSync {
             id: record.node.to_string(),
             name: record.name.clone(),
             zone: record.zone.clone(),
             down,
             connected: engine.stream_to(record.node).is_some(),
             agreed_ms_ago: agreed.and_then(|at| now.since(at).as_millis().try_into().ok()),
-        }
+        })
     };
     let listed = expected(engine).filter(|member| member.record.node != engine.me().record.node);
     let listed = listed.map(|member| row(&member.record, member.status > Status::Suspect, member.last_seen));

@@ -6,6 +6,10 @@ use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get as on_get, post as on_post, put as on_put};
+use knot_api::templates::{
+    TemplateCreated, TemplateFieldError, TemplateList, TemplateValidation, VariableCreated, VariableList,
+};
+use knot_api::{Success, build};
 use knot_domain::accounts::{Caller, Permission, Refusal};
 use knot_domain::templates::{Complaint, Template, TemplateVariable, to_toml, to_yaml};
 use schemars::JsonSchema;
@@ -16,7 +20,7 @@ use super::error::{ApiError, RequestError};
 use super::operation::{Needs, Operation, get, post, put};
 use super::query::{self, ExportQuery};
 use super::state::{Api, Shared};
-use super::users::{DONE, Done};
+use super::users::SUCCESS;
 use super::{body, list, operation};
 
 const VIEW: Needs = Needs::OneOf(&[Permission::UseSpaces, Permission::ManageTemplates]);
@@ -36,16 +40,16 @@ pub(super) fn operations() -> Vec<Operation> {
         post("/api/templates/validate", TAG, "Validate a template", MANAGE, || on_post(validate))
             .query::<ValidateQuery>()
             .takes::<Map<String, Value>>()
-            .gives::<Validation>(),
+            .gives::<TemplateValidation>(),
         get("/api/templates/{template_id}", TAG, "Read a template", VIEW, || on_get(read))
             .gives::<Map<String, Value>>(),
         put("/api/templates/{template_id}", TAG, "Update a template; omitted fields are unchanged", MANAGE, || {
             on_put(update)
         })
         .takes::<Map<String, Value>>()
-        .gives::<Done>(),
+        .gives::<Success>(),
         operation::delete("/api/templates/{template_id}", TAG, "Delete a template", MANAGE, || delete(remove))
-            .gives::<Done>(),
+            .gives::<Success>(),
         get("/api/templates/{template_id}/export", TAG, "Export a template", VIEW, || on_get(export))
             .query::<ExportQuery>()
             .gives_as::<String>("text/plain"),
@@ -62,36 +66,12 @@ pub(super) fn operations() -> Vec<Operation> {
             on_put(update_variable)
         })
         .takes::<Map<String, Value>>()
-        .gives::<Done>(),
+        .gives::<Success>(),
         operation::delete("/api/templatevars/{templatevar_id}", TAG, "Delete a template variable", VARIABLES, || {
             delete(remove_variable)
         })
-        .gives::<Done>(),
+        .gives::<Success>(),
     ]
-}
-
-/// A template list. Streamed, because a job can be 128 kB.
-#[derive(JsonSchema)]
-#[expect(dead_code, reason = "only used for its schema")]
-struct TemplateList {
-    count: usize,
-    templates: Vec<Map<String, Value>>,
-}
-
-#[derive(Debug, Serialize, JsonSchema)]
-struct TemplateCreated {
-    status: bool,
-    template_id: String,
-}
-
-/// Validation result.
-#[derive(Debug, Serialize, JsonSchema)]
-struct Validation {
-    valid: bool,
-    errors: Vec<FieldError>,
-    /// With `save_as`, the fields that saving would write.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    changes: Option<Vec<String>>,
 }
 
 #[derive(Debug, Default, Deserialize, JsonSchema)]
@@ -101,35 +81,10 @@ struct ValidateQuery {
     save_as: Option<String>,
 }
 
-#[derive(Debug, Serialize, JsonSchema)]
-#[schemars(rename = "Wrong")]
-struct FieldError {
-    field: String,
-    /// 1-based line within the field.
-    line: Option<usize>,
-    message: String,
-    hint: Option<String>,
-}
-
-#[derive(Debug, Serialize, JsonSchema)]
-struct VariableList {
-    count: usize,
-    /// Values are omitted.
-    variables: Vec<Map<String, Value>>,
-}
-
-#[derive(Debug, Serialize, JsonSchema)]
-struct VariableCreated {
-    status: bool,
-    templatevar_id: String,
-}
-
-impl From<Complaint> for FieldError {
-    fn from(complaint: Complaint) -> Self {
-        let Complaint { field, line, path, message, hint } = complaint;
-        let message = if path.is_empty() { message } else { format!("{path}: {message}") };
-        Self { field, line, message, hint }
-    }
+fn field_error(complaint: Complaint) -> TemplateFieldError {
+    let Complaint { field, line, path, message, hint } = complaint;
+    let message = if path.is_empty() { message } else { format!("{path}: {message}") };
+    build!(TemplateFieldError { field, line, message, hint })
 }
 
 fn object(record: &impl Serialize) -> Map<String, Value> {
@@ -150,6 +105,7 @@ fn overlay<T: Serialize + for<'a> Deserialize<'a>>(old: &T, id: &str, sent: Map<
     serde_json::from_value(fields.into()).map_err(|error| Refusal::Unfit(error.to_string()))
 }
 
+/// Streams a [`TemplateList`], because a job can be 128 kB.
 async fn list_templates(State(api): State<Shared>, Extension(by): Extension<Caller>) -> Result<Response, ApiError> {
     api.accounts.ready().await?;
     let mut visible: Vec<(String, String)> = {
@@ -190,7 +146,7 @@ async fn create(
 ) -> Result<Response, ApiError> {
     let sent = body::form(&api, &headers, body).await?;
     let template_id = api.accounts.put_template(&by, None, |new| overlay(&new, "template_id", sent)).await?;
-    Ok((StatusCode::CREATED, axum::Json(TemplateCreated { status: true, template_id })).into_response())
+    Ok((StatusCode::CREATED, axum::Json(build!(TemplateCreated { status: true, template_id }))).into_response())
 }
 
 async fn validate(
@@ -199,7 +155,7 @@ async fn validate(
     uri: Uri,
     headers: HeaderMap,
     body: Body,
-) -> Result<axum::Json<Validation>, ApiError> {
+) -> Result<axum::Json<TemplateValidation>, ApiError> {
     let ValidateQuery { save_as } = query::parse(&uri)?;
     let sent: Map<String, Value> = body::form(&api, &headers, body).await?;
     api.accounts.ready().await?;
@@ -209,12 +165,12 @@ async fn validate(
         None => Template::default(),
     };
     let template = overlay(&old, "template_id", sent.clone())?;
-    let errors: Vec<FieldError> = api.accounts.complaints(&template).into_iter().map(FieldError::from).collect();
+    let errors: Vec<TemplateFieldError> = api.accounts.complaints(&template).into_iter().map(field_error).collect();
     let mut changes = None;
     if save_as.is_some() && errors.is_empty() {
         changes = Some(api.accounts.preview_template(id, |old| overlay(&old, "template_id", sent)).await?);
     }
-    Ok(axum::Json(Validation { valid: errors.is_empty(), errors, changes }))
+    Ok(axum::Json(build!(TemplateValidation { valid: errors.is_empty(), errors, changes })))
 }
 
 async fn update(
@@ -223,19 +179,19 @@ async fn update(
     Path(id): Path<String>,
     headers: HeaderMap,
     body: Body,
-) -> Result<axum::Json<Done>, ApiError> {
+) -> Result<axum::Json<Success>, ApiError> {
     let sent = body::form(&api, &headers, body).await?;
     api.accounts.put_template(&by, Some(&id), |old| overlay(&old, "template_id", sent)).await?;
-    Ok(DONE)
+    Ok(SUCCESS)
 }
 
 async fn remove(
     State(api): State<Shared>,
     Extension(by): Extension<Caller>,
     Path(id): Path<String>,
-) -> Result<axum::Json<Done>, ApiError> {
+) -> Result<axum::Json<Success>, ApiError> {
     api.accounts.delete_template(&by, &id).await?;
-    Ok(DONE)
+    Ok(SUCCESS)
 }
 
 async fn export(
@@ -274,7 +230,7 @@ async fn list_variables(State(api): State<Shared>) -> Result<axum::Json<Variable
         redacted
     };
     let variables: Vec<_> = variables.into_iter().map(without_value).collect();
-    Ok(axum::Json(VariableList { count: variables.len(), variables }))
+    Ok(axum::Json(build!(VariableList { count: variables.len(), variables })))
 }
 
 async fn read_variable(
@@ -294,7 +250,7 @@ async fn create_variable(
 ) -> Result<Response, ApiError> {
     let sent = body::form(&api, &headers, body).await?;
     let templatevar_id = api.accounts.put_variable(&by, None, |new| overlay(&new, "templatevar_id", sent)).await?;
-    Ok((StatusCode::CREATED, axum::Json(VariableCreated { status: true, templatevar_id })).into_response())
+    Ok((StatusCode::CREATED, axum::Json(build!(VariableCreated { status: true, templatevar_id }))).into_response())
 }
 
 async fn update_variable(
@@ -303,17 +259,17 @@ async fn update_variable(
     Path(id): Path<String>,
     headers: HeaderMap,
     body: Body,
-) -> Result<axum::Json<Done>, ApiError> {
+) -> Result<axum::Json<Success>, ApiError> {
     let sent = body::form(&api, &headers, body).await?;
     api.accounts.put_variable(&by, Some(&id), |old| overlay(&old, "templatevar_id", sent)).await?;
-    Ok(DONE)
+    Ok(SUCCESS)
 }
 
 async fn remove_variable(
     State(api): State<Shared>,
     Extension(by): Extension<Caller>,
     Path(id): Path<String>,
-) -> Result<axum::Json<Done>, ApiError> {
+) -> Result<axum::Json<Success>, ApiError> {
     api.accounts.delete_variable(&by, &id).await?;
-    Ok(DONE)
+    Ok(SUCCESS)
 }

@@ -3,11 +3,11 @@
 use axum::extract::State;
 use axum::http::Uri;
 use axum::response::Response;
+use knot_api::build;
+use knot_api::cluster::{StatusChange, Witness};
 use knot_engine::NodeId;
 use knot_engine::membership::{Accusation, Evidence};
 use knot_node::transitions::Transition;
-use schemars::JsonSchema;
-use serde::Serialize;
 
 use super::cluster::{MemberSelector, find};
 use super::error::{ApiError, MemberError, RequestError};
@@ -16,41 +16,7 @@ use super::query::{self, TimelineQuery};
 use super::state::Shared;
 use super::{list, timestamp};
 
-/// Status changes, newest first.
-#[derive(JsonSchema)]
-#[expect(dead_code, reason = "only used for its schema")]
-pub(super) struct Timeline {
-    data: Vec<Row>,
-    total: usize,
-}
-
-#[derive(Serialize, JsonSchema)]
-struct Row {
-    at: String,
-    id: String,
-    name: String,
-    zone: String,
-    from: Option<&'static str>,
-    to: &'static str,
-    evidence: &'static str,
-    /// The server that suspected, failed or removed the member.
-    by: Option<Witness>,
-    /// Servers that got "connection refused".
-    refused: Vec<Witness>,
-    /// Servers that got no reply.
-    unanswered: Vec<Witness>,
-    /// Time since last contact when the member was suspected.
-    unheard_ms: Option<u64>,
-    /// Human-readable summary.
-    why: String,
-}
-
-#[derive(Serialize, JsonSchema)]
-struct Witness {
-    id: String,
-    name: String,
-}
-
+/// Streams a `MemberTimeline`.
 pub(super) async fn timeline(State(api): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
     let TimelineQuery { name, id } = query::parse(&uri)?;
     let selector = match (name, id) {
@@ -77,26 +43,26 @@ pub(super) async fn timeline(State(api): State<Shared>, uri: Uri) -> Result<Resp
     Ok(list::rows("{\"data\":[".to_owned(), picked.into_iter().map(|transition| row(&transition)), after))
 }
 
-fn row(transition: &Transition) -> Row {
-    let witness = |node: &NodeId| Witness { id: node.to_string(), name: transition.name_of(node) };
+fn row(transition: &Transition) -> StatusChange {
+    let witness = |node: &NodeId| build!(Witness { id: node.to_string(), name: transition.name_of(node) });
     let (by, accusation) = (transition.evidence.by(), transition.evidence.accusation());
     let witnesses =
         |named: fn(&Accusation) -> &Vec<NodeId>| accusation.map(named).into_iter().flatten().map(witness).collect();
     let unheard_for = accusation.and_then(|accusation| accusation.unheard_for);
-    Row {
+    build!(StatusChange {
         at: timestamp::rfc3339(transition.at),
         id: transition.node.to_string(),
         name: transition.name.clone(),
         zone: transition.zone.clone(),
-        from: transition.from.map(status_name),
-        to: status_name(transition.to),
-        evidence: kind(&transition.evidence),
+        from: transition.from.map(|from| status_name(from).into()),
+        to: status_name(transition.to).into(),
+        evidence: kind(&transition.evidence).to_owned(),
         by: by.as_ref().map(witness),
         refused: witnesses(|accusation| &accusation.refused),
         unanswered: witnesses(|accusation| &accusation.unanswered),
         unheard_ms: unheard_for.map(|long| u64::try_from(long.as_millis()).unwrap_or(u64::MAX)),
         why: transition.why(),
-    }
+    })
 }
 
 fn kind(evidence: &Evidence) -> &'static str {

@@ -6,6 +6,7 @@ use axum::extract::{Path, State};
 use axum::http::Uri;
 use axum::response::{Redirect, Response};
 use axum::routing::{get, post};
+use knot_api::leaves::{LeafStatus, RefusedPage};
 use knot_domain::accounts::{Caller, Permission, Refusal};
 use knot_domain::leaves::{Leaf, RefusedChange};
 
@@ -15,7 +16,7 @@ use super::moment::Moment;
 use super::page::{LOGIN, PageError, Shell, sentence, show};
 use super::route::{Page, page};
 use crate::api::error::ApiError;
-use crate::api::leaves::{LeafStatus, RefusedPage, apply_refused, dismiss_refused, resolve_all_refused, visible};
+use crate::api::leaves::{apply_refused, dismiss_refused, refused_page, resolve_all_refused, status_of, visible};
 use crate::api::recovery::Resolution;
 use crate::api::state::{Api, Shared};
 
@@ -142,9 +143,9 @@ async fn this_leaf(
     uri: Uri,
 ) -> Result<Response, PageError> {
     let after = Fields::of(&uri).get("after").parse().unwrap_or(0);
-    let RefusedPage { data, next } = RefusedPage::read(&api, after).await?;
+    let RefusedPage { data, next, .. } = refused_page(&api, after).await?;
     api.leaf_role.uplink()?.refresh().await?;
-    let status = LeafStatus::of(&api).ok_or(Refusal::NotALeaf)?;
+    let status = status_of(&api).ok_or(Refusal::NotALeaf)?;
     let row = |change: RefusedChange| RefusedRow {
         number: change.number,
         document: format!("{}/{}", change.collection, change.key),

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use askama::Template;
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{Html, IntoResponse, Response};
+use knot_api::leaves::LeafStatus;
 use knot_domain::accounts::{Caller, Permission, Refusal, Who};
+use knot_domain::leaves::Selection;
 use knot_engine::documents::Scope;
 use knot_node::handle::ServerEngine;
 
@@ -14,10 +16,11 @@ use super::form::Fields;
 use super::moment::Moment;
 use super::{health, live};
 use crate::api::error::ApiError;
-use crate::api::leaves::{LeafStatus, SEES_ALL};
+use crate::api::leaves::{self, SEES_ALL};
 use crate::api::operation::Needs;
 use crate::api::path::encode;
 use crate::api::state::{Api, Shared};
+use crate::leaf_role::LeafRole;
 
 /// Flash messages by `?done=` key.
 const FLASH_MESSAGES: &[(&str, &str)] = &[
@@ -80,19 +83,22 @@ pub(super) struct LeafBanner {
     pub(super) status: LeafStatus,
     pub(super) offline_since: Option<Moment>,
     pub(super) problem: String,
+    selection: Selection,
 }
 
 impl LeafBanner {
     pub(super) fn syncs(&self, collection: &str) -> bool {
-        self.status.selection.matches(collection)
+        self.selection.matches(collection)
     }
 
     fn of(api: &Api) -> Option<Arc<Self>> {
-        let status = LeafStatus::of(api)?;
-        let offline_since = status.offline_since_ms.map(|at| Moment::of(at, api.accounts.now()));
+        let LeafRole::Leaf { uplink, collections } = &api.leaf_role else { return None };
+        let status = uplink.status();
+        let offline_since = status.offline_since.map(|at| Moment::of(at, api.accounts.now()));
+        let status = leaves::describe(api, uplink, collections, status);
         let problems = status.problem.iter().chain(&status.warnings);
-        let sentences: Vec<_> = problems.flat_map(|it| [sentence(&it.error), sentence(it.hint)]).collect();
-        Some(Arc::new(Self { status, offline_since, problem: sentences.join(" ") }))
+        let sentences: Vec<_> = problems.flat_map(|it| [sentence(&it.error), sentence(&it.hint)]).collect();
+        Some(Arc::new(Self { status, offline_since, problem: sentences.join(" "), selection: collections.clone() }))
     }
 }
 

@@ -7,6 +7,8 @@ mod additions;
 use axum::extract::{Path, State};
 use axum::http::Uri;
 use axum::{Extension, Json};
+use knot_api::build;
+use knot_api::recovery::{ResolvedEntries, ResolvedEntry};
 use knot_domain::accounts::{Caller, Refusal};
 use knot_domain::leaves::RefusedEdit;
 use knot_engine::documents::{DocumentId, Scope};
@@ -15,11 +17,11 @@ use serde_json::{Value, json};
 use crate::api::error::ApiError;
 use crate::api::large::{fields_of, merge};
 use crate::api::query::{self, NoQuery};
-use crate::api::recovery::{Dismissed, Resolution, Resolved, rewrite};
+use crate::api::recovery::{Resolution, count_entry, rewrite};
 use crate::api::state::{Api, Shared};
 use crate::leaf_role::LeafRole;
 
-pub(crate) async fn apply_refused(api: &Api, by: &Caller, number: &str) -> Result<Dismissed, ApiError> {
+pub(crate) async fn apply_refused(api: &Api, by: &Caller, number: &str) -> Result<ResolvedEntry, ApiError> {
     let uplink = api.leaf_role.uplink()?;
     let entry = match number.parse::<u64>() {
         Ok(number @ 1..) => uplink.next_refused(number - 1).await?.filter(|entry| entry.change.number == number),
@@ -29,21 +31,25 @@ pub(crate) async fn apply_refused(api: &Api, by: &Caller, number: &str) -> Resul
     resolve(api, by, &entry, Resolution::Apply).await?;
     let document = name(&entry);
     api.accounts.note_about(by, "refused.apply", format!("applied a refused change of {document}"), []).await;
-    Ok(Dismissed { number: entry.change.number, document: Some(document) })
+    Ok(build!(ResolvedEntry { number: entry.change.number, document: Some(document) }))
 }
 
 /// Goes from oldest to newest, so the latest edit of a field wins.
-pub(crate) async fn resolve_all_refused(api: &Api, by: &Caller, resolution: Resolution) -> Result<Resolved, ApiError> {
+pub(crate) async fn resolve_all_refused(
+    api: &Api,
+    by: &Caller,
+    resolution: Resolution,
+) -> Result<ResolvedEntries, ApiError> {
     let uplink = api.leaf_role.uplink()?;
     // Entries that appear meanwhile were not meant. They include applied changes that the cluster refuses again.
-    let (mut outcome, mut after, last) = (Resolved::default(), 0, uplink.last_refused().await);
+    let (mut outcome, mut after, last) = (ResolvedEntries::default(), 0, uplink.last_refused().await);
     while let Some(entry) = uplink.next_refused(after).await?.filter(|entry| entry.change.number <= last) {
         after = entry.change.number;
         let result = match resolution {
             Resolution::Apply if entry.awaits_author() => Err(ApiError::AwaitsAuthor),
             Resolution::Apply | Resolution::Dismiss => resolve(api, by, &entry, resolution).await,
         };
-        outcome.count(after, name(&entry), result);
+        count_entry(&mut outcome, after, name(&entry), result);
     }
     if outcome.resolved > 0 {
         let (event, did) = match resolution {
@@ -60,7 +66,7 @@ pub(super) async fn post_apply(
     Extension(by): Extension<Caller>,
     Path(number): Path<String>,
     uri: Uri,
-) -> Result<Json<Dismissed>, ApiError> {
+) -> Result<Json<ResolvedEntry>, ApiError> {
     let NoQuery {} = query::parse(&uri)?;
     apply_refused(&api, &by, &number).await.map(Json)
 }
@@ -69,7 +75,7 @@ pub(super) async fn post_apply_all(
     State(api): State<Shared>,
     Extension(by): Extension<Caller>,
     uri: Uri,
-) -> Result<Json<Resolved>, ApiError> {
+) -> Result<Json<ResolvedEntries>, ApiError> {
     let NoQuery {} = query::parse(&uri)?;
     resolve_all_refused(&api, &by, Resolution::Apply).await.map(Json)
 }
@@ -78,7 +84,7 @@ pub(super) async fn delete_all(
     State(api): State<Shared>,
     Extension(by): Extension<Caller>,
     uri: Uri,
-) -> Result<Json<Resolved>, ApiError> {
+) -> Result<Json<ResolvedEntries>, ApiError> {
     let NoQuery {} = query::parse(&uri)?;
     resolve_all_refused(&api, &by, Resolution::Dismiss).await.map(Json)
 }

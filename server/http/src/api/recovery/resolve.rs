@@ -3,14 +3,14 @@
 use axum::extract::State;
 use axum::http::Uri;
 use axum::{Extension, Json};
+use knot_api::build;
+use knot_api::recovery::{ResolvedEntries, ResolvedEntry, SkippedEntry};
 use knot_domain::accounts::{Caller, OWN_COLLECTIONS};
 use knot_engine::documents::{DocumentId, Edit};
 use knot_engine::{EditError, ReadError, Unplaced, UnplacedReason};
-use schemars::JsonSchema;
-use serde::Serialize;
 use serde_json::Value;
 
-use super::{Dismissed, PAGE, audit, dismiss, find_unplaced};
+use super::{PAGE, audit, dismiss, find_unplaced};
 use crate::api::documents::ensure_held;
 use crate::api::error::ApiError;
 use crate::api::large::{self, fields_of};
@@ -28,46 +28,27 @@ pub(crate) enum Resolution {
     Dismiss,
 }
 
-/// The result of applying or dismissing all entries.
-#[derive(Default, Serialize, JsonSchema)]
-pub(crate) struct Resolved {
-    /// Entries that have left the list.
-    pub(crate) resolved: u64,
-    /// Entries that stay in the list.
-    pub(crate) skipped: u64,
-    /// Why the first 100 of these were skipped.
-    errors: Vec<SkippedEntry>,
-}
-
-#[derive(Serialize, JsonSchema)]
-struct SkippedEntry {
-    number: u64,
-    document: String,
-    error: String,
-}
-
-impl Resolved {
-    pub(crate) fn count(&mut self, number: u64, document: String, result: Result<(), ApiError>) {
-        let Err(error) = result else {
-            self.resolved += 1;
-            return;
-        };
-        self.skipped += 1;
-        if self.errors.len() < PAGE {
-            self.errors.push(SkippedEntry { number, document, error: error.parts().1.into() });
-        }
+/// Adds the result for one entry to `outcome`.
+pub(crate) fn count_entry(outcome: &mut ResolvedEntries, number: u64, document: String, result: Result<(), ApiError>) {
+    let Err(error) = result else {
+        outcome.resolved += 1;
+        return;
+    };
+    outcome.skipped += 1;
+    if outcome.errors.len() < PAGE {
+        outcome.errors.push(build!(SkippedEntry { number, document, error: error.parts().1.into() }));
     }
 }
 
-pub(crate) async fn apply_unplaced(api: &Api, by: &Caller, number: &str) -> Result<Dismissed, ApiError> {
+pub(crate) async fn apply_unplaced(api: &Api, by: &Caller, number: &str) -> Result<ResolvedEntry, ApiError> {
     let entry = find_unplaced(api, number).await?;
     resolve(api, by, &entry, Resolution::Apply).await?;
     Ok(audit(api, by, ("unplaced.apply", "applied an unplaced edit"), entry.number, Some(entry.document)).await)
 }
 
 /// Goes from oldest to newest, so the latest edit of a field wins.
-pub(crate) async fn resolve_all(api: &Api, by: &Caller, resolution: Resolution) -> Result<Resolved, ApiError> {
-    let (mut outcome, mut after) = (Resolved::default(), 0);
+pub(crate) async fn resolve_all(api: &Api, by: &Caller, resolution: Resolution) -> Result<ResolvedEntries, ApiError> {
+    let (mut outcome, mut after) = (ResolvedEntries::default(), 0);
     // Entries that appear meanwhile were not meant.
     let count = api.handle.look(|engine, now| engine.history_status(now).unplaced).await?;
     for _ in 0..count {
@@ -77,7 +58,7 @@ pub(crate) async fn resolve_all(api: &Api, by: &Caller, resolution: Resolution) 
             Resolution::Apply if entry.awaits_author => Err(ApiError::AwaitsAuthor),
             Resolution::Apply | Resolution::Dismiss => resolve(api, by, &entry, resolution).await,
         };
-        outcome.count(after, entry.document.to_string(), result);
+        count_entry(&mut outcome, after, entry.document.to_string(), result);
     }
     if outcome.resolved > 0 {
         let (event, did) = match resolution {
@@ -171,7 +152,7 @@ pub(super) async fn post_apply(
     State(api): State<Shared>,
     Extension(by): Extension<Caller>,
     uri: Uri,
-) -> Result<Json<Dismissed>, ApiError> {
+) -> Result<Json<ResolvedEntry>, ApiError> {
     let NoQuery {} = query::parse(&uri)?;
     apply_unplaced(&api, &by, uri.path().rsplit('/').nth(1).unwrap_or_default()).await.map(Json)
 }
@@ -180,7 +161,7 @@ pub(super) async fn post_apply_all(
     State(api): State<Shared>,
     Extension(by): Extension<Caller>,
     uri: Uri,
-) -> Result<Json<Resolved>, ApiError> {
+) -> Result<Json<ResolvedEntries>, ApiError> {
     let NoQuery {} = query::parse(&uri)?;
     resolve_all(&api, &by, Resolution::Apply).await.map(Json)
 }
@@ -189,7 +170,7 @@ pub(super) async fn delete_all(
     State(api): State<Shared>,
     Extension(by): Extension<Caller>,
     uri: Uri,
-) -> Result<Json<Resolved>, ApiError> {
+) -> Result<Json<ResolvedEntries>, ApiError> {
     let NoQuery {} = query::parse(&uri)?;
     resolve_all(&api, &by, Resolution::Dismiss).await.map(Json)
 }

@@ -6,10 +6,11 @@ use askama::Template;
 use axum::Extension;
 use axum::extract::{Path, State};
 use axum::response::{Redirect, Response};
+use knot_api::recovery::{DamagedEntry, EntryPage, UnplacedEntry, UnplacedValue};
 use knot_domain::accounts::Caller;
 
 use crate::api::error::ApiError;
-use crate::api::recovery::{self, DamagedRow, Entries, Resolution, UnplacedRow, UnplacedValue};
+use crate::api::recovery::{self, Resolution};
 use crate::api::state::Shared;
 use crate::trimming::{Awaited, Trimming};
 use crate::web::moment::{Moment, format_duration};
@@ -19,8 +20,8 @@ const DISMISSED: &str = "/cluster-info?done=entry-dismissed";
 
 pub(super) struct HistorySection {
     pub(super) trimming: Trimming,
-    pub(super) unplaced: Entries<UnplacedRow>,
-    pub(super) damaged: Entries<DamagedRow>,
+    pub(super) unplaced: EntryPage<UnplacedEntry>,
+    pub(super) damaged: EntryPage<DamagedEntry>,
     now_ms: i64,
 }
 
@@ -48,7 +49,7 @@ impl HistorySection {
 #[template(path = "unplaced.html")]
 struct UnplacedPage {
     shell: Shell,
-    row: UnplacedRow,
+    row: UnplacedEntry,
     text: Option<String>,
 }
 
@@ -58,7 +59,7 @@ pub(super) async fn show_unplaced(
     Extension(by): Extension<Caller>,
     Path(number): Path<String>,
 ) -> Result<Response, PageError> {
-    let UnplacedValue { row, value } = recovery::unplaced_value(&api, &by, &number).await?;
+    let UnplacedValue { entry: row, value, .. } = recovery::unplaced_value(&api, &by, &number).await?;
     Ok(show(&UnplacedPage { shell, row, text: value.map(|value| format!("{value:#}")) }))
 }
 

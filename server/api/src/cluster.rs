@@ -1,0 +1,358 @@
+//! The members of a cluster: listing, removing and evicting them, their history, and whether they are in sync.
+
+use std::collections::BTreeMap;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::evolution::open_enum;
+
+open_enum! {
+    /// What one server knows of another.
+    pub enum MemberStatus {
+        /// The member responds.
+        Alive = "alive",
+        /// The member has stopped responding, and can still refute the suspicion.
+        Suspect = "suspect",
+        /// The member did not refute a suspicion in time.
+        Failed = "failed",
+        /// The member announced that it stops, or an operator removed it.
+        Left = "left",
+        /// The member left and is expected to return. Only lists of missing or awaited servers use this state.
+        Stopped = "stopped",
+        /// An operator has blocked the member.
+        Evicted = "evicted",
+    }
+}
+
+/// The response of `GET /api/cluster`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Members")]
+#[non_exhaustive]
+pub struct MemberList {
+    /// The members that match the filter, including the server that responds.
+    pub data: Vec<MemberInfo>,
+    /// The length of `data`.
+    #[serde(default)]
+    #[schemars(!default)]
+    pub total: usize,
+    /// Addresses that this server cannot connect to.
+    #[serde(default, rename = "troubles")]
+    #[schemars(!default)]
+    pub problems: Vec<ConnectionProblem>,
+    /// Servers that are down and expected to return, even if absent from `data`. A standalone server omits an empty
+    /// list, and release 4524b05 omits every list.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(default, with = "Vec<MissingMember>")]
+    pub missing: Option<Vec<MissingMember>>,
+    /// Addresses advertised by several live servers. Omitted if empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub shared_addresses: Vec<SharedAddressInfo>,
+    /// Live members with which replication makes no progress. Omitted if empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stalled: Vec<StalledMember>,
+}
+
+/// A member, as the server that responds sees it. An evicted server may have only an id and a status.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default, rename = "Row")]
+#[non_exhaustive]
+pub struct MemberInfo {
+    /// The member's id, in hexadecimal.
+    pub id: String,
+    /// The member's name. Two members can share a name.
+    pub name: Option<String>,
+    /// The member's zone.
+    pub zone: Option<String>,
+    /// The first of `addresses`.
+    pub address: Option<String>,
+    /// The cluster addresses that the member advertises.
+    pub addresses: Vec<String>,
+    /// The transports in use, such as `tcp+udp`, `wss` or `circuit`. Null without direct contact.
+    pub via: Option<String>,
+    /// The name of the server that carries the circuit, if `via` names one.
+    pub through: Option<String>,
+    /// The id of the cluster key that the connection uses.
+    pub key: Option<String>,
+    /// The URL of the member's HTTP API.
+    pub url: Option<String>,
+    /// `alive`, `suspect`, `failed`, `left` or `evicted`.
+    pub status: MemberStatus,
+    /// Time of the last observed status change.
+    pub since: Option<String>,
+    /// Whether the server left permanently. Null unless it has left.
+    pub retired: Option<bool>,
+    /// Grows when the member restarts or refutes a suspicion.
+    pub incarnation: Option<String>,
+    /// The version of knot that the member runs.
+    pub version: Option<String>,
+    /// The round-trip time.
+    pub rtt_ms: Option<f64>,
+    /// How far the member's clock is ahead of this server's. Negative if it is behind.
+    pub clock_ahead_ms: Option<i64>,
+    /// The error bound of `clock_ahead_ms`.
+    pub clock_within_ms: Option<f64>,
+    /// When this server last heard from the member.
+    pub last_seen: Option<String>,
+}
+
+/// An address that a server cannot connect to.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default, rename = "TroubleRow")]
+#[non_exhaustive]
+pub struct ConnectionProblem {
+    /// The address of a peer or member.
+    pub address: String,
+    /// Why the latest attempt failed.
+    pub error: String,
+    /// When the attempts began to fail.
+    pub since: String,
+}
+
+/// A stopped or failed server that was not retired.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default, rename = "MissingRow")]
+#[non_exhaustive]
+pub struct MissingMember {
+    /// The server's id.
+    pub id: String,
+    /// The server's name.
+    pub name: String,
+    /// The server's zone.
+    pub zone: String,
+    /// The first address that it advertised.
+    pub address: Option<String>,
+    /// `stopped` or `failed`.
+    pub state: MemberStatus,
+    /// When it went down, if known.
+    pub since: Option<String>,
+}
+
+/// An address that several live servers advertise. Only one of them is reachable there.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default, rename = "SharedRow")]
+#[non_exhaustive]
+pub struct SharedAddressInfo {
+    /// The advertised address.
+    pub address: String,
+    /// Server names.
+    pub servers: Vec<String>,
+}
+
+/// A live member with which replication makes no progress.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default, rename = "StalledRow")]
+#[non_exhaustive]
+pub struct StalledMember {
+    /// The member's id.
+    pub id: String,
+    /// The member's name.
+    pub name: String,
+    /// When the stall began.
+    pub since: String,
+    /// `no_progress`, `disk_full` or `backlog`. Releases may add others.
+    pub reason: StallCause,
+}
+
+open_enum! {
+    /// Why replication with a member is stalled.
+    pub enum StallCause {
+        /// The data differs, and the difference does not shrink.
+        NoProgress = "no_progress",
+        /// The member's disk is full.
+        DiskFull = "disk_full",
+        /// Data waits too long on the way.
+        Backlog = "backlog",
+    }
+}
+
+/// One element of the response of `GET /api/cluster-info`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default, rename = "Info")]
+#[non_exhaustive]
+pub struct ServerSummary {
+    /// The server's id.
+    pub id: String,
+    /// The first address that the server advertises, or empty.
+    pub address: String,
+    /// `alive`, `suspect`, `failed` or `left`.
+    pub state: MemberStatus,
+    /// `hostname`, `zone`, `version`, `api_endpoint`, `runtimes`, `allocated_spaces` and `running_spaces`.
+    pub metadata: BTreeMap<String, String>,
+}
+
+/// The body of `DELETE /api/cluster`. Name the server by either `name` or `id`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "ForceLeave")]
+#[non_exhaustive]
+pub struct ForceLeaveRequest {
+    /// The server's name. If a live and a failed server share it, the failed server is removed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+    /// The server's id.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
+    /// Remove the server even if it is alive.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schemars(!skip_serializing_if)]
+    pub force: bool,
+}
+
+/// The body of `POST /api/cluster/evict` and `POST /api/cluster/readmit`. Name the server by either `name` or `id`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(rename = "Asked")]
+#[non_exhaustive]
+pub struct EvictionRequest {
+    /// The server's name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+    /// The server's id. An id can be evicted before the server joins.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
+    /// Recorded with an eviction.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+}
+
+/// The response to removing, evicting or readmitting a server.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default)]
+#[non_exhaustive]
+pub struct MemberOutcome {
+    /// The server's id.
+    pub id: String,
+    /// The server's name. Null if the server never joined.
+    pub name: Option<String>,
+    /// `left`, `evicted` or `readmitted`.
+    pub status: String,
+}
+
+/// The body of `POST /api/cluster/leave`, which retires the server that receives it.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields, expecting = "struct Leave")]
+#[schemars(rename = "Leave")]
+#[non_exhaustive]
+pub struct LeaveRequest {
+    /// Wait for the outcome instead of returning 202 immediately.
+    pub wait: bool,
+}
+
+/// The response of `POST /api/cluster/leave`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default)]
+#[non_exhaustive]
+pub struct LeaveOutcome {
+    /// The server's name, once it has left.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+    /// `leaving` or `left`.
+    pub status: LeaveState,
+}
+
+open_enum! {
+    /// How far a retirement has come.
+    pub enum LeaveState {
+        /// The server is handing over its data. Release 4524b05 never waits, so it always responds with this.
+        Leaving = "leaving",
+        /// Another server holds the data, and this server is stopping.
+        Left = "left",
+    }
+}
+
+/// The response of `GET /api/cluster/timeline`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default, rename = "Timeline")]
+#[non_exhaustive]
+pub struct MemberTimeline {
+    /// Status changes since the server started, newest first.
+    pub data: Vec<StatusChange>,
+    /// The length of `data`.
+    pub total: usize,
+}
+
+/// One change of a member's status, with its evidence.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default, rename = "Row2")]
+#[non_exhaustive]
+pub struct StatusChange {
+    /// When this server observed the change.
+    pub at: String,
+    /// The member's id.
+    pub id: String,
+    /// The member's name.
+    pub name: String,
+    /// The member's zone.
+    pub zone: String,
+    /// The earlier status. Null if the member was unknown.
+    pub from: Option<MemberStatus>,
+    /// The new status.
+    pub to: MemberStatus,
+    /// `met`, `heard_again`, `started`, `denied`, `accused`, `unheard`, `goodbye`, `taken_out` or `shut_out`.
+    pub evidence: String,
+    /// The server that suspected, failed or removed the member.
+    pub by: Option<Witness>,
+    /// Servers that got "connection refused".
+    pub refused: Vec<Witness>,
+    /// Servers that got no reply.
+    pub unanswered: Vec<Witness>,
+    /// Time since last contact when the member was suspected.
+    pub unheard_ms: Option<u64>,
+    /// Human-readable summary.
+    pub why: String,
+}
+
+/// A server that reported on a member.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default)]
+#[non_exhaustive]
+pub struct Witness {
+    /// The server's id.
+    pub id: String,
+    /// The server's name.
+    pub name: String,
+}
+
+/// The response of `GET /api/cluster/sync`: when a server last held the same data as each peer.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct SyncStatus {
+    /// The id of the server that responds.
+    pub id: String,
+    /// Its zone.
+    pub zone: String,
+    /// Whether it is configured as a member of a cluster.
+    pub clustered: bool,
+    /// The other members, without retired and evicted servers.
+    pub peers: Vec<PeerSync>,
+}
+
+/// How the data of one peer compares.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct PeerSync {
+    /// The peer's id.
+    pub id: String,
+    /// The peer's name.
+    pub name: String,
+    /// The peer's zone.
+    pub zone: String,
+    /// Stopped or failed, and expected to return.
+    pub down: bool,
+    /// Whether the two servers have a connection.
+    pub connected: bool,
+    /// Time since both servers were last known to hold the same data.
+    pub agreed_ms_ago: Option<u64>,
+}

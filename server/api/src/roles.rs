@@ -1,0 +1,98 @@
+//! Permissions, and the roles that grant them to users.
+
+use std::collections::BTreeSet;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// The response of `GET /api/permissions`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default)]
+#[non_exhaustive]
+pub struct PermissionList {
+    /// The length of `permissions`.
+    pub count: usize,
+    /// All permissions that the server knows.
+    pub permissions: Vec<PermissionInfo>,
+}
+
+/// A permission.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default)]
+#[non_exhaustive]
+pub struct PermissionInfo {
+    /// The number that roles refer to.
+    pub id: u16,
+    /// The name, such as `Manage Users`.
+    pub name: String,
+    /// The heading that the pages list it under.
+    pub group: String,
+    /// What the permission allows.
+    pub description: String,
+}
+
+/// The response of `GET /api/roles`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default)]
+#[non_exhaustive]
+pub struct RoleList {
+    /// The length of `roles`.
+    pub count: usize,
+    /// All roles, sorted by name.
+    pub roles: Vec<RoleInfo>,
+}
+
+/// A role, without its permissions.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default)]
+#[non_exhaustive]
+pub struct RoleInfo {
+    /// The role's id.
+    pub role_id: String,
+    /// The role's name.
+    pub name: String,
+}
+
+/// The response of `GET /api/roles/{role_id}`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default)]
+#[non_exhaustive]
+pub struct RoleDetails {
+    /// The role's id.
+    pub role_id: String,
+    /// The role's name.
+    pub name: String,
+    /// Ids from `/api/permissions`.
+    pub permissions: Vec<u16>,
+}
+
+/// The body of `POST /api/roles`, which requires `name`, and of `PUT /api/roles/{role_id}`, which leaves omitted fields
+/// unchanged.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct RoleRequest {
+    /// The role's name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+    /// Ids from `/api/permissions`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub permissions: Option<BTreeSet<u16>>,
+}
+
+/// The response of `POST /api/roles`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default)]
+#[non_exhaustive]
+pub struct RoleCreated {
+    /// Always true.
+    pub status: bool,
+    /// The id of the new role.
+    pub role_id: String,
+}

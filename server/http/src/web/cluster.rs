@@ -82,7 +82,7 @@ struct Row {
     clock: Option<ClockOffset>,
     version: String,
     is_me: bool,
-    step: Option<InSync>,
+    sync: Option<InSync>,
     /// The documents that both servers hold, if they are in sync.
     shared_documents: Option<u64>,
     is_in_own_zone: bool,
@@ -97,11 +97,11 @@ impl Row {
         let record = &member.record;
         let is_me = record.node == engine.me().record.node;
         let state = if engine.evicted().contains(&record.node) { EVICTED } else { status_name(member.status) };
-        let step = engine.in_sync_with(record.node).filter(|_| !is_me && state == "alive");
+        let sync = engine.in_sync_with(record.node).filter(|_| !is_me && state == "alive");
         // The engine's comparison starts again with each stream.
         let stall = links.stalls().into_iter().find(|stall| stall.node == record.node && state == "alive");
-        let step = stall.and_then(|stall| stall.differs_since).map(|since| InSync::No { since }).or(step);
-        let differs_for = match step {
+        let sync = stall.and_then(|stall| stall.differs_since).map(|since| InSync::No { since }).or(sync);
+        let differs_for = match sync {
             Some(InSync::No { since }) => Some(now.since(since)).filter(|long| *long >= BEHIND_AFTER),
             Some(InSync::Yes) | None => None,
         };
@@ -120,8 +120,8 @@ impl Row {
             clock: member.clock,
             version: record.version.clone(),
             is_me,
-            step,
-            shared_documents: (step.is_some() && differs_for.is_none()).then(|| {
+            sync,
+            shared_documents: (sync.is_some() && differs_for.is_none()).then(|| {
                 let is_shared = |scope: &Scope| scope.is_held_in(&record.zone) && scope.is_held_in(own_zone);
                 engine.scopes().iter().filter(|held| is_shared(&held.scope)).map(|held| held.documents).sum()
             }),
@@ -188,7 +188,7 @@ impl Row {
             clock: None,
             version: String::new(),
             is_me: false,
-            step: None,
+            sync: None,
             shared_documents: None,
             is_in_own_zone: false,
             differs_for: None,
@@ -223,8 +223,8 @@ impl Row {
         self.clock.is_some_and(|clock| offset(clock) > CLOCK_OFF + clock.within)
     }
 
-    fn step_text(&self) -> String {
-        match (self.is_me, self.step, self.differs_for) {
+    fn sync_text(&self) -> String {
+        match (self.is_me, self.sync, self.differs_for) {
             (true, _, _) | (_, None, _) => String::new(),
             (_, Some(_), Some(long)) => format!("out of sync for {}", format_duration(long)),
             (_, Some(_), None) => "yes".to_owned(),
@@ -264,7 +264,7 @@ impl Sync {
     fn of(rows: &[Row]) -> Self {
         let others = || rows.iter().filter(|row| !row.is_me && row.state == "alive");
         let behind = others().filter(|row| row.differs_for.is_some()).count();
-        let unknown = others().filter(|row| row.step.is_none()).count();
+        let unknown = others().filter(|row| row.sync.is_none()).count();
         let longest = others().filter_map(|row| row.differs_for).max().map(format_duration);
         Self { same: others().count() - behind - unknown, behind, longest, unknown }
     }
@@ -285,7 +285,7 @@ struct Overview {
     map: Map,
     uptime: String,
     documents: u64,
-    troubles: Vec<(String, String, Moment)>,
+    connection_problems: Vec<(String, String, Moment)>,
     /// Names of live members with which replication makes no progress.
     stalled: Vec<String>,
     /// Id, name, state and departure time.
@@ -344,8 +344,10 @@ async fn overview(
     let mut rows: Vec<Row> = rows.into_iter().map(|row| row.with(&places, wall)).collect();
     rows.sort_by_cached_key(|row| (row.zone.clone(), row.name.to_lowercase(), row.id.clone()));
     let now = (api.wall)();
-    let troubles = api.handle.links().troubles(now).into_iter().filter(|one| !settled.contains(&one.address));
-    let troubles = troubles.map(|one| (one.address, one.error, Moment::of(one.since.0, now.0))).collect();
+    let connection_problems =
+        api.handle.links().troubles(now).into_iter().filter(|one| !settled.contains(&one.address));
+    let connection_problems =
+        connection_problems.map(|one| (one.address, one.error, Moment::of(one.since.0, now.0))).collect();
     Ok(show(&Overview {
         shell: shell.watching(&[("watch", "cluster")]),
         counts: counts(&rows),
@@ -359,7 +361,7 @@ async fn overview(
         rows,
         uptime: format_duration(api.started.elapsed()),
         documents,
-        troubles,
+        connection_problems,
         stalled: api.handle.links().stalls().into_iter().map(|stall| stall.name).collect(),
         missing: missing.iter().map(|one| gone(one, now.0)).collect(),
         shared,

@@ -259,7 +259,7 @@ async fn gather(
 
 #[derive(Template)]
 #[template(path = "document_new.html")]
-struct Form {
+struct DocumentForm {
     shell: Shell,
     problem: Option<Problem>,
     zone: String,
@@ -273,7 +273,15 @@ async fn form_new(State(api): State<Shared>, Extension(shell): Extension<Shell>,
     let fields = Fields::of(&uri);
     let (scope, collection) = (fields.text("scope"), fields.text("collection"));
     let zone = api.zone.to_string();
-    show(&Form { shell, problem: None, zone, scope, collection, key: String::new(), text: "{\n  \n}".to_owned() })
+    show(&DocumentForm {
+        shell,
+        problem: None,
+        zone,
+        scope,
+        collection,
+        key: String::new(),
+        text: "{\n  \n}".to_owned(),
+    })
 }
 
 async fn create(
@@ -284,7 +292,7 @@ async fn create(
     body: Body,
 ) -> Result<Response, PageError> {
     let fields = Fields::read(&api, &headers, body).await?;
-    let form = Form {
+    let form = DocumentForm {
         shell,
         problem: None,
         zone: api.zone.to_string(),
@@ -294,7 +302,7 @@ async fn create(
         text: fields.get("text").replace('\r', ""),
     };
     if fields.is_resumed() {
-        return Ok(show(&Form { problem: Some(Problem::resumed()), ..form }));
+        return Ok(show(&DocumentForm { problem: Some(Problem::resumed()), ..form }));
     }
     let problem = match put_new(&api, &by, &form).await {
         Ok(()) => {
@@ -304,10 +312,10 @@ async fn create(
         }
         Err(problem) => problem,
     };
-    Ok(show_as(problem.status, &Form { problem: Some(problem), ..form }))
+    Ok(show_as(problem.status, &DocumentForm { problem: Some(problem), ..form }))
 }
 
-async fn put_new(api: &Shared, by: &Caller, form: &Form) -> Result<(), Problem> {
+async fn put_new(api: &Shared, by: &Caller, form: &DocumentForm) -> Result<(), Problem> {
     let refuse = |error: ApiError| Problem::of(&error);
     let scope = scope_of(api, &form.scope).map_err(refuse)?;
     if is_label(&form.collection, COLLECTION_BYTES_MAX) && !by.may_edit(&form.collection) {

@@ -54,7 +54,7 @@ struct List {
 
 #[derive(Template)]
 #[template(path = "group.html")]
-struct Form {
+struct GroupForm {
     shell: Shell,
     problem: Option<Problem>,
     draft: Draft<Group>,
@@ -102,7 +102,7 @@ impl Record for Group {
     }
 
     async fn page(_: &Shared, shell: Shell, draft: Draft<Self>) -> Result<impl Template + Send, ApiError> {
-        Ok(Form { shell, problem: draft.problem.clone(), draft, name_max: NAME_BYTES_MAX })
+        Ok(GroupForm { shell, problem: draft.problem.clone(), draft, name_max: NAME_BYTES_MAX })
     }
 
     async fn put(

@@ -24,7 +24,7 @@ pub(super) fn pages() -> Vec<Page> {
 
 #[derive(Template)]
 #[template(path = "login.html")]
-struct Form {
+struct LoginForm {
     shell: Shell,
     problem: Option<Problem>,
     /// No users exist yet.
@@ -36,7 +36,7 @@ struct Form {
     kept: Vec<(String, String)>,
 }
 
-impl Form {
+impl LoginForm {
     fn new(api: &Api, shell: Shell) -> Self {
         Self {
             shell,
@@ -56,7 +56,7 @@ async fn form(State(api): State<Shared>, Extension(shell): Extension<Shell>, uri
         return Ok(Redirect::to(local_path(&next).unwrap_or("/")).into_response());
     }
     api.accounts.ready().await?;
-    Ok(show(&Form { next, ..Form::new(&api, shell) }))
+    Ok(show(&LoginForm { next, ..LoginForm::new(&api, shell) }))
 }
 
 /// Renders a login page that carries `form` back to `path`.
@@ -66,8 +66,8 @@ pub(super) fn ask_again(api: &Api, shell: Shell, path: &str, form: &Fields) -> R
         error: "Your session has ended.".to_owned(),
         hint: "Log in to continue. Your input is preserved, except for passwords.".to_owned(),
     };
-    let page = Form { resume: path.to_owned(), kept: form.to_carry(), ..Form::new(api, shell) };
-    show_as(problem.status, &Form { problem: Some(problem), ..page })
+    let page = LoginForm { resume: path.to_owned(), kept: form.to_carry(), ..LoginForm::new(api, shell) };
+    show_as(problem.status, &LoginForm { problem: Some(problem), ..page })
 }
 
 async fn log_in(
@@ -88,9 +88,9 @@ async fn log_in(
         }),
         Err(error) => {
             let problem = Problem::of(&error.into());
-            let page = Form::new(&api, Shell { who: None, ..shell });
-            let page = Form { email, next, resume, kept: fields.carried(), ..page };
-            Ok(show_as(problem.status, &Form { problem: Some(problem), ..page }))
+            let page = LoginForm::new(&api, Shell { who: None, ..shell });
+            let page = LoginForm { email, next, resume, kept: fields.carried(), ..page };
+            Ok(show_as(problem.status, &LoginForm { problem: Some(problem), ..page }))
         }
     }
 }

@@ -18,9 +18,9 @@ impl Moment {
     pub(super) fn of(at: i64, now: i64) -> Self {
         let iso = rfc3339(Wall(at));
         let text = iso.get(..19).unwrap_or(&iso).replace('T', " ");
-        let apart = Duration::from_millis(now.abs_diff(at));
-        let ago = match format_duration(apart) {
-            _ if apart < Duration::from_secs(1) => "just now".to_owned(),
+        let distance = Duration::from_millis(now.abs_diff(at));
+        let ago = match format_duration(distance) {
+            _ if distance < Duration::from_secs(1) => "just now".to_owned(),
             long if at > now => format!("in {long}"),
             long => format!("{long} ago"),
         };

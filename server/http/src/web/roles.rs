@@ -54,7 +54,7 @@ struct List {
 
 #[derive(Template)]
 #[template(path = "role.html")]
-struct Form {
+struct RoleForm {
     shell: Shell,
     problem: Option<Problem>,
     draft: Draft<Role>,
@@ -89,7 +89,7 @@ async fn list(State(api): State<Shared>, Extension(shell): Extension<Shell>, uri
     Ok(show(&List { shell: shell.watching(&[("watch", "accounts")]), list, rows }))
 }
 
-impl Form {
+impl RoleForm {
     fn has(&self, permission: &Permission) -> bool {
         self.allows.has(*permission)
     }
@@ -115,7 +115,7 @@ impl Record for Role {
     }
 
     async fn page(_: &Shared, shell: Shell, draft: Draft<Self>) -> Result<impl Template + Send, ApiError> {
-        Ok(Form {
+        Ok(RoleForm {
             shell,
             problem: draft.problem.clone(),
             allows: draft.record.allows(),

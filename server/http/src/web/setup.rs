@@ -25,7 +25,7 @@ pub(super) fn pages() -> Vec<Page> {
 
 #[derive(Template)]
 #[template(path = "setup.html")]
-struct Form {
+struct SetupForm {
     shell: Shell,
     problem: Option<Problem>,
     is_open: bool,
@@ -35,7 +35,7 @@ struct Form {
     password_min: usize,
 }
 
-impl Form {
+impl SetupForm {
     async fn new(api: &Shared, shell: Shell, code: &Secret) -> Result<Self, PageError> {
         let is_open = api.accounts.accepts_setup_code(code).await?;
         let code = if is_open { code.reveal().to_owned() } else { String::new() };
@@ -55,7 +55,7 @@ impl Form {
 
 async fn form(State(api): State<Shared>, Extension(shell): Extension<Shell>, uri: Uri) -> Result<Response, PageError> {
     api.accounts.ready().await?;
-    Ok(Form::new(&api, shell, &Fields::of(&uri).secret("code")).await?.show())
+    Ok(SetupForm::new(&api, shell, &Fields::of(&uri).secret("code")).await?.show())
 }
 
 async fn set_up(
@@ -78,9 +78,9 @@ async fn set_up(
     match answer {
         Ok(key) => Ok(logged_in(&key, &headers, Redirect::to("/?done=welcome"))),
         Err(problem) => {
-            let form = Form::new(&api, shell, &code).await?;
+            let form = SetupForm::new(&api, shell, &code).await?;
             let problem = Some(problem).filter(|_| form.is_open);
-            Ok(Form { problem, username, email, ..form }.show())
+            Ok(SetupForm { problem, username, email, ..form }.show())
         }
     }
 }

@@ -167,7 +167,7 @@ struct Choose {
 
 #[derive(Template)]
 #[template(path = "space_new.html")]
-struct Form {
+struct SpaceForm {
     shell: Shell,
     problem: Option<Problem>,
     template: SpaceTemplate,
@@ -203,7 +203,7 @@ fn filled(template: &SpaceTemplate, fields: &Fields) -> Vec<CustomValue> {
     names.map(|name| CustomValue { value: fields.get(&format!("{FIELD}{name}")).to_owned(), name }).collect()
 }
 
-impl Form {
+impl SpaceForm {
     async fn new(api: &Shared, shell: Shell, by: &Caller, template: SpaceTemplate) -> Result<Self, PageError> {
         let zones = api.spaces.servers().await?.zones();
         let zones: Vec<String> = zones.into_iter().filter(|zone| template.is_allowed_in(zone)).collect();
@@ -217,7 +217,7 @@ impl Form {
     }
 }
 
-impl Form {
+impl SpaceForm {
     async fn filled(
         api: &Shared,
         shell: Shell,
@@ -261,7 +261,7 @@ async fn form(
     let wanted = Fields::of(&uri).text("template");
     let mut templates = usable(&api, &by).await?;
     if let Some(at) = templates.iter().position(|template| template.id == wanted) {
-        return Ok(show(&Form::new(&api, shell, &by, templates.swap_remove(at)).await?));
+        return Ok(show(&SpaceForm::new(&api, shell, &by, templates.swap_remove(at)).await?));
     }
     let choice =
         |template: SpaceTemplate| Choice { id: template.id, name: template.name, description: template.description };
@@ -291,8 +291,8 @@ async fn create(
     };
     let starts = fields.has("start");
     if fields.is_resumed() {
-        let form = Form::filled(&api, shell, &by, (template, &fields, new)).await?;
-        return Ok(show(&Form { problem: Some(Problem::resumed()), ..form }));
+        let form = SpaceForm::filled(&api, shell, &by, (template, &fields, new)).await?;
+        return Ok(show(&SpaceForm { problem: Some(Problem::resumed()), ..form }));
     }
     match api.spaces.create(&by, new.clone()).await {
         Ok(id) if starts => match api.spaces.start(&by, &id, Start::Somewhere).await {
@@ -307,8 +307,8 @@ async fn create(
         Ok(id) => Ok(Redirect::to(&format!("/spaces/{id}?done=space-created")).into_response()),
         Err(error) => {
             let problem = Problem::of(&error.into());
-            let form = Form::filled(&api, shell, &by, (template, &fields, new)).await?;
-            Ok(show_as(problem.status, &Form { problem: Some(problem), ..form }))
+            let form = SpaceForm::filled(&api, shell, &by, (template, &fields, new)).await?;
+            Ok(show_as(problem.status, &SpaceForm { problem: Some(problem), ..form }))
         }
     }
 }

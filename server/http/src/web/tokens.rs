@@ -95,7 +95,7 @@ struct List {
 
 #[derive(Template)]
 #[template(path = "token_new.html")]
-struct Form {
+struct TokenForm {
     shell: Shell,
     problem: Option<Problem>,
     name: String,
@@ -158,10 +158,10 @@ fn used(at: i64, now: i64) -> Moment {
 }
 
 async fn form(State(api): State<Shared>, Extension(shell): Extension<Shell>, uri: Uri) -> Response {
-    show(&Form { connects_leaf: Fields::of(&uri).has("leaf"), ..Form::new(&api, shell) })
+    show(&TokenForm { connects_leaf: Fields::of(&uri).has("leaf"), ..TokenForm::new(&api, shell) })
 }
 
-impl Form {
+impl TokenForm {
     fn new(api: &Shared, shell: Shell) -> Self {
         Self {
             shell,
@@ -188,16 +188,16 @@ async fn create(
 ) -> Result<Response, PageError> {
     let from = login_from(&api, peer.as_deref(), &headers);
     let fields = Fields::read(&api, &headers, body).await?;
-    let form = Form {
+    let form = TokenForm {
         name: fields.text("name"),
         reads: fields.has("read"),
         connects_leaf: fields.has("leaf"),
         collections: fields.text("collections"),
         expiry: u32::deserialize(fields.count("expiry")).map_err(invalid_field)?,
-        ..Form::new(&api, shell.clone())
+        ..TokenForm::new(&api, shell.clone())
     };
     if fields.is_resumed() {
-        return Ok(show(&Form { problem: Some(Problem::resumed()), ..form }));
+        return Ok(show(&TokenForm { problem: Some(Problem::resumed()), ..form }));
     }
     let now = api.accounts.now();
     let expires_at = (form.expiry > 0).then(|| now.saturating_add(i64::from(form.expiry) * 1_000));
@@ -216,12 +216,12 @@ async fn create(
         }
         Err(error) => {
             let problem = Problem::of(&error.into());
-            Ok(show_as(problem.status, &Form { problem: Some(problem), ..form }))
+            Ok(show_as(problem.status, &TokenForm { problem: Some(problem), ..form }))
         }
     }
 }
 
-impl Form {
+impl TokenForm {
     fn scopes(&self) -> BTreeSet<String> {
         let marked =
             self.reads.then(|| "read".to_owned()).into_iter().chain(self.connects_leaf.then(|| "leaf".to_owned()));

@@ -73,7 +73,7 @@ pub(super) struct Choice {
 
 #[derive(Template)]
 #[template(path = "user.html")]
-struct Form {
+struct UserForm {
     shell: Shell,
     problem: Option<Problem>,
     draft: Draft<User>,
@@ -83,7 +83,7 @@ struct Form {
     is_me: bool,
 }
 
-impl Form {
+impl UserForm {
     fn time_zones() -> impl Iterator<Item = &'static str> {
         time_zones()
     }
@@ -147,7 +147,7 @@ async fn list(
     Ok(show(&List { shell: shell.watching(&[("watch", "accounts")]), list, rows }))
 }
 
-impl Form {
+impl UserForm {
     fn new(directory: &Directory, shell: Shell, draft: Draft<User>, is_me: bool) -> Self {
         let user = &draft.record;
         let role = |role: std::borrow::Cow<'_, knot_domain::accounts::Role>| Choice {
@@ -207,7 +207,7 @@ async fn form_new(State(api): State<Shared>, Extension(shell): Extension<Shell>)
     api.accounts.ready().await?;
     let directory = api.accounts.directory();
     let user = User { active: true, ..User::default() };
-    Ok(Form::new(&directory, shell, draft(&directory, None, user), false).show())
+    Ok(UserForm::new(&directory, shell, draft(&directory, None, user), false).show())
 }
 
 async fn form_of(
@@ -220,7 +220,7 @@ async fn form_of(
     let directory = api.accounts.directory();
     let user = directory.user(&id).ok_or(Refusal::Unknown("user"))?.clone();
     let is_me = by.user() == Some(&id);
-    Ok(Form::new(&directory, shell, draft(&directory, Some(id), user), is_me).show())
+    Ok(UserForm::new(&directory, shell, draft(&directory, Some(id), user), is_me).show())
 }
 
 async fn create(
@@ -252,7 +252,7 @@ async fn create(
     };
     let directory = api.accounts.directory();
     let draft = Draft { problem: Some(problem), ..draft(&directory, None, user) };
-    Ok(Form::new(&directory, shell, draft, false).show())
+    Ok(UserForm::new(&directory, shell, draft, false).show())
 }
 
 pub(super) fn change_of(values: Values) -> Result<UserChange, Refusal> {
@@ -290,7 +290,7 @@ async fn change(
     let theirs = shown(&directory, &stored).into_iter().filter(|(name, _)| disputed.contains(name)).collect();
     let (record, is_me) = (with(&stored, changed).map_err(invalid_field)?, by.user() == Some(&id));
     let draft = Draft { record, problem: Some(problem), theirs, ..draft(&directory, Some(id), stored) };
-    Ok(Form::new(&directory, shell, draft, is_me).show())
+    Ok(UserForm::new(&directory, shell, draft, is_me).show())
 }
 
 async fn remove(
@@ -306,5 +306,5 @@ async fn remove(
     let directory = api.accounts.directory();
     let Some(user) = directory.user(&id).cloned() else { return Err(error.into()) };
     let draft = Draft { problem: Some(Problem::of(&error.into())), ..draft(&directory, Some(id), user) };
-    Ok(Form::new(&directory, shell, draft, is_me).show())
+    Ok(UserForm::new(&directory, shell, draft, is_me).show())
 }

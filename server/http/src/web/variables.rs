@@ -53,7 +53,7 @@ struct List {
 
 #[derive(Template)]
 #[template(path = "variable.html")]
-struct Form {
+struct VariableForm {
     shell: Shell,
     problem: Option<Problem>,
     draft: Draft<TemplateVariable>,
@@ -84,7 +84,7 @@ async fn list(State(api): State<Shared>, Extension(shell): Extension<Shell>, uri
     Ok(show(&List { shell: shell.watching(&[("watch", "templates")]), list, rows }))
 }
 
-impl Form {
+impl VariableForm {
     fn errors(&self, field: &str) -> Vec<String> {
         let complaints = self.draft.complaints.iter();
         let here = complaints.filter(|complaint| complaint.field.split('[').next() == Some(field));
@@ -127,7 +127,14 @@ impl Record for TemplateVariable {
         let zone_preview = ZonePreview::new(api, &draft.record.zones).await?;
         let stored = draft.id.as_ref().and_then(|id| api.accounts.directory().variable(id).cloned());
         let keeps_value = stored.is_some_and(|stored| stored.protected);
-        Ok(Form { shell, problem: draft.problem.clone(), draft, zone_preview, name_max: NAME_BYTES_MAX, keeps_value })
+        Ok(VariableForm {
+            shell,
+            problem: draft.problem.clone(),
+            draft,
+            zone_preview,
+            name_max: NAME_BYTES_MAX,
+            keeps_value,
+        })
     }
 
     async fn put(

@@ -35,6 +35,7 @@ mod pages;
 mod partition;
 mod readme;
 mod recording;
+mod responses;
 mod retries;
 mod runtime;
 mod spaces;

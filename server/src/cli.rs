@@ -34,6 +34,7 @@ mod space;
 mod status;
 mod template;
 mod token;
+mod typed;
 mod value;
 mod versions;
 mod wait;

@@ -8,14 +8,22 @@ use std::time::{Duration, Instant};
 
 use clap::Subcommand;
 use hyper::{Method, StatusCode};
-use serde_json::{Map, Value, json};
+use knot_api::build;
+use knot_api::cluster::{
+    EvictionRequest, ForceLeaveRequest, LeaveOutcome, LeaveRequest, LeaveState, MemberInfo, MemberList, MemberOutcome,
+    MemberStatus, MemberTimeline, SharedAddressInfo,
+};
+use knot_api::status::{Pong, ServerStatus};
+use serde::Serialize;
+use serde_json::json;
 
 use self::keys::KeysCommand;
 use self::quarantine::QuarantineCommand;
 use self::recovery::{DamagedCommand, UnplacedCommand};
 use super::client::{Ask, Client, ClientArgs, ClientError, with_query};
 use super::error::CliError;
-use super::output::{number, print, print_table, printable, table, text};
+use super::output::{number, or_dash, print, print_table, printable, table};
+use super::typed::{get, receive, request, send};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ClusterCommand {
@@ -110,13 +118,6 @@ pub(super) struct MemberArgs {
     id: Option<String>,
 }
 
-impl MemberArgs {
-    fn body(&self) -> Map<String, Value> {
-        let given = [("name", &self.name), ("id", &self.id)];
-        given.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value.clone()?.into()))).collect()
-    }
-}
-
 /// The server itself tries for 30 s.
 const RETIREMENT_TIMEOUT: Duration = Duration::from_secs(45);
 /// Only the last member and a server with unplaced edits refuse sooner, and retries cannot help them.
@@ -166,55 +167,48 @@ pub(super) async fn run(command: ClusterCommand) -> Result<(), CliError> {
         ClusterCommand::Timeline { name, id, client } => timeline(name, id, &client).await,
         ClusterCommand::Status { client } => status(&client).await,
         ClusterCommand::Leave { wait, client } => leave(wait, &client).await,
-        ClusterCommand::ForceLeave { member, force, client } => {
-            let mut body = member.body();
-            if force {
-                body.insert("force".to_owned(), true.into());
-            }
-            update_member(Method::DELETE, "/api/cluster", body, &client).await
+        ClusterCommand::ForceLeave { member: MemberArgs { name, id }, force, client } => {
+            update_member(Method::DELETE, "/api/cluster", &build!(ForceLeaveRequest { name, id, force }), &client).await
         }
-        ClusterCommand::Evict { member, reason, client } => {
-            let mut body = member.body();
-            body.extend(reason.map(|reason| ("reason".to_owned(), reason.into())));
-            update_member(Method::POST, "/api/cluster/evict", body, &client).await
+        ClusterCommand::Evict { member: MemberArgs { name, id }, reason, client } => {
+            let body = build!(EvictionRequest { name, id, reason });
+            update_member(Method::POST, "/api/cluster/evict", &body, &client).await
         }
         ClusterCommand::Keys(command) => keys::run(command).await,
         ClusterCommand::Quarantine(command) => quarantine::run(command).await,
         ClusterCommand::Unplaced(command) => recovery::unplaced(command).await,
         ClusterCommand::Damaged(command) => recovery::damaged(command).await,
-        ClusterCommand::Readmit { member, client } => {
-            update_member(Method::POST, "/api/cluster/readmit", member.body(), &client).await
+        ClusterCommand::Readmit { member: MemberArgs { name, id }, client } => {
+            update_member(Method::POST, "/api/cluster/readmit", &build!(EvictionRequest { name, id }), &client).await
         }
     }
 }
 
 async fn leave(wait: Option<Duration>, args: &ClientArgs) -> Result<(), CliError> {
     let client = Client::for_one_server(args)?;
-    let ask = Ask::new(Method::POST, "/api/cluster/leave".to_owned());
-    let ask = ask.body("application/json", json!({"wait": true}).to_string()).waiting(RETIREMENT_TIMEOUT);
+    let ask = request(Method::POST, "/api/cluster/leave", &build!(LeaveRequest { wait: true }))?;
+    let ask = ask.waiting(RETIREMENT_TIMEOUT);
     let started = Instant::now();
-    let mut answer = loop {
+    let answer = loop {
         let asked = Instant::now();
-        match client.ask(ask.clone()).await {
+        match receive::<LeaveOutcome>(&client, ask.clone()).await {
             Err(error @ ClientError::Refused { status: StatusCode::CONFLICT, .. })
                 if asked.elapsed() > HANDOVER_MIN && wait.is_some_and(|wait| started.elapsed() < wait) =>
             {
                 eprintln!("{error}; retrying");
             }
-            outcome => break outcome?.body,
+            outcome => break outcome?,
         }
     };
-    if text(&answer, "status") == "leaving" {
-        // Earlier releases do not wait.
-        wait_until_stopped(&client).await?;
-        answer = json!({"status": "left"});
-    } else if wait.is_some() {
+    // Release 4524b05 does not wait.
+    let is_leaving = answer.status == LeaveState::Leaving;
+    if is_leaving || wait.is_some() {
         wait_until_stopped(&client).await?;
     }
-    if args.json {
-        return print(answer);
+    if is_leaving && args.json {
+        return print(json!(build!(LeaveOutcome { status: LeaveState::Left })));
     }
-    print(format_args!("{} has left the cluster and is stopping", client.url()))
+    answer.print_or(args, format_args!("{} has left the cluster and is stopping", client.url()))
 }
 
 async fn wait_until_stopped(client: &Client) -> Result<(), CliError> {
@@ -232,169 +226,137 @@ async fn wait_until_stopped(client: &Client) -> Result<(), CliError> {
     )))
 }
 
-async fn update_member(
-    method: Method,
-    path: &str,
-    body: Map<String, Value>,
-    client: &ClientArgs,
-) -> Result<(), CliError> {
-    let ask = Ask::new(method, path.to_owned()).body("application/json", Value::from(body).to_string());
-    let answer = Client::from_args(client)?.ask(ask).await?.body;
-    if client.json {
-        return print(answer);
-    }
-    print(format_args!("{} ({}) is {}", text(&answer, "name"), text(&answer, "id"), text(&answer, "status")))
+async fn update_member(method: Method, path: &str, body: &impl Serialize, args: &ClientArgs) -> Result<(), CliError> {
+    let answer = send::<MemberOutcome>(&Client::from_args(args)?, method, path, body).await?;
+    let sentence = format!("{} ({}) is {}", or_dash(answer.name.as_deref()), answer.id, answer.status);
+    answer.print_or(args, format_args!("{}", printable(&sentence)))
 }
 
 pub(super) async fn ping(args: &ClientArgs) -> Result<(), CliError> {
     let client = Client::from_args(args)?;
     let asked = Instant::now();
-    let mut answer = client.ask(Ask::new(Method::GET, "/api/ping".to_owned())).await?.body;
+    let pong = get::<Pong>(&client, "/api/ping").await?;
     let took_ms = asked.elapsed().as_secs_f64() * 1000.0;
-    if !args.json {
-        let (status, version, zone) = (text(&answer, "status"), text(&answer, "version"), text(&answer, "zone"));
-        return print(format_args!("{}: {status}, version {version}, zone {zone}, {took_ms:.1} ms", client.url()));
+    if args.json {
+        let rtt_ms = (took_ms * 1000.0).round() / 1000.0;
+        return print(pong.json_with([("url", client.url().into()), ("rtt_ms", rtt_ms.into())]));
     }
-    if let Some(answer) = answer.as_object_mut() {
-        answer.insert("url".to_owned(), client.url().into());
-        answer.insert("rtt_ms".to_owned(), ((took_ms * 1000.0).round() / 1000.0).into());
-    }
-    print(answer)
+    let [status, version, zone] = [&pong.status, &pong.version, &pong.zone].map(|text| printable(text));
+    print(format_args!("{}: {status}, version {version}, zone {zone}, {took_ms:.1} ms", client.url()))
 }
 
 async fn members(status: Option<String>, args: &ClientArgs) -> Result<(), CliError> {
     let client = Client::from_args(args)?;
-    let ask = Ask::new(Method::GET, with_query("/api/cluster", &[("status", status)]));
-    let answer = client.ask(ask).await?.body;
+    let members = get::<MemberList>(&client, &with_query("/api/cluster", &[("status", status)])).await?;
     if args.json {
-        return print(answer);
+        return print(members.json());
     }
-    let Some(rows) = answer.get("data").and_then(Value::as_array) else {
-        return Err(client.malformed("the member list has no `data`".to_owned()).into());
-    };
-    let mut rows: Vec<&Value> = rows.iter().collect();
-    rows.sort_by_key(|row| (severity_rank(&text(row, "status")), text(row, "name"), text(row, "id")));
+    let mut sorted: Vec<&MemberInfo> = members.data.iter().collect();
+    sorted.sort_by_key(|member| (severity_rank(&member.status), or_dash(member.name.as_deref()), &member.id));
     let mut shown = table(&["NAME", "ADDRESS", "ZONE", "STATUS", "VIA", "ROUND TRIP"]);
-    for row in rows {
-        let rtt = row.get("rtt_ms").and_then(Value::as_f64);
-        // An evicted server that never joined has no name.
-        let name = if row.get("name").is_some_and(Value::is_null) { "id" } else { "name" };
+    for member in sorted {
         shown.add_row(vec![
-            text(row, name).into(),
-            text(row, "address").into(),
-            text(row, "zone").into(),
-            status_label(row).into(),
-            transport(row).into(),
-            number(rtt.map_or_else(|| "-".to_owned(), |ms| format!("{ms:.1} ms"))),
+            // An evicted server that never joined has no name.
+            printable(member.name.as_ref().unwrap_or(&member.id)).into(),
+            or_dash(member.address.as_deref()).into(),
+            or_dash(member.zone.as_deref()).into(),
+            status_label(member).into(),
+            transport(member).into(),
+            number(member.rtt_ms.map_or_else(|| "-".to_owned(), |ms| format!("{ms:.1} ms"))),
         ]);
     }
     print_table(shown)?;
-    for trouble in elements(&answer, "troubles") {
-        let [address, since, error] = ["address", "since", "error"].map(|name| text(trouble, name));
-        print(format_args!("\nno stream with {address} since {since}: {error}"))?;
+    let print_note = |note: String| print(format_args!("\n{}", printable(&note)));
+    for problem in &members.problems {
+        print_note(format!("no stream with {} since {}: {}", problem.address, problem.since, problem.error))?;
     }
-    for shared in elements(&answer, "shared_addresses") {
-        print(format_args!("\n{}", shared_address(shared)))?;
-    }
-    for missing in elements(&answer, "missing").iter().filter(|missing| !is_listed(&answer, missing)) {
-        let [name, id, state, since] = ["name", "id", "state", "since"].map(|name| text(missing, name));
-        print(format_args!("\nmissing, and no longer listed: {name} ({id}), {state} since {since}"))?;
+    members.shared_addresses.iter().map(shared_address).try_for_each(print_note)?;
+    for missing in members.missing.iter().flatten() {
+        if members.data.iter().all(|member| member.id != missing.id) {
+            let (name, id, state) = (&missing.name, &missing.id, &missing.state);
+            let since = or_dash(missing.since.as_deref());
+            print_note(format!("missing, and no longer listed: {name} ({id}), {state} since {since}"))?;
+        }
     }
     Ok(())
 }
 
 async fn timeline(name: Option<String>, id: Option<String>, args: &ClientArgs) -> Result<(), CliError> {
-    let client = Client::from_args(args)?;
-    let ask = Ask::new(Method::GET, with_query("/api/cluster/timeline", &[("name", name), ("id", id)]));
-    let answer = client.ask(ask).await?.body;
+    let path = with_query("/api/cluster/timeline", &[("name", name), ("id", id)]);
+    let timeline = get::<MemberTimeline>(&Client::from_args(args)?, &path).await?;
     if args.json {
-        return print(answer);
+        return print(timeline.json());
     }
     let mut shown = table(&["WHEN", "NAME", "ZONE", "FROM", "TO", "WHY"]);
-    for row in elements(&answer, "data") {
-        shown.add_row(["at", "name", "zone", "from", "to", "why"].map(|name| text(row, name)));
+    for change in &timeline.data {
+        let from = change.from.as_ref().map_or("-", MemberStatus::as_str);
+        shown.add_row([&change.at, &change.name, &change.zone, from, change.to.as_str(), &change.why].map(printable));
     }
     print_table(shown)
 }
 
-pub(super) fn status_label(row: &Value) -> String {
-    let status = text(row, "status");
-    match row.get("retired").and_then(Value::as_bool) {
+pub(super) fn status_label(member: &MemberInfo) -> String {
+    let status = printable(member.status.as_str());
+    match member.retired {
         Some(true) => format!("{status} (retired)"),
         Some(false) => format!("{status} (stopped)"),
         None => status,
     }
 }
 
-pub(super) fn shared_address(row: &Value) -> String {
-    let servers: Vec<String> = elements(row, "servers").iter().filter_map(Value::as_str).map(printable).collect();
-    format!("{} advertise one address, {}: only one of them is reachable", servers.join(" and "), text(row, "address"))
+pub(super) fn shared_address(shared: &SharedAddressInfo) -> String {
+    format!("{} advertise one address, {}: only one of them is reachable", shared.servers.join(" and "), shared.address)
 }
 
-fn is_listed(answer: &Value, missing: &Value) -> bool {
-    elements(answer, "data").iter().any(|row| row.get("id") == missing.get("id"))
+fn transport(member: &MemberInfo) -> String {
+    let via = or_dash(member.via.as_deref());
+    match &member.through {
+        Some(carrier) => via.replace("circuit", &format!("through {}", printable(carrier))),
+        None => via,
+    }
 }
 
-fn transport(row: &Value) -> String {
-    let field = |name: &str| row.get(name).and_then(Value::as_str);
-    let via = field("via").unwrap_or("-");
-    field("through").map_or_else(|| via.to_owned(), |carrier| via.replace("circuit", &format!("through {carrier}")))
-}
-
-fn severity_rank(status: &str) -> usize {
-    let order = ["failed", "suspect", "alive", "left", "evicted"];
-    order.iter().position(|known| *known == status).unwrap_or(order.len())
+fn severity_rank(status: &MemberStatus) -> usize {
+    use MemberStatus::{Alive, Evicted, Failed, Left, Suspect};
+    let order = [Failed, Suspect, Alive, Left, Evicted];
+    order.iter().position(|known| known == status).unwrap_or(order.len())
 }
 
 async fn status(args: &ClientArgs) -> Result<(), CliError> {
-    let answer = Client::from_args(args)?.ask(Ask::new(Method::GET, "/api/cluster/status".to_owned())).await?.body;
+    let status = get::<ServerStatus>(&Client::from_args(args)?, "/api/cluster/status").await?;
     if args.json {
-        return print(answer);
+        return print(status.json());
     }
     let mut shown = table(&[]);
-    for name in ["name", "id", "zone", "cluster", "version", "commit", "uptime_s", "sequence", "disk_full"] {
-        shown.add_row([name.replace('_', " "), text(&answer, name)]);
+    let mut add = |label: &str, value: &str| {
+        shown.add_row([label, value].map(printable));
+    };
+    add("name", &status.name);
+    add("id", &status.id);
+    add("zone", &status.zone);
+    add("cluster", &status.cluster);
+    add("version", &status.version);
+    add("commit", &or_dash(status.commit.as_deref()));
+    add("uptime s", &status.uptime_s.to_string());
+    add("sequence", &status.sequence.to_string());
+    add("disk full", &status.disk_full.to_string());
+    if let Some(tls) = &status.tls {
+        add("certificate", &format!("{}, expires {}", tls.fingerprint, or_dash(tls.expires.as_deref())));
     }
-    if let Some(tls) = answer.get("tls").filter(|tls| tls.is_object()) {
-        let [fingerprint, expires] = ["fingerprint", "expires"].map(|name| text(tls, name));
-        shown.add_row(["certificate".to_owned(), format!("{fingerprint}, expires {expires}")]);
+    if !status.evicted.is_empty() {
+        add("evicted", &status.evicted.join(", "));
     }
-    let evicted: Vec<_> = elements(&answer, "evicted").iter().filter_map(Value::as_str).collect();
-    if !evicted.is_empty() {
-        shown.add_row(["evicted".to_owned(), evicted.join(", ")]);
+    add("keys", &status.keys.join(", "));
+    let counts: Vec<String> = status.members.iter().map(|(status, count)| format!("{count} {status}")).collect();
+    add("members", &counts.join(", "));
+    for scope in &status.scopes {
+        add(&scope.scope, &format!("{} documents, {} deleted, root {}", scope.documents, scope.deleted, scope.root));
     }
-    let keys: Vec<_> = elements(&answer, "keys").iter().filter_map(Value::as_str).collect();
-    shown.add_row(["keys".to_owned(), keys.join(", ")]);
-    if let Some(members) = answer.get("members").and_then(Value::as_object) {
-        let counts: Vec<_> =
-            members.keys().map(|status| format!("{} {status}", text(&answer["members"], status))).collect();
-        shown.add_row(["members".to_owned(), counts.join(", ")]);
+    for queue in &status.queues {
+        add(&format!("queue {}", queue.name), &format!("{} of {}", queue.depth, queue.limit));
     }
-    for row in ["scopes", "queues", "quarantined"].iter().flat_map(|name| rows(&answer, name)) {
-        shown.add_row(row);
+    for quarantined in &status.quarantined {
+        add("quarantined", &format!("{} changes of {}", quarantined.changes, quarantined.document));
     }
     print_table(shown)
-}
-
-fn rows(answer: &Value, name: &str) -> Vec<[String; 2]> {
-    let line = |row: &Value| match name {
-        "scopes" => [
-            text(row, "scope"),
-            format!(
-                "{} documents, {} deleted, root {}",
-                text(row, "documents"),
-                text(row, "deleted"),
-                text(row, "root")
-            ),
-        ],
-        "queues" => {
-            [format!("queue {}", text(row, "name")), format!("{} of {}", text(row, "depth"), text(row, "limit"))]
-        }
-        _ => ["quarantined".to_owned(), format!("{} changes of {}", text(row, "changes"), text(row, "document"))],
-    };
-    elements(answer, name).iter().map(line).collect()
-}
-
-fn elements<'a>(answer: &'a Value, name: &str) -> &'a [Value] {
-    answer.get(name).and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default()
 }

@@ -9,14 +9,18 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use hyper::Method;
 use indicatif::ProgressBar;
+use knot_api::cluster::MemberList;
+use knot_api::users::UserList;
 use knot_node::storage::ADMIN_TOKEN_FILE;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::servers::{Demo, Server, shell_quote};
-use super::client::{Ask, Client, ClientError};
+use super::client::{Client, ClientError};
 use super::error::CliError;
 use super::output::print_streamed;
+use super::typed::{get, request};
 use crate::config::parse_duration;
 
 pub(super) const EXAMPLES: &str = "EXAMPLES:
@@ -48,6 +52,12 @@ pub struct DemoArgs {
     /// Print JSON once the servers are up
     #[arg(long)]
     pub json: bool,
+}
+
+/// The document that the demo writes and watches.
+#[derive(Serialize, Deserialize)]
+struct HelloDocument {
+    text: String,
 }
 
 /// Runs the demo.
@@ -123,7 +133,7 @@ async fn show(demo: &mut Demo) -> Result<Vec<Duration>, CliError> {
 async fn setup_url(demo: &Demo) -> Result<Option<String>, CliError> {
     let Some(first) = demo.servers.first() else { return Ok(None) };
     let deadline = Instant::now() + SETUP_TIMEOUT;
-    while first.client()?.ask(Ask::new(Method::GET, "/api/users".to_owned())).await?.body["count"] == 0 {
+    while get::<UserList>(&first.client()?, "/api/users").await?.count == 0 {
         if let Some(url) = first.setup_url() {
             return Ok(Some(url));
         }
@@ -200,8 +210,8 @@ async fn join(demo: &mut Demo, progress: &ProgressBar) -> Result<(), CliError> {
         demo.check().map_err(CliError::Usage)?;
         let mut joined = 0;
         for server in &demo.servers {
-            let alive = server.client()?.ask(Ask::new(Method::GET, "/api/cluster?status=alive".to_owned())).await;
-            joined += usize::from(alive.is_ok_and(|reply| reply.body["total"] == json!(wanted)));
+            let alive = get::<MemberList>(&server.client()?, "/api/cluster?status=alive").await;
+            joined += usize::from(alive.is_ok_and(|alive| alive.total == wanted));
         }
         progress.set_message(format!("{joined} of {wanted} servers have joined"));
         if joined == wanted {
@@ -223,7 +233,7 @@ async fn measure_replication(demo: &Demo) -> Result<Vec<Duration>, CliError> {
     let path = "/api/documents/demo/hello";
     let text = format!("hello from {}, run {}", first.name, std::process::id());
     let start = Instant::now();
-    let ask = Ask::new(Method::PUT, path.to_owned()).body("application/json", json!({"text": text}).to_string());
+    let ask = request(Method::PUT, path, &HelloDocument { text: text.clone() })?;
     let (client, waiters) = (first.client()?, demo.servers.get(1..).unwrap_or_default());
     let mut watching = tokio::task::JoinSet::new();
     for (at, server) in waiters.iter().enumerate() {
@@ -242,9 +252,8 @@ async fn measure_replication(demo: &Demo) -> Result<Vec<Duration>, CliError> {
 
 async fn arrival(client: &Client, path: &str, text: &str, start: Instant) -> Result<Duration, ClientError> {
     loop {
-        let answer = client.ask(Ask::new(Method::GET, path.to_owned())).await;
-        match answer {
-            Ok(reply) if reply.body["text"] == *text => return Ok(start.elapsed()),
+        match get::<HelloDocument>(client, path).await {
+            Ok(hello) if hello.text == text => return Ok(start.elapsed()),
             Err(error) if start.elapsed() > REPLICATION_TIMEOUT => return Err(error),
             Ok(_) | Err(_) => tokio::time::sleep(WATCH).await,
         }

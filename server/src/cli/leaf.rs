@@ -6,16 +6,19 @@ use std::collections::BTreeSet;
 
 use clap::Subcommand;
 use hyper::Method;
+use knot_api::Success;
+use knot_api::leaves::{LeafList, LeafStatus, RefusedPage};
+use knot_domain::leaves::{Leaf, RefusedChange};
 use knot_engine::Wall;
 use knot_http::api::path::encode;
 use knot_http::api::rfc3339;
-use serde_json::{Map, Value};
 
 use super::client::{Client, ClientArgs};
-use super::cluster::recovery::{ConfirmedSelection, Selection};
+use super::cluster::recovery::{ConfirmedSelection, EntryList, Selection};
 use super::error::CliError;
-use super::output::{print, print_table, printable, table, text};
-use super::people::{change, get, print_result, rows};
+use super::output::{or_dash, print, print_table, printable, table};
+use super::status::StatusFinding;
+use super::typed::{NoFields, Received, get, send};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum LeafCommand {
@@ -61,7 +64,6 @@ pub(super) enum RefusedCommand {
     Dismiss(ConfirmedSelection),
 }
 
-const REFUSED: &str = "/api/leaf/refused";
 const REFUSED_EXAMPLES: &str = "EXAMPLES:
   knot leaf refused
   knot leaf refused apply 1
@@ -83,20 +85,21 @@ pub(super) async fn run(command: LeafCommand) -> Result<(), CliError> {
         LeafCommand::Refused { command: Some(command), .. } => resolve(*command).await,
         LeafCommand::Refused { command: None, dismiss: None, client } => refused(&client).await,
         LeafCommand::Refused { command: None, dismiss: Some(number), client } => {
-            let path = format!("{REFUSED}/{number}");
-            let answer = change(&this_leaf(&client)?, Method::DELETE, &path, Map::new()).await?;
-            print_result(&client, &answer, format_args!("dismissed the refused change {number}"))
+            let path = format!("{}/{number}", EntryList::Refused.path());
+            let answer = send::<Success>(&this_leaf(&client)?, Method::DELETE, &path, &NoFields {}).await?;
+            answer.print_or(&client, format_args!("dismissed the refused change {number}"))
         }
         LeafCommand::Disconnect { leaf: None, client } => {
-            let answer = change(&this_leaf(&client)?, Method::POST, "/api/leaf/disconnect", Map::new()).await?;
+            let answer =
+                send::<Success>(&this_leaf(&client)?, Method::POST, "/api/leaf/disconnect", &NoFields {}).await?;
             let done = "signed out and removed the cluster's data; `knot leaf refused` lists unsent changes";
-            print_result(&client, &answer, format_args!("{done}"))
+            answer.print_or(&client, format_args!("{done}"))
         }
         LeafCommand::Disconnect { leaf: Some(leaf), client } => {
             let api = Client::from_args(&client)?;
             let path = format!("/api/leaves/{}", encode(&find_id(&api, &leaf).await?));
-            let answer = change(&api, Method::DELETE, &path, Map::new()).await?;
-            print_result(&client, &answer, format_args!("disconnected the leaf {leaf} and revoked its token"))
+            let answer = send::<Success>(&api, Method::DELETE, &path, &NoFields {}).await?;
+            answer.print_or(&client, format_args!("disconnected the leaf {leaf} and revoked its token"))
         }
     }
 }
@@ -104,10 +107,10 @@ pub(super) async fn run(command: LeafCommand) -> Result<(), CliError> {
 async fn resolve(command: RefusedCommand) -> Result<(), CliError> {
     match command {
         RefusedCommand::List(client) => refused(&client).await,
-        RefusedCommand::Apply(selection) => selection.apply(&this_leaf(&selection.client)?, REFUSED).await,
+        RefusedCommand::Apply(selection) => selection.apply(&this_leaf(&selection.client)?, EntryList::Refused).await,
         RefusedCommand::Dismiss(args) => {
             let selection = args.into_selection()?;
-            selection.dismiss(&this_leaf(&selection.client)?, REFUSED).await
+            selection.dismiss(&this_leaf(&selection.client)?, EntryList::Refused).await
         }
     }
 }
@@ -117,65 +120,64 @@ fn this_leaf(args: &ClientArgs) -> Result<Client, CliError> {
     Ok(if args.server.is_none() { Client::with_admin_token(args)? } else { Client::for_one_server(args)? })
 }
 
-/// Each problem with its remedy.
-pub(super) fn problems(leaf: &Value) -> Vec<(String, String)> {
-    let mut problems = Vec::new();
-    if leaf["problem"].is_object() {
-        let says = format!("this leaf is {}: {}", state(leaf), text(&leaf["problem"], "error"));
-        problems.push((says, text(&leaf["problem"], "hint")));
-    } else if leaf["connected"] == false {
-        problems.push((format!("this leaf is {}", state(leaf)), "knot leaf status".to_owned()));
+pub(super) fn findings(leaf: &LeafStatus) -> Vec<StatusFinding> {
+    let mut findings = Vec::new();
+    let mut find = |message: &str, next: &str| findings.push(StatusFinding::new(message, next));
+    if let Some(problem) = &leaf.problem {
+        find(&format!("this leaf is {}: {}", state(leaf), problem.error), &problem.hint);
+    } else if !leaf.connected {
+        find(&format!("this leaf is {}", state(leaf)), "knot leaf status");
     }
-    problems.extend(rows(leaf, "warnings").iter().map(|warning| (text(warning, "error"), text(warning, "hint"))));
-    if let Some(count @ 1..) = leaf["refused"].as_u64() {
-        problems.push((format!("changes that the cluster refused: {count}"), "knot leaf refused".to_owned()));
+    leaf.warnings.iter().for_each(|warning| find(&warning.error, &warning.hint));
+    if leaf.refused > 0 {
+        find(&format!("changes that the cluster refused: {}", leaf.refused), "knot leaf refused");
     }
-    problems
+    findings
 }
 
-pub(super) fn details(leaf: &Value) -> [[String; 2]; 5] {
-    let collections: Vec<_> = rows(leaf, "collections").iter().filter_map(Value::as_str).map(printable).collect();
-    let since = leaf["offline_since"].as_str().map(|since| format!(", no contact since {}", printable(since)));
-    let fetching = (leaf["fetched"] == false && leaf["connected"] == true).then(|| ", not fetched yet".to_owned());
+/// Pairs of label and value.
+pub(super) fn details(leaf: &LeafStatus) -> [[String; 2]; 5] {
+    let since = leaf.offline_since.as_ref().map(|since| format!(", no contact since {since}"));
+    let fetching = (!leaf.fetched && leaf.connected).then(|| ", not fetched yet".to_owned());
     [
         ("leaf", state(leaf) + &since.or(fetching).unwrap_or_default()),
-        ("origin", text(leaf, "server")),
-        ("user", text(leaf, "username")),
-        ("collections", if collections.is_empty() { "none".to_owned() } else { collections.join(", ") }),
-        ("changes", format!("{} waiting, {} refused", text(leaf, "waiting"), text(leaf, "refused"))),
+        ("origin", leaf.server.clone()),
+        ("user", or_dash(leaf.username.as_deref())),
+        ("collections", if leaf.collections.is_empty() { "none".to_owned() } else { leaf.collections.join(", ") }),
+        ("changes", format!("{} waiting, {} refused", leaf.waiting, leaf.refused)),
     ]
-    .map(|(label, value)| [label.to_owned(), value])
+    .map(|(label, value)| [label.to_owned(), printable(&value)])
 }
 
-fn state(leaf: &Value) -> String {
-    text(leaf, "state").replace('_', " ")
+fn state(leaf: &LeafStatus) -> String {
+    leaf.state.replace('_', " ")
 }
 
 async fn status(args: &ClientArgs) -> Result<(), CliError> {
-    let leaf = get(&this_leaf(args)?, "/api/leaf").await?;
+    let leaf = get::<LeafStatus>(&this_leaf(args)?, "/api/leaf").await?;
     if args.json {
-        print(&leaf)?;
+        print(leaf.json())?;
     } else {
         let mut shown = table(&[]);
         shown.add_rows(details(&leaf));
         print_table(shown)?;
-        problems(&leaf).iter().try_for_each(|(says, next)| print(format_args!("\nproblem: {says}\nnext: {next}")))?;
+        for StatusFinding { message, next } in findings(&leaf) {
+            print(format_args!("\nproblem: {message}\nnext: {next}"))?;
+        }
     }
-    if leaf["connected"] == true { Ok(()) } else { Err(CliError::Unwell) }
+    if leaf.connected { Ok(()) } else { Err(CliError::Unwell) }
 }
 
 async fn list(args: &ClientArgs) -> Result<(), CliError> {
-    let answer = get(&Client::from_args(args)?, "/api/leaves").await?;
+    let leaves = get::<LeafList<Leaf>>(&Client::from_args(args)?, "/api/leaves").await?;
     if args.json {
-        return print(answer);
+        return print(leaves.json());
     }
     let mut shown = table(&["NAME", "USER", "STATE", "LAST CONTACT", "SERVER", "VERSION", "SPACES", "ID"]);
-    for leaf in rows(&answer, "data") {
-        let [name, user, server, version, id] =
-            ["name", "username", "server", "version", "id"].map(|name| text(leaf, name));
-        let state = if leaf["connected"] == true { "online" } else { "offline" }.to_owned();
-        let spaces = rows(leaf, "spaces").len().to_string();
-        shown.add_row([name, user, state, date(&leaf["last_contact"]), server, version, spaces, id]);
+    for Leaf { id, name, version, username, server, connected, last_contact, spaces, .. } in &leaves.data {
+        let state = if *connected { "online" } else { "offline" };
+        let (contact, spaces) = (rfc3339(Wall(*last_contact)), spaces.len().to_string());
+        shown.add_row([name, username, state, &contact, server, version, &spaces, id].map(printable));
     }
     print_table(shown)
 }
@@ -185,29 +187,26 @@ async fn refused(args: &ClientArgs) -> Result<(), CliError> {
     let mut shown = table(&["NUMBER", "WHEN", "DOCUMENT", "REASON"]);
     let mut next = Some(0);
     while let Some(after) = next {
-        let page = get(&api, &format!("{REFUSED}?after={after}")).await?;
-        for entry in rows(&page, "data") {
+        let path = format!("{}?after={after}", EntryList::Refused.path());
+        let page = get::<RefusedPage<Received<RefusedChange>>>(&api, &path).await?;
+        for entry in &page.data {
             if args.json {
-                print(entry)?;
+                print(entry.json())?;
             } else {
-                let document = format!("{}/{}", text(entry, "collection"), text(entry, "key"));
-                shown.add_row([text(entry, "number"), date(&entry["at"]), document, text(entry, "reason")]);
+                let document = printable(&format!("{}/{}", entry.collection, entry.key));
+                shown.add_row([entry.number.to_string(), rfc3339(Wall(entry.at)), document, printable(&entry.reason)]);
             }
         }
-        next = page["next"].as_u64().filter(|next| *next > after);
+        next = page.next.filter(|next| *next > after);
     }
     if args.json { Ok(()) } else { print_table(shown) }
 }
 
-fn date(ms: &Value) -> String {
-    ms.as_i64().map_or_else(|| "-".to_owned(), |ms| rfc3339(Wall(ms)))
-}
-
 async fn find_id(api: &Client, leaf: &str) -> Result<String, CliError> {
-    let answer = get(api, "/api/leaves").await?;
-    let found = rows(&answer, "data").iter().filter(|row| row["id"] == leaf || row["name"] == leaf);
+    let leaves = get::<LeafList<Leaf>>(api, "/api/leaves").await?;
+    let found = leaves.data.iter().filter(|known| known.id == leaf || known.name == leaf);
     // Copies of a data folder share one id.
-    let ids: BTreeSet<String> = found.map(|row| text(row, "id")).collect();
+    let ids: BTreeSet<String> = found.map(|known| printable(&known.id)).collect();
     match &Vec::from_iter(ids)[..] {
         [id] => Ok(id.clone()),
         [] => Err(CliError::Absent(format!("no leaf is named {leaf}; see `knot leaf list`"))),

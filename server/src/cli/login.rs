@@ -2,15 +2,18 @@
 
 use clap::Args;
 use hyper::{Method, StatusCode};
-use serde_json::{Value, json};
+use knot_api::auth::{LoggedIn, PasswordLogin};
+use knot_api::build;
+use knot_api::cluster::{MemberInfo, MemberList, MemberStatus};
+use serde_json::json;
 
 use super::client::{Ask, Client, ClientArgs, ClientError};
 use super::connect::Endpoint;
 use super::error::CliError;
-use super::output::{print, text};
+use super::output::print;
 use super::password::PasswordArgs;
-use super::people::{get, rows};
 use super::sessions::{read, write};
+use super::typed::{get, send};
 
 const MEMBERS_MAX: usize = 1_024;
 
@@ -36,10 +39,9 @@ pub(super) const LOGOUT_EXAMPLES: &str = "EXAMPLES:
 pub(super) async fn login(args: &LoginArgs) -> Result<(), CliError> {
     let client = Client::anonymous(&args.client)?;
     let password = args.password.ask(&format!("Password for {} at {}: ", args.name, client.url()))?;
-    let body = json!({"email": args.name, "password": password.reveal()});
-    let ask = Ask::new(Method::POST, "/api/auth".to_owned()).body("application/json", body.to_string());
-    let answer = client.ask(ask).await?.body;
-    let token = text(&answer, "token");
+    let body = build!(PasswordLogin { email: args.name.clone(), password });
+    let answer = send::<LoggedIn>(&client, Method::POST, "/api/auth", &body).await?;
+    let token = answer.token.reveal().to_owned();
     let members = member_urls(&client.pinned().with_token(&token)?).await?;
     let mut sessions = read()?;
     let replaced: Vec<String> =
@@ -53,7 +55,7 @@ pub(super) async fn login(args: &LoginArgs) -> Result<(), CliError> {
     }
     write(&sessions)?;
     if args.client.json {
-        return print(json!({"url": client.url(), "user_id": text(&answer, "user_id")}));
+        return print(json!({"url": client.url(), "user_id": answer.user_id}));
     }
     print(format_args!("logged in at {}; commands without a token run as {}", client.url(), args.name))
 }
@@ -62,13 +64,10 @@ pub(super) async fn login(args: &LoginArgs) -> Result<(), CliError> {
 async fn member_urls(client: &Client) -> Result<Vec<String>, CliError> {
     let used = Endpoint::parse(client.url())?;
     // Users who may not see the members get only the URLs that they list.
-    let answer = get(client, "/api/cluster").await.unwrap_or_default();
-    let is_current = |row: &&Value| row["status"] != "evicted" && row["retired"] != true;
-    let members = rows(&answer, "data")
-        .iter()
-        .filter(is_current)
-        .take(MEMBERS_MAX)
-        .filter_map(|row| Endpoint::parse(row["url"].as_str()?).ok());
+    let list = get::<MemberList>(client, "/api/cluster").await.unwrap_or_default();
+    let is_current = |member: &&MemberInfo| member.status != MemberStatus::Evicted && member.retired != Some(true);
+    let members = list.data.iter().filter(is_current).take(MEMBERS_MAX);
+    let members = members.filter_map(|member| Endpoint::parse(member.url.as_deref()?).ok());
     let is_safe = |member: &Endpoint| (member.tls || !used.tls) && (used.is_local() || !member.is_local());
     Ok(members.filter(is_safe).map(|member| member.url).collect())
 }

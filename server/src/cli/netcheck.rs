@@ -5,16 +5,19 @@ use std::time::Duration;
 
 use clap::Args;
 use hyper::{Method, StatusCode};
+use knot_api::build;
+use knot_api::netcheck::NetcheckRequest;
 use knot_http::api::rfc3339;
 use knot_netcheck::{HOLD_MAX, Report, Verdict, with_progress};
 use knot_node::netcheck::{Depth, Selection};
 use knot_node::storage::NODE_KEY_FILE;
 use serde_json::json;
 
-use super::client::{Ask, Client, ClientArgs, ClientError};
+use super::client::{Client, ClientArgs, ClientError};
 use super::error::CliError;
 use super::local::Local;
 use super::output::{print, print_streamed};
+use super::typed::{receive, request};
 use crate::config::Config;
 use crate::start::{preflight, wall};
 
@@ -124,11 +127,11 @@ async fn check(args: &NetcheckArgs) -> Result<Report, CliError> {
 
 async fn ask_server(args: &NetcheckArgs, depth: Depth) -> Result<Report, ClientError> {
     let client = Client::for_one_server(&args.client)?;
-    let body =
-        json!({"target": args.target, "all": args.all, "thorough": depth.thorough, "hold_s": depth.hold.as_secs()});
-    let ask = Ask::new(Method::POST, "/api/cluster/netcheck".to_owned()).body("application/json", body.to_string());
-    match client.ask(ask.waiting(REPORT_TIMEOUT + depth.hold)).await {
-        Ok(reply) => serde_json::from_value(reply.body).map_err(|error| client.malformed(error.to_string())),
+    let (target, hold_s) = (args.target.clone(), depth.hold.as_secs());
+    let body = build!(NetcheckRequest { target, all: args.all, thorough: depth.thorough, hold_s });
+    let ask = request(Method::POST, "/api/cluster/netcheck", &body)?;
+    match receive::<Report>(&client, ask.waiting(REPORT_TIMEOUT + depth.hold)).await {
+        Ok(report) => Ok(Report::clone(&report)),
         Err(ClientError::Refused { status: status @ StatusCode::NOT_FOUND, .. }) => Err(ClientError::Refused {
             status,
             error: format!("{} does not support netcheck", client.url()),

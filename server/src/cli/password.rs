@@ -3,7 +3,7 @@
 use std::io::{self, BufRead, IsTerminal, Read};
 
 use clap::Args;
-use knot_domain::accounts::Secret;
+use knot_api::SecretText;
 use knot_node::text;
 
 use super::error::CliError;
@@ -17,11 +17,11 @@ pub(super) struct PasswordArgs {
 }
 
 impl PasswordArgs {
-    pub(super) fn ask(self, prompt: &str) -> Result<Secret, CliError> {
+    pub(super) fn ask(self, prompt: &str) -> Result<SecretText, CliError> {
         if self.password_stdin || !io::stdin().is_terminal() { from_stdin() } else { from_terminal(prompt) }
     }
 
-    pub(super) fn ask_new(self, prompt: &str) -> Result<Secret, CliError> {
+    pub(super) fn ask_new(self, prompt: &str) -> Result<SecretText, CliError> {
         let password = self.ask(prompt)?;
         if !self.password_stdin && io::stdin().is_terminal() && from_terminal("Confirm password: ")? != password {
             return Err(CliError::Usage("passwords do not match; nothing was changed".to_owned()));
@@ -30,26 +30,26 @@ impl PasswordArgs {
     }
 }
 
-fn from_terminal(prompt: &str) -> Result<Secret, CliError> {
+fn from_terminal(prompt: &str) -> Result<SecretText, CliError> {
     let password = rpassword::prompt_password(prompt)
         .map_err(|source| CliError::Io { what: "cannot read the password".to_owned(), source })?;
     if password.is_empty() {
         Err(CliError::Usage("no password was given; nothing was changed".to_owned()))
     } else {
-        Ok(Secret::new(password))
+        Ok(SecretText::new(password))
     }
 }
 
 const LINE_BYTES_MAX: u64 = 64 << 10;
 
-fn from_stdin() -> Result<Secret, CliError> {
+fn from_stdin() -> Result<SecretText, CliError> {
     let mut line = Vec::new();
     let read = io::stdin().lock().take(LINE_BYTES_MAX).read_until(b'\n', &mut line);
     read.map_err(|source| CliError::Io { what: "cannot read the password".to_owned(), source })?;
     password_of(line)
 }
 
-fn password_of(mut line: Vec<u8>) -> Result<Secret, CliError> {
+fn password_of(mut line: Vec<u8>) -> Result<SecretText, CliError> {
     if matches!(line[..], [0xFF, 0xFE, ..] | [1..=0xFF, 0, ..]) && !line.len().is_multiple_of(2) {
         // A UTF-16LE newline has a second byte.
         line.push(0);
@@ -60,7 +60,7 @@ fn password_of(mut line: Vec<u8>) -> Result<Secret, CliError> {
     if password.is_empty() {
         return Err(CliError::Usage("no password on standard input".to_owned()));
     }
-    Ok(Secret::new(password))
+    Ok(SecretText::new(password))
 }
 
 #[cfg(test)]

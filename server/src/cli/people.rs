@@ -1,17 +1,21 @@
 //! `knot user`, `knot role` and `knot group`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use clap::{Args, Subcommand};
 use hyper::Method;
+use knot_api::groups::{GroupCreated, GroupList, GroupRequest};
+use knot_api::roles::{PermissionList, RoleCreated, RoleDetails, RoleList, RoleRequest};
+use knot_api::users::{UserCreated, UserInfo, UserList, UserRequest, WhoAmI};
+use knot_api::{Success, build};
 use knot_domain::accounts::ADMINISTRATOR;
 use knot_http::api::path::encode;
-use serde_json::{Map, Value, json};
 
-use super::client::{Ask, Client, ClientArgs, with_query};
+use super::client::{Client, ClientArgs, with_query};
 use super::error::CliError;
-use super::output::{number, print, print_pretty, print_table, table, text};
+use super::output::{number, print, print_pretty, print_table, printable, table, yes_or_no};
 use super::password::PasswordArgs;
+use super::typed::{NoFields, Received, get, send};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum UserCommand {
@@ -220,277 +224,267 @@ pub(super) const GROUP_EXAMPLES: &str = "EXAMPLES:
   knot group update web --max-spaces 5 --compute-units 20
   knot group list --json";
 
+/// Roles and groups are both found by name or id.
+#[derive(Clone, Copy, Debug)]
+enum NamedRecord {
+    Role,
+    Group,
+}
+
 pub(super) async fn user(command: UserCommand) -> Result<(), CliError> {
     match command {
         UserCommand::List { search, client } => list_users(search, &client).await,
         UserCommand::Show { user, client } => {
-            let api = Client::from_args(&client)?;
-            let found = find_user(&api, &user).await?;
-            if client.json { print(found) } else { print_pretty(&found) }
+            let found = find_user(&Client::from_args(&client)?, &user).await?;
+            if client.json { print(found.json()) } else { print_pretty(found.json()) }
         }
         UserCommand::Create { username, admin, attributes, password, client } => {
             let api = Client::from_args(&client)?;
-            let mut body = attributes.body(&api).await?;
-            if admin && let Some(roles) = body.entry("roles").or_insert_with(|| json!([])).as_array_mut() {
-                roles.push(ADMINISTRATOR.into());
+            let mut body = attributes.into_request(&api).await?;
+            if admin {
+                body.roles.get_or_insert_default().insert(ADMINISTRATOR.to_owned());
             }
-            let password = password.ask_new(&format!("Password for {username}: "))?;
-            body.insert("username".to_owned(), username.as_str().into());
-            body.insert("password".to_owned(), password.reveal().into());
-            let answer = change(&api, Method::POST, "/api/users", body).await?;
-            print_result(&client, &answer, format_args!("created the user {username} ({})", text(&answer, "user_id")))
+            body.password = Some(password.ask_new(&format!("Password for {username}: "))?);
+            body.username = Some(username.clone());
+            let answer = send::<UserCreated>(&api, Method::POST, "/api/users", &body).await?;
+            answer.print_or(&client, format_args!("created the user {username} ({})", printable(&answer.user_id)))
         }
         UserCommand::Update { user, username, active, attributes, client } => {
             let api = Client::from_args(&client)?;
-            let mut body = attributes.body(&api).await?;
-            body.extend(username.map(|name| ("username".to_owned(), name.into())));
-            body.extend(active.map(|active| ("active".to_owned(), active.into())));
-            update_user(&api, &client, &user, body, "changed").await
+            let mut body = attributes.into_request(&api).await?;
+            (body.username, body.active) = (username, active);
+            update_user(&api, &client, &user, &body, "changed").await
         }
         UserCommand::Password { user, password, client } => {
             let api = Client::from_args(&client)?;
-            let password = password.ask_new(&format!("New password for {user}: "))?;
-            let body = [("password".to_owned(), password.reveal().into())].into_iter().collect();
-            update_user(&api, &client, &user, body, "set the password of").await
+            let password = Some(password.ask_new(&format!("New password for {user}: "))?);
+            update_user(&api, &client, &user, &build!(UserRequest { password }), "set the password of").await
         }
         UserCommand::Delete { user, client } => {
             let api = Client::from_args(&client)?;
-            let path = format!("/api/users/{}", text(&find_user(&api, &user).await?, "user_id"));
-            let answer = change(&api, Method::DELETE, &path, Map::new()).await?;
-            print_result(&client, &answer, format_args!("deleted the user {user}"))
+            let path = format!("/api/users/{}", find_user(&api, &user).await?.user_id);
+            let answer = send::<Success>(&api, Method::DELETE, &path, &NoFields {}).await?;
+            answer.print_or(&client, format_args!("deleted the user {user}"))
         }
         UserCommand::Recover { user, password, client } => {
             let api = Client::with_admin_token(&client)?;
-            let found = find_user(&api, &user).await?;
-            let mut roles = found.get("roles").and_then(Value::as_array).cloned().unwrap_or_default();
-            if !roles.contains(&ADMINISTRATOR.into()) {
-                roles.push(ADMINISTRATOR.into());
-            }
-            let password = password.ask_new(&format!("New password for {user}: "))?;
-            let body = json!({"active": true, "roles": roles, "password": password.reveal()});
-            let body = body.as_object().cloned().unwrap_or_default();
-            update_user(&api, &client, &user, body, "recovered").await
+            let mut roles = find_user(&api, &user).await?.roles.clone();
+            roles.insert(ADMINISTRATOR.to_owned());
+            let password = Some(password.ask_new(&format!("New password for {user}: "))?);
+            let body = build!(UserRequest { active: Some(true), roles: Some(roles), password });
+            update_user(&api, &client, &user, &body, "recovered").await
         }
     }
 }
 
 pub(super) async fn role(command: RoleCommand) -> Result<(), CliError> {
     match command {
-        RoleCommand::List { client } => list(&client, "/api/roles", "roles", &["role_id", "name"]).await,
-        RoleCommand::Permissions { client } => {
-            list(&client, "/api/permissions", "permissions", &["id", "name", "group", "description"]).await
+        RoleCommand::List { client } => {
+            let list = get::<RoleList>(&Client::from_args(&client)?, "/api/roles").await?;
+            print_names(&client, &list, list.roles.iter().map(|role| [&role.role_id, &role.name]))
         }
+        RoleCommand::Permissions { client } => list_permissions(&client).await,
         RoleCommand::Show { role, client } => {
             let api = Client::from_args(&client)?;
-            let id = ids(&api, "role", std::slice::from_ref(&role)).await?.remove(0);
-            let answer = get(&api, &format!("/api/roles/{id}")).await?;
+            let id = NamedRecord::Role.id(&api, &role).await?;
+            let role = get::<RoleDetails>(&api, &format!("/api/roles/{id}")).await?;
             if client.json {
-                return print(answer);
+                return print(role.json());
             }
             let known = permissions(&api).await?;
-            let allowed = answer.get("permissions").and_then(Value::as_array).into_iter().flatten();
-            let named = |id: &Value| known.get(&id.to_string()).cloned().unwrap_or_else(|| id.to_string());
-            print(format_args!("{} ({id})", text(&answer, "name")))?;
-            allowed.map(named).try_for_each(|name| print(format_args!("  {name}")))
+            let named = |id: &u16| known.get(id).cloned().unwrap_or_else(|| id.to_string());
+            print(format_args!("{} ({id})", printable(&role.name)))?;
+            role.permissions.iter().map(named).try_for_each(|name| print(format_args!("  {name}")))
         }
         RoleCommand::Create { name, allowed, client } => {
             let api = Client::from_args(&client)?;
-            let body = role_body(&api, Some(&name), &allowed).await?;
-            let answer = change(&api, Method::POST, "/api/roles", body).await?;
-            print_result(&client, &answer, format_args!("created the role {name} ({})", text(&answer, "role_id")))
+            let permissions = Some(permission_ids(&api, &allowed).await?);
+            let body = build!(RoleRequest { name: Some(name.clone()), permissions });
+            let answer = send::<RoleCreated>(&api, Method::POST, "/api/roles", &body).await?;
+            answer.print_or(&client, format_args!("created the role {name} ({})", printable(&answer.role_id)))
         }
         RoleCommand::Update { role, allowed, client } => {
             let api = Client::from_args(&client)?;
-            let id = ids(&api, "role", std::slice::from_ref(&role)).await?.remove(0);
-            let body = role_body(&api, None, &allowed).await?;
-            let answer = change(&api, Method::PUT, &format!("/api/roles/{id}"), body).await?;
-            print_result(&client, &answer, format_args!("changed the role {role}"))
+            let id = NamedRecord::Role.id(&api, &role).await?;
+            let body = build!(RoleRequest { permissions: Some(permission_ids(&api, &allowed).await?) });
+            let answer = send::<Success>(&api, Method::PUT, &format!("/api/roles/{id}"), &body).await?;
+            answer.print_or(&client, format_args!("changed the role {role}"))
         }
-        RoleCommand::Delete { role, client } => delete(&client, "role", &role).await,
+        RoleCommand::Delete { role, client } => NamedRecord::Role.delete(&client, &role).await,
     }
 }
 
 pub(super) async fn group(command: GroupCommand) -> Result<(), CliError> {
     match command {
-        GroupCommand::List { client } => list(&client, "/api/groups", "groups", &["group_id", "name"]).await,
+        GroupCommand::List { client } => {
+            let list = get::<GroupList>(&Client::from_args(&client)?, "/api/groups").await?;
+            print_names(&client, &list, list.groups.iter().map(|group| [&group.group_id, &group.name]))
+        }
         GroupCommand::Create { name, client } => {
             let api = Client::from_args(&client)?;
-            let body = [("name".to_owned(), name.as_str().into())].into_iter().collect();
-            let answer = change(&api, Method::POST, "/api/groups", body).await?;
-            print_result(&client, &answer, format_args!("created the group {name} ({})", text(&answer, "group_id")))
+            let body = build!(GroupRequest { name: Some(name.clone()) });
+            let answer = send::<GroupCreated>(&api, Method::POST, "/api/groups", &body).await?;
+            answer.print_or(&client, format_args!("created the group {name} ({})", printable(&answer.group_id)))
         }
         GroupCommand::Update { group, attributes, client } => {
             let api = Client::from_args(&client)?;
-            let id = ids(&api, "group", std::slice::from_ref(&group)).await?.remove(0);
-            let answer = change(&api, Method::PUT, &format!("/api/groups/{id}"), attributes.body()).await?;
-            print_result(&client, &answer, format_args!("changed the group {group}"))
+            let id = NamedRecord::Group.id(&api, &group).await?;
+            let GroupArgs { name, max_spaces, compute_units, storage_units } = attributes;
+            let body = build!(GroupRequest { name, max_spaces, compute_units, storage_units });
+            let answer = send::<Success>(&api, Method::PUT, &format!("/api/groups/{id}"), &body).await?;
+            answer.print_or(&client, format_args!("changed the group {group}"))
         }
-        GroupCommand::Delete { group, client } => delete(&client, "group", &group).await,
-    }
-}
-
-impl GroupArgs {
-    fn body(self) -> Map<String, Value> {
-        let fields = [
-            ("name", self.name.map(Value::from)),
-            ("max_spaces", self.max_spaces.map(Value::from)),
-            ("compute_units", self.compute_units.map(Value::from)),
-            ("storage_units", self.storage_units.map(Value::from)),
-        ];
-        fields.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect()
+        GroupCommand::Delete { group, client } => NamedRecord::Group.delete(&client, &group).await,
     }
 }
 
 impl UserArgs {
-    async fn body(&self, client: &Client) -> Result<Map<String, Value>, CliError> {
-        let mut body = Map::new();
-        for (name, value) in [("email", &self.email), ("zone", &self.zone)] {
-            body.extend(value.as_deref().map(|value| (name.to_owned(), value.into())));
-        }
+    async fn into_request(self, client: &Client) -> Result<UserRequest, CliError> {
+        let mut body = build!(UserRequest { email: self.email, zone: self.zone });
         if !self.roles.is_empty() {
-            body.insert("roles".to_owned(), ids(client, "role", &self.roles).await?.into());
+            body.roles = Some(NamedRecord::Role.ids(client, &self.roles).await?);
         }
         if !self.groups.is_empty() {
-            body.insert("groups".to_owned(), ids(client, "group", &self.groups).await?.into());
+            body.groups = Some(NamedRecord::Group.ids(client, &self.groups).await?);
         }
         Ok(body)
     }
 }
 
+impl NamedRecord {
+    fn noun(self) -> &'static str {
+        match self {
+            Self::Role => "role",
+            Self::Group => "group",
+        }
+    }
+
+    /// Names by id.
+    async fn names(self, client: &Client) -> Result<BTreeMap<String, String>, CliError> {
+        Ok(match self {
+            Self::Role => {
+                let list = get::<RoleList>(client, "/api/roles").await?;
+                list.roles.iter().map(|role| (printable(&role.role_id), printable(&role.name))).collect()
+            }
+            Self::Group => {
+                let list = get::<GroupList>(client, "/api/groups").await?;
+                list.groups.iter().map(|group| (printable(&group.group_id), printable(&group.name))).collect()
+            }
+        })
+    }
+
+    async fn id(self, client: &Client, wanted: &str) -> Result<String, CliError> {
+        self.find(&self.names(client).await?, wanted)
+    }
+
+    async fn ids(self, client: &Client, wanted: &[String]) -> Result<BTreeSet<String>, CliError> {
+        let known = self.names(client).await?;
+        wanted.iter().map(|wanted| self.find(&known, wanted)).collect()
+    }
+
+    fn find(self, known: &BTreeMap<String, String>, wanted: &str) -> Result<String, CliError> {
+        let found = known.iter().find(|(id, name)| *id == wanted || name.to_lowercase() == wanted.to_lowercase());
+        let absent = || CliError::Absent(format!("no {0} is named {wanted}; see `knot {0} list`", self.noun()));
+        found.map(|(id, _)| id.clone()).ok_or_else(absent)
+    }
+
+    async fn delete(self, args: &ClientArgs, name: &str) -> Result<(), CliError> {
+        let (client, noun) = (Client::from_args(args)?, self.noun());
+        let path = format!("/api/{noun}s/{}", self.id(&client, name).await?);
+        let answer = send::<Success>(&client, Method::DELETE, &path, &NoFields {}).await?;
+        answer.print_or(args, format_args!("deleted the {noun} {name}"))
+    }
+}
+
 async fn list_users(search: Option<String>, args: &ClientArgs) -> Result<(), CliError> {
     let client = Client::from_args(args)?;
-    let answer = get(&client, &with_query("/api/users", &[("q", search)])).await?;
+    let list = get::<UserList>(&client, &with_query("/api/users", &[("q", search)])).await?;
     if args.json {
-        return print(answer);
+        return print(list.json());
     }
-    let roles = names(&client, "role").await?;
+    let roles = NamedRecord::Role.names(&client).await?;
     let mut shown = table(&["NAME", "E-MAIL", "ACTIVE", "ROLES", "ID"]);
-    for user in rows(&answer, "users") {
-        let held = user.get("roles").and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str);
-        let held: Vec<_> = held.map(|id| roles.get(id).map_or(id, String::as_str)).collect();
-        let held = held.join(", ");
-        let active = if user.get("active") == Some(&Value::Bool(true)) { "yes" } else { "no" }.to_owned();
-        shown.add_row([text(user, "username"), text(user, "email"), active, held, text(user, "user_id")]);
+    for user in &list.users {
+        let held: Vec<&str> = user.roles.iter().map(|id| roles.get(id).unwrap_or(id).as_str()).collect();
+        shown.add_row(
+            [&user.username, &user.email, yes_or_no(user.active), &held.join(", "), &user.user_id].map(printable),
+        );
     }
     print_table(shown)
 }
 
-async fn list(args: &ClientArgs, path: &str, field: &str, columns: &[&str]) -> Result<(), CliError> {
-    let answer = get(&Client::from_args(args)?, path).await?;
+async fn list_permissions(args: &ClientArgs) -> Result<(), CliError> {
+    let list = get::<PermissionList>(&Client::from_args(args)?, "/api/permissions").await?;
     if args.json {
-        return print(answer);
+        return print(list.json());
     }
-    let header: Vec<String> =
-        columns.iter().map(|name| if name.ends_with("_id") { "ID".to_owned() } else { name.to_uppercase() }).collect();
-    let header: Vec<&str> = header.iter().map(String::as_str).collect();
-    let mut shown = table(&header);
-    for row in rows(&answer, field) {
-        let cells = columns.iter().map(|name| match row.get(*name) {
-            Some(Value::Number(found)) => number(found.to_string()),
-            _ => text(row, name).into(),
-        });
-        shown.add_row(cells.collect::<Vec<_>>());
+    let mut shown = table(&["ID", "NAME", "GROUP", "DESCRIPTION"]);
+    for permission in &list.permissions {
+        let texts = [&permission.name, &permission.group, &permission.description].map(|text| printable(text).into());
+        shown.add_row(std::iter::once(number(permission.id.to_string())).chain(texts).collect::<Vec<_>>());
     }
     print_table(shown)
 }
 
-async fn delete(args: &ClientArgs, kind: &str, name: &str) -> Result<(), CliError> {
-    let client = Client::from_args(args)?;
-    let id = ids(&client, kind, &[name.to_owned()]).await?.remove(0);
-    let answer = change(&client, Method::DELETE, &format!("/api/{kind}s/{id}"), Map::new()).await?;
-    print_result(args, &answer, format_args!("deleted the {kind} {name}"))
+/// `rows` are the ids and names in `list`.
+fn print_names<'a, T>(
+    args: &ClientArgs,
+    list: &Received<T>,
+    rows: impl Iterator<Item = [&'a String; 2]>,
+) -> Result<(), CliError> {
+    if args.json {
+        return print(list.json());
+    }
+    let mut shown = table(&["ID", "NAME"]);
+    shown.add_rows(rows.map(|row| row.map(|cell| printable(cell))));
+    print_table(shown)
 }
 
 async fn update_user(
     client: &Client,
     args: &ClientArgs,
     user: &str,
-    body: Map<String, Value>,
+    body: &UserRequest,
     done: &str,
 ) -> Result<(), CliError> {
-    let path = format!("/api/users/{}", text(&find_user(client, user).await?, "user_id"));
-    let answer = change(client, Method::PUT, &path, body).await?;
-    print_result(args, &answer, format_args!("{done} the user {user}"))
+    let path = format!("/api/users/{}", find_user(client, user).await?.user_id);
+    send::<Success>(client, Method::PUT, &path, body).await?.print_or(args, format_args!("{done} the user {user}"))
 }
 
-async fn find_user(client: &Client, wanted: &str) -> Result<Value, CliError> {
+async fn find_user(client: &Client, wanted: &str) -> Result<Received<UserInfo>, CliError> {
     if wanted.len() == 32 && wanted.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-        return get(client, &format!("/api/users/{wanted}")).await;
+        return Ok(get(client, &format!("/api/users/{wanted}")).await?);
     }
     // A user renamed after a name conflict is indexed under the requested name.
     let asked_for = wanted.rsplit_once('~').map_or(wanted, |(name, _)| name);
-    let is_match = |user: &&Value| {
-        ["username", "email"].iter().any(|name| text(user, name).to_lowercase() == wanted.to_lowercase())
+    let is_match = |user: &&Received<UserInfo>| {
+        [&user.username, &user.email].iter().any(|name| name.to_lowercase() == wanted.to_lowercase())
     };
-    let found = match get(client, &format!("/api/users?q={}", encode(asked_for))).await {
-        Ok(answer) => rows(&answer, "users").iter().find(is_match).cloned(),
+    let found = match get::<UserList<Received<UserInfo>>>(client, &format!("/api/users?q={}", encode(asked_for))).await
+    {
+        Ok(list) => list.users.iter().find(is_match).cloned(),
         // Users without list permission can still look up themselves.
         Err(refused) => {
-            let me = get(client, "/api/users/whoami").await?["user"].take();
-            Some(Some(me).filter(|me| is_match(&me)).ok_or(refused)?)
+            let me = get::<WhoAmI<Received<UserInfo>>>(client, "/api/users/whoami").await?;
+            Some(me.user.as_ref().filter(is_match).cloned().ok_or(refused)?)
         }
     };
     found.ok_or_else(|| CliError::Absent(format!("no user is named {wanted}; see `knot user list`")))
 }
 
-async fn ids(client: &Client, kind: &str, wanted: &[String]) -> Result<Vec<String>, CliError> {
-    let known = names(client, kind).await?;
-    let find = |name: &String| {
-        let named = known.iter().find(|(id, called)| *id == name || called.to_lowercase() == name.to_lowercase());
-        named.map(|(id, _)| id.clone())
-    };
-    let absent = |name: &String| CliError::Absent(format!("no {kind} is named {name}; see `knot {kind} list`"));
-    wanted.iter().map(|name| find(name).ok_or_else(|| absent(name))).collect()
+/// Names by id.
+async fn permissions(client: &Client) -> Result<BTreeMap<u16, String>, CliError> {
+    let list = get::<PermissionList>(client, "/api/permissions").await?;
+    Ok(list.permissions.iter().map(|permission| (permission.id, printable(&permission.name))).collect())
 }
 
-async fn names(client: &Client, kind: &str) -> Result<BTreeMap<String, String>, CliError> {
-    let answer = get(client, &format!("/api/{kind}s")).await?;
-    let id = format!("{kind}_id");
-    Ok(rows(&answer, &format!("{kind}s")).iter().map(|row| (text(row, &id), text(row, "name"))).collect())
-}
-
-async fn permissions(client: &Client) -> Result<BTreeMap<String, String>, CliError> {
-    let answer = get(client, "/api/permissions").await?;
-    Ok(rows(&answer, "permissions").iter().map(|row| (text(row, "id"), text(row, "name"))).collect())
-}
-
-async fn role_body(client: &Client, name: Option<&str>, allowed: &[String]) -> Result<Map<String, Value>, CliError> {
+async fn permission_ids(client: &Client, allowed: &[String]) -> Result<BTreeSet<u16>, CliError> {
     let known = permissions(client).await?;
-    let number = |wanted: &String| {
-        let found = known.iter().find(|(id, name)| *id == wanted || name.to_lowercase() == wanted.to_lowercase());
-        found
-            .and_then(|(id, _)| id.parse::<u16>().ok())
-            .map(Value::from)
-            .ok_or_else(|| CliError::Absent(format!("no permission is named {wanted}; see `knot role permissions`")))
+    let find = |wanted: &String| {
+        let found =
+            known.iter().find(|(id, name)| id.to_string() == *wanted || name.to_lowercase() == wanted.to_lowercase());
+        let absent = || CliError::Absent(format!("no permission is named {wanted}; see `knot role permissions`"));
+        found.map(|(id, _)| *id).ok_or_else(absent)
     };
-    let numbers: Vec<Value> = allowed.iter().map(number).collect::<Result<_, _>>()?;
-    let mut body: Map<String, Value> = [("permissions".to_owned(), numbers.into())].into_iter().collect();
-    body.extend(name.map(|name| ("name".to_owned(), name.into())));
-    Ok(body)
-}
-
-pub(super) async fn get(client: &Client, path: &str) -> Result<Value, CliError> {
-    Ok(client.ask(Ask::new(Method::GET, path.to_owned())).await?.body)
-}
-
-pub(super) async fn change(
-    client: &Client,
-    method: Method,
-    path: &str,
-    body: Map<String, Value>,
-) -> Result<Value, CliError> {
-    let ask = Ask::new(method, path.to_owned()).body("application/json", Value::Object(body).to_string());
-    Ok(client.ask(ask).await?.body)
-}
-
-pub(super) fn print_result(
-    args: &ClientArgs,
-    answer: &Value,
-    sentence: std::fmt::Arguments<'_>,
-) -> Result<(), CliError> {
-    if args.json { print(answer) } else { print(sentence) }
-}
-
-pub(super) fn rows<'a>(answer: &'a Value, field: &str) -> &'a [Value] {
-    answer.get(field).and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default()
+    allowed.iter().map(find).collect()
 }

@@ -4,13 +4,17 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use hyper::Method;
-use serde_json::{Map, Value, json};
+use knot_api::spaces::{
+    FieldValue, NewSpaceRequest, SpaceCreated, SpaceInfo, SpaceList, SpaceState, StartSpaceRequest, TargetUser,
+};
+use knot_api::{Success, build};
+use serde::Serialize;
 
 use super::client::{Client, ClientArgs, with_query};
 use super::error::CliError;
-use super::output::{print, print_pretty, print_table, printable, table, text};
-use super::people::{change, get, print_result, rows};
+use super::output::{print, print_pretty, print_table, printable, table};
 use super::template;
+use super::typed::{NoFields, Received, get, send};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -153,47 +157,43 @@ pub(super) async fn run(command: SpaceCommand) -> Result<(), CliError> {
         SpaceCommand::Show { space, client } => {
             let api = Client::from_args(&client)?;
             let found = find(&api, &space).await?;
-            if client.json { print(found) } else { print_pretty(&found) }
+            if client.json { print(found.json()) } else { print_pretty(found.json()) }
         }
         SpaceCommand::Create { name, template, zone, resident, description, fields, user, start, wait, client } => {
             let api = Client::from_args(&client)?;
-            let template = template::find(&api, &template).await?;
-            let fields: Vec<Value> =
-                fields.into_iter().map(|(name, value)| json!({"name": name, "value": value})).collect();
-            let body = json!({
-                "name": name, "template_id": text(&template, "template_id"), "zone": zone, "resident": resident,
-                "description": description, "custom_fields": fields, "user_id": user,
+            let body = build!(NewSpaceRequest {
+                name: name.clone(),
+                template_id: template::find(&api, &template).await?.template_id.clone(),
+                zone,
+                resident,
+                description,
+                custom_fields: fields.into_iter().map(|(name, value)| build!(FieldValue { name, value })).collect(),
+                user_id: user,
             });
-            let answer = change(&api, Method::POST, "/api/spaces", object(&body)).await?;
-            let id = text(&answer, "space_id");
+            let answer = send::<SpaceCreated>(&api, Method::POST, "/api/spaces", &body).await?;
+            let id = printable(&answer.space_id);
             if !start {
-                return print_result(&client, &answer, format_args!("created the space {name} ({id})"));
+                return answer.print_or(&client, format_args!("created the space {name} ({id})"));
             }
-            change(&api, Method::POST, &format!("/api/spaces/{id}/start"), Map::new()).await?;
-            report_outcome(
-                &api,
-                &client,
-                &id,
-                wait,
-                &answer,
-                ("running", &format!("created and started the space {name} ({id})")),
-            )
-            .await
+            let path = format!("/api/spaces/{id}/start");
+            send::<Success>(&api, Method::POST, &path, &StartSpaceRequest::default()).await?;
+            let sentence = format!("created and started the space {name} ({id})");
+            report_outcome(&api, &client, &id, wait, &answer, (SpaceState::Running, &sentence)).await
         }
         SpaceCommand::Start { space, node, wait, client } => {
-            let body = node.map(|node| ("node".to_owned(), node.into())).into_iter().collect();
-            act(&client, &space, "start", body, wait, ("running", "started")).await
+            let body = build!(StartSpaceRequest { node });
+            act(&client, &space, "start", &body, wait, (SpaceState::Running, "started")).await
         }
         SpaceCommand::Restart { space, wait, client } => {
-            act(&client, &space, "restart", Map::new(), wait, ("running", "restarted")).await
+            act(&client, &space, "restart", &NoFields {}, wait, (SpaceState::Running, "restarted")).await
         }
         SpaceCommand::Stop { space, wait, client } => {
-            act(&client, &space, "stop", Map::new(), wait, ("stopped", "stopped")).await
+            act(&client, &space, "stop", &NoFields {}, wait, (SpaceState::Stopped, "stopped")).await
         }
         SpaceCommand::Delete { space, client } => {
             let api = Client::from_args(&client)?;
-            let answer = change(&api, Method::DELETE, &path(&api, &space).await?, Map::new()).await?;
-            print_result(&client, &answer, format_args!("deleted the space {space}"))
+            let answer = send::<Success>(&api, Method::DELETE, &path(&api, &space).await?, &NoFields {}).await?;
+            answer.print_or(&client, format_args!("deleted the space {space}"))
         }
         SpaceCommand::Transfer { space, user, client } => {
             with_user(&client, &space, &user, "transfer", format!("transferred the space {space} to {user}")).await
@@ -205,28 +205,27 @@ pub(super) async fn run(command: SpaceCommand) -> Result<(), CliError> {
             let api = Client::from_args(&client)?;
             let path = format!("{}/share", path(&api, &space).await?);
             let path = with_query(&path, &[("user_id", user.clone())]);
-            let answer = change(&api, Method::DELETE, &path, Map::new()).await?;
+            let answer = send::<Success>(&api, Method::DELETE, &path, &NoFields {}).await?;
             let with = user.as_deref().unwrap_or("anybody");
-            print_result(&client, &answer, format_args!("the space {space} is not shared with {with} any more"))
+            answer.print_or(&client, format_args!("the space {space} is not shared with {with} any more"))
         }
     }
 }
 
 async fn list(args: &ClientArgs) -> Result<(), CliError> {
-    let answer = get(&Client::from_args(args)?, "/api/spaces").await?;
+    let list = get::<SpaceList>(&Client::from_args(args)?, "/api/spaces").await?;
     if args.json {
-        return print(answer);
+        return print(list.json());
     }
     let mut shown = table(&["NAME", "STATE", "SERVER", "ZONE", "TEMPLATE", "OWNER", "ID"]);
-    for space in rows(&answer, "spaces") {
-        let cells = ["name", "state", "node_hostname", "zone", "template_name", "username", "space_id"];
-        shown.add_row(cells.map(|name| text(space, name)));
+    for space in &list.spaces {
+        let SpaceInfo { name, state, node_hostname, zone, template_name, username, space_id, .. } = space;
+        shown.add_row([name, state.as_str(), node_hostname, zone, template_name, username, space_id].map(printable));
     }
-    for space in rows(&answer, "elsewhere") {
-        let [zone, owner, id] = ["zone", "username", "space_id"].map(|name| text(space, name));
-        let urls: Vec<String> = rows(space, "urls").iter().filter_map(Value::as_str).map(printable).collect();
+    for space in &list.elsewhere {
+        let urls = &space.urls;
         let ask = if urls.is_empty() { "no server answers".to_owned() } else { format!("ask {}", urls.join(", ")) };
-        shown.add_row(["-".to_owned(), "elsewhere".to_owned(), ask, zone, "-".to_owned(), owner, id]);
+        shown.add_row(["-", "elsewhere", &ask, &space.zone, "-", &space.username, &space.space_id].map(printable));
     }
     print_table(shown)
 }
@@ -235,48 +234,46 @@ async fn act(
     args: &ClientArgs,
     space: &str,
     what: &str,
-    body: Map<String, Value>,
+    body: &impl Serialize,
     wait: Wait,
-    (state, done): (&str, &str),
+    (state, done): (SpaceState, &str),
 ) -> Result<(), CliError> {
     let client = Client::from_args(args)?;
-    let id = text(&find(&client, space).await?, "space_id");
-    let answer = change(&client, Method::POST, &format!("/api/spaces/{id}/{what}"), body).await?;
+    let id = printable(&find(&client, space).await?.space_id);
+    let answer = send::<Success>(&client, Method::POST, &format!("/api/spaces/{id}/{what}"), body).await?;
     report_outcome(&client, args, &id, wait, &answer, (state, &format!("{done} the space {space}"))).await
 }
 
-async fn report_outcome(
+async fn report_outcome<T>(
     client: &Client,
     args: &ClientArgs,
     id: &str,
     wait: Wait,
-    answer: &Value,
-    (state, sentence): (&str, &str),
+    answer: &Received<T>,
+    (state, sentence): (SpaceState, &str),
 ) -> Result<(), CliError> {
     if !wait.wait {
-        return print_result(args, answer, format_args!("{sentence}; check progress with `knot space show {id}`"));
+        return answer.print_or(args, format_args!("{sentence}; check progress with `knot space show {id}`"));
     }
     let deadline = tokio::time::Instant::now() + Duration::from_secs(wait.wait_timeout);
     let mut last_progress = String::new();
     loop {
-        let space = get(client, &format!("/api/spaces/{id}")).await?;
-        let is = text(&space, "state");
-        if is == state {
-            return print_result(
-                args,
-                &space,
-                format_args!("{sentence}; it is {state} on {}", text(&space, "node_hostname")),
-            );
+        let space = get::<SpaceInfo>(client, &format!("/api/spaces/{id}")).await?;
+        if space.state == state {
+            return space
+                .print_or(args, format_args!("{sentence}; it is {state} on {}", printable(&space.node_hostname)));
         }
+        let is = printable(space.state.as_str());
         // The state always refers to the latest start.
-        if matches!(is.as_str(), "failed" | "unreachable") || (state == "running" && is == "stopped") {
-            let why = space.get("failure").and_then(Value::as_str).unwrap_or("see `knot space show`");
+        let has_exited = state == SpaceState::Running && space.state == SpaceState::Stopped;
+        if has_exited || matches!(space.state, SpaceState::Failed | SpaceState::Unreachable) {
+            let why = space.failure.as_deref().unwrap_or("see `knot space show`");
             return Err(CliError::NotSo(format!("the space is {is}: {}", printable(why))));
         }
         if tokio::time::Instant::now() >= deadline {
             return Err(CliError::NotSo(format!("the space is still {is} after {} s", wait.wait_timeout)));
         }
-        let now = match space.get("progress").and_then(Value::as_str) {
+        let now = match &space.progress {
             Some(progress) => format!("{is}: {}", printable(progress)),
             None => is,
         };
@@ -291,38 +288,33 @@ async fn report_outcome(
 async fn with_user(args: &ClientArgs, space: &str, user: &str, what: &str, sentence: String) -> Result<(), CliError> {
     let client = Client::from_args(args)?;
     let path = format!("{}/{what}", path(&client, space).await?);
-    let answer = change(&client, Method::POST, &path, object(&json!({"user_id": user}))).await?;
-    print_result(args, &answer, format_args!("{sentence}"))
+    let answer =
+        send::<Success>(&client, Method::POST, &path, &build!(TargetUser { user_id: user.to_owned() })).await?;
+    answer.print_or(args, format_args!("{sentence}"))
 }
 
 async fn path(client: &Client, space: &str) -> Result<String, CliError> {
-    Ok(format!("/api/spaces/{}", text(&find(client, space).await?, "space_id")))
+    Ok(format!("/api/spaces/{}", find(client, space).await?.space_id))
 }
 
-async fn find(client: &Client, wanted: &str) -> Result<Value, CliError> {
-    let known = get(client, "/api/spaces").await?;
-    let spaces = rows(&known, "spaces");
-    if let Some(space) = spaces.iter().find(|space| text(space, "space_id") == wanted) {
+async fn find(client: &Client, wanted: &str) -> Result<Received<SpaceInfo>, CliError> {
+    let known = get::<SpaceList<Received<SpaceInfo>>>(client, "/api/spaces").await?;
+    if let Some(space) = known.spaces.iter().find(|space| space.space_id == wanted) {
         return Ok(space.clone());
     }
-    let named: Vec<&Value> = spaces.iter().filter(|space| text(space, "name").eq_ignore_ascii_case(wanted)).collect();
+    let named: Vec<_> = known.spaces.iter().filter(|space| space.name.eq_ignore_ascii_case(wanted)).collect();
     match named[..] {
         [space] => Ok(space.clone()),
-        [] => match rows(&known, "elsewhere").iter().find(|space| text(space, "space_id") == wanted) {
-            // The error names the servers of the zone.
-            Some(_) => get(client, &format!("/api/spaces/{wanted}")).await,
-            None => Err(CliError::Absent(format!("no space is named {wanted}; see `knot space list`"))),
-        },
+        // The error names the servers of the zone.
+        [] if known.elsewhere.iter().any(|space| space.space_id == wanted) => {
+            Ok(get(client, &format!("/api/spaces/{wanted}")).await?)
+        }
+        [] => Err(CliError::Absent(format!("no space is named {wanted}; see `knot space list`"))),
         [..] => {
-            let ids: Vec<String> = named
-                .iter()
-                .map(|space| format!("{} of {}", text(space, "space_id"), text(space, "username")))
-                .collect();
-            Err(CliError::Usage(format!("several spaces are named {wanted}; name one by its id: {}", ids.join(", "))))
+            let ids: Vec<String> =
+                named.iter().map(|space| format!("{} of {}", space.space_id, space.username)).collect();
+            let ids = printable(&ids.join(", "));
+            Err(CliError::Usage(format!("several spaces are named {wanted}; name one by its id: {ids}")))
         }
     }
-}
-
-fn object(value: &Value) -> Map<String, Value> {
-    value.as_object().cloned().unwrap_or_default()
 }

@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 
 use clap::{Subcommand, ValueEnum};
 use hyper::Method;
+use knot_api::Success;
+use knot_api::templates::{TemplateCreated, TemplateFieldError, TemplateList, TemplateSummary, TemplateValidation};
 use knot_domain::templates::{FILE_BYTES_MAX, Template, read_file, to_toml, to_yaml};
 use knot_http::json;
 use knot_node::text::decode;
@@ -13,8 +15,8 @@ use serde_json::{Map, Value};
 
 use super::client::{Client, ClientArgs, with_query};
 use super::error::CliError;
-use super::output::{print, print_table, printable, table, text};
-use super::people::{change, get, print_result, rows};
+use super::output::{print, print_table, printable, table, yes_or_no};
+use super::typed::{NoFields, Received, get, send};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum TemplateCommand {
@@ -74,9 +76,9 @@ pub(super) async fn run(command: TemplateCommand) -> Result<(), CliError> {
             let api = Client::from_args(&client)?;
             let found = find(&api, &template).await?;
             if client.json {
-                return print(found);
+                return print(found.json());
             }
-            let found = Template::read(&found);
+            let found = Template::read(found.json());
             let file = match format {
                 Format::Toml => to_toml(&found),
                 Format::Yaml => to_yaml(&found),
@@ -85,26 +87,23 @@ pub(super) async fn run(command: TemplateCommand) -> Result<(), CliError> {
         }
         TemplateCommand::Delete { template, client } => {
             let api = Client::from_args(&client)?;
-            let path = format!("/api/templates/{}", text(&find(&api, &template).await?, "template_id"));
-            let answer = change(&api, Method::DELETE, &path, Map::new()).await?;
-            print_result(&client, &answer, format_args!("deleted the template {template}"))
+            let path = format!("/api/templates/{}", find(&api, &template).await?.template_id);
+            let answer = send::<Success>(&api, Method::DELETE, &path, &NoFields {}).await?;
+            answer.print_or(&client, format_args!("deleted the template {template}"))
         }
     }
 }
 
 async fn list(args: &ClientArgs) -> Result<(), CliError> {
-    let answer = get(&Client::from_args(args)?, "/api/templates").await?;
+    let list = get::<TemplateList<TemplateSummary>>(&Client::from_args(args)?, "/api/templates").await?;
     if args.json {
-        return print(answer);
+        return print(list.json());
     }
     let mut shown = table(&["NAME", "PLATFORM", "ACTIVE", "ZONES", "DESCRIPTION", "ID"]);
-    for template in rows(&answer, "templates") {
-        let zones: Vec<_> = rows(template, "zones").iter().filter_map(Value::as_str).collect();
+    for template in &list.templates {
+        let TemplateSummary { template_id, name, description, platform, active, zones, .. } = template;
         let zones = if zones.is_empty() { "all".to_owned() } else { zones.join(" ") };
-        let active = if template.get("active") == Some(&Value::Bool(true)) { "yes" } else { "no" }.to_owned();
-        let [name, platform, description, id] =
-            ["name", "platform", "description", "template_id"].map(|name| text(template, name));
-        shown.add_row([name, platform, active, zones, description, id]);
+        shown.add_row([name, platform, yes_or_no(*active), &zones, description, template_id].map(printable));
     }
     print_table(shown)
 }
@@ -157,17 +156,17 @@ async fn apply(file: &Path, only_check: bool, args: &ClientArgs) -> Result<(), C
     let body = read(file)?;
     let name = body.get("name").and_then(Value::as_str).unwrap_or_default().to_owned();
     let api = Client::from_args(args)?;
-    let known = get(&api, "/api/templates").await?;
-    let id = rows(&known, "templates").iter().find(|row| text(row, "name") == name).map(|row| text(row, "template_id"));
+    let known = get::<TemplateList<TemplateSummary>>(&api, "/api/templates").await?;
+    let id = known.templates.iter().find(|known| known.name == name).map(|known| known.template_id.clone());
     let path = with_query("/api/templates/validate", &[("save_as", id.clone().or_else(|| Some("new".to_owned())))]);
-    let mut validation = change(&api, Method::POST, &path, body.clone()).await?;
-    let wrong: Vec<String> = rows(&validation, "errors").iter().map(format_error).collect();
+    let validation = send::<TemplateValidation>(&api, Method::POST, &path, &body).await?;
+    let wrong: Vec<String> = validation.errors.iter().map(format_error).collect();
     if !wrong.is_empty() {
         return Err(CliError::Usage(format!("{}:\n  {}", file.display(), wrong.join("\n  "))));
     }
-    let fields: Vec<&str> = rows(&validation, "changes").iter().filter_map(Value::as_str).collect();
     // Earlier releases do not list the changes.
-    let is_unchanged = fields.is_empty() && validation["changes"].is_array();
+    let is_unchanged = validation.changes.as_ref().is_some_and(Vec::is_empty);
+    let fields = validation.changes.as_deref().unwrap_or_default();
     let fields = if fields.is_empty() { String::new() } else { format!(": {}", printable(&fields.join(", "))) };
     let (outcome, planned, done) = match id {
         None => ("created", format!("create the template {name}"), format!("created the template {name}")),
@@ -178,35 +177,29 @@ async fn apply(file: &Path, only_check: bool, args: &ClientArgs) -> Result<(), C
             ("changed", format!("change the template {name}{fields}"), format!("changed the template {name}{fields}"))
         }
     };
-    if only_check {
-        if let Some(validation) = validation.as_object_mut() {
-            validation.insert("outcome".to_owned(), outcome.into());
+    match id {
+        _ if only_check && args.json => print(validation.json_with([("outcome", outcome.into())])),
+        _ if only_check => print(format_args!("{} is valid, and would {planned}", file.display())),
+        Some(id) => {
+            let answer = send::<Success>(&api, Method::PUT, &format!("/api/templates/{id}"), &body).await?;
+            answer.print_or(args, format_args!("{done}"))
         }
-        return print_result(args, &validation, format_args!("{} is valid, and would {planned}", file.display()));
+        None => {
+            let answer = send::<TemplateCreated>(&api, Method::POST, "/api/templates", &body).await?;
+            answer.print_or(args, format_args!("{done}"))
+        }
     }
-    let answer = match id {
-        Some(id) => change(&api, Method::PUT, &format!("/api/templates/{id}"), body).await?,
-        None => change(&api, Method::POST, "/api/templates", body).await?,
-    };
-    print_result(args, &answer, format_args!("{done}"))
 }
 
-fn format_error(wrong: &Value) -> String {
-    let mut sentence = text(wrong, "field");
-    if let Some(line) = wrong.get("line").and_then(Value::as_u64) {
-        sentence += &format!(" line {line}");
-    }
-    sentence += &format!(": {}", text(wrong, "message"));
-    if wrong.get("hint").is_some_and(Value::is_string) {
-        sentence += &format!("; {}", text(wrong, "hint"));
-    }
-    sentence
+fn format_error(error: &TemplateFieldError) -> String {
+    let line = error.line.map(|line| format!(" line {line}")).unwrap_or_default();
+    let hint = error.hint.as_ref().map(|hint| format!("; {hint}")).unwrap_or_default();
+    printable(&format!("{}{line}: {}{hint}", error.field, error.message))
 }
 
-pub(super) async fn find(client: &Client, wanted: &str) -> Result<Value, CliError> {
-    let known = get(client, "/api/templates").await?;
-    let is_match = |row: &&Value| text(row, "template_id") == wanted || text(row, "name") == wanted;
-    let found = rows(&known, "templates").iter().find(is_match).cloned();
+pub(super) async fn find(client: &Client, wanted: &str) -> Result<Received<TemplateSummary>, CliError> {
+    let known = get::<TemplateList<Received<TemplateSummary>>>(client, "/api/templates").await?;
+    let found = known.templates.iter().find(|known| known.template_id == wanted || known.name == wanted).cloned();
     found.ok_or_else(|| CliError::Absent(format!("no template is named {wanted}; see `knot template list`")))
 }
 

@@ -2,14 +2,15 @@
 
 use clap::{Args, Subcommand};
 use hyper::Method;
-use knot_domain::accounts::Secret;
-use serde_json::{Value, json};
+use knot_api::audit::AuditPage;
+use knot_api::tokens::{RevealRequest, TokenCreated, TokenInfo, TokenRequest, TokenRevealed};
+use knot_api::{Success, build};
 
 use super::client::{Client, ClientArgs, with_query};
 use super::error::CliError;
-use super::output::{print, print_streamed, print_table, table, text};
+use super::output::{or_dash, print, print_streamed, print_table, printable, table};
 use super::password::PasswordArgs;
-use super::people::{change, get, print_result, rows};
+use super::typed::{NoFields, get, send};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum TokenCommand {
@@ -92,30 +93,20 @@ pub(super) const AUDIT_EXAMPLES: &str = "EXAMPLES:
 
 pub(super) async fn token(command: TokenCommand) -> Result<(), CliError> {
     match command {
-        TokenCommand::List { client } => {
-            let answer = get(&Client::from_args(&client)?, "/api/tokens").await?;
-            if client.json {
-                return print(answer);
-            }
-            let mut shown = table(&["NAME", "SCOPES", "CREATED", "LAST USED", "EXPIRES", "ID"]);
-            for token in answer.as_array().into_iter().flatten() {
-                let scopes: Vec<_> = rows(token, "scopes").iter().filter_map(Value::as_str).collect();
-                let scopes = if scopes.is_empty() { "all".to_owned() } else { scopes.join(", ") };
-                let [name, created, used, expires, id] =
-                    ["name", "created_at", "last_used", "expires_after", "token_id"].map(|name| text(token, name));
-                shown.add_row([name, scopes, created, used, expires, id]);
-            }
-            print_table(shown)
-        }
+        TokenCommand::List { client } => list(&client).await,
         TokenCommand::Create { name, scopes, expires, revealable, password, client } => {
             let api = Client::from_args(&client)?;
-            let expires = expires.map(|days| days.saturating_mul(24 * 3_600));
+            let expires_in_s = expires.map(|days| days.saturating_mul(24 * 3_600));
             let password = if revealable { Some(password.ask("Your password: ")?) } else { None };
-            let password = password.as_ref().map(Secret::reveal);
-            let body = json!({"name": name, "scopes": scopes, "expires_in_s": expires, "password": password});
-            let body = body.as_object().cloned().unwrap_or_default();
-            let answer = change(&api, Method::POST, "/api/tokens", body).await?;
-            match print_streamed(if client.json { answer.to_string() } else { text(&answer, "token") }) {
+            let body = build!(TokenRequest {
+                name: name.clone(),
+                scopes: scopes.into_iter().collect(),
+                expires_in_s,
+                password
+            });
+            let answer = send::<TokenCreated>(&api, Method::POST, "/api/tokens", &body).await?;
+            match print_streamed(if client.json { answer.json().to_string() } else { printable(answer.token.reveal()) })
+            {
                 Err(CliError::Unread) => {
                     Err(CliError::NotSo(format!("the output is closed, so the new token is lost: revoke {name}")))
                 }
@@ -125,25 +116,40 @@ pub(super) async fn token(command: TokenCommand) -> Result<(), CliError> {
         TokenCommand::Reveal { which, password, client } => {
             let api = Client::from_args(&client)?;
             let id = find_id(&api, &which).await?;
-            let password = password.ask("Your password: ")?;
-            let body = json!({"password": password.reveal()}).as_object().cloned().unwrap_or_default();
-            let answer = change(&api, Method::POST, &format!("/api/tokens/{id}/reveal"), body).await?;
-            print_result(&client, &answer, format_args!("{}", text(&answer, "token")))
+            let body = build!(RevealRequest { password: password.ask("Your password: ")? });
+            let answer = send::<TokenRevealed>(&api, Method::POST, &format!("/api/tokens/{id}/reveal"), &body).await?;
+            answer.print_or(&client, format_args!("{}", printable(answer.token.reveal())))
         }
         TokenCommand::Revoke { which: token, client } => {
             let api = Client::from_args(&client)?;
             let id = find_id(&api, &token).await?;
-            let answer = change(&api, Method::DELETE, &format!("/api/tokens/{id}"), serde_json::Map::new()).await?;
-            print_result(&client, &answer, format_args!("revoked the token {token}"))
+            let answer = send::<Success>(&api, Method::DELETE, &format!("/api/tokens/{id}"), &NoFields {}).await?;
+            answer.print_or(&client, format_args!("revoked the token {token}"))
         }
     }
 }
 
+async fn list(args: &ClientArgs) -> Result<(), CliError> {
+    let tokens = get::<Vec<TokenInfo>>(&Client::from_args(args)?, "/api/tokens").await?;
+    if args.json {
+        return print(tokens.json());
+    }
+    let mut shown = table(&["NAME", "SCOPES", "CREATED", "LAST USED", "EXPIRES", "ID"]);
+    for token in tokens.iter() {
+        let scopes: Vec<&str> = token.scopes.iter().map(String::as_str).collect();
+        let scopes = if scopes.is_empty() { "all".to_owned() } else { scopes.join(", ") };
+        let (used, expires) = (or_dash(token.last_used.as_deref()), or_dash(token.expires_after.as_deref()));
+        shown.add_row(
+            [&token.name, &scopes, &token.created_at, &used, &expires, &token.token_id].map(|cell| printable(cell)),
+        );
+    }
+    print_table(shown)
+}
+
 async fn find_id(api: &Client, token: &str) -> Result<String, CliError> {
-    let answer = get(api, "/api/tokens").await?;
-    let known = answer.as_array().into_iter().flatten();
-    let is_match = |row: &&Value| text(row, "token_id") == token || text(row, "name") == token;
-    let found: Vec<String> = known.filter(is_match).map(|row| text(row, "token_id")).collect();
+    let tokens = get::<Vec<TokenInfo>>(api, "/api/tokens").await?;
+    let found = tokens.iter().filter(|known| known.token_id == token || known.name == token);
+    let found: Vec<String> = found.map(|known| printable(&known.token_id)).collect();
     match &found[..] {
         [id] => Ok(id.clone()),
         [] => Err(CliError::Absent(format!("no token of yours is named {token}; see `knot token list`"))),
@@ -162,17 +168,19 @@ pub(super) async fn audit(args: &AuditArgs) -> Result<(), CliError> {
         ("after", args.after.clone()),
         ("max-items", Some(args.limit.to_string())),
     ];
-    let answer = get(&Client::from_args(&args.client)?, &with_query("/api/audit-logs", &query)).await?;
+    let page = get::<AuditPage>(&Client::from_args(&args.client)?, &with_query("/api/audit-logs", &query)).await?;
     if args.client.json {
-        return print(answer);
+        return print(page.json());
     }
     let mut shown = table(&["WHEN", "ZONE", "WHO", "WHAT", "DETAILS"]);
-    for entry in rows(&answer, "items") {
-        shown.add_row(["when", "zone", "actor", "event", "details"].map(|name| text(entry, name)));
+    for entry in &page.items {
+        shown.add_row(
+            [&entry.when, &entry.zone, &entry.actor, &entry.event, &entry.details].map(|cell| printable(cell)),
+        );
     }
     print_table(shown)?;
-    match answer.get("next").and_then(Value::as_str) {
-        Some(next) => print(format_args!("\nmore: --after {next}")),
+    match &page.next {
+        Some(next) => print(format_args!("\nmore: --after {}", printable(next))),
         None => Ok(()),
     }
 }

@@ -8,12 +8,14 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use hyper::{Method, StatusCode};
-use serde::Deserialize;
-use serde_json::{Value, json};
+use knot_api::cluster::{PeerSync, SyncStatus};
+use knot_api::leaves::LeafStatus;
+use serde_json::json;
 
 use super::client::{Ask, Client, ClientArgs, ClientError};
 use super::error::CliError;
 use super::output::{print, printable};
+use super::typed::{Received, get};
 use crate::config::parse_duration;
 
 pub(super) const EXAMPLES: &str = "EXAMPLES:
@@ -48,25 +50,6 @@ pub(super) struct WaitArgs {
     timeout: Duration,
     #[command(flatten)]
     client: ClientArgs,
-}
-
-/// The response of `/api/cluster/sync`.
-#[derive(Deserialize)]
-struct SyncView {
-    id: String,
-    zone: String,
-    clustered: bool,
-    peers: Vec<PeerView>,
-}
-
-#[derive(Deserialize)]
-struct PeerView {
-    id: String,
-    name: String,
-    zone: String,
-    down: bool,
-    connected: bool,
-    agreed_ms_ago: Option<u64>,
 }
 
 pub(super) async fn run(args: &WaitArgs) -> Result<(), CliError> {
@@ -119,8 +102,8 @@ async fn pending(args: &WaitArgs, started: Instant) -> Result<Option<String>, Cl
         let view = view(&client).await;
         // A leaf's user needs no permission to see the cluster.
         if !view.as_ref().is_ok_and(|view| view.clustered) {
-            match client.ask(Ask::new(Method::GET, "/api/leaf".to_owned())).await {
-                Ok(leaf) => match leaf_pending(args, &client, &leaf.body, waited).await? {
+            match get::<LeafStatus>(&client, "/api/leaf").await {
+                Ok(leaf) => match leaf_pending(args, &client, &leaf, waited).await? {
                     None => continue,
                     reason => return Ok(reason),
                 },
@@ -130,7 +113,7 @@ async fn pending(args: &WaitArgs, started: Instant) -> Result<Option<String>, Cl
         }
         views.push(view?);
     }
-    let reason = views.iter().find_map(|view| view.pending(args, waited));
+    let reason = views.iter().find_map(|view| peers_pending(args, view, waited));
     if reason.is_none() && args.all {
         ensure_covered(&views)?;
     }
@@ -140,36 +123,34 @@ async fn pending(args: &WaitArgs, started: Instant) -> Result<Option<String>, Cl
 async fn leaf_pending(
     args: &WaitArgs,
     client: &Client,
-    leaf: &Value,
+    leaf: &LeafStatus,
     waited: Duration,
 ) -> Result<Option<String>, CliError> {
     if args.all || args.servers.is_some() {
         return Err(CliError::Usage(format!("{} is a leaf: --all and --servers count cluster members", client.url())));
     }
-    if leaf["synced"] != true {
-        let problem = leaf["problem"]["error"].as_str().map(str::to_owned);
-        return Ok(Some(
-            problem.unwrap_or_else(|| format!("the leaf is syncing; changes waiting: {}", leaf["waiting"])),
-        ));
+    if !leaf.synced {
+        let problem = leaf.problem.as_ref().map(|problem| problem.error.clone());
+        return Ok(Some(problem.unwrap_or_else(|| format!("the leaf is syncing; changes waiting: {}", leaf.waiting))));
     }
     // Release 4847fd2 lacks the field.
-    let is_fresh = |ms: &Value| ms.as_u64().is_some_and(|ms| Duration::from_millis(ms) + ANNOUNCE_DELAY <= waited);
-    if !leaf.get("agreed_ms_ago").is_none_or(is_fresh) {
+    let is_fresh = |ms: Option<u64>| ms.is_some_and(|ms| Duration::from_millis(ms) + ANNOUNCE_DELAY <= waited);
+    if !leaf.agreed_ms_ago.is_none_or(is_fresh) {
         // This only hastens the next ping, so a read-only token may fail here.
         let _ = client.ask(Ask::new(Method::POST, "/api/leaf/retry".to_owned())).await;
         return Ok(Some("the cluster has not answered the leaf".to_owned()));
     }
-    match leaf["refused"].as_u64() {
-        Some(count @ 1..) => Err(CliError::NotSo(format!(
+    match leaf.refused {
+        0 => Ok(None),
+        count => Err(CliError::NotSo(format!(
             "not in sync: changes that the cluster refused: {count}; see `knot leaf refused`"
         ))),
-        _ => Ok(None),
     }
 }
 
-async fn view(client: &Client) -> Result<SyncView, CliError> {
-    match client.ask(Ask::new(Method::GET, "/api/cluster/sync".to_owned())).await {
-        Ok(reply) => serde_json::from_value(reply.body).map_err(|error| client.malformed(error.to_string()).into()),
+async fn view(client: &Client) -> Result<Received<SyncStatus>, CliError> {
+    match get(client, "/api/cluster/sync").await {
+        Ok(view) => Ok(view),
         Err(ClientError::Refused { status: StatusCode::NOT_FOUND, .. }) => {
             Err(CliError::Usage(format!("{} runs an earlier release: ask an upgraded server", client.url())))
         }
@@ -177,39 +158,37 @@ async fn view(client: &Client) -> Result<SyncView, CliError> {
     }
 }
 
-impl SyncView {
-    fn pending(&self, args: &WaitArgs, waited: Duration) -> Option<String> {
-        let live = 1 + self.peers.iter().filter(|peer| !peer.down).count();
-        let is_partial_mesh = live > MESH_SERVERS_MAX && self.peers.iter().any(|peer| peer.connected);
-        let problem = |peer: &PeerView| {
-            let has_agreed = peer.agreed_ms_ago.is_some_and(|ms| Duration::from_millis(ms) + REPORT_DELAY <= waited);
-            let problem = match peer {
-                PeerView { down: true, .. } => args.all.then_some("is down"),
-                PeerView { connected: false, .. } => (!is_partial_mesh).then_some("is not connected"),
-                _ => (!has_agreed).then_some("has not confirmed the same data"),
-            };
-            Some(format!("{} {}", peer.name, problem?))
+fn peers_pending(args: &WaitArgs, view: &SyncStatus, waited: Duration) -> Option<String> {
+    let live = 1 + view.peers.iter().filter(|peer| !peer.down).count();
+    let is_partial_mesh = live > MESH_SERVERS_MAX && view.peers.iter().any(|peer| peer.connected);
+    let problem = |peer: &PeerSync| {
+        let has_agreed = peer.agreed_ms_ago.is_some_and(|ms| Duration::from_millis(ms) + REPORT_DELAY <= waited);
+        let problem = match peer {
+            PeerSync { down: true, .. } => args.all.then_some("is down"),
+            PeerSync { connected: false, .. } => (!is_partial_mesh).then_some("is not connected"),
+            _ => (!has_agreed).then_some("has not confirmed the same data"),
         };
-        let mut problems: Vec<String> = self.peers.iter().filter_map(problem).collect();
-        // A new server knows no peers until it has joined.
-        let wanted = args.servers.unwrap_or(if self.clustered { 2 } else { 1 });
-        if live < wanted {
-            problems.push(format!("{live} of {wanted} servers alive (see --servers)"));
-        }
-        (!problems.is_empty()).then(|| problems.join(", "))
+        Some(format!("{} {}", peer.name, problem?))
+    };
+    let mut problems: Vec<String> = view.peers.iter().filter_map(problem).collect();
+    // A new server knows no peers until it has joined.
+    let wanted = args.servers.unwrap_or(if view.clustered { 2 } else { 1 });
+    if live < wanted {
+        problems.push(format!("{live} of {wanted} servers alive (see --servers)"));
     }
+    (!problems.is_empty()).then(|| problems.join(", "))
 }
 
 /// A server compares only its own scopes, and only with connected peers.
-fn ensure_covered(views: &[SyncView]) -> Result<(), CliError> {
+fn ensure_covered(views: &[Received<SyncStatus>]) -> Result<(), CliError> {
     let mut covered = BTreeSet::new();
     for view in views {
-        let is_alone = |peer: &PeerView| view.peers.iter().filter(|other| other.zone == peer.zone).count() == 1;
+        let is_alone = |peer: &PeerSync| view.peers.iter().filter(|other| other.zone == peer.zone).count() == 1;
         let compared = view.peers.iter().filter(|peer| peer.connected && (peer.zone == view.zone || is_alone(peer)));
         covered.extend(compared.map(|peer| &peer.id).chain([&view.id]));
     }
     match views.iter().flat_map(|view| &view.peers).find(|peer| !covered.contains(&peer.id)) {
-        Some(PeerView { name, zone, .. }) => Err(CliError::Usage(printable(&format!(
+        Some(PeerSync { name, zone, .. }) => Err(CliError::Usage(printable(&format!(
             "cannot compare all data of {name} in zone {zone} from here: add its URL to --server"
         )))),
         None => Ok(()),

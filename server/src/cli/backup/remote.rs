@@ -6,6 +6,9 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 use http_body_util::BodyExt;
 use hyper::{Method, StatusCode};
+use knot_api::backup::{RestoreOutcome, RestoreRequest, SavedDocument};
+use knot_api::build;
+use knot_api::status::Pong;
 use knot_domain::accounts::OWN_COLLECTIONS;
 use knot_domain::backup::BackupReader;
 use knot_engine::documents::{DocumentId, Scope};
@@ -18,8 +21,8 @@ use super::files::{failure, next_document, value_of};
 use crate::cli::client::{Ask, Client, ClientArgs, ClientError};
 use crate::cli::connect::Answer;
 use crate::cli::error::CliError;
-use crate::cli::output::{print, printable, text};
-use crate::cli::people::{get, rows};
+use crate::cli::output::{print, printable};
+use crate::cli::typed::{get, receive, request};
 
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(120);
 const ENVELOPE_BYTES: usize = r#"{"documents":[]}"#.len();
@@ -37,7 +40,7 @@ impl Remote {
     pub(super) fn new(args: &ClientArgs) -> Result<Self, CliError> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failure)?;
         let client = Client::from_args(args)?;
-        let zone = text(&runtime.block_on(get(&client, "/api/ping"))?, "zone");
+        let zone = printable(&runtime.block_on(get::<Pong>(&client, "/api/ping"))?.zone);
         Ok(Self { client: client.pinned(), zone, runtime, as_json: args.json })
     }
 
@@ -62,10 +65,6 @@ impl Remote {
         let (batch, records) = (Vec::new(), Vec::new());
         Upload { remote: self, is_dry_run, batch, batch_bytes: 0, records, totals: Totals::default() }
     }
-
-    fn ask(&self, ask: Ask) -> Result<Value, ClientError> {
-        Ok(self.runtime.block_on(self.client.ask(ask))?.body)
-    }
 }
 
 struct Download<'a> {
@@ -89,10 +88,10 @@ impl Read for Download<'_> {
 pub(super) struct Upload<'a> {
     remote: &'a Remote,
     is_dry_run: bool,
-    batch: Vec<String>,
+    batch: Vec<SavedDocument>,
     batch_bytes: usize,
     /// System records go last, because they can end the caller's access.
-    records: Vec<String>,
+    records: Vec<SizedDocument>,
     totals: Totals,
 }
 
@@ -111,12 +110,12 @@ impl Upload<'_> {
     pub(super) fn push(&mut self, id: &DocumentId, value: Option<&Value>) -> Result<(), CliError> {
         self.totals.writes += u64::from(value.is_some());
         self.totals.deletes += u64::from(value.is_none());
-        match encode(id, value) {
+        match SizedDocument::new(id, value) {
             Err(error) => self.report_failure(&format!("{id}: {error}")),
             Ok(_) if self.is_dry_run && self.remote.as_json => {}
             Ok(_) if self.is_dry_run => print(format_args!("{} {id}", value.map_or("delete", |_| "write")))?,
             Ok(item) if id.collection().starts_with(OWN_COLLECTIONS) => self.records.push(item),
-            Ok(item) if item.len() > BATCH_BYTES_MAX => self.send_large(id, item)?,
+            Ok(item) if item.bytes > BATCH_BYTES_MAX => self.send_large(id, item)?,
             Ok(item) => self.add(item)?,
         }
         Ok(())
@@ -167,19 +166,19 @@ impl Upload<'_> {
         if failed == 0 { Ok(()) } else { Err(failure(format!("{failed} failed; it is safe to repeat the command"))) }
     }
 
-    fn add(&mut self, item: String) -> Result<(), CliError> {
-        if self.batch.len() == RESTORES_MAX || self.batch_bytes + item.len() > BATCH_BYTES_MAX {
+    fn add(&mut self, item: SizedDocument) -> Result<(), CliError> {
+        if self.batch.len() == RESTORES_MAX || self.batch_bytes + item.bytes > BATCH_BYTES_MAX {
             self.flush()?;
         }
-        self.batch_bytes += item.len() + 1;
-        self.batch.push(item);
+        self.batch_bytes += item.bytes + 1;
+        self.batch.push(item.document);
         Ok(())
     }
 
     /// Earlier releases refuse the request. That must not stop the other documents.
-    fn send_large(&mut self, id: &DocumentId, item: String) -> Result<(), CliError> {
+    fn send_large(&mut self, id: &DocumentId, item: SizedDocument) -> Result<(), CliError> {
         self.flush()?;
-        match self.send(&[item]) {
+        match self.send(vec![item.document], item.bytes) {
             Err(ClientError::Refused {
                 status: StatusCode::PAYLOAD_TOO_LARGE | StatusCode::BAD_REQUEST,
                 error,
@@ -197,18 +196,18 @@ impl Upload<'_> {
             return Ok(());
         }
         let batch = std::mem::take(&mut self.batch);
-        self.batch_bytes = 0;
-        self.send(&batch).map_err(|error| self.report_stop(error))
+        let bytes = std::mem::take(&mut self.batch_bytes);
+        self.send(batch, bytes).map_err(|error| self.report_stop(error))
     }
 
-    fn send(&mut self, items: &[String]) -> Result<(), ClientError> {
-        let body = format!(r#"{{"documents":[{}]}}"#, items.join(","));
-        let timeout = SILENCE_TIMEOUT + BODY_TIMEOUT * u32::try_from(body.len() / BODY_BYTES_MAX).unwrap_or_default();
-        let ask = Ask::new(Method::POST, "/api/restore".to_owned()).body("application/json", body);
-        let outcome = self.remote.ask(ask.waiting(timeout))?;
-        self.totals.changed += outcome["changed"].as_u64().unwrap_or_default();
-        rows(&outcome, "failed").iter().filter_map(Value::as_str).for_each(|why| self.report_failure(why));
-        rows(&outcome, "skipped").iter().filter_map(Value::as_str).for_each(|token| self.report_revoked(token));
+    /// `bytes` is the size of `documents` as JSON.
+    fn send(&mut self, documents: Vec<SavedDocument>, bytes: usize) -> Result<(), ClientError> {
+        let timeout = SILENCE_TIMEOUT + BODY_TIMEOUT * u32::try_from(bytes / BODY_BYTES_MAX).unwrap_or_default();
+        let ask = request(Method::POST, "/api/restore", &build!(RestoreRequest { documents }))?.waiting(timeout);
+        let outcome = self.remote.runtime.block_on(receive::<RestoreOutcome>(&self.remote.client, ask))?;
+        self.totals.changed += outcome.changed as u64;
+        outcome.failed.iter().for_each(|why| self.report_failure(why));
+        outcome.skipped.iter().for_each(|token| self.report_revoked(token));
         Ok(())
     }
 
@@ -228,11 +227,26 @@ impl Upload<'_> {
     }
 }
 
-pub(super) fn encode(id: &DocumentId, value: Option<&Value>) -> Result<String, String> {
-    let mut item = json!({"collection": id.collection(), "key": id.key(), "value": value, "delete": value.is_none()});
-    if let Scope::Zone(zone) = id.scope() {
-        item["zone"] = json!(zone);
+/// A document of a request, and its size as JSON.
+pub(super) struct SizedDocument {
+    document: SavedDocument,
+    bytes: usize,
+}
+
+impl SizedDocument {
+    /// `None` deletes. Fails if no request can carry the value.
+    pub(super) fn new(id: &DocumentId, value: Option<&Value>) -> Result<Self, String> {
+        let zone = match id.scope() {
+            Scope::Global => None,
+            Scope::Zone(zone) => Some(zone.to_string()),
+        };
+        let value = value.map(|value| value.as_object().cloned().ok_or("not a JSON object")).transpose()?;
+        let (collection, key) = (id.collection().to_owned(), id.key().to_owned());
+        let document = build!(SavedDocument { zone, collection, key, delete: value.is_none(), value });
+        let bytes = serde_json::to_vec(&document).map_err(|error| error.to_string())?.len();
+        if bytes > DOCUMENT_TEXT_BYTES_MAX - ENVELOPE_BYTES {
+            return Err(format!("larger than one request of {DOCUMENT_TEXT_BYTES_MAX} bytes"));
+        }
+        Ok(Self { document, bytes })
     }
-    let item = Some(item.to_string()).filter(|item| item.len() <= DOCUMENT_TEXT_BYTES_MAX - ENVELOPE_BYTES);
-    item.ok_or_else(|| format!("larger than one request of {DOCUMENT_TEXT_BYTES_MAX} bytes"))
 }

@@ -15,7 +15,7 @@ use serde_json::{Map, Value};
 
 use super::access::{Access, Consent};
 use super::files::{ensure_complete, failure, next_document, read_from, value_of, warn_of_other_zones, write_to};
-use super::remote::{Remote, encode};
+use super::remote::{Remote, SizedDocument};
 use crate::cli::client::ClientArgs;
 use crate::cli::error::CliError;
 use crate::cli::output::printable;
@@ -188,7 +188,7 @@ pub(super) fn check_writable(id: &DocumentId, value: &Value) -> Result<(), Strin
         trial => trial.map(drop),
     };
     checked.map_err(|error| error.to_string())?;
-    encode(id, Some(value)).map(drop)
+    SizedDocument::new(id, Some(value)).map(drop)
 }
 
 #[derive(Default)]

@@ -5,12 +5,14 @@ use std::io::Read;
 
 use clap::Subcommand;
 use hyper::Method;
+use knot_api::cluster::MemberList;
+use knot_api::status::{ReloadOutcome, ServerStatus};
 use serde_json::{Value, json};
 
-use super::elements;
 use crate::cli::client::{Ask, Client, ClientArgs};
 use crate::cli::error::CliError;
-use crate::cli::output::{print, print_table, table, text};
+use crate::cli::output::{or_dash, print, print_table, table};
+use crate::cli::typed::{get, receive};
 use crate::config::{KeyChange, KeyRing, change_keys};
 use crate::genkey::generate_key;
 
@@ -89,11 +91,11 @@ fn read_key() -> Result<String, CliError> {
 
 /// Peer names by key id.
 async fn in_use(client: &Client) -> Result<BTreeMap<String, Vec<String>>, CliError> {
-    let members = client.ask(Ask::new(Method::GET, "/api/cluster".to_owned())).await?.body;
+    let members = get::<MemberList>(client, "/api/cluster").await?;
     let mut users: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for row in elements(&members, "data") {
-        if let Some(key) = row.get("key").and_then(Value::as_str) {
-            users.entry(key.to_owned()).or_default().push(text(row, "name"));
+    for member in &members.data {
+        if let Some(key) = &member.key {
+            users.entry(key.clone()).or_default().push(or_dash(member.name.as_deref()));
         }
     }
     Ok(users)
@@ -101,9 +103,9 @@ async fn in_use(client: &Client) -> Result<BTreeMap<String, Vec<String>>, CliErr
 
 async fn list(args: &ClientArgs) -> Result<(), CliError> {
     let client = Client::from_args(args)?;
-    let status = client.ask(Ask::new(Method::GET, "/api/cluster/status".to_owned())).await?.body;
+    let status = get::<ServerStatus>(&client, "/api/cluster/status").await?;
     let users = in_use(&client).await?;
-    let held = elements(&status, "keys").iter().filter_map(Value::as_str);
+    let held = status.keys.iter().map(String::as_str);
     let users_of = |id: &str| users.get(id).cloned().unwrap_or_default();
     if args.json {
         let rows: Vec<Value> = held.map(|id| json!({"id": id, "in_use_with": users_of(id)})).collect();
@@ -122,10 +124,9 @@ async fn ensure_unused(args: &ClientArgs, id: &str) -> Result<(), CliError> {
     let client = Client::from_args(args)?;
     let users = in_use(&client).await?;
     let Some(users) = users.get(id) else { return Ok(()) };
-    let status = client.ask(Ask::new(Method::GET, "/api/cluster/status".to_owned())).await?.body;
-    let held: Vec<&str> = elements(&status, "keys").iter().filter_map(Value::as_str).collect();
+    let status = get::<ServerStatus>(&client, "/api/cluster/status").await?;
     let names = users.join(", ");
-    let advice = match held[..] {
+    let advice = match &status.keys[..] {
         [first, ..] if first != id => format!(
             "{first} is primary here but not on those servers; run `knot cluster keys promote {first}` there, and restart servers of an earlier release. --force closes these streams"
         ),
@@ -142,14 +143,13 @@ async fn change(args: &ClientArgs, change: KeyChange, new: Option<String>) -> Re
     let wanted: Vec<String> = changed.keys.iter().map(|key| key.id().to_string()).collect();
     let reloaded = async {
         let client = Client::from_args(args)?;
-        let answer = client.ask(Ask::new(Method::POST, "/api/reload".to_owned())).await?.body;
-        let held: Vec<&str> = elements(&answer, "keys").iter().filter_map(Value::as_str).collect();
-        if held == wanted {
+        let answer = receive::<ReloadOutcome>(&client, Ask::new(Method::POST, "/api/reload".to_owned())).await?;
+        if answer.keys == wanted {
             Ok(())
         } else {
             let what = format!(
                 "it has the keys {} after reloading, so it reads a different configuration file",
-                held.join(", ")
+                answer.keys.join(", ")
             );
             Err(client.malformed(what))
         }

@@ -2,12 +2,17 @@
 
 use clap::Subcommand;
 use hyper::Method;
+use knot_api::build;
+use knot_api::quarantine::{DropOutcome, QuarantineList, QuarantinedChange, ReleaseOutcome, ReviewRequest};
+use knot_engine::Wall;
+use knot_http::api::rfc3339;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::elements;
-use crate::cli::client::{Ask, Client, ClientArgs};
+use crate::cli::client::{Client, ClientArgs};
 use crate::cli::error::CliError;
-use crate::cli::output::{number, print, print_table, shortened, table, text, time};
+use crate::cli::output::{number, or_dash, print, print_table, printable, shortened, table};
+use crate::cli::typed::{Received, get, send};
 
 /// Quarantine operations.
 #[derive(Debug, Subcommand)]
@@ -74,110 +79,114 @@ pub(super) async fn run(command: QuarantineCommand) -> Result<(), CliError> {
     match command {
         QuarantineCommand::List { client } => list(&client).await,
         QuarantineCommand::Show { hash, client } => show(&hash, &client).await,
-        QuarantineCommand::Release { document, change, client } => release(&document, change, &client).await,
+        QuarantineCommand::Release { document, change, client } => release(document, change, &client).await,
         QuarantineCommand::Drop { yes: false, .. } => {
             Err(CliError::Usage("add --yes to drop the change; see --help for the effects".to_owned()))
         }
-        QuarantineCommand::Drop { document, change, yes: true, client } => {
-            drop_change(&document, &change, &client).await
-        }
+        QuarantineCommand::Drop { document, change, yes: true, client } => drop_change(document, change, &client).await,
     }
 }
 
-async fn ask(client: &ClientArgs) -> Result<Value, CliError> {
-    Ok(Client::from_args(client)?.ask(Ask::new(Method::GET, "/api/cluster/quarantine".to_owned())).await?.body)
+async fn fetch(args: &ClientArgs) -> Result<Received<QuarantineList<Received<QuarantinedChange>>>, CliError> {
+    Ok(get(&Client::from_args(args)?, "/api/cluster/quarantine").await?)
 }
 
-fn author(row: &Value) -> String {
-    let name = row.get("by").and_then(Value::as_str);
-    name.map_or_else(|| shortened(&text(row, "node"), 12), |_| text(row, "by"))
+fn abbreviated(hash: &str) -> String {
+    shortened(&printable(hash), 12)
 }
 
 async fn list(args: &ClientArgs) -> Result<(), CliError> {
-    let answer = ask(args).await?;
+    let quarantine = fetch(args).await?;
     if args.json {
-        return print(answer);
+        return print(quarantine.json());
     }
-    let rows = elements(&answer, "data");
     let mut shown = table(&["HASH", "DOCUMENT", "BY", "TIME", "BYTES", "WHY"]);
-    for row in rows {
+    for change in &quarantine.data {
         shown.add_row(vec![
-            shortened(&text(row, "hash"), 12).into(),
-            text(row, "document").into(),
-            author(row).into(),
-            time(row).into(),
-            number(text(row, "bytes")),
-            text(row, "quarantine").into(),
+            abbreviated(&change.hash).into(),
+            printable(&change.document).into(),
+            change.by.as_deref().map_or_else(|| abbreviated(&change.node), printable).into(),
+            rfc3339(Wall(change.time)).into(),
+            number(change.bytes.to_string()),
+            or_dash(change.quarantine.as_deref()).into(),
         ]);
     }
     print_table(shown)?;
-    let listed = rows.len() as u64;
-    let total = answer.get("total").and_then(Value::as_u64).unwrap_or(listed);
-    if total > listed { print(format_args!("and {} more", total - listed)) } else { Ok(()) }
+    let unlisted = quarantine.total.saturating_sub(quarantine.data.len() as u64);
+    if unlisted > 0 { print(format_args!("and {unlisted} more")) } else { Ok(()) }
 }
 
 async fn show(hash: &str, args: &ClientArgs) -> Result<(), CliError> {
-    let answer = ask(args).await?;
+    let quarantine = fetch(args).await?;
     // The list abbreviates hashes with dots.
     let hash = hash.trim_end_matches('.');
-    let is_match = |row: &&Value| row.get("hash").and_then(Value::as_str).is_some_and(|known| known.starts_with(hash));
-    let found: Vec<&Value> = elements(&answer, "data").iter().filter(is_match).collect();
+    let found: Vec<_> = quarantine.data.iter().filter(|change| change.hash.starts_with(hash)).collect();
     if found.is_empty() {
         return Err(CliError::Usage(format!(
             "no change in quarantine has a hash that begins with {hash}; see `knot cluster quarantine list`"
         )));
     }
     if args.json {
+        let found: Vec<&Value> = found.into_iter().map(Received::json).collect();
         return print(json!({ "data": found }));
     }
-    for (at, row) in found.into_iter().enumerate() {
+    for (at, change) in found.into_iter().enumerate() {
         if at > 0 {
             print("")?;
         }
+        let rows = [
+            ["time", &rfc3339(Wall(change.time))],
+            ["hash", &change.hash],
+            ["document", &change.document],
+            ["quarantine", &or_dash(change.quarantine.as_deref())],
+            ["by", &or_dash(change.by.as_deref())],
+            ["node", &change.node],
+            ["actor", &change.actor],
+            ["seq", &change.seq.to_string()],
+            ["kind", &change.kind],
+            ["bytes", &change.bytes.to_string()],
+        ];
         let mut shown = table(&[]);
-        shown.add_row(["time".to_owned(), time(row)]);
-        for name in ["hash", "document", "quarantine", "by", "node", "actor", "seq", "kind", "bytes"] {
-            shown.add_row([name.to_owned(), text(row, name)]);
-        }
+        shown.add_rows(rows.map(|row| row.map(printable)));
         print_table(shown)?;
     }
     Ok(())
 }
 
-async fn post(path: &str, document: &str, change: Option<String>, client: &ClientArgs) -> Result<Value, CliError> {
+async fn review<T: DeserializeOwned>(
+    path: &str,
+    document: String,
+    change: Option<String>,
+    args: &ClientArgs,
+) -> Result<Received<T>, CliError> {
     let change = change.map(|change| change.trim_end_matches('.').to_owned());
-    let body = match change {
-        Some(change) => json!({ "document": document, "change": change }),
-        None => json!({ "document": document }),
-    };
-    let ask = Ask::new(Method::POST, path.to_owned()).body("application/json", body.to_string());
-    Ok(Client::for_one_server(client)?.ask(ask).await?.body)
+    Ok(send(&Client::for_one_server(args)?, Method::POST, path, &build!(ReviewRequest { document, change })).await?)
 }
 
-async fn release(document: &str, change: Option<String>, args: &ClientArgs) -> Result<(), CliError> {
-    let answer = post("/api/cluster/quarantine/release", document, change, args).await?;
+async fn release(document: String, change: Option<String>, args: &ClientArgs) -> Result<(), CliError> {
+    let answer = review::<ReleaseOutcome>("/api/cluster/quarantine/release", document, change, args).await?;
     if args.json {
-        return print(answer);
+        return print(answer.json());
     }
-    let rows = elements(&answer, "data");
-    if rows.is_empty() {
-        return print(format_args!("{} has no change in quarantine", text(&answer, "document")));
+    if answer.data.is_empty() {
+        return print(format_args!("{} has no change in quarantine", printable(&answer.document)));
     }
     let mut shown = table(&["HASH", "OUTCOME"]);
-    for row in rows {
-        let refused = row.get("quarantine").and_then(Value::as_str).is_some();
-        let outcome =
-            if refused { format!("still refused: {}", text(row, "quarantine")) } else { "applied".to_owned() };
-        shown.add_row([shortened(&text(row, "hash"), 12), outcome]);
+    for change in &answer.data {
+        let outcome = match &change.quarantine {
+            Some(why) => format!("still refused: {}", printable(why)),
+            None => "applied".to_owned(),
+        };
+        shown.add_row([abbreviated(&change.hash), outcome]);
     }
     print_table(shown)
 }
 
-async fn drop_change(document: &str, change: &str, args: &ClientArgs) -> Result<(), CliError> {
-    let answer = post("/api/cluster/quarantine/drop", document, Some(change.to_owned()), args).await?;
-    if args.json {
-        return print(answer);
-    }
-    let (hash, document) = (text(&answer, "hash"), text(&answer, "document"));
-    print(format_args!("{hash} of {document} is dropped here; other servers list it until it is dropped there too"))
+async fn drop_change(document: String, change: String, args: &ClientArgs) -> Result<(), CliError> {
+    let answer = review::<DropOutcome>("/api/cluster/quarantine/drop", document, Some(change), args).await?;
+    let (hash, document) = (printable(&answer.hash), printable(&answer.document));
+    answer.print_or(
+        args,
+        format_args!("{hash} of {document} is dropped here; other servers list it until it is dropped there too"),
+    )
 }

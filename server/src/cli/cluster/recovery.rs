@@ -4,13 +4,15 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use hyper::Method;
+use knot_api::Success;
+use knot_api::recovery::{DamagedEntry, EntryPage, ResolvedEntries, ResolvedEntry, UnplacedEntry, UnplacedValue};
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::elements;
 use crate::cli::client::{Ask, Client, ClientArgs};
 use crate::cli::error::CliError;
-use crate::cli::output::{print, print_pretty, print_table, printable, table, text};
-use crate::cli::people::get;
+use crate::cli::output::{or_dash, print, print_pretty, print_table, printable, table};
+use crate::cli::typed::{Received, get, receive};
 
 #[derive(Debug, Subcommand)]
 pub(in crate::cli) enum UnplacedCommand {
@@ -70,7 +72,14 @@ pub(in crate::cli) struct Dismissal {
     client: ClientArgs,
 }
 
-const UNPLACED: &str = "/api/cluster/unplaced";
+/// The lists whose entries an operator applies or dismisses by number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::cli) enum EntryList {
+    Unplaced,
+    Damaged,
+    Refused,
+}
+
 /// The server syncs its disk for each entry that it applies.
 const ALL_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -95,88 +104,123 @@ impl ConfirmedSelection {
     }
 }
 
-impl Selection {
-    /// `list` is the path of the entries.
-    pub(in crate::cli) async fn apply(&self, client: &Client, list: &str) -> Result<(), CliError> {
-        if self.all {
-            return resolve_all("applied", Ask::new(Method::POST, format!("{list}/apply")), client, &self.client).await;
+impl EntryList {
+    pub(in crate::cli) fn path(self) -> &'static str {
+        match self {
+            Self::Unplaced => "/api/cluster/unplaced",
+            Self::Damaged => "/api/cluster/damaged",
+            Self::Refused => "/api/leaf/refused",
         }
-        let ask = |number| Ask::new(Method::POST, format!("{list}/{number}/apply"));
-        resolve_each("applied", &self.numbers, ask, client, &self.client).await
+    }
+}
+
+impl Selection {
+    pub(in crate::cli) async fn apply(&self, client: &Client, list: EntryList) -> Result<(), CliError> {
+        let (path, args) = (list.path(), &self.client);
+        if self.all {
+            return resolve_all("applied", Ask::new(Method::POST, format!("{path}/apply")), client, args).await;
+        }
+        for number in &self.numbers {
+            let ask = Ask::new(Method::POST, format!("{path}/{number}/apply"));
+            resolve_one("applied", *number, ask, client, args).await?;
+        }
+        Ok(())
     }
 
-    pub(in crate::cli) async fn dismiss(&self, client: &Client, list: &str) -> Result<(), CliError> {
+    pub(in crate::cli) async fn dismiss(&self, client: &Client, list: EntryList) -> Result<(), CliError> {
+        let (path, args) = (list.path(), &self.client);
         if self.all {
-            return resolve_all("dismissed", Ask::new(Method::DELETE, list.to_owned()), client, &self.client).await;
+            return resolve_all("dismissed", Ask::new(Method::DELETE, path.to_owned()), client, args).await;
         }
-        let ask = |number| Ask::new(Method::DELETE, format!("{list}/{number}"));
-        resolve_each("dismissed", &self.numbers, ask, client, &self.client).await
+        for number in &self.numbers {
+            let ask = Ask::new(Method::DELETE, format!("{path}/{number}"));
+            if list == EntryList::Refused {
+                // A leaf does not name the document of a dismissed entry.
+                receive::<Success>(client, ask).await?.print_or(args, format_args!("dismissed {number}"))?;
+            } else {
+                resolve_one("dismissed", *number, ask, client, args).await?;
+            }
+        }
+        Ok(())
     }
 }
 
 pub(super) async fn unplaced(command: UnplacedCommand) -> Result<(), CliError> {
     match command {
         UnplacedCommand::List(client) => {
-            list("unplaced", &["NUMBER", "DOCUMENT", "MODIFIED", "FIELDS", "EXPLANATION"], &client).await
+            let header = ["NUMBER", "DOCUMENT", "MODIFIED", "FIELDS", "EXPLANATION"];
+            list("unplaced", header, unplaced_row, &client).await
         }
         UnplacedCommand::Show { number, client } => show(number, &client).await,
         UnplacedCommand::Apply(selection) => {
-            selection.apply(&Client::for_one_server(&selection.client)?, UNPLACED).await
+            selection.apply(&Client::for_one_server(&selection.client)?, EntryList::Unplaced).await
         }
         UnplacedCommand::Dismiss(args) => {
             let selection = args.into_selection()?;
-            selection.dismiss(&Client::for_one_server(&selection.client)?, UNPLACED).await
+            selection.dismiss(&Client::for_one_server(&selection.client)?, EntryList::Unplaced).await
         }
     }
 }
 
 pub(super) async fn damaged(command: DamagedCommand) -> Result<(), CliError> {
     match command {
-        DamagedCommand::List(client) => list("damaged", &["NUMBER", "DOCUMENT", "STATE", "CHANGES"], &client).await,
+        DamagedCommand::List(client) => {
+            list("damaged", ["NUMBER", "DOCUMENT", "STATE", "CHANGES"], damaged_row, &client).await
+        }
         DamagedCommand::Dismiss(Dismissal { numbers, yes, client }) => {
             ensure_confirmed(yes)?;
             let selection = Selection { numbers, all: false, client };
-            selection.dismiss(&Client::for_one_server(&selection.client)?, "/api/cluster/damaged").await
+            selection.dismiss(&Client::for_one_server(&selection.client)?, EntryList::Damaged).await
         }
     }
 }
 
-async fn list(name: &str, columns: &[&str], args: &ClientArgs) -> Result<(), CliError> {
+async fn list<T: DeserializeOwned + Clone + Default, const N: usize>(
+    name: &str,
+    header: [&str; N],
+    row: fn(&T) -> [String; N],
+    args: &ClientArgs,
+) -> Result<(), CliError> {
     let client = Client::from_args(args)?;
-    let (mut rows, mut next) = (Vec::new(), Some(0));
+    let (mut entries, mut next) = (Vec::new(), Some(0));
     while let Some(after) = next {
-        let page = get(&client, &format!("/api/cluster/{name}?after={after}")).await?;
-        rows.extend_from_slice(elements(&page, "data"));
-        next = page.get("next").and_then(Value::as_u64).filter(|next| *next > after);
+        let page = get::<EntryPage<Received<T>>>(&client, &format!("/api/cluster/{name}?after={after}")).await?;
+        entries.extend_from_slice(&page.data);
+        next = page.next.filter(|next| *next > after);
     }
     if args.json {
-        return print(json!({"data": rows}));
+        let entries: Vec<&Value> = entries.iter().map(Received::json).collect();
+        return print(json!({"data": entries}));
     }
-    if rows.is_empty() {
+    if entries.is_empty() {
         return print(format_args!("nothing is {name} on this server"));
     }
-    let mut shown = table(columns);
-    for row in &rows {
-        shown.add_row(columns.iter().map(|column| cell(row, &column.to_ascii_lowercase())));
-    }
+    let mut shown = table(&header);
+    shown.add_rows(entries.iter().map(|entry| row(entry)));
     print_table(shown)
 }
 
-fn cell(row: &Value, field: &str) -> String {
-    match row.get(field).and_then(Value::as_array) {
-        Some(pointers) if pointers.is_empty() => "all".to_owned(),
-        Some(pointers) => printable(&pointers.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(" ")),
-        None => text(row, field),
-    }
+fn unplaced_row(entry: &UnplacedEntry) -> [String; 5] {
+    let fields = match entry.fields.as_deref() {
+        None => "-".to_owned(),
+        Some([]) => "all".to_owned(),
+        Some(pointers) => pointers.join(" "),
+    };
+    [&entry.number.to_string(), &entry.document, &entry.modified, &fields, &entry.explanation]
+        .map(|cell| printable(cell))
+}
+
+fn damaged_row(entry: &DamagedEntry) -> [String; 4] {
+    [entry.number.to_string(), or_dash(entry.document.as_deref()), printable(&entry.state), entry.changes.to_string()]
 }
 
 async fn show(number: u64, args: &ClientArgs) -> Result<(), CliError> {
-    let entry = get(&Client::from_args(args)?, &format!("/api/cluster/unplaced/{number}")).await?;
+    let edit = get::<UnplacedValue>(&Client::from_args(args)?, &format!("/api/cluster/unplaced/{number}")).await?;
     if args.json {
-        return print(entry);
+        return print(edit.json());
     }
-    eprintln!("{}: {}", text(&entry, "document"), text(&entry, "explanation"));
-    match entry.get("value").filter(|value| !value.is_null()) {
+    eprintln!("{}: {}", printable(&edit.entry.document), printable(&edit.entry.explanation));
+    match &edit.value {
         Some(value) => print_pretty(value),
         None => {
             eprintln!("the edit deleted the document, so it has no value");
@@ -189,39 +233,19 @@ fn ensure_confirmed(yes: bool) -> Result<(), CliError> {
     if yes { Ok(()) } else { Err(CliError::Usage("dismissing cannot be undone: add --yes to confirm".to_owned())) }
 }
 
-async fn resolve_each(
-    did: &str,
-    numbers: &[u64],
-    ask: impl Fn(u64) -> Ask,
-    client: &Client,
-    args: &ClientArgs,
-) -> Result<(), CliError> {
-    for number in numbers {
-        let answer = client.ask(ask(*number)).await?.body;
-        if args.json {
-            print(answer)?;
-        } else {
-            // A leaf does not name the document of a dismissed entry.
-            let document = answer.get("document").map(|_| format!(": {}", text(&answer, "document")));
-            print(format_args!("{did} {number}{}", document.unwrap_or_default()))?;
-        }
-    }
-    Ok(())
+async fn resolve_one(did: &str, number: u64, ask: Ask, client: &Client, args: &ClientArgs) -> Result<(), CliError> {
+    let answer = receive::<ResolvedEntry>(client, ask).await?;
+    answer.print_or(args, format_args!("{did} {number}: {}", or_dash(answer.document.as_deref())))
 }
 
 async fn resolve_all(did: &str, ask: Ask, client: &Client, args: &ClientArgs) -> Result<(), CliError> {
-    let answer = client.ask(ask.waiting(ALL_TIMEOUT)).await?.body;
-    for entry in elements(&answer, "errors") {
-        let [number, document, error] = ["number", "document", "error"].map(|name| text(entry, name));
-        eprintln!("skipped {number}: {document}: {error}");
+    let answer = receive::<ResolvedEntries>(client, ask.waiting(ALL_TIMEOUT)).await?;
+    for entry in &answer.errors {
+        eprintln!("skipped {}: {}: {}", entry.number, printable(&entry.document), printable(&entry.error));
     }
-    if args.json {
-        print(&answer)?;
-    } else {
-        print(format_args!("{} {did}", text(&answer, "resolved")))?;
-    }
-    match answer["skipped"].as_u64() {
-        Some(skipped @ 1..) => Err(CliError::NotSo(format!("{skipped} skipped and still listed"))),
-        Some(0) | None => Ok(()),
+    answer.print_or(args, format_args!("{} {did}", answer.resolved))?;
+    match answer.skipped {
+        0 => Ok(()),
+        skipped => Err(CliError::NotSo(format!("{skipped} skipped and still listed"))),
     }
 }

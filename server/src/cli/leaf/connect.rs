@@ -11,20 +11,26 @@ use clap::Args;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use hyper::{Method, Request};
+use knot_api::auth::{LoggedIn, PasswordLogin};
+use knot_api::tokens::{TokenCreated, TokenRequest};
+use knot_api::{Success, build};
 use knot_domain::accounts::{Secret, TOKEN_NAME_BYTES_MAX};
 use knot_domain::leaves::{self, Problem};
 use knot_node::net::{BoxedNetwork, OsNetwork};
 use knot_node::storage::{write_private, write_whole};
 use knot_node::websocket::{Dialer, OriginUrl};
-use serde_json::{Value, json};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
 use tokio::time::timeout;
 use toml_edit::{Array, DocumentMut, Item, Table, value};
 
 use crate::cli::client::ClientError;
 use crate::cli::connect::{Connection, Endpoint};
 use crate::cli::error::CliError;
-use crate::cli::output::{print, printable, text};
+use crate::cli::output::{or_dash, print, printable};
 use crate::cli::password::PasswordArgs;
+use crate::cli::typed::{NoFields, encode};
 use crate::config::{Config, FILE_NAME, candidates, host_name};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -104,6 +110,13 @@ struct LeafSetup<'a> {
     draft: DocumentMut,
 }
 
+/// The body of a failed request. A proxy's may lack both fields.
+#[derive(Deserialize)]
+struct OriginError {
+    error: Option<String>,
+    hint: Option<String>,
+}
+
 impl LeafSetup<'_> {
     /// Ends its session, and revokes the token if the setup fails.
     async fn with_new_token(&self, args: &ConnectArgs, leaf: &str) -> Result<String, CliError> {
@@ -112,23 +125,23 @@ impl LeafSetup<'_> {
         probe.map_err(|_| timed_out())?.map_err(Problem::from)?;
         let user = args.user.clone().map_or_else(ask_user, Ok)?;
         let password = args.password.ask(&format!("Password for {user} at {}: ", self.url))?;
-        let login = json!({"email": user, "password": password.reveal()});
-        let session = text(&self.request(Method::POST, "/api/auth", None, login).await?, "token");
-        let session = Some(session.as_str());
+        let login = build!(PasswordLogin { email: user, password });
+        let login: LoggedIn = self.request(Method::POST, "/api/auth", None, &login).await?;
+        let session = Some(login.token.reveal());
         let outcome = async {
             let mut name = format!("Leaf {leaf}");
             name.truncate(name.floor_char_boundary(TOKEN_NAME_BYTES_MAX));
-            let wanted = json!({"name": name, "scopes": ["leaf"]});
-            let created = self.request(Method::POST, "/api/tokens", session, wanted).await?;
-            let saved = self.check_and_save(&text(&created, "token")).await;
+            let wanted = build!(TokenRequest { name, scopes: ["leaf".to_owned()].into() });
+            let created: TokenCreated = self.request(Method::POST, "/api/tokens", session, &wanted).await?;
+            let saved = self.check_and_save(created.token.reveal()).await;
             if saved.is_err() {
-                let path = format!("/api/tokens/{}", text(&created, "token_id"));
-                let _ = self.request(Method::DELETE, &path, session, json!({})).await;
+                let path = format!("/api/tokens/{}", created.token_id);
+                let _ = self.request::<Success>(Method::DELETE, &path, session, &NoFields {}).await;
             }
             saved
         }
         .await;
-        let _ = self.request(Method::POST, "/api/auth/logout", session, json!({})).await;
+        let _ = self.request::<Success>(Method::POST, "/api/auth/logout", session, &NoFields {}).await;
         outcome
     }
 
@@ -142,7 +155,13 @@ impl LeafSetup<'_> {
         Ok(username)
     }
 
-    async fn request(&self, method: Method, path: &str, session: Option<&str>, body: Value) -> Result<Value, CliError> {
+    async fn request<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &str,
+        session: Option<&str>,
+        body: &impl Serialize,
+    ) -> Result<T, CliError> {
         let (url, prefix) = (self.url.to_string(), &self.url.at.prefix);
         let endpoint = Endpoint::parse(url.strip_suffix(prefix.as_str()).unwrap_or(&url))?;
         let mut request = Request::builder().method(method).uri(format!("{prefix}{path}"));
@@ -150,18 +169,20 @@ impl LeafSetup<'_> {
         if let Some(session) = session {
             request = request.header(AUTHORIZATION, format!("Bearer {session}"));
         }
-        let request = request.body(Full::from(body.to_string())).map_err(|_| ClientError::Unsendable("the request"))?;
+        let request = request.body(Full::from(encode(body)?)).map_err(|_| ClientError::Unsendable("the request"))?;
         let exchange = Box::pin(async {
             let stream = self.dialer.connect_origin(&OsNetwork, self.url).await.map_err(Problem::from)?;
             let answer = Connection::over(&endpoint, stream).await?.send(&endpoint, request, TIMEOUT).await?;
             let status = answer.head.status;
             let body = Limited::new(answer.body, RESPONSE_BYTES_MAX).collect().await.ok();
-            let body = body.and_then(|body| serde_json::from_slice::<Value>(&body.to_bytes()).ok());
-            let body = body.ok_or_else(|| Problem::NotKnot(format!("HTTP {status} without JSON")))?;
+            let body = body.map(|body| body.to_bytes()).unwrap_or_default();
+            let not_knot = |_| Problem::NotKnot(format!("HTTP {status} without JSON"));
             if status.is_success() {
-                return Ok(body);
+                return Ok(serde_json::from_slice(&body).map_err(not_knot)?);
             }
-            Err(ClientError::Refused { status, error: text(&body, "error"), hint: Some(text(&body, "hint")) }.into())
+            let OriginError { error, hint } = serde_json::from_slice(&body).map_err(not_knot)?;
+            let (error, hint) = (or_dash(error.as_deref()), hint.as_deref().map(printable));
+            Err(ClientError::Refused { status, error, hint }.into())
         });
         timeout(TIMEOUT, exchange).await.map_err(|_| timed_out())?
     }

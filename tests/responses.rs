@@ -199,3 +199,12 @@ fn a_response_of_the_wrong_type_is_an_error() {
     let (code, output) = later_server(&[&json!({"data": "none"})]).try_run("cluster members");
     assert!(code == 1 && output.contains("does not answer like a knot server"), "{output}");
 }
+
+#[test]
+fn the_status_has_its_released_names_beside_the_new_ones() {
+    let operator = later_server(&[&json!({"disk_full": true}), &json!({"data": []})]);
+    let status: Value = serde_json::from_str(&operator.try_run("status --json").1).unwrap();
+    assert_eq!([&status["healthy"], &status["well"]], [false; 2]);
+    let finding = &status["findings"][0];
+    assert_eq!([&finding["message"], &finding["says"]], ["the disk is full: this server rejects writes"; 2]);
+}

@@ -39,10 +39,12 @@ pub(super) async fn run(args: &ClientArgs) -> Result<bool, CliError> {
     let findings = findings(&status, &members);
     let is_healthy = findings.is_empty();
     if args.json {
-        let findings: Vec<Value> =
-            findings.iter().map(|found| json!({"says": found.message, "next": found.next})).collect();
+        // `says` and `well` are the released names of `message` and `healthy`.
+        let finding =
+            |found: &StatusFinding| json!({"message": found.message, "says": found.message, "next": found.next});
+        let findings: Vec<Value> = findings.iter().map(finding).collect();
         print(json!({
-            "well": is_healthy, "url": client.url(), "findings": findings,
+            "healthy": is_healthy, "well": is_healthy, "url": client.url(), "findings": findings,
             "status": status.json(), "members": members.json(),
         }))?;
         return Ok(is_healthy);

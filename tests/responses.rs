@@ -208,3 +208,13 @@ fn the_status_has_its_released_names_beside_the_new_ones() {
     let finding = &status["findings"][0];
     assert_eq!([&finding["message"], &finding["says"]], ["the disk is full: this server rejects writes"; 2]);
 }
+
+#[test]
+fn a_network_check_with_an_unknown_cause_is_shown() {
+    let problem = json!({"cause": "cable_cut", "servers": [], "summary": "a cable is cut", "evidence": [], "remedy": "splice it"});
+    let report = json!({"format": 1, "verdict": "degraded", "pairs": [], "problems": [problem], "hops": 3});
+    let operator = later_server(&[&report, &report]);
+    let (code, output) = operator.try_run("netcheck");
+    assert!(code == 1 && output.starts_with("problem: a cable is cut\nnext: splice it\n"), "{output}");
+    assert_eq!(operator.try_run("netcheck --json"), (1, format!("{report}\n")));
+}

@@ -11,13 +11,14 @@ use knot_http::api::rfc3339;
 use knot_netcheck::{HOLD_MAX, Report, Verdict, with_progress};
 use knot_node::netcheck::{Depth, Selection};
 use knot_node::storage::NODE_KEY_FILE;
-use serde_json::json;
+use serde::Deserialize;
+use serde_json::{Value, json};
 
 use super::client::{Client, ClientArgs, ClientError};
 use super::error::CliError;
 use super::local::Local;
-use super::output::{print, print_streamed};
-use super::typed::{receive, request};
+use super::output::{print, print_streamed, printable};
+use super::typed::{Received, receive, request};
 use crate::config::Config;
 use crate::start::{preflight, wall};
 
@@ -53,6 +54,47 @@ pub(super) struct NetcheckArgs {
     client: ClientArgs,
 }
 
+/// A report in the forms that the command needs.
+struct RenderedReport {
+    verdict: Verdict,
+    json: Value,
+    text: String,
+}
+
+/// The part of a [`Report`] that decodes even if a later release has added causes.
+#[derive(Deserialize)]
+struct ReportOutline {
+    verdict: Verdict,
+    problems: Vec<ProblemOutline>,
+}
+
+#[derive(Deserialize)]
+struct ProblemOutline {
+    summary: String,
+    remedy: String,
+}
+
+impl RenderedReport {
+    fn local(report: &Report) -> Self {
+        Self { verdict: report.verdict, json: json!(report), text: report.to_string() }
+    }
+
+    fn received(outline: &Received<ReportOutline>) -> Self {
+        let text = Report::deserialize(outline.json()).map_or_else(|_| outline.text(), |report| report.to_string());
+        Self { verdict: outline.verdict, json: outline.json().clone(), text }
+    }
+}
+
+impl ReportOutline {
+    fn text(&self) -> String {
+        let describe = |problem: &ProblemOutline| {
+            format!("problem: {}\nnext: {}\n\n", printable(&problem.summary), printable(&problem.remedy))
+        };
+        let problems: String = self.problems.iter().map(describe).collect();
+        problems + "The server runs a later release. For the full report, upgrade this command or pass --json."
+    }
+}
+
 pub(super) async fn run(args: &NetcheckArgs) -> Result<(), CliError> {
     let progress = |line: &str| drop(writeln!(std::io::stderr(), "{line}"));
     let report = match with_progress(Box::pin(check(args)), progress).await {
@@ -86,19 +128,19 @@ async fn watch(args: &NetcheckArgs) -> Result<(), CliError> {
     }
 }
 
-fn show(args: &NetcheckArgs, report: &Report) -> Result<(), CliError> {
+fn show(args: &NetcheckArgs, report: &RenderedReport) -> Result<(), CliError> {
     let print = |text: String| if args.watch { print_streamed(text) } else { print(text) };
     if args.client.json {
-        print(json!(report).to_string())
+        print(report.json.to_string())
     } else if args.watch {
         let clear = if std::io::stdout().is_terminal() { CLEAR_SCREEN } else { "" };
-        print(format!("{clear}{}\n{report}\n", rfc3339(wall())))
+        print(format!("{clear}{}\n{}\n", rfc3339(wall()), report.text))
     } else {
-        print(report.to_string())
+        print(report.text.clone())
     }
 }
 
-async fn check(args: &NetcheckArgs) -> Result<Report, CliError> {
+async fn check(args: &NetcheckArgs) -> Result<RenderedReport, CliError> {
     let depth = Depth { thorough: args.thorough, hold: Duration::from_secs(args.hold.unwrap_or(0)) };
     let is_local = args.client.server.as_deref().is_none_or(str::is_empty);
     let Some(file) = args.client.config.as_deref().filter(|_| is_local && !args.all) else {
@@ -122,16 +164,16 @@ async fn check(args: &NetcheckArgs) -> Result<Report, CliError> {
     let selection = args.target.clone().map_or(Selection::Peers, Selection::Any);
     // A watch must not hold the ports while the operator starts the server.
     let checked = Box::pin(preflight::check(loaded, &selection, depth, !args.watch)).await;
-    checked.map_err(|error| CliError::Usage(error.to_string()))
+    checked.map(|report| RenderedReport::local(&report)).map_err(|error| CliError::Usage(error.to_string()))
 }
 
-async fn ask_server(args: &NetcheckArgs, depth: Depth) -> Result<Report, ClientError> {
+async fn ask_server(args: &NetcheckArgs, depth: Depth) -> Result<RenderedReport, ClientError> {
     let client = Client::for_one_server(&args.client)?;
     let (target, hold_s) = (args.target.clone(), depth.hold.as_secs());
     let body = build!(NetcheckRequest { target, all: args.all, thorough: depth.thorough, hold_s });
     let ask = request(Method::POST, "/api/cluster/netcheck", &body)?;
-    match receive::<Report>(&client, ask.waiting(REPORT_TIMEOUT + depth.hold)).await {
-        Ok(report) => Ok(Report::clone(&report)),
+    match receive(&client, ask.waiting(REPORT_TIMEOUT + depth.hold)).await {
+        Ok(outline) => Ok(RenderedReport::received(&outline)),
         Err(ClientError::Refused { status: status @ StatusCode::NOT_FOUND, .. }) => Err(ClientError::Refused {
             status,
             error: format!("{} does not support netcheck", client.url()),

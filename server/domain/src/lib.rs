@@ -8,8 +8,8 @@ pub mod certificates;
 pub mod coordinator;
 pub mod excerpt;
 pub mod leaves;
-pub mod nearest;
 pub mod records;
 pub mod spaces;
 pub mod templates;
-pub mod zones;
+
+pub use knot_spaces::{nearest, zones};

@@ -1,24 +1,15 @@
 //! Templates for spaces. A template's `job` describes a container in YAML, with `${{ }}` references that are resolved
 //! when a space starts.
+//!
+//! [`knot_spaces::templates`] defines the language and its checks. This module reads files and stores templates.
 
-mod check;
 mod file;
-mod job;
 pub(crate) mod kinds;
-mod lookalike;
-mod record;
-mod schema;
-mod tree;
-mod values;
-mod variables;
 
-pub use self::check::{check, check_variable};
-pub use self::file::{FILE_BYTES_MAX, FileError, read_file, to_toml, to_yaml};
-pub(crate) use self::job::Job;
-pub use self::record::{
-    Complaint, CustomField, DESCRIPTION_BYTES_MAX, JOB_BYTES_MAX, LIST_MAX, NAME_BYTES_MAX, Platform, Port,
-    ScheduleDay, TEMPLATE_VARIABLES, TEMPLATES, Template, TemplateVariable, URL_BYTES_MAX, VALUE_BYTES_MAX, effective,
+pub use knot_spaces::templates::{
+    Bind, Complaint, CustomField, DESCRIPTION_BYTES_MAX, Device, Facts, JOB_BYTES_MAX, Known, LIST_MAX, NAME_BYTES_MAX,
+    NAMES, Platform, Port, PortMapping, Protocol, ScheduleDay, TEMPLATE_VARIABLES, TEMPLATES, Template,
+    TemplateVariable, URL_BYTES_MAX, VALUE_BYTES_MAX, check, check_variable, effective, names_in, to_toml, to_yaml,
 };
-pub use self::values::{Bind, Device, PortMapping, Protocol};
-pub(crate) use self::values::{bind, cpus, device, memory, port_mapping};
-pub use self::variables::{Facts, Known, NAMES, names_in};
+
+pub use self::file::{FILE_BYTES_MAX, FileError, read_file};

@@ -15,8 +15,8 @@ use super::role::{ADMINISTRATOR, Group, Role, check_name};
 use super::token::{Token, TokenScope};
 use super::unicode::folded;
 use super::user::{User, check_username};
-use crate::spaces::index::Known;
 use crate::templates::{Template, TemplateVariable};
+use knot_spaces::index::Known;
 
 /// Limits local creation only; replicated users are always accepted.
 pub const USERS_MAX: usize = 1_000_000;

@@ -1,8 +1,8 @@
 //! Client errors of operations on records.
 
 use super::permission::Permission;
-use crate::spaces::placement::Unplaceable;
 use crate::templates::Complaint;
+use knot_spaces::placement::Unplaceable;
 
 /// Why an operation was rejected. Nothing was written.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::accounts::{AccountError, Accounts};
 use crate::records;
-use crate::spaces::index::SERVERS;
+use knot_spaces::index::SERVERS;
 
 pub(crate) const FIELD: &str = "coordinator";
 

@@ -1,5 +1,6 @@
 //! The reconciliation loop for spaces placed on this server.
 
+mod bugs;
 mod facts;
 mod start;
 
@@ -15,13 +16,13 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, MissedTickBehavior};
 
-use super::agent::{Container, Here, Knowledge, Step, decide, without_runtime};
-use super::containers::{Containers, Hosting};
-use super::index::{Known, Stub};
-use super::record::{SPACES, Server, SpaceRecord, Wanted};
-use super::runtime::{Missing, Owner, Runtime, RuntimeError, sockets};
 use super::service::Spaces;
 use crate::accounts::AccountError;
+use knot_spaces::agent::{Container, Here, Knowledge, Reports, Step, decide, without_runtime};
+use knot_spaces::containers::{Containers, Hosting};
+use knot_spaces::index::with_outdated_stubs;
+use knot_spaces::record::{SPACES, SpaceRecord, Wanted};
+use knot_spaces::runtime::{Missing, Owner, Runtime, RuntimeError, sockets};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(30);
@@ -107,20 +108,8 @@ impl Spaces {
     }
 
     async fn repair_stubs(&self) -> Result<(), AccountError> {
-        let wrong: Vec<SpaceRecord> = {
-            let directory = self.accounts.directory();
-            let known = directory.spaces();
-            let is_wrong = |record: &&SpaceRecord| {
-                let stub = known.stored_stub(&record.id);
-                record.resident
-                    && match record.wanted {
-                        Wanted::Deleted => stub.is_some(),
-                        Wanted::Running | Wanted::Stopped => stub != Some(&Stub::of(record)),
-                    }
-            };
-            known.records().values().filter(is_wrong).cloned().collect()
-        };
-        for record in wrong {
+        let outdated: Vec<SpaceRecord> = with_outdated_stubs(self.accounts.directory().spaces()).cloned().collect();
+        for record in outdated {
             self.write_stub(&record).await?;
         }
         Ok(())
@@ -193,29 +182,38 @@ impl Host {
         self.publish_facts().await?;
         let hosting = self.spaces.hosting();
         let Some(seen) = self.inventory(&hosting).await else { return Ok(()) };
-        let altered = self.with_planted_bugs(seen.as_ref().ok()).await?;
-        let (steps, records) = {
-            let directory = self.spaces.accounts.directory();
-            let spaces = altered.as_ref().unwrap_or_else(|| directory.spaces());
-            let (records, reports) = (spaces.records(), spaces.reports());
-            let known = Knowledge { node_id: &self.owner.node_id, records, reports, missed: &self.missed };
-            let steps = match &seen {
-                Ok(here) => decide(known, here),
-                Err(missing) => without_runtime(known, missing),
-            };
-            let should_run =
-                |record: &SpaceRecord| record.node_id == self.owner.node_id && record.wanted == Wanted::Running;
-            let here = seen.unwrap_or_default();
-            self.is_idle = here.containers.iter().all(|seen| seen.state != Container::Running)
-                && !records.values().any(should_run);
-            self.here = here.containers.into_iter().map(|seen| seen.space_id).chain(here.kept).collect();
-            let named: BTreeSet<&String> = steps.iter().map(space_of).collect();
-            let records: BTreeMap<String, SpaceRecord> =
-                named.into_iter().filter_map(|id| Some((id.clone(), records.get(id)?.clone()))).collect();
-            (steps, records)
-        };
-        self.begin(steps, &records, &hosting);
+        let spaces = self.spaces.clone();
+        if spaces.accounts.has(Defect::SilentIsTakenOver) {
+            return bugs::take_over(self, seen, &hosting).await;
+        }
+        let directory = spaces.accounts.directory();
+        let (records, reports) = (directory.spaces().records(), directory.spaces().reports());
+        let reports =
+            if spaces.accounts.has(Defect::StartIsRepeated) { &bugs::forget(reports, &seen) } else { reports };
+        self.act(records, reports, seen, &hosting);
         Ok(())
+    }
+
+    /// Plans the steps from what the runtime has to what the records ask for, and begins them.
+    fn act(
+        &mut self,
+        records: &BTreeMap<String, SpaceRecord>,
+        reports: &Reports,
+        seen: Result<Here, String>,
+        hosting: &Hosting,
+    ) {
+        let known = Knowledge { node_id: &self.owner.node_id, records, reports, missed: &self.missed };
+        let steps = match &seen {
+            Ok(here) => decide(known, here),
+            Err(missing) => without_runtime(known, missing),
+        };
+        let should_run =
+            |record: &SpaceRecord| record.node_id == self.owner.node_id && record.wanted == Wanted::Running;
+        let here = seen.unwrap_or_default();
+        self.is_idle =
+            here.containers.iter().all(|seen| seen.state != Container::Running) && !records.values().any(should_run);
+        self.here = here.containers.into_iter().map(|seen| seen.space_id).chain(here.kept).collect();
+        self.begin(steps, records, hosting);
     }
 
     /// `None` means retry later.
@@ -271,22 +269,6 @@ impl Host {
                 (space_id, is_done)
             });
         }
-    }
-
-    async fn with_planted_bugs(&self, here: Option<&Here>) -> Result<Option<Known>, Stopped> {
-        let accounts = &self.spaces.accounts;
-        let (takes_over, forgets) = (accounts.has(Defect::SilentIsTakenOver), accounts.has(Defect::StartIsRepeated));
-        if !takes_over && !forgets {
-            return Ok(None);
-        }
-        let servers = self.spaces.servers().await?;
-        let mut known = accounts.directory().spaces().clone();
-        if takes_over {
-            known.take_over(&self.owner.node_id, |node| matches!(servers.state(node), Server::Silent(_)));
-        } else if let Some(here) = here {
-            known.forget_reports(here);
-        }
-        Ok(Some(known))
     }
 
     async fn discover_runtime(&self) {

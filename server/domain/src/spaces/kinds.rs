@@ -1,9 +1,9 @@
 //! The record kinds of spaces.
 
-use super::index::{SERVERS, SPACE_STUBS};
-use super::record::{SPACE_STATES, SPACES};
 use crate::accounts::permission::Permission::{ClusterInfo, ManageSpaces, UseSpaces};
 use crate::records::kind::{Index, Kind, Topic};
+use knot_spaces::index::{SERVERS, SPACE_STUBS};
+use knot_spaces::record::{SPACE_STATES, SPACES};
 
 const SPACE_PAGES: Topic = Topic::new("spaces", &[UseSpaces, ManageSpaces]);
 

@@ -1,8 +1,8 @@
 //! Quotas and name uniqueness for spaces.
 
-use super::record::{SpaceRecord, State, Wanted};
 use crate::accounts::{Directory, Refusal, User};
 use crate::templates::Template;
+use knot_spaces::record::{SpaceRecord, State, Wanted};
 
 /// Limits local creation only; replicated spaces are always accepted.
 pub const SPACES_MAX: usize = 100_000;

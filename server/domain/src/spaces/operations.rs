@@ -3,15 +3,15 @@
 use knot_engine::documents::Scope;
 use serde_json::json;
 
-use super::index::{SPACE_STUBS, Stub};
 use super::limits::{compute_within_limits, unique, within_limits};
-use super::placement::{Unplaceable, place};
-use super::record::{CustomValue, SHARES_MAX, SPACES, Server, Shown, SpaceRecord, Wanted, shown};
 use super::servers::Servers;
 use super::service::Spaces;
 use crate::accounts::{AccountError, Caller, Directory, Permission, Refusal, User};
 use crate::records;
 use crate::templates::Template;
+use knot_spaces::index::{SPACE_STUBS, Stub};
+use knot_spaces::placement::{Unplaceable, place};
+use knot_spaces::record::{CustomValue, SHARES_MAX, SPACES, Server, Shown, SpaceRecord, Wanted, shown};
 
 /// The input of [`Spaces::create`].
 #[derive(Clone, Debug, Default)]

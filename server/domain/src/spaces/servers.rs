@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use knot_engine::membership::Status;
 use knot_node::handle::{ServerEngine, Stopped};
 
-use super::index::Facts;
-use super::placement::{Candidate, Unplaceable, loads};
-use super::record::{Server, Shown, shown};
 use super::service::Spaces;
 use crate::accounts::Directory;
 use crate::templates::Platform;
+use knot_spaces::index::Facts;
+use knot_spaces::placement::{Candidate, Unplaceable, loads};
+use knot_spaces::record::{Server, Shown, shown};
 
 #[derive(Clone, Debug)]
 pub struct Member {

@@ -6,10 +6,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use knot_node::handle::WallClock;
 use tokio::sync::watch;
 
-use super::containers::Hosting;
-use super::index::Facts;
-use super::server_variables::ServerVariables;
 use crate::accounts::Accounts;
+use knot_spaces::containers::Hosting;
+use knot_spaces::index::Facts;
+use knot_spaces::server_variables::ServerVariables;
 
 /// Creates, starts and lists spaces on behalf of callers, and runs those that are placed on this server.
 pub struct Spaces {

@@ -1,11 +1,11 @@
 //! Spaces as shown to users. Times are Unix milliseconds.
 
-use super::index::Stub;
 use super::operations::{Found, find, may_change, may_see, may_see_stub};
-use super::record::{Report, Shown, SpaceRecord, Wanted, shown};
 use super::servers::Servers;
 use super::service::Spaces;
 use crate::accounts::{AccountError, Caller, Directory, Refusal};
+use knot_spaces::index::Stub;
+use knot_spaces::record::{Report, Shown, SpaceRecord, Wanted, shown};
 
 /// A space as one caller sees it, with ids resolved to names.
 #[derive(Clone, Debug)]

@@ -1,9 +1,9 @@
 //! The record kinds of templates.
 
-use super::record::{TEMPLATE_VARIABLES, TEMPLATES};
 use crate::accounts::directory::Directory;
 use crate::accounts::permission::Permission::{ManageTemplates, ManageVariables, UseSpaces};
 use crate::records::kind::{Index, Kind, Topic};
+use knot_spaces::templates::{TEMPLATE_VARIABLES, TEMPLATES};
 
 pub(crate) const TEMPLATE_PAGES: Topic = Topic::new("templates", &[UseSpaces, ManageTemplates, ManageVariables]);
 

@@ -11,9 +11,9 @@ use super::{Host, Hosting, SIZES_INTERVAL, Source};
 use crate::accounts::AccountError;
 use crate::coordinator::offer;
 use crate::records;
-use crate::spaces::index::{Facts, SERVERS};
 use crate::spaces::service::Spaces;
 use crate::templates::Platform;
+use knot_spaces::index::{Facts, SERVERS};
 
 impl Host {
     pub(super) async fn publish_facts(&mut self) -> Result<(), Stopped> {

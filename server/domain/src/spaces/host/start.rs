@@ -9,13 +9,13 @@ use tokio::time::Instant;
 
 use super::StepError;
 use crate::accounts::{AccountError, Directory, User};
-use crate::spaces::agent;
-use crate::spaces::containers::Containers;
-use crate::spaces::record::{Report, SPACE_STATES, SpaceRecord};
-use crate::spaces::runtime::{Progress, Start};
 use crate::spaces::service::Spaces;
-use crate::spaces::spec::{ContainerSpec, container};
 use crate::templates::{self, Complaint, Template, TemplateVariable, effective};
+use knot_spaces::agent;
+use knot_spaces::containers::Containers;
+use knot_spaces::record::{Report, SPACE_STATES, SpaceRecord};
+use knot_spaces::runtime::{Progress, Start};
+use knot_spaces::spec::{ContainerSpec, container};
 
 /// How long a start waits for its template and owner to replicate.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(60);

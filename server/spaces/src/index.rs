@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::agent::{Here, Reports};
-use super::record::{Report, SPACE_STATES, SPACES, SpaceRecord};
+use super::agent::Reports;
+use super::record::{Report, SPACE_STATES, SPACES, SpaceRecord, Wanted};
 use crate::records;
 use crate::templates::Platform;
 
@@ -130,10 +130,6 @@ impl Known {
         self.last_generation(&record.id) > record.generation
     }
 
-    pub(super) fn stored_stub(&self, space_id: &str) -> Option<&Stub> {
-        self.stubs.get(space_id)
-    }
-
     /// Spaces resident in other zones.
     pub fn stubs(&self) -> impl Iterator<Item = &Stub> {
         self.stubs.values().filter(|stub| !self.records.contains_key(&stub.space_id))
@@ -145,22 +141,22 @@ impl Known {
         self.stubs.get(space_id).filter(|_| !self.records.contains_key(space_id))
     }
 
-    /// Planted bug: claims the spaces of unreachable servers.
-    pub(super) fn take_over(&mut self, node_id: &str, is_silent: impl Fn(&str) -> bool) {
-        let theirs = self.records.values_mut().filter(|record| is_silent(&record.node_id));
-        theirs.for_each(|record| node_id.clone_into(&mut record.node_id));
-    }
-
-    /// Planted bug: drops reports without a local container.
-    pub(super) fn forget_reports(&mut self, here: &Here) {
-        self.reports.retain(|space_id, _| here.containers.iter().any(|seen| seen.space_id == *space_id));
-    }
-
     /// What the server with this id last published about itself.
     #[must_use]
     pub fn server(&self, node_id: &str) -> Option<&Facts> {
         self.servers.get(node_id)
     }
+}
+
+/// The resident spaces whose stub is missing or differs, or remains after the space was deleted.
+pub fn with_outdated_stubs(known: &Known) -> impl Iterator<Item = &SpaceRecord> {
+    known.records.values().filter(|record| record.resident).filter(|record| {
+        let stub = known.stubs.get(&record.id);
+        match record.wanted {
+            Wanted::Deleted => stub.is_some(),
+            Wanted::Running | Wanted::Stopped => stub != Some(&Stub::of(record)),
+        }
+    })
 }
 
 fn set<T>(of: &mut BTreeMap<String, T>, key: &str, value: Option<T>) {
@@ -187,6 +183,22 @@ mod tests {
         known.apply(SPACES, "s1", None);
         known.apply(SPACE_STUBS, "s1", Some(&json!({"user_id": "ann", "zone": "gb", "deleted_at": 7})));
         assert_eq!(known, Known::default());
+    }
+
+    #[test]
+    fn a_stub_is_outdated_until_it_matches_its_space() {
+        let mut known = Known::default();
+        for (collection, value, outdated) in [
+            (SPACES, json!({"user_id": "ann", "zone": "gb"}), 0),
+            (SPACES, json!({"user_id": "ann", "zone": "gb", "resident": true}), 1),
+            (SPACE_STUBS, json!({"user_id": "bob", "zone": "gb"}), 1),
+            (SPACE_STUBS, json!({"user_id": "ann", "zone": "gb"}), 0),
+            (SPACES, json!({"user_id": "ann", "zone": "gb", "resident": true, "deleted_at": 7}), 1),
+            (SPACE_STUBS, json!({"deleted_at": 7}), 0),
+        ] {
+            known.apply(collection, "s1", Some(&value));
+            assert_eq!(with_outdated_stubs(&known).count(), outdated, "{value}");
+        }
     }
 
     #[test]

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::client::{Call, Failure, encoded, unreachable};
 use super::error::shortened;
 use super::{CALL_TIMEOUT, PULL_IDLE_TIMEOUT, PULL_TIMEOUT, Progress, Runtime, RuntimeError, optional};
-use crate::spaces::spec::{ContainerSpec, Credentials};
+use crate::spec::{ContainerSpec, Credentials};
 
 const MESSAGE_BYTES_MAX: usize = 1 << 20;
 const DOCKER_HUB: &str = "https://index.docker.io/v1/";

@@ -26,6 +26,9 @@ use super::agent::{Container, Here, Seen};
 use super::spec::ContainerSpec;
 use crate::templates::Platform;
 
+/// Log filters select spaces by their released path.
+const LOG_TARGET: &str = "knot_domain::spaces::runtime";
+
 /// A server refuses to create a container while it has this many.
 pub const CONTAINERS_MAX: usize = 2_000;
 /// Generous, because the first connection may start the runtime.
@@ -259,7 +262,7 @@ impl Runtime {
     async fn remove_container(&self, container: &Summary) -> Result<(), RuntimeError> {
         if let Err(error) = self.end(container).await {
             // Forced removal may still succeed.
-            tracing::debug!(container = container.id, %error, "cannot stop a container; forcing removal");
+            tracing::debug!(target: LOG_TARGET, container = container.id, %error, "cannot stop a container; forcing removal");
         }
         self.delete_container(&container.id).await
     }

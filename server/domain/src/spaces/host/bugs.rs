@@ -1,0 +1,29 @@
+//! What the planted bugs of the reconciliation loop do. Production builds never call this code.
+
+use knot_node::handle::Stopped;
+use knot_spaces::agent::{Here, Reports};
+use knot_spaces::containers::Hosting;
+use knot_spaces::record::Server;
+
+use super::Host;
+
+/// Acts as if the spaces of unreachable servers were placed on this one.
+pub(super) async fn take_over(host: &mut Host, seen: Result<Here, String>, hosting: &Hosting) -> Result<(), Stopped> {
+    let servers = host.spaces.servers().await?;
+    let known = host.spaces.accounts.directory().spaces().clone();
+    let mut records = known.records().clone();
+    for record in records.values_mut().filter(|record| matches!(servers.state(&record.node_id), Server::Silent(_))) {
+        record.node_id.clone_from(&host.owner.node_id);
+    }
+    host.act(&records, known.reports(), seen, hosting);
+    Ok(())
+}
+
+/// Drops the reports of spaces without a local container.
+pub(super) fn forget(reports: &Reports, seen: &Result<Here, String>) -> Reports {
+    let mut reports = reports.clone();
+    if let Ok(here) = seen {
+        reports.retain(|space_id, _| here.containers.iter().any(|seen| seen.space_id == *space_id));
+    }
+    reports
+}

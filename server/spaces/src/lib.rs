@@ -1,0 +1,28 @@
+//! Templates, and the development containers ("spaces") that are created from them.
+//!
+//! This crate knows no users and holds no replica. `knot-domain` checks permissions, stores the records and runs the
+//! reconciliation loop. A space passes through the modules in this order:
+//!
+//! | Step | Module |
+//! |---|---|
+//! | A template describes a container, and is checked. | [`templates`], [`zones`] |
+//! | A user asks for a space to run. | [`record`], [`index`] |
+//! | A server is chosen. | [`placement`] |
+//! | That server compares the records with its containers, and plans its steps. | [`agent`] |
+//! | It resolves the template's variables. | [`spec`], [`server_variables`] |
+//! | It calls Docker or Podman. | [`containers`], [`runtime`] |
+
+#![deny(missing_docs)]
+
+pub mod agent;
+pub mod containers;
+pub mod index;
+pub mod nearest;
+pub mod placement;
+pub mod record;
+pub mod records;
+pub mod runtime;
+pub mod server_variables;
+pub mod spec;
+pub mod templates;
+pub mod zones;

@@ -1,0 +1,23 @@
+//! Templates for spaces. A template's `job` describes a container in YAML, with `${{ }}` references that are resolved
+//! when a space starts.
+
+mod check;
+mod file;
+mod job;
+mod lookalike;
+mod record;
+mod schema;
+mod tree;
+mod values;
+mod variables;
+
+pub use self::check::{check, check_variable};
+pub use self::file::{FileFormat, Mistake, TemplateFile, to_toml, to_yaml};
+pub(crate) use self::job::Job;
+pub use self::record::{
+    Complaint, CustomField, DESCRIPTION_BYTES_MAX, JOB_BYTES_MAX, LIST_MAX, NAME_BYTES_MAX, Platform, Port,
+    ScheduleDay, TEMPLATE_VARIABLES, TEMPLATES, Template, TemplateVariable, URL_BYTES_MAX, VALUE_BYTES_MAX, effective,
+};
+pub use self::values::{Bind, Device, PortMapping, Protocol};
+pub(crate) use self::values::{bind, cpus, device, memory, port_mapping};
+pub use self::variables::{Facts, Known, NAMES, names_in};

@@ -1,0 +1,315 @@
+//! Template import and export as TOML or YAML.
+
+use std::borrow::Cow;
+use std::ops::Range;
+
+use serde::Serialize;
+use serde::ser::{SerializeMap, Serializer};
+use serde_json::{Map, Value, json};
+
+use super::check::content;
+use super::record::{
+    Complaint, DESCRIPTION_BYTES_MAX, JOB_BYTES_MAX, LIST_MAX, NAME_BYTES_MAX, Platform, Template, URL_BYTES_MAX,
+    unix_lines,
+};
+use super::schema::{Key, Kind, Reader, any};
+use super::tree::{self, Fault, Node};
+use crate::nearest::nearest;
+use crate::records;
+use crate::zones::ZONES_MAX;
+
+/// The schema, in export order.
+pub(super) const KEYS: [Key; 27] = [
+    Key { name: "name", kind: Kind::Text(NAME_BYTES_MAX, name) },
+    Key { name: "description", kind: Kind::Text(DESCRIPTION_BYTES_MAX, any) },
+    Key { name: "platform", kind: Kind::Text(NAME_BYTES_MAX, platform) },
+    Key { name: "icon_url", kind: Kind::Text(URL_BYTES_MAX, any) },
+    Key { name: "active", kind: Kind::Flag },
+    Key { name: "compute_units", kind: Kind::Count(u32::MAX) },
+    Key { name: "storage_units", kind: Kind::Count(u32::MAX) },
+    Key { name: "groups", kind: Kind::Texts(LIST_MAX, NAME_BYTES_MAX, any) },
+    Key { name: "zones", kind: Kind::Texts(ZONES_MAX, ZONE_ENTRY_BYTES_MAX, any) },
+    Key { name: "max_uptime", kind: Kind::Count(u32::MAX) },
+    Key { name: "max_uptime_unit", kind: Kind::Text(NAME_BYTES_MAX, |text| one_of("unit", text, &UNITS)) },
+    Key { name: "schedule_enabled", kind: Kind::Flag },
+    Key { name: "auto_start", kind: Kind::Flag },
+    Key { name: "disable_user_activity", kind: Kind::Flag },
+    Key { name: "health_check_type", kind: Kind::Text(NAME_BYTES_MAX, |text| one_of("check", text, &CHECKS)) },
+    Key { name: "health_check_config", kind: Kind::Text(DESCRIPTION_BYTES_MAX, any) },
+    Key { name: "health_check_skip_ssl_verify", kind: Kind::Flag },
+    Key { name: "health_check_timeout", kind: Kind::Count(u32::MAX) },
+    Key { name: "health_check_interval", kind: Kind::Count(u32::MAX) },
+    Key { name: "health_check_max_failures", kind: Kind::Count(u32::MAX) },
+    Key { name: "health_check_auto_restart", kind: Kind::Flag },
+    Key { name: "job", kind: Kind::Text(JOB_BYTES_MAX, any) },
+    Key { name: "volumes", kind: Kind::Text(JOB_BYTES_MAX, any) },
+    Key { name: "features", kind: Kind::Table(&FEATURES) },
+    Key { name: "custom_fields", kind: Kind::Tables(LIST_MAX, &CUSTOM_FIELD) },
+    Key { name: "ports", kind: Kind::Tables(LIST_MAX, &PORT) },
+    Key { name: "schedule", kind: Kind::Tables(7, &DAY) },
+];
+const FEATURES: [Key; 6] = [
+    Key { name: "with_terminal", kind: Kind::Flag },
+    Key { name: "with_vscode_tunnel", kind: Kind::Flag },
+    Key { name: "with_code_server", kind: Kind::Flag },
+    Key { name: "with_ssh", kind: Kind::Flag },
+    Key { name: "with_run_command", kind: Kind::Flag },
+    Key { name: "allow_node_migration", kind: Kind::Flag },
+];
+const CUSTOM_FIELD: [Key; 2] = [
+    Key { name: "name", kind: Kind::Text(NAME_BYTES_MAX, name) },
+    Key { name: "description", kind: Kind::Text(DESCRIPTION_BYTES_MAX, any) },
+];
+const PORT: [Key; 3] = [
+    Key { name: "name", kind: Kind::Text(NAME_BYTES_MAX, any) },
+    Key { name: "port", kind: Kind::Count(65_535) },
+    Key { name: "protocol", kind: Kind::Text(NAME_BYTES_MAX, |text| one_of("protocol", text, &PROTOCOLS)) },
+];
+const DAY: [Key; 3] = [
+    Key { name: "enabled", kind: Kind::Flag },
+    Key { name: "from", kind: Kind::Text(NAME_BYTES_MAX, time) },
+    Key { name: "to", kind: Kind::Text(NAME_BYTES_MAX, time) },
+];
+const UNITS: [&str; 4] = ["disabled", "minute", "hour", "day"];
+const CHECKS: [&str; 6] = ["none", "agent", "tcp", "http", "program", "custom"];
+const PROTOCOLS: [&str; 3] = ["http", "https", "tcp"];
+/// Generous, so that invalid zones get the more specific error.
+const ZONE_ENTRY_BYTES_MAX: usize = 256;
+
+/// The syntax of a template file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum FileFormat {
+    /// As [`to_toml`] writes it.
+    Toml,
+    /// As [`to_yaml`] writes it.
+    Yaml,
+}
+
+/// A syntax error or an invalid value in a [`TemplateFile`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Mistake {
+    /// The offending bytes of [`TemplateFile::text`].
+    pub span: Range<usize>,
+    /// What is wrong. It begins with the field, if there is one.
+    pub message: String,
+    /// How to correct it.
+    pub hint: Option<String>,
+}
+
+/// The text of an exported or handwritten template.
+#[derive(Clone, Debug)]
+pub struct TemplateFile<'a>(Cow<'a, str>);
+
+impl<'a> TemplateFile<'a> {
+    /// Accepts a byte order mark and any line endings.
+    #[must_use]
+    pub fn new(text: &'a str) -> Self {
+        // TOML rejects a lone `\r`, and multi-line strings would keep it.
+        Self(unix_lines(text.strip_prefix('\u{feff}').unwrap_or(text)))
+    }
+
+    /// The text without a byte order mark, and with Unix line endings.
+    #[must_use]
+    pub fn text(&self) -> &str {
+        &self.0
+    }
+
+    /// Parses the template and leaves its id empty. `variables` lists the defined template variables; `None` accepts
+    /// any.
+    pub fn parse(&self, format: FileFormat, variables: Option<&[String]>) -> Result<Template, Vec<Mistake>> {
+        let root = match format {
+            FileFormat::Toml => tree::toml(self.text()),
+            FileFormat::Yaml => tree::yaml(self.text()),
+        };
+        let root = root.map_err(|fault| vec![mistake(fault)])?;
+        let mut reader = Reader { is_typed: true, ..Reader::default() };
+        let mut fields = reader.table(&root, &KEYS, "");
+        if !reader.faults.is_empty() {
+            return Err(reader.faults.into_iter().map(mistake).collect());
+        }
+        if let Some(Value::Object(features)) = fields.remove("features") {
+            fields.extend(features);
+        }
+        let template: Template = records::read(&Value::Object(fields));
+        let complaints = content(&template, variables);
+        if complaints.is_empty() {
+            return Ok(template);
+        }
+        Err(complaints.into_iter().map(|complaint| in_file(&root, self.text(), complaint)).collect())
+    }
+}
+
+fn mistake(fault: Fault) -> Mistake {
+    let message = if fault.path.is_empty() { fault.message } else { format!("{}: {}", fault.path, fault.message) };
+    Mistake { span: fault.span, message, hint: fault.hint }
+}
+
+fn in_file(root: &Node, text: &str, complaint: Complaint) -> Mistake {
+    let mut span = tree::find(root, &complaint.field).unwrap_or(0..0);
+    if let (Some(line), Some(value)) = (complaint.line, tree::value(root, &complaint.field)) {
+        span = line_of(text, value, line).unwrap_or(span);
+    }
+    let message = match complaint.path.as_str() {
+        "" => format!("{}: {}", complaint.field, complaint.message),
+        path => format!("{}, {path}: {}", complaint.field, complaint.message),
+    };
+    Mistake { span, message, hint: complaint.hint }
+}
+
+/// Maps a line of a multi-line string to its span in the file.
+fn line_of(text: &str, value: &Node, line: usize) -> Option<Range<usize>> {
+    let tree::Value::Scalar { text: inner, .. } = &value.value else { return None };
+    let wanted = inner.lines().nth(line - 1)?.trim();
+    // The string may start on the delimiter's line or the next.
+    let start = text[..value.span.start].rfind('\n').map_or(0, |at| at + 1);
+    let lines = text[start..].split_inclusive('\n').scan(start, |at, line| {
+        *at += line.len();
+        Some((*at - line.len(), line))
+    });
+    let mut candidates = lines.skip(line - 1).take(2).filter(|(_, found)| found.trim() == wanted);
+    let (at, found) = candidates.next()?;
+    let indent = found.len() - found.trim_start().len();
+    Some(at + indent..at + found.trim_end().len())
+}
+
+/// Exports a template in the form that [`TemplateFile::parse`] reads, without its id and most defaults.
+#[must_use]
+pub fn to_toml(template: &Template) -> String {
+    toml::to_string_pretty(&InOrder(portable(template))).expect("texts, numbers, flags and lists of tables are TOML")
+}
+
+/// Like [`to_toml`], in YAML.
+#[must_use]
+pub fn to_yaml(template: &Template) -> String {
+    let mut text = String::new();
+    for (name, value) in portable(template) {
+        write_yaml(&mut text, name, &value, 0);
+    }
+    text
+}
+
+/// The exported fields, without defaults.
+pub(super) fn portable(template: &Template) -> Vec<(&'static str, Value)> {
+    let fields = serde_json::to_value(template).expect("a template is JSON");
+    let defaults = json!(Template::default());
+    let always = ["name", "platform", "active"];
+    let is_exported = |name: &&str| always.contains(name) || fields.get(*name) != defaults.get(*name);
+    let features: Map<String, Value> = FEATURES
+        .iter()
+        .map(|key| key.name)
+        .filter(is_exported)
+        .filter_map(|name| Some((name.to_owned(), fields.get(name)?.clone())))
+        .collect();
+    KEYS.iter()
+        .map(|key| key.name)
+        .filter(is_exported)
+        .filter_map(|name| Some((name, fields.get(name)?.clone())))
+        .chain((!features.is_empty()).then_some(("features", Value::Object(features))))
+        .collect()
+}
+
+struct InOrder(Vec<(&'static str, Value)>);
+
+impl Serialize for InOrder {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut map = serializer.serialize_map(Some(self.0.len()))?;
+        for (name, value) in &self.0 {
+            map.serialize_entry(name, value)?;
+        }
+        map.end()
+    }
+}
+
+fn write_yaml(text: &mut String, name: &str, value: &Value, depth: usize) {
+    let indent = "  ".repeat(depth);
+    text.push_str(&format!("{indent}{name}:"));
+    match value {
+        Value::Object(fields) => {
+            text.push('\n');
+            for (name, value) in fields {
+                write_yaml(text, name, value, depth + 1);
+            }
+        }
+        Value::Array(items) if items.is_empty() => text.push_str(" []\n"),
+        Value::Array(items) => {
+            text.push('\n');
+            for item in items {
+                let Value::Object(fields) = item else {
+                    text.push_str(&format!("{indent}  - {item}\n"));
+                    continue;
+                };
+                let mut first = String::new();
+                for (name, value) in fields {
+                    write_yaml(&mut first, name, value, depth + 2);
+                }
+                text.push_str(&format!("{indent}  - {}", first.trim_start()));
+            }
+        }
+        Value::String(content) if is_block(content) => {
+            // Explicit indentation, because the first line may start with spaces.
+            let end = if content.ends_with('\n') { "" } else { "-" };
+            text.push_str(&format!(" |2{end}\n"));
+            for line in content.lines() {
+                let line = if line.is_empty() { "\n".to_owned() } else { format!("{indent}  {line}\n") };
+                text.push_str(&line);
+            }
+        }
+        // JSON scalars are valid YAML.
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => text.push_str(&format!(" {value}\n")),
+    }
+}
+
+/// Whether a YAML block scalar preserves the text.
+fn is_block(content: &str) -> bool {
+    content.trim_end_matches('\n').contains('\n')
+        && !content.ends_with("\n\n")
+        && content.lines().all(|line| !line.ends_with(' '))
+        && content
+            .chars()
+            .all(|c| c == '\n' || c == '\t' || (!c.is_control() && !"\u{2028}\u{2029}\u{feff}".contains(c)))
+}
+
+/// An empty name is reported by [`content`].
+fn name(text: &str) -> Result<(), String> {
+    if text.is_empty() || knot_engine::documents::is_label(text, NAME_BYTES_MAX) {
+        Ok(())
+    } else {
+        Err(format!("is not a valid name: use 1 to {NAME_BYTES_MAX} letters, digits, '.', '_' and '-'"))
+    }
+}
+
+fn platform(text: &str) -> Result<(), String> {
+    let names = Platform::NAMES.map(|(name, _)| name);
+    match nearest(text, names) {
+        _ if names.contains(&text) => Ok(()),
+        Some(near) => Err(format!("is not a valid platform: did you mean {near}?")),
+        None => Err(format!("is not a supported platform: write one of {}", names.join(", "))),
+    }
+}
+
+fn one_of(what: &str, text: &str, words: &[&str]) -> Result<(), String> {
+    if words.contains(&text) {
+        Ok(())
+    } else {
+        Err(format!("is not a valid {what}: write one of {}", words.join(", ")))
+    }
+}
+
+fn time(text: &str) -> Result<(), String> {
+    let clock = text.strip_suffix("am").or_else(|| text.strip_suffix("pm")).and_then(|time| time.split_once(':'));
+    let is_time = clock.is_some_and(|(hour, minute)| {
+        hour.parse::<u8>().is_ok_and(|hour| (1..=12).contains(&hour))
+            && minute.len() == 2
+            && minute.parse::<u8>().is_ok_and(|minute| minute < 60)
+    });
+    if text.is_empty() || is_time {
+        Ok(())
+    } else {
+        Err("is not a valid time: write it as `9:00am` or `5:30pm`".to_owned())
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -6,6 +6,7 @@ pub mod accounts;
 pub mod backup;
 pub mod certificates;
 pub mod coordinator;
+mod defects;
 pub mod excerpt;
 pub mod leaves;
 pub mod records;

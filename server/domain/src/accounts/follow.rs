@@ -7,7 +7,6 @@ use std::time::Duration;
 use knot_engine::documents::{DocumentId, Scope};
 use knot_engine::{ReadError, Summary};
 use knot_node::handle::{ChangeStream, ServerEngine, Stopped};
-use knot_node::hooks::Defect;
 use knot_node::ordered;
 use serde_json::Value;
 use tokio::sync::broadcast::error::RecvError;
@@ -18,6 +17,7 @@ use super::collections::{SESSIONS, TOKENS};
 use super::error::AccountError;
 use super::service::{Accounts, Progress};
 use super::session::Session;
+use crate::defects::planted;
 use crate::records::registry;
 
 const PAGE: usize = 512;
@@ -156,7 +156,8 @@ impl Accounts {
                         continue;
                     }
                 };
-                let value = value.map(|value| self.with_planted_bugs(id.key(), value));
+                planted!(self, NamesByArrival, let value = self.claimed_on_arrival(id.key(), value));
+                planted!(self, DeletedSpaceReturns, let value = undeleted_space(value));
                 self.directory_mut().apply(id.collection(), id.key(), value.as_ref());
                 self.note_rights(&id, value.as_ref());
             }
@@ -194,18 +195,11 @@ impl Accounts {
         Scope::Zone(self.zone.as_ref().into())
     }
 
-    fn with_planted_bugs(&self, id: &str, mut value: Value) -> Value {
-        if self.has(Defect::NamesByArrival)
-            && let Some(user) = value.as_object_mut()
-        {
+    /// Planted bug: dates a user's name claim from the record's first arrival.
+    fn claimed_on_arrival(&self, id: &str, mut value: Option<Value>) -> Option<Value> {
+        if let Some(Value::Object(user)) = &mut value {
             let known = self.directory().user(id).map(|user| user.username_at);
             user.insert("username_at".to_owned(), known.unwrap_or_else(|| self.now()).into());
-        }
-        if self.has(Defect::DeletedSpaceReturns)
-            && let Some(record) = value.as_object_mut()
-            && record.contains_key("space_id")
-        {
-            record.remove("deleted_at");
         }
         value
     }
@@ -235,4 +229,14 @@ impl Accounts {
     pub async fn ready(&self) -> Result<(), Stopped> {
         self.wait_for_progress(|known| *known != Progress::Loading).await
     }
+}
+
+/// Planted bug: ignores the deletion of a space.
+fn undeleted_space(mut value: Option<Value>) -> Option<Value> {
+    if let Some(Value::Object(record)) = &mut value
+        && record.contains_key("space_id")
+    {
+        record.remove("deleted_at");
+    }
+    value
 }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use knot_engine::documents::{Edit, Scope};
 use knot_engine::{Etag, EtagMatch, Precondition, Wall};
-use knot_node::hooks::Defect;
 use knot_node::hosts;
 use serde_json::{Map, Value, json};
 
@@ -23,6 +22,7 @@ use super::session::{SESSION_MS, Session, SessionKey};
 use super::throttle;
 use super::token::TokenScope;
 use super::user::{EMAIL_BYTES_MAX, User};
+use crate::defects::planted;
 
 const SESSIONS_PAGE: usize = 500;
 /// Up to this count, sessions are read regardless of their modification time.
@@ -167,13 +167,12 @@ impl Accounts {
         let now = self.now();
         let Some(stored) = self.stored_token(&id).await? else { return Ok(None) };
         let token = &stored.token;
-        let used_since = || time(&stored.value, "used_at") > token.revoked_at;
-        if !(token.is_good(now) || self.has(Defect::UseUnrevokes) && used_since()) {
+        let is_valid = token.is_good(now);
+        planted!(self, UseUnrevokes if time(&stored.value, "used_at") > token.revoked_at, let is_valid = true);
+        if !is_valid {
             return Ok(None);
         }
-        if self.has(Defect::UseUnrevokes) {
-            self.merge(TOKENS, &id, json!({"used_at": now})).await?;
-        }
+        planted!(self, UseUnrevokes, self.merge(TOKENS, &id, json!({"used_at": now})).await?);
         let Some(caller) = self.caller(&token.user, None, token.limits()) else { return Ok(None) };
         match self.note_use(&stored).await {
             // Reads must work even when writes fail.

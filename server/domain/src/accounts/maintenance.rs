@@ -10,7 +10,6 @@ use knot_engine::documents::Edit;
 use knot_engine::membership::Status;
 use knot_engine::{EtagMatch, Precondition};
 use knot_node::handle::ServerEngine;
-use knot_node::hooks::Defect;
 use serde_json::json;
 
 use super::audit::{self, AuditEntry};
@@ -21,6 +20,7 @@ use super::expiry::Expiry;
 use super::names::fallback_name;
 use super::service::{Accounts, NEVER_MS};
 use super::unused::Due;
+use crate::defects::planted;
 
 const ROUND: Duration = Duration::from_secs(5);
 /// One hour.
@@ -57,7 +57,8 @@ impl Accounts {
         if round == 0 || round % COUNT_ROUNDS == COUNT_ROUND {
             self.count_time(self.encode_ages(expiry).await?).await?;
         }
-        if self.has(Defect::NamesByArrival) || !has_lowest_id {
+        planted!(self, NamesByArrival, return Ok(()));
+        if !has_lowest_id {
             return Ok(());
         }
         let misnamed: Vec<String> = self.directory().misnamed().map(|user| user.id.clone()).collect();

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 
 use knot_engine::Precondition;
 use knot_engine::documents::Edit;
-use knot_node::hooks::Defect;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
@@ -23,6 +22,7 @@ use super::time_zone::named_time_zone;
 use super::token::{TOKENS_A_USER_MAX, Token};
 use super::unicode::tidy;
 use super::user::User;
+use crate::defects::planted;
 
 /// The input of [`Accounts::create_user`].
 #[derive(Clone, Debug, Default)]
@@ -195,10 +195,9 @@ impl Accounts {
             }
             let password = change.password.clone();
             let new = change.apply(&old, self.now(), self.name_since());
-            match directory.check_user_change(by.permissions, own, &old, &new) {
-                Err(Refusal::LastAdministrator) if self.has(Defect::LastAdministratorGoes) => {}
-                checked => checked?,
-            }
+            let checked = directory.check_user_change(by.permissions, own, &old, &new);
+            planted!(self, LastAdministratorGoes if checked == Err(Refusal::LastAdministrator), let checked = Ok(()));
+            checked?;
             (old, new, password)
         };
         let patch = old.patch(&new);
@@ -234,11 +233,9 @@ impl Accounts {
             (user, tokens)
         };
         let now = self.now();
-        if self.has(Defect::DeletedUserReturns) {
-            self.edit(USERS, id, Edit::Delete, Precondition::default()).await?;
-        } else {
-            self.merge(USERS, id, User::deletion(now)).await?;
-        }
+        let deletion = Edit::MergePatch(User::deletion(now));
+        planted!(self, DeletedUserReturns, let deletion = Edit::Delete);
+        self.edit(USERS, id, deletion, Precondition::default()).await?;
         self.merge(PASSWORDS, id, json!({"hash": null, "mark": self.fresh_id()})).await?;
         for token in tokens {
             self.merge(TOKENS, &token, Token::revocation(now)).await?;

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use knot_node::handle::Stopped;
-use knot_node::hooks::Defect;
 use tokio::sync::Semaphore;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::task::{JoinError, JoinSet};
@@ -18,6 +17,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 use super::service::Spaces;
 use crate::accounts::AccountError;
+use crate::defects::planted;
 use knot_spaces::agent::{Container, Here, Knowledge, Reports, Step, decide, without_runtime};
 use knot_spaces::containers::{Containers, Hosting};
 use knot_spaces::index::with_outdated_stubs;
@@ -183,13 +183,10 @@ impl Host {
         let hosting = self.spaces.hosting();
         let Some(seen) = self.inventory(&hosting).await else { return Ok(()) };
         let spaces = self.spaces.clone();
-        if spaces.accounts.has(Defect::SilentIsTakenOver) {
-            return bugs::take_over(self, seen, &hosting).await;
-        }
+        planted!(spaces.accounts, SilentIsTakenOver, return bugs::take_over(self, seen, &hosting).await);
         let directory = spaces.accounts.directory();
         let (records, reports) = (directory.spaces().records(), directory.spaces().reports());
-        let reports =
-            if spaces.accounts.has(Defect::StartIsRepeated) { &bugs::forget(reports, &seen) } else { reports };
+        planted!(spaces.accounts, StartIsRepeated, let reports = &bugs::forget(reports, &seen));
         self.act(records, reports, seen, &hosting);
         Ok(())
     }

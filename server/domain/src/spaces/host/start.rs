@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use knot_node::hooks::Defect;
 use serde_json::json;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::StepError;
 use crate::accounts::{AccountError, Directory, User};
+use crate::defects::planted;
 use crate::spaces::service::Spaces;
 use crate::templates::{self, Complaint, Template, TemplateVariable, effective};
 use knot_spaces::agent;
@@ -38,9 +38,7 @@ impl Spaces {
     }
 
     fn is_current(&self, record: &SpaceRecord) -> bool {
-        if self.accounts.has(Defect::SilentIsTakenOver) {
-            return true;
-        }
+        planted!(self.accounts, SilentIsTakenOver, return true);
         let directory = self.accounts.directory();
         let now = directory.spaces().records().get(&record.id);
         now.is_some_and(|now| {

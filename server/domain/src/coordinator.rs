@@ -6,7 +6,7 @@
 pub(crate) mod offer;
 pub(crate) mod run;
 mod schedule;
-mod status;
+pub(crate) mod status;
 
 pub use self::run::{Run, TASKS};
 pub use self::schedule::{Task, coordinate};

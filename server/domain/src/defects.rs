@@ -1,5 +1,24 @@
 //! Planted bugs, which prove that the simulator's checkers work.
 
+use std::sync::{Arc, Mutex, PoisonError};
+
+use knot_node::hooks::Defect;
+
+/// The bug that the simulator has chosen, if any. Clones share the choice.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Defects(Arc<Mutex<Option<Defect>>>);
+
+impl Defects {
+    pub(crate) fn choose(&self, defect: Option<Defect>) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = defect;
+    }
+
+    #[inline]
+    pub(crate) fn has(&self, defect: Defect) -> bool {
+        cfg!(feature = "planted") && *self.0.lock().unwrap_or_else(PoisonError::into_inner) == Some(defect)
+    }
+}
+
 /// Plants a bug on a line of its own, so that the code around it reads as in production.
 ///
 /// ```text

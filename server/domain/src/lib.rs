@@ -3,11 +3,17 @@
 #![deny(missing_docs)]
 
 pub mod accounts;
+mod audit;
 pub mod backup;
 pub mod certificates;
+mod clock;
 pub mod coordinator;
 mod defects;
+pub mod documents;
+mod elapsed;
 pub mod excerpt;
+#[cfg(test)]
+mod fixture;
 pub mod leaves;
 pub mod records;
 pub mod spaces;

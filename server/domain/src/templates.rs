@@ -5,6 +5,7 @@
 
 mod file;
 pub(crate) mod kinds;
+pub(crate) mod library;
 
 pub use knot_spaces::templates::{
     Bind, Complaint, CustomField, DESCRIPTION_BYTES_MAX, Device, Facts, JOB_BYTES_MAX, Known, LIST_MAX, NAME_BYTES_MAX,

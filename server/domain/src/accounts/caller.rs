@@ -1,5 +1,7 @@
 //! Authorization for requests, pages and feeds.
 
+use knot_engine::documents::Editor;
+
 use super::collections::OWN_COLLECTIONS;
 use super::permission::{Permission, Permissions};
 use super::token::TokenScope;
@@ -60,6 +62,12 @@ impl Caller {
             Who::Machine => None,
             Who::User { session, .. } => session.as_deref(),
         }
+    }
+
+    /// The user to record in a change; `None` for `admin.token`.
+    #[must_use]
+    pub fn editor(&self) -> Option<Editor> {
+        Editor::new(self.user()?)
     }
 
     /// Name and actor type for the audit log.

@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 
 use super::caller::{Caller, Who};
-use super::fields::{is_deleted, time};
 use super::names::{Names, fallback_name};
 use super::permission::{Permission, Permissions};
 use super::refusal::Refusal;
@@ -15,6 +14,8 @@ use super::role::{ADMINISTRATOR, Group, Role, check_name};
 use super::token::{Token, TokenScope};
 use super::unicode::folded;
 use super::user::{User, check_username};
+use crate::records::fields::time;
+use crate::records::is_deleted;
 use crate::templates::{Template, TemplateVariable};
 use knot_spaces::index::Known;
 
@@ -336,6 +337,16 @@ impl Directory {
         let username = self.username(user).into_owned();
         let who = Who::User { id: user.id.clone(), username, session };
         Caller { who, permissions: self.permissions(user), limits }
+    }
+
+    /// Like [`Directory::caller`], by id. `None` unless the user exists and is active.
+    pub(crate) fn active_caller(
+        &self,
+        id: &str,
+        session: Option<String>,
+        limits: Option<Vec<TokenScope>>,
+    ) -> Option<Caller> {
+        self.user(id).filter(|user| user.active).map(|user| self.caller(user, session, limits))
     }
 
     /// The union of what these role ids grant. An unknown role grants nothing.

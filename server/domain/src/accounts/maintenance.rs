@@ -1,26 +1,30 @@
-//! Periodic maintenance: resolves user name conflicts, removes [unused](super::unused) tokens and runs
-//! [expiry](super::expiry).
+//! Periodic maintenance: resolves user name conflicts, removes [unused](super::authentication::uses) tokens and runs
+//! [`expiry`].
 //!
 //! The live server with the lowest id does the work. The writes are idempotent, so partitions are harmless.
+
+mod ages;
+mod expiry;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use knot_engine::documents::Edit;
 use knot_engine::membership::Status;
-use knot_engine::{EtagMatch, Precondition};
+use knot_engine::{EtagMatch, Precondition, Retention};
 use knot_node::handle::ServerEngine;
 use serde_json::json;
 
-use super::audit::{self, AuditEntry};
-use super::clock::offsets;
-use super::collections::{AUDIT, USERS};
+use self::expiry::{Expiry, Lifetimes};
+use super::authentication::uses::{Due, TokenUses};
+use super::collections::USERS;
 use super::error::AccountError;
-use super::expiry::Expiry;
 use super::names::fallback_name;
-use super::service::{Accounts, NEVER_MS};
-use super::unused::Due;
-use crate::defects::planted;
+use crate::audit::{AuditEntry, AuditLog};
+use crate::clock::{Clock, NEVER_MS, offsets};
+use crate::defects::{Defects, planted};
+use crate::elapsed::Elapsed;
+use crate::records::store::RecordStore;
 
 const ROUND: Duration = Duration::from_secs(5);
 /// One hour.
@@ -32,12 +36,51 @@ const COUNT_ROUNDS: u64 = 6 * TOKEN_ROUNDS;
 /// Early, so that short runs count.
 const COUNT_ROUND: u64 = 60;
 
-impl Accounts {
-    /// Runs maintenance until shutdown.
-    pub async fn keep(self: Arc<Self>) {
+/// The periodic task. Records expire only if [`Maintenance::retaining`] sets limits.
+#[derive(Debug)]
+pub(crate) struct Maintenance {
+    store: Arc<RecordStore>,
+    clock: Arc<Clock>,
+    audit: AuditLog,
+    elapsed: Arc<Elapsed>,
+    uses: Arc<TokenUses>,
+    defects: Defects,
+    lifetimes: Lifetimes,
+}
+
+impl Maintenance {
+    pub(crate) fn new(
+        store: &Arc<RecordStore>,
+        clock: &Arc<Clock>,
+        audit: &AuditLog,
+        elapsed: &Arc<Elapsed>,
+        uses: &Arc<TokenUses>,
+        defects: &Defects,
+    ) -> Self {
+        Self {
+            store: store.clone(),
+            clock: clock.clone(),
+            audit: audit.clone(),
+            elapsed: elapsed.clone(),
+            uses: uses.clone(),
+            defects: defects.clone(),
+            lifetimes: Lifetimes { retention: Retention::new(Duration::MAX), login_history: None },
+        }
+    }
+
+    pub(crate) fn retaining(self, retention: Retention, login_history: Option<Duration>) -> Self {
+        Self { lifetimes: Lifetimes { retention, login_history }, ..self }
+    }
+
+    pub(crate) fn retention(&self) -> &Retention {
+        &self.lifetimes.retention
+    }
+
+    pub(crate) async fn run(&self) {
         let mut rounds = tokio::time::interval(ROUND);
         rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let (mut due, mut expiry) = (Due::default(), Expiry::default());
+        let mut due = Due::default();
+        let mut expiry = Expiry::new(&self.store, &self.clock, &self.elapsed, &self.uses, self.lifetimes.clone());
         for round in 0_u64.. {
             rounds.tick().await;
             match self.maintain(round, &mut due, &mut expiry).await {
@@ -49,20 +92,20 @@ impl Accounts {
     }
 
     async fn maintain(&self, round: u64, due: &mut Due, expiry: &mut Expiry) -> Result<(), AccountError> {
-        self.ready().await?;
+        self.store.ready().await?;
         let look = |engine: &mut ServerEngine, now| (has_lowest_id(engine), offsets(engine, now));
-        let (has_lowest_id, offsets) = self.handle.look(look).await?;
+        let (has_lowest_id, offsets) = self.store.handle().look(look).await?;
         self.clock.compare(&offsets);
-        self.advance_ages(expiry).await?;
+        expiry.advance_ages().await?;
         if round == 0 || round % COUNT_ROUNDS == COUNT_ROUND {
-            self.count_time(self.encode_ages(expiry).await?).await?;
+            self.elapsed.advance(expiry.encode_ages().await?).await?;
         }
-        planted!(self, NamesByArrival, return Ok(()));
+        planted!(self.defects, NamesByArrival, return Ok(()));
         if !has_lowest_id {
             return Ok(());
         }
-        let misnamed: Vec<String> = self.directory().misnamed().map(|user| user.id.clone()).collect();
-        for id in misnamed.into_iter().filter(|_| !self.is_leaf()) {
+        let misnamed: Vec<String> = self.store.directory().misnamed().map(|user| user.id.clone()).collect();
+        for id in misnamed.into_iter().filter(|_| !self.store.is_leaf()) {
             match self.rename(&id).await {
                 Err(AccountError::Stopped) => return Err(AccountError::Stopped),
                 Err(error) => tracing::warn!(%error, user = id, "cannot rename a user"),
@@ -70,28 +113,27 @@ impl Accounts {
             }
         }
         if round % TOKEN_ROUNDS == TOKEN_ROUND {
-            self.remove_unused_tokens(due).await?;
+            self.uses.sweep(due).await?;
         }
-        self.expire(expiry).await
+        expiry.expire().await
     }
 
     /// Persists the fallback name, unless the user changed concurrently. Every server writes the same patch and audit
     /// entry.
     async fn rename(&self, id: &str) -> Result<(), AccountError> {
-        let _turn = self.turn.lock().await;
-        self.caught_up().await?;
-        let Some(view) = self.view(USERS, id).await? else { return Ok(()) };
-        let Some(user) = self.directory().misnamed().find(|user| user.id == id).cloned() else { return Ok(()) };
+        let _lock = self.store.lock().await;
+        self.store.caught_up().await?;
+        let Some(view) = self.store.view(USERS, id).await? else { return Ok(()) };
+        let Some(user) = self.store.directory().misnamed().find(|user| user.id == id).cloned() else { return Ok(()) };
         let name = fallback_name(&user.username, &user.id);
         let patch = json!({"username": name, "renamed_from": user.username});
         let unchanged =
             Precondition { if_match: Some(EtagMatch::OneOf(vec![view.summary.etag])), ..Precondition::default() };
-        self.edit(USERS, &user.id, Edit::MergePatch(patch), unchanged).await?;
+        self.store.edit(USERS, &user.id, Edit::MergePatch(patch), unchanged).await?;
         let details = format!("renamed {} to {name}: another user claimed the name during a partition", user.username);
         let when = if user.username_at == NEVER_MS { user.updated_at } else { user.username_at };
-        let (id, about) = (audit::key(when, &format!("renamed-{}", user.id)), audit::about([("user_id", &user.id)]));
-        let entry = AuditEntry::system(id, "user.rename", when, details, about);
-        self.merge(AUDIT, &entry.id, entry.document()).await
+        let entry = AuditEntry::system(&format!("renamed-{id}"), "user.rename", when, details, &[("user_id", id)]);
+        self.audit.record_system(&entry).await
     }
 }
 

@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use super::fields::{self, number, set, text, time};
 use super::permission::{Permission, Permissions};
 use super::refusal::Refusal;
 use super::unicode::has_bidi_controls;
+use crate::records::fields::{self, number, set, text, time};
+use crate::records::is_deleted;
 
 /// The built-in role with all permissions. It has no document and is immutable.
 pub const ADMINISTRATOR: &str = "00000000000000000000000000000000";
@@ -40,7 +41,7 @@ impl Role {
     /// `None` if deleted.
     #[must_use]
     pub fn read(id: &str, value: &Value) -> Option<Self> {
-        (!fields::is_deleted(value)).then(|| Self {
+        (!is_deleted(value)).then(|| Self {
             id: id.to_owned(),
             name: text(value, "name"),
             name_at: time(value, "name_at").unwrap_or(i64::MAX),
@@ -95,7 +96,7 @@ impl Group {
     /// `None` if deleted.
     #[must_use]
     pub fn read(id: &str, value: &Value) -> Option<Self> {
-        (!fields::is_deleted(value)).then(|| Self {
+        (!is_deleted(value)).then(|| Self {
             id: id.to_owned(),
             name: text(value, "name"),
             name_at: time(value, "name_at").unwrap_or(i64::MAX),
@@ -128,11 +129,6 @@ impl Group {
         patch.extend(differs.map(|(name, _, new)| (name.to_owned(), new.into())));
         (!patch.is_empty()).then_some(patch.into())
     }
-}
-
-#[must_use]
-pub(super) fn deletion(at: i64) -> Value {
-    json!({"deleted_at": at})
 }
 
 pub(super) fn check_name(name: &str) -> Result<(), Refusal> {

@@ -1,152 +1,190 @@
-//! The state and document access shared by all account operations.
+//! [`Accounts`] builds the parts, and holds no other state.
+//!
+//! A part owns its fields, and receives the lower parts that it uses when it is built. [`Accounts::new`] therefore
+//! lists the parts from the lowest to the highest, and no part can reach a higher one or `Accounts`.
+//!
+//! The contract of a public operation is documented here, and not repeated in its part.
 
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::collections::BTreeSet;
+use std::sync::{Arc, RwLockReadGuard};
 use std::time::Duration;
 
-use data_encoding::HEXLOWER;
-use knot_engine::documents::{DocumentId, Edit, Scope};
-use knot_engine::{DocumentView, EditRequest, EtagMatch, Precondition, Random, ReadError, Retention, Seed};
-use knot_node::handle::{CausalContext, Handle, WallClock};
+use knot_engine::documents::{DocumentId, IdempotencyKey};
+use knot_engine::{EditError, EditRequest, Edited, Retention, Seed};
+use knot_node::handle::{Handle, Stopped, WallClock};
 use knot_node::hooks::Defect;
-use knot_node::ordered;
-use serde_json::{Map, Value};
-use tokio::sync::{MutexGuard, Notify};
-use tokio::time::Instant;
+use knot_spaces::templates::{Complaint, Template, TemplateVariable};
+use serde_json::Value;
 
-use super::audit::{self, AuditEntry};
+use super::administration::restore::{Restored, Restorer};
+use super::administration::roles::Roles;
+use super::administration::setup::Setup;
+use super::administration::users::{NewUser, UserChange, Users};
+use super::authentication::credentials::Credentials;
+use super::authentication::leaf_logins::LeafLogins;
+use super::authentication::leaf_tokens::LeafTokens;
+use super::authentication::logins::Logins;
+use super::authentication::sealed::SealedTokens;
+use super::authentication::sessions::{LoginFrom, Sessions};
+use super::authentication::tokens::{TokenChange, Tokens};
+use super::authentication::uses::TokenUses;
 use super::caller::Caller;
-use super::clock;
-use super::collections::AUDIT;
-use super::directory::{Directory, Vacancy};
-use super::elapsed;
+use super::directory::Directory;
 use super::error::AccountError;
-use super::on_leaf::OnLeaf;
+use super::maintenance::Maintenance;
 use super::password::Passwords;
 use super::refusal::Refusal;
+use super::role::{Group, Role};
 use super::secret::Secret;
-use super::throttle::Tries;
-use super::unused;
+use super::session::{Session, SessionKey};
+use super::token::Token;
+use super::user::User;
+use crate::audit::{AuditEntry, AuditFilter, AuditLog};
+use crate::clock::Clock;
+use crate::coordinator::Coordination;
+use crate::coordinator::offer::Offers;
+use crate::coordinator::status::coordination;
+use crate::defects::Defects;
+use crate::documents::DocumentWriter;
+use crate::elapsed::Elapsed;
+use crate::records::follower::Follower;
+use crate::records::store::RecordStore;
+use crate::templates::library::Library;
 
-/// 2026-01-01. An earlier clock is wrong.
-const FIRST_RELEASE_MS: i64 = 1_767_225_600_000;
-/// JavaScript's largest safe integer.
-pub(super) const NEVER_MS: i64 = (1 << 53) - 1;
-
-/// Reads and writes this server's records.
+/// The public operations on this server's records. Each method passes its call to the part that does the work.
 #[derive(Debug)]
 pub struct Accounts {
-    pub(super) handle: Handle,
-    directory: RwLock<Directory>,
-    pub(super) progress: ordered::Sender<Progress>,
-    /// Forces an index read, because updates of damaged documents send no event.
-    pub(super) is_awaited: Notify,
-    pub(super) passwords: Passwords,
-    pub(super) tries: Tries,
-    pub(super) leaf: OnceLock<OnLeaf>,
-    pub(super) setup: Mutex<Option<Setup>>,
-    /// Serializes read-modify-write operations.
-    pub(super) turn: tokio::sync::Mutex<()>,
-    random: Mutex<Random>,
-    pub(super) clock: clock::Clock,
-    pub(super) elapsed: elapsed::Elapsed,
-    pub(super) recent_uses: unused::RecentUses,
-    pub(crate) zone: Arc<str>,
-    /// Whether this server may coordinate, and its tasks.
-    pub(crate) offered: OnceLock<(bool, Vec<String>)>,
-    pub(super) reveals_tokens: bool,
-    pub(super) retention: Retention,
-    /// Overrides `retention` for login entries.
-    pub(super) login_history: Option<Duration>,
-    defect: Option<Defect>,
+    defects: Defects,
+    clock: Arc<Clock>,
+    store: Arc<RecordStore>,
+    audit: AuditLog,
+    documents: DocumentWriter,
+    offers: Arc<Offers>,
+    sessions: Arc<Sessions>,
+    leaf_logins: Arc<LeafLogins>,
+    logins: Arc<Logins>,
+    uses: Arc<TokenUses>,
+    tokens: Arc<Tokens>,
+    sealed: SealedTokens,
+    leaf_tokens: LeafTokens,
+    users: Arc<Users>,
+    roles: Roles,
+    setup: Setup,
+    restorer: Restorer,
+    library: Library,
+    maintenance: Maintenance,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Progress {
-    Loading,
-    /// Deferred kinds are still loading.
-    Ready,
-    /// Current up to this sequence number.
-    UpTo(u64),
-    Stopped,
-}
-
+/// Startup and background tasks.
 impl Accounts {
     /// Spawn [`Accounts::follow`] before use.
     #[must_use]
     pub fn new(handle: Handle, passwords: Passwords, wall: WallClock, seed: &Seed, zone: &str) -> Self {
+        let (defects, clock) = (Defects::default(), Arc::new(Clock::new(wall)));
+        let follower = Arc::new(Follower::new(handle.clone(), zone, &clock, &defects));
+        let store = Arc::new(RecordStore::new(handle.clone(), zone, &follower, seed));
+        let audit = AuditLog::new(&store, &clock);
+        let elapsed = Arc::new(Elapsed::new(&store, &clock));
+        let credentials = Arc::new(Credentials::new(&store, passwords));
+        let sessions = Arc::new(Sessions::new(&store, &clock, &audit, &credentials));
+        let leaf_logins = Arc::new(LeafLogins::new(&store, &clock, &credentials));
+        let logins = Arc::new(Logins::new(&store, &clock, &credentials, &sessions, &leaf_logins));
+        let uses = Arc::new(TokenUses::new(&store, &clock, &audit, &elapsed));
+        let tokens = Arc::new(Tokens::new(&store, &clock, &audit, &uses, &defects));
+        let users = Arc::new(Users::new(&store, &clock, &audit, &credentials, &defects));
         Self {
-            handle,
-            directory: RwLock::default(),
-            progress: ordered::Sender::new(Progress::Loading),
-            is_awaited: Notify::new(),
-            passwords,
-            tries: Tries::default(),
-            leaf: OnceLock::new(),
-            setup: Mutex::default(),
-            turn: tokio::sync::Mutex::default(),
-            random: Mutex::new(Random::new(seed, "accounts")),
-            clock: clock::Clock::new(wall),
-            elapsed: elapsed::Elapsed::default(),
-            recent_uses: unused::RecentUses::default(),
-            zone: zone.into(),
-            offered: OnceLock::new(),
-            reveals_tokens: false,
-            retention: Retention::new(Duration::MAX),
-            login_history: None,
-            defect: None,
+            documents: DocumentWriter::new(handle, &audit),
+            offers: Arc::new(Offers::new(&store)),
+            sealed: SealedTokens::new(&store, &clock, &audit, &credentials, &logins, &uses, &tokens),
+            leaf_tokens: LeafTokens::new(&store, &clock, &credentials, &uses),
+            roles: Roles::new(&store, &clock, &audit),
+            setup: Setup::new(&store, &clock, &credentials, &sessions, &logins, &users),
+            restorer: Restorer::new(&store, &clock),
+            library: Library::new(&store, &clock, &audit),
+            maintenance: Maintenance::new(&store, &clock, &audit, &elapsed, &uses, &defects),
+            defects,
+            clock,
+            store,
+            audit,
+            sessions,
+            leaf_logins,
+            logins,
+            uses,
+            tokens,
+            users,
         }
     }
 
     /// Allows revealable tokens, which are off by default.
     #[must_use]
     pub fn revealing_tokens(self, reveals_tokens: bool) -> Self {
-        Self { reveals_tokens, ..self }
+        Self { sealed: self.sealed.enabled(reveals_tokens), ..self }
     }
 
     /// Sets when ended sessions, revoked tokens and logins in the audit log are deleted. By default they are kept.
     #[must_use]
     pub fn retaining(self, retention: Retention, login_history: Option<Duration>) -> Self {
-        Self { retention, login_history, ..self }
+        Self { maintenance: self.maintenance.retaining(retention, login_history), ..self }
     }
 
     /// The retention that [`Accounts::retaining`] set; unlimited by default.
     pub fn retention(&self) -> &Retention {
-        &self.retention
+        self.maintenance.retention()
     }
 
     /// Plants a bug for the simulator. It has no effect without the feature `planted`.
     pub fn with(self, defect: Option<Defect>) -> Self {
-        Self { defect, ..self }
+        self.defects.choose(defect);
+        self
     }
 
     /// Whether this bug is planted. Always false in production builds.
     #[inline]
     pub fn has(&self, defect: Defect) -> bool {
-        defect.is_planted(self.defect)
+        self.defects.has(defect)
     }
 
-    /// Takes the write lock and refreshes the caller's permissions.
-    pub(crate) async fn take_turn(&self, by: &Caller) -> Result<(MutexGuard<'_, ()>, Caller), AccountError> {
-        let turn = self.turn.lock().await;
-        self.caught_up().await?;
-        let permissions = match by.user() {
-            None => by.permissions,
-            Some(id) => {
-                let directory = self.directory();
-                let user = directory.user(id).filter(|user| user.active);
-                user.map(|user| directory.permissions(user)).unwrap_or_default()
-            }
-        };
-        Ok((turn, Caller { permissions, ..by.clone() }))
+    /// Maintains the directory until shutdown.
+    pub async fn follow(self: Arc<Self>) {
+        self.store.follower().run().await;
+    }
+
+    /// Runs maintenance until shutdown.
+    pub async fn keep(self: Arc<Self>) {
+        self.maintenance.run().await;
+    }
+}
+
+/// The replica, the directory and the clock.
+impl Accounts {
+    /// The handle of the replica that stores the records. Calls through it check no permissions.
+    pub fn handle(&self) -> &Handle {
+        self.store.handle()
     }
 
     /// Hold the guard briefly: it blocks updates.
     pub fn directory(&self) -> RwLockReadGuard<'_, Directory> {
-        self.directory.read().unwrap_or_else(PoisonError::into_inner)
+        self.store.directory()
     }
 
-    pub(super) fn directory_mut(&self) -> RwLockWriteGuard<'_, Directory> {
-        self.directory.write().unwrap_or_else(PoisonError::into_inner)
+    /// Waits for the initial load, except for deferred kinds.
+    pub async fn ready(&self) -> Result<(), Stopped> {
+        self.store.ready().await
+    }
+
+    /// Waits until the directory reflects all locally durable updates.
+    pub async fn caught_up(&self) -> Result<(), Stopped> {
+        self.store.caught_up().await
+    }
+
+    /// Waits until the directory reflects the updates up to this sequence number.
+    pub async fn caught_up_to(&self, wanted: u64) -> Result<(), Stopped> {
+        self.store.follower().caught_up_to(wanted).await
+    }
+
+    /// Whether this server is a leaf, on which users, roles, groups, templates and variables are read-only.
+    pub fn is_leaf(&self) -> bool {
+        self.store.is_leaf()
     }
 
     /// Unix milliseconds, corrected by the majority of servers.
@@ -154,100 +192,38 @@ impl Accounts {
         self.clock.now()
     }
 
-    /// The timestamp of a name claim. An implausibly early clock would win every conflict, so it claims last.
-    pub(super) fn name_since(&self) -> i64 {
-        Some(self.now()).filter(|now| *now >= FIRST_RELEASE_MS).unwrap_or(NEVER_MS)
+    /// Derives each task's coordinator from the offers of the live members.
+    pub async fn coordination(&self) -> Result<Coordination, AccountError> {
+        coordination(&self.store, &self.offers).await
+    }
+}
+
+/// Documents and the audit log.
+impl Accounts {
+    /// Writes the documents of applications. A clone works without `Accounts`.
+    pub fn documents(&self) -> &DocumentWriter {
+        &self.documents
     }
 
-    pub(super) fn fresh_secret(&self) -> Secret {
-        Secret::fresh(self.random.lock().unwrap_or_else(PoisonError::into_inner).bytes())
+    /// See [`DocumentWriter::edit_as`].
+    pub async fn edit_as(&self, by: &Caller, request: EditRequest) -> Result<Result<Edited, EditError>, Stopped> {
+        self.documents.edit_as(by, request).await
     }
 
-    pub(super) fn fresh_bytes(&self) -> [u8; 16] {
-        self.random.lock().unwrap_or_else(PoisonError::into_inner).bytes16()
-    }
-
-    /// The handle of the replica that stores the records. Calls through it check no permissions.
-    pub fn handle(&self) -> &Handle {
-        &self.handle
-    }
-
-    pub(crate) fn fresh_id(&self) -> String {
-        HEXLOWER.encode(&self.fresh_bytes())
-    }
-
-    pub(super) async fn create(&self, collection: &str, key: &str, value: Value) -> Result<(), AccountError> {
-        let precondition = Precondition { if_none_match: Some(EtagMatch::Any), ..Precondition::default() };
-        self.edit(collection, key, Edit::Put(value), precondition).await
-    }
-
-    /// Creates the document if needed.
-    pub(super) async fn merge(&self, collection: &str, key: &str, patch: Value) -> Result<(), AccountError> {
-        self.merge_in(Scope::Global, collection, key, patch).await
-    }
-
-    pub(crate) async fn merge_in(
+    /// See [`DocumentWriter::edit_once_as`].
+    pub async fn edit_once_as(
         &self,
-        scope: Scope,
-        collection: &str,
-        key: &str,
-        patch: Value,
-    ) -> Result<(), AccountError> {
-        let document = document(scope, collection, key)?;
-        self.handle.edit(EditRequest::new(document, Edit::MergePatch(patch))).await??;
-        Ok(())
+        by: &Caller,
+        request: EditRequest,
+        key: Option<IdempotencyKey>,
+    ) -> Result<Result<Edited, EditError>, Stopped> {
+        self.documents.edit_once_as(by, request, key).await
     }
 
-    pub(super) async fn edit(
-        &self,
-        collection: &str,
-        key: &str,
-        edit: Edit,
-        precondition: Precondition,
-    ) -> Result<(), AccountError> {
-        let document = document(Scope::Global, collection, key)?;
-        self.handle.edit(EditRequest { precondition, ..EditRequest::new(document, edit) }).await??;
-        Ok(())
-    }
-
-    pub(super) async fn read(&self, collection: &str, key: &str) -> Result<Option<Value>, AccountError> {
-        self.read_in(Scope::Global, collection, key).await
-    }
-
-    pub(crate) async fn read_in(
-        &self,
-        scope: Scope,
-        collection: &str,
-        key: &str,
-    ) -> Result<Option<Value>, AccountError> {
-        Ok(self.view_in(scope, collection, key).await?.map(|view| view.value))
-    }
-
-    /// Reads a document, and treats a damaged one as absent. Not for documents whose absence grants access.
-    pub(crate) async fn read_intact(&self, collection: &str, key: &str) -> Result<Option<Value>, AccountError> {
-        match self.read(collection, key).await {
-            Err(AccountError::Read(ReadError::Unreadable)) => Ok(None),
-            outcome => outcome,
-        }
-    }
-
-    pub(super) async fn view(&self, collection: &str, key: &str) -> Result<Option<DocumentView>, AccountError> {
-        self.view_in(Scope::Global, collection, key).await
-    }
-
-    async fn view_in(&self, scope: Scope, collection: &str, key: &str) -> Result<Option<DocumentView>, AccountError> {
-        match self.handle.read(document(scope, collection, key)?, false).await? {
-            Ok(view) => Ok(Some(view)),
-            Err(ReadError::NotFound | ReadError::Gone { .. }) => Ok(None),
-            Err(error) => Err(error.into()),
-        }
-    }
-
-    /// Makes the request's causal token cover a record that the request has only read.
-    pub(super) fn depend_on(collection: &str, key: &str) {
-        if let Ok(document) = document(Scope::Global, collection, key) {
-            CausalContext::depend_on(&document);
-        }
+    /// Falls back to the id for deleted users.
+    pub fn editor_name(&self, editor: &str) -> String {
+        let directory = self.directory();
+        directory.user(editor).map_or_else(|| editor.to_owned(), |user| directory.username(user).into_owned())
     }
 
     /// Writes an audit entry with `what` as its properties. A failure is only logged.
@@ -258,39 +234,323 @@ impl Accounts {
         details: String,
         what: [(&str, &str); N],
     ) {
-        self.note(by, event, details, audit::about(what)).await;
+        self.audit.record(by, event, details, &what).await;
     }
 
-    /// Writes an audit entry. A failure is only logged, because the operation has already happened.
-    pub(super) async fn note(&self, by: &Caller, event: &'static str, details: String, properties: Map<String, Value>) {
-        let (actor, actor_type) = by.actor();
-        let when = self.now();
-        let entry = AuditEntry {
-            id: audit::key(when, &self.fresh_id()),
-            zone: self.zone.to_string(),
-            actor: actor.to_owned(),
-            actor_type: actor_type.to_owned(),
-            event: event.to_owned(),
-            when,
-            details,
-            properties,
-        };
-        if let Err(error) = CausalContext::untracked(self.create(AUDIT, &entry.id, entry.document())).await {
-            let AuditEntry { actor, details, .. } = entry;
-            tracing::error!(%error, actor, event, details, "cannot write to the audit log");
+    /// Returns up to `limit` entries, newest first, and the cursor of the next page.
+    pub async fn audit_log(
+        &self,
+        filter: &AuditFilter,
+        limit: usize,
+    ) -> Result<(Vec<AuditEntry>, Option<String>), AccountError> {
+        self.audit.search(filter, limit).await
+    }
+}
+
+/// Logins and sessions.
+impl Accounts {
+    /// Starts a session. `name` is a user name or e-mail address.
+    pub async fn login(
+        self: &Arc<Self>,
+        name: &str,
+        password: &Secret,
+        from: LoginFrom,
+    ) -> Result<SessionKey, AccountError> {
+        self.logins.login(name, password, from).await
+    }
+
+    /// Verifies credentials without starting a session. Failures count as failed logins.
+    pub async fn authenticate(
+        self: &Arc<Self>,
+        name: &str,
+        password: &Secret,
+        from: &LoginFrom,
+    ) -> Result<User, AccountError> {
+        Ok(self.logins.verify(name, password, from).await?.0)
+    }
+
+    /// Authenticates a session. Returns `None` if it is unknown, expired or revoked, if the password has changed, or if
+    /// the user is inactive.
+    pub async fn by_session(&self, key: &SessionKey) -> Result<Option<Caller>, AccountError> {
+        self.sessions.authenticate(key).await
+    }
+
+    /// Ends the caller's session on all servers. Does nothing for a token.
+    pub async fn logout(&self, by: &Caller) -> Result<(), AccountError> {
+        self.sessions.logout(by).await
+    }
+
+    /// The user's valid sessions, newest first.
+    pub async fn sessions(&self, user: &str) -> Result<Vec<Session>, AccountError> {
+        self.sessions.list(user).await
+    }
+
+    /// Ends one session of `user`. The caller must be that user or have `ManageUsers`.
+    pub async fn revoke_session(&self, by: &Caller, user: &str, session: &str) -> Result<(), AccountError> {
+        self.sessions.revoke(by, user, session).await
+    }
+
+    /// When the caller's credential expires, in Unix milliseconds. `Caller` does not identify its token, so this uses
+    /// the earliest expiry among the user's tokens.
+    pub async fn right_expires_at(&self, caller: &Caller) -> Result<Option<i64>, AccountError> {
+        match (caller.user(), caller.session()) {
+            (Some(user), Some(session)) => self.sessions.expires_at(user, session).await,
+            (Some(user), None) => Ok(self.tokens.next_expiry(user)),
+            (None, _) => Ok(None),
         }
     }
 }
 
-/// Keys come from requests and may be invalid.
-fn document(scope: Scope, collection: &str, key: &str) -> Result<DocumentId, AccountError> {
-    DocumentId::new(scope, collection, key).map_err(|_| Refusal::Unknown("record").into())
+/// API tokens.
+impl Accounts {
+    /// Authenticates an API token and records its use. Returns `None` if it is unknown, expired or revoked, or if the
+    /// user is inactive.
+    pub async fn by_token(&self, token: &Secret) -> Result<Option<Caller>, AccountError> {
+        self.tokens.authenticate(token).await
+    }
+
+    /// The secret is returned only once; the server stores its digest.
+    pub async fn create_token(
+        &self,
+        by: &Caller,
+        name: String,
+        scopes: BTreeSet<String>,
+        expires_at: Option<i64>,
+    ) -> Result<(Token, Secret), AccountError> {
+        self.tokens.create(by, name, scopes, expires_at).await
+    }
+
+    /// Renames a token or replaces its scopes. Only its owner may do that.
+    pub async fn change_token(&self, by: &Caller, id: &str, change: TokenChange) -> Result<(), AccountError> {
+        self.tokens.change(by, id, change).await
+    }
+
+    /// Revokes a token permanently. The caller must be its owner, or have `ManageUsers` and all of the owner's
+    /// permissions.
+    pub async fn revoke_token(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
+        self.tokens.revoke(by, id).await
+    }
+
+    /// Unix milliseconds, rounded down to the hour.
+    pub async fn last_use(&self, token: &str) -> Result<Option<i64>, AccountError> {
+        self.uses.last(token).await
+    }
+
+    /// Whether this server creates and reveals revealable tokens.
+    #[must_use]
+    pub fn reveals_tokens(&self) -> bool {
+        self.sealed.is_enabled()
+    }
+
+    /// A wrong password counts as a failed login.
+    pub async fn create_revealable_token(
+        self: &Arc<Self>,
+        by: &Caller,
+        token: (String, BTreeSet<String>, Option<i64>),
+        password: &Secret,
+        from: &LoginFrom,
+    ) -> Result<(Token, Secret), AccountError> {
+        self.sealed.create(by, token, password, from).await
+    }
+
+    /// A wrong password counts as a failed login.
+    pub async fn reveal_token(
+        self: &Arc<Self>,
+        by: &Caller,
+        id: &str,
+        password: &Secret,
+        from: &LoginFrom,
+    ) -> Result<(Token, Secret), AccountError> {
+        self.sealed.reveal(by, id, password, from).await
+    }
+
+    /// Ids of the `tokens` sealed under the current password.
+    pub async fn revealable<'a>(
+        &self,
+        user: &str,
+        tokens: impl IntoIterator<Item = &'a Token>,
+    ) -> Result<BTreeSet<String>, AccountError> {
+        self.sealed.revealable(user, tokens).await
+    }
 }
 
-#[derive(Clone, Debug)]
-pub(super) struct Setup {
-    pub(super) digest: String,
-    pub(super) vacancy: Vacancy,
-    /// Monotonic, because machines often boot before their clock is set.
-    pub(super) until: Instant,
+/// Users, roles and groups.
+impl Accounts {
+    /// Returns the user's id.
+    pub async fn create_user(&self, by: &Caller, new: NewUser) -> Result<String, AccountError> {
+        self.users.create(by, new).await
+    }
+
+    /// Without `ManageUsers`, callers may edit only their profile. A new password ends the user's other sessions.
+    pub async fn change_user(&self, by: &Caller, id: &str, change: UserChange) -> Result<(), AccountError> {
+        self.users.change(by, id, |_, _| Ok(change)).await
+    }
+
+    /// Like [`Accounts::change_user`], but computes the change under the write lock.
+    pub async fn change_user_by(
+        &self,
+        by: &Caller,
+        id: &str,
+        change: impl FnOnce(&Directory, &User) -> Result<UserChange, Refusal> + Send,
+    ) -> Result<(), AccountError> {
+        self.users.change(by, id, change).await
+    }
+
+    /// Also ends the user's tokens and sessions.
+    pub async fn delete_user(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
+        self.users.delete(by, id).await
+    }
+
+    /// Updates a role, or creates one if `id` is `None`. Returns its id.
+    pub async fn put_role(
+        &self,
+        by: &Caller,
+        id: Option<&str>,
+        change: impl FnOnce(Role) -> Result<Role, Refusal>,
+    ) -> Result<String, AccountError> {
+        self.roles.put_role(by, id, change).await
+    }
+
+    /// Marks the role as deleted. Users keep its id, but it grants nothing.
+    pub async fn delete_role(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
+        self.roles.delete_role(by, id).await
+    }
+
+    /// Updates a group, or creates one if `id` is `None`. Returns its id.
+    pub async fn put_group(
+        &self,
+        by: &Caller,
+        id: Option<&str>,
+        change: impl FnOnce(Group) -> Result<Group, Refusal>,
+    ) -> Result<String, AccountError> {
+        self.roles.put_group(by, id, change).await
+    }
+
+    /// Marks the group as deleted. Users keep its id, but it has no effect.
+    pub async fn delete_group(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
+        self.roles.delete_group(by, id).await
+    }
+}
+
+/// The first administrator, and restores.
+impl Accounts {
+    /// Issues a code that works until a user exists. A standalone server forgets its previous one. `None` if users exist.
+    pub async fn open_setup(&self) -> Result<Option<Secret>, AccountError> {
+        self.setup.open().await
+    }
+
+    /// Knows only the latest code of this server. See [`Accounts::accepts_setup_code`].
+    pub fn is_setup_open(&self, code: &Secret) -> bool {
+        self.setup.is_open(code)
+    }
+
+    /// Whether this server has met its configured peers and synced with them. Until then, its cluster may have users
+    /// that it lacks, so it accepts no setup code.
+    pub async fn knows_all_users(&self) -> Result<bool, AccountError> {
+        self.setup.knows_all_users().await
+    }
+
+    /// Whether `code` is a valid code of this server or of another member.
+    pub async fn accepts_setup_code(&self, code: &Secret) -> Result<bool, AccountError> {
+        self.setup.accepts(code).await
+    }
+
+    /// Creates the administrator, consumes the code and starts a session.
+    pub async fn set_up(&self, code: &Secret, new: NewUser, from: LoginFrom) -> Result<SessionKey, AccountError> {
+        self.setup.redeem(code, new, from).await
+    }
+
+    /// Like [`Accounts::restore_value`], but returns only whether the document changed.
+    pub async fn restore(&self, by: &Caller, id: DocumentId, value: Option<Value>) -> Result<bool, AccountError> {
+        Ok(self.restore_value(by, id, value).await? == Restored::Changed)
+    }
+
+    /// `None` deletes. The caller must have every permission.
+    pub async fn restore_value(
+        &self,
+        by: &Caller,
+        id: DocumentId,
+        value: Option<Value>,
+    ) -> Result<Restored, AccountError> {
+        self.restorer.restore(by, id, value).await
+    }
+}
+
+/// Templates and variables.
+impl Accounts {
+    /// Validates a template against the variables that exist. The result is empty if it is valid.
+    pub fn complaints(&self, template: &Template) -> Vec<Complaint> {
+        self.library.complaints(template)
+    }
+
+    /// Updates a template, or creates one if `id` is `None`. Returns its id.
+    pub async fn put_template(
+        &self,
+        by: &Caller,
+        id: Option<&str>,
+        change: impl FnOnce(Template) -> Result<Template, Refusal>,
+    ) -> Result<String, AccountError> {
+        self.library.put_template(by, id, change).await
+    }
+
+    /// The fields that [`Accounts::put_template`] would write, or the error that it would return.
+    pub async fn preview_template(
+        &self,
+        id: Option<&str>,
+        change: impl FnOnce(Template) -> Result<Template, Refusal>,
+    ) -> Result<Vec<String>, AccountError> {
+        self.library.preview_template(id, change).await
+    }
+
+    /// Existing spaces are kept.
+    pub async fn delete_template(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
+        self.library.delete_template(by, id).await
+    }
+
+    /// Updates or creates a variable and returns its id. For a protected variable, an empty value means unchanged, and
+    /// removing protection requires a new value.
+    pub async fn put_variable(
+        &self,
+        by: &Caller,
+        id: Option<&str>,
+        change: impl FnOnce(TemplateVariable) -> Result<TemplateVariable, Refusal>,
+    ) -> Result<String, AccountError> {
+        self.library.put_variable(by, id, change).await
+    }
+
+    /// Marks the variable as deleted and clears its value. Earlier values remain in the history.
+    pub async fn delete_variable(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
+        self.library.delete_variable(by, id).await
+    }
+}
+
+/// The parts from which spaces, leaves and the coordinator are built.
+impl Accounts {
+    pub(crate) fn defects(&self) -> &Defects {
+        &self.defects
+    }
+
+    pub(crate) fn clock(&self) -> &Arc<Clock> {
+        &self.clock
+    }
+
+    pub(crate) fn store(&self) -> &Arc<RecordStore> {
+        &self.store
+    }
+
+    pub(crate) fn audit(&self) -> &AuditLog {
+        &self.audit
+    }
+
+    pub(crate) fn offers(&self) -> &Arc<Offers> {
+        &self.offers
+    }
+
+    pub(crate) fn leaf_logins(&self) -> &Arc<LeafLogins> {
+        &self.leaf_logins
+    }
+
+    pub(crate) fn leaf_tokens(&self) -> &LeafTokens {
+        &self.leaf_tokens
+    }
 }

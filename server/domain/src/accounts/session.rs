@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use super::fields::{text, time};
 use super::secret::Secret;
+use crate::records::fields::{text, time};
 
 /// A session lasts 14 days from login. Use does not extend it.
 pub const SESSION_MS: i64 = 14 * 24 * 3_600 * 1_000;

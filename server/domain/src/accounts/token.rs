@@ -6,10 +6,11 @@ use std::str::FromStr;
 
 use serde_json::{Value, json};
 
-use super::fields::{self, flag, set, text, time};
 use super::refusal::Refusal;
 use super::secret::Secret;
 use super::unicode::tidy;
+use crate::records::fields::{self, flag, set, text, time};
+use crate::records::is_deleted;
 
 /// A name also needs at least one visible character.
 pub const TOKEN_NAME_BYTES_MAX: usize = 64;
@@ -60,8 +61,7 @@ impl Token {
             limited: flag(value, "limited"),
             created_at: time(value, "created_at").unwrap_or_default(),
             expires_at: time(value, "expires_at"),
-            revoked_at: time(value, "revoked_at")
-                .or((fields::is_deleted(value) || time(value, UNUSED).is_some()).then_some(0)),
+            revoked_at: time(value, "revoked_at").or((is_deleted(value) || time(value, UNUSED).is_some()).then_some(0)),
         }
     }
 

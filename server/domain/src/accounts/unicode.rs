@@ -35,7 +35,7 @@ pub(super) fn tidy(name: &str) -> String {
 
 /// The comparison form: normalizes case, width, composition and spacing, and drops invisible characters.
 #[must_use]
-pub(super) fn folded(name: &str) -> Cow<'_, str> {
+pub(crate) fn folded(name: &str) -> Cow<'_, str> {
     let name = name.trim();
     if name.bytes().all(|byte| byte.is_ascii_graphic() && !byte.is_ascii_uppercase()) {
         return name.into();

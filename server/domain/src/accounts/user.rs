@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use super::fields::{self, flag, number, set, text, time};
 use super::refusal::Refusal;
 use super::unicode::has_bidi_controls;
+use crate::records::fields::{self, flag, number, set, text, time};
+use crate::records::is_deleted;
 
 /// Names are ASCII, so this is also their limit in bytes.
 pub const USERNAME_CHARS_MAX: usize = 64;
@@ -64,7 +65,7 @@ impl User {
     /// `None` if deleted.
     #[must_use]
     pub fn read(id: &str, value: &Value) -> Option<Self> {
-        if fields::is_deleted(value) {
+        if is_deleted(value) {
             return None;
         }
         Some(Self {
@@ -274,7 +275,7 @@ mod tests {
         for name in ["", "-ann", "an n", "ann~1", "\u{e4}nn", &"a".repeat(65), id] {
             assert!(check_username(name).is_err(), "{name}");
         }
-        let (machine, knot) = (Caller::machine(), AuditEntry::system(String::new(), "", 0, String::new(), Map::new()));
+        let (machine, knot) = (Caller::machine(), AuditEntry::system("", "", 0, String::new(), &[]));
         for name in
             [machine.actor().0, machine.actor().1, knot.actor.as_str(), knot.actor_type.as_str(), "Knot", "SYSTEM"]
         {

@@ -1,13 +1,14 @@
 //! A server's offer to coordinate, published in its `knot.servers` record.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use knot_engine::membership::{Record, Status};
 use knot_node::handle::{ServerEngine, Stopped};
 use serde::{Deserialize, Serialize};
 
-use crate::accounts::{AccountError, Accounts};
+use crate::accounts::AccountError;
 use crate::records;
+use crate::records::store::RecordStore;
 use knot_spaces::index::SERVERS;
 
 pub(crate) const FIELD: &str = "coordinator";
@@ -21,15 +22,32 @@ pub(crate) struct Offer {
     pub(super) tasks: Vec<String>,
 }
 
-impl Accounts {
-    pub(crate) async fn own_offer(&self) -> Result<Option<Offer>, Stopped> {
-        let Some((allowed, tasks)) = self.offered.get().cloned() else { return Ok(None) };
-        let boot = self.handle().look(|engine, _| engine.me().record.boot.to_string()).await?;
+/// Holds this server's offer, and reads those of its peers.
+#[derive(Debug)]
+pub(crate) struct Offers {
+    store: Arc<RecordStore>,
+    /// Whether this server may coordinate, and its tasks.
+    own: OnceLock<(bool, Vec<String>)>,
+}
+
+impl Offers {
+    pub(crate) fn new(store: &Arc<RecordStore>) -> Self {
+        Self { store: store.clone(), own: OnceLock::new() }
+    }
+
+    /// Only the first call counts.
+    pub(super) fn set_own(&self, is_allowed: bool, tasks: Vec<String>) {
+        self.own.get_or_init(|| (is_allowed, tasks));
+    }
+
+    pub(crate) async fn own(&self) -> Result<Option<Offer>, Stopped> {
+        let Some((allowed, tasks)) = self.own.get().cloned() else { return Ok(None) };
+        let boot = self.store.handle().look(|engine, _| engine.me().record.boot.to_string()).await?;
         Ok(Some(Offer { boot, allowed, tasks }))
     }
 
-    pub(super) async fn offer_of(&self, member: &Record) -> Result<Option<Offer>, AccountError> {
-        let record = self.read_intact(SERVERS, &member.node.to_string()).await?;
+    pub(super) async fn of(&self, member: &Record) -> Result<Option<Offer>, AccountError> {
+        let record = self.store.read_intact(SERVERS, &member.node.to_string()).await?;
         let offer = record.as_ref().and_then(|record| record.get(FIELD)).map(records::read::<Offer>);
         Ok(offer.filter(|offer| offer.boot == member.boot.to_string()))
     }
@@ -42,4 +60,25 @@ pub(super) fn live_members(engine: &ServerEngine) -> Vec<Arc<Record>> {
     live.retain(|record| !engine.evicted().contains(&record.node));
     live.sort_by_key(|record| record.node);
     live
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::fixture::Fixture;
+
+    #[tokio::test]
+    async fn a_published_offer_counts_only_for_the_run_that_made_it() {
+        let fixture = Fixture::start();
+        let (store, offers) = (fixture.store(), Offers::new(fixture.store()));
+        let me = store.handle().look(|engine, _| engine.me().record.clone()).await.unwrap();
+        assert!(offers.own().await.unwrap().is_none());
+        offers.set_own(true, vec!["backup/gb".to_owned()]);
+        store.merge(SERVERS, &me.node.to_string(), json!({FIELD: offers.own().await.unwrap()})).await.unwrap();
+        assert_eq!(offers.of(&me).await.unwrap().unwrap().tasks, ["backup/gb"]);
+        store.merge(SERVERS, &me.node.to_string(), json!({FIELD: {"boot": "earlier"}})).await.unwrap();
+        assert!(offers.of(&me).await.unwrap().is_none());
+    }
 }

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::accounts::permission::Permission;
-use crate::records::kind::Kind;
+use crate::records::kind::{Kind, TypedRecord};
 
 /// By task, as `name` or `name/zone`.
 pub const TASKS: &str = "knot.tasks";
@@ -23,4 +23,8 @@ pub struct Run {
     pub failed: bool,
     /// The task's summary, or its error.
     pub outcome: String,
+}
+
+impl TypedRecord for Run {
+    const COLLECTION: &'static str = TASKS;
 }

@@ -4,17 +4,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use knot_engine::InSync;
-use knot_engine::documents::Scope;
 use knot_node::handle::ServerEngine;
 use knot_node::net::BoxedFuture;
 use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::offer::live_members;
+use super::offer::{Offers, live_members};
 use super::run::{Run, TASKS};
 use crate::accounts::{AccountError, Accounts};
-use crate::records;
+use crate::clock::Clock;
+use crate::records::store::RecordStore;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL_MAX: Duration = Duration::from_secs(60);
@@ -47,12 +47,15 @@ pub fn coordinate(
     tasks: Vec<Arc<dyn Task>>,
 ) -> impl Future<Output = ()> + Send {
     let key = |task: &Arc<dyn Task>| match task.is_zonal() {
-        true => format!("{}/{}", task.name(), accounts.zone),
+        true => format!("{}/{}", task.name(), accounts.store().zone()),
         false => task.name().to_owned(),
     };
     let keys: Vec<String> = tasks.iter().map(key).collect();
-    accounts.offered.get_or_init(|| (is_allowed, keys.clone()));
-    let schedule = |(task, key)| Schedule { accounts: accounts.clone(), task, key }.run();
+    accounts.offers().set_own(is_allowed, keys.clone());
+    let schedule = |(task, key)| {
+        let (store, clock, offers) = (accounts.store().clone(), accounts.clock().clone(), accounts.offers().clone());
+        Schedule { store, clock, offers, task, key }.run()
+    };
     let schedules: Vec<_> = tasks.into_iter().zip(keys).filter(|_| is_allowed).map(schedule).collect();
     async move {
         JoinSet::from_iter(schedules).join_all().await;
@@ -60,7 +63,9 @@ pub fn coordinate(
 }
 
 struct Schedule {
-    accounts: Arc<Accounts>,
+    store: Arc<RecordStore>,
+    clock: Arc<Clock>,
+    offers: Arc<Offers>,
     task: Arc<dyn Task>,
     key: String,
 }
@@ -75,7 +80,7 @@ impl Schedule {
                 let timeout = if engine.streams() == 0 { ALONE_TIMEOUT } else { CATCH_UP_TIMEOUT };
                 may_write(engine) && (waited >= timeout || is_current(engine, is_zonal))
             };
-            match self.accounts.handle().look(is_ready).await {
+            match self.store.handle().look(is_ready).await {
                 Ok(true) => break,
                 Ok(false) => {}
                 Err(_) => return,
@@ -96,9 +101,9 @@ impl Schedule {
 
     async fn advance(&self) -> Result<Duration, AccountError> {
         let Some(server) = self.own_name_if_chosen().await? else { return Ok(POLL_INTERVAL) };
-        let last: Option<Run> = self.accounts.read_intact(TASKS, &self.key).await?.as_ref().map(records::read);
+        let last: Option<Run> = self.store.load(&self.key).await?;
         let had_failed = last.as_ref().is_some_and(|last| last.failed);
-        let (at, interval) = (self.accounts.now(), self.task.interval());
+        let (at, interval) = (self.clock.now(), self.task.interval());
         let (failed, outcome) = match self.task.run(last).await {
             Ok(None) if !had_failed => return Ok(interval),
             Ok(outcome) => (false, outcome.unwrap_or_else(|| "nothing to do".to_owned())),
@@ -109,13 +114,13 @@ impl Schedule {
         } else {
             tracing::info!(task = self.key, "{outcome}");
         }
-        self.accounts.merge_in(Scope::Global, TASKS, &self.key, json!(Run { at, server, failed, outcome })).await?;
+        self.store.merge(TASKS, &self.key, json!(Run { at, server, failed, outcome })).await?;
         Ok(if failed { interval.min(RETRY_INTERVAL_MAX) } else { interval })
     }
 
     async fn own_name_if_chosen(&self) -> Result<Option<String>, AccountError> {
         let look = |engine: &mut ServerEngine, _| (engine.me().record.clone(), live_members(engine));
-        let (me, members) = self.accounts.handle().look(look).await?;
+        let (me, members) = self.store.handle().look(look).await?;
         for member in members {
             if member.node == me.node {
                 return Ok(Some(me.name.clone()));
@@ -123,7 +128,7 @@ impl Schedule {
             if self.task.is_zonal() && member.zone != me.zone {
                 continue;
             }
-            let offer = self.accounts.offer_of(&member).await?;
+            let offer = self.offers.of(&member).await?;
             if offer.is_some_and(|offer| offer.allowed && offer.tasks.contains(&self.key)) {
                 break;
             }

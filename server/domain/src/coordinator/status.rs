@@ -5,10 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use knot_engine::documents::Scope;
 use knot_node::handle::ServerEngine;
 
-use super::offer::live_members;
+use super::offer::{Offers, live_members};
 use super::run::{Run, TASKS};
-use crate::accounts::{AccountError, Accounts};
-use crate::{backup, records};
+use crate::accounts::AccountError;
+use crate::backup;
+use crate::records::store::RecordStore;
 
 const RECORDED_MAX: usize = 1_024;
 
@@ -44,40 +45,37 @@ impl TaskStatus {
     }
 }
 
-impl Accounts {
-    /// Derives each task's coordinator from the offers of the live members.
-    pub async fn coordination(&self) -> Result<Coordination, AccountError> {
-        let look = |engine: &mut ServerEngine, _| {
-            (engine.me().record.node, live_members(engine), engine.list(&Scope::Global, TASKS, "", None, RECORDED_MAX))
+/// Derives each task's coordinator from the offers of the live members.
+pub(crate) async fn coordination(store: &RecordStore, offers: &Offers) -> Result<Coordination, AccountError> {
+    let look = |engine: &mut ServerEngine, _| {
+        (engine.me().record.node, live_members(engine), engine.list(&Scope::Global, TASKS, "", None, RECORDED_MAX))
+    };
+    let (me, members, recorded) = store.handle().look(look).await?;
+    let mut status = Coordination { server: None, tasks: BTreeMap::new(), zones_without_backup: BTreeSet::new() };
+    let (mut zones, mut undecided) = (BTreeSet::new(), BTreeSet::new());
+    for member in members {
+        let offer = if member.node == me { offers.own().await? } else { offers.of(&member).await? };
+        zones.insert(member.zone.clone());
+        let Some(offer) = offer else {
+            // The server has just started, and its offer may still name a backup.
+            undecided.insert(member.zone.clone());
+            continue;
         };
-        let (me, members, recorded) = self.handle().look(look).await?;
-        let mut status = Coordination { server: None, tasks: BTreeMap::new(), zones_without_backup: BTreeSet::new() };
-        let (mut zones, mut undecided) = (BTreeSet::new(), BTreeSet::new());
-        for member in members {
-            let offer = if member.node == me { self.own_offer().await? } else { self.offer_of(&member).await? };
-            zones.insert(member.zone.clone());
-            let Some(offer) = offer else {
-                // The server has just started, and its offer may still name a backup.
-                undecided.insert(member.zone.clone());
-                continue;
-            };
-            let candidate = offer.allowed.then(|| member.name.clone());
-            for key in offer.tasks {
-                let task = status.tasks.entry(key).or_default();
-                task.is_configured = true;
-                task.server = task.server.take().or_else(|| candidate.clone());
-            }
-            status.server = status.server.or(candidate);
+        let candidate = offer.allowed.then(|| member.name.clone());
+        for key in offer.tasks {
+            let task = status.tasks.entry(key).or_default();
+            task.is_configured = true;
+            task.server = task.server.take().or_else(|| candidate.clone());
         }
-        let has_backup = |zone: &String| status.tasks.contains_key(&format!("{}/{zone}", backup::TASK));
-        if zones.iter().any(has_backup) {
-            status.zones_without_backup =
-                zones.difference(&undecided).filter(|zone| !has_backup(zone)).cloned().collect();
-        }
-        for summary in recorded {
-            let last = self.read_intact(TASKS, summary.id.key()).await?;
-            status.tasks.entry(summary.id.key().to_owned()).or_default().last = last.as_ref().map(records::read);
-        }
-        Ok(status)
+        status.server = status.server.or(candidate);
     }
+    let has_backup = |zone: &String| status.tasks.contains_key(&format!("{}/{zone}", backup::TASK));
+    if zones.iter().any(has_backup) {
+        status.zones_without_backup = zones.difference(&undecided).filter(|zone| !has_backup(zone)).cloned().collect();
+    }
+    for summary in recorded {
+        let last = store.load(summary.id.key()).await?;
+        status.tasks.entry(summary.id.key().to_owned()).or_default().last = last;
+    }
+    Ok(status)
 }

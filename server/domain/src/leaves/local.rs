@@ -7,7 +7,7 @@ use knot_node::net::BoxedFuture;
 use tokio::sync::broadcast::error::RecvError;
 
 use super::{LeafSpace, Login, LoginError, Uplink};
-use crate::accounts::on_leaf::{ClusterLogin, OnLeaf};
+use crate::accounts::authentication::leaf_logins::{ClusterLogin, LeafLogins, OnLeaf};
 use crate::accounts::{Accounts, Caller, Refusal, Secret};
 use crate::spaces::{SPACE_STATES, SPACES, Spaces, View};
 
@@ -20,13 +20,13 @@ pub fn attach(
     spaces: Arc<Spaces>,
     offline_login: Duration,
 ) -> BoxedFuture<'static, ()> {
-    accounts.become_leaf(OnLeaf { cluster: Box::new(Arc::downgrade(&uplink)), offline_login });
+    accounts.leaf_logins().attach(OnLeaf { cluster: Box::new(Arc::downgrade(&uplink)), offline_login });
     Box::pin(async move {
-        tokio::join!(follow_password(&uplink, &accounts), report_spaces(&uplink, &accounts, &spaces));
+        tokio::join!(follow_password(&uplink, accounts.leaf_logins()), report_spaces(&uplink, &accounts, &spaces));
     })
 }
 
-/// Weak, because the uplink owns the accounts.
+/// Weak, so that the accounts do not keep a stopped uplink alive.
 impl ClusterLogin for Weak<Uplink> {
     fn verify<'a>(
         &'a self,
@@ -52,14 +52,14 @@ impl ClusterLogin for Weak<Uplink> {
 }
 
 /// A new cluster password or a sign-out ends the leaf's sessions.
-async fn follow_password(uplink: &Uplink, accounts: &Accounts) {
+async fn follow_password(uplink: &Uplink, logins: &LeafLogins) {
     uplink.ready().await;
     let mut statuses = uplink.watch();
     loop {
         let status = statuses.borrow_and_update().clone();
         if status.signed_out || status.password_mark.is_some() {
             let current = status.password_mark.as_deref().filter(|_| !status.signed_out);
-            if let Err(error) = accounts.revoke_verifiers_except(current).await {
+            if let Err(error) = logins.revoke_verifiers_except(current).await {
                 tracing::debug!(%error, "cannot revoke the offline login; will retry");
                 tokio::time::sleep(RETRY_INTERVAL).await;
                 continue;

@@ -5,10 +5,11 @@
 //! requests, it names the newcomer in return, which proves to both that they are copies.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use knot_engine::EditRequest;
-use knot_engine::documents::{DocumentId, Edit, Scope};
+use knot_engine::Precondition;
+use knot_engine::documents::Edit;
 use knot_engine::membership::Status;
 use knot_node::handle::ServerEngine;
 use schemars::JsonSchema;
@@ -16,8 +17,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::accounts::{AccountError, Accounts, Caller, Permission, Refusal};
+use crate::clock::Clock;
 use crate::records;
 use crate::records::kind::{Index, Kind, Topic};
+use crate::records::store::RecordStore;
 
 /// The system collection that lists the cluster's leaves.
 pub const LEAVES: &str = "knot.leaves";
@@ -103,8 +106,8 @@ impl Leaf {
     }
 
     /// The entries of this node id, by slot.
-    fn entries(&self, accounts: &Accounts) -> Vec<(usize, Value)> {
-        let directory = accounts.directory();
+    fn entries(&self, store: &RecordStore) -> Vec<(usize, Value)> {
+        let directory = store.directory();
         let entry = |slot| Some((slot, directory.documents(LEAVES).get(&self.key(slot))?.clone()));
         (0..COPIES_MAX).filter_map(entry).collect()
     }
@@ -113,6 +116,8 @@ impl Leaf {
 /// One session's entry. It counts as connected until `ended` names the session, or the server's run ends.
 #[derive(Debug)]
 pub(super) struct Listing {
+    store: Arc<RecordStore>,
+    clock: Arc<Clock>,
     pub(super) leaf: Leaf,
     /// `{server's boot}.{random}`.
     session: String,
@@ -122,14 +127,15 @@ pub(super) struct Listing {
 }
 
 impl Listing {
-    pub(super) fn new(leaf: Leaf, session: String, run: Option<&str>) -> Self {
-        Self { leaf, session, run: run.map(clean), slot: AtomicUsize::new(0) }
+    pub(super) fn new(accounts: &Accounts, leaf: Leaf, session: String, run: Option<&str>) -> Self {
+        let (store, clock) = (accounts.store().clone(), accounts.clock().clone());
+        Self { store, clock, leaf, session, run: run.map(clean), slot: AtomicUsize::new(0) }
     }
 
     /// Returns whether the leaf or its token is new.
-    pub(super) async fn report(&self, accounts: &Accounts, report: Report) -> Result<bool, AccountError> {
-        let (Report { name, version, spaces }, last_contact) = (report, accounts.now());
-        let (entries, others) = (self.leaf.entries(accounts), self.other_runs(accounts).await?);
+    pub(super) async fn report(&self, report: Report) -> Result<bool, AccountError> {
+        let (Report { name, version, spaces }, last_contact) = (report, self.clock.now());
+        let (entries, others) = (self.leaf.entries(&self.store), self.other_runs().await?);
         let own = entries.iter().find(|(_, entry)| self.run.is_some() && entry["run"].as_str() == self.run.as_deref());
         let free = || (0..COPIES_MAX).find(|slot| others.iter().all(|(taken, _)| taken != slot));
         self.slot.store(own.map(|(slot, _)| *slot).or_else(free).unwrap_or(0), Ordering::Relaxed);
@@ -137,33 +143,33 @@ impl Listing {
         (value["session"], value["run"]) = (json!(self.session), json!(self.run));
         value["beside"] = others.iter().map(|(_, other)| other["session"].clone()).collect();
         let is_new = entries.iter().all(|(_, entry)| entry["token_id"] != self.leaf.token_id);
-        for key in self.excess(accounts) {
-            write(accounts, &key, Edit::Delete).await.ok();
+        for key in self.excess() {
+            write(&self.store, &key, Edit::Delete).await.ok();
         }
-        write(accounts, &self.key(), Edit::Put(value)).await?;
-        accounts.caught_up().await?;
+        write(&self.store, &self.key(), Edit::Put(value)).await?;
+        self.store.caught_up().await?;
         Ok(is_new)
     }
 
     /// Returns whether a copy of the leaf is running, and whether this session must report again.
-    pub(super) async fn review(&self, accounts: &Accounts) -> Result<(bool, bool), AccountError> {
-        let (others, session) = (self.other_runs(accounts).await?, json!(self.session));
+    pub(super) async fn review(&self) -> Result<(bool, bool), AccountError> {
+        let (others, session) = (self.other_runs().await?, json!(self.session));
         let copies: Vec<_> = others.iter().map(|(_, other)| other).filter(|other| is_beside(other, &session)).collect();
         let is_current =
             |own: &Value| own["session"] == session && copies.iter().all(|it| is_beside(own, &it["session"]));
         // A concurrent write on another server may have won. Copies without a run would overwrite each other forever.
         let is_outdated =
-            self.run.is_some() && !accounts.directory().documents(LEAVES).get(&self.key()).is_some_and(is_current);
+            self.run.is_some() && !self.store.directory().documents(LEAVES).get(&self.key()).is_some_and(is_current);
         Ok((!copies.is_empty(), is_outdated))
     }
 
     /// The connected entries of this node id that belong to other runs.
-    async fn other_runs(&self, accounts: &Accounts) -> Result<Vec<(usize, Value)>, AccountError> {
-        let mut entries = self.leaf.entries(accounts);
+    async fn other_runs(&self) -> Result<Vec<(usize, Value)>, AccountError> {
+        let mut entries = self.leaf.entries(&self.store);
         entries
             .retain(|(_, entry)| self.run.as_deref().zip(entry["run"].as_str()).is_some_and(|(own, run)| own != run));
         if !entries.is_empty() {
-            let running = running(accounts).await?;
+            let running = running(&self.store).await?;
             entries.retain(|(_, entry)| is_connected(entry, &running));
         }
         Ok(entries)
@@ -173,21 +179,21 @@ impl Listing {
         self.leaf.key(self.slot.load(Ordering::Relaxed))
     }
 
-    pub(super) async fn note_contact(&self, accounts: &Accounts, has_ended: bool) {
-        let patch = json!({"last_contact": accounts.now(), "ended": has_ended.then_some(&self.session)});
-        if self.has(accounts, "session", &self.session)
-            && let Err(error) = write(accounts, &self.key(), Edit::MergePatch(patch)).await
+    pub(super) async fn note_contact(&self, has_ended: bool) {
+        let patch = json!({"last_contact": self.clock.now(), "ended": has_ended.then_some(&self.session)});
+        if self.has("session", &self.session)
+            && let Err(error) = write(&self.store, &self.key(), Edit::MergePatch(patch)).await
         {
             tracing::debug!(%error, "cannot update the list of leaves");
         }
     }
 
-    fn has(&self, accounts: &Accounts, field: &str, text: &str) -> bool {
-        accounts.directory().documents(LEAVES).get(&self.key()).is_some_and(|value| value[field] == text)
+    fn has(&self, field: &str, text: &str) -> bool {
+        self.store.directory().documents(LEAVES).get(&self.key()).is_some_and(|value| value[field] == text)
     }
 
-    fn excess(&self, accounts: &Accounts) -> Vec<String> {
-        let (directory, user, own) = (accounts.directory(), &self.leaf.user_id, self.key());
+    fn excess(&self) -> Vec<String> {
+        let (directory, user, own) = (self.store.directory(), &self.leaf.user_id, self.key());
         let entries = directory.documents(LEAVES).range(format!("{user}.")..format!("{user}/"));
         let by_age: BTreeSet<_> = entries.map(|(key, value)| (value["last_contact"].as_i64(), key)).collect();
         by_age
@@ -203,7 +209,7 @@ impl Listing {
 
 pub(super) async fn list(accounts: &Accounts) -> Result<Vec<Leaf>, AccountError> {
     accounts.ready().await?;
-    let running = running(accounts).await?;
+    let running = running(accounts.store()).await?;
     let (now, directory) = (accounts.now(), accounts.directory());
     let entries = directory.documents(LEAVES);
     let rank = |entry: &Value| (is_connected(entry, &running), entry["connected_at"].as_i64());
@@ -240,19 +246,19 @@ pub(super) async fn disconnect(accounts: &Accounts, by: &Caller, id: &str) -> Re
     }
     let details = format!("disconnected the leaf {:?} of {}", leaf.name, leaf.username);
     accounts.note_about(by, "leaf.disconnect", details, [("leaf_id", id), ("token_id", &leaf.token_id)]).await;
-    for (slot, _) in leaf.entries(accounts) {
-        write(accounts, &leaf.key(slot), Edit::Delete).await?;
+    for (slot, _) in leaf.entries(accounts.store()) {
+        write(accounts.store(), &leaf.key(slot), Edit::Delete).await?;
     }
     Ok(())
 }
 
 /// The boot ids of the live servers.
-async fn running(accounts: &Accounts) -> Result<BTreeSet<String>, AccountError> {
+async fn running(store: &RecordStore) -> Result<BTreeSet<String>, AccountError> {
     let running = |engine: &mut ServerEngine, _| -> BTreeSet<String> {
         let alive = engine.members().filter(|member| member.status == Status::Alive);
         alive.map(|member| member.record.boot.to_string()).collect()
     };
-    Ok(accounts.handle().look(running).await?)
+    Ok(store.handle().look(running).await?)
 }
 
 fn is_connected(entry: &Value, running: &BTreeSet<String>) -> bool {
@@ -268,8 +274,6 @@ fn clean(text: &str) -> String {
     text.chars().filter(|c| !c.is_control()).take(TEXT_CHARS_MAX).collect()
 }
 
-async fn write(accounts: &Accounts, key: &str, edit: Edit) -> Result<(), AccountError> {
-    let id = DocumentId::new(Scope::Global, LEAVES, key).map_err(|_| Refusal::Unknown("leaf"))?;
-    accounts.handle().edit(EditRequest::new(id, edit)).await??;
-    Ok(())
+async fn write(store: &RecordStore, key: &str, edit: Edit) -> Result<(), AccountError> {
+    store.edit(LEAVES, key, edit, Precondition::default()).await
 }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::accounts::AccountError;
-use crate::accounts::leaf_access::NoAccess;
+use crate::accounts::authentication::leaf_tokens::NoAccess;
 
 /// The detail of [`Problem::Unreachable`] from a server that turns leaves away.
 pub(super) const NOT_SYNCED: &str = "the server has not synced with the other servers yet";

@@ -104,7 +104,7 @@ impl Uplink {
     pub fn new(accounts: Arc<Accounts>, origin: Origin, dial: Dial, report: Report) -> Arc<Self> {
         let (logins, requests) = mpsc::channel(LOGINS_MAX);
         Arc::new(Self {
-            store: Store::new(accounts, origin.collections.clone(), origin.server.clone()),
+            store: Store::new(&accounts, origin.collections.clone(), origin.server.clone()),
             origin,
             dial,
             report: watch::Sender::new(report),
@@ -280,7 +280,7 @@ impl Uplink {
     }
 
     async fn stay_connected(&self) {
-        let mut random = Random::new(blake3::hash(self.store.accounts.fresh_id().as_bytes()).as_bytes(), "uplink");
+        let mut random = Random::new(blake3::hash(self.store.records.fresh_id().as_bytes()).as_bytes(), "uplink");
         let (mut backoff_ms, mut silent) = (BACKOFF_MIN_MS, Vec::new());
         loop {
             let interrupted = self.interrupt.notified();
@@ -373,7 +373,7 @@ impl Uplink {
         // Only a cluster that was restored from a backup knows the token under another id.
         let is_renamed = signs_out && is_known_token && saved.cluster.is_some() && cluster != saved.cluster;
         // A cluster that calls a token in daily use unused has forgotten those days.
-        let is_recent = |at: i64| at.abs_diff(self.store.accounts.now()) < RECENT_CONTACT_MS;
+        let is_recent = |at: i64| at.abs_diff(self.store.clock.now()) < RECENT_CONTACT_MS;
         let is_misjudged = problem == Problem::TokenUnused && self.store.last_contact().is_some_and(is_recent);
         let is_restored = signs_out && is_known_token && !is_foreign && (is_token_lost || is_misjudged);
         if saved.signed_out.is_none()
@@ -482,9 +482,9 @@ impl Uplink {
 
     async fn woken(&self) {
         loop {
-            let before = self.store.accounts.now();
+            let before = self.store.clock.now();
             sleep(CLOCK_INTERVAL).await;
-            if self.store.accounts.now().saturating_sub(before) > SLEEP_MS {
+            if self.store.clock.now().saturating_sub(before) > SLEEP_MS {
                 return;
             }
         }

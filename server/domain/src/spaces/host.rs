@@ -91,7 +91,7 @@ impl Spaces {
         let host = Host {
             owner: Owner { cluster, node_id: self.node_id.clone() },
             is_alone,
-            started_at: self.accounts.now(),
+            started_at: self.clock.now(),
             spaces: self,
             source,
             missed: BTreeSet::new(),
@@ -108,7 +108,7 @@ impl Spaces {
     }
 
     async fn repair_stubs(&self) -> Result<(), AccountError> {
-        let outdated: Vec<SpaceRecord> = with_outdated_stubs(self.accounts.directory().spaces()).cloned().collect();
+        let outdated: Vec<SpaceRecord> = with_outdated_stubs(self.store.directory().spaces()).cloned().collect();
         for record in outdated {
             self.write_stub(&record).await?;
         }
@@ -118,15 +118,15 @@ impl Spaces {
 
 impl Host {
     async fn run(mut self) -> Result<(), Stopped> {
-        self.spaces.accounts.ready().await?;
+        self.spaces.store.ready().await?;
         self.missed = {
-            let directory = self.spaces.accounts.directory();
+            let directory = self.spaces.store.directory();
             let records = directory.spaces().records().values();
             let asked = records.filter(|record| record.node_id == self.owner.node_id);
             asked.map(|record| (record.id.clone(), record.generation)).collect()
         };
-        let mut changes = self.spaces.accounts.handle().changes(0);
-        let mut transitions = self.spaces.accounts.handle().transitions().watch();
+        let mut changes = self.spaces.store.handle().changes(0);
+        let mut transitions = self.spaces.store.handle().transitions().watch();
         let mut ticks = tokio::time::interval(POLL_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut idle_until = Instant::now();
@@ -143,7 +143,7 @@ impl Host {
                 change = changes.recv() => match change {
                     Ok(summary) if summary.id.collection() == SPACES => {
                         tokio::time::sleep(DEBOUNCE).await;
-                        self.spaces.accounts.caught_up().await?;
+                        self.spaces.store.caught_up().await?;
                         if !self.is_mine(summary.id.key()) {
                             continue;
                         }
@@ -165,14 +165,14 @@ impl Host {
                     if !is_done { continue }
                 }
             }
-            self.spaces.accounts.caught_up().await?;
+            self.spaces.store.caught_up().await?;
             self.reconcile().await?;
             idle_until = Instant::now() + IDLE_POLL_INTERVAL;
         }
     }
 
     fn is_mine(&self, space_id: &str) -> bool {
-        let directory = self.spaces.accounts.directory();
+        let directory = self.spaces.store.directory();
         let record = directory.spaces().records().get(space_id);
         self.here.contains(space_id) || record.is_some_and(|record| record.node_id == self.owner.node_id)
     }
@@ -183,10 +183,10 @@ impl Host {
         let hosting = self.spaces.hosting();
         let Some(seen) = self.inventory(&hosting).await else { return Ok(()) };
         let spaces = self.spaces.clone();
-        planted!(spaces.accounts, SilentIsTakenOver, return bugs::take_over(self, seen, &hosting).await);
-        let directory = spaces.accounts.directory();
+        planted!(spaces.defects, SilentIsTakenOver, return bugs::take_over(self, seen, &hosting).await);
+        let directory = spaces.store.directory();
         let (records, reports) = (directory.spaces().records(), directory.spaces().reports());
-        planted!(spaces.accounts, StartIsRepeated, let reports = &bugs::forget(reports, &seen));
+        planted!(spaces.defects, StartIsRepeated, let reports = &bugs::forget(reports, &seen));
         self.act(records, reports, seen, &hosting);
         Ok(())
     }

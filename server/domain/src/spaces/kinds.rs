@@ -1,9 +1,9 @@
 //! The record kinds of spaces.
 
 use crate::accounts::permission::Permission::{ClusterInfo, ManageSpaces, UseSpaces};
-use crate::records::kind::{Index, Kind, Topic};
-use knot_spaces::index::{SERVERS, SPACE_STUBS};
-use knot_spaces::record::{SPACE_STATES, SPACES};
+use crate::records::kind::{Index, Kind, Topic, TypedRecord};
+use knot_spaces::index::{Facts, SERVERS, SPACE_STUBS, Stub};
+use knot_spaces::record::{Report, SPACE_STATES, SPACES, SpaceRecord};
 
 const SPACE_PAGES: Topic = Topic::new("spaces", &[UseSpaces, ManageSpaces]);
 
@@ -35,3 +35,19 @@ pub(crate) const KINDS: &[Kind] = &[
         ..Kind::new(SPACE_STUBS)
     },
 ];
+
+impl TypedRecord for Facts {
+    const COLLECTION: &'static str = SERVERS;
+}
+
+impl TypedRecord for SpaceRecord {
+    const COLLECTION: &'static str = SPACES;
+}
+
+impl TypedRecord for Report {
+    const COLLECTION: &'static str = SPACE_STATES;
+}
+
+impl TypedRecord for Stub {
+    const COLLECTION: &'static str = SPACE_STUBS;
+}

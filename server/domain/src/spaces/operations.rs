@@ -7,7 +7,7 @@ use super::limits::{compute_within_limits, unique, within_limits};
 use super::servers::Servers;
 use super::service::Spaces;
 use crate::accounts::{AccountError, Caller, Directory, Permission, Refusal, User};
-use crate::records;
+use crate::records::is_deleted;
 use crate::templates::Template;
 use knot_spaces::index::{SPACE_STUBS, Stub};
 use knot_spaces::placement::{Unplaceable, place};
@@ -89,12 +89,12 @@ impl Spaces {
     /// Creates a stopped space and returns its id.
     pub async fn create(&self, by: &Caller, new: NewSpace) -> Result<String, AccountError> {
         let servers = self.servers().await?;
-        let (_turn, by) = &self.accounts.take_turn(by).await?;
+        let (_lock, by) = &self.store.lock_for(by).await?;
         let record = {
-            let directory = self.accounts.directory();
+            let directory = self.store.directory();
             let owner = owner(by, &directory, new.user_id.as_deref())?;
             let template = directory.template(&new.template_id).ok_or(Refusal::Unknown("template"))?;
-            let home = Some(owner.zone.clone()).filter(|zone| !zone.is_empty() && !self.accounts.is_leaf());
+            let home = Some(owner.zone.clone()).filter(|zone| !zone.is_empty() && !self.store.is_leaf());
             let zone = new.zone.or(home).unwrap_or_else(|| self.zone.to_string());
             let is_theirs = by.may(Permission::ManageSpaces) || directory.may_use(by, template, &zone);
             check_zone(template, &zone, &servers)?;
@@ -105,7 +105,7 @@ impl Spaces {
                 return Err(Refusal::invalid("template_id", "the template is inactive").into());
             }
             let record = SpaceRecord {
-                id: self.accounts.fresh_id(),
+                id: self.store.fresh_id(),
                 name: new.name,
                 description: new.description,
                 note: new.note,
@@ -114,7 +114,7 @@ impl Spaces {
                 zone,
                 resident: new.resident,
                 custom_fields: new.custom_fields,
-                created_at: self.accounts.now(),
+                created_at: self.clock.now(),
                 ..SpaceRecord::default()
             };
             check(&record, template, &directory)?;
@@ -125,14 +125,14 @@ impl Spaces {
         let details = format!("created the space {}", record.name);
         self.write(&record).await?;
         self.note(by, "space.create", details, &record).await;
-        self.accounts.caught_up().await?;
+        self.store.caught_up().await?;
         Ok(record.id)
     }
 
     /// Edits a space, for its owner or a caller with `ManageSpaces`. Custom fields that `change` omits keep their
     /// values.
     pub async fn change(&self, by: &Caller, id: &str, change: SpaceChange) -> Result<(), AccountError> {
-        let (_turn, by) = &self.accounts.take_turn(by).await?;
+        let (_lock, by) = &self.store.lock_for(by).await?;
         let mut record = self.editable(by, id).await?;
         record.name = change.name.unwrap_or(record.name);
         record.description = change.description.unwrap_or(record.description);
@@ -140,7 +140,7 @@ impl Spaces {
         // Validate only changed fields: the template may have changed.
         let custom_fields = change.custom_fields.unwrap_or_default();
         {
-            let directory = self.accounts.directory();
+            let directory = self.store.directory();
             let blank = Template::default();
             let template = directory.template(&record.template_id).unwrap_or(&blank);
             check(&SpaceRecord { custom_fields: custom_fields.clone(), ..record.clone() }, template, &directory)?;
@@ -153,22 +153,20 @@ impl Spaces {
         }
         self.write(&record).await?;
         self.note(by, "space.update", format!("changed the space {}", record.name), &record).await;
-        Ok(self.accounts.caught_up().await?)
+        Ok(self.store.caught_up().await?)
     }
 
     /// Assigns a server and records that the space should run. It returns before the container starts.
     pub async fn start(&self, by: &Caller, id: &str, start: Start<'_>) -> Result<(), AccountError> {
         let servers = self.servers().await?;
-        let (_turn, by) = &self.accounts.take_turn(by).await?;
+        let (_lock, by) = &self.store.lock_for(by).await?;
         let (mut record, access) = self.accessible(by, id).await?;
         let node_id = {
-            let directory = self.accounts.directory();
-            let missing =
-                if self.accounts.is_leaf() { Refusal::TemplateWithdrawn } else { Refusal::Unknown("template") };
+            let directory = self.store.directory();
+            let missing = if self.store.is_leaf() { Refusal::TemplateWithdrawn } else { Refusal::Unknown("template") };
             let template = directory.template(&record.template_id).ok_or(missing)?;
             // The only server that a leaf can name is the user's own machine.
-            let may_know =
-                by.may(Permission::ClusterInfo) || by.may(Permission::ManageSpaces) || self.accounts.is_leaf();
+            let may_know = by.may(Permission::ClusterInfo) || by.may(Permission::ManageSpaces) || self.store.is_leaf();
             let bound = target_server(&directory, &record, template, start, &servers);
             let bound = bound.map_err(|refusal| if may_know { refusal } else { without_names(refusal) });
             let Some(requested) = bound? else { return Ok(()) };
@@ -189,12 +187,12 @@ impl Spaces {
         self.write(&record).await?;
         let details = format!("started the space {} on {}", record.name, servers.name(&node_id));
         self.note(by, "space.start", details, &record).await;
-        Ok(self.accounts.caught_up().await?)
+        Ok(self.store.caught_up().await?)
     }
 
     /// Keeps the volumes.
     pub async fn stop(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
-        let (_turn, by) = &self.accounts.take_turn(by).await?;
+        let (_lock, by) = &self.store.lock_for(by).await?;
         let (mut record, _) = self.accessible(by, id).await?;
         if record.wanted == Wanted::Stopped {
             return Ok(());
@@ -202,27 +200,27 @@ impl Spaces {
         record.wanted = Wanted::Stopped;
         self.write(&record).await?;
         self.note(by, "space.stop", format!("stopped the space {}", record.name), &record).await;
-        Ok(self.accounts.caught_up().await?)
+        Ok(self.store.caught_up().await?)
     }
 
     /// Also deletes the volumes on every server.
     pub async fn delete(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
-        let (_turn, by) = &self.accounts.take_turn(by).await?;
+        let (_lock, by) = &self.store.lock_for(by).await?;
         let record = self.editable(by, id).await?;
-        let now = self.accounts.now();
-        self.accounts.merge_in(record.scope(), SPACES, id, record.deletion(now)).await?;
+        let now = self.clock.now();
+        self.store.merge_in(record.scope(), SPACES, id, record.deletion(now)).await?;
         self.write_stub(&SpaceRecord { wanted: Wanted::Deleted, ..record.clone() }).await?;
         self.note(by, "space.delete", format!("deleted the space {}", record.name), &record).await;
-        Ok(self.accounts.caught_up().await?)
+        Ok(self.store.caught_up().await?)
     }
 
     /// Gives the space to the user with the id, name or e-mail address `to`, within that user's quotas. The caller
     /// needs `ManageSpaces`, or must own the space and have `TransferSpaces`.
     pub async fn transfer(&self, by: &Caller, id: &str, to: &str) -> Result<(), AccountError> {
-        let (_turn, by) = &self.accounts.take_turn(by).await?;
+        let (_lock, by) = &self.store.lock_for(by).await?;
         let mut record = self.editable_with(by, id, Permission::TransferSpaces).await?;
         let new_owner = {
-            let directory = self.accounts.directory();
+            let directory = self.store.directory();
             let user = receiver(&directory, to)?;
             record.user_id.clone_from(&user.id);
             record.shares.remove(&user.id);
@@ -241,15 +239,15 @@ impl Spaces {
         };
         self.write(&record).await?;
         self.note(by, "space.transfer", format!("transferred the space {} to {new_owner}", record.name), &record).await;
-        Ok(self.accounts.caught_up().await?)
+        Ok(self.store.caught_up().await?)
     }
 
     /// Lets another user view, start and stop the space.
     pub async fn share(&self, by: &Caller, id: &str, with: &str) -> Result<(), AccountError> {
-        let (_turn, by) = &self.accounts.take_turn(by).await?;
+        let (_lock, by) = &self.store.lock_for(by).await?;
         let mut record = self.editable_with(by, id, Permission::ShareSpaces).await?;
         let name = {
-            let directory = self.accounts.directory();
+            let directory = self.store.directory();
             let user = receiver(&directory, with)?;
             if user.id == record.user_id {
                 return Err(Refusal::invalid("user_id", "the user already owns the space").into());
@@ -262,17 +260,16 @@ impl Spaces {
         };
         self.write(&record).await?;
         self.note(by, "space.share", format!("shared the space {} with {name}", record.name), &record).await;
-        Ok(self.accounts.caught_up().await?)
+        Ok(self.store.caught_up().await?)
     }
 
     /// `None` removes all shares.
     pub async fn unshare(&self, by: &Caller, id: &str, with: Option<&str>) -> Result<(), AccountError> {
-        let (_turn, by) = &self.accounts.take_turn(by).await?;
+        let (_lock, by) = &self.store.lock_for(by).await?;
         let mut record = self.editable_with(by, id, Permission::ShareSpaces).await?;
         if let Some(with) = with {
             // Deleted users can only be named by id.
-            let user =
-                find_user(&self.accounts.directory(), with).map_or_else(|| with.to_owned(), |user| user.id.clone());
+            let user = find_user(&self.store.directory(), with).map_or_else(|| with.to_owned(), |user| user.id.clone());
             record.shares.remove(&user).ok_or(Refusal::Unknown("user"))?;
         } else {
             record.shares.clear();
@@ -280,11 +277,11 @@ impl Spaces {
         self.write(&record).await?;
         let with = with.unwrap_or("all users");
         self.note(by, "space.unshare", format!("stopped sharing the space {} with {with}", record.name), &record).await;
-        Ok(self.accounts.caught_up().await?)
+        Ok(self.store.caught_up().await?)
     }
 
     async fn accessible(&self, by: &Caller, id: &str) -> Result<(SpaceRecord, Access), AccountError> {
-        let found = find(by, &self.accounts.directory(), id)?;
+        let found = find(by, &self.store.directory(), id)?;
         match found {
             Found::Here(record, _) if record.wanted == Wanted::Deleted => Err(Refusal::Unknown("space").into()),
             Found::Here(record, access) => Ok((*record, access)),
@@ -318,10 +315,7 @@ impl Spaces {
     }
 
     async fn write(&self, record: &SpaceRecord) -> Result<(), AccountError> {
-        let document = self.accounts.read_in(record.scope(), SPACES, &record.id).await?.unwrap_or_else(|| json!({}));
-        if let Some(patch) = record.patch(&document) {
-            self.accounts.merge_in(record.scope(), SPACES, &record.id, patch).await?;
-        }
+        self.store.save(record.scope(), &record.id, record).await?;
         self.write_stub(record).await
     }
 
@@ -329,21 +323,19 @@ impl Spaces {
         if !record.resident {
             return Ok(());
         }
-        let held = self.accounts.read_in(Scope::Global, SPACE_STUBS, &record.id).await?.unwrap_or_else(|| json!({}));
-        let patch = match record.wanted {
-            Wanted::Deleted => (!records::is_deleted(&held)).then(|| json!({"deleted_at": self.accounts.now()})),
-            Wanted::Running | Wanted::Stopped => records::patch(&held, &Stub::of(record)),
-        };
-        match patch {
-            Some(patch) => self.accounts.merge_in(Scope::Global, SPACE_STUBS, &record.id, patch).await,
-            None => Ok(()),
+        if record.wanted != Wanted::Deleted {
+            return self.store.save(Scope::Global, &record.id, &Stub::of(record)).await;
         }
+        if self.store.read(SPACE_STUBS, &record.id).await?.as_ref().is_some_and(is_deleted) {
+            return Ok(());
+        }
+        self.store.merge(SPACE_STUBS, &record.id, json!({"deleted_at": self.clock.now()})).await
     }
 
     /// The audit log is global, so it omits details of resident spaces.
     async fn note(&self, by: &Caller, event: &'static str, details: String, record: &SpaceRecord) {
         let details = if record.resident { format!("{event} of a space in {}", record.zone) } else { details };
-        self.accounts.note_about(by, event, details, [("space_id", &record.id)]).await;
+        self.audit.record(by, event, details, &[("space_id", &record.id)]).await;
     }
 }
 

@@ -88,7 +88,7 @@ impl Spaces {
     /// Every member that is not evicted, by id. The counts omit spaces that are resident in other zones.
     pub async fn places(&self) -> Result<BTreeMap<String, Place>, Stopped> {
         let servers = self.servers().await?;
-        let directory = self.accounts.directory();
+        let directory = self.store.directory();
         let known = directory.spaces();
         let place = |(node_id, member): (&String, &Member)| {
             let is_me = *node_id == self.node_id;
@@ -124,7 +124,7 @@ impl Spaces {
             });
             Servers(seen.collect())
         };
-        self.accounts.handle().look(look).await
+        self.store.handle().look(look).await
     }
 
     /// Loads exclude `space_id` itself.

@@ -7,13 +7,22 @@ use knot_node::handle::WallClock;
 use tokio::sync::watch;
 
 use crate::accounts::Accounts;
+use crate::audit::AuditLog;
+use crate::clock::Clock;
+use crate::coordinator::offer::Offers;
+use crate::defects::Defects;
+use crate::records::store::RecordStore;
 use knot_spaces::containers::Hosting;
 use knot_spaces::index::Facts;
 use knot_spaces::server_variables::ServerVariables;
 
 /// Creates, starts and lists spaces on behalf of callers, and runs those that are placed on this server.
 pub struct Spaces {
-    pub(super) accounts: Arc<Accounts>,
+    pub(super) store: Arc<RecordStore>,
+    pub(super) clock: Arc<Clock>,
+    pub(super) audit: AuditLog,
+    pub(super) offers: Arc<Offers>,
+    pub(super) defects: Defects,
     pub(super) node_id: String,
     pub(super) zone: Arc<str>,
     pub(super) url: String,
@@ -36,7 +45,11 @@ impl Spaces {
     #[must_use]
     pub fn new(accounts: Arc<Accounts>, node_id: String, zone: &str, url: &str, wall: WallClock) -> Self {
         Self {
-            accounts,
+            store: accounts.store().clone(),
+            clock: accounts.clock().clone(),
+            audit: accounts.audit().clone(),
+            offers: accounts.offers().clone(),
+            defects: accounts.defects().clone(),
             node_id,
             zone: zone.into(),
             url: url.to_owned(),

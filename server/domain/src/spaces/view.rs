@@ -90,9 +90,9 @@ impl View {
 impl Spaces {
     /// The caller's own and shared spaces, or all spaces with `ManageSpaces`.
     pub async fn list(&self, by: &Caller) -> Result<Views, AccountError> {
-        self.accounts.caught_up().await?;
+        self.store.caught_up().await?;
         let servers = self.servers().await?;
-        let directory = self.accounts.directory();
+        let directory = self.store.directory();
         let records = directory.spaces().records().values().filter(|record| may_see(by, record));
         let mut here: Vec<View> = records.map(|record| self.view(by, &directory, &servers, record)).collect();
         here.retain(|view| view.shown != Shown::Removed);
@@ -104,9 +104,9 @@ impl Spaces {
 
     /// One space. Fails with [`AccountError::Elsewhere`] if it is resident in another zone.
     pub async fn read(&self, by: &Caller, id: &str) -> Result<View, AccountError> {
-        self.accounts.caught_up().await?;
+        self.store.caught_up().await?;
         let servers = self.servers().await?;
-        let directory = self.accounts.directory();
+        let directory = self.store.directory();
         match find(by, &directory, id)? {
             Found::Here(record, _) => {
                 let view = self.view(by, &directory, &servers, &record);

@@ -2,8 +2,8 @@
 
 use crate::accounts::directory::Directory;
 use crate::accounts::permission::Permission::{ManageTemplates, ManageVariables, UseSpaces};
-use crate::records::kind::{Index, Kind, Topic};
-use knot_spaces::templates::{TEMPLATE_VARIABLES, TEMPLATES};
+use crate::records::kind::{Index, Kind, Topic, TypedRecord};
+use knot_spaces::templates::{TEMPLATE_VARIABLES, TEMPLATES, Template, TemplateVariable};
 
 pub(crate) const TEMPLATE_PAGES: Topic = Topic::new("templates", &[UseSpaces, ManageTemplates, ManageVariables]);
 
@@ -22,3 +22,11 @@ pub(crate) const KINDS: &[Kind] = &[
         ..Kind::new(TEMPLATE_VARIABLES)
     },
 ];
+
+impl TypedRecord for Template {
+    const COLLECTION: &'static str = TEMPLATES;
+}
+
+impl TypedRecord for TemplateVariable {
+    const COLLECTION: &'static str = TEMPLATE_VARIABLES;
+}

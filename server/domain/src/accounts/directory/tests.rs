@@ -65,14 +65,19 @@ fn privilege_escalation_is_rejected() {
     let directory = holding(&[user("1", "ann", 1, &[ADMINISTRATOR]), user("2", "bob", 1, &["ops"])]);
     let (ann, bob) = (directory.user("1").unwrap(), directory.user("2").unwrap());
     assert_eq!(directory.permissions(bob), ops());
-    let above = |result: Result<(), Refusal>| matches!(result, Err(Refusal::AboveYou(_)));
-    assert!(above(directory.check_new_user(ops(), &user("3", "eve", 1, &[ADMINISTRATOR]))));
+    let is_forbidden = |result: Result<(), Refusal>| matches!(result, Err(Refusal::AboveYou(_)));
+    assert!(is_forbidden(directory.check_new_user(ops(), &user("3", "eve", 1, &[ADMINISTRATOR]))));
     assert_eq!(directory.check_new_user(ops(), &user("3", "eve", 1, &["ops"])), Ok(()));
-    assert!(above(directory.check_user_change(ops(), false, ann, &User { email: "e@e".to_owned(), ..ann.clone() })));
-    assert!(above(directory.check_user_change(ops(), true, bob, &user("2", "bob", 1, &[ADMINISTRATOR, "ops"]))));
-    assert!(above(directory.check_user_deletion(ops(), ann)));
+    assert!(is_forbidden(directory.check_user_change(
+        ops(),
+        false,
+        ann,
+        &User { email: "e@e".to_owned(), ..ann.clone() }
+    )));
+    assert!(is_forbidden(directory.check_user_change(ops(), true, bob, &user("2", "bob", 1, &[ADMINISTRATOR, "ops"]))));
+    assert!(is_forbidden(directory.check_user_deletion(ops(), ann)));
     let more = Role { id: "ops".to_owned(), name: "Ops".to_owned(), permissions: ["5".to_owned()].into(), name_at: 1 };
-    assert!(above(directory.check_role(ops(), &more)));
+    assert!(is_forbidden(directory.check_role(ops(), &more)));
     assert_eq!(directory.check_new_user(ops(), &user("3", "eve", 1, &["none"])), Err(Refusal::Unknown("role")));
 }
 

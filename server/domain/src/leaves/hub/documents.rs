@@ -10,11 +10,12 @@ use knot_engine::documents::{Actor, AutomergeDocument, CHANGE_DEPS_MAX, Document
 use knot_engine::membership::Status;
 use knot_engine::transfer::{Export, Holding, Rejection, Scan, StoredDocument, Transfer};
 use knot_engine::{ChangeHash, Etag, NodeId};
-use knot_node::handle::{ServerEngine, Stopped};
+use knot_node::handle::{Handle, ServerEngine, Stopped};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use crate::accounts::{Accounts, Caller, TOKENS};
+use crate::accounts::{Caller, TOKENS};
+use crate::documents::DocumentWriter;
 use crate::leaves::selection::Selection;
 use crate::leaves::wire::{Creation, LastPush, Pull, Pulled, Pushed, Response, WINDOW_BYTES, bytes_of};
 
@@ -29,7 +30,8 @@ const EXPORT_BYTES_MAX: usize = 16 << 10;
 
 #[derive(Debug)]
 pub(super) struct Documents {
-    accounts: Arc<Accounts>,
+    handle: Handle,
+    writer: DocumentWriter,
     jobs: Semaphore,
     exports: Arc<RecentExports>,
 }
@@ -72,8 +74,8 @@ impl Requester {
 }
 
 impl Documents {
-    pub(super) fn new(accounts: Arc<Accounts>) -> Self {
-        Self { accounts, jobs: Semaphore::new(JOBS_MAX), exports: Arc::default() }
+    pub(super) fn new(handle: Handle, writer: DocumentWriter) -> Self {
+        Self { handle, writer, jobs: Semaphore::new(JOBS_MAX), exports: Arc::default() }
     }
 
     pub(super) async fn pull(&self, by: Requester, pulls: Vec<Pull>) -> Result<Served, Stopped> {
@@ -83,7 +85,7 @@ impl Documents {
             let found: Vec<_> = pulls.into_iter().map(|pull| (find(engine, &by, &pull), pull)).collect();
             (found, is_complete(engine))
         };
-        let (found, is_complete) = self.accounts.handle().look(look).await?;
+        let (found, is_complete) = self.handle.look(look).await?;
         let (exports, mut bytes) = (self.exports.clone(), 0);
         let export = move |scan: Scan<'_>, (found, pull): (Result<StoredDocument, Pulled>, Pull)| {
             let room = WINDOW_BYTES.checked_sub(bytes).filter(|room| *room > 0)?;
@@ -103,7 +105,7 @@ impl Documents {
         let look = |engine: &mut ServerEngine, _| {
             pushes.into_iter().map(|(id, changes)| (engine.stored(&id), changes)).collect()
         };
-        let pushes: Vec<_> = self.accounts.handle().look(look).await?;
+        let pushes: Vec<_> = self.handle.look(look).await?;
         let caller = by.caller.clone();
         let check = move |scan: Scan<'_>, (stored, changes): (StoredDocument, Vec<Bytes>)| {
             let may_edit = by.may_edit(&stored.id);
@@ -142,7 +144,7 @@ impl Documents {
         let purge = |Creation { id, actor }| {
             let actor = Actor(actor.into());
             let may_purge = by.may_edit(&id) && actor.is_of_leaf(by.node, &id);
-            may_purge.then(|| self.accounts.handle().transfer(id, Transfer::PurgeCreator(actor)))
+            may_purge.then(|| self.handle.transfer(id, Transfer::PurgeCreator(actor)))
         };
         Ok(try_join_all(creations.into_iter().filter_map(purge)).await?.into_iter().all(|is_done| is_done))
     }
@@ -150,7 +152,7 @@ impl Documents {
     /// An author of a token's document, by which a later session can tell a purged token from a lost one.
     pub(super) async fn token_actor(&self, token_id: &str, node: NodeId) -> Result<Option<Vec<u8>>, Stopped> {
         let Ok(id) = DocumentId::new(Scope::Global, TOKENS, token_id) else { return Ok(None) };
-        let stored = self.accounts.handle().look(move |engine, _| engine.stored(&id)).await?;
+        let stored = self.handle.look(move |engine, _| engine.stored(&id)).await?;
         let first = move |scan: Scan<'_>, stored: StoredDocument| {
             Some(stored.holding::<AutomergeDocument>(scan, node)?.actors.first()?.to_vec())
         };
@@ -161,7 +163,7 @@ impl Documents {
     ///
     /// The user may not read the document. Unless it has changes of this leaf, the answer is as for a missing one.
     pub(super) async fn lacks(&self, push: &LastPush, node: NodeId) -> Result<bool, Stopped> {
-        let (handle, id, actor) = (self.accounts.handle(), push.id.clone(), Actor(push.actor.clone().into()));
+        let (handle, id, actor) = (&self.handle, push.id.clone(), Actor(push.actor.clone().into()));
         let look = move |engine: &mut ServerEngine, _| {
             (engine.is_purged(&Scope::Global, &actor), engine.history_start(&id), engine.stored(&id))
         };
@@ -194,7 +196,7 @@ impl Documents {
         changes: Vec<Bytes>,
         verdict: Pushed,
     ) -> Result<Pushed, Stopped> {
-        let (handle, id) = (self.accounts.handle(), before.id.clone());
+        let (handle, id) = (&self.handle, before.id.clone());
         if !matches!(verdict, Pushed::Stored(1..)) {
             return Ok(verdict);
         }
@@ -206,7 +208,7 @@ impl Documents {
         let after = handle.look(move |engine, _| engine.summary(&id)).await?;
         if let Some(after) = after.filter(|after| (after.deleted || is_anonymous) && Some(after.etag) != before.etag())
         {
-            self.accounts.note_edit(by, &before.id, after.deleted).await;
+            self.writer.audit_edit(by, &before.id, after.deleted).await;
         }
         Ok(verdict)
     }
@@ -223,7 +225,7 @@ impl Documents {
             let items = items.into_iter().enumerate().take_while(|(at, _)| *at == 0 || began.elapsed() < SLICE);
             (items.map_while(|(_, item)| work(scan, item)).collect(), began.elapsed())
         };
-        self.accounts.handle().with_scan(job).await
+        self.handle.with_scan(job).await
     }
 }
 

@@ -17,7 +17,7 @@ use super::budget::{Budget, Budgets};
 use super::documents::{Documents, Requester, SLICE, Served, is_complete};
 use super::feed::Feed;
 use super::records::{self, Records};
-use crate::accounts::leaf_access::LeafAccess;
+use crate::accounts::authentication::leaf_tokens::LeafAccess;
 use crate::accounts::{AccountError, Accounts, LoginFrom, PASSWORD_BYTES_MAX, Permission, Refusal, Secret};
 use crate::leaves::link::{Link, decode_extended, malformed, timed_out};
 use crate::leaves::roster::{Leaf, Listing, Report};
@@ -81,7 +81,7 @@ struct Progress {
 impl Services {
     pub(super) fn new(accounts: Arc<Accounts>, allows_leaves: bool) -> Self {
         Self {
-            documents: Documents::new(accounts.clone()),
+            documents: Documents::new(accounts.handle().clone(), accounts.documents().clone()),
             accounts,
             feed: Feed::default(),
             budgets: Budgets::new(),
@@ -111,7 +111,7 @@ impl Services {
             session.audit_refusal(&format!("caused a {problem}")).await;
         }
         self.deny(link, problem, None, false).await;
-        session.listing.note_contact(&self.accounts, true).await;
+        session.listing.note_contact(true).await;
     }
 
     async fn receive_hello(&self, link: &mut Link) -> Result<(Hello, Option<Greeting>), Problem> {
@@ -136,7 +136,7 @@ impl Services {
         if self.accounts.handle().look(|engine, now| engine.is_catching_up(now)).await? {
             return Err(Problem::Unreachable(NOT_SYNCED.to_owned()));
         }
-        let access = self.accounts.leaf_access(&Secret::new(hello.token.0).digest()).await??;
+        let access = self.accounts.leaf_tokens().access(&Secret::new(hello.token.0).digest()).await??;
         let budget = self.budgets.admit(&access.token.user).ok_or(Problem::Busy)?;
         drop(budget.turn().await);
         budget.charge(ACCOUNT_COST);
@@ -164,8 +164,8 @@ impl Services {
             let runs = self.accounts.handle().look(|engine, _| live_runs(engine)).await?;
             welcome = Some(Addendum::Welcome { token_actor, url: me.url.clone(), is_push_lost, runs });
         }
-        let session = format!("{}.{}", me.boot, self.accounts.fresh_id());
-        let listing = Listing::new(leaf, session, greeting.map(|greeting| greeting.run.as_str()));
+        let session = format!("{}.{}", me.boot, self.accounts.store().fresh_id());
+        let listing = Listing::new(&self.accounts, leaf, session, greeting.map(|greeting| greeting.run.as_str()));
         let by = Requester { caller: access.caller, node, selection: Arc::new(hello.collections) };
         let session = Session { hub: self, by, from, listing, budget, grant, welcome };
         if is_member {
@@ -248,10 +248,10 @@ impl Session<'_> {
         loop {
             if timeout_at(refresh_at, right.changed(|| accounts.now())).await.is_err() {
                 refresh_at = Instant::now() + REFRESH_INTERVAL;
-                self.listing.note_contact(accounts, false).await;
+                self.listing.note_contact(false).await;
             }
             let check = right.begin_check();
-            let access = Box::pin(accounts.leaf_access(&leaf.token_id)).await??;
+            let access = Box::pin(accounts.leaf_tokens().access(&leaf.token_id)).await??;
             self.grant.send_replace(self.hub.grant(cluster, &access));
             right.confirm(check, access.token.expires_at);
         }
@@ -297,7 +297,8 @@ impl Session<'_> {
     }
 
     fn requester(&self) -> Result<Requester, Problem> {
-        let caller = self.hub.accounts.active_caller(&self.listing.leaf.user_id).ok_or(Problem::UserInactive)?;
+        let caller =
+            self.hub.accounts.leaf_tokens().active_caller(&self.listing.leaf.user_id).ok_or(Problem::UserInactive)?;
         Ok(Requester { caller, node: self.by.node, selection: self.by.selection.clone() })
     }
 
@@ -360,7 +361,7 @@ impl Session<'_> {
     }
 
     async fn on_report(&self, report: Report) {
-        match self.listing.report(&self.hub.accounts, report).await {
+        match self.listing.report(report).await {
             Ok(true) if self.budget.take_audit_entry() => {
                 self.audit("leaf.connect", &format!("connected from {}", self.from)).await
             }
@@ -371,7 +372,7 @@ impl Session<'_> {
 
     async fn pong(&self, progress: &mut Progress) -> Result<Response, Problem> {
         if progress.is_listed {
-            let (is_copied, is_outdated) = self.listing.review(&self.hub.accounts).await?;
+            let (is_copied, is_outdated) = self.listing.review().await?;
             progress.addendum = is_copied.then_some(Addendum::Copied);
             progress.is_report_due |= is_outdated;
         }
@@ -415,7 +416,7 @@ impl Session<'_> {
         {
             return Err(LoginError::WrongPassword);
         }
-        let password_mark = accounts.leaf_password_mark(user).await.map_err(|_| LoginError::Offline)?;
+        let password_mark = accounts.leaf_tokens().password_mark(user).await.map_err(|_| LoginError::Offline)?;
         let from = LoginFrom { address: self.from, agent: String::new(), session: None };
         match accounts.authenticate(name, &Secret::new(password), &from).await {
             Ok(user) => Ok(Login { user: user.id, password_mark }),

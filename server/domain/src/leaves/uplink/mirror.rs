@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::future::try_join_all;
 use knot_engine::EditRequest;
 use knot_engine::documents::{DocumentId, Edit, Scope};
-use knot_node::handle::ServerEngine;
 use serde_json::{Map, Value};
 
 use super::connection::{Connection, Ended, unexpected};
@@ -25,12 +24,9 @@ impl Mirror {
         for collection in MIRRORED {
             let mut after = Some(String::new());
             while let Some(key) = after.take() {
-                let list = move |engine: &mut ServerEngine, _| {
-                    engine.list(&Scope::Global, collection, "", Some(&key), BATCH_MAX)
-                };
-                for summary in store.handle().look(list).await? {
+                for summary in store.records.list(collection, "", Some(key), BATCH_MAX).await? {
                     after = Some(summary.id.key().to_owned());
-                    let value = store.accounts.read_in(Scope::Global, collection, summary.id.key()).await?;
+                    let value = store.records.read(collection, summary.id.key()).await?;
                     let digest = value.and_then(|value| value[DIGEST].as_str()?.parse().ok());
                     digests.extend(digest.map(|digest: u64| (summary.id, digest)));
                 }
@@ -50,13 +46,13 @@ impl Mirror {
             let stale = self.0.extract_if(.., |_, digest| stale.contains(digest)).map(|(id, _)| id).collect();
             store.remove(stale, None).await?;
         }
-        Ok(store.accounts.caught_up().await?)
+        Ok(store.records.caught_up().await?)
     }
 }
 
 pub(super) async fn clear(store: &Store) -> Result<(), AccountError> {
     store.remove(Mirror::load(store).await?.0.into_keys().collect(), None).await?;
-    Ok(store.accounts.caught_up().await?)
+    Ok(store.records.caught_up().await?)
 }
 
 async fn write(store: &Store, record: Record) -> Result<(DocumentId, u64), Ended> {

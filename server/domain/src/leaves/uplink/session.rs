@@ -307,7 +307,7 @@ impl<'a> Session<'a> {
 
     async fn ping(&mut self, request: &Request) -> Result<(), Ended> {
         let Response::Pong { leaves, servers } = self.connection.ping(request).await? else { return Err(unexpected()) };
-        let now = self.store.accounts.now();
+        let now = self.store.clock.now();
         self.store.observed().last_contact = Some(now);
         self.store.set_warning(Warning::Copied, self.connection.is_copied);
         let interval = if self.connection.link.has_progress { PING_INTERVAL } else { HEARTBEAT };

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use knot_engine::documents::{Actor, AutomergeDocument, DocumentId, Editor, Scope};
+use knot_engine::documents::{Actor, AutomergeDocument, DocumentId, Editor};
 use knot_engine::transfer::{Additions, Scan, StoredDocument, Transfer};
 use knot_engine::{Boot, ClusterId, EditError, ReadError, Summary, Table, Unplaced, UnplacedReason, Write};
 use knot_node::handle::{Handle, ServerEngine, Stopped};
@@ -20,10 +20,12 @@ use tokio::time::{Instant, sleep};
 use super::reason::Reason;
 use super::resend;
 use crate::accounts::{AccountError, Accounts};
+use crate::clock::Clock;
 use crate::leaves::selection::Selection;
 use crate::leaves::status::{Problem, RefusedChange, RefusedEdit, Status, Warning};
 use crate::leaves::wire::{BATCH_MAX, Creation, LastPush, WINDOW_BYTES};
 use crate::records::difference;
+use crate::records::store::RecordStore;
 
 const STATE: &[u8] = b"leaf/state";
 /// Present while the files may hold removed rows.
@@ -95,7 +97,8 @@ pub(super) struct Observed {
 }
 
 pub(super) struct Store {
-    pub(super) accounts: Arc<Accounts>,
+    pub(super) records: Arc<RecordStore>,
+    pub(super) clock: Arc<Clock>,
     pub(super) configured: Selection,
     pub(super) status: watch::Sender<Status>,
     /// Changes when the cluster has confirmed, refused or replaced changes.
@@ -113,10 +116,11 @@ pub(super) struct Store {
 }
 
 impl Store {
-    pub(super) fn new(accounts: Arc<Accounts>, selection: Selection, server: String) -> Self {
+    pub(super) fn new(accounts: &Accounts, selection: Selection, server: String) -> Self {
         Self {
             status: watch::Sender::new(Status { server, offline_since: Some(accounts.now()), ..Status::default() }),
-            accounts,
+            records: accounts.store().clone(),
+            clock: accounts.clock().clone(),
             configured: selection,
             verdicts: watch::Sender::default(),
             ping: Notify::new(),
@@ -130,7 +134,7 @@ impl Store {
     }
 
     pub(super) fn handle(&self) -> &Handle {
-        self.accounts.handle()
+        self.records.handle()
     }
 
     pub(super) async fn load(&self, origin: &str, token: &str) -> Result<(), AccountError> {
@@ -438,7 +442,7 @@ impl Store {
             let additions = self.additions(stored.clone()).await?;
             return Ok((!after.deleted).then(|| Edits { additions, ..Edits::new(patch(), &after.value) }));
         }
-        let value = self.accounts.read_in(Scope::Global, stored.id.collection(), stored.id.key()).await?;
+        let value = self.records.read(stored.id.collection(), stored.id.key()).await?;
         Ok(value.map(|value| Edits::new(value.clone(), &value)))
     }
 
@@ -487,7 +491,7 @@ impl Store {
             collection,
             key,
             reason: reason.to_string(),
-            at: self.accounts.now(),
+            at: self.clock.now(),
             value,
         };
         let certain_until = (*reason == Reason::ReceivedBefore).then_some(0);

@@ -10,7 +10,7 @@ use super::Host;
 /// Acts as if the spaces of unreachable servers were placed on this one.
 pub(super) async fn take_over(host: &mut Host, seen: Result<Here, String>, hosting: &Hosting) -> Result<(), Stopped> {
     let servers = host.spaces.servers().await?;
-    let known = host.spaces.accounts.directory().spaces().clone();
+    let known = host.spaces.store.directory().spaces().clone();
     let mut records = known.records().clone();
     for record in records.values_mut().filter(|record| matches!(servers.state(&record.node_id), Server::Silent(_))) {
         record.node_id.clone_from(&host.owner.node_id);

@@ -10,7 +10,6 @@ use tokio::time::Instant;
 use super::{Host, Hosting, SIZES_INTERVAL, Source};
 use crate::accounts::AccountError;
 use crate::coordinator::offer;
-use crate::records;
 use crate::spaces::service::Spaces;
 use crate::templates::Platform;
 use knot_spaces::index::{Facts, SERVERS};
@@ -32,7 +31,7 @@ impl Host {
         }
         self.counted_at = Some(Instant::now());
         let count = |engine: &mut ServerEngine, _| engine.scopes().iter().map(|scope| scope.documents).sum();
-        let documents: u64 = self.spaces.accounts.handle().look(count).await?;
+        let documents: u64 = self.spaces.store.handle().look(count).await?;
         let bytes = match self.source.clone() {
             Source::Runtime(_, data_dir) => tokio::task::spawn_blocking(move || bytes_in(&data_dir)).await,
             Source::Simulated(_) => Ok(0),
@@ -44,7 +43,7 @@ impl Host {
         {
             return Ok(());
         }
-        let facts = Facts { documents, bytes, at: self.spaces.accounts.now(), ..facts };
+        let facts = Facts { documents, bytes, at: self.spaces.clock.now(), ..facts };
         if has_peers && let Err(error) = self.spaces.write_facts(&facts).await {
             tracing::debug!(%error, "cannot publish server facts; will retry");
             return Ok(());
@@ -57,23 +56,17 @@ impl Host {
     /// Nothing is written before the first peer is known: a server that has only a newer cluster key can adopt the
     /// cluster only while it holds no documents.
     async fn has_peers(&self) -> Result<bool, Stopped> {
-        self.spaces.accounts.handle().look(|engine, _| engine.members().nth(1).is_some()).await
+        self.spaces.store.handle().look(|engine, _| engine.members().nth(1).is_some()).await
     }
 }
 
 impl Spaces {
     async fn write_facts(&self, facts: &Facts) -> Result<(), AccountError> {
-        let scope = Scope::Global;
-        let held = self.accounts.read_in(scope.clone(), SERVERS, &self.node_id).await?;
-        match records::patch(&held.unwrap_or_else(|| json!({})), facts) {
-            Some(mut patch) => {
-                if let Some(offer) = self.accounts.own_offer().await? {
-                    patch[offer::FIELD] = json!(offer);
-                }
-                self.accounts.merge_in(scope, SERVERS, &self.node_id, patch).await
-            }
-            None => Ok(()),
+        let Some(mut patch) = self.store.patch_for(Scope::Global, &self.node_id, facts).await? else { return Ok(()) };
+        if let Some(offer) = self.offers.own().await? {
+            patch[offer::FIELD] = json!(offer);
         }
+        self.store.merge(SERVERS, &self.node_id, patch).await
     }
 }
 

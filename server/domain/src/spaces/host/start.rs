@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use serde_json::json;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
@@ -13,7 +12,7 @@ use crate::spaces::service::Spaces;
 use crate::templates::{self, Complaint, Template, TemplateVariable, effective};
 use knot_spaces::agent;
 use knot_spaces::containers::Containers;
-use knot_spaces::record::{Report, SPACE_STATES, SpaceRecord};
+use knot_spaces::record::{Report, SpaceRecord};
 use knot_spaces::runtime::{Progress, Start};
 use knot_spaces::spec::{ContainerSpec, container};
 
@@ -28,18 +27,14 @@ impl Spaces {
         if !self.is_current(record) {
             return Ok(());
         }
-        let report = Report { at: self.accounts.now(), ..report };
+        let report = Report { at: self.clock.now(), ..report };
         let key = format!("{}.{}", record.id, self.node_id);
-        let held = self.accounts.read_in(record.scope(), SPACE_STATES, &key).await?;
-        if let Some(patch) = report.patch(&held.unwrap_or_else(|| json!({}))) {
-            self.accounts.merge_in(record.scope(), SPACE_STATES, &key, patch).await?;
-        }
-        Ok(())
+        self.store.save(record.scope(), &key, &report).await
     }
 
     fn is_current(&self, record: &SpaceRecord) -> bool {
-        planted!(self.accounts, SilentIsTakenOver, return true);
-        let directory = self.accounts.directory();
+        planted!(self.defects, SilentIsTakenOver, return true);
+        let directory = self.store.directory();
         let now = directory.spaces().records().get(&record.id);
         now.is_some_and(|now| {
             (&now.node_id, now.generation, now.wanted) == (&record.node_id, record.generation, record.wanted)
@@ -49,7 +44,7 @@ impl Spaces {
     async fn spec(&self, record: &SpaceRecord) -> Result<ContainerSpec, String> {
         let until = Instant::now() + REPLICATION_TIMEOUT;
         loop {
-            let spec = self.spec_now(&self.accounts.directory(), record);
+            let spec = self.spec_now(&self.store.directory(), record);
             if let Some(spec) = spec {
                 return spec;
             }
@@ -68,7 +63,7 @@ impl Spaces {
             |complaints: Vec<Complaint>| complaints.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
         let spec = container(template, &self.facts(directory, template, user, record)).map_err(text);
         Some(spec.map_err(|why| {
-            let may_be_protected = self.accounts.is_leaf() && why.contains("`.var.");
+            let may_be_protected = self.store.is_leaf() && why.contains("`.var.");
             if may_be_protected { format!("{why}; leaves do not receive protected variables") } else { why }
         }))
     }
@@ -123,7 +118,7 @@ pub(super) async fn start(
     if let Err(error) = fetched {
         return fail(spaces, record, agent::failed(&as_run, &error.to_string())).await;
     }
-    spaces.accounts.caught_up().await.map_err(AccountError::from)?;
+    spaces.store.caught_up().await.map_err(AccountError::from)?;
     if !spaces.is_current(record) {
         return Ok(true);
     }

@@ -1,19 +1,22 @@
 //! Writes saved values to a running cluster.
 
+use std::sync::Arc;
+
 use knot_engine::documents::{DocumentId, Edit, Scope};
 use knot_engine::{EditError, EditRequest, EtagMatch, Precondition, ReadError};
+use knot_spaces::templates::{TEMPLATE_VARIABLES, TEMPLATES};
 use serde_json::{Value, json};
 
-use super::caller::Caller;
-use super::collections::{GROUPS, OWN_COLLECTIONS, PASSWORDS, ROLES, TOKENS, USERS};
-use super::error::AccountError;
-use super::refusal::Refusal;
-use super::role::deletion;
-use super::service::Accounts;
-use super::token::Token;
-use super::user::User;
+use crate::accounts::caller::Caller;
+use crate::accounts::collections::{GROUPS, OWN_COLLECTIONS, PASSWORDS, ROLES, TOKENS, USERS};
+use crate::accounts::error::AccountError;
+use crate::accounts::refusal::Refusal;
+use crate::accounts::token::Token;
+use crate::accounts::user::User;
+use crate::clock::Clock;
+use crate::records::fields::deletion;
 use crate::records::is_deleted;
-use crate::templates::{TEMPLATE_VARIABLES, TEMPLATES};
+use crate::records::store::RecordStore;
 
 /// The other system collections describe servers or events of one cluster.
 pub const PORTABLE: [&str; 7] = [GROUPS, PASSWORDS, ROLES, TEMPLATES, TEMPLATE_VARIABLES, TOKENS, USERS];
@@ -48,14 +51,19 @@ pub enum Restored {
     StillRevoked,
 }
 
-impl Accounts {
-    /// Like [`Accounts::restore_value`], but returns only whether the document changed.
-    pub async fn restore(&self, by: &Caller, id: DocumentId, value: Option<Value>) -> Result<bool, AccountError> {
-        Ok(self.restore_value(by, id, value).await? == Restored::Changed)
+/// Restores single documents, without reviving revoked tokens or ended sessions.
+#[derive(Debug)]
+pub(crate) struct Restorer {
+    store: Arc<RecordStore>,
+    clock: Arc<Clock>,
+}
+
+impl Restorer {
+    pub(crate) fn new(store: &Arc<RecordStore>, clock: &Arc<Clock>) -> Self {
+        Self { store: store.clone(), clock: clock.clone() }
     }
 
-    /// `None` deletes. The caller must have every permission.
-    pub async fn restore_value(
+    pub(crate) async fn restore(
         &self,
         by: &Caller,
         id: DocumentId,
@@ -65,10 +73,10 @@ impl Accounts {
             return Err(Refusal::invalid("collection", "only a restore of the whole cluster includes it").into());
         }
         if !id.collection().starts_with(OWN_COLLECTIONS) {
-            return self.write_restored(by, EditRequest::new(id, value.map_or(Edit::Delete, Edit::Put))).await;
+            return self.write(by, EditRequest::new(id, value.map_or(Edit::Delete, Edit::Put))).await;
         }
-        let _turn = self.turn.lock().await;
-        let view = match self.view(id.collection(), id.key()).await {
+        let _lock = self.store.lock().await;
+        let view = match self.store.view(id.collection(), id.key()).await {
             Err(AccountError::Read(ReadError::Unreadable)) if id.collection() != TOKENS => None,
             view => view?,
         };
@@ -86,19 +94,19 @@ impl Accounts {
         let edit = match (id.collection(), value) {
             // The saved mark would revive the sessions that a password change ended.
             (PASSWORDS, value) => {
-                Edit::MergePatch(json!({"hash": value.unwrap_or_default()["hash"], "mark": self.fresh_id()}))
+                Edit::MergePatch(json!({"hash": value.unwrap_or_default()["hash"], "mark": self.store.fresh_id()}))
             }
-            (TOKENS, None) => Edit::MergePatch(Token::revocation(self.now())),
+            (TOKENS, None) => Edit::MergePatch(Token::revocation(self.clock.now())),
             (_, Some(value)) => Edit::Put(value),
-            (USERS, None) => Edit::MergePatch(User::deletion(self.now())),
-            (TEMPLATE_VARIABLES, None) => Edit::MergePatch(json!({"deleted_at": self.now(), "value": null})),
-            (_, None) => Edit::MergePatch(deletion(self.now())),
+            (USERS, None) => Edit::MergePatch(User::deletion(self.clock.now())),
+            (TEMPLATE_VARIABLES, None) => Edit::MergePatch(json!({"deleted_at": self.clock.now(), "value": null})),
+            (_, None) => Edit::MergePatch(deletion(self.clock.now())),
         };
-        self.write_restored(by, EditRequest { precondition, ..EditRequest::new(id, edit) }).await
+        self.write(by, EditRequest { precondition, ..EditRequest::new(id, edit) }).await
     }
 
-    async fn write_restored(&self, by: &Caller, request: EditRequest) -> Result<Restored, AccountError> {
-        match self.handle.edit_by(by.editor(), request).await? {
+    async fn write(&self, by: &Caller, request: EditRequest) -> Result<Restored, AccountError> {
+        match self.store.handle().edit_by(by.editor(), request).await? {
             Err(EditError::NotFound | EditError::Gone) => Ok(Restored::Unchanged),
             edited => Ok(if edited?.changed { Restored::Changed } else { Restored::Unchanged }),
         }

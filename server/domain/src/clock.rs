@@ -1,6 +1,6 @@
 //! Wall time in Unix milliseconds, corrected by the majority of servers.
 //!
-//! Without a majority only the local clock is available, so irreversible decisions use [`elapsed`](super::elapsed)
+//! Without a majority only the local clock is available, so irreversible decisions use [`elapsed`](crate::elapsed)
 //! instead.
 
 use std::fmt;
@@ -11,6 +11,10 @@ use knot_engine::membership::Status;
 use knot_node::handle::{ServerEngine, WallClock};
 use tokio::time::Instant;
 
+/// JavaScript's largest safe integer.
+pub(crate) const NEVER_MS: i64 = (1 << 53) - 1;
+/// 2026-01-01. An earlier clock is wrong.
+const FIRST_RELEASE_MS: i64 = 1_767_225_600_000;
 const TOLERANCE_MS: i64 = 60_000;
 /// A larger deviation from the monotonic clock counts as a clock step.
 const STEP_MS: u64 = 1_000;
@@ -18,7 +22,7 @@ const AGREED_FOR: Duration = Duration::from_secs(60);
 /// How long the monotonic clock, which drifts by seconds a day, extrapolates the agreed time.
 const KEPT_FOR: Duration = Duration::from_secs(24 * 3_600);
 
-pub(super) struct Clock {
+pub(crate) struct Clock {
     wall: WallClock,
     compared: Mutex<Comparison>,
 }
@@ -38,11 +42,11 @@ impl fmt::Debug for Clock {
 }
 
 impl Clock {
-    pub(super) fn new(wall: WallClock) -> Self {
+    pub(crate) fn new(wall: WallClock) -> Self {
         Self { wall, compared: Mutex::default() }
     }
 
-    pub(super) fn now(&self) -> i64 {
+    pub(crate) fn now(&self) -> i64 {
         let own = (self.wall)().0;
         match self.compared().agreed {
             Some((agreed, at)) if at.elapsed() < KEPT_FOR => {
@@ -53,13 +57,18 @@ impl Clock {
         }
     }
 
+    /// The timestamp of a name claim. An implausibly early clock would win every conflict, so it claims last.
+    pub(crate) fn name_since(&self) -> i64 {
+        Some(self.now()).filter(|now| *now >= FIRST_RELEASE_MS).unwrap_or(NEVER_MS)
+    }
+
     /// Whether a majority recently confirmed the time.
-    pub(super) fn is_agreed(&self) -> bool {
+    pub(crate) fn is_agreed(&self) -> bool {
         self.compared().agreed.is_some_and(|(_, at)| at.elapsed() < AGREED_FOR)
     }
 
     /// Takes the result of [`offsets`].
-    pub(super) fn compare(&self, others: &[(i64, Duration)]) {
+    pub(crate) fn compare(&self, others: &[(i64, Duration)]) {
         let (own, now) = ((self.wall)().0, Instant::now());
         let mut compared = self.compared();
         if let Some((shown, at)) = compared.own.replace((own, now))
@@ -91,12 +100,12 @@ fn majority_offset(mut ahead: Vec<i64>) -> Option<i64> {
     (most.len() >= 2 && most.len() * 2 > ahead.len()).then(|| most[most.len() / 2])
 }
 
-pub(super) fn millis(duration: Duration) -> i64 {
+pub(crate) fn millis(duration: Duration) -> i64 {
     i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)
 }
 
 /// For each live server: its clock offset in milliseconds and the age of that measurement.
-pub(super) fn offsets(engine: &ServerEngine, now: knot_engine::Instant) -> Vec<(i64, Duration)> {
+pub(crate) fn offsets(engine: &ServerEngine, now: knot_engine::Instant) -> Vec<(i64, Duration)> {
     let alive = engine.members().filter(|member| member.status == Status::Alive);
     alive.filter_map(|member| member.clock).map(|clock| (clock.ahead_ms, now.since(clock.at))).collect()
 }
@@ -118,6 +127,12 @@ mod tests {
         let shown = offset.clone();
         let wall = move || Wall(100 * DAY + millis(began.elapsed()) + shown.load(Ordering::Relaxed));
         (Clock::new(Arc::new(wall)), offset)
+    }
+
+    #[test]
+    fn a_clock_that_was_never_set_claims_names_last() {
+        let claim = |shown| Clock::new(Arc::new(move || Wall(shown))).name_since();
+        assert_eq!([0, FIRST_RELEASE_MS].map(claim), [NEVER_MS, FIRST_RELEASE_MS]);
     }
 
     #[test]

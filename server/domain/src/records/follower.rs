@@ -1,31 +1,57 @@
 //! Loads the directory at startup and keeps it current.
+//!
+//! ```text
+//! Loading --> Ready --> UpTo(n) --> UpTo(n + 1) ...      any state --> Stopped
+//! ```
+//!
+//! The follower lists each indexed collection, then reads every document that the change feed names. The directory
+//! therefore lags behind a write. To read its own write, an operation awaits [`Follower::caught_up`].
 
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 
 use knot_engine::documents::{DocumentId, Scope};
 use knot_engine::{ReadError, Summary};
-use knot_node::handle::{ChangeStream, ServerEngine, Stopped};
+use knot_node::handle::{ChangeStream, Handle, ServerEngine, Stopped};
 use knot_node::ordered;
 use serde_json::Value;
+use tokio::sync::Notify;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::task::JoinSet;
 
-use super::caller::Caller;
-use super::collections::{SESSIONS, TOKENS};
-use super::error::AccountError;
-use super::service::{Accounts, Progress};
-use super::session::Session;
-use crate::defects::planted;
-use crate::records::registry;
+use super::registry;
+use crate::accounts::collections::TOKENS;
+use crate::accounts::directory::Directory;
+use crate::clock::Clock;
+use crate::defects::{Defects, planted};
 
 const PAGE: usize = 512;
 const READS_MAX: usize = 16;
 const BUSY_PAUSE: Duration = Duration::from_millis(10);
 
-/// A token may have expired just after it authenticated the caller.
-const JUST_EXPIRED_MS: i64 = 1_000;
+/// The only writer of the [`Directory`].
+#[derive(Debug)]
+pub(crate) struct Follower {
+    handle: Handle,
+    own_scope: Scope,
+    clock: Arc<Clock>,
+    defects: Defects,
+    directory: RwLock<Directory>,
+    progress: ordered::Sender<Progress>,
+    /// Forces an index read, because updates of damaged documents send no event.
+    is_awaited: Notify,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Progress {
+    Loading,
+    /// Deferred kinds are still loading.
+    Ready,
+    /// Current up to this sequence number.
+    UpTo(u64),
+    Stopped,
+}
 
 /// Wakes waiters when the task ends for any reason.
 struct StopGuard<'a>(&'a ordered::Sender<Progress>);
@@ -36,11 +62,59 @@ impl Drop for StopGuard<'_> {
     }
 }
 
-impl Accounts {
+impl Follower {
+    pub(crate) fn new(handle: Handle, zone: &str, clock: &Arc<Clock>, defects: &Defects) -> Self {
+        Self {
+            handle,
+            own_scope: Scope::Zone(zone.into()),
+            clock: clock.clone(),
+            defects: defects.clone(),
+            directory: RwLock::default(),
+            progress: ordered::Sender::new(Progress::Loading),
+            is_awaited: Notify::new(),
+        }
+    }
+
     /// Maintains the directory until shutdown.
-    pub async fn follow(self: Arc<Self>) {
+    pub(crate) async fn run(&self) {
         let _end = StopGuard(&self.progress);
         let _ = self.keep_up().await;
+    }
+
+    /// Hold the guard briefly: it blocks updates.
+    pub(crate) fn directory(&self) -> RwLockReadGuard<'_, Directory> {
+        self.directory.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Waits for the initial load, except for deferred kinds.
+    pub(crate) async fn ready(&self) -> Result<(), Stopped> {
+        self.wait_for_progress(|known| *known != Progress::Loading).await
+    }
+
+    /// Waits until the directory reflects all locally durable updates.
+    pub(crate) async fn caught_up(&self) -> Result<(), Stopped> {
+        let wanted = self.handle.look(|engine, _| engine.sequence()).await?;
+        self.caught_up_to(wanted).await
+    }
+
+    /// Waits until the directory reflects the updates up to this sequence number.
+    pub(crate) async fn caught_up_to(&self, wanted: u64) -> Result<(), Stopped> {
+        let is_enough = |known: &Progress| matches!(known, Progress::UpTo(known) if *known >= wanted);
+        if !is_enough(&self.progress.borrow()) {
+            self.is_awaited.notify_one();
+        }
+        self.wait_for_progress(is_enough).await
+    }
+
+    /// Whether the deferred kinds have loaded too.
+    pub(crate) fn has_loaded_all(&self) -> bool {
+        matches!(*self.progress.borrow(), Progress::UpTo(_))
+    }
+
+    async fn wait_for_progress(&self, is_enough: impl Fn(&Progress) -> bool) -> Result<(), Stopped> {
+        let mut progress = self.progress.subscribe();
+        let known = progress.wait_for(|known| *known == Progress::Stopped || is_enough(known)).await;
+        if known.is_ok() && *progress.borrow() != Progress::Stopped { Ok(()) } else { Err(Stopped) }
     }
 
     async fn keep_up(&self) -> Result<(), Stopped> {
@@ -83,7 +157,7 @@ impl Accounts {
 
     fn indexed_collections(&self, is_deferred: bool) -> Vec<(Scope, &'static str)> {
         let kinds = || registry::kinds().filter(|kind| kind.is_indexed() && kind.is_deferred == is_deferred);
-        let zonal = kinds().filter(|kind| kind.is_zonal).map(|kind| (self.own_scope(), kind.collection));
+        let zonal = kinds().filter(|kind| kind.is_zonal).map(|kind| (self.own_scope.clone(), kind.collection));
         kinds().map(|kind| (Scope::Global, kind.collection)).chain(zonal).collect()
     }
 
@@ -129,9 +203,8 @@ impl Accounts {
     }
 
     async fn apply_changes(&self, summaries: &[Summary]) -> Result<(), Stopped> {
-        let own = self.own_scope();
         let is_indexed = |Summary { id, .. }: &&Summary| {
-            registry::kind(id.collection()).is_some_and(|kind| kind.is_indexed_in(id.scope(), &own))
+            registry::kind(id.collection()).is_some_and(|kind| kind.is_indexed_in(id.scope(), &self.own_scope))
         };
         let mut wanted: VecDeque<DocumentId> =
             summaries.iter().filter(is_indexed).map(|summary| summary.id.clone()).collect();
@@ -156,8 +229,8 @@ impl Accounts {
                         continue;
                     }
                 };
-                planted!(self, NamesByArrival, let value = self.claimed_on_arrival(id.key(), value));
-                planted!(self, DeletedSpaceReturns, let value = undeleted_space(value));
+                planted!(self.defects, NamesByArrival, let value = self.claimed_on_arrival(id.key(), value));
+                planted!(self.defects, DeletedSpaceReturns, let value = undeleted_space(value));
                 self.directory_mut().apply(id.collection(), id.key(), value.as_ref());
                 self.note_rights(&id, value.as_ref());
             }
@@ -173,61 +246,17 @@ impl Accounts {
         }
     }
 
-    /// When the caller's credential expires, in Unix milliseconds. `Caller` does not identify its token, so this uses
-    /// the earliest expiry among the user's tokens.
-    pub async fn right_expires_at(&self, caller: &Caller) -> Result<Option<i64>, AccountError> {
-        let Some(user) = caller.user() else { return Ok(None) };
-        if let Some(session) = caller.session() {
-            let key = format!("{user}.{session}");
-            let session = self.read(SESSIONS, &key).await?.and_then(|value| Session::read(&key, &value));
-            return Ok(session.map(|session| session.expires_at));
-        }
-        let since = self.now().saturating_sub(JUST_EXPIRED_MS);
-        if !matches!(*self.progress.borrow(), Progress::UpTo(_)) {
-            // Tokens are still loading: force another check soon.
-            return Ok(Some(since.saturating_add(2 * JUST_EXPIRED_MS)));
-        }
-        let directory = self.directory();
-        Ok(directory.tokens_of(user).filter_map(|token| token.expires_at).filter(|at| *at > since).min())
-    }
-
-    fn own_scope(&self) -> Scope {
-        Scope::Zone(self.zone.as_ref().into())
+    fn directory_mut(&self) -> RwLockWriteGuard<'_, Directory> {
+        self.directory.write().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Planted bug: dates a user's name claim from the record's first arrival.
     fn claimed_on_arrival(&self, id: &str, mut value: Option<Value>) -> Option<Value> {
         if let Some(Value::Object(user)) = &mut value {
             let known = self.directory().user(id).map(|user| user.username_at);
-            user.insert("username_at".to_owned(), known.unwrap_or_else(|| self.now()).into());
+            user.insert("username_at".to_owned(), known.unwrap_or_else(|| self.clock.now()).into());
         }
         value
-    }
-
-    /// Waits until the directory reflects all locally durable updates.
-    pub async fn caught_up(&self) -> Result<(), Stopped> {
-        let wanted = self.handle.look(|engine, _| engine.sequence()).await?;
-        self.caught_up_to(wanted).await
-    }
-
-    /// Waits until the directory reflects the updates up to this sequence number.
-    pub async fn caught_up_to(&self, wanted: u64) -> Result<(), Stopped> {
-        let is_enough = |known: &Progress| matches!(known, Progress::UpTo(known) if *known >= wanted);
-        if !is_enough(&self.progress.borrow()) {
-            self.is_awaited.notify_one();
-        }
-        self.wait_for_progress(is_enough).await
-    }
-
-    async fn wait_for_progress(&self, is_enough: impl Fn(&Progress) -> bool) -> Result<(), Stopped> {
-        let mut progress = self.progress.subscribe();
-        let known = progress.wait_for(|known| *known == Progress::Stopped || is_enough(known)).await;
-        if known.is_ok() && *progress.borrow() != Progress::Stopped { Ok(()) } else { Err(Stopped) }
-    }
-
-    /// Waits for the initial load, except for deferred kinds.
-    pub async fn ready(&self) -> Result<(), Stopped> {
-        self.wait_for_progress(|known| *known != Progress::Loading).await
     }
 }
 
@@ -239,4 +268,33 @@ fn undeleted_space(mut value: Option<Value>) -> Option<Value> {
         record.remove("deleted_at");
     }
     value
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::accounts::GROUPS;
+    use crate::fixture::Fixture;
+
+    #[tokio::test]
+    async fn loads_earlier_records_then_follows_later_ones() {
+        let fixture = Fixture::start();
+        let store = fixture.store();
+        store.merge(GROUPS, "g1", json!({"name": "early"})).await.unwrap();
+        let follower = Arc::new(Follower::new(store.handle().clone(), "gb", fixture.clock(), &Defects::default()));
+        assert!(!follower.has_loaded_all());
+        let running = follower.clone();
+        let task = tokio::spawn(async move { running.run().await });
+        follower.ready().await.unwrap();
+        assert_eq!(follower.directory().group("g1").unwrap().name, "early");
+
+        store.merge(GROUPS, "g1", json!({"deleted_at": 1})).await.unwrap();
+        follower.caught_up().await.unwrap();
+        assert!(follower.has_loaded_all() && follower.directory().group("g1").is_none());
+
+        task.abort();
+        assert!(follower.caught_up_to(u64::MAX).await.is_err(), "a waiter learns that the follower has ended");
+    }
 }

@@ -12,23 +12,28 @@ use chacha20poly1305::{ChaCha20Poly1305, KeyInit};
 use data_encoding::HEXLOWER;
 use serde_json::{Value, json};
 
-use super::audit::about;
-use super::caller::Caller;
-use super::collections::SEALED;
-use super::error::AccountError;
-use super::fields::{number, text};
-use super::login::LoginFrom;
-use super::password::{PasswordCost, Passwords};
-use super::refusal::Refusal;
-use super::secret::Secret;
-use super::service::Accounts;
-use super::token::Token;
-use super::unicode::{password_forms, prepared_password};
+use super::credentials::Credentials;
+use super::logins::Logins;
+use super::sessions::LoginFrom;
+use super::tokens::Tokens;
+use super::uses::TokenUses;
+use crate::accounts::caller::Caller;
+use crate::accounts::collections::SEALED;
+use crate::accounts::error::AccountError;
+use crate::accounts::password::{PasswordCost, Passwords};
+use crate::accounts::refusal::Refusal;
+use crate::accounts::secret::Secret;
+use crate::accounts::token::Token;
+use crate::accounts::unicode::{password_forms, prepared_password};
+use crate::audit::AuditLog;
+use crate::clock::Clock;
+use crate::records::fields::{number, text};
+use crate::records::store::RecordStore;
 
 const SALT_BYTES: usize = 16;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Sealed {
+struct Sealed {
     salt: [u8; SALT_BYTES],
     cost: PasswordCost,
     text: Vec<u8>,
@@ -38,7 +43,7 @@ pub(super) struct Sealed {
 
 impl Sealed {
     /// `salt` must be fresh.
-    pub(super) async fn seal(
+    async fn seal(
         passwords: &Passwords,
         password: &Secret,
         mark: String,
@@ -53,7 +58,7 @@ impl Sealed {
         Some(Self { salt, cost, text, mark })
     }
 
-    pub(super) async fn open(&self, passwords: &Passwords, password: &Secret, token: &Token) -> Option<Secret> {
+    async fn open(&self, passwords: &Passwords, password: &Secret, token: &Token) -> Option<Secret> {
         for form in password_forms(password.reveal()) {
             let key = passwords.key(form, self.salt, self.cost).await?;
             let payload = Payload { msg: &self.text, aad: token.id.as_bytes() };
@@ -66,7 +71,7 @@ impl Sealed {
     }
 
     /// `None` if the document is malformed or its cost is excessive.
-    pub(super) fn read(value: &Value) -> Option<Self> {
+    fn read(value: &Value) -> Option<Self> {
         let cost = PasswordCost { memory_kib: number(value, "memory_kib"), passes: number(value, "passes") };
         let is_bounded = cost.memory_kib <= PasswordCost::MEMORY_KIB_MAX && cost.passes <= PasswordCost::PASSES_MAX;
         let bytes = |name: &str| HEXLOWER.decode(text(value, name).as_bytes()).ok();
@@ -74,7 +79,7 @@ impl Sealed {
             .filter(|_| is_bounded)
     }
 
-    pub(super) fn document(&self) -> Value {
+    fn document(&self) -> Value {
         let PasswordCost { memory_kib, passes } = self.cost;
         let (salt, text) = (HEXLOWER.encode(&self.salt), HEXLOWER.encode(&self.text));
         json!({"salt": salt, "memory_kib": memory_kib, "passes": passes, "text": text, "mark": self.mark})
@@ -84,68 +89,103 @@ impl Sealed {
 /// Safe because each key is used once.
 const NONCE: [u8; 12] = [0; 12];
 
-impl Accounts {
-    /// Whether this server creates and reveals revealable tokens.
-    #[must_use]
-    pub fn reveals_tokens(&self) -> bool {
-        self.reveals_tokens
+/// Creates and reveals revealable tokens. It is disabled at first.
+#[derive(Debug)]
+pub(crate) struct SealedTokens {
+    store: Arc<RecordStore>,
+    clock: Arc<Clock>,
+    audit: AuditLog,
+    credentials: Arc<Credentials>,
+    logins: Arc<Logins>,
+    uses: Arc<TokenUses>,
+    tokens: Arc<Tokens>,
+    is_enabled: bool,
+}
+
+impl SealedTokens {
+    pub(crate) fn new(
+        store: &Arc<RecordStore>,
+        clock: &Arc<Clock>,
+        audit: &AuditLog,
+        credentials: &Arc<Credentials>,
+        logins: &Arc<Logins>,
+        uses: &Arc<TokenUses>,
+        tokens: &Arc<Tokens>,
+    ) -> Self {
+        Self {
+            store: store.clone(),
+            clock: clock.clone(),
+            audit: audit.clone(),
+            credentials: credentials.clone(),
+            logins: logins.clone(),
+            uses: uses.clone(),
+            tokens: tokens.clone(),
+            is_enabled: false,
+        }
     }
 
-    /// A wrong password counts as a failed login.
-    pub async fn create_revealable_token(
-        self: &Arc<Self>,
+    pub(crate) fn enabled(self, is_enabled: bool) -> Self {
+        Self { is_enabled, ..self }
+    }
+
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.is_enabled
+    }
+
+    pub(crate) async fn create(
+        &self,
         by: &Caller,
         (name, scopes, expires_at): (String, BTreeSet<String>, Option<i64>),
         password: &Secret,
         from: &LoginFrom,
     ) -> Result<(Token, Secret), AccountError> {
-        self.check_reveals()?;
-        self.ready().await?;
-        let secret = self.fresh_secret();
+        self.check_enabled()?;
+        self.store.ready().await?;
+        let secret = self.store.fresh_secret();
         let token = Token::fresh(&secret, name, scopes, expires_at);
-        self.check_new_token(by, &token)?;
+        self.tokens.check_new(by, &token)?;
         let mark = self.verify_own_password(by, password, from).await?;
-        let sealed = Sealed::seal(&self.passwords, password, mark, self.fresh_bytes(), &token, &secret).await;
+        let sealed =
+            Sealed::seal(self.credentials.passwords(), password, mark, self.store.fresh_bytes(), &token, &secret).await;
         let sealed = sealed.ok_or_else(|| Refusal::invalid("password", "cannot be hashed"))?;
-        let token = self.create_token_of(by, token, Some(sealed.document())).await?;
+        let token = self.tokens.insert(by, token, Some(sealed.document())).await?;
         Ok((token, secret))
     }
 
-    /// A wrong password counts as a failed login.
-    pub async fn reveal_token(
-        self: &Arc<Self>,
+    pub(crate) async fn reveal(
+        &self,
         by: &Caller,
         id: &str,
         password: &Secret,
         from: &LoginFrom,
     ) -> Result<(Token, Secret), AccountError> {
-        self.check_reveals()?;
-        self.ready().await?;
-        let now = self.now();
+        self.check_enabled()?;
+        self.store.ready().await?;
+        let now = self.clock.now();
         // Bypass the directory, which may still be loading tokens.
-        let token = self.stored_token(id).await?.map(|stored| stored.token);
+        let token = self.uses.stored_token(id).await?.map(|stored| stored.token);
         let token = token.filter(|token| by.user() == Some(&token.user) && token.is_good(now));
         let token = token.ok_or(Refusal::Unknown("token"))?;
         self.verify_own_password(by, password, from).await?;
-        let sealed = self.read(SEALED, id).await?.as_ref().and_then(Sealed::read).ok_or(Refusal::NotSealed)?;
-        let secret = sealed.open(&self.passwords, password, &token).await.ok_or(Refusal::NotSealed)?;
-        self.note(by, "token.reveal", format!("revealed the token {:?}", token.name), about([("token_id", id)])).await;
+        let sealed = self.store.read(SEALED, id).await?.as_ref().and_then(Sealed::read).ok_or(Refusal::NotSealed)?;
+        let secret = sealed.open(self.credentials.passwords(), password, &token).await.ok_or(Refusal::NotSealed)?;
+        let details = format!("revealed the token {:?}", token.name);
+        self.audit.record(by, "token.reveal", details, &[("token_id", id)]).await;
         Ok((token, secret))
     }
 
-    /// Ids of the `tokens` sealed under the current password.
-    pub async fn revealable<'a>(
+    pub(crate) async fn revealable<'a>(
         &self,
         user: &str,
         tokens: impl IntoIterator<Item = &'a Token>,
     ) -> Result<BTreeSet<String>, AccountError> {
         let mut revealable = BTreeSet::new();
-        if !self.reveals_tokens {
+        if !self.is_enabled {
             return Ok(revealable);
         }
-        let mark = self.password_mark(user).await?;
+        let mark = self.credentials.mark(user).await?;
         for token in tokens {
-            let sealed = self.read_intact(SEALED, &token.id).await?;
+            let sealed = self.store.read_intact(SEALED, &token.id).await?;
             if sealed.as_ref().and_then(Sealed::read).is_some_and(|sealed| sealed.mark == mark) {
                 revealable.insert(token.id.clone());
             }
@@ -153,23 +193,23 @@ impl Accounts {
         Ok(revealable)
     }
 
-    fn check_reveals(&self) -> Result<(), Refusal> {
-        if self.reveals_tokens { Ok(()) } else { Err(Refusal::RevealsNone) }
+    fn check_enabled(&self) -> Result<(), Refusal> {
+        if self.is_enabled { Ok(()) } else { Err(Refusal::RevealsNone) }
     }
 
     /// Returns the password mark.
     async fn verify_own_password(
-        self: &Arc<Self>,
+        &self,
         by: &Caller,
         password: &Secret,
         from: &LoginFrom,
     ) -> Result<String, AccountError> {
         let name = {
-            let directory = self.directory();
+            let directory = self.store.directory();
             let user = by.user().and_then(|id| directory.user(id)).ok_or(Refusal::Unknown("user"))?;
             directory.username(user).into_owned()
         };
-        let (user, mark) = self.verify_password(&name, password, from).await?;
+        let (user, mark) = self.logins.verify(&name, password, from).await?;
         if by.user() == Some(&user.id) { Ok(mark) } else { Err(Refusal::WrongPassword.into()) }
     }
 }

@@ -1,17 +1,23 @@
 //! Access rules and operations for templates and template variables.
 
+use std::sync::Arc;
+
+use knot_engine::documents::Scope;
+use knot_spaces::templates::{
+    Complaint, TEMPLATE_VARIABLES, TEMPLATES, Template, TemplateVariable, check, check_variable,
+};
 use serde_json::{Value, json};
 
-use super::audit::about;
-use super::caller::Caller;
-use super::directory::Directory;
-use super::error::AccountError;
-use super::permission::Permission;
-use super::refusal::Refusal;
-use super::role::deletion;
-use super::service::Accounts;
-use super::user::User;
-use crate::templates::{Complaint, TEMPLATE_VARIABLES, TEMPLATES, Template, TemplateVariable, check, check_variable};
+use crate::accounts::caller::Caller;
+use crate::accounts::directory::Directory;
+use crate::accounts::error::AccountError;
+use crate::accounts::permission::Permission;
+use crate::accounts::refusal::Refusal;
+use crate::accounts::user::User;
+use crate::audit::AuditLog;
+use crate::clock::Clock;
+use crate::records::fields::deletion;
+use crate::records::store::RecordStore;
 
 /// Also limits variables.
 pub const TEMPLATES_MAX: usize = 100_000;
@@ -44,45 +50,54 @@ impl Directory {
     }
 }
 
-impl Accounts {
-    /// Validates a template against the variables that exist. The result is empty if it is valid.
-    pub fn complaints(&self, template: &Template) -> Vec<Complaint> {
-        let names = self.directory().variable_names();
+/// Saves and deletes templates and variables.
+#[derive(Debug)]
+pub(crate) struct Library {
+    store: Arc<RecordStore>,
+    clock: Arc<Clock>,
+    audit: AuditLog,
+}
+
+impl Library {
+    pub(crate) fn new(store: &Arc<RecordStore>, clock: &Arc<Clock>, audit: &AuditLog) -> Self {
+        Self { store: store.clone(), clock: clock.clone(), audit: audit.clone() }
+    }
+
+    pub(crate) fn complaints(&self, template: &Template) -> Vec<Complaint> {
+        let names = self.store.directory().variable_names();
         check(template, Some(&names))
     }
 
-    /// Updates a template, or creates one if `id` is `None`. Returns its id.
-    pub async fn put_template(
+    pub(crate) async fn put_template(
         &self,
         by: &Caller,
         id: Option<&str>,
         change: impl FnOnce(Template) -> Result<Template, Refusal>,
     ) -> Result<String, AccountError> {
-        self.refuse_on_leaf()?;
-        let (_turn, by) = &self.take_turn(by).await?;
+        self.store.refuse_on_leaf()?;
+        let (_lock, by) = &self.store.lock_for(by).await?;
         let is_new = id.is_none();
         let (template, patch) = self.plan_template(id, change).await?;
         if let Some(mut patch) = patch {
             if let Some(patch) = patch.as_object_mut().filter(|patch| patch.contains_key("name")) {
-                patch.insert("name_at".to_owned(), self.name_since().into());
+                patch.insert("name_at".to_owned(), self.clock.name_since().into());
             }
-            self.merge(TEMPLATES, &template.id, patch).await?;
+            self.store.merge(TEMPLATES, &template.id, patch).await?;
         }
         let event = if is_new { "template.create" } else { "template.update" };
-        self.note(by, event, format!("saved the template {}", template.name), about([("template_id", &template.id)]))
-            .await;
-        self.caught_up().await?;
+        let details = format!("saved the template {}", template.name);
+        self.audit.record(by, event, details, &[("template_id", &template.id)]).await;
+        self.store.caught_up().await?;
         Ok(template.id)
     }
 
-    /// The fields that [`Accounts::put_template`] would write, or the error that it would return.
-    pub async fn preview_template(
+    pub(crate) async fn preview_template(
         &self,
         id: Option<&str>,
         change: impl FnOnce(Template) -> Result<Template, Refusal>,
     ) -> Result<Vec<String>, AccountError> {
-        self.refuse_on_leaf()?;
-        self.caught_up().await?;
+        self.store.refuse_on_leaf()?;
+        self.store.caught_up().await?;
         let (_, patch) = self.plan_template(id, change).await?;
         Ok(patch.iter().filter_map(Value::as_object).flat_map(|fields| fields.keys().cloned()).collect())
     }
@@ -94,46 +109,42 @@ impl Accounts {
         change: impl FnOnce(Template) -> Result<Template, Refusal>,
     ) -> Result<(Template, Option<Value>), AccountError> {
         let is_new = id.is_none();
-        let old = self.known(id, "template", |directory, id| directory.template(id).cloned())?;
-        let id = id.map_or_else(|| self.fresh_id(), str::to_owned);
+        let old = self.store.find(id, "template", |directory, id| directory.template(id).cloned())?;
+        let id = id.map_or_else(|| self.store.fresh_id(), str::to_owned);
         let template = Template { id, ..change(old.unwrap_or_default())? };
         refuse(self.complaints(&template))?;
         {
-            let directory = self.directory();
+            let directory = self.store.directory();
             if is_new && directory.templates().len() >= TEMPLATES_MAX {
                 return Err(Refusal::TooMany { kind: "templates", max: TEMPLATES_MAX }.into());
             }
             directory.check_template_name(&template)?;
         }
-        let old = self.read(TEMPLATES, &template.id).await?.unwrap_or_else(|| json!({}));
-        let patch = template.patch(&old);
+        let patch = self.store.patch_for(Scope::Global, &template.id, &template).await?;
         Ok((template, patch))
     }
 
-    /// Existing spaces are kept.
-    pub async fn delete_template(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
-        self.refuse_on_leaf()?;
-        let (_turn, by) = &self.take_turn(by).await?;
-        let template = self.directory().template(id).cloned().ok_or(Refusal::Unknown("template"))?;
-        self.merge(TEMPLATES, id, deletion(self.now())).await?;
+    pub(crate) async fn delete_template(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
+        self.store.refuse_on_leaf()?;
+        let (_lock, by) = &self.store.lock_for(by).await?;
+        let template = self.store.directory().template(id).cloned().ok_or(Refusal::Unknown("template"))?;
+        self.store.merge(TEMPLATES, id, deletion(self.clock.now())).await?;
         let details = format!("deleted the template {}", template.name);
-        self.note(by, "template.delete", details, about([("template_id", id)])).await;
-        Ok(self.caught_up().await?)
+        self.audit.record(by, "template.delete", details, &[("template_id", id)]).await;
+        Ok(self.store.caught_up().await?)
     }
 
-    /// Updates or creates a variable and returns its id. For a protected variable, an empty value means unchanged, and
-    /// removing protection requires a new value.
-    pub async fn put_variable(
+    pub(crate) async fn put_variable(
         &self,
         by: &Caller,
         id: Option<&str>,
         change: impl FnOnce(TemplateVariable) -> Result<TemplateVariable, Refusal>,
     ) -> Result<String, AccountError> {
-        self.refuse_on_leaf()?;
-        let (_turn, by) = &self.take_turn(by).await?;
+        self.store.refuse_on_leaf()?;
+        let (_lock, by) = &self.store.lock_for(by).await?;
         let is_new = id.is_none();
-        let old = self.known(id, "variable", |directory, id| directory.variable(id).cloned())?.unwrap_or_default();
-        let id = id.map_or_else(|| self.fresh_id(), str::to_owned);
+        let old = self.store.find(id, "variable", |directory, id| directory.variable(id).cloned())?.unwrap_or_default();
+        let id = id.map_or_else(|| self.store.fresh_id(), str::to_owned);
         let mut variable = TemplateVariable { id, ..change(old.clone())? };
         if old.protected && (variable.value.is_empty() || variable.value == old.value) {
             if !variable.protected {
@@ -146,29 +157,25 @@ impl Accounts {
             return Err(Refusal::invalid("restricted", why).into());
         }
         refuse(check_variable(&variable))?;
-        if is_new && self.directory().variables().len() >= TEMPLATES_MAX {
+        if is_new && self.store.directory().variables().len() >= TEMPLATES_MAX {
             return Err(Refusal::TooMany { kind: "variables", max: TEMPLATES_MAX }.into());
         }
-        let old = self.read(TEMPLATE_VARIABLES, &variable.id).await?.unwrap_or_else(|| json!({}));
-        if let Some(patch) = variable.patch(&old) {
-            self.merge(TEMPLATE_VARIABLES, &variable.id, patch).await?;
-        }
+        self.store.save(Scope::Global, &variable.id, &variable).await?;
         let event = if is_new { "variable.create" } else { "variable.update" };
         let details = format!("saved the template variable {}", variable.name);
-        self.note(by, event, details, about([("templatevar_id", &variable.id)])).await;
-        self.caught_up().await?;
+        self.audit.record(by, event, details, &[("templatevar_id", &variable.id)]).await;
+        self.store.caught_up().await?;
         Ok(variable.id)
     }
 
-    /// Marks the variable as deleted and clears its value. Earlier values remain in the history.
-    pub async fn delete_variable(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
-        self.refuse_on_leaf()?;
-        let (_turn, by) = &self.take_turn(by).await?;
-        let variable = self.directory().variable(id).cloned().ok_or(Refusal::Unknown("variable"))?;
-        self.merge(TEMPLATE_VARIABLES, id, json!({"deleted_at": self.now(), "value": null})).await?;
+    pub(crate) async fn delete_variable(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
+        self.store.refuse_on_leaf()?;
+        let (_lock, by) = &self.store.lock_for(by).await?;
+        let variable = self.store.directory().variable(id).cloned().ok_or(Refusal::Unknown("variable"))?;
+        self.store.merge(TEMPLATE_VARIABLES, id, json!({"deleted_at": self.clock.now(), "value": null})).await?;
         let details = format!("deleted the template variable {}", variable.name);
-        self.note(by, "variable.delete", details, about([("templatevar_id", id)])).await;
-        Ok(self.caught_up().await?)
+        self.audit.record(by, "variable.delete", details, &[("templatevar_id", id)]).await;
+        Ok(self.store.caught_up().await?)
     }
 }
 

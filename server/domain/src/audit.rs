@@ -1,20 +1,24 @@
 //! The audit log: documents `knot.audit/{key}`.
 
-use knot_engine::documents::Scope;
+use std::sync::Arc;
+
+use knot_node::handle::CausalContext;
 use serde_json::{Map, Value, json};
 
-use super::collections::AUDIT;
-use super::error::AccountError;
-use super::fields::{text, time};
-use super::service::Accounts;
-use super::unicode::folded;
+use crate::accounts::caller::Caller;
+use crate::accounts::collections::AUDIT;
+use crate::accounts::error::AccountError;
+use crate::accounts::unicode::folded;
+use crate::clock::Clock;
+use crate::records::fields::{text, time};
+use crate::records::store::RecordStore;
 
 /// Entries scanned per request. A search may therefore return a short page.
 const SCANNED_MAX: usize = 5_000;
 const PAGE: usize = 200;
 
 /// Only login entries expire.
-pub(super) const LOGIN: &str = "user.login";
+pub(crate) const LOGIN: &str = "user.login";
 
 /// One recorded action: who did what, when and in which zone.
 #[derive(Clone, Debug, PartialEq)]
@@ -38,9 +42,11 @@ pub struct AuditEntry {
 }
 
 impl AuditEntry {
-    pub(super) fn system(id: String, event: &str, when: i64, details: String, properties: Map<String, Value>) -> Self {
+    /// An action of the server itself. Entries with the same `when` and `mark` are one entry.
+    pub(crate) fn system(mark: &str, event: &str, when: i64, details: String, about: &[(&str, &str)]) -> Self {
         let (zone, actor, actor_type) = (String::new(), "knot".to_owned(), "system".to_owned());
-        Self { id, zone, actor, actor_type, event: event.to_owned(), when, details, properties }
+        let (id, event, properties) = (key(when, mark), event.to_owned(), properties(about));
+        Self { id, zone, actor, actor_type, event, when, details, properties }
     }
 
     /// Reads a stored entry. Missing fields are empty.
@@ -68,7 +74,7 @@ impl AuditEntry {
     }
 }
 
-/// Selects entries for [`Accounts::audit_log`]. An entry must meet every condition that is set.
+/// Selects entries for [`Accounts::audit_log`](crate::accounts::Accounts::audit_log). An entry must meet every condition that is set.
 #[derive(Clone, Debug, Default)]
 pub struct AuditFilter {
     /// Case-insensitive substring of the details, actor or event.
@@ -93,9 +99,45 @@ impl AuditFilter {
     }
 }
 
-impl Accounts {
+/// Writes and searches the entries.
+#[derive(Clone, Debug)]
+pub(crate) struct AuditLog {
+    store: Arc<RecordStore>,
+    clock: Arc<Clock>,
+}
+
+impl AuditLog {
+    pub(crate) fn new(store: &Arc<RecordStore>, clock: &Arc<Clock>) -> Self {
+        Self { store: store.clone(), clock: clock.clone() }
+    }
+
+    /// Writes an audit entry. A failure is only logged, because the operation has already happened.
+    pub(crate) async fn record(&self, by: &Caller, event: &'static str, details: String, about: &[(&str, &str)]) {
+        let (actor, actor_type) = by.actor();
+        let when = self.clock.now();
+        let entry = AuditEntry {
+            id: key(when, &self.store.fresh_id()),
+            zone: self.store.zone().to_owned(),
+            actor: actor.to_owned(),
+            actor_type: actor_type.to_owned(),
+            event: event.to_owned(),
+            when,
+            details,
+            properties: properties(about),
+        };
+        if let Err(error) = CausalContext::untracked(self.store.create(AUDIT, &entry.id, entry.document())).await {
+            let AuditEntry { actor, details, .. } = entry;
+            tracing::error!(%error, actor, event, details, "cannot write to the audit log");
+        }
+    }
+
+    /// Writes an [`AuditEntry::system`]. Several servers may write the same one.
+    pub(crate) async fn record_system(&self, entry: &AuditEntry) -> Result<(), AccountError> {
+        self.store.merge(AUDIT, &entry.id, entry.document()).await
+    }
+
     /// Returns up to `limit` entries, newest first, and the cursor of the next page.
-    pub async fn audit_log(
+    pub(crate) async fn search(
         &self,
         filter: &AuditFilter,
         limit: usize,
@@ -103,17 +145,13 @@ impl Accounts {
         let mut after = filter.after.clone();
         let (mut found, mut scanned) = (Vec::new(), 0);
         while scanned < SCANNED_MAX {
-            let from = after.clone();
-            let list = move |engine: &mut knot_node::handle::ServerEngine, _| {
-                engine.list(&Scope::Global, AUDIT, "", from.as_deref(), PAGE)
-            };
-            let page = self.handle.look(list).await?;
+            let page = self.store.list(AUDIT, "", after.clone(), PAGE).await?;
             let is_last = page.len() < PAGE;
             for summary in page {
                 let key = summary.id.key();
                 after = Some(key.to_owned());
                 scanned += 1;
-                let entry = self.read_intact(AUDIT, key).await?.map(|value| AuditEntry::read(key, &value));
+                let entry = self.store.read_intact(AUDIT, key).await?.map(|value| AuditEntry::read(key, &value));
                 found.extend(entry.filter(|entry| filter.matches(entry)));
                 if found.len() == limit {
                     return Ok((found, after));
@@ -127,13 +165,12 @@ impl Accounts {
     }
 }
 
-pub(super) fn about<const N: usize>(facts: [(&str, &str); N]) -> Map<String, Value> {
-    facts.into_iter().map(|(name, fact)| (name.to_owned(), fact.into())).collect()
+fn properties(about: &[(&str, &str)]) -> Map<String, Value> {
+    about.iter().map(|&(name, fact)| (name.to_owned(), fact.into())).collect()
 }
 
 /// Keys sort newest first; `mark` breaks ties.
-#[must_use]
-pub(super) fn key(when: i64, mark: &str) -> String {
+fn key(when: i64, mark: &str) -> String {
     const LAST: u64 = (1 << 48) - 1;
     let before_last = LAST.saturating_sub(u64::try_from(when).unwrap_or(0));
     format!("{before_last:012x}-{mark}")
@@ -142,6 +179,7 @@ pub(super) fn key(when: i64, mark: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixture::Fixture;
 
     #[test]
     fn later_entries_come_first() {
@@ -157,5 +195,21 @@ mod tests {
         entry.event = "user.create".to_owned();
         entry.properties.insert("user_id".to_owned(), "1".into());
         assert_eq!(AuditEntry::read("k", &entry.document()), entry);
+    }
+
+    #[tokio::test]
+    async fn a_search_pages_through_matching_entries_newest_first() {
+        let fixture = Fixture::start();
+        let audit = fixture.audit();
+        for (event, when) in [("user.a", 1), ("role.b", 2), ("user.c", 3), ("user.c", 3)] {
+            audit.record_system(&AuditEntry::system("mark", event, when, String::new(), &[])).await.unwrap();
+        }
+        audit.record(&Caller::machine(), "user.d", String::new(), &[("user_id", "1")]).await;
+        let filter = AuditFilter { event: Some("user.".to_owned()), ..AuditFilter::default() };
+        let (first, after) = audit.search(&filter, 2).await.unwrap();
+        let (rest, end) = audit.search(&AuditFilter { after, ..filter }, 2).await.unwrap();
+        let events: Vec<_> = first.iter().chain(&rest).map(|entry| &entry.event).collect();
+        assert_eq!(events, ["user.d", "user.c", "user.a"]);
+        assert_eq!((first[0].zone.as_str(), &first[0].properties["user_id"], end), ("gb", &json!("1"), None));
     }
 }

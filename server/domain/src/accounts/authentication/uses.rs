@@ -1,4 +1,4 @@
-//! Removes tokens after two weeks without use.
+//! Records the use of tokens, and removes them after two weeks without use.
 //!
 //! `knot.uses/{token}` holds the last use and a [`Watch`]. The two weeks are measured in that server's running time,
 //! because wall clocks may be wrong.
@@ -8,18 +8,19 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt;
 use std::str::FromStr;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use knot_engine::ReadError;
 use serde_json::{Value, json};
 
-use super::audit::{self, AuditEntry};
-use super::collections::{AUDIT, ELAPSED, TOKENS, USES};
-use super::elapsed::Count;
-use super::error::AccountError;
-use super::fields::{text, time};
-use super::service::Accounts;
-use super::token::{Token, UNUSED};
+use crate::accounts::collections::{TOKENS, USES};
+use crate::accounts::error::AccountError;
+use crate::accounts::token::{Token, UNUSED};
+use crate::audit::{AuditEntry, AuditLog};
+use crate::clock::Clock;
+use crate::elapsed::{Count, Elapsed};
+use crate::records::fields::{text, time};
+use crate::records::store::RecordStore;
 
 /// Includes an hour for rounding.
 const UNUSED_MS: i64 = (14 * 24 + 1) * HOUR_MS;
@@ -32,7 +33,7 @@ const WRITES_MAX: usize = 10_000;
 
 /// Tokens already recorded in the current hour.
 #[derive(Debug, Default)]
-pub(super) struct RecentUses(Mutex<(i64, HashSet<String>)>);
+struct RecentUses(Mutex<(i64, HashSet<String>)>);
 
 impl RecentUses {
     fn is_first(&self, token: &str, hour: i64) -> bool {
@@ -74,14 +75,14 @@ impl FromStr for Watch {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Use {
+struct Use {
     /// Unix milliseconds, rounded down to the hour.
-    pub(super) at: Option<i64>,
+    at: Option<i64>,
     watch: Option<Watch>,
 }
 
 impl Use {
-    pub(super) fn read(value: Option<&Value>) -> Self {
+    fn read(value: Option<&Value>) -> Self {
         let Some(value) = value else { return Self::default() };
         let at = time(value, "at").filter(|at| *at != 0);
         Self { at, watch: text(value, "watch").parse().ok().filter(|watch: &Watch| watch.of == at) }
@@ -106,69 +107,88 @@ impl Use {
 }
 
 /// The next check of each token, in running time.
-pub(super) type Due = HashMap<String, i64>;
+pub(crate) type Due = HashMap<String, i64>;
 
-pub(super) struct Stored {
-    pub(super) token: Token,
-    pub(super) value: Value,
-    pub(super) last: Use,
+/// A token with its last use.
+pub(crate) struct StoredToken {
+    pub(crate) token: Token,
+    pub(crate) value: Value,
+    last: Use,
     /// A late use has undone the removal.
     is_restored: bool,
 }
 
-impl Accounts {
+/// Owns `knot.uses`, and the field of a token that marks it as unused.
+#[derive(Debug)]
+pub(crate) struct TokenUses {
+    store: Arc<RecordStore>,
+    clock: Arc<Clock>,
+    audit: AuditLog,
+    elapsed: Arc<Elapsed>,
+    recent: RecentUses,
+}
+
+impl TokenUses {
+    pub(crate) fn new(store: &Arc<RecordStore>, clock: &Arc<Clock>, audit: &AuditLog, elapsed: &Arc<Elapsed>) -> Self {
+        Self {
+            store: store.clone(),
+            clock: clock.clone(),
+            audit: audit.clone(),
+            elapsed: elapsed.clone(),
+            recent: RecentUses::default(),
+        }
+    }
+
     /// Includes removed tokens.
-    pub(super) async fn stored_token(&self, id: &str) -> Result<Option<Stored>, AccountError> {
-        let Some(mut value) = self.read(TOKENS, id).await? else { return Ok(None) };
-        let last = Use::read(self.read_intact(USES, id).await?.as_ref());
+    pub(crate) async fn stored_token(&self, id: &str) -> Result<Option<StoredToken>, AccountError> {
+        let Some(mut value) = self.store.read(TOKENS, id).await? else { return Ok(None) };
+        let last = Use::read(self.store.read_intact(USES, id).await?.as_ref());
         let is_known = |known: i64| last.at.is_none_or(|at| at == known);
         let is_restored = time(&value, UNUSED).is_some_and(|known| !is_known(known)) && !self.is_unused(&last).await?;
         if is_restored && let Some(fields) = value.as_object_mut() {
             fields.remove(UNUSED);
         }
-        Ok(Some(Stored { token: Token::read(id, &value), value, last, is_restored }))
+        Ok(Some(StoredToken { token: Token::read(id, &value), value, last, is_restored }))
     }
 
-    async fn is_unused(&self, last: &Use) -> Result<bool, AccountError> {
-        let Some(watch) = &last.watch else { return Ok(false) };
-        let stored = self.read(ELAPSED, &watch.node).await?;
-        let elapsed = stored.and_then(|stored| time(&stored, "ms")).map(|ms| (watch.node.clone(), ms));
-        Ok(last.unused_ms(&elapsed.into_iter().collect()) >= Some(UNUSED_MS))
+    /// Unix milliseconds, rounded down to the hour.
+    pub(crate) async fn last(&self, token: &str) -> Result<Option<i64>, AccountError> {
+        Ok(self.store.read_intact(USES, token).await?.and_then(|value| time(&value, "at")))
     }
 
-    pub(super) async fn note_use(&self, stored: &Stored) -> Result<(), AccountError> {
-        let (id, last, now) = (&stored.token.id, &stored.last, self.now());
+    pub(crate) async fn record(&self, stored: &StoredToken) -> Result<(), AccountError> {
+        let (id, last, now) = (&stored.token.id, &stored.last, self.clock.now());
         if stored.is_restored {
-            self.merge(TOKENS, id, json!({UNUSED: null})).await?;
+            self.store.merge(TOKENS, id, json!({UNUSED: null})).await?;
         }
         let at = now.div_euclid(HOUR_MS) * HOUR_MS;
         let Some(count) = self.elapsed.now() else {
             // Running time is not loaded yet. A later sweep adds the watch.
-            return if last.at == Some(at) { Ok(()) } else { self.merge(USES, id, json!({"at": at})).await };
+            return if last.at == Some(at) { Ok(()) } else { self.store.merge(USES, id, json!({"at": at})).await };
         };
-        if last.covers(&count, now) || !self.recent_uses.is_first(id, count.ms.div_euclid(HOUR_MS)) {
+        if last.covers(&count, now) || !self.recent.is_first(id, count.ms.div_euclid(HOUR_MS)) {
             return Ok(());
         }
         let watch = Watch { node: count.node.to_string(), elapsed_ms: count.ms, of: Some(at) };
-        self.merge(USES, id, json!({"at": at, "watch": watch.to_string()})).await
+        self.store.merge(USES, id, json!({"at": at, "watch": watch.to_string()})).await
     }
 
-    /// Also starts watching unwatched tokens.
-    pub(super) async fn remove_unused_tokens(&self, due: &mut Due) -> Result<(), AccountError> {
+    /// Removes the unused tokens. Also starts watching unwatched tokens.
+    pub(crate) async fn sweep(&self, due: &mut Due) -> Result<(), AccountError> {
         let Some(count) = self.elapsed.now() else { return Ok(()) };
         // A peer may hold a later use.
-        if !self.handle.look(|engine, _| engine.lacks_nothing() && !engine.is_joining()).await? {
+        if !self.store.handle().look(|engine, _| engine.lacks_nothing() && !engine.is_joining()).await? {
             return Ok(());
         }
-        let elapsed = self.elapsed_by_server().await?;
-        let tokens: Vec<String> = self.directory().tokens().map(|token| token.id.clone()).collect();
+        let elapsed = self.elapsed.by_server().await?;
+        let tokens: Vec<String> = self.store.directory().tokens().map(|token| token.id.clone()).collect();
         let (mut later, mut writes) = (Due::with_capacity(tokens.len()), 0);
         for id in tokens {
             if let Some(at) = due.get(&id).filter(|at| **at > count.ms) {
                 later.insert(id, *at);
                 continue;
             }
-            let last = match self.read(USES, &id).await {
+            let last = match self.store.read(USES, &id).await {
                 Err(AccountError::Read(ReadError::Unreadable)) => continue,
                 value => Use::read(value?.as_ref()),
             };
@@ -177,13 +197,13 @@ impl Accounts {
                 Some(_) | None if writes == WRITES_MAX => continue,
                 Some(_) => {
                     writes += 1;
-                    self.remove_unused(&id, &last).await?;
+                    self.remove(&id, &last).await?;
                     continue;
                 }
                 None => {
                     writes += 1;
                     let watch = Watch { node: count.node.to_string(), elapsed_ms: count.ms, of: last.at };
-                    self.merge(USES, &id, json!({"watch": watch.to_string()})).await?;
+                    self.store.merge(USES, &id, json!({"watch": watch.to_string()})).await?;
                     0
                 }
             };
@@ -193,15 +213,19 @@ impl Accounts {
         Ok(())
     }
 
-    async fn remove_unused(&self, id: &str, last: &Use) -> Result<(), AccountError> {
-        let Some(token) = self.directory().token(id).cloned() else { return Ok(()) };
-        let now = self.now();
-        self.merge(TOKENS, id, json!({UNUSED: last.at.unwrap_or_default()})).await?;
+    async fn is_unused(&self, last: &Use) -> Result<bool, AccountError> {
+        let Some(watch) = &last.watch else { return Ok(false) };
+        let elapsed = self.elapsed.stored_by(&watch.node).await?.map(|ms| (watch.node.clone(), ms));
+        Ok(last.unused_ms(&elapsed.into_iter().collect()) >= Some(UNUSED_MS))
+    }
+
+    async fn remove(&self, id: &str, last: &Use) -> Result<(), AccountError> {
+        let Some(token) = self.store.directory().token(id).cloned() else { return Ok(()) };
+        let now = self.clock.now();
+        self.store.merge(TOKENS, id, json!({UNUSED: last.at.unwrap_or_default()})).await?;
         let details = format!("removed the token {:?}, which was not used for two weeks", token.name);
-        let (key, about) = (audit::key(now, &format!("unused-{id}")), audit::about([("token_id", id)]));
-        let expired = AuditEntry::system(key, "token.expire", now, details, about);
-        let entry = AuditEntry { zone: self.zone.to_string(), ..expired };
-        self.merge(AUDIT, &entry.id, entry.document()).await
+        let expired = AuditEntry::system(&format!("unused-{id}"), "token.expire", now, details, &[("token_id", id)]);
+        self.audit.record_system(&AuditEntry { zone: self.store.zone().to_owned(), ..expired }).await
     }
 }
 

@@ -1,0 +1,94 @@
+//! Operations on roles and groups.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use crate::accounts::caller::Caller;
+use crate::accounts::collections::{GROUPS, ROLES};
+use crate::accounts::error::AccountError;
+use crate::accounts::refusal::Refusal;
+use crate::accounts::role::{Group, Role};
+use crate::accounts::unicode::tidy;
+use crate::audit::AuditLog;
+use crate::clock::Clock;
+use crate::records::fields::deletion;
+use crate::records::store::RecordStore;
+
+/// Saves and deletes roles and groups.
+#[derive(Debug)]
+pub(crate) struct Roles {
+    store: Arc<RecordStore>,
+    clock: Arc<Clock>,
+    audit: AuditLog,
+}
+
+impl Roles {
+    pub(crate) fn new(store: &Arc<RecordStore>, clock: &Arc<Clock>, audit: &AuditLog) -> Self {
+        Self { store: store.clone(), clock: clock.clone(), audit: audit.clone() }
+    }
+
+    pub(crate) async fn put_role(
+        &self,
+        by: &Caller,
+        id: Option<&str>,
+        change: impl FnOnce(Role) -> Result<Role, Refusal>,
+    ) -> Result<String, AccountError> {
+        self.store.refuse_on_leaf()?;
+        let (_lock, by) = &self.store.lock_for(by).await?;
+        let old = self.store.find(id, "role", |directory, id| directory.role(id).map(Cow::into_owned))?;
+        let id = id.map_or_else(|| self.store.fresh_id(), str::to_owned);
+        let role = change(old.clone().unwrap_or_default())?;
+        let role = Role { id, name: tidy(&role.name), name_at: self.clock.name_since(), ..role };
+        self.store.directory().check_role(by.permissions, &role)?;
+        match &old {
+            None => self.store.create(ROLES, &role.id, role.document()).await?,
+            Some(old) => self.store.merge_if(ROLES, &role.id, old.patch(&role)).await?,
+        }
+        let event = if old.is_none() { "role.create" } else { "role.update" };
+        self.audit.record(by, event, format!("saved the role {}", role.name), &[("role_id", &role.id)]).await;
+        self.store.caught_up().await?;
+        Ok(role.id)
+    }
+
+    pub(crate) async fn delete_role(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
+        self.store.refuse_on_leaf()?;
+        let (_lock, by) = &self.store.lock_for(by).await?;
+        let role = self.store.directory().role(id).ok_or(Refusal::Unknown("role"))?.into_owned();
+        self.store.directory().check_role_deletion(by.permissions, &role)?;
+        self.store.merge(ROLES, id, deletion(self.clock.now())).await?;
+        self.audit.record(by, "role.delete", format!("deleted the role {}", role.name), &[("role_id", id)]).await;
+        Ok(self.store.caught_up().await?)
+    }
+
+    pub(crate) async fn put_group(
+        &self,
+        by: &Caller,
+        id: Option<&str>,
+        change: impl FnOnce(Group) -> Result<Group, Refusal>,
+    ) -> Result<String, AccountError> {
+        self.store.refuse_on_leaf()?;
+        let (_lock, by) = &self.store.lock_for(by).await?;
+        let old = self.store.find(id, "group", |directory, id| directory.group(id).cloned())?;
+        let id = id.map_or_else(|| self.store.fresh_id(), str::to_owned);
+        let group = change(old.clone().unwrap_or_default())?;
+        let group = Group { id, name: tidy(&group.name), name_at: self.clock.name_since(), ..group };
+        self.store.directory().check_group(&group)?;
+        match &old {
+            None => self.store.create(GROUPS, &group.id, group.document()).await?,
+            Some(old) => self.store.merge_if(GROUPS, &group.id, old.patch(&group)).await?,
+        }
+        let event = if old.is_none() { "group.create" } else { "group.update" };
+        self.audit.record(by, event, format!("saved the group {}", group.name), &[("group_id", &group.id)]).await;
+        self.store.caught_up().await?;
+        Ok(group.id)
+    }
+
+    pub(crate) async fn delete_group(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
+        self.store.refuse_on_leaf()?;
+        let (_lock, by) = &self.store.lock_for(by).await?;
+        let group = self.store.directory().group(id).ok_or(Refusal::Unknown("group"))?.clone();
+        self.store.merge(GROUPS, id, deletion(self.clock.now())).await?;
+        self.audit.record(by, "group.delete", format!("deleted the group {}", group.name), &[("group_id", id)]).await;
+        Ok(self.store.caught_up().await?)
+    }
+}

@@ -1,0 +1,114 @@
+//! Logins on a leaf. The cluster checks each password, and the leaf then hashes it with its own salt. This
+//! verifier, stored in the leaf's `knot.passwords`, allows logins while offline.
+
+use std::fmt;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use knot_engine::EditError;
+use knot_engine::transfer::Transfer;
+use knot_node::net::BoxedFuture;
+use serde_json::json;
+
+use super::credentials::Credentials;
+use crate::accounts::collections::PASSWORDS;
+use crate::accounts::error::AccountError;
+use crate::accounts::refusal::Refusal;
+use crate::accounts::secret::Secret;
+use crate::accounts::user::User;
+use crate::clock::Clock;
+use crate::records::fields::{text, time};
+use crate::records::store::RecordStore;
+
+/// A leaf has one, or two while it changes owner.
+const VERIFIERS_MAX: usize = 16;
+const VERIFIED_AT: &str = "verified_at";
+const CLUSTER_MARK: &str = "cluster_mark";
+
+pub(crate) trait ClusterLogin: fmt::Debug + Send + Sync {
+    /// Returns the user's id and password mark, or `None` while offline.
+    fn verify<'a>(
+        &'a self,
+        name: &'a str,
+        password: &'a Secret,
+    ) -> BoxedFuture<'a, Result<Option<(String, String)>, Refusal>>;
+
+    /// When the cluster last accepted the leaf, in Unix milliseconds. Each contact reveals a changed password.
+    fn last_contact(&self) -> Option<i64>;
+}
+
+#[derive(Debug)]
+pub(crate) struct OnLeaf {
+    pub(crate) cluster: Box<dyn ClusterLogin>,
+    pub(crate) offline_login: Duration,
+}
+
+/// Does nothing on a cluster server.
+#[derive(Debug)]
+pub(crate) struct LeafLogins {
+    store: Arc<RecordStore>,
+    clock: Arc<Clock>,
+    credentials: Arc<Credentials>,
+    leaf: OnceLock<OnLeaf>,
+}
+
+impl LeafLogins {
+    pub(crate) fn new(store: &Arc<RecordStore>, clock: &Arc<Clock>, credentials: &Arc<Credentials>) -> Self {
+        Self { store: store.clone(), clock: clock.clone(), credentials: credentials.clone(), leaf: OnceLock::new() }
+    }
+
+    /// Makes this server a leaf.
+    pub(crate) fn attach(&self, leaf: OnLeaf) {
+        assert!(self.leaf.set(leaf).is_ok(), "a leaf has one uplink");
+        self.store.become_leaf();
+    }
+
+    /// `None` means that the local hash decides.
+    pub(crate) async fn verify(&self, name: &str, password: &Secret) -> Result<Option<(User, String)>, AccountError> {
+        let Some(leaf) = self.leaf.get() else { return Ok(None) };
+        let Some((id, cluster_mark)) = leaf.cluster.verify(name, password).await? else {
+            return if self.has_verifier(leaf).await? { Ok(None) } else { Err(Refusal::NeedsCluster.into()) };
+        };
+        let user = self.store.directory().user(&id).cloned().ok_or(Refusal::WrongPassword)?;
+        let hash = match leaf.offline_login {
+            Duration::ZERO => None,
+            _ => Some(self.credentials.hash(password).await?),
+        };
+        let _lock = self.store.lock().await;
+        // Sessions carry a local mark, so that a sign-out ends them permanently.
+        let known = self.store.read_intact(PASSWORDS, &id).await?.filter(|known| known[CLUSTER_MARK] == cluster_mark);
+        let mark = known.map_or_else(|| self.store.fresh_id(), |known| text(&known, "mark"));
+        let verifier = json!({"hash": hash, "mark": mark, CLUSTER_MARK: cluster_mark, VERIFIED_AT: self.clock.now()});
+        self.store.merge(PASSWORDS, &id, verifier).await?;
+        Ok(Some((user, mark)))
+    }
+
+    /// Erases them with their history, and ends their sessions.
+    pub(crate) async fn revoke_verifiers_except(&self, mark: Option<&str>) -> Result<(), AccountError> {
+        let _lock = self.store.lock().await;
+        let all = self.store.list(PASSWORDS, "", None, VERIFIERS_MAX).await?;
+        for summary in all {
+            let user = summary.id.key();
+            let verifier = self.store.read_intact(PASSWORDS, user).await?.unwrap_or_default();
+            if verifier[CLUSTER_MARK].as_str().is_none_or(|known| Some(known) == mark) {
+                continue;
+            }
+            if !self.store.handle().transfer(summary.id.clone(), Transfer::Forget(Some(summary.etag))).await? {
+                return Err(EditError::Busy.into());
+            }
+            self.store.handle().rights().note(Some(user));
+            if let Err(error) = self.store.handle().with_storage(|storage| storage.erase_removed()).await? {
+                tracing::warn!(%error, "cannot erase the old password hash from the data files");
+            }
+        }
+        Ok(())
+    }
+
+    async fn has_verifier(&self, leaf: &OnLeaf) -> Result<bool, AccountError> {
+        let Some(owner) = self.store.directory().users().next().map(|user| user.id.clone()) else { return Ok(false) };
+        let verifier = self.store.read(PASSWORDS, &owner).await?.filter(|verifier| verifier["hash"].is_string());
+        let verified_at = verifier.and_then(|verifier| time(&verifier, VERIFIED_AT));
+        let is_recent = |at: i64| Duration::from_millis(self.clock.now().abs_diff(at)) < leaf.offline_login;
+        Ok(verified_at.is_some_and(|at| is_recent(at) || leaf.cluster.last_contact().is_some_and(is_recent)))
+    }
+}

@@ -1,0 +1,102 @@
+//! Authenticates the token of a leaf.
+
+use std::sync::Arc;
+
+use knot_engine::documents::{DocumentId, Scope};
+
+use super::credentials::Credentials;
+use super::uses::TokenUses;
+use crate::accounts::caller::Caller;
+use crate::accounts::collections::{TOKENS, USERS};
+use crate::accounts::error::AccountError;
+use crate::accounts::secret::Secret;
+use crate::accounts::token::{Token, TokenScope, UNUSED};
+use crate::clock::Clock;
+use crate::records::fields::time;
+use crate::records::store::RecordStore;
+
+#[derive(Clone, Debug)]
+pub(crate) struct LeafAccess {
+    pub(crate) caller: Caller,
+    pub(crate) token: Token,
+    pub(crate) password_mark: String,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum NoAccess {
+    Unknown,
+    Deleted,
+    Revoked,
+    Expired,
+    Unused,
+    Scope,
+    Inactive,
+}
+
+/// Unlike other clients, a leaf learns why its token is refused, so that it can decide whether to sign out.
+#[derive(Debug)]
+pub(crate) struct LeafTokens {
+    store: Arc<RecordStore>,
+    clock: Arc<Clock>,
+    credentials: Arc<Credentials>,
+    uses: Arc<TokenUses>,
+}
+
+impl LeafTokens {
+    pub(crate) fn new(
+        store: &Arc<RecordStore>,
+        clock: &Arc<Clock>,
+        credentials: &Arc<Credentials>,
+        uses: &Arc<TokenUses>,
+    ) -> Self {
+        Self { store: store.clone(), clock: clock.clone(), credentials: credentials.clone(), uses: uses.clone() }
+    }
+
+    /// Counts as a use of the token.
+    pub(crate) async fn access(&self, token_id: &str) -> Result<Result<LeafAccess, NoAccess>, AccountError> {
+        self.store.ready().await?;
+        let Some(stored) = self.uses.stored_token(token_id).await? else {
+            let id = DocumentId::new(Scope::Global, TOKENS, token_id).ok();
+            let summary = self.store.handle().look(move |engine, _| engine.summary(&id?)).await?;
+            return Ok(Err(if summary.is_some_and(|summary| summary.deleted) {
+                NoAccess::Deleted
+            } else {
+                NoAccess::Unknown
+            }));
+        };
+        let token = &stored.token;
+        let is_unused = time(&stored.value, UNUSED).is_some() && time(&stored.value, "revoked_at").is_none();
+        if token.revoked_at.is_some() && !is_unused {
+            return Ok(Err(NoAccess::Revoked));
+        }
+        if self.active_caller(&token.user).is_none() {
+            // The token may have replicated before its user.
+            if self.store.read(USERS, &token.user).await?.is_none() {
+                return Ok(Err(NoAccess::Unknown));
+            }
+            self.store.caught_up().await?;
+        }
+        let Some(caller) = self.active_caller(&token.user) else { return Ok(Err(NoAccess::Inactive)) };
+        if !token.is_good(self.clock.now()) {
+            return Ok(Err(if is_unused { NoAccess::Unused } else { NoAccess::Expired }));
+        }
+        if token.limits().is_some_and(|scopes| !scopes.contains(&TokenScope::Leaf)) {
+            return Ok(Err(NoAccess::Scope));
+        }
+        match self.uses.record(&stored).await {
+            Ok(()) | Err(AccountError::Edit(_)) => {}
+            Err(error) => return Err(error),
+        }
+        let password_mark = self.password_mark(&token.user).await?;
+        Ok(Ok(LeafAccess { caller, token: stored.token, password_mark }))
+    }
+
+    /// A digest that changes with the user's password.
+    pub(crate) async fn password_mark(&self, user: &str) -> Result<String, AccountError> {
+        Ok(Secret::new(self.credentials.mark(user).await?).digest())
+    }
+
+    pub(crate) fn active_caller(&self, user: &str) -> Option<Caller> {
+        self.store.directory().active_caller(user, None, None)
+    }
+}

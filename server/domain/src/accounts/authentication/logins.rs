@@ -1,0 +1,155 @@
+//! Checks passwords, and [throttles](crate::accounts::throttle) the attempts. Servers share their counts of failures in
+//! `knot.failures/{user}`.
+
+use std::sync::Arc;
+
+use knot_node::hosts;
+use serde_json::{Map, Value, json};
+
+use super::credentials::{Checked, Credentials};
+use super::leaf_logins::LeafLogins;
+use super::sessions::{LoginFrom, Sessions};
+use crate::accounts::collections::FAILURES;
+use crate::accounts::error::AccountError;
+use crate::accounts::password::Verdict;
+use crate::accounts::refusal::Refusal;
+use crate::accounts::secret::Secret;
+use crate::accounts::session::SessionKey;
+use crate::accounts::throttle;
+use crate::accounts::throttle::Tries;
+use crate::accounts::unicode::folded;
+use crate::accounts::user::{EMAIL_BYTES_MAX, User};
+use crate::clock::Clock;
+use crate::records::store::RecordStore;
+
+/// Turns a name and a password into a user or a session.
+#[derive(Debug)]
+pub(crate) struct Logins {
+    store: Arc<RecordStore>,
+    clock: Arc<Clock>,
+    credentials: Arc<Credentials>,
+    sessions: Arc<Sessions>,
+    leaf_logins: Arc<LeafLogins>,
+    tries: Tries,
+}
+
+impl Logins {
+    pub(crate) fn new(
+        store: &Arc<RecordStore>,
+        clock: &Arc<Clock>,
+        credentials: &Arc<Credentials>,
+        sessions: &Arc<Sessions>,
+        leaf_logins: &Arc<LeafLogins>,
+    ) -> Self {
+        Self {
+            store: store.clone(),
+            clock: clock.clone(),
+            credentials: credentials.clone(),
+            sessions: sessions.clone(),
+            leaf_logins: leaf_logins.clone(),
+            tries: Tries::default(),
+        }
+    }
+
+    pub(crate) async fn login(
+        self: &Arc<Self>,
+        name: &str,
+        password: &Secret,
+        from: LoginFrom,
+    ) -> Result<SessionKey, AccountError> {
+        let (user, mark) = self.verify(name, password, &from).await?;
+        self.sessions.begin(&user, mark, &from).await
+    }
+
+    /// Checks credentials, and returns the user with the password mark. A failure counts as a failed login.
+    pub(crate) async fn verify(
+        self: &Arc<Self>,
+        name: &str,
+        password: &Secret,
+        from: &LoginFrom,
+    ) -> Result<(User, String), AccountError> {
+        self.store.ready().await?;
+        let now = self.clock.now();
+        if name.len() > EMAIL_BYTES_MAX {
+            return Err(Refusal::WrongPassword.into());
+        }
+        self.tries.count_host(hosts::host(from.address), now)?;
+        if let Some(verified) = self.leaf_logins.verify(name, password).await? {
+            return Ok(verified);
+        }
+        let user = self.store.directory().find_user(name).cloned();
+        let account = self.throttle_key(user.as_ref(), name, from.session.as_ref()).await?;
+        let elsewhere = match &user {
+            Some(user) => self.failures_elsewhere(&user.id, now).await?,
+            None => 0,
+        };
+        let servers =
+            self.store.handle().look(|engine, _| engine.members().filter(|member| member.durable).count()).await?;
+        let failures = self.tries.begin(&account, elsewhere, servers, now)?;
+        let known = user.as_ref().map(|user| user.id.clone());
+        let Checked { verdict, mark, etag } = self.credentials.check(known.as_deref(), password).await?;
+        let Some(user) = user.filter(|user| user.active && verdict != Verdict::Wrong) else {
+            if let Some(user) = known.filter(|_| throttle::should_replicate(failures)) {
+                // In the background, so that timing does not reveal that the user exists.
+                let logins = self.clone();
+                tokio::spawn(async move { logins.replicate_failures(&user, failures, now).await });
+            }
+            return Err(Refusal::WrongPassword.into());
+        };
+        self.tries.forget(&account);
+        if verdict == Verdict::RightButStale {
+            self.credentials.rehash(&user.id, password, etag).await?;
+        }
+        Ok((user, mark))
+    }
+
+    /// Counts an attempt without a password, such as a setup code, against the limit of its host.
+    pub(crate) fn count_attempt(&self, from: &LoginFrom) -> Result<(), Refusal> {
+        self.tries.count_host(hosts::host(from.address), self.clock.now())
+    }
+
+    /// The throttling key. Each valid session has a separate counter, so an attacker cannot lock it out.
+    async fn throttle_key(
+        &self,
+        user: Option<&User>,
+        name: &str,
+        session: Option<&SessionKey>,
+    ) -> Result<String, AccountError> {
+        let Some(user) = user else { return Ok(format!("?{}", folded(name))) };
+        if let Some(key) = session.filter(|key| key.user == user.id)
+            && self.sessions.authenticate(key).await?.is_some()
+        {
+            return Ok(key.document_key());
+        }
+        Ok(user.id.clone())
+    }
+
+    async fn failures_elsewhere(&self, user: &str, now: i64) -> Result<u32, AccountError> {
+        let Some(value) = self.store.read_intact(FAILURES, user).await? else { return Ok(0) };
+        let me = self.store.node_id().await?;
+        let counts = value.get(throttle::hour(now).to_string()).and_then(Value::as_object).into_iter().flatten();
+        let others = counts.filter(|(node, _)| **node != me).filter_map(|(_, count)| count.as_u64());
+        Ok(u32::try_from(others.sum::<u64>()).unwrap_or(u32::MAX))
+    }
+
+    /// Only for existing users: unknown names are unbounded.
+    async fn replicate_failures(&self, user: &str, count: u32, now: i64) {
+        if let Err(error) = self.write_failures(user, count, now).await {
+            tracing::debug!(%error, "cannot replicate failed logins");
+        }
+    }
+
+    async fn write_failures(&self, user: &str, count: u32, now: i64) -> Result<(), AccountError> {
+        let hour = throttle::hour(now);
+        let known = self.store.read(FAILURES, user).await?.unwrap_or_default();
+        let (node, this_hour) = (self.store.node_id().await?, known.get(hour.to_string()));
+        // Several local counters share this field; keep the highest.
+        if this_hour.and_then(|counts| counts.get(&node)).and_then(Value::as_u64) >= Some(count.into()) {
+            return Ok(());
+        }
+        let past = known.as_object().into_iter().flatten().map(|(hour, _)| hour.clone());
+        let mut patch: Map<String, Value> = past.map(|hour| (hour, Value::Null)).collect();
+        patch.insert(hour.to_string(), json!({node: count}));
+        self.store.merge(FAILURES, user, patch.into()).await
+    }
+}

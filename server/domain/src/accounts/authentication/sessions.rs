@@ -1,0 +1,170 @@
+//! Login sessions: documents `knot.sessions/{user}.{digest}`.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use knot_engine::Wall;
+
+use super::credentials::Credentials;
+use crate::accounts::caller::Caller;
+use crate::accounts::collections::{PASSWORDS, SESSIONS, USERS};
+use crate::accounts::error::AccountError;
+use crate::accounts::permission::Permission;
+use crate::accounts::refusal::Refusal;
+use crate::accounts::session::{SESSION_MS, Session, SessionKey};
+use crate::accounts::user::User;
+use crate::audit::{AuditLog, LOGIN};
+use crate::clock::Clock;
+use crate::records::store::RecordStore;
+
+const SESSIONS_PAGE: usize = 500;
+/// Up to this count, sessions are read regardless of their modification time.
+const SESSIONS_READ: usize = 100;
+
+/// Where a login attempt comes from.
+#[derive(Clone, Debug)]
+pub struct LoginFrom {
+    /// The client's address, for throttling and the audit log.
+    pub address: IpAddr,
+    /// The `User-Agent` header, which the session records.
+    pub agent: String,
+    /// The session that the client presented.
+    pub session: Option<SessionKey>,
+}
+
+/// Begins, checks and ends sessions.
+#[derive(Debug)]
+pub(crate) struct Sessions {
+    store: Arc<RecordStore>,
+    clock: Arc<Clock>,
+    audit: AuditLog,
+    credentials: Arc<Credentials>,
+}
+
+impl Sessions {
+    pub(crate) fn new(
+        store: &Arc<RecordStore>,
+        clock: &Arc<Clock>,
+        audit: &AuditLog,
+        credentials: &Arc<Credentials>,
+    ) -> Self {
+        Self { store: store.clone(), clock: clock.clone(), audit: audit.clone(), credentials: credentials.clone() }
+    }
+
+    /// `password` is the password mark.
+    pub(crate) async fn begin(
+        &self,
+        user: &User,
+        password: String,
+        from: &LoginFrom,
+    ) -> Result<SessionKey, AccountError> {
+        let secret = self.store.fresh_secret();
+        let began = Session::new(&user.id, &secret, self.clock.now(), from.address.to_string(), &from.agent);
+        let session = Session { password, ..began };
+        let by = self.store.directory().caller(user, None, None);
+        let about = [("session_id", session.id.as_str()), ("address", &session.address)];
+        let key = session.key();
+        // Another server accepts the session only if it also has the user and this password.
+        RecordStore::depend_on(USERS, &user.id);
+        RecordStore::depend_on(PASSWORDS, &user.id);
+        let (made, ()) = tokio::join!(
+            self.store.create(SESSIONS, &key, session.document()),
+            self.audit.record(&by, LOGIN, format!("logged in from {}", session.address), &about)
+        );
+        made?;
+        Ok(SessionKey { user: user.id.clone(), secret })
+    }
+
+    pub(crate) async fn authenticate(&self, key: &SessionKey) -> Result<Option<Caller>, AccountError> {
+        self.store.ready().await?;
+        let document_key = key.document_key();
+        let Some(value) = self.store.read(SESSIONS, &document_key).await? else { return Ok(None) };
+        let session = Session::read(&document_key, &value).filter(|session| session.is_good(self.clock.now()));
+        let Some(session) = session else { return Ok(None) };
+        // A password change on any server ends the session.
+        if session.password != self.credentials.mark(&key.user).await? {
+            return Ok(None);
+        }
+        Ok(self.store.directory().active_caller(&key.user, Some(session.id), None))
+    }
+
+    /// Unix milliseconds. `None` if the session is unknown.
+    pub(crate) async fn expires_at(&self, user: &str, session: &str) -> Result<Option<i64>, AccountError> {
+        let key = format!("{user}.{session}");
+        let session = self.store.read(SESSIONS, &key).await?.and_then(|value| Session::read(&key, &value));
+        Ok(session.map(|session| session.expires_at))
+    }
+
+    /// The user's valid sessions, newest first.
+    pub(crate) async fn list(&self, user: &str) -> Result<Vec<Session>, AccountError> {
+        let (now, password) = (self.clock.now(), self.credentials.mark(user).await?);
+        let (mut sessions, mut after): (Vec<Session>, Option<String>) = (Vec::new(), None);
+        loop {
+            let page = self.store.list(SESSIONS, &format!("{user}."), after.take(), SESSIONS_PAGE).await?;
+            let are_few = sessions.is_empty() && page.len() <= SESSIONS_READ;
+            for summary in &page {
+                if !are_few && summary.modified < Wall(now.saturating_sub(SESSION_MS)) {
+                    continue;
+                }
+                let key = summary.id.key();
+                let session = self.store.read_intact(SESSIONS, key).await?.and_then(|value| Session::read(key, &value));
+                sessions.extend(session.filter(|session| session.is_good(now) && session.password == password));
+            }
+            match page.last() {
+                Some(last) if page.len() == SESSIONS_PAGE => after = Some(last.id.key().to_owned()),
+                Some(_) | None => break,
+            }
+        }
+        sessions.sort_by_key(|session| std::cmp::Reverse(session.created_at));
+        Ok(sessions)
+    }
+
+    pub(crate) async fn logout(&self, by: &Caller) -> Result<(), AccountError> {
+        match (by.user(), by.session()) {
+            (Some(user), Some(session)) => self.end(user, session).await,
+            _ => Ok(()),
+        }
+    }
+
+    pub(crate) async fn revoke(&self, by: &Caller, user: &str, session: &str) -> Result<(), AccountError> {
+        let is_theirs = by.user() == Some(user) || by.may(Permission::ManageUsers);
+        if !is_theirs || !self.list(user).await?.iter().any(|good| good.id == session) {
+            return Err(Refusal::Unknown("session").into());
+        }
+        self.end(user, session).await?;
+        let about = &[("session_id", session), ("user_id", user)];
+        self.audit.record(by, "session.revoke", "ended a session".to_owned(), about).await;
+        Ok(())
+    }
+
+    async fn end(&self, user: &str, session: &str) -> Result<(), AccountError> {
+        self.store.merge(SESSIONS, &format!("{user}.{session}"), Session::revocation(self.clock.now())).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::accounts::{PasswordCost, Passwords};
+    use crate::fixture::Fixture;
+
+    #[tokio::test]
+    async fn a_new_password_ends_all_sessions_but_the_one_that_set_it() {
+        let fixture = Fixture::start();
+        let ann = fixture.administrator("ann").await;
+        let user = fixture.store().directory().user(ann.user().unwrap()).unwrap().clone();
+        let passwords = Passwords::new(PasswordCost { memory_kib: 8, passes: 1 }, true).unwrap();
+        let credentials = Arc::new(Credentials::new(fixture.store(), passwords));
+        let sessions = Sessions::new(fixture.store(), fixture.clock(), fixture.audit(), &credentials);
+        let (mark, from) = (credentials.mark(&user.id).await.unwrap(), Fixture::login_from());
+        let kept = sessions.begin(&user, mark.clone(), &from).await.unwrap();
+        let ended = sessions.begin(&user, mark, &from).await.unwrap();
+        let by = sessions.authenticate(&kept).await.unwrap().unwrap();
+
+        credentials.set(&user.id, "another hash".to_owned(), by.session()).await.unwrap();
+        assert_eq!(sessions.authenticate(&ended).await, Ok(None));
+        assert_eq!(sessions.authenticate(&kept).await, Ok(Some(by.clone())));
+        sessions.logout(&by).await.unwrap();
+        assert!(sessions.list(&user.id).await.unwrap().is_empty());
+    }
+}

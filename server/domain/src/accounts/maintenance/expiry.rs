@@ -1,0 +1,242 @@
+//! Deletes ended sessions, revoked tokens and old logins of the audit log, so that the engine can purge them.
+//!
+//! Only [`Ages`] decide; dates in documents do not. An expired token cannot be used, so it is removed as
+//! [unused](crate::accounts::authentication::uses), then revoked and deleted here.
+//!
+//! A delete does not undo a revocation. A concurrent edit revives the document with its `revoked_at`, and an edit after
+//! the purge creates a document that lacks the fields of a valid session or token.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use knot_engine::documents::{Edit, Scope};
+use knot_engine::{EditError, EtagMatch, Precondition, ReadError, Retention, Summary};
+use tokio::time::Instant;
+
+use super::ages::Ages;
+use crate::accounts::authentication::uses::TokenUses;
+use crate::accounts::collections::{AUDIT, SEALED, SESSIONS, TOKENS, USES};
+use crate::accounts::error::AccountError;
+use crate::accounts::session::SESSION_MS;
+use crate::accounts::token::Token;
+use crate::audit::LOGIN;
+use crate::clock::Clock;
+use crate::elapsed::Elapsed;
+use crate::records::fields::{text, time};
+use crate::records::store::RecordStore;
+
+/// The longest wait before an ended session or a revoked token is deleted. Its history stays for another retention.
+const GRACE_MAX: Duration = Duration::from_secs(24 * 3_600);
+/// Together these limit the work of one rule per round.
+const PAGE: usize = 256;
+const PAGES_MAX: usize = 64;
+const DOCUMENTS_MAX: usize = 1_000;
+/// Concurrent deletes share an fsync.
+const BATCH: usize = 16;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Rule {
+    RevokedSession,
+    /// Unchanged for longer than any session lasts.
+    ExpiredSession,
+    RevokedToken,
+    UnusedToken,
+    Login,
+}
+
+impl Rule {
+    const ALL: [Self; 5] =
+        [Self::RevokedSession, Self::ExpiredSession, Self::RevokedToken, Self::UnusedToken, Self::Login];
+
+    fn collection(self) -> &'static str {
+        match self {
+            Self::RevokedSession | Self::ExpiredSession => SESSIONS,
+            Self::RevokedToken | Self::UnusedToken => TOKENS,
+            Self::Login => AUDIT,
+        }
+    }
+}
+
+/// How long ended sessions, revoked tokens and logins are kept.
+#[derive(Clone, Debug)]
+pub(super) struct Lifetimes {
+    pub(super) retention: Retention,
+    /// Overrides `retention` for login entries.
+    pub(super) login_history: Option<Duration>,
+}
+
+impl Lifetimes {
+    /// How long a document must be unchanged before the rule applies.
+    fn of(&self, rule: Rule) -> Duration {
+        let retention = self.retention.of(rule.collection());
+        let grace = if retention == Duration::MAX { retention } else { retention.min(GRACE_MAX) };
+        match rule {
+            Rule::RevokedSession | Rule::RevokedToken => grace,
+            Rule::ExpiredSession => grace.saturating_add(Duration::from_millis(SESSION_MS.unsigned_abs())),
+            Rule::UnusedToken => retention,
+            Rule::Login => self.login_history.unwrap_or(retention),
+        }
+    }
+}
+
+/// The state of the sweeps. It belongs to the maintenance task.
+#[derive(Debug)]
+pub(super) struct Expiry {
+    store: Arc<RecordStore>,
+    clock: Arc<Clock>,
+    elapsed: Arc<Elapsed>,
+    uses: Arc<TokenUses>,
+    lifetimes: Lifetimes,
+    ages: Ages,
+    /// `None` until the stored ages are loaded.
+    advanced: Option<Instant>,
+    /// The sequence number up to which each rule was applied.
+    cursors: [u64; Rule::ALL.len()],
+}
+
+impl Expiry {
+    pub(super) fn new(
+        store: &Arc<RecordStore>,
+        clock: &Arc<Clock>,
+        elapsed: &Arc<Elapsed>,
+        uses: &Arc<TokenUses>,
+        lifetimes: Lifetimes,
+    ) -> Self {
+        Self {
+            store: store.clone(),
+            clock: clock.clone(),
+            elapsed: elapsed.clone(),
+            uses: uses.clone(),
+            lifetimes,
+            ages: Ages::default(),
+            advanced: None,
+            cursors: Default::default(),
+        }
+    }
+
+    /// Runs on every server, because any may take over maintenance.
+    pub(super) async fn advance_ages(&mut self) -> Result<(), AccountError> {
+        let handle = self.store.handle().clone();
+        let (sequence, runs) =
+            self.store.handle().look(move |engine, _| (engine.sequence(), handle.runs(engine))).await?;
+        if self.advanced.is_none() {
+            let ages = Ages::decode(&self.elapsed.stored_ages().await?, |position| runs.holds(position, sequence));
+            self.ages = ages.unwrap_or_default();
+        }
+        let now = Instant::now();
+        let passed = self.advanced.replace(now).map_or(Duration::ZERO, |before| now - before);
+        self.ages.advance(passed, sequence);
+        Ok(())
+    }
+
+    pub(super) async fn encode_ages(&self) -> Result<String, AccountError> {
+        let handle = self.store.handle().clone();
+        let runs = self.store.handle().look(move |engine, _| handle.runs(engine)).await?;
+        Ok(self.ages.encode(&runs))
+    }
+
+    pub(super) async fn expire(&mut self) -> Result<(), AccountError> {
+        if self.store.handle().look(|engine, _| engine.is_joining()).await? {
+            return Ok(());
+        }
+        for rule in Rule::ALL {
+            let end = self.ages.older_than(self.lifetimes.of(rule));
+            if self.cursors[rule as usize] >= end {
+                continue;
+            }
+            // Another server may hold a later use of the token.
+            if rule != Rule::UnusedToken || self.store.handle().look(|engine, _| engine.lacks_nothing()).await? {
+                self.expire_until(rule, end).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn expire_until(&mut self, rule: Rule, end: u64) -> Result<(), AccountError> {
+        let (mut changes, mut documents) = (self.store.handle().changes(self.cursors[rule as usize]), 0);
+        for _ in 0..PAGES_MAX {
+            let mut page = changes.next_page(PAGE).await?;
+            page.changes.retain(|Summary { id, sequence, deleted, .. }| {
+                *sequence <= end && !deleted && *id.scope() == Scope::Global && id.collection() == rule.collection()
+            });
+            for batch in page.changes.chunks(BATCH) {
+                try_join_all(batch.iter().map(|summary| self.expire_one(rule, summary))).await?;
+            }
+            documents += page.changes.len();
+            let cursor = changes.cursor().min(end);
+            self.cursors[rule as usize] = cursor;
+            if cursor == end || documents >= DOCUMENTS_MAX {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    async fn expire_one(&self, rule: Rule, summary: &Summary) -> Result<(), AccountError> {
+        let (collection, key) = (rule.collection(), summary.id.key());
+        let Some(value) = self.store.read_intact(collection, key).await? else { return Ok(()) };
+        let is_revoked = time(&value, "revoked_at").is_some();
+        let edit = match rule {
+            Rule::ExpiredSession => Edit::Delete,
+            Rule::RevokedSession if is_revoked => Edit::Delete,
+            Rule::Login if text(&value, "event") == LOGIN => Edit::Delete,
+            Rule::RevokedToken if is_revoked => {
+                // The token goes last, so that a crash leaves nothing behind.
+                for beside in [SEALED, USES] {
+                    unless_outdated(self.store.edit(beside, key, Edit::Delete, Precondition::default()).await)?;
+                }
+                Edit::Delete
+            }
+            // Revoke first: deleting the last use would otherwise undo the removal.
+            Rule::UnusedToken if !is_revoked && self.is_still_removed(key).await? => {
+                Edit::MergePatch(Token::revocation(self.clock.now()))
+            }
+            Rule::RevokedSession | Rule::Login | Rule::RevokedToken | Rule::UnusedToken => return Ok(()),
+        };
+        let unchanged =
+            Precondition { if_match: Some(EtagMatch::OneOf(vec![summary.etag])), ..Precondition::default() };
+        unless_outdated(self.store.edit(collection, key, edit, unchanged).await)
+    }
+
+    async fn is_still_removed(&self, token: &str) -> Result<bool, AccountError> {
+        match self.uses.stored_token(token).await {
+            Err(AccountError::Read(ReadError::Unreadable)) => Ok(false),
+            stored => Ok(stored?.is_some_and(|stored| stored.token.revoked_at.is_some())),
+        }
+    }
+}
+
+/// Ignores that a document is gone, changed or damaged. If it still exists, it returns later in the feed.
+fn unless_outdated(outcome: Result<(), AccountError>) -> Result<(), AccountError> {
+    match outcome {
+        Err(AccountError::Edit(
+            EditError::NotFound | EditError::Gone | EditError::Precondition { .. } | EditError::Unreadable,
+        )) => Ok(()),
+        outcome => outcome,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DAY: Duration = GRACE_MAX;
+
+    fn lifetimes(history: Duration, login_history: Option<Duration>) -> [Duration; 5] {
+        let lifetimes = Lifetimes { retention: Retention::new(history), login_history };
+        Rule::ALL.map(|rule| lifetimes.of(rule))
+    }
+
+    #[test]
+    fn revoked_records_wait_a_day_at_most_and_the_others_for_the_retention() {
+        let session = Duration::from_millis(SESSION_MS.unsigned_abs());
+        assert_eq!(lifetimes(30 * DAY, None), [DAY, DAY + session, DAY, 30 * DAY, 30 * DAY]);
+        assert_eq!(lifetimes(DAY / 2, Some(7 * DAY)), [DAY / 2, DAY / 2 + session, DAY / 2, DAY / 2, 7 * DAY]);
+    }
+
+    #[test]
+    fn an_unlimited_retention_keeps_everything() {
+        assert_eq!(lifetimes(Duration::MAX, None), [Duration::MAX; 5]);
+    }
+}

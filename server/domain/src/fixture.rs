@@ -1,0 +1,102 @@
+//! A standalone node in a temporary folder, for the tests of the parts.
+
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use knot_engine::{Config, Limits, NodeKey, Retention, Wall, membership};
+use knot_node::handle::WallClock;
+use knot_node::net::{BoxedNetwork, OsNetwork};
+use knot_node::storage::RedbStorage;
+use knot_node::tls::Trust;
+use knot_node::websocket::Dialer;
+use knot_node::{Node, NodeOptions};
+use tempfile::TempDir;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use crate::accounts::{ADMINISTRATOR, Accounts, Caller, LoginFrom, NewUser, PasswordCost, Passwords, Secret};
+use crate::audit::AuditLog;
+use crate::clock::Clock;
+use crate::records::store::RecordStore;
+
+const ZONE: &str = "gb";
+
+/// Its wall clock stands still.
+pub(crate) struct Fixture {
+    accounts: Arc<Accounts>,
+    _stop: watch::Sender<bool>,
+    _tasks: JoinSet<()>,
+    _folder: TempDir,
+}
+
+impl Fixture {
+    pub(crate) fn start() -> Self {
+        let (folder, seed) = (TempDir::new().unwrap(), [3; 32]);
+        let wall: WallClock = Arc::new(|| Wall(1_800_000_000_000));
+        let engine = Config {
+            node_key: NodeKey::from_bytes([7; 32]),
+            name: "n1".to_owned(),
+            zone: ZONE.to_owned(),
+            addresses: Vec::new(),
+            version: String::new(),
+            url: String::new(),
+            cluster_name: "test".to_owned(),
+            cluster_keys: None,
+            membership: membership::Config::default(),
+            limits: Limits::default(),
+        };
+        let options = NodeOptions {
+            engine,
+            retention: Retention::new(Duration::MAX),
+            peers: Vec::new(),
+            compression: false,
+            network: BoxedNetwork::new(OsNetwork),
+            sockets: None,
+            dialer: Dialer::new(&Trust { skip_verify: true, ..Trust::default() }).unwrap(),
+            storage: Arc::new(RedbStorage::open(folder.path()).unwrap()),
+            seed,
+            wall: wall.clone(),
+            hooks: None,
+        };
+        let mut tasks = JoinSet::new();
+        let node = Node::open(options, &mut tasks).unwrap();
+        let passwords = Passwords::new(PasswordCost { memory_kib: 8, passes: 1 }, true).unwrap();
+        let accounts = Arc::new(Accounts::new(node.handle(), passwords, wall, &seed, ZONE));
+        let (stop, stopped) = watch::channel(false);
+        node.spawn(stopped);
+        tasks.spawn(accounts.clone().follow());
+        Self { accounts, _stop: stop, _tasks: tasks, _folder: folder }
+    }
+
+    pub(crate) fn accounts(&self) -> &Accounts {
+        &self.accounts
+    }
+
+    pub(crate) fn store(&self) -> &Arc<RecordStore> {
+        self.accounts.store()
+    }
+
+    pub(crate) fn clock(&self) -> &Arc<Clock> {
+        self.accounts.clock()
+    }
+
+    pub(crate) fn audit(&self) -> &AuditLog {
+        self.accounts.audit()
+    }
+
+    /// Creates the user, and returns it as the caller of a request with a token.
+    pub(crate) async fn administrator(&self, name: &str) -> Caller {
+        let id = self.accounts.create_user(&Caller::machine(), Self::new_user(name)).await.unwrap();
+        self.accounts.directory().active_caller(&id, None, None).unwrap()
+    }
+
+    pub(crate) fn new_user(name: &str) -> NewUser {
+        let (password, roles) = (Secret::new("correct horse"), [ADMINISTRATOR.to_owned()].into());
+        NewUser { username: name.to_owned(), password, roles, active: true, ..NewUser::default() }
+    }
+
+    pub(crate) fn login_from() -> LoginFrom {
+        LoginFrom { address: Ipv4Addr::LOCALHOST.into(), agent: String::new(), session: None }
+    }
+}

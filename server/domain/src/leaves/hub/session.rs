@@ -142,9 +142,9 @@ impl Services {
         budget.charge(ACCOUNT_COST);
         let node = NodeId::of_public(&hello.public);
         let look = move |engine: &mut ServerEngine, _| {
-            (engine.cluster(), engine.me().record.clone(), engine.member(&node).is_some())
+            (engine.cluster(), engine.me().record.clone(), engine.member(&node).is_some(), live_runs(engine))
         };
-        let (cluster, me, is_member) = self.accounts.handle().look(look).await?;
+        let (cluster, me, is_member, runs) = self.accounts.handle().look(look).await?;
         let grant = watch::Sender::new(self.grant(cluster, &access));
         let leaf = Leaf {
             id: node.to_string(),
@@ -161,7 +161,6 @@ impl Services {
             let token_actor = self.documents.token_actor(&leaf.token_id, node).await?;
             let may_read = access.caller.may(Permission::ReadDocuments);
             let is_push_lost = !may_read && self.is_push_lost(greeting, node, &budget).await?;
-            let runs = self.accounts.handle().look(|engine, _| live_runs(engine)).await?;
             welcome = Some(Addendum::Welcome { token_actor, url: me.url.clone(), is_push_lost, runs });
         }
         let session = format!("{}.{}", me.boot, self.accounts.store().fresh_id());

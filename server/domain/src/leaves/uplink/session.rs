@@ -185,9 +185,12 @@ impl<'a> Session<'a> {
         if !self.connection.grant.may_read {
             return Ok(self.selection.patterns().is_empty());
         }
-        store.save(|saved| saved.is_in_doubt = false).await?;
-        // Outdated runs only make the leaf list more, so a full disk need not end the session.
-        store.save(|saved| saved.synced_runs.clone_from(&self.connection.runs)).await.ok();
+        let (was_in_doubt, runs) = (store.inspect(|saved| saved.is_in_doubt), self.connection.runs.clone());
+        let outcome = store.save(|saved| (saved.is_in_doubt, saved.synced_runs) = (false, runs)).await;
+        // Outdated runs only make the leaf list more, so a full disk need not end the session for them alone.
+        if was_in_doubt {
+            outcome?;
+        }
         if self.selection == store.configured {
             return Ok(true);
         }

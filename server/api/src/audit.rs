@@ -41,3 +41,21 @@ pub struct AuditLogEntry {
     /// Further facts, which depend on the event.
     pub properties: Map<String, Value>,
 }
+
+/// The query of the audit log.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, rename_all = "kebab-case")]
+#[non_exhaustive]
+pub struct AuditQuery {
+    /// Substring of the details, actor or event.
+    pub q: Option<String>,
+    /// The actor's name.
+    pub actor: Option<String>,
+    /// Event name or prefix, such as `user.`.
+    pub event: Option<String>,
+    /// The `next` of the previous page.
+    pub after: Option<String>,
+    /// Default 100, maximum 1000.
+    #[schemars(range(min = 1, max = 1_000))]
+    pub max_items: Option<usize>,
+}

@@ -356,3 +356,24 @@ pub struct PeerSync {
     /// Time since both servers were last known to hold the same data.
     pub agreed_ms_ago: Option<u64>,
 }
+
+/// The query of `GET /api/cluster`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct MembersQuery {
+    /// Lists only the members with this status.
+    #[schemars(extend("enum" = ["alive", "suspect", "failed", "left", "evicted"]))]
+    pub status: Option<String>,
+}
+
+/// The query of the timeline. Without a field, it covers all members.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct TimelineQuery {
+    /// A member's name.
+    pub name: Option<String>,
+    /// A member's id.
+    pub id: Option<String>,
+}

@@ -1,7 +1,9 @@
 //! The body of every error response.
 
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
+
+use crate::evolution::present;
 
 /// An error message and a suggested fix.
 // `error` and `hint` are for people, and may be reworded. Programs use the status and the other fields.
@@ -84,11 +86,6 @@ fn auth_failure_of_earlier_release(message: &str) -> Option<AuthFailure> {
         "wrong name or password" => Some(AuthFailure::WrongPassword),
         _ => None,
     }
-}
-
-/// Tells a null field from a missing one.
-fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Option<String>>, D::Error> {
-    Option::deserialize(deserializer).map(Some)
 }
 
 fn auth_schema(_: &mut SchemaGenerator) -> Schema {

@@ -102,3 +102,12 @@ impl<C> Default for RefusedPage<C> {
 fn is_fetched_by_default() -> bool {
     true
 }
+
+/// The query of a leaf's list of refused changes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct RefusedQuery {
+    /// `next` of the previous page.
+    pub after: Option<u64>,
+}

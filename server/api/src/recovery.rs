@@ -104,3 +104,14 @@ pub struct SkippedEntry {
     /// Why the entry stays in the list.
     pub error: String,
 }
+
+/// The query of `GET /api/cluster/unplaced` and `GET /api/cluster/damaged`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct EntriesQuery {
+    /// The `next` of the previous page.
+    #[serde(default)]
+    #[schemars(range(max = u64::MAX))]
+    pub after: u64,
+}

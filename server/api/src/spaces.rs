@@ -221,3 +221,25 @@ pub struct TargetUser {
     /// User id or name.
     pub user_id: String,
 }
+
+/// The query of `GET /api/spaces`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct SpacesQuery {
+    /// Filter by owner id.
+    pub user_id: Option<String>,
+    /// Filter by template id.
+    pub template_id: Option<String>,
+    /// Filter by zone.
+    pub zone: Option<String>,
+}
+
+/// The query of the request that removes a space's share.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct UnshareQuery {
+    /// User id or name. Defaults to all users.
+    pub user_id: Option<String>,
+}

@@ -105,3 +105,22 @@ pub struct VariableCreated {
     /// The id of the new variable.
     pub templatevar_id: String,
 }
+
+/// The query of a template's export.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct ExportQuery {
+    /// `toml` (default) or `yaml`.
+    #[schemars(extend("enum" = ["toml", "yaml"]))]
+    pub format: Option<String>,
+}
+
+/// The query of a template's validation.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct ValidateQuery {
+    /// Makes the request a dry run of a create (`new`) or of an update (the template's id). It then fails as the real
+    /// request would, for example on a taken name, and reports `changes`.
+    pub save_as: Option<String>,
+}

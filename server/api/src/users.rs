@@ -144,3 +144,16 @@ pub struct UserPermissions {
     /// Ids from `/api/permissions`.
     pub permissions: Vec<u16>,
 }
+
+/// The query of `GET /api/users`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct UsersQuery {
+    /// Substring of the username or email.
+    pub q: Option<String>,
+    /// Maximum results. Unlimited by default.
+    pub limit: Option<usize>,
+    /// Results to skip.
+    pub offset: Option<usize>,
+}

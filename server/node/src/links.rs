@@ -52,9 +52,9 @@ pub struct Link {
     pub key: Option<KeyId>,
 }
 
-/// A connection problem. New code calls it [`LinkProblem`].
+/// A connection problem.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Trouble {
+pub struct LinkProblem {
     /// The dialed address, or the refused host.
     pub address: String,
     /// What went wrong, as a message for the operator.
@@ -67,8 +67,8 @@ pub struct Trouble {
     resolved_at: Option<Wall>,
 }
 
-/// The preferred name of [`Trouble`].
-pub type LinkProblem = Trouble;
+/// The earlier name of [`LinkProblem`].
+pub use LinkProblem as Trouble;
 
 /// A live member with which replication makes no progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -144,8 +144,9 @@ impl Links {
     }
 
     /// The earlier name of [`Links::problems`].
+    #[deprecated = "use `problems`"]
     #[must_use]
-    pub fn troubles(&self, now: Wall) -> Vec<Trouble> {
+    pub fn troubles(&self, now: Wall) -> Vec<LinkProblem> {
         self.problems(now)
     }
 

@@ -9,9 +9,9 @@ mod frames;
 
 pub use self::accept::{Arrival, Pipe};
 pub use self::accept::{LeafUpgrade, Switched, switch, switch_to_leaf};
+pub use self::dial::Dialer;
 pub use self::dial::origin::{OriginError, OriginUrl};
 pub(crate) use self::dial::{DialError, connect};
-pub use self::dial::{Dialer, open_tunnel};
 pub use self::frames::WebSocket;
 
 /// Follows the prefix of the advertised address.

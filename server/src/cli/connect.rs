@@ -45,6 +45,17 @@ impl Endpoint {
     pub(super) fn is_local(&self) -> bool {
         self.local.is_some() || HostPort::new(self.server.host(), self.server.port()).is_loopback()
     }
+
+    /// Sends one request over a stream that the command has opened itself.
+    pub(super) async fn send_over(
+        &self,
+        stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+        request: Request<Full<Bytes>>,
+        wait: Duration,
+    ) -> Result<Answer, ClientError> {
+        let connection = HttpConnection::over(&self.server, stream).await.map_err(translate)?;
+        connection.send(request, wait).await.map(Answer::from).map_err(translate)
+    }
 }
 
 /// Reads the certificates for each connection, because a starting server may still create them.
@@ -81,33 +92,11 @@ impl Routing for LocalRouting {
     }
 }
 
-/// One request over a stream that the command has opened itself.
-#[derive(Debug)]
-pub(super) struct Connection(HttpConnection);
-
 /// A streaming response, which keeps the connection open.
 #[derive(Debug)]
 pub(super) struct Answer {
     pub(super) head: hyper::http::response::Parts,
     pub(super) body: StreamedBody,
-}
-
-impl Connection {
-    pub(super) async fn over(
-        endpoint: &Endpoint,
-        stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    ) -> Result<Self, ClientError> {
-        HttpConnection::over(&endpoint.server, stream).await.map(Self).map_err(translate)
-    }
-
-    pub(super) async fn send(
-        self,
-        _: &Endpoint,
-        request: Request<Full<Bytes>>,
-        wait: Duration,
-    ) -> Result<Answer, ClientError> {
-        self.0.send(request, wait).await.map(Answer::from).map_err(translate)
-    }
 }
 
 impl From<Response<StreamedBody>> for Answer {

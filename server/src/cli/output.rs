@@ -4,8 +4,6 @@ use std::fmt::{Arguments, Display};
 use std::io::{ErrorKind, Write};
 
 use comfy_table::{Cell, CellAlignment, ContentArrangement, Table, presets};
-use knot_engine::Wall;
-use knot_http::api::rfc3339;
 use serde_json::Value;
 
 use super::error::CliError;
@@ -56,19 +54,6 @@ pub(super) fn print_table(mut table: Table) -> Result<(), CliError> {
 
 pub(super) fn number(text: String) -> Cell {
     Cell::new(text).set_alignment(CellAlignment::Right)
-}
-
-/// Formats a field, or `-` if absent.
-pub(super) fn text(value: &Value, name: &str) -> String {
-    match value.get(name) {
-        None | Some(Value::Null) => "-".to_owned(),
-        Some(Value::String(text)) => printable(text),
-        Some(other) => other.to_string(),
-    }
-}
-
-pub(super) fn time(row: &Value) -> String {
-    row.get("time").and_then(Value::as_i64).map_or_else(|| "-".to_owned(), |ms| rfc3339(Wall(ms)))
 }
 
 /// Formats an optional field, or `-` if it is null.

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, RwLockReadGuard};
 use std::time::Duration;
 
-use knot_engine::documents::{DocumentId, IdempotencyKey};
+use knot_engine::documents::DocumentId;
 use knot_engine::{EditError, EditRequest, Edited, Retention, Seed};
 use knot_node::handle::{Handle, Stopped, WallClock};
 use knot_node::hooks::Defect;
@@ -208,16 +208,6 @@ impl Accounts {
     /// See [`DocumentWriter::edit_as`].
     pub async fn edit_as(&self, by: &Caller, request: EditRequest) -> Result<Result<Edited, EditError>, Stopped> {
         self.documents.edit_as(by, request).await
-    }
-
-    /// See [`DocumentWriter::edit_once_as`].
-    pub async fn edit_once_as(
-        &self,
-        by: &Caller,
-        request: EditRequest,
-        key: Option<IdempotencyKey>,
-    ) -> Result<Result<Edited, EditError>, Stopped> {
-        self.documents.edit_once_as(by, request, key).await
     }
 
     /// Falls back to the id for deleted users.

@@ -3,7 +3,7 @@
 use axum::extract::State;
 use axum::http::Uri;
 use axum::routing::get as on_get;
-use knot_api::audit::{AuditLogEntry, AuditPage};
+use knot_api::audit::{AuditLogEntry, AuditPage, AuditQuery};
 use knot_api::build;
 use knot_domain::accounts::{AuditEntry, AuditFilter, Permission};
 use knot_engine::Wall;
@@ -11,7 +11,7 @@ use knot_engine::Wall;
 use super::error::{ApiError, RequestError};
 use super::limits::LIMIT_MAX;
 use super::operation::{Needs, Operation, get};
-use super::query::{self, AuditQuery};
+use super::query;
 use super::state::Shared;
 use super::timestamp;
 

@@ -11,15 +11,15 @@ use axum::routing::{delete as on_delete, get as on_get, post as on_post};
 use knot_api::build;
 use knot_api::cluster::{
     ConnectionProblem, EvictionRequest, ForceLeaveRequest, LeaveOutcome, LeaveRequest, LeaveState, MemberInfo,
-    MemberList, MemberOutcome, MemberStatus, MemberTimeline, MissingMember, ServerSummary, SharedAddressInfo,
-    StalledMember,
+    MemberList, MemberOutcome, MemberStatus, MemberTimeline, MembersQuery, MissingMember, ServerSummary,
+    SharedAddressInfo, StalledMember, TimelineQuery,
 };
 use knot_api::quarantine::ReviewRequest;
 use knot_domain::accounts::Permission;
 use knot_engine::membership::{ForceLeaveError, Member, Missing, Status};
 use knot_engine::{Instant, NodeId, Wall};
 use knot_node::handle::ServerEngine;
-use knot_node::links::{Link, Pipe, Stall, Trouble, settled_addresses, shared_addresses};
+use knot_node::links::{Link, LinkProblem, Pipe, Stall, settled_addresses, shared_addresses};
 use knot_node::transitions::Retirement;
 use knot_node::websocket;
 use serde_json::Value;
@@ -27,7 +27,7 @@ use serde_json::Value;
 use super::error::{ApiError, MemberError, RequestError};
 use super::member_status::{EVICTED, STATUSES, status_name};
 use super::operation::{self as op, Needs, Operation, get, post};
-use super::query::{self, MembersQuery, NoQuery, TimelineQuery};
+use super::query::{self, NoQuery};
 use super::state::Shared;
 use super::{body, eviction, quarantine, recovery, status, timeline, timestamp};
 
@@ -97,7 +97,7 @@ async fn info(State(api): State<Shared>) -> Result<axum::Json<Vec<ServerSummary>
 }
 
 pub(super) async fn members(State(api): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
-    let MembersQuery { status } = query::parse(&uri)?;
+    let MembersQuery { status, .. } = query::parse(&uri)?;
     let wanted = status.as_deref().map(parse_status).transpose()?;
     let wall = (api.wall)();
     let links = api.handle.links().clone();
@@ -136,10 +136,10 @@ pub(super) async fn members(State(api): State<Shared>, uri: Uri) -> Result<Respo
             row.name = eviction::name_of(&api, &node).await?;
         }
     }
-    let problem = |Trouble { address, error, since, .. }| {
+    let problem = |LinkProblem { address, error, since, .. }| {
         build!(ConnectionProblem { address, error, since: timestamp::rfc3339(since) })
     };
-    let problems = api.handle.links().troubles(wall).into_iter().filter(|problem| !settled.contains(&problem.address));
+    let problems = api.handle.links().problems(wall).into_iter().filter(|problem| !settled.contains(&problem.address));
     let problems = problems.map(problem).collect();
     let missing = Some(missing).filter(|missing: &Vec<MissingMember>| api.is_clustered || !missing.is_empty());
     let shared = shared

@@ -164,7 +164,7 @@ async fn edit(
     let mut request = EditRequest { document, edit, precondition, replicas, timeout };
     let Some(caller) = parts.extensions.get::<Caller>() else { return Err(ApiError::Unauthorized) };
     let wait = ClusterWait::take(api, std::slice::from_mut(&mut request));
-    let mut outcome = [api.accounts.edit_once_as(caller, request, key).await?];
+    let mut outcome = [api.documents.edit_once_as(caller, request, key).await?];
     if let Some(wait) = wait {
         wait.finish(&mut outcome).await;
     }

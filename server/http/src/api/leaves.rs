@@ -10,7 +10,7 @@ use axum::http::{Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete as on_delete, get as on_get, post as on_post};
 use axum::{Extension, Json};
-use knot_api::leaves::{LeafList, LeafProblem, LeafStatus, RefusedPage};
+use knot_api::leaves::{LeafList, LeafProblem, LeafStatus, RefusedPage, RefusedQuery};
 use knot_api::recovery::{ResolvedEntries, ResolvedEntry};
 use knot_api::{Success, build};
 use knot_domain::accounts::{Caller, Permission, Refusal};
@@ -18,8 +18,6 @@ use knot_domain::leaves::{Leaf, Receipt, RefusedChange, Selection, Status, Uplin
 use knot_engine::documents::DocumentId;
 use knot_engine::{EditError, EditRequest, Edited, Wall};
 use knot_node::websocket;
-use schemars::JsonSchema;
-use serde::Deserialize;
 use serde_json::json;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -141,13 +139,6 @@ impl ClusterWait {
     }
 }
 
-#[derive(Debug, Default, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct RefusedQuery {
-    /// `next` of the previous page.
-    after: Option<u64>,
-}
-
 pub(crate) async fn refused_page(api: &Api, after: u64) -> Result<RefusedPage<RefusedChange>, ApiError> {
     let mut data = api.leaf_role.uplink()?.refused(after, REFUSED_PAGE + 1).await?;
     let has_more = data.len() > REFUSED_PAGE;
@@ -206,7 +197,7 @@ async fn disconnect(State(api): State<Shared>) -> Result<Json<Success>, ApiError
 }
 
 async fn refused(State(api): State<Shared>, uri: Uri) -> Result<Json<RefusedPage<RefusedChange>>, ApiError> {
-    let RefusedQuery { after } = query::parse(&uri)?;
+    let RefusedQuery { after, .. } = query::parse(&uri)?;
     Ok(Json(refused_page(&api, after.unwrap_or(0)).await?))
 }
 

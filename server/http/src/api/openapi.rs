@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use knot_api::error::ErrorBody;
 use knot_engine::causal::TOKEN_BYTES_MAX;
 use knot_engine::documents::{COLLECTION_BYTES_MAX, KEY_BYTES_MAX, ZONE_BYTES_MAX};
 use schemars::generate::SchemaSettings;
@@ -25,23 +26,8 @@ pub(super) fn document(operations: &[impl AsRef<Operation>], version: &str) -> V
             .insert(operation.method.as_str().to_lowercase(), describe(operation, &mut schemas));
     }
     link(&mut paths, &schemas);
-    let error = json!({
-        "type": "object",
-        "description": "An error message and a suggested fix.",
-        "properties": {
-            "error": {"type": "string"},
-            "hint": {"type": "string"},
-            "urls": {"type": "array", "items": {"type": "string"}, "description": "With 421: servers of the zone."},
-            "etag": {"type": ["string", "null"], "description": "With 410 and 412: the document's current ETag."},
-            "causal": {
-                "enum": ["invalid", "behind", "busy"],
-                "description": "With 400 and 503: the request was refused for its Knot-Causal header, and had no effect.",
-            },
-        },
-        "required": ["error", "hint"],
-    });
-    let mut definitions = schemas.take_definitions(true);
-    definitions.insert("Error".to_owned(), error);
+    schemas.subschema_for::<ErrorBody>();
+    let definitions = schemas.take_definitions(true);
     json!({
         "openapi": "3.1.0",
         "info": {

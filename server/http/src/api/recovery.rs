@@ -9,7 +9,9 @@ use axum::http::Uri;
 use axum::routing::{delete as on_delete, get as on_get, post as on_post};
 use axum::{Extension, Json};
 use knot_api::build;
-use knot_api::recovery::{DamagedEntry, EntryPage, ResolvedEntries, ResolvedEntry, UnplacedEntry, UnplacedValue};
+use knot_api::recovery::{
+    DamagedEntry, EntriesQuery, EntryPage, ResolvedEntries, ResolvedEntry, UnplacedEntry, UnplacedValue,
+};
 use knot_domain::accounts::{Caller, SESSIONS, TOKENS, Token};
 use knot_engine::documents::{DocumentId, Edit, Scope};
 use knot_engine::{Damaged, EditRequest, Unplaced, UnplacedReason};
@@ -19,7 +21,7 @@ use self::resolve::{delete_all, post_apply, post_apply_all};
 use super::cluster::{MANAGE, TAG, VIEW};
 use super::error::ApiError;
 use super::operation::{Needs, Operation, delete, get, post};
-use super::query::{self, EntriesQuery, NoQuery};
+use super::query::{self, NoQuery};
 use super::state::{Api, Shared};
 use super::timestamp::rfc3339;
 
@@ -169,12 +171,12 @@ async fn get_unplaced(
     Extension(by): Extension<Caller>,
     uri: Uri,
 ) -> Result<Json<EntryPage<UnplacedEntry>>, ApiError> {
-    let EntriesQuery { after } = query::parse(&uri)?;
+    let EntriesQuery { after, .. } = query::parse(&uri)?;
     unplaced(&api, &by, after).await.map(Json)
 }
 
 async fn get_damaged(State(api): State<Shared>, uri: Uri) -> Result<Json<EntryPage<DamagedEntry>>, ApiError> {
-    let EntriesQuery { after } = query::parse(&uri)?;
+    let EntriesQuery { after, .. } = query::parse(&uri)?;
     damaged(&api, after).await.map(Json)
 }
 

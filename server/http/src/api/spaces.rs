@@ -7,8 +7,8 @@ use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get as on_get, post as on_post};
 use knot_api::spaces::{
-    FieldValue, NewSpaceRequest, RemoteSpace, SharedWith, SpaceCreated, SpaceInfo, SpaceList, SpaceUpdate,
-    StartSpaceRequest, TargetUser,
+    FieldValue, NewSpaceRequest, RemoteSpace, SharedWith, SpaceCreated, SpaceInfo, SpaceList, SpaceUpdate, SpacesQuery,
+    StartSpaceRequest, TargetUser, UnshareQuery,
 };
 use knot_api::{Success, build};
 use knot_domain::accounts::{Caller, Permission};
@@ -18,7 +18,7 @@ use knot_domain::spaces::{Away, NewSpace, Shown, SpaceChange, Start, View};
 use super::body;
 use super::error::ApiError;
 use super::operation::{Needs, Operation, delete, get, post, put};
-use super::query::{self, SpacesQuery, UnshareQuery};
+use super::query;
 use super::state::Shared;
 use super::users::SUCCESS;
 
@@ -112,7 +112,7 @@ async fn list(
     Extension(by): Extension<Caller>,
     uri: Uri,
 ) -> Result<axum::Json<SpaceList>, ApiError> {
-    let SpacesQuery { user_id, template_id, zone } = query::parse(&uri)?;
+    let SpacesQuery { user_id, template_id, zone, .. } = query::parse(&uri)?;
     let is_match = |wanted: &Option<String>, is: &str| wanted.as_ref().is_none_or(|wanted| wanted == is);
     let seen = api.spaces.list(&by).await?;
     let here = seen.here.into_iter().filter(|view| {
@@ -231,7 +231,7 @@ async fn unshare(
     Path(id): Path<String>,
     uri: Uri,
 ) -> Result<axum::Json<Success>, ApiError> {
-    let UnshareQuery { user_id } = query::parse(&uri)?;
+    let UnshareQuery { user_id, .. } = query::parse(&uri)?;
     api.spaces.unshare(&by, &id, user_id.as_deref()).await?;
     Ok(SUCCESS)
 }

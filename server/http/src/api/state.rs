@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use knot_domain::accounts::Accounts;
+use knot_domain::documents::DocumentWriter;
 use knot_domain::spaces::Spaces;
 use knot_engine::Wall;
 use knot_node::handle::{Handle, Stopped};
@@ -68,6 +69,7 @@ pub(crate) struct Api {
     state: ApiState,
     /// Hash of the admin token.
     pub(super) token: blake3::Hash,
+    pub(crate) documents: DocumentWriter,
     pub(crate) openapi: Value,
     pub(crate) leaf_role: LeafRole,
     pub(super) bulk_answers: Arc<Semaphore>,
@@ -78,7 +80,8 @@ impl Api {
     pub(super) fn new(state: ApiState, openapi: Value, leaf_role: LeafRole) -> Self {
         let bulk_answers = Arc::new(Semaphore::new(BULK_ANSWER_BYTES_MAX));
         let large_uploads = Arc::new(Semaphore::new(LARGE_UPLOADS_MAX));
-        Self { token: blake3::hash(state.token.as_bytes()), openapi, leaf_role, bulk_answers, large_uploads, state }
+        let (token, documents) = (blake3::hash(state.token.as_bytes()), state.accounts.documents().clone());
+        Self { token, documents, openapi, leaf_role, bulk_answers, large_uploads, state }
     }
 
     pub(crate) async fn trimming(&self) -> Result<Trimming, Stopped> {

@@ -7,18 +7,18 @@ use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get as on_get, post as on_post, put as on_put};
 use knot_api::templates::{
-    TemplateCreated, TemplateFieldError, TemplateList, TemplateValidation, VariableCreated, VariableList,
+    ExportQuery, TemplateCreated, TemplateFieldError, TemplateList, TemplateValidation, ValidateQuery, VariableCreated,
+    VariableList,
 };
 use knot_api::{Success, build};
 use knot_domain::accounts::{Caller, Permission, Refusal};
 use knot_domain::templates::{Complaint, Template, TemplateVariable, to_toml, to_yaml};
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::error::{ApiError, RequestError};
 use super::operation::{Needs, Operation, get, post, put};
-use super::query::{self, ExportQuery};
+use super::query;
 use super::state::{Api, Shared};
 use super::users::SUCCESS;
 use super::{body, list, operation};
@@ -72,13 +72,6 @@ pub(super) fn operations() -> Vec<Operation> {
         })
         .gives::<Success>(),
     ]
-}
-
-#[derive(Debug, Default, Deserialize, JsonSchema)]
-struct ValidateQuery {
-    /// Makes the request a dry run of a create (`new`) or of an update (the template's id). It then fails as the real
-    /// request would, for example on a taken name, and reports `changes`.
-    save_as: Option<String>,
 }
 
 fn field_error(complaint: Complaint) -> TemplateFieldError {
@@ -156,7 +149,7 @@ async fn validate(
     headers: HeaderMap,
     body: Body,
 ) -> Result<axum::Json<TemplateValidation>, ApiError> {
-    let ValidateQuery { save_as } = query::parse(&uri)?;
+    let ValidateQuery { save_as, .. } = query::parse(&uri)?;
     let sent: Map<String, Value> = body::form(&api, &headers, body).await?;
     api.accounts.ready().await?;
     let id = save_as.as_deref().filter(|id| *id != "new");
@@ -200,7 +193,7 @@ async fn export(
     Path(id): Path<String>,
     uri: Uri,
 ) -> Result<Response, ApiError> {
-    let ExportQuery { format } = query::parse(&uri)?;
+    let ExportQuery { format, .. } = query::parse(&uri)?;
     let template = visible(&api, &by, &id).await?;
     let text = match format.as_deref() {
         None | Some("toml") => to_toml(&template),

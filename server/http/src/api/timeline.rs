@@ -4,7 +4,7 @@ use axum::extract::State;
 use axum::http::Uri;
 use axum::response::Response;
 use knot_api::build;
-use knot_api::cluster::{StatusChange, Witness};
+use knot_api::cluster::{StatusChange, TimelineQuery, Witness};
 use knot_engine::NodeId;
 use knot_engine::membership::{Accusation, Evidence};
 use knot_node::transitions::Transition;
@@ -12,13 +12,13 @@ use knot_node::transitions::Transition;
 use super::cluster::{MemberSelector, find};
 use super::error::{ApiError, MemberError, RequestError};
 use super::member_status::status_name;
-use super::query::{self, TimelineQuery};
+use super::query;
 use super::state::Shared;
 use super::{list, timestamp};
 
 /// Streams a `MemberTimeline`.
 pub(super) async fn timeline(State(api): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
-    let TimelineQuery { name, id } = query::parse(&uri)?;
+    let TimelineQuery { name, id, .. } = query::parse(&uri)?;
     let selector = match (name, id) {
         (None, None) => None,
         (name, id) => Some(MemberSelector::of(name, id).ok_or_else(|| {

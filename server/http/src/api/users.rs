@@ -6,14 +6,14 @@ use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get as on_get, post as on_post, put as on_put};
-use knot_api::users::{UserCreated, UserInfo, UserList, UserPermissions, UserRequest, WhoAmI};
+use knot_api::users::{UserCreated, UserInfo, UserList, UserPermissions, UserRequest, UsersQuery, WhoAmI};
 use knot_api::{Success, build};
 use knot_domain::accounts::{Caller, Directory, NewUser, Permission, Refusal, User, UserChange};
 
 use super::auth::secret_of;
 use super::error::{ApiError, RequestError};
 use super::operation::{Needs, Operation, get, post, put};
-use super::query::{self, NoQuery, UsersQuery};
+use super::query::{self, NoQuery};
 use super::state::Shared;
 use super::{body, list, operation, timestamp};
 
@@ -92,7 +92,7 @@ fn change_of(request: UserRequest) -> UserChange {
 
 /// Streams a [`UserList`].
 async fn list(State(api): State<Shared>, Extension(by): Extension<Caller>, uri: Uri) -> Result<Response, ApiError> {
-    let UsersQuery { q, limit, offset } = query::parse(&uri)?;
+    let UsersQuery { q, limit, offset, .. } = query::parse(&uri)?;
     api.accounts.ready().await?;
     let wanted = q.unwrap_or_default().trim().to_lowercase();
     let found: Vec<(String, String)> = {

@@ -345,7 +345,7 @@ async fn overview(
     rows.sort_by_cached_key(|row| (row.zone.clone(), row.name.to_lowercase(), row.id.clone()));
     let now = (api.wall)();
     let connection_problems =
-        api.handle.links().troubles(now).into_iter().filter(|one| !settled.contains(&one.address));
+        api.handle.links().problems(now).into_iter().filter(|one| !settled.contains(&one.address));
     let connection_problems =
         connection_problems.map(|one| (one.address, one.error, Moment::of(one.since.0, now.0))).collect();
     Ok(show(&Overview {

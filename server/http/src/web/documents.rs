@@ -326,7 +326,7 @@ async fn put_new(api: &Shared, by: &Caller, form: &DocumentForm) -> Result<(), P
     let value = save::parse(&form.text)?;
     let precondition = Precondition { if_none_match: Some(EtagMatch::Any), ..Precondition::default() };
     let request = EditRequest { precondition, ..EditRequest::new(id, Edit::Put(value)) };
-    match api.accounts.edit_as(by, request).await.map_err(|error| refuse(error.into()))? {
+    match api.documents.edit_as(by, request).await.map_err(|error| refuse(error.into()))? {
         Ok(_) => Ok(()),
         Err(knot_engine::EditError::Precondition { .. }) => Err(Problem::new(
             "A document with this key already exists.",

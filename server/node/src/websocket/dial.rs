@@ -132,13 +132,6 @@ impl Dialer {
     }
 }
 
-/// Asks `proxy` to connect `stream` to `to`. The caller sets the deadline.
-#[doc(hidden)]
-pub async fn open_tunnel(proxy: &Proxy, stream: BoxedStream, to: &HostPort) -> io::Result<BoxedStream> {
-    let route = WebRoute::new(to.host(), to.port(), Some(proxy), None);
-    Ok(Box::new(route.open(Box::new(stream)).await.map_err(io::Error::other)?))
-}
-
 /// Connects to the proxy if there is one, and otherwise to `ip` or to `host`.
 async fn connect_first_hop<N: Network>(
     network: &N,

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use clap::Args;
 use hyper::Method;
+use knot_api::cluster::MemberList;
 use knot_api::documents::{CollectionList, CollectionsQuery, ListedDocument};
-use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::collection::Collection;
@@ -75,24 +75,14 @@ pub(super) async fn run(args: &ExportArgs) -> Result<(), CliError> {
     Ok(())
 }
 
-/// The part of the member list that an export needs.
-#[derive(Default, Deserialize)]
-struct MemberZones {
-    data: BTreeSet<MemberZone>,
-}
-
-#[derive(PartialEq, Eq, PartialOrd, Ord, Deserialize)]
-struct MemberZone {
-    zone: String,
-}
-
 async fn all_collections(client: &Client) -> Result<Vec<Collection>, CliError> {
     let (get, mut query) = (|path: &str| Ask::new(Method::GET, path.to_owned()), CollectionsQuery::default());
     query.sizes = Some(false);
     let list: CollectionList = client.view(&client.ask(get("/api/collections").parameters(&query)?).await?.body)?;
     // The caller may lack the permission to see members.
-    let members = client.ask(get("/api/cluster")).await.and_then(|reply| client.view::<MemberZones>(&reply.body));
-    if members.unwrap_or_default().data.len() > 1 {
+    let members = client.ask(get("/api/cluster")).await.and_then(|reply| client.view::<MemberList>(&reply.body));
+    let zones: BTreeSet<String> = members.into_iter().flat_map(|list| list.data).map(|member| member.zone).collect();
+    if zones.len() > 1 {
         eprintln!("warning: documents of other zones are not included: export them from a server in each zone");
     }
     Ok(list.data.into_iter().map(|row| Collection { zone: row.zone, name: row.name }).collect())

@@ -12,6 +12,7 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use hyper::{Method, Request};
 use knot_api::auth::{LoggedIn, PasswordLogin};
+use knot_api::error::ErrorBody;
 use knot_api::tokens::{TokenCreated, TokenRequest};
 use knot_api::{Success, build};
 use knot_domain::accounts::{Secret, TOKEN_NAME_BYTES_MAX};
@@ -19,16 +20,16 @@ use knot_domain::leaves::{self, Problem};
 use knot_node::net::{BoxedNetwork, OsNetwork};
 use knot_node::storage::{write_private, write_whole};
 use knot_node::websocket::{Dialer, OriginUrl};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::time::timeout;
 use toml_edit::{Array, DocumentMut, Item, Table, value};
 
 use crate::cli::client::ClientError;
-use crate::cli::connect::{Connection, Endpoint};
+use crate::cli::connect::Endpoint;
 use crate::cli::error::CliError;
-use crate::cli::output::{or_dash, print, printable};
+use crate::cli::output::{print, printable};
 use crate::cli::password::PasswordArgs;
 use crate::cli::typed::{NoFields, encode};
 use crate::config::{Config, FILE_NAME, candidates, host_name};
@@ -110,13 +111,6 @@ struct LeafSetup<'a> {
     draft: DocumentMut,
 }
 
-/// The body of a failed request. A proxy's may lack both fields.
-#[derive(Deserialize)]
-struct OriginError {
-    error: Option<String>,
-    hint: Option<String>,
-}
-
 impl LeafSetup<'_> {
     /// Ends its session, and revokes the token if the setup fails.
     async fn with_new_token(&self, args: &ConnectArgs, leaf: &str) -> Result<String, CliError> {
@@ -172,7 +166,7 @@ impl LeafSetup<'_> {
         let request = request.body(Full::from(encode(body)?)).map_err(|_| ClientError::Unsendable("the request"))?;
         let exchange = Box::pin(async {
             let stream = self.dialer.connect_origin(&OsNetwork, self.url).await.map_err(Problem::from)?;
-            let answer = Connection::over(&endpoint, stream).await?.send(&endpoint, request, TIMEOUT).await?;
+            let answer = endpoint.send_over(stream, request, TIMEOUT).await?;
             let status = answer.head.status;
             let body = Limited::new(answer.body, RESPONSE_BYTES_MAX).collect().await.ok();
             let body = body.map(|body| body.to_bytes()).unwrap_or_default();
@@ -180,8 +174,8 @@ impl LeafSetup<'_> {
             if status.is_success() {
                 return Ok(serde_json::from_slice(&body).map_err(not_knot)?);
             }
-            let OriginError { error, hint } = serde_json::from_slice(&body).map_err(not_knot)?;
-            let (error, hint) = (or_dash(error.as_deref()), hint.as_deref().map(printable));
+            let ErrorBody { error, hint, .. } = serde_json::from_slice(&body).map_err(not_knot)?;
+            let (error, hint) = (printable(&error), (!hint.is_empty()).then(|| printable(&hint)));
             Err(ClientError::Refused { status, error, hint }.into())
         });
         timeout(TIMEOUT, exchange).await.map_err(|_| timed_out())?

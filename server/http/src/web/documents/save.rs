@@ -106,7 +106,7 @@ async fn create_again(
     }
     let precondition = Precondition { if_none_match: Some(EtagMatch::Any), ..Precondition::default() };
     let request = EditRequest { precondition, ..EditRequest::new(id.clone(), Edit::Put(typed)) };
-    api.accounts.edit_as(by, request).await??;
+    api.documents.edit_as(by, request).await??;
     Ok("document-saved")
 }
 
@@ -120,7 +120,7 @@ async fn try_edit(api: &Shared, by: &Caller, id: &DocumentId, edit: Edit, etag: 
     let expected: Etag = etag.parse().map_err(|_| EditError::Precondition { current: None })?;
     let precondition = Precondition { if_match: Some(EtagMatch::OneOf(vec![expected])), ..Precondition::default() };
     let request = EditRequest { precondition, ..EditRequest::new(id.clone(), edit) };
-    let edited = api.accounts.edit_as(by, request).await.map_err(|_| EditError::Left)?;
+    let edited = api.documents.edit_as(by, request).await.map_err(|_| EditError::Left)?;
     edited.map(|edited| edited.etag)
 }
 

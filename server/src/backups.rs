@@ -58,14 +58,14 @@ impl ScheduledBackup {
             return Ok(None);
         }
         // A partial backup would take the place of a complete one.
-        if self.accounts.handle().look(|engine, now| engine.is_catching_up(now)).await.map_err(io::Error::other)? {
+        if self.accounts.handle().is_catching_up().await.map_err(io::Error::other)? {
             return Err(io::Error::other("this server has not synced with the other servers yet"));
         }
-        let prefix = |engine: &mut ServerEngine, _| {
+        let prefix = |engine: &ServerEngine, _| {
             let cluster = engine.cluster().to_string();
             format!("knot-{cluster:.8}-{}-", engine.me().record.zone)
         };
-        let prefix = self.accounts.handle().look(prefix).await.map_err(io::Error::other)?;
+        let prefix = self.accounts.handle().query(prefix).await.map_err(io::Error::other)?;
         let series = Series { config: self.config.clone(), prefix };
         let backup = Backup::begin(&self.accounts).await.map_err(io::Error::other)?;
         spawn_blocking(move || series.add(backup, due, now)).await?

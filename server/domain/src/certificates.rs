@@ -92,7 +92,7 @@ impl SharedCertificate {
 
     async fn refresh(&self, state: &mut State) -> Result<(), CertificateError> {
         let handle = self.accounts.handle();
-        let vault = handle.look(|engine, _| Vault::of(engine)).await?;
+        let vault = handle.query(|engine, _| Vault::of(engine)).await?;
         if vault != state.vault {
             state.stored = vault.bundles(handle).await?.into_iter().filter_map(Candidate::new).collect();
             state.vault = vault;
@@ -130,7 +130,7 @@ impl SharedCertificate {
     async fn renew(&self) -> Result<String, CertificateError> {
         let (handle, state) = (self.accounts.handle(), &mut *self.state.lock().await);
         self.refresh(state).await?;
-        let (names, now_s) = (handle.look(|engine, _| names(engine)).await?, self.now_s());
+        let (names, now_s) = (handle.query(|engine, _| names(engine)).await?, self.now_s());
         let valid = state.current.as_ref().filter(|current| current.is_valid(now_s));
         if let Some(current) = valid.filter(|current| !current.is_due(&names, now_s)) {
             for old in state.stored.iter().filter(|old| old.bundle.chain != current.bundle.chain) {

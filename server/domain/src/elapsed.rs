@@ -83,10 +83,10 @@ impl Elapsed {
             });
             return Ok(());
         };
-        let is_alone = |engine: &mut ServerEngine, _| engine.members().filter(|member| member.durable).count() == 1;
+        let is_alone = |engine: &ServerEngine, _| engine.members().filter(|member| member.durable).count() == 1;
         let more = if agreed && count.agreed {
             i64::MAX
-        } else if count.restarted && self.store.handle().look(is_alone).await? {
+        } else if count.restarted && self.store.handle().query(is_alone).await? {
             RESTART_MS
         } else {
             0
@@ -103,7 +103,7 @@ impl Elapsed {
 
     /// Milliseconds by member. Values of peers are up to six hours old.
     pub(crate) async fn by_server(&self) -> Result<BTreeMap<String, i64>, AccountError> {
-        let look = |engine: &mut ServerEngine, _| {
+        let query = |engine: &ServerEngine, _| {
             let stored = engine.list(&Scope::Global, ELAPSED, "", None, SERVERS_MAX);
             let members = engine.members().filter(|member| member.durable).map(|member| member.record.node.to_string());
             let members: BTreeSet<String> = members.collect();
@@ -111,7 +111,7 @@ impl Elapsed {
             nodes.filter(|node| members.contains(node)).collect::<Vec<_>>()
         };
         let mut elapsed = BTreeMap::new();
-        for node in self.store.handle().look(look).await? {
+        for node in self.store.handle().query(query).await? {
             let stored = self.store.read_intact(ELAPSED, &node).await?;
             elapsed.extend(stored.as_ref().and_then(|stored: &Value| time(stored, "ms")).map(|ms| (node, ms)));
         }

@@ -103,7 +103,7 @@ impl Server {
     async fn count(&self, collection: &'static str) -> usize {
         self.running
             .handle
-            .look(move |engine, _| engine.list(&Scope::Global, collection, "", None, 100).len())
+            .query(move |engine, _| engine.list(&Scope::Global, collection, "", None, 100).len())
             .await
             .unwrap()
     }

@@ -196,7 +196,7 @@ impl ServerRecord {
     pub(super) async fn report_unreachable(&self, handle: &Handle) {
         for zone in &self.earlier_zones {
             let scope = Scope::Zone(zone.as_str().into());
-            let counts = handle.look(move |engine, _| engine.collections(&scope)).await.unwrap_or_default();
+            let counts = handle.collections(scope).await.unwrap_or_default();
             let documents: usize = counts.iter().map(|(_, count)| count).sum();
             if documents > 0 {
                 tracing::warn!(documents, "{}", hidden_documents(zone, &self.zone));

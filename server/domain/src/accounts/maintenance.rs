@@ -93,8 +93,8 @@ impl Maintenance {
 
     async fn maintain(&self, round: u64, due: &mut Due, expiry: &mut Expiry) -> Result<(), AccountError> {
         self.store.ready().await?;
-        let look = |engine: &mut ServerEngine, now| (has_lowest_id(engine), offsets(engine, now));
-        let (has_lowest_id, offsets) = self.store.handle().look(look).await?;
+        let query = |engine: &ServerEngine, now| (has_lowest_id(engine), offsets(engine, now));
+        let (has_lowest_id, offsets) = self.store.handle().query(query).await?;
         self.clock.compare(&offsets);
         expiry.advance_ages().await?;
         if round == 0 || round % COUNT_ROUNDS == COUNT_ROUND {

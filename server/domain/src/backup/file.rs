@@ -75,7 +75,7 @@ impl Backup {
     pub async fn begin(accounts: &Accounts) -> Result<Self, BackupError> {
         let (handle, now) = (accounts.handle(), accounts.now());
         let manifest = handle
-            .look(move |engine, at| {
+            .query(move |engine, at| {
                 let is_empty_joiner = engine.is_joining() && engine.sequence() == 0;
                 Manifest::of(engine, now, is_empty_joiner || engine.is_catching_up(at))
             })

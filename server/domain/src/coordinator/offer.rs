@@ -42,7 +42,7 @@ impl Offers {
 
     pub(crate) async fn own(&self) -> Result<Option<Offer>, Stopped> {
         let Some((allowed, tasks)) = self.own.get().cloned() else { return Ok(None) };
-        let boot = self.store.handle().look(|engine, _| engine.me().record.boot.to_string()).await?;
+        let boot = self.store.handle().own_record().await?.boot.to_string();
         Ok(Some(Offer { boot, allowed, tasks }))
     }
 
@@ -73,7 +73,7 @@ mod tests {
     async fn a_published_offer_counts_only_for_the_run_that_made_it() {
         let fixture = Fixture::start();
         let (store, offers) = (fixture.store(), Offers::new(fixture.store()));
-        let me = store.handle().look(|engine, _| engine.me().record.clone()).await.unwrap();
+        let me = store.handle().query(|engine, _| engine.me().record.clone()).await.unwrap();
         assert!(offers.own().await.unwrap().is_none());
         offers.set_own(true, vec!["backup/gb".to_owned()]);
         store.merge(SERVERS, &me.node.to_string(), json!({FIELD: offers.own().await.unwrap()})).await.unwrap();

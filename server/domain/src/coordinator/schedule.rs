@@ -76,11 +76,11 @@ impl Schedule {
         loop {
             sleep(POLL_INTERVAL).await;
             let (waited, is_zonal) = (started.elapsed(), self.task.is_zonal());
-            let is_ready = move |engine: &mut ServerEngine, _| {
+            let is_ready = move |engine: &ServerEngine, _| {
                 let timeout = if engine.streams() == 0 { ALONE_TIMEOUT } else { CATCH_UP_TIMEOUT };
                 may_write(engine) && (waited >= timeout || is_current(engine, is_zonal))
             };
-            match self.store.handle().look(is_ready).await {
+            match self.store.handle().query(is_ready).await {
                 Ok(true) => break,
                 Ok(false) => {}
                 Err(_) => return,
@@ -119,8 +119,8 @@ impl Schedule {
     }
 
     async fn own_name_if_chosen(&self) -> Result<Option<String>, AccountError> {
-        let look = |engine: &mut ServerEngine, _| (engine.me().record.clone(), live_members(engine));
-        let (me, members) = self.store.handle().look(look).await?;
+        let query = |engine: &ServerEngine, _| (engine.me().record.clone(), live_members(engine));
+        let (me, members) = self.store.handle().query(query).await?;
         for member in members {
             if member.node == me.node {
                 return Ok(Some(me.name.clone()));

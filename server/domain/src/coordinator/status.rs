@@ -47,10 +47,10 @@ impl TaskStatus {
 
 /// Derives each task's coordinator from the offers of the live members.
 pub(crate) async fn coordination(store: &RecordStore, offers: &Offers) -> Result<Coordination, AccountError> {
-    let look = |engine: &mut ServerEngine, _| {
+    let query = |engine: &ServerEngine, _| {
         (engine.me().record.node, live_members(engine), engine.list(&Scope::Global, TASKS, "", None, RECORDED_MAX))
     };
-    let (me, members, recorded) = store.handle().look(look).await?;
+    let (me, members, recorded) = store.handle().query(query).await?;
     let mut status = Coordination { server: None, tasks: BTreeMap::new(), zones_without_backup: BTreeSet::new() };
     let (mut zones, mut undecided) = (BTreeSet::new(), BTreeSet::new());
     for member in members {

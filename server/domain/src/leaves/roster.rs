@@ -254,11 +254,11 @@ pub(super) async fn disconnect(accounts: &Accounts, by: &Caller, id: &str) -> Re
 
 /// The boot ids of the live servers.
 async fn running(store: &RecordStore) -> Result<BTreeSet<String>, AccountError> {
-    let running = |engine: &mut ServerEngine, _| -> BTreeSet<String> {
+    let running = |engine: &ServerEngine, _| -> BTreeSet<String> {
         let alive = engine.members().filter(|member| member.status == Status::Alive);
         alive.map(|member| member.record.boot.to_string()).collect()
     };
-    Ok(store.handle().look(running).await?)
+    Ok(store.handle().query(running).await?)
 }
 
 fn is_connected(entry: &Value, running: &BTreeSet<String>) -> bool {

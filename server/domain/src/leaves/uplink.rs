@@ -331,8 +331,8 @@ impl Uplink {
         servers.insert(0, first.clone());
         servers.sort_by_key(|url| silent.contains(url));
         silent.clear();
-        let identify = |engine: &mut ServerEngine, _| (engine.identity().public, engine.me().record.boot.to_string());
-        let (public, run) = self.store.handle().look(identify).await?;
+        let identify = |engine: &ServerEngine, _| (engine.identity().public, engine.me().record.boot.to_string());
+        let (public, run) = self.store.handle().query(identify).await?;
         let greeting =
             Greeting { run, token_actor: saved.token_actor.filter(|_| is_known_token), last_push: saved.last_push };
         for server in &servers {

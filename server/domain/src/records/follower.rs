@@ -93,7 +93,7 @@ impl Follower {
 
     /// Waits until the directory reflects all locally durable updates.
     pub(crate) async fn caught_up(&self) -> Result<(), Stopped> {
-        let wanted = self.handle.look(|engine, _| engine.sequence()).await?;
+        let wanted = self.handle.sequence().await?;
         self.caught_up_to(wanted).await
     }
 
@@ -118,7 +118,7 @@ impl Follower {
     }
 
     async fn keep_up(&self) -> Result<(), Stopped> {
-        let mut changes = self.handle.changes(self.handle.look(|engine, _| engine.sequence()).await?);
+        let mut changes = self.handle.changes(self.handle.sequence().await?);
         for (scope, collection) in self.indexed_collections(false) {
             let mut after = None;
             while let Some(from) = self.load_page(&scope, collection, after.take()).await? {
@@ -169,8 +169,8 @@ impl Follower {
         after: Option<String>,
     ) -> Result<Option<String>, Stopped> {
         let scope = scope.clone();
-        let list = move |engine: &mut ServerEngine, _| engine.list(&scope, collection, "", after.as_deref(), PAGE);
-        let page = self.handle.look(list).await?;
+        let list = move |engine: &ServerEngine, _| engine.list(&scope, collection, "", after.as_deref(), PAGE);
+        let page = self.handle.query(list).await?;
         self.apply_changes(&page).await?;
         Ok(page.last().filter(|_| page.len() == PAGE).map(|last| last.id.key().to_owned()))
     }

@@ -69,7 +69,7 @@ impl RecordStore {
     }
 
     pub(crate) async fn node_id(&self) -> Result<String, AccountError> {
-        Ok(self.handle.look(|engine, _| engine.me().record.node.to_string()).await?)
+        Ok(self.handle.node_id().await?.to_string())
     }
 
     pub(crate) fn become_leaf(&self) {
@@ -221,7 +221,7 @@ impl RecordStore {
     ) -> Result<Vec<Summary>, Stopped> {
         let prefix = prefix.to_owned();
         self.handle
-            .look(move |engine, _| engine.list(&Scope::Global, collection, &prefix, after.as_deref(), limit))
+            .query(move |engine, _| engine.list(&Scope::Global, collection, &prefix, after.as_deref(), limit))
             .await
     }
 

@@ -110,7 +110,7 @@ impl Spaces {
     /// A snapshot of the membership as this server sees it.
     pub async fn servers(&self) -> Result<Servers, Stopped> {
         let wall = (self.wall)();
-        let look = move |engine: &mut ServerEngine, now| {
+        let query = move |engine: &ServerEngine, now| {
             let members = engine.members().filter(|member| !engine.evicted().contains(&member.record.node));
             let seen = members.map(|member| {
                 let since = now_before(wall.0, knot_engine::Instant::since(now, member.since));
@@ -124,7 +124,7 @@ impl Spaces {
             });
             Servers(seen.collect())
         };
-        self.store.handle().look(look).await
+        self.store.handle().query(query).await
     }
 
     /// Loads exclude `space_id` itself.

@@ -61,8 +61,8 @@ pub(super) async fn changes(
     }
     let since = since(query.since.as_deref(), headers.get("last-event-id"))?;
     let handle = api.handle.clone();
-    let look = api.handle.look(move |engine, _| (engine.me().record.node, engine.sequence(), handle.runs(engine)));
-    let (node, sequence, runs) = look.await?;
+    let start = api.handle.query(move |engine, _| (engine.me().record.node, engine.sequence(), handle.runs(engine)));
+    let (node, sequence, runs) = start.await?;
     let mut feed = Feed::new(api, (caller, headers), runs, query);
     feed.out.buffer().extend_from_slice(format!("retry: {RETRY_MS}\n\n").as_bytes());
     match since {
@@ -255,7 +255,7 @@ impl Feed {
             self.changes.seek(cursor);
             let page = self.changes.next_page(limit).await?;
             if cursor.max(self.began) < page.feed_start {
-                let sequence = self.api.handle.look(|engine, _| engine.sequence()).await?;
+                let sequence = self.api.handle.sequence().await?;
                 self.began = sequence;
                 // An empty reader has missed nothing.
                 if cursor > 0 {

@@ -93,7 +93,7 @@ async fn info(State(api): State<Shared>) -> Result<axum::Json<Vec<ServerSummary>
             metadata: metadata.map(|(name, value)| (name.to_owned(), value)).into(),
         })
     };
-    Ok(axum::Json(api.handle.look(move |engine, _| engine.members().map(info).collect()).await?))
+    Ok(axum::Json(api.handle.query(move |engine, _| engine.members().map(info).collect()).await?))
 }
 
 pub(super) async fn members(State(api): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
@@ -103,7 +103,7 @@ pub(super) async fn members(State(api): State<Shared>, uri: Uri) -> Result<Respo
     let links = api.handle.links().clone();
     let (mut data, settled, missing, shared): (Vec<MemberInfo>, _, _, _) = api
         .handle
-        .look(move |engine, now| {
+        .query(move |engine, now| {
             let me = engine.me().record.node;
             let row = |member: Member| {
                 let link = engine.stream_to(member.record.node).and_then(|session| links.get(session));
@@ -219,7 +219,7 @@ async fn leave(State(api): State<Shared>, uri: Uri, headers: HeaderMap, body: Bo
     let NoQuery {} = query::parse(&uri)?;
     let LeaveRequest { wait, .. } = body::form_or_default(&api, &headers, body).await?;
     // Older clients do not wait, and expect even the last server to stop.
-    let is_last = api.handle.look(|engine, _| engine.is_last_member()).await?;
+    let is_last = api.handle.query(|engine, _| engine.is_last_member()).await?;
     if wait && is_last {
         return Err(MemberError::OnlyReplica.into());
     }
@@ -247,7 +247,7 @@ async fn leave(State(api): State<Shared>, uri: Uri, headers: HeaderMap, body: Bo
 }
 
 async fn why_it_stays(api: &Shared) -> Result<MemberError, ApiError> {
-    let unplaced = api.handle.look(|engine, now| engine.history_status(now).unplaced).await?;
+    let unplaced = api.handle.history_status().await?.unplaced;
     Ok(if unplaced > 0 { MemberError::HasUnplaced(unplaced) } else { MemberError::OnlyReplica })
 }
 

@@ -35,7 +35,7 @@ async fn list(
     let mut list = CollectionList::default();
     for (scope, zone) in [(Scope::Global, None), (Scope::Zone(api.zone.clone()), Some(api.zone.to_string()))] {
         let wanted = scope.clone();
-        for (name, documents) in api.handle.look(move |engine, _| engine.collections(&wanted)).await? {
+        for (name, documents) in api.handle.collections(wanted).await? {
             if !name.starts_with(OWN_COLLECTIONS) && by.may_read(&name) {
                 let mut row = CollectionRow::default();
                 row.bytes = sizes.as_ref().and_then(|sizes| sizes.bytes(&scope, &name));

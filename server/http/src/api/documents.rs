@@ -282,7 +282,7 @@ pub(crate) async fn heads(api: &Api, id: &DocumentId, at: &str) -> Result<Vec<Ch
 /// Uses only the index, so a 304 does not load the document.
 async fn current_etag(api: &Api, id: &DocumentId) -> Result<Option<Etag>, ApiError> {
     let id = id.clone();
-    let summary = api.handle.look(move |engine, _| engine.summary(&id)).await?;
+    let summary = api.handle.summary(id).await?;
     Ok(summary.filter(|summary| !summary.deleted).map(|summary| summary.etag))
 }
 
@@ -308,7 +308,7 @@ pub(crate) async fn ensure_held(api: &Api, scope: &Scope) -> Result<(), ApiError
     let inside = zone.clone();
     let urls = api
         .handle
-        .look(move |engine, _| {
+        .query(move |engine, _| {
             engine
                 .members()
                 .filter(|member| member.status == Status::Alive && member.record.zone == inside)

@@ -41,7 +41,7 @@ pub(crate) async fn evict_member(
 ) -> Result<(NodeId, Option<String>), ApiError> {
     let (node, name) = api
         .handle
-        .look(move |engine, _| {
+        .query(move |engine, _| {
             let found = match (find(engine, &selector), &selector) {
                 // An unknown id can be blocked before it joins.
                 (Err(MemberError::Unknown), MemberSelector::Id(id)) => (*id, None),
@@ -65,12 +65,12 @@ pub(super) async fn readmit(
 ) -> Result<Response, ApiError> {
     let (selector, _) = parse_request(&api, &uri, &headers, body).await?;
     // Also match the current name: the recorded name may be missing or outdated.
-    let named = |engine: &mut ServerEngine, _| {
+    let named = |engine: &ServerEngine, _| {
         let name = |node: &NodeId| engine.member(node).map(|member| member.record.name.clone());
         engine.evicted().iter().map(|node| (*node, name(node))).collect::<Vec<_>>()
     };
     let mut found = Vec::new();
-    for (node, present) in api.handle.look(named).await? {
+    for (node, present) in api.handle.query(named).await? {
         let name = name_of(&api, &node).await?.or_else(|| present.clone());
         let is_match = match &selector {
             MemberSelector::Name(wanted) => name.as_ref() == Some(wanted) || present.as_ref() == Some(wanted),

@@ -42,8 +42,8 @@ pub(super) async fn get(api: &Api, id: DocumentId, uri: &Uri) -> Result<Response
 /// The range of untrimmed changes.
 async fn kept(api: &Api, id: &DocumentId) -> Result<Range<u32>, ApiError> {
     let looked = id.clone();
-    let look = api.handle.look(move |engine, _| Some(engine.history_start(&looked)..engine.summary(&looked)?.changes));
-    match look.await? {
+    let kept = api.handle.query(move |engine, _| Some(engine.history_start(&looked)..engine.summary(&looked)?.changes));
+    match kept.await? {
         Some(kept) => Ok(kept),
         // The index hides damaged documents. A read distinguishes them from missing ones.
         None => Err(api.handle.read(id.clone(), false).await?.err().unwrap_or(ReadError::Busy).into()),
@@ -107,7 +107,7 @@ impl Parts {
         let mut end = self.left.start.saturating_add(PART).min(self.left.end);
         let mut changes = self.handle.history_part(self.id.clone(), self.left.start..end).await??;
         let id = self.id.clone();
-        let start = self.handle.look(move |engine, _| engine.history_start(&id)).await?;
+        let start = self.handle.query(move |engine, _| engine.history_start(&id)).await?;
         if start > self.left.start {
             // Trimming overtook the reader. The response must not have a gap.
             if !self.is_empty {

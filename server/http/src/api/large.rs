@@ -268,8 +268,8 @@ impl Steps<'_> {
         let id = self.request.document.clone();
         let request = conditional(&id, Edit::Put(first), None);
         let heads =
-            move |engine: &mut ServerEngine, _| engine.stored(&id).heads().iter().map(ToString::to_string).collect();
-        let key = creation_key(target, self.handle.look(heads).await?);
+            move |engine: &ServerEngine, _| engine.stored(&id).heads().iter().map(ToString::to_string).collect();
+        let key = creation_key(target, self.handle.query(heads).await?);
         Ok(match self.handle.edit_once(self.editor.clone(), request, key).await? {
             // An equal write has come first.
             Ok(Edited { changed: false, etag, .. }) => Err(EditError::Precondition { current: Some(etag) }),

@@ -51,7 +51,7 @@ pub(super) async fn list(State(api): State<Shared>, uri: Uri) -> Result<Response
     // Fetch one extra to detect a next page.
     let (mut found, damaged) = api
         .handle
-        .look(move |engine, _| {
+        .query(move |engine, _| {
             let damaged = engine.damaged(0, DAMAGED_MAX).into_iter().filter_map(|entry| entry.document);
             let damaged: BTreeSet<String> = damaged
                 .filter(|id| *id.scope() == scope && id.collection() == collection && engine.summary(id).is_none())

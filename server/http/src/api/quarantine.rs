@@ -24,7 +24,7 @@ pub(super) async fn list(State(api): State<Shared>, uri: Uri) -> Result<Response
     let NoQuery {} = query::parse(&uri)?;
     let (documents, total, names): (Vec<DocumentId>, u64, BTreeMap<String, String>) = api
         .handle
-        .look(|engine, _| {
+        .query(|engine, _| {
             let documents =
                 engine.quarantined().into_iter().take(DOCUMENTS_MAX).map(|(document, _)| document).collect();
             let names = engine.members().map(|member| (member.record.node.to_string(), member.record.name.clone()));

@@ -76,7 +76,7 @@ pub(crate) async fn unplaced(api: &Api, by: &Caller, mut after: u64) -> Result<E
     let mut rows = Vec::new();
     // One at a time, because each entry carries a whole document.
     while rows.len() <= PAGE
-        && let Some(entry) = api.handle.look(move |engine, _| engine.unplaced(after, 1).pop()).await?
+        && let Some(entry) = api.handle.next_unplaced(after).await?
     {
         after = entry.number;
         rows.push(describe(&entry, by));
@@ -98,7 +98,7 @@ pub(crate) async fn damaged(api: &Api, after: u64) -> Result<EntryPage<DamagedEn
             changes: entry.changes,
         })
     };
-    let entries = api.handle.look(move |engine, _| engine.damaged(after, PAGE + 1)).await?;
+    let entries = api.handle.damaged(after, PAGE + 1).await?;
     Ok(page(entries.into_iter().map(row).collect(), |row| row.number))
 }
 
@@ -121,7 +121,7 @@ pub(crate) async fn dismiss_unplaced(api: &Api, by: &Caller, number: &str) -> Re
 
 pub(crate) async fn dismiss_damaged(api: &Api, by: &Caller, number: &str) -> Result<ResolvedEntry, ApiError> {
     let number = parse(number)?;
-    let entry = api.handle.look(move |engine, _| engine.damaged(number - 1, 1).pop()).await?;
+    let entry = api.handle.query(move |engine, _| engine.damaged(number - 1, 1).pop()).await?;
     let Damaged { document, lost, .. } = entry.filter(|entry| entry.number == number).ok_or(ApiError::NoEntry)?;
     if !lost {
         return Err(ApiError::EntryInProgress);
@@ -139,7 +139,7 @@ pub(crate) async fn dismiss_damaged(api: &Api, by: &Caller, number: &str) -> Res
 
 async fn find_unplaced(api: &Api, number: &str) -> Result<Unplaced, ApiError> {
     let number = parse(number)?;
-    let entry = api.handle.look(move |engine, _| engine.unplaced(number - 1, 1).pop()).await?;
+    let entry = api.handle.next_unplaced(number - 1).await?;
     entry.filter(|entry| entry.number == number).ok_or(ApiError::NoEntry)
 }
 
@@ -148,7 +148,7 @@ fn parse(number: &str) -> Result<u64, ApiError> {
 }
 
 async fn dismiss(api: &Api, number: u64) -> Result<(), ApiError> {
-    api.handle.look(move |engine, now| engine.dismiss(number, now)).await?.then_some(()).ok_or(ApiError::NoEntry)
+    api.handle.dismiss(number).await?.then_some(()).ok_or(ApiError::NoEntry)
 }
 
 /// Omits the names of zone documents, because the audit log is global.

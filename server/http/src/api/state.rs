@@ -86,7 +86,7 @@ impl Api {
 
     pub(crate) async fn trimming(&self) -> Result<Trimming, Stopped> {
         let (accounts, wall) = (self.accounts.clone(), (self.wall)());
-        self.handle.look(move |engine, now| Trimming::of(engine, accounts.retention(), now, wall)).await
+        self.handle.query(move |engine, now| Trimming::of(engine, accounts.retention(), now, wall)).await
     }
 }
 

@@ -88,7 +88,7 @@ async fn ensure_ready(api: &Api) -> Result<(), ApiError> {
     if api.handle.is_draining() {
         return Err(ApiError::NotReady("the server is draining before it stops"));
     }
-    let state = api.handle.look(|engine, _| (engine.is_storage_failed(), engine.is_fenced(), engine.has_left()));
+    let state = api.handle.query(|engine, _| (engine.is_storage_failed(), engine.is_fenced(), engine.has_left()));
     match tokio::time::timeout(READY_TIMEOUT, state).await {
         Ok(state) => match state? {
             (true, ..) => Err(ApiError::NotReady("this server's storage has failed")),
@@ -103,7 +103,7 @@ async fn ensure_ready(api: &Api) -> Result<(), ApiError> {
 /// A joining server would answer 404 and 401 for what its peers hold.
 async fn ensure_synced(api: &Api) -> Result<(), ApiError> {
     const SYNCING: ApiError = ApiError::NotReady("the server is fetching the cluster's data for the first time");
-    match api.handle.look(|engine, now| engine.first_sync(now)).await? {
+    match api.handle.query(|engine, now| engine.first_sync(now)).await? {
         None => Err(SYNCING),
         Some(0) => Ok(()),
         Some(sequence) => Ok(tokio::time::timeout(READY_TIMEOUT, api.accounts.caught_up_to(sequence))
@@ -114,7 +114,7 @@ async fn ensure_synced(api: &Api) -> Result<(), ApiError> {
 
 pub(super) async fn status(State(api): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
     let NoQuery {} = query::parse(&uri)?;
-    let mut status = api.handle.look(|engine, _| describe(engine)).await?;
+    let mut status = api.handle.query(|engine, _| describe(engine)).await?;
     if let Ok(uplink) = api.leaf_role.uplink() {
         uplink.refresh().await?;
     }
@@ -136,7 +136,7 @@ pub(super) async fn reload(State(api): State<Shared>, uri: Uri) -> Result<Respon
     let reload = api.reload.as_ref().ok_or(ApiError::NoRoute)?;
     reload.send(answer).await.map_err(|_| ApiError::Stopping)?;
     let reloaded = answered.await.map_err(|_| ApiError::Stopping)?.map_err(ApiError::BadConfig)?;
-    let keys = api.handle.look(|engine, _| key_ids(engine)).await?;
+    let keys = api.handle.query(|engine, _| key_ids(engine)).await?;
     Ok(axum::Json(build!(ReloadOutcome { keys, needs_restart: reloaded == Reloaded::Keys })).into_response())
 }
 
@@ -224,7 +224,7 @@ fn describe(engine: &ServerEngine) -> ServerStatus {
 }
 
 pub(super) async fn metrics(State(api): State<Shared>) -> Result<Response, ApiError> {
-    let sample = api.handle.look(|engine, _| EngineSample::of(engine)).await?.with_trimming(api.trimming().await?);
+    let sample = api.handle.query(|engine, _| EngineSample::of(engine)).await?.with_trimming(api.trimming().await?);
     let expires_s = api.certificate.as_ref().and_then(|certificate| certificate.identity().expires_s);
     api.metrics.set_conflicts(api.handle.conflicts().count(|_, _| true));
     api.metrics.set_stalled_members(api.handle.links().stalls().len());

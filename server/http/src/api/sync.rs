@@ -22,7 +22,7 @@ pub(super) fn operations() -> Vec<Operation> {
 }
 
 async fn sync(State(api): State<Shared>) -> Result<Json<SyncStatus>, ApiError> {
-    let (id, peers) = api.handle.look(|engine, now| (engine.me().record.node.to_string(), peers(engine, now))).await?;
+    let (id, peers) = api.handle.query(|engine, now| (engine.me().record.node.to_string(), peers(engine, now))).await?;
     Ok(Json(build!(SyncStatus { id, zone: api.zone.to_string(), clustered: api.is_clustered, peers })))
 }
 

@@ -26,7 +26,7 @@ pub(super) async fn timeline(State(api): State<Shared>, uri: Uri) -> Result<Resp
         })?),
     };
     let steps = api.handle.transitions().clone();
-    let picked = api.handle.look(move |engine, _| match selector {
+    let picked = api.handle.query(move |engine, _| match selector {
         None => Ok(steps.pick(|_| true)),
         Some(selector) => match find(engine, &selector) {
             Ok((node, _)) => Ok(steps.of(node)),

@@ -314,7 +314,7 @@ async fn overview(
     let links = api.handle.links().clone();
     let (mut rows, documents, settled, missing, shared) = api
         .handle
-        .look(move |engine, now| {
+        .query(move |engine, now| {
             let rows = engine.members().map(|member| Row::of(engine, &member, &links, now));
             let is_unknown = |node: &&NodeId| engine.member(node).is_none();
             let unlisted = engine.evicted().iter().filter(is_unknown).map(Row::unknown_evicted);

@@ -93,7 +93,7 @@ async fn collections(
 ) -> Result<Response, PageError> {
     let zone = Scope::Zone((&*api.zone).into());
     let found =
-        api.handle.look(move |engine, _| [engine.collections(&Scope::Global), engine.collections(&zone)]).await?;
+        api.handle.query(move |engine, _| [engine.collections(&Scope::Global), engine.collections(&zone)]).await?;
     let [global, zone] = found;
     let sizes = api.handle.collection_sizes(SIZES_TIMEOUT).await?;
     let size = |at: &str, name: &str| sizes.bytes(&scope_of(&api, at).ok()?, name).map(format_bytes);
@@ -230,10 +230,9 @@ async fn page_of(
     (prefix, after, limit): (&str, Option<String>, usize),
 ) -> Result<Vec<Summary>, PageError> {
     let (scope, name, prefix) = (scope.clone(), collection.to_owned(), prefix.to_owned());
-    let list = move |engine: &mut knot_node::handle::ServerEngine, _| {
-        engine.list(&scope, &name, &prefix, after.as_deref(), limit)
-    };
-    Ok(api.handle.look(list).await?)
+    let list =
+        move |engine: &knot_node::handle::ServerEngine, _| engine.list(&scope, &name, &prefix, after.as_deref(), limit);
+    Ok(api.handle.query(list).await?)
 }
 
 /// Returns `None` if more than [`ORDERED_MAX`] documents match.

@@ -60,7 +60,7 @@ async fn home(
 ) -> Result<Response, PageError> {
     let (documents, is_disk_full, quarantined, summaries) = api
         .handle
-        .look(|engine, _| {
+        .query(|engine, _| {
             let documents = engine.scopes().iter().map(|scope| scope.documents).sum();
             (documents, engine.is_disk_full(), engine.quarantined_changes(), health::summaries(engine))
         })

@@ -200,7 +200,7 @@ impl Feed {
 
     /// A page always refreshes if it is from another run or may have missed a purged delete.
     async fn catch_up(&mut self) -> Option<Events> {
-        let run = self.api.handle.look(|engine, _| engine.me().record.boot).await.ok()?;
+        let run = self.api.handle.query(|engine, _| engine.me().record.boot).await.ok()?;
         let missed = self.changes.next_page(CAUGHT_UP_MAX).await.ok()?;
         self.changes.seek(missed.latest);
         let is_old = self.run != run.to_string() || missed.may_miss_deletes;

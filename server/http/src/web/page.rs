@@ -132,10 +132,10 @@ impl Shell {
         let Some(caller) = caller else { return Ok(shell) };
         // Read the position before the content, so no update is missed.
         let seen = *api.handle.transitions().watch().borrow();
-        let look = move |engine: &mut ServerEngine, _| {
+        let query = move |engine: &ServerEngine, _| {
             (live::address(engine, seen), health::partition_warning(&health::summaries(engine)))
         };
-        let (live, banner) = api.handle.look(look).await?;
+        let (live, banner) = api.handle.query(query).await?;
         shell.live = Some(live);
         shell.banner = banner;
         shell.who = Some(match &caller.who {

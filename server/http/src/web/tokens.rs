@@ -75,7 +75,7 @@ struct Shown {
 impl Shown {
     async fn new(api: &Shared, token: Token, secret: &Secret, is_kept: bool) -> Self {
         let connects_leaf = api.leaf_role.hub().is_ok() && (token.scopes.is_empty() || token.scopes.contains("leaf"));
-        let url = api.handle.look(|engine, _| engine.me().record.url.clone()).await.ok();
+        let url = api.handle.query(|engine, _| engine.me().record.url.clone()).await.ok();
         let origin = url.filter(|url| connects_leaf && !url.is_empty());
         Self { name: token.name, secret: secret.reveal().to_owned(), is_kept, origin }
     }

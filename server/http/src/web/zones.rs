@@ -37,7 +37,7 @@ pub(super) struct ZonePreview {
 
 impl ZonePreview {
     pub(super) async fn new(api: &Shared, list: &[String]) -> Result<Self, Stopped> {
-        let known = api.handle.look(|engine, _| {
+        let known = api.handle.query(|engine, _| {
             let is_here = |member: &knot_engine::membership::Member| {
                 member.status != Status::Left && !engine.evicted().contains(&member.record.node)
             };

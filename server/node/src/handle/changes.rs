@@ -53,12 +53,12 @@ impl ChangeStream {
     pub async fn next_page(&mut self, limit: usize) -> Result<ChangePage, Stopped> {
         self.live = self.handle.subscribe();
         let cursor = self.cursor;
-        let read = move |engine: &mut ServerEngine, _| {
+        let read = move |engine: &ServerEngine, _| {
             let (changes, feed_start) = (engine.changes_since(cursor, limit), engine.feed_start());
             let (has_more, may_miss_deletes) = (changes.len() == limit, cursor < feed_start);
             ChangePage { changes, has_more, latest: engine.sequence(), feed_start, may_miss_deletes }
         };
-        let page = self.handle.look(read).await?;
+        let page = self.handle.query(read).await?;
         self.cursor = page.changes.last().filter(|_| page.has_more).map_or(page.latest, |last| last.sequence);
         Ok(page)
     }
@@ -109,11 +109,11 @@ impl Handle {
         let mut purged = Vec::new();
         for part in documents.chunks(LOOKUPS_MAX) {
             let mut part = part.to_vec();
-            let look = move |engine: &mut ServerEngine, _| {
+            let query = move |engine: &ServerEngine, _| {
                 part.retain(|id| engine.summary(id).is_none());
                 part
             };
-            purged.extend(self.look(look).await?);
+            purged.extend(self.query(query).await?);
         }
         Ok(purged)
     }

@@ -35,7 +35,7 @@ impl Handle {
     ) -> Result<BoxFuture<'static, GroupOutcomes>, Stopped> {
         // This also waits until the caller's previous group has left the command queue.
         let (loads, requests) = self
-            .look(move |engine, _| {
+            .query(move |engine, _| {
                 (requests.iter().filter(|request| engine.summary(&request.document).is_some()).count(), requests)
             })
             .await?;

@@ -45,7 +45,7 @@ impl Handle {
     }
 
     async fn refresh_sizes(&self) -> Result<(), Stopped> {
-        let sequence = self.look(|engine, _| engine.sequence()).await?;
+        let sequence = self.sequence().await?;
         let mut scanned = self.meter.scanned.clone().lock_owned().await;
         let (begun, latest) = (Instant::now(), self.meter.latest.clone());
         if scanned.is_some_and(|(seen, rest_until)| seen >= sequence || begun < rest_until) {

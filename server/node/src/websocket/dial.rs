@@ -19,7 +19,7 @@ use super::frames::limits;
 use super::{PATH, WebSocket};
 use crate::address::HostPort;
 use crate::endpoint::WebSocketUrl;
-use crate::net::{BoxedStream, Network};
+use crate::net::Network;
 use crate::tls::Trust;
 use crate::tls::{self, TlsError};
 

@@ -81,7 +81,8 @@ async fn all_collections(client: &Client) -> Result<Vec<Collection>, CliError> {
     let list: CollectionList = client.view(&client.ask(get("/api/collections").parameters(&query)?).await?.body)?;
     // The caller may lack the permission to see members.
     let members = client.ask(get("/api/cluster")).await.and_then(|reply| client.view::<MemberList>(&reply.body));
-    let zones: BTreeSet<String> = members.into_iter().flat_map(|list| list.data).map(|member| member.zone).collect();
+    let zones: BTreeSet<String> =
+        members.into_iter().flat_map(|list| list.data).filter_map(|member| member.zone).collect();
     if zones.len() > 1 {
         eprintln!("warning: documents of other zones are not included: export them from a server in each zone");
     }

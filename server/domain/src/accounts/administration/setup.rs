@@ -77,8 +77,11 @@ impl Setup {
     pub(crate) async fn open(&self) -> Result<Option<Secret>, AccountError> {
         self.store.ready().await?;
         let Some(vacancy) = self.vacancy() else { return Ok(None) };
-        let (me, secrets) =
-            self.store.handle().look(|engine, _| (engine.me().record.node, engine.derive_secrets(KEY_PURPOSE))).await?;
+        let (me, secrets) = self
+            .store
+            .handle()
+            .query(|engine, _| (engine.me().record.node, engine.derive_secrets(KEY_PURPOSE)))
+            .await?;
         let code = match secrets.first() {
             Some((_, secret)) => sign(secret, me, vacancy, self.clock.now().saturating_add(SETUP_MS)),
             None => self.store.fresh_secret(),
@@ -98,7 +101,7 @@ impl Setup {
 
     pub(crate) async fn knows_all_users(&self) -> Result<bool, AccountError> {
         let has_joined =
-            self.store.handle().look(|engine, now| !engine.is_joining() && engine.first_sync(now).is_some());
+            self.store.handle().query(|engine, now| !engine.is_joining() && engine.first_sync(now).is_some());
         let has_joined = has_joined.await?;
         self.store.caught_up().await?;
         Ok(has_joined)
@@ -116,11 +119,11 @@ impl Setup {
             |until_ms: &i64| (1..=SETUP_MS + CLOCK_LEAD_MS_MAX).contains(&until_ms.saturating_sub(self.clock.now()));
         let Some(until_ms) = expiry_ms(code).filter(is_current) else { return Ok(false) };
         let Some(vacancy) = self.vacancy() else { return Ok(false) };
-        let look = self.store.handle().look(|engine, _| {
+        let query = self.store.handle().query(|engine, _| {
             let members: Vec<NodeId> = engine.members().map(|member| member.record.node).collect();
             (members, engine.derive_secrets(KEY_PURPOSE))
         });
-        let (members, secrets) = look.await?;
+        let (members, secrets) = query.await?;
         let digest = code.digest();
         let is_signed_by =
             |member| secrets.iter().any(|(_, secret)| sign(secret, member, vacancy, until_ms).digest() == digest);

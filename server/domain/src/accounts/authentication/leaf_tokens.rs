@@ -57,7 +57,7 @@ impl LeafTokens {
         self.store.ready().await?;
         let Some(stored) = self.uses.stored_token(token_id).await? else {
             let id = DocumentId::new(Scope::Global, TOKENS, token_id).ok();
-            let summary = self.store.handle().look(move |engine, _| engine.summary(&id?)).await?;
+            let summary = self.store.handle().query(move |engine, _| engine.summary(&id?)).await?;
             return Ok(Err(if summary.is_some_and(|summary| summary.deleted) {
                 NoAccess::Deleted
             } else {

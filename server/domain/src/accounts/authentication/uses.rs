@@ -177,7 +177,7 @@ impl TokenUses {
     pub(crate) async fn sweep(&self, due: &mut Due) -> Result<(), AccountError> {
         let Some(count) = self.elapsed.now() else { return Ok(()) };
         // A peer may hold a later use.
-        if !self.store.handle().look(|engine, _| engine.lacks_nothing() && !engine.is_joining()).await? {
+        if !self.store.handle().query(|engine, _| engine.lacks_nothing() && !engine.is_joining()).await? {
             return Ok(());
         }
         let elapsed = self.elapsed.by_server().await?;

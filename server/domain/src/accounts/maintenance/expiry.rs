@@ -119,7 +119,7 @@ impl Expiry {
     pub(super) async fn advance_ages(&mut self) -> Result<(), AccountError> {
         let handle = self.store.handle().clone();
         let (sequence, runs) =
-            self.store.handle().look(move |engine, _| (engine.sequence(), handle.runs(engine))).await?;
+            self.store.handle().query(move |engine, _| (engine.sequence(), handle.runs(engine))).await?;
         if self.advanced.is_none() {
             let ages = Ages::decode(&self.elapsed.stored_ages().await?, |position| runs.holds(position, sequence));
             self.ages = ages.unwrap_or_default();
@@ -132,12 +132,12 @@ impl Expiry {
 
     pub(super) async fn encode_ages(&self) -> Result<String, AccountError> {
         let handle = self.store.handle().clone();
-        let runs = self.store.handle().look(move |engine, _| handle.runs(engine)).await?;
+        let runs = self.store.handle().query(move |engine, _| handle.runs(engine)).await?;
         Ok(self.ages.encode(&runs))
     }
 
     pub(super) async fn expire(&mut self) -> Result<(), AccountError> {
-        if self.store.handle().look(|engine, _| engine.is_joining()).await? {
+        if self.store.handle().query(|engine, _| engine.is_joining()).await? {
             return Ok(());
         }
         for rule in Rule::ALL {
@@ -146,7 +146,7 @@ impl Expiry {
                 continue;
             }
             // Another server may hold a later use of the token.
-            if rule != Rule::UnusedToken || self.store.handle().look(|engine, _| engine.lacks_nothing()).await? {
+            if rule != Rule::UnusedToken || self.store.handle().query(|engine, _| engine.lacks_nothing()).await? {
                 self.expire_until(rule, end).await?;
             }
         }

@@ -81,11 +81,11 @@ impl Documents {
     pub(super) async fn pull(&self, by: Requester, pulls: Vec<Pull>) -> Result<Served, Stopped> {
         let forbidden = pulls.iter().find(|pull| !by.may_read(&pull.id));
         let refusal = forbidden.map(|pull| format!("may not read {}", pull.id));
-        let look = move |engine: &mut ServerEngine, _| {
+        let query = move |engine: &ServerEngine, _| {
             let found: Vec<_> = pulls.into_iter().map(|pull| (find(engine, &by, &pull), pull)).collect();
             (found, is_complete(engine))
         };
-        let (found, is_complete) = self.handle.look(look).await?;
+        let (found, is_complete) = self.handle.query(query).await?;
         let (exports, mut bytes) = (self.exports.clone(), 0);
         let export = move |scan: Scan<'_>, (found, pull): (Result<StoredDocument, Pulled>, Pull)| {
             let room = WINDOW_BYTES.checked_sub(bytes).filter(|room| *room > 0)?;
@@ -102,10 +102,9 @@ impl Documents {
     }
 
     pub(super) async fn push(&self, by: Requester, pushes: Vec<(DocumentId, Vec<Bytes>)>) -> Result<Served, Stopped> {
-        let look = |engine: &mut ServerEngine, _| {
-            pushes.into_iter().map(|(id, changes)| (engine.stored(&id), changes)).collect()
-        };
-        let pushes: Vec<_> = self.handle.look(look).await?;
+        let query =
+            |engine: &ServerEngine, _| pushes.into_iter().map(|(id, changes)| (engine.stored(&id), changes)).collect();
+        let pushes: Vec<_> = self.handle.query(query).await?;
         let caller = by.caller.clone();
         let check = move |scan: Scan<'_>, (stored, changes): (StoredDocument, Vec<Bytes>)| {
             let may_edit = by.may_edit(&stored.id);
@@ -152,7 +151,7 @@ impl Documents {
     /// An author of a token's document, by which a later session can tell a purged token from a lost one.
     pub(super) async fn token_actor(&self, token_id: &str, node: NodeId) -> Result<Option<Vec<u8>>, Stopped> {
         let Ok(id) = DocumentId::new(Scope::Global, TOKENS, token_id) else { return Ok(None) };
-        let stored = self.handle.look(move |engine, _| engine.stored(&id)).await?;
+        let stored = self.handle.stored(id).await?;
         let first = move |scan: Scan<'_>, stored: StoredDocument| {
             Some(stored.holding::<AutomergeDocument>(scan, node)?.actors.first()?.to_vec())
         };
@@ -164,10 +163,10 @@ impl Documents {
     /// The user may not read the document. Unless it has changes of this leaf, the answer is as for a missing one.
     pub(super) async fn lacks(&self, push: &LastPush, node: NodeId) -> Result<bool, Stopped> {
         let (handle, id, actor) = (&self.handle, push.id.clone(), Actor(push.actor.clone().into()));
-        let look = move |engine: &mut ServerEngine, _| {
+        let query = move |engine: &ServerEngine, _| {
             (engine.is_purged(&Scope::Global, &actor), engine.history_start(&id), engine.stored(&id))
         };
-        let (is_purged, start, stored) = handle.look(look).await?;
+        let (is_purged, start, stored) = handle.query(query).await?;
         if is_purged {
             return Ok(false);
         }
@@ -205,7 +204,7 @@ impl Documents {
         if !handle.transfer(id.clone(), Transfer::FromLeaf(changes)).await? {
             return Ok(Pushed::Retry);
         }
-        let after = handle.look(move |engine, _| engine.summary(&id)).await?;
+        let after = handle.summary(id).await?;
         if let Some(after) = after.filter(|after| (after.deleted || is_anonymous) && Some(after.etag) != before.etag())
         {
             self.writer.audit_edit(by, &before.id, after.deleted).await;

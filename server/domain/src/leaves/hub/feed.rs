@@ -69,7 +69,7 @@ impl Feed {
         let (mut stream, mut tombstones) = (handle.changes(0), BTreeSet::new());
         let (mut purges_seen, mut purge_at) = (0, Instant::now());
         loop {
-            let purges = handle.look(|engine, now| engine.history_status(now).purged_documents).await?;
+            let purges = handle.history_status().await?.purged_documents;
             let page = stream.next_page(PAGE).await?;
             let (mut changes, mut affects_records) = (Vec::new(), false);
             for summary in page.changes.into_iter().filter(|summary| *summary.id.scope() == Scope::Global) {

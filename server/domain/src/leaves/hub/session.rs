@@ -133,7 +133,7 @@ impl Services {
             return Err(Problem::Version);
         }
         // The leaf would take this server's gaps and outdated rights for the cluster's.
-        if self.accounts.handle().look(|engine, now| engine.is_catching_up(now)).await? {
+        if self.accounts.handle().is_catching_up().await? {
             return Err(Problem::Unreachable(NOT_SYNCED.to_owned()));
         }
         let access = self.accounts.leaf_tokens().access(&Secret::new(hello.token.0).digest()).await??;
@@ -141,10 +141,10 @@ impl Services {
         drop(budget.turn().await);
         budget.charge(ACCOUNT_COST);
         let node = NodeId::of_public(&hello.public);
-        let look = move |engine: &mut ServerEngine, _| {
+        let query = move |engine: &ServerEngine, _| {
             (engine.cluster(), engine.me().record.clone(), engine.member(&node).is_some(), live_runs(engine))
         };
-        let (cluster, me, is_member, runs) = self.accounts.handle().look(look).await?;
+        let (cluster, me, is_member, runs) = self.accounts.handle().query(query).await?;
         let grant = watch::Sender::new(self.grant(cluster, &access));
         let leaf = Leaf {
             id: node.to_string(),
@@ -221,11 +221,11 @@ impl Services {
     async fn deny(&self, mut link: Link, problem: Problem, token_actor: Option<Vec<u8>>, is_push_lost: bool) {
         use Problem::{TokenDeleted, TokenExpired, TokenRevoked, TokenScope, TokenUnknown, TokenUnused, UserInactive};
         tracing::debug!(%problem, "a leaf session ended");
-        let look = |engine: &mut ServerEngine, _| {
+        let query = |engine: &ServerEngine, _| {
             let is_purged = token_actor.map(|actor| engine.is_purged(&Scope::Global, &Actor(actor.into())));
             (engine.cluster(), is_complete(engine), is_purged)
         };
-        let Ok((cluster, is_complete, is_purged)) = self.accounts.handle().look(look).await else { return };
+        let Ok((cluster, is_complete, is_purged)) = self.accounts.handle().query(query).await else { return };
         let problem = if problem == TokenUnknown && is_purged == Some(true) { TokenDeleted } else { problem };
         // A new server knows no members yet, and would count as complete.
         let has_users = self.accounts.directory().users().len() > 0;
@@ -379,11 +379,11 @@ impl Session<'_> {
             progress.is_report_due = false;
             self.on_report(progress.report.clone()).await;
         }
-        let urls = |engine: &mut ServerEngine, _| {
+        let urls = |engine: &ServerEngine, _| {
             let members = engine.members().filter(|member| member.durable);
             members.map(|member| member.record.url.clone()).take(SERVERS_MAX).collect()
         };
-        let servers: Vec<String> = self.hub.accounts.handle().look(urls).await?;
+        let servers: Vec<String> = self.hub.accounts.handle().query(urls).await?;
         let is_news = std::mem::replace(&mut progress.servers, servers.clone()) != servers;
         let leaves = u32::try_from(self.hub.budgets.sessions()).unwrap_or(u32::MAX);
         Ok(Response::Pong { leaves, servers: is_news.then_some(servers) })

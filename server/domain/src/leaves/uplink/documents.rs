@@ -236,7 +236,7 @@ impl<'a> Backlog<'a> {
 
     /// A cluster that was restored from a backup may never accept the leaf's base.
     async fn on_failed_import(&mut self, id: DocumentId, is_complete: bool) -> Result<(), Ended> {
-        let is_full = self.store.handle().look(|engine, _| engine.is_disk_full()).await?;
+        let is_full = self.store.handle().query(|engine, _| engine.is_disk_full()).await?;
         self.on_lacking(id, is_complete && !is_full).await
     }
 

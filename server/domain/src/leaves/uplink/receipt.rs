@@ -34,11 +34,11 @@ impl Receipt {
         let mut seen = Vec::new();
         while store.selection().contains(id) {
             let wanted = id.clone();
-            let look = move |engine: &mut ServerEngine, now| {
+            let query = move |engine: &ServerEngine, now| {
                 let before = engine.unsent().get(&wanted).map(|unsent| unsent.before.clone());
                 (before, engine.history_status(now).unplaced > 0)
             };
-            let Ok((before, is_replaying)) = store.handle().look(look).await else { break };
+            let Ok((before, is_replaying)) = store.handle().query(query).await else { break };
             if store.inspect(|saved| saved.last_refused) != self.last_refused {
                 break;
             }

@@ -93,7 +93,7 @@ impl Resend {
 /// Stores the unsent changes of a document beside the refused change `number`.
 pub(super) async fn keep(store: &Store, number: u64, stored: &StoredDocument) -> Result<(), AccountError> {
     let (stored, user) = (stored.clone(), store.saved().user);
-    let node = store.handle().look(|engine, _| engine.me().record.node).await?;
+    let node = store.handle().node_id().await?;
     let export = move |scan: Scan<'_>| {
         let before = Holding::at(stored.unsent.as_ref()?.before.clone());
         let export = stored.export::<AutomergeDocument>(scan, &before, CHANGES_BYTES_MAX)?;

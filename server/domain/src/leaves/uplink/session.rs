@@ -71,7 +71,7 @@ impl<'a> Session<'a> {
         connection: Connection,
         selection: Selection,
     ) -> Result<Self, AccountError> {
-        let node = store.handle().look(|engine, _| engine.me().record.node).await?;
+        let node = store.handle().node_id().await?;
         Ok(Self {
             store,
             connection,
@@ -247,7 +247,7 @@ impl<'a> Session<'a> {
             }
         }
         let (edited, changed) = (self.edited.replace(Vec::new()), std::mem::take(&mut self.connection.changed));
-        let due = move |engine: &mut ServerEngine, _| {
+        let due = move |engine: &ServerEngine, _| {
             let mut due = edited.unwrap_or_else(|| engine.unsent().keys().cloned().collect());
             due.retain(|id| engine.unsent().contains_key(id));
             let ours = |id: &DocumentId| engine.summary(id).map(|summary| fingerprint(summary.etag));
@@ -256,7 +256,7 @@ impl<'a> Session<'a> {
             due.extend(changed.into_iter().filter(is_due).map(|(id, _)| id));
             due
         };
-        self.store.handle().look(due).await?.into_iter().for_each(|id| self.backlog.add(id));
+        self.store.handle().query(due).await?.into_iter().for_each(|id| self.backlog.add(id));
         Ok(())
     }
 

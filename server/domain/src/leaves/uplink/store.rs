@@ -280,7 +280,7 @@ impl Store {
 
     pub(super) async fn count_waiting(&self) -> Result<(), Stopped> {
         let (selection, status) = (self.selection(), self.status.clone());
-        let count = move |engine: &mut ServerEngine, now| {
+        let count = move |engine: &ServerEngine, now| {
             let unsent = engine.unsent().iter().filter(|(id, _)| selection.contains(id));
             let waiting = unsent.map(|(_, unsent)| u64::from(unsent.changes)).sum::<u64>()
                 + engine.history_status(now).unplaced as u64;
@@ -289,7 +289,7 @@ impl Store {
                 std::mem::replace(&mut status.waiting, waiting) != waiting
             });
         };
-        self.handle().look(count).await
+        self.handle().query(count).await
     }
 
     pub(super) async fn erase_removed(&self) -> Result<(), Stopped> {
@@ -309,13 +309,13 @@ impl Store {
     pub(super) async fn for_each_document(&self, mut visit: impl FnMut(Summary)) -> Result<(), Stopped> {
         let mut after = Some(0);
         while let Some(sequence) = after {
-            let read = move |engine: &mut ServerEngine, _| {
+            let read = move |engine: &ServerEngine, _| {
                 let mut page = engine.changes_since(sequence, PAGE);
                 let next = page.get(PAGE - 1).map(|last| last.sequence);
                 page.retain(|summary| !summary.deleted || engine.heads(&summary.id).is_some());
                 (page, next)
             };
-            let (page, next) = self.handle().look(read).await?;
+            let (page, next) = self.handle().query(read).await?;
             page.into_iter().for_each(&mut visit);
             after = next;
         }
@@ -375,7 +375,7 @@ impl Store {
         if !self.inspect(|saved| saved.is_in_doubt) {
             return Ok(BTreeSet::new());
         }
-        let (batch, node) = (batch.to_vec(), self.handle().look(|engine, _| engine.me().record.node).await?);
+        let (batch, node) = (batch.to_vec(), self.handle().node_id().await?);
         let find = move |scan: Scan<'_>| {
             let is_edited = |stored: &StoredDocument| {
                 let latest = stored.holding::<AutomergeDocument>(scan, node).and_then(|mut held| held.actors.pop());
@@ -419,7 +419,7 @@ impl Store {
     }
 
     pub(super) async fn stored(&self, ids: Vec<DocumentId>) -> Result<Vec<StoredDocument>, Stopped> {
-        self.handle().look(move |engine, _| ids.iter().map(|id| engine.stored(id)).collect()).await
+        self.handle().query(move |engine, _| ids.iter().map(|id| engine.stored(id)).collect()).await
     }
 
     async fn note_removal(&self) -> Result<(), AccountError> {
@@ -447,7 +447,7 @@ impl Store {
     }
 
     async fn additions(&self, stored: StoredDocument) -> Result<Option<Additions>, Stopped> {
-        let node = self.handle().look(|engine, _| engine.me().record.node).await?;
+        let node = self.handle().node_id().await?;
         let find = move |scan: Scan<'_>| stored.unsent_additions::<AutomergeDocument>(scan, node);
         self.handle().with_scan(find).await
     }
@@ -458,7 +458,7 @@ impl Store {
         reason: impl Fn(&DocumentId) -> Option<&'a Reason>,
     ) -> Result<Vec<DocumentId>, AccountError> {
         let (mut pending, mut after) = (Vec::new(), 0);
-        while let Some(entry) = self.handle().look(move |engine, _| engine.unplaced(after, 1).pop()).await? {
+        while let Some(entry) = self.handle().next_unplaced(after).await? {
             after = entry.number;
             let why = match reason(&entry.document) {
                 Some(reason) => reason,
@@ -471,7 +471,7 @@ impl Store {
                 }
             };
             self.refuse(&entry.document, why, unplaced_fields(&entry)).await?;
-            self.handle().look(move |engine, now| engine.dismiss(after, now)).await?;
+            self.handle().dismiss(after).await?;
         }
         Ok(pending)
     }

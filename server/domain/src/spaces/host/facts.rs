@@ -30,8 +30,8 @@ impl Host {
             return Ok(());
         }
         self.counted_at = Some(Instant::now());
-        let count = |engine: &mut ServerEngine, _| engine.scopes().iter().map(|scope| scope.documents).sum();
-        let documents: u64 = self.spaces.store.handle().look(count).await?;
+        let count = |engine: &ServerEngine, _| engine.scopes().iter().map(|scope| scope.documents).sum();
+        let documents: u64 = self.spaces.store.handle().query(count).await?;
         let bytes = match self.source.clone() {
             Source::Runtime(_, data_dir) => tokio::task::spawn_blocking(move || bytes_in(&data_dir)).await,
             Source::Simulated(_) => Ok(0),
@@ -56,7 +56,7 @@ impl Host {
     /// Nothing is written before the first peer is known: a server that has only a newer cluster key can adopt the
     /// cluster only while it holds no documents.
     async fn has_peers(&self) -> Result<bool, Stopped> {
-        self.spaces.store.handle().look(|engine, _| engine.members().nth(1).is_some()).await
+        self.spaces.store.handle().query(|engine, _| engine.members().nth(1).is_some()).await
     }
 }
 

@@ -50,9 +50,9 @@ pub(crate) async fn apply_unplaced(api: &Api, by: &Caller, number: &str) -> Resu
 pub(crate) async fn resolve_all(api: &Api, by: &Caller, resolution: Resolution) -> Result<ResolvedEntries, ApiError> {
     let (mut outcome, mut after) = (ResolvedEntries::default(), 0);
     // Entries that appear meanwhile were not meant.
-    let count = api.handle.look(|engine, now| engine.history_status(now).unplaced).await?;
+    let count = api.handle.history_status().await?.unplaced;
     for _ in 0..count {
-        let Some(entry) = api.handle.look(move |engine, _| engine.unplaced(after, 1).pop()).await? else { break };
+        let Some(entry) = api.handle.next_unplaced(after).await? else { break };
         after = entry.number;
         let result = match resolution {
             Resolution::Apply if entry.awaits_author => Err(ApiError::AwaitsAuthor),

@@ -70,7 +70,7 @@ impl ServerPage {
     async fn new(api: &Shared, shell: Shell, by: &Caller, id: &str) -> Result<Self, ApiError> {
         let node: NodeId = id.parse().map_err(|_| MemberError::Unknown)?;
         let links = api.handle.links().clone();
-        let looked = api.handle.look(move |engine, now| {
+        let looked = api.handle.query(move |engine, now| {
             let documents = engine.scopes().iter().map(|scope| scope.documents).sum();
             let Some(member) = engine.member(&node) else {
                 let is_evicted = engine.evicted().contains(&node);

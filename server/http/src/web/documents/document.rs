@@ -120,11 +120,11 @@ impl Current {
             Err(error) => return Err(error.into()),
         };
         let looked = id.clone();
-        let look = move |engine: &mut ServerEngine, _| {
+        let latest = move |engine: &ServerEngine, _| {
             let heads = engine.heads(&looked).unwrap_or_default().iter().map(ToString::to_string).collect::<Vec<_>>();
             engine.summary(&looked).map(|summary| (summary, heads, engine.history_start(&looked)))
         };
-        let (now, heads, start) = api.handle.look(look).await?.ok_or(ReadError::NotFound)?;
+        let (now, heads, start) = api.handle.query(latest).await?.ok_or(ReadError::NotFound)?;
         let end = before.unwrap_or(now.changes).min(now.changes).max(start);
         let earlier = end.saturating_sub(SHOWN_MAX).max(start);
         let history = api.handle.history_part(id.clone(), earlier..end).await??;
@@ -151,7 +151,7 @@ impl Document {
         let id = DocumentId::new(scope_of(api, &scope)?, &collection, &key)?;
         api.leaf_role.ensure_document(&id, false).await?;
         let Current { read, summary, history, earlier, start, base } = Current::of(api, &id, shown_before).await?;
-        let names = api.handle.look(|engine, _| {
+        let names = api.handle.query(|engine, _| {
             engine.members().map(|member| (member.record.node, member.record.name.clone())).collect::<Vec<_>>()
         });
         let names = names.await?;

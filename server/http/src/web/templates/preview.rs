@@ -29,7 +29,7 @@ impl Preview {
         by: &Caller,
         template: &Template,
     ) -> Result<Result<Self, Vec<Complaint>>, ApiError> {
-        let url = api.handle.look(|engine, _| engine.me().record.url.clone()).await?;
+        let url = api.handle.own_record().await?.url.clone();
         let (facts, has_hidden) = example(api, by, template, url);
         let zone = api.zone.to_string();
         if template.platform() == Some(Platform::Manual) {

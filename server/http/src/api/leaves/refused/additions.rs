@@ -25,7 +25,7 @@ pub(super) async fn ensure_absent(
     is_certain: bool,
 ) -> Result<(), ApiError> {
     let (id, (actor, first)) = (id.clone(), additions.first.clone());
-    let stored = api.handle.look(move |engine, _| engine.stored(&id)).await?;
+    let stored = api.handle.stored(id).await?;
     if !is_certain && stored.is_live() {
         return Err(ApiError::PartlyStored);
     }

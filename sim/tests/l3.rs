@@ -29,9 +29,19 @@ fn binary() -> PathBuf {
     let made = beside.metadata().and_then(|file| file.modified()).ok();
     // Build only if stale: on its own, the server needs a second build of the engine.
     if made.is_none_or(|made| {
-        ["engine/src", "server/src", "server/node/src", "server/domain/src", "server/http/src"]
-            .iter()
-            .any(|folder| is_newer(folder.as_ref(), made))
+        [
+            "engine",
+            "netcheck",
+            "server",
+            "server/api",
+            "server/client",
+            "server/domain",
+            "server/http",
+            "server/node",
+            "server/spaces",
+        ]
+        .iter()
+        .any(|folder| is_newer(&Path::new(folder).join("src"), made))
     }) {
         let mut build = Command::new(env!("CARGO"));
         build.args(["build", "--locked", "-p", "knot-server"]);

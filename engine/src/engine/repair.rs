@@ -33,6 +33,7 @@ use crate::config::{ROOT_MISMATCHES, ROOT_TICK};
 use crate::documents::{Document, DocumentId, Scope};
 use crate::faults::planted;
 use crate::identity::{ChangeHash, NodeId, SessionId};
+use crate::membership::Via;
 use crate::random::Random;
 use crate::replication::{Origin, Sum, Ticket};
 use crate::sometimes;
@@ -178,11 +179,8 @@ impl Repair {
                 self.peers.remove(&peer);
                 self.pulls.retain(|pull| pull.peer != peer);
             }
-            InEvent::Roots { peer, roots } => self.on_roots(cx, peer, roots, now),
-            InEvent::UnorderedRoots { peer, mut roots } => {
-                roots.retain(|root| !self.is_overtaken(peer, root, now));
-                self.on_roots(cx, peer, roots, now);
-            }
+            InEvent::Roots { peer, roots } => self.on_roots(cx, peer, roots, Via::Stream, now),
+            InEvent::UnorderedRoots { peer, roots } => self.on_roots(cx, peer, roots, Via::Datagram, now),
             InEvent::Request { peer, session, request, body } => respond(cx, peer, session, request, body, now),
             InEvent::Differences { peer, request, differences } => {
                 self.on_differences(cx, peer, request, differences, now)
@@ -253,25 +251,29 @@ impl Repair {
         (self.pulls.len(), PULLS_MAX)
     }
 
-    /// Whether the local scope had this root before the one that `peer` has reported already. A peer whose root really
-    /// returns to an earlier one announces that on its stream.
-    fn is_overtaken(&self, peer: NodeId, Root { scope, sum }: &Root, now: Instant) -> bool {
-        let held_until = |sum: &Sum| self.history.held_until(scope, sum, now);
-        let reported = self.peers.get(&peer).and_then(|scopes| scopes.get(scope)?.theirs);
-        held_until(sum).zip(reported.as_ref().and_then(held_until)).is_some_and(|(this, reported)| this < reported)
-    }
-
-    fn on_roots(&mut self, cx: &mut Context<'_, impl Document>, peer: NodeId, mut roots: Vec<Root>, now: Instant) {
+    fn on_roots(
+        &mut self,
+        cx: &mut Context<'_, impl Document>,
+        peer: NodeId,
+        mut roots: Vec<Root>,
+        via: Via,
+        now: Instant,
+    ) {
         roots.truncate(ROOTS_MAX);
         roots.retain(|root| cx.shares(peer, &root.scope));
         let Some(state) = self.peers.get_mut(&peer) else { return };
         let mut differs = false;
         for Root { scope, sum } in roots {
+            let state = state.entry(scope.clone()).or_default();
+            if via == Via::Stream {
+                state.streamed = Some(sum);
+            }
+            let sum = self.history.later(&scope, sum, state.streamed, now);
             let ours = cx.replica.index().root(&scope);
             differs |= ours != sum;
             planted!(cx.faults, RootCountOnly, let sum = Sum { count: sum.count, ..ours });
             let held = self.history.held_until(&scope, &sum, now);
-            state.entry(scope).or_default().on_report(sum, held, now);
+            state.on_report(sum, held, now);
         }
         planted!(cx.faults, RootWakeLost, let differs = false);
         if differs {
@@ -301,6 +303,11 @@ impl Repair {
                 let changed = self.history.changed_at(&scope);
                 let Some(state) = self.peers.get_mut(&peer) else { continue };
                 let state = state.entry(scope.clone()).or_default();
+                // Only now may the local history show that a datagram was overtaken.
+                let latest = state.theirs.map(|theirs| self.history.later(&scope, theirs, state.streamed, now));
+                if let Some(latest) = latest.filter(|latest| state.theirs != Some(*latest)) {
+                    state.on_report(latest, self.history.held_until(&scope, &latest, now), now);
+                }
                 // While the scope changes, an old report may differ only by newer writes, so it does not count.
                 let is_quiet = now.since(changed) >= ROOT_STABLE_AFTER * 2;
                 let since = if is_quiet { state.reported_at } else { changed.min(compared_at) };
@@ -627,6 +634,8 @@ fn request_frame(
 #[derive(Debug)]
 struct PeerScope {
     theirs: Option<Sum>,
+    /// The last root that came on the stream, which keeps the order and reports every lasting change.
+    streamed: Option<Sum>,
     reported_at: Instant,
     /// `theirs` is in the local root history.
     is_behind: bool,
@@ -645,6 +654,7 @@ impl Default for PeerScope {
     fn default() -> Self {
         Self {
             theirs: None,
+            streamed: None,
             reported_at: Instant::default(),
             is_behind: false,
             is_fetched: false,

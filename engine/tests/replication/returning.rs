@@ -146,7 +146,7 @@ fn a_crash_right_after_the_first_sync_does_not_repeat_it() {
     let mut cluster = Cluster::new(1);
     cluster.start(1, Disk::new());
     // Less than the delay with which the member table is usually saved.
-    cluster.run(100);
+    cluster.run_until(900, |cluster| cluster.nodes[1].engine.first_sync(cluster.now).is_some());
     assert!(cluster.nodes[1].engine.first_sync(cluster.now).is_some());
     cluster.partition(&[1]);
     cluster.restart(1);

@@ -32,6 +32,13 @@ impl RootHistory {
         self.0.get(scope).and_then(|roots| roots.back()).map(|(_, since)| *since).unwrap_or_default()
     }
 
+    /// Returns `other` if the scope had both roots, and `other` later. Otherwise returns `root`.
+    pub(super) fn later(&self, scope: &Scope, root: Sum, other: Option<Sum>, now: Instant) -> Sum {
+        let until = |root: &Sum| self.held_until(scope, root, now);
+        let is_later = |other: &Sum| *other != root && until(&root).is_some_and(|held| Some(held) < until(other));
+        other.filter(is_later).unwrap_or(root)
+    }
+
     /// When the scope last had `root`. The empty root always matches.
     pub(super) fn held_until(&self, scope: &Scope, root: &Sum, now: Instant) -> Option<Instant> {
         let roots = self.0.get(scope)?;

@@ -352,7 +352,7 @@ impl<D: Document> Engine<D> {
         self.run_retention(retention::InEvent::CancelHandover, now);
     }
 
-    /// Leaves the cluster; [`Event::LeaveDone`] follows. `retire` also leaves the durable set.
+    /// Leaves the cluster; [`Event::LeaveDone`] follows. `retire` also leaves the expected members.
     pub fn leave(&mut self, retire: bool, now: Instant) {
         self.left = true;
         self.replica.close();
@@ -369,7 +369,7 @@ impl<D: Document> Engine<D> {
         self.settle(now);
     }
 
-    /// Removes a member from the cluster and the durable set.
+    /// Removes a member from the cluster and the expected members.
     ///
     /// # Errors
     /// If it is unknown, is this node, or is alive and `force` is false.

@@ -136,6 +136,15 @@ pub struct Member {
     pub clock: Option<ClockOffset>,
     /// Whether datagrams from its current boot are arriving.
     pub datagrams: bool,
-    /// Whether it must hold every change of its scopes. Only retirement or force-leave clears this.
+    /// See [`Member::is_expected`]. This has nothing to do with disks.
     pub durable: bool,
+}
+
+impl Member {
+    /// Whether it is running or expected to return, and so must receive every change of its scopes before that change
+    /// is trimmed. Only retirement or force-leave ends this.
+    #[must_use]
+    pub const fn is_expected(&self) -> bool {
+        self.durable
+    }
 }

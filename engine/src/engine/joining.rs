@@ -26,7 +26,7 @@ use std::time::Duration;
 
 use super::context::Context;
 use super::repair::{CatchUp, Repair};
-use super::retention::durable_members;
+use super::retention::expected_members;
 use crate::documents::{Document, Scope};
 use crate::identity::{Address, NodeId};
 use crate::membership::{Membership, Record, SEEDS_MAX, Status};
@@ -135,7 +135,7 @@ impl Joining {
         let is_unclear = has(CatchUp::Unreported) || cx.sessions.peers().count() > states[0].len();
         let has_source = |(scope, states): (&Scope, &Vec<CatchUp>)| {
             let is_alive = |node: &NodeId| cx.membership.member(node).is_some_and(|at| at.status == Status::Alive);
-            let members = || durable_members(cx.membership, cx.faults, scope);
+            let members = || expected_members(cx.membership, cx.faults, scope);
             // Only the global scope waits for members that are down. A zone may stay without a live server for long.
             !states.is_empty() || !members().iter().any(|node| *scope == Scope::Global || is_alive(node))
         };

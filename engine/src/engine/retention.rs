@@ -191,7 +191,7 @@ impl Retainer {
     fn update_members(&mut self, cx: &mut Context<'_, impl Document>) {
         if self.round.is_some() {
             for scope in cx.scopes {
-                cx.replica.set_members(scope, durable_members(cx.membership, cx.faults, scope));
+                cx.replica.set_members(scope, expected_members(cx.membership, cx.faults, scope));
             }
         }
     }
@@ -333,7 +333,7 @@ impl Retainer {
         now: Instant,
     ) {
         let Root { scope, sum } = root;
-        cx.replica.set_members(&scope, durable_members(cx.membership, cx.faults, &scope));
+        cx.replica.set_members(&scope, expected_members(cx.membership, cx.faults, &scope));
         if repair.has_held(&scope, &sum, now) {
             self.collect(cx, &scope, &report, now);
         }
@@ -386,7 +386,7 @@ impl Retainer {
         };
         let holders = cx.holders(scope);
         holders.iter().all(is_synced)
-            && (!holders.is_empty() || durable_members(cx.membership, cx.faults, scope).is_empty())
+            && (!holders.is_empty() || expected_members(cx.membership, cx.faults, scope).is_empty())
     }
 
     fn on_full_sync(
@@ -466,9 +466,9 @@ fn syncs_wanted(cx: &Context<'_, impl Document>, scope: &Scope) -> Option<u64> {
 }
 
 /// The other replicas of a scope, including failed members.
-pub(super) fn durable_members(membership: &Membership, faults: Faults, scope: &Scope) -> BTreeSet<NodeId> {
+pub(super) fn expected_members(membership: &Membership, faults: Faults, scope: &Scope) -> BTreeSet<NodeId> {
     let mut records = Vec::new();
-    for member in membership.members().filter(|member| member.durable) {
+    for member in membership.members().filter(|member| member.is_expected()) {
         planted!(faults, DownMemberForgotten if member.status != Status::Alive, continue);
         records.push(member.record);
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::Engine;
 use super::context::shared_scopes;
-use super::retention::durable_members;
+use super::retention::expected_members;
 use crate::api::{InSync, ScopeStatus, Summary};
 use crate::circuit::CIRCUITS_MAX;
 use crate::documents::{Document, DocumentId, Scope};
@@ -200,7 +200,7 @@ impl<D: Document> Engine<D> {
     /// Counts members that are expected to return.
     #[must_use]
     pub fn is_last_member(&self) -> bool {
-        self.durable_peers() == 0
+        self.expected_peers() == 0
     }
 
     /// Whether this node is new or restored, and has not met its cluster yet. It then trims and purges nothing.
@@ -228,20 +228,20 @@ impl<D: Document> Engine<D> {
         self.first_sync(now).is_none() || self.replica.newcomer() == Some(Newcomer::Replacement) && self.is_joining()
     }
 
-    /// Whether every durable member has reported an equal global root.
+    /// Whether every expected member has reported an equal global root.
     #[must_use]
     pub fn is_held_by_all(&self) -> bool {
-        self.repair.in_sync(&Scope::Global, self.replica.index().root(&Scope::Global)).count() >= self.durable_peers()
+        self.repair.in_sync(&Scope::Global, self.replica.index().root(&Scope::Global)).count() >= self.expected_peers()
     }
 
-    /// Whether every durable member's reported global state is present here. Can hold during writes.
+    /// Whether every expected member's reported global state is present here. Can hold during writes.
     #[must_use]
     pub fn lacks_nothing(&self) -> bool {
-        self.repair.behind(&Scope::Global) >= self.durable_peers()
+        self.repair.behind(&Scope::Global) >= self.expected_peers()
     }
 
-    fn durable_peers(&self) -> usize {
-        self.membership.members().filter(|member| member.durable).count().saturating_sub(1)
+    fn expected_peers(&self) -> usize {
+        self.membership.members().filter(|member| member.is_expected()).count().saturating_sub(1)
     }
 
     /// Counters since this engine was created.
@@ -334,7 +334,7 @@ impl<D: Document> Engine<D> {
         let mut status = self.replica.history_status(now);
         if !status.held_back_by.is_empty() {
             // A member may have been retired since the last round.
-            let members = durable_members(&self.membership, self.faults, &Scope::Global);
+            let members = expected_members(&self.membership, self.faults, &Scope::Global);
             status.held_back_by.retain(|node| members.contains(node));
             status.held_back *= u32::from(!status.held_back_by.is_empty());
         }

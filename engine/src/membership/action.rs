@@ -65,11 +65,11 @@ pub enum Action {
         /// The members that use it.
         nodes: Vec<NodeId>,
     },
-    /// A member was dropped from the table, but not from the durable set.
+    /// A member was dropped from the table, but not from the expected members.
     Reaped {
         /// The member's last known record.
         record: Arc<Record>,
-        /// Whether it is still in the durable set; see [`Member::durable`](super::Member::durable).
+        /// Whether it is still an expected member; see [`Member::is_expected`](super::Member::is_expected).
         durable: bool,
     },
     /// This node raised its incarnation. Persist `starts` if it changed.

@@ -136,7 +136,7 @@ impl Membership {
     pub fn recall_departures(&mut self, known: Departures) {
         for (node, missing) in known.missing {
             let held = self.table.get(&node);
-            if held.is_none_or(|entry| !entry.is_live() && entry.durable) {
+            if held.is_none_or(|entry| !entry.is_live() && entry.is_expected) {
                 self.departures.mark_missing(missing);
             }
         }
@@ -152,7 +152,7 @@ impl Membership {
             self.departures.mark_present(&record);
             return;
         }
-        if !entry.durable {
+        if !entry.is_expected {
             // The configured address may differ from the advertised ones.
             let met_at = match &entry.link().route {
                 Route::To(address) => Some(address.clone()),

@@ -45,7 +45,7 @@ impl Membership {
         }
         entry.set_record(state.record);
         planted!(self.faults, AddressKept, moved.into_iter().for_each(|before| keep_addresses(&mut entry, before)));
-        entry.durable = !state.retired;
+        entry.is_expected = !state.retired;
         entry.restored = false;
         planted!(self.faults, RestoredKept, entry.restored = restored);
         if from != Some(state.status) {
@@ -97,7 +97,7 @@ impl Membership {
             return false;
         };
         if let Some(entry) = self.table.remove(&node) {
-            self.act(Action::Reaped { record: Arc::clone(entry.record()), durable: entry.durable });
+            self.act(Action::Reaped { record: Arc::clone(entry.record()), durable: entry.is_expected });
         }
         self.suspicions.remove(&node);
         self.clear_stream_request(&node);
@@ -209,7 +209,7 @@ impl Membership {
                 self.streams.estrange(node, entry.link().route.clone());
             }
             self.dirty = true;
-            self.act(Action::Reaped { record: Arc::clone(entry.record()), durable: entry.durable });
+            self.act(Action::Reaped { record: Arc::clone(entry.record()), durable: entry.is_expected });
         }
     }
 

@@ -157,14 +157,14 @@ impl Membership {
     /// Restores the output of [`Self::persistent`]. Live members are suspect until confirmed, and fail after
     /// [`Config::restored_grace`].
     pub fn restore(&mut self, members: Vec<(Arc<Record>, Status, bool)>, now: Instant) {
-        for (record, status, durable) in members {
+        for (record, status, is_expected) in members {
             let node = record.node;
             if node == self.me.record.node || !record.is_valid() || self.table.len() >= MEMBERS_MAX {
                 continue;
             }
             let live = status <= Status::Suspect;
             let initial_status = if live { Status::Suspect } else { status };
-            let retired = status == Status::Left && !durable;
+            let retired = status == Status::Left && !is_expected;
             let record = self.config.records.share(record);
             let mut entry = Entry::new(MemberState { record, status: initial_status, retired }, now);
             entry.restored = live;
@@ -281,7 +281,7 @@ impl Membership {
         drain::next(&mut self.actions)
     }
 
-    /// Leaves gracefully; `retire` also leaves the durable set. [`Action::LeftDone`] follows within
+    /// Leaves gracefully; `retire` also leaves the expected members. [`Action::LeftDone`] follows within
     /// [`Config::leave_timeout`].
     pub fn leave(&mut self, retire: bool, now: Instant) {
         if self.phase != Phase::Running {
@@ -446,13 +446,13 @@ impl Membership {
         self.stats
     }
 
-    /// The input for [`Self::restore`]: each peer's record, status and durability.
+    /// The input for [`Self::restore`]: each peer's record, status, and whether it is expected.
     #[must_use]
     pub fn persistent(&self) -> Vec<(Arc<Record>, Status, bool)> {
         let status = |entry: &Entry| {
             if entry.restored { entry.restored_from } else { entry.status }
         };
-        self.table.iter().map(|entry| (Arc::clone(entry.record()), status(entry), entry.durable)).collect()
+        self.table.iter().map(|entry| (Arc::clone(entry.record()), status(entry), entry.is_expected)).collect()
     }
 
     /// Whether [`Self::persistent`] changed since the last call.

@@ -81,7 +81,7 @@ impl Me {
     }
 
     fn update_hash(&mut self) {
-        self.hash = state_hash(&self.record, self.status, self.durable);
+        self.hash = state_hash(&self.record, self.status, self.is_expected());
     }
 }
 

@@ -97,7 +97,7 @@ pub enum Message {
         boot: Boot,
         /// The sender's current incarnation.
         incarnation: Incarnation,
-        /// Whether the sender also leaves the durable set.
+        /// Whether the sender also leaves the expected members.
         retired: bool,
     },
 }
@@ -130,7 +130,7 @@ pub enum Update {
 pub struct Standing {
     /// The status that is claimed for the member.
     pub status: Status,
-    /// With [`Status::Left`]: it also left the durable set.
+    /// With [`Status::Left`]: it also left the expected members.
     pub retired: bool,
     /// Whether the accuser's connection was refused.
     pub refused: bool,

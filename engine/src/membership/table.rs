@@ -64,7 +64,7 @@ pub(super) struct Entry {
     /// Hash of the name.
     name: u32,
     pub(super) status: Status,
-    pub(super) durable: bool,
+    pub(super) is_expected: bool,
     /// From the previous run and unconfirmed: never gossiped, and overridden by updates.
     pub(super) restored: bool,
     /// The status to persist while `restored`.
@@ -161,7 +161,7 @@ impl Entry {
             since,
             contact: None,
             status: state.status,
-            durable: !state.retired,
+            is_expected: !state.retired,
             restored: false,
             restored_from: state.status,
         }
@@ -228,7 +228,7 @@ impl Entry {
     }
 
     pub(super) fn state(&self) -> MemberState {
-        MemberState { record: Arc::clone(&self.record), status: self.status, retired: !self.durable }
+        MemberState { record: Arc::clone(&self.record), status: self.status, retired: !self.is_expected }
     }
 
     pub(super) fn version(&self) -> (Incarnation, Boot) {
@@ -251,7 +251,7 @@ impl Entry {
     pub(super) fn member(&self) -> Member {
         let Contact { last_seen, rtt, clock, .. } = *self.contact();
         let record = Arc::clone(&self.record);
-        let (status, since, datagrams, durable) = (self.status, self.since, self.link().datagrams, self.durable);
+        let (status, since, datagrams, durable) = (self.status, self.since, self.link().datagrams, self.is_expected);
         Member { record, status, since, last_seen, rtt, clock, datagrams, durable }
     }
 
@@ -260,7 +260,7 @@ impl Entry {
         let age = if self.is_live() { Duration::ZERO } else { now.since(self.since) };
         let standing = Standing {
             status: self.status,
-            retired: !self.durable,
+            retired: !self.is_expected,
             refused,
             accuser,
             age_s: u32::try_from(age.as_secs()).unwrap_or(u32::MAX),
@@ -466,7 +466,7 @@ impl Table {
             return;
         }
         if let Some(bucket) = self.buckets.get_mut(bucket(&entry.node)) {
-            let hash = state_hash(&entry.record, entry.status, entry.durable);
+            let hash = state_hash(&entry.record, entry.status, entry.is_expected);
             *bucket = add(*bucket, hash);
             self.view = add(self.view, hash);
         }
@@ -493,7 +493,7 @@ pub(super) fn bucket(node: &NodeId) -> usize {
 }
 
 /// Suspect hashes as alive: suspicions expire, so they do not justify a sync.
-pub(super) fn state_hash(record: &Record, status: Status, durable: bool) -> u64 {
+pub(super) fn state_hash(record: &Record, status: Status, is_expected: bool) -> u64 {
     let mut hasher = blake3::Hasher::new();
     hasher.update(&record.node.0);
     hasher.update(&record.boot.0);
@@ -504,7 +504,7 @@ pub(super) fn state_hash(record: &Record, status: Status, durable: bool) -> u64 
         Status::Failed => 1,
         Status::Left => 2,
     };
-    hasher.update(&[status, u8::from(durable)]);
+    hasher.update(&[status, u8::from(is_expected)]);
     let [a, b, c, d, e, f, g, h, ..] = *hasher.finalize().as_bytes();
     u64::from_le_bytes([a, b, c, d, e, f, g, h])
 }

@@ -263,7 +263,7 @@ impl Membership {
             return None;
         }
         if *node == self.me.record.node {
-            let standing = Standing { status: self.me.status, retired: !self.me.durable, ..Standing::ALIVE };
+            let standing = Standing { status: self.me.status, retired: !self.me.is_expected(), ..Standing::ALIVE };
             return Some(render(&self.me.record, standing, full));
         }
         self.table.get(node).filter(|entry| !entry.restored).map(|entry| entry.update(full, now))

@@ -220,7 +220,7 @@ impl Candidate {
 /// Loopback, and each member's name, URL host and advertised hosts.
 fn names(engine: &ServerEngine) -> Vec<String> {
     let mut names = BTreeSet::from(["localhost", "127.0.0.1", "::1"].map(str::to_owned));
-    for member in engine.members().filter(|member| member.durable || member.status == Status::Alive) {
+    for member in engine.members().filter(|member| member.is_expected() || member.status == Status::Alive) {
         let url = member.record.url.parse::<hyper::Uri>().unwrap_or_default();
         let endpoints: Vec<Endpoint> = member.record.addresses.iter().filter_map(|it| it.0.parse().ok()).collect();
         let advertised = endpoints.iter().map(|endpoint| endpoint.host().host());

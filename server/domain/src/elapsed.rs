@@ -83,7 +83,7 @@ impl Elapsed {
             });
             return Ok(());
         };
-        let is_alone = |engine: &ServerEngine, _| engine.members().filter(|member| member.durable).count() == 1;
+        let is_alone = |engine: &ServerEngine, _| engine.members().filter(|member| member.is_expected()).count() == 1;
         let more = if agreed && count.agreed {
             i64::MAX
         } else if count.restarted && self.store.handle().query(is_alone).await? {
@@ -105,7 +105,8 @@ impl Elapsed {
     pub(crate) async fn by_server(&self) -> Result<BTreeMap<String, i64>, AccountError> {
         let query = |engine: &ServerEngine, _| {
             let stored = engine.list(&Scope::Global, ELAPSED, "", None, SERVERS_MAX);
-            let members = engine.members().filter(|member| member.durable).map(|member| member.record.node.to_string());
+            let members =
+                engine.members().filter(|member| member.is_expected()).map(|member| member.record.node.to_string());
             let members: BTreeSet<String> = members.collect();
             let nodes = stored.iter().map(|summary| summary.id.key().to_owned());
             nodes.filter(|node| members.contains(node)).collect::<Vec<_>>()

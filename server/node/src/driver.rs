@@ -105,7 +105,7 @@ pub enum Stop {
     StorageFailed,
 }
 
-pub(crate) struct Parts {
+pub(crate) struct Resources {
     pub(crate) network: BoxedNetwork,
     pub(crate) storage: Arc<dyn Storage>,
     pub(crate) wall: WallClock,
@@ -132,7 +132,7 @@ pub(crate) struct SessionConfig {
 
 pub(crate) struct Driver {
     engine: ServerEngine,
-    parts: Parts,
+    resources: Resources,
     origin: tokio::time::Instant,
     inputs: mpsc::Sender<Input>,
     reports: mpsc::Receiver<Input>,
@@ -169,7 +169,7 @@ pub(crate) struct Driver {
 impl Driver {
     pub(crate) fn new(
         mut engine: ServerEngine,
-        parts: Parts,
+        resources: Resources,
         environment: &dyn Environment,
         origin: tokio::time::Instant,
         commands: mpsc::Receiver<Command>,
@@ -177,21 +177,21 @@ impl Driver {
         feed: broadcast::Sender<knot_engine::Summary>,
     ) -> std::io::Result<Self> {
         let (inputs, reports) = mpsc::channel(INPUTS_MAX);
-        let persistent = PersistentState::restore(&*parts.storage, &mut engine);
-        let startup = Startup { engine: &engine, parts: &parts, inputs: &inputs };
-        let (committer, commits) = Committer::new(parts.storage.clone(), inputs.clone(), environment.defect());
+        let persistent = PersistentState::restore(&*resources.storage, &mut engine);
+        let startup = Startup { engine: &engine, resources: &resources, inputs: &inputs };
+        let (committer, commits) = Committer::new(resources.storage.clone(), inputs.clone(), environment.defect());
         Ok(Self {
             committer,
             workers: environment.start_workers(commits, &startup)?,
             observers: environment.start_observers(&startup),
             tap: environment.frame_tap(),
-            resolver: Resolver::new(parts.network.clone(), inputs.clone()),
-            streams: PeerStreams::new(parts.links.clone()),
+            resolver: Resolver::new(resources.network.clone(), inputs.clone()),
+            streams: PeerStreams::new(resources.links.clone()),
             opener: StreamOpener::new(&startup, persistent.answered.clone()),
             persistent,
-            damage: DamageWatch::new(parts.storage.clone()),
+            damage: DamageWatch::new(resources.storage.clone()),
             engine,
-            parts,
+            resources,
             origin,
             inputs,
             reports,
@@ -245,7 +245,7 @@ impl Driver {
 
     pub(crate) async fn run(mut self, mut shutdown: watch::Receiver<bool>) -> Stop {
         loop {
-            self.engine.set_wall((self.parts.wall)(), self.now());
+            self.engine.set_wall((self.resources.wall)(), self.now());
             self.perform();
             if let Some(stop) = self.stop {
                 self.persist_state();
@@ -296,7 +296,7 @@ impl Driver {
     fn on_timeout(&mut self) {
         let now = self.now();
         self.engine.handle_timeout(now);
-        self.stop = self.leaving.handle_timeout(&mut self.engine, &self.parts, now).or(self.stop);
+        self.stop = self.leaving.handle_timeout(&mut self.engine, &self.resources, now).or(self.stop);
         if self.persistent.is_due(&self.engine, now) {
             self.persist_state();
         }
@@ -306,7 +306,7 @@ impl Driver {
             self.engine.scrub(now);
             self.report_damage(now);
             // An idle server has no commit that would report it.
-            if self.parts.storage.has_failed() {
+            if self.resources.storage.has_failed() {
                 self.stop = Some(Stop::StorageFailed);
             }
         }
@@ -421,7 +421,7 @@ impl Driver {
     fn on_check_call(&mut self, call: Call, now: Instant) {
         match call {
             Call::View(sender) => {
-                let problems = self.parts.links.problems((self.parts.wall)());
+                let problems = self.resources.links.problems((self.resources.wall)());
                 let _ = sender.send(self.observers.view(&self.engine, &problems, now));
             }
             Call::SendFrame(peer, frame) => {
@@ -451,7 +451,7 @@ impl Driver {
         if let Some(stream) = stream.filter(|stream| stream.key.is_none() && !is_circuit)
             && error.needs_operator(role)
         {
-            self.parts.links.report(&stream.address, error.to_string(), (self.parts.wall)());
+            self.resources.links.report(&stream.address, error.to_string(), (self.resources.wall)());
         }
         self.engine.handle_session(session, SessionEvent::Closed(error.closed()), now);
     }
@@ -460,12 +460,12 @@ impl Driver {
         let now = self.now();
         match command {
             Command::Edit(request, answer) => {
-                let id = self.engine.edit(request, (self.parts.wall)(), now);
+                let id = self.engine.edit(request, (self.resources.wall)(), now);
                 self.edits.insert(id, answer);
                 self.pacing.handle_edit(now);
             }
             Command::EditBy(editor, request, answer) => {
-                let id = self.engine.edit_by(request, Some(editor), (self.parts.wall)(), now);
+                let id = self.engine.edit_by(request, Some(editor), (self.resources.wall)(), now);
                 self.edits.insert(id, answer);
                 self.pacing.handle_edit(now);
             }
@@ -490,7 +490,7 @@ impl Driver {
                 self.transfers.insert(self.engine.transfer(document, transfer, now), answer);
             }
             Command::Storage(job) => {
-                let storage = self.parts.storage.clone();
+                let storage = self.resources.storage.clone();
                 self.workers.run_storage_job(Box::new(move || job(&*storage)));
             }
             Command::SetKeys(keys) => self.set_keys(keys),
@@ -500,7 +500,7 @@ impl Driver {
 
     fn on_keyed_edit(&mut self, KeyedEdit { request, editor, key, answer }: KeyedEdit) {
         let now = self.now();
-        let id = self.engine.edit_once(request, editor, key, (self.parts.wall)(), now);
+        let id = self.engine.edit_once(request, editor, key, (self.resources.wall)(), now);
         self.edits.insert(id, answer);
         self.pacing.handle_edit(now);
     }
@@ -619,26 +619,26 @@ impl Driver {
 
     fn leave(&mut self, retire: bool) {
         let now = self.now();
-        self.leaving.begin(retire, &mut self.engine, &self.parts, now);
+        self.leaving.begin(retire, &mut self.engine, &self.resources, now);
     }
 
     fn set_keys(&mut self, keys: KeyRing) {
         self.streams.close_outdated(&keys);
         self.engine.set_keys(keys.clone());
-        if let Some(session) = &self.parts.session {
+        if let Some(session) = &self.resources.session {
             session.keys.send_replace(keys);
         }
     }
 
     /// The key may have been removed during the handshake.
     fn on_agreed(&mut self, session: SessionId, key: KeyId) {
-        let held = self.parts.session.as_ref().is_some_and(|config| config.keys.borrow().by_id(key).is_some());
+        let held = self.resources.session.as_ref().is_some_and(|config| config.keys.borrow().by_id(key).is_some());
         if !held {
             self.streams.remove(session);
         } else if let Some(stream) = self.streams.get_mut(session) {
             stream.key = Some(key);
-            self.parts.links.agreed(session, key);
-            self.parts.links.resolve(&stream.address, (self.parts.wall)());
+            self.resources.links.agreed(session, key);
+            self.resources.links.resolve(&stream.address, (self.resources.wall)());
         }
     }
 
@@ -647,7 +647,7 @@ impl Driver {
             let error = format!(
                 "server {node} has the cluster key, but its data is another cluster's; correct `peers` or the cluster name, or to move one server to the other cluster, back it up and then empty its data_dir"
             );
-            self.parts.links.report(address, error, (self.parts.wall)());
+            self.resources.links.report(address, error, (self.resources.wall)());
         }
         self.log.report(Cause::OtherData, &node.to_string(), |suppressed| {
             tracing::warn!(%node, %theirs, %ours, suppressed, "a server holds the key but its data is another cluster's; to let it join, back it up and then empty its data_dir");
@@ -672,7 +672,7 @@ impl Driver {
                 let to = format!("{:?}", change.to).to_lowercase();
                 let (name, zone, node) = (change.name.clone(), change.zone.clone(), change.node);
                 let name_of = |node| self.engine.member(&node).map(|member| member.record.name.clone());
-                let why = self.parts.transitions.note(change, (self.parts.wall)(), name_of);
+                let why = self.resources.transitions.note(change, (self.resources.wall)(), name_of);
                 tracing::info!(name, zone, %node, from, to, why, "member");
             }
             Event::AddressMoved { node, addresses } => {
@@ -695,7 +695,7 @@ impl Driver {
                 let known = self.engine.member(&by).and_then(|member| member.record.addresses.first().cloned());
                 let address = address.or(known).map_or_else(|| by.to_string(), |address| address.to_string());
                 let error = "it refuses this server, which was evicted from the cluster; `knot cluster readmit` there undoes that";
-                self.parts.links.report(&address, error.to_owned(), (self.parts.wall)());
+                self.resources.links.report(&address, error.to_owned(), (self.resources.wall)());
                 self.log.report(Cause::EvictedHere, &address, |suppressed| tracing::error!(%by, suppressed, "{error}"));
             }
             Event::EvictedCame { node } => self.log.report(Cause::EvictedThere, &node.to_string(), |suppressed| {
@@ -707,7 +707,7 @@ impl Driver {
                     "another live server runs on a copy of this data: this server now rejects writes; remove node.key from one of the copies"
                 );
             }
-            Event::LeaveDone => self.stop = self.leaving.finish(&self.parts).or(self.stop),
+            Event::LeaveDone => self.stop = self.leaving.finish(&self.resources).or(self.stop),
             Event::RepairStarted { peer, scope } => tracing::debug!(%peer, %scope, "repair"),
             Event::StorageFailed => self.stop = Some(Stop::StorageFailed),
         }

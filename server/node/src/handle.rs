@@ -252,7 +252,7 @@ impl Handle {
         self.commands.send(Command::SetKeys(keys)).await.map_err(|_| Stopped)
     }
 
-    /// Leaves the cluster and stops the server. `retire` also removes it from the durable set.
+    /// Leaves the cluster and stops the server. `retire` also removes it from the expected members.
     pub async fn leave(&self, retire: bool) -> Result<(), Stopped> {
         self.commands.send(Command::Leave(retire)).await.map_err(|_| Stopped)
     }

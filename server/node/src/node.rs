@@ -8,7 +8,7 @@ use knot_engine::{Address, Corrupt, Engine, Instant, Recovered, Retention, Seed,
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinHandle, JoinSet};
 
-use crate::driver::{Driver, Environment, Parts, RealMachine, SessionConfig, Stop, Supervisor};
+use crate::driver::{Driver, Environment, RealMachine, Resources, SessionConfig, Stop, Supervisor};
 use crate::handle::{Handle, WallClock};
 use crate::hooks::Hooks;
 use crate::net::{BoxedDatagrams, BoxedListener, BoxedNetwork};
@@ -186,7 +186,7 @@ impl Node {
             engine.join(options.peers.clone(), Instant::ZERO);
         }
         let supervisor = Supervisor::default();
-        let parts = Parts {
+        let resources = Resources {
             network: options.network,
             storage,
             wall: options.wall,
@@ -199,7 +199,7 @@ impl Node {
             supervisor: supervisor.clone(),
             netcheck: handle.netcheck().clone(),
         };
-        let driver = Driver::new(engine, parts, environment, origin, commands, keyed_edits, feed);
+        let driver = Driver::new(engine, resources, environment, origin, commands, keyed_edits, feed);
         let mut driver = Box::new(driver.map_err(OpenError::Thread)?);
         let (arrivals, arrived) = mpsc::channel(ARRIVALS_MAX);
         driver.listen(options.sockets, arrived, tasks);

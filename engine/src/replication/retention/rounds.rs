@@ -1,6 +1,6 @@
 //! Stability rounds: which of a node's changes every member holds, so that no concurrent change can arrive any more.
 //!
-//! A node enters round `r + 1` once it holds everything that each durable member held on entering round `r`. It learns that
+//! A node enters round `r + 1` once it holds everything that each expected member held on entering round `r`. It learns that
 //! from its neighbours' reports: a node that holds all of a neighbour's data also holds all that the neighbour has collected.
 //!
 //! Let `p` be a node's index position on entering round `r`.
@@ -35,7 +35,7 @@ pub(crate) struct Rounds {
     /// Index positions on entering the latest rounds, the latest first.
     positions: VecDeque<u64>,
     stable: u64,
-    /// The other durable members.
+    /// The other expected members.
     members: BTreeSet<NodeId>,
     /// Intervals of positions that were not stable when a member was retired: that member may lack them.
     unconfirmed: VecDeque<(u64, u64)>,

@@ -319,7 +319,7 @@ impl NodeRecord {
     }
 }
 
-/// Record, status and durability.
+/// Record, status, and whether the member is expected.
 pub(crate) type KnownMember = (Arc<Record>, Status, bool);
 
 pub(crate) fn members_write(members: &[KnownMember]) -> Write {

@@ -197,7 +197,7 @@ impl fmt::Debug for BackupReader<'_> {
 impl Manifest {
     fn of(engine: &ServerEngine, created_ms: i64, is_partial: bool) -> Self {
         let me = &engine.me().record;
-        let zones = engine.members().filter(|member| member.durable).map(|member| member.record.zone.clone());
+        let zones = engine.members().filter(|member| member.is_expected()).map(|member| member.record.zone.clone());
         // The member list forgets a server that has been down for long.
         let zones = zones.chain(engine.departures().missing().map(|missing| missing.record.zone.clone()));
         Self {

@@ -24,7 +24,7 @@ pub use self::connection::Dial;
 use self::connection::{Connection, Ended};
 use self::reason::Reason;
 pub use self::receipt::Receipt;
-use self::session::{LoginRequest, Session};
+use self::session::{LoginRequest, UplinkSession};
 use self::store::Store;
 use super::link::{HEARTBEAT, timed_out};
 use super::roster::{LeafSpace, Report};
@@ -427,7 +427,7 @@ impl Uplink {
             })
             .await?;
         self.store.observed().warnings.retain(|warning| *warning == Warning::Unreadable);
-        let (began, mut session) = (Instant::now(), Session::new(&self.store, connection, selection).await?);
+        let (began, mut session) = (Instant::now(), UplinkSession::new(&self.store, connection, selection).await?);
         let Err(ended) = tokio::select! {
             biased;
             ended = Box::pin(session.run(server, self.report.subscribe(), logins)) => ended,

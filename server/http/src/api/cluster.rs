@@ -293,12 +293,12 @@ pub(crate) fn find(engine: &ServerEngine, selector: &MemberSelector) -> Result<(
 fn find_gone(engine: &ServerEngine, selector: &MemberSelector) -> Result<(NodeId, String), MemberError> {
     let found = best_match(engine, selector, |member| match member.status {
         Status::Failed => 0,
-        Status::Left if member.durable => 1,
+        Status::Left if member.is_expected() => 1,
         Status::Alive | Status::Suspect => 2,
         Status::Left => 3,
     });
     let is_gone = |(node, _): &(NodeId, String)| {
-        engine.member(node).is_some_and(|member| member.status > Status::Suspect && member.durable)
+        engine.member(node).is_some_and(|member| member.status > Status::Suspect && member.is_expected())
     };
     if found.as_ref().is_ok_and(is_gone) || matches!(found, Err(MemberError::Ambiguous(_))) {
         return found;
@@ -352,7 +352,7 @@ fn row(member: &Member, me: NodeId, link: Option<Link>, now: Instant, wall: Wall
         url: Some(record.url.clone()),
         status: status_name(member.status).into(),
         since: Some(timestamp::rfc3339(before(wall, now.since(member.since)))),
-        retired: (member.status == Status::Left).then_some(!member.durable),
+        retired: (member.status == Status::Left).then_some(!member.is_expected()),
         incarnation: Some(record.incarnation.to_string()),
         version: Some(record.version.clone()),
         rtt_ms: member.rtt.map(|rtt| rtt.as_secs_f64() * 1_000.0),

@@ -27,8 +27,8 @@ async fn sync(State(api): State<Shared>) -> Result<Json<SyncStatus>, ApiError> {
 }
 
 fn expected(engine: &ServerEngine) -> impl Iterator<Item = Member> {
-    let is_expected = |member: &Member| member.durable || member.status <= Status::Suspect;
-    engine.members().filter(is_expected).filter(|member| !engine.evicted().contains(&member.record.node))
+    let is_listed = |member: &Member| member.is_expected() || member.status <= Status::Suspect;
+    engine.members().filter(is_listed).filter(|member| !engine.evicted().contains(&member.record.node))
 }
 
 fn peers(engine: &ServerEngine, now: Instant) -> Vec<PeerSync> {

@@ -111,7 +111,7 @@ impl Row {
             name: record.name.clone(),
             zone: record.zone.clone(),
             state,
-            left_as: (state == "left").then_some(if member.durable { "stopped" } else { "retired" }),
+            left_as: (state == "left").then_some(if member.is_expected() { "stopped" } else { "retired" }),
             since: Some(now.since(member.since)),
             address: record.addresses.first().map(ToString::to_string).unwrap_or_default(),
             observed: engine.stream_to(record.node).and_then(|session| links.address(session)).unwrap_or_default(),

@@ -13,7 +13,7 @@ use std::io;
 use knot_engine::{Faults, Instant, LoadId, Query, SessionId, StorageEvent};
 use tokio::sync::mpsc;
 
-use super::Parts;
+use super::Resources;
 use super::committer::CommitLoop;
 use super::input::Input;
 use super::observers::Observers;
@@ -48,7 +48,7 @@ pub(crate) trait Environment {
 /// A driver under construction.
 pub(crate) struct Startup<'a> {
     pub(super) engine: &'a ServerEngine,
-    pub(super) parts: &'a Parts,
+    pub(super) resources: &'a Resources,
     pub(super) inputs: &'a mpsc::Sender<Input>,
 }
 

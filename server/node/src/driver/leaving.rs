@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use knot_engine::Instant;
 
-use super::{Parts, Stop};
+use super::{Resources, Stop};
 use crate::handle::ServerEngine;
 use crate::transitions::Retirement;
 
@@ -35,7 +35,7 @@ impl Leaving {
         self.goodbye.map(|(_, at)| at).into_iter().chain(self.draining.map(|drain| drain.next)).min()
     }
 
-    pub(super) fn begin(&mut self, retire: bool, engine: &mut ServerEngine, parts: &Parts, now: Instant) {
+    pub(super) fn begin(&mut self, retire: bool, engine: &mut ServerEngine, resources: &Resources, now: Instant) {
         if self.has_begun() {
             return;
         }
@@ -51,7 +51,7 @@ impl Leaving {
         // the mark must be durable before a peer hears the goodbye.
         if retire
             && !engine.is_last_member()
-            && let Err(error) = parts.storage.mark_retired()
+            && let Err(error) = resources.storage.mark_retired()
         {
             tracing::warn!(%error, "cannot record the retirement: this server joins again if it is restarted");
         }
@@ -68,26 +68,31 @@ impl Leaving {
     }
 
     /// Returns why to stop, if the goodbye has timed out.
-    pub(super) fn handle_timeout(&mut self, engine: &mut ServerEngine, parts: &Parts, now: Instant) -> Option<Stop> {
+    pub(super) fn handle_timeout(
+        &mut self,
+        engine: &mut ServerEngine,
+        resources: &Resources,
+        now: Instant,
+    ) -> Option<Stop> {
         if let Some(drain) = self.draining.filter(|drain| drain.next <= now) {
             if drain.until <= now {
                 self.draining = None;
                 engine.cancel_handover(now);
-                parts.transitions.set_retirement(Retirement::Refused);
+                resources.transitions.set_retirement(Retirement::Refused);
                 tracing::error!(
                     "stays in the cluster: no server that stays has all of this server's data; reconnect it, resolve its unplaced edits, and retire one server at a time"
                 );
             } else {
-                self.begin(true, engine, parts, now);
+                self.begin(true, engine, resources, now);
             }
         }
-        self.goodbye.filter(|(_, until)| *until <= now).and_then(|_| self.finish(parts))
+        self.goodbye.filter(|(_, until)| *until <= now).and_then(|_| self.finish(resources))
     }
 
     /// Returns why to stop, unless no goodbye has begun.
-    pub(super) fn finish(&self, parts: &Parts) -> Option<Stop> {
+    pub(super) fn finish(&self, resources: &Resources) -> Option<Stop> {
         let (retired, _) = self.goodbye?;
-        parts.transitions.set_retirement(if retired { Retirement::Done } else { Retirement::Stopped });
+        resources.transitions.set_retirement(if retired { Retirement::Done } else { Retirement::Stopped });
         Some(if retired { Stop::Retired } else { Stop::Asked })
     }
 }

@@ -7,7 +7,7 @@ use std::thread::JoinHandle;
 use knot_engine::{LoadId, Query, StorageEvent};
 use tokio::sync::mpsc;
 
-use super::Parts;
+use super::Resources;
 use super::input::Input;
 use crate::storage::Storage;
 
@@ -22,12 +22,12 @@ pub(super) struct Loader {
 }
 
 impl Loader {
-    pub(super) fn start(parts: &Parts, inputs: &mpsc::Sender<Input>) -> std::io::Result<Self> {
+    pub(super) fn start(resources: &Resources, inputs: &mpsc::Sender<Input>) -> std::io::Result<Self> {
         let (loads, waiting) = sync_channel::<Box<(LoadId, Query)>>(QUEUE_MAX);
         let waiting = Arc::new(Mutex::new(waiting));
         let spawn = |_| {
-            let (storage, inputs, waiting) = (parts.storage.clone(), inputs.clone(), waiting.clone());
-            let supervisor = parts.supervisor.clone();
+            let (storage, inputs, waiting) = (resources.storage.clone(), inputs.clone(), waiting.clone());
+            let supervisor = resources.supervisor.clone();
             std::thread::Builder::new().name("loader".to_owned()).spawn(move || {
                 let next = || waiting.lock().unwrap_or_else(PoisonError::into_inner).recv().map(|load| *load);
                 supervisor.run("loader", || {

@@ -37,21 +37,26 @@ impl Observers {
     /// Starts every observer that applies. Most need a cluster.
     pub(super) fn all(startup: &Startup<'_>) -> Self {
         let mut observers = Self { samples: Some(Ticker::new(SHARE_INTERVAL)), ..Self::none(startup) };
-        if let Some(config) = &startup.parts.session {
+        if let Some(config) = &startup.resources.session {
             observers.reserve = Reserve::take();
             observers.checker = Some(start_checker(config, startup));
-            observers.seeds.discover(&startup.parts.peers, startup.parts.dialer.clone(), startup.engine);
+            observers.seeds.discover(&startup.resources.peers, startup.resources.dialer.clone(), startup.engine);
         }
         observers
     }
 
     /// Starts none. The engine dials the peers as they are configured.
-    pub(super) fn none(Startup { parts, inputs, .. }: &Startup<'_>) -> Self {
+    pub(super) fn none(Startup { resources, inputs, .. }: &Startup<'_>) -> Self {
         Self {
             reserve: Reserve::default(),
             checker: None,
-            seeds: Seeds::new(parts.network.clone(), (*inputs).clone(), parts.links.clone(), parts.wall.clone()),
-            stalls: Stalls::new(parts.links.clone(), parts.wall.clone()),
+            seeds: Seeds::new(
+                resources.network.clone(),
+                (*inputs).clone(),
+                resources.links.clone(),
+                resources.wall.clone(),
+            ),
+            stalls: Stalls::new(resources.links.clone(), resources.wall.clone()),
             samples: None,
         }
     }
@@ -112,18 +117,18 @@ impl Observers {
     }
 }
 
-fn start_checker(config: &SessionConfig, Startup { engine, parts, inputs }: &Startup<'_>) -> Arc<Checker> {
+fn start_checker(config: &SessionConfig, Startup { engine, resources, inputs }: &Startup<'_>) -> Arc<Checker> {
     let local = Local {
         node: config.node_key.node_id(),
         name: engine.me().record.name.clone(),
         cluster: config.cluster.clone(),
         keys: config.keys.subscribe(),
         standing: watch::Sender::new(Standing::of(engine)),
-        dialer: parts.dialer.clone(),
+        dialer: resources.dialer.clone(),
         network: ClusterNetwork::new(),
     };
     let inputs = (*inputs).clone();
     let checker = Checker::new(local, move |call| drop(inputs.try_send(Input::Check(call))));
-    parts.netcheck.set_checker(checker.clone());
+    resources.netcheck.set_checker(checker.clone());
     checker
 }

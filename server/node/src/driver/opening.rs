@@ -39,14 +39,14 @@ pub(super) struct StreamOpener {
 
 impl StreamOpener {
     /// `None` without a cluster.
-    pub(super) fn new(Startup { engine, parts, inputs }: &Startup<'_>, answered: Answered) -> Option<Self> {
+    pub(super) fn new(Startup { engine, resources, inputs }: &Startup<'_>, answered: Answered) -> Option<Self> {
         Some(Self {
-            config: parts.session.clone()?,
-            network: parts.network.clone(),
-            dialer: parts.dialer.clone(),
+            config: resources.session.clone()?,
+            network: resources.network.clone(),
+            dialer: resources.dialer.clone(),
             inputs: (*inputs).clone(),
             answered,
-            random: Random::new(&parts.seed, "sessions"),
+            random: Random::new(&resources.seed, "sessions"),
             identity: watch::Sender::new(engine.identity()),
             circuits: HashMap::new(),
         })

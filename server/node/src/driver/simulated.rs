@@ -23,7 +23,7 @@ impl Environment for Hooks {
     fn start_workers(&self, commits: CommitLoop, startup: &Startup<'_>) -> io::Result<Box<dyn Workers>> {
         let commit_takes = self.commit_takes.clone();
         let committer = tokio::spawn(commits.run(move || tokio::time::sleep(commit_takes())));
-        Ok(Box::new(SameThread { committer, storage: startup.parts.storage.clone() }))
+        Ok(Box::new(SameThread { committer, storage: startup.resources.storage.clone() }))
     }
 
     fn start_observers(&self, startup: &Startup<'_>) -> Observers {

@@ -23,12 +23,12 @@ pub(super) struct Threads {
 
 impl Threads {
     pub(super) fn start(commits: CommitLoop, startup: &Startup<'_>) -> io::Result<Self> {
-        let supervisor = startup.parts.supervisor.clone();
+        let supervisor = startup.resources.supervisor.clone();
         let committer = thread::Builder::new().name("committer".to_owned()).spawn({
             let supervisor = supervisor.clone();
             move || supervisor.run("committer", || block_on(commits.run(|| std::future::ready(()))))
         })?;
-        Ok(Self { committer, loader: Loader::start(startup.parts, startup.inputs)?, supervisor })
+        Ok(Self { committer, loader: Loader::start(startup.resources, startup.inputs)?, supervisor })
     }
 }
 

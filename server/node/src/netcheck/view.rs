@@ -75,7 +75,7 @@ impl View {
         let mut members = BTreeMap::new();
         for member in engine.members() {
             known.extend(member.record.addresses.iter().cloned());
-            if member.record.node != me.record.node && (member.durable || member.status != Status::Left) {
+            if member.record.node != me.record.node && (member.is_expected() || member.status != Status::Left) {
                 members.insert(member.record.node, Server::of(engine, &member, now));
             }
         }

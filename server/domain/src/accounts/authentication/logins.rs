@@ -83,7 +83,7 @@ impl Logins {
             Some(user) => self.failures_elsewhere(&user.id, now).await?,
             None => 0,
         };
-        let servers = self.store.handle().members().await?.iter().filter(|member| member.durable).count();
+        let servers = self.store.handle().members().await?.iter().filter(|member| member.is_expected()).count();
         let failures = self.tries.begin(&account, elsewhere, servers, now)?;
         let known = user.as_ref().map(|user| user.id.clone());
         let Checked { verdict, mark, etag } = self.credentials.check(known.as_deref(), password).await?;

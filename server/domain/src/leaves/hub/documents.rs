@@ -263,6 +263,6 @@ fn find(engine: &ServerEngine, by: &Requester, Pull { id, holding, .. }: &Pull) 
 }
 
 pub(super) fn is_complete(engine: &ServerEngine) -> bool {
-    let are_all_alive = engine.members().all(|member| !member.durable || member.status == Status::Alive);
+    let are_all_alive = engine.members().all(|member| !member.is_expected() || member.status == Status::Alive);
     engine.lacks_nothing() && are_all_alive && !engine.is_joining()
 }

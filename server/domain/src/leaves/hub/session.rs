@@ -55,7 +55,7 @@ pub(super) struct Services {
     allows_leaves: bool,
 }
 
-struct Session<'a> {
+struct HubSession<'a> {
     hub: &'a Services,
     by: Requester,
     from: IpAddr,
@@ -125,7 +125,7 @@ impl Services {
         decode_extended(&bytes)
     }
 
-    async fn accept(&self, hello: Hello, greeting: Option<&Greeting>, from: IpAddr) -> Result<Session<'_>, Problem> {
+    async fn accept(&self, hello: Hello, greeting: Option<&Greeting>, from: IpAddr) -> Result<HubSession<'_>, Problem> {
         if !self.allows_leaves {
             return Err(Problem::Disabled);
         }
@@ -166,7 +166,7 @@ impl Services {
         let session = format!("{}.{}", me.boot, self.accounts.store().fresh_id());
         let listing = Listing::new(&self.accounts, leaf, session, greeting.map(|greeting| greeting.run.as_str()));
         let by = Requester { caller: access.caller, node, selection: Arc::new(hello.collections) };
-        let session = Session { hub: self, by, from, listing, budget, grant, welcome };
+        let session = HubSession { hub: self, by, from, listing, budget, grant, welcome };
         if is_member {
             session.audit_refusal("claimed the identity of a member").await;
             return Err(Problem::Protocol("the leaf has the node key of a member".to_owned()));
@@ -239,7 +239,7 @@ impl Services {
     }
 }
 
-impl Session<'_> {
+impl HubSession<'_> {
     async fn follow_rights(&self) -> Result<Infallible, Problem> {
         let (accounts, leaf, cluster) = (&self.hub.accounts, &self.listing.leaf, self.grant.borrow().cluster);
         let mut right = accounts.handle().rights().of(Some(&leaf.user_id));
@@ -380,7 +380,7 @@ impl Session<'_> {
             self.on_report(progress.report.clone()).await;
         }
         let urls = |engine: &ServerEngine, _| {
-            let members = engine.members().filter(|member| member.durable);
+            let members = engine.members().filter(|member| member.is_expected());
             members.map(|member| member.record.url.clone()).take(SERVERS_MAX).collect()
         };
         let servers: Vec<String> = self.hub.accounts.handle().query(urls).await?;

@@ -45,7 +45,7 @@ pub(super) struct LoginRequest {
     pub(super) answer: oneshot::Sender<Result<Login, LoginError>>,
 }
 
-pub(super) struct Session<'a> {
+pub(super) struct UplinkSession<'a> {
     store: &'a Store,
     connection: Connection,
     /// As sent in the hello.
@@ -65,7 +65,7 @@ pub(super) struct Session<'a> {
     pub(super) leaves: u32,
 }
 
-impl<'a> Session<'a> {
+impl<'a> UplinkSession<'a> {
     pub(super) async fn new(
         store: &'a Store,
         connection: Connection,

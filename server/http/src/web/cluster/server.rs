@@ -27,7 +27,7 @@ struct Details {
     incarnation: String,
     path: String,
     last_seen: Option<std::time::Duration>,
-    is_durable: bool,
+    is_expected: bool,
 }
 
 impl Details {
@@ -40,7 +40,7 @@ impl Details {
             incarnation: String::new(),
             path: String::new(),
             last_seen: None,
-            is_durable: false,
+            is_expected: false,
         }
     }
 }
@@ -83,7 +83,7 @@ impl ServerPage {
                 incarnation: member.record.incarnation.to_string(),
                 path: path_to(engine, &member, &links),
                 last_seen: member.last_seen.map(|seen| now.since(seen)),
-                is_durable: member.durable,
+                is_expected: member.is_expected(),
             };
             Ok((details, documents))
         });

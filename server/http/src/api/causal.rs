@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use axum::response::Response;
+use knot_engine::Wall;
 use knot_node::handle::{CausalContext, CausalError, IssuedToken};
 use tokio::time::timeout;
 
@@ -13,6 +14,8 @@ use super::error::{ApiError, RequestError};
 use super::state::Api;
 
 pub(crate) const HEADER: HeaderName = HeaderName::from_static("knot-causal");
+/// Names this run of the server. A client that sees another value knows that the server may have lost writes.
+const RUN_HEADER: HeaderName = HeaderName::from_static("knot-run");
 /// Per request. A client with parallel requests has several tokens.
 const TOKENS_MAX: usize = 8;
 /// The account indexes are normally a few milliseconds behind, but load for longer after a start.
@@ -35,6 +38,16 @@ pub(crate) async fn await_tokens(api: &Api, context: &CausalContext, tokens: Vec
         timeout(INDEX_WAIT_MAX, api.accounts.caught_up()).await.map_err(|_| CausalError::Behind)??;
     }
     Ok(())
+}
+
+/// An opaque value for [`RUN_HEADER`]. It differs between servers and between starts, and reveals neither.
+pub(super) fn run_id(secret: &blake3::Hash, server: &str, started: Wall) -> HeaderValue {
+    let id = blake3::keyed_hash(secret.as_bytes(), format!("run {} {server}", started.0).as_bytes());
+    HeaderValue::from_str(&id.to_hex()[..16]).expect("hex digits are valid in a header")
+}
+
+pub(super) fn add_run_id(api: &Api, response: &mut Response) {
+    response.headers_mut().insert(RUN_HEADER, api.run_id.clone());
 }
 
 /// Sets the header, unless the server has stopped.

@@ -39,6 +39,7 @@ pub(super) async fn admit(
     next: Next,
 ) -> Response {
     let (context, is_write) = (CausalContext::default(), !is_safe(request.method()));
+    let has_tokens = request.headers().contains_key(causal::HEADER);
     let admitted = async {
         causal::await_header(&api, &context, request.headers()).await?;
         if operation.needs == Needs::Nothing {
@@ -64,6 +65,9 @@ pub(super) async fn admit(
     };
     if is_write {
         causal::add_token(&api, &context, &mut response).await;
+    }
+    if is_write || has_tokens {
+        causal::add_run_id(&api, &mut response);
     }
     response.extensions_mut().insert(RouteLabel(operation.path));
     // Disable heuristic caching.

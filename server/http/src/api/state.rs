@@ -3,6 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use axum::http::HeaderValue;
 use ipnet::IpNet;
 use knot_domain::accounts::Accounts;
 use knot_domain::documents::DocumentWriter;
@@ -69,6 +70,7 @@ pub(crate) struct Api {
     state: ApiState,
     /// Hash of the admin token.
     pub(super) token: blake3::Hash,
+    pub(super) run_id: HeaderValue,
     pub(crate) documents: DocumentWriter,
     pub(crate) openapi: Value,
     pub(crate) leaf_role: LeafRole,
@@ -81,7 +83,8 @@ impl Api {
         let bulk_answers = Arc::new(Semaphore::new(BULK_ANSWER_BYTES_MAX));
         let large_uploads = Arc::new(Semaphore::new(LARGE_UPLOADS_MAX));
         let (token, documents) = (blake3::hash(state.token.as_bytes()), state.accounts.documents().clone());
-        Self { token, documents, openapi, leaf_role, bulk_answers, large_uploads, state }
+        let run_id = super::causal::run_id(&token, &state.name, (state.wall)());
+        Self { token, run_id, documents, openapi, leaf_role, bulk_answers, large_uploads, state }
     }
 
     pub(crate) async fn trimming(&self) -> Result<Trimming, Stopped> {

@@ -19,6 +19,8 @@ use super::{Handle, ServerEngine, Stopped};
 pub(super) const WAITERS_MAX: usize = 256;
 /// Covers a push, and the repair that replaces a lost push.
 const WAIT_MAX: Duration = Duration::from_secs(5);
+/// Not in the alphabet of tokens.
+const WAIT_ONLY: char = '~';
 /// Waiters poll. Following the change feed would wake each of them for every write of a busy server.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
@@ -118,12 +120,20 @@ impl CausalContext {
 
 impl Handle {
     /// Adds `tokens` to `context`, and waits up to five seconds until this server durably holds what they cover.
+    ///
+    /// A token with the prefix `~` is awaited, but not added. An old token then takes no room from later writes.
     pub async fn await_tokens(&self, context: &CausalContext, tokens: Vec<String>) -> Result<(), CausalError> {
         let began = Instant::now();
         let open = move |engine: &mut ServerEngine, now| {
-            let opened: Result<Vec<_>, _> = tokens.iter().map(|text| engine.open_token(text)).collect();
-            let received = CausalToken::union(opened?);
-            let mut missing = received.clone();
+            let (mut carried, mut awaited) = (Vec::new(), Vec::new());
+            for text in &tokens {
+                match text.strip_prefix(WAIT_ONLY) {
+                    Some(text) => awaited.push(engine.open_token(text)?),
+                    None => carried.push(engine.open_token(text)?),
+                }
+            }
+            let received = CausalToken::union(carried);
+            let mut missing = CausalToken::union(awaited.into_iter().chain([received.clone()]));
             engine.remove_held(&mut missing, now);
             Ok::<_, InvalidToken>((received, missing))
         };

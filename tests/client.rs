@@ -23,6 +23,7 @@ use support::{START_TIMEOUT, Server, Setup, releases, wait_for};
 use tokio::runtime::Runtime;
 use tokio::time::timeout;
 
+use crate::leaves::fixture::copy_folder;
 use crate::operate::shell::Shell;
 
 /// The example that opens the crate's documentation.
@@ -279,6 +280,70 @@ fn a_client_reads_its_own_writes_or_fails() {
 
         reader.import_causal_token(&"foreign".parse::<CausalToken>().unwrap());
         assert_eq!(failure(keys(&reader)).await, ErrorKind::InvalidCausalToken);
+    });
+}
+
+#[test]
+fn a_restored_server_confirms_the_writes_again() {
+    let [mut a, mut gb] = start(["au", "gb"]);
+    let (writer, copy, empty) = (client(&[&a]), tempfile::tempdir().unwrap(), json!({}));
+    let au = writer.collection("c").in_zone("au");
+    run(async {
+        au.put("kept", &empty).await.unwrap();
+        a.stop();
+        copy_folder(&a.data_dir(), &copy.path().join("data"));
+        a.restart();
+        au.put("lost", &empty).await.unwrap();
+        // No later token covers the write that the restore loses.
+        for n in 0..40 {
+            writer.collection("c").put(&n.to_string(), &empty).await.unwrap();
+        }
+        wait_until_equal([&a, &gb], START_TIMEOUT);
+        a.kill();
+        fs::remove_dir_all(a.data_dir()).unwrap();
+        copy_folder(&copy.path().join("data"), &a.data_dir());
+        a.restart();
+        wait_until_equal([&a, &gb], START_TIMEOUT);
+        gb.kill();
+        assert_eq!(failure(au.list::<Value>(&ListQuery::default()).next()).await, ErrorKind::Behind);
+    });
+}
+
+#[test]
+fn rewriting_old_documents_keeps_the_latest_writes_in_the_short_token() {
+    let [mut a, mut b] = start(["au", "au"]);
+    let (writer, empty) = (client(&[&a]), json!({}));
+    let documents = writer.collection("c");
+    run(async {
+        for n in 0..300 {
+            documents.put(&n.to_string(), &empty).await.unwrap();
+        }
+        wait_until_equal([&a, &b], START_TIMEOUT);
+        b.kill();
+        documents.put("missed", &empty).await.unwrap();
+        // These change nothing, so `b` lacks only the write above.
+        for n in 1..10 {
+            documents.put(&(n * 30).to_string(), &empty).await.unwrap();
+        }
+        a.kill();
+        b.spawn();
+        wait_for("b answers", START_TIMEOUT, || b.client().try_request("GET", "/healthz", &[], None).ok());
+        let reader = client(&[&b]).with_causal_token(&writer.short_causal_token());
+        assert_eq!(failure(value(&reader, "missed")).await, ErrorKind::Behind);
+    });
+}
+
+#[test]
+fn a_server_that_rejects_the_token_does_not_keep_the_client() {
+    let mut setups = Setup::cluster(&["au", "au"]);
+    setups[1].token = Some("a-token-that-only-the-second-knows".to_owned());
+    let [mut a, b]: [Server; 2] = cluster::start(setups).try_into().unwrap();
+    let client = client(&[&a, &b]);
+    run(async {
+        a.kill();
+        assert_eq!(failure(value(&client, "k")).await, ErrorKind::Unauthenticated);
+        a.restart();
+        assert_eq!(value(&client, "k").await.unwrap(), None);
     });
 }
 

@@ -52,7 +52,7 @@ impl ClientBuilder {
         urls.into_iter().fold(self, Self::server)
     }
 
-    /// Authenticates with an API token, a session or the admin token.
+    /// Authenticates with an API token, a session or an admin token. An admin token is valid only on its own server.
     pub fn token(self, token: impl Into<String>) -> Self {
         Self { token: Some(token.into()), ..self }
     }

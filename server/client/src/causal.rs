@@ -1,8 +1,8 @@
 //! The causal tokens of a client's writes, and which servers are known to hold them.
 //!
-//! Keeping only the latest token would not be enough. A token has room for about 16 documents, and when a server merges
-//! the tokens of concurrent writes, it may drop any of them. So the [`Ledger`] keeps the token of every write. Before a
-//! server gets a request, it must confirm each token that it has neither issued nor confirmed earlier:
+//! Keeping only the latest token would not be enough. A token has room for about 16 documents, and drops older ones. So
+//! the [`Ledger`] keeps the token of every write. Before a server gets a request, it must confirm each token that it has
+//! neither issued nor confirmed earlier:
 //!
 //! ```text
 //!   write     1  2  3  4  5  6  7 ... 40
@@ -12,8 +12,11 @@
 //!
 //! While the client stays with one server, nothing is left to check. A URL may hide several servers behind a load
 //! balancer, so every request also carries the latest tokens, and that of the last write to its own path.
+//!
+//! A server that restarts may have been restored from an earlier copy. So its responses name its *run*, and a run that
+//! the client has not seen must confirm everything again.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
@@ -22,10 +25,16 @@ use hyper::header::{HeaderName, HeaderValue};
 
 use crate::error::Error;
 
-/// The number of latest writes that a client is sure to read on any server. Each takes up to 1 kB, plus its path.
+/// The number of its latest writes that a client is sure to read on any server. It remembers as many imported ones
+/// besides. Each takes up to 1 kB, plus its path.
 pub const WRITES_REMEMBERED: usize = 1_024;
 
 pub(crate) const HEADER: HeaderName = HeaderName::from_static("knot-causal");
+pub(crate) const RUN_HEADER: HeaderName = HeaderName::from_static("knot-run");
+/// Marks a token that the server awaits, but leaves out of the token that it returns.
+const WAIT_ONLY: char = '~';
+/// Per URL, because a load balancer hides several servers.
+const RUNS_REMEMBERED: usize = 64;
 /// What a server accepts in one request.
 const TOKENS_PER_REQUEST: usize = 8;
 const TOKEN_BYTES_MAX: usize = 1_000;
@@ -48,12 +57,6 @@ impl CausalToken {
     pub fn encode(&self) -> String {
         self.0.join(",")
     }
-
-    pub(crate) fn header(&self) -> Option<HeaderValue> {
-        let mut value = HeaderValue::try_from(self.encode()).ok().filter(|value| !value.is_empty())?;
-        value.set_sensitive(true);
-        Some(value)
-    }
 }
 
 impl FromStr for CausalToken {
@@ -62,8 +65,8 @@ impl FromStr for CausalToken {
     /// Checks only the form. A server rejects a token that its cluster has not issued.
     fn from_str(text: &str) -> Result<Self, Error> {
         let tokens = text.split(',').map(str::trim).filter(|token| !token.is_empty());
-        let tokens: Vec<&str> = tokens.take(WRITES_REMEMBERED + 1).collect();
-        if tokens.len() > WRITES_REMEMBERED || !tokens.iter().all(|token| is_token(token)) {
+        let tokens: Vec<&str> = tokens.take(2 * WRITES_REMEMBERED + 1).collect();
+        if tokens.len() > 2 * WRITES_REMEMBERED || !tokens.iter().all(|token| is_token(token)) {
             return Err(Error::InvalidPart("the causal token"));
         }
         Ok(Self(tokens.into_iter().map(Arc::from).collect()))
@@ -83,32 +86,68 @@ pub(crate) struct Ledger {
     last: u64,
     /// A later write was sent after all up to here had returned, so its token stands in for theirs in a header.
     superseded: u64,
-    /// For each server, the number up to which it holds every write.
-    confirmed: Vec<u64>,
+    servers: Vec<Trust>,
+}
+
+/// What the client knows of one server.
+#[derive(Clone, Default)]
+struct Trust {
+    /// The number up to which it holds every write.
+    confirmed: u64,
+    /// Rises with each new run, which voids what was known before.
+    epoch: u64,
+    runs: VecDeque<HeaderValue>,
+}
+
+/// One server, as long as it is not seen to restart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Holder {
+    server: usize,
+    epoch: u64,
 }
 
 struct Remembered {
     number: u64,
     token: Arc<str>,
-    /// The issuing server and the path. `None` for an imported token.
-    origin: Option<(usize, String)>,
+    /// The issuer and the path. `None` for an imported token.
+    origin: Option<(Holder, String)>,
 }
 
 /// What one request depends on.
 pub(crate) struct Dependency {
     /// The last write that had returned when the request began.
-    pub(crate) up_to: u64,
-    /// The request's own header.
-    pub(crate) carried: CausalToken,
+    up_to: u64,
+    /// The response's token covers these too.
+    carried: Vec<Arc<str>>,
+    /// An earlier write to the request's path. Carrying it on would push later writes out of the response's token.
+    awaited: Option<Arc<str>>,
+}
+
+impl Dependency {
+    pub(crate) const NONE: Self = Self { up_to: 0, carried: Vec::new(), awaited: None };
+
+    pub(crate) fn header(&self) -> Option<HeaderValue> {
+        let awaited = self.awaited.iter().map(|token| format!("{WAIT_ONLY}{token}"));
+        let tokens: Vec<String> = awaited.chain(self.carried.iter().map(ToString::to_string)).collect();
+        let mut value = HeaderValue::try_from(tokens.join(",")).ok().filter(|value| !value.is_empty())?;
+        value.set_sensitive(true);
+        Some(value)
+    }
+
+    fn names(&self, token: &Arc<str>) -> bool {
+        self.carried.contains(token) || self.awaited.as_ref() == Some(token)
+    }
 }
 
 impl Ledger {
     pub(crate) fn new(servers: usize) -> Self {
-        Self { writes: VecDeque::new(), last: 0, superseded: 0, confirmed: vec![0; servers] }
+        Self { writes: VecDeque::new(), last: 0, superseded: 0, servers: vec![Trust::default(); servers] }
     }
 
+    /// The client's own writes come last, because an import keeps the last ones.
     pub(crate) fn export(&self) -> CausalToken {
-        CausalToken(self.writes.iter().map(|write| write.token.clone()).collect())
+        let (imported, own): (Vec<_>, Vec<_>) = self.writes.iter().partition(|write| write.origin.is_none());
+        CausalToken(imported.into_iter().chain(own).map(|write| write.token.clone()).collect())
     }
 
     /// As much as fits one header.
@@ -116,8 +155,19 @@ impl Ledger {
         CausalToken(self.latest(TOKENS_PER_REQUEST).map(|write| write.token.clone()).collect())
     }
 
-    pub(crate) fn import(&mut self, token: &CausalToken) {
-        token.0.iter().for_each(|token| self.push(token.clone(), None));
+    /// Skips what is known already, and never displaces the client's own writes.
+    pub(crate) fn import(&mut self, CausalToken(tokens): &CausalToken) {
+        let tokens = &tokens[tokens.len().saturating_sub(WRITES_REMEMBERED)..];
+        let mut known: BTreeSet<Arc<str>> = self.writes.iter().map(|write| write.token.clone()).collect();
+        tokens.iter().filter(|token| known.insert(Arc::clone(token))).for_each(|token| self.push(token.clone(), None));
+        let wanted: BTreeSet<&Arc<str>> = tokens.iter().collect();
+        let imported = self.writes.iter().filter(|write| write.origin.is_none()).count();
+        let mut excess = imported.saturating_sub(WRITES_REMEMBERED);
+        self.writes.retain(|write| {
+            let is_dropped = excess > 0 && write.origin.is_none() && !wanted.contains(&write.token);
+            excess -= usize::from(is_dropped);
+            !is_dropped
+        });
     }
 
     pub(crate) fn clear(&mut self) {
@@ -126,44 +176,71 @@ impl Ledger {
 
     pub(crate) fn dependency(&self, resource: &str) -> Dependency {
         let is_same = |write: &&Remembered| write.origin.as_ref().is_some_and(|(_, path)| path == resource);
-        let same = self.writes.iter().rev().find(is_same);
-        // A server that merges tokens keeps the last ones, so the oldest goes first.
-        let mut carried: Vec<&Remembered> =
-            same.into_iter().chain(self.latest(TOKENS_PER_REQUEST - usize::from(same.is_some()))).collect();
-        carried.sort_unstable_by_key(|write| write.number);
-        carried.dedup_by(|one, other| one.token == other.token);
-        Dependency { up_to: self.last, carried: CausalToken(carried.iter().map(|write| write.token.clone()).collect()) }
+        let same = self.writes.iter().rev().find(is_same).map(|write| write.token.clone());
+        let latest = self.latest(TOKENS_PER_REQUEST - usize::from(same.is_some()));
+        let mut carried: Vec<Arc<str>> = latest.map(|write| write.token.clone()).collect();
+        carried.dedup();
+        Dependency { up_to: self.last, awaited: same.filter(|token| !carried.contains(token)), carried }
     }
 
-    /// The next tokens that `server` must confirm before it gets the request, or `None` if the request's header suffices.
-    pub(crate) fn next_check(&self, server: usize, request: &Dependency) -> Option<Dependency> {
-        let unconfirmed = self.after(self.confirmed[server]).take_while(|write| write.number <= request.up_to);
-        let foreign = unconfirmed.filter(|write| write.origin.as_ref().is_none_or(|(issuer, _)| *issuer != server));
-        if foreign.clone().all(|write| request.carried.0.contains(&write.token)) {
+    pub(crate) fn holder(&self, server: usize) -> Holder {
+        Holder { server, epoch: self.servers[server].epoch }
+    }
+
+    /// `server` has named this run in a response. If it is not the first and is new, earlier [`Holder`]s become void.
+    pub(crate) fn note_run(&mut self, server: usize, run: &HeaderValue) {
+        let trust = &mut self.servers[server];
+        if trust.runs.contains(run) {
+            return;
+        }
+        if !trust.runs.is_empty() {
+            (trust.confirmed, trust.epoch) = (0, trust.epoch + 1);
+        }
+        if trust.runs.len() == RUNS_REMEMBERED {
+            trust.runs.pop_front();
+        }
+        // A clone would keep the response's whole buffer alive.
+        trust.runs.extend(HeaderValue::from_bytes(run.as_bytes()));
+    }
+
+    /// The next tokens that `holder` must confirm before it gets the request. `None` if the request's header suffices,
+    /// or if `holder` is void.
+    pub(crate) fn next_check(&self, holder: Holder, request: &Dependency) -> Option<Dependency> {
+        let trust = Some(&self.servers[holder.server]).filter(|trust| trust.epoch == holder.epoch)?;
+        let unconfirmed = self.after(trust.confirmed).take_while(|write| write.number <= request.up_to);
+        let foreign = unconfirmed.filter(|write| write.origin.as_ref().is_none_or(|(issuer, _)| *issuer != holder));
+        if foreign.clone().all(|write| request.names(&write.token)) {
             return None;
         }
         let batch = foreign.take(TOKENS_PER_REQUEST);
         let up_to = batch.clone().last()?.number;
-        Some(Dependency { up_to, carried: CausalToken(batch.map(|write| write.token.clone()).collect()) })
+        Some(Dependency { up_to, carried: batch.map(|write| write.token.clone()).collect(), awaited: None })
     }
 
-    /// `server` has served a request that depended on `served`.
-    pub(crate) fn confirm(&mut self, server: usize, served: &Dependency) {
-        self.confirmed[server] = self.confirmed[server].max(served.up_to);
-    }
-
-    /// Remembers the token that `server` returned for a write.
-    pub(crate) fn record(&mut self, server: usize, resource: &str, request: &Dependency, token: &str) {
-        if is_token(token) {
-            self.superseded = self.superseded.max(request.up_to);
-            self.push(token.into(), Some((server, resource.to_owned())));
+    /// `holder` has served a request that depended on `served`.
+    pub(crate) fn confirm(&mut self, holder: Holder, served: &Dependency) {
+        let trust = &mut self.servers[holder.server];
+        if trust.epoch == holder.epoch {
+            trust.confirmed = trust.confirmed.max(served.up_to);
         }
     }
 
-    fn push(&mut self, token: Arc<str>, origin: Option<(usize, String)>) {
-        if self.writes.len() == WRITES_REMEMBERED {
-            self.writes.pop_front();
+    /// Remembers the token that `holder` returned for a write.
+    pub(crate) fn record(&mut self, holder: Holder, resource: &str, request: &Dependency, token: &str) {
+        if !is_token(token) {
+            return;
         }
+        self.superseded = self.superseded.max(request.up_to);
+        self.push(token.into(), Some((holder, resource.to_owned())));
+        let is_own = |write: &Remembered| write.origin.is_some();
+        if self.writes.iter().filter(|write| is_own(write)).count() > WRITES_REMEMBERED
+            && let Some(oldest) = self.writes.iter().position(is_own)
+        {
+            self.writes.remove(oldest);
+        }
+    }
+
+    fn push(&mut self, token: Arc<str>, origin: Option<(Holder, String)>) {
         self.last += 1;
         self.writes.push_back(Remembered { number: self.last, token, origin });
     }
@@ -190,26 +267,52 @@ mod tests {
     fn write(ledger: &mut Ledger, number: usize) {
         let path = format!("/{number}");
         let request = ledger.dependency(&path);
-        ledger.record(0, &path, &request, &format!("t{number}"));
+        ledger.record(ledger.holder(0), &path, &request, &format!("t{number}"));
     }
 
     /// Returns the headers of the checks and of the request.
     fn read(ledger: &mut Ledger, server: usize, path: &str) -> Vec<String> {
-        let (request, mut headers) = (ledger.dependency(path), Vec::new());
-        while let Some(check) = ledger.next_check(server, &request) {
-            ledger.confirm(server, &check);
-            headers.push(check.carried.encode());
+        let (request, holder, mut headers) = (ledger.dependency(path), ledger.holder(server), Vec::new());
+        while let Some(check) = ledger.next_check(holder, &request) {
+            ledger.confirm(holder, &check);
+            headers.extend(check.header());
         }
-        ledger.confirm(server, &request);
-        headers.push(request.carried.encode());
-        headers
+        ledger.confirm(holder, &request);
+        headers.into_iter().chain(request.header()).map(|header| header.to_str().unwrap().to_owned()).collect()
+    }
+
+    #[test]
+    fn a_new_run_confirms_even_its_own_writes() {
+        let (mut ledger, [first, second]) = (Ledger::new(1), ["a", "b"].map(HeaderValue::from_static));
+        ledger.note_run(0, &first);
+        (1..=3).for_each(|number| write(&mut ledger, number));
+        let (earlier, in_flight) = (ledger.holder(0), ledger.dependency("/"));
+        ledger.note_run(0, &second);
+        ledger.confirm(earlier, &in_flight);
+        assert_eq!(read(&mut ledger, 0, "/"), ["t1,t2,t3", "t3"]);
+        // A load balancer returns to a run that is known.
+        ledger.note_run(0, &first);
+        assert_eq!(read(&mut ledger, 0, "/"), ["t3"]);
+    }
+
+    #[test]
+    fn imports_neither_repeat_nor_displace_own_writes() {
+        let mut ledger = Ledger::new(1);
+        write(&mut ledger, 1);
+        let token = |numbers: std::ops::Range<usize>| CausalToken(numbers.map(|n| format!("i{n}").into()).collect());
+        (0..20).for_each(|_| ledger.import(&token(0..64)));
+        assert_eq!(ledger.export().0.len(), 65);
+        ledger.import(&token(100..3_000));
+        ledger.import(&CausalToken([token(1_976..1_977).0, token(5_000..5_001).0].concat()));
+        let expected = [token(1_976..1_977).0, token(1_978..3_000).0, token(5_000..5_001).0, vec!["t1".into()]];
+        assert_eq!(ledger.export().0, expected.concat());
     }
 
     #[test]
     fn another_server_confirms_every_write_once() {
         let mut ledger = Ledger::new(2);
         (1..=11).for_each(|number| write(&mut ledger, number));
-        assert_eq!(read(&mut ledger, 0, "/2"), ["t2,t11"]);
+        assert_eq!(read(&mut ledger, 0, "/2"), ["~t2,t11"]);
         assert_eq!(read(&mut ledger, 1, "/"), ["t1,t2,t3,t4,t5,t6,t7,t8", "t9,t10,t11", "t11"]);
         write(&mut ledger, 12);
         assert_eq!(read(&mut ledger, 1, "/12"), ["t12"]);
@@ -221,7 +324,7 @@ mod tests {
         write(&mut ledger, 1);
         let slow = ledger.dependency("/slow");
         write(&mut ledger, 2);
-        ledger.record(0, "/slow", &slow, "slow");
+        ledger.record(ledger.holder(0), "/slow", &slow, "slow");
         assert_eq!(ledger.export_latest().encode(), "t2,slow");
     }
 
@@ -230,10 +333,10 @@ mod tests {
         let mut ledger = Ledger::new(1);
         let concurrent = ledger.dependency("/");
         for number in 0..2 * WRITES_REMEMBERED {
-            ledger.record(0, &format!("/{number}"), &concurrent, &format!("t{number}"));
+            ledger.record(ledger.holder(0), &format!("/{number}"), &concurrent, &format!("t{number}"));
         }
         assert_eq!(ledger.export().encode().parse::<CausalToken>().unwrap().0.len(), WRITES_REMEMBERED);
-        assert_eq!(ledger.dependency("/1500").carried.0.len(), TOKENS_PER_REQUEST);
-        assert!(format!("{},more", ledger.export().encode()).parse::<CausalToken>().is_err());
+        assert_eq!(read(&mut ledger, 0, "/1500")[0].split(',').count(), TOKENS_PER_REQUEST);
+        assert!(format!("{0},{0},more", ledger.export().encode()).parse::<CausalToken>().is_err());
     }
 }

@@ -18,7 +18,7 @@ use hyper::header::{AUTHORIZATION, HeaderValue};
 use hyper::{Response, StatusCode};
 use knot_api::error::CausalRefusal;
 
-use crate::causal::{self, CausalToken, Dependency, Ledger};
+use crate::causal::{self, Dependency, Holder, Ledger};
 use crate::client::Transport;
 use crate::connection::{NoResponse, StreamedBody};
 use crate::error::{Error, ErrorKind, ErrorResponse};
@@ -28,6 +28,8 @@ use crate::url::ServerUrl;
 
 /// An overloaded server answers `/readyz` after 2 s.
 const READY_TIMEOUT: Duration = Duration::from_secs(3);
+/// How often one call starts over because a new run has answered. Only a large load balancer shows more.
+const ROUNDS_MAX: usize = 8;
 /// Refused edits whose token covers the state that caused the refusal.
 const REFUSED_BY_STATE: [StatusCode; 4] =
     [StatusCode::NOT_FOUND, StatusCode::CONFLICT, StatusCode::GONE, StatusCode::PRECONDITION_FAILED];
@@ -50,18 +52,20 @@ pub(crate) type Observer = Box<dyn Fn(Failover) + Send + Sync>;
 pub(crate) struct Choice {
     allowed: Range<usize>,
     current: AtomicUsize,
+    /// The last server that has served a call. Tokens and new sessions are not valid on every server.
+    proven: AtomicUsize,
     /// The next call first looks for a ready server.
     is_in_doubt: AtomicBool,
 }
 
 impl Choice {
     pub(crate) fn among(allowed: Range<usize>) -> Self {
-        Self { current: allowed.start.into(), is_in_doubt: true.into(), allowed }
+        Self { current: allowed.start.into(), proven: allowed.start.into(), is_in_doubt: true.into(), allowed }
     }
 
     pub(crate) fn fork(&self) -> Self {
         let is_in_doubt = self.is_in_doubt.load(Ordering::Relaxed).into();
-        Self { allowed: self.allowed(), current: self.current().into(), is_in_doubt }
+        Self { allowed: self.allowed(), current: self.current().into(), proven: self.proven().into(), is_in_doubt }
     }
 
     pub(crate) fn allowed(&self) -> Range<usize> {
@@ -77,6 +81,25 @@ impl Choice {
         self.is_in_doubt.store(false, Ordering::Relaxed);
     }
 
+    fn proven(&self) -> usize {
+        self.proven.load(Ordering::Relaxed)
+    }
+
+    /// Stays with a server that has answered a call, unless an earlier server knew the credentials and this one does not.
+    fn on_answer(&self, server: usize, is_authenticated: bool) {
+        if is_authenticated {
+            self.proven.store(server, Ordering::Relaxed);
+        }
+        self.settle(self.proven());
+        if self.proven() != server {
+            self.doubt();
+        }
+    }
+
+    fn after(&self, server: usize) -> usize {
+        self.starting_at(server).nth(1).unwrap_or(server)
+    }
+
     fn doubt(&self) {
         self.is_in_doubt.store(true, Ordering::Relaxed);
     }
@@ -88,7 +111,7 @@ impl Choice {
 }
 
 /// Doubts the server if a call is cancelled. A caller whose own deadline is shorter than the response timeout would
-/// otherwise never leave a server that hangs.
+/// otherwise never leave a server that hangs or is behind.
 struct DoubtOnDrop<'a> {
     choice: &'a Choice,
     /// Where the next call begins its search.
@@ -151,7 +174,7 @@ impl Call<'_> {
         let mut behind = None;
         loop {
             let server = servers.next().expect("the loop returns at the last server");
-            let cancelled = DoubtOnDrop { choice: self.choice, next: server };
+            let cancelled = DoubtOnDrop { choice: self.choice, next: self.choice.after(server) };
             let outcome = match self.attempt(server).await {
                 Ok(response) => finish(response).await.map_err(Setback::Uncertain),
                 Err(setback) => Err(setback),
@@ -159,11 +182,12 @@ impl Call<'_> {
             mem::forget(cancelled);
             let error = match outcome {
                 Ok(value) => {
-                    self.choice.settle(server);
+                    self.choice.on_answer(server, true);
                     return Ok(value);
                 }
                 Err(Setback::Final(error)) => {
-                    self.choice.settle(server);
+                    let status = error.response().map(|response| response.status);
+                    self.choice.on_answer(server, status != Some(StatusCode::UNAUTHORIZED));
                     return Err(error);
                 }
                 Err(Setback::Uncertain(error)) if !self.request.is_read() => {
@@ -195,9 +219,8 @@ impl Call<'_> {
         }
         let limit = READY_TIMEOUT.min(self.transport.settings.response_timeout);
         for server in self.choice.starting_at(current) {
-            let next = self.choice.starting_at(server).nth(1).unwrap_or(server);
-            let cancelled = DoubtOnDrop { choice: self.choice, next };
-            let outcome = self.probe(server, "/readyz", &CausalToken::default(), limit).await;
+            let cancelled = DoubtOnDrop { choice: self.choice, next: self.choice.after(server) };
+            let outcome = self.probe(server, "/readyz", &Dependency::NONE, limit).await;
             mem::forget(cancelled);
             match outcome {
                 Ok(()) => {
@@ -213,30 +236,43 @@ impl Call<'_> {
     async fn attempt(&self, server: usize) -> Result<Response<StreamedBody>, Setback> {
         let (request, limit) = (self.request, self.transport.settings.response_timeout);
         let dependency = self.ledger().dependency(request.resource());
-        // Each round confirms at least one more of the remembered writes.
-        while let Some(check) = self.next_check(server, &dependency) {
-            self.probe(server, "/api/ping", &check.carried, limit).await?;
-            self.ledger().confirm(server, &check);
-        }
-        let limit = limit.saturating_add(request.extra_wait);
-        let mut response = self.exchange(server, request, &dependency.carried, limit).await?;
+        let mut rounds = 0;
+        let (holder, mut response) = loop {
+            let holder = self.ledger().holder(server);
+            // Each round confirms at least one more of the remembered writes.
+            while let Some(check) = self.next_check(holder, &dependency) {
+                self.probe(server, "/api/ping", &check, limit).await?;
+                self.ledger().confirm(holder, &check);
+            }
+            rounds += 1;
+            let has_restarted = || rounds < ROUNDS_MAX && self.ledger().holder(server) != holder;
+            if has_restarted() {
+                continue;
+            }
+            let response =
+                self.exchange(server, request, &dependency, limit.saturating_add(request.extra_wait)).await?;
+            // A run that has confirmed nothing may have answered from an earlier state.
+            if !request.is_read() || !has_restarted() {
+                break (holder, response);
+            }
+        };
         let status = response.status();
         if status.is_success() {
-            self.ledger().confirm(server, &dependency);
+            self.ledger().confirm(holder, &dependency);
         }
         if let Some(token) = response.headers_mut().get_mut(causal::HEADER) {
             token.set_sensitive(true);
             if status.is_success() || REFUSED_BY_STATE.contains(&status) {
-                self.ledger().record(server, request.resource(), &dependency, token.to_str().unwrap_or_default());
+                self.ledger().record(holder, request.resource(), &dependency, token.to_str().unwrap_or_default());
             }
         }
         self.ensure_success(response, request.is_read()).await
     }
 
     /// A read that precedes the request, so its failure leaves the request unsent.
-    async fn probe(&self, server: usize, path: &str, token: &CausalToken, limit: Duration) -> Result<(), Setback> {
+    async fn probe(&self, server: usize, path: &str, dependency: &Dependency, limit: Duration) -> Result<(), Setback> {
         let answered = async {
-            let response = self.exchange(server, &ApiRequest::get(path), token, limit).await?;
+            let response = self.exchange(server, &ApiRequest::get(path), dependency, limit).await?;
             let response = self.ensure_success(response, true).await?;
             response.into_body().read(limit).await.map(drop).map_err(Setback::Repeatable)
         };
@@ -246,18 +282,33 @@ impl Call<'_> {
         }
     }
 
-    /// If an idle connection turns out to be closed, repeats the request once on a new one, where that is safe.
+    /// Notes which run of the server has answered.
     async fn exchange(
         &self,
         server: usize,
         request: &ApiRequest,
-        token: &CausalToken,
+        dependency: &Dependency,
+        limit: Duration,
+    ) -> Result<Response<StreamedBody>, Setback> {
+        let response = self.send(server, request, dependency, limit).await?;
+        if let Some(run) = response.headers().get(causal::RUN_HEADER) {
+            self.ledger().note_run(server, run);
+        }
+        Ok(response)
+    }
+
+    /// If an idle connection turns out to be closed, repeats the request once on a new one, where that is safe.
+    async fn send(
+        &self,
+        server: usize,
+        request: &ApiRequest,
+        dependency: &Dependency,
         limit: Duration,
     ) -> Result<Response<StreamedBody>, Setback> {
         let ((url, pool), settings) = (&self.transport.servers[server], &self.transport.settings);
         let mut http = request.to_http(url).map_err(Setback::Final)?;
         http.headers_mut().extend(self.credentials[server].clone().map(|value| (AUTHORIZATION, value)));
-        http.headers_mut().extend(token.header().map(|value| (causal::HEADER, value)));
+        http.headers_mut().extend(dependency.header().map(|value| (causal::HEADER, value)));
         let setback = |NoResponse { error, may_have_arrived }| {
             if may_have_arrived { Setback::Uncertain(error) } else { Setback::Repeatable(error) }
         };
@@ -295,8 +346,8 @@ impl Call<'_> {
     }
 
     /// Releases the lock before the caller awaits.
-    fn next_check(&self, server: usize, request: &Dependency) -> Option<Dependency> {
-        self.ledger().next_check(server, request)
+    fn next_check(&self, holder: Holder, request: &Dependency) -> Option<Dependency> {
+        self.ledger().next_check(holder, request)
     }
 
     fn ledger(&self) -> MutexGuard<'_, Ledger> {

@@ -62,7 +62,7 @@
 //!
 //! | Case | What the client is sure to read |
 //! |---|---|
-//! | more than [`WRITES_REMEMBERED`] writes | the latest of them; use [`Write::replicas`] if older ones matter |
+//! | more than [`WRITES_REMEMBERED`] writes | the latest of them, and as many imported ones; use [`Write::replicas`] if older ones matter |
 //! | a write that was cancelled, or whose outcome is unknown | nothing of that write |
 //! | a load balancer as one URL | its writes of the document that it reads; in a list or feed, only the latest writes |
 //! | a bulk write through [`Client::send`] | its last 16 documents, once you import the token of its last line |

@@ -1,5 +1,8 @@
 //! The parts that create, change and delete users, roles and groups. Each operation validates against the directory,
 //! writes, then audits.
+//!
+//! [`users`], [`roles`] and [`restore`] do not use each other. [`setup`] creates the first administrator through
+//! [`users`], and owns the code of the setup link.
 
 pub(super) mod restore;
 pub(super) mod roles;

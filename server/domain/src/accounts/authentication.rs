@@ -1,4 +1,4 @@
-//! The parts that find out who a caller is. Each may use only those above it.
+//! The parts that find out who a caller is. They are listed from the lowest, and each uses only lower ones.
 //!
 //! | Part | Job |
 //! |---|---|

@@ -159,6 +159,8 @@ fn documents_are_written_read_and_listed() {
         assert_eq!(failure(documents.increment("k", "/n", 2).idempotency_key("once")).await, ErrorKind::Unprocessable);
         assert_eq!(failure(documents.put("k", &[1])).await, ErrorKind::Invalid);
         assert_eq!(failure(value(&client, "")).await, ErrorKind::Invalid);
+        let mut unnamed = client.collection("").list::<Value>(&ListQuery::default());
+        assert_eq!(failure(unnamed.next()).await, ErrorKind::Invalid);
         let mut latest = HistoryQuery::default();
         latest.limit = Some(1);
         assert_eq!(documents.history("k", &latest).await.unwrap().next, Some(1));

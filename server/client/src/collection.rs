@@ -142,16 +142,20 @@ impl Collection {
         if key.is_empty() {
             return Err(Error::InvalidPart("the key"));
         }
-        if self.name.is_empty() || self.zone.as_deref() == Some("") {
-            return Err(Error::InvalidPart("the collection or zone"));
-        }
+        self.check_names()?;
         Ok(document_path(self.zone.as_deref(), &self.name, key))
+    }
+
+    fn check_names(&self) -> Result<(), Error> {
+        let is_empty = self.name.is_empty() || self.zone.as_deref() == Some("");
+        if is_empty { Err(Error::InvalidPart("the collection or zone")) } else { Ok(()) }
     }
 }
 
 impl<T: DeserializeOwned> Pages<T> {
     /// Returns `None` after the last page. After an error or a cancellation, the next call asks for the same page.
     pub async fn next(&mut self) -> Result<Option<DocumentPage<T>>, Error> {
+        self.collection.check_names()?;
         let (Collection { client, zone, name }, Some(query)) = (&self.collection, &mut self.query) else {
             return Ok(None);
         };

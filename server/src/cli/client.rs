@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::{self, Read};
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -324,6 +325,10 @@ pub struct Client {
     config_error: Option<String>,
     causal: Arc<CausalTokens>,
 }
+
+// Released programs may rely on these. A panic in a call drops its connection, and leaves the shared state usable.
+impl UnwindSafe for Client {}
+impl RefUnwindSafe for Client {}
 
 impl Client {
     /// `url` may list several servers, separated by commas.

@@ -2,6 +2,9 @@
 
 use bytes::Bytes;
 
+/// In [`Table::Meta`], a document's stored value has this prefix, followed by its key in [`Table::Documents`].
+pub const VALUE_PREFIX: &[u8] = b"value/";
+
 /// One of three separate key spaces, each ordered by bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Table {

@@ -53,4 +53,4 @@ pub use self::secrets::{
     write_private, write_whole,
 };
 pub(crate) use self::store::salvaged_mark;
-pub use self::store::{Scan, Storage, StoreSnapshot, for_each_row, read_meta};
+pub use self::store::{Place, Scan, Storage, StoreSnapshot, ValueLookup, for_each_row, read_meta};

@@ -1,7 +1,7 @@
 //! Shows a server's commits to a checker.
 
 use bytes::Bytes;
-use knot_server::storage::{JournaledStorage, Query, Scan, Storage, StorageError, Table, Write};
+use knot_server::storage::{JournaledStorage, Place, Query, Scan, Storage, StorageError, Table, ValueLookup, Write};
 
 pub(super) struct WatchedStorage<F> {
     pub(super) storage: JournaledStorage,
@@ -37,5 +37,17 @@ impl<F: Fn(&[Write]) + Send + Sync + 'static> Storage for WatchedStorage<F> {
 
     fn take_damaged(&self) -> Vec<(Table, Bytes)> {
         self.storage.take_damaged()
+    }
+
+    fn keeps_values(&self) -> bool {
+        self.storage.keeps_values()
+    }
+
+    fn has_value(&self, place: &Place) -> bool {
+        self.storage.has_value(place)
+    }
+
+    fn look_up_value(&self, place: &Place, may_block: bool) -> ValueLookup {
+        self.storage.look_up_value(place, may_block)
     }
 }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use knot_engine::storage::{Query, Table, Write};
 
 use super::error::StorageError;
-use super::store::{Scan, Storage, StoreSnapshot};
+use super::store::{Place, Scan, Storage, StoreSnapshot, ValueLookup};
 
 /// A store that keeps startup writes in memory while the disk is full.
 #[derive(Debug)]
@@ -86,6 +86,18 @@ impl<S: Storage> Storage for DeferredStart<S> {
 
     fn take_damaged(&self) -> Vec<(Table, Bytes)> {
         self.inner.take_damaged()
+    }
+
+    fn keeps_values(&self) -> bool {
+        self.inner.keeps_values()
+    }
+
+    fn has_value(&self, place: &Place) -> bool {
+        self.inner.has_value(place)
+    }
+
+    fn look_up_value(&self, place: &Place, may_block: bool) -> ValueLookup {
+        self.inner.look_up_value(place, may_block)
     }
 }
 

@@ -61,6 +61,43 @@ pub trait Storage: Send + Sync + 'static {
     fn snapshot(&self) -> Result<Box<dyn StoreSnapshot>, StorageError> {
         Err(StorageError::Failed(std::io::ErrorKind::Unsupported.into()))
     }
+
+    /// Whether the engine should store the values of documents. A store may turn this on while it is open, never off.
+    /// Never blocks on the disk.
+    fn keeps_values(&self) -> bool {
+        false
+    }
+
+    /// Whether the document at `place` has a stored value. Never blocks on the disk.
+    fn has_value(&self, _place: &Place) -> bool {
+        false
+    }
+
+    /// Reads the record of the document at `place` and its stored value, both from one snapshot. Unless `may_block`, it
+    /// reads only what is in memory or in the page cache.
+    fn look_up_value(&self, _place: &Place, _may_block: bool) -> ValueLookup {
+        ValueLookup::Missing
+    }
+}
+
+/// The key of a document's row in [`Table::Documents`].
+pub type Place = [u8; 24];
+
+/// The result of [`Storage::look_up_value`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ValueLookup {
+    /// Both rows exist and are intact.
+    Found {
+        /// The document's row in [`Table::Documents`].
+        record: Bytes,
+        /// Its row in [`Table::Meta`], whose key is [`VALUE_PREFIX`](knot_engine::storage::VALUE_PREFIX) and the place.
+        value: Bytes,
+    },
+    /// One of the rows is absent or unreadable.
+    Missing,
+    /// The answer needs the disk. Ask again on a thread that may block.
+    WouldBlock,
 }
 
 /// A read-only view of a store at one moment. Later commits do not affect it.

@@ -148,7 +148,7 @@ async fn run_and_salvage(
         };
         match Box::pin(open_and_run(&folder, &loaded, reload, hang_up, shutdown.clone())).await {
             Err(StartError::Run(RunError::Storage(StorageError::Corrupt(why)))) if salvages < SALVAGES_MAX => {
-                tracing::warn!("the data file is damaged ({why}): restarting to salvage it");
+                tracing::warn!("the stored data is damaged ({why}): restarting to salvage it");
             }
             outcome => return outcome,
         }

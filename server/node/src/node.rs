@@ -1,5 +1,6 @@
 //! Starts a replica: recovers the engine from storage and connects it to the driver.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::{fmt, io};
 
@@ -241,7 +242,16 @@ fn recover(storage: &dyn Storage) -> Result<Recovered, OpenError> {
         ranges.push((Table::Changes, Bytes::new(), Bytes::new()));
     }
     for range @ (table, ..) in ranges {
-        for_each_row(storage, range, |key, value| recovered.push(table, &key, &value).map_err(OpenError::from))?;
+        if table == Table::Documents {
+            let mut pushed = Ok(());
+            storage.for_each_document(&mut |key, value| {
+                pushed = recovered.push(table, key, value);
+                if pushed.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            })?;
+            pushed?;
+        } else {
+            for_each_row(storage, range, |key, value| recovered.push(table, &key, &value).map_err(OpenError::from))?;
+        }
     }
     Ok(recovered)
 }

@@ -8,7 +8,7 @@ use self::fallback as system;
 #[cfg(target_os = "linux")]
 use self::linux as system;
 pub use self::system::{OPEN_FILES_MAX, abstract_socket, resident_bytes};
-pub(crate) use self::system::{interface_addresses, routed_networks, set_user_timeout, uncache};
+pub(crate) use self::system::{interface_addresses, read_cached, routed_networks, set_user_timeout, uncache};
 
 #[cfg(target_os = "linux")]
 mod linux {
@@ -46,6 +46,13 @@ mod linux {
     /// Drops the file's clean pages from the page cache. Best effort.
     pub(crate) fn uncache(file: &File) {
         let _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
+    }
+
+    /// Fills `out` if the page cache has all of it.
+    pub(crate) fn read_cached(file: &File, offset: u64, out: &mut [u8]) -> bool {
+        let wanted = out.len();
+        rustix::io::preadv2(file, &mut [io::IoSliceMut::new(out)], offset, rustix::io::ReadWriteFlags::NOWAIT)
+            == Ok(wanted)
     }
 
     /// The destinations of the IPv4 routing table.
@@ -93,6 +100,11 @@ mod fallback {
     }
 
     pub(crate) fn uncache(_: &File) {}
+
+    /// Unknown, so every read goes to a thread that may block.
+    pub(crate) fn read_cached(_: &File, _: u64, _: &mut [u8]) -> bool {
+        false
+    }
 
     /// Unknown, so a machine without a default route must configure its address.
     pub(crate) fn routed_networks() -> Vec<Ipv4Addr> {

@@ -27,15 +27,19 @@ pub(super) struct DowngradeArgs {
     /// The configuration [env: KNOT_CONFIG] [default: knot.toml in ., ~, ~/.config/knot or /etc/knot]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
+    /// The data format to write: 2 for release 4524b05, 3 for release 4847fd2
+    #[arg(long, value_name = "NUMBER", default_value_t = 2, value_parser = clap::value_parser!(u32).range(2..=3))]
+    format: u32,
     /// Print JSON
     #[arg(long)]
     json: bool,
 }
 
 pub(super) const DOWNGRADE_EXAMPLES: &str = "EXAMPLES:
+  knot downgrade --format 3
   knot downgrade --config /etc/knot/knot.toml
 
-Stop the server first. A downgrade is possible until the server first drops history.";
+Stop the server first. Format 2 is possible until the server first drops history.";
 
 pub(super) fn after_help() -> String {
     let mut text = String::from(
@@ -84,11 +88,11 @@ pub fn main(args: &ServerArgs) -> Result<(), CliError> {
 pub(super) fn downgrade(args: &DowngradeArgs) -> Result<(), CliError> {
     quiet::install();
     let data_dir = Config::load(args.config.as_deref())?.config.data_dir;
-    knot_node::storage::downgrade(&data_dir)?;
-    let data_dir = data_dir.display().to_string();
+    knot_node::storage::downgrade_to(&data_dir, args.format)?;
+    let (data_dir, format) = (data_dir.display().to_string(), args.format);
     if args.json {
-        super::output::print(serde_json::json!({ "data_dir": data_dir, "format": 2 }))
+        super::output::print(serde_json::json!({ "data_dir": data_dir, "format": format }))
     } else {
-        super::output::print(format!("The data in {data_dir} has format 2. Start the previous release now."))
+        super::output::print(format!("The data in {data_dir} has format {format}. Start the previous release now."))
     }
 }

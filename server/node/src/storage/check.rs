@@ -3,22 +3,18 @@
 use std::fs::{File, TryLockError};
 use std::io::{self, Read};
 use std::path::Path;
-use std::sync::Arc;
 
 use rustix::fs::Access;
 
-use super::backend::{DataFile, SyncSteps, Watched};
-use super::error::{LostFile, StorageError};
+use super::error::StorageError;
 use super::folder::{
-    CLEAN, LOCK_BYTES_MAX, LOCK_NAME, folder_unavailable, length, refuse_unfinished_restore, unavailable,
+    CLEAN, LOCK_BYTES_MAX, LOCK_NAME, folder_unavailable, refuse_unfinished_restore, unavailable, was_used,
 };
-use super::journal::Journal;
-use super::names::{ACCEPT_LOSS_NAME, FILE_NAME, JOURNAL_NAME, SERVER_FILE};
-use super::redb::RedbStorage;
-use super::secrets::NODE_KEY_FILE;
+use super::layout::{Found, lost_data, replay};
+use super::names::{ACCEPT_LOSS_NAME, FILE_NAME, JOURNAL_NAME, SEGMENTS_NAME};
+use super::segments::{SegmentStore, Tuning};
 use super::store::Storage;
-use super::tables::FileState;
-use super::verify::Scratch;
+use super::tree;
 
 /// A folder that a server can use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,7 +23,7 @@ pub enum FolderState {
     Unused,
     /// A server is running, so the data was not read.
     InUse,
-    /// The data file and the journal are intact.
+    /// The data is intact.
     Verified,
     /// Data is missing or damaged, and [`ACCEPT_LOSS_NAME`] exists.
     LossAccepted,
@@ -41,8 +37,8 @@ pub fn check_folder(data_dir: &Path) -> Result<FolderState, StorageError> {
     inspect_folder(data_dir, |_| Ok(()))
 }
 
-/// Like [`check_folder`]. If the data is intact, `inspect` receives it as the next start would find it. Writes to that
-/// store stay in memory.
+/// Like [`check_folder`]. If the data is intact, `inspect` receives it as the next start would find it. It must
+/// only read.
 ///
 /// # Errors
 /// Those of [`check_folder`] and of `inspect`.
@@ -91,6 +87,8 @@ fn check_permissions(data_dir: &Path) -> Result<(), StorageError> {
         let is_file = error.kind() == io::ErrorKind::NotADirectory;
         unavailable(path, if is_file { io::Error::other("it is a file; name a folder as data_dir") } else { error })
     })?;
+    let segments = data_dir.join(SEGMENTS_NAME);
+    check_writable(&segments).map_err(|(path, error)| unavailable(path, error))?;
     let files = [LOCK_NAME, FILE_NAME, JOURNAL_NAME].map(|name| data_dir.join(name));
     files.iter().filter(|file| file.exists()).try_for_each(|file| {
         if file.is_dir() {
@@ -105,28 +103,19 @@ fn check_data(
     unclean: bool,
     inspect: &mut dyn FnMut(&dyn Storage) -> Result<(), StorageError>,
 ) -> Result<FolderState, StorageError> {
-    let has = |name: &str| data_dir.join(name).exists();
-    let incomplete = |lost| Err(StorageError::Incomplete { data_dir: data_dir.to_owned(), lost });
-    let Some(data) = scratch(&data_dir.join(FILE_NAME))? else {
-        refuse_unfinished_restore(data_dir)?;
-        let was_used = has(NODE_KEY_FILE) || has(SERVER_FILE);
-        return if was_used { incomplete(LostFile::Data { empty: has(FILE_NAME) }) } else { Ok(FolderState::Unused) };
-    };
-    // Opened as unclean, the whole file would be rewritten into memory.
-    let tree = RedbStorage::on_backend(data, false)?;
-    let FileState { journal_key, applied, .. } = tree.state()?;
-    match scratch(&data_dir.join(JOURNAL_NAME))? {
-        Some(journal) => tree.commit(&[&Journal::open(Watched::new(journal), journal_key, applied, unclean)?.1])?,
-        None if unclean && has(NODE_KEY_FILE) => return incomplete(LostFile::Journal),
-        None => {}
+    match Found::in_folder(data_dir)? {
+        Found::Tree => inspect(&tree::open_in_memory(data_dir, unclean)?)?,
+        Found::Segments { name, .. } => {
+            let replayed = replay(data_dir, name, false)?;
+            if let Some(damage) = replayed.damage() {
+                return Err(StorageError::Corrupt(damage));
+            }
+            inspect(&SegmentStore::new(replayed, Tuning::REAL))?;
+        }
+        Found::Nothing { has_marker } => {
+            refuse_unfinished_restore(data_dir)?;
+            return if has_marker || was_used(data_dir) { Err(lost_data(data_dir)) } else { Ok(FolderState::Unused) };
+        }
     }
-    inspect(&tree)?;
     Ok(FolderState::Verified)
-}
-
-/// `None` if the file is missing or empty.
-fn scratch(path: &Path) -> Result<Option<Arc<Scratch>>, StorageError> {
-    let Some(bytes @ 1..) = length(path) else { return Ok(None) };
-    let file = File::open(path).map_err(|error| unavailable(path, error))?;
-    Ok(Some(Arc::new(Scratch::over(&Watched::new(Arc::new(DataFile::new(file, SyncSteps::default()))), bytes))))
 }

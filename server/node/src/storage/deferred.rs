@@ -9,7 +9,7 @@ use bytes::Bytes;
 use knot_engine::storage::{Query, Table, Write};
 
 use super::error::StorageError;
-use super::store::{Place, Scan, Storage, StoreSnapshot, ValueLookup};
+use super::store::{Place, RowVisitor, Scan, Storage, StoreSnapshot, ValueLookup};
 
 /// A store that keeps startup writes in memory while the disk is full.
 #[derive(Debug)]
@@ -54,6 +54,10 @@ impl<S: Storage> Storage for DeferredStart<S> {
 
     fn scan(&self, query: &Query) -> Result<Scan, StorageError> {
         self.inner.scan(query)
+    }
+
+    fn for_each_document(&self, visit: RowVisitor<'_>) -> Result<(), StorageError> {
+        self.inner.for_each_document(visit)
     }
 
     fn snapshot(&self) -> Result<Box<dyn StoreSnapshot>, StorageError> {

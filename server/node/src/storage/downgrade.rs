@@ -1,20 +1,19 @@
-//! Converts the data of a stopped server back to format 2.
+//! Converts the data of a stopped server back to format 2 or 3.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use knot_engine::storage::Table;
+use knot_engine::storage::{Table, VALUE_PREFIX};
 
 use super::error::StorageError;
 use super::folder::Folder;
-use super::journaled::JournaledStorage;
-use super::names::{FILE_NAME, SALVAGED_KEY, TRIMMED_KEY};
-use super::new_file::NewFile;
+use super::layout::{Found, install_tree, open_segments};
+use super::names::{FILE_NAME, SALVAGED_KEY, SEGMENTS_NAME, TRIMMED_KEY};
 use super::store::{Storage, for_each_row};
-use super::tables::{FORMAT_PLAIN, Layout};
+use super::tree::{self, FORMAT_CHECKED, FORMAT_PLAIN, TreeFiles, TreeStore};
 
-/// Snapshots are a cache. The previous version writes its own.
+/// Snapshots are a cache. The release of format 2 writes its own.
 const SNAPSHOT_PREFIX: &[u8] = b"snapshot/";
 const DAMAGED_PREFIX: &[u8] = b"damaged/";
 
@@ -30,9 +29,12 @@ pub enum DowngradeError {
         "this server has dropped history, which format {FORMAT_PLAIN} cannot express; keep this version, or restore all servers from backups taken before the upgrade"
     )]
     Trimmed,
-    /// The previous version does not heal documents.
+    /// The release of format 2 does not heal documents, and no copy may lack rows unnoticed.
     #[error("some documents may be damaged; run the server until `knot status` lists none, then stop it and retry")]
     Damaged,
+    /// No release has this format.
+    #[error("cannot convert to format {0}: release 4524b05 has format 2, and release 4847fd2 has format 3")]
+    Format(u32),
     /// The data cannot be read or written.
     #[error(transparent)]
     Storage(#[from] StorageError),
@@ -43,33 +45,50 @@ pub enum DowngradeError {
 /// # Errors
 /// When a server uses the folder, history was dropped, documents are damaged, or the disk is full or fails.
 pub fn downgrade(data_dir: &Path) -> Result<(), DowngradeError> {
-    if !data_dir.join(FILE_NAME).exists() {
+    downgrade_to(data_dir, FORMAT_PLAIN)
+}
+
+/// Like [`downgrade`], to format 2 or 3. Format 3 can express dropped history and damaged documents.
+///
+/// # Errors
+/// Those of [`downgrade`], and [`DowngradeError::Format`].
+pub fn downgrade_to(data_dir: &Path, format: u32) -> Result<(), DowngradeError> {
+    if ![FORMAT_PLAIN, FORMAT_CHECKED].contains(&format) {
+        return Err(DowngradeError::Format(format));
+    }
+    if ![FILE_NAME, SEGMENTS_NAME].iter().any(|name| data_dir.join(name).exists()) {
         return Err(DowngradeError::NoData(data_dir.join(FILE_NAME)));
     }
     let folder = Arc::new(Folder::claim(data_dir)?);
-    let store = JournaledStorage::open_in(&folder)?;
-    store.stop_maintenance();
-    let copied = copy(&store, &folder);
+    let (found, files) = (Found::in_folder(data_dir)?, TreeFiles::of(folder.clone()));
+    let store: Box<dyn Storage> = if found == Found::Tree {
+        Box::new(TreeStore::open_for(&files, false)?)
+    } else {
+        Box::new(open_segments(&folder, found, false)?)
+    };
+    let copied = tree::write_data(&files, format, |insert| copy(&*store, format, insert));
     let closed = store.close();
-    let installed = copied.and_then(|()| Ok(closed.and_then(|()| folder.install_new_file())?));
-    folder.remove_new_file();
+    drop(store);
+    let installed = copied.and_then(|()| Ok(closed.and_then(|()| install_tree(&folder, found))?));
+    files.remove_new_file();
     installed
 }
 
-fn copy(store: &JournaledStorage, folder: &Folder) -> Result<(), DowngradeError> {
-    let state = store.checkpoint()?;
-    let mut target = NewFile::create(folder.new_file()?, Layout::Plain)?;
+fn copy(
+    store: &dyn Storage,
+    format: u32,
+    insert: &mut dyn FnMut(Table, Bytes, Bytes) -> Result<(), StorageError>,
+) -> Result<(), DowngradeError> {
+    let is_plain = format == FORMAT_PLAIN;
     for table in Table::ALL {
         for_each_row(store, (table, Bytes::new(), Bytes::new()), |key, value| match table {
-            Table::Meta if key == TRIMMED_KEY => Err(DowngradeError::Trimmed),
-            Table::Meta if key == SALVAGED_KEY || key.starts_with(DAMAGED_PREFIX) => Err(DowngradeError::Damaged),
-            Table::Meta if key.starts_with(SNAPSHOT_PREFIX) => Ok(()),
-            Table::Meta | Table::Documents | Table::Changes => Ok(target.insert(table, vec![(key, value)])?),
+            Table::Meta if key.starts_with(VALUE_PREFIX) || (is_plain && key.starts_with(SNAPSHOT_PREFIX)) => Ok(()),
+            Table::Meta if is_plain && key == TRIMMED_KEY => Err(DowngradeError::Trimmed),
+            Table::Meta if is_plain && (key == SALVAGED_KEY || key.starts_with(DAMAGED_PREFIX)) => {
+                Err(DowngradeError::Damaged)
+            }
+            Table::Meta | Table::Documents | Table::Changes => Ok(insert(table, key, value)?),
         })?;
     }
-    if !store.take_damaged().is_empty() {
-        return Err(DowngradeError::Damaged);
-    }
-    target.finish(Some(state))?;
-    Ok(())
+    if store.take_damaged().is_empty() { Ok(()) } else { Err(DowngradeError::Damaged) }
 }

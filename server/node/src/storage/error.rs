@@ -3,7 +3,10 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::names::{ACCEPT_LOSS_NAME, FILE_NAME, JOURNAL_NAME};
+use rustix::io::Errno;
+
+use super::names::{ACCEPT_LOSS_NAME, FILE_NAME, JOURNAL_NAME, SEGMENTS_NAME};
+use super::segments::SegmentId;
 
 /// A storage failure.
 #[derive(Debug, thiserror::Error)]
@@ -25,7 +28,7 @@ pub enum StorageError {
     Failed(#[source] io::Error),
     /// The data is damaged.
     #[error(
-        "the stored data is damaged: {0}; restore {FILE_NAME} and {JOURNAL_NAME} from one backup, or create an empty file {ACCEPT_LOSS_NAME} in the data folder and restart without the damaged data (a cluster member recovers it from its peers)"
+        "the stored data is damaged: {0}; restore the data folder from one backup, or create an empty file {ACCEPT_LOSS_NAME} in the data folder and restart without the damaged data (a cluster member recovers it from its peers)"
     )]
     Corrupt(String),
     /// A required file is missing or empty.
@@ -64,23 +67,39 @@ pub enum StorageError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum LostFile {
-    /// The data file.
+    /// The data file of formats 2 and 3.
     Data {
         /// The file exists but is empty.
         empty: bool,
     },
-    /// The journal.
+    /// The journal of formats 2 and 3.
     Journal,
+    /// The folder of segments, or its manifest.
+    Segments,
+    /// The data file of one segment.
+    #[non_exhaustive]
+    Segment {
+        /// The first number in the file's name.
+        generation: u32,
+        /// The second one.
+        part: u32,
+    },
 }
 
 fn incomplete(data_dir: &Path, lost: LostFile) -> String {
     let (name, state, without) = match lost {
-        LostFile::Data { empty: true } => (FILE_NAME, "is empty", NO_DATA),
-        LostFile::Data { empty: false } => (FILE_NAME, "is missing", NO_DATA),
-        LostFile::Journal => (JOURNAL_NAME, "is missing or empty", "start without the latest writes"),
+        LostFile::Data { empty: true } => (FILE_NAME.to_owned(), "is empty", NO_DATA),
+        LostFile::Data { empty: false } => (FILE_NAME.to_owned(), "is missing", NO_DATA),
+        LostFile::Journal => (JOURNAL_NAME.to_owned(), "is missing or empty", "start without the latest writes"),
+        LostFile::Segments => (SEGMENTS_NAME.to_owned(), "is missing or has no manifest", NO_DATA),
+        LostFile::Segment { generation, part } => (
+            format!("{SEGMENTS_NAME}/{}", SegmentId { generation, part }.data_name()),
+            "is missing or empty",
+            "start without what it held (a cluster member recovers that from its peers)",
+        ),
     };
     format!(
-        "{} {state}, although a server has run in this folder; restore {FILE_NAME} and {JOURNAL_NAME} from one backup, or \
+        "{} {state}, although a server has run in this folder; restore the data folder from one backup, or \
          {without}: run `touch {}` and start again",
         data_dir.join(name).display(),
         data_dir.join(ACCEPT_LOSS_NAME).display(),
@@ -108,17 +127,18 @@ impl std::fmt::Display for Pid {
     }
 }
 
-pub(super) fn redb_panicked() -> StorageError {
-    StorageError::Corrupt("redb cannot parse the file".to_owned())
+pub(super) fn is_no_space(error: &io::Error) -> bool {
+    let code = error.raw_os_error();
+    code == Some(Errno::NOSPC.raw_os_error()) || code == Some(Errno::DQUOT.raw_os_error())
 }
 
-/// Maps an error that no backend fault caused.
-pub(super) fn plain(error: redb::Error) -> StorageError {
-    if let redb::Error::Io(error) = error {
-        if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof) {
-            return StorageError::Corrupt(error.to_string());
-        }
-        return StorageError::Failed(error);
+pub(super) fn full_or_failed(error: io::Error) -> StorageError {
+    if is_no_space(&error) { StorageError::Full } else { StorageError::Failed(error) }
+}
+
+pub(super) fn copy(error: &io::Error) -> io::Error {
+    match error.raw_os_error() {
+        Some(code) => io::Error::from_raw_os_error(code),
+        None => io::Error::new(error.kind(), error.to_string()),
     }
-    StorageError::Corrupt(error.to_string())
 }

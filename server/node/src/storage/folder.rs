@@ -1,33 +1,28 @@
 //! The data folder: its lock, clean-shutdown mark and files.
 //!
-//! `node.key` is created last, so a key without a data file or journal means data loss. An operator must accept that
+//! `node.key` is created last, so a key without data means data loss. An operator must accept that
 //! with [`ACCEPT_LOSS_NAME`]. Starting empty would hide the loss.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Seek, Write as _};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, lchown};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use rustix::fs::FallocateFlags;
 use rustix::io::Errno;
 
-use super::backend::{DataFile, SyncSteps, is_no_space};
-use super::error::{LostFile, StorageError};
-use super::journal::JOURNAL_BYTES;
-use super::names::{ACCEPT_LOSS_NAME, FILE_NAME, JOURNAL_NAME, RETIRED_NAME, SERVER_FILE};
-use super::new_file::NewFile;
+use super::error::{LostFile, StorageError, is_no_space};
+use super::names::{
+    ACCEPT_LOSS_NAME, FILE_NAME, JOURNAL_NAME, NEW_FILE_NAME, NEW_SEGMENTS_NAME, RETIRED_NAME, SERVER_FILE,
+};
 use super::secrets::NODE_KEY_FILE;
-use super::tables::Layout;
-use crate::os;
 
-pub(super) const NEW_FILE_NAME: &str = "knot.redb.new";
 pub(super) const LOCK_NAME: &str = "knot.lock";
 /// Exists while a restore fills the folder.
 pub(super) const RESTORING_NAME: &str = "restore-unfinished";
 const PROBE_NAME: &str = "space.probe";
-/// Last line of the lock file after a clean shutdown. A running server's pid comes first.
+/// Last line of the lock file after a clean shutdown in format 2 or 3. A running server's pid comes first.
 pub(super) const CLEAN: &str = "clean";
 pub(super) const LOCK_BYTES_MAX: u64 = 64;
 /// Free space required to retry a full disk. Each failed attempt costs a database repair.
@@ -41,7 +36,6 @@ pub struct Folder {
     path: PathBuf,
     lock: File,
     was_clean: AtomicBool,
-    pub(super) steps: SyncSteps,
 }
 
 impl Folder {
@@ -58,7 +52,7 @@ impl Folder {
         let mut options = OpenOptions::new();
         let opened = options.read(true).write(true).create(true).truncate(false).mode(0o600).open(&lock_path);
         let lock = opened.map_err(|error| no_space_or(error, |error| unavailable(&lock_path, error)))?;
-        let folder = Self { path: path.to_owned(), lock, was_clean: false.into(), steps: SyncSteps::default() };
+        let folder = Self { path: path.to_owned(), lock, was_clean: false.into() };
         let text = folder.read_lock_file();
         match folder.lock.try_lock() {
             Ok(()) => {}
@@ -129,55 +123,7 @@ impl Folder {
         self.sync()
     }
 
-    /// Also returns whether the file existed. Creates it on a first start or after an accepted loss.
-    pub(super) fn data_file(&self) -> Result<(File, bool), StorageError> {
-        let path = self.path.join(FILE_NAME);
-        self.remove_new_file();
-        let bytes = length(&path);
-        let existed = bytes.is_some_and(|bytes| bytes > 0);
-        if !existed {
-            refuse_unfinished_restore(&self.path)?;
-            let was_used = self.has_key() || self.path.join(SERVER_FILE).exists();
-            if was_used && !self.accepts_loss() {
-                return Err(self.incomplete(LostFile::Data { empty: bytes.is_some() }));
-            }
-            if was_used {
-                tracing::warn!(
-                    "{FILE_NAME} is lost and {ACCEPT_LOSS_NAME} exists: starting with no data; a cluster member recovers it from its peers"
-                );
-                self.set_aside(&[FILE_NAME, JOURNAL_NAME])?;
-            } else {
-                self.report_first_start();
-            }
-            self.create_data_file()?;
-        }
-        let file = OpenOptions::new().read(true).write(true).open(&path).map_err(|error| unavailable(&path, error))?;
-        Ok((file, existed))
-    }
-
-    /// `is_needed`: the journal may hold writes missing from the data file.
-    pub(super) fn journal_file(&self, is_needed: bool) -> Result<File, StorageError> {
-        let path = self.path.join(JOURNAL_NAME);
-        if is_needed && length(&path).is_none_or(|bytes| bytes == 0) {
-            if !self.accepts_loss() {
-                return Err(self.incomplete(LostFile::Journal));
-            }
-            tracing::warn!("{JOURNAL_NAME} is lost and {ACCEPT_LOSS_NAME} exists: starting without the latest writes");
-        }
-        let mut options = OpenOptions::new();
-        let opened = options.read(true).write(true).create(true).truncate(false).mode(0o600).open(&path);
-        let file = opened.and_then(|file| self.sync().map(|()| file));
-        file.map_err(|error| no_space_or(error, |error| unavailable(&path, error)))
-    }
-
-    /// A full read caches the journal in folios of up to 2 MiB, which Linux then walks on every block write.
-    pub(super) fn uncache_journal(&self) {
-        if let Ok(file) = File::open(self.path.join(JOURNAL_NAME)) {
-            os::uncache(&file);
-        }
-    }
-
-    fn incomplete(&self, lost: LostFile) -> StorageError {
+    pub(super) fn incomplete(&self, lost: LostFile) -> StorageError {
         StorageError::Incomplete { data_dir: self.path.clone(), lost }
     }
 
@@ -207,18 +153,13 @@ impl Folder {
         Ok(())
     }
 
-    /// Uses a hard link, so that the data file always exists.
-    pub(super) fn keep_damaged_data(&self) {
-        match self.aside(FILE_NAME).and_then(|aside| fs::hard_link(self.path.join(FILE_NAME), &aside).map(|()| aside)) {
+    /// Keeps a file that stays in use under a second name, by a hard link.
+    pub(super) fn keep_damaged(&self, path: &Path) {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        match self.aside(&name).and_then(|aside| fs::hard_link(path, &aside).map(|()| aside)) {
             Ok(aside) => tracing::warn!(to = %aside.display(), "kept the damaged file under another name"),
             Err(error) => tracing::warn!(%error, "cannot keep the damaged file"),
         }
-    }
-
-    pub(super) fn replace_journal(&self) -> Result<(), StorageError> {
-        self.set_aside(&[JOURNAL_NAME])?;
-        let file = self.journal_file(false)?;
-        file.set_len(JOURNAL_BYTES as u64).and_then(|()| file.sync_all()).map_err(StorageError::Failed)
     }
 
     fn aside(&self, name: &str) -> io::Result<PathBuf> {
@@ -228,10 +169,11 @@ impl Folder {
     }
 
     /// A wrong or unmounted folder looks like a first start, so log it.
-    fn report_first_start(&self) {
+    pub(super) fn report_first_start(&self) {
         let files = fs::read_dir(&self.path).into_iter().flatten().filter_map(Result::ok);
         let is_foreign = |name: &String| {
-            let ours = ["admin.token", "cert.pem", "key.pem", "lost+found", LOCK_NAME, NEW_FILE_NAME, JOURNAL_NAME];
+            let unfinished = [NEW_FILE_NAME, NEW_SEGMENTS_NAME, JOURNAL_NAME];
+            let ours = [&["admin.token", "cert.pem", "key.pem", "lost+found", LOCK_NAME][..], &unfinished].concat();
             let is_configuration = Path::new(name).extension().is_some_and(|extension| extension == "toml");
             !name.starts_with('.') && !is_configuration && !ours.contains(&name.as_str())
         };
@@ -244,39 +186,6 @@ impl Folder {
             let files = foreign.join(", ");
             tracing::warn!(%data_dir, files, "first start in a folder with other files: check `data_dir` in [server]");
         }
-    }
-
-    pub(super) fn create_data_file(&self) -> Result<(), StorageError> {
-        NewFile::create(self.new_file()?, Layout::Checked)?.finish(None)?;
-        self.install_new_file()
-    }
-
-    pub(super) fn new_file(&self) -> Result<Arc<DataFile>, StorageError> {
-        let new_path = self.path.join(NEW_FILE_NAME);
-        let mut options = OpenOptions::new();
-        let opened = options.read(true).write(true).create(true).truncate(true).mode(0o600).open(&new_path);
-        let file = opened.map_err(|error| no_space_or(error, |error| unavailable(&new_path, error)))?;
-        // If root runs `knot downgrade`, the server's user must still own the data.
-        if rustix::process::geteuid().is_root()
-            && let Ok(present) = fs::metadata(self.path.join(FILE_NAME))
-        {
-            let owned = std::os::unix::fs::fchown(&file, Some(present.uid()), Some(present.gid()));
-            owned.unwrap_or_else(
-                |error| tracing::warn!(%error, "cannot give the new data file the owner of the old one"),
-            );
-        }
-        Ok(Arc::new(DataFile::new(file, self.steps.clone())))
-    }
-
-    /// Atomic and durable.
-    pub(super) fn install_new_file(&self) -> Result<(), StorageError> {
-        let renamed = fs::rename(self.path.join(NEW_FILE_NAME), self.path.join(FILE_NAME));
-        renamed.map_err(|error| no_space_or(error, StorageError::Failed))?;
-        self.sync().map_err(StorageError::Failed)
-    }
-
-    pub(super) fn remove_new_file(&self) {
-        let _ = fs::remove_file(self.path.join(NEW_FILE_NAME));
     }
 
     /// True if unknown.
@@ -300,6 +209,21 @@ impl Folder {
     }
 }
 
+/// Whether a server has stored data in the folder.
+pub(super) fn was_used(data_dir: &Path) -> bool {
+    [NODE_KEY_FILE, SERVER_FILE].iter().any(|name| data_dir.join(name).exists())
+}
+
+/// If root restores or downgrades, the server's user must still own the data.
+pub(super) fn inherit_owner(data_dir: &Path, name: &str) -> Result<(), StorageError> {
+    if !rustix::process::geteuid().is_root() {
+        return Ok(());
+    }
+    let path = data_dir.join(name);
+    let owned = fs::metadata(data_dir).and_then(|folder| lchown(&path, Some(folder.uid()), Some(folder.gid())));
+    owned.map_err(|source| StorageError::Unavailable { path, source })
+}
+
 /// Without this check, a server would start empty after a restore was killed.
 pub(super) fn refuse_unfinished_restore(data_dir: &Path) -> Result<(), StorageError> {
     if !data_dir.join(RESTORING_NAME).exists() {
@@ -313,7 +237,7 @@ pub(super) fn length(path: &Path) -> Option<u64> {
     fs::metadata(path).ok().map(|file| file.len())
 }
 
-fn no_space_or(error: io::Error, otherwise: impl FnOnce(io::Error) -> StorageError) -> StorageError {
+pub(super) fn no_space_or(error: io::Error, otherwise: impl FnOnce(io::Error) -> StorageError) -> StorageError {
     if is_no_space(&error) { StorageError::Full } else { otherwise(error) }
 }
 

@@ -1,89 +1,39 @@
-//! [`Storage`] with a journal in front of the tree: a commit is one write and one sync.
-//!
-//! Reads merge the tree with an in-memory overlay of the journal. The journal has two halves: one takes writes while a
-//! thread checkpoints the other. Bulk writes go straight to the tree, to avoid writing them twice.
+//! The store of a server, in whichever format its folder has.
 
-use std::collections::BTreeMap;
-use std::io;
-use std::ops::Bound;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
+use std::{fmt, io};
 
 use bytes::Bytes;
 use knot_engine::storage::{Query, Table, Write};
-use redb::{ReadableDatabase, StorageBackend};
+use redb::StorageBackend;
 
-use super::backend::Watched;
 use super::error::StorageError;
 use super::folder::Folder;
-use super::journal::{JOURNAL_BYTES, Journal, payload_bytes, salvage};
-use super::maintenance::Maintenance;
-use super::merge::Recent;
-use super::names::{FILE_NAME, JOURNAL_NAME};
-use super::redb::{Pinned, RedbStorage, Stage};
-use super::store::{Scan, Storage, StoreSnapshot, salvaged_mark};
-use super::tables::{FileState, Layout, ends_rollback};
+use super::layout::{Found, open_segments};
+use super::migration::{Migration, Switch, lock};
+use super::names::FORMAT_VERSION;
+use super::segments::{SegmentFolder, SegmentStore};
+use super::store::{Place, RowVisitor, Scan, Storage, StoreSnapshot, ValueLookup};
+use super::tree::{TreeFiles, TreeStore};
 use crate::hooks::Defect;
 
-/// Swap halves at this size, if the other half is free.
-const TURN_BYTES: usize = 1 << 20;
-/// Idle time before a checkpoint, which benefits reads and backups.
-const QUIET: Duration = Duration::from_secs(1);
-/// Applies under light load. Deletes free space only once checkpointed.
-const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
-/// Lets checkpoints run during a rewrite.
-const ERASE_PAUSE: Duration = Duration::from_millis(1);
-/// Larger commits bypass the journal, to avoid writing twice.
-const BULK_BYTES: usize = 256 << 10;
+const MIGRATION_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
-/// `None` deletes the key.
-type Writes = BTreeMap<(Table, Bytes), Option<Bytes>>;
-
-/// The store of a server.
-#[derive(Debug)]
+/// The store of a server. A commit is one append to a file, and one sync.
+///
+/// It converts the data of earlier releases in the background. [`downgrade_to`](super::downgrade_to) converts it back.
 pub struct JournaledStorage {
-    shared: Arc<Shared>,
-    checkpointer: Option<JoinHandle<()>>,
-    maintenance: Mutex<Option<Maintenance>>,
-}
-
-#[derive(Debug)]
-struct Shared {
-    tree: Arc<RedbStorage>,
-    /// First in the lock order.
-    journal: Mutex<Journal>,
-    overlay: RwLock<Overlay>,
-    work: Mutex<Checkpoint>,
-    changed: Condvar,
-    threaded: bool,
-}
-
-#[derive(Clone, Debug, Default)]
-struct Overlay {
-    active: Writes,
-    /// Includes overwritten values.
-    active_bytes: usize,
-    /// Being checkpointed.
-    frozen: Arc<Writes>,
-}
-
-#[derive(Debug)]
-struct Checkpoint {
-    /// The generation that this checkpoint completes.
-    generation: u64,
-    state: State,
-    stop: bool,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
-    Idle,
-    /// Deferred to the next commit, after recovery or a full disk.
-    Deferred,
-    Busy,
-    Failed,
+    switch: Arc<Switch>,
+    /// `None` once the data has the current format.
+    migration: Arc<Mutex<Option<Migration>>>,
+    migrator: Mutex<Option<(mpsc::Sender<()>, JoinHandle<()>)>>,
+    /// Last, so that the folder stays locked until the store has stopped.
+    folder: Option<Arc<Folder>>,
 }
 
 impl JournaledStorage {
@@ -106,56 +56,38 @@ impl JournaledStorage {
 
     /// A cluster member replaces damaged files without consent, since its peers have the data.
     pub fn open_for(folder: &Arc<Folder>, is_clustered: bool) -> Result<Self, StorageError> {
-        let opened = match Self::try_open(folder) {
-            Err(StorageError::Corrupt(why)) if is_clustered || folder.accepts_loss() => {
-                Self::replace_damaged(folder, &why).and_then(|()| Self::try_open(folder))
-            }
-            Err(StorageError::Corrupt(why)) => {
-                Err(StorageError::Corrupt(format!("{why} (in {})", folder.path().display())))
-            }
-            opened => opened,
-        };
-        opened.inspect(|_| folder.forget_consent())
-    }
-
-    /// Applies the journal's intact prefix, then replaces the unrecoverable files.
-    fn replace_damaged(folder: &Arc<Folder>, why: &str) -> Result<(), StorageError> {
-        match RedbStorage::open_in(folder.clone()) {
-            Ok(tree) => {
-                tracing::warn!("{JOURNAL_NAME} is damaged ({why}): starting without the writes after the damage");
-                let FileState { journal_key, applied, .. } = tree.state()?;
-                let intact = salvage(&tree.journal_file(folder)?, &journal_key, applied)?;
-                tree.commit(&[&intact, &[salvaged_mark(true)]])?;
-            }
-            Err(StorageError::Corrupt(_)) => {
-                tracing::warn!(
-                    "the stored data is damaged ({why}): starting with no data; a cluster member recovers it from its peers"
-                );
-                folder.set_aside(&[FILE_NAME])?;
-                folder.create_data_file()?;
-            }
-            Err(error) => return Err(error),
+        let found = Found::in_folder(folder.path())?;
+        if found != Found::Tree {
+            let store = open_segments(folder, found, is_clustered)?;
+            store.start_maintenance()?;
+            return Ok(Self::on(Arc::new(store), Some(folder.clone())));
         }
-        folder.replace_journal()
+        let tree = Arc::new(TreeStore::open_for(&TreeFiles::of(folder.clone()), is_clustered)?);
+        let storage = Self::on(tree.clone(), Some(folder.clone()));
+        *lock(&storage.migration) = Some(Migration::new(storage.switch.clone(), folder.clone(), tree));
+        let (migration, (stop, stopped)) = (storage.migration.clone(), mpsc::channel());
+        let thread =
+            std::thread::Builder::new().name("migration".to_owned()).spawn(move || migrate(&migration, &stopped));
+        *lock(&storage.migrator) = Some((stop, thread.map_err(StorageError::Failed)?));
+        Ok(storage)
     }
 
-    pub(super) fn checkpoint(&self) -> Result<FileState, StorageError> {
-        self.shared.resume()?;
-        self.shared.drain(&mut self.shared.journal())?;
-        self.shared.tree.state()
+    /// Opens or creates a store in a simulated folder. It starts no thread and reads no clock: commits drive its
+    /// maintenance. Its segments are tiny, so that short runs compact them.
+    ///
+    /// With `accepts_damage` it gives up damaged rows and the commits behind a damaged one, as a cluster member does.
+    ///
+    /// # Errors
+    /// If the disk is full or fails. [`StorageError::Corrupt`] for damage that is not accepted or cannot be salvaged.
+    pub fn on_segments_simulated(
+        folder: Arc<dyn SegmentFolder>,
+        accepts_damage: bool,
+        defect: Option<Defect>,
+    ) -> Result<Self, StorageError> {
+        Ok(Self::on(Arc::new(SegmentStore::simulated(folder, accepts_damage, defect)?), None))
     }
 
-    pub(super) fn stop_maintenance(&self) {
-        *self.maintenance.lock().unwrap_or_else(PoisonError::into_inner) = None;
-    }
-
-    fn try_open(folder: &Arc<Folder>) -> Result<Self, StorageError> {
-        let tree = RedbStorage::open_in(folder.clone())?;
-        let journal = tree.journal_file(folder)?;
-        Self::start(tree, journal, true).inspect(|_| folder.uncache_journal())
-    }
-
-    /// Opens the store on custom backends.
+    /// Opens a store of format 3 on custom backends. It keeps that format.
     ///
     /// # Errors
     /// See [`JournaledStorage::open`].
@@ -164,7 +96,7 @@ impl JournaledStorage {
         journal: Arc<dyn StorageBackend>,
         unclean: bool,
     ) -> Result<Self, StorageError> {
-        Self::start(RedbStorage::on_backend(tree, unclean)?, Watched::new(journal), true)
+        Ok(Self::on(Arc::new(TreeStore::on_backends(tree, journal, unclean)?), None))
     }
 
     /// Like [`JournaledStorage::on_backends`], but checkpoints inline for determinism.
@@ -177,360 +109,127 @@ impl JournaledStorage {
         unclean: bool,
         defect: Option<Defect>,
     ) -> Result<Self, StorageError> {
-        let storage = Self::start(RedbStorage::on_backend(tree, unclean)?, Watched::new(journal), false)?;
-        storage.shared.journal().plant(defect);
-        Ok(storage)
+        Ok(Self::on(Arc::new(TreeStore::on_backends_simulated(tree, journal, unclean, defect)?), None))
     }
 
-    fn start(tree: RedbStorage, journal: Watched, threaded: bool) -> Result<Self, StorageError> {
-        let FileState { journal_key, applied, .. } = tree.state()?;
-        let (journal, left) = Journal::open(journal, journal_key, applied, tree.was_unclean())?;
-        let state = if left.is_empty() { State::Idle } else { State::Deferred };
-        let mut overlay = Overlay::default();
-        overlay.add(left);
-        overlay.freeze();
-        let shared = Arc::new(Shared {
-            tree: Arc::new(tree),
-            overlay: RwLock::new(overlay),
-            work: Mutex::new(Checkpoint { generation: journal.generation(), state, stop: false }),
-            journal: Mutex::new(journal),
-            changed: Condvar::new(),
-            threaded,
-        });
-        let maintenance = threaded.then(|| Maintenance::start(shared.tree.clone())).transpose();
-        let maintenance = Mutex::new(maintenance.map_err(StorageError::Failed)?);
-        let checkpointer = if threaded {
-            let worker = shared.clone();
-            let thread = std::thread::Builder::new().name("checkpoints".to_owned());
-            Some(thread.spawn(move || worker.supervise_checkpoints()).map_err(StorageError::Failed)?)
-        } else {
-            None
-        };
-        Ok(Self { shared, checkpointer, maintenance })
+    fn on(store: Arc<dyn Storage>, folder: Option<Arc<Folder>>) -> Self {
+        Self { switch: Switch::new(store), migration: Arc::default(), migrator: Mutex::default(), folder }
+    }
+
+    fn stop_migration(&self) {
+        let migrator = lock(&self.migrator).take();
+        if let Some((stop, thread)) = migrator {
+            drop(stop);
+            // The thread catches its own panics.
+            let _ = thread.join();
+        }
+        *lock(&self.migration) = None;
     }
 }
 
 impl Storage for JournaledStorage {
     fn commit(&self, batches: &[&[Write]]) -> Result<(), StorageError> {
-        let mut journal = self.shared.journal();
-        self.shared.tree.check()?;
-        self.shared.tree.make_writable()?;
-        self.shared.resume()?;
-        if let Err(error) = journal.prepare() {
-            return Err(self.shared.tree.escalate(error));
-        }
-        let bytes = payload_bytes(batches);
-        if bytes == 0 {
-            return Ok(());
-        }
-        // The previous version must refuse this data, and it checks only the data file.
-        let raises_format =
-            self.shared.tree.layout() == Layout::Plain && batches.iter().copied().flatten().any(ends_rollback);
-        if bytes >= BULK_BYTES || raises_format {
-            let _pause = self.shared.tree.pause_sync_steps();
-            self.shared.drain(&mut journal)?;
-            return self.shared.tree.commit(batches);
-        }
-        let due = self.shared.read_overlay().active_bytes >= TURN_BYTES && self.shared.is_idle();
-        if due || !journal.has_room(bytes) {
-            self.shared.turn(&mut journal)?;
-        }
-        if let Err(error) = journal.append(batches) {
-            return Err(self.shared.tree.escalate(error));
-        }
-        let mut overlay = self.shared.overlay.write().unwrap_or_else(PoisonError::into_inner);
-        overlay.add(batches.iter().flat_map(|batch| batch.iter().cloned()));
-        Ok(())
+        self.switch.commit(batches)
     }
 
     fn scan(&self, query: &Query) -> Result<Scan, StorageError> {
-        self.shared.tree.scan_merged(query, |database| {
-            // The lock keeps snapshot and overlay consistent. The scan runs without it.
-            let overlay = self.shared.read_overlay();
-            Ok((database.begin_read()?, overlay.range(query)))
-        })
+        self.switch.current().scan(query)
+    }
+
+    fn for_each_document(&self, visit: RowVisitor<'_>) -> Result<(), StorageError> {
+        self.switch.current().for_each_document(visit)
     }
 
     fn snapshot(&self) -> Result<Box<dyn StoreSnapshot>, StorageError> {
-        let (tree, overlay) = self.shared.tree.pin(|database| {
-            let overlay = self.shared.read_overlay();
-            Ok((database.begin_read()?, overlay.clone()))
-        })?;
-        Ok(Box::new(JournaledSnapshot { tree, overlay }))
+        self.switch.current().snapshot()
     }
 
     fn close(&self) -> Result<(), StorageError> {
-        self.stop_maintenance();
-        self.shared.tree.check()?;
-        match self.checkpoint() {
-            // The journal keeps the remaining writes.
-            Ok(_) | Err(StorageError::Full) => self.shared.tree.close(),
-            Err(error) => Err(error),
-        }
+        self.stop_migration();
+        self.switch.current().close()
     }
 
     fn erase_removed(&self) -> Result<(), StorageError> {
-        let mut maintenance = self.maintenance.lock().unwrap_or_else(PoisonError::into_inner);
-        // Only one pass can run, so maintenance pauses. A closed or simulated store has none.
-        if maintenance.take().is_none() {
-            return Ok(());
-        }
-        let erased = self.shared.erase_removed().inspect_err(|_| self.shared.tree.cancel_pass());
-        *maintenance = Some(Maintenance::start(self.shared.tree.clone()).map_err(StorageError::Failed)?);
-        erased
+        // Only the switch deletes the files of an earlier format.
+        while advance(&mut lock(&self.migration))? {}
+        self.switch.current().erase_removed()
     }
 
     fn mark_retired(&self) -> Result<(), StorageError> {
-        self.shared.tree.mark_retired()
+        self.folder.as_ref().map_or(Ok(()), |folder| folder.mark_retired())
     }
 
     fn size_bytes(&self) -> u64 {
-        self.shared.tree.size_bytes() + JOURNAL_BYTES as u64
+        self.switch.current().size_bytes()
     }
 
     fn damage(&self) -> Option<StorageError> {
-        self.shared.tree.damage()
+        self.switch.current().damage()
     }
 
     fn has_failed(&self) -> bool {
-        self.shared.tree.has_failed()
+        self.switch.current().has_failed()
     }
 
     fn take_damaged(&self) -> Vec<(Table, Bytes)> {
-        let mut damaged = self.shared.tree.take_damaged();
-        // Ignore overwritten rows, unless the key may stand for a whole pack.
-        damaged.retain(|row| {
-            let overlay = self.shared.read_overlay();
-            let may_be_pack = row.0 == Table::Changes && row.1.ends_with(&[u8::MAX]);
-            may_be_pack || !(overlay.active.contains_key(row) || overlay.frozen.contains_key(row))
-        });
-        damaged
+        self.switch.take_damaged()
     }
-}
 
-#[derive(Debug)]
-struct JournaledSnapshot {
-    tree: Pinned,
-    overlay: Overlay,
-}
+    fn keeps_values(&self) -> bool {
+        self.switch.current().keeps_values()
+    }
 
-impl StoreSnapshot for JournaledSnapshot {
-    fn scan(&self, query: &Query) -> Result<Scan, StorageError> {
-        self.tree.scan(query, self.overlay.range(query))
+    fn has_value(&self, place: &Place) -> bool {
+        self.switch.current().has_value(place)
+    }
+
+    fn look_up_value(&self, place: &Place, may_block: bool) -> ValueLookup {
+        self.switch.current().look_up_value(place, may_block)
     }
 }
 
 impl Drop for JournaledStorage {
     fn drop(&mut self) {
-        self.shared.work().stop = true;
-        self.shared.changed.notify_all();
-        if let Some(checkpointer) = self.checkpointer.take()
-            && checkpointer.join().is_err()
-        {
-            tracing::error!("the checkpoint thread panicked");
-        }
+        self.stop_migration();
     }
 }
 
-impl Shared {
-    fn work(&self) -> MutexGuard<'_, Checkpoint> {
-        self.work.lock().unwrap_or_else(PoisonError::into_inner)
+impl fmt::Debug for JournaledStorage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("JournaledStorage").field("folder", &self.folder).finish_non_exhaustive()
     }
+}
 
-    fn journal(&self) -> MutexGuard<'_, Journal> {
-        self.journal.lock().unwrap_or_else(PoisonError::into_inner)
+/// Returns whether the migration goes on.
+fn advance(slot: &mut Option<Migration>) -> Result<bool, StorageError> {
+    if let Some(migration) = slot
+        && !migration.step()?
+    {
+        *slot = None;
     }
+    Ok(slot.is_some())
+}
 
-    /// Waits for the other half, switches to it and starts a checkpoint.
-    fn turn(&self, journal: &mut Journal) -> Result<(), StorageError> {
-        self.settle()?;
-        let mut overlay = self.overlay.write().unwrap_or_else(PoisonError::into_inner);
-        if !overlay.active.is_empty() {
-            overlay.freeze();
-            drop(overlay);
-            self.begin(journal.generation());
-        }
-        journal.turn();
-        Ok(())
-    }
-
-    fn drain(&self, journal: &mut Journal) -> Result<(), StorageError> {
-        self.settle()?;
-        if !self.read_overlay().active.is_empty() {
-            self.turn(journal)?;
-            self.settle()?;
-        }
-        Ok(())
-    }
-
-    fn erase_removed(&self) -> Result<(), StorageError> {
-        let mut journal = self.journal();
-        self.tree.check()?;
-        self.resume()?;
-        self.drain(&mut journal)?;
-        journal.erase().map_err(|error| self.tree.escalate(error))?;
-        drop(journal);
-        self.tree.begin_rewrite()?;
-        while self.tree.advance_pass()? != Stage::Idle {
-            std::thread::sleep(ERASE_PAUSE);
-        }
-        Ok(())
-    }
-
-    fn read_overlay(&self) -> std::sync::RwLockReadGuard<'_, Overlay> {
-        self.overlay.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn is_idle(&self) -> bool {
-        self.work().state == State::Idle
-    }
-
-    fn begin(&self, generation: u64) {
-        let mut work = self.work();
-        (work.generation, work.state) = (generation, State::Busy);
-        drop(work);
-        self.dispatch();
-    }
-
-    fn dispatch(&self) {
-        if self.threaded {
-            self.changed.notify_all();
-            return;
-        }
-        let generation = self.work().generation;
-        let state = self.write_checkpoint(generation);
-        self.work().state = state;
-    }
-
-    /// Retries a deferred checkpoint, which must succeed before any commit.
-    fn resume(&self) -> Result<(), StorageError> {
-        let mut work = self.work();
-        if work.state != State::Deferred {
-            return Ok(());
-        }
-        work.state = State::Busy;
-        drop(work);
-        self.dispatch();
-        self.settle()
-    }
-
-    /// Waits for the running checkpoint.
-    fn settle(&self) -> Result<(), StorageError> {
-        let _pause = self.tree.pause_sync_steps();
-        let mut work = self.work();
-        while work.state == State::Busy && !work.stop {
-            work = self.changed.wait(work).unwrap_or_else(PoisonError::into_inner);
-        }
-        match work.state {
-            State::Idle => Ok(()),
-            State::Deferred => Err(StorageError::Full),
-            State::Busy | State::Failed => self.tree.check().and(Err(StorageError::Closed)),
-        }
-    }
-
-    /// After a panic, wakes the commit that waits for the checkpoint.
-    fn supervise_checkpoints(&self) {
-        if !self.tree.supervise("checkpoint", || self.run_checkpoints()) {
-            self.work().state = State::Failed;
-            self.changed.notify_all();
-        }
-    }
-
-    fn run_checkpoints(&self) {
-        let mut work = self.work();
-        let mut place = (0, 0);
-        loop {
-            let mut waiting_since = Instant::now();
-            while work.state != State::Busy && !work.stop {
-                let waited = self.changed.wait_timeout(work, QUIET).unwrap_or_else(PoisonError::into_inner);
-                work = waited.0;
-                if waited.1.timed_out() && work.state == State::Idle {
-                    drop(work);
-                    if self.read_overlay().active.is_empty() {
-                        waiting_since = Instant::now();
-                    }
-                    self.turn_if_due(&mut place, waiting_since.elapsed() >= CHECKPOINT_INTERVAL);
-                    work = self.work();
-                }
+fn migrate(migration: &Mutex<Option<Migration>>, stopped: &mpsc::Receiver<()>) {
+    let mut pause = Duration::ZERO;
+    while stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
+        let (mut slot, begun) = (lock(migration), Instant::now());
+        pause = match catch_unwind(AssertUnwindSafe(|| advance(&mut slot))) {
+            // Commits get the other half of the time.
+            Ok(Ok(true)) => begun.elapsed(),
+            Ok(Ok(false)) => return,
+            Ok(Err(error)) => {
+                tracing::warn!(%error, "cannot convert the data to format {FORMAT_VERSION}; retrying in a minute");
+                MIGRATION_RETRY_INTERVAL
             }
-            if work.stop {
+            Err(_) => {
+                let error = io::Error::other("the migration thread panicked, which is a bug in knot");
+                tracing::error!("{error}");
+                if let Some(migration) = slot.take() {
+                    migration.fail(error);
+                }
                 return;
             }
-            let generation = work.generation;
-            drop(work);
-            let state = self.write_checkpoint(generation);
-            work = self.work();
-            work.state = state;
-            self.changed.notify_all();
-        }
-    }
-
-    fn write_checkpoint(&self, generation: u64) -> State {
-        let frozen = self.read_overlay().frozen.clone();
-        let writes =
-            frozen.iter().map(|((table, key), value)| Write { table: *table, key: key.clone(), value: value.clone() });
-        match self.tree.apply(&writes.collect::<Vec<_>>(), Some(generation)) {
-            Ok(()) => {
-                self.overlay.write().unwrap_or_else(PoisonError::into_inner).frozen = Arc::default();
-                State::Idle
-            }
-            Err(StorageError::Full) => State::Deferred,
-            Err(_) if self.tree.damage().is_some() => State::Failed,
-            Err(error) => {
-                tracing::error!(%error, "checkpoint failed");
-                self.tree.escalate(StorageError::Failed(io::Error::other(error.to_string())));
-                State::Failed
-            }
-        }
-    }
-}
-
-impl Shared {
-    /// Checkpoints if overdue, or if the journal is still at `place`.
-    fn turn_if_due(&self, place: &mut (u64, u32), is_overdue: bool) {
-        // A commit is running.
-        let Ok(mut journal) = self.journal.try_lock() else { return };
-        let now = journal.place();
-        let is_quiet = std::mem::replace(place, now) == now;
-        if (is_quiet || is_overdue) && self.is_idle() && !self.read_overlay().active.is_empty() {
-            // No checkpoint is running, so this cannot block or fail.
-            let _ = self.turn(&mut journal);
-        }
-    }
-}
-
-impl Overlay {
-    fn add(&mut self, writes: impl IntoIterator<Item = Write>) {
-        for Write { table, key, value } in writes {
-            self.active_bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
-            self.active.insert((table, key), value);
-        }
-    }
-
-    fn freeze(&mut self) {
-        self.frozen = Arc::new(std::mem::take(&mut self.active));
-        self.active_bytes = 0;
-    }
-
-    fn range(&self, query: &Query) -> Recent {
-        let start = Bound::Included((query.table, query.start.clone()));
-        let in_range = |key: &Bytes| query.end.is_empty() || key < &query.end;
-        let of = |writes: &Writes| {
-            let range = writes.range((start.clone(), Bound::Unbounded));
-            let range = range.take_while(|((table, key), _)| *table == query.table && in_range(key));
-            range.map(|((_, key), value)| (key.clone(), value.clone())).collect::<Vec<_>>()
         };
-        let mut found = of(&self.active);
-        let newer = found.len();
-        found.extend(of(&self.frozen));
-        if newer > 0 && newer < found.len() {
-            // The stable sort keeps the newer write first.
-            found.sort_by(|(one, _), (other, _)| one.cmp(other));
-            found.dedup_by(|(later, _), (earlier, _)| later == earlier);
-        }
-        found
     }
 }
-
-#[cfg(test)]
-mod tests;

@@ -1,11 +1,17 @@
 //! Names of files and rows, and the format version.
 
-/// Name of the data file.
+/// Name of the folder that holds the data.
+pub const SEGMENTS_NAME: &str = "segments";
+/// The same folder while it is filled or given up.
+pub(super) const NEW_SEGMENTS_NAME: &str = "segments.new";
+/// Name of the data file of formats 2 and 3. In format 4 it holds only that number, so that earlier releases do not start.
 pub const FILE_NAME: &str = "knot.redb";
-/// Name of the journal.
+/// Name of the journal of formats 2 and 3.
 pub const JOURNAL_NAME: &str = "knot.journal";
-/// The format that this version writes. 1 had no journal, and 2 had no checksums on records.
-pub const FORMAT_VERSION: u32 = 3;
+/// The data file while it is written.
+pub(super) const NEW_FILE_NAME: &str = "knot.redb.new";
+/// The format that this version writes. 1 to 3 were redb files: 1 had no journal, and 2 had no checksums on records.
+pub const FORMAT_VERSION: u32 = 4;
 /// An operator creates this file to start despite data loss.
 pub const ACCEPT_LOSS_NAME: &str = "accept-data-loss";
 /// Exists once the server has left its cluster permanently. An operator deletes it to let the server join again.

@@ -1,5 +1,7 @@
 //! The interface of a store.
 
+use std::ops::ControlFlow;
+
 use bytes::Bytes;
 use knot_engine::storage::{Query, Table, Write};
 
@@ -21,6 +23,22 @@ pub trait Storage: Send + Sync + 'static {
     /// # Errors
     /// If the read fails.
     fn scan(&self, query: &Query) -> Result<Scan, StorageError>;
+
+    /// Visits every row of [`Table::Documents`], in any order, until `visit` breaks. A start reads them this way,
+    /// because key order can be far slower.
+    ///
+    /// # Errors
+    /// If a read fails.
+    fn for_each_document(&self, visit: RowVisitor<'_>) -> Result<(), StorageError> {
+        let mut query =
+            Query { table: Table::Documents, start: Bytes::new(), end: Bytes::new(), bytes_max: SCAN_BYTES };
+        loop {
+            let Scan { entries, complete } = self.scan(&query)?;
+            let is_ended = entries.iter().any(|(key, value)| visit(key, value).is_break());
+            let Some((last, _)) = entries.last().filter(|_| !complete && !is_ended) else { return Ok(()) };
+            query.start = after(last);
+        }
+    }
 
     /// Closes the store. Later calls fail.
     ///
@@ -79,6 +97,9 @@ pub trait Storage: Send + Sync + 'static {
         ValueLookup::Missing
     }
 }
+
+/// Receives the key and the value of a row, and says whether it wants more.
+pub type RowVisitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
 
 /// The key of a document's row in [`Table::Documents`].
 pub type Place = [u8; 24];

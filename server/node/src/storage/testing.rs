@@ -1,5 +1,6 @@
 //! Test helpers and a fault-injecting disk.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -9,10 +10,40 @@ use redb::StorageBackend;
 use redb::backends::InMemoryBackend;
 use rustix::io::Errno;
 
-use super::{Query, Storage, Table, Write};
+use super::{Query, Storage, StorageError, Table, Write, for_each_row};
 
 /// Unit of torn writes.
 const BLOCK_BYTES: usize = 4 << 10;
+
+/// What a store should hold.
+pub(super) type Model = BTreeMap<(Table, Bytes), Bytes>;
+
+pub(super) fn apply(model: &mut Model, writes: &[Write]) {
+    for Write { table, key, value } in writes.iter().cloned() {
+        match value {
+            Some(value) => model.insert((table, key), value),
+            None => model.remove(&(table, key)),
+        };
+    }
+}
+
+pub(super) fn commit(store: &dyn Storage, model: &mut Model, writes: impl IntoIterator<Item = Write>) {
+    let writes = Vec::from_iter(writes);
+    store.commit(&[&writes]).expect("committed");
+    apply(model, &writes);
+}
+
+pub(super) fn contents(store: &dyn Storage) -> Model {
+    let mut found = Model::new();
+    for table in Table::ALL {
+        let visit = |key, value| {
+            assert!(found.insert((table, key), value).is_none());
+            Ok::<_, StorageError>(())
+        };
+        for_each_row(store, (table, Bytes::new(), Bytes::new()), visit).expect("readable");
+    }
+    found
+}
 
 pub(super) fn put(table: Table, key: &str, value: &str) -> Write {
     Write { table, key: Bytes::copy_from_slice(key.as_bytes()), value: Some(Bytes::copy_from_slice(value.as_bytes())) }

@@ -1,317 +1,200 @@
-//! Tests of checksums, salvage, packs and rewrites, against a model.
+//! A server's store in a real folder: the changes of format, and the states that a kill can leave.
 
-use std::collections::BTreeMap;
 use std::fs;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
-use ::redb::backends::InMemoryBackend;
-use ::redb::{ReadableDatabase, StorageBackend};
 use bytes::Bytes;
 use knot_engine::{Random, Seed};
 
-use super::redb::Stage;
-use super::tables::{Layout, read_format};
-use super::testing::{all, put};
+use super::layout::NewSegments;
+use super::migration::{Migration, Switch};
+use super::names::{NEW_FILE_NAME, NEW_SEGMENTS_NAME};
+use super::testing::{Model, all, commit, contents, put};
+use super::tree::{TreeFiles, TreeStore};
 use super::*;
 
 /// Written by the last release with format 2. One of its documents has 800 changes.
 const FIXTURE_V2: &[u8] = include_bytes!("../../fixtures/format-2.redb.lz4");
-const PAGE_BYTES: usize = 4 << 10;
 
-type Model = BTreeMap<(Table, Bytes), Bytes>;
-
-fn contents(store: &dyn Storage) -> Model {
-    let mut found = Model::new();
-    for table in Table::ALL {
-        let visit = |key, value| {
-            assert!(found.insert((table, key), value).is_none());
-            Ok::<_, StorageError>(())
-        };
-        for_each_row(store, (table, Bytes::new(), Bytes::new()), visit).unwrap();
-    }
-    found
+fn names(dir: &Path) -> String {
+    let mut names =
+        Vec::from_iter(fs::read_dir(dir).unwrap().map(|file| file.unwrap().file_name().into_string().unwrap()));
+    names.sort();
+    names.join(" ")
 }
 
-fn commit(store: &dyn Storage, model: &mut Model, writes: impl IntoIterator<Item = Write>) {
-    let writes = Vec::from_iter(writes);
-    store.commit(&[&writes]).unwrap();
-    for Write { table, key, value } in writes {
-        match value {
-            Some(value) => model.insert((table, key), value),
-            None => model.remove(&(table, key)),
-        };
-    }
+fn copy_of(dir: &Path) -> tempfile::TempDir {
+    let copy = tempfile::tempdir().unwrap();
+    assert!(std::process::Command::new("cp").arg("-R").arg(dir.join(".")).arg(copy.path()).status().unwrap().success());
+    copy
 }
 
-fn change(document: u8, order: u64, value: Option<Bytes>) -> Write {
-    Write { table: Table::Changes, key: [&[document; 24][..], &order.to_be_bytes()[4..]].concat().into(), value }
+/// Opens the folder, and finishes its conversion.
+fn converted(dir: &Path) -> JournaledStorage {
+    let store = JournaledStorage::open(dir).unwrap();
+    store.erase_removed().unwrap();
+    assert!(store.keeps_values());
+    store
 }
 
-/// A value that no other write has, or a removal.
-fn some_value(random: &mut Random) -> Option<Bytes> {
-    let repeats = if random.below(100) == 0 { 600 } else { 1 + usize::try_from(random.below(20)).unwrap() };
-    (random.below(4) > 0).then(|| random.below(u64::MAX).to_le_bytes().repeat(repeats).into())
-}
-
-fn some_write(random: &mut Random, keys: u64) -> Write {
-    let table = Table::ALL[usize::try_from(random.below(3)).unwrap()];
-    Write { table, key: format!("{:05}", random.below(keys)).into(), value: some_value(random) }
-}
-
-fn file_of(bytes: &[u8]) -> Arc<InMemoryBackend> {
-    let file = InMemoryBackend::new();
-    file.set_len(bytes.len() as u64).unwrap();
-    file.write(0, bytes).unwrap();
-    Arc::new(file)
-}
-
-fn bytes_of(file: &InMemoryBackend) -> Vec<u8> {
-    let mut bytes = vec![0; usize::try_from(file.len().unwrap()).unwrap()];
-    file.read(0, &mut bytes).unwrap();
-    bytes
-}
-
-fn finish_pass(store: &RedbStorage) -> Result<(), StorageError> {
-    while store.advance_pass()? != Stage::Idle {}
-    Ok(())
-}
-
-fn folder_of_format_2() -> tempfile::TempDir {
+fn closed_store_with_one_row() -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
-    fs::write(dir.path().join(FILE_NAME), lz4_flex::decompress_size_prepended(FIXTURE_V2).unwrap()).unwrap();
+    let store = JournaledStorage::open(dir.path()).unwrap();
+    store.commit(&[&[put(Table::Meta, "a", "the value")]]).unwrap();
+    store.close().unwrap();
     dir
 }
 
-/// Flips a bit wherever the data file has `text`.
-fn flip(dir: &Path, text: &[u8]) {
-    let path = dir.join(FILE_NAME);
-    let (bytes, file) = (fs::read(&path).unwrap(), fs::File::options().write(true).open(&path).unwrap());
-    for (offset, _) in bytes.windows(text.len()).enumerate().filter(|(_, found)| *found == text) {
-        file.write_all_at(&[text[0] ^ 1], offset as u64).unwrap();
-    }
-}
-
-#[test]
-fn damage_to_any_page_costs_at_most_its_own_records_and_revives_none() {
-    let mut random = Random::new(&Seed::from([1; 32]), "pages");
-    let (file, mut model) = (file_of(&[]), Model::new());
-    let store = RedbStorage::on_backend(file.clone(), false).unwrap();
-    commit(&store, &mut model, [put(Table::Meta, "node", "identity")]);
-    let mut earlier = Vec::new();
-    for writes in [600, 200, 200, 10, 10] {
-        earlier = bytes_of(&file);
-        commit(&store, &mut model, (0..writes).map(|_| some_write(&mut random, 200)));
-    }
-    let (whole, journal_key) = (bytes_of(&file), store.state().unwrap().journal_key);
-    earlier.resize(whole.len(), 0);
-    let mut salvages = 0;
-    for (number, page) in whole.chunks(PAGE_BYTES).enumerate() {
-        let mut flipped = page.to_vec();
-        flipped[usize::try_from(random.below(1_024)).unwrap()] ^= 1 << random.below(8);
-        // A lost write of the header is a lost commit, which only the journal can reveal.
-        let lost_write = if number == 0 { page } else { &earlier[number * PAGE_BYTES..][..PAGE_BYTES] };
-        for damaged in [&flipped, &[0; PAGE_BYTES][..], lost_write].into_iter().filter(|damaged| *damaged != page) {
-            let file = file_of(&whole);
-            file.write((number * PAGE_BYTES) as u64, damaged).unwrap();
-            if salvage::inspect(&*file).is_ok() {
-                continue;
-            }
-            salvages += 1;
-            let copy = file_of(&[]);
-            salvage(&*file, copy.clone(), true).unwrap();
-            let salvaged = RedbStorage::on_backend(copy, false).unwrap();
-            let mut found = contents(&salvaged);
-            assert!(found.remove(&(Table::Meta, SALVAGED_KEY.into())).is_some());
-            assert!(found.iter().all(|(key, value)| model.get(key) == Some(value)), "page {number}: a stale row");
-            assert!(found.contains_key(&(Table::Meta, NODE_KEY.into())), "page {number}");
-            assert_eq!(salvaged.state().unwrap().journal_key, journal_key);
-            // A large value begins in the page before.
-            let near = &whole[number.saturating_sub(1) * PAGE_BYTES..(number + 1) * PAGE_BYTES];
-            for (key, value) in model.iter().filter(|(key, _)| !found.contains_key(key)) {
-                assert!(near.windows(8).any(|bytes| *bytes == value[..8]), "page {number} cost {key:?}");
-            }
+fn some_writes(random: &mut Random, count: usize) -> Vec<Write> {
+    let mut write = || {
+        let place = [random.below(200).to_le_bytes()[0]; 24];
+        let value = (random.below(5) > 0).then(|| Bytes::from(random.below(u64::MAX).to_le_bytes().repeat(60)));
+        match random.below(6) {
+            0 => Write { table: Table::Meta, key: [b"marks/", &place[..]].concat().into(), value },
+            1 => Write { table: Table::Documents, key: place.to_vec().into(), value },
+            _ => Write {
+                table: Table::Changes,
+                key: [&place[..], &random.below(40).to_be_bytes()[4..]].concat().into(),
+                value,
+            },
         }
-    }
-    assert!(salvages > 50, "{salvages}");
+    };
+    (0..count).map(|_| write()).collect()
 }
 
 #[test]
-fn the_scrub_restores_a_damaged_value_from_the_cache() {
-    let dir = tempfile::tempdir().unwrap();
-    let store = RedbStorage::open(dir.path()).unwrap();
-    store.commit(&[&[put(Table::Documents, "a", "first"), put(Table::Documents, "b", "second")]]).unwrap();
-    assert_eq!(all(&store, Table::Documents), "a=first b=second");
-    flip(dir.path(), b"first");
-    store.begin_scrub();
-    finish_pass(&store).unwrap();
-    assert_eq!((all(&store, Table::Documents), store.take_damaged()), ("a=first b=second".into(), Vec::new()));
-    salvage::inspect(&*file_of(&fs::read(dir.path().join(FILE_NAME)).unwrap())).unwrap();
-}
-
-#[test]
-fn a_damaged_key_ends_the_store_and_the_next_open_salvages_the_rest() {
-    let dir = tempfile::tempdir().unwrap();
-    let store = RedbStorage::open(dir.path()).unwrap();
-    store.commit(&[&[put(Table::Documents, "first", "1"), put(Table::Documents, "second", "2")]]).unwrap();
-    flip(dir.path(), b"first");
-    store.begin_scrub();
-    assert!(matches!(finish_pass(&store), Err(StorageError::Corrupt(_))));
-    assert!(matches!(store.commit(&[]), Err(StorageError::Corrupt(_))));
-    drop(store);
-    assert_eq!(all(&RedbStorage::open(dir.path()).unwrap(), Table::Documents), "second=2");
-    assert!(dir.path().join("knot.redb.damaged-1").exists());
-}
-
-/// Commits `writes`, flips the lowest bit at each `text` in a page that also has `near`, and reopens without a cache.
-fn damaged_while_open(writes: &[Write], text: &[u8], near: &[u8]) -> ::redb::Database {
-    let file = file_of(&[]);
-    RedbStorage::on_backend(file.clone(), false).unwrap().commit(&[writes]).unwrap();
-    let uncached = backend::Watched::new(file.clone());
-    let database = ::redb::Builder::new().set_cache_size(0).create_with_backend(uncached).unwrap();
-    for (number, page) in bytes_of(&file).chunks(PAGE_BYTES).enumerate() {
-        let find = |text: &[u8]| page.windows(text.len()).position(|found| found == text);
-        if let Some(offset) = find(near).and(find(text)) {
-            file.write((number * PAGE_BYTES + offset) as u64, &[text[0] ^ 1]).unwrap();
-        }
-    }
-    database
-}
-
-#[test]
-fn a_key_that_damage_moves_out_of_the_range_fails_the_scan() {
-    let database = damaged_while_open(&[put(Table::Meta, "first", "1")], b"first", b"first");
-    let query = Query { table: Table::Meta, start: "f".into(), end: "g".into(), bytes_max: 100 };
-    let scanned = Layout::Checked.scan(&database.begin_read().unwrap(), &query, |_, _| true);
-    assert!(matches!(scanned, Err(::redb::Error::Corrupted(_))), "{scanned:?}");
-}
-
-#[test]
-fn a_damaged_identity_is_restored_from_its_spare() {
-    let writes = [put(Table::Meta, "node", "identity"), put(Table::Meta, "other", "unspared")];
-    let database = damaged_while_open(&writes, b"identity", b"unspared");
-    let query = Query { table: Table::Meta, start: Bytes::new(), end: Bytes::new(), bytes_max: 100 };
-    let damaged = || Layout::Checked.scan(&database.begin_read().unwrap(), &query, |_, _| true).unwrap().len();
-    assert_eq!(damaged(), 1);
-    let mut update = tables::Update::begin(&database, Layout::Checked).unwrap();
-    update.repair(Table::Meta, NODE_KEY).unwrap();
-    assert_eq!((update.commit().unwrap(), damaged()), (Vec::new(), 0));
-}
-
-#[test]
-fn packs_are_invisible_to_scans_overwrites_and_deletes() {
-    let mut random = Random::new(&Seed::from([2; 32]), "packs");
-    let (store, mut model) = (RedbStorage::on_backend(file_of(&[]), false).unwrap(), Model::new());
-    for round in 0..40_u64 {
-        let end = 50 * (round + 1);
-        let document = u8::from(round % 5 == 0);
-        commit(&store, &mut model, (end - 50..end).map(|order| change(document, order, some_value(&mut random))));
-        commit(&store, &mut model, (0..3).map(|_| change(0, random.below(end), some_value(&mut random))));
-        if round == 30 {
-            let base = change(0, 300, Some(vec![7; pack::PACK_BYTES_MAX].into()));
-            commit(&store, &mut model, (0..300).map(|order| change(0, order, None)).chain([base]));
-        }
-        let first = random.below(end);
-        let [start, end] = [first, first + random.below(400)].map(|order| change(0, order, None).key);
-        let rows = model.range((Table::Changes, start.clone())..(Table::Changes, end.clone()));
-        let rows: Vec<_> = rows.map(|((_, key), value)| (key.clone(), value.clone())).collect();
-        let scan = store.scan(&Query { table: Table::Changes, start, end, bytes_max: 20_000 }).unwrap();
-        assert!(rows.starts_with(&scan.entries) && scan.complete == (rows == scan.entries), "round {round}");
-    }
-    assert!(contents(&store) == model);
-}
-
-#[test]
-fn a_rewrite_keeps_concurrent_commits_and_returns_space() {
-    let mut random = Random::new(&Seed::from([3; 32]), "rewrite");
+fn a_migration_keeps_concurrent_commits_and_can_be_killed_at_every_step() {
     let (dir, mut model) = (tempfile::tempdir().unwrap(), Model::new());
-    let store = RedbStorage::open(dir.path()).unwrap();
-    commit(&store, &mut model, (0..20_000).map(|_| some_write(&mut random, 5_000)));
-    store.begin_rewrite().unwrap();
-    let mut steps = 0;
-    while store.advance_pass().unwrap() == Stage::Rewriting {
-        commit(&store, &mut model, (0..500).map(|_| some_write(&mut random, 5_000)));
-        commit(&store, &mut model, (0..300).map(|row| change(0, 300 * steps + row, Some("row".into()))));
+    let (mut random, folder) =
+        (Random::new(&Seed::from([1; 32]), "migration"), Arc::new(Folder::claim(dir.path()).unwrap()));
+    let tree = Arc::new(TreeStore::open_for(&TreeFiles::of(folder.clone()), false).unwrap());
+    commit(&*tree, &mut model, some_writes(&mut random, 9_000));
+    let switch = Switch::new(tree.clone());
+    let (mut migration, mut steps) = (Migration::new(switch.clone(), folder, tree), 0);
+    loop {
+        let is_running = migration.step().unwrap();
+        // Large enough to bypass the journal, so that no checkpoint runs while the folder is copied.
+        let writes = some_writes(&mut random, 800);
+        switch.commit(&[&writes]).unwrap();
+        testing::apply(&mut model, &writes);
+        assert!(contents(&converted(copy_of(dir.path()).path())) == model, "step {steps}");
         steps += 1;
+        if !is_running {
+            break;
+        }
     }
-    assert!(steps > 2 && contents(&store) == model);
-    let before = store.size_bytes();
-    let removals = model.clone().into_keys().skip(10).map(|(table, key)| Write { table, key, value: None });
-    commit(&store, &mut model, removals);
-    store.begin_rewrite().unwrap();
-    finish_pass(&store).unwrap();
-    assert!(store.size_bytes() < before / 10, "{} of {before}", store.size_bytes());
-    drop(store);
-    assert!(contents(&RedbStorage::open(dir.path()).unwrap()) == model);
+    assert!(steps > 4 && switch.current().keeps_values() && contents(&*switch.current()) == model);
+    assert_eq!(names(dir.path()), "knot.lock knot.redb segments");
 }
 
 #[test]
 fn format_2_is_converted_packed_and_converted_back() {
-    let dir = folder_of_format_2();
-    let store = RedbStorage::open(dir.path()).unwrap();
-    let mut model = contents(&store);
-    store.begin_rewrite().unwrap();
-    finish_pass(&store).unwrap();
-    assert!(store.layout() == Layout::Checked && contents(&store) == model);
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join(FILE_NAME), lz4_flex::decompress_size_prepended(FIXTURE_V2).unwrap()).unwrap();
+    let mut model = contents(&RedbStorage::open(dir.path()).unwrap());
+    let store = converted(dir.path());
     let plain_bytes: usize = model.iter().map(|((_, key), value)| key.len() + value.len()).sum();
-    let live_bytes = store.state().unwrap().live_bytes;
-    assert!(2 * live_bytes < plain_bytes as u64, "512 of 800 changes are packed: {live_bytes} of {plain_bytes}");
+    assert!(contents(&store) == model && 2 * store.size_bytes() < plain_bytes as u64);
+    store.commit(&[&[put(Table::Meta, "value/of a document", "{}")]]).unwrap();
     drop(store);
-    downgrade(dir.path()).unwrap();
-    let store = RedbStorage::open(dir.path()).unwrap();
-    model.retain(|(_, key), _| !key.starts_with(b"snapshot/"));
-    assert!(store.layout() == Layout::Plain && contents(&store) == model);
+    assert!(matches!(RedbStorage::open(dir.path()), Err(StorageError::Version { found: 4, .. })));
+    for format in [3, 2] {
+        downgrade_to(dir.path(), format).unwrap();
+        assert_eq!(
+            (names(dir.path()), tree::stored_format(dir.path()).unwrap()),
+            ("knot.lock knot.redb".into(), Some(format))
+        );
+        model.retain(|(_, key), _| format == 3 || !key.starts_with(b"snapshot/"));
+        assert!(
+            contents(&RedbStorage::open(dir.path()).unwrap()) == model && contents(&converted(dir.path())) == model
+        );
+    }
 }
 
 #[test]
-fn a_damaged_file_of_format_2_keeps_its_intact_pages() {
-    let dir = folder_of_format_2();
-    let model = contents(&RedbStorage::open(dir.path()).unwrap());
-    flip(dir.path(), b"Perth");
-    let mut found = contents(&RedbStorage::open(dir.path()).unwrap());
-    assert!(found.remove(&(Table::Meta, SALVAGED_KEY.into())).is_some());
-    assert!(found.iter().all(|(key, value)| model.get(key) == Some(value)));
-    assert!((1..40).contains(&(model.len() - found.len())));
-}
-
-#[test]
-fn trimming_ends_the_rollback_even_before_the_conversion() {
-    let dir = folder_of_format_2();
-    let store = JournaledStorage::open(dir.path()).unwrap();
-    store.stop_maintenance();
-    store.commit(&[&[put(Table::Meta, "trimmed", "")]]).unwrap();
-    drop(store);
-    let format = read_format(&::redb::Database::open(dir.path().join(FILE_NAME)).unwrap()).unwrap();
-    assert_eq!(format, Some(FORMAT_VERSION));
+fn only_format_3_takes_trimmed_data_and_a_refusal_changes_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    converted(dir.path()).commit(&[&[put(Table::Meta, "trimmed", "1")]]).unwrap();
     assert!(matches!(downgrade(dir.path()), Err(DowngradeError::Trimmed)));
+    assert!(matches!(downgrade_to(dir.path(), 4), Err(DowngradeError::Format(4))));
+    assert_eq!(names(dir.path()), "knot.lock knot.redb segments");
+    downgrade_to(dir.path(), 3).unwrap();
+    assert_eq!(all(&RedbStorage::open(dir.path()).unwrap(), Table::Meta), "trimmed=1");
 }
 
 #[test]
-fn records_are_not_salvaged_without_a_journal_that_may_overwrite_them() {
+fn a_kill_between_the_two_renames_loses_nothing() {
+    let dir = closed_store_with_one_row();
+    fs::rename(dir.path().join(SEGMENTS_NAME), dir.path().join(NEW_SEGMENTS_NAME)).unwrap();
+    for leftover in [NEW_FILE_NAME, JOURNAL_NAME] {
+        fs::write(dir.path().join(leftover), "left over").unwrap();
+    }
+    assert_eq!(check_folder(dir.path()).unwrap(), FolderState::Verified);
+    assert_eq!(all(&JournaledStorage::open(dir.path()).unwrap(), Table::Meta), "a=the value");
+    assert_eq!(names(dir.path()), "knot.lock knot.redb segments");
+}
+
+#[test]
+fn an_unfinished_copy_is_never_taken_for_the_data() {
     let dir = tempfile::tempdir().unwrap();
-    RedbStorage::open(dir.path()).unwrap().commit(&[&[put(Table::Documents, "a", "1")]]).unwrap();
-    let journal_key = RedbStorage::open(dir.path()).unwrap().state().unwrap().journal_key;
-    flip(dir.path(), &journal_key);
-    assert!(matches!(RedbStorage::open(dir.path()), Err(StorageError::Corrupt(_))));
+    let new = NewSegments::create(&Arc::new(Folder::claim(dir.path()).unwrap())).unwrap();
+    new.fill(&[&[put(Table::Meta, "a", "1")]]).unwrap();
+    let killed = copy_of(dir.path());
+    drop(new);
+    assert_eq!(names(dir.path()), "knot.lock");
+    assert_eq!(all(&JournaledStorage::open(killed.path()).unwrap(), Table::Meta), "");
+}
+
+#[test]
+fn data_of_two_formats_in_one_folder_is_refused_and_untouched() {
+    let (dir, old) = (closed_store_with_one_row(), tempfile::tempdir().unwrap());
+    RedbStorage::open(old.path()).unwrap().close().unwrap();
+    fs::copy(old.path().join(FILE_NAME), dir.path().join(FILE_NAME)).unwrap();
     fs::write(dir.path().join(ACCEPT_LOSS_NAME), "").unwrap();
-    assert_eq!(all(&RedbStorage::open(dir.path()).unwrap(), Table::Documents), "a=1");
+    let error =
+        JournaledStorage::open_for(&Arc::new(Folder::claim(dir.path()).unwrap()), true).unwrap_err().to_string();
+    assert!(error.contains("data of format 3 in knot.redb, and data of format 4 in segments"), "{error}");
+    assert_eq!(names(dir.path()), "accept-data-loss knot.lock knot.redb segments");
 }
 
 #[test]
-fn space_is_returned_while_commits_trickle_in() {
-    let dir = tempfile::tempdir().unwrap();
-    let store = JournaledStorage::open(dir.path()).unwrap();
-    let (at_start, begun) = (store.size_bytes(), Instant::now());
-    for value in [Some(Bytes::from(vec![7; 1_000])), None] {
-        let write = |key: u32| Write { table: Table::Documents, key: key.to_string().into(), value: value.clone() };
-        store.commit(&[&Vec::from_iter((0..5_000).map(write))]).unwrap();
+fn a_lost_or_damaged_marker_is_restored() {
+    let dir = closed_store_with_one_row();
+    assert!(fs::metadata(dir.path().join(FILE_NAME)).unwrap().len() < 64 << 10);
+    for content in [None, Some("rubbish")] {
+        fs::remove_file(dir.path().join(FILE_NAME)).unwrap();
+        content.inspect(|content| fs::write(dir.path().join(FILE_NAME), content).unwrap());
+        assert_eq!(all(&JournaledStorage::open(dir.path()).unwrap(), Table::Meta), "a=the value");
+        assert_eq!(tree::stored_format(dir.path()).unwrap(), Some(FORMAT_VERSION));
     }
-    assert!(store.size_bytes() > 2 * at_start);
-    while store.size_bytes() > at_start + at_start / 10 {
-        assert!(begun.elapsed() < Duration::from_secs(90), "{} bytes, {at_start} at the start", store.size_bytes());
-        store.commit(&[&[put(Table::Meta, "round", "1")]]).unwrap();
-        std::thread::sleep(Duration::from_millis(250));
+    assert_eq!(names(dir.path()), "knot.lock knot.redb knot.redb.damaged-1 segments");
+}
+
+#[test]
+fn even_a_cluster_member_needs_consent_for_a_lost_file_and_needs_it_once() {
+    let data = "segments/0000000001-0000.data";
+    for lost in [&[data][..], &[data, "segments/0000000001-0000.keys"], &["segments/manifest-a", "segments/manifest-b"]]
+    {
+        let dir = closed_store_with_one_row();
+        lost.iter().for_each(|name| fs::remove_file(dir.path().join(name)).unwrap());
+        let open = || JournaledStorage::open_for(&Arc::new(Folder::claim(dir.path()).unwrap()), true);
+        assert!(matches!(check_folder(dir.path()), Err(StorageError::Incomplete { .. })), "{lost:?}");
+        assert!(matches!(open(), Err(StorageError::Incomplete { .. })), "{lost:?}");
+        fs::write(dir.path().join(ACCEPT_LOSS_NAME), "").unwrap();
+        for _ in 0..2 {
+            assert_eq!(read_meta(&open().unwrap(), b"a").unwrap(), None);
+        }
     }
+}
+
+#[test]
+fn only_the_owner_can_read_the_segments() {
+    let dir = closed_store_with_one_row();
+    let (segments, mode) =
+        (dir.path().join(SEGMENTS_NAME), |path: &Path| fs::metadata(path).unwrap().permissions().mode());
+    assert_eq!(mode(&segments) & 0o777, 0o700);
+    assert_eq!(names(&segments), "0000000001-0000.data 0000000001-0000.keys manifest-a manifest-b");
+    assert!(fs::read_dir(&segments).unwrap().all(|file| mode(&file.unwrap().path()) & 0o777 == 0o600));
 }

@@ -5,7 +5,7 @@ use std::vec::IntoIter;
 
 use bytes::Bytes;
 
-use super::store::Scan;
+use crate::storage::store::Scan;
 
 /// Sorted, with unique keys. `None` deletes.
 pub(super) type Recent = Vec<(Bytes, Option<Bytes>)>;

@@ -13,7 +13,7 @@ use redb::StorageBackend;
 use twox_hash::XxHash3_128;
 
 pub(super) use self::allocator::pages_in_use;
-use super::error::StorageError;
+use crate::storage::error::StorageError;
 
 const PAGE_BYTES: usize = 4 << 10;
 const REGION_PAGES: u64 = 1 << 20;

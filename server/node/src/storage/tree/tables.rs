@@ -10,15 +10,17 @@ use redb::{
 
 use super::checksum::{Mismatch, Section};
 use super::journal::JournalKey;
-use super::names::{FORMAT_VERSION, NODE_KEY, TRIMMED_KEY};
-use super::pack::{self, Block, PACK_BYTES_MAX};
-use super::store::salvaged_mark;
+use crate::storage::names::{NODE_KEY, TRIMMED_KEY};
+use crate::storage::pack::{self, Block, PACK_BYTES_MAX};
+use crate::storage::store::salvaged_mark;
 
 pub(super) const FORMAT_NAME: &str = "format";
 pub(super) const FORMAT: TableDefinition<'_, &str, u32> = TableDefinition::new(FORMAT_NAME);
 pub(super) const FORMAT_KEY: &str = "version";
+/// The last format that is a redb file.
+pub(in crate::storage) const FORMAT_CHECKED: u32 = 3;
 /// The last format without checksums.
-pub(super) const FORMAT_PLAIN: u32 = 2;
+pub(in crate::storage) const FORMAT_PLAIN: u32 = 2;
 /// Where format 2 has its [`FileState`].
 pub(super) const JOURNAL_TABLE_NAME: &str = "journal";
 const JOURNAL: TableDefinition<'_, &str, &[u8]> = TableDefinition::new(JOURNAL_TABLE_NAME);
@@ -116,7 +118,7 @@ impl Layout {
     /// Creates the tables that are missing, with the key for a new journal.
     pub(super) fn create(self, database: &Database) -> Result<(), Error> {
         let transaction = begin_write(database)?;
-        let version = if self == Self::Plain { FORMAT_PLAIN } else { FORMAT_VERSION };
+        let version = if self == Self::Plain { FORMAT_PLAIN } else { FORMAT_CHECKED };
         transaction.open_table(FORMAT)?.insert(FORMAT_KEY, version)?;
         for table in Table::ALL {
             transaction.open_table(definition(Section::Rows(table)))?;
@@ -223,7 +225,7 @@ impl Update {
         if self.layout == Layout::Checked {
             self.open(Section::Spare)?.write_each(&writes)?;
         } else if writes.into_iter().any(ends_rollback) {
-            self.transaction.open_table(FORMAT)?.insert(FORMAT_KEY, FORMAT_VERSION)?;
+            self.transaction.open_table(FORMAT)?.insert(FORMAT_KEY, FORMAT_CHECKED)?;
         }
         Ok(())
     }

@@ -7,8 +7,8 @@ use knot_engine::storage::{Table, Write};
 use redb::{Builder, Database, StorageBackend};
 
 use super::backend::Watched;
-use super::error::StorageError;
 use super::tables::{FileState, Layout, Update};
+use crate::storage::error::StorageError;
 
 /// Rows arrive mostly in key order, so few pages are needed twice.
 const CACHE_BYTES: usize = 2 << 20;
@@ -21,7 +21,6 @@ pub(super) struct NewFile {
     layout: Layout,
     pending: Vec<Write>,
     pending_bytes: usize,
-    transaction_bytes: usize,
 }
 
 impl NewFile {
@@ -31,18 +30,7 @@ impl NewFile {
             let database = Builder::new().set_cache_size(CACHE_BYTES).create_with_backend(backend.clone())?;
             layout.create(&database).map(|()| database)
         })?;
-        Ok(Self {
-            database,
-            backend,
-            layout,
-            pending: Vec::new(),
-            pending_bytes: 0,
-            transaction_bytes: TRANSACTION_BYTES,
-        })
-    }
-
-    pub(super) fn with_transactions_of(self, transaction_bytes: usize) -> Self {
-        Self { transaction_bytes, ..self }
+        Ok(Self { database, backend, layout, pending: Vec::new(), pending_bytes: 0 })
     }
 
     pub(super) fn insert(&mut self, table: Table, rows: Vec<(Bytes, Bytes)>) -> Result<(), StorageError> {
@@ -52,7 +40,7 @@ impl NewFile {
     pub(super) fn write(&mut self, write: Write) -> Result<(), StorageError> {
         self.pending_bytes += write.key.len() + write.value.as_ref().map_or(0, Bytes::len);
         self.pending.push(write);
-        if self.pending_bytes < self.transaction_bytes { Ok(()) } else { self.flush(None) }
+        if self.pending_bytes < TRANSACTION_BYTES { Ok(()) } else { self.flush(None) }
     }
 
     /// Syncs and closes the file, which inherits the journal of `replaced`.

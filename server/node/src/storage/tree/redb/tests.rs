@@ -1,5 +1,5 @@
 #[expect(unreachable_pub, reason = "the file belongs to the library in tests/support")]
-#[path = "../../../../../tests/support/skip.rs"]
+#[path = "../../../../../../tests/support/skip.rs"]
 mod skip;
 
 use std::fs;
@@ -7,14 +7,15 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
 use super::super::checksum::Section;
-use super::super::folder::{LOCK_NAME, NEW_FILE_NAME};
 use super::super::tables::{FORMAT, FORMAT_KEY};
-use super::super::testing::{Disk, all, put, read, remove};
-use super::super::{SALVAGED_KEY, read_meta};
 use super::*;
+use crate::storage::folder::LOCK_NAME;
+use crate::storage::names::NEW_FILE_NAME;
+use crate::storage::testing::{Disk, all, put, read, remove};
+use crate::storage::{SALVAGED_KEY, read_meta};
 
 /// [`fixture_writes`] as stored by knot 0.1.0. Must stay readable.
-const FIXTURE_V1: &[u8] = include_bytes!("../../../fixtures/format-1.redb.lz4");
+const FIXTURE_V1: &[u8] = include_bytes!("../../../../fixtures/format-1.redb.lz4");
 
 fn fixture_writes() -> Vec<Write> {
     vec![
@@ -191,12 +192,12 @@ fn a_newer_format_is_refused() {
     drop(on_disk(&disk));
     let database = Builder::new().create_with_backend(Watched::new(disk.clone())).expect("opened");
     let transaction = database.begin_write().expect("begun");
-    let newer = FORMAT_VERSION + 1;
+    let newer = FORMAT_CHECKED + 1;
     transaction.open_table(FORMAT).expect("there").insert(FORMAT_KEY, newer).expect("set");
     transaction.commit().expect("committed");
     drop(database);
     let error = RedbStorage::on_backend(disk, false).expect_err("it is newer");
-    assert!(matches!(error, StorageError::Version { found, known: FORMAT_VERSION } if found == newer), "{error}");
+    assert!(matches!(error, StorageError::Version { found, known: FORMAT_CHECKED } if found == newer), "{error}");
 }
 
 #[test]
@@ -323,7 +324,7 @@ fn a_damaged_value_is_left_out_reported_and_removed_by_the_scrub() {
     assert_eq!(all(&store, Table::Documents), "a=first");
     assert_eq!(store.take_damaged(), damaged);
     store.begin_scrub();
-    while store.advance_pass().expect("only a value is damaged") != Stage::Idle {}
+    while store.advance_scrub().expect("only a value is damaged") {}
     assert_eq!(store.take_damaged(), damaged);
     assert!(read_meta(&store, SALVAGED_KEY).expect("readable").is_some());
     assert_eq!((all(&store, Table::Documents), store.take_damaged()), ("a=first".into(), Vec::new()));

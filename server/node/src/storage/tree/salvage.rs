@@ -14,12 +14,12 @@ use knot_engine::storage::Table;
 use redb::StorageBackend;
 
 use super::checksum::Section;
-use super::error::StorageError;
-use super::names::{FILE_NAME, FORMAT_VERSION};
 use super::new_file::NewFile;
 use super::pages::{self, Catalog, Commit, Entries, Leaf, Pages, pages_in_use};
-use super::store::salvaged_mark;
-use super::tables::{FORMAT_NAME, FileState, JOURNAL_TABLE_NAME, Layout, STATE_KEY};
+use super::tables::{FORMAT_CHECKED, FORMAT_NAME, FileState, JOURNAL_TABLE_NAME, Layout, STATE_KEY};
+use crate::storage::error::StorageError;
+use crate::storage::names::FILE_NAME;
+use crate::storage::store::salvaged_mark;
 
 /// Verifies every page and record of the current commit.
 pub(super) fn inspect(file: &dyn StorageBackend) -> Result<(), StorageError> {
@@ -32,8 +32,19 @@ pub(super) fn inspect(file: &dyn StorageBackend) -> Result<(), StorageError> {
     }
 }
 
-/// Copies the intact, current records of a damaged data file into an empty file, which then belongs to the same journal.
-/// A server that starts on the copy looks for incomplete documents.
+/// The format that a data file claims, unless that part of it is damaged.
+pub(super) fn stored_format(file: &dyn StorageBackend) -> Result<Option<u32>, StorageError> {
+    let pages = Pages::new(file)?;
+    for commit in pages.commits()? {
+        if let Some(tables) = pages.catalog(commit.user)? {
+            return format_in(pages, &tables);
+        }
+    }
+    Ok(None)
+}
+
+/// Copies the intact, current records of a damaged data file of format 2 or 3 into an empty file, which then belongs to
+/// the same journal. A server that starts on the copy looks for incomplete documents.
 ///
 /// `needs_journal` says that the journal may have newer writes. Without the journal's key any record may then be stale.
 ///
@@ -161,10 +172,8 @@ fn current_commit(pages: Pages<'_>) -> Result<Option<(Commit, u64)>, StorageErro
 
 fn count_damaged(pages: Pages<'_>, tables: &Catalog) -> Result<u64, StorageError> {
     // The records of a newer format would all look damaged.
-    let format = read_table(pages, tables, FORMAT_NAME)?;
-    let version = format.first().and_then(|(_, version)| version.first_chunk().copied()).map(u32::from_le_bytes);
-    if let Some(found) = version.filter(|found| *found > FORMAT_VERSION) {
-        return Err(StorageError::Version { found, known: FORMAT_VERSION });
+    if let Some(found) = format_in(pages, tables)?.filter(|found| *found > FORMAT_CHECKED) {
+        return Err(StorageError::Version { found, known: FORMAT_CHECKED });
     }
     let is_checked = layout_of(tables) == Layout::Checked;
     let mut damaged = 0;
@@ -194,6 +203,11 @@ fn search_catalog(pages: Pages<'_>) -> Result<Option<Catalog>, StorageError> {
     }
     let Some((_, tables)) = latest else { return Ok(None) };
     Ok((count_damaged(pages, &tables)? == 0).then_some(tables))
+}
+
+fn format_in(pages: Pages<'_>, tables: &Catalog) -> Result<Option<u32>, StorageError> {
+    let format = read_table(pages, tables, FORMAT_NAME)?;
+    Ok(format.first().and_then(|(_, version)| version.first_chunk().copied()).map(u32::from_le_bytes))
 }
 
 fn read_state(pages: Pages<'_>, tables: &Catalog) -> Result<Option<FileState>, StorageError> {

@@ -8,12 +8,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use redb::StorageBackend;
-use rustix::io::Errno;
 
-use super::error::{StorageError, plain, redb_panicked};
 use crate::quiet;
+use crate::storage::error::{StorageError, copy, full_or_failed, is_no_space};
 
-/// redb's cache, sized to keep the process under 100 MB with 100,000 documents.
+/// redb's cache, for data of formats 2 and 3.
 pub const CACHE_BYTES: usize = 8 << 20;
 const REWRITE_BYTES: usize = 256 << 10;
 /// The size of one of the [`SyncSteps`].
@@ -209,18 +208,17 @@ impl StorageBackend for DataFile {
     }
 }
 
-pub(super) fn is_no_space(error: &io::Error) -> bool {
-    let code = error.raw_os_error();
-    code == Some(Errno::NOSPC.raw_os_error()) || code == Some(Errno::DQUOT.raw_os_error())
+pub(super) fn redb_panicked() -> StorageError {
+    StorageError::Corrupt("redb cannot parse the file".to_owned())
 }
 
-pub(super) fn full_or_failed(error: io::Error) -> StorageError {
-    if is_no_space(&error) { StorageError::Full } else { StorageError::Failed(error) }
-}
-
-pub(super) fn copy(error: &io::Error) -> io::Error {
-    match error.raw_os_error() {
-        Some(code) => io::Error::from_raw_os_error(code),
-        None => io::Error::new(error.kind(), error.to_string()),
+/// Maps an error that no backend fault caused.
+pub(super) fn plain(error: redb::Error) -> StorageError {
+    if let redb::Error::Io(error) = error {
+        if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof) {
+            return StorageError::Corrupt(error.to_string());
+        }
+        return StorageError::Failed(error);
     }
+    StorageError::Corrupt(error.to_string())
 }

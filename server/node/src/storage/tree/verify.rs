@@ -9,9 +9,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use redb::{Builder, StorageBackend};
 
-use super::backend::{CACHE_BYTES, Fault, Watched};
-use super::error::{StorageError, plain, redb_panicked};
+use super::backend::{CACHE_BYTES, Fault, Watched, plain, redb_panicked};
 use crate::quiet;
+use crate::storage::error::StorageError;
 
 const BLOCK_BYTES: usize = 4 << 10;
 

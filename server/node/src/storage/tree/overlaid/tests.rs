@@ -1,15 +1,15 @@
-use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::Path;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
 use knot_engine::{Random, Seed};
 
-use super::super::store::after;
-use super::super::testing::{Disk, all, put, read, remove};
-use super::super::{FILE_NAME, JOURNAL_NAME};
 use super::*;
+use crate::storage::Folder;
+use crate::storage::store::after;
+use crate::storage::testing::{Disk, Model, all, apply, put, read, remove};
 
 #[derive(Clone, Debug, Default)]
 struct Disks {
@@ -18,8 +18,8 @@ struct Disks {
 }
 
 impl Disks {
-    fn open(&self) -> Result<JournaledStorage, StorageError> {
-        JournaledStorage::on_backends(self.tree.clone(), self.journal.clone(), true)
+    fn open(&self) -> Result<TreeStore, StorageError> {
+        TreeStore::on_backends(self.tree.clone(), self.journal.clone(), true)
     }
 
     fn after_power_cut(&self) -> Self {
@@ -35,18 +35,11 @@ impl Disks {
     }
 }
 
-type Model = BTreeMap<(Table, Bytes), Bytes>;
-
-fn apply(model: &mut Model, writes: &[Write]) {
-    for Write { table, key, value } in writes {
-        match value {
-            Some(value) => drop(model.insert((*table, key.clone()), value.clone())),
-            None => drop(model.remove(&(*table, key.clone()))),
-        }
-    }
+fn open(data_dir: &Path) -> Result<TreeStore, StorageError> {
+    TreeStore::open_for(&TreeFiles::of(Arc::new(Folder::claim(data_dir)?)), false)
 }
 
-fn contents(store: &JournaledStorage, bytes_max: usize) -> Result<Model, StorageError> {
+fn contents(store: &TreeStore, bytes_max: usize) -> Result<Model, StorageError> {
     let mut contents = Model::new();
     for table in Table::ALL {
         let mut query = Query { table, start: Bytes::new(), end: Bytes::new(), bytes_max };
@@ -183,7 +176,7 @@ fn a_half_is_not_written_over_before_the_tree_has_it() {
 #[test]
 fn a_clean_stop_leaves_all_of_it_in_the_tree() {
     let dir = tempfile::tempdir().expect("a folder");
-    let store = JournaledStorage::open(dir.path()).expect("made");
+    let store = open(dir.path()).expect("made");
     store.commit(&[&[put(Table::Meta, "a", "1")]]).expect("committed");
     assert!(store.size_bytes() > JOURNAL_BYTES as u64);
     let mode = fs::metadata(dir.path().join(JOURNAL_NAME)).expect("it is there").permissions().mode();
@@ -192,12 +185,12 @@ fn a_clean_stop_leaves_all_of_it_in_the_tree() {
     assert!(matches!(store.commit(&[]), Err(StorageError::Closed)));
     drop(store);
     fs::remove_file(dir.path().join(JOURNAL_NAME)).expect("it was there");
-    let store = JournaledStorage::open(dir.path()).expect("opened");
+    let store = open(dir.path()).expect("opened");
     assert!(!store.shared.tree.was_unclean());
     assert_eq!(all(&store, Table::Meta), "a=1");
     store.commit(&[&[put(Table::Meta, "b", "2")]]).expect("committed");
     drop(store);
-    let store = JournaledStorage::open(dir.path()).expect("opened");
+    let store = open(dir.path()).expect("opened");
     assert!(store.shared.tree.was_unclean());
     assert_eq!(all(&store, Table::Meta), "a=1 b=2");
 }
@@ -290,21 +283,21 @@ fn damage_is_distinguished_from_a_torn_tail() {
 fn files_that_do_not_belong_together_are_refused() {
     let dir = tempfile::tempdir().expect("a folder");
     let data = dir.path().join(FILE_NAME);
-    let store = JournaledStorage::open(dir.path()).expect("made");
+    let store = open(dir.path()).expect("made");
     store.commit(&[&[put(Table::Meta, "a", "1")]]).expect("committed");
     store.close().expect("closed");
     drop(store);
     let backup = fs::read(&data).expect("readable");
     for _ in 0..3 {
-        let store = JournaledStorage::open(dir.path()).expect("opened");
+        let store = open(dir.path()).expect("opened");
         store.commit(&[&[put(Table::Meta, "a", "2")]]).expect("committed");
         store.close().expect("closed");
     }
     fs::write(&data, backup).expect("restored without its journal");
-    let error = JournaledStorage::open(dir.path()).expect_err("what is between them is missing").to_string();
+    let error = open(dir.path()).expect_err("what is between them is missing").to_string();
     assert!(error.contains("both files belong together"), "{error}");
     fs::remove_file(dir.path().join(JOURNAL_NAME)).expect("removed");
-    assert_eq!(all(&JournaledStorage::open(dir.path()).expect("opened"), Table::Meta), "a=1");
+    assert_eq!(all(&open(dir.path()).expect("opened"), Table::Meta), "a=1");
 }
 
 #[test]
@@ -312,12 +305,12 @@ fn a_journal_that_was_cut_short_is_refused_if_it_held_anything() {
     let dir = tempfile::tempdir().expect("a folder");
     let journal = dir.path().join(JOURNAL_NAME);
     fs::write(&journal, [0; 100]).expect("a crash while it was made");
-    let store = JournaledStorage::open(dir.path()).expect("made anew");
+    let store = open(dir.path()).expect("made anew");
     store.commit(&[&[put(Table::Meta, "a", "1")]]).expect("committed");
     drop(store);
     let whole = fs::read(&journal).expect("readable");
     fs::write(&journal, &whole[..whole.len() - 1]).expect("cut");
-    let error = JournaledStorage::open(dir.path()).expect_err("it was cut").to_string();
+    let error = open(dir.path()).expect_err("it was cut").to_string();
     assert!(error.contains("cut short"), "{error}");
 }
 
@@ -482,7 +475,7 @@ fn a_journal_that_was_never_written_gets_its_blocks() {
     let dir = tempfile::tempdir().expect("a folder");
     let journal = dir.path().join(JOURNAL_NAME);
     fs::File::create(&journal).and_then(|file| file.set_len(JOURNAL_BYTES as u64)).expect("no space for more");
-    JournaledStorage::open(dir.path()).expect("made");
+    open(dir.path()).expect("made");
     assert!(fs::metadata(&journal).expect("it is there").blocks() * 512 >= JOURNAL_BYTES as u64);
 }
 

@@ -18,34 +18,34 @@ use bytes::Bytes;
 use knot_engine::storage::{Query, Table, Write};
 use redb::{Builder, Database, ReadTransaction, ReadableDatabase, StorageBackend};
 
-use super::backend::{CACHE_BYTES, DataFile, Fault, StepsPause, Watched, copy};
-use super::error::{StorageError, plain, redb_panicked};
-use super::folder::Folder;
+use super::backend::{CACHE_BYTES, DataFile, Fault, StepsPause, Watched, plain, redb_panicked};
+use super::files::TreeFiles;
 use super::merge::{Merge, Recent};
-use super::names::{FILE_NAME, FORMAT_VERSION};
-use super::new_file::NewFile;
 use super::salvage::{inspect, salvage};
 use super::scrub::{Pass, Progress};
-use super::store::{Scan, Storage, salvaged_mark};
-use super::tables::{DamagedRows, FORMAT_PLAIN, FileState, Layout, Update, read_format};
+use super::tables::{DamagedRows, FORMAT_CHECKED, FORMAT_PLAIN, FileState, Layout, Update, read_format};
 use super::verify::{Scratch, verify};
 use crate::quiet;
+use crate::storage::error::{StorageError, copy};
+use crate::storage::folder::Folder;
+use crate::storage::names::FILE_NAME;
+use crate::storage::store::{Scan, Storage};
 
 /// Upgraded to format 2 on open.
-const FORMAT_VERSION_MIN: u32 = 1;
+const FORMAT_OLDEST: u32 = 1;
 
 const ATTEMPTS_MAX: usize = 4;
 const PINS_MAX: usize = 4;
 /// More unreported damaged rows are fatal.
 const DAMAGED_ROWS_MAX: usize = 4_096;
-/// Free space required for a rewrite, relative to live bytes.
-const REWRITE_SPACE_FACTOR: u64 = 3;
 
-/// A store that is one redb file.
+/// A store that is one redb file, in format 3. It cannot open the folder of a server; [`JournaledStorage`] can.
+///
+/// [`JournaledStorage`]: crate::storage::JournaledStorage
 #[derive(Debug)]
 pub struct RedbStorage {
-    /// Replaced only under the write lock of `database`.
-    file: Mutex<(Watched, Layout)>,
+    backend: Watched,
+    layout: Layout,
     /// Every commit takes this lock first.
     pass: Mutex<Option<Pass>>,
     /// Raised only under the lock of `pass`.
@@ -61,7 +61,7 @@ pub struct RedbStorage {
     /// Progress of the rewrite after an unclean shutdown.
     rewriting: Mutex<Option<u64>>,
     had_journal: bool,
-    folder: Option<Arc<Folder>>,
+    files: Option<TreeFiles>,
 }
 
 #[derive(Debug)]
@@ -70,35 +70,28 @@ struct Opened {
     is_read_only: bool,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Stage {
-    Idle,
-    Scrubbing,
-    Rewriting,
-}
-
 impl RedbStorage {
     /// Opens or creates the store, and locks `data_dir` until dropped.
     ///
     /// # Errors
     /// If the folder is locked, the disk fails, or the data is incomplete, damaged or too new.
     pub fn open(data_dir: &Path) -> Result<Self, StorageError> {
-        Self::open_in(Arc::new(Folder::claim(data_dir)?))
+        Self::open_in(&TreeFiles::of(Arc::new(Folder::claim(data_dir)?)))
     }
 
-    pub(super) fn open_in(folder: Arc<Folder>) -> Result<Self, StorageError> {
-        let (_pause, (file, existed)) = (folder.steps.pause(), folder.data_file()?);
-        let unclean = existed && !folder.was_clean();
-        let file = Arc::new(DataFile::new(file, folder.steps.clone()));
-        match Self::start(file.clone(), unclean, Some(folder.clone())) {
+    pub(super) fn open_in(files: &TreeFiles) -> Result<Self, StorageError> {
+        let (_pause, (file, existed)) = (files.steps.pause(), files.data_file()?);
+        let unclean = existed && !files.folder.was_clean();
+        let file = Arc::new(DataFile::new(file, files.steps.clone()));
+        match Self::start(file.clone(), unclean, Some(files.clone())) {
             Err(StorageError::Corrupt(why)) => tracing::warn!("{FILE_NAME} is damaged ({why}): salvaging its records"),
             opened => return opened,
         }
-        salvage(&*file, folder.new_file()?, unclean && !folder.accepts_loss())
-            .inspect_err(|_| folder.remove_new_file())?;
-        folder.keep_damaged_data();
-        folder.install_new_file()?;
-        Self::start(Arc::new(DataFile::new(folder.data_file()?.0, folder.steps.clone())), unclean, Some(folder))
+        salvage(&*file, files.new_file()?, unclean && !files.folder.accepts_loss())
+            .inspect_err(|_| files.remove_new_file())?;
+        files.folder.keep_damaged(&files.folder.path().join(FILE_NAME));
+        files.install_new_file()?;
+        Self::start(Arc::new(DataFile::new(files.data_file()?.0, files.steps.clone())), unclean, Some(files.clone()))
     }
 
     /// Opens the store on a custom backend.
@@ -109,11 +102,7 @@ impl RedbStorage {
         Self::start(backend, unclean, None)
     }
 
-    fn start(
-        backend: Arc<dyn StorageBackend>,
-        unclean: bool,
-        folder: Option<Arc<Folder>>,
-    ) -> Result<Self, StorageError> {
+    fn start(backend: Arc<dyn StorageBackend>, unclean: bool, files: Option<TreeFiles>) -> Result<Self, StorageError> {
         let backend = Watched::new(backend);
         inspect(&backend)?;
         if unclean {
@@ -124,7 +113,8 @@ impl RedbStorage {
             tracing::debug!(took = ?begun.elapsed(), "verified the data file");
         }
         let mut store = Self {
-            file: Mutex::new((backend, Layout::Checked)),
+            backend,
+            layout: Layout::Checked,
             pass: Mutex::default(),
             pins: AtomicUsize::new(0),
             damaged_rows: Mutex::default(),
@@ -136,12 +126,11 @@ impl RedbStorage {
             unclean,
             rewriting: Mutex::new(unclean.then_some(0)),
             had_journal: false,
-            folder,
+            files,
         };
         let (opened, format) = store.open_or_read()?;
         store.had_journal = format >= Some(FORMAT_PLAIN);
-        let layout = store.backend().run(|| Layout::of(&opened.database))?;
-        lock(&store.file).1 = layout;
+        store.layout = store.backend().run(|| Layout::of(&opened.database))?;
         store.database = RwLock::new(Some(opened));
         Ok(store)
     }
@@ -180,15 +169,15 @@ impl RedbStorage {
             *rewriting = None;
         }
         drop(rewriting);
-        if let Some(folder) = &self.folder {
-            folder.begin().map_err(StorageError::Failed)?;
+        if let Some(files) = &self.files {
+            files.folder.begin().map_err(StorageError::Failed)?;
         }
         open_database(self.backend(), &self.backend())
     }
 
     /// For a caller that holds the journal's lock.
     pub(super) fn pause_sync_steps(&self) -> Option<StepsPause> {
-        self.folder.as_ref().map(|folder| folder.steps.pause())
+        self.files.as_ref().map(|files| files.steps.pause())
     }
 
     pub(super) fn was_unclean(&self) -> bool {
@@ -207,9 +196,9 @@ impl RedbStorage {
         self.with(Access::Write, |_| Ok(()))
     }
 
-    pub(super) fn journal_file(&self, folder: &Folder) -> Result<Watched, StorageError> {
-        let file = folder.journal_file(self.unclean && self.had_journal && folder.has_key())?;
-        Ok(Watched::new(Arc::new(DataFile::new(file, folder.steps.clone()))))
+    pub(super) fn journal_file(&self, files: &TreeFiles) -> Result<Watched, StorageError> {
+        let file = files.journal_file(self.unclean && self.had_journal && files.folder.has_key())?;
+        Ok(Watched::new(Arc::new(DataFile::new(file, files.steps.clone()))))
     }
 
     pub(super) fn state(&self) -> Result<FileState, StorageError> {
@@ -217,31 +206,24 @@ impl RedbStorage {
     }
 
     pub(super) fn layout(&self) -> Layout {
-        lock(&self.file).1
+        self.layout
     }
 
     fn backend(&self) -> Watched {
-        lock(&self.file).0.clone()
+        self.backend.clone()
     }
 
     /// Commits `writes`, which complete the journal's `generation`.
     pub(super) fn apply(&self, writes: &[Write], generation: Option<u64>) -> Result<(), StorageError> {
-        let mut pass = lock(&self.pass);
-        self.update(&mut pass, |update| {
+        let _pass = lock(&self.pass);
+        self.update(|update| {
             update.state.applied = generation.unwrap_or(update.state.applied);
             update.write(writes)
-        })?;
-        if let Some(pass) = &mut *pass {
-            pass.handle_commit(writes);
-        }
-        Ok(())
+        })
     }
 
-    fn update(
-        &self,
-        pass: &mut Option<Pass>,
-        work: impl Fn(&mut Update) -> Result<(), redb::Error>,
-    ) -> Result<(), StorageError> {
+    /// The caller holds the lock of `pass`.
+    fn update(&self, work: impl Fn(&mut Update) -> Result<(), redb::Error>) -> Result<(), StorageError> {
         self.check()?;
         if !self.has_space() {
             return Err(StorageError::Full);
@@ -251,11 +233,6 @@ impl RedbStorage {
             work(&mut update)?;
             update.commit()
         })?;
-        if let Some(pass) = pass
-            && !removed.is_empty()
-        {
-            pass.handle_commit(&[salvaged_mark(true)]);
-        }
         self.report(removed);
         Ok(())
     }
@@ -287,10 +264,6 @@ impl RedbStorage {
         Ok((Pinned { transaction, store: self.clone() }, taken))
     }
 
-    pub(super) fn is_pinned(&self) -> bool {
-        self.pins.load(Ordering::Acquire) > 0
-    }
-
     fn report(&self, rows: DamagedRows) {
         let mut damaged = lock(&self.damaged_rows);
         if damaged.len() + rows.len() > DAMAGED_ROWS_MAX {
@@ -301,39 +274,13 @@ impl RedbStorage {
     }
 
     pub(super) fn begin_scrub(&self) {
-        *lock(&self.pass) = Some(Pass::new(None));
+        *lock(&self.pass) = Some(Pass::default());
     }
 
-    /// Returns false for a store without a folder.
-    pub(super) fn begin_rewrite(&self) -> Result<bool, StorageError> {
-        let Some(folder) = &self.folder else { return Ok(false) };
-        let needed = match self.layout() {
-            Layout::Plain => self.size_bytes(),
-            Layout::Checked => REWRITE_SPACE_FACTOR * self.state()?.live_bytes,
-        };
-        if !folder.has_free(needed) {
-            return Err(StorageError::Full);
-        }
-        let copy = NewFile::create(folder.new_file()?, Layout::Checked)?;
-        *lock(&self.pass) = Some(Pass::new(Some(copy)));
-        Ok(true)
-    }
-
-    pub(super) fn cancel_pass(&self) {
-        let pass = lock(&self.pass).take();
-        drop(pass);
-        if let Some(folder) = &self.folder {
-            folder.remove_new_file();
-        }
-    }
-
-    /// The last step of a rewrite switches to the new file.
-    pub(super) fn advance_pass(&self) -> Result<Stage, StorageError> {
+    /// Returns whether the scrub goes on.
+    pub(super) fn advance_scrub(&self) -> Result<bool, StorageError> {
         let mut slot = lock(&self.pass);
-        let Some(pass) = &mut *slot else { return Ok(Stage::Idle) };
-        if pass.is_copying() && self.is_pinned() {
-            return Ok(Stage::Rewriting);
-        }
+        let Some(pass) = &mut *slot else { return Ok(false) };
         // Reopening writes to the file, and a database in memory differs from it.
         let database = self.database.read().unwrap_or_else(PoisonError::into_inner);
         if database.as_ref().is_none_or(|opened| opened.is_read_only) {
@@ -341,33 +288,15 @@ impl RedbStorage {
         }
         let progress = pass.step(&self.backend(), self.layout()).map_err(|error| self.damaged(error))?;
         drop(database);
-        let next = if pass.is_copying() { Stage::Rewriting } else { Stage::Scrubbing };
         match progress {
             Progress::More => {}
             Progress::Damaged(table, keys) => {
                 tracing::warn!(?table, records = keys.len(), "the scrub found damaged records in {FILE_NAME}");
-                self.update(&mut slot, |update| keys.iter().try_for_each(|key| update.repair(table, key)))?;
+                self.update(|update| keys.iter().try_for_each(|key| update.repair(table, key)))?;
             }
-            Progress::Done => {
-                let replaced = slot.take().and_then(Pass::into_copy).map(|copy| self.switch_to(copy)).transpose()?;
-                // Freeing a large file takes long, so commits continue first.
-                drop(slot);
-                return shut(replaced.flatten()).map(|()| Stage::Idle);
-            }
+            Progress::Done => *slot = None,
         }
-        Ok(next)
-    }
-
-    /// Makes a complete copy the data file, and returns the replaced database. No commit may run meanwhile.
-    fn switch_to(&self, copy: NewFile) -> Result<Option<Database>, StorageError> {
-        let Some(folder) = &self.folder else { return Ok(None) };
-        let backend = copy.finish(Some(self.state()?))?;
-        let (database, _) = open_database(backend.clone(), &backend)?;
-        folder.install_new_file().map_err(|error| self.escalate(error))?;
-        let mut opened = self.database.write().unwrap_or_else(PoisonError::into_inner);
-        let (replaced, _) = std::mem::replace(&mut *lock(&self.file), (backend, Layout::Checked));
-        replaced.freeze();
-        Ok(opened.replace(Opened { database, is_read_only: false }).map(|opened| opened.database))
+        Ok(slot.is_some())
     }
 
     pub(super) fn is_full(&self) -> bool {
@@ -486,7 +415,7 @@ impl RedbStorage {
         if !self.full.load(Ordering::Acquire) {
             return true;
         }
-        let space = self.folder.as_ref().is_none_or(|folder| folder.has_space());
+        let space = self.files.as_ref().is_none_or(|files| files.folder.has_space());
         self.full.store(!space, Ordering::Release);
         space
     }
@@ -512,10 +441,10 @@ impl Storage for RedbStorage {
         drop(database);
         shut?;
         let is_rewritten = self.rewriting.lock().unwrap_or_else(PoisonError::into_inner).is_none();
-        match (self.backend().take_fault(), &self.folder) {
+        match (self.backend().take_fault(), &self.files) {
             (Some(Fault::Full), _) => Err(StorageError::Full),
             (Some(Fault::Failed(error)), _) => Err(StorageError::Failed(error)),
-            (None, Some(folder)) if is_rewritten => folder.end().map_err(StorageError::Failed),
+            (None, Some(files)) if is_rewritten => files.folder.end().map_err(StorageError::Failed),
             // The folder stays marked unclean.
             (None, Some(_)) => Ok(()),
             (None, None) if is_rewritten => Ok(()),
@@ -524,7 +453,7 @@ impl Storage for RedbStorage {
     }
 
     fn mark_retired(&self) -> Result<(), StorageError> {
-        self.folder.as_ref().map_or(Ok(()), |folder| folder.mark_retired())
+        self.files.as_ref().map_or(Ok(()), |files| files.folder.mark_retired())
     }
 
     fn size_bytes(&self) -> u64 {
@@ -544,7 +473,7 @@ impl Storage for RedbStorage {
     }
 }
 
-/// A long read. It pauses rewrites, which would close its file.
+/// A long read.
 #[derive(Debug)]
 pub(super) struct Pinned {
     transaction: ReadTransaction,
@@ -593,14 +522,14 @@ fn open_database(backend: impl StorageBackend, watched: &Watched) -> Result<(Dat
         let found = read_format(&database)?;
         match found {
             None => Layout::Checked.create(&database)?,
-            Some(FORMAT_VERSION_MIN) => Layout::Plain.create(&database)?,
+            Some(FORMAT_OLDEST) => Layout::Plain.create(&database)?,
             Some(_) => {}
         }
         Ok((database, found))
     })?;
     match found {
-        None | Some(FORMAT_VERSION_MIN..=FORMAT_VERSION) => Ok((database, found)),
-        Some(found) => shut(Some(database)).and(Err(StorageError::Version { found, known: FORMAT_VERSION })),
+        None | Some(FORMAT_OLDEST..=FORMAT_CHECKED) => Ok((database, found)),
+        Some(found) => shut(Some(database)).and(Err(StorageError::Version { found, known: FORMAT_CHECKED })),
     }
 }
 

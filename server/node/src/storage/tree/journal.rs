@@ -14,9 +14,9 @@ use bytes::Bytes;
 use knot_engine::storage::{Table, Write};
 use redb::StorageBackend;
 
-use super::backend::{Watched, full_or_failed};
-use super::error::StorageError;
+use super::backend::Watched;
 use crate::hooks::{Defect, planted};
+use crate::storage::error::{StorageError, full_or_failed};
 
 const BLOCK_BYTES: usize = 4 << 10;
 const HALF_BLOCKS: usize = 512;
@@ -146,16 +146,6 @@ impl Journal {
         self.generation += 1;
         self.half = 1 - self.half;
         self.block = 0;
-    }
-
-    /// Zeroes a checkpointed journal. The older half goes first: alone, it would look like an outdated file.
-    pub(super) fn erase(&mut self) -> Result<(), StorageError> {
-        let older = if self.block == 0 { self.half } else { 1 - self.half };
-        for half in [older, 1 - older] {
-            self.backend.write((half * HALF_BYTES) as u64, &vec![0; HALF_BYTES]).map_err(full_or_failed)?;
-            self.backend.sync_data().map_err(StorageError::Failed)?;
-        }
-        Ok(())
     }
 
     /// Writes and syncs a record, which must fit. A copy-on-write file system may still be full; the next record then

@@ -1,0 +1,322 @@
+//! The store of format 4: rows are appended to segment files in the order of their arrival.
+//!
+//! A commit is one write of a [`frame`] and one sync. An [`index`] in memory, which each start rebuilds, says where the
+//! current version of a row is, so reading a document is one read. `docs/decisions/segment-files.md` compares this with
+//! other layouts, and `docs/protocol.md` has the bytes.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | [`files`] | the interface to the file system |
+//! | [`frame`], [`rows`], [`entry`] | the encoding of a commit |
+//! | [`segment`], [`manifest`] | the files, and the copies that let the store tell what damage has cost |
+//! | [`sorted`], [`index`], [`read`] | finding and reading rows |
+//! | [`recovery`] | the start |
+//! | [`log`], [`health`] | the open store: commits and checkpoints |
+//! | [`compaction`], [`scrub`], [`maintenance`] | the background work |
+
+mod compaction;
+mod entry;
+mod files;
+mod frame;
+mod health;
+mod index;
+mod log;
+mod maintenance;
+mod manifest;
+#[cfg(test)]
+mod memory;
+mod read;
+mod recovery;
+mod rows;
+mod scrub;
+mod segment;
+mod sorted;
+#[cfg(test)]
+mod tests;
+
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use knot_engine::storage::{Query, Table, Write};
+
+pub(super) use self::files::Directory;
+pub use self::files::{SegmentFile, SegmentFolder};
+use self::index::{Index, Run};
+use self::log::{Log, Packing};
+use self::maintenance::{NextStep, Schedule};
+pub(super) use self::manifest::COPY_NAMES;
+use self::manifest::Manifest;
+pub(super) use self::recovery::Replayed;
+use self::rows::{FIRST_CHANGE, Group, RECORD, VALUE};
+pub(super) use self::segment::SegmentId;
+use super::error::StorageError;
+use super::store::{Place, RowVisitor, Scan, Storage, StoreSnapshot, ValueLookup};
+use crate::hooks::Defect;
+
+const SNAPSHOTS_MAX: usize = 4;
+/// A larger entry takes too long for a caller that must not block, even from the page cache.
+const UNBLOCKING_BYTES_MAX: u32 = 64 << 10;
+
+/// The sizes that the simulator and tests scale down.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Tuning {
+    /// A segment ends with the frame that reaches this size.
+    segment_bytes: u32,
+    /// How far the writer fills a file with zeros ahead of small commits.
+    zeros_bytes: u32,
+    /// One step of a compaction or a scrub.
+    step_bytes: usize,
+    /// The garbage that even the smallest store tolerates under load.
+    garbage_bytes: u64,
+    /// If set, each commit advances the clock of the maintenance by this much, and runs one of its steps.
+    commit_takes: Option<Duration>,
+    defect: Option<Defect>,
+}
+
+impl Tuning {
+    pub(super) const REAL: Self = Self {
+        segment_bytes: 32 << 20,
+        zeros_bytes: 256 << 10,
+        step_bytes: 256 << 10,
+        garbage_bytes: 4 << 20,
+        commit_takes: None,
+        defect: None,
+    };
+
+    /// No thread and no clock. A few dozen commits are enough for several segments and a compaction.
+    const fn simulated(defect: Option<Defect>) -> Self {
+        Self {
+            segment_bytes: 16 << 10,
+            zeros_bytes: 4 << 10,
+            step_bytes: 8 << 10,
+            garbage_bytes: 8 << 10,
+            commit_takes: Some(Duration::from_millis(250)),
+            defect,
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct SegmentStore {
+    log: Arc<Log>,
+    /// Locked before anything in `log`.
+    schedule: Arc<Mutex<Schedule>>,
+    maintainer: Mutex<Option<(mpsc::Sender<()>, JoinHandle<()>)>>,
+    /// Counts only if commits drive the maintenance.
+    commits: AtomicU32,
+    /// Each snapshot holds a clone.
+    snapshots: Mutex<Arc<()>>,
+}
+
+impl SegmentStore {
+    /// Turns an empty folder into an empty store.
+    pub(super) fn create(folder: Arc<dyn SegmentFolder>) -> Result<(), StorageError> {
+        Manifest::create(folder)
+    }
+
+    /// See [`JournaledStorage::on_segments_simulated`](super::JournaledStorage::on_segments_simulated).
+    pub(super) fn simulated(
+        folder: Arc<dyn SegmentFolder>,
+        accepts_damage: bool,
+        defect: Option<Defect>,
+    ) -> Result<Self, StorageError> {
+        let is_unused = || Ok(folder.list()?.iter().all(|name| SegmentId::of_file(name).is_none()));
+        let replayed = match Replayed::read(folder.clone()) {
+            // A real folder gets its name only once it has a manifest.
+            Err(StorageError::Corrupt(_)) if is_unused().map_err(StorageError::Failed)? => {
+                Self::create(folder.clone())?;
+                Replayed::read(folder)?
+            }
+            replayed => replayed?,
+        };
+        if let Some(damage) = replayed.damage().filter(|_| !accepts_damage || replayed.losses.earlier_commits.is_some())
+        {
+            return Err(StorageError::Corrupt(damage));
+        }
+        let store = Self::new(replayed, Tuning::simulated(defect));
+        store.finish_recovery().map(|()| store)
+    }
+
+    /// Accepts whatever is lost. It writes nothing yet.
+    pub(super) fn new(replayed: Replayed, tuning: Tuning) -> Self {
+        let schedule = Arc::new(Mutex::new(Schedule::new(!replayed.lost.is_empty())));
+        let log = Arc::new(Log::new(replayed, tuning));
+        Self { log, schedule, maintainer: Mutex::default(), commits: AtomicU32::new(0), snapshots: Mutex::default() }
+    }
+
+    /// Makes the recovered data durable, unless the disk is full. Then reads work, and each commit tries again.
+    pub(super) fn finish_recovery(&self) -> Result<(), StorageError> {
+        match self.log.checkpoint().and_then(|()| self.log.remove_leftovers()) {
+            Err(StorageError::Full) => {
+                tracing::warn!(
+                    "no room on disk: the data is open for reading, and writes are refused until space is freed"
+                );
+                Ok(())
+            }
+            outcome => outcome,
+        }
+    }
+
+    pub(super) fn start_maintenance(&self) -> Result<(), StorageError> {
+        let (log, schedule, (stop, stopped)) = (self.log.clone(), self.schedule.clone(), mpsc::channel());
+        let thread = std::thread::Builder::new().name("maintenance".to_owned()).spawn(move || {
+            if catch_unwind(AssertUnwindSafe(|| maintain(&log, &schedule, &stopped))).is_err() {
+                let error = io::Error::other("the maintenance thread panicked, which is a bug in knot");
+                tracing::error!("{error}");
+                let _: Result<(), _> = log.health.guard(|| Err(StorageError::Failed(error)));
+            }
+        });
+        *lock(&self.maintainer) = Some((stop, thread.map_err(StorageError::Failed)?));
+        Ok(())
+    }
+
+    fn stop_maintenance(&self) {
+        let maintainer = lock(&self.maintainer).take();
+        if let Some((stop, thread)) = maintainer {
+            drop(stop);
+            // The thread catches its own panics.
+            let _ = thread.join();
+        }
+    }
+
+    /// A commit for copying data from elsewhere, before the maintenance has started. It packs long histories at once.
+    pub(super) fn fill(&self, batches: &[&[Write]]) -> Result<(), StorageError> {
+        self.log.commit(batches, Packing::Now)?;
+        self.log.checkpoint()
+    }
+
+    /// `None` if the read would block.
+    fn read_entry(&self, (segment, run): &(Arc<segment::Segment>, Run), may_block: bool) -> Option<Vec<(u32, Bytes)>> {
+        let bytes = if may_block {
+            self.log.health.guard(|| segment.read(run.extent)).unwrap_or_default()
+        } else {
+            let mut bytes = vec![0; (run.extent.bytes <= UNBLOCKING_BYTES_MAX).then_some(run.extent.bytes)? as usize];
+            segment.data.read_cached(run.extent.offset.into(), &mut bytes).then_some(bytes)?
+        };
+        Some(read::decode(segment, run, &bytes))
+    }
+}
+
+impl Storage for SegmentStore {
+    fn commit(&self, batches: &[&[Write]]) -> Result<(), StorageError> {
+        self.log.commit(batches, Packing::Later)?;
+        if let Some(commit_takes) = self.log.tuning.commit_takes {
+            lock(&self.schedule).step(&self.log, commit_takes * (self.commits.fetch_add(1, Ordering::Relaxed) + 1));
+        }
+        Ok(())
+    }
+
+    fn scan(&self, query: &Query) -> Result<Scan, StorageError> {
+        self.log.scan(query)
+    }
+
+    fn for_each_document(&self, visit: RowVisitor<'_>) -> Result<(), StorageError> {
+        let index = self.log.index().clone();
+        self.log.read(&index, |reader| reader.for_each_record(visit))
+    }
+
+    fn close(&self) -> Result<(), StorageError> {
+        self.stop_maintenance();
+        lock(&self.schedule).cancel(&self.log);
+        self.log.close()
+    }
+
+    fn erase_removed(&self) -> Result<(), StorageError> {
+        lock(&self.schedule).compact_now(&self.log)
+    }
+
+    fn size_bytes(&self) -> u64 {
+        let segments = self.log.segments();
+        segments.iter().map(|segment| u64::from(segment.end()) + u64::from(segment.listed().keys_end)).sum()
+    }
+
+    fn damage(&self) -> Option<StorageError> {
+        self.log.health.damage()
+    }
+
+    fn has_failed(&self) -> bool {
+        self.log.health.has_failed()
+    }
+
+    fn take_damaged(&self) -> Vec<(Table, Bytes)> {
+        self.log.health.take_damaged()
+    }
+
+    fn snapshot(&self) -> Result<Box<dyn StoreSnapshot>, StorageError> {
+        self.log.health.check()?;
+        let snapshots = lock(&self.snapshots);
+        if Arc::strong_count(&snapshots) > SNAPSHOTS_MAX {
+            return Err(StorageError::TooManySnapshots);
+        }
+        let index = self.log.index().clone();
+        Ok(Box::new(IndexSnapshot { log: self.log.clone(), index, _slot: snapshots.clone() }))
+    }
+
+    fn keeps_values(&self) -> bool {
+        true
+    }
+
+    fn has_value(&self, place: &Place) -> bool {
+        self.log.index().runs(&Group::Document(*place), &(VALUE..RECORD)).next().is_some()
+    }
+
+    /// The engine's own read or the scrub reports damage.
+    fn look_up_value(&self, place: &Place, may_block: bool) -> ValueLookup {
+        let (index, group) = (self.log.index(), Group::Document(*place));
+        let with_segment = |run: Run| (index.segment(run.extent.segment).clone(), run);
+        let runs: Vec<_> = index.runs(&group, &(VALUE..FIRST_CHANGE)).map(with_segment).collect();
+        drop(index);
+        if runs.iter().map(|(_, run)| run.rows.len()).sum::<usize>() < 2 || self.log.health.check().is_err() {
+            return ValueLookup::Missing;
+        }
+        let Some(rows) = runs.iter().map(|run| self.read_entry(run, may_block)).collect::<Option<Vec<_>>>() else {
+            return ValueLookup::WouldBlock;
+        };
+        let mut rows = rows.into_iter().flatten();
+        match (rows.next(), rows.next()) {
+            (Some((VALUE, value)), Some((RECORD, record))) => ValueLookup::Found { record, value },
+            _ => ValueLookup::Missing,
+        }
+    }
+}
+
+impl Drop for SegmentStore {
+    fn drop(&mut self) {
+        self.stop_maintenance();
+    }
+}
+
+#[derive(Debug)]
+struct IndexSnapshot {
+    log: Arc<Log>,
+    index: Index,
+    _slot: Arc<()>,
+}
+
+impl StoreSnapshot for IndexSnapshot {
+    fn scan(&self, query: &Query) -> Result<Scan, StorageError> {
+        self.log.read(&self.index, |reader| reader.scan(query))
+    }
+}
+
+fn maintain(log: &Log, schedule: &Mutex<Schedule>, stopped: &mpsc::Receiver<()>) {
+    let (opened, mut pause) = (Instant::now(), Duration::ZERO);
+    while stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) && log.health.check().is_ok() {
+        let mut schedule = lock(schedule);
+        let begun = Instant::now();
+        pause = match schedule.step(log, begun - opened) {
+            NextStep::After(pause) => pause,
+            NextStep::InTurn => begun.elapsed(),
+        };
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,163 @@
+//! The files under a store: what it needs from a file system, and the real one.
+
+use std::fmt::Debug;
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::{FileExt, MetadataExt, fchown};
+use std::path::Path;
+use std::sync::Arc;
+
+use rustix::fs::{AtFlags, Dir, Mode, OFlags};
+use rustix::io::Errno;
+
+use crate::os;
+
+/// The folder that holds a store's segments. A simulator implements it to cut the power or to fill the disk.
+///
+/// The store treats `ENOSPC` and `EDQUOT` as a full disk, unless a sync reports them. Every other error is fatal.
+pub trait SegmentFolder: Debug + Send + Sync {
+    /// The names of all files, in any order.
+    fn list(&self) -> io::Result<Vec<String>>;
+
+    /// `None` if the file does not exist.
+    fn open(&self, name: &str) -> io::Result<Option<Arc<dyn SegmentFile>>>;
+
+    /// Creates a file, or empties it if it exists.
+    fn create(&self, name: &str) -> io::Result<Arc<dyn SegmentFile>>;
+
+    /// Whoever has the file open can still read it.
+    fn remove(&self, name: &str) -> io::Result<()>;
+
+    /// Makes all creations and removals durable.
+    fn sync(&self) -> io::Result<()>;
+}
+
+/// A file of a [`SegmentFolder`].
+pub trait SegmentFile: Debug + Send + Sync {
+    /// The file's length.
+    fn size_bytes(&self) -> io::Result<u64>;
+
+    /// Fills `out`, or fails with [`io::ErrorKind::UnexpectedEof`].
+    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()>;
+
+    /// Like [`SegmentFile::read`], but returns false instead of waiting for the disk or failing.
+    fn read_cached(&self, offset: u64, out: &mut [u8]) -> bool {
+        self.read(offset, out).is_ok()
+    }
+
+    /// Extends the file if necessary. A power cut may keep any part of `data`, but must not change the bytes around it.
+    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()>;
+
+    /// Shortens the file.
+    fn truncate(&self, size_bytes: u64) -> io::Result<()>;
+
+    /// Makes the file's content and length durable.
+    fn sync(&self) -> io::Result<()>;
+}
+
+/// A real folder. It is held by descriptor, so it can be renamed while a store uses it.
+#[derive(Debug)]
+pub(in crate::storage) struct Directory {
+    descriptor: File,
+}
+
+impl Directory {
+    pub(in crate::storage) fn open(path: &Path) -> io::Result<Arc<Self>> {
+        Ok(Arc::new(Self { descriptor: File::open(path)? }))
+    }
+
+    fn open_at(&self, name: &str, flags: OFlags) -> Result<File, Errno> {
+        let flags = flags | OFlags::RDWR | OFlags::CLOEXEC;
+        rustix::fs::openat(&self.descriptor, name, flags, Mode::RUSR | Mode::WUSR).map(File::from)
+    }
+}
+
+impl SegmentFolder for Directory {
+    fn list(&self) -> io::Result<Vec<String>> {
+        let names = Dir::read_from(&self.descriptor)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into()));
+        names.collect()
+    }
+
+    fn open(&self, name: &str) -> io::Result<Option<Arc<dyn SegmentFile>>> {
+        match self.open_at(name, OFlags::empty()) {
+            Ok(file) => Ok(Some(Arc::new(RealFile(file)))),
+            Err(Errno::NOENT) => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    fn create(&self, name: &str) -> io::Result<Arc<dyn SegmentFile>> {
+        let file = self.open_at(name, OFlags::CREATE | OFlags::TRUNC | OFlags::NOFOLLOW)?;
+        // If root restores or downgrades, the server's user must still own the data.
+        if rustix::process::geteuid().is_root() {
+            let folder = self.descriptor.metadata()?;
+            if folder.uid() != 0 {
+                fchown(&file, Some(folder.uid()), Some(folder.gid()))?;
+            }
+        }
+        Ok(Arc::new(RealFile(file)))
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        Ok(rustix::fs::unlinkat(&self.descriptor, name, AtFlags::empty())?)
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.descriptor.sync_all()
+    }
+}
+
+#[derive(Debug)]
+struct RealFile(File);
+
+impl SegmentFile for RealFile {
+    fn size_bytes(&self) -> io::Result<u64> {
+        Ok(self.0.metadata()?.len())
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        self.0.read_exact_at(out, offset)
+    }
+
+    fn read_cached(&self, offset: u64, out: &mut [u8]) -> bool {
+        os::read_cached(&self.0, offset, out)
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.0.write_all_at(data, offset)
+    }
+
+    fn truncate(&self, size_bytes: u64) -> io::Result<()> {
+        self.0.set_len(size_bytes)
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.0.sync_data()
+    }
+}
+
+/// Stands for a file that is lost, so that the rows in it read as damaged.
+#[derive(Debug)]
+pub(super) struct AbsentFile;
+
+impl SegmentFile for AbsentFile {
+    fn size_bytes(&self) -> io::Result<u64> {
+        Ok(0)
+    }
+
+    fn read(&self, _: u64, _: &mut [u8]) -> io::Result<()> {
+        Err(io::ErrorKind::UnexpectedEof.into())
+    }
+
+    fn write(&self, _: u64, _: &[u8]) -> io::Result<()> {
+        Err(io::ErrorKind::NotFound.into())
+    }
+
+    fn truncate(&self, _: u64) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,221 @@
+//! The index in memory: where the current version of each row is.
+//!
+//! It holds *runs*, which are consecutive rows of a group in one entry. A document that was written once, or compacted
+//! since its last edit, is one run of 44 bytes. A run is filed under its last row, so a search for any row finds it first.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use knot_engine::storage::{Query, Table};
+
+use super::entry::Head;
+use super::frame::narrow;
+use super::rows::{FIRST_CHANGE, Group, RECORD, block_of, overlap, position_of};
+use super::segment::Segment;
+use super::sorted::SortedMap;
+use crate::storage::store::Place;
+
+/// Where an entry is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Extent {
+    /// The [number](Segment::number) of its segment.
+    pub(super) segment: u32,
+    pub(super) offset: u32,
+    pub(super) bytes: u32,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Run {
+    pub(super) group: Group,
+    pub(super) rows: Range<u32>,
+    pub(super) extent: Extent,
+    /// All rows that the entry sets, current or not.
+    entry_rows: u16,
+}
+
+impl Run {
+    /// The run's share of its entry, if all rows were equally large.
+    fn weight(&self) -> u64 {
+        u64::from(self.extent.bytes) * self.rows.len() as u64 / u64::from(self.entry_rows)
+    }
+
+    pub(super) fn part(&self, rows: &Range<u32>) -> Self {
+        Self { rows: overlap(&self.rows, rows), ..self.clone() }
+    }
+}
+
+/// A [`Run`] without what its key in the map says.
+#[derive(Clone, Copy, Debug)]
+struct Filed {
+    rows: u16,
+    entry_rows: u16,
+    extent: Extent,
+}
+
+impl Filed {
+    fn run(&self, group: Group, last: u32) -> Run {
+        Run { group, rows: last + 1 - u32::from(self.rows)..last + 1, extent: self.extent, entry_rows: self.entry_rows }
+    }
+}
+
+/// What the index has in one segment.
+#[derive(Clone, Debug)]
+pub(super) struct Usage {
+    pub(super) segment: Arc<Segment>,
+    pub(super) runs: u64,
+    /// An estimate of what a compaction would keep.
+    pub(super) live_bytes: u64,
+}
+
+/// A clone is a snapshot, and keeps its segments readable even after compaction has removed them.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Index {
+    documents: SortedMap<(Place, u32), Filed>,
+    singles: SortedMap<(Table, Bytes), Filed>,
+    segments: BTreeMap<u32, Usage>,
+    /// Rows of [`Table::Meta`] that recovery has set and a full disk has not taken yet.
+    pub(super) unwritten: BTreeMap<Bytes, Bytes>,
+}
+
+impl Index {
+    pub(super) fn add_segment(&mut self, segment: Arc<Segment>) {
+        self.segments.insert(segment.number, Usage { segment, runs: 0, live_bytes: 0 });
+    }
+
+    pub(super) fn remove_segment(&mut self, number: u32) {
+        let removed = self.segments.remove(&number);
+        assert!(removed.is_none_or(|usage| usage.runs == 0), "a segment with current rows is never removed");
+    }
+
+    /// The segment must have a run in this index.
+    pub(super) fn segment(&self, number: u32) -> &Arc<Segment> {
+        &self.segments[&number].segment
+    }
+
+    pub(super) fn usage_of(&self, number: u32) -> &Usage {
+        &self.segments[&number]
+    }
+
+    pub(super) fn usage(&self) -> impl Iterator<Item = &Usage> {
+        self.segments.values()
+    }
+
+    /// Enters the entry at `offset` of a segment, which must be newer than all others with these rows.
+    pub(super) fn apply(&mut self, head: &Head, segment: u32, offset: u32) {
+        let extent = Extent { segment, offset, bytes: narrow(head.entry_bytes) };
+        for (rows, is_set) in head.spans() {
+            self.remove(&head.group, &rows);
+            if is_set {
+                self.file(Run { group: head.group.clone(), rows, extent, entry_rows: head.rows });
+            }
+        }
+    }
+
+    /// Enters a copy that compaction has made. Rows that were written or removed since then are no longer in a segment
+    /// that `is_input`, and stay as they are.
+    pub(super) fn relocate(&mut self, head: &Head, segment: u32, offset: u32, is_input: impl Fn(u32) -> bool) {
+        let extent = Extent { segment, offset, bytes: narrow(head.entry_bytes) };
+        for (span, _) in head.spans() {
+            let mut moved: Vec<Range<u32>> = Vec::new();
+            for run in self.runs(&head.group, &span).filter(|run| is_input(run.extent.segment)) {
+                match moved.last_mut() {
+                    Some(last) if last.end == run.rows.start => last.end = run.rows.end,
+                    _ => moved.push(run.rows),
+                }
+            }
+            for rows in moved {
+                self.remove(&head.group, &rows);
+                self.file(Run { group: head.group.clone(), rows, extent, entry_rows: head.rows });
+            }
+        }
+    }
+
+    pub(super) fn remove(&mut self, group: &Group, rows: &Range<u32>) {
+        let mut next = rows.start;
+        while next < rows.end {
+            let Some(run) = self.whole_runs(group, next).next().filter(|run| run.rows.start < rows.end) else { return };
+            next = run.rows.end;
+            self.unfile(&run);
+            for rest in [run.part(&(0..rows.start)), run.part(&(rows.end..u32::MAX))] {
+                if !rest.rows.is_empty() {
+                    self.file(rest);
+                }
+            }
+        }
+    }
+
+    /// The runs of a group, cut to `rows`.
+    pub(super) fn runs(&self, group: &Group, rows: &Range<u32>) -> impl Iterator<Item = Run> {
+        self.whole_runs(group, rows.start).map(|run| run.part(rows)).take_while(|run| !run.rows.is_empty())
+    }
+
+    /// The runs of a group that end at `row` or later.
+    fn whole_runs(&self, group: &Group, row: u32) -> impl Iterator<Item = Run> {
+        let (document, single) = match group {
+            Group::Document(place) => (Some(self.documents_from(*place, row)), None),
+            Group::Single(table, key) => (None, self.singles_from(*table, key).next().filter(|_| row <= RECORD)),
+        };
+        document.into_iter().flatten().chain(single).take_while(move |run| run.group == *group)
+    }
+
+    /// The runs of all documents from this row on.
+    pub(super) fn documents_from(&self, place: Place, row: u32) -> impl Iterator<Item = Run> + use<'_> {
+        self.documents.from((place, row)).map(|((place, last), filed)| filed.run(Group::Document(*place), *last))
+    }
+
+    /// The runs of all other keys from this one on.
+    pub(super) fn singles_from(&self, table: Table, key: &Bytes) -> impl Iterator<Item = Run> + use<'_> {
+        let run =
+            |((table, key), filed): &((Table, Bytes), Filed)| filed.run(Group::Single(*table, key.clone()), RECORD);
+        self.singles.from((table, key.clone())).map(run)
+    }
+
+    /// All runs whose extent `is_wanted`, in the order of their groups and rows. It walks the whole index.
+    pub(super) fn runs_where(&self, is_wanted: impl Fn(&Extent) -> bool + Copy) -> impl Iterator<Item = Run> {
+        let documents = self.documents.iter().filter(move |(_, filed)| is_wanted(&filed.extent));
+        let singles = self.singles.iter().filter(move |(_, filed)| is_wanted(&filed.extent));
+        (documents.map(|((place, last), filed)| filed.run(Group::Document(*place), *last)))
+            .chain(singles.map(|((table, key), filed)| filed.run(Group::Single(*table, key.clone()), RECORD)))
+    }
+
+    /// A snapshot that can answer `query`. It costs little for a short range.
+    pub(super) fn part(&self, query: &Query) -> Self {
+        let end = Some(&query.end).filter(|end| !end.is_empty());
+        let last_document = end.map(|end| (position_of(query.table, end).0, u32::MAX));
+        let last_single = end.map(|end| (query.table, end.clone()));
+        Self {
+            documents: self.documents.part(&position_of(query.table, &query.start), last_document.as_ref()),
+            singles: self.singles.part(&(query.table, query.start.clone()), last_single.as_ref()),
+            segments: self.segments.clone(),
+            unwritten: self.unwritten.clone(),
+        }
+    }
+
+    fn file(&mut self, run: Run) {
+        self.count(&run, |total, part| *total += part);
+        let rows = u16::try_from(run.rows.len()).expect("a run is part of one entry");
+        let filed = Filed { rows, entry_rows: run.entry_rows, extent: run.extent };
+        match run.group {
+            Group::Document(place) => self.documents.insert((place, run.rows.end - 1), filed),
+            Group::Single(table, key) => self.singles.insert((table, key), filed),
+        }
+    }
+
+    fn unfile(&mut self, run: &Run) {
+        self.count(run, |total, part| *total -= part);
+        match &run.group {
+            Group::Document(place) => self.documents.remove(&(*place, run.rows.end - 1)),
+            Group::Single(table, key) => self.singles.remove(&(*table, key.clone())),
+        }
+    }
+
+    fn count(&mut self, run: &Run, change: impl Fn(&mut u64, u64)) {
+        let usage = self.segments.get_mut(&run.extent.segment).expect("a segment is added before its entries");
+        change(&mut usage.runs, 1);
+        // A long history shrinks to almost nothing once compaction has packed it.
+        let awaits_packing = usage.segment.id.is_written_by_commits() && run.rows.start >= block_of(FIRST_CHANGE).end;
+        change(&mut usage.live_bytes, if awaits_packing { 0 } else { run.weight() });
+    }
+}

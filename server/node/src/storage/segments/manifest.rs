@@ -1,0 +1,146 @@
+//! The manifest says which segments make up the store, so that a lost file is noticed and a leftover is ignored.
+//!
+//! It has two copies, which are overwritten in place, one after the other. One of them survives any power cut, and a
+//! change is relied on only once both have it, so damage to either costs nothing.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::files::SegmentFolder;
+use super::frame::{Window, frame_of, put_bytes, put_number, take_bytes, take_number};
+use super::segment::SegmentId;
+use crate::storage::error::{StorageError, full_or_failed};
+use crate::storage::names::FORMAT_VERSION;
+
+pub(in crate::storage) const COPY_NAMES: [&str; 2] = ["manifest-a", "manifest-b"];
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Contents {
+    /// Seeds every checksum outside the manifest.
+    pub(super) salt: u64,
+    /// The highest that any segment has had.
+    pub(super) generation: u32,
+    /// Each with its end, or `None` while it takes commits.
+    pub(super) segments: BTreeMap<SegmentId, Option<u32>>,
+    /// Copies of the rows that no peer can supply.
+    pub(super) spares: BTreeMap<Bytes, Bytes>,
+    /// Commits were discarded, and the row that says so is not durable yet.
+    pub(super) has_lost_commits: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Manifest {
+    folder: Arc<dyn SegmentFolder>,
+    /// What the next save writes. A failed save may have written it in part, so it is never taken back.
+    pub(super) contents: Contents,
+    /// What both copies are known to hold durably.
+    saved: Option<Contents>,
+    saves: u64,
+    /// The copy that may be outdated or torn, and is therefore overwritten first.
+    next_copy: usize,
+}
+
+impl Manifest {
+    pub(super) fn create(folder: Arc<dyn SegmentFolder>) -> Result<(), StorageError> {
+        let salt = getrandom::u64().map_err(|error| StorageError::Failed(io::Error::other(error.to_string())))?;
+        Self { folder, contents: Contents { salt, ..Contents::default() }, saved: None, saves: 0, next_copy: 0 }.save()
+    }
+
+    pub(super) fn read(folder: Arc<dyn SegmentFolder>) -> Result<Self, StorageError> {
+        let copies = [read_copy(&*folder, COPY_NAMES[0])?, read_copy(&*folder, COPY_NAMES[1])?];
+        let damaged = COPY_NAMES.into_iter().zip(&copies).find(|(_, copy)| copy.is_none()).map(|(name, _)| name);
+        let intact = copies.into_iter().enumerate().filter_map(|(number, copy)| Some((number, copy?)));
+        let Some((number, (saves, contents))) = intact.max_by_key(|(_, (saves, _))| *saves) else {
+            return Err(StorageError::Corrupt("neither copy of the manifest verifies".to_owned()));
+        };
+        if let Some(name) = damaged {
+            tracing::warn!("{name} is missing or does not verify: using the other copy");
+        }
+        // After a failed sync, what was just read may exist only in the page cache.
+        Ok(Self { folder, contents, saved: None, saves, next_copy: 1 - number })
+    }
+
+    /// Does nothing if both copies are current.
+    pub(super) fn save(&mut self) -> Result<(), StorageError> {
+        if self.saved.as_ref() == Some(&self.contents) {
+            return Ok(());
+        }
+        (self.saved, self.saves) = (None, self.saves + 1);
+        let frame = frame_of(0, 0, &encode(self.saves, &self.contents));
+        for _ in COPY_NAMES {
+            let name = COPY_NAMES[self.next_copy];
+            let file = match self.folder.open(name).map_err(StorageError::Failed)? {
+                Some(file) => file,
+                None => {
+                    let file = self.folder.create(name).map_err(full_or_failed)?;
+                    self.folder.sync().map(|()| file).map_err(StorageError::Failed)?
+                }
+            };
+            file.write(0, &frame).map_err(full_or_failed)?;
+            file.sync().map_err(StorageError::Failed)?;
+            self.next_copy = 1 - self.next_copy;
+        }
+        self.saved = Some(self.contents.clone());
+        Ok(())
+    }
+
+    /// Reads both copies back, and saves them again if one is damaged.
+    pub(super) fn scrub(&mut self) -> Result<(), StorageError> {
+        for (number, name) in COPY_NAMES.into_iter().enumerate() {
+            if self.saved.is_some() && read_copy(&*self.folder, name)?.map(|(_, contents)| contents) != self.saved {
+                tracing::warn!("the scrub found damage in {name}, and restores it");
+                (self.saved, self.next_copy) = (None, number);
+            }
+        }
+        self.save()
+    }
+}
+
+fn read_copy(folder: &dyn SegmentFolder, name: &str) -> Result<Option<(u64, Contents)>, StorageError> {
+    let Some(file) = folder.open(name).map_err(StorageError::Failed)? else { return Ok(None) };
+    let mut window = Window::new(&*file, 0, u32::MAX)?;
+    let Some((mut payload, _)) = window.frame(0)? else { return Ok(None) };
+    match take_number(&mut payload) {
+        Some(found) if found != FORMAT_VERSION => Err(StorageError::Version { found, known: FORMAT_VERSION }),
+        _ => Ok(decode(payload)),
+    }
+}
+
+fn encode(saves: u64, contents: &Contents) -> Vec<u8> {
+    let Contents { salt, generation, segments, spares, has_lost_commits } = contents;
+    let mut out = Vec::new();
+    put_number(&mut out, FORMAT_VERSION.into());
+    out.extend(salt.to_le_bytes());
+    for number in [saves, (*generation).into(), (*has_lost_commits).into(), segments.len() as u64] {
+        put_number(&mut out, number);
+    }
+    for (id, end) in segments {
+        for number in [id.generation, id.part, end.map_or(0, |end| end + 1)] {
+            put_number(&mut out, number.into());
+        }
+    }
+    for (key, value) in spares {
+        put_bytes(&mut out, key);
+        put_bytes(&mut out, value);
+    }
+    out
+}
+
+fn decode(mut rest: &[u8]) -> Option<(u64, Contents)> {
+    let salt = u64::from_le_bytes(rest.split_off(..8)?.try_into().ok()?);
+    let (saves, generation) = (take_number(&mut rest)?, take_number(&mut rest)?);
+    let has_lost_commits = take_number::<u8>(&mut rest)? != 0;
+    let mut contents = Contents { salt, generation, has_lost_commits, ..Contents::default() };
+    for _ in 0..take_number::<u32>(&mut rest)? {
+        let id = SegmentId { generation: take_number(&mut rest)?, part: take_number(&mut rest)? };
+        contents.segments.insert(id, take_number::<u32>(&mut rest)?.checked_sub(1));
+    }
+    while !rest.is_empty() {
+        let (key, value) = (take_bytes(&mut rest)?, take_bytes(&mut rest)?);
+        contents.spares.insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
+    }
+    Some((saves, contents))
+}

@@ -1,0 +1,81 @@
+//! Verifies an open store's current rows, keys files and manifest, a little at a time.
+
+use std::sync::Arc;
+
+use super::entry::Entry;
+use super::index::Extent;
+use super::log::Log;
+use super::read::RowReader;
+use super::segment::Segment;
+use crate::storage::error::StorageError;
+
+#[derive(Debug)]
+pub(super) struct Scrub {
+    /// The segments that are not begun.
+    waiting: Vec<Arc<Segment>>,
+    /// The segment that is begun, and its entries that are left, last first.
+    current: Option<(Arc<Segment>, Vec<Extent>)>,
+    /// A damaged file is still in use. Compaction replaces it.
+    pub(super) has_found_damage: bool,
+}
+
+impl Scrub {
+    /// It keeps the segments open, so drop it when a compaction begins.
+    pub(super) fn begin(log: &Log) -> Result<Self, StorageError> {
+        log.settle()?;
+        log.health.guard(|| log.manifest().scrub())?;
+        Ok(Self { waiting: log.segments(), current: None, has_found_damage: false })
+    }
+
+    /// Returns false once all is done.
+    pub(super) fn step(&mut self, log: &Log) -> Result<bool, StorageError> {
+        log.health.guard(|| {
+            match self.current.take().filter(|(_, extents)| !extents.is_empty()) {
+                Some((segment, extents)) => self.verify(log, segment, extents)?,
+                None => {
+                    let Some(segment) = self.waiting.pop() else { return Ok(false) };
+                    self.begin_segment(log, segment)?;
+                }
+            }
+            Ok(true)
+        })
+    }
+
+    fn begin_segment(&mut self, log: &Log, segment: Arc<Segment>) -> Result<(), StorageError> {
+        let listed = segment.listed();
+        if segment.read_keys(&*log.folder, listed.data_end, |_| Ok(()))?.data_end < listed.data_end {
+            tracing::warn!("the scrub found damage in {}", segment.id.keys_name());
+            self.has_found_damage = true;
+        }
+        let index = log.index().clone();
+        let mut extents: Vec<Extent> =
+            index.runs_where(|extent| extent.segment == segment.number).map(|run| run.extent).collect();
+        extents.sort_unstable_by(|one, other| other.cmp(one));
+        extents.dedup();
+        self.current = Some((segment, extents));
+        Ok(())
+    }
+
+    fn verify(&mut self, log: &Log, segment: Arc<Segment>, mut extents: Vec<Extent>) -> Result<(), StorageError> {
+        let (mut window, mut suspects) = (segment.window(segment.end())?, Vec::new());
+        let end = extents.last().map_or(0, |first| first.offset as usize + log.tuning.step_bytes);
+        while let Some(extent) = extents.pop_if(|next| (next.offset as usize) < end) {
+            let bytes = window.get(extent.offset, extent.bytes as usize)?.unwrap_or_default();
+            if !Entry::parse(bytes, segment.entry_seed(extent.offset)).is_some_and(|entry| entry.is_intact()) {
+                suspects.push(extent);
+            }
+        }
+        if !suspects.is_empty() {
+            tracing::warn!(entries = suspects.len(), "the scrub found damage in {}", segment.id.data_name());
+            self.has_found_damage = true;
+            let index = log.index().clone();
+            let mut reader = RowReader::new(&index);
+            for run in index.runs_where(|extent| suspects.binary_search(extent).is_ok()) {
+                reader.read(&run)?;
+            }
+            log.discard(&reader.damaged)?;
+        }
+        self.current = Some((segment, extents));
+        Ok(())
+    }
+}

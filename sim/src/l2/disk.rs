@@ -1,15 +1,17 @@
 //! A server's files, with crash semantics.
 //!
-//! Unsynced writes survive a process crash. A power cut may lose, reorder or tear them.
+//! Unsynced writes survive a process crash. A power cut may lose, reorder or tear them, and may undo any creation
+//! or removal since the folder was last synced.
 
 mod image;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use redb::StorageBackend;
+use knot_server::storage::{SegmentFile, SegmentFolder};
 
 use self::image::{BLOCK_BYTES, Image};
 use crate::draw::Draw;
@@ -18,20 +20,24 @@ use crate::draw::Draw;
 const ENOSPC: i32 = 28;
 const EIO: i32 = 5;
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 struct Files {
-    tree: Option<Image>,
-    /// The data file under its temporary name.
-    new_tree: Image,
-    journal: Image,
+    /// By number. A removed file stays until its process ends.
+    images: BTreeMap<u64, Image>,
+    names: BTreeMap<String, u64>,
+    durable_names: BTreeMap<String, u64>,
+    /// The store is created, and holds the backup if there is one.
+    is_installed: bool,
 }
 
 #[derive(Debug)]
 struct State {
     files: Files,
     backup: Option<Files>,
-    /// The original files and their clean flag, while a copy is mounted.
-    own: Option<(Files, bool)>,
+    /// The original files, while a copy is mounted.
+    own: Option<Files>,
+    /// How many files were created.
+    created: u64,
     /// The current process. Writes from earlier ones fail.
     owner: u64,
     full: bool,
@@ -41,42 +47,52 @@ struct State {
     misdirects: bool,
     /// Writes and syncs until the process dies.
     fuse: Option<u64>,
-    clean: bool,
     draw: Draw,
 }
 
 #[derive(Clone, Debug)]
 pub(super) struct CrashDisk(Arc<Mutex<State>>);
 
-#[derive(Clone, Copy, Debug)]
-pub(super) enum File {
-    Tree,
-    NewTree,
-    Journal,
-}
-
 impl Files {
-    fn new() -> Self {
-        Self { tree: None, new_tree: Image::default(), journal: Image::default() }
-    }
-
-    fn get(&mut self, file: File) -> &mut Image {
-        match file {
-            File::Tree => self.tree.get_or_insert_default(),
-            File::NewTree => &mut self.new_tree,
-            File::Journal => &mut self.journal,
-        }
+    fn get(&mut self, number: u64) -> &mut Image {
+        self.images.entry(number).or_default()
     }
 
     fn each(&mut self) -> impl Iterator<Item = &mut Image> {
-        [&mut self.journal, &mut self.new_tree].into_iter().chain(self.tree.as_mut())
+        self.images.values_mut()
+    }
+
+    fn cut(&mut self, draw: &mut Draw) {
+        let names = self.names.keys().chain(self.durable_names.keys());
+        let changed = names.filter(|name| self.names.get(*name) != self.durable_names.get(*name));
+        for name in changed.filter(|_| draw.chance(500)).cloned().collect::<Vec<_>>() {
+            match self.names.get(&name) {
+                Some(number) => self.durable_names.insert(name, *number),
+                None => self.durable_names.remove(&name),
+            };
+        }
+        self.names.clone_from(&self.durable_names);
+        self.each().for_each(|file| file.cut(draw));
+    }
+
+    fn drop_removed(&mut self) {
+        let named = || self.names.values().chain(self.durable_names.values());
+        self.images.retain(|number, _| named().any(|named| named == number));
+    }
+
+    fn durable_copy(&self) -> Self {
+        let mut copy = Self { names: self.durable_names.clone(), ..self.clone() };
+        copy.drop_removed();
+        copy.each().for_each(Image::forget);
+        copy
     }
 }
 
 impl CrashDisk {
     pub(super) fn new(draw: Draw) -> Self {
         Self(Arc::new(Mutex::new(State {
-            files: Files::new(),
+            files: Files::default(),
+            created: 0,
             backup: None,
             own: None,
             owner: 0,
@@ -85,7 +101,6 @@ impl CrashDisk {
             sync_fails: false,
             misdirects: false,
             fuse: None,
-            clean: true,
             draw,
         })))
     }
@@ -94,30 +109,19 @@ impl CrashDisk {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns a new owner id and whether the last shutdown was clean.
-    pub(super) fn take_over(&self) -> (u64, bool) {
+    /// Starts a process, which alone can write from now on.
+    pub(super) fn take_over(&self) -> Mount {
         let mut state = self.state();
         state.owner += 1;
-        let clean = std::mem::replace(&mut state.clean, false);
-        (state.owner, clean)
+        Mount { disk: self.clone(), owner: state.owner }
     }
 
-    pub(super) fn file(&self, owner: u64, file: File) -> Handle {
-        Handle { disk: self.clone(), owner, file }
+    pub(super) fn is_installed(&self) -> bool {
+        self.state().files.is_installed
     }
 
-    pub(super) fn has_tree(&self) -> bool {
-        self.state().files.tree.is_some()
-    }
-
-    /// Durably renames the new data file. Returns false if the process is dead.
-    pub(super) fn name_tree(&self, owner: u64) -> bool {
-        let mut state = self.state();
-        let runs = state.owner == owner && state.fuse != Some(0);
-        if runs {
-            state.files.tree = Some(std::mem::take(&mut state.files.new_tree));
-        }
-        runs
+    pub(super) fn mark_installed(&self) {
+        self.state().files.is_installed = true;
     }
 
     /// Kills the owner, so that its destructors cannot write.
@@ -125,22 +129,16 @@ impl CrashDisk {
         let mut state = self.state();
         state.owner += 1;
         state.fuse = None;
+        let State { files, draw, .. } = &mut *state;
         if power {
-            let State { files, draw, .. } = &mut *state;
-            files.each().for_each(|file| file.cut(draw));
+            files.cut(draw);
         }
-        state.files.new_tree = Image::default();
-    }
-
-    pub(super) fn mark_clean(&self) {
-        self.state().clean = true;
+        files.drop_removed();
     }
 
     pub(super) fn back_up(&self) {
         let mut state = self.state();
-        let mut copy = state.files.clone();
-        copy.each().for_each(Image::forget);
-        state.backup = Some(copy);
+        state.backup = Some(state.files.durable_copy());
     }
 
     pub(super) fn restore(&self) {
@@ -152,31 +150,32 @@ impl CrashDisk {
 
     /// Mounts a copy of another disk's durable state.
     pub(super) fn mount_copy(&self, other: &Self) {
-        let mut copy = other.state().files.clone();
-        copy.each().for_each(Image::forget);
-        copy.new_tree = Image::default();
+        let (copy, created) = {
+            let other = other.state();
+            (other.files.durable_copy(), other.created)
+        };
         let mut state = self.state();
-        let own = std::mem::replace(&mut state.files, copy);
-        state.own = Some((own, std::mem::replace(&mut state.clean, false)));
+        state.created = state.created.max(created);
+        state.own = Some(std::mem::replace(&mut state.files, copy));
     }
 
     pub(super) fn unmount_copy(&self) {
         let mut state = self.state();
         if let Some(own) = state.own.take() {
-            (state.files, state.clean) = own;
+            state.files = own;
         }
     }
 
     pub(super) fn lose(&self) {
-        let mut state = self.state();
-        (state.files, state.clean) = (Files::new(), true);
+        self.state().files = Files::default();
     }
 
     pub(super) fn rot(&self, bits: u64) {
         let mut state = self.state();
-        let State { files, draw, .. } = &mut *state;
+        let State { files: Files { images, names, .. }, draw, .. } = &mut *state;
         for _ in 0..bits {
-            let mut used: Vec<&mut Image> = files.each().filter(|file| file.has_content()).collect();
+            let named = images.iter_mut().filter(|(number, _)| names.values().any(|named| named == *number));
+            let mut used: Vec<&mut Image> = named.map(|(_, file)| file).filter(|file| file.has_content()).collect();
             if used.is_empty() {
                 return;
             }
@@ -216,14 +215,20 @@ impl CrashDisk {
     }
 }
 
-#[derive(Debug)]
-pub(super) struct Handle {
+/// The disk as one process sees it.
+#[derive(Clone, Debug)]
+pub(super) struct Mount {
     disk: CrashDisk,
     owner: u64,
-    file: File,
 }
 
-impl Handle {
+#[derive(Debug)]
+struct OpenFile {
+    mount: Mount,
+    number: u64,
+}
+
+impl Mount {
     /// Counts a mutation against the fuse. Fails if the process is dead.
     fn change(&self) -> io::Result<MutexGuard<'_, State>> {
         let mut state = self.disk.state();
@@ -243,48 +248,75 @@ fn no_space() -> io::Error {
     io::Error::from_raw_os_error(ENOSPC)
 }
 
-impl StorageBackend for Handle {
-    fn len(&self) -> io::Result<u64> {
-        Ok(self.disk.state().files.get(self.file).len() as u64)
+impl SegmentFolder for Mount {
+    fn list(&self) -> io::Result<Vec<String>> {
+        Ok(self.disk.state().files.names.keys().cloned().collect())
+    }
+
+    fn open(&self, name: &str) -> io::Result<Option<Arc<dyn SegmentFile>>> {
+        let number = self.disk.state().files.names.get(name).copied();
+        Ok(number.map(|number| Arc::new(OpenFile { mount: self.clone(), number }) as _))
+    }
+
+    fn create(&self, name: &str) -> io::Result<Arc<dyn SegmentFile>> {
+        let mut state = self.change()?;
+        if state.full {
+            return Err(no_space());
+        }
+        state.created += 1;
+        let State { files, created, .. } = &mut *state;
+        let number = *files.names.entry(name.to_owned()).or_insert(*created);
+        files.get(number).set_len(0);
+        Ok(Arc::new(OpenFile { mount: self.clone(), number }))
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        self.change()?.files.names.remove(name).map(drop).ok_or(io::ErrorKind::NotFound.into())
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        let files = &mut self.change()?.files;
+        files.durable_names.clone_from(&files.names);
+        Ok(())
+    }
+}
+
+impl SegmentFile for OpenFile {
+    fn size_bytes(&self) -> io::Result<u64> {
+        Ok(self.mount.disk.state().files.get(self.number).len() as u64)
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        let mut state = self.disk.state();
+        let mut state = self.mount.disk.state();
         if state.reads_fail {
             return Err(io::Error::from_raw_os_error(EIO));
         }
-        let stored = state.files.get(self.file).read(place(offset)?, out.len());
+        let stored = state.files.get(self.number).read(place(offset)?, out.len());
         out.copy_from_slice(stored.ok_or(io::ErrorKind::UnexpectedEof)?);
         Ok(())
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        let mut state = self.change()?;
-        let (len, full) = (place(len)?, state.full);
-        let file = state.files.get(self.file);
-        if full && len > file.len() {
-            return Err(no_space());
-        }
-        file.set_len(len);
+    fn truncate(&self, size_bytes: u64) -> io::Result<()> {
+        self.mount.change()?.files.get(self.number).set_len(place(size_bytes)?);
         Ok(())
     }
 
-    fn sync_data(&self) -> io::Result<()> {
-        let mut state = self.change()?;
+    fn sync(&self) -> io::Result<()> {
+        let mut state = self.mount.change()?;
         if std::mem::take(&mut state.sync_fails) {
             // As on Linux, the pages are marked clean and never retried.
-            state.files.get(self.file).forget_pending();
+            state.files.get(self.number).forget_pending();
             return Err(io::Error::from_raw_os_error(EIO));
         }
-        state.files.get(self.file).sync();
+        state.files.get(self.number).sync();
         Ok(())
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        let mut state = self.change()?;
+        let mut state = self.mount.change()?;
         let offset = place(offset)?;
         let State { files, draw, misdirects, full, .. } = &mut *state;
-        let file = files.get(self.file);
+        let file = files.get(self.number);
         if *full {
             // Space can run out mid-write, even for an overwrite on a copy-on-write file system.
             if let Some((first, [_, ..])) = data.split_at_checked(BLOCK_BYTES) {

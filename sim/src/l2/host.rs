@@ -1,7 +1,6 @@
 //! A simulated machine and its process supervisor.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -9,14 +8,13 @@ use knot_engine::{Instant, NodeKey, Wall, Write, membership};
 use knot_server::config::{Config, Trust};
 use knot_server::simulated::{self, Simulated};
 use knot_server::spaces::Containers;
-use knot_server::storage::{JournaledStorage, RedbStorage, Storage, StorageError, salvage};
+use knot_server::storage::{JournaledStorage, Storage, StorageError};
 use knot_server::websocket::Dialer;
 use knot_server::{Platform, RunError, run as serve};
-use redb::StorageBackend;
 use tokio::sync::{oneshot, watch};
 
 use super::containers::SimContainers;
-use super::disk::{CrashDisk, File};
+use super::disk::CrashDisk;
 use super::laptop::Laptop;
 use super::network::SimNetwork;
 use super::watched::WatchedStorage;
@@ -188,8 +186,7 @@ impl Host {
         let starts = Duration::from_millis(self.scenario.nodes[self.node].start_at_ms);
         tokio::time::sleep(starts.saturating_sub(turmoil::sim_elapsed().unwrap_or_default())).await;
         loop {
-            let (owner, clean) = self.disk.take_over();
-            match self.open(owner, clean) {
+            match self.open() {
                 Ok(storage) => self.serve(storage).await,
                 Err(error @ (StorageError::Corrupt(_) | StorageError::Version { .. })) => self.wipe(&error.to_string()),
                 // The error may be transient.
@@ -202,37 +199,25 @@ impl Host {
         }
     }
 
-    /// Opens the store as the server does in a folder: a new or salvaged file gets its name once it is complete.
-    fn open(&self, owner: u64, clean: bool) -> Result<JournaledStorage, StorageError> {
-        let gone = || StorageError::Failed(io::Error::other("the process is gone"));
-        let file = |file| Arc::new(self.disk.file(owner, file));
-        let existed = self.disk.has_tree();
-        if !existed {
-            let new = file(File::NewTree);
-            new.set_len(0).map_err(StorageError::Failed)?;
-            let (storage, restored) =
-                (RedbStorage::on_backend(new.clone(), false)?, self.machine.get().restored.clone());
-            if !restored.is_empty() {
-                storage.commit(&[&restored])?;
-            }
-            drop(storage);
-            new.sync_data().map_err(StorageError::Failed)?;
-            if !self.disk.name_tree(owner) {
-                return Err(gone());
-            }
-        }
-        let open = || {
-            let (tree, journal) = (file(File::Tree), file(File::Journal));
-            JournaledStorage::on_backends_simulated(tree, journal, existed && !clean, self.planted.defect)
+    /// Opens the store as a cluster member does. A real folder holds a restored backup before it gets its name.
+    fn open(&self) -> Result<JournaledStorage, StorageError> {
+        let folder = Arc::new(self.disk.take_over());
+        let open = |accepts_damage| {
+            JournaledStorage::on_segments_simulated(folder.clone(), accepts_damage, self.planted.defect)
         };
-        match open() {
-            Err(StorageError::Corrupt(why)) => self.note_damage(&why),
-            opened => return opened,
+        let storage = match open(false) {
+            Err(StorageError::Corrupt(why)) => {
+                self.note_damage(&why);
+                open(true)?
+            }
+            opened => opened?,
+        };
+        if !self.disk.is_installed() {
+            let restored = self.machine.get().restored.clone();
+            storage.commit(&[&restored])?;
+            self.disk.mark_installed();
         }
-        let new = file(File::NewTree);
-        new.set_len(0).map_err(StorageError::Failed)?;
-        salvage(&*file(File::Tree), new, !clean)?;
-        if self.disk.name_tree(owner) { open() } else { Err(gone()) }
+        Ok(storage)
     }
 
     async fn serve(&self, storage: JournaledStorage) {
@@ -243,11 +228,10 @@ impl Host {
         let ended = serve(self.config(), self.platform(process, storage), ready, stopped).await;
         self.wires.get().process_died(self.node, if ended.is_ok() { End::Clean } else { End::Killed });
         match ended {
-            Ok(_) => self.disk.mark_clean(),
             Err(RunError::Corrupt(why)) => self.wipe(&why.to_string()),
             Err(RunError::Storage(damage @ StorageError::Corrupt(_))) => self.wipe(&damage.to_string()),
             Err(RunError::Panicked(why)) => self.violation(Invariant::NoPanic, why),
-            Err(_) => {}
+            Ok(_) | Err(_) => {}
         }
     }
 

@@ -1,7 +1,9 @@
 //! Shows a server's commits to a checker.
 
 use bytes::Bytes;
-use knot_server::storage::{JournaledStorage, Place, Query, Scan, Storage, StorageError, Table, ValueLookup, Write};
+use knot_server::storage::{
+    JournaledStorage, Place, Query, RowVisitor, Scan, Storage, StorageError, Table, ValueLookup, Write,
+};
 
 pub(super) struct WatchedStorage<F> {
     pub(super) storage: JournaledStorage,
@@ -19,6 +21,10 @@ impl<F: Fn(&[Write]) + Send + Sync + 'static> Storage for WatchedStorage<F> {
         self.storage.scan(query)
     }
 
+    fn for_each_document(&self, visit: RowVisitor<'_>) -> Result<(), StorageError> {
+        self.storage.for_each_document(visit)
+    }
+
     fn close(&self) -> Result<(), StorageError> {
         self.storage.close()
     }
@@ -33,6 +39,10 @@ impl<F: Fn(&[Write]) + Send + Sync + 'static> Storage for WatchedStorage<F> {
 
     fn damage(&self) -> Option<StorageError> {
         self.storage.damage()
+    }
+
+    fn has_failed(&self) -> bool {
+        self.storage.has_failed()
     }
 
     fn take_damaged(&self) -> Vec<(Table, Bytes)> {

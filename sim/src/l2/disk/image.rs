@@ -46,7 +46,7 @@ impl Image {
         self.pending.push(Change::Write(offset, data.to_vec()));
     }
 
-    /// Lets `write` skip the megabytes of zeros that initialize a file.
+    /// Lets `write` skip the zeros that initialize a file.
     fn changes_nothing(&self, offset: usize, data: &[u8]) -> bool {
         let is_there = |image: &[u8]| {
             let (there, beyond) = data.split_at(image.len().saturating_sub(offset).min(data.len()));

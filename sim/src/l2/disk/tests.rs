@@ -1,11 +1,17 @@
 use super::*;
 
-fn disk() -> (CrashDisk, Handle) {
-    let disk = CrashDisk::new(Draw::new(1, "disk"));
-    let (owner, clean) = disk.take_over();
-    assert!(clean, "a new disk has no unclean past");
-    let file = disk.file(owner, File::Tree);
+type Handle = Arc<dyn SegmentFile>;
+
+fn seeded(seed: u64) -> (CrashDisk, Handle) {
+    let disk = CrashDisk::new(Draw::new(seed, "disk"));
+    let folder = disk.take_over();
+    let file = folder.create("file").unwrap();
+    folder.sync().unwrap();
     (disk, file)
+}
+
+fn disk() -> (CrashDisk, Handle) {
+    seeded(1)
 }
 
 fn read(file: &Handle, len: usize) -> Vec<u8> {
@@ -15,8 +21,7 @@ fn read(file: &Handle, len: usize) -> Vec<u8> {
 }
 
 fn after(disk: &CrashDisk) -> Handle {
-    let (owner, _) = disk.take_over();
-    disk.file(owner, File::Tree)
+    disk.take_over().open("file").unwrap().unwrap()
 }
 
 #[test]
@@ -24,7 +29,7 @@ fn a_power_cut_loses_only_unsynced_blocks() {
     let (disk, file) = disk();
     let blocks = 64;
     file.write(0, &vec![1; blocks * BLOCK_BYTES]).unwrap();
-    file.sync_data().unwrap();
+    file.sync().unwrap();
     for at in 0..blocks {
         file.write((at * BLOCK_BYTES) as u64, &[2; BLOCK_BYTES]).unwrap();
     }
@@ -48,11 +53,11 @@ fn a_killed_process_keeps_its_writes_but_cannot_add_more() {
 fn a_failed_sync_leaves_data_readable_but_not_durable() {
     let (disk, file) = disk();
     file.write(0, b"first").unwrap();
-    file.sync_data().unwrap();
+    file.sync().unwrap();
     file.write(0, b"other").unwrap();
     disk.set_sync_fails(true);
-    assert!(file.sync_data().is_err());
-    file.sync_data().unwrap();
+    assert!(file.sync().is_err());
+    file.sync().unwrap();
     assert_eq!(read(&file, 5), b"other");
     disk.end(true);
     assert_eq!(read(&after(&disk), 5), b"first");
@@ -64,7 +69,7 @@ fn a_fuse_ends_a_process_at_its_operation() {
     disk.set_fuse(Some(2));
     file.write(0, b"a").unwrap();
     assert!(!disk.is_fuse_blown());
-    file.sync_data().unwrap();
+    file.sync().unwrap();
     assert!(disk.is_fuse_blown());
     assert!(file.write(0, b"b").is_err());
 }
@@ -73,10 +78,10 @@ fn a_fuse_ends_a_process_at_its_operation() {
 fn regrowing_a_truncated_file_yields_zeros() {
     let (disk, file) = disk();
     file.write(0, &[1; 20]).unwrap();
-    file.sync_data().unwrap();
-    file.set_len(10).unwrap();
-    file.set_len(20).unwrap();
-    file.sync_data().unwrap();
+    file.sync().unwrap();
+    file.truncate(10).unwrap();
+    file.write(19, &[0]).unwrap();
+    file.sync().unwrap();
     disk.end(true);
     assert_eq!(read(&after(&disk), 20), [[1; 10], [0; 10]].concat());
 }
@@ -85,18 +90,16 @@ fn regrowing_a_truncated_file_yields_zeros() {
 fn a_power_cut_does_not_restore_truncated_data() {
     let mut lengths = std::collections::BTreeSet::new();
     for seed in 0..64 {
-        let disk = CrashDisk::new(Draw::new(seed, "disk"));
-        let (owner, _) = disk.take_over();
-        let file = disk.file(owner, File::Tree);
+        let (disk, file) = seeded(seed);
         file.write(0, &[1; 8]).unwrap();
-        file.sync_data().unwrap();
+        file.sync().unwrap();
         file.write(0, &[2; 8]).unwrap();
-        file.set_len(4).unwrap();
-        file.set_len(6).unwrap();
+        file.truncate(4).unwrap();
+        file.write(5, &[0]).unwrap();
         assert_eq!(read(&file, 6), [2, 2, 2, 2, 0, 0]);
         disk.end(true);
         let file = after(&disk);
-        let len = usize::try_from(file.len().unwrap()).unwrap();
+        let len = usize::try_from(file.size_bytes().unwrap()).unwrap();
         let left = read(&file, len);
         assert!(len != 6 || left[4..] == [0; 2], "{left:?}");
         lengths.insert(len);
@@ -109,10 +112,10 @@ fn a_misdirected_write_is_found_elsewhere_once_the_cache_is_gone() {
     let (disk, file) = disk();
     let blocks = 16;
     file.write(0, &vec![1; blocks * BLOCK_BYTES]).unwrap();
-    file.sync_data().unwrap();
+    file.sync().unwrap();
     disk.set_misdirects(true);
     file.write(3 * BLOCK_BYTES as u64, &[2; BLOCK_BYTES]).unwrap();
-    file.sync_data().unwrap();
+    file.sync().unwrap();
     assert_eq!(read(&file, 4 * BLOCK_BYTES)[3 * BLOCK_BYTES], 2, "the cache shows it where it was to be");
     disk.end(true);
     let left = read(&after(&disk), blocks * BLOCK_BYTES);
@@ -124,11 +127,25 @@ fn a_misdirected_write_is_found_elsewhere_once_the_cache_is_gone() {
 fn rot_hits_only_used_blocks() {
     let (disk, file) = disk();
     file.write(5 * BLOCK_BYTES as u64, &[255; BLOCK_BYTES]).unwrap();
-    file.sync_data().unwrap();
+    file.sync().unwrap();
     disk.end(true);
     disk.rot(3);
     let left = read(&after(&disk), 6 * BLOCK_BYTES);
     let zeros: u32 = left[5 * BLOCK_BYTES..].iter().map(|byte| byte.count_zeros()).sum();
     assert!(zeros == 3 || zeros == 1, "{zeros}");
     assert!(left[..5 * BLOCK_BYTES].iter().all(|byte| *byte == 0));
+}
+
+#[test]
+fn a_power_cut_may_undo_creations_and_removals_until_the_folder_is_synced() {
+    let mut listings = std::collections::BTreeSet::new();
+    for seed in 0..64 {
+        let (disk, _) = seeded(seed);
+        let folder = disk.take_over();
+        folder.remove("file").unwrap();
+        folder.create("new").unwrap();
+        disk.end(true);
+        listings.insert(disk.take_over().list().unwrap().join(" "));
+    }
+    assert_eq!(Vec::from_iter(listings), ["", "file", "file new", "new"]);
 }

@@ -7,7 +7,7 @@ use std::process::{Command, Output, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use knot_server::storage::{JournaledStorage, Query, Storage, StorageError, Table, Write, for_each_row};
+use knot_server::storage::{JournaledStorage, Storage, StorageError, Table, Write, for_each_row};
 use serde_json::{Value, json};
 use support::cluster::{self, documents, wait_until_alive, wait_until_equal, wait_until_reads};
 use support::releases::{self, Commit, Release};
@@ -121,29 +121,6 @@ fn a_backup_under_load_shows_one_instant() {
     assert!(ring.iter().copied().eq(ring[0]..ring[0] + KEYS) && ring[0] + KEYS > before, "{ring:?}");
     assert_eq!(documents(&copy.client(), "ballast").len(), 40);
     assert_ne!(status(&copy)["cluster"], status(&server)["cluster"]);
-}
-
-#[test]
-fn a_snapshot_outlasts_deletes_and_a_due_rewrite() {
-    let shell = Shell::new();
-    let store = JournaledStorage::open(&shell.path("data")).unwrap();
-    let write = |key: u8, bytes: Option<usize>| Write {
-        table: Table::Documents,
-        key: vec![key].into(),
-        value: bytes.map(|bytes| vec![key; bytes].into()),
-    };
-    store.commit(&[&[write(1, Some(1 << 20))]]).unwrap();
-    store.commit(&[&[write(2, Some(1))]]).unwrap();
-    let query = Query { table: Table::Documents, start: "".into(), end: "".into(), bytes_max: usize::MAX };
-    let (snapshot, rows) = (store.snapshot().unwrap(), store.scan(&query).unwrap());
-    store.commit(&[&[write(1, None), write(2, None), write(3, Some(1))]]).unwrap();
-    let rewrite = shell.path("data/knot.redb.new");
-    wait_for("a rewrite begins", TIMEOUT, || rewrite.exists().then_some(()));
-    assert!(snapshot.scan(&query).unwrap() == rows && rows.entries.len() == 2);
-    let others: Vec<_> = (0..8).map_while(|_| store.snapshot().ok()).collect();
-    assert_eq!(others.len(), 3);
-    drop((snapshot, others));
-    wait_for("the rewrite ends", TIMEOUT, || (!rewrite.exists()).then_some(()));
 }
 
 #[test]

@@ -23,7 +23,6 @@ use support::{START_TIMEOUT, Server, Setup, releases, wait_for};
 use tokio::runtime::Runtime;
 use tokio::time::timeout;
 
-use crate::leaves::fixture::copy_folder;
 use crate::operate::shell::Shell;
 
 /// The example that opens the crate's documentation.
@@ -293,7 +292,7 @@ fn a_restored_server_confirms_the_writes_again() {
     run(async {
         au.put("kept", &empty).await.unwrap();
         a.stop();
-        copy_folder(&a.data_dir(), &copy.path().join("data"));
+        support::copy_folder(&a.data_dir(), &copy.path().join("data"));
         a.restart();
         au.put("lost", &empty).await.unwrap();
         // No later token covers the write that the restore loses.
@@ -303,7 +302,7 @@ fn a_restored_server_confirms_the_writes_again() {
         wait_until_equal([&a, &gb], START_TIMEOUT);
         a.kill();
         fs::remove_dir_all(a.data_dir()).unwrap();
-        copy_folder(&copy.path().join("data"), &a.data_dir());
+        support::copy_folder(&copy.path().join("data"), &a.data_dir());
         a.restart();
         wait_until_equal([&a, &gb], START_TIMEOUT);
         gb.kill();

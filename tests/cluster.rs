@@ -38,20 +38,6 @@ fn timeline(client: &Client, name: &str) -> Vec<Value> {
     steps
 }
 
-fn files(dir: &Path) -> Vec<PathBuf> {
-    let mut found = Vec::new();
-    for entry in fs::read_dir(dir).unwrap() {
-        let path = entry.unwrap().path();
-        if path.is_dir() { found.extend(files(&path)) } else { found.push(path) }
-    }
-    found
-}
-
-fn holds(dir: &Path, words: &str) -> bool {
-    let within = |bytes: Vec<u8>| bytes.windows(words.len()).any(|window| window == words.as_bytes());
-    files(dir).iter().any(|file| within(fs::read(file).unwrap()))
-}
-
 #[test]
 fn servers_started_at_once_find_each_other_and_share_every_write() {
     let servers = three();
@@ -429,9 +415,12 @@ fn a_document_of_a_zone_stays_in_it() {
     let scopes = cluster::scopes(&outside.client()).unwrap();
     assert!(!scopes.contains_key("zone:au"), "{scopes:?}");
     for server in inside {
-        assert!(holds(&server.data_dir(), CANARY), "the canary is stored in the clear, or this test proves nothing");
+        assert!(
+            support::is_on_disk(&server.data_dir(), CANARY),
+            "the canary is stored in the clear, or this test proves nothing"
+        );
     }
-    assert!(!holds(&outside.data_dir(), CANARY), "the zone's document has left it");
+    assert!(!support::is_on_disk(&outside.data_dir(), CANARY), "the zone's document has left it");
 }
 
 #[test]

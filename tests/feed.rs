@@ -34,14 +34,6 @@ fn keys(events: &[support::client::Event]) -> BTreeSet<String> {
     things.map(|event| event.data["key"].as_str().unwrap().to_owned()).collect()
 }
 
-fn copy(from: &Path, to: &Path) {
-    let _ = fs::remove_dir_all(to);
-    fs::create_dir_all(to).unwrap();
-    for entry in fs::read_dir(from).unwrap().map(Result::unwrap).filter(|entry| entry.path().is_file()) {
-        fs::copy(entry.path(), to.join(entry.file_name())).unwrap();
-    }
-}
-
 /// Returns whether the feed resets, and the snapshot's documents.
 fn resumed(client: &Client, id: &str) -> (bool, BTreeSet<String>) {
     let mut feed = client.changes(&format!("?since={id}"), &[]);
@@ -76,7 +68,7 @@ fn restore(mut server: Server, back_up: impl FnOnce(&mut Server, &Path)) {
     let (at_backup, after_backup) = (at_backup.id.unwrap(), after_backup.id.unwrap());
     server.kill();
 
-    copy(backup.path(), &server.data_dir());
+    support::copy_folder(backup.path(), &server.data_dir());
     server.restart();
     let client = server.client();
     // Reuse the lost sequence numbers, then pass them.
@@ -92,7 +84,7 @@ fn restore(mut server: Server, back_up: impl FnOnce(&mut Server, &Path)) {
 fn restore_invalidates_later_positions() {
     restore(Server::start(Setup::new("n0", "au")), |server, backup| {
         server.stop();
-        copy(&server.data_dir(), backup);
+        support::copy_folder(&server.data_dir(), backup);
         server.restart();
     });
 }
@@ -101,7 +93,7 @@ fn restore_invalidates_later_positions() {
 fn disk_snapshot_restore_invalidates_later_positions() {
     restore(Server::start(Setup::new("n0", "au")), |server, backup| {
         server.signal("STOP");
-        copy(&server.data_dir(), backup);
+        support::copy_folder(&server.data_dir(), backup);
         server.signal("CONT");
     });
 }

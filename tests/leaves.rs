@@ -29,9 +29,7 @@ fn contains(bytes: &[u8], text: &str) -> bool {
 }
 
 fn is_on_disk(server: &Server, text: &str) -> bool {
-    fs::read_dir(server.data_dir())
-        .unwrap()
-        .any(|file| contains(&fs::read(file.unwrap().path()).unwrap_or_default(), text))
+    support::is_on_disk(&server.data_dir(), text)
 }
 
 /// Values by key.

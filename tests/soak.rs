@@ -415,8 +415,8 @@ fn memory_mb(server: &Server) -> f64 {
     resident.trim().trim_end_matches(" kB").parse::<f64>().unwrap() * 1_024.0 / 1e6
 }
 
-/// Allocated blocks, because the data file may be sparse.
+/// Allocated blocks, because a file may be sparse.
 fn disk_mb(server: &Server) -> f64 {
-    let files = fs::read_dir(server.data_dir()).unwrap().filter_map(|entry| entry.ok()?.metadata().ok());
+    let files = support::files_in(&server.data_dir()).into_iter().filter_map(|path| path.metadata().ok());
     files.map(|file| file.blocks() * 512).sum::<u64>() as f64 / 1e6
 }

@@ -7,8 +7,10 @@ use serde_json::json;
 use support::cluster::{self, SPREAD_TIMEOUT};
 use support::{START_TIMEOUT, Server, Setup, wait_for};
 
-/// A sparse file of this size takes minutes to recover.
+/// A sparse file of this size takes seconds to search for commits.
 const LONG_TO_OPEN_BYTES: u64 = 1 << 40;
+
+const FIRST_SEGMENT: &str = "segments/0000000001-0000.data";
 
 fn stopped() -> Server {
     let mut server = Server::start(Setup::new("n1", "au"));
@@ -30,21 +32,26 @@ fn node_id(server: &Server) -> String {
 }
 
 #[test]
-fn lost_data_file_requires_consent() {
+fn lost_data_requires_consent() {
     let mut server = stopped();
-    let (data, journal) = (server.data_dir().join("knot.redb"), server.data_dir().join("knot.journal"));
-    let consent = server.data_dir().join("accept-data-loss");
+    let (data, consent) = (server.data_dir().join(FIRST_SEGMENT), server.data_dir().join("accept-data-loss"));
     for is_empty in [true, false] {
         fs::remove_file(&data).unwrap();
         if is_empty {
             File::create(&data).unwrap();
         }
         let message = refusal(&mut server);
-        for words in ["knot.redb is", "restore", &format!("touch {}", consent.display())] {
+        for words in
+            [&format!("{FIRST_SEGMENT} is missing or empty"), "restore", &format!("touch {}", consent.display())]
+        {
             assert!(message.contains(words), "{words:?} is not in {message}");
         }
     }
-    fs::remove_file(&journal).unwrap();
+    fs::remove_dir_all(server.data_dir().join("segments")).unwrap();
+    assert!(refusal(&mut server).contains("segments is missing"));
+    // As an earlier release leaves the folder.
+    fs::remove_file(server.data_dir().join("knot.redb")).unwrap();
+    File::create(server.data_dir().join("knot.journal")).unwrap();
     assert!(refusal(&mut server).contains("knot.redb is missing"));
 
     File::create(&consent).unwrap();
@@ -64,9 +71,7 @@ fn a_server_that_lost_its_data_copies_it_from_the_others() {
     let path = "/api/documents/users/ann?w=1";
     servers[0].client().put(path, &json!({"still": "here"})).expect(201);
     assert!(servers[1].stop().success());
-    for name in ["knot.redb", "knot.journal"] {
-        fs::remove_file(servers[1].data_dir().join(name)).unwrap();
-    }
+    fs::remove_dir_all(servers[1].data_dir().join("segments")).unwrap();
     File::create(servers[1].data_dir().join("accept-data-loss")).unwrap();
     servers[1].restart();
     // A write before rejoining must not create a new cluster.
@@ -82,31 +87,18 @@ fn a_server_that_lost_its_data_copies_it_from_the_others() {
 #[test]
 fn damaged_data_is_kept_beside_the_new() {
     let mut server = stopped();
-    fs::write(server.data_dir().join("knot.redb"), vec![7; 1 << 16]).unwrap();
+    for name in ["segments/manifest-a", "segments/manifest-b"] {
+        fs::write(server.data_dir().join(name), vec![7; 1 << 16]).unwrap();
+    }
     assert!(refusal(&mut server).contains("accept-data-loss"));
     File::create(server.data_dir().join("accept-data-loss")).unwrap();
     server.restart();
-    assert_eq!(fs::read(server.data_dir().join("knot.redb.damaged-1")).unwrap(), vec![7; 1 << 16]);
+    assert_eq!(fs::read(server.data_dir().join("segments.damaged-1/manifest-a")).unwrap(), vec![7; 1 << 16]);
+    assert!(support::is_on_disk(&server.data_dir().join("segments.damaged-1"), "still"));
 }
 
 #[test]
-fn lost_journal_requires_consent_after_a_crash() {
-    let mut server = Server::start(Setup::new("n1", "au"));
-    server.client().put("/api/documents/users/ann", &json!({"still": "here"})).expect(201);
-    server.kill();
-    fs::remove_file(server.data_dir().join("knot.journal")).unwrap();
-    let message = refusal(&mut server);
-    assert!(message.contains("knot.journal is missing") && message.contains("without the latest writes"), "{message}");
-    File::create(server.data_dir().join("accept-data-loss")).unwrap();
-    server.restart();
-    assert!(server.stop().success());
-    // The journal is redundant after a clean shutdown.
-    fs::remove_file(server.data_dir().join("knot.journal")).unwrap();
-    server.restart();
-}
-
-#[test]
-fn a_damaged_journal_costs_the_writes_after_the_damage_and_no_others() {
+fn damage_to_the_latest_commits_costs_the_writes_after_it_and_no_others() {
     let mut server = stopped();
     server.restart();
     let write = |server: &Server, key: &str| {
@@ -114,13 +106,15 @@ fn a_damaged_journal_costs_the_writes_after_the_damage_and_no_others() {
     };
     ["w1", "w2", "w3", "w4", "w5"].iter().for_each(|key| write(&server, key));
     server.kill();
-    let path = server.data_dir().join("knot.journal");
-    let mut journal = fs::read(&path).unwrap();
-    let at = journal.windows(5).position(|bytes| bytes == b"is-w3").expect("it is in the journal");
-    journal[at] ^= 1;
-    fs::write(&path, journal).unwrap();
+    let path = server.data_dir().join("segments/0000000002-0000.data");
+    // As if the kill had come before the segment's first checkpoint.
+    let _ = fs::remove_file(path.with_extension("keys"));
+    let mut commits = fs::read(&path).unwrap();
+    let at = commits.windows(5).position(|bytes| bytes == b"is-w3").expect("it is in the segment");
+    commits[at] ^= 1;
+    fs::write(&path, commits).unwrap();
     let message = refusal(&mut server);
-    assert!(message.contains("journal") && message.contains("accept-data-loss"), "{message}");
+    assert!(message.contains("0000000002-0000.data") && message.contains("accept-data-loss"), "{message}");
     File::create(server.data_dir().join("accept-data-loss")).unwrap();
     server.restart();
     for _ in 0..2 {
@@ -151,7 +145,7 @@ fn a_start_that_fails_leaves_the_data_closed() {
 fn shutdown_interrupts_a_slow_open() {
     let mut server = Server::start(Setup::new("n1", "au"));
     server.kill();
-    let data = File::options().write(true).open(server.data_dir().join("knot.redb")).unwrap();
+    let data = File::options().write(true).open(server.data_dir().join(FIRST_SEGMENT)).unwrap();
     let before = data.metadata().unwrap().len();
     data.set_len(LONG_TO_OPEN_BYTES).unwrap();
     server.spawn();

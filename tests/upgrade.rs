@@ -126,21 +126,16 @@ fn upgrade_and_downgrade(old: &Release) {
     server.restart();
     check([&server], "old");
     write(&server, "new");
-    let has_format_2 = old.commit == Commit::C4524b05;
-    if has_format_2 {
-        wait_for_conversion(&server);
-    }
-    assert!(String::from_utf8_lossy(&downgrade(&server).stderr).contains("in use by another knot server"));
+    wait_for_conversion(&server);
+    assert!(String::from_utf8_lossy(&downgrade(&server, old).stderr).contains("in use by another knot server"));
     write(&server, "converted");
     server.kill();
     server.setup.binary = Some(old.binary.clone());
-    if has_format_2 {
-        server.spawn();
-        assert!(!server.wait_for_exit().success());
-        assert!(server.log().contains("the data has format 3"));
-        let output = downgrade(&server);
-        assert!(output.status.success(), "{output:?}");
-    }
+    server.spawn();
+    assert!(!server.wait_for_exit().success());
+    assert!(server.log().contains("the data has format 4"), "{}", server.log());
+    let output = downgrade(&server, old);
+    assert!(output.status.success(), "{output:?}");
     server.restart();
     check([&server], "old");
     check([&server], "new");
@@ -152,12 +147,17 @@ fn upgrade_and_downgrade(old: &Release) {
     check([&server], "back");
 }
 
-fn downgrade(server: &Server) -> Output {
-    Command::new(support::knot()).args(["downgrade", "--config"]).arg(server.config()).output().expect("knot runs")
+fn downgrade(server: &Server, to: &Release) -> Output {
+    let mut command = Command::new(support::knot());
+    command.args(["downgrade", "--config"]).arg(server.config());
+    if to.commit == Commit::C4847fd2 {
+        command.args(["--format", "3"]);
+    }
+    command.output().expect("knot runs")
 }
 
 fn wait_for_conversion(server: &Server) {
-    wait_for("the conversion", START_TIMEOUT, || server.log().contains("converted the data to format 3").then_some(()));
+    wait_for("the conversion", START_TIMEOUT, || server.log().contains("converted the data to format 4").then_some(()));
 }
 
 /// The fixture comes from a killed server of the last format 2 release.

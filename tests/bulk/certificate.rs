@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use knot_engine::{NodeKey, Wall};
 use knot_node::net::OsNetwork;
-use knot_node::storage::RedbStorage;
+use knot_node::storage::JournaledStorage;
 use knot_node::tls::{TlsConfig, Trust, server_tls};
 use knot_node::websocket::Dialer;
 use knot_server::config::Config;
@@ -88,9 +88,8 @@ fn the_authority_survives_key_rotation_and_covers_new_servers() {
 
     servers[0].stop();
     let key = fs::read_to_string(servers[0].data_dir().join("key.pem")).unwrap();
-    let stored = fs::read(servers[0].data_dir().join(knot_node::storage::FILE_NAME)).unwrap();
-    let stored = String::from_utf8_lossy(&stored);
-    assert!(stored.contains("certificate.") && !stored.contains(key.lines().nth(1).unwrap()));
+    let is_stored = |text| support::is_on_disk(&servers[0].data_dir().join("segments"), text);
+    assert!(is_stored("certificate.") && !is_stored(key.lines().nth(1).unwrap()));
 }
 
 #[test]
@@ -150,7 +149,7 @@ fn the_coordinator_renews_30_days_before_expiry() {
         let now_ms = || i64::try_from(UNIX_EPOCH.elapsed().unwrap().as_millis()).unwrap();
         let platform = Platform {
             network: OsNetwork,
-            storage: Arc::new(RedbStorage::open(&server.data_dir()).unwrap()),
+            storage: Arc::new(JournaledStorage::open(&server.data_dir()).unwrap()),
             node_key: NodeKey::from_bytes([number; 32]),
             token: server.setup.token.as_deref().unwrap().into(),
             tls: Some(tls.clone()),

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use knot_engine::{Random, Seed};
@@ -83,10 +83,24 @@ fn is_whole(client: &Client, versions: &Versions, may_lag: bool, trial: &str) ->
     versions.iter().filter(is_current).count() == versions.len()
 }
 
-/// Returns whether any existed.
-fn remove_damaged_files(server: &Server) -> bool {
-    let names = ["knot.redb.damaged-1", "knot.journal.damaged-1"];
-    names.map(|name| fs::remove_file(server.data_dir().join(name)).is_ok()).contains(&true)
+/// A file of the store that is not all zeros, and whether it took the latest commits.
+fn some_file(server: &Server, random: &mut Random) -> (PathBuf, bool) {
+    let mut files = support::files_in(&server.data_dir().join("segments"));
+    files.retain(|path| fs::read(path).unwrap().iter().any(|byte| *byte != 0));
+    let has_suffix = |path: &PathBuf, suffix| path.to_str().unwrap().ends_with(suffix);
+    let latest = files.iter().rfind(|path| has_suffix(path, "-0000.data")).cloned();
+    match random.below(5) {
+        0 => files.retain(|path| !has_suffix(path, ".data")),
+        1 if latest.is_some() => files.retain(|path| Some(path) == latest.as_ref()),
+        _ => files.retain(|path| has_suffix(path, ".data")),
+    }
+    // Most bytes are in a few large files.
+    let size = |path: &PathBuf| usize::try_from(path.metadata().unwrap().len()).unwrap();
+    let mut left = below(random, files.iter().map(size).sum());
+    let is_chosen = |path: &PathBuf| left.checked_sub(size(path)).map(|rest| left = rest).is_none();
+    let path = files.into_iter().find(is_chosen).unwrap();
+    let is_latest = Some(&path) == latest.as_ref();
+    (path, is_latest)
 }
 
 #[test]
@@ -120,16 +134,16 @@ fn run_trials(trials: usize, mut random: Random) {
         } else {
             assert!(victim.stop().success())
         }
-        let name = if random.below(5) == 0 { "knot.journal" } else { "knot.redb" };
-        let how = damage(&victim.data_dir().join(name), &mut random);
-        let trial = format!("trial {number} (killed: {is_killed}), {how} of {name}");
-        let begun = Instant::now();
+        let (path, is_latest) = some_file(victim, &mut random);
+        let how = damage(&path, &mut random);
+        let trial = format!("trial {number} (killed: {is_killed}), {how} of {}", path.display());
+        let (begun, logged) = (Instant::now(), victim.log().len());
         victim.restart();
-        // Losing the journal's tail looks like replication lag.
-        let may_lag = is_killed && name == "knot.journal";
+        // Losing the commits after the last checkpoint looks like replication lag.
+        let may_lag = is_killed && is_latest;
         let client = victim.client();
         wait_for(&trial, HEAL_TIMEOUT, || is_whole(&client, &versions, may_lag, &trial).then_some(()));
-        detected += usize::from(remove_damaged_files(victim));
+        detected += usize::from(victim.log()[logged..].contains("the stored data is damaged"));
         wait_until_equal(&servers, HEAL_TIMEOUT.saturating_sub(begun.elapsed()));
         let live = versions.values().filter(|history| history.last().is_some_and(Option::is_some)).count();
         assert_eq!(cluster::documents(&client, "things").len(), live, "{trial}");
@@ -140,11 +154,12 @@ fn run_trials(trials: usize, mut random: Random) {
 }
 
 fn erase(server: &Server, text: &str, whole_page: bool) {
-    let path = server.data_dir().join("knot.redb");
-    let (bytes, file) = (fs::read(&path).unwrap(), File::options().write(true).open(&path).unwrap());
-    for (at, _) in bytes.windows(text.len()).enumerate().filter(|(_, found)| *found == text.as_bytes()) {
-        let size = if whole_page { PAGE_BYTES } else { 1 };
-        file.write_all_at(&vec![0; size], (at - at % size) as u64).unwrap();
+    for path in support::files_in(&server.data_dir().join("segments")) {
+        let (bytes, file) = (fs::read(&path).unwrap(), File::options().write(true).open(&path).unwrap());
+        for (at, _) in bytes.windows(text.len()).enumerate().filter(|(_, found)| *found == text.as_bytes()) {
+            let size = if whole_page { PAGE_BYTES } else { 1 };
+            file.write_all_at(&vec![0; size], (at - at % size) as u64).unwrap();
+        }
     }
 }
 
@@ -167,7 +182,6 @@ fn a_server_alone_names_the_document_that_it_lost() {
 #[test]
 fn the_scrub_finds_a_broken_page_while_the_server_runs() {
     let mut servers = cluster::start(Setup::cluster(&["au", "au"]));
-    // Large enough for a page that no other write replaces.
     let (path, value) = ("/api/documents/people/ann", json!({"text": "this is ann".repeat(500)}));
     servers[0].client().put(path, &value).expect(201);
     wait_until_equal(&servers, HEAL_TIMEOUT);
@@ -175,8 +189,12 @@ fn the_scrub_finds_a_broken_page_while_the_server_runs() {
     assert!(server.stop().success());
     server.restart();
     erase(server, "this is ann", true);
-    wait_for("the file is salvaged", HEAL_TIMEOUT, || remove_damaged_files(server).then_some(()));
-    server.wait_until_ready();
+    wait_for("the scrub finds it", HEAL_TIMEOUT, || server.log().contains("the scrub found damage").then_some(()));
+    wait_for("it is stored again", HEAL_TIMEOUT, || {
+        support::is_on_disk(&server.data_dir(), "this is ann").then_some(())
+    });
+    assert!(server.stop().success());
+    server.restart();
     cluster::wait_until_reads([&*server], path, &value);
     assert!(server.stop().success());
 }

@@ -5,22 +5,21 @@ use support::Server;
 use tempfile::TempDir;
 
 use super::fixture::{
-    Cluster, User, copy_folder, increment, knot, merge, path, wait_for_code, wait_for_status, wait_for_value,
-    wait_until,
+    Cluster, User, increment, knot, merge, path, wait_for_code, wait_for_status, wait_for_value, wait_until,
 };
 use super::{is_on_disk, refused};
 
 fn back_up(server: &mut Server) -> TempDir {
     let backup = tempfile::tempdir().unwrap();
     assert!(server.stop().success());
-    copy_folder(&server.data_dir(), backup.path());
+    support::copy_folder(&server.data_dir(), backup.path());
     server.restart();
     backup
 }
 
 fn restore(server: &mut Server, backup: &TempDir) {
     server.kill();
-    copy_folder(backup.path(), &server.data_dir());
+    support::copy_folder(backup.path(), &server.data_dir());
     server.restart();
 }
 

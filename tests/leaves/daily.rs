@@ -11,7 +11,7 @@ use support::{Server, Setup, wait_for};
 
 use super::contains;
 use super::fixture::{
-    Cluster, PASSWORD, TIMEOUT, copy_folder, create, knot, merge, path, wait_for_code, wait_for_status, wait_until,
+    Cluster, PASSWORD, TIMEOUT, create, knot, merge, path, wait_for_code, wait_for_status, wait_until,
 };
 
 #[test]
@@ -73,7 +73,7 @@ fn a_copied_data_folder_is_named_and_both_leaves_are_listed() {
     let mut old = cluster.leaf(&ann);
     assert!(old.stop().success());
     let mut new = Server::prepare(cluster.leaf_setup(&ann));
-    copy_folder(&old.data_dir(), &new.data_dir());
+    support::copy_folder(&old.data_dir(), &new.data_dir());
     old.restart();
     wait_for_status(&old, "synced", true);
     new.restart();

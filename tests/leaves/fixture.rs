@@ -141,11 +141,6 @@ pub(crate) fn knot(server: &Server, arguments: &str, exit: i32) -> String {
 }
 
 /// Copies the files of a stopped server, replacing the folder `to`.
-pub(crate) fn copy_folder(from: &Path, to: &Path) {
-    let _ = std::fs::remove_dir_all(to);
-    assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
-}
-
 pub(crate) fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     wait_for(what, TIMEOUT, || condition().then_some(()));
 }

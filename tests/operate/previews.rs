@@ -23,7 +23,7 @@ fn check_refuses_what_a_start_refuses() {
         shell.expect(&format!("{variable} {CHECK}"), code, words);
         shell.expect(&format!("{variable} {START}"), code, words);
     }
-    shell.run("ln -s unmounted a; mkdir -p b/knot.journal c/cert.pem");
+    shell.run("ln -s unmounted a; mkdir -p b c/cert.pem; touch b/segments");
     for (folder, line) in ["a", "b", "c"].into_iter().flat_map(|folder| [(folder, CHECK), (folder, START)]) {
         shell.expect(&format!("KNOT_TLS_USE_TLS=true KNOT_DATA_DIR={folder} {line}"), 1, "error");
     }

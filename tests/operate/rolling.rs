@@ -61,8 +61,9 @@ fn leave_waits_for_a_peer_beyond_the_servers_deadline() {
 }
 
 /// The test takes the place of systemd, which `packaging/test` covers.
-fn run_block(block: &str, server: &mut Server, shell: &Shell, old: &Path) {
-    let variables = format!("OLD={old:?} NEW={:?}", support::knot());
+fn run_block(block: &str, server: &mut Server, shell: &Shell, old: &Path, commit: Commit) {
+    let format = if commit == Commit::C4524b05 { 2 } else { 3 };
+    let variables = format!("FORMAT={format} OLD={old:?} NEW={:?}", support::knot());
     for line in block.lines().take_while(|line| *line != "```") {
         match line {
             "systemctl stop knot" => assert!(server.stop().success()),
@@ -90,11 +91,9 @@ fn upgrade_and_roll_back(Release { commit, binary: old }: &Release) {
     for (step, (block, binary)) in blocks.into_iter().zip([support::knot(), old.clone()]).enumerate() {
         for (at, (server, shell)) in servers.iter_mut().zip(&shells).enumerate() {
             shell.run(&format!("knot doc put c/{step}-{at} {{}}"));
-            run_block(block, server, shell, old);
+            run_block(block, server, shell, old, *commit);
             shell.run(&format!("cmp /proc/{}/exe {binary:?}", server.pid()));
-            if *commit == Commit::C4524b05 {
-                wait_for("the data is converted", START_TIMEOUT, || server.log().find("converted the data"));
-            }
+            wait_for("the data is converted", START_TIMEOUT, || server.log().find("converted the data"));
         }
     }
     wait_until_equal(&servers, JOIN_TIMEOUT);

@@ -49,21 +49,21 @@ fn check_finds_damage_and_changes_nothing() {
     server.kill();
     shell.run(&format!("ln -s {:?} data", server.data_dir()));
     let check = |code, words| {
-        let before = shell.run("cksum data/*");
+        let before = shell.run("find data/ -type f -exec cksum {} +");
         shell.expect(CHECK, code, words);
-        assert_eq!(shell.run("cksum data/*"), before);
+        assert_eq!(shell.run("find data/ -type f -exec cksum {} +"), before);
     };
     check(0, "is intact");
-    for file in ["knot.journal", "knot.redb"] {
-        shell.run(&format!("mv data/{file} ."));
+    for file in ["segments/0000000001-0000.data", "segments"] {
+        shell.run(&format!("mv data/{file} moved"));
         check(1, file);
-        shell.run(&format!("mv {file} data"));
+        shell.run(&format!("mv moved data/{file}"));
     }
     server.restart();
     put(&server, "another");
     server.stop();
     check(0, "is intact");
-    shell.run("sed -i s/a-key-to-damage/A-KEY-TO-DAMAGE/g data/knot.redb");
+    shell.run("sed -i s/a-key-to-damage/A-KEY-TO-DAMAGE/g data/segments/*.data");
     check(1, "damaged");
     shell.run("touch data/accept-data-loss");
     check(0, "has lost data");

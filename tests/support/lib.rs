@@ -34,6 +34,28 @@ pub const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 pub const KEY: &str = "0123456789abcdefghijklmnopqrstuv";
 const POLL: Duration = Duration::from_millis(20);
 
+/// All files below `dir`, in order.
+pub fn files_in(dir: &Path) -> Vec<PathBuf> {
+    // A running server may remove a folder at any time.
+    let paths = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    let mut found: Vec<PathBuf> =
+        paths.flat_map(|path| if path.is_dir() { files_in(&path) } else { vec![path] }).collect();
+    found.sort();
+    found
+}
+
+/// Whether any file below `dir` has `text`.
+pub fn is_on_disk(dir: &Path, text: &str) -> bool {
+    let has_text = |bytes: Vec<u8>| bytes.windows(text.len()).any(|window| window == text.as_bytes());
+    files_in(dir).iter().any(|file| fs::read(file).is_ok_and(has_text))
+}
+
+/// Replaces the folder `to` by a copy of `from`.
+pub fn copy_folder(from: &Path, to: &Path) {
+    let _ = fs::remove_dir_all(to);
+    assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
+}
+
 /// Polls `condition`, and panics on timeout.
 pub fn wait_for<T>(what: &str, timeout: Duration, mut condition: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + timeout;

@@ -97,6 +97,10 @@ fn the_data_of_a_server_reads_as_in_4847fd2() {
     let (mut server, answers) = (unpack("server", Setup::new("a", "au")), recorded_answers("server"));
     server.restart();
     assert_answers(&server, &answers);
+    super::wait_for_conversion(&server);
+    server.kill();
+    server.restart();
+    assert_answers(&server, &answers);
     assert_values_survive_a_write(&mut server, &answers);
 }
 

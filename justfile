@@ -82,13 +82,10 @@ mutants *args:
 fuzz seconds="60":
     KNOT_CI_FUZZ_SECONDS={{seconds}} .ci/run fuzz
 
-# Durable writes, time to visible, catching up: ratios against etcd and Corrosion
-bench:
-    cargo bench -p knot-server --bench cluster
-
-# Bulk writes against single writes, etcd and CouchDB
-bench-bulk binary="target/release/knot" *args:
-    server/benches/bulk.py {{binary}} {{args}}
+# Measure knot beside etcd and print Markdown tables: `just bench --help`, `just bench large --no-etcd`
+bench *args:
+    cargo build --release
+    cargo run --release -p knot-bench -- --knot "${CARGO_TARGET_DIR:-target}/release/knot" --dir "${CARGO_TARGET_DIR:-target}" {{args}}
 
 # Update the screenshots of docs/pages.md; needs Chromium, Node and pngquant
 pictures:

@@ -10,14 +10,7 @@
 
 mod fill;
 mod floor;
-#[path = "../cluster/http.rs"]
-#[expect(dead_code, reason = "the other benchmark uses the rest")]
 mod http;
-#[path = "../cluster/process.rs"]
-#[expect(dead_code, reason = "the other benchmark uses the rest")]
-mod process;
-#[path = "../cluster/report.rs"]
-#[expect(dead_code, reason = "the other benchmark uses the rest")]
 mod report;
 
 use std::io;
@@ -29,7 +22,7 @@ use support::{Server, Setup};
 
 use self::fill::{Filled, PASSWORD};
 use self::http::Connection;
-use self::report::{Against, Better, Report, percentile};
+use self::report::{Against, Report, percentile};
 
 /// Below the limit of 120 per host and minute.
 const LOGINS: usize = 100;
@@ -149,7 +142,10 @@ fn add(
 }
 
 fn resident(report: &mut Report, server: &Server, when: &str) {
-    let bytes = u32::try_from(process::resident_bytes(server.pid()) / 1_000).map_or(f64::INFINITY, f64::from);
+    let status = std::fs::read_to_string(format!("/proc/{}/status", server.pid())).unwrap_or_default();
+    let kibibytes =
+        status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.trim_end_matches("kB").trim().parse().ok());
+    let bytes = kibibytes.map_or(f64::NAN, |kibibytes: f64| kibibytes * 1024.0);
     let name = format!("resident {when}");
-    report.add("memory", name, bytes / 1e3, "MB", Better::Less, &[("200 MB", RESIDENT_BYTES_BOUND / 1e6)]);
+    report.add("memory", name, bytes / 1e6, "MB", &[("200 MB", RESIDENT_BYTES_BOUND / 1e6)]);
 }

@@ -5,13 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Better {
-    More,
-    Less,
-}
-
-/// A target, or another system measured in the same setup.
+/// A target, or a lower bound measured in the same run.
 pub(crate) type Against = (&'static str, f64);
 
 #[derive(Debug)]
@@ -20,18 +14,13 @@ struct Figure {
     name: String,
     value: f64,
     unit: &'static str,
-    better: Better,
     against: Vec<Against>,
 }
 
 impl Figure {
-    /// How many times better than `other` this is.
+    /// How many times smaller than `other` this is.
     fn ratio(&self, other: f64) -> f64 {
-        let (better, worse) = match self.better {
-            Better::More => (self.value, other),
-            Better::Less => (other, self.value),
-        };
-        better / worse
+        other / self.value
     }
 }
 
@@ -55,14 +44,13 @@ impl Report {
         name: impl Into<String>,
         value: f64,
         unit: &'static str,
-        better: Better,
         against: &[Against],
     ) {
-        self.figures.push(Figure { part, name: name.into(), value, unit, better, against: against.to_vec() });
+        self.figures.push(Figure { part, name: name.into(), value, unit, against: against.to_vec() });
     }
 
     pub(crate) fn time(&mut self, part: &'static str, name: impl Into<String>, value: Duration, against: &[Against]) {
-        self.add(part, name, millis(value), "ms", Better::Less, against);
+        self.add(part, name, millis(value), "ms", against);
     }
 
     pub(crate) fn table(&self) -> String {
@@ -103,7 +91,7 @@ pub(crate) fn percentile(samples: &mut [Duration], percent: usize) -> Duration {
     samples.get(index).copied().unwrap_or_default()
 }
 
-pub(crate) fn millis(time: Duration) -> f64 {
+fn millis(time: Duration) -> f64 {
     time.as_secs_f64() * 1e3
 }
 

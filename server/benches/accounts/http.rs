@@ -2,9 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::time::Instant;
 
-use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -26,22 +24,11 @@ impl Connection {
         Ok(Self { stream, token: token.to_owned(), request: Vec::new(), answer: Vec::new() })
     }
 
-    pub(crate) async fn put(&mut self, path: &str, body: &[u8]) -> io::Result<()> {
-        match self.ask("PUT", path, body).await? {
-            (200 | 201, _) => Ok(()),
-            (status, body) => Err(refused(status, body)),
-        }
-    }
-
     pub(crate) async fn get(&mut self, path: &str) -> io::Result<String> {
         match self.ask("GET", path, &[]).await? {
             (200, body) => Ok(String::from_utf8_lossy(body).into_owned()),
             (status, body) => Err(refused(status, body)),
         }
-    }
-
-    pub(crate) async fn get_json(&mut self, path: &str) -> io::Result<Value> {
-        Ok(serde_json::from_str(&self.get(path).await?)?)
     }
 
     pub(crate) async fn ask(&mut self, method: &str, path: &str, body: &[u8]) -> io::Result<(u16, &[u8])> {
@@ -79,57 +66,6 @@ impl Connection {
         match self.stream.read_buf(&mut self.answer).await? {
             0 => Err(io::ErrorKind::UnexpectedEof.into()),
             _ => Ok(()),
-        }
-    }
-
-    pub(crate) async fn changes(mut self) -> io::Result<Feed> {
-        self.send("GET", "/api/changes", &[]).await?;
-        let mut feed = Feed { connection: self, at: 0 };
-        let first = feed.line().await?;
-        if status(&first)? != 200 {
-            return Err(io::Error::other(first));
-        }
-        Ok(feed)
-    }
-}
-
-/// The change feed. Chunks hold whole events, so chunk size lines can simply be skipped.
-#[derive(Debug)]
-pub(crate) struct Feed {
-    connection: Connection,
-    at: usize,
-}
-
-impl Feed {
-    pub(crate) async fn skip_snapshot(&mut self) -> io::Result<()> {
-        while self.line().await? != "event: snapshot-end" {}
-        Ok(())
-    }
-
-    /// The next changed key and its arrival time.
-    pub(crate) async fn next(&mut self) -> io::Result<(String, Instant)> {
-        while self.line().await? != "event: change" {}
-        loop {
-            let line = self.line().await?;
-            if let Some(data) = line.strip_prefix("data: ") {
-                let heard = Instant::now();
-                let change: Value = serde_json::from_str(data)?;
-                return Ok((change["key"].as_str().unwrap_or_default().to_owned(), heard));
-            }
-        }
-    }
-
-    async fn line(&mut self) -> io::Result<String> {
-        loop {
-            let rest = &self.connection.answer[self.at..];
-            if let Some(len) = rest.iter().position(|byte| *byte == b'\n') {
-                let line = String::from_utf8_lossy(&rest[..len]).trim_end().to_owned();
-                self.at += len + 1;
-                return Ok(line);
-            }
-            self.connection.answer.drain(..self.at);
-            self.at = 0;
-            self.connection.read().await?;
         }
     }
 }

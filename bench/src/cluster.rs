@@ -1,0 +1,233 @@
+//! The running servers of one system.
+
+use std::fs;
+use std::io;
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use rustix::process::Signal;
+use tempfile::TempDir;
+
+use crate::documents::{Collection, Document, scatter};
+use crate::ports::free_address;
+use crate::process::{POLL_INTERVAL, Process, STEP_TIMEOUT, Usage};
+use crate::proxy::Proxy;
+use crate::system::{Client, Member, Program, System};
+use crate::{etcd, knot};
+
+/// A server is idle if it stays within [`IDLE`] for this long.
+const IDLE_WINDOW: Duration = Duration::from_millis(250);
+const IDLE: Usage = Usage { cpu_ms: 20, written_bytes: 64 << 10 };
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+/// For a cluster to form, or for its servers to agree after a load.
+const AGREE_TIMEOUT: Duration = Duration::from_secs(300);
+/// How many documents a check reads on each server.
+const SAMPLES: u64 = 100;
+
+/// Dropping it kills the servers, and then removes their data.
+#[derive(Debug)]
+pub(crate) struct Cluster {
+    pub(crate) program: Program,
+    pub(crate) servers: Vec<Server>,
+    /// How many documents [`Collection::Writes`] has.
+    pub(crate) written: u64,
+    proxies: Vec<Proxy>,
+    folder: TempDir,
+}
+
+#[derive(Debug)]
+pub(crate) struct Server {
+    pub(crate) member: Member,
+    pub(crate) process: Process,
+    command: Command,
+}
+
+impl Cluster {
+    /// Starts `size` servers, each in its own zone, and waits until they have met. `delay` is the time of one way.
+    pub(crate) async fn start(program: &Program, dir: &Path, size: usize, delay: Duration) -> io::Result<Self> {
+        let folder = tempfile::Builder::new().prefix("knot-bench-").tempdir_in(std::path::absolute(dir)?)?;
+        let mut cluster =
+            Self { program: program.clone(), servers: Vec::new(), written: 0, proxies: Vec::new(), folder };
+        let members = (0..size).map(|index| cluster.plan(index, delay)).collect::<io::Result<Vec<_>>>()?;
+        for member in &members {
+            cluster.spawn(member, &members, false)?;
+        }
+        cluster.agree_within(AGREE_TIMEOUT).await?;
+        Ok(cluster)
+    }
+
+    pub(crate) fn system(&self) -> System {
+        self.program.system
+    }
+
+    pub(crate) async fn connect(&self, server: usize) -> io::Result<Client> {
+        Client::open(self.system(), &self.servers[server].member).await
+    }
+
+    /// The server to write to: etcd's leader, or knot's first server.
+    pub(crate) async fn writer(&self) -> io::Result<usize> {
+        for server in 0..self.servers.len() {
+            if self.system() == System::Knot || etcd::is_leader(&mut self.connect(server).await?.connection).await? {
+                return Ok(server);
+            }
+        }
+        Err(io::Error::other("etcd has no leader"))
+    }
+
+    /// Adds an empty server. Returns the time from its start until it has all data.
+    pub(crate) async fn grow(&mut self) -> io::Result<Duration> {
+        let member = self.plan(self.servers.len(), Duration::ZERO)?;
+        if self.system() == System::Etcd {
+            etcd::add_member(&mut self.connect(self.writer().await?).await?.connection, &member).await?;
+        }
+        let mut members: Vec<Member> = self.servers.iter().map(|server| server.member.clone()).collect();
+        members.push(member.clone());
+        let start = Instant::now();
+        self.spawn(&member, &members, true)?;
+        self.agree_within(STEP_TIMEOUT).await?;
+        Ok(start.elapsed())
+    }
+
+    /// Stops a server with `signal`. Returns the time from its next start until it serves `document`.
+    pub(crate) async fn restart(&mut self, server: usize, signal: Signal, document: Document) -> io::Result<Duration> {
+        let Server { member, process, command } = &mut self.servers[server];
+        process.stop(signal).await?;
+        let start = Instant::now();
+        *process = Process::spawn(command, member.folder.join("server.log"))?;
+        let read = async |cluster: &Self| cluster.connect(server).await?.get(document).await.map(|()| true);
+        self.poll("serve a document", STEP_TIMEOUT, read).await?;
+        Ok(start.elapsed())
+    }
+
+    /// Waits until all servers hold the same data.
+    pub(crate) async fn agree(&mut self) -> io::Result<()> {
+        self.agree_within(AGREE_TIMEOUT).await
+    }
+
+    /// Waits until the servers have finished their background work, which would otherwise slow the next measurement.
+    pub(crate) async fn rest(&self) -> io::Result<()> {
+        let start = Instant::now();
+        while start.elapsed() < IDLE_TIMEOUT {
+            let before = self.usage()?;
+            tokio::time::sleep(IDLE_WINDOW).await;
+            let is_idle = |used: &Usage| used.cpu_ms <= IDLE.cpu_ms && used.written_bytes <= IDLE.written_bytes;
+            if self.usage_since(&before)?.iter().all(is_idle) {
+                return Ok(());
+            }
+        }
+        eprintln!("warning: {} is still busy after {IDLE_TIMEOUT:?}, which distorts the next figures", self.system());
+        Ok(())
+    }
+
+    pub(crate) fn usage(&self) -> io::Result<Vec<Usage>> {
+        self.servers.iter().map(|server| server.process.usage()).collect()
+    }
+
+    pub(crate) fn usage_since(&self, before: &[Usage]) -> io::Result<Vec<Usage>> {
+        Ok(self.usage()?.into_iter().zip(before).map(|(now, before)| now.since(*before)).collect())
+    }
+
+    /// Checks that every server has exactly `count` documents in `collection`, and reads some of them.
+    pub(crate) async fn check(&self, collection: Collection, count: u64) -> io::Result<()> {
+        for (index, server) in self.servers.iter().enumerate() {
+            let found = self.connect(index).await?.count(collection).await?;
+            if found != count {
+                let (server, collection) = (&server.member.name, collection.name());
+                return Err(io::Error::other(format!("{server} has {found} documents in {collection}, not {count}")));
+            }
+        }
+        // Counting backwards includes the latest write.
+        self.check_samples(count, |index| collection.document(count - 1 - scatter(index, count))).await
+    }
+
+    /// Reads the first of `count` documents on every server.
+    pub(crate) async fn check_samples(&self, count: u64, document: impl Fn(u64) -> Document) -> io::Result<()> {
+        for server in 0..self.servers.len() {
+            let mut client = self.connect(server).await?;
+            for index in 0..count.min(SAMPLES) {
+                client.get(document(index)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Names the system in an error.
+    pub(crate) fn blame(&self) -> impl Fn(io::Error) -> io::Error + use<> {
+        let system = self.system();
+        move |error| io::Error::other(format!("{system}: {error}"))
+    }
+
+    fn plan(&mut self, index: usize, delay: Duration) -> io::Result<Member> {
+        let name = format!("n{}", index + 1);
+        let folder = self.folder.path().join(&name);
+        fs::create_dir(&folder)?;
+        let bind = free_address()?;
+        let proxy = (!delay.is_zero()).then(|| Proxy::start(bind, delay)).transpose()?;
+        let advertised = proxy.as_ref().map_or(bind, |proxy| proxy.address);
+        self.proxies.extend(proxy);
+        Ok(Member { name, folder, http: free_address()?, bind, advertised })
+    }
+
+    fn spawn(&mut self, member: &Member, members: &[Member], joining: bool) -> io::Result<()> {
+        let mut command = match self.system() {
+            System::Knot => knot::prepare(&self.program, member, members)?,
+            System::Etcd => etcd::prepare(&self.program, member, members, joining),
+        };
+        let process = Process::spawn(&mut command, member.folder.join("server.log"))?;
+        self.servers.push(Server { member: member.clone(), process, command });
+        Ok(())
+    }
+
+    async fn agree_within(&mut self, timeout: Duration) -> io::Result<()> {
+        let size = self.servers.len();
+        let mut clients = Vec::new();
+        let agrees = async |cluster: &Self| {
+            // After an error, the next attempt reconnects.
+            let mut open = std::mem::take(&mut clients);
+            while open.len() < size {
+                open.push(cluster.connect(open.len()).await?);
+            }
+            let mut states = Vec::new();
+            for client in &mut open {
+                states.push(client.state(size).await?);
+            }
+            clients = open;
+            Ok(states.iter().all(|state| state.is_some() && *state == states[0]))
+        };
+        self.poll("agree", timeout, agrees).await
+    }
+
+    /// Repeats `attempt` while it returns false or meets a starting server.
+    async fn poll(
+        &mut self,
+        goal: &str,
+        timeout: Duration,
+        mut attempt: impl AsyncFnMut(&Self) -> io::Result<bool>,
+    ) -> io::Result<()> {
+        use io::ErrorKind::{ConnectionRefused, ConnectionReset, ResourceBusy, UnexpectedEof};
+        let start = Instant::now();
+        while start.elapsed() < timeout {
+            self.servers.iter_mut().try_for_each(|server| server.process.check_running())?;
+            match attempt(self).await {
+                Ok(true) => return Ok(()),
+                Ok(false) => {}
+                Err(error)
+                    if matches!(error.kind(), ConnectionRefused | ConnectionReset | ResourceBusy | UnexpectedEof) => {}
+                Err(error) => return Err(error),
+            }
+            // Long waits poll less often, since polls cost the servers time. That adds at most 1 % to the result.
+            tokio::time::sleep(POLL_INTERVAL.max(start.elapsed() / 100)).await;
+        }
+        Err(io::Error::other(format!("the servers did not {goal} within {timeout:?}")))
+    }
+}
+
+/// The clusters in the order of one repetition. They take turns to go first.
+pub(crate) fn in_turn<T>(clusters: &mut [T], repetition: u64) -> Vec<&mut T> {
+    let mut order: Vec<&mut T> = clusters.iter_mut().collect();
+    if repetition % 2 == 1 {
+        order.reverse();
+    }
+    order
+}

@@ -1,0 +1,287 @@
+//! The section `large`: one server imports many documents, serves them and restarts, and a second one joins it.
+
+use std::cell::Cell;
+use std::io::{self, BufWriter, Write as _};
+use std::time::{Duration, Instant};
+
+use rustix::process::Signal;
+use tempfile::NamedTempFile;
+
+use crate::cluster::{Cluster, in_turn};
+use crate::documents::{Collection, SMALL_DOCUMENTS};
+use crate::load::{self, CONNECTIONS, Costs, Work};
+use crate::options::Options;
+use crate::report::{Table, Unit, float, millis, number, percentile};
+use crate::scan::Scan;
+use crate::system::System;
+use crate::{disk, etcd, knot};
+
+/// The indexes of the two servers.
+const IMPORTER: usize = 0;
+const RECEIVER: usize = 1;
+const HOT_DOCUMENTS: u64 = 100;
+/// Between single writes during the import.
+const WRITE_PAUSE: Duration = Duration::from_millis(5);
+/// In one repetition. A server may notice a closed feed only at its next heartbeat, and it limits the open ones.
+const SNAPSHOTS_MAX: usize = 10;
+const SMALL_ALONE: &str = "Feed snapshot of 100 documents, otherwise empty server";
+const SMALL_BESIDE: &str = "Feed snapshot of 100 documents, beside the large collection";
+
+/// One step of the section. Both systems finish a step before either starts the next.
+#[derive(Clone, Copy, Debug)]
+enum Step {
+    Import,
+    ScanImporter,
+    Get,
+    SmallSnapshot,
+    Restart,
+    CatchUp,
+    ScanReceiver,
+    Edit,
+}
+
+/// Each step with its description. The edits come last, because the other steps expect unedited documents.
+const STEPS: [(Step, &str); 8] = [
+    (Step::Import, "import"),
+    (Step::ScanImporter, "scans of the importing server"),
+    (Step::Get, "GET"),
+    (Step::SmallSnapshot, "snapshots of a small collection"),
+    (Step::Restart, "restarts"),
+    (Step::CatchUp, "catch-up"),
+    (Step::ScanReceiver, "scans of the receiving server"),
+    (Step::Edit, "edits"),
+];
+
+/// The large store of one system.
+struct Subject {
+    cluster: Cluster,
+    /// Indexes are not reused, so that a later load does not read or edit the same documents again.
+    reads: u64,
+    edits: u64,
+    edit_costs: Costs,
+}
+
+/// What all steps share.
+struct Session<'a> {
+    options: &'a Options,
+    table: Table,
+    /// The large collection as JSON Lines.
+    input: NamedTempFile,
+}
+
+pub(crate) async fn run(options: &Options) -> io::Result<Table> {
+    let table = Table::new(format!("{} documents", number(float(options.documents))), options.verbose);
+    let input = tempfile::Builder::new().prefix("knot-bench-").suffix(".jsonl").tempfile_in(&options.dir)?;
+    {
+        let mut out = BufWriter::new(input.as_file());
+        knot::write_input(Collection::Large, options.documents, &mut out)?;
+        out.flush()?;
+    }
+    // Otherwise the kernel would write it back during the import.
+    input.as_file().sync_all()?;
+    let mut session = Session { options, table, input };
+    for round in 0..options.large_repetitions {
+        session.run_round(round).await?;
+    }
+    Ok(session.table)
+}
+
+impl Session<'_> {
+    async fn run_round(&mut self, round: u64) -> io::Result<()> {
+        let mut subjects = Vec::new();
+        for program in &self.options.programs {
+            let cluster = Cluster::start(program, &self.options.dir, 1, Duration::ZERO).await?;
+            subjects.push(Subject { cluster, reads: 0, edits: 0, edit_costs: Costs::default() });
+        }
+        for (step, description) in STEPS {
+            self.table.progress(description);
+            let is_short = matches!(step, Step::Get | Step::SmallSnapshot | Step::Edit);
+            for repetition in 0..if is_short { self.options.repetitions } else { 1 } {
+                for subject in in_turn(&mut subjects, round + repetition) {
+                    self.run_step(step, subject).await.map_err(subject.cluster.blame())?;
+                }
+            }
+        }
+        for subject in &subjects {
+            subject.edit_costs.record(&mut self.table, subject.cluster.system(), "edit");
+        }
+        Ok(())
+    }
+
+    async fn run_step(&mut self, step: Step, subject: &mut Subject) -> io::Result<()> {
+        let cluster = &mut subject.cluster;
+        match step {
+            Step::Import => self.import(cluster).await?,
+            Step::ScanImporter => self.scan(cluster, IMPORTER, "importing").await?,
+            Step::Get => self.get(subject).await?,
+            Step::SmallSnapshot => self.small_snapshots(cluster).await?,
+            Step::Restart => self.restart(cluster).await?,
+            Step::CatchUp => self.catch_up(cluster).await?,
+            Step::ScanReceiver => self.scan(cluster, RECEIVER, "receiving").await?,
+            Step::Edit => self.edit(subject).await?,
+        }
+        subject.cluster.rest().await
+    }
+
+    async fn import(&mut self, cluster: &mut Cluster) -> io::Result<()> {
+        let (system, documents) = (cluster.system(), self.options.documents);
+        create_small(cluster).await?;
+        let member = &cluster.servers[IMPORTER].member;
+        let mut client = cluster.connect(IMPORTER).await?;
+        let (start, finished) = (Instant::now(), Cell::new(false));
+        let import = async {
+            match system {
+                System::Knot => knot::import(&cluster.program, member, Collection::Large, self.input.path()).await?,
+                System::Etcd => etcd::import(member, Collection::Large, documents).await?,
+            }
+            finished.set(true);
+            io::Result::Ok(start.elapsed())
+        };
+        let single_writes = async {
+            let mut latencies = Vec::new();
+            while !finished.get() {
+                let sent = Instant::now();
+                client.put(Collection::Writes.document(latencies.len() as u64), 0).await?;
+                latencies.push(sent.elapsed());
+                tokio::time::sleep(WRITE_PAUSE).await;
+            }
+            Ok(latencies)
+        };
+        let (took, mut latencies) = tokio::try_join!(import, single_writes)?;
+        cluster.written = latencies.len() as u64;
+        self.table.record(system, "Import", float(documents) / took.as_secs_f64(), Unit::PerSecond);
+        for (name, percent) in [("Single writes meanwhile: p99", 99), ("Single writes meanwhile: maximum", 100)] {
+            self.table.record(system, name, millis(percentile(&mut latencies, percent)), Unit::Millis);
+        }
+        cluster.rest().await?;
+        let on_disk = float(disk::allocated_bytes(&member.data_dir())?);
+        let json = float(self.input.as_file().metadata()?.len());
+        self.table.record(system, "Disk, as a multiple of the JSON", on_disk / json, Unit::Times);
+        self.record_memory(cluster, IMPORTER, "Memory after the import")?;
+        self.check(cluster).await
+    }
+
+    async fn scan(&mut self, cluster: &Cluster, server: usize, role: &str) -> io::Result<()> {
+        let documents = self.options.documents;
+        let rate = async |scan: Scan| {
+            let took = scan.run(cluster, server, Collection::Large, documents).await?;
+            cluster.rest().await?;
+            io::Result::Ok(float(documents) / took.as_secs_f64())
+        };
+        let rates = match cluster.system() {
+            System::Knot => [rate(Scan::Export).await?, rate(Scan::List).await?, rate(Scan::Feed).await?],
+            System::Etcd => [rate(Scan::Ranges).await?; 3],
+        };
+        for (name, rate) in ["Export", "List with values", "Feed snapshot"].into_iter().zip(rates) {
+            self.table.record(cluster.system(), &format!("{name}, {role} server"), rate, Unit::PerSecond);
+        }
+        Ok(())
+    }
+
+    async fn get(&mut self, subject: &mut Subject) -> io::Result<()> {
+        let (cluster, system, time) = (&subject.cluster, subject.cluster.system(), self.options.time);
+        let mut client = cluster.connect(IMPORTER).await?;
+        for number in 0..HOT_DOCUMENTS {
+            client.get(Collection::Large.document(number)).await?;
+        }
+        let mut micros = Vec::new();
+        for (name, among) in
+            [("GET of 100 hot documents", HOT_DOCUMENTS), ("GET of random documents", self.options.documents)]
+        {
+            let before = cluster.usage()?;
+            let run =
+                load::run(cluster, IMPORTER, Work::Read { among }, CONNECTIONS, subject.reads..u64::MAX, time).await?;
+            let each = float(cluster.usage_since(&before)?[IMPORTER].cpu_ms) * 1e3 / float(run.count());
+            subject.reads += run.count();
+            self.table.record(system, name, run.per_second(), Unit::PerSecond);
+            self.table.record(system, &format!("{name}: processor time"), each, Unit::Micros);
+            micros.push(each);
+        }
+        self.table.record(
+            system,
+            "Processor time of a random GET, as a multiple of a hot one",
+            micros[1] / micros[0],
+            Unit::Times,
+        );
+        Ok(())
+    }
+
+    /// The empty server is a separate one, so that no closed feed lingers during the import.
+    async fn small_snapshots(&mut self, cluster: &Cluster) -> io::Result<()> {
+        let empty = Cluster::start(&cluster.program, &self.options.dir, 1, Duration::ZERO).await?;
+        create_small(&empty).await?;
+        empty.rest().await?;
+        let scan = match cluster.system() {
+            System::Knot => Scan::Feed,
+            System::Etcd => Scan::Ranges,
+        };
+        for (name, cluster) in [(SMALL_ALONE, &empty), (SMALL_BESIDE, cluster)] {
+            let (start, mut samples) = (Instant::now(), Vec::new());
+            while samples.is_empty() || (samples.len() < SNAPSHOTS_MAX && start.elapsed() < self.options.time) {
+                samples.push(scan.run(cluster, IMPORTER, Collection::Small, SMALL_DOCUMENTS).await?);
+            }
+            self.table.record(cluster.system(), name, millis(percentile(&mut samples, 50)), Unit::Millis);
+        }
+        Ok(())
+    }
+
+    async fn restart(&mut self, cluster: &mut Cluster) -> io::Result<()> {
+        let (system, last) = (cluster.system(), Collection::Large.document(self.options.documents - 1));
+        let took = cluster.restart(IMPORTER, Signal::TERM, last).await?;
+        self.table.record(system, "Start after a stop", took.as_secs_f64(), Unit::Seconds);
+        cluster.rest().await?;
+        // The kill follows a burst at once, so that the server has something to recover.
+        load::create(cluster, 0, CONNECTIONS, self.options.time / 10).await?;
+        let took = cluster.restart(IMPORTER, Signal::KILL, last).await?;
+        self.table.record(system, "Start after a kill", took.as_secs_f64(), Unit::Seconds);
+        cluster.rest().await?;
+        self.record_memory(cluster, IMPORTER, "Memory after a restart")?;
+        self.check(cluster).await
+    }
+
+    async fn catch_up(&mut self, cluster: &mut Cluster) -> io::Result<()> {
+        let took = cluster.grow().await?;
+        let caught_up = Instant::now();
+        cluster.rest().await?;
+        let system = cluster.system();
+        self.table.record(system, "Catch-up of an empty server", took.as_secs_f64(), Unit::Seconds);
+        let until_idle = took + caught_up.elapsed();
+        self.table.record(system, "Catch-up, until both servers are idle", until_idle.as_secs_f64(), Unit::Seconds);
+        self.record_memory(cluster, RECEIVER, "Memory after the catch-up")?;
+        self.check(cluster).await
+    }
+
+    async fn edit(&mut self, subject: &mut Subject) -> io::Result<()> {
+        let Options { documents, repetitions, time, .. } = *self.options;
+        let (cluster, work, first) = (&mut subject.cluster, Work::Edit { among: documents }, subject.edits);
+        let (writer, before) = (cluster.writer().await?, cluster.usage()?);
+        let mut run =
+            load::run(cluster, writer, work, CONNECTIONS, first..first + documents / repetitions, time).await?;
+        subject.edits += run.count();
+        cluster.agree().await?;
+        cluster.rest().await?;
+        subject.edit_costs.add(run.count(), writer, &cluster.usage_since(&before)?);
+        run.record(&mut self.table, cluster.system(), &format!("Edits of random documents, {CONNECTIONS} connections"));
+        cluster.check_samples(run.count(), |index| work.document(subject.edits - 1 - index)).await
+    }
+
+    fn record_memory(&mut self, cluster: &Cluster, server: usize, name: &str) -> io::Result<()> {
+        let bytes = cluster.servers[server].process.resident_bytes()?;
+        self.table.record(cluster.system(), name, float(bytes) / 1e6, Unit::Megabytes);
+        Ok(())
+    }
+
+    async fn check(&self, cluster: &Cluster) -> io::Result<()> {
+        cluster.check(Collection::Large, self.options.documents).await?;
+        cluster.check(Collection::Small, SMALL_DOCUMENTS).await?;
+        cluster.check(Collection::Writes, cluster.written).await
+    }
+}
+
+async fn create_small(cluster: &Cluster) -> io::Result<()> {
+    let mut client = cluster.connect(IMPORTER).await?;
+    for number in 0..SMALL_DOCUMENTS {
+        client.put(Collection::Small.document(number), 0).await?;
+    }
+    Ok(())
+}

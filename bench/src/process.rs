@@ -1,0 +1,136 @@
+//! Child processes, and what `/proc` says about them.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::process::ExitStatusExt as _;
+use std::path::PathBuf;
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::time::{Duration, Instant};
+
+use rustix::process::{Pid, Signal, kill_process};
+
+/// The longest time for a step that handles all documents, such as an import or a catch-up.
+pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(3_600);
+/// The resolution of the times that are measured by polling.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// One tick of Linux's `USER_HZ`.
+const TICK_MS: u64 = 10;
+const LOG_LINES_MAX: usize = 10;
+
+/// A child process. Dropping it kills the process, or prints the end of its log if it has failed.
+#[derive(Debug)]
+pub(crate) struct Process {
+    child: Child,
+    log: PathBuf,
+}
+
+/// What a process has used since it started.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Usage {
+    /// User and system time of all threads.
+    pub(crate) cpu_ms: u64,
+    /// What it caused to be sent to the disk, in whole pages.
+    pub(crate) written_bytes: u64,
+}
+
+impl Process {
+    /// Appends the standard error of `command` to `log`.
+    pub(crate) fn spawn(command: &mut Command, log: PathBuf) -> io::Result<Self> {
+        let file = File::options().create(true).append(true).open(&log)?;
+        Ok(Self { child: command.stdin(Stdio::null()).stderr(file).spawn()?, log })
+    }
+
+    pub(crate) fn check_running(&mut self) -> io::Result<()> {
+        self.child.try_wait()?.map_or(Ok(()), |status| Err(io::Error::other(format!("a server ended with {status}"))))
+    }
+
+    pub(crate) async fn wait(&mut self) -> io::Result<ExitStatus> {
+        let start = Instant::now();
+        while start.elapsed() < STEP_TIMEOUT {
+            if let Some(status) = self.child.try_wait()? {
+                return Ok(status);
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Err(io::Error::other(format!("the process that writes {} did not end", self.log.display())))
+    }
+
+    /// Sends `signal`, and waits until the process has ended because of it.
+    pub(crate) async fn stop(&mut self, signal: Signal) -> io::Result<()> {
+        self.check_running()?;
+        kill_process(Pid::from_child(&self.child), signal)?;
+        match self.wait().await? {
+            status if status.success() || status.signal() == Some(signal.as_raw()) => Ok(()),
+            status => Err(io::Error::other(format!("a server stopped with {status}"))),
+        }
+    }
+
+    pub(crate) fn usage(&self) -> io::Result<Usage> {
+        let cpu_ms = self.read("stat", cpu_ticks)? * TICK_MS;
+        Ok(Usage { cpu_ms, written_bytes: self.read("io", |text| field(text, "write_bytes:"))? })
+    }
+
+    pub(crate) fn resident_bytes(&self) -> io::Result<u64> {
+        Ok(self.read("status", |text| field(text, "VmRSS:"))? << 10)
+    }
+
+    fn read(&self, name: &str, parse: impl Fn(&str) -> Option<u64>) -> io::Result<u64> {
+        let path = format!("/proc/{}/{name}", self.child.id());
+        let text =
+            fs::read_to_string(&path).map_err(|error| io::Error::other(format!("cannot read {path}: {error}")))?;
+        parse(&text).ok_or_else(|| io::Error::other(format!("cannot parse {path}")))
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let ended = self.child.try_wait().ok().flatten();
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+        let asked = [Signal::INT, Signal::TERM, Signal::HUP, Signal::KILL].map(|signal| Some(signal.as_raw()));
+        if let Some(status) = ended.filter(|status| !status.success() && !asked.contains(&status.signal())) {
+            let log = fs::read_to_string(&self.log).unwrap_or_default();
+            let lines: Vec<&str> = log.lines().collect();
+            let last = lines[lines.len().saturating_sub(LOG_LINES_MAX)..].join("\n");
+            eprintln!("a process ended with {status}, and {} ends with:\n{last}", self.log.display());
+        }
+    }
+}
+
+impl Usage {
+    pub(crate) fn since(self, earlier: Self) -> Self {
+        Self { cpu_ms: self.cpu_ms - earlier.cpu_ms, written_bytes: self.written_bytes - earlier.written_bytes }
+    }
+}
+
+/// The sum of the fields 14 and 15 of `stat`. The name before them may contain any character.
+fn cpu_ticks(stat: &str) -> Option<u64> {
+    let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(11);
+    let mut ticks = || fields.next()?.parse::<u64>().ok();
+    Some(ticks()? + ticks()?)
+}
+
+fn field(text: &str, name: &str) -> Option<u64> {
+    text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_files_of_proc_are_parsed() {
+        assert_eq!(cpu_ticks("7 (a) b) S 1 7 7 0 -1 4194304 90 0 0 0 120 34 5 6 20 0"), Some(154));
+        assert_eq!(field("wchar: 1\ncancelled_write_bytes: 2\nwrite_bytes: 4096\n", "write_bytes:"), Some(4096));
+        assert_eq!(field("VmHWM:\t 9 kB\nVmRSS:\t    1234 kB\n", "VmRSS:"), Some(1234));
+    }
+
+    #[test]
+    fn dropping_a_process_ends_it() {
+        let folder = tempfile::tempdir().unwrap();
+        let process = Process::spawn(Command::new("sleep").arg("600"), folder.path().join("log")).unwrap();
+        let pid = Pid::from_child(&process.child);
+        drop(process);
+        assert!(rustix::process::test_kill_process(pid).is_err());
+    }
+}

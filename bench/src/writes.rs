@@ -1,0 +1,159 @@
+//! The sections `writes` and `zones`: durable writes of new documents to a cluster.
+
+use std::io;
+use std::time::{Duration, Instant};
+
+use crate::cluster::{Cluster, in_turn};
+use crate::documents::Collection;
+use crate::load::{self, CONNECTIONS, Costs};
+use crate::options::Options;
+use crate::report::{Table, Unit, millis, percentile};
+use crate::system::System;
+use crate::visible::Subscribers;
+
+/// The shape of a cluster.
+#[derive(Debug)]
+pub(crate) struct Layout {
+    title: &'static str,
+    servers: usize,
+    /// One way, between any two servers.
+    delay: Duration,
+    /// The values of `w` to measure. The last one makes a majority.
+    replicas: &'static [u64],
+}
+
+pub(crate) const NEAR: Layout = Layout { title: "Three servers", servers: 3, delay: Duration::ZERO, replicas: &[0, 1] };
+pub(crate) const ZONES: Layout =
+    Layout { title: "Five servers, 40 ms apart", servers: 5, delay: Duration::from_millis(40), replicas: &[0, 1, 2] };
+
+pub(crate) async fn run(options: &Options, layout: &Layout) -> io::Result<Table> {
+    let mut table = Table::new(layout.title.to_owned(), options.verbose);
+    table.progress("start");
+    let mut clusters = Vec::new();
+    for program in &options.programs {
+        clusters.push((Cluster::start(program, &options.dir, layout.servers, layout.delay).await?, Costs::default()));
+    }
+    for (cluster, _) in &mut clusters {
+        warm_up(cluster, options.time / 2).await.map_err(cluster.blame())?;
+    }
+    for connections in [1, CONNECTIONS] {
+        table.progress(&name(connections, 0).to_lowercase());
+        for repetition in 0..options.repetitions {
+            for (cluster, costs) in in_turn(&mut clusters, repetition) {
+                layout.write(&mut table, cluster, costs, connections, options.time).await.map_err(cluster.blame())?;
+            }
+        }
+    }
+    for (cluster, costs) in &clusters {
+        costs.record(&mut table, cluster.system(), "new document");
+    }
+    table.progress("time until visible");
+    let mut subscribed = Vec::new();
+    for (cluster, _) in &mut clusters {
+        subscribed.push((Subscribers::open(cluster).await.map_err(cluster.blame())?, cluster));
+    }
+    for repetition in 0..options.repetitions {
+        for (subscribers, cluster) in in_turn(&mut subscribed, repetition) {
+            layout.propagate(&mut table, cluster, subscribers, options.time / 2).await.map_err(cluster.blame())?;
+        }
+    }
+    Ok(table)
+}
+
+impl Layout {
+    /// One repetition. knot runs once for each `w`. etcd has only one mode, whose figures go into all of those rows.
+    async fn write(
+        &self,
+        table: &mut Table,
+        cluster: &mut Cluster,
+        costs: &mut Costs,
+        connections: usize,
+        time: Duration,
+    ) -> io::Result<()> {
+        let system = cluster.system();
+        let loads: Vec<&[u64]> = match system {
+            System::Knot => self.replicas.chunks(1).collect(),
+            System::Etcd => vec![self.replicas],
+        };
+        for rows in loads {
+            let (replicas, writer, before) = (rows[0], cluster.writer().await?, cluster.usage()?);
+            let mut run = load::create(cluster, replicas, connections, time).await?;
+            let ended = Instant::now();
+            cluster.agree().await?;
+            let lag = ended.elapsed();
+            cluster.rest().await?;
+            if replicas > 0 || system == System::Etcd {
+                check_delayed(&run.latencies, self.delay * 2)?;
+            }
+            for replicas in rows {
+                run.record(table, system, &name(connections, *replicas));
+                if (connections, *replicas) == (CONNECTIONS, 0) {
+                    table.record(
+                        system,
+                        &format!("{}: replicas in sync after", name(connections, 0)),
+                        millis(lag),
+                        Unit::Millis,
+                    );
+                    costs.add(run.count(), writer, &cluster.usage_since(&before)?);
+                }
+            }
+            cluster.check(Collection::Writes, cluster.written).await?;
+        }
+        Ok(())
+    }
+
+    async fn propagate(
+        &self,
+        table: &mut Table,
+        cluster: &mut Cluster,
+        subscribers: &mut Subscribers,
+        time: Duration,
+    ) -> io::Result<()> {
+        cluster.rest().await?;
+        let mut samples = subscribers.measure(cluster, time).await?;
+        check_delayed(&samples, self.delay)?;
+        table.record(
+            cluster.system(),
+            "Visible on all servers: median",
+            millis(percentile(&mut samples, 50)),
+            Unit::Millis,
+        );
+        cluster.agree().await?;
+        cluster.check(Collection::Writes, cluster.written).await
+    }
+}
+
+/// Waiting for all replicas ensures that every connection between the servers is open.
+async fn warm_up(cluster: &mut Cluster, time: Duration) -> io::Result<()> {
+    load::create(cluster, cluster.servers.len() as u64 - 1, CONNECTIONS, time).await?;
+    cluster.agree().await?;
+    cluster.rest().await
+}
+
+fn name(connections: usize, replicas: u64) -> String {
+    let plural = if connections == 1 { "" } else { "s" };
+    let wait = if replicas == 0 { String::new() } else { format!(", `w={replicas}`") };
+    format!("Writes, {connections} connection{plural}{wait}")
+}
+
+/// A shorter time means that a server bypassed the proxy, or did not wait for its replicas.
+fn check_delayed(samples: &[Duration], least: Duration) -> io::Result<()> {
+    match samples.iter().find(|sample| **sample < least) {
+        Some(sample) => {
+            Err(io::Error::other(format!("a write took {sample:?}, but the network alone takes {least:?}")))
+        }
+        None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_write_that_is_faster_than_the_network_fails_the_run() {
+        let samples = [81, 79, 90].map(Duration::from_millis);
+        assert!(check_delayed(&samples, Duration::from_millis(80)).is_err());
+        assert!(check_delayed(&samples, Duration::from_millis(79)).is_ok());
+    }
+}

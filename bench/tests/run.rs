@@ -1,0 +1,69 @@
+//! Runs the benchmark as a user does, at a tiny size. It asserts no figure.
+
+#![cfg(target_os = "linux")]
+#![expect(clippy::unwrap_used, reason = "tests panic on failure")]
+
+use std::io::{BufRead as _, BufReader};
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use rustix::process::{Pid, Signal, kill_process};
+use tempfile::TempDir;
+
+/// The benchmark with the `knot` that `cargo test --workspace` builds beside it, and the folder for its data.
+fn bench(arguments: &str) -> (Command, TempDir) {
+    let binary = Path::new(env!("CARGO_BIN_EXE_knot-bench"));
+    let knot = binary.with_file_name("knot");
+    assert!(knot.exists(), "{} is missing; run `cargo test --workspace`", knot.display());
+    let folder = tempfile::tempdir().unwrap();
+    let mut command = Command::new(binary);
+    command.arg("--knot").arg(knot).arg("--dir").arg(folder.path()).args(arguments.split(' '));
+    (command, folder)
+}
+
+fn assert_nothing_is_left(folder: &TempDir) {
+    assert_eq!(folder.path().read_dir().unwrap().count(), 0);
+    for process in Path::new("/proc").read_dir().unwrap().flatten() {
+        let line = std::fs::read_to_string(process.path().join("cmdline")).unwrap_or_default();
+        assert!(!line.contains(folder.path().to_str().unwrap()), "still running: {line}");
+    }
+}
+
+#[test]
+fn every_section_measures_knot() {
+    let (mut command, folder) = bench("--no-etcd --documents 1100 --seconds 0.05 --repetitions 1");
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let tables = String::from_utf8(output.stdout).unwrap();
+    for text in [
+        "### Three servers",
+        "| Writes, 32 connections, `w=1`: p99 |",
+        "### Five servers, 40 ms apart",
+        "| Writes, 1 connection, `w=2` |",
+        "### 1,100 documents",
+        "| Feed snapshot, receiving server |",
+        "| Written to disk per edit, accepting server |",
+    ] {
+        assert!(tables.contains(text), "{text} is not in\n{tables}");
+    }
+    assert_nothing_is_left(&folder);
+}
+
+#[test]
+fn an_interrupt_stops_the_servers_and_removes_their_data() {
+    let (mut command, folder) = bench("--no-etcd writes --seconds 0.05 --repetitions 100");
+    let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut progress = BufReader::new(child.stderr.take().unwrap()).lines();
+    assert!(progress.any(|line| line.unwrap().contains("1 connection")));
+    kill_process(Pid::from_child(&child), Signal::INT).unwrap();
+    assert_eq!(child.wait().unwrap().code(), Some(130));
+    assert_nothing_is_left(&folder);
+}
+
+#[test]
+fn a_missing_etcd_is_explained() {
+    let (mut command, _folder) = bench("--etcd /nonexistent/etcd");
+    let output = command.output().unwrap();
+    assert_eq!(output.status.code(), Some(1));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("apt-get install etcd-server"));
+}

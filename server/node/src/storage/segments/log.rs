@@ -376,7 +376,9 @@ fn replacements(lost: &[Run], spares: &BTreeMap<Bytes, Bytes>) -> Vec<(Group, Ce
             cells.push((group.clone(), Cell::Plain(RECORD, spare.clone())));
         } else {
             is_salvaged |= *rows != (VALUE..RECORD);
-            cells.extend(rows.clone().map(|row| (group.clone(), Cell::Removed(row..row + 1))));
+            // Otherwise the value of a document that has lost all else would stay for ever.
+            let value = matches!(group, Group::Document(_)).then_some(VALUE);
+            cells.extend(rows.clone().chain(value).map(|row| (group.clone(), Cell::Removed(row..row + 1))));
         }
     }
     cells.retain(|(group, _)| !matches!(group, Group::Single(Table::Meta, key) if key == SALVAGED_KEY));

@@ -3,7 +3,7 @@
 //! Each push costs its receiver a wake-up and an fsync. During a burst of writes the driver therefore holds pushes for up to
 //! [`HOLD`], and a peer stores several with one fsync. It never holds a push that a client waits for, or one after a pause.
 //!
-//! A pause is a time without edits that is longer than the edits before it took, or than [`HOLD`].
+//! A pause is a time without edits that is longer than the edits before it took, within [`PAUSE_MIN`] and [`HOLD`].
 
 use std::time::Duration;
 
@@ -13,6 +13,8 @@ use knot_engine::{Instant, SessionId};
 
 /// The longest time that a push is held.
 const HOLD: Duration = Duration::from_millis(10);
+/// A client on the same network needs less than this to send its next request, but may need longer than a fast fsync.
+const PAUSE_MIN: Duration = Duration::from_millis(1);
 /// Edits without a pause that begin a burst.
 const BURST_EDITS: u32 = 8;
 /// Bytes of pushes that may be held.
@@ -43,7 +45,7 @@ impl Pacing {
 
     /// The last edit in progress was answered.
     pub(super) fn handle_idle(&mut self, now: Instant) {
-        self.pause_at = Some(now + now.since(self.busy_since.take().unwrap_or(now)).min(HOLD));
+        self.pause_at = Some(now + now.since(self.busy_since.take().unwrap_or(now)).clamp(PAUSE_MIN, HOLD));
     }
 
     /// Holds a frame if it can wait. Otherwise the caller sends the held frames first, and then this one.

@@ -9,6 +9,7 @@
 //! |---|---|
 //! | [`PeerStreams`] | the open streams |
 //! | [`StreamOpener`] | what a new session needs, and the pipes of circuits |
+//! | [`PendingEdits`] | the edits that await their outcome |
 //! | [`Pacing`] | the pushes that are held back during a burst |
 //! | [`Committer`] | the queue of batches |
 //! | [`Workers`] | whatever runs commits, loads and verifications |
@@ -25,6 +26,7 @@ mod answered;
 mod circuit;
 mod committer;
 mod damage;
+mod edits;
 mod environment;
 mod half_open;
 mod input;
@@ -49,6 +51,7 @@ mod threads;
 mod upkeep;
 
 use std::collections::HashMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -58,13 +61,14 @@ use knot_engine::documents::AutomergeDocument;
 use knot_engine::seal::{KeyId, KeyRing};
 use knot_engine::session::{self, Role};
 use knot_engine::{
-    Address, ClusterId, EditError, EditId, Edited, Event, HistoryEntry, Instant, LoadId, NodeId, Output, PeerIdentity,
-    Query, ReadError, ReadId, ReviewError, Reviewed, Seed, SessionEvent, SessionId, Step, StorageEvent, VersionView,
+    Address, ClusterId, Event, HistoryEntry, Instant, LoadId, NodeId, Output, PeerIdentity, Query, ReadError, ReadId,
+    ReviewError, Reviewed, Seed, SessionEvent, SessionId, Step, StorageEvent, VersionView,
 };
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 
 use self::committer::{Batch, Committer};
 use self::damage::DamageWatch;
+use self::edits::PendingEdits;
 pub(crate) use self::environment::{Environment, RealMachine};
 use self::environment::{FrameTap, Startup, Workers};
 use self::input::Input;
@@ -79,7 +83,7 @@ use self::stream::StreamError;
 use self::streams::PeerStreams;
 pub(crate) use self::supervisor::Supervisor;
 use self::upkeep::Upkeep;
-use crate::handle::{Command, KeyedEdit, ServerEngine, WallClock};
+use crate::handle::{Command, DriverQueues, EditGroup, ServerEngine, SingleEdit, WallClock};
 use crate::links::{Links, Pipe};
 use crate::net::{BoxedDatagrams, BoxedListener, BoxedNetwork, Datagrams, Listener};
 use crate::netcheck::{Call, Checker, Netcheck};
@@ -137,7 +141,7 @@ pub(crate) struct Driver {
     inputs: mpsc::Sender<Input>,
     reports: mpsc::Receiver<Input>,
     commands: mpsc::Receiver<Command>,
-    keyed_edits: mpsc::Receiver<KeyedEdit>,
+    queues: DriverQueues,
     feed: broadcast::Sender<knot_engine::Summary>,
     committer: Committer,
     workers: Box<dyn Workers>,
@@ -149,7 +153,7 @@ pub(crate) struct Driver {
     streams: PeerStreams,
     /// `None` without a cluster.
     opener: Option<StreamOpener>,
-    edits: HashMap<EditId, oneshot::Sender<Result<Edited, EditError>>>,
+    edits: PendingEdits,
     reads: HashMap<ReadId, oneshot::Sender<Result<DocumentView, ReadError>>>,
     histories: HashMap<ReadId, oneshot::Sender<Result<Vec<HistoryEntry>, ReadError>>>,
     versions: HashMap<ReadId, oneshot::Sender<Result<VersionView, ReadError>>>,
@@ -173,7 +177,7 @@ impl Driver {
         environment: &dyn Environment,
         origin: tokio::time::Instant,
         commands: mpsc::Receiver<Command>,
-        keyed_edits: mpsc::Receiver<KeyedEdit>,
+        queues: DriverQueues,
         feed: broadcast::Sender<knot_engine::Summary>,
     ) -> std::io::Result<Self> {
         let (inputs, reports) = mpsc::channel(INPUTS_MAX);
@@ -196,11 +200,11 @@ impl Driver {
             inputs,
             reports,
             commands,
-            keyed_edits,
+            queues,
             feed,
             datagrams: None,
             arrived: None,
-            edits: HashMap::new(),
+            edits: PendingEdits::default(),
             reads: HashMap::new(),
             histories: HashMap::new(),
             versions: HashMap::new(),
@@ -244,6 +248,8 @@ impl Driver {
     }
 
     pub(crate) async fn run(mut self, mut shutdown: watch::Receiver<bool>) -> Stop {
+        // One timer for all turns. Registering a timer takes the runtime's lock, and can wake another thread.
+        let mut timer = pin!(tokio::time::sleep_until(self.origin));
         loop {
             self.engine.set_wall((self.resources.wall)(), self.now());
             self.perform();
@@ -260,30 +266,40 @@ impl Driver {
             let wake = self.engine.poll_timeout().map(|(at, _)| at).into_iter();
             let wake = wake.chain(self.leaving.poll_timeout()).chain(self.pacing.poll_timeout());
             let wake = wake.chain(self.observers.poll_timeout()).min();
-            let sleep = wake.map(|at| self.origin + Duration::from_micros(at.as_micros()));
-            // Biased for determinism. No branch starves, since each also drains the later ones.
+            let wake = wake.map(|at| self.origin + Duration::from_micros(at.as_micros()));
+            if let Some(at) = wake.filter(|at| *at != timer.deadline()) {
+                timer.as_mut().reset(at);
+            }
+            let (mut group, mut expects_edits) = (None, false);
+            // Biased for determinism. No branch starves, since each turn also drains the later ones.
             tokio::select! {
                 biased;
                 _ = shutdown.wait_for(|stop| *stop), if !self.leaving.has_begun() => self.leave(false),
-                () = until(sleep) => {
-                    self.on_timeout();
-                    self.take_inputs();
-                }
-                input = self.reports.recv() => if let Some(input) = input { self.on_inputs(input) },
+                () = &mut timer, if wake.is_some() => self.on_timeout(),
+                Some(input) = self.reports.recv() => self.on_input(input),
                 command = self.commands.recv(), if !self.is_abandoned => match command {
-                    Some(command) => self.on_commands(command),
+                    Some(command) => self.on_command(command),
                     None => {
                         // A closed channel is always ready, so stop polling it.
                         self.is_abandoned = true;
                         self.leave(false);
                     }
                 },
-                Some(edit) = self.keyed_edits.recv() => {
-                    self.on_keyed_edit(edit);
-                    self.take_commands();
-                    self.take_datagrams();
+                Some(edit) = self.queues.edits.recv() => {
+                    self.on_single_edit(edit);
+                    expects_edits = self.edits.is_concurrent();
                 }
-                Some(bytes) = next(&mut self.arrived) => self.on_datagrams(bytes),
+                Some(bytes) = next(&mut self.arrived) => self.on_datagram(bytes),
+                Some(first) = self.queues.groups.recv() => group = Some(first),
+            }
+            let group = group.or_else(|| self.queues.groups.try_recv().ok());
+            if expects_edits || group.is_some() {
+                // The runtime runs a woken task next. Without this, each edit would get a turn and a batch to itself.
+                tokio::task::yield_now().await;
+            }
+            self.take_inputs();
+            if let Some(group) = group {
+                self.on_group(group);
             }
         }
     }
@@ -316,53 +332,23 @@ impl Driver {
         }
     }
 
-    fn on_inputs(&mut self, first: Input) {
-        self.on_input(first);
-        self.take_inputs();
-    }
-
     fn take_inputs(&mut self) {
-        for _ in 1..INPUTS_AT_ONCE {
-            match self.reports.try_recv() {
-                Ok(input) => self.on_input(input),
-                Err(_) => break,
-            }
-        }
-        self.take_commands();
-        self.take_datagrams();
+        self.take(|driver| driver.reports.try_recv().ok(), Self::on_input);
+        self.take(|driver| driver.commands.try_recv().ok(), Self::on_command);
+        self.take(|driver| driver.queues.edits.try_recv().ok(), Self::on_single_edit);
+        self.take(|driver| driver.arrived.as_mut()?.try_recv().ok(), Self::on_datagram);
     }
 
-    fn on_commands(&mut self, first: Command) {
-        self.on_command(first);
-        self.take_commands();
-        self.take_datagrams();
-    }
-
-    fn take_commands(&mut self) {
+    fn take<T>(&mut self, next: impl Fn(&mut Self) -> Option<T>, handle: impl Fn(&mut Self, T)) {
         for _ in 1..INPUTS_AT_ONCE {
-            match self.commands.try_recv() {
-                Ok(command) => self.on_command(command),
-                Err(_) => break,
-            }
-        }
-        for _ in 1..INPUTS_AT_ONCE {
-            let Ok(edit) = self.keyed_edits.try_recv() else { break };
-            self.on_keyed_edit(edit);
+            let Some(input) = next(self) else { break };
+            handle(self, input);
         }
     }
 
-    fn on_datagrams(&mut self, first: Bytes) {
+    fn on_datagram(&mut self, bytes: Bytes) {
         let now = self.now();
-        self.engine.handle_datagram(first, now);
-        self.take_datagrams();
-    }
-
-    fn take_datagrams(&mut self) {
-        let now = self.now();
-        for _ in 1..INPUTS_AT_ONCE {
-            let Some(bytes) = self.arrived.as_mut().and_then(|arrived| arrived.try_recv().ok()) else { break };
-            self.engine.handle_datagram(bytes, now);
-        }
+        self.engine.handle_datagram(bytes, now);
     }
 
     fn on_input(&mut self, input: Input) {
@@ -458,15 +444,15 @@ impl Driver {
 
     fn on_command(&mut self, command: Command) {
         let now = self.now();
+        self.queues.count_request();
         match command {
             Command::Edit(request, answer) => {
-                let id = self.engine.edit(request, (self.resources.wall)(), now);
-                self.edits.insert(id, answer);
+                self.edits.handle_command((request, None), answer, &mut self.engine, (self.resources.wall)(), now);
                 self.pacing.handle_edit(now);
             }
             Command::EditBy(editor, request, answer) => {
-                let id = self.engine.edit_by(request, Some(editor), (self.resources.wall)(), now);
-                self.edits.insert(id, answer);
+                let edit = (request, Some(editor));
+                self.edits.handle_command(edit, answer, &mut self.engine, (self.resources.wall)(), now);
                 self.pacing.handle_edit(now);
             }
             Command::Read(document, conflicts, answer) => {
@@ -498,11 +484,23 @@ impl Driver {
         }
     }
 
-    fn on_keyed_edit(&mut self, KeyedEdit { request, editor, key, answer }: KeyedEdit) {
+    fn on_single_edit(&mut self, edit: SingleEdit) {
         let now = self.now();
-        let id = self.engine.edit_once(request, editor, key, (self.resources.wall)(), now);
-        self.edits.insert(id, answer);
+        self.queues.count_request();
+        self.edits.handle_single(edit, &mut self.engine, (self.resources.wall)(), now);
         self.pacing.handle_edit(now);
+    }
+
+    /// A group takes milliseconds, so the other requests of this turn go ahead of it.
+    fn on_group(&mut self, group: EditGroup) {
+        self.perform();
+        // tokio reserves the task that was woken last for this thread. A new task takes that place, so that another
+        // thread can send the response or parse the next group meanwhile.
+        tokio::spawn(async {});
+        let now = self.now();
+        self.queues.count_request();
+        group.requests.iter().for_each(|_| self.pacing.handle_edit(now));
+        self.edits.handle_group(group, &mut self.engine, (self.resources.wall)(), now);
     }
 
     fn perform(&mut self) {
@@ -657,16 +655,20 @@ impl Driver {
     fn on_event(&mut self, event: Event) {
         match event {
             Event::Edited(id, answer) => {
-                reply(self.edits.remove(&id), answer);
+                let now = self.now();
+                self.edits.handle_outcome(id, answer, &mut self.engine, now);
                 if self.edits.is_empty() {
-                    self.pacing.handle_idle(self.now());
+                    self.pacing.handle_idle(now);
                 }
             }
             Event::Read(id, answer) => reply(self.reads.remove(&id), answer),
             Event::History(id, answer) => reply(self.histories.remove(&id), answer),
             Event::Version(id, answer) => reply(self.versions.remove(&id), answer),
             Event::Reviewed(id, answer) => reply(self.reviews.remove(&id), answer),
-            Event::Changed(summary) => drop(self.feed.send(summary)),
+            Event::Changed(summary) => {
+                self.queues.handle_update(&summary);
+                let _ = self.feed.send(summary);
+            }
             Event::Member(change) => {
                 let from = change.from.map(|status| format!("{status:?}").to_lowercase());
                 let to = format!("{:?}", change.to).to_lowercase();
@@ -729,13 +731,6 @@ fn reply<T>(sender: Option<oneshot::Sender<T>>, answer: T) {
 
 fn listed(addresses: &[Address]) -> String {
     addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
-}
-
-async fn until(at: Option<tokio::time::Instant>) {
-    match at {
-        Some(at) => tokio::time::sleep_until(at).await,
-        None => std::future::pending().await,
-    }
 }
 
 async fn next(arrived: &mut Option<mpsc::Receiver<Bytes>>) -> Option<Bytes> {

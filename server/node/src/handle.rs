@@ -4,11 +4,12 @@ mod admin_token;
 mod causal;
 mod changes;
 mod conflicts;
+mod edits;
 mod groups;
 mod positions;
 mod queries;
+mod queues;
 mod reader;
-mod retries;
 mod rights;
 mod sizes;
 
@@ -29,10 +30,12 @@ pub use self::admin_token::follow_admin_token;
 pub use self::causal::{CausalContext, CausalError, IssuedToken};
 pub use self::changes::ChangeStream;
 pub use self::conflicts::{Conflicted, Conflicts};
+pub(crate) use self::edits::{EditAnswer, SingleEdit};
+pub(crate) use self::groups::EditGroup;
 pub use self::groups::{GROUP_BYTES, GROUP_EDITS, GroupOutcomes};
 pub use self::positions::{Position, Runs};
+pub(crate) use self::queues::DriverQueues;
 pub use self::reader::{Interrupt, Outbox, Reader};
-pub(crate) use self::retries::KeyedEdit;
 pub use self::rights::Rights;
 pub use self::sizes::CollectionSizes;
 use crate::links::Links;
@@ -103,7 +106,7 @@ pub struct Stopped;
 pub struct Handle {
     commands: mpsc::Sender<Command>,
     /// `None` without a driver.
-    keyed_edits: Option<mpsc::Sender<KeyedEdit>>,
+    queues: Option<Arc<queues::Queues>>,
     feed: broadcast::Sender<Summary>,
     links: Links,
     netcheck: Netcheck,
@@ -127,7 +130,7 @@ impl Handle {
         let (feed, _) = broadcast::channel(FEED_EVENTS_MAX);
         let handle = Self {
             commands,
-            keyed_edits: None,
+            queues: None,
             feed: feed.clone(),
             links: Links::default(),
             netcheck: Netcheck::default(),

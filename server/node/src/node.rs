@@ -171,7 +171,7 @@ impl Node {
         let NodeOptions { engine: config, storage, seed, hooks, .. } = options;
         let environment = hooks.as_ref().map_or(&RealMachine as &dyn Environment, |hooks| hooks);
         let (mut handle, commands, feed) = Handle::new();
-        let keyed_edits = handle.open_keyed_edits();
+        let queues = handle.open_queues();
         let origin = tokio::time::Instant::now();
         let session = config.cluster_keys.clone().map(|keys| SessionConfig {
             keys: watch::Sender::new(keys),
@@ -200,7 +200,7 @@ impl Node {
             supervisor: supervisor.clone(),
             netcheck: handle.netcheck().clone(),
         };
-        let driver = Driver::new(engine, resources, environment, origin, commands, keyed_edits, feed);
+        let driver = Driver::new(engine, resources, environment, origin, commands, queues, feed);
         let mut driver = Box::new(driver.map_err(OpenError::Thread)?);
         let (arrivals, arrived) = mpsc::channel(ARRIVALS_MAX);
         driver.listen(options.sockets, arrived, tasks);

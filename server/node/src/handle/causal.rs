@@ -38,6 +38,8 @@ struct State {
     received: CausalToken,
     /// The latest documents, oldest first, each with the etag that its edit returned.
     written: VecDeque<(DocumentId, Option<Etag>)>,
+    /// Covers exactly the two fields above. The driver has sealed it with the request's only edit.
+    sealed: Option<IssuedToken>,
 }
 
 /// Why a request with a token is not served.
@@ -87,7 +89,7 @@ impl CausalContext {
 
     /// Makes the current request's token cover a document, in the state that it has when the token is issued.
     pub fn depend_on(document: &DocumentId) {
-        Self::record(document, None);
+        Self::record(document, None, None);
     }
 
     /// Whether the client's tokens cover a document of a `knot.` collection.
@@ -98,19 +100,44 @@ impl CausalContext {
 
     /// A refused edit counts too: the client acts on the state that caused the refusal.
     pub(super) fn record_edit(document: &DocumentId, outcome: &Result<Edited, EditError>) {
-        Self::record(document, outcome.as_ref().ok().map(|edited| edited.etag));
+        Self::record_covered_edit(document, outcome, None);
     }
 
-    fn record(document: &DocumentId, etag: Option<Etag>) {
+    /// What the current request has received, unless it has written already.
+    pub(super) fn before_first_edit() -> Option<CausalToken> {
+        let received = |context: &Option<Self>| {
+            let state = context.as_ref()?.state();
+            state.written.is_empty().then(|| state.received.clone())
+        };
+        CURRENT.try_with(received).ok().flatten()
+    }
+
+    /// `covered` is the result of [`CausalContext::before_first_edit`], and the token that adds this edit to it.
+    pub(super) fn record_covered_edit(
+        document: &DocumentId,
+        outcome: &Result<Edited, EditError>,
+        covered: Option<(CausalToken, IssuedToken)>,
+    ) {
+        Self::record(document, outcome.as_ref().ok().map(|edited| edited.etag), covered);
+    }
+
+    fn record(document: &DocumentId, etag: Option<Etag>, covered: Option<(CausalToken, IssuedToken)>) {
         let _ = CURRENT.try_with(|context| {
             let Some(context) = context else { return };
-            let written = &mut context.state().written;
+            let State { received, written, sealed } = &mut *context.state();
+            // Another task of the request may have changed the context during the edit.
+            *sealed = covered.filter(|(base, _)| base == received && written.is_empty()).map(|(_, token)| token);
             written.retain(|(known, _)| known != document);
             if written.len() == DOCUMENTS_COVERED {
                 written.pop_front();
             }
             written.push_back((document.clone(), etag));
         });
+    }
+
+    fn set_received(&self, received: CausalToken) {
+        let mut state = self.state();
+        (state.received, state.sealed) = (received, None);
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -138,7 +165,7 @@ impl Handle {
             Ok::<_, InvalidToken>((received, missing))
         };
         let (received, mut missing) = self.look(open).await??;
-        context.state().received = received;
+        context.set_received(received);
         if missing.is_empty() {
             return Ok(());
         }
@@ -158,10 +185,13 @@ impl Handle {
 
     /// Returns a token that covers the tokens and the finished edits of `context`.
     pub async fn issue_token(&self, context: &CausalContext) -> Result<IssuedToken, Stopped> {
+        if let Some(token) = context.state().sealed.clone() {
+            return Ok(token);
+        }
         let (began, mut state, mut is_late) = (Instant::now(), context.state().clone(), false);
         loop {
             let cover = move |engine: &mut ServerEngine, now| {
-                let State { received: token, written } = &mut state;
+                let State { received: token, written, .. } = &mut state;
                 written.retain(|(document, etag)| !engine.cover(token, document, *etag, now));
                 let text = (written.is_empty() || is_late).then(|| engine.seal_token(token));
                 (state, text)

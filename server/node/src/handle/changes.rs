@@ -39,6 +39,10 @@ pub struct ChangePage {
 }
 
 impl ChangeStream {
+    pub(super) fn new(handle: Handle, cursor: u64, live: Receiver<Summary>) -> Self {
+        Self { handle, cursor, live }
+    }
+
     /// Everything up to this sequence number has been returned, superseded or purged.
     pub fn cursor(&self) -> u64 {
         self.cursor
@@ -51,7 +55,7 @@ impl ChangeStream {
 
     /// Reads up to `limit` updates after the cursor from the index, and moves the cursor past them.
     pub async fn next_page(&mut self, limit: usize) -> Result<ChangePage, Stopped> {
-        self.live = self.handle.subscribe();
+        self.live = self.live.resubscribe();
         let cursor = self.cursor;
         let read = move |engine: &ServerEngine, _| {
             let (changes, feed_start) = (engine.changes_since(cursor, limit), engine.feed_start());
@@ -101,7 +105,7 @@ impl ChangeStream {
 impl Handle {
     /// Opens a stream of the updates after `cursor`.
     pub fn changes(&self, cursor: u64) -> ChangeStream {
-        ChangeStream { handle: self.clone(), cursor, live: self.subscribe() }
+        ChangeStream::new(self.clone(), cursor, self.subscribe())
     }
 
     /// Returns the `documents` that are no longer in the index.

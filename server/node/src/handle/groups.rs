@@ -1,69 +1,69 @@
 //! Bulk edits that leave room for other requests.
 //!
-//! Small groups keep the engine's turns short. Many groups are in flight, because large commits rewrite fewer pages
-//! per document.
+//! Groups wait in a queue of their own, and the driver serves all other requests between two of them. A single write
+//! can still share a commit with bulk edits, so a window limits how many of them are in flight.
 
 use futures_util::future::BoxFuture;
 use knot_engine::causal::DOCUMENTS_COVERED;
 use knot_engine::documents::Editor;
 use knot_engine::{EditError, EditRequest, Edited};
-use tokio::sync::oneshot;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-use super::{CausalContext, Command, Handle, Stopped};
+use super::{CausalContext, Handle, Stopped};
 
 /// A group is full at this many edits, or at [`GROUP_BYTES`].
 pub const GROUP_EDITS: usize = 128;
 /// A group is full at this many bytes of JSON, or at [`GROUP_EDITS`].
 pub const GROUP_BYTES: usize = 64 << 10;
 
-/// Small new documents in flight, across all requests. Well below the engine's limits.
+/// The window, across all requests. Well below the engine's limits.
 pub(super) const WINDOW_SLOTS: u16 = 8_192;
 const SLOT_BYTES: usize = 1 << 10;
-/// An existing document needs a load and 13 kB until it is durable.
+/// For an edit that waits only for the disk. A full window is then 1,024 edits, and a few milliseconds of work.
+const LOCAL_SLOTS: usize = 8;
+/// An edit that waits for replicas takes one slot, because the window has to span a round trip. If its document exists,
+/// it takes these too: the document needs a load, and 13 kB until the edit is durable.
 const LOAD_SLOTS: usize = 16;
 
 /// The outcome of each edit of a group, in the order of the requests.
 pub type GroupOutcomes = Result<Vec<Result<Edited, EditError>>, Stopped>;
 
+#[derive(Debug)]
+pub(crate) struct EditGroup {
+    pub(crate) editor: Option<Editor>,
+    pub(crate) requests: Vec<EditRequest>,
+    /// The driver frees the room, because the caller may be waiting for its client.
+    pub(crate) room: OwnedSemaphorePermit,
+    pub(crate) answer: oneshot::Sender<Vec<Result<Edited, EditError>>>,
+}
+
 impl Handle {
     /// Waits for room and submits independent edits in order. `bytes` is their size as JSON.
+    ///
+    /// Groups run in the order of their submission. Other requests can overtake a group until its outcomes are known.
     pub async fn edit_group(
         &self,
         editor: Option<Editor>,
         requests: Vec<EditRequest>,
         bytes: usize,
     ) -> Result<BoxFuture<'static, GroupOutcomes>, Stopped> {
-        // This also waits until the caller's previous group has left the command queue.
-        let (loads, requests) = self
-            .query(move |engine, _| {
-                (requests.iter().filter(|request| engine.summary(&request.document).is_some()).count(), requests)
+        let (slots, requests) = if requests.iter().any(|request| request.replicas > 0) {
+            self.query(move |engine, _| {
+                let loads = requests.iter().filter(|request| engine.summary(&request.document).is_some()).count();
+                (requests.len().max(bytes / SLOT_BYTES) + loads * LOAD_SLOTS, requests)
             })
-            .await?;
-        let slots = requests.len().max(bytes / SLOT_BYTES) + loads * LOAD_SLOTS;
+            .await?
+        } else {
+            ((requests.len() * LOCAL_SLOTS).max(bytes / SLOT_BYTES), requests)
+        };
         let slots = u16::try_from(slots).unwrap_or(u16::MAX).min(WINDOW_SLOTS);
         let room = self.window.clone().acquire_many_owned(slots.into()).await.map_err(|_| Stopped)?;
         for request in requests.iter().skip(requests.len().saturating_sub(DOCUMENTS_COVERED)) {
             CausalContext::depend_on(&request.document);
         }
-        let mut pending = Vec::with_capacity(requests.len());
-        for request in requests {
-            let (answer, answered) = oneshot::channel();
-            let command = match &editor {
-                Some(editor) => Command::EditBy(editor.clone(), request, answer),
-                None => Command::Edit(request, answer),
-            };
-            self.commands.send(command).await.map_err(|_| Stopped)?;
-            pending.push(answered);
-        }
-        // A task frees the room even if the caller is waiting for its client.
-        let collecting = tokio::spawn(async move {
-            let mut outcomes = Vec::with_capacity(pending.len());
-            for answered in pending {
-                outcomes.push(answered.await.map_err(|_| Stopped)?);
-            }
-            drop(room);
-            Ok(outcomes)
-        });
-        Ok(Box::pin(async { collecting.await.unwrap_or(Err(Stopped)) }))
+        let (answer, answered) = oneshot::channel();
+        let group = EditGroup { editor, requests, room, answer };
+        self.queues.as_ref().ok_or(Stopped)?.groups.send(group).await.map_err(|_| Stopped)?;
+        Ok(Box::pin(async { answered.await.map_err(|_| Stopped) }))
     }
 }

@@ -34,10 +34,7 @@ impl DocumentWriter {
         key: Option<IdempotencyKey>,
     ) -> Result<Result<Edited, EditError>, Stopped> {
         let (id, is_delete) = (request.document.clone(), request.edit == Edit::Delete);
-        let edited = match key {
-            Some(key) => self.handle.edit_once(by.editor(), request, key).await?,
-            None => self.handle.edit_by(by.editor(), request).await?,
-        };
+        let edited = self.handle.edit_and_cover(by.editor(), request, key).await?;
         let has_changed = edited.as_ref().is_ok_and(|edited| edited.changed);
         if has_changed && (by.session().is_some() || (is_delete && by.user().is_some())) {
             self.audit_edit(by, &id, is_delete).await;

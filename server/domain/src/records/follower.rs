@@ -39,7 +39,7 @@ pub(crate) struct Follower {
     defects: Defects,
     directory: RwLock<Directory>,
     progress: ordered::Sender<Progress>,
-    /// Forces an index read, because updates of damaged documents send no event.
+    /// Forces an index read, because the stream skips other collections, and updates of damaged documents send no event.
     is_awaited: Notify,
 }
 
@@ -118,7 +118,7 @@ impl Follower {
     }
 
     async fn keep_up(&self) -> Result<(), Stopped> {
-        let mut changes = self.handle.changes(self.handle.sequence().await?);
+        let mut changes = self.handle.system_changes(self.handle.sequence().await?);
         for (scope, collection) in self.indexed_collections(false) {
             let mut after = None;
             while let Some(from) = self.load_page(&scope, collection, after.take()).await? {

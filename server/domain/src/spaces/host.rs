@@ -125,7 +125,7 @@ impl Host {
             let asked = records.filter(|record| record.node_id == self.owner.node_id);
             asked.map(|record| (record.id.clone(), record.generation)).collect()
         };
-        let mut changes = self.spaces.store.handle().changes(0);
+        let mut changes = self.spaces.store.handle().system_changes(0);
         let mut transitions = self.spaces.store.handle().transitions().watch();
         let mut ticks = tokio::time::interval(POLL_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -12,6 +12,7 @@ pub(crate) mod causal;
 mod changes;
 pub(crate) mod cluster;
 mod collections;
+mod detach;
 pub(crate) mod documents;
 pub(crate) mod error;
 mod etag;

@@ -5,6 +5,7 @@
 mod activity;
 mod exchange;
 mod pool;
+mod repoll;
 #[cfg(test)]
 mod tests;
 mod unread;
@@ -37,6 +38,7 @@ use tokio_rustls::TlsAcceptor;
 use self::activity::{Activity, Overdue, Watched};
 use self::exchange::{RequestBody, ResponseBody, Streams, is_event_stream};
 use self::pool::{Full, Pool};
+use self::repoll::Repoll;
 use crate::api;
 use crate::api::state::stopped;
 use crate::metrics::Metrics;
@@ -260,11 +262,11 @@ where
     let mut ticks =
         interval((serving.limits.header_timeout / 10).clamp(Duration::from_millis(10), Duration::from_secs(1)));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut stopping = false;
+    let (repoll, mut stopping) = (Repoll::new(), false);
     loop {
         tokio::select! {
             biased;
-            ended = Pin::new(&mut connection) => {
+            ended = repoll.run(&mut connection) => {
                 if let Err(error) = &ended {
                     tracing::debug!(%error, "connection closed early");
                 } else if activity.has_switched() {

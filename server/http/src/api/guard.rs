@@ -14,6 +14,7 @@ use axum::response::{IntoResponse, Response};
 use knot_domain::accounts::{Caller, Permission, Secret, SessionKey};
 use knot_node::handle::CausalContext;
 
+use super::detach::DetachOnDrop;
 use super::error::ApiError;
 use super::operation::{Needs, Operation};
 use super::state::{Api, Shared};
@@ -80,8 +81,7 @@ pub(crate) async fn run(context: &CausalContext, request: Request, next: Next) -
     if is_safe(request.method()) {
         return next.run(request).await;
     }
-    let done = tokio::spawn(context.clone().scope(next.run(request))).await;
-    done.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
+    DetachOnDrop::new(context.clone().scope(next.run(request))).await
 }
 
 pub(crate) fn check(caller: &Caller, needs: Needs, method: &Method, uri: &Uri) -> Result<(), ApiError> {

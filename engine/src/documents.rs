@@ -402,6 +402,17 @@ pub trait Document: Sized + Send + std::fmt::Debug + 'static {
     /// The JSON value. Concurrent maps read as their union.
     fn value(&mut self) -> Value;
 
+    /// The compact JSON of the document that consists of this one change, without building that document.
+    ///
+    /// The [`gate`] must have admitted the change to a log that held only the genesis. `Some` means that a
+    /// [trial](Document::trial) accepts the change, that the document is not deleted and has no conflicts, and that
+    /// the bytes are those that `serde_json` writes for its [value](Document::value). `None` means nothing: a trial
+    /// must decide.
+    fn first_value(chunk: &[u8]) -> Option<Vec<u8>> {
+        let _ = chunk;
+        None
+    }
+
     /// The locations that have concurrent values.
     fn conflicts(&mut self) -> Vec<Conflict>;
 

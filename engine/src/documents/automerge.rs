@@ -12,6 +12,7 @@
 //! | Module | Job |
 //! |---|---|
 //! | [`chunk`], [`op`], [`encode`] | validate, decode and encode changes |
+//! | [`first`] | reads a first change without building a state |
 //! | [`history`] | who has seen what, and the creations of the document |
 //! | [`tree`], [`id_map`], [`state`] | hold and apply operations |
 //! | [`read`], [`view`] | choose winners, unite equal writes, list conflicts |
@@ -28,6 +29,7 @@ mod align;
 mod chunk;
 mod edit;
 mod encode;
+mod first;
 mod history;
 mod id_map;
 mod identity;
@@ -53,6 +55,7 @@ use bytes::Bytes;
 use serde_json::{Map, Value};
 
 use self::edit::Editing;
+use self::first::Creation;
 use self::legacy::Joined;
 use self::op::{Envelope, Id, Op};
 use self::retries::Receipt;
@@ -170,6 +173,11 @@ impl Document for AutomergeDocument {
             Some(joined) => joined.value.clone(),
             None => self.view().value(),
         })
+    }
+
+    fn first_value(chunk: &[u8]) -> Option<Vec<u8>> {
+        let creation = Creation::decode(chunk)?;
+        chunk::has_checksum(chunk, chunk::hash(chunk)).then(|| creation.json())
     }
 
     fn conflicts(&mut self) -> Vec<Conflict> {

@@ -49,11 +49,11 @@ fn create(edit: &Edit, deleted: bool, wall: Wall) -> Outcome {
 }
 
 #[derive(Clone, Debug)]
-struct Creation {
-    value: Value,
+pub(super) struct Creation {
+    pub(super) value: Value,
     merge: bool,
     deleted: bool,
-    wall: i64,
+    pub(super) wall: i64,
 }
 
 impl Arbitrary for Creation {

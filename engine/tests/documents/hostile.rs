@@ -25,7 +25,7 @@ fn chunk(body: &[u8]) -> Option<Bytes> {
     Some(bytes.into())
 }
 
-fn unsigned(out: &mut Vec<u8>, mut value: u64) {
+pub(super) fn unsigned(out: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
         out.push(u8::try_from(value & 0x7f).unwrap() | 0x80);
         value >>= 7;
@@ -33,7 +33,7 @@ fn unsigned(out: &mut Vec<u8>, mut value: u64) {
     out.push(u8::try_from(value).unwrap());
 }
 
-fn body(change: &Bytes) -> Vec<u8> {
+pub(super) fn body(change: &Bytes) -> Vec<u8> {
     let length_bytes = change[CHUNK_HEADER_BYTES..].iter().position(|byte| byte & 0x80 == 0).unwrap() + 1;
     change[CHUNK_HEADER_BYTES + length_bytes..].to_vec()
 }
@@ -50,7 +50,7 @@ fn with_start_op(change: &Bytes, old: u8, new: u64) -> Bytes {
     chunk(&forged).unwrap()
 }
 
-fn mutate(random: &mut Random, body: &mut Vec<u8>) {
+pub(super) fn mutate(random: &mut Random, body: &mut Vec<u8>) {
     const BOUNDARIES: [u8; 8] = [0, 1, 2, 0x3f, 0x40, 0x7f, 0x80, 0xff];
     for _ in 0..=random.index(3) {
         let at = random.index(body.len());

@@ -5,6 +5,7 @@ mod compacting;
 mod convergence;
 mod creating;
 mod editing;
+mod first;
 mod gate;
 mod genesis;
 mod hostile;

@@ -102,9 +102,12 @@ pub(super) fn message(bytes: &[u8]) -> Option<&[u8]> {
     reader.prefixed()
 }
 
+pub(super) fn has_checksum(bytes: &[u8], hash: ChangeHash) -> bool {
+    bytes.get(MAGIC.len()..HASHED_AT) == hash.0.get(..CHECKSUM_BYTES)
+}
+
 fn checked(bytes: &[u8], hash: ChangeHash, header: ChangeHeader) -> Result<ChangeHeader, Malformed> {
-    let checksum = bytes.get(MAGIC.len()..HASHED_AT);
-    if checksum != hash.0.get(..CHECKSUM_BYTES) {
+    if !has_checksum(bytes, hash) {
         return Err(Malformed::Checksum);
     }
     Ok(ChangeHeader { hash, ..header })
@@ -121,7 +124,8 @@ fn read(bytes: &[u8]) -> Result<ChangeHeader, Malformed> {
     Ok(header)
 }
 
-fn read_parts(bytes: &[u8]) -> Option<(ChangeHeader, Columns<'_>)> {
+/// What follows the header, if the bytes are exactly one change chunk.
+pub(super) fn body(bytes: &[u8]) -> Option<Reader<'_>> {
     let mut reader = Reader(bytes);
     if reader.take(MAGIC.len())? != MAGIC {
         return None;
@@ -130,9 +134,11 @@ fn read_parts(bytes: &[u8]) -> Option<(ChangeHeader, Columns<'_>)> {
     if reader.take(1)? != [CHUNK_CHANGE] {
         return None;
     }
-    if reader.unsigned()? != reader.0.len() as u64 {
-        return None;
-    }
+    (reader.unsigned()? == reader.0.len() as u64).then_some(reader)
+}
+
+fn read_parts(bytes: &[u8]) -> Option<(ChangeHeader, Columns<'_>)> {
+    let mut reader = body(bytes)?;
     let deps = read_deps(&mut reader)?;
     let actor = read_actor(&mut reader)?;
     let seq = reader.unsigned()?;
@@ -164,15 +170,17 @@ fn read_actor(reader: &mut Reader<'_>) -> Option<Actor> {
 }
 
 /// In the order of [`COLUMNS`].
-struct Columns<'a> {
+pub(super) struct Columns<'a> {
     slices: [&'a [u8]; COLUMNS.len()],
-    ops: u64,
+    pub(super) ops: u64,
+    /// The chunk lists a column without bytes, which encoders omit.
+    pub(super) lists_empty: bool,
 }
 
 impl<'a> Columns<'a> {
-    fn read(reader: &mut Reader<'a>) -> Option<Self> {
+    pub(super) fn read(reader: &mut Reader<'a>) -> Option<Self> {
         let mut lengths = [0; COLUMNS.len()];
-        let mut previous = None;
+        let (mut previous, mut lists_empty) = (None, false);
         for _ in 0..reader.count()? {
             let column = reader.unsigned()?;
             if previous >= Some(column) {
@@ -180,7 +188,9 @@ impl<'a> Columns<'a> {
             }
             previous = Some(column);
             let slot = COLUMNS.iter().position(|known| *known == column)?;
-            *lengths.get_mut(slot)? = reader.count()?;
+            let length = reader.count()?;
+            lists_empty |= length == 0;
+            *lengths.get_mut(slot)? = length;
         }
         let mut slices: [&[u8]; COLUMNS.len()] = [&[]; COLUMNS.len()];
         for (slice, length) in slices.iter_mut().zip(lengths) {
@@ -191,14 +201,14 @@ impl<'a> Columns<'a> {
             ops += run;
             ACTIONS.contains(&action?).then_some(())
         })?;
-        Some(Self { slices, ops })
+        Some(Self { slices, ops, lists_empty })
     }
 
     fn of(slices: &[&'a [u8]; COLUMNS.len()], column: u64) -> &'a [u8] {
         COLUMNS.iter().zip(slices).find_map(|(known, slice)| (*known == column).then_some(*slice)).unwrap_or_default()
     }
 
-    fn get(&self, column: u64) -> &'a [u8] {
+    pub(super) fn get(&self, column: u64) -> &'a [u8] {
         Self::of(&self.slices, column)
     }
 
@@ -283,10 +293,10 @@ fn check_booleans(column: &[u8], rows_max: u64) -> Option<()> {
     Some(())
 }
 
-struct Reader<'a>(&'a [u8]);
+pub(super) struct Reader<'a>(pub(super) &'a [u8]);
 
 impl<'a> Reader<'a> {
-    fn take(&mut self, len: usize) -> Option<&'a [u8]> {
+    pub(super) fn take(&mut self, len: usize) -> Option<&'a [u8]> {
         let (taken, rest) = self.0.split_at_checked(len)?;
         self.0 = rest;
         Some(taken)
@@ -304,17 +314,17 @@ impl<'a> Reader<'a> {
         (count <= self.0.len()).then_some(count)
     }
 
-    fn prefixed(&mut self) -> Option<&'a [u8]> {
+    pub(super) fn prefixed(&mut self) -> Option<&'a [u8]> {
         let len = self.count()?;
         self.take(len)
     }
 
-    fn text(&mut self) -> Option<&'a str> {
+    pub(super) fn text(&mut self) -> Option<&'a str> {
         std::str::from_utf8(self.prefixed()?).ok()
     }
 
     /// Canonical unsigned LEB128.
-    fn unsigned(&mut self) -> Option<u64> {
+    pub(super) fn unsigned(&mut self) -> Option<u64> {
         let mut value = 0_u64;
         for shift in (0..64).step_by(7) {
             let byte = self.byte()?;
@@ -331,7 +341,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Canonical signed LEB128.
-    fn signed(&mut self) -> Option<i64> {
+    pub(super) fn signed(&mut self) -> Option<i64> {
         let mut value = 0_i64;
         let mut previous = 0;
         for shift in (0..64).step_by(7) {

@@ -19,27 +19,27 @@ use crate::documents::{
 use crate::identity::ChangeHash;
 use crate::time::Wall;
 
-const START_OP: u64 = 1;
-const SEQ: u64 = 1;
+pub(super) const START_OP: u64 = 1;
+pub(super) const SEQ: u64 = 1;
 /// The author's index in the actor table.
-const AUTHOR: u64 = 0;
-const LIST_HEAD: u64 = 0;
+pub(super) const AUTHOR: u64 = 0;
+pub(super) const LIST_HEAD: u64 = 0;
 /// Capacity hints.
 const PRELUDE_BYTES: usize = 192;
 const CHUNK_HEADER_BYTES: usize = 16;
 
-const MAKE_MAP: u64 = 0;
-const SET: u64 = 1;
-const MAKE_LIST: u64 = 2;
-const DELETE: u64 = 3;
+pub(super) const MAKE_MAP: u64 = 0;
+pub(super) const SET: u64 = 1;
+pub(super) const MAKE_LIST: u64 = 2;
+pub(super) const DELETE: u64 = 3;
 
-const NULL: u64 = 0;
-const FALSE: u64 = 1;
-const TRUE: u64 = 2;
-const UNSIGNED: u64 = 3;
-const SIGNED: u64 = 4;
-const DOUBLE: u64 = 5;
-const TEXT: u64 = 6;
+pub(super) const NULL: u64 = 0;
+pub(super) const FALSE: u64 = 1;
+pub(super) const TRUE: u64 = 2;
+pub(super) const UNSIGNED: u64 = 3;
+pub(super) const SIGNED: u64 = 4;
+pub(super) const DOUBLE: u64 = 5;
+pub(super) const TEXT: u64 = 6;
 
 pub(super) fn creation(
     genesis: ChangeHash,

@@ -20,7 +20,7 @@ use crate::documents::lineage::ReplayRecord;
 /// Starts every note, and is the whole of an empty one. A reader ignores notes of other versions.
 pub(super) const EMPTY: &str = "k1";
 /// The operations that carry a note.
-const OPS: usize = 2;
+pub(super) const OPS: usize = 2;
 /// A note has a few ids for each operation.
 const UNPACKED_BYTES_MAX: usize = 32 << 20;
 /// LZ4 cannot compress further.

@@ -59,9 +59,14 @@ impl PartialOrd for DocKey {
 
 impl DocKey {
     pub(crate) fn of(secret: &[u8; 32], id: &DocumentId) -> Self {
+        Self::tagged(scope_tag(secret, id.scope()), secret, id)
+    }
+
+    /// Like [`DocKey::of`], for a caller that knows the [`scope_tag`].
+    pub(crate) fn tagged(scope_tag: [u8; SCOPE_TAG_BYTES], secret: &[u8; 32], id: &DocumentId) -> Self {
         let mut key = [0; 24];
         let (tag, name) = key.split_at_mut(SCOPE_TAG_BYTES);
-        tag.copy_from_slice(&scope_tag(secret, id.scope()));
+        tag.copy_from_slice(&scope_tag);
         let mut hasher = blake3::Hasher::new_keyed(secret);
         hasher.update(id.collection().as_bytes());
         hasher.update(b"/");

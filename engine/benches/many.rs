@@ -27,6 +27,7 @@ const DOCUMENTS: usize = 1_000_000;
 const BATCH: usize = 1_000;
 /// The engines' clock advances as in an import of 100,000 documents a second.
 const BATCH_INTERVAL: Duration = Duration::from_millis(10);
+const ROW_BYTES_MAX: usize = 128;
 const SESSION: SessionId = SessionId(1);
 const TABLES: [Table; 2] = [Table::Meta, Table::Documents];
 
@@ -90,7 +91,8 @@ fn first_changes(documents: usize) {
 /// Returns the rows for a start.
 fn import(documents: usize) -> Vec<u8> {
     let (mut author, mut replica) = (node(1, Recovered::new(false)), node(2, Recovered::new(false)));
-    let (mut rows, mut now) = (Vec::new(), Instant::ZERO);
+    let (mut rows, mut now) = (Vec::with_capacity(documents * ROW_BYTES_MAX), Instant::ZERO);
+    let before = memory_bytes("VmRSS:");
     drain(&mut author, Some(&mut rows), now);
     drain(&mut replica, None, now);
     author.introduce(&[replica.me().record.clone()], now);
@@ -117,6 +119,7 @@ fn import(documents: usize) -> Vec<u8> {
     assert_eq!(replica.sequence(), documents as u64, "every push arrives");
     row("engine: create, persist and push", create_ns, documents, "ns");
     row("engine: receive and persist", receive_ns, documents, "ns");
+    row("engine: resident memory with caches", (memory_bytes("VmRSS:") - before - rows.len()) / 2, documents, "B");
     rows
 }
 
@@ -137,7 +140,6 @@ fn start(documents: usize) {
     });
     row("start", ns, documents, "ns");
     row("start: peak resident memory", memory_bytes("VmHWM:") - before, documents, "B");
-    row("start: resident memory at its end", memory_bytes("VmRSS:") - before, documents, "B");
 
     let (mut list_ns, mut feed_ns, mut listed) = (0, 0, 0);
     timed(&mut list_ns, || {

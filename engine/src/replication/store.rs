@@ -27,7 +27,7 @@ use std::time::Duration;
 pub(crate) use self::author::Author;
 use self::base::Rank;
 use self::batch::{Batches, Completion, Flush, Origin};
-use self::index::{Index, summary};
+use self::index::{Index, Records, summary};
 use self::meta::{TRIMMED, meta_write};
 use self::outbox::{Effect, Outbox};
 use self::records::{DocKey, DocumentRecord, change_key};
@@ -89,16 +89,12 @@ impl Store {
     pub(crate) fn new(
         author: Author,
         secret: [u8; 32],
-        documents: Vec<(DocKey, DocumentRecord)>,
+        documents: Records,
         (removed, reached): (Option<u64>, u64),
         limits: Limits,
         faults: Faults,
     ) -> Self {
-        let mut index = empty_index(&author, secret, faults);
-        for (key, record) in documents {
-            planted!(faults, TombstoneNotRecovered if record.deleted, continue);
-            index.update(key, record);
-        }
+        let mut index = new_index(&author, secret, documents, faults);
         index.recall(removed.unwrap_or(0), reached);
         let sequence = index.sequence();
         planted!(faults, SequenceRestarts, let sequence = 0);
@@ -121,7 +117,7 @@ impl Store {
     /// Adopts another cluster's secret.
     pub(crate) fn adopt(&mut self, secret: [u8; 32]) {
         assert!(self.index.is_empty(), "a node with documents keeps its secret");
-        self.index = empty_index(&self.author, secret, self.faults);
+        self.index = new_index(&self.author, secret, Records::default(), self.faults);
         // Pending deliveries belong to the old cluster.
         self.outbox.fail_deliveries();
     }
@@ -351,8 +347,8 @@ impl Store {
     }
 }
 
-fn empty_index(author: &Author, secret: [u8; 32], faults: Faults) -> Index {
-    let mut index = Index::new(secret, faults);
+fn new_index(author: &Author, secret: [u8; 32], documents: Records, faults: Faults) -> Index {
+    let mut index = Index::new(secret, documents, faults);
     author.scopes().into_iter().for_each(|scope| index.hold(scope));
     index
 }
@@ -371,7 +367,8 @@ pub(crate) mod tests {
     /// An empty store that has started.
     pub(crate) fn store() -> Store {
         let author = Author::new(NodeId([1; 16]), Boot([2; 16]), "au".to_owned());
-        let mut store = Store::new(author, [3; 32], Vec::new(), (None, 0), Limits::default(), Faults::default());
+        let mut store =
+            Store::new(author, [3; 32], Records::default(), (None, 0), Limits::default(), Faults::default());
         store.start();
         store
     }

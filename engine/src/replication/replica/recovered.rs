@@ -6,19 +6,20 @@ use crate::documents::DocumentId;
 use crate::replication::leaf::Leaf;
 use crate::replication::recovery::{Recovery, RowCounts};
 use crate::replication::retention::StoredRetained;
+use crate::replication::store::index::Records;
 use crate::replication::store::meta::TRIMMED;
 use crate::replication::store::records::{
     Corrupt, DocKey, DocumentRecord, KnownMember, MEMBERS, NODE, NodeRecord, SNAPSHOTS, decode,
 };
 use crate::storage::Table;
 
-/// State read at startup. The driver pushes every entry in [`Recovered::ranges`].
+/// State read at startup. The driver pushes every entry in [`Recovered::ranges`], in any order.
 #[derive(Debug, Default)]
 pub struct Recovered {
     pub(crate) unclean: bool,
     pub(crate) node: Option<NodeRecord>,
     pub(crate) members: Vec<KnownMember>,
-    pub(super) documents: Vec<(DocKey, DocumentRecord)>,
+    pub(super) documents: Records,
     pub(super) removed: Option<u64>,
     pub(super) retained: StoredRetained,
     pub(super) recovery: Recovery,
@@ -77,7 +78,10 @@ impl Recovered {
                     (*count, *end) = (*count + 1, u32::from_be_bytes(*order).saturating_add(1));
                 }
             }
-            (Table::Documents, _) => self.documents.push(DocumentRecord::read(key, value)?),
+            (Table::Documents, _) => {
+                let (key, record) = DocumentRecord::read(key, value)?;
+                self.documents.push(key, &record);
+            }
         }
         Ok(())
     }

@@ -1,9 +1,31 @@
-//! The in-memory index of durable state. About 300 bytes per document.
+//! The in-memory index of durable state.
+//!
+//! A document takes about 135 bytes. A key of more than 22 bytes, several heads, a base and quarantined changes cost
+//! extra. No update copies or moves more than a fixed number of entries, and a removal frees its share at once.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | [`entries`], [`records`] | hold each record in a numbered slot |
+//! | [`order`], [`sort`] | keep sets of those numbers sorted, and sort them at the start |
+//! | [`catalog`] | finds records by key, name and sequence number |
+//!
+//! The [`Index`] adds the sums for repair, the limits of the change feed and the hidden documents.
+
+mod catalog;
+mod entries;
+mod order;
+mod records;
+mod sort;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, RangeInclusive};
 use std::sync::Arc;
 
+use blake3::hazmat::{ContextKey, HasherExt};
+
+use self::catalog::Catalog;
+use self::entries::Entry;
+pub(crate) use self::records::Records;
 use super::base::Rank;
 use super::records::{DocKey, DocumentRecord, SCOPE_TAG_BYTES, prefix_end, scope_tag};
 use super::tree::{FANOUT, Sum, Tree, fingerprint};
@@ -11,16 +33,19 @@ use crate::api::{Etag, RootHash, ScopeStatus, Summary};
 use crate::documents::{DocumentId, Scope};
 use crate::faults::{Faults, planted};
 use crate::identity::ChangeHash;
-use crate::time::Wall;
 
-const ETAG_CONTEXT: &str = "knot 2026 etag";
+/// What BLAKE3 derives from the context "knot 2026 etag". Deriving it each time would double the cost of an etag.
+const ETAG_CONTEXT: ContextKey = [
+    0x3c, 0x3f, 0x4b, 0x41, 0x87, 0xde, 0x6a, 0xfb, 0x58, 0x8e, 0xc5, 0x8d, 0xde, 0xee, 0xd7, 0xb2, 0x47, 0x1d, 0xfd,
+    0x5b, 0xf3, 0x79, 0x0f, 0xce, 0xd0, 0x24, 0xba, 0x99, 0xdf, 0x00, 0x90, 0xd0,
+];
 const EPOCH: u32 = 0;
 /// Overflow advances the start of the change feed.
 const DROPPED_MAX: usize = 65_536;
 
 /// `heads` must be sorted.
 pub(crate) fn etag(heads: &[ChangeHash]) -> Etag {
-    let mut hasher = blake3::Hasher::new_derive_key(ETAG_CONTEXT);
+    let mut hasher = blake3::Hasher::new_from_context_key(&ETAG_CONTEXT);
     hasher.update(&EPOCH.to_le_bytes());
     for head in heads {
         hasher.update(&head.0);
@@ -29,95 +54,10 @@ pub(crate) fn etag(heads: &[ChangeHash]) -> Etag {
     Etag(bytes)
 }
 
-/// Stores the usual single head inline.
-#[derive(Debug)]
-enum Heads {
-    One(ChangeHash),
-    Many(Box<[ChangeHash]>),
-}
-
-impl Heads {
-    fn new(heads: &[ChangeHash]) -> Self {
-        match heads {
-            [one] => Self::One(*one),
-            many => Self::Many(many.into()),
-        }
-    }
-
-    fn as_slice(&self) -> &[ChangeHash] {
-        match self {
-            Self::One(head) => std::slice::from_ref(head),
-            Self::Many(heads) => heads,
-        }
-    }
-}
-
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Collection {
-    scope: Scope,
-    name: Arc<str>,
-}
-
-#[derive(Debug, Default)]
-struct Names {
-    /// Excludes deleted documents.
-    keys: BTreeSet<Arc<str>>,
-    /// The sequence numbers of the deleted documents.
-    tombstones: BTreeSet<u64>,
-}
-
-#[derive(Debug)]
-struct Entry {
-    collection: Arc<Collection>,
-    key: Arc<str>,
-    heads: Heads,
-    sequence: u64,
-    modified: Wall,
-    changes: u32,
-    verified: u32,
-    quarantined: u32,
-    base: Rank,
-    deleted: bool,
-    revived: bool,
-}
-
-impl Entry {
-    fn id(&self) -> DocumentId {
-        DocumentId::from_parts(self.collection.scope.clone(), self.collection.name.clone(), self.key.clone())
-    }
-
-    fn record(&self) -> DocumentRecord {
-        DocumentRecord {
-            id: self.id(),
-            heads: self.heads.as_slice().to_vec(),
-            deleted: self.deleted,
-            revived: self.revived,
-            sequence: self.sequence,
-            modified: self.modified.0,
-            changes: self.changes,
-            verified: self.verified,
-            quarantined: self.quarantined,
-            base: self.base,
-        }
-    }
-}
-
-#[derive(Debug, Default)]
-struct ScopeTotals {
-    tree: Tree,
-    deleted: u64,
-}
-
 #[derive(Debug)]
 pub(crate) struct Index {
-    secret: [u8; 32],
-    faults: Faults,
-    entries: BTreeMap<DocKey, Entry>,
-    /// Omits [`DocKey`]s, which are cheaper to recompute.
-    collections: BTreeMap<Arc<Collection>, Names>,
-    by_sequence: BTreeMap<u64, DocKey>,
-    scopes: BTreeMap<Scope, ScopeTotals>,
-    quarantined: u64,
+    catalog: Catalog,
+    totals: Totals,
     /// High-water mark, including purged documents.
     sequence: u64,
     /// The greatest sequence number missing from the feed.
@@ -128,88 +68,77 @@ pub(crate) struct Index {
     hidden: BTreeSet<DocKey>,
 }
 
+/// What the entries add up to.
+#[derive(Debug)]
+struct Totals {
+    secret: [u8; 32],
+    faults: Faults,
+    scopes: BTreeMap<Scope, ScopeTotals>,
+    quarantined: u64,
+}
+
+#[derive(Debug)]
+struct ScopeTotals {
+    tag: [u8; SCOPE_TAG_BYTES],
+    tree: Tree,
+    deleted: u64,
+}
+
 impl Index {
-    pub(crate) fn new(secret: [u8; 32], faults: Faults) -> Self {
-        Self {
-            secret,
-            faults,
-            entries: BTreeMap::new(),
-            collections: BTreeMap::new(),
-            by_sequence: BTreeMap::new(),
-            scopes: BTreeMap::new(),
-            quarantined: 0,
-            sequence: 0,
-            feed_start: 0,
-            dropped: BTreeMap::new(),
-            hidden: BTreeSet::new(),
+    /// The `records` must be durable.
+    pub(crate) fn new(secret: [u8; 32], records: Records, faults: Faults) -> Self {
+        let mut catalog = Catalog::new(records);
+        planted!(faults, TombstoneNotRecovered, remove_tombstones(&mut catalog));
+        let (mut totals, mut sequence) = (Totals { secret, faults, scopes: BTreeMap::new(), quarantined: 0 }, 0);
+        let records = catalog.records();
+        for entry in records.entries().iter() {
+            totals.add(records.scope(entry), &entry.key, records.heads(entry), entry.deleted);
+            sequence = sequence.max(entry.sequence);
         }
+        totals.quarantined = records.quarantined().values().copied().map(u64::from).sum();
+        Self { catalog, totals, sequence, feed_start: 0, dropped: BTreeMap::new(), hidden: BTreeSet::new() }
     }
 
     pub(crate) fn key(&self, id: &DocumentId) -> DocKey {
-        DocKey::of(&self.secret, id)
+        DocKey::tagged(self.totals.tag(id.scope()), &self.totals.secret, id)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.entries.is_empty()
+        self.records().entries().len() == 0
     }
 
     pub(crate) fn contains(&self, key: &DocKey) -> bool {
-        self.entries.contains_key(key)
+        self.catalog.find(key).is_some()
     }
 
     pub(crate) fn record(&self, key: &DocKey) -> Option<DocumentRecord> {
-        self.entries.get(key).map(Entry::record)
+        self.catalog.get(key).map(|entry| self.records().record(entry))
     }
 
     pub(crate) fn heads(&self, key: &DocKey) -> Option<&[ChangeHash]> {
-        self.entries.get(key).map(|entry| entry.heads.as_slice())
+        self.catalog.get(key).map(|entry| self.records().heads(entry))
     }
 
     pub(crate) fn summary(&self, key: &DocKey) -> Option<Summary> {
-        self.entries.get(key).filter(|_| !self.is_hidden(key)).map(|entry| summary(&entry.record()))
+        self.summarise(self.catalog.get(key)?)
     }
 
     /// `record` must be durable.
     pub(super) fn update(&mut self, key: DocKey, record: DocumentRecord) {
-        self.remove(&key);
-        let DocumentRecord { id, heads, deleted, revived, sequence, modified, changes, verified, quarantined, base } =
-            record;
-        self.sequence = self.sequence.max(sequence);
-        let fingerprint = self.fingerprint(&key, &heads, deleted);
-        let totals = self.scopes.entry(id.scope().clone()).or_default();
-        totals.tree.add(&key, fingerprint);
-        totals.deleted += u64::from(deleted);
-        self.quarantined += u64::from(quarantined);
-        self.by_sequence.insert(sequence, key);
-        let (scope, name, document_key) = id.into_parts();
-        let collection = self.collection(Collection { scope, name });
-        if let Some(names) = self.collections.get_mut(&collection) {
-            if deleted {
-                names.tombstones.insert(sequence);
-            } else {
-                names.keys.insert(document_key.clone());
+        match self.catalog.find(&key) {
+            Some(number) => {
+                self.totals.subtract(self.catalog.records(), self.catalog.entry(number));
+                self.catalog.replace(number, &record);
             }
+            None => self.catalog.insert(key, &record),
         }
-        let heads = Heads::new(&heads);
-        let modified = Wall(modified);
-        let entry = Entry {
-            collection,
-            key: document_key,
-            heads,
-            sequence,
-            modified,
-            changes,
-            verified,
-            quarantined,
-            base,
-            deleted,
-            revived,
-        };
-        self.entries.insert(key, entry);
+        self.sequence = self.sequence.max(record.sequence);
+        self.totals.add(record.id.scope(), &key, &record.heads, record.deleted);
+        self.totals.quarantined += u64::from(record.quarantined);
     }
 
     pub(super) fn purge(&mut self, key: &DocKey, deleted: Option<Summary>) {
-        let mut lost = self.entries.get(key).map(|entry| entry.sequence);
+        let mut lost = self.catalog.get(key).map(|entry| entry.sequence);
         if let Some(summary) = deleted {
             self.sequence = self.sequence.max(summary.sequence);
             self.dropped.insert(summary.sequence, summary);
@@ -244,15 +173,17 @@ impl Index {
 
     /// Returns the number of newly trimmed changes.
     pub(super) fn set_base(&mut self, key: &DocKey, base: Rank) -> u32 {
-        let Some(entry) = self.entries.get_mut(key) else { return 0 };
-        entry.verified = entry.verified.max(base.changes);
-        base.changes.saturating_sub(std::mem::replace(&mut entry.base, base).changes)
+        let Some(number) = self.catalog.find(key) else { return 0 };
+        let entry = self.catalog.entry(number);
+        let (verified, before) = (entry.verified.max(base.changes), self.records().base(entry));
+        self.catalog.set_verified(number, verified);
+        self.catalog.set_base(number, base);
+        base.changes.saturating_sub(before.changes)
     }
 
     pub(crate) fn with_tombstones(&self, scope: &Scope) -> impl Iterator<Item = Arc<str>> {
-        let found =
-            self.collections.iter().filter(move |(of, names)| of.scope == *scope && !names.tombstones.is_empty());
-        found.map(|(collection, _)| collection.name.clone())
+        let found = self.records().collections(scope).filter(|(_, number)| self.catalog.has_tombstones(*number));
+        found.map(|(name, _)| name.clone())
     }
 
     pub(crate) fn tombstones(
@@ -262,61 +193,31 @@ impl Index {
         range: RangeInclusive<u64>,
         limit: usize,
     ) -> Vec<(u64, DocKey)> {
-        let names = self.collections.get(&Collection { scope: scope.clone(), name: name.clone() });
-        let Some(names) = names.filter(|_| !range.is_empty()) else { return Vec::new() };
-        let sequences = names.tombstones.range(range).take(limit);
-        sequences.filter_map(|sequence| Some((*sequence, *self.by_sequence.get(sequence)?))).collect()
+        let Some(collection) = self.records().collection(scope, name) else { return Vec::new() };
+        let found = self.catalog.tombstones_from(collection, *range.start()).map(|entry| (entry.sequence, entry.key));
+        found.take_while(|(sequence, _)| range.contains(sequence)).take(limit).collect()
     }
 
     pub(crate) fn updated_after(&self, sequence: u64) -> impl Iterator<Item = (DocKey, DocumentRecord)> {
-        let later = self.by_sequence.range((Bound::Excluded(sequence), Bound::Unbounded));
-        later.filter_map(|(_, key)| Some((*key, self.record(key)?)))
+        self.catalog.sequences_after(sequence).map(|entry| (entry.key, self.records().record(entry)))
     }
 
     pub(super) fn remove(&mut self, key: &DocKey) {
-        let Some(old) = self.entries.remove(key) else { return };
-        let heads = old.heads.as_slice();
-        let fingerprint = self.fingerprint(key, heads, old.deleted);
-        planted!(self.faults, SumKept if heads.len() > 1, let fingerprint = 0);
-        if let Some(totals) = self.scopes.get_mut(&old.collection.scope) {
-            totals.tree.remove(key, fingerprint);
-            totals.deleted -= u64::from(old.deleted);
+        if let Some(number) = self.catalog.find(key) {
+            self.totals.subtract(self.catalog.records(), self.catalog.entry(number));
+            self.catalog.remove(number);
         }
-        self.quarantined -= u64::from(old.quarantined);
-        self.by_sequence.remove(&old.sequence);
-        if let Some(names) = self.collections.get_mut(&old.collection) {
-            names.keys.remove(&old.key);
-            names.tombstones.remove(&old.sequence);
-            if names.keys.is_empty() && names.tombstones.is_empty() {
-                self.collections.remove(&old.collection);
-            }
-        }
-    }
-
-    fn fingerprint(&self, key: &DocKey, heads: &[ChangeHash], deleted: bool) -> u128 {
-        planted!(self.faults, FirstHeadOnly, let heads = heads.get(..1).unwrap_or(heads));
-        planted!(self.faults, TombstoneNotSummed if deleted, let heads = &[]);
-        fingerprint(&self.secret, key, heads)
-    }
-
-    fn collection(&mut self, collection: Collection) -> Arc<Collection> {
-        if let Some((known, _)) = self.collections.get_key_value(&collection) {
-            return known.clone();
-        }
-        let shared = Arc::new(collection);
-        self.collections.insert(shared.clone(), Names::default());
-        shared
     }
 
     /// Registers a possibly empty scope.
     pub(super) fn hold(&mut self, scope: Scope) {
-        self.scopes.entry(scope).or_default();
+        self.totals.of(&scope);
     }
 
     /// Persisted with the document's next change.
     pub(super) fn set_verified(&mut self, key: &DocKey, verified: u32) {
-        if let Some(entry) = self.entries.get_mut(key) {
-            entry.verified = verified.min(entry.changes);
+        if let Some(number) = self.catalog.find(key) {
+            self.catalog.set_verified(number, verified.min(self.catalog.entry(number).changes));
         }
     }
 
@@ -325,53 +226,46 @@ impl Index {
     }
 
     pub(crate) fn quarantined(&self) -> u64 {
-        self.quarantined
+        self.totals.quarantined
     }
 
     pub(crate) fn with_quarantined(&self) -> impl Iterator<Item = (DocumentId, u32)> {
-        self.entries.values().filter(|entry| entry.quarantined > 0).map(|entry| (entry.id(), entry.quarantined))
+        self.records().quarantined().iter().filter_map(|(key, count)| Some((self.id(key)?, *count)))
     }
 
     pub(crate) fn root(&self, scope: &Scope) -> Sum {
-        self.scopes.get(scope).map(|totals| totals.tree.root()).unwrap_or_default()
+        self.totals.scopes.get(scope).map(|totals| totals.tree.root()).unwrap_or_default()
     }
 
     /// The sums of the children of `prefix`.
     pub(crate) fn split(&self, scope: &Scope, prefix: &[u8]) -> Vec<Sum> {
-        if prefix.is_empty() {
-            return self.scopes.get(scope).map_or_else(|| vec![Sum::default(); FANOUT], |t| t.tree.children().to_vec());
-        }
         let mut sums = vec![Sum::default(); FANOUT];
-        for (key, heads) in self.range(scope, prefix) {
-            let child = key.0.get(SCOPE_TAG_BYTES + prefix.len()).copied().unwrap_or(0);
+        if prefix.is_empty() {
+            return self.totals.scopes.get(scope).map_or(sums, |totals| totals.tree.children().to_vec());
+        }
+        for entry in self.entries_in(scope, prefix) {
+            let child = entry.key.0.get(SCOPE_TAG_BYTES + prefix.len()).copied().unwrap_or(0);
             if let Some(sum) = sums.get_mut(usize::from(child)) {
-                sum.add(self.fingerprint(key, heads, self.is_deleted(key)));
+                sum.add(self.totals.fingerprint(&entry.key, self.records().heads(entry), entry.deleted));
             }
         }
         sums
     }
 
     pub(crate) fn range(&self, scope: &Scope, prefix: &[u8]) -> impl Iterator<Item = (&DocKey, &[ChangeHash])> {
-        let (start, end) = self.bounds(scope, prefix);
-        self.entries.range((Bound::Included(start), end)).map(|(key, entry)| (key, entry.heads.as_slice()))
+        self.entries_in(scope, prefix).map(|entry| (&entry.key, self.records().heads(entry)))
     }
 
     pub(crate) fn id(&self, key: &DocKey) -> Option<DocumentId> {
-        self.entries.get(key).map(Entry::id)
+        self.catalog.get(key).map(|entry| self.records().id(entry))
     }
 
     pub(crate) fn is_deleted(&self, key: &DocKey) -> bool {
-        self.entries.get(key).is_some_and(|entry| entry.deleted)
+        self.catalog.get(key).is_some_and(|entry| entry.deleted)
     }
 
     pub(crate) fn key_prefix(&self, scope: &Scope, prefix: &[u8]) -> Vec<u8> {
-        [&scope_tag(&self.secret, scope)[..], prefix].concat()
-    }
-
-    fn bounds(&self, scope: &Scope, prefix: &[u8]) -> (DocKey, Bound<DocKey>) {
-        let full = self.key_prefix(scope, prefix);
-        let end = prefix_end(&full).map_or(Bound::Unbounded, |end| Bound::Excluded(padded(&end)));
-        (padded(&full), end)
+        [&self.totals.tag(scope)[..], prefix].concat()
     }
 
     pub(crate) fn list(
@@ -382,35 +276,24 @@ impl Index {
         after: Option<&str>,
         limit: usize,
     ) -> Vec<Summary> {
-        let name = Collection { scope: scope.clone(), name: collection.into() };
-        let Some(names) = self.collections.get(&name) else { return Vec::new() };
-        let start = match after {
-            Some(after) if after >= prefix => Bound::Excluded(after),
-            Some(_) | None => Bound::Included(prefix),
-        };
-        names
-            .keys
-            .range::<str, _>((start, Bound::Unbounded))
-            .take_while(|key| key.starts_with(prefix))
-            .map(|key| DocumentId::from_parts(name.scope.clone(), name.name.clone(), key.clone()))
-            .filter_map(|id| self.summary(&self.key(&id)))
+        let Some(collection) = self.records().collection(scope, collection) else { return Vec::new() };
+        self.catalog
+            .names_from(collection, after.map_or(prefix, |after| after.max(prefix)))
+            .skip_while(|entry| Some(entry.name.as_bytes()) == after.map(str::as_bytes))
+            .take_while(|entry| entry.name.as_bytes().starts_with(prefix.as_bytes()))
+            .filter_map(|entry| self.summarise(entry))
             .take(limit)
             .collect()
     }
 
     pub(crate) fn collections(&self, scope: &Scope) -> Vec<(Arc<str>, usize)> {
-        let first = Collection { scope: scope.clone(), name: "".into() };
-        self.collections
-            .range(Arc::new(first)..)
-            .take_while(|(collection, _)| collection.scope == *scope)
-            .map(|(collection, names)| (collection.name.clone(), names.keys.len()))
-            .filter(|(_, count)| *count > 0)
-            .collect()
+        let counted = self.records().collections(scope).map(|(name, number)| (name.clone(), self.catalog.live(number)));
+        counted.filter(|(_, count)| *count > 0).collect()
     }
 
     pub(crate) fn changes_since(&self, sequence: u64, limit: usize) -> Vec<Summary> {
         let later = (Bound::Excluded(sequence), Bound::Unbounded);
-        let updated = self.by_sequence.range(later).filter_map(|(_, key)| self.summary(key));
+        let updated = self.catalog.sequences_after(sequence).filter_map(|entry| self.summarise(entry));
         let dropped = self.dropped.range(later).filter(|(_, summary)| !self.contains(&self.key(&summary.id)));
         let mut changes: Vec<Summary> =
             updated.take(limit).chain(dropped.take(limit).map(|(_, summary)| summary.clone())).collect();
@@ -420,7 +303,8 @@ impl Index {
     }
 
     pub(crate) fn scopes(&self) -> Vec<ScopeStatus> {
-        self.scopes
+        self.totals
+            .scopes
             .iter()
             .map(|(scope, totals)| {
                 let root = totals.tree.root();
@@ -432,6 +316,64 @@ impl Index {
                 }
             })
             .collect()
+    }
+
+    const fn records(&self) -> &Records {
+        self.catalog.records()
+    }
+
+    fn entries_in(&self, scope: &Scope, prefix: &[u8]) -> impl Iterator<Item = &Entry> {
+        let full = self.key_prefix(scope, prefix);
+        let end = prefix_end(&full).map(|end| padded(&end));
+        self.catalog.keys_from(padded(&full)).take_while(move |entry| end.is_none_or(|end| entry.key < end))
+    }
+
+    /// `None` for a hidden document.
+    fn summarise(&self, entry: &Entry) -> Option<Summary> {
+        (!self.is_hidden(&entry.key)).then(|| Summary {
+            id: self.records().id(entry),
+            etag: etag(self.records().heads(entry)),
+            deleted: entry.deleted,
+            revived: entry.revived,
+            sequence: entry.sequence,
+            modified: entry.modified,
+            changes: entry.changes,
+        })
+    }
+}
+
+impl Totals {
+    fn tag(&self, scope: &Scope) -> [u8; SCOPE_TAG_BYTES] {
+        self.scopes.get(scope).map_or_else(|| scope_tag(&self.secret, scope), |totals| totals.tag)
+    }
+
+    fn of(&mut self, scope: &Scope) -> &mut ScopeTotals {
+        let new = || ScopeTotals { tag: scope_tag(&self.secret, scope), tree: Tree::default(), deleted: 0 };
+        self.scopes.entry(scope.clone()).or_insert_with(new)
+    }
+
+    /// The caller counts the quarantined changes.
+    fn add(&mut self, scope: &Scope, key: &DocKey, heads: &[ChangeHash], deleted: bool) {
+        let fingerprint = self.fingerprint(key, heads, deleted);
+        let totals = self.of(scope);
+        totals.tree.add(key, fingerprint);
+        totals.deleted += u64::from(deleted);
+    }
+
+    fn subtract(&mut self, records: &Records, entry: &Entry) {
+        let heads = records.heads(entry);
+        let fingerprint = self.fingerprint(&entry.key, heads, entry.deleted);
+        planted!(self.faults, SumKept if heads.len() > 1, let fingerprint = 0);
+        let totals = self.of(records.scope(entry));
+        totals.tree.remove(&entry.key, fingerprint);
+        totals.deleted -= u64::from(entry.deleted);
+        self.quarantined -= records.quarantined().get(&entry.key).copied().map_or(0, u64::from);
+    }
+
+    fn fingerprint(&self, key: &DocKey, heads: &[ChangeHash], deleted: bool) -> u128 {
+        planted!(self.faults, FirstHeadOnly, let heads = heads.get(..1).unwrap_or(heads));
+        planted!(self.faults, TombstoneNotSummed if deleted, let heads = &[]);
+        fingerprint(&self.secret, key, heads)
     }
 }
 
@@ -452,3 +394,15 @@ fn padded(prefix: &[u8]) -> DocKey {
     key.iter_mut().zip(prefix).for_each(|(to, from)| *to = *from);
     DocKey(key)
 }
+
+/// Only for a planted bug.
+fn remove_tombstones(catalog: &mut Catalog) {
+    for number in (0..catalog.records().entries().len()).rev() {
+        if catalog.entry(number).deleted {
+            catalog.remove(number);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

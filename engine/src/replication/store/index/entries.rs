@@ -1,0 +1,139 @@
+//! The fixed-size part of every record, in numbered slots without gaps.
+
+use std::borrow::Borrow;
+use std::cmp::Ordering;
+use std::ops::{Index, IndexMut};
+
+use crate::identity::ChangeHash;
+use crate::replication::store::records::DocKey;
+use crate::time::Wall;
+
+/// Growth never copies more than a page. A page has 56 KiB, which is a size class of mimalloc.
+const PAGE_ENTRIES: usize = 512;
+/// With its length and tag, an inline name is as large as a boxed one.
+const INLINE_BYTES_MAX: usize = 22;
+
+/// A slot of [`Entries`].
+pub(super) type Number = u32;
+
+#[derive(Debug)]
+pub(super) struct Entry {
+    pub(super) key: DocKey,
+    pub(super) collection: u32,
+    pub(super) name: Name,
+    /// Meaningless unless `has_one_head`.
+    pub(super) head: ChangeHash,
+    pub(super) sequence: u64,
+    pub(super) modified: Wall,
+    pub(super) changes: u32,
+    pub(super) verified: u32,
+    pub(super) deleted: bool,
+    pub(super) revived: bool,
+    pub(super) has_one_head: bool,
+    pub(super) has_base: bool,
+}
+
+const _: () = assert!(size_of::<Entry>() <= 112, "every document pays for each byte");
+
+/// A document's key within its collection.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Name {
+    Inline { len: u8, bytes: [u8; INLINE_BYTES_MAX] },
+    Boxed(Box<[u8]>),
+}
+
+impl Name {
+    pub(super) fn new(name: &str) -> Self {
+        let mut bytes = [0; INLINE_BYTES_MAX];
+        match (bytes.get_mut(..name.len()), u8::try_from(name.len())) {
+            (Some(start), Ok(len)) => {
+                start.copy_from_slice(name.as_bytes());
+                Self::Inline { len, bytes }
+            }
+            _ => Self::Boxed(name.as_bytes().into()),
+        }
+    }
+
+    pub(super) fn as_bytes(&self) -> &[u8] {
+        match self {
+            Self::Inline { len, bytes } => &bytes[..usize::from(*len)],
+            Self::Boxed(bytes) => bytes,
+        }
+    }
+
+    pub(super) fn as_str(&self) -> &str {
+        std::str::from_utf8(self.as_bytes()).expect("a name is a copy of a string")
+    }
+}
+
+impl Borrow<[u8]> for Name {
+    fn borrow(&self) -> &[u8] {
+        self.as_bytes()
+    }
+}
+
+impl Ord for Name {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.as_bytes().cmp(other.as_bytes())
+    }
+}
+
+impl PartialOrd for Name {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+/// A vector in pages. No page is empty, and only the last one has room.
+#[derive(Debug, Default)]
+pub(super) struct Entries {
+    pages: Vec<Vec<Entry>>,
+    len: Number,
+}
+
+impl Entries {
+    pub(super) const fn len(&self) -> Number {
+        self.len
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Entry> {
+        self.pages.iter().flatten()
+    }
+
+    pub(super) fn push(&mut self, entry: Entry) -> Number {
+        let number = self.len;
+        self.len = number.checked_add(1).expect("that many entries would take 448 GiB");
+        match self.pages.last_mut() {
+            Some(page) if page.len() < PAGE_ENTRIES => page.push(entry),
+            last => {
+                // The first page grows on demand, because most stores of tests and leaves are small.
+                let mut page = Vec::with_capacity(if last.is_some() { PAGE_ENTRIES } else { 0 });
+                page.push(entry);
+                self.pages.push(page);
+            }
+        }
+        number
+    }
+
+    /// The last entry takes over the number.
+    pub(super) fn swap_remove(&mut self, number: Number) -> Entry {
+        let last = self.pages.last_mut().and_then(Vec::pop).expect("the number is in use");
+        self.pages.pop_if(|page| page.is_empty());
+        self.len -= 1;
+        if number == self.len { last } else { std::mem::replace(&mut self[number], last) }
+    }
+}
+
+impl Index<Number> for Entries {
+    type Output = Entry;
+
+    fn index(&self, number: Number) -> &Entry {
+        &self.pages[number as usize / PAGE_ENTRIES][number as usize % PAGE_ENTRIES]
+    }
+}
+
+impl IndexMut<Number> for Entries {
+    fn index_mut(&mut self, number: Number) -> &mut Entry {
+        &mut self.pages[number as usize / PAGE_ENTRIES][number as usize % PAGE_ENTRIES]
+    }
+}

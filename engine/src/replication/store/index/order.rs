@@ -1,0 +1,281 @@
+//! Sorted sets of entry numbers.
+//!
+//! A set does not store the keys that it sorts by: it reads them from the [`Entries`]. Its members are in sorted
+//! *chunks*, and a B-tree maps a *fence*, the lower bound of a chunk's keys, to that chunk.
+//!
+//! ```text
+//! first         "carl"            "mia"            fences
+//! [#7 #2 #9]    [#4 #1 #8 #3]     [#6 #0 #5]       chunks
+//! ```
+
+use std::borrow::Borrow;
+use std::cmp::Ordering;
+use std::collections::{BTreeMap, btree_map};
+use std::fmt::Debug;
+use std::ops::Bound::{Excluded, Included, Unbounded};
+
+use super::entries::{Entries, Entry, Name, Number};
+use crate::replication::store::records::DocKey;
+
+/// A longer chunk splits. Tests use short chunks, so that few documents reach every case.
+const CHUNK_MAX: usize = if cfg!(test) { 8 } else { 128 };
+/// A shorter chunk joins the one before it.
+const CHUNK_MIN: usize = CHUNK_MAX / 4;
+/// A chunk's capacity changes by this many members, where a `Vec` would double it.
+const CAPACITY_STEP: usize = CHUNK_MAX / 8;
+/// The distance between the members that each round of a search compares.
+const SEARCH_STRIDES: [usize; 3] = if cfg!(test) { [4, 2, 1] } else { [16, 4, 1] };
+
+/// An entry's number, and the rule that sorts it.
+pub(super) trait Member: Copy {
+    type Key: Ord + ?Sized;
+    type Fence: Ord + Clone + Debug + Borrow<Self::Key>;
+
+    fn new(number: Number, entry: &Entry) -> Self;
+    fn number(self) -> Number;
+    fn key(entry: &Entry) -> &Self::Key;
+    fn fence(entry: &Entry) -> Self::Fence;
+
+    fn compare(self, key: &Self::Key, entries: &Entries) -> Ordering {
+        Self::key(&entries[self.number()]).cmp(key)
+    }
+}
+
+/// Sorts the [`DocKey`]s of one scope.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ByKey {
+    /// The start of the name hash. It decides nearly every comparison without the cache miss of reading the entry.
+    hint: u32,
+    number: Number,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ByName(Number);
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct BySequence(Number);
+
+/// Holds at most one member for each key. An entry's key must not change while the entry is a member.
+#[derive(Debug)]
+pub(super) struct Order<M: Member> {
+    /// The members below all fences. Only this chunk may be empty.
+    first: Vec<M>,
+    rest: BTreeMap<M::Fence, Vec<M>>,
+    len: usize,
+}
+
+impl<M: Member> Default for Order<M> {
+    fn default() -> Self {
+        Self { first: Vec::new(), rest: BTreeMap::new(), len: 0 }
+    }
+}
+
+impl<M: Member> Order<M> {
+    /// The keys of the `numbers` must ascend strictly.
+    pub(super) fn of_sorted(mut numbers: impl Iterator<Item = Number>, entries: &Entries) -> Self {
+        let mut next_chunk = || {
+            let mut chunk = Vec::with_capacity(CHUNK_MAX);
+            chunk.extend(numbers.by_ref().take(CHUNK_MAX).map(|number| M::new(number, &entries[number])));
+            if chunk.len() < CHUNK_MAX { chunk.to_vec() } else { chunk }
+        };
+        let first = next_chunk();
+        let fenced = |chunk: Vec<M>| Some((M::fence(&entries[chunk.first()?.number()]), chunk));
+        let rest: BTreeMap<_, _> = std::iter::from_fn(|| fenced(next_chunk())).collect();
+        Self { len: first.len() + rest.values().map(Vec::len).sum::<usize>(), first, rest }
+    }
+
+    pub(super) const fn len(&self) -> usize {
+        self.len
+    }
+
+    pub(super) const fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    pub(super) fn get(&self, key: &M::Key, entries: &Entries) -> Option<Number> {
+        let chunk = self.chunk(key);
+        search(chunk, key, entries).ok().map(|at| chunk[at].number())
+    }
+
+    /// The members from `key` on.
+    pub(super) fn ascending_from(&self, key: &M::Key, entries: &Entries) -> Ascending<'_, M> {
+        let chunk = self.chunk(key);
+        let (Ok(at) | Err(at)) = search(chunk, key, entries);
+        Ascending { chunk: chunk[at..].iter(), later: self.rest.range::<M::Key, _>((Excluded(key), Unbounded)) }
+    }
+
+    /// Replaces a member with an equal key.
+    pub(super) fn insert(&mut self, number: Number, entries: &Entries) {
+        let (key, member) = (M::key(&entries[number]), M::new(number, &entries[number]));
+        let chunk = self.chunk_mut(key);
+        // Sequence numbers always arrive in order, and names often do.
+        let is_last = chunk.last().is_none_or(|last| last.compare(key, entries).is_lt());
+        match if is_last { Err(chunk.len()) } else { search(chunk, key, entries) } {
+            Ok(at) => chunk[at] = member,
+            Err(at) => {
+                if chunk.len() == chunk.capacity() {
+                    chunk.reserve_exact(CAPACITY_STEP);
+                }
+                chunk.insert(at, member);
+                if let Some((fence, upper)) = split(chunk, entries) {
+                    self.rest.insert(fence, upper);
+                }
+                self.len += 1;
+            }
+        }
+    }
+
+    /// Removes the member that has the key of this entry.
+    pub(super) fn remove(&mut self, number: Number, entries: &Entries) {
+        let key = M::key(&entries[number]);
+        let chunk = self.chunk_mut(key);
+        let Ok(at) = search(chunk, key, entries) else { return };
+        chunk.remove(at);
+        if chunk.capacity() - chunk.len() > 2 * CAPACITY_STEP || chunk.is_empty() {
+            // An allocator may keep the whole block of a vector that shrinks in place.
+            *chunk = chunk.to_vec();
+        }
+        if chunk.len() < CHUNK_MIN {
+            self.join(key, entries);
+        }
+        self.len -= 1;
+    }
+
+    /// Call just before the entry `from` moves to the slot `to`.
+    pub(super) fn renumber(&mut self, from: Number, to: Number, entries: &Entries) {
+        let key = M::key(&entries[from]);
+        let chunk = self.chunk_mut(key);
+        if let Some(at) = search(chunk, key, entries).ok().filter(|at| chunk[*at].number() == from) {
+            chunk[at] = M::new(to, &entries[from]);
+        }
+    }
+
+    /// Appends the chunk of `key` to the one before it.
+    fn join(&mut self, key: &M::Key, entries: &Entries) {
+        let fence = self.rest.range::<M::Key, _>((Unbounded, Included(key))).next_back().map(|(at, _)| at.clone());
+        let Some(short) = fence.and_then(|fence| self.rest.remove::<M::Fence>(&fence)) else { return };
+        let before = self.chunk_mut(key);
+        before.reserve_exact(short.len());
+        before.extend(short);
+        if let Some((fence, upper)) = split(before, entries) {
+            self.rest.insert(fence, upper);
+        }
+    }
+
+    fn chunk(&self, key: &M::Key) -> &[M] {
+        self.rest.range::<M::Key, _>((Unbounded, Included(key))).next_back().map_or(&self.first, |(_, chunk)| chunk)
+    }
+
+    fn chunk_mut(&mut self, key: &M::Key) -> &mut Vec<M> {
+        let fenced = self.rest.range_mut::<M::Key, _>((Unbounded, Included(key))).next_back();
+        fenced.map_or(&mut self.first, |(_, chunk)| chunk)
+    }
+}
+
+/// Like a binary search, but each round compares several members. Their cache misses overlap, which those of a binary
+/// search cannot.
+fn search<M: Member>(chunk: &[M], key: &M::Key, entries: &Entries) -> Result<usize, usize> {
+    let (mut start, mut end) = (0, chunk.len());
+    for stride in SEARCH_STRIDES {
+        let probes = chunk[start..end].chunks_exact(stride);
+        start += stride * probes.filter(|run| run[stride - 1].compare(key, entries).is_lt()).count();
+        end = end.min(start + stride - 1);
+    }
+    if chunk.get(start).is_some_and(|member| member.compare(key, entries).is_eq()) { Ok(start) } else { Err(start) }
+}
+
+/// Takes the upper half from a chunk that is too long.
+fn split<M: Member>(chunk: &mut Vec<M>, entries: &Entries) -> Option<(M::Fence, Vec<M>)> {
+    let (lower, upper) = (chunk.len() > CHUNK_MAX).then(|| chunk.split_at(chunk.len() / 2))?;
+    let fenced = (M::fence(&entries[upper[0].number()]), upper.to_vec());
+    *chunk = lower.to_vec();
+    Some(fenced)
+}
+
+pub(super) struct Ascending<'a, M: Member> {
+    chunk: std::slice::Iter<'a, M>,
+    later: btree_map::Range<'a, M::Fence, Vec<M>>,
+}
+
+impl<M: Member> Iterator for Ascending<'_, M> {
+    type Item = Number;
+
+    fn next(&mut self) -> Option<Number> {
+        if self.chunk.as_slice().is_empty() {
+            self.chunk = self.later.next()?.1.iter();
+        }
+        self.chunk.next().map(|member| member.number())
+    }
+}
+
+impl Member for ByKey {
+    type Key = DocKey;
+    type Fence = DocKey;
+
+    fn new(number: Number, entry: &Entry) -> Self {
+        Self { hint: hint(&entry.key), number }
+    }
+
+    fn number(self) -> Number {
+        self.number
+    }
+
+    fn key(entry: &Entry) -> &DocKey {
+        &entry.key
+    }
+
+    fn fence(entry: &Entry) -> DocKey {
+        entry.key
+    }
+
+    fn compare(self, key: &DocKey, entries: &Entries) -> Ordering {
+        self.hint.cmp(&hint(key)).then_with(|| entries[self.number].key.cmp(key))
+    }
+}
+
+const fn hint(key: &DocKey) -> u32 {
+    let [_, _, _, _, _, _, _, _, a, b, c, d, ..] = key.0;
+    u32::from_be_bytes([a, b, c, d])
+}
+
+impl Member for ByName {
+    type Key = [u8];
+    type Fence = Name;
+
+    fn new(number: Number, _: &Entry) -> Self {
+        Self(number)
+    }
+
+    fn number(self) -> Number {
+        self.0
+    }
+
+    fn key(entry: &Entry) -> &[u8] {
+        entry.name.as_bytes()
+    }
+
+    fn fence(entry: &Entry) -> Name {
+        entry.name.clone()
+    }
+}
+
+impl Member for BySequence {
+    type Key = u64;
+    type Fence = u64;
+
+    fn new(number: Number, _: &Entry) -> Self {
+        Self(number)
+    }
+
+    fn number(self) -> Number {
+        self.0
+    }
+
+    fn key(entry: &Entry) -> &u64 {
+        &entry.sequence
+    }
+
+    fn fence(entry: &Entry) -> u64 {
+        entry.sequence
+    }
+}

@@ -1,0 +1,189 @@
+//! Stores records compactly, and in no order.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::entries::{Entries, Entry, Name, Number};
+use crate::documents::{DocumentId, Scope};
+use crate::identity::ChangeHash;
+use crate::replication::store::base::Rank;
+use crate::replication::store::records::{DocKey, DocumentRecord};
+use crate::time::Wall;
+
+/// The fields that few documents need are beside the entries.
+#[derive(Debug, Default)]
+pub(crate) struct Records {
+    entries: Entries,
+    /// Of the entries without `has_one_head`.
+    heads: BTreeMap<DocKey, Box<[ChangeHash]>>,
+    /// Of the entries with `has_base`.
+    bases: BTreeMap<DocKey, Rank>,
+    /// No count is zero.
+    quarantined: BTreeMap<DocKey, u32>,
+    /// Only those that an entry refers to.
+    collections: BTreeMap<u32, Collection>,
+    collection_numbers: BTreeMap<Scope, BTreeMap<Arc<str>, u32>>,
+    next_collection: u32,
+}
+
+#[derive(Debug)]
+struct Collection {
+    scope: Scope,
+    name: Arc<str>,
+    entries: u32,
+}
+
+impl Records {
+    /// Adds an entry. A [`Catalog`](super::catalog::Catalog) keeps only the last one of each key.
+    pub(crate) fn push(&mut self, key: DocKey, record: &DocumentRecord) {
+        let entry = Entry {
+            key,
+            collection: self.enter_collection(&record.id),
+            name: Name::new(record.id.key()),
+            head: ChangeHash([0; 32]),
+            sequence: 0,
+            modified: Wall(0),
+            changes: 0,
+            verified: 0,
+            deleted: false,
+            revived: false,
+            has_one_head: true,
+            has_base: false,
+        };
+        let number = self.entries.push(entry);
+        self.assign(number, record);
+    }
+
+    /// Sets all fields but the id.
+    pub(super) fn assign(&mut self, number: Number, record: &DocumentRecord) {
+        let DocumentRecord {
+            id: _,
+            ref heads,
+            deleted,
+            revived,
+            sequence,
+            modified,
+            changes,
+            verified,
+            quarantined,
+            base,
+        } = *record;
+        let entry = &mut self.entries[number];
+        (entry.deleted, entry.revived, entry.sequence) = (deleted, revived, sequence);
+        (entry.modified, entry.changes, entry.verified) = (Wall(modified), changes, verified);
+        entry.has_one_head = heads.len() == 1;
+        if let [head] = heads[..] {
+            entry.head = head;
+        }
+        set(&mut self.heads, entry.key, (!entry.has_one_head).then(|| heads[..].into()));
+        set(&mut self.quarantined, entry.key, Some(quarantined).filter(|count| *count > 0));
+        self.set_base(number, base);
+    }
+
+    pub(super) fn set_base(&mut self, number: Number, base: Rank) {
+        let entry = &mut self.entries[number];
+        entry.has_base = base != Rank::default();
+        set(&mut self.bases, entry.key, entry.has_base.then_some(base));
+    }
+
+    pub(super) fn set_verified(&mut self, number: Number, verified: u32) {
+        self.entries[number].verified = verified;
+    }
+
+    /// The last entry takes over the number.
+    pub(super) fn swap_remove(&mut self, number: Number) {
+        let key = self.entries[number].key;
+        self.heads.remove(&key);
+        self.bases.remove(&key);
+        self.quarantined.remove(&key);
+        self.swap_remove_superseded(number);
+    }
+
+    /// Like [`Records::swap_remove`], for an entry whose key was pushed again.
+    pub(super) fn swap_remove_superseded(&mut self, number: Number) {
+        let number = self.entries.swap_remove(number).collection;
+        let collection = self.collections.get_mut(&number).expect("an entry keeps its collection");
+        collection.entries -= 1;
+        if collection.entries == 0 {
+            self.collection_numbers.get_mut(&collection.scope).and_then(|names| names.remove(&collection.name));
+            self.collections.remove(&number);
+        }
+    }
+
+    pub(super) const fn entries(&self) -> &Entries {
+        &self.entries
+    }
+
+    pub(super) fn record(&self, entry: &Entry) -> DocumentRecord {
+        DocumentRecord {
+            id: self.id(entry),
+            heads: self.heads(entry).to_vec(),
+            deleted: entry.deleted,
+            revived: entry.revived,
+            sequence: entry.sequence,
+            modified: entry.modified.0,
+            changes: entry.changes,
+            verified: entry.verified,
+            quarantined: self.quarantined.get(&entry.key).copied().unwrap_or(0),
+            base: self.base(entry),
+        }
+    }
+
+    pub(super) fn id(&self, entry: &Entry) -> DocumentId {
+        let Collection { scope, name, .. } = &self.collections[&entry.collection];
+        DocumentId::from_parts(scope.clone(), name.clone(), entry.name.as_str().into())
+    }
+
+    pub(super) fn has_id(&self, entry: &Entry, id: &DocumentId) -> bool {
+        let Collection { scope, name, .. } = &self.collections[&entry.collection];
+        entry.name.as_bytes() == id.key().as_bytes() && **name == *id.collection() && scope == id.scope()
+    }
+
+    pub(super) fn scope(&self, entry: &Entry) -> &Scope {
+        &self.collections[&entry.collection].scope
+    }
+
+    pub(super) fn heads<'a>(&'a self, entry: &'a Entry) -> &'a [ChangeHash] {
+        if entry.has_one_head { std::slice::from_ref(&entry.head) } else { &self.heads[&entry.key] }
+    }
+
+    pub(super) fn base(&self, entry: &Entry) -> Rank {
+        if entry.has_base { self.bases[&entry.key] } else { Rank::default() }
+    }
+
+    pub(super) const fn quarantined(&self) -> &BTreeMap<DocKey, u32> {
+        &self.quarantined
+    }
+
+    pub(super) fn collection(&self, scope: &Scope, name: &str) -> Option<u32> {
+        self.collection_numbers.get(scope)?.get(name).copied()
+    }
+
+    /// Names and numbers, by name.
+    pub(super) fn collections(&self, scope: &Scope) -> impl Iterator<Item = (&Arc<str>, u32)> {
+        self.collection_numbers.get(scope).into_iter().flatten().map(|(name, number)| (name, *number))
+    }
+
+    fn enter_collection(&mut self, id: &DocumentId) -> u32 {
+        let number = self.collection(id.scope(), id.collection()).unwrap_or_else(|| self.add_collection(id));
+        self.collections.get_mut(&number).expect("a number names a collection").entries += 1;
+        number
+    }
+
+    fn add_collection(&mut self, id: &DocumentId) -> u32 {
+        while self.collections.contains_key(&self.next_collection) {
+            self.next_collection = self.next_collection.wrapping_add(1);
+        }
+        let (number, (scope, name, _)) = (self.next_collection, id.clone().into_parts());
+        self.collection_numbers.entry(scope.clone()).or_default().insert(name.clone(), number);
+        self.collections.insert(number, Collection { scope, name, entries: 0 });
+        number
+    }
+}
+
+fn set<T>(map: &mut BTreeMap<DocKey, T>, key: DocKey, value: Option<T>) {
+    match value {
+        Some(value) => map.insert(key, value),
+        None => map.remove(&key),
+    };
+}

@@ -16,11 +16,12 @@ pub(crate) mod batch;
 pub(crate) mod index;
 pub(crate) mod meta;
 pub(crate) mod outbox;
+mod recent;
 pub(crate) mod records;
 pub(crate) mod stored;
 pub(crate) mod tree;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -30,9 +31,10 @@ use self::batch::{Batches, Completion, Flush, Origin};
 use self::index::{Index, Records, summary};
 use self::meta::{TRIMMED, meta_write};
 use self::outbox::{Effect, Outbox};
+use self::recent::Recent;
 use self::records::{DocKey, DocumentRecord, change_key};
 use crate::api::{BatchId, Event, Summary};
-use crate::config::{Limits, RECENT};
+use crate::config::Limits;
 use crate::documents::DocumentId;
 use crate::faults::{Faults, planted};
 use crate::identity::NodeId;
@@ -56,7 +58,7 @@ pub(crate) struct Store {
     /// Documents whose rows a pending batch replaces or removes.
     replacing: BTreeSet<DocKey>,
     /// Recently pushed documents, which repair skips.
-    recent: BTreeMap<DocKey, Instant>,
+    recent: Recent,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,7 +112,7 @@ impl Store {
             sequence,
             removed: Removed { sequence: removed, is_saved: true },
             replacing: BTreeSet::new(),
-            recent: BTreeMap::new(),
+            recent: Recent::default(),
         }
     }
 
@@ -339,11 +341,11 @@ impl Store {
     }
 
     pub(crate) fn is_recent(&self, key: &DocKey, now: Instant, window: Duration) -> bool {
-        self.recent.get(key).is_some_and(|at| now.since(*at) < window)
+        self.recent.get(key).is_some_and(|at| now.since(at) < window)
     }
 
     pub(crate) fn forget_recent(&mut self, now: Instant) {
-        self.recent.retain(|_, at| now.since(*at) < RECENT);
+        self.recent.expire(now);
     }
 }
 

@@ -1,8 +1,11 @@
 //! The LRU cache of logs and content.
 
+mod lru;
+
 use std::collections::BTreeMap;
 use std::ops::RangeBounds;
 
+use self::lru::Lru;
 use super::document::Open;
 use crate::api::BatchId;
 use crate::documents::{Document, DocumentId};
@@ -12,8 +15,7 @@ use crate::sometimes;
 /// Documents with waiters or pending writes are never evicted.
 #[derive(Debug)]
 pub(super) struct Cache<D> {
-    documents: BTreeMap<DocKey, Slot<D>>,
-    order: BTreeMap<u64, DocKey>,
+    documents: Lru<Slot<D>>,
     uses: u64,
     log_weight: usize,
     /// Without the `large` documents.
@@ -27,7 +29,7 @@ pub(super) struct Cache<D> {
 #[derive(Debug)]
 struct Slot<D> {
     open: Open<D>,
-    /// Its place in `order`.
+    /// The value of `uses` at its last use.
     used: u64,
     log_weight: usize,
     content_weight: usize,
@@ -44,8 +46,7 @@ const BURST_DOCUMENTS: usize = 2_048;
 impl<D: Document> Cache<D> {
     pub(super) fn new(log_weight_max: usize, content_weight_max: usize) -> Self {
         Self {
-            documents: BTreeMap::new(),
-            order: BTreeMap::new(),
+            documents: Lru::default(),
             uses: 0,
             log_weight: 0,
             content_weight: 0,
@@ -68,16 +69,15 @@ impl<D: Document> Cache<D> {
     }
 
     pub(super) fn keys(&self) -> Vec<DocKey> {
-        self.documents.keys().copied().collect()
+        self.documents.keys_in(..).collect()
     }
 
     pub(super) fn first_in(&self, keys: impl RangeBounds<DocKey>) -> Option<DocKey> {
-        self.documents.range(keys).next().map(|(key, _)| *key)
+        self.documents.keys_in(keys).next()
     }
 
     pub(super) fn remove(&mut self, key: &DocKey) {
         if let Some(slot) = self.documents.remove(key) {
-            self.order.remove(&slot.used);
             self.log_weight -= slot.log_weight;
             self.content_weight -= slot.content_weight;
             self.large.remove(key);
@@ -92,12 +92,9 @@ impl<D: Document> Cache<D> {
 
     pub(super) fn touch(&mut self, key: DocKey, id: &DocumentId) -> &mut Open<D> {
         self.uses += 1;
-        let uses = self.uses;
         let new = || Slot { open: Open::new(id.clone()), used: 0, log_weight: 0, content_weight: 0 };
-        let slot = self.documents.entry(key).or_insert_with(new);
-        self.order.remove(&slot.used);
-        slot.used = uses;
-        self.order.insert(uses, key);
+        let slot = self.documents.touch(key, new);
+        slot.used = self.uses;
         &mut slot.open
     }
 
@@ -115,46 +112,35 @@ impl<D: Document> Cache<D> {
             (slot.log_weight, slot.content_weight) = (log, content);
         }
         for _ in 0..EVICTIONS_TRIED {
-            let Some((used, oldest)) = self.next_victim(key) else { return };
-            self.order.remove(&used);
-            let documents = self.documents.len();
-            self.evict(oldest, &pending);
-            if self.documents.len() == documents && documents > BURST_DOCUMENTS {
+            let Some((oldest, open)) = self.next_victim(key) else { return };
+            if open.is_idle() && !open.batch.is_some_and(&pending) {
+                sometimes!("evicted");
+                self.remove(&oldest);
+                continue;
+            }
+            sometimes!("spared");
+            let id = open.id.clone();
+            self.touch(oldest, &id);
+            if self.documents.len() > BURST_DOCUMENTS {
                 return;
             }
         }
     }
 
-    /// The least recently used document whose eviction helps, and its place in `order`.
-    fn next_victim(&self, spared: &DocKey) -> Option<(u64, DocKey)> {
-        if self.log_weight > self.log_weight_max || self.content_weight > self.content_weight_max {
-            return self.order.iter().find(|(_, key)| *key != spared).map(|(used, key)| (*used, *key));
-        }
-        (self.large.values().sum::<usize>() > self.content_weight_max.saturating_mul(LARGE_SHARE)).then_some(())?;
-        self.large
-            .keys()
-            .filter(|key| *key != spared)
-            .filter_map(|key| Some((self.documents.get(key)?.used, *key)))
-            .min()
+    /// The least recently used document whose eviction helps.
+    fn next_victim(&self, spared: &DocKey) -> Option<(DocKey, &Open<D>)> {
+        let victim = if self.log_weight > self.log_weight_max || self.content_weight > self.content_weight_max {
+            self.documents.oldest_first().find(|(key, _)| key != spared)
+        } else if self.large.values().sum::<usize>() > self.content_weight_max.saturating_mul(LARGE_SHARE) {
+            let others = self.large.keys().filter(|key| *key != spared);
+            others.filter_map(|key| Some((*key, self.documents.get(key)?))).min_by_key(|(_, slot)| slot.used)
+        } else {
+            None
+        };
+        victim.map(|(key, slot)| (key, &slot.open))
     }
 
     pub(super) const fn weights(&self) -> [usize; 2] {
         [self.log_weight, self.content_weight]
-    }
-
-    fn evict(&mut self, key: DocKey, pending: &impl Fn(BatchId) -> bool) {
-        let Some(slot) = self.documents.get_mut(&key) else { return };
-        if slot.open.is_idle() && !slot.open.batch.is_some_and(pending) {
-            self.log_weight -= slot.log_weight;
-            self.content_weight -= slot.content_weight;
-            self.large.remove(&key);
-            sometimes!("evicted");
-            self.documents.remove(&key);
-            return;
-        }
-        sometimes!("spared");
-        self.uses += 1;
-        slot.used = self.uses;
-        self.order.insert(self.uses, key);
     }
 }

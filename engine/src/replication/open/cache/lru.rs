@@ -1,0 +1,114 @@
+//! A map from [`DocKey`]s that knows the order of their use.
+
+use std::collections::BTreeMap;
+use std::ops::RangeBounds;
+
+use crate::replication::store::records::DocKey;
+
+/// The values are boxed, so the tree moves only keys and numbers. The order of use is a doubly linked list.
+#[derive(Debug)]
+pub(super) struct Lru<T> {
+    numbers: BTreeMap<DocKey, usize>,
+    /// Grows to the greatest number of values that the map has held.
+    links: Vec<Link<T>>,
+    /// The numbers of the links without a value.
+    free: Vec<usize>,
+    oldest: Option<usize>,
+    newest: Option<usize>,
+}
+
+#[derive(Debug)]
+struct Link<T> {
+    key: DocKey,
+    value: Option<Box<T>>,
+    older: Option<usize>,
+    newer: Option<usize>,
+}
+
+impl<T> Default for Lru<T> {
+    fn default() -> Self {
+        Self { numbers: BTreeMap::new(), links: Vec::new(), free: Vec::new(), oldest: None, newest: None }
+    }
+}
+
+impl<T> Lru<T> {
+    pub(super) fn len(&self) -> usize {
+        self.numbers.len()
+    }
+
+    pub(super) fn get(&self, key: &DocKey) -> Option<&T> {
+        self.links[self.find(key)?].value.as_deref()
+    }
+
+    pub(super) fn get_mut(&mut self, key: &DocKey) -> Option<&mut T> {
+        let number = self.find(key)?;
+        self.links[number].value.as_deref_mut()
+    }
+
+    pub(super) fn keys_in(&self, keys: impl RangeBounds<DocKey>) -> impl Iterator<Item = DocKey> {
+        self.numbers.range(keys).map(|(key, _)| *key)
+    }
+
+    pub(super) fn oldest_first(&self) -> impl Iterator<Item = (DocKey, &T)> {
+        let numbers = std::iter::successors(self.oldest, |number| self.links[*number].newer);
+        numbers.filter_map(|number| Some((self.links[number].key, self.links[number].value.as_deref()?)))
+    }
+
+    /// Marks a value as the newest, after inserting it if necessary.
+    pub(super) fn touch(&mut self, key: DocKey, new: impl FnOnce() -> T) -> &mut T {
+        let number = *self.numbers.entry(key).or_insert_with(|| self.free.pop().unwrap_or(self.links.len()));
+        match self.links.get(number) {
+            None => self.links.push(Link { key, value: None, older: None, newer: None }),
+            Some(Link { value: Some(_), .. }) => self.unlink(number),
+            Some(_) => {}
+        }
+        let older = self.newest.replace(number);
+        *older.map_or(&mut self.oldest, |older| &mut self.links[older].newer) = Some(number);
+        let link = &mut self.links[number];
+        (link.key, link.older, link.newer) = (key, older, None);
+        link.value.get_or_insert_with(|| Box::new(new()))
+    }
+
+    pub(super) fn remove(&mut self, key: &DocKey) -> Option<Box<T>> {
+        let number = self.numbers.remove(key)?;
+        self.unlink(number);
+        self.free.push(number);
+        self.links[number].value.take()
+    }
+
+    /// A request touches its document, and then looks it up at every step.
+    fn find(&self, key: &DocKey) -> Option<usize> {
+        self.newest.filter(|newest| self.links[*newest].key == *key).or_else(|| self.numbers.get(key).copied())
+    }
+
+    fn unlink(&mut self, number: usize) {
+        let Link { older, newer, .. } = self.links[number];
+        *older.map_or(&mut self.oldest, |older| &mut self.links[older].newer) = newer;
+        *newer.map_or(&mut self.newest, |newer| &mut self.links[newer].older) = older;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Random;
+
+    #[test]
+    fn the_map_agrees_with_a_list_in_the_order_of_use() {
+        let (mut lru, mut list) = (Lru::default(), Vec::new());
+        let mut random = Random::new(&[1; 32], "uses");
+        for step in 0..5_000 {
+            let key = DocKey([random.bytes()[0] % 6; 24]);
+            let held = list.iter().position(|(known, _)| *known == key).map(|at| list.remove(at).1);
+            assert_eq!((lru.get(&key).copied(), lru.get_mut(&key).copied()), (held, held));
+            if random.index(2) == 0 {
+                list.push((key, held.unwrap_or(step)));
+                assert_eq!(*lru.touch(key, || step), held.unwrap_or(step));
+            } else {
+                assert_eq!(lru.remove(&key).map(|value| *value), held);
+            }
+            assert!(lru.oldest_first().map(|(key, value)| (key, *value)).eq(list.iter().copied()));
+            assert!(lru.keys_in(..).eq(BTreeMap::from_iter(list.clone()).into_keys()) && lru.links.len() <= 6);
+        }
+    }
+}

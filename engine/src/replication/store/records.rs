@@ -332,8 +332,12 @@ pub(crate) fn members_write(members: &[KnownMember]) -> Write {
 }
 
 pub(crate) fn encode<T: Serialize>(record: &T) -> Bytes {
+    /// Holds the usual [`DocumentRecord`].
+    const CAPACITY_BYTES: usize = 128;
+    let mut bytes = Vec::with_capacity(CAPACITY_BYTES);
+    bytes.push(FORMAT);
     // Serialising into memory cannot fail.
-    let mut bytes = postcard::to_extend(record, vec![FORMAT]).unwrap_or_default();
+    let mut bytes = postcard::to_extend(record, bytes).unwrap_or_default();
     // Drivers may retain the buffer.
     bytes.shrink_to_fit();
     bytes.into()

@@ -95,7 +95,10 @@ impl Document for AutomergeDocument {
     }
 
     fn header(bytes: &Bytes) -> Result<ChangeHeader, Malformed> {
-        chunk::parse(bytes).map(|(_, header)| header)
+        match Creation::decode(bytes) {
+            Some(_) => chunk::reread(bytes),
+            None => chunk::parse(bytes).map(|(_, header)| header),
+        }
     }
 
     fn reread(bytes: &Bytes) -> Result<ChangeHeader, Malformed> {

@@ -16,6 +16,7 @@ mod model;
 
 use std::collections::BTreeSet;
 
+use blake3::hazmat::{ContextKey, HasherExt};
 use bytes::Bytes;
 use serde_json::Value;
 
@@ -106,13 +107,16 @@ impl Actor {
     /// Derives an actor. Raise `generation` after discarding changes that were not durable.
     #[must_use]
     pub fn new(node: NodeId, boot: &crate::identity::Boot, document: &DocumentId, generation: u32) -> Self {
-        let mut hasher = blake3::Hasher::new_derive_key("knot 2026 automerge actor");
+        /// What BLAKE3 derives from the context "knot 2026 automerge actor".
+        const CONTEXT: ContextKey = [
+            0x6d, 0xe2, 0x97, 0xcb, 0xf6, 0xbf, 0xcb, 0x64, 0x55, 0x4e, 0xb6, 0x9e, 0xca, 0x30, 0xce, 0x9b, 0x39, 0xa8,
+            0x2e, 0x55, 0xe2, 0x37, 0x0a, 0xb2, 0x90, 0x29, 0xb7, 0xf2, 0x84, 0x25, 0xd1, 0x23,
+        ];
+        let mut hasher = blake3::Hasher::new_from_context_key(&CONTEXT);
         hasher.update(&boot.0);
         hasher.update(&generation.to_le_bytes());
-        hasher.update(document.to_string().as_bytes());
-        let mut bytes = node.0.to_vec();
-        bytes.extend(hasher.finalize().as_bytes().iter().take(ACTOR_BYTES - node.0.len()));
-        Self(bytes.into())
+        document.hash_into(&mut hasher);
+        Self([&node.0[..], &hasher.finalize().as_bytes()[..ACTOR_BYTES - node.0.len()]].concat().into())
     }
 
     /// A leaf's actor: `tag (8) | salt (8) | tag (8)`. Purges identify an actor by the tag's bytes. The tag covers the

@@ -51,6 +51,7 @@ use std::num::NonZeroU64;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use automerge::ActorId;
+use blake3::hazmat::{ContextKey, HasherExt};
 use bytes::Bytes;
 use serde_json::{Map, Value};
 
@@ -395,12 +396,15 @@ impl AutomergeDocument {
 
 /// The hash of the empty first change. Its actor is a hash of the document id.
 fn genesis(id: &DocumentId) -> ChangeHash {
-    const LAYOUT: &str = "knot 2026 automerge genesis, layout 1";
+    /// What BLAKE3 derives from the context "knot 2026 automerge genesis, layout 1".
+    const LAYOUT: ContextKey = [
+        0x60, 0xfa, 0x76, 0x7d, 0x96, 0x50, 0x96, 0xcd, 0x69, 0xd2, 0x6a, 0xb4, 0xba, 0xd5, 0x77, 0x76, 0xd6, 0xe2,
+        0xeb, 0xed, 0x09, 0xe5, 0xa3, 0xdf, 0x26, 0xe0, 0x57, 0x19, 0x92, 0xd0, 0x1a, 0x8c,
+    ];
     const ACTOR_LEN: u8 = 16;
-    let hash = blake3::derive_key(LAYOUT, id.to_string().as_bytes());
-    let mut body = vec![0, ACTOR_LEN];
-    body.extend(hash.iter().take(ACTOR_LEN.into()));
-    let (seq, start_op, time, message, other_actors, columns) = (1, 1, 0, 0, 0, 0);
-    body.extend([seq, start_op, time, message, other_actors, columns]);
-    encode::seal(&body).1
+    let mut hasher = blake3::Hasher::new_from_context_key(&LAYOUT);
+    id.hash_into(&mut hasher);
+    let (deps, seq, start_op, time, message, other_actors, columns) = (0, 1, 1, 0, 0, 0, 0);
+    let (before, after) = ([deps, ACTOR_LEN], [seq, start_op, time, message, other_actors, columns]);
+    encode::short_hash([&before, &hasher.finalize().as_bytes()[..ACTOR_LEN.into()], &after])
 }

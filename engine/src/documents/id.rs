@@ -100,6 +100,15 @@ impl DocumentId {
         (self.scope, self.collection, self.key)
     }
 
+    /// Adds the text that [`Display`](fmt::Display) writes, without allocating it.
+    pub(super) fn hash_into(&self, hasher: &mut blake3::Hasher) {
+        match &self.scope {
+            Scope::Global => hasher.update(b"global/"),
+            Scope::Zone(name) => hasher.update(b"zone:").update(name.as_bytes()).update(b"/"),
+        };
+        hasher.update(self.collection.as_bytes()).update(b"/").update(self.key.as_bytes());
+    }
+
     /// Which servers hold the document.
     #[must_use]
     pub fn scope(&self) -> &Scope {

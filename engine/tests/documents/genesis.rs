@@ -2,7 +2,8 @@
 
 use automerge::transaction::CommitOptions;
 use automerge::{ActorId, Automerge};
-use knot_engine::documents::{AutomergeDocument, Document, DocumentId, ModelDocument, Scope};
+use knot_engine::documents::{Actor, AutomergeDocument, Document, DocumentId, ModelDocument, Scope};
+use knot_engine::{Boot, NodeId};
 use knot_testkit::replica::id;
 
 #[test]
@@ -24,6 +25,15 @@ fn the_genesis_is_the_empty_change_that_automerge_makes() {
     doc.set_actor(ActorId::from(&actor[..16]));
     let hash = doc.empty_commit(CommitOptions::default().with_time(0));
     assert_eq!(hash.0, AutomergeDocument::genesis_hash(&id()).0);
+}
+
+#[test]
+fn an_actor_is_derived_from_the_text_of_the_id() {
+    for id in [id(), DocumentId::new(Scope::Zone("au".into()), "users", "a/é").unwrap()] {
+        let material = [&[2; 16][..], &7_u32.to_le_bytes(), id.to_string().as_bytes()].concat();
+        let suffix = blake3::derive_key("knot 2026 automerge actor", &material);
+        assert_eq!(Actor::new(NodeId([1; 16]), &Boot([2; 16]), &id, 7).0, [&[1; 16], &suffix[..8]].concat());
+    }
 }
 
 #[test]

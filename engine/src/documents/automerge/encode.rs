@@ -3,10 +3,11 @@
 //! Operations follow the JSON breadth first, in key order. A test checks that the bytes equal Automerge 0.12's. Format:
 //! <https://automerge.org/automerge-binary-format-spec/>.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use automerge::Change;
 use serde_json::{Map, Number, Value};
+use sha2::{Digest, Sha256};
 
 use super::chunk::{
     ACTION, CHECKSUM_BYTES, CHUNK_CHANGE, INSERT, KEY_ACTOR, KEY_COUNTER, KEY_TEXT, MAGIC, OBJECT_ACTOR,
@@ -26,6 +27,8 @@ pub(super) const AUTHOR: u64 = 0;
 pub(super) const LIST_HEAD: u64 = 0;
 /// Capacity hints.
 const PRELUDE_BYTES: usize = 192;
+const OPERATIONS: usize = 16;
+const VALUES_BYTES: usize = 256;
 const CHUNK_HEADER_BYTES: usize = 16;
 
 pub(super) const MAKE_MAP: u64 = 0;
@@ -113,6 +116,13 @@ fn prelude(body: &mut Vec<u8>, dep: ChangeHash, actor: &Actor, (seq, start_op): 
     body.push(other_actors);
 }
 
+/// The hash that [`seal`] gives a body of these parts. Its length must fit one byte of LEB128.
+pub(super) fn short_hash(parts: [&[u8]; 3]) -> ChangeHash {
+    let length = i8::try_from(parts.iter().map(|part| part.len()).sum::<usize>()).expect("a short body");
+    let header = Sha256::new_with_prefix([CHUNK_CHANGE, length.cast_unsigned()]);
+    ChangeHash(parts.into_iter().fold(header, Sha256::chain_update).finalize().into())
+}
+
 /// Adds the chunk header.
 pub(super) fn seal(body: &[u8]) -> (Vec<u8>, ChangeHash) {
     let mut chunk = Vec::with_capacity(CHUNK_HEADER_BYTES + body.len());
@@ -157,8 +167,8 @@ enum Place<'a> {
 
 impl<'a> Operations<'a> {
     fn of(fields: &'a Map<String, Value>) -> Result<Self, EditRefused> {
-        let mut operations =
-            Self { rows: Vec::new(), values: Vec::new(), unfilled: VecDeque::new(), before: LIST_HEAD };
+        let (rows, values) = (Vec::with_capacity(OPERATIONS), Vec::with_capacity(VALUES_BYTES));
+        let mut operations = Self { rows, values, unfilled: VecDeque::new(), before: LIST_HEAD };
         operations.fill_map(None, fields)?;
         while let Some((made, container)) = operations.unfilled.pop_front() {
             match container {
@@ -172,13 +182,12 @@ impl<'a> Operations<'a> {
 
     fn fill_map(&mut self, container: Option<u64>, fields: &'a Map<String, Value>) -> Result<(), EditRefused> {
         self.rows.reserve(fields.len());
-        let mut fields: Vec<_> = fields.iter().collect();
-        // Another crate may enable serde_json's `preserve_order`.
-        fields.sort_unstable_by_key(|(key, _)| *key);
-        for (key, value) in fields {
-            self.push(container, Place::Field(key), value)?;
+        let push = |(key, value): (&'a String, _)| self.push(container, Place::Field(key), value).map(drop);
+        if fields.keys().is_sorted() {
+            return fields.iter().try_for_each(push);
         }
-        Ok(())
+        // Another crate has enabled serde_json's `preserve_order`.
+        fields.iter().collect::<BTreeMap<_, _>>().into_iter().try_for_each(push)
     }
 
     fn fill_list(&mut self, container: u64, elements: &'a [Value]) -> Result<(), EditRefused> {
@@ -278,7 +287,7 @@ impl Columns {
     fn of(operations: &Operations<'_>) -> Self {
         let Operations { rows, values, .. } = operations;
         let mut columns =
-            Self { lengths: Vec::with_capacity(10), data: Vec::with_capacity(values.len() + 16 * rows.len()) };
+            Self { lengths: Vec::with_capacity(12), data: Vec::with_capacity(values.len() + 16 * rows.len()) };
         columns.add(OBJECT_ACTOR, |out| runs(out, rows, Operation::container_actor, unsigned));
         columns.add(OBJECT_COUNTER, |out| runs(out, rows, |row| row.container, unsigned));
         columns.add(KEY_ACTOR, |out| runs(out, rows, Operation::key_actor, unsigned));

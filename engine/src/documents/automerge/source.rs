@@ -115,6 +115,10 @@ impl Source {
 
     fn push(&mut self, change: Applied) {
         self.bytes += change.chunk.len();
+        if self.changes.is_empty() {
+            // Many documents keep one change, and a `Vec` would reserve four.
+            self.changes.reserve_exact(1);
+        }
         self.changes.push(change);
     }
 }

@@ -1,0 +1,129 @@
+//! Counts the bytes that an engine allocates for each document. The count covers the process, so this binary has one
+//! test.
+
+#![expect(clippy::unwrap_used, reason = "test helpers may panic")]
+
+use std::alloc::System;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cap::Cap;
+use knot_engine::documents::{DocumentId, Edit, ModelDocument, Scope};
+use knot_engine::transfer::Transfer;
+use knot_engine::{
+    Config, EditRequest, Engine, Faults, Instant, Limits, NodeKey, Output, Recovered, StorageEvent, Table, Wall,
+    membership,
+};
+use serde_json::json;
+
+#[global_allocator]
+static ALLOCATOR: Cap<System> = Cap::new(System, usize::MAX);
+
+const DOCUMENTS: usize = 20_000;
+/// For each document with a short key.
+const DOCUMENT_BYTES_MAX: usize = 140;
+/// The same, while a start sorts the documents.
+const START_BYTES_MAX: usize = 150;
+/// What an engine with small caches needs besides.
+const ENGINE_BYTES_MAX: usize = 192 << 10;
+
+type Disk = BTreeMap<(Table, Bytes), Bytes>;
+
+struct Node<'a> {
+    engine: Engine<ModelDocument>,
+    disk: &'a mut Disk,
+    now: Instant,
+}
+
+impl<'a> Node<'a> {
+    fn start(disk: &'a mut Disk) -> Self {
+        let mut recovered = Recovered::new(false);
+        disk.iter().for_each(|((table, key), value)| recovered.push(*table, key, value).unwrap());
+        let config = Config {
+            node_key: NodeKey::from_bytes([1; 32]),
+            name: "one".to_owned(),
+            zone: "au".to_owned(),
+            addresses: Vec::new(),
+            version: String::new(),
+            url: String::new(),
+            cluster_name: "memory".to_owned(),
+            cluster_keys: None,
+            membership: membership::Config::default(),
+            limits: Limits { document_cache_bytes: 16 << 10, log_cache_bytes: 16 << 10, ..Limits::default() },
+        };
+        let seed = *blake3::hash(&disk.len().to_le_bytes()).as_bytes();
+        let engine = Engine::new(config, recovered, seed, Faults::default(), Instant::ZERO);
+        let mut node = Self { engine, disk, now: Instant::ZERO };
+        node.settle();
+        node
+    }
+
+    fn edit(&mut self, number: usize, edit: Edit) {
+        self.engine.edit(EditRequest::new(id(number), edit), Wall(0), self.now);
+        self.settle();
+    }
+
+    fn purge(&mut self, number: usize) {
+        self.edit(number, Edit::Delete);
+        let etag = self.engine.summary(&id(number)).map(|summary| summary.etag);
+        let transfer = self.engine.transfer(id(number), Transfer::Forget(etag), self.now);
+        self.settle();
+        assert_eq!(self.engine.poll_transfer(), Some((transfer, true)));
+    }
+
+    fn settle(&mut self) {
+        self.now = self.now + Duration::from_secs(1);
+        while let Some(output) = self.engine.poll_output() {
+            if let Output::Persist { batch, writes, .. } = output {
+                for write in writes {
+                    match write.value {
+                        Some(value) => self.disk.insert((write.table, write.key), value),
+                        None => self.disk.remove(&(write.table, write.key)),
+                    };
+                }
+                self.engine.handle_storage(StorageEvent::Persisted(batch), self.now);
+            } else if let Output::Load { load, query } = output {
+                let rows = self.disk.range((query.table, query.start)..(query.table, query.end));
+                let entries = rows.map(|((_, key), value)| (key.clone(), value.clone())).collect();
+                self.engine.handle_storage(StorageEvent::Loaded { load, entries, complete: true }, self.now);
+            } else if let Output::Verify(job) = output {
+                self.engine.handle_verdict(job.run(), self.now);
+            }
+        }
+    }
+
+    fn assert_size(self, documents: usize) {
+        assert_eq!(self.engine.collections(&Scope::Global), [("users".into(), documents)]);
+        let before = ALLOCATOR.allocated();
+        drop(self);
+        let bytes = before - ALLOCATOR.allocated();
+        assert!(bytes <= ENGINE_BYTES_MAX + documents * DOCUMENT_BYTES_MAX, "{bytes} bytes for {documents} documents");
+    }
+}
+
+/// Keys arrive in no order.
+fn id(number: usize) -> DocumentId {
+    DocumentId::new(Scope::Global, "users", &format!("user-{:010}", number * 7_919 % DOCUMENTS)).unwrap()
+}
+
+#[test]
+fn a_document_takes_few_bytes_after_an_import_and_at_a_start_and_none_after_its_purge() {
+    let mut disk = Disk::new();
+    let mut node = Node::start(&mut disk);
+    (0..DOCUMENTS).for_each(|number| node.edit(number, Edit::Put(json!({"a": 1}))));
+    node.assert_size(DOCUMENTS);
+
+    // The allocator cannot forget its peak, so the start must begin there.
+    let ballast = std::hint::black_box(Vec::<u8>::with_capacity(ALLOCATOR.max_allocated()));
+    let before = ALLOCATOR.allocated();
+    let node = Node::start(&mut disk);
+    let peak = ALLOCATOR.max_allocated() - before;
+    assert!(peak <= ENGINE_BYTES_MAX + DOCUMENTS * START_BYTES_MAX, "{peak} bytes at the start");
+    drop(ballast);
+    node.assert_size(DOCUMENTS);
+
+    let mut node = Node::start(&mut disk);
+    (0..DOCUMENTS).filter(|number| number % 10 > 0).for_each(|number| node.purge(number));
+    node.assert_size(DOCUMENTS / 10);
+}

@@ -11,7 +11,7 @@ use crate::replication::store::meta::TRIMMED;
 use crate::replication::store::records::{
     Corrupt, DocKey, DocumentRecord, KnownMember, MEMBERS, NODE, NodeRecord, SNAPSHOTS, decode,
 };
-use crate::storage::Table;
+use crate::storage::{Table, VALUE_PREFIX};
 
 /// State read at startup. The driver pushes every entry in [`Recovered::ranges`], in any order.
 #[derive(Debug, Default)]
@@ -52,7 +52,7 @@ impl Recovered {
         let [snapshots, behind] = SNAPSHOTS.map(Bytes::from_static);
         [
             (Table::Meta, Bytes::new(), snapshots),
-            (Table::Meta, behind, Bytes::new()),
+            (Table::Meta, behind, Bytes::from_static(VALUE_PREFIX)),
             (Table::Documents, Bytes::new(), Bytes::new()),
         ]
     }

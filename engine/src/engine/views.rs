@@ -174,6 +174,22 @@ impl<D: Document> Engine<D> {
         self.replica.index().changes_since(sequence, limit)
     }
 
+    /// The sequence numbers above `sequence` at which [`Engine::changes_since`] may report a delete in a collection.
+    /// Returns the lowest `limit` of them, in order.
+    #[must_use]
+    pub fn deletes_since(&self, scope: &Scope, collection: &str, sequence: u64, limit: usize) -> Vec<u64> {
+        let index = self.replica.index();
+        let tombstones = index.tombstones(scope, &collection.into(), sequence.saturating_add(1)..=u64::MAX, limit);
+        let dropped = index.dropped().filter(|summary| {
+            summary.sequence > sequence && summary.id.scope() == scope && summary.id.collection() == collection
+        });
+        let dropped = dropped.map(|summary| summary.sequence).take(limit);
+        let mut deletes: Vec<u64> = tombstones.into_iter().map(|(sequence, _)| sequence).chain(dropped).collect();
+        deletes.sort_unstable();
+        deletes.truncate(limit);
+        deletes
+    }
+
     /// The sequence number of the last durable update.
     #[must_use]
     pub fn sequence(&self) -> u64 {

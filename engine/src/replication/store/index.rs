@@ -302,6 +302,11 @@ impl Index {
         changes
     }
 
+    /// The deletes in the change feed whose documents were purged before their tombstones arrived.
+    pub(crate) fn dropped(&self) -> impl Iterator<Item = &Summary> {
+        self.dropped.values()
+    }
+
     pub(crate) fn scopes(&self) -> Vec<ScopeStatus> {
         self.totals
             .scopes

@@ -19,6 +19,7 @@ mod retention;
 mod routing;
 mod sessions;
 mod timeouts;
+mod values;
 mod views;
 
 pub use self::eviction::{EVICTED, eviction_of};

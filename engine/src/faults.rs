@@ -39,6 +39,7 @@ pub(crate) use planted;
 pub(crate) mod all {
     pub(crate) use super::Fault::*;
     pub(crate) use super::ReturnFault::*;
+    pub(crate) use super::ValueFault::*;
 }
 
 /// The subsystem of a planted bug.
@@ -429,6 +430,30 @@ pub enum ReturnFault {
     CreatorKept,
 }
 
+/// Planted bugs in [stored values](crate::Engine::keep_values).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ValueFault {
+    /// Stores the previous value with a peer's change.
+    StaleValue,
+    /// Stores the value of a peer's first change without verifying it.
+    UnverifiedValue,
+}
+
+impl ValueFault {
+    /// Every bug.
+    pub const ALL: &[Self] = &[Self::StaleValue, Self::UnverifiedValue];
+
+    /// The command-line name.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::StaleValue => "stale_value",
+            Self::UnverifiedValue => "unverified_value",
+        }
+    }
+}
+
 /// The enabled bugs; none by default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Faults(u128);
@@ -457,4 +482,11 @@ impl From<ReturnFault> for Faults {
     }
 }
 
-const _: () = assert!(Fault::ALL.len() + (ReturnFault::CreatorKept as usize) < u128::BITS as usize);
+impl From<ValueFault> for Faults {
+    fn from(fault: ValueFault) -> Self {
+        Self(1 << (FIRST_VALUE_FAULT + fault as usize))
+    }
+}
+
+const FIRST_VALUE_FAULT: usize = Fault::ALL.len() + ReturnFault::CreatorKept as usize + 1;
+const _: () = assert!(FIRST_VALUE_FAULT + ValueFault::ALL.len() <= u128::BITS as usize);

@@ -50,3 +50,4 @@ pub use self::store::records::Corrupt;
 pub(crate) use self::store::records::{DocKey, NodeRecord};
 pub(crate) use self::store::tree::FANOUT;
 pub use self::store::tree::Sum;
+pub use self::store::value::{StoredValue, ValueLocator};

@@ -36,6 +36,7 @@ pub(crate) mod queue;
 mod review;
 mod rewrite;
 pub(crate) mod update;
+mod value;
 
 use std::collections::VecDeque;
 use std::ops::RangeBounds;
@@ -66,6 +67,8 @@ pub(crate) struct Documents<D> {
     waiting: usize,
     /// The incoming changes of all documents.
     incoming_bytes: usize,
+    /// Whether the driver wants stored values.
+    keeps_values: bool,
 }
 
 /// What a document can do next, apart from its tasks.
@@ -99,6 +102,7 @@ impl<D: Document> Documents<D> {
             compaction: Compaction::default(),
             waiting: 0,
             incoming_bytes: 0,
+            keeps_values: false,
         }
     }
 

@@ -8,6 +8,7 @@
 //! | [`storage`] | completions, rows and verdicts, back to the part that asked for them |
 //! | [`upkeep`] | the engine's rounds and full syncs, to retention and recovery |
 //! | [`causal`] | causal tokens, to the index and the logs |
+//! | [`values`] | each stored value, past every part that can forbid it |
 
 mod causal;
 mod changes;
@@ -17,6 +18,7 @@ mod requests;
 mod steps;
 mod storage;
 mod upkeep;
+mod values;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

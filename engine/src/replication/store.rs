@@ -10,7 +10,7 @@
 //!    `--------------------+--> Failed, until the next start
 //! ```
 
-mod author;
+pub(crate) mod author;
 pub(crate) mod base;
 pub(crate) mod batch;
 pub(crate) mod index;
@@ -20,6 +20,7 @@ mod recent;
 pub(crate) mod records;
 pub(crate) mod stored;
 pub(crate) mod tree;
+pub(crate) mod value;
 
 use std::collections::BTreeSet;
 use std::ops::Range;

@@ -15,4 +15,5 @@ mod scrub;
 mod sessions;
 mod snapshots;
 mod two_nodes;
+mod values;
 mod windows;

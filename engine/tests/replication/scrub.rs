@@ -11,6 +11,8 @@ use knot_engine::{ChangeHash, EditRequest, Event, Limits, Notice, Wall};
 use knot_testkit::{Disk, TestNode, id};
 use serde_json::{Value, json};
 
+use super::values::{backfill, stored};
+
 /// A document type with a fault in its snapshots: after loading one, it shows an extra field.
 #[derive(Debug)]
 struct Faulty {
@@ -104,4 +106,19 @@ fn a_value_that_differs_from_the_log_is_reported_and_healed() {
     assert_eq!(scrub(&mut node), [Notice::Recomputed { document: document.clone() }]);
     assert_eq!(read(&mut node, &document), json!({"n": 200}));
     assert_eq!(node.engine.changes_since(position, 2).len(), 1);
+}
+
+#[test]
+fn a_difference_removes_the_stored_value() {
+    let (mut node, document) = (TestNode::numbered(1, "au", Disk::new(), Limits::default()), id(Scope::Global, "ann"));
+    node.settle();
+    for _ in 0..200 {
+        node.edit(EditRequest::new(document.clone(), Edit::Increment { pointer: "/n".to_owned(), by: 1 }));
+    }
+    node.restart();
+    node.engine.keep_values();
+    backfill(&mut node, &document);
+    assert_eq!(stored(&node, &document), Some(json!({"n": 200, "wrong": true})));
+    scrub(&mut node);
+    assert_eq!(stored(&node, &document), None);
 }

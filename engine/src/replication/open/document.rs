@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::queue::{Incoming, Task, Waiter};
+use super::value::ValueRow;
 use crate::api::{BatchId, LoadId};
 use crate::documents::{Document, DocumentId, Log};
 use crate::replication::store::Store;
@@ -59,6 +60,9 @@ pub(crate) struct Open<D> {
     pub(super) changes_max: usize,
     /// Raises the number of changes that compaction keeps.
     pub(super) changes_kept: usize,
+    pub(super) value_row: ValueRow,
+    /// The size of the value when it was last computed, or zero.
+    pub(super) value_bytes: usize,
 }
 
 impl<D: Document> Open<D> {
@@ -81,6 +85,8 @@ impl<D: Document> Open<D> {
             outdated_snapshots: Vec::new(),
             changes_max: 0,
             changes_kept: 0,
+            value_row: ValueRow::Unknown,
+            value_bytes: 0,
         }
     }
 

@@ -21,6 +21,7 @@ use crate::replication::store::batch::{Completion, Origin};
 use crate::replication::store::index::{etag, summary};
 use crate::replication::store::outbox::{DurableEdit, Effect};
 use crate::replication::store::records::{DocKey, DocumentRecord, change_write};
+use crate::replication::store::value::Rendered;
 use crate::sometimes;
 use crate::stats::Stats;
 use crate::time::Wall;
@@ -41,6 +42,12 @@ pub(crate) struct Appended {
     record: DocumentRecord,
     chunk: Bytes,
     origin: Origin,
+}
+
+impl Appended {
+    pub(crate) const fn chunk(&self) -> &Bytes {
+        &self.chunk
+    }
 }
 
 impl<D: Document> Documents<D> {
@@ -240,23 +247,37 @@ impl<D: Document> Documents<D> {
         Appended { record, chunk, origin }
     }
 
-    pub(crate) fn stage_appended(&mut self, store: &mut Store, key: DocKey, appended: Appended) -> Etag {
-        let Appended { record, chunk, origin } = appended;
-        let etag = etag(&record.heads);
-        self.stage(store, key, record, matches!(origin, Origin::Here | Origin::Leaf).then_some(chunk), origin);
-        etag
-    }
-
-    /// Writes a record, which enters the index once it is durable. `authored` is then pushed to the peers.
-    pub(crate) fn stage(
+    /// `value` must be the document's value after this change.
+    pub(crate) fn stage_appended(
         &mut self,
         store: &mut Store,
         key: DocKey,
-        record: DocumentRecord,
+        appended: Appended,
+        value: Option<Rendered>,
+    ) -> Etag {
+        let Appended { record, chunk, origin } = appended;
+        let etag = etag(&record.heads);
+        let authored = matches!(origin, Origin::Here | Origin::Leaf).then_some(chunk);
+        self.stage_with(store, key, (record, value), authored, origin);
+        etag
+    }
+
+    /// Writes a record that no new change has caused, and removes the stored value.
+    pub(crate) fn stage(&mut self, store: &mut Store, key: DocKey, record: DocumentRecord) {
+        self.stage_with(store, key, (record, None), None, Origin::Repair);
+    }
+
+    /// Writes a record, which enters the index once it is durable. `authored` is then pushed to the peers.
+    fn stage_with(
+        &mut self,
+        store: &mut Store,
+        key: DocKey,
+        (record, value): (DocumentRecord, Option<Rendered>),
         authored: Option<Bytes>,
         origin: Origin,
     ) {
         let batch = store.write(record.write(&key));
+        self.replace_value(store, key, &record, value);
         planted!(store.faults(), PushBeforePersist, push_early(store, &record, authored.clone()));
         store.then(Completion::Update { key, record: Box::new(record), authored, origin });
         if let Some(open) = self.cache.get_mut(&key) {

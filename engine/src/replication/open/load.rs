@@ -5,12 +5,12 @@ use bytes::Bytes;
 use super::Documents;
 use super::document::State;
 use super::update::{LogRead, Read, Start, Update, Updated};
+use super::value::ValueRow;
 use crate::api::{Event, LoadId};
 use crate::documents::{Cut, Document, Log, Quarantine};
 use crate::faults::planted;
 use crate::identity::ChangeHash;
 use crate::replication::store::Store;
-use crate::replication::store::batch::Origin;
 use crate::replication::store::meta::meta_removal;
 use crate::replication::store::outbox::LoadPurpose;
 use crate::replication::store::records::{DocKey, Snapshot, StoredChange, change_write, changes_from, changes_of};
@@ -38,6 +38,7 @@ impl<D: Document> Documents<D> {
             self.start_load(store, key);
             return false;
         }
+        open.value_row = ValueRow::Absent;
         open.log = Some(Log::new(&D::genesis_hash(&store.genesis(&open.id))));
         true
     }
@@ -250,7 +251,7 @@ impl<D: Document> Documents<D> {
         let (record, document) = (record.clone(), open.id.clone());
         stats.quarantined += affected.len() as u64;
         store.write(change_write(&key, u32::try_from(order).unwrap_or(u32::MAX), Some(why), chunk));
-        self.stage(store, key, record, None, Origin::Repair);
+        self.stage(store, key, record);
         store.outbox.event(Event::Quarantined { document, change: hash, why });
     }
 }

@@ -12,7 +12,7 @@ use crate::documents::{ChangeHeader, Document, Quarantine};
 use crate::faults::{Faults, planted};
 use crate::identity::ChangeHash;
 use crate::replication::store::Store;
-use crate::replication::store::batch::{Completion, Origin};
+use crate::replication::store::batch::Completion;
 use crate::replication::store::records::{DocKey, StoredChange};
 use crate::replication::store::stored::{extend_log, log_at};
 use crate::sometimes;
@@ -98,7 +98,7 @@ impl<D: Document> Documents<D> {
         for change in modified.iter().filter_map(|index| stored.get(*index)) {
             store.write(change.write());
         }
-        self.stage(store, key, record, None, Origin::Repair);
+        self.stage(store, key, record);
     }
 
     pub(crate) fn end_review(&self, store: &mut Store, key: DocKey, id: ReadId, review: Review, tried: &[ChangeHash]) {

@@ -7,7 +7,7 @@ use super::queue::Task;
 use crate::documents::Document;
 use crate::replication::store::Store;
 use crate::replication::store::base::Base;
-use crate::replication::store::batch::{Completion, Origin};
+use crate::replication::store::batch::Completion;
 use crate::replication::store::records::{DocKey, DocumentRecord};
 
 impl<D: Document> Documents<D> {
@@ -66,6 +66,7 @@ impl<D: Document> Documents<D> {
 
     pub(crate) fn remove_record(&mut self, store: &mut Store, key: DocKey, purged: bool) {
         let batch = store.remove_record(key, purged);
+        self.remove_value(store, key);
         if let Some(open) = self.cache.get_mut(&key) {
             open.batch = Some(batch);
         }
@@ -82,7 +83,7 @@ impl<D: Document> Documents<D> {
         if let Some(open) = self.cache.get_mut(&key) {
             open.reset();
         }
-        self.stage(store, key, record, None, Origin::Repair);
+        self.stage(store, key, record);
     }
 
     /// Replaces the changes before `base` with it. `record` is the durable one.

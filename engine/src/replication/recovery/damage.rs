@@ -100,6 +100,13 @@ impl Healing {
         }
     }
 
+    /// Removes the stored values of the hidden documents.
+    pub(crate) fn remove_values(&self, cx: &mut Context<'_, impl Document>) {
+        for (key, _) in self.damaged.iter().filter(|(_, damage)| !damage.is_readable) {
+            cx.open.remove_value(cx.store, *key);
+        }
+    }
+
     pub(crate) fn on_corrupt_log(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey) {
         let record = cx.store.index().record(&key).filter(|_| cx.retained.is_enabled() && !cx.store.is_failed());
         if let Some(record) = record {
@@ -123,6 +130,7 @@ impl Healing {
         cx.store.write(meta_write(DAMAGED, &key.0, Some(&damage)));
         self.damaged.insert(key, damage);
         cx.store.set_hidden(key, true);
+        cx.open.remove_value(cx.store, key);
         cx.retained.on_data_lost();
     }
 
@@ -232,6 +240,9 @@ impl Healing {
     /// Takes effect once durable.
     fn save(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey, damage: Option<Damage>) {
         cx.store.write(meta_write(DAMAGED, &key.0, damage.as_ref()));
+        if damage.as_ref().is_some_and(|damage| !damage.is_readable) {
+            cx.open.remove_value(cx.store, key);
+        }
         cx.store.then(Completion::Damage { key });
         self.saving.push_back(damage);
     }

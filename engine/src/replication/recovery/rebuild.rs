@@ -23,7 +23,6 @@ use crate::identity::{ChangeHash, NodeId};
 use crate::replication::open::queue::Cause;
 use crate::replication::retention::actors::number_of;
 use crate::replication::store::base::{Base, Fit, Rank};
-use crate::replication::store::batch::Origin;
 use crate::replication::store::outbox::LoadPurpose;
 use crate::replication::store::records::{DocKey, DocumentRecord, Snapshot, StoredChange, change_write, changes_of};
 use crate::replication::store::stored::{Chunks, Stored, content_at, extend_log, log_at};
@@ -230,7 +229,7 @@ impl Rebuilt {
             quarantined: number((log.start()..log.len()).filter_map(|index| log.quarantined(index)).count()),
             base: *base,
         };
-        cx.open.stage(cx.store, key, record, None, Origin::Repair);
+        cx.open.stage(cx.store, key, record);
     }
 }
 

@@ -4,7 +4,9 @@ use bytes::Bytes;
 use serde_json::Value;
 
 use super::Replica;
+use super::values::ValueSource;
 use crate::api::{EditError, EditId, EditRequest, Edited, Etag, Event, Precondition};
+use crate::config::RECENT;
 use crate::documents::{
     Authored, ChangeHeader, ChangeKind, Document, DocumentId, Edit, Editor, IdempotencyKey, Lineage, Quarantine,
     Signature,
@@ -49,7 +51,7 @@ impl<D: Document> Replica<D> {
             Admission::Handled => {}
             Admission::Blocked => return false,
             Admission::Store(header, Incoming { chunk, ticket, origin, .. }, quarantine) => {
-                self.append(key, (&header, chunk), quarantine, origin, stats);
+                self.append(key, (&header, chunk), quarantine, (origin, ValueSource::Change), stats);
                 self.open.on_stored(&mut self.store, key, ticket, origin);
             }
         }
@@ -68,7 +70,7 @@ impl<D: Document> Replica<D> {
         key: DocKey,
         id: EditId,
         (request, by, once): (EditRequest, Option<Editor>, Option<IdempotencyKey>),
-        wall: Wall,
+        (wall, now): (Wall, Instant),
         stats: &mut Stats,
     ) {
         let EditRequest { document: name, edit, precondition, replicas, timeout } = request;
@@ -85,7 +87,8 @@ impl<D: Document> Replica<D> {
         let made =
             self.open.first_attempt(&self.store, &key, &edit, (by.editor, once)).transpose().unwrap_or_else(|| {
                 self.open.check_edit(&self.store, &key, &edit, &precondition)?;
-                self.make_edit(key, &name, &edit, by, stats)
+                let source = ValueSource::Content { is_recent: self.store.is_recent(&key, now, RECENT) };
+                self.make_edit((key, &name), &edit, by, source, stats)
             });
         if is_damaged && matches!(made, Ok(_) | Err(EditError::NotFound | EditError::Gone)) {
             let (recovery, mut cx) = self.recovery();
@@ -107,10 +110,10 @@ impl<D: Document> Replica<D> {
 
     fn make_edit(
         &mut self,
-        key: DocKey,
-        name: &DocumentId,
+        (key, name): (DocKey, &DocumentId),
         edit: &Edit,
         Attribution { wall, editor, key: once, replays }: Attribution<'_>,
+        source: ValueSource,
         stats: &mut Stats,
     ) -> Result<Edited, EditError> {
         let author = &self.store.author;
@@ -119,10 +122,12 @@ impl<D: Document> Replica<D> {
             .unwrap_or_else(|| author.hashed_actor(name, self.store.faults()));
         let by = Signature { actor: &actor, wall, editor: author.editor_of(name, editor), key: once, replays };
         let (mut edited, changes) = self.open.edit(&key, by, edit, stats)?;
-        for Authored { chunk, header } in changes {
+        let mut changes = changes.into_iter().peekable();
+        while let Some(Authored { chunk, header }) = changes.next() {
+            let source = if changes.peek().is_none() { source } else { ValueSource::Nowhere };
             self.open.check_own(&key, &header, stats)?;
             self.leaf.note_unsent(&mut self.store, &self.open, key, header.hash);
-            edited.etag = self.append(key, (&header, chunk), None, Origin::Here, stats);
+            edited.etag = self.append(key, (&header, chunk), None, (Origin::Here, source), stats);
             self.retained.on_actor_used(name.scope(), &actor);
         }
         Ok(edited)
@@ -142,7 +147,7 @@ impl<D: Document> Replica<D> {
         key: DocKey,
         (header, chunk): (&ChangeHeader, Bytes),
         quarantine: Option<Quarantine>,
-        origin: Origin,
+        (origin, source): (Origin, ValueSource),
         stats: &mut Stats,
     ) -> Etag {
         let appended = self.open.append(&mut self.store, key, (header, chunk), quarantine, origin, stats);
@@ -150,7 +155,8 @@ impl<D: Document> Replica<D> {
         // A healed document must be unhidden before its record is durable, or the change feed would skip it.
         let (recovery, mut cx) = self.recovery();
         recovery.healing.on_appended(&mut cx, key, &header.hash);
-        self.open.stage_appended(&mut self.store, key, appended)
+        let value = self.value_with(&key, appended.chunk(), source, stats);
+        self.open.stage_appended(&mut self.store, key, appended, value)
     }
 }
 
@@ -170,7 +176,9 @@ impl<D: Document> Target for Replayed<'_, D> {
     fn write(&mut self, edit: &Edit, by: Attribution<'_>) -> bool {
         let Self { replica, key, id, stats } = self;
         let first = replica.open.first_attempt(&replica.store, key, edit, (by.editor, by.key));
-        first.is_ok_and(|first| first.is_some() || replica.make_edit(*key, id, edit, by, stats).is_ok())
+        first.is_ok_and(|first| {
+            first.is_some() || replica.make_edit((*key, id), edit, by, ValueSource::Nowhere, stats).is_ok()
+        })
     }
 }
 

@@ -66,12 +66,12 @@ impl<D: Document> Replica<D> {
                 self.hand_off(key, Work::Update(update));
                 return false;
             }
-            Request::Serve(waiter) => self.serve_waiter(key, waiter, stats),
+            Request::Serve(waiter) => self.serve_waiter(key, waiter, now, stats),
         }
         true
     }
 
-    fn serve_waiter(&mut self, key: DocKey, waiter: Waiter, stats: &mut Stats) {
+    fn serve_waiter(&mut self, key: DocKey, waiter: Waiter, now: Instant, stats: &mut Stats) {
         let (is_failed, is_hidden) = (self.store.is_failed(), self.index().is_hidden(&key));
         let is_refused = match waiter {
             // After a storage failure, memory may hold changes that will never be durable.
@@ -82,7 +82,7 @@ impl<D: Document> Replica<D> {
         match waiter {
             _ if is_refused => self.fail_waiter(&waiter, &EditError::StorageFailed, &ReviewError::StorageFailed),
             Waiter::Edit { id, request, editor, once, wall } => {
-                self.perform_edit(key, id, (*request, editor, once), wall, stats);
+                self.perform_edit(key, id, (*request, editor, once), (wall, now), stats);
             }
             Waiter::Read { id, conflicts } => self.open.read(&mut self.store, key, id, conflicts, stats),
             Waiter::Review { id, review, tried, .. } => self.open.end_review(&mut self.store, key, id, review, &tried),
@@ -95,7 +95,7 @@ impl<D: Document> Replica<D> {
     }
 
     /// Damage and purged actors count as tasks that come before all others.
-    fn is_maintenance_due(&self, key: &DocKey) -> bool {
+    pub(super) fn is_maintenance_due(&self, key: &DocKey) -> bool {
         self.open.is_task_ready(key)
             || self.recovery.healing.needs_salvage(key)
             || self.retained.has_purged_actor(&self.open, key)

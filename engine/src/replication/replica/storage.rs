@@ -11,14 +11,14 @@ use crate::replication::open::load::{CorruptLog, Unreadable};
 use crate::replication::open::queue::{Cause, Task, Waiter};
 use crate::replication::recovery::rebuild::{NotRebuilt, Rebuilt};
 use crate::replication::store::batch::{Completion, Flush};
-use crate::replication::store::meta::{TRIMMED, meta_removal};
+use crate::replication::store::meta::{TRIMMED, document_in, meta_removal};
 use crate::replication::store::outbox::{Effect, LoadPurpose};
 use crate::replication::store::records::{
     DOC_KEY_BYTES, DocKey, KnownMember, NodeRecord, SNAPSHOTS, Snapshot, members_write,
 };
 use crate::sometimes;
 use crate::stats::Stats;
-use crate::storage::Table;
+use crate::storage::{Table, VALUE_PREFIX};
 use crate::time::Instant;
 
 /// A read whose answer included changes that were then discarded: its document, id, and whether it wants conflicts.
@@ -115,6 +115,7 @@ impl<D: Document> Replica<D> {
         if must_renew {
             self.store.author.renew_actors();
         }
+        self.open.forget_value_rows();
         lost.iter().for_each(|key| self.open.on_refused(&mut self.store, key));
         planted!(self.store.faults(), ReadsLostWhenFull, again.clear());
         sometimes!("read asked again", !again.is_empty());
@@ -173,6 +174,11 @@ impl<D: Document> Replica<D> {
             _ if self.store.is_failed() => {}
             (Table::Meta, _) if key == TRIMMED => self.store.write_removals(),
             (Table::Meta, _) if key.starts_with(SNAPSHOTS[0]) => drop(self.store.write(meta_removal(key, &[]))),
+            (Table::Meta, _) if key.starts_with(VALUE_PREFIX) => {
+                if let Some(document) = document_in(key, VALUE_PREFIX) {
+                    self.open.remove_value(&mut self.store, document);
+                }
+            }
             (Table::Meta, _) => {
                 self.retained.rewrite(&mut self.store, key, now);
                 self.recovery.rewrite(&mut self.store, key);

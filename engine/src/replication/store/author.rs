@@ -76,7 +76,7 @@ impl Author {
 
     /// Whether this node is a leaf that syncs the collection. Only the cluster trims and purges it.
     pub(crate) fn tracks(&self, collection: &str) -> bool {
-        self.is_leaf() && !collection.starts_with(SYSTEM_PREFIX)
+        self.is_leaf() && !is_system(collection)
     }
 
     /// The cluster accepts a leaf's changes only in the name of its user, whichever editor made the request.
@@ -86,6 +86,11 @@ impl Author {
             Role::Leaf(_) | Role::Member => requested,
         }
     }
+}
+
+/// Whether the collection holds the server's own records.
+pub(crate) fn is_system(collection: &str) -> bool {
+    collection.starts_with(SYSTEM_PREFIX)
 }
 
 /// Only for a planted bug.

@@ -1,0 +1,93 @@
+//! Decides when a document may have a stored value. That depends on several parts.
+
+use bytes::Bytes;
+
+use super::Replica;
+use crate::config::RECENT;
+use crate::documents::{Document, DocumentId};
+use crate::faults::planted;
+use crate::replication::store::author::is_system;
+use crate::replication::store::records::DocKey;
+use crate::replication::store::value::Rendered;
+use crate::stats::Stats;
+use crate::time::Instant;
+
+/// Values that are written alone leave the rest of [`Limits::persist_bytes`](crate::Limits::persist_bytes) to edits.
+const PENDING_SHARE: usize = 4;
+
+/// Where the value that goes with a change can come from.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum ValueSource {
+    /// More changes of the same edit or replay may follow.
+    Nowhere,
+    /// The content ends with this local change.
+    Content { is_recent: bool },
+    /// The change comes from a peer.
+    Change,
+}
+
+impl<D: Document> Replica<D> {
+    pub(crate) fn keep_values(&mut self) {
+        if self.open.keep_values() && !self.store.is_failed() {
+            // The start may have found damage.
+            let (recovery, mut cx) = self.recovery();
+            recovery.healing.remove_values(&mut cx);
+        }
+    }
+
+    /// Stored values up to this position may be served. Later ones are not in the index yet.
+    pub(crate) fn value_sequence(&self) -> Option<u64> {
+        let is_open = self.open.keeps_values() && self.store.is_started() && !self.store.is_failed();
+        is_open.then(|| self.index().sequence())
+    }
+
+    pub(crate) fn store_value(&mut self, id: &DocumentId, now: Instant, stats: &mut Stats) -> Option<usize> {
+        let (store, key) = (&self.store, self.index().key(id));
+        let has_room = !store.is_full() && store.bytes_waiting() < store.limits().persist_bytes / PENDING_SHARE;
+        let is_quiet = self.open.is_quiet(store, &key) && !store.is_recent(&key, now, RECENT);
+        let may_write = has_room && !store.is_failed() && !self.is_closed;
+        (may_write && is_quiet && self.may_have_value(&key) && !self.is_maintenance_due(&key)).then_some(())?;
+        let bytes = self.open.store_value(&mut self.store, key, stats);
+        self.open.settle(&self.store, &key);
+        bytes
+    }
+
+    /// Call after `chunk` is appended.
+    pub(super) fn value_with(
+        &mut self,
+        key: &DocKey,
+        chunk: &Bytes,
+        source: ValueSource,
+        stats: &mut Stats,
+    ) -> Option<Rendered> {
+        self.may_have_value(key).then_some(())?;
+        match source {
+            ValueSource::Nowhere => None,
+            ValueSource::Content { is_recent } => self.open.value_after_edit(key, chunk, is_recent, stats),
+            ValueSource::Change => {
+                planted!(self.store.faults(), StaleValue, return self.open.render(key, stats));
+                planted!(self.store.faults(), UnverifiedValue, return self.unverified_value(key, chunk));
+                self.open.value_after_admission(key, chunk)
+            }
+        }
+    }
+
+    /// Whether a read of the open document would return its content at once.
+    fn may_have_value(&self, key: &DocKey) -> bool {
+        let record = self.open.get(key).and_then(|open| open.record()).filter(|_| self.open.keeps_values());
+        record.is_some_and(|record| {
+            !record.deleted
+                && !is_system(record.id.collection())
+                && !self.index().is_hidden(key)
+                && !self.recovery.unplaced.holds.contains(&record.id)
+        })
+    }
+
+    /// Only for a planted bug: trusts a first change.
+    fn unverified_value(&self, key: &DocKey, chunk: &Bytes) -> Option<Rendered> {
+        let record = self.open.get(key)?.record().filter(|record| record.changes == 1)?;
+        let mut document = D::new(&record.id);
+        let _ = document.apply(std::slice::from_ref(chunk));
+        Some(Rendered { json: document.value().to_string().into_bytes(), is_conflict_free: true })
+    }
+}

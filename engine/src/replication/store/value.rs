@@ -1,0 +1,118 @@
+//! The row that holds a document's value as JSON, so that a driver can read it without the engine.
+//!
+//! ```text
+//! version (1) | flags (1) | binding (8) | compact JSON
+//! ```
+//!
+//! The *binding* is a hash of the record for which the value was computed. The engine removes a value whenever it
+//! outdates it, so the binding is a second guard: it also holds if a driver writes for a while without keeping values.
+
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::author::is_system;
+use super::index::etag;
+use super::records::{DocKey, DocumentRecord};
+use crate::api::Etag;
+use crate::documents::DocumentId;
+use crate::storage::{Table, VALUE_PREFIX, Write};
+use crate::time::Wall;
+
+/// Raise it when equal changes begin to read as other JSON. Rows of another version count as absent.
+const VERSION: u8 = 1;
+/// A flag.
+const CONFLICT_FREE: u8 = 1;
+const BINDING_BYTES: usize = 8;
+const HEADER_BYTES: usize = 2 + BINDING_BYTES;
+
+/// A document's value, as [`Engine::keep_values`](crate::Engine::keep_values) stores it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StoredValue {
+    /// The document's state.
+    pub etag: Etag,
+    /// Its position in the change feed.
+    pub sequence: u64,
+    /// The time of its latest change.
+    pub modified: Wall,
+    /// The bytes that `serde_json` writes for the value that [`Engine::read`](crate::Engine::read) returns.
+    pub json: Bytes,
+    /// Whether no field has concurrent values.
+    pub is_conflict_free: bool,
+}
+
+impl StoredValue {
+    /// Decodes the row `value`. `record` is the row of [`Table::Documents`] with the key `place`, from the same
+    /// snapshot. `None` if the value does not belong to that record.
+    #[must_use]
+    pub fn read(place: &[u8; 24], record: &[u8], value: &Bytes) -> Option<Self> {
+        let (_, record) = DocumentRecord::read(place, record).ok()?;
+        let [version, flags, bound_to @ ..] = value.first_chunk::<HEADER_BYTES>()?;
+        (*version == VERSION && !record.deleted && *bound_to == binding(&record)).then(|| Self {
+            etag: etag(&record.heads),
+            sequence: record.sequence,
+            modified: record.modified(),
+            json: value.slice(HEADER_BYTES..),
+            is_conflict_free: flags & CONFLICT_FREE != 0,
+        })
+    }
+}
+
+/// Finds the rows of documents in one node's store. It can be used on any thread.
+#[derive(Clone)]
+pub struct ValueLocator {
+    secret: [u8; 32],
+    zone: Arc<str>,
+}
+
+impl ValueLocator {
+    pub(crate) fn new(secret: [u8; 32], zone: &str) -> Self {
+        Self { secret, zone: zone.into() }
+    }
+
+    /// The document's key in [`Table::Documents`]. `None` if only the engine may answer a read: the document belongs to
+    /// a system collection, or to another zone.
+    #[must_use]
+    pub fn place(&self, id: &DocumentId) -> Option<[u8; 24]> {
+        (id.scope().is_held_in(&self.zone) && !is_system(id.collection())).then(|| DocKey::of(&self.secret, id).0)
+    }
+}
+
+impl fmt::Debug for ValueLocator {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ValueLocator").field("zone", &self.zone).finish_non_exhaustive()
+    }
+}
+
+/// A value that is not bound to a record yet.
+#[derive(Debug)]
+pub(crate) struct Rendered {
+    pub(crate) json: Vec<u8>,
+    pub(crate) is_conflict_free: bool,
+}
+
+impl Rendered {
+    pub(crate) fn write(&self, key: &DocKey, record: &DocumentRecord) -> Write {
+        let flags = if self.is_conflict_free { CONFLICT_FREE } else { 0 };
+        let row = [&[VERSION, flags][..], &binding(record), &self.json].concat();
+        Write { value: Some(row.into()), ..value_removal(key) }
+    }
+}
+
+pub(crate) fn value_removal(key: &DocKey) -> Write {
+    Write { table: Table::Meta, key: [VALUE_PREFIX, &key.0].concat().into(), value: None }
+}
+
+/// Leaves out `verified` and `base`: snapshots and trims rewrite them, and change no value.
+fn binding(record: &DocumentRecord) -> [u8; BINDING_BYTES] {
+    let mut hasher = blake3::Hasher::new();
+    hasher.update(&record.sequence.to_le_bytes());
+    hasher.update(&record.changes.to_le_bytes());
+    hasher.update(&record.quarantined.to_le_bytes());
+    for head in &record.heads {
+        hasher.update(&head.0);
+    }
+    *hasher.finalize().as_bytes().first_chunk().expect("a hash is longer than a binding")
+}

@@ -83,7 +83,7 @@ use self::stream::StreamError;
 use self::streams::PeerStreams;
 pub(crate) use self::supervisor::Supervisor;
 use self::upkeep::Upkeep;
-use crate::handle::{Command, DriverQueues, EditGroup, ServerEngine, SingleEdit, WallClock};
+use crate::handle::{Command, DriverQueues, EditGroup, ServerEngine, SingleEdit, ValueGate, WallClock};
 use crate::links::{Links, Pipe};
 use crate::net::{BoxedDatagrams, BoxedListener, BoxedNetwork, Datagrams, Listener};
 use crate::netcheck::{Call, Checker, Netcheck};
@@ -122,6 +122,7 @@ pub(crate) struct Resources {
     pub(crate) transitions: Transitions,
     pub(crate) supervisor: Supervisor,
     pub(crate) netcheck: Netcheck,
+    pub(crate) values: ValueGate,
 }
 
 #[derive(Clone, Debug)]
@@ -504,6 +505,7 @@ impl Driver {
     }
 
     fn perform(&mut self) {
+        self.resources.values.publish(&mut self.engine);
         if self.pacing.poll_timeout().is_some_and(|due| due <= self.now()) {
             self.send_held();
         }

@@ -189,6 +189,7 @@ impl Node {
         let supervisor = Supervisor::default();
         let resources = Resources {
             network: options.network,
+            values: handle.value_gate(storage.clone()),
             storage,
             wall: options.wall,
             seed,

@@ -216,6 +216,7 @@ async fn run_server(
     }
     tasks.spawn(coordinate(accounts.clone(), config.coordinator, coordinated));
     tasks.spawn(knot_http::web::follow_conflicts(handle.clone()));
+    tasks.spawn(handle.clone().backfill_values());
     let node_id = platform.node_key.node_id().to_string();
     let spaces = Spaces::new(accounts.clone(), node_id, &config.zone, &url, platform.wall.clone());
     let spaces = Arc::new(spaces.with_server_variables(config.server_variables.clone()));

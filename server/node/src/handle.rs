@@ -1,6 +1,7 @@
 //! The client side of the driver, the task that owns the engine.
 
 mod admin_token;
+mod backfill;
 mod causal;
 mod changes;
 mod conflicts;
@@ -11,7 +12,9 @@ mod queries;
 mod queues;
 mod reader;
 mod rights;
+mod selection;
 mod sizes;
+mod values;
 
 use std::fmt;
 use std::ops::Range;
@@ -38,6 +41,8 @@ pub(crate) use self::queues::DriverQueues;
 pub use self::reader::{Interrupt, Outbox, Reader};
 pub use self::rights::Rights;
 pub use self::sizes::CollectionSizes;
+pub use self::values::DocumentJson;
+pub(crate) use self::values::ValueGate;
 use crate::links::Links;
 use crate::netcheck::Netcheck;
 use crate::storage::Storage;
@@ -119,6 +124,7 @@ pub struct Handle {
     window: Arc<Semaphore>,
     meter: Arc<sizes::Meter>,
     conflicts: Conflicts,
+    stored_values: Arc<values::StoredValues>,
     causal_waiters: Arc<Semaphore>,
 }
 
@@ -143,6 +149,7 @@ impl Handle {
             window: Arc::new(Semaphore::new(groups::WINDOW_SLOTS.into())),
             meter: Arc::default(),
             conflicts: Conflicts::default(),
+            stored_values: Arc::default(),
             causal_waiters: Arc::new(Semaphore::new(causal::WAITERS_MAX)),
         };
         (handle, receiver, feed)

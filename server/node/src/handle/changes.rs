@@ -12,6 +12,7 @@ use knot_engine::documents::DocumentId;
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 
+use super::selection::{Selection, Wanted};
 use super::{Handle, ServerEngine, Stopped};
 
 /// Lookups per call into the driver.
@@ -23,6 +24,17 @@ pub struct ChangeStream {
     handle: Handle,
     cursor: u64,
     live: Receiver<Summary>,
+    wanted: Option<Wanted>,
+    shortcut: Shortcut,
+}
+
+/// How a [narrowed](ChangeStream::narrow) stream catches up.
+#[derive(Debug)]
+enum Shortcut {
+    Undecided,
+    Taken(Selection),
+    /// There is none, or it has ended.
+    Closed,
 }
 
 /// The latest state of changed documents, in sequence order.
@@ -40,7 +52,7 @@ pub struct ChangePage {
 
 impl ChangeStream {
     pub(super) fn new(handle: Handle, cursor: u64, live: Receiver<Summary>) -> Self {
-        Self { handle, cursor, live }
+        Self { handle, cursor, live, wanted: None, shortcut: Shortcut::Closed }
     }
 
     /// Everything up to this sequence number has been returned, superseded or purged.
@@ -50,11 +62,23 @@ impl ChangeStream {
 
     /// After seeking backwards, catch up again.
     pub fn seek(&mut self, cursor: u64) {
-        self.cursor = cursor;
+        if cursor != self.cursor {
+            (self.cursor, self.shortcut) = (cursor, Shortcut::Undecided);
+        }
+    }
+
+    /// Lets pages skip the updates of other collections and of keys without `prefix`. Catching up then costs what a
+    /// small collection holds. Pages and live updates may still include other documents.
+    pub fn narrow(&mut self, collection: &str, prefix: &str) {
+        self.wanted = Some(Wanted { collection: collection.into(), prefix: prefix.into() });
+        self.shortcut = Shortcut::Undecided;
     }
 
     /// Reads up to `limit` updates after the cursor from the index, and moves the cursor past them.
     pub async fn next_page(&mut self, limit: usize) -> Result<ChangePage, Stopped> {
+        if let Some(page) = self.next_selected(limit).await? {
+            return Ok(page);
+        }
         self.live = self.live.resubscribe();
         let cursor = self.cursor;
         let read = move |engine: &ServerEngine, _| {
@@ -93,6 +117,30 @@ impl ChangeStream {
             Ok(_) | Err(RecvError::Lagged(_)) => Ok(()),
             Err(RecvError::Closed) => Err(Stopped),
         }
+    }
+
+    /// `None` unless a shortcut is open. An ordinary page always follows it.
+    async fn next_selected(&mut self, limit: usize) -> Result<Option<ChangePage>, Stopped> {
+        if let (Some(wanted), Shortcut::Undecided) = (&self.wanted, &self.shortcut) {
+            let selection = Selection::find(&self.handle, wanted, self.cursor).await?;
+            self.shortcut = selection.map_or(Shortcut::Closed, Shortcut::Taken);
+        }
+        let Shortcut::Taken(Selection { sequences, until }) = &mut self.shortcut else { return Ok(None) };
+        let (cursor, due): (u64, Vec<u64>) = (self.cursor, sequences.iter().take(limit).copied().collect());
+        let (count, last) = (due.len(), due.last().copied());
+        let read = move |engine: &ServerEngine, _| {
+            let (changes, feed_start) = (Selection::updates(engine, &due), engine.feed_start());
+            let may_miss_deletes = cursor < feed_start;
+            ChangePage { changes, has_more: true, latest: engine.sequence(), feed_start, may_miss_deletes }
+        };
+        let page = self.handle.query(read).await?;
+        sequences.drain(..count);
+        if sequences.is_empty() {
+            (self.cursor, self.shortcut) = (*until, Shortcut::Closed);
+        } else {
+            self.cursor = last.unwrap_or(cursor);
+        }
+        Ok(Some(page))
     }
 
     fn advance(&mut self, summary: &Summary) -> bool {

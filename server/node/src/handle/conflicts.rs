@@ -1,6 +1,7 @@
 //! An in-memory index of documents with conflicts, rebuilt at startup.
 //!
-//! The engine detects conflicts only on reads, so a throttled task reads every changed document.
+//! The engine detects conflicts only on reads, so a throttled task reads the changed documents. It skips those
+//! with one change, and those whose stored value says that they have no conflicts.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -66,6 +67,9 @@ impl Entries {
     }
 
     fn remove(&mut self, id: &DocumentId) {
+        if self.count == 0 {
+            return;
+        }
         let collection = (id.scope().clone(), id.collection().to_owned());
         let Some(held) = self.collections.get_mut(&collection) else { return };
         self.count -= usize::from(held.remove(id.key()).is_some());
@@ -85,9 +89,8 @@ impl Conflicts {
                 let page = changes.next_page(PAGE).await?;
                 has_missed_deletes |= page.may_miss_deletes;
                 let begun = Instant::now();
-                for summary in page.changes.iter().filter(|summary| is_wanted(summary.id.collection())) {
-                    index_document(handle, self, summary).await?;
-                }
+                let wanted = page.changes.iter().filter(|summary| is_wanted(summary.id.collection()));
+                index_documents(handle, self, wanted.collect()).await?;
                 if !page.has_more {
                     break;
                 }
@@ -146,14 +149,27 @@ impl Conflicts {
     }
 }
 
-async fn index_document(handle: &Handle, conflicts: &Conflicts, summary: &Summary) -> Result<(), Stopped> {
-    let id = &summary.id;
-    let may_have_some = !summary.deleted && summary.changes > 1;
-    let places = if may_have_some { places(handle, id).await? } else { 0 };
-    let mut entries = conflicts.entries();
-    match places {
-        0 => entries.remove(id),
-        places => entries.put(Conflicted { id: id.clone(), places, modified: summary.modified.0 }),
+async fn index_documents(handle: &Handle, conflicts: &Conflicts, page: Vec<&Summary>) -> Result<(), Stopped> {
+    let (suspects, free): (Vec<&Summary>, _) =
+        page.into_iter().partition(|summary| !summary.deleted && summary.changes > 1);
+    free.iter().for_each(|summary| conflicts.entries().remove(&summary.id));
+    let ids: Vec<&DocumentId> = suspects.iter().map(|summary| &summary.id).collect();
+    // `None` without a stored value.
+    let mut flags: Vec<Option<bool>> = Vec::with_capacity(ids.len());
+    while flags.len() < ids.len() {
+        let values = handle.look_up_values(ids[flags.len()..].iter().copied()).await?;
+        flags.extend(values.iter().map(|value| value.as_ref().map(|value| value.is_conflict_free)));
+    }
+    for (Summary { id, modified, .. }, is_free) in suspects.into_iter().zip(flags) {
+        let places = if is_free == Some(true) { 0 } else { places(handle, id).await? };
+        if is_free.is_none() {
+            handle.note_loaded(id.clone());
+        }
+        let mut entries = conflicts.entries();
+        match places {
+            0 => entries.remove(id),
+            places => entries.put(Conflicted { id: id.clone(), places, modified: modified.0 }),
+        }
     }
     Ok(())
 }

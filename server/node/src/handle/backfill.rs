@@ -1,0 +1,144 @@
+//! Stores the values that no change has brought along: those of large documents, of merged ones, and of older data.
+//!
+//! The engine stores the value of a document that is in its cache. Documents get there in two ways:
+//!
+//! - A read has missed the stored value, and notes the document in [`Loaded`].
+//! - A throttled scan follows the change feed at a distance. A document that is edited again moves ahead in the feed,
+//!   so the scan meets only quiet ones.
+//!
+//! Both hand documents to the engine in groups, so that their values share one commit.
+
+use std::collections::BTreeSet;
+use std::mem;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use knot_engine::documents::DocumentId;
+use knot_engine::{ReadError, Summary};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep};
+
+use super::{Handle, ServerEngine, Stopped};
+
+/// Further documents are left to the scan, or to their next read.
+const LOADED_MAX: usize = 1_024;
+/// How long a group gathers documents. They must still be in the cache afterwards.
+const GATHER: Duration = Duration::from_millis(20);
+/// Bounds the time on the engine's task.
+const STORED_AT_ONCE_MAX: usize = 128;
+/// Soft limit: the last value may exceed it.
+const STORED_BYTES_AT_ONCE_MAX: usize = 64 << 10;
+/// The distance of the scan. The engine refuses a document that has changed within a second.
+const QUIET: Duration = Duration::from_secs(2);
+const PAGE: usize = 512;
+/// Ratio of sleeping time to working time.
+const REST: u32 = 4;
+/// When the scan returns to documents that the engine was too busy for.
+const RETRY: Duration = Duration::from_secs(60);
+
+/// Documents that the engine has just read because they have no stored value.
+#[derive(Debug, Default)]
+pub(super) struct Loaded {
+    documents: Mutex<BTreeSet<DocumentId>>,
+    has_some: Notify,
+}
+
+impl Handle {
+    /// Stores missing values until shutdown. Without it, some reads always need the engine.
+    pub async fn backfill_values(self) {
+        let _ = tokio::try_join!(self.store_loaded(), self.scan());
+    }
+
+    pub(super) fn note_loaded(&self, id: DocumentId) {
+        if !self.stored_values.is_open() {
+            return;
+        }
+        let Loaded { documents, has_some } = &self.stored_values.loaded;
+        let mut documents = documents.lock().unwrap_or_else(PoisonError::into_inner);
+        if documents.is_empty() {
+            has_some.notify_one();
+        }
+        if documents.len() < LOADED_MAX {
+            documents.insert(id);
+        }
+    }
+
+    async fn store_loaded(&self) -> Result<(), Stopped> {
+        let Loaded { documents, has_some } = &self.stored_values.loaded;
+        loop {
+            has_some.notified().await;
+            sleep(GATHER).await;
+            let loaded = mem::take(&mut *documents.lock().unwrap_or_else(PoisonError::into_inner));
+            self.store_values(loaded.into_iter().collect()).await?;
+        }
+    }
+
+    async fn scan(&self) -> Result<(), Stopped> {
+        let (mut cursor, mut retry) = (0, None);
+        loop {
+            let until = self.sequence().await?;
+            sleep(QUIET).await;
+            if let Some((from, _)) = retry.take_if(|(_, at)| *at <= Instant::now()) {
+                cursor = from;
+            }
+            while cursor < until && self.stored_values.is_open() {
+                let begun = Instant::now();
+                let read = move |engine: &ServerEngine, _| {
+                    (!engine.is_disk_full()).then(|| engine.changes_since(cursor, PAGE))
+                };
+                let Some(mut page) = self.query(read).await? else { break };
+                page.retain(|summary| summary.sequence <= until);
+                let end = page.last().filter(|_| page.len() == PAGE).map_or(until, |last| last.sequence);
+                page.retain(|summary| !summary.deleted && self.stored_values.lacks(&summary.id));
+                sleep(begun.elapsed() * REST).await;
+                if !self.fill(page).await? {
+                    retry.get_or_insert((cursor, Instant::now() + RETRY));
+                }
+                cursor = end;
+            }
+        }
+    }
+
+    /// Loads the documents and stores their values. Returns false if some are worth another attempt.
+    async fn fill(&self, page: Vec<Summary>) -> Result<bool, Stopped> {
+        let (mut left, mut is_complete) = (page.into_iter().peekable(), true);
+        while left.peek().is_some() {
+            let (begun, mut group) = (Instant::now(), Vec::new());
+            while let Some(Summary { id, sequence, .. }) = left.next_if(|_| begun.elapsed() < GATHER) {
+                // A client's read may have been faster.
+                if !self.stored_values.lacks(&id) {
+                    continue;
+                }
+                let _permit = self.value_permit().await?;
+                match self.read(id, false).await? {
+                    Ok(view) if view.summary.sequence == sequence => group.push(view.summary.id),
+                    Err(ReadError::Busy) => is_complete = false,
+                    // The scan meets the document again if it has changed, or when it is healed.
+                    Ok(_) | Err(_) => {}
+                }
+            }
+            is_complete &= self.store_values(group).await?;
+            sleep(begun.elapsed() * REST).await;
+        }
+        Ok(is_complete)
+    }
+
+    /// Returns whether the engine has taken all of them.
+    async fn store_values(&self, mut documents: Vec<DocumentId>) -> Result<bool, Stopped> {
+        let mut is_complete = true;
+        while !documents.is_empty() {
+            let store = move |engine: &mut ServerEngine, now| {
+                let mut bytes = 0;
+                for _ in 0..STORED_AT_ONCE_MAX {
+                    let Some(id) = documents.pop_if(|_| bytes < STORED_BYTES_AT_ONCE_MAX) else { break };
+                    let stored = engine.store_value(&id, now);
+                    is_complete &= stored.is_some();
+                    bytes += stored.unwrap_or(0);
+                }
+                (documents, is_complete)
+            };
+            (documents, is_complete) = self.look(store).await?;
+        }
+        Ok(is_complete)
+    }
+}

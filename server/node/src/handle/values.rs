@@ -1,0 +1,184 @@
+//! Reads documents as JSON from the store, without the engine. `docs/decisions/stored-values.md` states the laws.
+//!
+//! The driver publishes through a [`ValueGate`] how far the engine's index has come. A read takes a stored value up to
+//! that position, and otherwise asks the engine. The [backfill](super::backfill) then stores the missing value.
+
+use std::collections::VecDeque;
+use std::panic::AssertUnwindSafe;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+
+use bytes::Bytes;
+use knot_engine::documents::DocumentId;
+use knot_engine::{Etag, ReadError, StoredValue, ValueLocator, Wall};
+
+use super::backfill::Loaded;
+use super::{Handle, ServerEngine, Stopped};
+use crate::storage::{Storage, ValueLookup};
+
+/// Documents per call of [`Handle::stored_json`].
+const LOOKUPS_MAX: usize = 512;
+/// Soft limit of such a call: the last value may exceed it.
+const LOOKUP_BYTES_MAX: usize = 64 << 10;
+/// So few lookups cost less than a handoff to another thread.
+const INLINE_LOOKUPS_MAX: usize = 16;
+
+/// A live document with its value as text.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DocumentJson {
+    /// The document's state.
+    pub etag: Etag,
+    /// The time of its latest change.
+    pub modified: Wall,
+    /// Compact JSON, without line breaks.
+    pub json: Bytes,
+}
+
+impl From<StoredValue> for DocumentJson {
+    fn from(StoredValue { etag, modified, json, .. }: StoredValue) -> Self {
+        Self { etag, modified, json }
+    }
+}
+
+/// What the handles of a node share with its driver.
+#[derive(Debug, Default)]
+pub(super) struct StoredValues {
+    source: OnceLock<ValueSource>,
+    /// Values up to this sequence number may be served. Zero allows none.
+    sequence: AtomicU64,
+    served: AtomicU64,
+    pub(super) loaded: Loaded,
+}
+
+#[derive(Debug)]
+struct ValueSource {
+    /// Weak, because a handle may outlive its node and must not keep the files open. It is only read.
+    storage: AssertUnwindSafe<Weak<dyn Storage>>,
+    locator: ValueLocator,
+}
+
+impl StoredValues {
+    /// `None` while no value may be served.
+    fn open(&self) -> Option<(Arc<dyn Storage>, &ValueLocator, u64)> {
+        let sequence = Some(self.sequence.load(Ordering::Acquire)).filter(|sequence| *sequence > 0)?;
+        let ValueSource { storage, locator } = self.source.get()?;
+        Some((storage.upgrade()?, locator, sequence))
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        self.sequence.load(Ordering::Acquire) > 0
+    }
+
+    /// Whether the document should have a stored value, and has none. Never blocks.
+    pub(super) fn lacks(&self, id: &DocumentId) -> bool {
+        self.open().is_some_and(|(storage, locator, _)| locator.place(id).is_some_and(|at| !storage.has_value(&at)))
+    }
+
+    /// Answers for the first of `ids`. Unless `may_block`, it stops where it would need the disk.
+    fn look_up(&self, ids: &[DocumentId], may_block: bool) -> VecDeque<Option<StoredValue>> {
+        let Some((storage, locator, sequence)) = self.open() else { return ids.iter().map(|_| None).collect() };
+        let (mut found, mut bytes) = (VecDeque::with_capacity(ids.len()), 0);
+        for id in ids {
+            let value = match locator.place(id).map(|place| (place, storage.look_up_value(&place, may_block))) {
+                Some((place, ValueLookup::Found { record, value })) => StoredValue::read(&place, &record, &value),
+                Some((_, ValueLookup::WouldBlock)) if !may_block => break,
+                Some((_, ValueLookup::WouldBlock | ValueLookup::Missing)) | None => None,
+            };
+            let value = value.filter(|value| value.sequence <= sequence);
+            bytes += value.as_ref().map_or(0, |value| value.json.len());
+            found.push_back(value);
+            if bytes >= LOOKUP_BYTES_MAX {
+                break;
+            }
+        }
+        found
+    }
+}
+
+/// The driver's end. When it is dropped, all reads go to the engine again, and so learn that it has stopped.
+pub(crate) struct ValueGate {
+    values: Arc<StoredValues>,
+    storage: Arc<dyn Storage>,
+    is_kept: bool,
+}
+
+impl ValueGate {
+    /// Call before the engine's outputs are performed, so that an acknowledged write can be read from the store.
+    pub(crate) fn publish(&mut self, engine: &mut ServerEngine) {
+        if !self.is_kept {
+            // A store that is migrating keeps values only afterwards.
+            if !self.storage.keeps_values() {
+                return;
+            }
+            self.is_kept = true;
+            engine.keep_values();
+        }
+        let sequence = engine.value_sequence().unwrap_or(0);
+        if sequence == self.values.sequence.load(Ordering::Relaxed) {
+            return;
+        }
+        self.values.source.get_or_init(|| ValueSource {
+            storage: AssertUnwindSafe(Arc::downgrade(&self.storage)),
+            locator: engine.value_locator(),
+        });
+        self.values.sequence.store(sequence, Ordering::Release);
+    }
+}
+
+impl Drop for ValueGate {
+    fn drop(&mut self) {
+        self.values.sequence.store(0, Ordering::Release);
+    }
+}
+
+impl Handle {
+    /// Like [`Handle::read`], but returns the value as JSON. It needs the engine only if the value is not stored.
+    pub async fn read_json(&self, id: DocumentId) -> Result<Result<DocumentJson, ReadError>, Stopped> {
+        if let Some(stored) = self.stored_json(std::iter::once(&id)).await?.pop_front().flatten() {
+            return Ok(Ok(stored));
+        }
+        Ok(self.read(id, false).await?.and_then(|view| {
+            let json = serde_json::to_vec(&view.value).map_err(|_| ReadError::Unreadable)?.into();
+            self.note_loaded(view.summary.id);
+            Ok(DocumentJson { etag: view.summary.etag, modified: view.summary.modified, json })
+        }))
+    }
+
+    /// The stored values of the first of `ids`, in order: at least one, and up to about 64 KiB. For each `None`, call
+    /// [`Handle::read_json`].
+    pub async fn stored_json(
+        &self,
+        ids: impl Iterator<Item = &DocumentId>,
+    ) -> Result<VecDeque<Option<DocumentJson>>, Stopped> {
+        let found = self.look_up_values(ids).await?;
+        self.stored_values.served.fetch_add(found.iter().flatten().count() as u64, Ordering::Relaxed);
+        Ok(found.into_iter().map(|value| value.map(DocumentJson::from)).collect())
+    }
+
+    /// The number of documents that were read from stored values since the start.
+    #[must_use]
+    pub fn stored_reads(&self) -> u64 {
+        self.stored_values.served.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn value_gate(&self, storage: Arc<dyn Storage>) -> ValueGate {
+        ValueGate { values: self.stored_values.clone(), storage, is_kept: false }
+    }
+
+    /// Answers for at least one of `ids`, if there are any.
+    pub(super) async fn look_up_values(
+        &self,
+        ids: impl Iterator<Item = &DocumentId>,
+    ) -> Result<VecDeque<Option<StoredValue>>, Stopped> {
+        let ids: Vec<DocumentId> = ids.take(LOOKUPS_MAX).cloned().collect();
+        if ids.len() <= INLINE_LOOKUPS_MAX || !self.stored_values.is_open() {
+            let found = self.stored_values.look_up(&ids, false);
+            if !found.is_empty() || ids.is_empty() {
+                return Ok(found);
+            }
+        }
+        let values = self.stored_values.clone();
+        self.with_storage(move |_| values.look_up(&ids, true)).await
+    }
+}

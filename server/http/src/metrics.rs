@@ -225,6 +225,11 @@ impl EngineSample {
         Self { leaf_role: leaf_role.clone(), ..self }
     }
 
+    pub(crate) fn with_stored_reads(mut self, count: u64) -> Self {
+        self.work.push(("stored_reads", "Documents read from stored values", count));
+        self
+    }
+
     pub(crate) fn with_trimming(self, trimming: Trimming) -> Self {
         Self { trimming, ..self }
     }

@@ -233,7 +233,8 @@ pub(super) async fn metrics(State(api): State<Shared>) -> Result<Response, ApiEr
         api.metrics.set_failing_tasks(coordination.tasks.values().filter(|task| task.is_failing()).count());
         api.metrics.set_zones_without_backup(coordination.zones_without_backup.len());
     }
-    let text = api.metrics.encode(sample.with_leaves(&api.leaf_role), expires_s);
+    let text =
+        api.metrics.encode(sample.with_leaves(&api.leaf_role).with_stored_reads(api.handle.stored_reads()), expires_s);
     let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";
     Ok(([(header::CONTENT_TYPE, kind)], text).into_response())
 }

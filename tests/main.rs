@@ -45,5 +45,6 @@ mod terminal;
 mod tidy;
 mod tls;
 mod upgrade;
+mod values;
 mod version;
 mod wss;

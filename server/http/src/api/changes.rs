@@ -4,7 +4,8 @@
 //! A reader gets `reset` if it lags too far or its position precedes a purged tombstone. A full snapshot ignores
 //! deletes from before it began, because its reader never saw those documents.
 //!
-//! The body is produced on demand, so a slow reader holds at most one chunk plus one document.
+//! The body is produced on demand, so a slow reader holds at most one chunk, one lookup of stored values
+//! and one document.
 
 use std::collections::VecDeque;
 use std::fmt::{self, Write as _};
@@ -26,18 +27,21 @@ use knot_api::changes::{ChangesQuery, DocumentChange, FeedEvent, FeedProgress, F
 use knot_domain::accounts::{Caller, Permission};
 use knot_engine::documents::{COLLECTION_BYTES_MAX, NameError, Scope, is_label};
 use knot_engine::{ReadError, Summary};
-use knot_node::handle::{ChangeStream, FEED_EVENTS_MAX, Interrupt, Outbox, Position, Reader, Runs, Stopped};
+use knot_node::handle::{
+    ChangeStream, DocumentJson, FEED_EVENTS_MAX, Interrupt, Outbox, Position, Reader, Runs, Stopped,
+};
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 
 use super::error::{ApiError, RequestError};
 use super::guard;
+use super::list::{end_object, summary_id};
 use super::operation::Needs;
 use super::query;
 use super::state::Shared;
 
-const PAGE: usize = 256;
-/// Smaller, because live changes queue up while values are read.
-const PAGE_OF_VALUES: usize = 16;
+const PAGE: usize = 512;
+/// Live changes queue up while the values of a snapshot's last page are read, so a longer page is never the last.
+const LAST_PAGE_OF_VALUES_MAX: usize = 16;
 /// Live changes per write.
 const BATCH: usize = 256;
 const RETRY_MS: u32 = 1_000;
@@ -175,6 +179,8 @@ struct Feed {
     phase: Phase,
     /// The unsent rest of the current snapshot page.
     page: VecDeque<Summary>,
+    /// The stored values of the first of `page`.
+    stored: VecDeque<Option<DocumentJson>>,
     has_more: bool,
     changes: ChangeStream,
     /// The previous change, whose strings the next one reuses.
@@ -199,8 +205,12 @@ const TOO_SLOW: End = End::Reset("the reader is too slow: the change buffer over
 
 impl Feed {
     fn new(api: Shared, (caller, credentials): (Caller, HeaderMap), runs: Arc<Runs>, query: ChangesQuery) -> Self {
+        let mut changes = api.handle.changes(0);
+        if let Some(collection) = &query.collection {
+            changes.narrow(collection, &query.prefix);
+        }
         Self {
-            changes: api.handle.changes(0),
+            changes,
             reader: Reader::new(api.handle.rights().of(caller.user()), api.limits.heartbeat, api.stopping.clone()),
             api,
             caller,
@@ -212,6 +222,7 @@ impl Feed {
             feed_start: 0,
             phase: Phase::Snapshot,
             page: VecDeque::new(),
+            stored: VecDeque::new(),
             has_more: true,
             spare: DocumentChange::default(),
             out: Outbox::default(),
@@ -251,9 +262,9 @@ impl Feed {
 
     async fn snapshot(&mut self) -> Result<(), End> {
         if self.page.is_empty() && self.has_more {
-            let (cursor, limit) = (self.cursor, if self.query.values { PAGE_OF_VALUES } else { PAGE });
+            let cursor = self.cursor;
             self.changes.seek(cursor);
-            let page = self.changes.next_page(limit).await?;
+            let page = self.changes.next_page(PAGE).await?;
             if cursor.max(self.began) < page.feed_start {
                 let sequence = self.api.handle.sequence().await?;
                 self.began = sequence;
@@ -263,17 +274,23 @@ impl Feed {
                 }
                 return Ok(());
             }
-            (self.has_more, self.feed_start) = (page.has_more, page.feed_start);
-            self.page = page.changes.into();
+            self.page = page.changes.into_iter().filter(|summary| self.is_asked(summary)).collect();
+            self.has_more = page.has_more || self.query.values && self.page.len() > LAST_PAGE_OF_VALUES_MAX;
+            self.feed_start = page.feed_start;
         }
-        while !self.out.is_full()
-            && let Some(summary) = self.page.pop_front()
-        {
-            self.push_change(&summary).await?;
+        while !self.out.is_full() && !self.page.is_empty() {
+            if self.query.values && self.stored.is_empty() {
+                let _permit = self.api.handle.value_permit().await?;
+                self.stored = self.api.handle.stored_json(self.page.iter().map(summary_id)).await?;
+            }
+            let (Some(summary), stored) = (self.page.pop_front(), self.stored.pop_front().flatten()) else { break };
+            self.push_change(&summary, stored).await?;
+        }
+        if self.page.is_empty() {
+            self.cursor = self.changes.cursor();
         }
         if self.page.is_empty() && !self.has_more {
             self.phase = Phase::Live;
-            self.cursor = self.changes.cursor();
             self.push(Some(self.cursor), &FeedEvent::SnapshotEnd(FeedProgress::new(self.cursor)));
         }
         Ok(())
@@ -321,7 +338,7 @@ impl Feed {
             Err(RecvError::Lagged(_)) => return Err(TOO_SLOW),
         };
         for sent in 1..=BATCH {
-            self.push_change(&summary).await?;
+            self.push_change(&summary, None).await?;
             if sent == BATCH || self.out.is_full() {
                 break;
             }
@@ -334,24 +351,30 @@ impl Feed {
         Ok(())
     }
 
-    /// Advances the cursor even if the change is filtered out.
-    async fn push_change(&mut self, summary: &Summary) -> Result<(), End> {
-        let id = &summary.id;
-        let asked = self.query.collection.as_deref().is_none_or(|name| name == id.collection());
-        let may_read = self.caller.may_read(id.collection());
-        if asked && may_read && id.key().starts_with(&self.query.prefix) {
+    fn is_asked(&self, Summary { id, .. }: &Summary) -> bool {
+        self.query.collection.as_deref().is_none_or(|name| name == id.collection())
+            && id.key().starts_with(&self.query.prefix)
+    }
+
+    /// Advances the cursor even if the change is filtered out. `stored` is its value, if that has been looked up.
+    async fn push_change(&mut self, summary: &Summary, stored: Option<DocumentJson>) -> Result<(), End> {
+        if self.is_asked(summary) && self.caller.may_read(summary.id.collection()) {
             let mut change = describe(summary, mem::take(&mut self.spare));
             let with_value = self.query.values && !summary.deleted;
-            let permit = if with_value { Some(self.api.handle.value_permit().await?) } else { None };
-            if with_value {
-                fill_value(&self.api, summary, &mut change).await?;
+            let mut document = stored.filter(|_| with_value);
+            let must_read = with_value && document.is_none();
+            let permit = if must_read { Some(self.api.handle.value_permit().await?) } else { None };
+            if must_read {
+                document = read_value(&self.api, summary, &mut change).await?;
             }
-            let event = FeedEvent::Change(change);
-            let id = self.event_id(summary.sequence);
-            push(self.out.buffer(), Some(id), &event);
+            // The value may be newer than the change.
+            if let Some(newer) = document.as_ref().filter(|document| document.etag != summary.etag) {
+                change.etag = newer.etag.to_string();
+            }
+            let (event, id) = (FeedEvent::Change(change), self.event_id(summary.sequence));
+            push(self.out.buffer(), Some(id), &event, document.as_ref().map(|document| &document.json[..]));
             if let FeedEvent::Change(change) = event {
                 self.spare = change;
-                self.spare.value = None;
             }
             drop(permit);
         }
@@ -379,7 +402,7 @@ impl Feed {
 
     fn push(&mut self, sequence: Option<u64>, event: &FeedEvent) {
         let id = sequence.map(|sequence| self.event_id(sequence));
-        push(self.out.buffer(), id, event);
+        push(self.out.buffer(), id, event, None);
     }
 }
 
@@ -397,13 +420,10 @@ fn describe(summary: &Summary, mut change: DocumentChange) -> DocumentChange {
     change
 }
 
-/// The value may be newer than the change, so the etag is updated too.
-async fn fill_value(api: &Shared, summary: &Summary, change: &mut DocumentChange) -> Result<(), End> {
-    match api.handle.read(summary.id.clone(), false).await? {
-        Ok(view) => {
-            change.etag = view.summary.etag.to_string();
-            change.value = Some(view.value);
-        }
+/// Marks `change` as a delete if the document is gone by now.
+async fn read_value(api: &Shared, summary: &Summary, change: &mut DocumentChange) -> Result<Option<DocumentJson>, End> {
+    match api.handle.read_json(summary.id.clone()).await? {
+        Ok(document) => return Ok(Some(document)),
         Err(ReadError::Gone { etag }) => {
             change.etag = etag.to_string();
             change.deleted = true;
@@ -414,10 +434,11 @@ async fn fill_value(api: &Shared, summary: &Summary, change: &mut DocumentChange
         // Omit the value; a direct read reports the error.
         Err(_) => {}
     }
-    Ok(())
+    Ok(None)
 }
 
-fn push(out: &mut Vec<u8>, id: Option<EventId>, event: &FeedEvent) {
+/// `value` is compact JSON, and becomes the last field of the event.
+fn push(out: &mut Vec<u8>, id: Option<EventId>, event: &FeedEvent, value: Option<&[u8]>) {
     // These writes cannot fail, and compact JSON has no line breaks.
     let _ = writeln!(out, "event: {}", event.name());
     if let Some(id) = id {
@@ -425,6 +446,8 @@ fn push(out: &mut Vec<u8>, id: Option<EventId>, event: &FeedEvent) {
     }
     out.extend_from_slice(b"data: ");
     let _ = serde_json::to_writer(&mut *out, event);
+    out.pop();
+    end_object(out, value);
     out.extend_from_slice(b"\n\n");
 }
 
@@ -479,15 +502,25 @@ mod tests {
     }
 
     #[test]
+    fn a_copied_value_gives_the_bytes_of_the_declared_type() {
+        let (mut change, value) = (DocumentChange::default(), serde_json::json!({"a": [1.5, "\n"]}));
+        let (mut copied, mut typed) = (Vec::new(), Vec::new());
+        push(&mut copied, None, &FeedEvent::Change(change.clone()), Some(value.to_string().as_bytes()));
+        change.value = Some(value);
+        push(&mut typed, None, &FeedEvent::Change(change), None);
+        assert_eq!(copied, typed);
+    }
+
+    #[test]
     fn an_event_is_framed_on_lines_of_its_own() {
         let mut out = Vec::new();
         let mut reset = FeedReset::default();
         reset.reason = "a\nb".to_owned();
-        push(&mut out, EventId::parse(&format!("{RUN}-1")), &FeedEvent::Reset(reset));
+        push(&mut out, EventId::parse(&format!("{RUN}-1")), &FeedEvent::Reset(reset), None);
         let data = r#"{"buffer":0,"reason":"a\nb","sequence":0}"#;
         assert_eq!(out, format!("event: reset\nid: {RUN}-1\ndata: {data}\n\n").as_bytes());
         out.clear();
-        push(&mut out, None, &FeedEvent::Heartbeat(FeedProgress::new(7)));
+        push(&mut out, None, &FeedEvent::Heartbeat(FeedProgress::new(7)), None);
         assert_eq!(out, b"event: heartbeat\ndata: {\"sequence\":7}\n\n");
     }
 }

@@ -230,23 +230,25 @@ async fn read(api: &Api, id: DocumentId, uri: &Uri, headers: &HeaderMap) -> Resu
             return Ok(response);
         }
     }
-    let view = match api.handle.read(id, conflicts).await? {
+    let answer = if conflicts {
+        api.handle.read(id, true).await?.map(|view| {
+            let conflicts = view.conflicts.into_iter().map(field_conflict).collect();
+            let body = axum::Json(ConflictView::new(view.value, conflicts, view.summary.revived));
+            (view.summary.etag, body.into_response())
+        })
+    } else {
+        api.handle.read_json(id).await?.map(|document| (document.etag, list::json_response(document.json.into())))
+    };
+    let (current, body) = match answer {
         Err(ReadError::NotFound) if condition.if_match.is_some() => {
             return Err(ApiError::Edit(knot_engine::EditError::Precondition { current: None }));
         }
         answer => answer?,
     };
-    let current = view.summary.etag;
     ensure_matches(&condition, current)?;
     if let Some(response) = not_modified(&condition, current) {
         return Ok(response);
     }
-    let body = if conflicts {
-        let conflicts = view.conflicts.into_iter().map(field_conflict).collect();
-        axum::Json(ConflictView::new(view.value, conflicts, view.summary.revived)).into_response()
-    } else {
-        axum::Json(view.value).into_response()
-    };
     Ok(([(header::ETAG, etag::header(current))], body).into_response())
 }
 

@@ -2,8 +2,11 @@
 //!
 //! A page has the form of [`DocumentPage`](knot_api::documents::DocumentPage), but is
 //! streamed: a request buffers only [`CHUNK_BYTES`] plus the documents being read.
+//!
+//! Stored values are copied into the page as they are. The engine reads the documents that have none.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::io::Write as _;
 use std::mem;
 
 use axum::body::{Body, Bytes};
@@ -11,12 +14,11 @@ use axum::extract::State;
 use axum::http::{HeaderValue, Uri, header};
 use axum::response::{IntoResponse, Response};
 use futures_util::stream;
-use knot_api::documents::{ListQuery, ListedDocument};
+use knot_api::documents::ListQuery;
 use knot_engine::documents::DocumentId;
-use knot_engine::{ReadError, Summary};
-use knot_node::handle::Handle;
+use knot_engine::{Etag, ReadError, Summary, Wall};
+use knot_node::handle::{DocumentJson, Handle, Stopped};
 use serde::Serialize;
-use serde_json::Value;
 use tokio::task::JoinSet;
 
 use super::documents::ensure_held;
@@ -36,8 +38,6 @@ const READS_FIRST: usize = 4;
 const READS_MAX: usize = 16;
 /// Target size of a batch of reads, estimated from the previous batch.
 const READS_BYTES: usize = 256 << 10;
-/// Fits an entry with a short key and a small value, so that its buffer need not grow.
-const ENTRY_BYTES: usize = 256;
 
 pub(super) async fn list(State(api): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
     let (scope, collection) = path::collection(uri.path())?;
@@ -67,6 +67,7 @@ pub(super) async fn list(State(api): State<Shared>, uri: Uri) -> Result<Response
         handle: api.handle.clone(),
         with_values: values.unwrap_or(true),
         left: found.into(),
+        stored: VecDeque::new(),
         has_more,
         damaged,
         reads: READS_FIRST,
@@ -78,9 +79,11 @@ pub(super) async fn list(State(api): State<Shared>, uri: Uri) -> Result<Response
     };
     // An error in the first chunk can still set the status.
     page.advance().await?;
-    let body = if page.is_done { page.json.into() } else { page.into_body() };
-    let json = HeaderValue::from_static("application/json");
-    Ok(([(header::CONTENT_TYPE, json)], body).into_response())
+    Ok(json_response(if page.is_done { page.json.into() } else { page.into_body() }))
+}
+
+pub(super) fn json_response(body: Body) -> Response {
+    ([(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))], body).into_response()
 }
 
 /// Streams `before`, comma-separated rows, then `after`. Single-chunk responses have a length, for clients without
@@ -117,14 +120,15 @@ pub(super) fn rows<T: Serialize>(
             Body::from_stream(stream::iter(chunks.map(Ok::<_, std::convert::Infallible>)))
         }
     };
-    let json = HeaderValue::from_static("application/json");
-    ([(header::CONTENT_TYPE, json)], body).into_response()
+    json_response(body)
 }
 
 struct Page {
     handle: Handle,
     with_values: bool,
     left: VecDeque<Summary>,
+    /// The stored values of the first of `left`.
+    stored: VecDeque<Option<DocumentJson>>,
     has_more: bool,
     damaged: BTreeSet<String>,
     /// Current read concurrency.
@@ -133,7 +137,7 @@ struct Page {
     bytes: usize,
     is_empty: bool,
     /// Cursor for the next page.
-    last: Option<String>,
+    last: Option<DocumentId>,
     is_done: bool,
 }
 
@@ -159,10 +163,10 @@ impl Page {
             }
         }
         if self.json.len() < CHUNK_BYTES || self.left.is_empty() || self.bytes >= PAGE_BYTES_MAX {
-            let next = self.last.take().filter(|_| self.has_more || !self.left.is_empty());
+            let next = self.last.as_ref().filter(|_| self.has_more || !self.left.is_empty()).map(DocumentId::key);
             self.json.extend_from_slice(b"],\"next\":");
             write(&mut self.json, &next)?;
-            self.damaged.retain(|key| next.as_ref().is_none_or(|last| key <= last));
+            self.damaged.retain(|key| next.is_none_or(|last| key.as_str() <= last));
             if !self.damaged.is_empty() {
                 self.json.extend_from_slice(b",\"damaged\":");
                 write(&mut self.json, &self.damaged)?;
@@ -175,21 +179,36 @@ impl Page {
 
     async fn add_some(&mut self) -> Result<(), ApiError> {
         if !self.with_values {
-            let Some(summary) = self.left.front() else { return Ok(()) };
-            let entry = entry(summary, None)?;
-            self.add(Some(entry));
+            let Some(&Summary { etag, modified, .. }) = self.left.front() else { return Ok(()) };
+            self.add(etag, modified, None);
             return Ok(());
         }
+        if self.stored.is_empty() {
+            let _permit = self.handle.value_permit().await?;
+            self.stored = self.handle.stored_json(self.left.iter().map(summary_id)).await?;
+        }
+        match self.stored.front_mut().and_then(Option::take) {
+            Some(document) => self.add(document.etag, document.modified, Some(&document.json)),
+            None => self.add_unstored().await?,
+        }
+        Ok(())
+    }
+
+    /// Reads the next documents that have no stored value.
+    async fn add_unstored(&mut self) -> Result<(), ApiError> {
         let before = self.bytes;
-        let ids: Vec<DocumentId> = self.left.iter().take(self.reads).map(|summary| summary.id.clone()).collect();
-        let count = ids.len();
+        let count = self.stored.iter().take(self.reads).take_while(|stored| stored.is_none()).count();
+        let ids: Vec<DocumentId> = self.left.iter().take(count).map(|summary| summary.id.clone()).collect();
         for answer in read(&self.handle, ids).await {
-            if answer == Err(ReadError::Unreadable.into()) {
-                self.add(None);
-                self.damaged.extend(self.last.clone());
-                continue;
+            match answer? {
+                Ok(document) => self.add(document.etag, document.modified, Some(&document.json)),
+                Err(ReadError::NotFound | ReadError::Gone { .. }) => self.pass(),
+                Err(ReadError::Unreadable) => {
+                    self.pass();
+                    self.damaged.extend(self.last.as_ref().map(|id| id.key().to_owned()));
+                }
+                Err(error) => return Err(error.into()),
             }
-            self.add(answer?);
             if self.bytes >= PAGE_BYTES_MAX {
                 return Ok(());
             }
@@ -199,20 +218,32 @@ impl Page {
         Ok(())
     }
 
-    /// `None` skips the document.
-    fn add(&mut self, entry: Option<Vec<u8>>) {
-        self.last = self.left.pop_front().map(|summary| summary.id.key().to_owned());
-        let Some(entry) = entry else { return };
+    /// Writes the entry of the first document.
+    fn add(&mut self, etag: Etag, modified: Wall, value: Option<&[u8]>) {
+        self.pass();
+        let Some(id) = &self.last else { return };
         if !mem::replace(&mut self.is_empty, false) {
             self.json.push(b',');
         }
-        self.bytes += entry.len();
-        self.json.extend_from_slice(&entry);
+        let start = self.json.len();
+        write_entry(&mut self.json, id.key(), etag, modified, value);
+        self.bytes += self.json.len() - start;
+    }
+
+    /// Moves the cursor past the first document.
+    fn pass(&mut self) {
+        self.last = self.left.pop_front().map(|summary| summary.id);
+        self.stored.pop_front();
     }
 }
 
-/// Reads concurrently, preserving order. Deleted documents yield `None`.
-async fn read(handle: &Handle, ids: Vec<DocumentId>) -> Vec<Result<Option<Vec<u8>>, ApiError>> {
+/// A closure in its place would keep the future that holds it from being `Send`.
+pub(super) fn summary_id(summary: &Summary) -> &DocumentId {
+    &summary.id
+}
+
+/// Reads concurrently, preserving order.
+async fn read(handle: &Handle, ids: Vec<DocumentId>) -> Vec<Result<Result<DocumentJson, ReadError>, Stopped>> {
     let mut reads = JoinSet::new();
     for (index, id) in ids.into_iter().enumerate() {
         let handle = handle.clone();
@@ -223,22 +254,49 @@ async fn read(handle: &Handle, ids: Vec<DocumentId>) -> Vec<Result<Option<Vec<u8
     answers.into_iter().map(|(_, answer)| answer).collect()
 }
 
-async fn read_one(handle: &Handle, id: DocumentId) -> Result<Option<Vec<u8>>, ApiError> {
+async fn read_one(handle: &Handle, id: DocumentId) -> Result<Result<DocumentJson, ReadError>, Stopped> {
     let _permit = handle.value_permit().await?;
-    match handle.read(id, false).await? {
-        Ok(view) => entry(&view.summary, Some(view.value)).map(Some),
-        Err(ReadError::NotFound | ReadError::Gone { .. }) => Ok(None),
-        Err(error) => Err(error.into()),
-    }
+    handle.read_json(id).await
 }
 
-fn entry(summary: &Summary, value: Option<Value>) -> Result<Vec<u8>, ApiError> {
-    let (key, modified) = (summary.id.key().to_owned(), timestamp::rfc3339(summary.modified));
-    let mut json = Vec::with_capacity(ENTRY_BYTES);
-    write(&mut json, &ListedDocument::new(key, summary.etag.to_string(), modified, value))?;
-    Ok(json)
+/// Writes a [`ListedDocument`](knot_api::documents::ListedDocument) without parsing its value.
+fn write_entry(json: &mut Vec<u8>, key: &str, etag: Etag, modified: Wall, value: Option<&[u8]>) {
+    json.extend_from_slice(b"{\"key\":");
+    // Writing to memory cannot fail.
+    let _ = serde_json::to_writer(&mut *json, key);
+    let _ = write!(json, r#","etag":"{etag}","modified":"{}""#, timestamp::rfc3339(modified));
+    end_object(json, value);
+}
+
+/// Ends an open JSON object that has fields, with `value` as its last one.
+pub(super) fn end_object(json: &mut Vec<u8>, value: Option<&[u8]>) {
+    if let Some(value) = value {
+        json.extend_from_slice(b",\"value\":");
+        json.extend_from_slice(value);
+    }
+    json.push(b'}');
 }
 
 fn write(json: &mut Vec<u8>, value: &impl Serialize) -> Result<(), ApiError> {
     serde_json::to_writer(json, value).map_err(|_| ReadError::Unreadable.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use knot_api::documents::ListedDocument;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn an_entry_has_the_bytes_of_its_declared_type() {
+        let (key, etag, modified) = ("a \"b\" \\ é", Etag([7; 16]), Wall(1_795_253_400_123));
+        for value in [None, Some(json!({"a": [1.5, "\n"]}))] {
+            let mut written = Vec::new();
+            let text = value.as_ref().map(ToString::to_string);
+            write_entry(&mut written, key, etag, modified, text.as_deref().map(str::as_bytes));
+            let typed = ListedDocument::new(key.to_owned(), etag.to_string(), timestamp::rfc3339(modified), value);
+            assert_eq!(written, serde_json::to_vec(&typed).unwrap());
+        }
+    }
 }

@@ -455,6 +455,11 @@ impl Client {
         Ok(Reply { status, etag, body })
     }
 
+    /// Like [`Client::ask`], but leaves the body unparsed.
+    pub(super) async fn fetch(&self, ask: Ask) -> Result<Bytes, ClientError> {
+        self.send(ask).await?.body.read(BODY_TIMEOUT).await.map_err(translate)
+    }
+
     /// Reads a response's body as its type, and leaves the body for `--json`.
     pub(super) fn view<T: DeserializeOwned>(&self, body: &Value) -> Result<T, ClientError> {
         T::deserialize(body).map_err(|error| self.malformed(error.to_string()))

@@ -1,12 +1,16 @@
 //! Paged reads and bulk writes of one collection.
 
+use std::borrow::Cow;
 use std::fmt;
 use std::time::Duration;
 
 use hyper::Method;
 use knot_api::bulk::{self, BulkQuery, BulkSummary, JSON_LINES};
-use knot_api::documents::{DocumentPage, ListQuery, ListedDocument, PAGE_ROWS_MAX, collection_path};
+use knot_api::documents::{ListQuery, PAGE_ROWS_MAX, collection_path};
 use knot_http::import::Counts;
+use knot_http::json;
+use serde::Deserialize;
+use serde_json::value::RawValue;
 
 use crate::cli::client::{Ask, Client};
 use crate::cli::error::CliError;
@@ -26,6 +30,39 @@ pub(super) struct Written {
     pub(super) failures: Vec<(usize, String)>,
 }
 
+/// What the CLI needs of a [`ListedDocument`](knot_api::documents::ListedDocument). The value stays as the server sent it.
+#[derive(Deserialize)]
+pub(super) struct RawDocument<'a> {
+    #[serde(borrow)]
+    pub(super) key: Cow<'a, str>,
+    #[serde(borrow)]
+    pub(super) value: Option<&'a RawValue>,
+}
+
+/// A [`DocumentPage`](knot_api::documents::DocumentPage) that borrows from the response.
+#[derive(Deserialize)]
+struct RawPage<'a> {
+    #[serde(borrow)]
+    data: Vec<RawDocument<'a>>,
+    next: Option<String>,
+    #[serde(default)]
+    damaged: Vec<String>,
+}
+
+impl<'a> RawPage<'a> {
+    fn parse(body: &'a [u8]) -> Result<Self, String> {
+        // One check of the whole text is faster than one for each string.
+        let page = match str::from_utf8(body) {
+            Ok(text) => serde_json::from_str(text),
+            Err(_) => serde_json::from_slice(body),
+        };
+        page.map_err(|error| match json::read(body) {
+            Ok(_) => error.to_string(),
+            Err(error) => format!("the response is not JSON ({error})"),
+        })
+    }
+}
+
 impl Collection {
     /// Visits the documents in key order. Returns the keys of damaged documents.
     pub(super) async fn list(
@@ -33,14 +70,13 @@ impl Collection {
         client: &Client,
         prefix: &str,
         with_values: bool,
-        mut visit: impl FnMut(Vec<ListedDocument>) -> Result<(), CliError>,
+        mut visit: impl FnMut(Vec<RawDocument<'_>>) -> Result<(), CliError>,
     ) -> Result<Vec<String>, CliError> {
         let (mut client, mut query, mut damaged) = (client.clone(), ListQuery::default(), Vec::new());
         (query.prefix, query.limit, query.values) = (prefix.to_owned(), Some(PAGE_ROWS_MAX), Some(with_values));
         loop {
-            let body = client.ask(Ask::new(Method::GET, self.path()).parameters(&query)?).await?.body;
-            let page: DocumentPage =
-                serde_json::from_value(body).map_err(|error| client.malformed(error.to_string()))?;
+            let body = client.fetch(Ask::new(Method::GET, self.path()).parameters(&query)?).await?;
+            let page = RawPage::parse(&body).map_err(|why| client.malformed(why))?;
             // Another server may lag behind.
             client = client.pinned();
             visit(page.data)?;

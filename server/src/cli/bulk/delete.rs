@@ -4,12 +4,12 @@ use std::io::{IsTerminal, stdin};
 
 use clap::Args;
 use knot_api::bulk::{BulkQuery, BulkRecord};
-use knot_api::documents::{EditQuery, ListedDocument};
+use knot_api::documents::EditQuery;
 use knot_http::import::Counts;
 use serde_json::json;
 
 use super::batches::BATCH_RECORDS;
-use super::collection::{Collection, ensure_complete};
+use super::collection::{Collection, RawDocument, ensure_complete};
 use crate::cli::client::{Client, ClientArgs};
 use crate::cli::error::CliError;
 use crate::cli::output::{print, printable};
@@ -37,8 +37,8 @@ pub(in crate::cli) async fn run(
 ) -> Result<(), CliError> {
     let (client, collection) = (Client::from_args(connection)?, Collection { zone, name });
     let (prefix, mut keys) = (args.prefix.as_deref().unwrap_or_default(), Vec::new());
-    let gather = |page: Vec<ListedDocument>| {
-        keys.extend(page.into_iter().map(|listed| listed.key));
+    let gather = |page: Vec<RawDocument<'_>>| {
+        keys.extend(page.into_iter().map(|listed| listed.key.into_owned()));
         Ok(())
     };
     let damaged = collection.list(&client, prefix, false, gather).await?;

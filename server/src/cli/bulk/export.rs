@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use clap::Args;
 use hyper::Method;
 use knot_api::cluster::MemberList;
-use knot_api::documents::{CollectionList, CollectionsQuery, ListedDocument};
-use serde_json::{Value, json};
+use knot_api::documents::{CollectionList, CollectionsQuery};
+use serde_json::json;
+use serde_json::value::RawValue;
 
-use super::collection::Collection;
+use super::collection::{Collection, RawDocument};
 use crate::cli::client::{Ask, Client, ClientArgs};
 use crate::cli::error::CliError;
 use crate::cli::output::{print_streamed, printable};
@@ -45,16 +46,9 @@ pub(super) async fn run(args: &ExportArgs) -> Result<(), CliError> {
     for collection in &collections {
         let zone = collection.zone.as_ref().map(|zone| format!("\"zone\":{},", json!(zone))).unwrap_or_default();
         let source = format!("{zone}\"collection\":{}", json!(collection.name));
-        let line = |ListedDocument::<Value> { key, value, .. }| {
-            format!("{{{source},\"key\":{},\"value\":{}}}", json!(key), value.unwrap_or_default())
-        };
-        let visit = |page: Vec<ListedDocument>| {
+        let visit = |page: Vec<RawDocument<'_>>| {
             exported += page.len();
-            if page.is_empty() {
-                Ok(())
-            } else {
-                print_streamed(page.into_iter().map(line).collect::<Vec<_>>().join("\n"))
-            }
+            if page.is_empty() { Ok(()) } else { print_streamed(lines(&source, &page)) }
         };
         let keys = match collection.list(&client, args.prefix.as_deref().unwrap_or_default(), true, visit).await {
             Err(CliError::Unread) if damaged > 0 => break,
@@ -73,6 +67,17 @@ pub(super) async fn run(args: &ExportArgs) -> Result<(), CliError> {
     }
     eprintln!("documents exported: {exported}");
     Ok(())
+}
+
+/// One line for each document, without the last line break. Servers send compact JSON, so values are copied.
+fn lines(source: &str, page: &[RawDocument<'_>]) -> String {
+    let mut text = String::new();
+    for RawDocument { key, value } in page {
+        let key = serde_json::to_string(key).unwrap_or_default();
+        text.extend(["{", source, ",\"key\":", &key, ",\"value\":", value.map_or("null", RawValue::get), "}\n"]);
+    }
+    text.pop();
+    text
 }
 
 async fn all_collections(client: &Client) -> Result<Vec<Collection>, CliError> {

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
 use clap::builder::PossibleValue;
-use knot_engine::{Fault, Faults, marks};
+use knot_engine::{Fault, Faults, ValueFault, marks};
 use serde::Serialize;
 
 use crate::checker::Account;
@@ -69,7 +69,8 @@ pub(crate) fn options(shape: &Shape) -> String {
 }
 
 pub(crate) fn plant_option(planted: Faults) -> String {
-    let bug = Fault::ALL.iter().find(|bug| planted.has(**bug));
+    let in_values = || ValueFault::ALL.iter().find(|bug| planted == Faults::from(**bug)).map(|bug| bug.name());
+    let bug = Fault::ALL.iter().find(|bug| planted.has(**bug)).map(|bug| bug.name()).or_else(in_values);
     bug.map(|bug| format!(" --plant {bug}")).unwrap_or_default()
 }
 

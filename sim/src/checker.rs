@@ -39,6 +39,7 @@ mod replay;
 mod saved_members;
 mod spread;
 mod trimmed;
+mod values;
 mod views;
 
 use std::collections::{BTreeMap, BTreeSet};

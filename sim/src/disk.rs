@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
+use knot_engine::storage::VALUE_PREFIX;
 use knot_engine::{BatchId, LoadId, Query, StorageEvent, Table, Write};
 
 use crate::draw::Draw;
@@ -35,6 +36,8 @@ pub(crate) struct Commit {
 /// Offset of the quarantine reason in a stored change, 0 for none. The change follows it.
 const REASON: usize = 1;
 const DOES_NOT_APPLY: u8 = 7;
+/// The key of a change begins with the key of its document.
+const PLACE_BYTES: usize = 24;
 
 pub(crate) type Key = (Table, Bytes);
 pub(crate) type Image = BTreeMap<Key, Bytes>;
@@ -192,16 +195,22 @@ impl Disk {
     pub(crate) fn refuse(&mut self, mut is_refused: impl FnMut(&Bytes) -> bool) -> usize {
         let tail = &self.tail;
         let changes = self.durable.iter_mut().filter(|(key, _)| key.0 == Table::Changes && !tail.contains_key(key));
-        let mut refused = 0;
-        for (_, stored) in changes {
+        let mut refused = Vec::new();
+        for ((_, key), stored) in changes {
             if stored.get(REASON) == Some(&0) && is_refused(&stored.slice(REASON + 1..)) {
                 let mut bytes = stored.to_vec();
                 bytes[REASON] = DOES_NOT_APPLY;
                 *stored = bytes.into();
-                refused += 1;
+                refused.push(key.slice(..PLACE_BYTES));
             }
         }
-        refused
+        // The release that refused them stored no values.
+        for place in &refused {
+            let value = (Table::Meta, [VALUE_PREFIX, place].concat().into());
+            self.durable.remove(&value);
+            self.tail.remove(&value);
+        }
+        refused.len()
     }
 
     /// Clears all faults.

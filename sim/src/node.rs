@@ -89,6 +89,26 @@ fn scale(micros: u64, by: i64, of: i64) -> u64 {
     u64::try_from(scaled).unwrap_or(u64::MAX)
 }
 
+/// What a run's drivers do about stored values.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ValueUse {
+    /// As a driver that was written before them.
+    Never,
+    WithChanges,
+    /// Also after each read, as the server does.
+    AfterReads,
+}
+
+impl ValueUse {
+    fn of(seed: u64) -> Self {
+        match Draw::new(seed, "stored values").index(8) {
+            0 => Self::Never,
+            1 | 2 => Self::AfterReads,
+            _ => Self::WithChanges,
+        }
+    }
+}
+
 /// The purpose of a pending read.
 #[derive(Clone, Debug)]
 pub(crate) enum ReadFor {
@@ -193,6 +213,7 @@ pub(crate) struct Node<D: Document> {
     sealed: bool,
     hasty: bool,
     compacts: bool,
+    pub(crate) values: ValueUse,
     /// When the disk was last restored or replaced.
     pub(crate) restored: Instant,
     /// The machine that runs a duplicate of this server.
@@ -234,6 +255,7 @@ impl<D: Document> Node<D> {
             sealed: scenario.sealed,
             hasty: scenario.hasty,
             compacts: scenario.compacts_early(),
+            values: ValueUse::of(seed),
             restored: Instant::ZERO,
             duplicate: None,
             duplicate_ended: None,
@@ -299,6 +321,9 @@ impl<D: Document> Node<D> {
         }
         if self.compacts {
             engine.compact_after(6, 2);
+        }
+        if self.values != ValueUse::Never {
+            engine.keep_values();
         }
         engine
     }

@@ -434,6 +434,12 @@ impl<D: Document> World<D> {
             self.checkers.on_tail_written(node, durable, self.now);
         }
         self.checkers.on_durable(node, &commit.durable, self.now);
+        self.checkers.check_values::<D>(
+            (node, self.nodes[node].disk.durable()),
+            &commit.durable,
+            &self.hostile,
+            self.now,
+        );
         self.checkers.tap.on_refused(node, &commit.refused);
         self.observe_durable(node, &commit.durable);
         if commit.durable.iter().flat_map(|batch| &batch.writes).any(|write| write.table == Table::Changes) {

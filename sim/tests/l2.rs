@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use knot_engine::Fault;
+use knot_engine::{Fault, ValueFault};
 use knot_sim::checker::Invariant;
 use knot_sim::l2::{Defect, Planted, run};
 use knot_sim::level::Level;
@@ -65,6 +65,14 @@ fn the_corpus_passes() {
         assert_passes(&path.display().to_string(), &run(scenario(&text), Planted::default()));
     });
     assert!(ran.count() >= 2);
+}
+
+#[test]
+fn a_read_of_a_stale_stored_value_is_found() {
+    let text = named("trimmed-history").expect("it is in the library").text;
+    let report = run(scenario(text), Planted { faults: ValueFault::StaleValue.into(), ..Planted::default() });
+    let is_found = report.violations.iter().any(|violation| violation.invariant == Invariant::ReplayEqual);
+    assert!(is_found, "{:#?}", report.violations);
 }
 
 #[test]

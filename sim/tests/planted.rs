@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use knot_engine::Fault;
+use knot_engine::{Fault, ValueFault};
 use serde::Deserialize;
 
 const RESEED: &str = "KNOT_RESEED=1 cargo test --workspace --test planted";
@@ -111,12 +111,14 @@ fn each_recorded_seed_finds_its_bug() {
 fn each_bug_has_a_seed_a_test_or_an_explanation() {
     let Table { seeds, tests, unfound } = table();
     let listed: Vec<&String> = seeds.keys().chain(tests.keys()).chain(unfound.keys()).collect();
+    let bugs = Fault::ALL.iter().map(|bug| bug.name()).chain(ValueFault::ALL.iter().map(|bug| bug.name()));
+    let bugs: Vec<&str> = bugs.collect();
     for name in &listed {
-        assert!(Fault::named(name).is_some(), "planted.toml lists {name}, which is not a planted bug");
+        assert!(bugs.contains(&name.as_str()), "planted.toml lists {name}, which is not a planted bug");
     }
-    for bug in Fault::ALL {
+    for bug in bugs {
         assert_eq!(
-            listed.iter().filter(|name| **name == bug.name()).count(),
+            listed.iter().filter(|name| **name == bug).count(),
             1,
             "sim/tests/planted.toml must list {bug} once. Add `{bug} = {{ seed = 0, options = \"--length tiny\" }}` \
              to [seeds], and run `{RESEED}`"

@@ -173,7 +173,7 @@ impl Checkers {
     }
 
     /// These changes and their ancestors. Ascending numbers are a causal order.
-    fn ancestry<'a>(&'a self, heads: impl IntoIterator<Item = &'a ChangeHash>) -> BTreeSet<ChangeNo> {
+    pub(super) fn ancestry<'a>(&'a self, heads: impl IntoIterator<Item = &'a ChangeHash>) -> BTreeSet<ChangeNo> {
         let (mut open, mut found): (Vec<_>, _) = (heads.into_iter().collect(), BTreeSet::new());
         while let Some(hash) = open.pop() {
             if let Some(number) = self.tap.number_of(hash).filter(|number| found.insert(*number)) {

@@ -5,7 +5,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use clap::Args;
-use knot_engine::{Fault, Faults};
+use knot_engine::{Fault, Faults, ValueFault};
 
 use super::CliError;
 use crate::campaign::{options, plant_option};
@@ -265,7 +265,10 @@ impl FromStr for Moment {
 }
 
 pub(super) fn planted_by_name(name: &str) -> Result<Faults, String> {
-    fault_by_name(name).map(Faults::from)
+    match ValueFault::ALL.iter().find(|fault| fault.name() == name) {
+        Some(fault) => Ok(Faults::from(*fault)),
+        None => fault_by_name(name).map(Faults::from),
+    }
 }
 
 pub(super) fn fault_by_name(name: &str) -> Result<Fault, String> {

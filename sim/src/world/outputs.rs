@@ -18,7 +18,7 @@ use crate::draw::Draw;
 use crate::hostile::Between;
 use crate::ledger::Outcome;
 use crate::network::{Plan, Process, named_by};
-use crate::node::ReadFor;
+use crate::node::{ReadFor, ValueUse};
 use crate::scenario::Target;
 use crate::watch::Observed;
 
@@ -333,9 +333,13 @@ impl<D: Document> World<D> {
     }
 
     fn on_read(&mut self, process: Process, read: ReadId, answer: Result<DocumentView, ReadError>) {
-        let Some(running) = &mut self.nodes[process.node].running else {
+        let node = &mut self.nodes[process.node];
+        let Some(running) = &mut node.running else {
             return;
         };
+        if let (Ok(view), ValueUse::AfterReads) = (&answer, node.values) {
+            running.engine.store_value(&view.summary.id, node.clock.read(self.now));
+        }
         match running.reads.remove(&read) {
             Some(ReadFor::Client(target, asked)) => {
                 self.check_shown(process, &target, &answer, false);

@@ -195,3 +195,16 @@ fn nothing_is_served_before_the_start_after_a_failure_or_in_another_zone() {
     moved.edit(EditRequest::new(ada(), Edit::Put(json!({"n": 2}))));
     assert_eq!(stored(&moved, &ada()), None);
 }
+
+#[test]
+fn a_first_change_of_a_peer_brings_its_value_if_that_needs_no_trial() {
+    let (mut author, value) =
+        (TestNode::<AutomergeDocument>::numbered(2, "au", Disk::new(), Limits::default()), json!({"n": 1}));
+    author.settle();
+    author.put(&ada(), value.clone());
+    let mut node = keeping::<AutomergeDocument>(Disk::new());
+    let (peer, changes) = (node.connect_from(2, "au"), chunks(&author.disk));
+    assert!(node.push(peer, &ada(), changes.clone()));
+    assert_eq!(stored(&node, &ada()), AutomergeDocument::first_value(&changes[0]).map(|_| value.clone()));
+    assert_eq!(node.read(&ada()), Ok(value));
+}

@@ -1,7 +1,6 @@
 //! Replication and membership of real servers on loopback.
 
 use std::fs;
-use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
@@ -86,7 +85,7 @@ fn existing_token_is_used_and_data_files_are_private() {
     #[cfg(unix)]
     for server in &servers {
         use std::os::unix::fs::PermissionsExt;
-        let written = files(&server.data_dir()).into_iter().filter(|file| !file.ends_with("admin.token"));
+        let written = support::files_in(&server.data_dir()).into_iter().filter(|file| !file.ends_with("admin.token"));
         for file in written {
             let mode = fs::metadata(&file).unwrap().permissions().mode() & 0o777;
             assert_eq!(mode, 0o600, "{} has mode {mode:o}", file.display());

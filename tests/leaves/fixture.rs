@@ -1,7 +1,6 @@
 //! Users, leaf processes, and a leaf that is driven by hand.
 
 use std::net::SocketAddr;
-use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 

@@ -176,6 +176,18 @@ fn a_conflict_of_arrays_stays_until_a_write_sets_the_field() {
 }
 
 #[test]
+fn a_difference_resolves_a_losing_array_only_if_it_holds_each_of_its_equal_elements() {
+    let (mut a, mut b) = pair(&json!(null));
+    a.put(json!({ "list": ["milk", "milk"] }));
+    b.put(json!({ "list": ["jam", "tea", "egg"] }));
+    assert_eq!(synced(&mut a, &mut b), json!(["jam", "tea", "egg"]));
+    a.put(json!({ "list": ["tea", "milk"] }));
+    assert_eq!(a.doc.conflicts()[0].values[1].value, json!(["milk", "milk"]));
+    a.put(json!({ "list": ["milk", "tea", "milk"] }));
+    assert_eq!(a.doc.conflicts(), vec![]);
+}
+
+#[test]
 fn whole_numbers_and_doubles_keep_their_kind() {
     let (mut a, mut b) = pair(&json!([1, 2.0, 3]));
     a.put(json!({ "list": [1.0, 2, 3] }));

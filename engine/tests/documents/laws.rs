@@ -85,3 +85,24 @@ fn the_model_demands_exactly_the_conflicts_of_the_specification() {
     assert!(!with(&[("/a/-", json!([null, {"n": 3}]))]));
     assert!(!with(&[required, ("/b", json!([null, 1]))]));
 }
+
+#[test]
+fn the_model_counts_the_equal_elements_of_a_losing_array() {
+    let (winner, loser) = (json!(["tea"]), json!(["milk", "milk"]));
+    let reading = |array: &Value, has_conflict: bool| {
+        let values = [array, &loser].map(|value| ConflictValue { value: value.clone(), node: String::new() }).to_vec();
+        let conflict = has_conflict.then(|| Conflict { pointer: "/a".to_owned(), values });
+        Reading::present(json!({"a": array}), conflict.into_iter().collect())
+    };
+    let put = |array: &Value| Edit::Put(json!({"a": array}));
+    let allows_after = |new: &Value, has_conflict: bool| {
+        let mut model = Model::default();
+        let heads = [&winner, &loser].map(|array| model.write(&[], &Reading::default(), &put(array)).unwrap());
+        let last = model.write(&heads, &reading(&winner, true), &put(new)).unwrap();
+        model.read(&[last], &reading(new, has_conflict)).is_ok()
+    };
+    for (new, stays) in [(json!(["tea", "milk"]), true), (json!(["milk", "tea", "milk"]), false)] {
+        assert!(allows_after(&new, stays), "{new}");
+        assert!(!allows_after(&new, !stays), "{new}");
+    }
+}

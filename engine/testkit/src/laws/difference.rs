@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::matching::may_show;
+use super::matching::is_contained;
 use super::operations::{Key, Source};
 use super::requests::{Writer, field};
 use super::state::{Content, Place};
@@ -91,8 +91,7 @@ impl Writer<'_> {
             return array.places.iter().filter(|element| !element.is_shown()).for_each(|removed| self.dismiss(removed));
         }
         self.dismiss_losers(place, |operations, loser| {
-            let is_contained = |element| new.iter().any(|value| may_show(operations, element, value));
-            loser.content == Content::Array && loser.shown().all(is_contained)
+            loser.content == Content::Array && is_contained(operations, loser, new)
         });
     }
 

@@ -126,7 +126,31 @@ pub(super) fn fits(operations: &Operations, node: &Node, value: &Value) -> bool 
     }
 }
 
-pub(super) fn may_show(operations: &Operations, place: &Place, value: &Value) -> bool {
+/// Whether each element of `array` can read as one of `values`, in any order, and no two as the same one.
+pub(super) fn is_contained(operations: &Operations, array: &Node, values: &[Value]) -> bool {
+    let options = |element| (0..values.len()).filter(|at| may_show(operations, element, &values[*at])).collect();
+    let options: Vec<Vec<usize>> = array.shown().map(options).collect();
+    let mut owners = BTreeMap::new();
+    (0..options.len()).all(|element| claim(element, &options, &mut owners, &mut BTreeSet::new()))
+}
+
+/// Gives an element one of its `options`, and moves the owner to another if necessary: Kuhn's bipartite matching.
+fn claim(
+    element: usize,
+    options: &[Vec<usize>],
+    owners: &mut BTreeMap<usize, usize>,
+    tried: &mut BTreeSet<usize>,
+) -> bool {
+    for value in &options[element] {
+        if tried.insert(*value) && owners.get(value).copied().is_none_or(|owner| claim(owner, options, owners, tried)) {
+            owners.insert(*value, element);
+            return true;
+        }
+    }
+    false
+}
+
+fn may_show(operations: &Operations, place: &Place, value: &Value) -> bool {
     place.values.iter().any(|node| fits(operations, node, value))
 }
 

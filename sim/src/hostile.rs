@@ -89,6 +89,10 @@ impl Hostile {
         }
     }
 
+    pub(crate) fn kind(&self) -> Backend {
+        self.kind
+    }
+
     pub(crate) fn forged(&self, hash: &ChangeHash) -> Option<&Forged> {
         self.forged.get(hash)
     }

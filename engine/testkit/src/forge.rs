@@ -1,6 +1,7 @@
 //! Encodes arbitrary changes, valid or not, for either backend.
 
 mod history;
+mod value;
 
 use std::num::NonZeroU64;
 
@@ -11,6 +12,7 @@ use knot_engine::ChangeHash;
 use knot_engine::documents::Actor;
 
 pub use self::history::{ForgedHistory, actor, genesis_of, writes};
+pub use self::value::value_of;
 use crate::Backend;
 
 /// A change before it is encoded. Nothing checks that its fields are consistent.

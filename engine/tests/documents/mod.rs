@@ -6,6 +6,7 @@ mod convergence;
 mod creating;
 mod editing;
 mod first;
+mod forged;
 mod gate;
 mod genesis;
 mod hostile;

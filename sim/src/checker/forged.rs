@@ -1,10 +1,8 @@
 //! The gate's rules alone decide which forged changes apply.
 
-use std::collections::BTreeMap;
-
-use knot_engine::documents::{ChangeKind, DocumentId};
+use knot_engine::documents::DocumentId;
 use knot_engine::{ChangeHash, Instant};
-use serde_json::{Map, Value};
+use knot_testkit::forge::value_of;
 
 use super::{Checkers, Invariant, Seen};
 use crate::hostile::rules::{Changes, Why, condemned};
@@ -50,7 +48,8 @@ impl Checkers {
                 }
             }
             if own {
-                let expected = value_of(hostile, &changes, &condemned.into_keys().collect());
+                let live: Changes = changes.into_iter().filter(|(hash, _)| !condemned.contains_key(hash)).collect();
+                let expected = value_of(hostile.kind(), &live, |hash| Some(&hostile.forged(hash)?.content));
                 if expected != seen.value {
                     let (target, shown) = (target.id(), &seen.value);
                     self.report(Invariant::ForgedJudged, now, *node, || {
@@ -81,26 +80,4 @@ impl Checkers {
         let headers = numbers.filter_map(|number| self.tap.header(&self.tap.change(number).bytes));
         headers.map(|header| (header.hash, header)).collect()
     }
-}
-
-/// The expected value: the highest operation wins each field. `None` if all heads are deletes.
-fn value_of(hostile: &Hostile, changes: &Changes, condemned: &std::collections::BTreeSet<ChangeHash>) -> Option<Value> {
-    let live = || changes.iter().filter(|(hash, _)| !condemned.contains(hash));
-    let is_head = |hash: &ChangeHash| !live().any(|(_, header)| header.deps.contains(hash));
-    let edited = live().any(|(hash, header)| is_head(hash) && header.kind == ChangeKind::Edit);
-    if !edited {
-        return None;
-    }
-    let mut written: BTreeMap<&str, ((u64, &[u8]), u64)> = BTreeMap::new();
-    for (hash, header) in live() {
-        let Some(Content::Writes(writes)) = hostile.forged(hash).map(|forged| &forged.content) else { continue };
-        for (counter, (key, value)) in (header.start_op..).zip(writes) {
-            let write = ((counter, &header.actor.0[..]), *value);
-            let standing = written.entry(key).or_insert(write);
-            *standing = (*standing).max(write);
-        }
-    }
-    let fields: Map<String, Value> =
-        written.into_iter().map(|(key, (_, value))| (key.to_owned(), value.into())).collect();
-    Some(Value::Object(fields))
 }

@@ -46,6 +46,22 @@ impl Run {
     }
 }
 
+/// A document's row. The place is in big-endian words, which compare like its bytes but without a call to `memcmp`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct RowKey([u32; 6], u32);
+
+impl RowKey {
+    fn new(place: &Place, row: u32) -> Self {
+        Self(std::array::from_fn(|word| u32::from_be_bytes(place.as_chunks().0[word])), row)
+    }
+
+    /// The run that ends with this row.
+    fn run(&self, filed: &Filed) -> Run {
+        let place = self.0.map(u32::to_be_bytes).as_flattened().try_into().expect("six words are a place");
+        filed.run(Group::Document(place), self.1)
+    }
+}
+
 /// A [`Run`] without what its key in the map says.
 #[derive(Clone, Copy, Debug)]
 struct Filed {
@@ -72,7 +88,7 @@ pub(super) struct Usage {
 /// A clone is a snapshot, and keeps its segments readable even after compaction has removed them.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Index {
-    documents: SortedMap<(Place, u32), Filed>,
+    documents: SortedMap<RowKey, Filed>,
     singles: SortedMap<(Table, Bytes), Filed>,
     segments: BTreeMap<u32, Usage>,
     /// Rows of [`Table::Meta`] that recovery has set and a full disk has not taken yet.
@@ -162,7 +178,7 @@ impl Index {
 
     /// The runs of all documents from this row on.
     pub(super) fn documents_from(&self, place: Place, row: u32) -> impl Iterator<Item = Run> + use<'_> {
-        self.documents.from((place, row)).map(|((place, last), filed)| filed.run(Group::Document(*place), *last))
+        self.documents.from(RowKey::new(&place, row)).map(|(key, filed)| key.run(filed))
     }
 
     /// The runs of all other keys from this one on.
@@ -176,17 +192,18 @@ impl Index {
     pub(super) fn runs_where(&self, is_wanted: impl Fn(&Extent) -> bool + Copy) -> impl Iterator<Item = Run> {
         let documents = self.documents.iter().filter(move |(_, filed)| is_wanted(&filed.extent));
         let singles = self.singles.iter().filter(move |(_, filed)| is_wanted(&filed.extent));
-        (documents.map(|((place, last), filed)| filed.run(Group::Document(*place), *last)))
+        (documents.map(|(key, filed)| key.run(filed)))
             .chain(singles.map(|((table, key), filed)| filed.run(Group::Single(*table, key.clone()), RECORD)))
     }
 
     /// A snapshot that can answer `query`. It costs little for a short range.
     pub(super) fn part(&self, query: &Query) -> Self {
         let end = Some(&query.end).filter(|end| !end.is_empty());
-        let last_document = end.map(|end| (position_of(query.table, end).0, u32::MAX));
+        let last_document = end.map(|end| RowKey::new(&position_of(query.table, end).0, u32::MAX));
+        let (place, row) = position_of(query.table, &query.start);
         let last_single = end.map(|end| (query.table, end.clone()));
         Self {
-            documents: self.documents.part(&position_of(query.table, &query.start), last_document.as_ref()),
+            documents: self.documents.part(&RowKey::new(&place, row), last_document.as_ref()),
             singles: self.singles.part(&(query.table, query.start.clone()), last_single.as_ref()),
             segments: self.segments.clone(),
             unwritten: self.unwritten.clone(),
@@ -198,7 +215,7 @@ impl Index {
         let rows = u16::try_from(run.rows.len()).expect("a run is part of one entry");
         let filed = Filed { rows, entry_rows: run.entry_rows, extent: run.extent };
         match run.group {
-            Group::Document(place) => self.documents.insert((place, run.rows.end - 1), filed),
+            Group::Document(place) => self.documents.insert(RowKey::new(&place, run.rows.end - 1), filed),
             Group::Single(table, key) => self.singles.insert((table, key), filed),
         }
     }
@@ -206,7 +223,7 @@ impl Index {
     fn unfile(&mut self, run: &Run) {
         self.count(run, |total, part| *total -= part);
         match &run.group {
-            Group::Document(place) => self.documents.remove(&(*place, run.rows.end - 1)),
+            Group::Document(place) => self.documents.remove(&RowKey::new(place, run.rows.end - 1)),
             Group::Single(table, key) => self.singles.remove(&(*table, key.clone())),
         }
     }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 const CHUNK_ITEMS_MAX: usize = 128;
 const GROWTH_ITEMS: usize = 8;
+const STRIDE_ITEMS: usize = 8;
 
 #[derive(Clone, Debug)]
 pub(super) struct SortedMap<K, V> {
@@ -30,15 +31,15 @@ impl<K: Clone + Ord, V: Clone> SortedMap<K, V> {
         }
         let (_, chunk) = self.chunks.range_mut(&key..).next().expect("the last bound was raised");
         let chunk = Arc::make_mut(chunk);
-        match chunk.binary_search_by(|(known, _)| known.cmp(&key)) {
-            Ok(at) => chunk[at].1 = value,
-            Err(at) => {
-                if chunk.len() == chunk.capacity() {
-                    chunk.reserve_exact(GROWTH_ITEMS);
-                }
-                chunk.insert(at, (key, value));
-            }
+        let at = count_below(chunk, &key);
+        if let Some((_, known)) = chunk.get_mut(at).filter(|(known, _)| *known == key) {
+            *known = value;
+            return;
         }
+        if chunk.len() == chunk.capacity() {
+            chunk.reserve_exact(GROWTH_ITEMS);
+        }
+        chunk.insert(at, (key, value));
         if chunk.len() >= CHUNK_ITEMS_MAX {
             let upper = chunk.split_off(CHUNK_ITEMS_MAX / 2);
             let mut lower = std::mem::replace(chunk, upper);
@@ -49,7 +50,10 @@ impl<K: Clone + Ord, V: Clone> SortedMap<K, V> {
 
     pub(super) fn remove(&mut self, key: &K) {
         let Some((bound, chunk)) = self.chunks.range_mut(key..).next() else { return };
-        let Ok(at) = chunk.binary_search_by(|(known, _)| known.cmp(key)) else { return };
+        let at = count_below(chunk, key);
+        if chunk.get(at).is_none_or(|(known, _)| known != key) {
+            return;
+        }
         let chunk = Arc::make_mut(chunk);
         chunk.remove(at);
         if chunk.is_empty() {
@@ -63,7 +67,7 @@ impl<K: Clone + Ord, V: Clone> SortedMap<K, V> {
     /// The items from `start` on, in order.
     pub(super) fn from(&self, start: K) -> impl Iterator<Item = &(K, V)> {
         let mut chunks = self.chunks.range(&start..).map(|(_, chunk)| chunk.as_slice());
-        let first = chunks.next().map(|chunk| &chunk[chunk.partition_point(|(key, _)| *key < start)..]);
+        let first = chunks.next().map(|chunk| &chunk[count_below(chunk, &start)..]);
         first.into_iter().chain(chunks).flatten()
     }
 
@@ -88,6 +92,14 @@ impl<K: Clone + Ord, V: Clone> SortedMap<K, V> {
     pub(super) fn capacity(&self) -> usize {
         self.chunks.values().map(|chunk| chunk.capacity()).sum()
     }
+}
+
+/// A chunk is rarely in the processor's cache. A binary search would wait for each of its misses in turn, whereas these
+/// two rounds of comparisons are independent, so their misses overlap.
+fn count_below<K: Ord, V>(items: &[(K, V)], key: &K) -> usize {
+    let is_below = |(known, _): &&(K, V)| known < key;
+    let skipped = STRIDE_ITEMS * items.iter().skip(STRIDE_ITEMS - 1).step_by(STRIDE_ITEMS).filter(is_below).count();
+    skipped + items[skipped..].iter().take(STRIDE_ITEMS - 1).filter(is_below).count()
 }
 
 #[cfg(test)]

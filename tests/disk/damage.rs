@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use knot_engine::{Random, Seed};
@@ -177,6 +178,61 @@ fn a_server_alone_names_the_document_that_it_lost() {
     assert!(client.get("/api/documents/people/ann").status >= 500);
     assert_eq!(client.get("/api/documents/people/bob").expect(200).json(), json!({"text": "this is bob"}));
     assert!(!server.log().contains("people/bob"));
+}
+
+/// The newest data file, and where its last commit ends.
+fn end_of_data(server: &Server) -> (PathBuf, usize) {
+    let files = support::files_in(&server.data_dir().join("segments"));
+    let path = files.into_iter().rfind(|path| path.extension().is_some_and(|it| it == "data")).unwrap();
+    let end = fs::read(&path).unwrap().iter().rposition(|byte| *byte != 0).unwrap() + 1;
+    (path, end)
+}
+
+#[test]
+fn a_server_alone_serves_no_older_version_of_a_document_whose_latest_write_is_lost() {
+    for truncates in [false, true] {
+        let mut server = Server::start(Setup::new("n1", "au"));
+        let (client, path) = (server.client(), |key| format!("/api/documents/things/{key}"));
+        for key in ["edited", "deleted", "untouched"] {
+            client.put(&path(key), &json!({"version": "old"})).expect(201);
+        }
+        let (_, start) = end_of_data(&server);
+        client.put(&path("edited"), &json!({"version": "new"})).expect(200);
+        assert!(client.delete(&path("deleted")).status < 300);
+        client.put(&path("created"), &json!({"version": "new"})).expect(201);
+        assert!(server.stop().success());
+        let (data, end) = end_of_data(&server);
+        // The previous commit may end in zeros.
+        let (file, start) = (File::options().write(true).open(data).unwrap(), start + 8);
+        if truncates { file.set_len(start as u64) } else { file.write_all_at(&vec![0; end - start], start as u64) }
+            .unwrap();
+
+        let check = Command::new(support::knot()).args(["server", "--check", "--config"]).arg(server.config()).output();
+        let check = check.unwrap();
+        let said = String::from_utf8_lossy(&check.stdout) + String::from_utf8_lossy(&check.stderr);
+        assert!(
+            !check.status.success() && said.contains("would start") && !said.contains("accept-data-loss"),
+            "{said}"
+        );
+        for _ in 0..2 {
+            server.restart();
+            let read = || ["edited", "deleted", "created"].map(|key| drop(client.get(&path(key)).expect(503)));
+            wait_for("all three are listed as lost", HEAL_TIMEOUT, || {
+                read();
+                let list = client.get("/api/cluster/damaged").expect(200).json();
+                let is_lost = |entry: &&Value| entry["state"] == "lost" && entry.to_string().contains("things");
+                (list["data"].as_array().unwrap().iter().filter(is_lost).count() == 3).then_some(())
+            });
+            read();
+            client.get(&path("untouched")).expect(200);
+            assert!(server.stop().success());
+        }
+        server.restart();
+        for key in ["edited", "deleted", "created"] {
+            assert!(client.put(&path(key), &json!({"version": "newest"})).status < 300);
+            assert_eq!(client.get(&path(key)).expect(200).json(), json!({"version": "newest"}));
+        }
+    }
 }
 
 #[test]

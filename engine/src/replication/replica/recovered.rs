@@ -42,6 +42,9 @@ impl Recovered {
 
     /// Declares that records may be lost. The driver must also push every key of [`Table::Changes`], with any value, so
     /// the engine can heal incomplete documents.
+    ///
+    /// If a document has lost both its record and its last change, the remaining rows look like a complete, older
+    /// version. A store that knows of such a loss keeps the key of that change, with an empty value.
     pub fn salvaged(&mut self) {
         self.rows.get_or_insert_default();
     }
@@ -75,7 +78,7 @@ impl Recovered {
                 if let (Some(rows), Some(document), Some(order)) = (&mut self.rows, key.first_chunk(), key.last_chunk())
                 {
                     let (count, end) = rows.entry(DocKey(*document)).or_default();
-                    (*count, *end) = (*count + 1, u32::from_be_bytes(*order).saturating_add(1));
+                    (*count, *end) = (*count + 1, u32::from_be_bytes(*order).saturating_add(1).max(*end));
                 }
             }
             (Table::Documents, _) => {

@@ -57,7 +57,9 @@ pub fn inspect_folder(
         }
     }
     match check_data(data_dir, mark.lines().last() != Some(CLEAN), &mut inspect) {
-        Err(StorageError::Corrupt(_) | StorageError::Incomplete { .. }) if data_dir.join(ACCEPT_LOSS_NAME).exists() => {
+        Err(StorageError::Corrupt(_) | StorageError::Salvageable(_) | StorageError::Incomplete { .. })
+            if data_dir.join(ACCEPT_LOSS_NAME).exists() =>
+        {
             Ok(FolderState::LossAccepted)
         }
         outcome => outcome,
@@ -108,7 +110,8 @@ fn check_data(
         Found::Segments { name, .. } => {
             let replayed = replay(data_dir, name, false)?;
             if let Some(damage) = replayed.damage() {
-                return Err(StorageError::Corrupt(damage));
+                let has_lost_commits = replayed.losses.earlier_commits.or(replayed.losses.latest_commits).is_some();
+                return Err(if has_lost_commits { StorageError::Corrupt } else { StorageError::Salvageable }(damage));
             }
             inspect(&SegmentStore::new(replayed, Tuning::REAL))?;
         }

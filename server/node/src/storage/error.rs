@@ -31,6 +31,11 @@ pub enum StorageError {
         "the stored data is damaged: {0}; restore the data folder from one backup, or create an empty file {ACCEPT_LOSS_NAME} in the data folder and restart without the damaged data (a cluster member recovers it from its peers)"
     )]
     Corrupt(String),
+    /// Single records are damaged. Only a check reports this, because a start salvages the rest.
+    #[error(
+        "the stored data is damaged: {0}; the server would start, and list the affected documents as damaged (a cluster member recovers them from its peers); on a standalone server, restore a backup to get them back"
+    )]
+    Salvageable(String),
     /// A required file is missing or empty.
     #[error("{}", incomplete(data_dir, *lost))]
     Incomplete {

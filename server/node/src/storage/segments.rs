@@ -10,7 +10,7 @@
 //! | [`frame`], [`rows`], [`entry`] | the encoding of a commit |
 //! | [`segment`], [`manifest`] | the files, and the copies that let the store tell what damage has cost |
 //! | [`sorted`], [`index`], [`read`] | finding and reading rows |
-//! | [`recovery`] | the start |
+//! | [`recovery`], [`loss`] | the start, and what replaces damaged rows |
 //! | [`log`], [`health`] | the open store: commits and checkpoints |
 //! | [`compaction`], [`scrub`], [`maintenance`] | the background work |
 
@@ -21,6 +21,7 @@ mod frame;
 mod health;
 mod index;
 mod log;
+mod loss;
 mod maintenance;
 mod manifest;
 #[cfg(test)]

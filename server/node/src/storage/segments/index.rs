@@ -91,8 +91,8 @@ pub(super) struct Index {
     documents: SortedMap<RowKey, Filed>,
     singles: SortedMap<(Table, Bytes), Filed>,
     segments: BTreeMap<u32, Usage>,
-    /// Rows of [`Table::Meta`] that recovery has set and a full disk has not taken yet.
-    pub(super) unwritten: BTreeMap<Bytes, Bytes>,
+    /// Rows that recovery has set and a full disk has not taken yet. A clone shares them.
+    pub(super) unwritten: Option<Arc<BTreeMap<(Table, Bytes), Bytes>>>,
 }
 
 impl Index {

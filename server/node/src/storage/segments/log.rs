@@ -2,7 +2,6 @@
 //!
 //! Locks are taken in this order: writer, manifest, index. The index is never locked during I/O.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -15,15 +14,16 @@ use super::files::SegmentFolder;
 use super::frame::{HEADER_BYTES, narrow, payload_of};
 use super::health::Health;
 use super::index::{Index, Run};
+use super::loss::{damaged_records, replacements};
 use super::manifest::Manifest;
 use super::read::RowReader;
 use super::recovery::Replayed;
-use super::rows::{Group, RECORD, VALUE};
+use super::rows::Group;
 use super::segment::{Segment, SegmentId};
 use super::{Tuning, lock};
 use crate::hooks::planted;
-use crate::storage::error::{StorageError, full_or_failed, is_no_space};
-use crate::storage::names::{NODE_KEY, SALVAGED_KEY, TRIMMED_KEY};
+use crate::storage::error::{StorageError, full_or_failed};
+use crate::storage::names::{NODE_KEY, TRIMMED_KEY};
 use crate::storage::store::{Scan, salvaged_mark};
 
 /// Rows of [`Table::Meta`] that no peer can supply. The manifest has a copy of each.
@@ -66,6 +66,8 @@ struct Writer {
     is_listed: bool,
     /// `active` has zeros up to here.
     zeros_end: u32,
+    /// The disk has refused the last commit.
+    is_full: bool,
     /// A moving average.
     commit_bytes: usize,
     /// Recovered segments whose last frames must be written again before anything relies on them.
@@ -77,12 +79,12 @@ struct Writer {
 impl Log {
     pub(super) fn new(replayed: Replayed, tuning: Tuning) -> Self {
         let Replayed { folder, manifest, mut index, lost, unsynced, .. } = replayed;
-        let mut owed = replacements(&lost, &manifest.contents.spares);
+        let mut owed = replacements(&lost, &index, &manifest.contents.spares);
         owed.extend(manifest.contents.has_lost_commits.then(|| cell_of(&salvaged_mark(true))));
         for (group, cell) in &owed {
             index.remove(group, &cell.rows());
-            if let (Group::Single(_, key), Cell::Plain(_, value)) = (group, cell) {
-                index.unwritten.insert(key.clone(), value.clone());
+            if let Cell::Plain(row, value) = cell {
+                Arc::make_mut(index.unwritten.get_or_insert_default()).insert(group.key(*row), value.clone());
             }
         }
         Self {
@@ -133,9 +135,25 @@ impl Log {
     }
 
     pub(super) fn commit(&self, batches: &[&[Write]], packing: Packing) -> Result<(), StorageError> {
-        let cells = batches.iter().flat_map(|batch| batch.iter()).map(cell_of).collect();
+        let cells: Vec<_> = batches.iter().flat_map(|batch| batch.iter()).map(cell_of).collect();
         let mut writer = lock(&self.writer);
-        self.health.guard(|| self.append(&mut writer, cells, packing))
+        let committed = self.health.guard(|| {
+            if writer.is_full && !cells.is_empty() {
+                self.find_room(&mut writer)?;
+            }
+            self.append(&mut writer, cells, packing)
+        });
+        writer.is_full |= matches!(committed, Err(StorageError::Full));
+        committed
+    }
+
+    /// A full disk often has room for a small commit in the file's last page. If the store took that one, the server
+    /// would report a recovery that has not happened.
+    fn find_room(&self, writer: &mut Writer) -> Result<(), StorageError> {
+        let segment = self.active_segment(writer)?;
+        self.write_zeros(writer, &segment, segment.end())?;
+        writer.is_full = false;
+        Ok(())
     }
 
     /// Makes all that recovery has found durable. Everything that writes to the folder does this first.
@@ -143,14 +161,16 @@ impl Log {
         self.commit(&[], Packing::Later)
     }
 
-    /// Removes damaged rows unless they were replaced meanwhile, and marks the store as salvaged.
+    /// Writes the [`replacements`] of damaged rows, unless they were replaced meanwhile.
     pub(super) fn discard(&self, damaged: &[Run]) -> Result<(), StorageError> {
         if damaged.is_empty() {
             return Ok(());
         }
         let mut writer = lock(&self.writer);
-        let damaged = self.still_current(damaged);
-        let cells = replacements(&damaged, &self.manifest().contents.spares);
+        let (mut damaged, index) = (self.still_current(damaged), self.index().clone());
+        damaged.extend(self.health.guard(|| damaged_records(&damaged, &index))?);
+        let cells = replacements(&damaged, &index, &self.manifest().contents.spares);
+        drop(index);
         self.health.guard(|| self.append(&mut writer, cells, Packing::Later))?;
         self.health.report(&damaged);
         Ok(())
@@ -196,7 +216,7 @@ impl Log {
         let mut index = self.index_mut();
         let apply = |at, head, _: &[u8]| index.apply(&head, segment.number, offset + narrow(HEADER_BYTES) + at);
         assert!(for_each_head(payload_of(&frame), apply), "a new frame parses");
-        index.unwritten.clear();
+        index.unwritten = None;
         segment.set_end(offset + narrow(frame.len()));
         drop(index);
         self.committed_bytes.fetch_add(frame.len() as u64, Ordering::Relaxed);
@@ -211,19 +231,22 @@ impl Log {
         let end = segment.end() + narrow(frame.len());
         writer.commit_bytes = (7 * writer.commit_bytes + frame.len().min(8 * SMALL_COMMIT_BYTES)) / 8;
         if end > writer.zeros_end && writer.commit_bytes < SMALL_COMMIT_BYTES {
-            writer.zeros_end = end;
-            while writer.zeros_end < end + self.tuning.zeros_bytes {
-                let zeros = &ZEROS[writer.zeros_end as usize % ZEROS.len()..];
-                match segment.data.write(writer.zeros_end.into(), zeros) {
-                    Ok(()) => writer.zeros_end += narrow(zeros.len()),
-                    Err(error) if is_no_space(&error) => break,
-                    Err(error) => return Err(StorageError::Failed(error)),
-                }
-            }
+            self.write_zeros(writer, segment, end)
+                .or_else(|error| if error.is_fatal() { Err(error) } else { Ok(()) })?;
         }
         segment.data.write(segment.end().into(), frame).map_err(full_or_failed)?;
         planted!(self.tuning.defect, JournalUnsynced, return Ok(()));
         segment.data.sync().map_err(StorageError::Failed)
+    }
+
+    fn write_zeros(&self, writer: &mut Writer, segment: &Segment, start: u32) -> Result<(), StorageError> {
+        writer.zeros_end = start;
+        while writer.zeros_end < start + self.tuning.zeros_bytes {
+            let zeros = &ZEROS[writer.zeros_end as usize % ZEROS.len()..];
+            segment.data.write(writer.zeros_end.into(), zeros).map_err(full_or_failed)?;
+            writer.zeros_end += narrow(zeros.len());
+        }
+        Ok(())
     }
 
     /// Starts a segment if there is none, or if it has reached its size.
@@ -340,7 +363,7 @@ impl Log {
     }
 }
 
-fn cell_of(write: &Write) -> (Group, Cell) {
+pub(super) fn cell_of(write: &Write) -> (Group, Cell) {
     let (group, row) = Group::of(write.table, &write.key);
     (group, write.value.clone().map_or(Cell::Removed(row..row + 1), |value| Cell::Plain(row, value)))
 }
@@ -363,27 +386,6 @@ fn join_removals(cells: impl Iterator<Item = Cell>) -> Vec<Cell> {
         }
     }
     joined
-}
-
-/// Restores lost rows from their spares, and removes the others. Unless only values are lost, it also sets the mark
-/// that has the next start search for incomplete documents.
-fn replacements(lost: &[Run], spares: &BTreeMap<Bytes, Bytes>) -> Vec<(Group, Cell)> {
-    let (mut cells, mut is_salvaged) = (Vec::new(), false);
-    for Run { group, rows, .. } in lost {
-        if let Group::Single(Table::Meta, key) = group
-            && let Some(spare) = spares.get(key)
-        {
-            cells.push((group.clone(), Cell::Plain(RECORD, spare.clone())));
-        } else {
-            is_salvaged |= *rows != (VALUE..RECORD);
-            // Otherwise the value of a document that has lost all else would stay for ever.
-            let value = matches!(group, Group::Document(_)).then_some(VALUE);
-            cells.extend(rows.clone().chain(value).map(|row| (group.clone(), Cell::Removed(row..row + 1))));
-        }
-    }
-    cells.retain(|(group, _)| !matches!(group, Group::Single(Table::Meta, key) if key == SALVAGED_KEY));
-    cells.extend(is_salvaged.then(|| cell_of(&salvaged_mark(true))));
-    cells
 }
 
 /// After a failed sync, the page cache may hold data that no later sync writes (Rebello et al., "Can Applications

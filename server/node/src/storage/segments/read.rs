@@ -34,8 +34,9 @@ impl<'a> RowReader<'a> {
         let mut entries = self.collect(documents, query)?;
         let in_table = |run: &Run| matches!(run.group, Group::Single(found, _) if found == table);
         let mut others = self.collect(index.singles_from(table, &query.start).take_while(in_table), query)?;
-        let unwritten = index.unwritten.iter().filter(|(key, _)| table == Table::Meta && is_within(key, query));
-        others.extend(unwritten.map(|(key, value)| (key.clone(), value.clone())));
+        let unwritten = index.unwritten.iter().flat_map(|rows| rows.range((table, query.start.clone())..));
+        let unwritten = unwritten.take_while(|((found, key), _)| *found == table && !is_past(key, query));
+        others.extend(unwritten.map(|((_, key), value)| (key.clone(), value.clone())));
         if !others.is_empty() {
             // An unwritten row comes last, and replaces a stored one.
             entries.extend(others.into_iter().rev());

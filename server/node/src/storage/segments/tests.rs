@@ -2,7 +2,8 @@
 //!
 //! 1. It reads like the map, whatever compaction has done.
 //! 2. After any crash it holds every acknowledged commit, no refused one, and all or nothing of one that failed.
-//! 3. Damage to one file removes rows and says so. It never brings back an older row.
+//! 3. Damage to one file removes rows and says so. It never brings back an older row, and a document without its
+//!    record still shows where its changes ended.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -258,6 +259,17 @@ fn damage_to_any_file_removes_rows_visibly_and_revives_none() {
         store.erase_removed().unwrap();
         assert!(contents(&open(&folder.after_power_cut(&mut random)).unwrap()) == found, "trial {trial}");
         let is_marked = found.remove(&(Table::Meta, SALVAGED_KEY.into())).is_some();
+        for document in 0..12 {
+            let Write { table, key, .. } = record(document, None);
+            let [first, end] = [0, 1 << 16].map(|order| (Table::Changes, change(document, order, None).key));
+            let last_change = |rows: &Model| {
+                rows.range(&first..&end).map(|(key, _)| key.clone()).rfind(|(_, key)| key.len() == first.1.len())
+            };
+            if !found.contains_key(&(table, key)) {
+                assert_eq!(last_change(&found), last_change(&model), "trial {trial}: a shorter log");
+            }
+        }
+        found.retain(|key, value| !value.is_empty() || key.0 != Table::Changes || model.get(key) == Some(value));
         assert!(found.iter().all(|(key, value)| model.get(key) == Some(value)), "trial {trial}: an older row");
         let lost: Vec<_> = model.keys().filter(|key| !found.contains_key(key)).collect();
         let is_cache = |(table, key): &&(Table, Bytes)| Group::of(*table, key).1 == VALUE;
@@ -349,6 +361,40 @@ fn a_damaged_change_is_skipped_and_reported_and_the_scrub_removes_it() {
     folder.damage(COPY_NAMES[1], |bytes| bytes[20] ^= 1);
     model.insert((Table::Meta, SALVAGED_KEY.into()), Bytes::from_static(&[1]));
     assert!(contents(&store) == model && contents(&open(&folder.after_kill()).unwrap()) == model);
+}
+
+#[test]
+fn a_change_that_an_open_store_loses_with_its_record_stays_as_an_empty_row() {
+    let (folder, mut model) = (MemoryFolder::default(), Model::new());
+    let store = open_idle(&folder);
+    let text = |text: &'static str| Some(Bytes::from(text));
+    commit(&store, &mut model, [change(1, 0, text("the first change"))]);
+    store.commit(&[&[change(1, 1, text("the last change"))]]).unwrap();
+    store.commit(&[&[record(1, text("the record"))]]).unwrap();
+    store.log.checkpoint().unwrap();
+    flip(&folder, b"the last change");
+    flip(&folder, b"the record");
+    // A step of a scrub may reach only the change.
+    let last = store.log.index().runs(&Group::Document(place(1)), &(FIRST_CHANGE + 1..u32::MAX)).collect::<Vec<_>>();
+    store.log.discard(&last).unwrap();
+    apply(&mut model, &[change(1, 1, text("")), crate::storage::salvaged_mark(true)]);
+    assert!(contents(&open(&folder.after_kill()).unwrap()) == model);
+}
+
+#[test]
+fn a_disk_that_has_refused_a_commit_takes_no_smaller_one_until_it_has_room() {
+    let folder = MemoryFolder::default();
+    let store = open_idle(&folder);
+    let write = |bytes| {
+        let mut noise = vec![0; bytes];
+        blake3::Hasher::new().finalize_xof().fill(&mut noise);
+        store.commit(&[&[Write { table: Table::Meta, key: "a".into(), value: Some(noise.into()) }]])
+    };
+    (0..100).for_each(|_| write(10_000).unwrap());
+    folder.volume().room = Some(1_000);
+    assert!(matches!((write(1 << 20), write(1)), (Err(StorageError::Full), Err(StorageError::Full))));
+    folder.volume().room = None;
+    write(1).unwrap();
 }
 
 #[test]

@@ -19,7 +19,7 @@ use super::pages::{self, Catalog, Commit, Entries, Leaf, Pages, pages_in_use};
 use super::tables::{FORMAT_CHECKED, FORMAT_NAME, FileState, JOURNAL_TABLE_NAME, Layout, STATE_KEY};
 use crate::storage::error::StorageError;
 use crate::storage::names::FILE_NAME;
-use crate::storage::store::salvaged_mark;
+use crate::storage::store::{Place, salvaged_mark};
 
 /// Verifies every page and record of the current commit.
 pub(super) fn inspect(file: &dyn StorageBackend) -> Result<(), StorageError> {
@@ -63,7 +63,8 @@ pub fn salvage(
     let layout = tables.as_ref().map_or(Layout::Checked, layout_of);
     let tables = tables.unwrap_or_default();
     let target = NewFile::create(empty, Layout::Checked)?;
-    let mut copy = Salvage { target, layout, state: read_state(pages, &tables)?, kept: BTreeMap::new() };
+    let mut copy =
+        Salvage { target, layout, state: read_state(pages, &tables)?, kept: BTreeMap::new(), ends: LogEnds::default() };
     for section in Section::ALL {
         for leaf in pages.leaves(tables.get(section.name()).copied().unwrap_or_default(), None) {
             let leaf = leaf?;
@@ -72,6 +73,8 @@ pub fn salvage(
             }
             if leaf.is_intact || (layout == Layout::Checked && is_damaged_in_place(section, &leaf)) {
                 copy.keep(section, &leaf.entries)?;
+            } else {
+                copy.ends.on_gap(section);
             }
         }
     }
@@ -90,6 +93,7 @@ struct Salvage {
     layout: Layout,
     state: Option<FileState>,
     kept: BTreeMap<Section, u64>,
+    ends: LogEnds,
 }
 
 impl Salvage {
@@ -99,7 +103,10 @@ impl Salvage {
                 let mut rows = Vec::new();
                 if self.layout.unpack(table, (key, stored), &mut rows).is_ok() {
                     *self.kept.entry(section).or_default() += 1;
+                    rows.iter().for_each(|(key, _)| self.ends.on_row(table, key));
                     self.target.insert(table, rows)?;
+                } else {
+                    self.ends.on_gap(section);
                 }
             } else if let Ok(value) = section.verify(key, stored) {
                 if key == STATE_KEY {
@@ -136,8 +143,44 @@ impl Salvage {
         if self.state.is_none() {
             tracing::warn!("the journal's key is lost: unless the last stop was clean, the latest writes are lost too");
         }
+        self.target.insert(Table::Changes, self.ends.doubtful_changes())?;
         self.target.write(salvaged_mark(true))?;
         self.target.finish(self.state).map(drop)
+    }
+}
+
+/// Finds the documents that have lost their record and may have lost their last changes too. Their remaining changes
+/// would pass for a complete, older version.
+#[derive(Default)]
+struct LogEnds {
+    records: BTreeSet<Place>,
+    last_change: Option<(Place, u32)>,
+    /// The last kept change of each document that a gap in the table follows.
+    before_gaps: BTreeMap<Place, u32>,
+}
+
+impl LogEnds {
+    fn on_row(&mut self, table: Table, key: &[u8]) {
+        let Some((place, order)) = key.split_first_chunk() else { return };
+        if table == Table::Documents {
+            self.records.insert(*place);
+        } else if let (Table::Changes, Ok(order)) = (table, order.try_into().map(u32::from_be_bytes)) {
+            self.last_change = Some((*place, order));
+            self.before_gaps.entry(*place).and_modify(|last| *last = order.max(*last));
+        }
+    }
+
+    fn on_gap(&mut self, section: Section) {
+        if let Some((place, order)) = self.last_change.filter(|_| section == Section::Rows(Table::Changes)) {
+            self.before_gaps.entry(place).or_insert(order);
+        }
+    }
+
+    /// An empty row behind each such log, which the engine takes for a damaged change.
+    fn doubtful_changes(&self) -> Vec<(Bytes, Bytes)> {
+        let doubtful = self.before_gaps.iter().filter(|(place, _)| !self.records.contains(*place));
+        let key = |place: &Place, last: u32| [&place[..], &last.saturating_add(1).to_be_bytes()].concat().into();
+        doubtful.map(|(place, last)| (key(place, *last), Bytes::new())).collect()
     }
 }
 

@@ -174,6 +174,20 @@ fn a_damaged_identity_is_restored_from_its_spare() {
 }
 
 #[test]
+fn a_salvaged_document_without_its_record_and_last_change_does_not_look_complete() {
+    let dir = tempfile::tempdir().unwrap();
+    let text = |text: &'static str| Some(Bytes::from(text));
+    let record = |document, value| Write { table: Table::Documents, key: vec![document; 24].into(), value };
+    let (store, mut model) = (RedbStorage::open(dir.path()).unwrap(), Model::new());
+    commit(&store, &mut model, [change(1, 0, text("kept")), change(2, 0, text("kept")), record(2, text("kept"))]);
+    store.commit(&[&[change(1, 1, text("spoilt")), change(2, 1, text("spoilt")), record(1, text("spoilt"))]]).unwrap();
+    drop(store);
+    flip(dir.path(), b"spoilt");
+    crate::storage::testing::apply(&mut model, &[change(1, 1, text("")), crate::storage::salvaged_mark(true)]);
+    assert!(contents(&RedbStorage::open(dir.path()).unwrap()) == model);
+}
+
+#[test]
 fn packs_are_invisible_to_scans_overwrites_and_deletes() {
     let mut random = Random::new(&Seed::from([2; 32]), "packs");
     let (store, mut model) = (RedbStorage::on_backend(file_of(&[]), false).unwrap(), Model::new());

@@ -145,6 +145,30 @@ fn a_full_disk_refuses_writes_and_recovers_by_itself() {
     }
 }
 
+#[test]
+fn a_deleted_document_stays_readable_while_a_full_disk_cannot_purge_it() {
+    let mut server = Server::prepare(Setup::new("n1", "au"));
+    let disk = match Disk::mount(&server.data_dir()) {
+        Ok(disk) => disk,
+        Err(why) => return skip("the purge on a full disk", &["tmpfs"], &why),
+    };
+    server.restart();
+    let (client, path) = (server.client(), "/api/documents/notes/a");
+    client.put(path, &json!({})).expect(201);
+    assert!(client.delete(path).status < 300);
+    assert!(server.stop().success());
+    let ballast = disk.fill();
+    server.configure(|setup| setup.variables.push(("KNOT_HISTORY", "1s".to_owned())));
+    server.restart();
+    for _ in 0..80 {
+        client.get(path).expect(410);
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    fs::remove_file(ballast).unwrap();
+    wait_for("the purge", ROOM_TIMEOUT, || (client.get(path).status == 404).then_some(()));
+    server.kill();
+}
+
 /// Uses `strace` to fail every sync.
 struct SyncFault(Child);
 

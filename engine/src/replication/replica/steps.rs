@@ -110,9 +110,12 @@ impl<D: Document> Replica<D> {
         if is_failed || self.store.is_backing_off(now) {
             self.cancel_tasks(key);
             if self.is_maintenance_due(&key) {
-                let edit = if is_failed { EditError::StorageFailed } else { EditError::DiskFull };
                 self.open.drop_incoming(&mut self.store, &key);
-                self.fail_waiters(key, &edit, &ReviewError::Unreadable);
+                if is_failed {
+                    self.fail_waiters(key, &EditError::StorageFailed, &ReviewError::Unreadable);
+                } else {
+                    self.answer_while_full(key);
+                }
             }
             return true;
         }
@@ -125,6 +128,20 @@ impl<D: Document> Replica<D> {
             self.run_task(key, task);
         }
         true
+    }
+
+    /// Answers the requests for a document that a full disk cannot rebuild or remove. A tombstone that only waits for
+    /// its purge is still readable.
+    fn answer_while_full(&mut self, key: DocKey) {
+        let is_intact = !self.index().is_hidden(&key);
+        let tombstone = self.index().summary(&key).filter(|summary| summary.deleted && is_intact);
+        for waiter in self.open.take_waiters(&key) {
+            if let (Waiter::Read { id, .. }, Some(tombstone)) = (&waiter, &tombstone) {
+                self.store.outbox.event(Event::Read(*id, Err(ReadError::Gone { etag: tombstone.etag })));
+            } else {
+                self.fail_waiter(&waiter, &EditError::DiskFull, &ReviewError::DiskFull);
+            }
+        }
     }
 
     fn run_task(&mut self, key: DocKey, task: Task) {

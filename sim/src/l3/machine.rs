@@ -267,8 +267,11 @@ fn replace(from: &Path, to: &Path) -> Result<(), Unready> {
     for entry in fs::read_dir(from).at_path(from)? {
         let entry = entry.at_path(from)?;
         let path = entry.path();
-        if entry.file_type().at_path(&path)?.is_file() {
-            fs::copy(&path, to.join(entry.file_name())).at_path(&path)?;
+        let (kind, copy) = (entry.file_type().at_path(&path)?, to.join(entry.file_name()));
+        if kind.is_dir() {
+            replace(&path, &copy)?;
+        } else if kind.is_file() {
+            fs::copy(&path, &copy).at_path(&path)?;
         }
     }
     Ok(())

@@ -1,4 +1,7 @@
 //! Data that release 4847fd2 wrote must read as it did there. `tests/fixtures/4847fd2/make` describes the documents.
+//!
+//! `tests/fixtures/format-4` is the fixture `server` after its conversion. That server stored the values, took one more
+//! write, and was killed.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -17,13 +20,18 @@ fn fixture(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fixtures/4847fd2").join(name)
 }
 
-/// Copies a data folder into a server that has not started yet.
 fn unpack(name: &str, setup: Setup) -> Server {
+    unpack_folder(&fixture(name).join("data"), setup)
+}
+
+/// Copies a data folder into a server that has not started yet.
+fn unpack_folder(folder: &Path, setup: Setup) -> Server {
     let server = Server::prepare(setup);
-    for file in fs::read_dir(fixture(name).join("data")).unwrap() {
-        let packed = file.unwrap().path();
+    for packed in support::files_in(folder) {
         let bytes = lz4_flex::decompress_size_prepended(&fs::read(&packed).unwrap()).unwrap();
-        fs::write(server.data_dir().join(packed.file_stem().unwrap()), bytes).unwrap();
+        let file = server.data_dir().join(packed.strip_prefix(folder).unwrap().with_extension(""));
+        fs::create_dir_all(file.parent().unwrap()).unwrap();
+        fs::write(file, bytes).unwrap();
     }
     server
 }
@@ -101,6 +109,20 @@ fn the_data_of_a_server_reads_as_in_4847fd2() {
     server.kill();
     server.restart();
     assert_answers(&server, &answers);
+    assert_values_survive_a_write(&mut server, &answers);
+}
+
+#[test]
+fn the_data_of_a_killed_server_of_format_4_reads_as_it_was_written() {
+    let mut server = unpack_folder(&fixture("../format-4"), Setup::new("a", "au"));
+    let answers = recorded_answers("server");
+    server.restart();
+    assert_eq!(server.client().get("/api/documents/latest/write").expect(200).json(), json!({"format": 4}));
+    for answer in answers.iter().filter(|answer| answer["status"] == 200) {
+        assert_eq!(server.client().get(&path(answer)).json(), answer["read"]["value"]);
+    }
+    assert_answers(&server, &answers);
+    assert!(!server.log().contains("damaged"));
     assert_values_survive_a_write(&mut server, &answers);
 }
 

@@ -385,16 +385,14 @@ fn a_change_that_an_open_store_loses_with_its_record_stays_as_an_empty_row() {
 fn a_disk_that_has_refused_a_commit_takes_no_smaller_one_until_it_has_room() {
     let folder = MemoryFolder::default();
     let store = open_idle(&folder);
-    let write = |bytes| {
-        let mut noise = vec![0; bytes];
-        blake3::Hasher::new().finalize_xof().fill(&mut noise);
-        store.commit(&[&[Write { table: Table::Meta, key: "a".into(), value: Some(noise.into()) }]])
+    let write = |room| {
+        folder.volume().room = room;
+        store.commit(&[&[put(Table::Meta, "a", "1")]])
     };
-    (0..100).for_each(|_| write(10_000).unwrap());
-    folder.volume().room = Some(1_000);
-    assert!(matches!((write(1 << 20), write(1)), (Err(StorageError::Full), Err(StorageError::Full))));
-    folder.volume().room = None;
-    write(1).unwrap();
+    write(None).unwrap();
+    write(Some(1)).expect("a small commit is one write");
+    assert!(matches!((write(Some(0)), write(Some(1))), (Err(StorageError::Full), Err(StorageError::Full))));
+    write(None).unwrap();
 }
 
 #[test]

@@ -384,6 +384,13 @@ fn tokens_are_shown_once_scoped_and_revocable() {
     let one = ann.with_token(make(json!({"name": "d", "scopes": ["documents:things"]}))["token"].as_str());
     one.put("/api/documents/things/b", &json!({})).expect(201);
     one.get("/api/documents/others").expect(403);
+    let mut feed = one.changes("?collection=things&where=n.is.missing", &[]);
+    assert_eq!(feed.snapshot().0.len(), 1);
+    one.put("/api/documents/things/c", &json!({})).expect(201);
+    assert_eq!(feed.expect("change").data["key"], "c");
+    for path in ["/api/changes", "/api/changes?collection=others", "/api/collections?collection=things"] {
+        one.get(path).expect_error(403, "scopes do not allow");
+    }
     one.get("/api/users").expect_error(403, "scopes do not allow");
     for bad in [json!({"name": ""}), json!({"name": "x", "scopes": ["all"]}), json!({"name": "x", "scope": []})] {
         post(&ann, "/api/tokens", &bad).expect(400);

@@ -9,7 +9,7 @@ use std::sync::{LazyLock, Mutex, PoisonError};
 use serde_json::json;
 use support::{Server, Setup, cluster, say, skip};
 
-const FILES: [&str; 11] = [
+const FILES: [&str; 12] = [
     "package.json",
     "package-lock.json",
     "main.mjs",
@@ -21,6 +21,7 @@ const FILES: [&str; 11] = [
     "cluster.mjs",
     "looks.mjs",
     "leaf.mjs",
+    "origins.mjs",
 ];
 /// In order of preference.
 const BROWSERS: [&str; 4] = ["chromium", "chromium-browser", "google-chrome", "google-chrome-stable"];
@@ -66,6 +67,11 @@ fn a_developer_works_on_a_leaf() {
         servers.push(Server::prepare(Setup { token, ..Setup::new("laptop", "leaf") }));
         servers
     });
+}
+
+#[test]
+fn a_page_of_another_origin_uses_the_api() {
+    drive("origins.mjs", || cluster::start(Setup::cluster(&["au"])));
 }
 
 fn drive(script: &str, start: fn() -> Vec<Server>) {
@@ -117,6 +123,12 @@ fn drive(script: &str, start: fn() -> Vec<Server>) {
                 let origin = format!("[server.origin]\nserver = {:?}\ntoken = {token:?}\n", urls[0]);
                 servers[1].configure(|setup| setup.extra = origin + "collections = ['plans']\n");
                 servers[1].restart();
+                String::new()
+            }
+            ["ask", "allow", origin] => {
+                servers[0].kill();
+                servers[0].configure(|setup| setup.variables.push(("KNOT_CORS_ORIGINS", origin.to_owned())));
+                servers[0].restart();
                 String::new()
             }
             ["say", ..] => {

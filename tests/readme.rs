@@ -12,6 +12,7 @@ use support::{Server, Setup};
 
 const README: &str = include_str!("../README.md");
 const HTTP_API: &str = include_str!("../docs/http-api.md");
+const QUERIES: &str = include_str!("../docs/queries.md");
 const DEMO_TIMEOUT: Duration = Duration::from_secs(90);
 const TOUR_TIMEOUT: Duration = Duration::from_secs(120);
 const DOCUMENTED_URLS: [&str; 3] = ["http://127.0.0.1:3000", "http://127.0.0.1:3001", "http://127.0.0.1:3002"];
@@ -121,14 +122,12 @@ fn documented_cluster_keys_are_rejected() {
     }
 }
 
-#[test]
-fn http_api_examples_run() {
-    let mut server = Server::start(Setup::new("n1", "au"));
+/// Runs `script` against `server`, and returns its output.
+fn run_examples(server: &Server, script: &str) -> String {
     let folder = tempfile::tempdir().unwrap();
     std::os::unix::fs::symlink(server.data_dir(), folder.path().join("knot-data")).unwrap();
     // The feed never ends by itself.
-    let script =
-        sh_blocks(HTTP_API).replace(DOCUMENTED_URLS[0], &server.setup.url()).replace("k -N ", "k --max-time 2 -N ");
+    let script = script.replace(DOCUMENTED_URLS[0], &server.setup.url()).replace("k -N ", "k --max-time 2 -N ");
     let examples = Command::new("timeout")
         .arg(TOUR_TIMEOUT.as_secs().to_string())
         .args(["bash", "-c", &format!("set -u\nshopt -s expand_aliases\n{script}")])
@@ -137,6 +136,27 @@ fn http_api_examples_run() {
         .unwrap();
     let (output, trace) = (String::from_utf8_lossy(&examples.stdout), String::from_utf8_lossy(&examples.stderr));
     assert!(examples.status.success(), "{trace}\n{output}");
+    output.into_owned()
+}
+
+#[test]
+fn query_examples_run() {
+    let server = Server::start(Setup::new("n1", "au"));
+    let setup = HTTP_API.split("```").nth(1).unwrap().strip_prefix("sh").unwrap();
+    // The last example ends with curl's timeout.
+    let output = run_examples(&server, &format!("{setup}{}true", sh_blocks(QUERIES)));
+    let error = QUERIES.lines().find_map(|line| line.strip_prefix("  \"error\": ")).unwrap();
+    for shown in [r#""value":{"due":"2027-01-04","title":"Buy milk"}}],"next":null,"count":2}"#, error, "snapshot-end"]
+    {
+        assert!(output.contains(shown), "the examples do not show {shown}:\n{output}");
+    }
+    assert_eq!(["Pay rent", "Call Ann", "\"error\""].map(|text| output.matches(text).count()), [3, 0, 1], "{output}");
+}
+
+#[test]
+fn http_api_examples_run() {
+    let mut server = Server::start(Setup::new("n1", "au"));
+    let output = run_examples(&server, &sh_blocks(HTTP_API));
     for shown in [
         "HTTP/1.1 201",
         "\"seq\":8",
@@ -146,7 +166,7 @@ fn http_api_examples_run() {
         "snapshot-end",
         "\"status\":\"leaving\"",
     ] {
-        assert!(output.contains(shown), "the examples do not show {shown}:\n{output}\n{trace}");
+        assert!(output.contains(shown), "the examples do not show {shown}:\n{output}");
     }
     // Expected errors: one failed precondition, three requests for the unknown n3.
     let refused: Vec<&str> = output.lines().filter(|line| line.contains("\"error\":")).collect();

@@ -1,5 +1,6 @@
 //! Parses and validates `knot.toml`. Environment variables override the file, and every error names its source.
 
+mod api;
 mod backup;
 mod error;
 mod keys;
@@ -28,6 +29,7 @@ pub use knot_node::address::{CLUSTER_PORT, HTTP_PORT, HostPort, first_address};
 pub use knot_node::endpoint::{Endpoint, WebSocketUrl};
 pub use knot_node::tls::{TlsConfig, Trust};
 
+pub(crate) use self::api::ApiConfig;
 pub use self::backup::BackupConfig;
 pub use self::error::ConfigError;
 pub(crate) use self::keys::replace as replace_file;
@@ -153,6 +155,11 @@ pub struct HostDefaults {
 impl Config {
     /// Loads `file`, `KNOT_CONFIG` or the first existing path of [`candidates`], then applies `KNOT_*` variables.
     pub fn load(file: Option<&Path>) -> Result<Loaded, ConfigError> {
+        Self::load_all(file).map(|(loaded, _)| loaded)
+    }
+
+    /// Like [`Config::load`], with the settings that have no field in it.
+    pub(crate) fn load_all(file: Option<&Path>) -> Result<(Loaded, ApiConfig), ConfigError> {
         let variables = source::variables()?;
         let home = variables.get("HOME").map(PathBuf::from);
         let file = match file {
@@ -166,7 +173,7 @@ impl Config {
         let source = file.or_else(|| candidates(home.as_deref()).into_iter().find(|p| p.is_file()));
         let text = source.as_deref().map(source::read).transpose()?;
         let given = source.as_deref().zip(text.as_deref());
-        Self::parse(given, &variables, &host_name())
+        Self::parse_all(given, &variables, &host_name())
     }
 
     /// [`Config::load`] without I/O. `HOME` expands `~/`, and `host` is the default zone and name.
@@ -175,6 +182,14 @@ impl Config {
         variables: &BTreeMap<String, String>,
         host: &str,
     ) -> Result<Loaded, ConfigError> {
+        Self::parse_all(file, variables, host).map(|(loaded, _)| loaded)
+    }
+
+    fn parse_all(
+        file: Option<(&Path, &str)>,
+        variables: &BTreeMap<String, String>,
+        host: &str,
+    ) -> Result<(Loaded, ApiConfig), ConfigError> {
         let mut warnings = Vec::new();
         let settings = Settings::gather(file, variables, &mut warnings)?;
         let home = variables.get("HOME").map(PathBuf::from);
@@ -183,7 +198,8 @@ impl Config {
             zone: settings.get("server.zone").is_none() && config.origin.is_none(),
             name: settings.get("server.name").is_none(),
         };
-        Ok(Loaded { config, source: file.map(|(path, _)| path.to_owned()), warnings, host_defaults })
+        let loaded = Loaded { config, source: file.map(|(path, _)| path.to_owned()), warnings, host_defaults };
+        Ok((loaded, api::read(&settings)?))
     }
 
     /// The configured URL, else the listen address with `host` replacing a wildcard.

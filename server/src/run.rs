@@ -26,7 +26,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::{JoinError, JoinHandle, JoinSet};
 
 use crate::backups::ScheduledBackup;
-use crate::config::{self, ClusterConfig, Config, Endpoint, HostPort, OriginConfig};
+use crate::config::{self, ApiConfig, ClusterConfig, Config, Endpoint, HostPort, OriginConfig};
 use crate::simulated::Simulated;
 use crate::wiring::Wiring;
 
@@ -138,6 +138,16 @@ pub async fn run<N: Network>(
     ready: oneshot::Sender<Running>,
     shutdown: watch::Receiver<bool>,
 ) -> Result<Stop, RunError> {
+    run_all((config, ApiConfig::default()), platform, ready, shutdown).await
+}
+
+/// Like [`run`], with the settings that have no field in [`Config`].
+pub(crate) async fn run_all<N: Network>(
+    config: (Config, ApiConfig),
+    platform: Platform<N>,
+    ready: oneshot::Sender<Running>,
+    shutdown: watch::Receiver<bool>,
+) -> Result<Stop, RunError> {
     let Platform { network, storage, node_key, token, tls, dialer, seed, wall, reload, simulated } = platform;
     let network = BoxedNetwork::new(network);
     let platform = Platform { network, storage, node_key, token, tls, dialer, seed, wall, reload, simulated };
@@ -147,7 +157,7 @@ pub async fn run<N: Network>(
 /// Boxing compiles the future in this crate instead of in each caller.
 #[inline(never)]
 fn run_boxed(
-    config: Config,
+    config: (Config, ApiConfig),
     platform: Platform<BoxedNetwork>,
     ready: oneshot::Sender<Running>,
     shutdown: watch::Receiver<bool>,
@@ -156,7 +166,7 @@ fn run_boxed(
 }
 
 async fn run_server(
-    config: Config,
+    (config, api_config): (Config, ApiConfig),
     platform: Platform<BoxedNetwork>,
     ready: oneshot::Sender<Running>,
     shutdown: watch::Receiver<bool>,
@@ -224,7 +234,8 @@ async fn run_server(
         tasks.spawn(spaces.clone().host(source, cluster_name(&config), config.cluster.is_none()));
     }
     let leaf_role = start_leaf_role(&config, &platform, &spaces, &accounts, &mut tasks);
-    let serving = serving(&config, &platform, &spaces, &accounts, leaf_role, arrivals, stopped.clone());
+    let mut serving = serving(&config, &platform, &spaces, &accounts, leaf_role, arrivals, stopped.clone());
+    serving.router = api::allow_origins(serving.router, &api_config.cors_origins);
     let http_task = tokio::spawn(serve::serve(http, serving, stopped));
     let shutdown = drain(shutdown, handle.clone(), config.shutdown_delay);
     let _ = ready.send(Running { handle, accounts, spaces, http: http_addr, url, advertised });

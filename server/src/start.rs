@@ -26,8 +26,8 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
 use self::record::ServerRecord;
-use crate::config::{Config, ConfigError, HostDefaults, HostPort, Loaded};
-use crate::run::{Platform, Reloaded, RunError, Running, check_addresses, first_panic, run};
+use crate::config::{ApiConfig, Config, ConfigError, HostDefaults, HostPort, Loaded};
+use crate::run::{Platform, Reloaded, RunError, Running, check_addresses, first_panic, run_all};
 use crate::{Stop, config};
 
 const CERTIFICATE_POLL: Duration = Duration::from_secs(5);
@@ -88,6 +88,14 @@ pub fn start_loaded(
     loaded: Loaded,
     reload: impl Fn() -> Result<Loaded, ConfigError> + Send + 'static,
 ) -> Result<Stop, StartError> {
+    start_all((loaded, ApiConfig::default()), move || Ok((reload()?, ApiConfig::default())))
+}
+
+/// Like [`start_loaded`], with the settings that have no field in [`Config`].
+pub(crate) fn start_all(
+    loaded: (Loaded, ApiConfig),
+    reload: impl Fn() -> Result<(Loaded, ApiConfig), ConfigError> + Send + 'static,
+) -> Result<Stop, StartError> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let outcome = runtime.block_on(async {
         // Install handlers first: an unhandled SIGHUP kills the process, and PID 1 ignores unhandled signals.
@@ -128,8 +136,8 @@ fn stop_signals() -> io::Result<(watch::Receiver<bool>, JoinSet<()>)> {
 
 /// Restarts the server on damage, since opening the data salvages it.
 async fn run_and_salvage(
-    mut loaded: Loaded,
-    reload: impl Fn() -> Result<Loaded, ConfigError> + Send + 'static,
+    (mut loaded, api): (Loaded, ApiConfig),
+    reload: impl Fn() -> Result<(Loaded, ApiConfig), ConfigError> + Send + 'static,
     mut hang_up: Signal,
     shutdown: watch::Receiver<bool>,
 ) -> Result<Stop, StartError> {
@@ -142,11 +150,11 @@ async fn run_and_salvage(
         let shared = reloads.clone();
         let reload = move || {
             let (reload, keys) = &mut *shared.lock().unwrap_or_else(PoisonError::into_inner);
-            let wanted = reload()?;
+            let (wanted, api) = reload()?;
             *keys = wanted.config.cluster.as_ref().map(|cluster| cluster.keys.clone()).or(keys.take());
-            Ok(wanted)
+            Ok((wanted, api))
         };
-        match Box::pin(open_and_run(&folder, &loaded, reload, hang_up, shutdown.clone())).await {
+        match Box::pin(open_and_run(&folder, (&loaded, &api), reload, hang_up, shutdown.clone())).await {
             Err(StartError::Run(RunError::Storage(StorageError::Corrupt(why)))) if salvages < SALVAGES_MAX => {
                 tracing::warn!("the stored data is damaged ({why}): restarting to salvage it");
             }
@@ -169,8 +177,8 @@ pub(crate) fn refuse_retired(data_dir: &Path) -> Result<(), StartError> {
 
 async fn open_and_run(
     folder: &Arc<Folder>,
-    loaded: &Loaded,
-    reload: impl Fn() -> Result<Loaded, ConfigError> + Send + 'static,
+    (loaded, api): (&Loaded, &ApiConfig),
+    reload: impl Fn() -> Result<(Loaded, ApiConfig), ConfigError> + Send + 'static,
     hang_up: Signal,
     mut shutdown: watch::Receiver<bool>,
 ) -> Result<Stop, StartError> {
@@ -210,11 +218,11 @@ async fn open_and_run(
         };
         let settled = record.clone();
         let reload = move || {
-            let Loaded { mut config, host_defaults, .. } = reload()?;
+            let (Loaded { mut config, host_defaults, .. }, api) = reload()?;
             settled.apply(&mut config, host_defaults);
-            Ok(config)
+            Ok((config, api))
         };
-        run_until_stopped(config, record, reload, (hang_up, reload_requests), platform, shutdown).await
+        run_until_stopped((config, api.clone()), record, reload, (hang_up, reload_requests), platform, shutdown).await
     }
     .await;
     // After a panic, the next start recovers as after a crash.
@@ -249,9 +257,9 @@ async fn open(
 }
 
 async fn run_until_stopped(
-    config: Config,
+    (config, api): (Config, ApiConfig),
     mut record: ServerRecord,
-    reload: impl Fn() -> Result<Config, ConfigError> + Send + 'static,
+    reload: impl Fn() -> Result<(Config, ApiConfig), ConfigError> + Send + 'static,
     (mut hang_up, mut reload_requests): (Signal, mpsc::Receiver<oneshot::Sender<Result<Reloaded, String>>>),
     platform: Platform<OsNetwork>,
     shutdown: watch::Receiver<bool>,
@@ -260,7 +268,7 @@ async fn run_until_stopped(
     let token_file = config.data_dir.join(storage::ADMIN_TOKEN_FILE);
     let zone = config.zone.clone();
     let is_clustered = config.cluster.is_some();
-    let mut current = config.clone();
+    let (mut current, current_api) = (config.clone(), api.clone());
     let (storage, shown) = (platform.storage.clone(), platform.tls.as_ref().map(|tls| tls.certificate.clone()));
     let mut tasks = JoinSet::new();
     tasks.spawn(async move {
@@ -285,7 +293,7 @@ async fn run_until_stopped(
                     else => return,
                 };
                 let outcome = match tokio::task::block_in_place(&reload) {
-                    Ok(wanted) => Ok(apply_reload(&handle, &mut current, wanted).await),
+                    Ok(wanted) => Ok(apply_reload(&handle, (&mut current, &current_api), wanted).await),
                     Err(error) => {
                         tracing::error!("cannot reload the configuration: {error}");
                         Err(error.to_string())
@@ -302,7 +310,7 @@ async fn run_until_stopped(
     tokio::select! {
         biased;
         error = first_panic(&mut tasks) => Err(error.into()),
-        outcome = run(config, platform, ready, shutdown) => Ok(outcome?),
+        outcome = run_all((config, api), platform, ready, shutdown) => Ok(outcome?),
     }
 }
 
@@ -372,7 +380,11 @@ async fn watch_certificate(certificate: Arc<Certificate>) {
     }
 }
 
-async fn apply_reload(handle: &Handle, current: &mut Config, wanted: Config) -> Reloaded {
+async fn apply_reload(
+    handle: &Handle,
+    (current, api): (&mut Config, &ApiConfig),
+    (wanted, wanted_api): (Config, ApiConfig),
+) -> Reloaded {
     let keys = |config: &Config| config.cluster.as_ref().map(|cluster| cluster.keys.clone());
     if let (Some(old), Some(new)) = (keys(current), keys(&wanted))
         && let Some(cluster) = &mut current.cluster
@@ -384,7 +396,7 @@ async fn apply_reload(handle: &Handle, current: &mut Config, wanted: Config) -> 
             tracing::info!(keys = ids.join(", "), "reloaded the cluster keys, primary first");
         }
     }
-    if *current == wanted {
+    if *current == wanted && *api == wanted_api {
         tracing::info!("reloaded the configuration");
         Reloaded::Whole
     } else {

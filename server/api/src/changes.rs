@@ -13,7 +13,7 @@ use serde_json::Value;
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct ChangesQuery {
-    /// The id of the last event received. Without it, the feed begins with every document.
+    /// The id of the last event received. Without it, the feed begins with every document. With `now`, it skips them.
     pub since: Option<String>,
     /// Only this collection.
     pub collection: Option<String>,
@@ -25,6 +25,10 @@ pub struct ChangesQuery {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[schemars(!skip_serializing_if)]
     pub values: bool,
+    /// Conditions that must all hold, such as `done.eq.false`. The event `leave` names a document that stops matching.
+    #[serde(default, rename = "where", skip_serializing_if = "Vec::is_empty")]
+    #[schemars(!skip_serializing_if)]
+    pub conditions: Vec<String>,
 }
 
 /// One event of the feed. It serializes as its data alone, because the name travels beside the data.
@@ -41,6 +45,8 @@ pub enum FeedEvent<T = Value> {
     /// With an id, the feed starts over: discard your state, because a full snapshot follows. Without an id, the feed
     /// ends, and the reader must reconnect.
     Reset(FeedReset),
+    /// The document exists, but does not match the feed's conditions: drop it if you hold it. It has no value.
+    Leave(DocumentChange<T>),
 }
 
 /// The latest state of one document.
@@ -94,6 +100,7 @@ impl<T> FeedEvent<T> {
             Self::SnapshotEnd(_) => "snapshot-end",
             Self::Heartbeat(_) => "heartbeat",
             Self::Reset(_) => "reset",
+            Self::Leave(_) => "leave",
         }
     }
 }
@@ -106,6 +113,7 @@ impl<T: DeserializeOwned> FeedEvent<T> {
             "snapshot-end" => Self::SnapshotEnd(serde_json::from_str(data)?),
             "heartbeat" => Self::Heartbeat(serde_json::from_str(data)?),
             "reset" => Self::Reset(serde_json::from_str(data)?),
+            "leave" => Self::Leave(serde_json::from_str(data)?),
             _ => return Ok(None),
         }))
     }
@@ -126,7 +134,8 @@ mod tests {
     #[test]
     fn events_read_back_and_unknown_ones_are_skipped() {
         let progress = FeedProgress::new(7);
-        let events: [FeedEvent; 4] = [
+        let events: [FeedEvent; 5] = [
+            FeedEvent::Leave(DocumentChange::default()),
             FeedEvent::Change(DocumentChange::default()),
             FeedEvent::SnapshotEnd(progress),
             FeedEvent::Heartbeat(progress),

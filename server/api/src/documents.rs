@@ -143,6 +143,22 @@ pub struct ListQuery {
     pub limit: Option<usize>,
     /// Whether to return the documents' values; true by default.
     pub values: Option<bool>,
+    /// Conditions that must all hold, such as `done.eq.false` or `address.city.in.(Perth,Leeds)`.
+    #[serde(default, rename = "where", skip_serializing_if = "Vec::is_empty")]
+    #[schemars(!skip_serializing_if)]
+    pub conditions: Vec<String>,
+    /// Only these keys. The limit is then 1,000 by default.
+    #[serde(default, rename = "key", skip_serializing_if = "Vec::is_empty")]
+    #[schemars(!skip_serializing_if)]
+    pub keys: Vec<String>,
+    /// The fields to sort by, such as `due.desc,title`. By default, documents are sorted by key.
+    pub order: Option<String>,
+    /// Only these fields of each value, such as `title,address.city`.
+    pub fields: Option<String>,
+    /// Also count the matching documents of all pages.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schemars(!skip_serializing_if)]
+    pub count: bool,
 }
 
 /// A page of documents.
@@ -150,7 +166,7 @@ pub struct ListQuery {
 #[schemars(rename = "Listed")]
 #[non_exhaustive]
 pub struct DocumentPage<T = Value> {
-    /// In byte order of keys. A page may be short or empty although more follow.
+    /// In byte order of keys, unless the query has an order. A page may be short or empty although more follow.
     pub data: Vec<ListedDocument<T>>,
     /// The `after` value for the next page, or null.
     pub next: Option<String>,
@@ -158,6 +174,9 @@ pub struct DocumentPage<T = Value> {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(!skip_serializing_if)]
     pub damaged: Vec<String>,
+    /// With `count=true`, the number of matching documents on all pages.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub count: Option<u64>,
 }
 
 /// One document of a page.

@@ -99,7 +99,7 @@ impl Collection {
         self.write(Method::DELETE, key, Ok)
     }
 
-    /// Lists the documents in key order. `query.limit` is the size of a page.
+    /// Lists the documents that match `query`, by default in key order. `query.limit` is the size of a page.
     #[must_use]
     pub fn list<T: DeserializeOwned>(&self, query: &ListQuery) -> Pages<T> {
         Pages { collection: self.clone(), query: Some(query.clone()), document: PhantomData }

@@ -36,9 +36,9 @@ impl ApiRequest {
         Self::new(Method::GET, path)
     }
 
-    /// Appends the fields of `query` as parameters, except those that are `None`.
+    /// Appends the fields of `query` as parameters, except those that are `None`. A list repeats its parameter.
     pub fn query(mut self, query: &impl Serialize) -> Result<Self, Error> {
-        let query = serde_urlencoded::to_string(query).map_err(|error| Error::Encode(error.to_string()))?;
+        let query = serde_html_form::to_string(query).map_err(|error| Error::Encode(error.to_string()))?;
         if !query.is_empty() {
             self.path.push(if self.path.contains('?') { '&' } else { '?' });
             self.path.push_str(&query);

@@ -12,6 +12,7 @@ pub(crate) mod causal;
 mod changes;
 pub(crate) mod cluster;
 mod collections;
+mod cors;
 mod detach;
 pub(crate) mod documents;
 pub(crate) mod error;
@@ -56,6 +57,7 @@ use knot_node::websocket;
 use serde_json::Value;
 
 pub use self::backup::RESTORES_MAX;
+pub use self::cors::allow_origins;
 use self::error::{ApiError, RequestError};
 pub(crate) use self::guard::Peer;
 use self::guard::admit;

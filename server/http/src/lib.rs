@@ -10,6 +10,7 @@ pub mod json;
 mod leaf_role;
 pub mod metrics;
 mod pointer;
+mod search;
 pub mod serve;
 mod trimming;
 pub mod web;

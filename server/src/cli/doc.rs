@@ -99,7 +99,7 @@ pub(super) enum DocCommand {
         #[command(flatten)]
         client: ClientArgs,
     },
-    /// List a collection in key order
+    /// List or query a collection
     #[command(after_help = LIST_EXAMPLES)]
     List {
         /// The collection
@@ -107,7 +107,19 @@ pub(super) enum DocCommand {
         /// Filter by key prefix
         #[arg(long)]
         prefix: Option<String>,
-        /// Start after this key
+        /// Filter by a condition, such as done.eq.false; repeat it for several
+        #[arg(long = "where", value_name = "CONDITION")]
+        conditions: Vec<String>,
+        /// Sort by fields, such as due.desc,title [default: by key]
+        #[arg(long, value_name = "FIELDS")]
+        order: Option<String>,
+        /// Show only these fields, such as title,address.city
+        #[arg(long)]
+        fields: Option<String>,
+        /// Also count all matching documents
+        #[arg(long)]
+        count: bool,
+        /// Start after this key; with --order, after the position that a partial list prints
         #[arg(long, value_name = "KEY")]
         after: Option<String>,
         /// Maximum number of documents
@@ -155,7 +167,10 @@ pub(super) enum DocCommand {
         /// Filter by key prefix
         #[arg(long)]
         prefix: Option<String>,
-        /// Resume after this event
+        /// Filter by a condition, such as done.eq.false; repeat it for several
+        #[arg(long = "where", value_name = "CONDITION")]
+        conditions: Vec<String>,
+        /// Resume after this event; `now` skips the current state
         #[arg(long, value_name = "ID")]
         since: Option<String>,
         /// Show values too
@@ -198,12 +213,14 @@ const DELETE_EXAMPLES: &str = "EXAMPLES:
   knot doc delete users/ann --if-match 5f0c9a...";
 const LIST_EXAMPLES: &str = "EXAMPLES:
   knot doc list users
-  knot doc list users --prefix a --limit 20 --json";
+  knot doc list users --prefix a --limit 20 --json
+  knot doc list todos --where done.eq.false --order due.desc --fields title,due";
 const HISTORY_EXAMPLES: &str = "EXAMPLES:
   knot doc history users/ann";
 const WATCH_EXAMPLES: &str = "EXAMPLES:
   knot doc watch
   knot doc watch users --prefix a --values --json
+  knot doc watch todos --where done.eq.false --since now
   knot doc watch users --once";
 
 /// Selects a document.
@@ -265,8 +282,9 @@ pub(super) async fn run(command: DocCommand) -> Result<(), CliError> {
             let document = Document { name: document_name(&name).map_err(CliError::Usage)?, zone };
             write(Method::DELETE, None, None, &document, &options, &client).await
         }
-        DocCommand::List { collection, prefix, after, limit, zone, client } => {
+        DocCommand::List { collection, prefix, conditions, order, fields, count, after, limit, zone, client } => {
             let mut query = ListQuery::default();
+            (query.conditions, query.order, query.fields, query.count) = (conditions, order, fields, count);
             (query.prefix, query.after) = (prefix.unwrap_or_default(), after);
             list(&collection_path(zone.as_deref(), &collection), query, limit, &client).await
         }
@@ -278,9 +296,9 @@ pub(super) async fn run(command: DocCommand) -> Result<(), CliError> {
         DocCommand::Diff { document, from, to, client } => {
             versions::diff(&document.path(), &from, to.as_deref(), &client).await
         }
-        DocCommand::Watch { collection, prefix, since, values, once, client } => {
+        DocCommand::Watch { collection, prefix, conditions, since, values, once, client } => {
             let mut query = ChangesQuery::default();
-            (query.since, query.collection) = (since, collection);
+            (query.since, query.collection, query.conditions) = (since, collection, conditions);
             (query.prefix, query.values) = (prefix.unwrap_or_default(), values);
             watch(&query, once, &client).await
         }
@@ -359,7 +377,7 @@ struct RawRows {
 
 async fn list(path: &str, mut query: ListQuery, limit: u32, args: &ClientArgs) -> Result<(), CliError> {
     let client = Client::from_args(args)?;
-    let mut left = usize::try_from(limit).unwrap_or(usize::MAX);
+    let (mut left, mut count) = (usize::try_from(limit).unwrap_or(usize::MAX), None);
     let (mut raw, mut shown, mut damaged) = (Vec::new(), table(&["KEY", "MODIFIED", "ETAG", "VALUE"]), BTreeSet::new());
     loop {
         query.limit = Some(left.min(PAGE_ROWS_MAX));
@@ -374,8 +392,11 @@ async fn list(path: &str, mut query: ListQuery, limit: u32, args: &ClientArgs) -
             }
         }
         damaged.extend(page.damaged.iter().map(|key| printable(key)));
+        // A page can be empty although more follow.
+        let has_advanced = page.next > query.after;
         (query.after, left) = (page.next, left.saturating_sub(page.data.len()));
-        if query.after.is_none() || page.data.is_empty() || left == 0 {
+        (query.count, count) = (false, count.or(page.count));
+        if !has_advanced || left == 0 {
             break;
         }
     }
@@ -383,9 +404,16 @@ async fn list(path: &str, mut query: ListQuery, limit: u32, args: &ClientArgs) -
         eprintln!("{key} is damaged on this server and left out: see `knot cluster damaged list`");
     }
     if args.json {
-        return print(json!({"data": raw, "next": query.after}));
+        let mut answer = json!({"data": raw, "next": query.after});
+        if let Some(count) = count {
+            answer["count"] = count.into();
+        }
+        return print(answer);
     }
     print_table(shown)?;
+    if let Some(count) = count {
+        eprintln!("matching documents: {count}");
+    }
     if let Some(after) = query.after {
         eprintln!("more results: continue with --after '{}'", printable(&after));
     }
@@ -445,8 +473,9 @@ async fn watch(query: &ChangesQuery, once: bool, args: &ClientArgs) -> Result<()
             Err(error) => return Err(ended(error.to_string(), &last)),
         };
         match FeedEvent::parse(&event.name, &event.data).map_err(|error| client.malformed(error.to_string()))? {
-            Some(FeedEvent::Change(_)) if args.json => print_streamed(with_id(&event))?,
+            Some(FeedEvent::Change(_) | FeedEvent::Leave(_)) if args.json => print_streamed(with_id(&event))?,
             Some(FeedEvent::Change(change)) => print_streamed(change_line(&change))?,
+            Some(FeedEvent::Leave(change)) => print_streamed(change_line(&change) + "  does not match")?,
             Some(FeedEvent::SnapshotEnd(_)) if once => {
                 if let Some(id) = event.id.or(last) {
                     eprintln!("later changes: --since {}", printable(&id));
@@ -464,11 +493,12 @@ async fn watch(query: &ChangesQuery, once: bool, args: &ClientArgs) -> Result<()
     }
 }
 
-/// The event's data as the server sent it, plus its id.
+/// The event's data as the server sent it, plus its id. A `leave` also gets `"matches": false`.
 fn with_id(event: &ServerEvent) -> Value {
     let mut data: Value = serde_json::from_str(&event.data).unwrap_or_default();
     if let (Some(data), Some(id)) = (data.as_object_mut(), &event.id) {
         data.insert("id".to_owned(), id.as_str().into());
+        data.extend((event.name == "leave").then(|| ("matches".to_owned(), false.into())));
     }
     data
 }

@@ -8,7 +8,7 @@ use knot_node::quiet;
 use super::error::CliError;
 use crate::config::{Config, LogFormat, SETTINGS};
 use crate::logging;
-use crate::start::start_loaded;
+use crate::start::start_all;
 
 /// The arguments of `knot server`.
 #[derive(Args, Clone, Debug)]
@@ -67,7 +67,7 @@ SETTINGS of knot.toml, the variable that overrides each, and its default:
 /// Loads the configuration and runs the server.
 pub fn main(args: &ServerArgs) -> Result<(), CliError> {
     quiet::install();
-    let mut loaded = Config::load(args.config.as_deref())?;
+    let (mut loaded, api) = Config::load_all(args.config.as_deref())?;
     if args.json {
         loaded.config.log = LogFormat::Json;
     }
@@ -80,7 +80,7 @@ pub fn main(args: &ServerArgs) -> Result<(), CliError> {
         tracing::warn!("{warning}");
     }
     let config_file = args.config.clone();
-    let stop = start_loaded(loaded, move || Config::load(config_file.as_deref()))?;
+    let stop = start_all((loaded, api), move || Config::load_all(config_file.as_deref()))?;
     tracing::info!(?stop, "stopped");
     Ok(())
 }

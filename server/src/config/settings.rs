@@ -90,6 +90,7 @@ pub const SETTINGS: &[Setting] = settings![
     "server.backup.keep" "KNOT_BACKUP_KEEP" Number "backups to keep (7)",
     "server.backup.passphrase_file" "KNOT_BACKUP_PASSPHRASE_FILE" Text "encrypts backups (none)",
     "server.tls.shared" "KNOT_TLS_SHARED" Flag "use one certificate for the cluster (false)",
+    "server.cors_origins" "KNOT_CORS_ORIGINS" List "origins whose scripts may call the API with a bearer token (none)",
 ];
 
 #[derive(Clone, Debug)]

@@ -15,7 +15,7 @@ use super::state::Api;
 
 pub(crate) const HEADER: HeaderName = HeaderName::from_static("knot-causal");
 /// Names this run of the server. A client that sees another value knows that the server may have lost writes.
-const RUN_HEADER: HeaderName = HeaderName::from_static("knot-run");
+pub(super) const RUN_HEADER: HeaderName = HeaderName::from_static("knot-run");
 /// Per request. A client with parallel requests has several tokens.
 const TOKENS_MAX: usize = 8;
 /// The account indexes are normally a few milliseconds behind, but load for longer after a start.

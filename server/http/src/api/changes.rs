@@ -4,8 +4,12 @@
 //! A reader gets `reset` if it lags too far or its position precedes a purged tombstone. A full snapshot ignores
 //! deletes from before it began, because its reader never saw those documents.
 //!
+//! With conditions, a change of a document that does not match becomes a `leave`, if the reader [may hold it](result).
+//!
 //! The body is produced on demand, so a slow reader holds at most one chunk, one lookup of stored values
 //! and one document.
+
+mod result;
 
 use std::collections::VecDeque;
 use std::fmt::{self, Write as _};
@@ -32,19 +36,25 @@ use knot_node::handle::{
 };
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 
+use self::result::HeldResult;
 use super::error::{ApiError, RequestError};
 use super::guard;
 use super::list::{end_object, summary_id};
 use super::operation::Needs;
 use super::query;
 use super::state::Shared;
+use crate::search::Filter;
 
+pub(super) const PATH: &str = "/api/changes";
 const PAGE: usize = 512;
 /// Live changes queue up while the values of a snapshot's last page are read, so a longer page is never the last.
 const LAST_PAGE_OF_VALUES_MAX: usize = 16;
 /// Live changes per write.
 const BATCH: usize = 256;
 const RETRY_MS: u32 = 1_000;
+/// A snapshot whose conditions match nothing would otherwise look like a dead connection.
+const SILENT_DOCUMENTS_MAX: usize = 20_000;
+const SILENT_BYTES_MAX: usize = 16 << 20;
 
 pub(super) async fn changes(
     State(api): State<Shared>,
@@ -52,7 +62,8 @@ pub(super) async fn changes(
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let query: ChangesQuery = query::parse(&uri)?;
+    let (query, [conditions]): (ChangesQuery, _) = query::parse_repeating(&uri, ["where"])?;
+    let filter = Filter::parse(&conditions)?;
     if query.collection.as_ref().is_some_and(|name| !is_label(name, COLLECTION_BYTES_MAX)) {
         return Err(NameError::Collection.into());
     }
@@ -67,10 +78,11 @@ pub(super) async fn changes(
     let handle = api.handle.clone();
     let start = api.handle.query(move |engine, _| (engine.me().record.node, engine.sequence(), handle.runs(engine)));
     let (node, sequence, runs) = start.await?;
-    let mut feed = Feed::new(api, (caller, headers), runs, query);
+    let mut feed = Feed::new(api, (caller, headers), runs, (query, filter));
     feed.out.buffer().extend_from_slice(format!("retry: {RETRY_MS}\n\n").as_bytes());
     match since {
-        Since::Start => feed.began = sequence,
+        Since::Start => (feed.began, feed.held) = (sequence, HeldResult::EMPTY),
+        Since::Now => (feed.began, feed.cursor) = (sequence, sequence),
         Since::After(EventId { position, within }) if feed.runs.holds(position, sequence) => {
             (feed.began, feed.cursor) = (position.sequence, within.unwrap_or(position.sequence));
         }
@@ -98,17 +110,23 @@ pub(super) async fn changes(
         .into_response())
 }
 
+/// The one collection that a request for the feed names. A token for that collection may follow it.
+pub(super) fn collection_of(uri: &Uri) -> Option<String> {
+    (uri.path() == PATH).then(|| query::parse_repeating::<ChangesQuery, 1>(uri, ["where"]).ok()?.0.collection)?
+}
+
 /// Whether the caller may open this feed. [`Feed::push_change`] checks each collection.
 fn may_follow(caller: &Caller, query: &ChangesQuery) -> bool {
     let may_read = [Permission::ReadDocuments, Permission::ManageCluster].into_iter().any(|one| caller.may(one));
     may_read
-        && caller.is_within_limits(true, None)
+        && caller.is_within_limits(true, query.collection.as_deref())
         && query.collection.as_ref().is_none_or(|name| caller.may_read(name))
 }
 
 #[derive(Debug, PartialEq, Eq)]
 enum Since {
     Start,
+    Now,
     After(EventId),
 }
 
@@ -117,7 +135,8 @@ enum Since {
 struct EventId {
     /// The reader needs no delete up to here.
     position: Position,
-    /// The event's own sequence number, if it is in a snapshot that began at `position` and precedes purged tombstones.
+    /// The event's own sequence number, if it is in a snapshot that began at `position`, and either precedes purged
+    /// tombstones or belongs to a feed with conditions.
     within: Option<u64>,
 }
 
@@ -140,7 +159,7 @@ impl fmt::Display for EventId {
 
 /// The header wins, because a reconnecting browser repeats its original query.
 fn since(query: Option<&str>, header: Option<&HeaderValue>) -> Result<Since, ApiError> {
-    const FORM: &str = "an event id of this feed, or 0 for everything";
+    const FORM: &str = "an event id of this feed, 0 for everything, or now for only later changes";
     if let Some(value) = header.filter(|value| !value.is_empty()) {
         let bad = RequestError::BadHeader { name: "Last-Event-ID", why: FORM };
         return value.to_str().ok().and_then(position).ok_or(bad.into());
@@ -152,6 +171,7 @@ fn since(query: Option<&str>, header: Option<&HeaderValue>) -> Result<Since, Api
 fn position(text: &str) -> Option<Since> {
     match text {
         "" | "0" => Some(Since::Start),
+        "now" => Some(Since::Now),
         id => EventId::parse(id).map(Since::After),
     }
 }
@@ -170,6 +190,11 @@ struct Feed {
     reader: Reader,
     runs: Arc<Runs>,
     query: ChangesQuery,
+    filter: Option<Filter>,
+    /// Only kept with a filter.
+    held: HeldResult,
+    /// The documents and bytes that the filter has rejected since the last heartbeat of the snapshot.
+    silent: (usize, usize),
     /// Everything up to here has been sent.
     cursor: u64,
     /// Where the snapshot began or resumed. The reader needs no earlier delete.
@@ -204,7 +229,12 @@ impl From<Stopped> for End {
 const TOO_SLOW: End = End::Reset("the reader is too slow: the change buffer overflowed");
 
 impl Feed {
-    fn new(api: Shared, (caller, credentials): (Caller, HeaderMap), runs: Arc<Runs>, query: ChangesQuery) -> Self {
+    fn new(
+        api: Shared,
+        (caller, credentials): (Caller, HeaderMap),
+        runs: Arc<Runs>,
+        (query, filter): (ChangesQuery, Option<Filter>),
+    ) -> Self {
         let mut changes = api.handle.changes(0);
         if let Some(collection) = &query.collection {
             changes.narrow(collection, &query.prefix);
@@ -217,6 +247,9 @@ impl Feed {
             credentials,
             runs,
             query,
+            filter,
+            held: HeldResult::UNKNOWN,
+            silent: (0, 0),
             cursor: 0,
             began: 0,
             feed_start: 0,
@@ -275,16 +308,20 @@ impl Feed {
                 return Ok(());
             }
             self.page = page.changes.into_iter().filter(|summary| self.is_asked(summary)).collect();
-            self.has_more = page.has_more || self.query.values && self.page.len() > LAST_PAGE_OF_VALUES_MAX;
+            self.has_more = page.has_more || self.reads_values() && self.page.len() > LAST_PAGE_OF_VALUES_MAX;
             self.feed_start = page.feed_start;
         }
         while !self.out.is_full() && !self.page.is_empty() {
-            if self.query.values && self.stored.is_empty() {
+            if self.reads_values() && self.stored.is_empty() {
                 let _permit = self.api.handle.value_permit().await?;
                 self.stored = self.api.handle.stored_json(self.page.iter().map(summary_id)).await?;
             }
             let (Some(summary), stored) = (self.page.pop_front(), self.stored.pop_front().flatten()) else { break };
             self.push_change(&summary, stored).await?;
+            if self.silent.0 >= SILENT_DOCUMENTS_MAX || self.silent.1 >= SILENT_BYTES_MAX {
+                self.silent = (0, 0);
+                self.push(Some(self.cursor), &FeedEvent::Heartbeat(FeedProgress::new(self.cursor)));
+            }
         }
         if self.page.is_empty() {
             self.cursor = self.changes.cursor();
@@ -360,10 +397,11 @@ impl Feed {
     async fn push_change(&mut self, summary: &Summary, stored: Option<DocumentJson>) -> Result<(), End> {
         if self.is_asked(summary) && self.caller.may_read(summary.id.collection()) {
             let mut change = describe(summary, mem::take(&mut self.spare));
-            let with_value = self.query.values && !summary.deleted;
-            let mut document = stored.filter(|_| with_value);
-            let must_read = with_value && document.is_none();
-            let permit = if must_read { Some(self.api.handle.value_permit().await?) } else { None };
+            let needs_value = self.reads_values() && !summary.deleted;
+            let mut document = stored.filter(|_| needs_value);
+            let must_read = needs_value && document.is_none();
+            let api = must_read.then(|| self.api.clone());
+            let permit = if let Some(api) = &api { Some(api.handle.value_permit().await?) } else { None };
             if must_read {
                 document = read_value(&self.api, summary, &mut change).await?;
             }
@@ -371,10 +409,14 @@ impl Feed {
             if let Some(newer) = document.as_ref().filter(|document| document.etag != summary.etag) {
                 change.etag = newer.etag.to_string();
             }
-            let (event, id) = (FeedEvent::Change(change), self.event_id(summary.sequence));
-            push(self.out.buffer(), Some(id), &event, document.as_ref().map(|document| &document.json[..]));
-            if let FeedEvent::Change(change) = event {
-                self.spare = change;
+            let json = document.as_ref().map(|document| &document.json[..]);
+            if let Some(event) = self.event_for(summary, change, json) {
+                let value = json.filter(|_| self.query.values && matches!(event, FeedEvent::Change(_)));
+                let id = self.event_id(summary.sequence);
+                push(self.out.buffer(), Some(id), &event, value);
+                if let FeedEvent::Change(change) = event {
+                    self.spare = change;
+                }
             }
             drop(permit);
         }
@@ -382,14 +424,36 @@ impl Feed {
         Ok(())
     }
 
+    fn reads_values(&self) -> bool {
+        self.query.values || self.filter.is_some()
+    }
+
+    /// `None` if the reader need not hear of the change.
+    fn event_for(&mut self, summary: &Summary, change: DocumentChange, json: Option<&[u8]>) -> Option<FeedEvent> {
+        let Some(filter) = &self.filter else { return Some(FeedEvent::Change(change)) };
+        // A damaged document cannot be judged. It returns to the feed when it is healed.
+        if !change.deleted && filter.matches(&serde_json::from_slice(json?).ok()?) {
+            self.held.insert(&summary.id);
+            return Some(FeedEvent::Change(change));
+        }
+        // Up to where it began, a snapshot meets each document for the first time.
+        if summary.sequence <= self.began || !self.held.remove(&summary.id) {
+            self.silent = (self.silent.0 + 1, self.silent.1 + json.map_or(0, <[u8]>::len));
+            return None;
+        }
+        Some(if change.deleted { FeedEvent::Change(change) } else { FeedEvent::Leave(change) })
+    }
+
     fn event_id(&self, sequence: u64) -> EventId {
-        let within = Some(sequence).filter(|sequence| (1..self.feed_start).contains(sequence));
+        // A reader with conditions that resumes its snapshot needs no `leave` up to where that began.
+        let end = if self.filter.is_some() { self.began.max(self.feed_start) } else { self.feed_start };
+        let within = Some(sequence).filter(|sequence| (1..end).contains(sequence));
         EventId { position: self.runs.position(if within.is_some() { self.began } else { sequence }), within }
     }
 
     /// Restarts the snapshot. `present` is the last sequence number.
     fn start_over(&mut self, present: u64, reason: &'static str) {
-        (self.cursor, self.began) = (0, present);
+        (self.cursor, self.began, self.held) = (0, present, HeldResult::EMPTY);
         self.push_reset(reason, Some(0));
     }
 

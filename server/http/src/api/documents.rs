@@ -36,7 +36,7 @@ const _: () = assert!(REPLICAS_MAX == MEMBERS_MAX && PAGE_ROWS_MAX == LIMIT_MAX)
 pub(super) fn operations() -> Vec<Operation> {
     const C: Needs = Needs::Collection;
     let mut operations = vec![
-        op::get("/api/changes", TAG, "Stream changes as server-sent events", READS, || on_get(changes::changes))
+        op::get(changes::PATH, TAG, "Stream changes as server-sent events", READS, || on_get(changes::changes))
             .takes_last_event_id()
             .query::<ChangesQuery>()
             .gives_as::<String>("text/event-stream"),

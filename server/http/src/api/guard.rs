@@ -14,11 +14,12 @@ use axum::response::{IntoResponse, Response};
 use knot_domain::accounts::{Caller, Permission, Secret, SessionKey};
 use knot_node::handle::CausalContext;
 
+use super::cors::ListedOrigin;
 use super::detach::DetachOnDrop;
 use super::error::ApiError;
 use super::operation::{Needs, Operation};
 use super::state::{Api, Shared};
-use super::{causal, path};
+use super::{causal, changes, path};
 
 /// The `__Host-` prefix restricts the cookie to this host, over TLS or loopback.
 pub(super) const SESSION_COOKIE: &str = "__Host-knot";
@@ -46,7 +47,8 @@ pub(super) async fn admit(
         if operation.needs == Needs::Nothing {
             // Prevent login CSRF.
             let has_origin = ["sec-fetch-site", "origin"].iter().any(|name| request.headers().contains_key(*name));
-            let is_cross_site = !is_safe(request.method()) && has_origin && !is_same_origin(request.headers());
+            let is_allowed = is_same_origin(request.headers()) || request.extensions().get::<ListedOrigin>().is_some();
+            let is_cross_site = is_write && has_origin && !is_allowed;
             return if is_cross_site { Err(ApiError::CrossSite) } else { Ok(false) };
         }
         let caller = identify(&api, request.method(), request.headers()).await?.ok_or(ApiError::Unauthorized)?;
@@ -98,6 +100,7 @@ pub(crate) fn check(caller: &Caller, needs: Needs, method: &Method, uri: &Uri) -
             (if reads { caller.may_read(&collection) } else { caller.may_edit(&collection) }, Some(collection))
         }
     };
+    let collection = collection.or_else(|| caller.limits.as_ref().and_then(|_| changes::collection_of(uri)));
     if !caller.is_within_limits(reads, collection.as_deref()) {
         return Err(ApiError::TokenLimited);
     }

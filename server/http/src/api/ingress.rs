@@ -50,7 +50,7 @@ async fn refuse(api: &Shared, uri: &Uri, headers: &HeaderMap, error: ApiError) -
     }
 }
 
-fn is_api(path: &str) -> bool {
+pub(super) fn is_api(path: &str) -> bool {
     path == "/api" || path.starts_with("/api/")
 }
 

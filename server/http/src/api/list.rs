@@ -1,13 +1,15 @@
-//! Lists a collection in key order.
+//! Lists a collection, optionally through a [query](crate::search).
 //!
-//! A page has the form of [`DocumentPage`](knot_api::documents::DocumentPage), but is
-//! streamed: a request buffers only [`CHUNK_BYTES`] plus the documents being read.
-//!
-//! Stored values are copied into the page as they are. The engine reads the documents that have none.
+//! A page has the form of [`DocumentPage`](knot_api::documents::DocumentPage). In key order it is streamed: a request
+//! buffers only [`CHUNK_BYTES`] plus the documents that its [`walk`] is reading. Any other order needs a [`scan`].
 
-use std::collections::{BTreeSet, VecDeque};
+mod scan;
+mod walk;
+
+use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::mem;
+use std::sync::Arc;
 
 use axum::body::{Body, Bytes};
 use axum::extract::State;
@@ -16,70 +18,84 @@ use axum::response::{IntoResponse, Response};
 use futures_util::stream;
 use knot_api::documents::ListQuery;
 use knot_engine::documents::DocumentId;
-use knot_engine::{Etag, ReadError, Summary, Wall};
-use knot_node::handle::{DocumentJson, Handle, Stopped};
+use knot_engine::{Etag, ReadError, Wall};
+use knot_node::handle::Handle;
 use serde::Serialize;
-use tokio::task::JoinSet;
+use serde_json::Value;
 
+use self::scan::{Ranking, scan};
+pub(super) use self::walk::summary_id;
+use self::walk::{KeyRange, Visited, Walk};
 use super::documents::ensure_held;
 use super::error::{ApiError, RequestError};
 use super::limits::LIMIT_MAX;
 use super::state::Shared;
 use super::{path, query, timestamp};
+use crate::search::{Filter, Projection, SortOrder};
 
 pub(super) const LIMIT_DEFAULT: usize = 100;
-/// Damaged entries scanned per page.
-const DAMAGED_MAX: usize = 1_000;
 /// Soft limit: the last document may exceed it.
 const PAGE_BYTES_MAX: usize = 4 << 20;
 const CHUNK_BYTES: usize = 64 << 10;
-/// Initial read concurrency.
-const READS_FIRST: usize = 4;
-const READS_MAX: usize = 16;
-/// Target size of a batch of reads, estimated from the previous batch.
-const READS_BYTES: usize = 256 << 10;
+/// Names that a query takes from the engine in one call.
+const NAMES_AT_ONCE: usize = 512;
+/// A page with conditions ends here, even if it has found nothing.
+const PAGE_BUDGET: Budget = Budget { documents: 100_000, bytes: 64 << 20 };
 
 pub(super) async fn list(State(api): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
     let (scope, collection) = path::collection(uri.path())?;
     ensure_held(&api, &scope).await?;
     api.leaf_role.ensure_fetched(&scope, &collection, false).await?;
-    let ListQuery { prefix, after, limit, values, .. } = query::parse(&uri)?;
-    let limit = limit.unwrap_or(LIMIT_DEFAULT);
+    let (query, [conditions, keys]) = query::parse_repeating(&uri, ["where", "key"])?;
+    let ListQuery { prefix, after, limit, values, order, fields, count, .. } = query;
+    let limit = limit.unwrap_or(if keys.is_empty() { LIMIT_DEFAULT } else { LIMIT_MAX });
     if !(1..=LIMIT_MAX).contains(&limit) {
         return Err(RequestError::BadQuery(format!("limit must be 1 to {LIMIT_MAX}")).into());
     }
-    // Fetch one extra to detect a next page.
-    let (mut found, damaged) = api
-        .handle
-        .query(move |engine, _| {
-            let damaged = engine.damaged(0, DAMAGED_MAX).into_iter().filter_map(|entry| entry.document);
-            let damaged: BTreeSet<String> = damaged
-                .filter(|id| *id.scope() == scope && id.collection() == collection && engine.summary(id).is_none())
-                .map(|id| id.key().to_owned())
-                .filter(|key| key.starts_with(&prefix) && Some(key) > after.as_ref())
-                .collect();
-            (engine.list(&scope, &collection, &prefix, after.as_deref(), limit + 1), damaged)
-        })
-        .await?;
-    let has_more = found.len() > limit;
-    found.truncate(limit);
-    let mut page = Page {
-        handle: api.handle.clone(),
+    let listing = Listing {
+        range: Arc::new(KeyRange { scope, collection, prefix, keys: keys.into_iter().collect() }),
+        filter: Filter::parse(&conditions)?,
+        projection: fields.as_deref().map(Projection::parse).transpose()?,
         with_values: values.unwrap_or(true),
-        left: found.into(),
-        stored: VecDeque::new(),
-        has_more,
-        damaged,
-        reads: READS_FIRST,
-        json: b"{\"data\":[".to_vec(),
-        bytes: 0,
-        is_empty: true,
-        last: None,
-        is_done: false,
+        with_count: count,
+        limit,
     };
+    match order {
+        Some(order) => in_order(&api.handle, &listing, &SortOrder::parse(&order)?, after).await,
+        None => by_key(&api.handle, listing, after).await,
+    }
+}
+
+async fn by_key(handle: &Handle, listing: Listing, after: Option<String>) -> Result<Response, ApiError> {
+    let count = if listing.with_count { Some(scan(handle, &listing, None).await?.count) } else { None };
+    let (names_max, budget) = match listing.filter {
+        Some(_) => (NAMES_AT_ONCE, PAGE_BUDGET),
+        None => (listing.limit, Budget { documents: listing.limit, ..PAGE_BUDGET }),
+    };
+    let with_values = listing.with_values || listing.filter.is_some();
+    let (walk, damaged) = Walk::begin(handle, (listing.range.clone(), after), names_max, with_values).await?;
+    let json = PAGE_START.to_vec();
+    let mut page =
+        Page { listing, walk, budget, count, damaged, json, entries: 0, bytes: 0, last: None, is_done: false };
     // An error in the first chunk can still set the status.
     page.advance().await?;
     Ok(json_response(if page.is_done { page.json.into() } else { page.into_body() }))
+}
+
+async fn in_order(
+    handle: &Handle,
+    listing: &Listing,
+    order: &SortOrder,
+    after: Option<String>,
+) -> Result<Response, ApiError> {
+    let foreign = || RequestError::BadQuery("`after` is not the `next` of a list with this order".to_owned());
+    let after = after.filter(|after| !after.is_empty()).map(|after| order.resume(&after).ok_or_else(foreign));
+    let mut ranking = Ranking::new(order, after.transpose()?, listing.limit);
+    let scanned = scan(handle, listing, Some(&mut ranking)).await?;
+    let (entries, next) = ranking.finish();
+    let mut json = [PAGE_START, &entries.join(&b',')].concat();
+    end_page(&mut json, next.as_deref(), listing.with_count.then_some(scanned.count), &scanned.damaged)?;
+    Ok(json_response(json.into()))
 }
 
 pub(super) fn json_response(body: Body) -> Response {
@@ -123,19 +139,60 @@ pub(super) fn rows<T: Serialize>(
     json_response(body)
 }
 
-struct Page {
-    handle: Handle,
+/// What a request asks for, apart from its order and position.
+struct Listing {
+    range: Arc<KeyRange>,
+    filter: Option<Filter>,
+    projection: Option<Projection>,
     with_values: bool,
-    left: VecDeque<Summary>,
-    /// The stored values of the first of `left`.
-    stored: VecDeque<Option<DocumentJson>>,
-    has_more: bool,
-    damaged: BTreeSet<String>,
-    /// Current read concurrency.
-    reads: usize,
-    json: Vec<u8>,
+    with_count: bool,
+    limit: usize,
+}
+
+impl Listing {
+    fn parse_if_matching(&self, json: &[u8]) -> Result<Option<Value>, ApiError> {
+        let value = serde_json::from_slice(json).map_err(|_| ReadError::Unreadable)?;
+        Ok(Some(value).filter(|value| self.filter.as_ref().is_none_or(|filter| filter.matches(value))))
+    }
+
+    /// What an entry shows of a document. `value` is `json`, parsed.
+    fn shown(&self, json: Bytes, value: Value) -> Option<Bytes> {
+        let projected = |projection: &Projection| projection.apply(value).to_string().into();
+        self.with_values.then(|| self.projection.as_ref().map_or(json, projected))
+    }
+}
+
+/// How much a request may still read.
+#[derive(Clone, Copy, Debug)]
+struct Budget {
+    documents: usize,
     bytes: usize,
-    is_empty: bool,
+}
+
+impl Budget {
+    fn spend(&mut self, visited: &Visited) {
+        self.documents = self.documents.saturating_sub(1);
+        if let Visited::Live(_, _, Some(json)) = visited {
+            self.bytes = self.bytes.saturating_sub(json.len());
+        }
+    }
+
+    const fn is_spent(&self) -> bool {
+        self.documents == 0 || self.bytes == 0
+    }
+}
+
+/// A page in key order.
+struct Page {
+    listing: Listing,
+    walk: Walk,
+    budget: Budget,
+    count: Option<usize>,
+    damaged: BTreeSet<String>,
+    json: Vec<u8>,
+    entries: usize,
+    /// Of all entries.
+    bytes: usize,
     /// Cursor for the next page.
     last: Option<DocumentId>,
     is_done: bool,
@@ -155,108 +212,76 @@ impl Page {
 
     /// Writes the next chunk. A failed read ends the page early.
     async fn advance(&mut self) -> Result<(), ApiError> {
-        while self.json.len() < CHUNK_BYTES && !self.left.is_empty() && self.bytes < PAGE_BYTES_MAX {
-            match self.add_some().await {
+        let mut has_failed = false;
+        while self.json.len() < CHUNK_BYTES && !self.is_complete() && !has_failed {
+            match self.add_next().await {
                 Ok(()) => {}
                 Err(error) if self.last.is_none() => return Err(error),
-                Err(_) => break,
+                Err(_) => has_failed = true,
             }
         }
-        if self.json.len() < CHUNK_BYTES || self.left.is_empty() || self.bytes >= PAGE_BYTES_MAX {
-            let next = self.last.as_ref().filter(|_| self.has_more || !self.left.is_empty()).map(DocumentId::key);
-            self.json.extend_from_slice(b"],\"next\":");
-            write(&mut self.json, &next)?;
+        if has_failed || self.is_complete() {
+            let next = self.last.as_ref().filter(|_| has_failed || self.walk.has_more()).map(DocumentId::key);
             self.damaged.retain(|key| next.is_none_or(|last| key.as_str() <= last));
-            if !self.damaged.is_empty() {
-                self.json.extend_from_slice(b",\"damaged\":");
-                write(&mut self.json, &self.damaged)?;
-            }
-            self.json.push(b'}');
+            end_page(&mut self.json, next, self.count, &self.damaged)?;
             self.is_done = true;
         }
         Ok(())
     }
 
-    async fn add_some(&mut self) -> Result<(), ApiError> {
-        if !self.with_values {
-            let Some(&Summary { etag, modified, .. }) = self.left.front() else { return Ok(()) };
-            self.add(etag, modified, None);
-            return Ok(());
-        }
-        if self.stored.is_empty() {
-            let _permit = self.handle.value_permit().await?;
-            self.stored = self.handle.stored_json(self.left.iter().map(summary_id)).await?;
-        }
-        match self.stored.front_mut().and_then(Option::take) {
-            Some(document) => self.add(document.etag, document.modified, Some(&document.json)),
-            None => self.add_unstored().await?,
-        }
-        Ok(())
+    fn is_complete(&self) -> bool {
+        let is_full = self.entries == self.listing.limit || self.bytes >= PAGE_BYTES_MAX;
+        is_full || self.budget.is_spent() || !self.walk.has_more()
     }
 
-    /// Reads the next documents that have no stored value.
-    async fn add_unstored(&mut self) -> Result<(), ApiError> {
-        let before = self.bytes;
-        let count = self.stored.iter().take(self.reads).take_while(|stored| stored.is_none()).count();
-        let ids: Vec<DocumentId> = self.left.iter().take(count).map(|summary| summary.id.clone()).collect();
-        for answer in read(&self.handle, ids).await {
-            match answer? {
-                Ok(document) => self.add(document.etag, document.modified, Some(&document.json)),
-                Err(ReadError::NotFound | ReadError::Gone { .. }) => self.pass(),
-                Err(ReadError::Unreadable) => {
-                    self.pass();
-                    self.damaged.extend(self.last.as_ref().map(|id| id.key().to_owned()));
+    async fn add_next(&mut self) -> Result<(), ApiError> {
+        let Some((id, visited)) = self.walk.next().await? else { return Ok(()) };
+        self.budget.spend(&visited);
+        let Listing { filter, projection, .. } = &self.listing;
+        match visited {
+            Visited::Live(etag, modified, Some(json)) if filter.is_some() || projection.is_some() => {
+                if let Some(value) = self.listing.parse_if_matching(&json)? {
+                    self.add(&id, etag, modified, self.listing.shown(json, value));
                 }
-                Err(error) => return Err(error.into()),
             }
-            if self.bytes >= PAGE_BYTES_MAX {
-                return Ok(());
-            }
+            Visited::Live(etag, modified, json) => self.add(&id, etag, modified, json),
+            Visited::Damaged => drop(self.damaged.insert(id.key().to_owned())),
+            Visited::Gone => {}
         }
-        let bytes_each = (self.bytes - before) / count.max(1);
-        self.reads = (READS_BYTES / bytes_each.max(1)).clamp(1, READS_MAX);
+        self.last = Some(id);
         Ok(())
     }
 
-    /// Writes the entry of the first document.
-    fn add(&mut self, etag: Etag, modified: Wall, value: Option<&[u8]>) {
-        self.pass();
-        let Some(id) = &self.last else { return };
-        if !mem::replace(&mut self.is_empty, false) {
+    fn add(&mut self, id: &DocumentId, etag: Etag, modified: Wall, value: Option<Bytes>) {
+        if self.entries > 0 {
             self.json.push(b',');
         }
         let start = self.json.len();
-        write_entry(&mut self.json, id.key(), etag, modified, value);
-        self.bytes += self.json.len() - start;
-    }
-
-    /// Moves the cursor past the first document.
-    fn pass(&mut self) {
-        self.last = self.left.pop_front().map(|summary| summary.id);
-        self.stored.pop_front();
+        write_entry(&mut self.json, id.key(), etag, modified, value.as_deref());
+        (self.entries, self.bytes) = (self.entries + 1, self.bytes + self.json.len() - start);
     }
 }
 
-/// A closure in its place would keep the future that holds it from being `Send`.
-pub(super) fn summary_id(summary: &Summary) -> &DocumentId {
-    &summary.id
-}
+const PAGE_START: &[u8] = b"{\"data\":[";
 
-/// Reads concurrently, preserving order.
-async fn read(handle: &Handle, ids: Vec<DocumentId>) -> Vec<Result<Result<DocumentJson, ReadError>, Stopped>> {
-    let mut reads = JoinSet::new();
-    for (index, id) in ids.into_iter().enumerate() {
-        let handle = handle.clone();
-        reads.spawn(async move { (index, read_one(&handle, id).await) });
+fn end_page(
+    json: &mut Vec<u8>,
+    next: Option<&str>,
+    count: Option<usize>,
+    damaged: &BTreeSet<String>,
+) -> Result<(), ApiError> {
+    json.extend_from_slice(b"],\"next\":");
+    write(json, &next)?;
+    if !damaged.is_empty() {
+        json.extend_from_slice(b",\"damaged\":");
+        write(json, damaged)?;
     }
-    let mut answers = reads.join_all().await;
-    answers.sort_unstable_by_key(|(index, _)| *index);
-    answers.into_iter().map(|(_, answer)| answer).collect()
-}
-
-async fn read_one(handle: &Handle, id: DocumentId) -> Result<Result<DocumentJson, ReadError>, Stopped> {
-    let _permit = handle.value_permit().await?;
-    handle.read_json(id).await
+    if let Some(count) = count {
+        json.extend_from_slice(b",\"count\":");
+        write(json, &count)?;
+    }
+    json.push(b'}');
+    Ok(())
 }
 
 /// Writes a [`ListedDocument`](knot_api::documents::ListedDocument) without parsing its value.

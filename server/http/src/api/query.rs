@@ -22,3 +22,20 @@ pub(super) fn parse<T: DeserializeOwned + Default>(uri: &Uri) -> Result<T, ApiEr
         RequestError::BadQuery(text.trim_start_matches("Failed to deserialize query string: ").to_owned()).into()
     })
 }
+
+/// Like [`parse`], but returns all values of the parameters `names` separately. They may repeat.
+pub(super) fn parse_repeating<T: DeserializeOwned + Default, const N: usize>(
+    uri: &Uri,
+    names: [&str; N],
+) -> Result<(T, [Vec<String>; N]), ApiError> {
+    let (mut repeated, mut others) = ([const { Vec::new() }; N], String::from("/?"));
+    let pairs = uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty());
+    for (pair, (name, value)) in pairs.zip(parse::<Vec<(String, String)>>(uri)?) {
+        match names.iter().position(|known| *known == name) {
+            Some(at) => repeated[at].push(value),
+            None => others.extend([pair, "&"]),
+        }
+    }
+    let others = others.parse().map_err(|_| RequestError::BadQuery("it is not part of a URL".to_owned()))?;
+    Ok((parse(&others)?, repeated))
+}

@@ -68,12 +68,13 @@ impl Collection {
     pub(super) async fn list(
         &self,
         client: &Client,
-        prefix: &str,
+        (prefix, conditions): (&str, &[String]),
         with_values: bool,
         mut visit: impl FnMut(Vec<RawDocument<'_>>) -> Result<(), CliError>,
     ) -> Result<Vec<String>, CliError> {
         let (mut client, mut query, mut damaged) = (client.clone(), ListQuery::default(), Vec::new());
         (query.prefix, query.limit, query.values) = (prefix.to_owned(), Some(PAGE_ROWS_MAX), Some(with_values));
+        query.conditions = conditions.to_vec();
         loop {
             let body = client.fetch(Ask::new(Method::GET, self.path()).parameters(&query)?).await?;
             let page = RawPage::parse(&body).map_err(|why| client.malformed(why))?;

@@ -41,7 +41,7 @@ pub(in crate::cli) async fn run(
         keys.extend(page.into_iter().map(|listed| listed.key.into_owned()));
         Ok(())
     };
-    let damaged = collection.list(&client, prefix, false, gather).await?;
+    let damaged = collection.list(&client, (prefix, &[]), false, gather).await?;
     keys.extend(damaged);
     let (preview, rest) = keys.split_at(keys.len().min(PREVIEW_KEYS));
     eprintln!("documents in {collection} with the prefix {prefix:?}: {}", keys.len());

@@ -16,6 +16,7 @@ use crate::cli::output::{print_streamed, printable};
 
 pub(super) const EXAMPLES: &str = "EXAMPLES:
   knot doc export users > users.jsonl
+  knot doc export users --where address.city.eq.Perth > perth.jsonl
   knot doc export --all | gzip > all.jsonl.gz";
 
 #[derive(Args, Debug)]
@@ -29,6 +30,9 @@ pub(in crate::cli) struct ExportArgs {
     /// Filter by key prefix
     #[arg(long)]
     prefix: Option<String>,
+    /// Filter by a condition, such as done.eq.false; repeat it for several
+    #[arg(long = "where", value_name = "CONDITION")]
+    conditions: Vec<String>,
     /// Use this zone's documents
     #[arg(long)]
     zone: Option<String>,
@@ -50,7 +54,8 @@ pub(super) async fn run(args: &ExportArgs) -> Result<(), CliError> {
             exported += page.len();
             if page.is_empty() { Ok(()) } else { print_streamed(lines(&source, &page)) }
         };
-        let keys = match collection.list(&client, args.prefix.as_deref().unwrap_or_default(), true, visit).await {
+        let wanted = (args.prefix.as_deref().unwrap_or_default(), &args.conditions[..]);
+        let keys = match collection.list(&client, wanted, true, visit).await {
             Err(CliError::Unread) if damaged > 0 => break,
             listed => listed?,
         };
@@ -62,7 +67,7 @@ pub(super) async fn run(args: &ExportArgs) -> Result<(), CliError> {
     if damaged > 0 {
         return Err(CliError::NotSo(format!("{damaged} documents are missing: export from another server")));
     }
-    if let (0, Some(name), None) = (exported, &args.collection, &args.prefix) {
+    if let (0, Some(name), None, []) = (exported, &args.collection, &args.prefix, &args.conditions[..]) {
         return Err(CliError::Absent(format!("{name} has no documents: see `knot doc collections`")));
     }
     eprintln!("documents exported: {exported}");

@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 
-use super::{ErrorParts, PATCH_TYPES, parts};
+use super::{ApiError, ErrorParts, PATCH_TYPES, parts};
 use crate::api::limits::{HEADER_BYTES_MAX, HEADERS_MAX, URI_BYTES_MAX};
 use crate::import::Problem;
 use crate::json::JsonError;
+use crate::search::SyntaxError;
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum RequestError {
@@ -36,10 +37,22 @@ pub(crate) enum RequestError {
     /// An invalid `?at=` version.
     BadAt(&'static str),
     BadQuery(String),
+    Syntax(SyntaxError),
+    /// Holds the budget.
+    ScanTooLarge {
+        documents: usize,
+        bytes: usize,
+    },
     BadHeader {
         name: &'static str,
         why: &'static str,
     },
+}
+
+impl From<SyntaxError> for ApiError {
+    fn from(error: SyntaxError) -> Self {
+        RequestError::Syntax(error).into()
+    }
 }
 
 pub(super) fn describe(error: &RequestError) -> ErrorParts {
@@ -127,6 +140,12 @@ pub(super) fn describe(error: &RequestError) -> ErrorParts {
             StatusCode::BAD_REQUEST,
             format!("invalid query: {why}"),
             "see docs/http-api.md for the supported parameters",
+        ),
+        RequestError::Syntax(error) => (StatusCode::BAD_REQUEST, format!("invalid query: {error}"), error.hint),
+        RequestError::ScanTooLarge { documents, bytes } => (
+            StatusCode::UNPROCESSABLE_ENTITY,
+            format!("`order` and `count` read at most {documents} documents or {} MiB", bytes >> 20),
+            "narrow the list with `prefix`, or page through it without them",
         ),
         RequestError::BadHeader { name, why } => (StatusCode::BAD_REQUEST, format!("invalid {name} header"), *why),
     };

@@ -1,0 +1,60 @@
+//! Lets the scripts of listed origins call the API with a bearer token.
+//!
+//! Such a request neither uses nor sets the session cookie. A listed origin therefore gains nothing from a user who is
+//! logged in to the pages, and cannot log that user in as somebody else.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::{Request, State};
+use axum::http::{HeaderMap, Method, Uri, header};
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::Response;
+use tower_http::cors::{AllowHeaders, AllowOrigin, CorsLayer};
+
+use super::causal;
+use super::guard::is_same_origin;
+use super::ingress::is_api;
+
+/// How long a browser may reuse the answer to a preflight request.
+const PREFLIGHT_AGE: Duration = Duration::from_secs(600);
+
+/// Marks a request from a listed origin, which has no cookies.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ListedOrigin;
+
+type Origins = Arc<[String]>;
+
+/// Adds CORS to the API of a [`router`](super::router). An origin is written as a browser sends it, such as
+/// `https://app.example.com`, or is `*` for all. Without origins, it returns the router as it is.
+pub fn allow_origins(router: Router, origins: &[String]) -> Router {
+    if origins.is_empty() {
+        return router;
+    }
+    let origins = Origins::from(origins);
+    let listed = origins.clone();
+    let cors = CorsLayer::new()
+        .allow_origin(AllowOrigin::predicate(move |_, request| is_listed(&listed, &request.uri, &request.headers)))
+        .allow_methods([Method::GET, Method::HEAD, Method::POST, Method::PUT, Method::PATCH, Method::DELETE])
+        .allow_headers(AllowHeaders::mirror_request())
+        .expose_headers([header::ETAG, header::RETRY_AFTER, causal::HEADER, causal::RUN_HEADER])
+        .max_age(PREFLIGHT_AGE);
+    router.layer(from_fn_with_state(origins, without_cookies)).layer(cors)
+}
+
+fn is_listed(origins: &[String], uri: &Uri, headers: &HeaderMap) -> bool {
+    let Some(origin) = headers.get(header::ORIGIN) else { return false };
+    is_api(uri.path()) && !is_same_origin(headers) && origins.iter().any(|listed| listed == "*" || origin == listed)
+}
+
+async fn without_cookies(State(origins): State<Origins>, mut request: Request, next: Next) -> Response {
+    if !is_listed(&origins, request.uri(), request.headers()) {
+        return next.run(request).await;
+    }
+    request.headers_mut().remove(header::COOKIE);
+    request.extensions_mut().insert(ListedOrigin);
+    let mut response = next.run(request).await;
+    response.headers_mut().remove(header::SET_COOKIE);
+    response
+}

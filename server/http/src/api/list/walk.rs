@@ -1,0 +1,189 @@
+//! Reads a range of a collection in key order, a few documents at a time.
+//!
+//! Stored values are read as they are. The engine reads the documents that have none.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use axum::body::Bytes;
+use knot_engine::documents::{DocumentId, Scope};
+use knot_engine::{Etag, ReadError, Summary, Wall};
+use knot_node::handle::{DocumentJson, Handle, ServerEngine, Stopped};
+use tokio::task::JoinSet;
+
+use crate::api::error::ApiError;
+
+/// Damaged entries scanned per page.
+const DAMAGED_MAX: usize = 1_000;
+/// Initial read concurrency.
+const READS_FIRST: usize = 4;
+const READS_MAX: usize = 16;
+/// Target size of a batch of reads, estimated from the previous batch.
+const READS_BYTES: usize = 256 << 10;
+
+/// The documents that a list can return.
+#[derive(Clone, Debug)]
+pub(super) struct KeyRange {
+    pub(super) scope: Scope,
+    pub(super) collection: String,
+    pub(super) prefix: String,
+    /// Only these keys, unless it is empty.
+    pub(super) keys: BTreeSet<String>,
+}
+
+/// What a walk finds under one key.
+#[derive(Debug)]
+pub(super) enum Visited {
+    /// Without a value if the walk reads none.
+    Live(Etag, Wall, Option<Bytes>),
+    /// Deleted since the walk took its name.
+    Gone,
+    Damaged,
+}
+
+pub(super) struct Walk {
+    handle: Handle,
+    range: Arc<KeyRange>,
+    with_values: bool,
+    /// Names per call into the engine.
+    names_max: usize,
+    /// The last name taken from the engine.
+    after: Option<String>,
+    has_more_names: bool,
+    left: VecDeque<Summary>,
+    /// The stored values of the first of `left`.
+    stored: VecDeque<Option<DocumentJson>>,
+    /// The engine's answers for the first of `left`.
+    loaded: VecDeque<Result<Result<DocumentJson, ReadError>, Stopped>>,
+    /// Current read concurrency.
+    reads: usize,
+}
+
+impl KeyRange {
+    fn names(&self, engine: &ServerEngine, after: Option<&str>, limit: usize) -> Vec<Summary> {
+        if self.keys.is_empty() {
+            return engine.list(&self.scope, &self.collection, &self.prefix, after, limit);
+        }
+        let keys = self.keys.iter().filter(|key| self.has(key, after));
+        // Only a list finds the documents whose names are no longer valid.
+        let first = |key: &String| engine.list(&self.scope, &self.collection, key, None, 1).pop();
+        keys.filter_map(|key| first(key).filter(|found| found.id.key() == key)).take(limit).collect()
+    }
+
+    /// The documents that the index hides.
+    fn damaged(&self, engine: &ServerEngine, after: Option<&str>) -> BTreeSet<String> {
+        let damaged = engine.damaged(0, DAMAGED_MAX).into_iter().filter_map(|entry| entry.document);
+        damaged
+            .filter(|id| *id.scope() == self.scope && id.collection() == self.collection && self.has(id.key(), after))
+            .filter(|id| engine.summary(id).is_none())
+            .map(|id| id.key().to_owned())
+            .collect()
+    }
+
+    fn has(&self, key: &str, after: Option<&str>) -> bool {
+        key.starts_with(&self.prefix) && Some(key) > after && (self.keys.is_empty() || self.keys.contains(key))
+    }
+}
+
+impl Walk {
+    /// Also returns the keys in the range that are known to be damaged. The walk does not visit them.
+    pub(super) async fn begin(
+        handle: &Handle,
+        (range, after): (Arc<KeyRange>, Option<String>),
+        names_max: usize,
+        with_values: bool,
+    ) -> Result<(Self, BTreeSet<String>), Stopped> {
+        let of = range.clone();
+        let first = move |engine: &ServerEngine, _| {
+            (of.names(engine, after.as_deref(), names_max + 1), of.damaged(engine, after.as_deref()))
+        };
+        let (names, damaged) = handle.query(first).await?;
+        let mut walk = Self {
+            handle: handle.clone(),
+            range,
+            with_values,
+            names_max,
+            after: None,
+            has_more_names: false,
+            left: VecDeque::new(),
+            stored: VecDeque::new(),
+            loaded: VecDeque::new(),
+            reads: READS_FIRST,
+        };
+        walk.take_names(names);
+        Ok((walk, damaged))
+    }
+
+    pub(super) fn has_more(&self) -> bool {
+        self.has_more_names || !self.left.is_empty()
+    }
+
+    /// After an error, the same document is still next.
+    pub(super) async fn next(&mut self) -> Result<Option<(DocumentId, Visited)>, ApiError> {
+        if self.left.is_empty() && self.has_more_names {
+            let (range, after, limit) = (self.range.clone(), self.after.clone(), self.names_max + 1);
+            let names = self.handle.query(move |engine, _| range.names(engine, after.as_deref(), limit)).await?;
+            self.take_names(names);
+        }
+        let Some(&Summary { etag, modified, .. }) = self.left.front() else { return Ok(None) };
+        let visited = if self.with_values { self.read_first().await? } else { Visited::Live(etag, modified, None) };
+        self.stored.pop_front();
+        Ok(self.left.pop_front().map(|summary| (summary.id, visited)))
+    }
+
+    /// One extra name shows that more follow.
+    fn take_names(&mut self, mut names: Vec<Summary>) {
+        self.has_more_names = names.len() > self.names_max;
+        names.truncate(self.names_max);
+        self.after = names.last().map(|last| last.id.key().to_owned());
+        self.left = names.into();
+    }
+
+    async fn read_first(&mut self) -> Result<Visited, ApiError> {
+        if self.stored.is_empty() {
+            let _permit = self.handle.value_permit().await?;
+            self.stored = self.handle.stored_json(self.left.iter().map(summary_id)).await?;
+        }
+        let answer = match self.stored.front_mut().and_then(Option::take) {
+            Some(document) => Ok(document),
+            None => self.load_first().await.inspect_err(|_| self.loaded.clear())?,
+        };
+        match answer {
+            Ok(document) => Ok(Visited::Live(document.etag, document.modified, Some(document.json))),
+            Err(ReadError::NotFound | ReadError::Gone { .. }) => Ok(Visited::Gone),
+            Err(ReadError::Unreadable) => Ok(Visited::Damaged),
+            Err(error) => {
+                self.loaded.clear();
+                Err(error.into())
+            }
+        }
+    }
+
+    /// Reads the next documents without a stored value concurrently, unless that is done.
+    async fn load_first(&mut self) -> Result<Result<DocumentJson, ReadError>, Stopped> {
+        if self.loaded.is_empty() {
+            let count = self.stored.iter().take(self.reads).take_while(|stored| stored.is_none()).count();
+            let mut reads = JoinSet::new();
+            for (index, summary) in self.left.iter().take(count).enumerate() {
+                let (handle, id) = (self.handle.clone(), summary.id.clone());
+                reads.spawn(async move { (index, read(&handle, id).await) });
+            }
+            let mut answers = reads.join_all().await;
+            answers.sort_unstable_by_key(|(index, _)| *index);
+            self.loaded = answers.into_iter().map(|(_, answer)| answer).collect();
+            let bytes: usize = self.loaded.iter().flatten().flatten().map(|document| document.json.len()).sum();
+            self.reads = (READS_BYTES / bytes.div_ceil(count).max(1)).clamp(1, READS_MAX);
+        }
+        self.loaded.pop_front().unwrap_or(Err(Stopped))
+    }
+}
+
+/// A closure in its place would keep the future that holds it from being `Send`.
+pub(in crate::api) fn summary_id(summary: &Summary) -> &DocumentId {
+    &summary.id
+}
+
+async fn read(handle: &Handle, id: DocumentId) -> Result<Result<DocumentJson, ReadError>, Stopped> {
+    let _permit = handle.value_permit().await?;
+    handle.read_json(id).await
+}

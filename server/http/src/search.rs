@@ -1,0 +1,24 @@
+//! The query language of lists and feeds: the parameters `where`, `order` and `fields`.
+//!
+//! `docs/queries.md` defines it. This module parses and evaluates it on single values, and reads nothing from the store.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | [`syntax`] | field paths, literals, and errors that point at their place |
+//! | [`scalar`] | how values compare |
+//! | [`filter`] | `where` |
+//! | [`order`] | `order`, and the cursor of an ordered list |
+//! | [`projection`] | `fields` |
+
+mod filter;
+mod order;
+mod projection;
+mod scalar;
+mod syntax;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use self::filter::Filter;
+pub(crate) use self::order::{SortKey, SortOrder};
+pub(crate) use self::projection::Projection;
+pub(crate) use self::syntax::SyntaxError;

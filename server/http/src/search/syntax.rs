@@ -1,0 +1,158 @@
+//! Reads the parts that all parameters share.
+
+use std::fmt;
+
+use serde::de::IgnoredAny;
+use serde_json::Value;
+
+use super::scalar::Scalar;
+use crate::json;
+
+/// These would make a habit from another language, such as `due desc` or `age>3`, pass for the name of a field.
+const NOT_IN_NAMES: &str = "\"()=<>!*";
+
+/// A mistake in a parameter.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct SyntaxError {
+    parameter: &'static str,
+    text: String,
+    /// Counts from 1.
+    character: usize,
+    problem: String,
+    pub(crate) hint: &'static str,
+}
+
+impl fmt::Display for SyntaxError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { parameter, text, character, problem, .. } = self;
+        write!(f, "{problem} at character {character} of {parameter}={text}")
+    }
+}
+
+/// The names that lead to a field. In an array, a name is a position.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct FieldPath(pub(super) Vec<String>);
+
+impl FieldPath {
+    pub(super) fn find<'a>(&self, document: &'a Value) -> Option<&'a Value> {
+        self.0.iter().try_fold(document, |value, name| match value.as_array() {
+            Some(elements) => elements.get(name.parse::<usize>().ok().filter(|at| at.to_string() == *name)?),
+            None => value.get(name),
+        })
+    }
+}
+
+/// A position in the text of one parameter.
+pub(super) struct Scanner<'a> {
+    parameter: &'static str,
+    text: &'a str,
+    pub(super) offset: usize,
+}
+
+impl<'a> Scanner<'a> {
+    pub(super) const fn new(parameter: &'static str, text: &'a str) -> Self {
+        Self { parameter, text, offset: 0 }
+    }
+
+    pub(super) fn rest(&self) -> &'a str {
+        &self.text[self.offset..]
+    }
+
+    pub(super) fn error(&self, problem: impl Into<String>, hint: &'static str) -> SyntaxError {
+        let (text, character) = (self.text.to_owned(), self.text[..self.offset].chars().count() + 1);
+        SyntaxError { parameter: self.parameter, text, character, problem: problem.into(), hint }
+    }
+
+    /// Passes `wanted` if it is next.
+    pub(super) fn take(&mut self, wanted: char) -> bool {
+        let is_next = self.rest().starts_with(wanted);
+        self.offset += if is_next { wanted.len_utf8() } else { 0 };
+        is_next
+    }
+
+    /// Passes a dot and `word`, if they are next and the word ends there.
+    pub(super) fn take_word(&mut self, word: &str) -> bool {
+        let is_next = self.next_word() == Some(word);
+        self.offset += if is_next { 1 + word.len() } else { 0 };
+        is_next
+    }
+
+    /// The unquoted text behind the dot that is next.
+    pub(super) fn next_word(&self) -> Option<&'a str> {
+        self.rest().strip_prefix('.')?.split(['.', ',']).next()
+    }
+
+    pub(super) fn end(&self, hint: &'static str) -> Result<(), SyntaxError> {
+        self.rest().chars().next().map_or(Ok(()), |next| Err(self.error(format!("unexpected `{next}`"), hint)))
+    }
+
+    /// Reads names up to the dot before a word that `is_keyword`.
+    pub(super) fn path(&mut self, is_keyword: impl Fn(&str) -> bool) -> Result<FieldPath, SyntaxError> {
+        let mut names = vec![self.name()?];
+        while self.next_word().is_some_and(|word| !is_keyword(word)) && self.take('.') {
+            names.push(self.name()?);
+        }
+        Ok(FieldPath(names))
+    }
+
+    /// Reads one value, which ends before one of `ends` unless it is quoted.
+    pub(super) fn literal(&mut self, ends: &[char]) -> Result<Scalar<'static>, SyntaxError> {
+        if self.rest().starts_with('"') {
+            return Ok(Scalar::Text(self.quoted()?.into()));
+        }
+        let token = self.rest().split(ends).next().unwrap_or_default();
+        let token = if ends.is_empty() { token } else { token.trim_end_matches(' ') };
+        let is_number = token.starts_with(|first: char| first == '-' || first.is_ascii_digit())
+            && token.ends_with(|last: char| last.is_ascii_digit())
+            && serde_json::from_str::<IgnoredAny>(token).is_ok();
+        let literal = match token {
+            "" => return Err(self.error("a value is missing", "write the empty string as \"\"")),
+            "null" => Scalar::Null,
+            "true" | "false" => Scalar::Bool(token == "true"),
+            _ if token.starts_with(['(', '[', '{']) => {
+                let hint = "use `in` for one of several values and `cs` for arrays, or put text in double quotes";
+                return Err(self.error("expected a single value", hint));
+            }
+            _ if token.starts_with('\'') => {
+                return Err(self.error("unexpected `'`", "strings take double quotes, or none"));
+            }
+            _ if is_number => match json::parse(token) {
+                Ok(Value::Number(number)) => Scalar::number(&number),
+                _ => return Err(self.error("no document can hold this number", "put text in double quotes")),
+            },
+            _ => Scalar::Text(token.to_owned().into()),
+        };
+        self.offset += token.len();
+        Ok(literal)
+    }
+
+    /// Reads a JSON string.
+    pub(super) fn quoted(&mut self) -> Result<String, SyntaxError> {
+        let mut strings = serde_json::Deserializer::from_str(self.rest()).into_iter::<String>();
+        let Some(Ok(text)) = strings.next() else {
+            let hint = "quote as in JSON: close the quotes, and write \\\" and \\\\ inside them";
+            return Err(self.error("invalid quoted text", hint));
+        };
+        self.offset += strings.byte_offset();
+        Ok(text)
+    }
+
+    fn name(&mut self) -> Result<String, SyntaxError> {
+        const HINT: &str = "put the name of a field in double quotes if it has spaces or punctuation";
+        if self.rest().starts_with('"') {
+            return self.quoted();
+        }
+        let name = self.rest().split(['.', ',']).next().unwrap_or_default();
+        let is_unfit =
+            |(at, c): &(usize, char)| c.is_whitespace() || NOT_IN_NAMES.contains(*c) || (*at, *c) == (0, '-');
+        if let Some((at, unfit)) = name.char_indices().find(is_unfit) {
+            self.offset += at;
+            return Err(self.error(format!("unexpected `{unfit}`"), HINT));
+        }
+        if name.is_empty() {
+            return Err(self.error("the name of a field is missing", HINT));
+        }
+        self.offset += name.len();
+        Ok(name.to_owned())
+    }
+}

@@ -1,0 +1,148 @@
+//! Single cases of the language. `tests/queries.rs` compares whole answers with a model.
+
+use quickcheck::quickcheck;
+use serde_json::{Value, json};
+
+use super::*;
+
+fn matches(condition: &str, document: &Value) -> bool {
+    Filter::parse(&[condition.to_owned()]).unwrap().unwrap().matches(document)
+}
+
+#[test]
+fn conditions_hold_as_the_manual_says() {
+    let document = json!({
+        "done": false, "age": 30, "zip": "6000", "none": null, "name": "Ann *Lee*, M.D.", "big": u64::MAX, "empty": "",
+        "tags": ["a", "b,c", 1, null], "address": {"city": "Perth", "in": 1, "a.b": 2}, "eq": 3, "path": "C:\\tmp",
+    });
+    let holding = r#"
+        done.eq.false | done.is.false | done.neq.true | done.lt.true | absent.neq.true | absent.not.eq.1
+        age.eq.30.0 | age.eq.3e1 | age.gte.30 | age.gt.-1 | age.lt.30.5 | age.not.neq.30 | age.in.(1, 30 ,"x")
+        zip.eq."6000" | zip.neq.6000 | zip.like.6*0 | zip.gt."10000" | empty.eq."" | empty.like.*
+        none.eq.null | none.is.null | absent.is.null | absent.is.missing | none.not.is.missing | age.x.is.missing
+        name.eq.Ann *Lee*, M.D. | name.like.*\*Lee\** | name.like."A*n*." | path.like.C:\t* | path.like.C:\\t*
+        big.eq.18446744073709551615 | big.gt.18446744073709551614 | big.lt.1.8446744073709552e19
+        tags.cs.a | tags.cs.{a,1} | tags.cs.["b,c",null] | tags.cs.{} | tags.cs.(a,a) | tags.1.eq.b,c
+        address.city.in.(Perth,Leeds) | address."in".eq.1 | address."a.b".eq.2 | eq.eq.3"#;
+    let failing = r#"
+        done.eq."false" | done.is.null | done.eq.0 | absent.eq.null | absent.lt.1 | absent.like.* | absent.cs.{}
+        age.eq."30" | age.lt.a | age.gt.true | age.like.3* | age.in.() | zip.eq.6000 | zip.gt.1 | none.is.missing
+        name.like.ann* | name.like.Ann | name.like.A%25 | zip.like.600*000 | zip.like.6_00
+        big.eq.18446744073709551614 | tags.eq.a | tags.cs.{a,z} | tags.cs."1" | tags.01.eq.b,c | zip.cs.6000
+        address.eq.null | address.gt.a"#;
+    for (conditions, expected) in [(holding, true), (failing, false)] {
+        for condition in conditions.trim().split(['|', '\n']).map(str::trim) {
+            assert_eq!(matches(condition, &document), expected, "{condition}");
+        }
+    }
+}
+
+#[test]
+fn an_error_points_at_its_place() {
+    let condition = |text: &str| Filter::parse(&[text.to_owned()]).map(drop);
+    for (parsed, expected) in [
+        (condition("done.eqq.false"), "`eqq` is not an operator at character 6 of where=done.eqq.false"),
+        (condition("città.EQ.1"), "`EQ` is not an operator at character 7 "),
+        (condition("name.contains.x"), "`contains` is not an operator at character 6 "),
+        (condition("done"), "expected an operator at character 5 "),
+        (condition("done=false"), "unexpected `=` at character 5 "),
+        (condition("done.not.1"), "expected an operator at character 10 "),
+        (condition("done.eq"), "expected a dot and a value at character 8 "),
+        (condition("done.eq."), "a value is missing at character 9 "),
+        (condition(".eq.1"), "the name of a field is missing at character 1 "),
+        (condition("a.in.x"), "expected a list at character 6 "),
+        (condition("a.in.(x,y"), "expected `,` or `)` at character 10 "),
+        (condition("a.in.(x,)"), "a value is missing at character 9 "),
+        (condition("a.in.(x),b.eq.1"), "unexpected `,` at character 9 "),
+        (condition("a.eq.[1]"), "expected a single value at character 6 "),
+        (condition("a.eq.'x'"), "unexpected `'` at character 6 "),
+        (condition("a.eq.\"x"), "invalid quoted text at character 6 "),
+        (condition("a.eq.1e999"), "no document can hold this number at character 6 "),
+        (condition("a.lt.null"), "null has no order at character 6 "),
+        (condition("a.is.1"), "expected null, missing, true or false at character 6 "),
+        (Filter::parse(&vec!["a.eq.1".to_owned(); 17]).map(drop), "a query has at most 16 conditions"),
+        (SortOrder::parse("due desc").map(drop), "unexpected ` ` at character 4 of order=due desc"),
+        (SortOrder::parse("-due").map(drop), "unexpected `-` at character 1 "),
+        (SortOrder::parse("due.asc.desc").map(drop), "unexpected `.` at character 8 "),
+        (SortOrder::parse("a,b,c,d,e").map(drop), "an order has at most 4 fields, but another begins at character 9 "),
+        (Projection::parse("a,,b").map(drop), "the name of a field is missing at character 3 of fields=a,,b"),
+    ] {
+        let error = parsed.unwrap_err().to_string();
+        assert!(error.starts_with(expected), "{error}");
+    }
+}
+
+#[test]
+fn values_of_all_types_sort_as_the_manual_says() {
+    let ascending = json!([
+        false,
+        true,
+        -1e300,
+        i64::MIN,
+        i64::MIN + 1,
+        -0.5,
+        0,
+        1e-300,
+        1,
+        1.5,
+        9_007_199_254_740_992.0,
+        9_007_199_254_740_993_u64,
+        u64::MAX - 1,
+        u64::MAX,
+        1e300,
+        "",
+        "\0",
+        "A",
+        "a",
+        "a\0",
+        "ab",
+        "é",
+        "😀",
+        [],
+        null,
+    ]);
+    let keys = |order: &str| {
+        let (order, values) = (SortOrder::parse(order).unwrap(), ascending.as_array().unwrap());
+        values.iter().map(|value| order.key_of("key", &json!({"a": value})).cursor()).collect::<Vec<_>>()
+    };
+    assert!(keys("a").is_sorted_by(|one, next| one < next) && keys("a.desc").is_sorted_by(|one, next| one > next));
+    let (first, last) = (keys("a.nullsfirst"), keys("a.desc.nullslast"));
+    assert_eq!((first.iter().min(), last.iter().max()), (first.last(), last.last()));
+    let key = |value: Value| SortOrder::parse("a").unwrap().key_of("key", &value);
+    assert_eq!((key(json!({"a": -0.0})), key(json!({}))), (key(json!({"a": 0})), key(json!({"a": null}))));
+}
+
+#[test]
+fn a_cursor_fits_only_its_own_order() {
+    let [one, other] = ["a", "a.desc"].map(|order| SortOrder::parse(order).unwrap());
+    let key = one.key_of("key", &json!({"a": 1}));
+    assert_eq!((other.resume(&key.cursor()), one.resume("key"), one.resume(&key.cursor())), (None, None, Some(key)));
+}
+
+#[test]
+fn a_projection_keeps_the_nesting() {
+    let document = json!({"a": 1, "b": {"c": null, "d": 3, "e": {}}, "list": [{"x": 1, "y": 2}], "a.b": 4});
+    for (fields, expected) in [
+        ("b.c,a,a", json!({"a": 1, "b": {"c": null}})),
+        ("b.c,b", json!({"b": document["b"]})),
+        ("z,a.z,b.z,b.e.z", json!({})),
+        ("b.e,\"a.b\"", json!({"b": {"e": {}}, "a.b": 4})),
+        ("list.0.x", json!({"list": document["list"]})),
+    ] {
+        assert_eq!(Projection::parse(fields).unwrap().apply(document.clone()), expected, "{fields}");
+    }
+}
+
+quickcheck! {
+    fn any_string_can_be_quoted(name: String, text: String) -> bool {
+        let condition = format!("{}.in.({})", json!(name), json!(text));
+        matches(&condition, &json!({&name: text})) && !matches(&condition, &json!({name: text + "x"}))
+    }
+
+    fn no_text_panics(pieces: Vec<u8>) -> bool {
+        const PIECES: [&str; 16] = [".", ".", ",", "\"", "\\", "(", ")", "é", " ", "eq", "in", "not", "like", "1", "*", "desc"];
+        let text: String = pieces.iter().take(9).map(|piece| PIECES[usize::from(*piece) % PIECES.len()]).collect();
+        let errors = [SortOrder::parse(&text).err(), Projection::parse(&text).err(), Filter::parse(std::slice::from_ref(&text)).err()];
+        errors.iter().flatten().all(|error| error.to_string().ends_with(&text))
+    }
+}

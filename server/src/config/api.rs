@@ -1,0 +1,59 @@
+//! Settings of the HTTP API that the frozen [`Config`](super::Config) has no field for.
+
+use super::error::ConfigError;
+use super::settings::Settings;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ApiConfig {
+    /// Each as a browser sends it, or `*`.
+    pub(crate) cors_origins: Vec<String>,
+}
+
+pub(super) fn read(settings: &Settings<'_>) -> Result<ApiConfig, ConfigError> {
+    let cors_origins = settings.get("server.cors_origins").map_or(Ok(Vec::new()), |raw| raw.check_each(origin))?;
+    Ok(ApiConfig { cors_origins })
+}
+
+/// Browsers send an origin in lower case, without a slash and without the scheme's usual port.
+fn origin(text: &str) -> Result<String, String> {
+    if text == "*" {
+        return Ok(text.to_owned());
+    }
+    let lower = text.strip_suffix('/').unwrap_or(text).to_ascii_lowercase();
+    let is_plain = |part: &str, more| {
+        !part.is_empty() && part.chars().all(|c| c.is_ascii_alphanumeric() || str::contains(more, c))
+    };
+    let problem = match lower.split_once("://") {
+        Some((_, host)) if host.contains('*') => "has a wildcard: list each origin, or write `*` for all",
+        Some((_, host)) if host.contains(['/', '?', '#']) => "has a path, which an origin lacks",
+        Some((_, host)) if !host.is_ascii() => "has an international name: write its `xn--` form",
+        Some((scheme, host)) if is_plain(scheme, "+.-") && is_plain(host, "._-:[]") => {
+            let usual_port = [("http", ":80"), ("https", ":443")].into_iter().find(|(known, _)| *known == scheme);
+            return Ok(usual_port.and_then(|(_, port)| lower.strip_suffix(port)).unwrap_or(&lower).to_owned());
+        }
+        _ => "is not an origin such as `https://app.example.com` or `http://localhost:5173`",
+    };
+    Err(format!("`{text}` {problem}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_origin_becomes_what_a_browser_sends() {
+        for (written, sent) in [
+            ("HTTPS://App.Example.com:443/", "https://app.example.com"),
+            ("http://localhost:443", "http://localhost:443"),
+            ("http://[::1]:8080", "http://[::1]:8080"),
+            ("tauri://localhost", "tauri://localhost"),
+            ("*", "*"),
+        ] {
+            assert_eq!(origin(written).as_deref(), Ok(sent));
+        }
+        for wrong in ["", "null", "localhost:5173", "https://", "https://*.example.com", "https://a/app", "http://a b"]
+        {
+            assert!(origin(wrong).is_err(), "{wrong}");
+        }
+    }
+}

@@ -106,6 +106,23 @@ fn offline_edits_survive_a_crash_and_merge_after_failover() {
 }
 
 #[test]
+fn a_leaf_that_has_lost_changes_for_good_serves_the_version_of_its_cluster() {
+    let cluster = Cluster::start(1, "1s");
+    let (admin, server) = (cluster.admin(), &cluster.servers[0]);
+    let mut leaf = cluster.leaf(&cluster.user("ann"));
+    merge(server, "notes/a", &json!({"text": "to be damaged"}));
+    wait_for_code(&leaf, "notes/a", 200);
+    assert!(leaf.stop().success());
+    support::erase(&leaf.data_dir(), "to be damaged");
+    assert!(admin.delete(&path("notes/a")).status < 300);
+    wait_for_code(server, "notes/a", 404);
+    leaf.restart();
+    wait_for_code(&leaf, "notes/a", 503);
+    merge(server, "notes/a", &json!({"again": true}));
+    wait_for_value(&[&leaf], "notes/a", &json!({"again": true}));
+}
+
+#[test]
 fn a_leaf_holds_only_what_its_user_may_read() {
     let mut cluster = Cluster::start(1, "30d");
     let (admin, ann) = (cluster.admin(), cluster.user("ann"));

@@ -154,12 +154,11 @@ fn run_trials(trials: usize, mut random: Random) {
     assert!(clients.iter().all(|client| is_whole(client, &versions, false, "at the end")));
 }
 
-fn erase(server: &Server, text: &str, whole_page: bool) {
+fn erase_pages(server: &Server, text: &str) {
     for path in support::files_in(&server.data_dir().join("segments")) {
         let (bytes, file) = (fs::read(&path).unwrap(), File::options().write(true).open(&path).unwrap());
         for (at, _) in bytes.windows(text.len()).enumerate().filter(|(_, found)| *found == text.as_bytes()) {
-            let size = if whole_page { PAGE_BYTES } else { 1 };
-            file.write_all_at(&vec![0; size], (at - at % size) as u64).unwrap();
+            file.write_all_at(&[0; PAGE_BYTES], (at - at % PAGE_BYTES) as u64).unwrap();
         }
     }
 }
@@ -172,7 +171,7 @@ fn a_server_alone_names_the_document_that_it_lost() {
         client.put(&format!("/api/documents/people/{key}"), &json!({"text": format!("this is {key}")})).expect(201);
     }
     assert!(server.stop().success());
-    erase(&server, "this is ann", false);
+    support::erase(&server.data_dir(), "this is ann");
     server.restart();
     wait_for("the log names the loss", HEAL_TIMEOUT, || server.log().contains("people/ann").then_some(()));
     assert!(client.get("/api/documents/people/ann").status >= 500);
@@ -208,12 +207,9 @@ fn a_server_alone_serves_no_older_version_of_a_document_whose_latest_write_is_lo
             .unwrap();
 
         let check = Command::new(support::knot()).args(["server", "--check", "--config"]).arg(server.config()).output();
-        let check = check.unwrap();
-        let said = String::from_utf8_lossy(&check.stdout) + String::from_utf8_lossy(&check.stderr);
-        assert!(
-            !check.status.success() && said.contains("would start") && !said.contains("accept-data-loss"),
-            "{said}"
-        );
+        let said = format!("{check:?}");
+        assert!(!check.unwrap().status.success() && said.contains("would start"), "{said}");
+        assert!(!said.contains("accept-data-loss"), "{said}");
         for _ in 0..2 {
             server.restart();
             let read = || ["edited", "deleted", "created"].map(|key| drop(client.get(&path(key)).expect(503)));
@@ -235,6 +231,60 @@ fn a_server_alone_serves_no_older_version_of_a_document_whose_latest_write_is_lo
     }
 }
 
+fn knot(server: &Server, arguments: &[&str]) -> (bool, String) {
+    let mut command = Command::new(support::knot());
+    let output = command.env_clear().env("KNOT_CONFIG", server.config()).args(arguments).output().unwrap();
+    (output.status.success(), String::from_utf8_lossy(&output.stderr).into_owned())
+}
+
+#[test]
+fn backups_exports_and_feeds_show_that_whole_documents_are_lost() {
+    let mut server = Server::start(Setup::new("n1", "au"));
+    let (client, path) = (server.client(), |key| format!("/api/documents/things/{key}"));
+    client.put(&path("kept"), &json!({})).expect(201);
+    let (_, start) = end_of_data(&server);
+    ["a", "b"].iter().for_each(|key| drop(client.put(&path(key), &json!({})).expect(201)));
+    let (data, end) = end_of_data(&server);
+    client.put(&path("later"), &json!({})).expect(201);
+    let id = client.changes("?collection=things", &[]).snapshot().1.id.unwrap();
+    assert!(server.stop().success());
+    server.restart();
+    File::options().write(true).open(data).unwrap().write_all_at(&vec![0; end - start], start as u64).unwrap();
+    let config = server.config();
+    let back_up = |server: &Server, name: &str| {
+        knot(server, &["backup", "create", config.with_file_name(name).to_str().unwrap()])
+    };
+    let assert_lacks_two =
+        |(is_whole, said): (bool, String)| assert!(!is_whole && said.contains("2 documents"), "{said}");
+    // The server has not noticed yet, and is killed before it can repair the records from memory.
+    let before = config.with_file_name("before");
+    support::copy_folder(&server.data_dir(), &before);
+    assert_lacks_two(back_up(&server, "running"));
+    server.kill();
+    support::copy_folder(&before, &server.data_dir());
+    server.restart();
+
+    let mut feed = client.changes(&format!("?collection=things&since={id}"), &[]);
+    feed.expect("reset");
+    assert_eq!(feed.snapshot().0.len(), 2);
+    assert_eq!(client.get("/api/documents/things").json()["incomplete"], true);
+    let (is_whole, said) = knot(&server, &["doc", "export", "things"]);
+    assert!(!is_whole && said.contains("may be missing"), "{said}");
+    assert_lacks_two(back_up(&server, "unnamed"));
+    wait_for("both are lost, and one has a name", HEAL_TIMEOUT, || {
+        client.get(&path("a")).expect(503);
+        let list = client.get("/api/cluster/damaged").text();
+        (list.matches("\"lost\"").count() == 2 && list.contains("things/a")).then_some(())
+    });
+    assert_lacks_two(back_up(&server, "named"));
+
+    assert!(knot(&server, &["cluster", "damaged", "dismiss", "--all", "--yes"]).0);
+    let event = feed.expect("change").data;
+    assert_eq!(json!([event["key"], event["deleted"]]), json!(["a", true]));
+    ["a", "b"].iter().for_each(|key| drop(client.get(&path(key)).expect(404)));
+    assert!(back_up(&server, "dismissed").0 && knot(&server, &["doc", "export", "things"]).0);
+}
+
 #[test]
 fn the_scrub_finds_a_broken_page_while_the_server_runs() {
     let mut servers = cluster::start(Setup::cluster(&["au", "au"]));
@@ -244,7 +294,7 @@ fn the_scrub_finds_a_broken_page_while_the_server_runs() {
     let server = &mut servers[0];
     assert!(server.stop().success());
     server.restart();
-    erase(server, "this is ann", true);
+    erase_pages(server, "this is ann");
     wait_for("the scrub finds it", HEAL_TIMEOUT, || server.log().contains("the scrub found damage").then_some(()));
     wait_for("it is stored again", HEAL_TIMEOUT, || {
         support::is_on_disk(&server.data_dir(), "this is ann").then_some(())

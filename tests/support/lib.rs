@@ -21,6 +21,7 @@ use std::fmt::Write as _;
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -48,6 +49,16 @@ pub fn files_in(dir: &Path) -> Vec<PathBuf> {
 pub fn is_on_disk(dir: &Path, text: &str) -> bool {
     let has_text = |bytes: Vec<u8>| bytes.windows(text.len()).any(|window| window == text.as_bytes());
     files_in(dir).iter().any(|file| fs::read(file).is_ok_and(has_text))
+}
+
+/// Overwrites the first byte of `text` wherever a file below `dir` has it.
+pub fn erase(dir: &Path, text: &str) {
+    for path in files_in(dir) {
+        let bytes = fs::read(&path).unwrap();
+        for (at, _) in bytes.windows(text.len()).enumerate().filter(|(_, found)| *found == text.as_bytes()) {
+            fs::File::options().write(true).open(&path).unwrap().write_all_at(&[0], at as u64).unwrap();
+        }
+    }
 }
 
 /// Replaces the folder `to` by a copy of `from`.

@@ -63,8 +63,9 @@ impl<D: Document> Engine<D> {
         self.replica.confirm(stored);
     }
 
-    /// Repeats a leaf's pending [unplaced](Engine::unplaced) edits on current documents.
+    /// Repeats a leaf's pending [unplaced](Engine::unplaced) edits on current documents, and ends their healing.
     pub fn place(&mut self, documents: &BTreeSet<DocumentId>, now: Instant) {
+        documents.iter().for_each(|id| self.replica.on_pulled(id, now, &mut self.stats));
         self.replica.place_where(&Scope::Global, |id| documents.contains(id), now, &mut self.stats);
         self.settle(now);
     }

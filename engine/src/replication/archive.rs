@@ -75,21 +75,26 @@ pub fn export<E>(
     }
     let [mut records, mut changes] = [Table::Documents, Table::Changes].map(|table| Cursor::new(scan, table, &[]));
     let [mut snapshots, mut damages] = [SNAPSHOTS[0], DAMAGED].map(meta);
-    // Changes without a record belong to a damaged document.
-    while let Some(key) = records.peek_document()?.into_iter().chain(changes.peek_document()?).min() {
+    // A damaged document may be left with only its changes, or only its report.
+    while let Some(key) =
+        [records.peek_document()?, changes.peek_document()?, damages.peek_document()?].into_iter().flatten().min()
+    {
         let record = records.next_if(|row| row.starts_with(&key.0))?;
         let mut rows = Vec::new();
         while let Some(row) = changes.next_if(|row| row.starts_with(&key.0))? {
             rows.push(row);
         }
-        let Some((_, record)) = record.and_then(|(key, value)| DocumentRecord::read(&key, &value).ok()) else {
-            visit(ArchiveEntry::Damaged(None))?;
+        let report = damages.next_if(|row| row.starts_with(&key.0))?;
+        let report = report.map(|(_, value)| decode::<Damage>(Table::Meta, &value).unwrap_or_default());
+        let is_hidden = report.as_ref().is_some_and(|report| !report.is_readable);
+        let Some(Ok((_, record))) = record.as_ref().map(|(key, value)| DocumentRecord::read(key, value)) else {
+            if is_hidden || record.is_some() || !rows.is_empty() {
+                visit(ArchiveEntry::Damaged(report.and_then(|report| report.document)))?;
+            }
             continue;
         };
-        let is_readable = |(_, value): Row| decode(Table::Meta, &value).is_ok_and(|damage: Damage| damage.is_readable);
         let expected = (record.base.rows().start..record.changes).map(|order| change_key(&key, order));
-        let is_whole = expected.eq(rows.iter().map(|(key, _)| &key[..]));
-        if !is_whole || !damages.seek(&key.0)?.is_none_or(is_readable) {
+        if is_hidden || !expected.eq(rows.iter().map(|(key, _)| &key[..])) {
             visit(ArchiveEntry::Damaged(Some(record.id)))?;
             continue;
         }

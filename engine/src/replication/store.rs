@@ -41,7 +41,7 @@ use crate::faults::{Faults, planted};
 use crate::identity::NodeId;
 use crate::sometimes;
 use crate::storage::{Table, Write};
-use crate::time::Instant;
+use crate::time::{Instant, Wall};
 
 #[derive(Debug)]
 pub(crate) struct Store {
@@ -291,21 +291,31 @@ impl Store {
         batch
     }
 
+    /// The feed reports a document as deleted, because damage has left nothing of it and no peer has supplied it.
+    pub(crate) fn report_vanished(&mut self, key: DocKey, id: DocumentId) {
+        let (sequence, etag, modified) = (self.next_sequence(), index::etag(&[]), Wall(0));
+        self.note_removal(sequence);
+        let deleted = Summary { id, etag, deleted: true, revived: false, sequence, modified, changes: 0 };
+        self.then(Completion::Removed { key, purged: true, deleted: Some(Box::new(deleted)) });
+    }
+
     /// Returns whether the index had the document.
     pub(crate) fn on_removed(&mut self, key: DocKey, purged: bool, deleted: Option<Summary>) -> bool {
         self.replacing.remove(&key);
         self.recent.remove(&key);
-        let Some(id) = self.index.id(&key) else { return false };
+        let id = self.index.id(&key);
         if purged {
             self.index.purge(&key, deleted.clone());
         } else {
             self.index.remove(&key);
         }
-        self.outbox.emit(Effect::Shrunk(id.scope().clone()));
+        if let Some(id) = &id {
+            self.outbox.emit(Effect::Shrunk(id.scope().clone()));
+        }
         if let Some(summary) = deleted {
             self.outbox.event(Event::Changed(summary));
         }
-        true
+        id.is_some()
     }
 
     /// Only for a planted bug.

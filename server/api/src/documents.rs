@@ -174,6 +174,10 @@ pub struct DocumentPage<T = Value> {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(!skip_serializing_if)]
     pub damaged: Vec<String>,
+    /// The server has damaged documents that it cannot name, so the list may lack more than `damaged`. Omitted if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schemars(!skip_serializing_if)]
+    pub incomplete: bool,
     /// With `count=true`, the number of matching documents on all pages.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub count: Option<u64>,

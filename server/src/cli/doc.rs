@@ -190,6 +190,8 @@ pub(super) const EXAMPLES: &str = "EXAMPLES:
   knot doc put users/ann '{\"name\": \"Ann\"}'
   knot doc get users/ann
   knot doc list users";
+pub(super) const UNNAMED_DAMAGE: &str =
+    "documents may be missing, because damage on this server has cost their names: see `knot cluster damaged list`";
 const GET_EXAMPLES: &str = "EXAMPLES:
   knot doc get users/ann
   knot doc get users/ann --at 5f0c12
@@ -377,7 +379,7 @@ struct RawRows {
 
 async fn list(path: &str, mut query: ListQuery, limit: u32, args: &ClientArgs) -> Result<(), CliError> {
     let client = Client::from_args(args)?;
-    let (mut left, mut count) = (usize::try_from(limit).unwrap_or(usize::MAX), None);
+    let (mut left, mut count, mut is_incomplete) = (usize::try_from(limit).unwrap_or(usize::MAX), None, false);
     let (mut raw, mut shown, mut damaged) = (Vec::new(), table(&["KEY", "MODIFIED", "ETAG", "VALUE"]), BTreeSet::new());
     loop {
         query.limit = Some(left.min(PAGE_ROWS_MAX));
@@ -392,6 +394,7 @@ async fn list(path: &str, mut query: ListQuery, limit: u32, args: &ClientArgs) -
             }
         }
         damaged.extend(page.damaged.iter().map(|key| printable(key)));
+        is_incomplete |= page.incomplete;
         // A page can be empty although more follow.
         let has_advanced = page.next > query.after;
         (query.after, left) = (page.next, left.saturating_sub(page.data.len()));
@@ -402,6 +405,9 @@ async fn list(path: &str, mut query: ListQuery, limit: u32, args: &ClientArgs) -
     }
     for key in damaged {
         eprintln!("{key} is damaged on this server and left out: see `knot cluster damaged list`");
+    }
+    if is_incomplete {
+        eprintln!("warning: {UNNAMED_DAMAGE}");
     }
     if args.json {
         let mut answer = json!({"data": raw, "next": query.after});

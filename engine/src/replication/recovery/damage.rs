@@ -4,7 +4,7 @@
 //! 2. Its root now differs, so repair fetches the rest.
 //! 3. The document is healed once its former heads return. Otherwise the node reports a loss.
 //!
-//! After a loss, a node serves its peers' version. Without peers, the document stays unreadable until it is replaced or
+//! After a loss, a node serves its peers' version, and a leaf its cluster's. Without peers, the document stays unreadable until it is replaced or
 //! deleted, or the report is dismissed.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -32,7 +32,7 @@ const DETACHED_BYTES_MAX: usize = 8 << 20;
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Damage {
     number: u64,
-    document: Option<DocumentId>,
+    pub(crate) document: Option<DocumentId>,
     /// Former heads still missing; empty if unknown.
     heads: Vec<ChangeHash>,
     changes: u32,
@@ -42,6 +42,9 @@ pub(crate) struct Damage {
     is_salvaged: bool,
     is_lost: bool,
     pub(crate) is_readable: bool,
+    /// A leaf has no peers, but has just pulled its cluster's version.
+    #[serde(skip)]
+    is_pulled: bool,
 }
 
 /// Row count and end index per document in a salvaged store.
@@ -125,7 +128,7 @@ impl Healing {
             .unwrap_or_else(|| Damage { number: cx.retained.next_report_number(), ..Damage::default() });
         damage.document = cx.store.index().id(&key).or(damage.document);
         (damage.changes, damage.missing) = (damage.changes.max(changes), changes);
-        (damage.is_salvaged, damage.is_lost, damage.is_readable) = (false, false, false);
+        (damage.is_salvaged, damage.is_lost, damage.is_readable, damage.is_pulled) = (false, false, false, false);
         cx.store.outbox.notify(Notice::Damaged { document: damage.document.clone() });
         cx.store.write(meta_write(DAMAGED, &key.0, Some(&damage)));
         self.damaged.insert(key, damage);
@@ -207,6 +210,17 @@ impl Healing {
         due.map(|(key, damage)| (*key, damage.clone())).collect()
     }
 
+    /// Concludes a leaf's report again, now that the leaf has all that its cluster has. Returns whether the document
+    /// has work queued.
+    pub(crate) fn on_pulled(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey) -> bool {
+        let Some(damage) = self.damaged.get_mut(&key).filter(|damage| damage.is_salvaged && !damage.is_readable) else {
+            return false;
+        };
+        (damage.is_lost, damage.is_pulled) = (false, true);
+        let damage = damage.clone();
+        self.conclude(cx, key, damage)
+    }
+
     /// Retries the detached changes, and then reports the rest as lost. Returns whether the document has work queued.
     pub(crate) fn conclude(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey, damage: Damage) -> bool {
         match &damage.document {
@@ -231,7 +245,8 @@ impl Healing {
         let is_whole = damage.heads.is_empty() && changes >= damage.changes;
         damage.missing = damage.changes.saturating_sub(changes).max(1);
         damage.is_lost = true;
-        damage.is_readable = damage.document.as_ref().is_some_and(|id| !is_alone_in(cx, id.scope()));
+        damage.is_readable =
+            damage.is_pulled || damage.document.as_ref().is_some_and(|id| !is_alone_in(cx, id.scope()));
         self.save(cx, key, Some(damage).filter(|_| !is_whole));
         // The change feed skipped the document while it was hidden.
         cx.open.rewrite_record(cx.store, key);
@@ -244,6 +259,12 @@ impl Healing {
             cx.open.remove_value(cx.store, key);
         }
         cx.store.then(Completion::Damage { key });
+        let has_record =
+            cx.store.index().contains(&key) || cx.open.get(&key).is_some_and(|open| open.record().is_some());
+        let hidden = self.damaged.get(&key).filter(|before| !before.is_readable).and_then(|it| it.document.clone());
+        if let Some(id) = hidden.filter(|_| !has_record && damage.as_ref().is_none_or(|damage| damage.is_readable)) {
+            cx.store.report_vanished(key, id);
+        }
         self.saving.push_back(damage);
     }
 
@@ -294,9 +315,9 @@ impl Healing {
             cx.store.remove_rows(&key, 0..changes);
             cx.store.extend(cx.open.compaction().removals(key, usize::MAX));
         }
+        self.save(cx, key, None);
         self.damaged.remove(&key);
         cx.store.set_hidden(key, false);
-        self.save(cx, key, None);
         Some(key)
     }
 }

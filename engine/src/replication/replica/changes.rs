@@ -19,7 +19,7 @@ use crate::replication::open::queue::{Incoming, Task};
 use crate::replication::recovery::late;
 use crate::replication::recovery::replay::Target;
 use crate::replication::store::base::is_part;
-use crate::replication::store::batch::Origin;
+use crate::replication::store::batch::{Completion, Origin};
 use crate::replication::store::outbox::{DurableEdit, Ticket};
 use crate::replication::store::records::DocKey;
 use crate::stats::Stats;
@@ -103,6 +103,9 @@ impl<D: Document> Replica<D> {
                     &key,
                     DurableEdit { id, edited, scope, replicas, timeout },
                 );
+            }
+            Err(error @ (EditError::NotFound | EditError::Gone)) if is_damaged => {
+                self.store.then(Completion::Absent { id, error });
             }
             Err(error) => self.store.outbox.event(Event::Edited(id, Err(error))),
         }

@@ -59,6 +59,7 @@ impl<D: Document> Replica<D> {
                     woken.extend(cx.open.on_updated(cx.store, &key).then_some(key));
                 }
                 Completion::Edit(edit) => edits.push(edit),
+                Completion::Absent { id, error } => cx.store.outbox.event(Event::Edited(id, Err(error))),
                 Completion::Read { id, answer, .. } => cx.store.outbox.event(Event::Read(id, *answer)),
                 Completion::Review { id, answer } => cx.store.outbox.event(Event::Reviewed(id, Ok(answer))),
                 Completion::Ticket(ticket) => cx.store.outbox.delivered(Some(ticket), 1, true),
@@ -156,6 +157,7 @@ impl<D: Document> Replica<D> {
                 Completion::Unplaced { number } => recovery.unplaced.on_refused(&mut cx, number),
                 Completion::Damage { .. } => recovery.healing.on_refused(&mut cx),
                 Completion::Edit(edit) => cx.store.outbox.event(Event::Edited(edit.id, Err(error.clone()))),
+                Completion::Absent { id, .. } => cx.store.outbox.event(Event::Edited(id, Err(error.clone()))),
                 Completion::Read { id, key, conflicts, .. } => reads.push((key, id, conflicts)),
                 Completion::Review { id, .. } => cx.store.outbox.event(Event::Reviewed(id, Err(review.clone()))),
                 Completion::Ticket(ticket) => {

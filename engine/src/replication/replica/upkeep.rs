@@ -164,6 +164,15 @@ impl<D: Document> Replica<D> {
         }
     }
 
+    /// A leaf holds all that its cluster has of this document.
+    pub(crate) fn on_pulled(&mut self, id: &DocumentId, now: Instant, stats: &mut Stats) {
+        let key = self.index().key(id);
+        let (recovery, mut cx) = self.recovery();
+        if recovery.healing.on_pulled(&mut cx, key) {
+            self.advance(key, now, stats);
+        }
+    }
+
     /// Replays the pending unplaced edits of the documents that are current.
     pub(crate) fn place_where(
         &mut self,

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::base::Rank;
 use super::outbox::{DurableEdit, Ticket};
 use super::records::{DocKey, DocumentRecord};
-use crate::api::{BatchId, DocumentView, ReadError, ReadId, Reviewed, Summary};
+use crate::api::{BatchId, DocumentView, EditError, EditId, ReadError, ReadId, Reviewed, Summary};
 use crate::documents::Scope;
 use crate::sometimes;
 use crate::storage::Write;
@@ -34,6 +34,11 @@ pub(crate) enum Completion {
         origin: Origin,
     },
     Edit(DurableEdit),
+    /// A delete has found nothing to delete, but has ended the document's damage report.
+    Absent {
+        id: EditId,
+        error: EditError,
+    },
     Read {
         id: ReadId,
         key: DocKey,

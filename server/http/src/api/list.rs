@@ -6,7 +6,6 @@
 mod scan;
 mod walk;
 
-use std::collections::BTreeSet;
 use std::io::Write as _;
 use std::mem;
 use std::sync::Arc;
@@ -25,7 +24,7 @@ use serde_json::Value;
 
 use self::scan::{Ranking, scan};
 pub(super) use self::walk::summary_id;
-use self::walk::{KeyRange, Visited, Walk};
+use self::walk::{KeyRange, Omitted, Visited, Walk};
 use super::documents::ensure_held;
 use super::error::{ApiError, RequestError};
 use super::limits::LIMIT_MAX;
@@ -188,7 +187,7 @@ struct Page {
     walk: Walk,
     budget: Budget,
     count: Option<usize>,
-    damaged: BTreeSet<String>,
+    damaged: Omitted,
     json: Vec<u8>,
     entries: usize,
     /// Of all entries.
@@ -222,7 +221,7 @@ impl Page {
         }
         if has_failed || self.is_complete() {
             let next = self.last.as_ref().filter(|_| has_failed || self.walk.has_more()).map(DocumentId::key);
-            self.damaged.retain(|key| next.is_none_or(|last| key.as_str() <= last));
+            self.damaged.keys.retain(|key| next.is_none_or(|last| key.as_str() <= last));
             end_page(&mut self.json, next, self.count, &self.damaged)?;
             self.is_done = true;
         }
@@ -245,7 +244,7 @@ impl Page {
                 }
             }
             Visited::Live(etag, modified, json) => self.add(&id, etag, modified, json),
-            Visited::Damaged => drop(self.damaged.insert(id.key().to_owned())),
+            Visited::Damaged => drop(self.damaged.keys.insert(id.key().to_owned())),
             Visited::Gone => {}
         }
         self.last = Some(id);
@@ -264,17 +263,15 @@ impl Page {
 
 const PAGE_START: &[u8] = b"{\"data\":[";
 
-fn end_page(
-    json: &mut Vec<u8>,
-    next: Option<&str>,
-    count: Option<usize>,
-    damaged: &BTreeSet<String>,
-) -> Result<(), ApiError> {
+fn end_page(json: &mut Vec<u8>, next: Option<&str>, count: Option<usize>, damaged: &Omitted) -> Result<(), ApiError> {
     json.extend_from_slice(b"],\"next\":");
     write(json, &next)?;
-    if !damaged.is_empty() {
+    if !damaged.keys.is_empty() {
         json.extend_from_slice(b",\"damaged\":");
-        write(json, damaged)?;
+        write(json, &damaged.keys)?;
+    }
+    if damaged.has_unnamed {
+        json.extend_from_slice(b",\"incomplete\":true");
     }
     if let Some(count) = count {
         json.extend_from_slice(b",\"count\":");

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use knot_engine::{Boot, Query, Table, Write};
 
 use super::ServerEngine;
-use crate::storage::{Storage, StorageError};
+use crate::storage::{SALVAGED_KEY, Storage, StorageError, read_meta};
 
 /// Readers with a position from an older run start over.
 const RUNS_MAX: usize = 256;
@@ -148,6 +148,10 @@ impl Runs {
 }
 
 fn read(storage: &dyn Storage) -> Result<Option<Runs>, StorageError> {
+    // A reader may hold documents whose records are lost, and no event could name them.
+    if read_meta(storage, SALVAGED_KEY)?.is_some() {
+        return Ok(None);
+    }
     let key = Bytes::from_static(KEY);
     // The smallest greater key.
     let end = [KEY, &[0]].concat().into();

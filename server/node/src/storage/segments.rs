@@ -302,7 +302,10 @@ struct IndexSnapshot {
 
 impl StoreSnapshot for IndexSnapshot {
     fn scan(&self, query: &Query) -> Result<Scan, StorageError> {
-        self.log.read(&self.index, |reader| reader.scan(query))
+        self.log.read(&self.index, |reader| {
+            reader.shows_damaged_records = true;
+            reader.scan(query)
+        })
     }
 }
 

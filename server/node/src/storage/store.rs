@@ -123,7 +123,8 @@ pub enum ValueLookup {
 
 /// A read-only view of a store at one moment. Later commits do not affect it.
 pub trait StoreSnapshot: Send + std::fmt::Debug {
-    /// Like [`Storage::scan`]. Fails once the store has closed or reopened its file.
+    /// Like [`Storage::scan`], but may return a damaged row of [`Table::Documents`] with an empty value, so that a
+    /// backup knows that it lacks a document. Fails once the store has closed or reopened its file.
     fn scan(&self, query: &Query) -> Result<Scan, StorageError>;
 }
 

@@ -105,7 +105,8 @@ pub(super) fn ensure_complete(backup: &BackupReader<'_>) -> Result<(), CliError>
     }
     let Some(contents) = backup.contents().filter(|contents| contents.damaged > 0) else { return Ok(()) };
     let (count, names) = (contents.damaged, contents.damaged_names.join(", "));
-    Err(failure(format!("{count} documents were damaged on the server and are missing; the rest is intact: {names}")))
+    let names = if names.is_empty() { names } else { format!(": {names}") };
+    Err(failure(format!("{count} documents were damaged on the server and are missing; the rest is intact{names}")))
 }
 
 /// A server holds the documents of only one zone. `remedy` says how to cover the others.

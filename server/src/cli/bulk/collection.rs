@@ -47,6 +47,8 @@ struct RawPage<'a> {
     next: Option<String>,
     #[serde(default)]
     damaged: Vec<String>,
+    #[serde(default)]
+    incomplete: bool,
 }
 
 impl<'a> RawPage<'a> {
@@ -64,14 +66,15 @@ impl<'a> RawPage<'a> {
 }
 
 impl Collection {
-    /// Visits the documents in key order. Returns the keys of damaged documents.
+    /// Visits the documents in key order. Returns the keys of damaged documents, and whether others may be missing.
     pub(super) async fn list(
         &self,
         client: &Client,
         (prefix, conditions): (&str, &[String]),
         with_values: bool,
         mut visit: impl FnMut(Vec<RawDocument<'_>>) -> Result<(), CliError>,
-    ) -> Result<Vec<String>, CliError> {
+    ) -> Result<(Vec<String>, bool), CliError> {
+        let mut is_incomplete = false;
         let (mut client, mut query, mut damaged) = (client.clone(), ListQuery::default(), Vec::new());
         (query.prefix, query.limit, query.values) = (prefix.to_owned(), Some(PAGE_ROWS_MAX), Some(with_values));
         query.conditions = conditions.to_vec();
@@ -82,8 +85,9 @@ impl Collection {
             client = client.pinned();
             visit(page.data)?;
             damaged.extend(page.damaged);
+            is_incomplete |= page.incomplete;
             query.after = match page.next {
-                None => return Ok(damaged),
+                None => return Ok((damaged, is_incomplete)),
                 next if next > query.after => next,
                 Some(_) => return Err(client.malformed("the pages do not advance".to_owned()).into()),
             };

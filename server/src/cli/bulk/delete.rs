@@ -11,6 +11,7 @@ use serde_json::json;
 use super::batches::BATCH_RECORDS;
 use super::collection::{Collection, RawDocument, ensure_complete};
 use crate::cli::client::{Client, ClientArgs};
+use crate::cli::doc::UNNAMED_DAMAGE;
 use crate::cli::error::CliError;
 use crate::cli::output::{print, printable};
 
@@ -41,8 +42,11 @@ pub(in crate::cli) async fn run(
         keys.extend(page.into_iter().map(|listed| listed.key.into_owned()));
         Ok(())
     };
-    let damaged = collection.list(&client, (prefix, &[]), false, gather).await?;
+    let (damaged, is_incomplete) = collection.list(&client, (prefix, &[]), false, gather).await?;
     keys.extend(damaged);
+    if is_incomplete {
+        eprintln!("warning: {UNNAMED_DAMAGE}");
+    }
     let (preview, rest) = keys.split_at(keys.len().min(PREVIEW_KEYS));
     eprintln!("documents in {collection} with the prefix {prefix:?}: {}", keys.len());
     preview.iter().for_each(|key| eprintln!("  {}", printable(key)));

@@ -11,6 +11,7 @@ use serde_json::value::RawValue;
 
 use super::collection::{Collection, RawDocument};
 use crate::cli::client::{Ask, Client, ClientArgs};
+use crate::cli::doc::UNNAMED_DAMAGE;
 use crate::cli::error::CliError;
 use crate::cli::output::{print_streamed, printable};
 
@@ -46,7 +47,7 @@ pub(super) async fn run(args: &ExportArgs) -> Result<(), CliError> {
         Some(name) => vec![Collection { zone: args.zone.clone(), name: name.clone() }],
         None => all_collections(&client).await?,
     };
-    let (mut exported, mut damaged) = (0, 0);
+    let (mut exported, mut damaged, mut is_incomplete) = (0, 0, false);
     for collection in &collections {
         let zone = collection.zone.as_ref().map(|zone| format!("\"zone\":{},", json!(zone))).unwrap_or_default();
         let source = format!("{zone}\"collection\":{}", json!(collection.name));
@@ -55,14 +56,18 @@ pub(super) async fn run(args: &ExportArgs) -> Result<(), CliError> {
             if page.is_empty() { Ok(()) } else { print_streamed(lines(&source, &page)) }
         };
         let wanted = (args.prefix.as_deref().unwrap_or_default(), &args.conditions[..]);
-        let keys = match collection.list(&client, wanted, true, visit).await {
-            Err(CliError::Unread) if damaged > 0 => break,
+        let (keys, may_lack_more) = match collection.list(&client, wanted, true, visit).await {
+            Err(CliError::Unread) if damaged > 0 || is_incomplete => break,
             listed => listed?,
         };
+        is_incomplete |= may_lack_more;
         for key in keys {
             damaged += 1;
             eprintln!("{}", printable(&format!("{key} in {collection} is damaged on this server")));
         }
+    }
+    if is_incomplete {
+        return Err(CliError::NotSo(UNNAMED_DAMAGE.to_owned()));
     }
     if damaged > 0 {
         return Err(CliError::NotSo(format!("{damaged} documents are missing: export from another server")));

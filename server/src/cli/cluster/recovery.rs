@@ -36,7 +36,7 @@ pub(in crate::cli) enum DamagedCommand {
     /// List the documents that are damaged on this server
     List(ClientArgs),
     /// Accept the loss: the server serves the remaining versions
-    Dismiss(Dismissal),
+    Dismiss(ConfirmedSelection),
 }
 
 #[derive(Debug, Args)]
@@ -58,18 +58,6 @@ pub(in crate::cli) struct ConfirmedSelection {
     /// Confirm: this cannot be undone
     #[arg(long)]
     yes: bool,
-}
-
-#[derive(Debug, Args)]
-pub(in crate::cli) struct Dismissal {
-    /// The entries' numbers in the list
-    #[arg(required = true)]
-    numbers: Vec<u64>,
-    /// Confirm: this cannot be undone
-    #[arg(long)]
-    yes: bool,
-    #[command(flatten)]
-    client: ClientArgs,
 }
 
 /// The lists whose entries an operator applies or dismisses by number.
@@ -167,10 +155,14 @@ pub(super) async fn damaged(command: DamagedCommand) -> Result<(), CliError> {
         DamagedCommand::List(client) => {
             list("damaged", ["NUMBER", "DOCUMENT", "STATE", "CHANGES"], damaged_row, &client).await
         }
-        DamagedCommand::Dismiss(Dismissal { numbers, yes, client }) => {
-            ensure_confirmed(yes)?;
-            let selection = Selection { numbers, all: false, client };
-            selection.dismiss(&Client::for_one_server(&selection.client)?, EntryList::Damaged).await
+        DamagedCommand::Dismiss(args) => {
+            let mut selection = args.into_selection()?;
+            let client = Client::for_one_server(&selection.client)?;
+            if std::mem::take(&mut selection.all) {
+                let entries = all_entries::<DamagedEntry>(&client, "damaged").await?;
+                selection.numbers = entries.iter().map(|entry| entry.number).collect();
+            }
+            selection.dismiss(&client, EntryList::Damaged).await
         }
     }
 }
@@ -181,13 +173,7 @@ async fn list<T: DeserializeOwned + Clone + Default, const N: usize>(
     row: fn(&T) -> [String; N],
     args: &ClientArgs,
 ) -> Result<(), CliError> {
-    let client = Client::from_args(args)?;
-    let (mut entries, mut next) = (Vec::new(), Some(0));
-    while let Some(after) = next {
-        let page = get::<EntryPage<Received<T>>>(&client, &format!("/api/cluster/{name}?after={after}")).await?;
-        entries.extend_from_slice(&page.data);
-        next = page.next.filter(|next| *next > after);
-    }
+    let entries = all_entries::<T>(&Client::from_args(args)?, name).await?;
     if args.json {
         let entries: Vec<&Value> = entries.iter().map(Received::json).collect();
         return print(json!({"data": entries}));
@@ -198,6 +184,19 @@ async fn list<T: DeserializeOwned + Clone + Default, const N: usize>(
     let mut shown = table(&header);
     shown.add_rows(entries.iter().map(|entry| row(entry)));
     print_table(shown)
+}
+
+async fn all_entries<T: DeserializeOwned + Clone + Default>(
+    client: &Client,
+    name: &str,
+) -> Result<Vec<Received<T>>, CliError> {
+    let (mut entries, mut next) = (Vec::new(), Some(0));
+    while let Some(after) = next {
+        let page = get::<EntryPage<Received<T>>>(client, &format!("/api/cluster/{name}?after={after}")).await?;
+        entries.extend_from_slice(&page.data);
+        next = page.next.filter(|next| *next > after);
+    }
+    Ok(entries)
 }
 
 fn unplaced_row(entry: &UnplacedEntry) -> [String; 5] {

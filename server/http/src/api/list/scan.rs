@@ -1,10 +1,10 @@
 //! The lists that must see their whole range before they respond: those with `order` or `count`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use knot_node::handle::Handle;
 
-use super::walk::{Visited, Walk};
+use super::walk::{Omitted, Visited, Walk};
 use super::{Budget, Listing, NAMES_AT_ONCE, write_entry};
 use crate::api::error::{ApiError, RequestError};
 use crate::search::{SortKey, SortOrder};
@@ -28,7 +28,7 @@ pub(super) struct Ranking<'a> {
 #[derive(Debug, Default)]
 pub(super) struct Scanned {
     pub(super) count: usize,
-    pub(super) damaged: BTreeSet<String>,
+    pub(super) damaged: Omitted,
 }
 
 impl<'a> Ranking<'a> {
@@ -94,7 +94,7 @@ pub(super) async fn scan(
                     entry
                 });
             }
-            Visited::Damaged => drop(scanned.damaged.insert(id.key().to_owned())),
+            Visited::Damaged => drop(scanned.damaged.keys.insert(id.key().to_owned())),
             Visited::Gone => {}
         }
     }

@@ -41,6 +41,14 @@ pub(super) enum Visited {
     Damaged,
 }
 
+/// The documents that a list leaves out because of damage.
+#[derive(Debug, Default)]
+pub(super) struct Omitted {
+    pub(super) keys: BTreeSet<String>,
+    /// The server has further damaged documents, and they may belong to the range.
+    pub(super) has_unnamed: bool,
+}
+
 pub(super) struct Walk {
     handle: Handle,
     range: Arc<KeyRange>,
@@ -71,13 +79,14 @@ impl KeyRange {
     }
 
     /// The documents that the index hides.
-    fn damaged(&self, engine: &ServerEngine, after: Option<&str>) -> BTreeSet<String> {
-        let damaged = engine.damaged(0, DAMAGED_MAX).into_iter().filter_map(|entry| entry.document);
-        damaged
+    fn damaged(&self, engine: &ServerEngine, after: Option<&str>) -> Omitted {
+        let damaged = engine.damaged(0, DAMAGED_MAX + 1);
+        let has_unnamed = damaged.len() > DAMAGED_MAX || damaged.iter().any(|entry| entry.document.is_none());
+        let keys = (damaged.into_iter().filter_map(|entry| entry.document))
             .filter(|id| *id.scope() == self.scope && id.collection() == self.collection && self.has(id.key(), after))
             .filter(|id| engine.summary(id).is_none())
-            .map(|id| id.key().to_owned())
-            .collect()
+            .map(|id| id.key().to_owned());
+        Omitted { keys: keys.collect(), has_unnamed }
     }
 
     fn has(&self, key: &str, after: Option<&str>) -> bool {
@@ -92,7 +101,7 @@ impl Walk {
         (range, after): (Arc<KeyRange>, Option<String>),
         names_max: usize,
         with_values: bool,
-    ) -> Result<(Self, BTreeSet<String>), Stopped> {
+    ) -> Result<(Self, Omitted), Stopped> {
         let of = range.clone();
         let first = move |engine: &ServerEngine, _| {
             (of.names(engine, after.as_deref(), names_max + 1), of.damaged(engine, after.as_deref()))

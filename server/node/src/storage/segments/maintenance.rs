@@ -19,7 +19,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 const QUIET_BYTES: u64 = 16 << 10;
 /// Less garbage is never worth a compaction.
 const GARBAGE_BYTES_MIN: u64 = 32 << 10;
-/// Each start begins a segment, so frequent restarts leave many small ones.
+/// Each start begins a segment, so frequent restarts leave many small ones. Twice as many are urgent, because a
+/// server that keeps restarting is never quiet.
 const SMALL_SEGMENTS_MAX: usize = 32;
 
 /// All times count from when the store was opened.
@@ -177,7 +178,8 @@ impl Schedule {
     fn needs_compaction(&mut self, log: &Log, now: Duration) -> bool {
         let Space { live_bytes, garbage_bytes, small_segments } = Space::of(log);
         self.peak_bytes = self.peak_bytes.max(live_bytes);
-        let is_urgent = garbage_bytes > live_bytes / 2 + log.tuning.garbage_bytes;
+        let is_urgent =
+            garbage_bytes > live_bytes / 2 + log.tuning.garbage_bytes || small_segments > 2 * SMALL_SEGMENTS_MAX;
         let tenth = live_bytes / 10 + GARBAGE_BYTES_MIN;
         let is_quiet = now >= self.quiet_since + REST_MIN;
         let is_worthwhile = (garbage_bytes > tenth && (is_quiet || self.peak_bytes > live_bytes + tenth))

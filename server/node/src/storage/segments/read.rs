@@ -18,13 +18,15 @@ type Row = (Bytes, Bytes);
 #[derive(Debug)]
 pub(super) struct RowReader<'a> {
     index: &'a Index,
+    /// Whether a scan returns a damaged record with an empty value.
+    pub(super) shows_damaged_records: bool,
     /// The rows that it has skipped.
     pub(super) damaged: Vec<Run>,
 }
 
 impl<'a> RowReader<'a> {
     pub(super) const fn new(index: &'a Index) -> Self {
-        Self { index, damaged: Vec::new() }
+        Self { index, shows_damaged_records: false, damaged: Vec::new() }
     }
 
     pub(super) fn scan(&mut self, query: &Query) -> Result<Scan, StorageError> {
@@ -70,7 +72,11 @@ impl<'a> RowReader<'a> {
             let mut wanted = run.rows.clone().zip(&keys).filter(|(_, key)| is_within(key, query)).map(|(row, _)| row);
             let Some(first) = wanted.next() else { continue };
             let (was_full, known) = (bytes >= query.bytes_max.max(1), entries.len());
-            for (row, value) in self.read(&run.part(&(first..wanted.last().unwrap_or(first) + 1)))? {
+            let mut rows = self.read(&run.part(&(first..wanted.last().unwrap_or(first) + 1)))?;
+            if rows.is_empty() && self.shows_damaged_records && query.table == Table::Documents {
+                rows.push((first, Bytes::new()));
+            }
+            for (row, value) in rows {
                 let key = keys[(row - run.rows.start) as usize].clone();
                 bytes += key.len() + value.len();
                 entries.push((key, value));

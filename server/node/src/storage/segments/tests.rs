@@ -396,6 +396,28 @@ fn a_disk_that_has_refused_a_commit_takes_no_smaller_one_until_it_has_room() {
 }
 
 #[test]
+fn short_runs_do_not_pile_up_segments() {
+    let (folder, mut model) = (MemoryFolder::default(), Model::new());
+    for run in 0..200 {
+        let store = open(&folder).unwrap();
+        (0..6).for_each(|_| commit(&store, &mut model, [put(Table::Meta, "runs", &run.to_string())]));
+        assert!(store.log.segments().len() < 80 && contents(&store) == model, "run {run}");
+    }
+}
+
+#[test]
+fn a_backup_sees_a_damaged_record_that_nothing_has_noticed() {
+    let folder = MemoryFolder::default();
+    let store = open_idle(&folder);
+    let lost = record(1, Some("the record".into()));
+    store.commit(&[std::slice::from_ref(&lost)]).unwrap();
+    flip(&folder, b"the record");
+    let query = Query { table: Table::Documents, start: Bytes::new(), end: Bytes::new(), bytes_max: 1 };
+    assert_eq!(store.snapshot().unwrap().scan(&query).unwrap().entries, [(lost.key, Bytes::new())]);
+    assert_eq!(store.scan(&query).unwrap().entries, []);
+}
+
+#[test]
 fn a_snapshot_outlasts_compaction_and_there_are_few() {
     let (mut random, folder, mut model) = (random(2), MemoryFolder::default(), Model::new());
     let store = open(&folder).unwrap();

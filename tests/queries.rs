@@ -258,21 +258,21 @@ fn cli(server: &Server, arguments: &str) -> String {
 #[test]
 fn large_documents_end_pages_early_and_none_is_skipped() {
     let server = Server::start(Setup::new("n1", "au"));
-    let (client, count) = (server.client(), 76);
+    let (client, count) = (server.client(), 80);
     for n in 0..count {
         // Sizes differ, so that a small document could slip into a page behind a large one that did not fit.
         let text = "x".repeat(if n % 10 == 0 { 1 } else { 1_000_000 });
         client.put(&path(&format!("{n:02}")), &json!({"n": n, "rank": n * 7 % 20, "text": text})).expect(201);
     }
-    let (entries, pages) = list(&client, "&where=n.eq.75&fields=n", || {});
-    assert_eq!((entries, &pages[0]["data"]), (vec![("75".to_owned(), json!({"n": 75}))], &json!([])));
+    let (entries, pages) = list(&client, "&where=n.eq.79&fields=n", || {});
+    assert_eq!((entries, &pages[0]["data"]), (vec![("79".to_owned(), json!({"n": 79}))], &json!([])));
     let (entries, pages) = list(&client, "&prefix=1&order=rank", || {});
     let ranks: Vec<_> = entries.iter().map(|(_, value)| value["rank"].as_u64().unwrap()).collect();
     assert!(ranks.len() == 10 && ranks.is_sorted() && pages.len() > 3, "{ranks:?}");
 
-    let listed: Value = serde_json::from_str(&cli(&server, "list things --where n.gte.75 --fields n --json")).unwrap();
-    assert_eq!(listed["data"][0]["value"], json!({"n": 75}));
-    let events = client.changes("?where=n.eq.75", &[]).take_while(|event| event.name != "snapshot-end");
+    let listed: Value = serde_json::from_str(&cli(&server, "list things --where n.gte.79 --fields n --json")).unwrap();
+    assert_eq!(listed["data"][0]["value"], json!({"n": 79}));
+    let events = client.changes("?where=n.eq.79", &[]).take_while(|event| event.name != "snapshot-end");
     let names: Vec<String> = events.map(|event| event.name).collect();
     assert!(names.len() > 3 && names.ends_with(&["heartbeat".to_owned(), "change".to_owned()]), "{names:?}");
 }

@@ -56,7 +56,10 @@ pub fn inspect_folder(
             Err(TryLockError::Error(error)) => return Err(unavailable(&lock_path, error)),
         }
     }
-    match check_data(data_dir, mark.lines().last() != Some(CLEAN), &mut inspect) {
+    let checked = check_data(data_dir, mark.lines().last() != Some(CLEAN), &mut inspect);
+    // A child process that is just starting would keep a lock that is only closed.
+    let _ = lock.map(|lock| lock.unlock());
+    match checked {
         Err(StorageError::Corrupt(_) | StorageError::Salvageable(_) | StorageError::Incomplete { .. })
             if data_dir.join(ACCEPT_LOSS_NAME).exists() =>
         {

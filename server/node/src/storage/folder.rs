@@ -209,6 +209,13 @@ impl Folder {
     }
 }
 
+impl Drop for Folder {
+    /// Closing the file is not enough: a child process shares the lock until it has executed its program.
+    fn drop(&mut self) {
+        let _ = self.lock.unlock();
+    }
+}
+
 /// Whether a server has stored data in the folder.
 pub(super) fn was_used(data_dir: &Path) -> bool {
     [NODE_KEY_FILE, SERVER_FILE].iter().any(|name| data_dir.join(name).exists())
@@ -290,6 +297,16 @@ fn denial(folder: &Path, path: &Path, user: u32) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_dropped_folder_is_free_although_a_child_process_shares_its_lock_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let folder = Folder::claim(dir.path()).unwrap();
+        let _inherited = folder.lock.try_clone().unwrap();
+        assert!(matches!(Folder::claim(dir.path()), Err(StorageError::Locked { .. })));
+        drop(folder);
+        Folder::claim(dir.path()).unwrap();
+    }
 
     #[test]
     fn only_a_data_folder_is_advised_to_change_its_owner() {

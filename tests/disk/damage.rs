@@ -177,6 +177,7 @@ fn a_server_alone_names_the_document_that_it_lost() {
     assert!(client.get("/api/documents/people/ann").status >= 500);
     assert_eq!(client.get("/api/documents/people/bob").expect(200).json(), json!({"text": "this is bob"}));
     assert!(!server.log().contains("people/bob"));
+    assert_eq!(client.get("/api/documents/people?count=true").json()["count"], 1);
 }
 
 /// The newest data file, and where its last commit ends.

@@ -69,10 +69,15 @@ pub(super) async fn scan(
 ) -> Result<Scanned, ApiError> {
     let (range, with_values) = (listing.range.clone(), listing.filter.is_some() || ranking.is_some());
     if !with_values && range.prefix.is_empty() && range.keys.is_empty() {
+        let of = range.clone();
         let count = handle.query(move |engine, _| {
-            engine.collections(&range.scope).into_iter().find(|(name, _)| **name == range.collection)
+            let found = engine.collections(&of.scope).into_iter().find(|(name, _)| **name == of.collection);
+            // The engine's count includes damaged documents.
+            engine.damaged(0, 1).is_empty().then(|| found.map_or(0, |(_, count)| count))
         });
-        return Ok(Scanned { count: count.await?.map_or(0, |(_, count)| count), ..Scanned::default() });
+        if let Some(count) = count.await? {
+            return Ok(Scanned { count, ..Scanned::default() });
+        }
     }
     let (mut walk, damaged) = Walk::begin(handle, (range, None), NAMES_AT_ONCE, with_values).await?;
     let (mut scanned, mut budget) = (Scanned { count: 0, damaged }, SCAN_BUDGET);

@@ -568,8 +568,14 @@ fn a_damaged_document_breaks_nothing_else_and_a_lost_revocation_stays_in_force()
     lose_changes(server, &["doomed", "revoked_at", "user.create"]);
     server.restart();
 
-    assert!(client.get(HOT).expect_error(503, "damaged").header("retry-after").is_some());
+    // A stored value outlives its changes until the server has tried to load them.
     client.get(&format!("{HOT}/history")).expect(503);
+    let refused = wait_for("the stored value is withdrawn", TIMEOUT, || {
+        let answer = client.get(HOT);
+        assert!(answer.status != 200 || answer.json() == json!({"n": "doomed"}), "an older value is served");
+        (answer.status != 200).then_some(answer)
+    });
+    assert!(refused.expect_error(503, "damaged").header("retry-after").is_some());
     ended.get("/api/users").expect(503);
     assert_eq!(client.get("/api/audit-logs").expect(200).json()["count"], 1);
     let lost = wait_for("three documents are lost", TIMEOUT, || {

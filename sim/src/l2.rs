@@ -25,7 +25,7 @@ pub(crate) use self::draw::generate;
 use self::simulation::{Simulation, Turmoil};
 use crate::level::Level;
 use crate::report::Report;
-use crate::scenario::{FaultKind, Scenario};
+use crate::scenario::Scenario;
 use crate::servers;
 
 /// Bugs to plant in every server.
@@ -50,9 +50,4 @@ pub fn run(scenario: Scenario, planted: Planted) -> Report {
     let clients =
         servers::clients(Turmoil(scenario.clone()), scenario.clone(), findings.clone(), Some(runtimes.clone()));
     simulation.run(clients)
-}
-
-/// The server that a fault leaves with corrupt data.
-fn damages(kind: &FaultKind) -> Option<usize> {
-    if let FaultKind::BitRot { node, .. } | FaultKind::MisdirectedWrite { node } = kind { Some(*node) } else { None }
 }

@@ -13,13 +13,13 @@ use knot_server::websocket::Dialer;
 use knot_server::{Platform, RunError, run as serve};
 use tokio::sync::{oneshot, watch};
 
+use super::Planted;
 use super::containers::SimContainers;
 use super::disk::CrashDisk;
 use super::laptop::Laptop;
 use super::network::SimNetwork;
 use super::watched::WatchedStorage;
 use super::wires::Wires;
-use super::{Planted, damages};
 use crate::checker::Invariant;
 use crate::draw::Draw;
 use crate::later::Later;
@@ -251,7 +251,7 @@ impl Host {
             if let FaultKind::Clone { node, to } = kind { (*to == self.node).then_some(*node) } else { None }
         });
         let disks: Vec<usize> = copied.chain([self.node]).collect();
-        if !begun().any(|kind| damages(kind).is_some_and(|node| disks.contains(&node))) {
+        if !begun().any(|kind| kind.damages().is_some_and(|node| disks.contains(&node))) {
             self.violation(Invariant::AcknowledgedKept, format!("data is corrupt without a fault: {why}"));
         }
         self.has_lost(Instant::ZERO, now);

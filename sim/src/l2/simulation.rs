@@ -8,11 +8,11 @@ use std::time::{Duration, SystemTime};
 use knot_engine::Instant;
 use turmoil::net::TcpStream;
 
+use super::Planted;
 use super::host::Host;
 use super::panics::PanicWatch;
 use super::play::Stage;
 use super::wires::{Network, Wires};
-use super::{Planted, damages};
 use crate::checker::{Invariant, settle_bound};
 use crate::report::Report;
 use crate::scenario::Scenario;
@@ -66,7 +66,7 @@ impl Simulation {
             clients.await;
             Ok(())
         });
-        let panics = PanicWatch::begin(scenario.faults.iter().any(|fault| damages(&fault.kind).is_some()));
+        let panics = PanicWatch::begin(scenario.faults.iter().any(|fault| fault.kind.damages().is_some()));
         let mut stage = Stage::new(&scenario, &hosts, &wires, Schedule::new(&scenario, &findings));
         let ended = stage.play(&mut sim, &orders, || panics.recorded().is_some() || findings.get().is_over);
         let crashes = stage.crashes;

@@ -312,6 +312,11 @@ impl Fault {
 }
 
 impl FaultKind {
+    /// The server that the fault leaves with corrupt data.
+    pub(crate) const fn damages(&self) -> Option<usize> {
+        if let Self::BitRot { node, .. } | Self::MisdirectedWrite { node } = self { Some(*node) } else { None }
+    }
+
     /// The `kind` in scenario files.
     #[must_use]
     pub fn name(&self) -> &'static str {

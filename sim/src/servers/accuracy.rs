@@ -57,7 +57,7 @@ fn calms(scenario: &Scenario) -> Vec<[Instant; 2]> {
     for fault in &scenario.faults {
         let down_ms = if let FaultKind::Restore { down_ms, .. } = fault.kind { down_ms } else { 0 };
         // Latent corruption can stop a server at any later time.
-        let damages = matches!(fault.kind, FaultKind::BitRot { .. } | FaultKind::MisdirectedWrite { .. });
+        let damages = fault.kind.damages().is_some();
         let lasts_ms = fault.for_ms.filter(|_| !damages).map_or(u64::MAX, |for_ms| for_ms + down_ms);
         faulty.extend(fault.begins_at_ms().map(|begins_ms| [begins_ms, begins_ms.saturating_add(lasts_ms)].map(at_ms)));
     }

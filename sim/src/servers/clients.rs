@@ -31,6 +31,8 @@ pub(super) const STARTS_WITHIN: Duration = Duration::from_secs(3);
 const REQUESTS_AT_ONCE: usize = 64;
 const TRIES: u32 = 5;
 const TRY_EVERY: Duration = Duration::from_secs(1);
+/// Part of the error for a document that a server cannot read.
+const DAMAGED: &str = "it is damaged on this server";
 
 /// Everything observed during a run.
 #[derive(Debug, Default)]
@@ -278,7 +280,8 @@ pub(super) fn scopes(status: &Value) -> Option<BTreeMap<String, Value>> {
     Some(held)
 }
 
-/// Reads every document on every replica. After convergence, a failed read is a violation.
+/// Reads every document on every replica. After convergence, a failed read is a violation, unless the only
+/// copy is damaged.
 async fn audit<R: Transport>(
     transport: &R,
     scenario: &Scenario,
@@ -314,6 +317,7 @@ async fn audit<R: Transport>(
                 }
                 seen.entry(target).or_default().push((node, shown));
             }
+            (target, node, Err(why)) if why.contains(DAMAGED) && has_lost_only_copy(scenario, &target, node) => {}
             (target, node, Err(why)) => {
                 let detail = format!("{} cannot be read, in {TRIES} tries: {why}", target.id());
                 findings.get().violation(Invariant::Answered, transport.now(), node, detail);
@@ -323,6 +327,14 @@ async fn audit<R: Transport>(
     seen.values_mut().for_each(|replicas| replicas.sort_by_key(|(node, _)| *node));
     findings.get().histories.values_mut().for_each(|replicas| replicas.sort_by_key(|(node, _)| *node));
     seen
+}
+
+/// Whether a fault has corrupted the files of `node`, and no peer can restore `target`. The server must then say that
+/// the document is damaged until an operator accepts the loss.
+fn has_lost_only_copy(scenario: &Scenario, target: &Target, node: usize) -> bool {
+    let is_holder = |other: &usize| target.is_held_in(&scenario.nodes[*other].zone);
+    scenario.faults.iter().any(|fault| fault.kind.damages() == Some(node))
+        && living(scenario).into_iter().filter(is_holder).eq([node])
 }
 
 async fn show<R: Transport>(

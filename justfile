@@ -32,6 +32,10 @@ test:
 api:
     .ci/run api
 
+# Lint and test the TypeScript client, its manual and the tutorial; KNOT_BIN=FILE skips the build of the server
+client:
+    .ci/run client
+
 # Everything quick
 check:
     .ci/run fmt lint docs deny

@@ -51,6 +51,15 @@ for crate in json.loads(cargo("metadata --format-version 1 --filter-platform hos
         for file in sorted(Path(crate["manifest_path"]).parent.iterdir()):
             if file.is_file() and re.match("licen[cs]e|copying|notice", file.name, re.I):
                 texts[file.read_text(errors="replace")].append(crate["name"])
+
+# These vendored files begin with a comment that holds their package, version and licence.
+for file in ["xterm.js", "xterm-fit.js"]:
+    script = Path("server/http/static", file).read_text(encoding="utf-8")
+    name, release, text = re.match(r"/\*! (\S+) ([\d.]+),.*?\n\n(.*?)\*/", script, re.S).groups()
+    reference = f"pkg:npm/{name.replace('@', '%40')}@{release}"
+    components[reference] = component(reference, name, release, "MIT")
+    graph[root].add(reference)
+    texts[text].append(name)
 Path(notices).write_text("".join(f"==== {', '.join(names)}\n\n{text}\n" for text, names in texts.items()))
 
 htmx_version = re.search(r"htmx ([\d.]+)", Path("server/http/static/htmx.js").read_text())[1]

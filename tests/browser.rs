@@ -7,9 +7,10 @@ use std::process::{Command, Stdio};
 use std::sync::{LazyLock, Mutex, PoisonError};
 
 use serde_json::json;
+use support::podman::{BUSYBOX, Podman};
 use support::{Server, Setup, cluster, say, skip};
 
-const FILES: [&str; 12] = [
+const FILES: [&str; 14] = [
     "package.json",
     "package-lock.json",
     "main.mjs",
@@ -22,6 +23,8 @@ const FILES: [&str; 12] = [
     "looks.mjs",
     "leaf.mjs",
     "origins.mjs",
+    "data.mjs",
+    "inside.mjs",
 ];
 /// In order of preference.
 const BROWSERS: [&str; 4] = ["chromium", "chromium-browser", "google-chrome", "google-chrome-stable"];
@@ -74,7 +77,39 @@ fn a_page_of_another_origin_uses_the_api() {
     drive("origins.mjs", || cluster::start(Setup::cluster(&["au"])));
 }
 
-fn drive(script: &str, start: fn() -> Vec<Server>) {
+#[test]
+fn people_browse_a_collection_within_their_grants() {
+    drive("data.mjs", || cluster::start(Setup::cluster(&["au"])));
+}
+
+#[test]
+fn a_developer_opens_a_terminal_through_a_server_that_does_not_host_the_space() {
+    let Some(podman) = Podman::start() else { return };
+    import_example_image(&podman);
+    drive("inside.mjs", || {
+        let mut setups = Setup::cluster(&["au", "gb", "us"]);
+        setups[2].variables = vec![("KNOT_SPACES_RUNTIME", podman.socket().display().to_string())];
+        cluster::start(setups)
+    });
+}
+
+/// Busybox stands in for the image of the example template, so that the test needs no registry.
+fn import_example_image(podman: &Podman) {
+    let folder = tempfile::tempdir().unwrap();
+    let (root, archive) = (folder.path().join("root"), folder.path().join("image.tar"));
+    for name in ["bin", "root", "tmp"] {
+        fs::create_dir_all(root.join(name)).unwrap();
+    }
+    fs::copy(BUSYBOX, root.join("bin/busybox")).unwrap();
+    let programs = String::from_utf8(Command::new(BUSYBOX).arg("--list").output().unwrap().stdout).unwrap();
+    for program in programs.lines().filter(|program| *program != "busybox") {
+        std::os::unix::fs::symlink("busybox", root.join("bin").join(program)).unwrap();
+    }
+    assert!(Command::new("tar").arg("-C").arg(&root).arg("-cf").arg(&archive).arg(".").status().unwrap().success());
+    podman.run(&["import", archive.to_str().unwrap(), "docker.io/library/alpine:3"]);
+}
+
+fn drive(script: &str, start: impl FnOnce() -> Vec<Server>) {
     // One browser at a time, because the scripts measure latency.
     static SCRIPTS: LazyLock<Mutex<Result<PathBuf, String>>> = LazyLock::new(|| Mutex::new(prepare()));
     let browser = BROWSERS.iter().find_map(|name| find(name));

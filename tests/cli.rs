@@ -129,6 +129,8 @@ fn every_command_has_help_with_examples() {
         "cluster leave",
         "cluster force-leave",
         "leaf",
+        "space",
+        "variable",
     ] {
         let mut arguments: Vec<&str> = command.split_whitespace().collect();
         arguments.push("--help");

@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use cap::Cap;
 use knot_engine::documents::{DocumentId, Edit, Scope};
-use knot_engine::{EditRequest, NodeKey, Query, Table, Wall, Write};
+use knot_engine::{EditOptions, EditRequest, NodeKey, Query, Table, Wall, Write};
 use knot_server::config::{Config, Trust};
 use knot_server::handle::{CausalContext, GROUP_EDITS, Handle};
 use knot_server::net::OsNetwork;
@@ -91,9 +91,9 @@ fn a_single_edit_overtakes_waiting_groups() {
             // Each group writes the document `last` twice.
             let key = |edit| if edit < 2 { "last".to_owned() } else { format!("{group}-{edit}") };
             let requests = (0..GROUP_EDITS).map(|edit| put(&key(edit), group)).collect();
-            groups.push(handle.edit_group(None, requests, 0).await.unwrap());
+            groups.push(handle.edit_group(EditOptions::default(), requests, 0).await.unwrap());
         }
-        handle.edit_and_cover(None, put("single", 0), None).await.unwrap().unwrap();
+        handle.edit_and_cover(put("single", 0), EditOptions::default()).await.unwrap().unwrap();
         for (group, outcomes) in groups.into_iter().enumerate() {
             let outcomes: Vec<_> = outcomes.await.unwrap().into_iter().map(Result::unwrap).collect();
             let flags: Vec<_> = outcomes.iter().map(|edited| (edited.created, edited.changed)).collect();
@@ -112,7 +112,11 @@ async fn token_after(handle: &Handle, received: &[String], keys: &[&str], value:
     handle.await_tokens(&context, received.to_vec()).await.unwrap();
     for request in keys.iter().map(|key| put(key, value)) {
         let edit = async {
-            if is_early { handle.edit_and_cover(None, request, None).await } else { handle.edit(request).await }
+            if is_early {
+                handle.edit_and_cover(request, EditOptions::default()).await
+            } else {
+                handle.edit(request).await
+            }
         };
         context.clone().scope(edit).await.unwrap().unwrap();
     }

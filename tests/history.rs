@@ -448,6 +448,24 @@ fn applying_an_unplaced_edit_changes_only_its_fields() {
 }
 
 #[test]
+fn grants_decide_which_unplaced_edits_an_operator_reads_and_applies() {
+    let servers = cluster_with_unplaced_edits();
+    let (server, client) = (&servers[2], servers[2].client());
+    let grants = json!([{"collection": "things", "prefix": "ho", "access": "write"}]);
+    let role = post(&client, "/api/roles", &json!({"name": "Ops", "permissions": [1000], "grants": grants})).json();
+    post(&client, "/api/users", &json!({"username": "ann", "password": PASSWORD, "roles": [role["role_id"]]}))
+        .expect(201);
+    let operator = log_in(server);
+    for row in settled_unplaced(server) {
+        let status = if row["document"] == "global/things/hot" { 200 } else { 403 };
+        let path = format!("/api/cluster/unplaced/{}", row["number"]);
+        operator.get(&path).expect(status);
+        post(&operator, &format!("{path}/apply"), &json!({})).expect(status);
+    }
+    assert_eq!(operator.get("/api/cluster/unplaced").json()["data"][0]["fields"], Value::Null);
+}
+
+#[test]
 fn an_unplaced_edit_of_a_large_document_is_applied() {
     let mut servers = start(setups());
     assert!(servers[2].stop().success());
@@ -586,7 +604,9 @@ fn a_damaged_document_breaks_nothing_else_and_a_lost_revocation_stays_in_force()
     let list = client.get("/api/documents/things").expect(200).json();
     assert_eq!((&list["data"][0]["key"], &list["damaged"]), (&json!("gone"), &json!(["hot"])));
     let mut feed = client.changes("?collection=things&values=true", &[]);
-    assert_eq!(feed.snapshot().0.len(), 1);
+    let (snapshot, end) = feed.snapshot();
+    assert_eq!((snapshot.len(), &end.data["incomplete"]), (1, &json!(true)));
+    assert_eq!(client.changes("?collection=things&prefix=g", &[]).snapshot().1.data.get("incomplete"), None);
     log_in(server).get("/api/sessions").expect(200);
     assert_has(&knot(server, "status").1, "damaged documents: 3");
     assert_has(&knot(server, "cluster damaged list").1, "global/things/hot");

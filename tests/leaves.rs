@@ -139,6 +139,7 @@ fn a_leaf_holds_only_what_its_user_may_read() {
         .expect(200);
     let job = "image: php:${{ .var.tag }}${{ .var.key }}${{ .var.db }}";
     create(&admin, "templates", "template_id", &json!({"name": "hidden-template", "job": job, "zones": ["!leaf"]}));
+    let job = format!("{job}\nauth: {{username: deploy, password: hidden-password}}");
     let template = create(&admin, "templates", "template_id", &json!({"name": "php", "job": job, "groups": ["team"]}));
     merge(&cluster.servers[0], "other/a", &json!({"text": "hidden-collection"}));
     admin.put("/api/zones/au/documents/notes/z", &json!({"text": "hidden-zone"})).expect(201);
@@ -198,6 +199,22 @@ fn a_silent_server_does_not_prolong_an_outage() {
     cluster.connect(0);
     wait_for_status(&leaf, "synced", true);
     assert!(began.elapsed().as_secs() < 14, "the leaf waited for its timeout of 15 s");
+}
+
+#[test]
+fn a_document_that_expires_while_its_leaf_is_away_is_listed_whole() {
+    let mut cluster = Cluster::start(1, "1s");
+    let (admin, body) = (cluster.admin(), json!({"title": "draft", "text": "precious"}));
+    admin.put(&path("notes/kept?ttl=1h"), &body).expect(201);
+    let leaf = cluster.leaf(&cluster.user("ann"));
+    wait_for_value(&[&leaf], "notes/kept", &body);
+    cluster.cut();
+    leaf.client().put(&path("notes/kept?ttl=never"), &body).expect(200);
+    admin.put(&path("notes/kept?ttl=1s"), &body).expect(200);
+    wait_for_code(&cluster.servers[0], "notes/kept", 404);
+    cluster.connect(0);
+    wait_for_status(&leaf, "refused", 1);
+    assert_eq!(refused(&leaf), json!({"kept": body}));
 }
 
 #[test]

@@ -141,7 +141,7 @@ fn editing_templates_requires_permission() {
     let (server, client) = start();
     let ann = set_up(&server, &client);
     let (user, nobody) = (log_in_with(&server, &client, "eve", &[7]), log_in_with(&server, &client, "bob", &[]));
-    let job = "image:+alpine%0D%0Aports:%0D%0A++-+80%0D%0A";
+    let job = "image:+alpine%0D%0Aports:%0D%0A++-+web%0D%0A";
     let form = |job: &str, more: &str| format!("{TEMPLATE}&active=on&job={job}{more}");
     let send = |path: &str, cookie: &str, body: &str| post(&client, path, &[SAME, ("cookie", cookie)], body);
 
@@ -150,7 +150,7 @@ fn editing_templates_requires_permission() {
     assert!(send("/templates", &ann, &form(job, "")).expect(400).text().contains("Line 3, ports[0]"));
     let rows = send("/templates", &ann, &form(job, "&ports.name=&ports.port=&ports.protocol=tcp&action=more-ports"));
     assert_eq!(rows.expect(200).text().matches("name=\"ports.port\"").count(), 2);
-    assert!(get(&client, &ann, "/templates").expect(200).text().contains("No templates"), "nothing is stored");
+    assert_eq!(server.client().get("/api/templates").json()["count"], 1, "only the example is stored");
     for (cookie, status) in [(&user, 403), (&nobody, 403)] {
         send("/templates", cookie, &form("image:+alpine", "")).expect(status);
     }
@@ -163,7 +163,7 @@ fn editing_templates_requires_permission() {
     )
     .expect(303);
     let list = get(&client, &user, "/templates").expect(200).text();
-    let (_, rest) = list.split_once("<a href=\"/templates/").unwrap();
+    let (_, rest) = list.rsplit_once("<a href=\"/templates/").unwrap();
     let path = format!("/templates/{}", rest.split('"').next().unwrap());
     assert!(!list.contains("New template") && get(&client, &ann, "/templates").text().contains("New template"));
     let view = get(&client, &user, &path).expect(200).text();
@@ -457,6 +457,28 @@ fn failed_start_still_reports_space_creation() {
         assert!(page.contains("The space was created.") && !page.contains("Nothing was changed"), "{page}");
     }
     assert!(get(&client, &cookie, "/spaces").text().contains(">web</a>"));
+}
+
+#[test]
+fn a_stopped_space_is_on_its_owners_dashboard_and_has_no_notice_of_a_start() {
+    let (server, client) = start();
+    let ann = set_up(&server, &client);
+    let eve = log_in_with(&server, &client, "eve", &[7]);
+    let example = server.client().get("/api/templates").json()["templates"][0]["template_id"].take();
+    let form = format!("template={}&name=web&zone=au", example.as_str().unwrap());
+    let created = post(&client, "/spaces", &[SAME, ("cookie", &eve)], &form).expect(303);
+    let path = created.header("location").unwrap().strip_suffix("?done=space-created").unwrap();
+    assert!(get(&client, &eve, "/").text().contains("aria-label=\"Start web\""));
+    assert!(!get(&client, &ann, "/").text().contains("data-space="), "a manager's dashboard lists only their spaces");
+    for done in ["space-started", "space-stopped"] {
+        assert!(!get(&client, &eve, &format!("{path}?done={done}")).expect(200).text().contains("The space is"));
+    }
+    for (back, to) in [("dashboard", "/"), ("list", "/spaces"), ("//other", &format!("{path}?done=space-stopped"))] {
+        let reply = post(&client, &format!("{path}/stop?back={back}"), &[SAME, ("cookie", &eve)], "").expect(303);
+        assert_eq!(reply.header("location"), Some(to));
+    }
+    let [terminal, other] = [&format!("{path}/terminal"), path].map(|page| get(&client, &eve, page).expect(200));
+    assert_eq!(terminal.header("content-security-policy"), other.header("content-security-policy"));
 }
 
 #[test]

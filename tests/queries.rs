@@ -4,6 +4,8 @@
 //! 2. While other documents change, they still have each unchanged one exactly once.
 //! 3. A reader that applies a feed's events holds the query's result, wherever it has resumed.
 
+mod indexes;
+
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

@@ -13,6 +13,7 @@ use support::{Server, Setup};
 const README: &str = include_str!("../README.md");
 const HTTP_API: &str = include_str!("../docs/http-api.md");
 const QUERIES: &str = include_str!("../docs/queries.md");
+const EXPIRY: &str = include_str!("../docs/expiry.md");
 const DEMO_TIMEOUT: Duration = Duration::from_secs(90);
 const TOUR_TIMEOUT: Duration = Duration::from_secs(120);
 const DOCUMENTED_URLS: [&str; 3] = ["http://127.0.0.1:3000", "http://127.0.0.1:3001", "http://127.0.0.1:3002"];
@@ -151,6 +152,14 @@ fn query_examples_run() {
         assert!(output.contains(shown), "the examples do not show {shown}:\n{output}");
     }
     assert_eq!(["Pay rent", "Call Ann", "\"error\""].map(|text| output.matches(text).count()), [3, 0, 1], "{output}");
+}
+
+#[test]
+fn expiry_examples_run() {
+    let server = Server::start(Setup::new("n1", "au"));
+    let setup = HTTP_API.split("```").nth(1).unwrap().strip_prefix("sh").unwrap();
+    let output = run_examples(&server, &format!("{setup}{}", sh_blocks(EXPIRY)));
+    assert!(output.contains("knot-expires-in: ") && output.contains(r#""ttl":"1h""#), "{output}");
 }
 
 #[test]

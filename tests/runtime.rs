@@ -10,10 +10,11 @@ use std::time::Instant;
 
 use data_encoding::BASE64URL;
 use docker::{Answer, Call, Docker, container as listed};
+use knot_server::spaces::Containers;
 use knot_server::spaces::agent::{self, Container, Knowledge, Step};
 use knot_server::spaces::record::{Report, Server, Shown, SpaceRecord, State, Wanted, shown};
 use knot_server::spaces::runtime::{Owner, Runtime, Start};
-use knot_server::spaces::spec::{ContainerSpec, Credentials, container};
+use knot_server::spaces::spec::{ContainerSpec, Credentials, Options, container};
 use knot_server::templates::{Bind, Facts, Platform, Template};
 use serde_json::{Value, json};
 use support::podman::{BUSYBOX, IMAGE, Podman, SERVICE_TIMEOUT};
@@ -375,6 +376,34 @@ async fn a_container_is_stopped_and_removed_whatever_its_state() {
         );
         // `v=true` removes anonymous volumes.
         assert!(asked.last().unwrap().line.ends_with("?force=true&v=true"), "{asked:#?}");
+    }
+}
+
+#[tokio::test]
+async fn a_container_gets_an_init_process_where_it_can_and_needs_one() {
+    for (entrypoint, has_init, has_binary, asked_for, is_started) in [
+        (json!(null), None, true, &[true][..], true),
+        (json!(["/sbin/init"]), None, true, &[false], true),
+        (json!("/init"), Some(true), true, &[true], true),
+        (json!(null), Some(false), true, &[false], true),
+        (json!(null), None, false, &[true, false], true),
+        (json!(null), Some(true), false, &[true], false),
+    ] {
+        let image = json!({"Config": {"Entrypoint": entrypoint}});
+        let docker = Docker::start(move |asked, _| {
+            // The words of Podman 4.3.1 without catatonit.
+            let missing = json!({"message": "container create: container-init binary not found on the host"});
+            let is_refused = asked.body["HostConfig"]["Init"] == true && !has_binary;
+            is_refused
+                .then_some((500, missing))
+                .or_else(|| asked.line.contains("/images/").then(|| (200, image.clone())))
+        });
+        let (runtime, spec, mut options) = (docker.runtime().await, spec(WAIT), Options::default());
+        options.has_init = has_init;
+        let started = runtime.start_with(Start { space_id: "s1", generation: 1, spec: &spec }, &options).await;
+        let created = docker.calls_to("POST /containers/create");
+        let inits: Vec<bool> = created.iter().map(|call| call.body["HostConfig"]["Init"] == true).collect();
+        assert_eq!((&inits[..], started.is_ok()), (asked_for, is_started), "{entrypoint} {has_init:?} {has_binary}");
     }
 }
 

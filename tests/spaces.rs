@@ -1,5 +1,7 @@
 //! The lifecycle of spaces over HTTP, with Podman if available.
 
+mod lifecycle;
+
 use std::fs;
 use std::process::{Command, Stdio};
 use std::time::Duration;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 const LINES_MAX: usize = 800;
 /// Generated content.
-const SKIPPED: [&str; 5] = [".git", "target", "corpus", "artifacts", "knot-data"];
+const SKIPPED: [&str; 6] = [".git", "target", "node_modules", "corpus", "artifacts", "knot-data"];
 /// Sources of I/O and nondeterminism.
 const NOT_IN_ENGINE: [&str; 12] = [
     "HashMap",

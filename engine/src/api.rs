@@ -8,7 +8,7 @@ use serde::{Serialize, Serializer};
 use serde_json::Value;
 
 use crate::circuit::Step;
-use crate::documents::{Conflict, DocumentId, Edit, EditRefused, Quarantine, Scope};
+use crate::documents::{Conflict, DocumentId, Edit, EditRefused, Editor, IdempotencyKey, Quarantine, Scope, Ttl};
 use crate::identity::{Address, ChangeHash, ClusterId, NodeId, SessionId};
 use crate::membership::{Evidence, Status};
 use crate::replication::Job;
@@ -173,6 +173,38 @@ impl EditRequest {
     pub fn new(document: DocumentId, edit: Edit) -> Self {
         Self { document, edit, precondition: Precondition::default(), replicas: 0, timeout: Duration::ZERO }
     }
+}
+
+/// What an edit records besides its [`EditRequest`]. The default records nothing.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct EditOptions {
+    /// The user to name in the history.
+    pub editor: Option<Editor>,
+    /// See [`Engine::edit_once`](crate::Engine::edit_once).
+    pub key: Option<IdempotencyKey>,
+    /// Takes effect where [`Engine::expire_documents`](crate::Engine::expire_documents) was called. A delete ignores it.
+    pub ttl: Ttl,
+}
+
+impl EditOptions {
+    /// Options that only name an editor.
+    #[must_use]
+    pub fn by(editor: Option<Editor>) -> Self {
+        Self { editor, ..Self::default() }
+    }
+}
+
+/// The documents that expire, as one node sees them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ExpiryStatus {
+    /// The documents that have a deadline.
+    pub expiring: usize,
+    /// The documents that this node has deleted since its start.
+    pub expired: u64,
+    /// How long ago the first deadline passed, if that document is still there.
+    pub overdue: Duration,
 }
 
 /// HTTP's `If-Match` and `If-None-Match`.

@@ -11,6 +11,7 @@ mod editor;
 pub mod gate;
 mod id;
 mod json;
+mod lifetime;
 pub(crate) mod lineage;
 mod model;
 
@@ -26,6 +27,7 @@ pub use self::gate::{Cut, Judgement, Log, OPERATION_COUNTER_MAX, judge};
 pub use self::id::{COLLECTION_BYTES_MAX, DocumentId, KEY_BYTES_MAX, NameError, Scope, ZONE_BYTES_MAX, is_label};
 pub use self::json::element_identifier;
 pub(crate) use self::json::{pointer_push, pointer_tokens};
+pub use self::lifetime::{Lifetime, Ttl};
 pub use self::lineage::Lineage;
 use self::lineage::ReplayRecord;
 pub use self::model::ModelDocument;
@@ -85,13 +87,20 @@ pub struct Signature<'a> {
     pub key: Option<IdempotencyKey>,
     /// With a record, even an edit that alters nothing makes a change.
     pub(crate) replays: Option<&'a ReplayRecord>,
+    pub(crate) lifetime: Option<Lifetime>,
+    /// The edit moves the deadline, so it makes a change even if it alters nothing.
+    pub(crate) renews: bool,
 }
 
 impl<'a> Signature<'a> {
     /// A signature without editor or key.
     #[must_use]
     pub const fn new(actor: &'a Actor, wall: Wall) -> Self {
-        Self { actor, wall, editor: None, key: None, replays: None }
+        Self { actor, wall, editor: None, key: None, replays: None, lifetime: None, renews: false }
+    }
+
+    fn message(&self) -> Option<String> {
+        lifetime::message(self.lifetime, self.editor)
     }
 }
 
@@ -399,6 +408,12 @@ pub trait Document: Sized + Send + std::fmt::Debug + 'static {
 
     /// The editor recorded in a change.
     fn editor(bytes: &Bytes) -> Option<Editor> {
+        let _ = bytes;
+        None
+    }
+
+    /// The lifetime recorded in a change. Documents of a type that records none never expire.
+    fn lifetime(bytes: &Bytes) -> Option<Lifetime> {
         let _ = bytes;
         None
     }

@@ -8,6 +8,7 @@ mod causal;
 mod circuits;
 mod context;
 mod eviction;
+mod expiry;
 #[cfg(test)]
 mod fixture;
 mod handover;
@@ -16,6 +17,7 @@ mod leaves;
 mod push;
 mod repair;
 mod retention;
+mod returning;
 mod routing;
 mod sessions;
 mod timeouts;
@@ -31,9 +33,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::api::{EditId, EditRequest, Event, Output, ReadId, Review, SessionEvent, StorageEvent};
+use crate::api::{EditId, EditOptions, EditRequest, Event, Output, ReadId, Review, SessionEvent, StorageEvent};
 use crate::config::{Config, FULL_BACKOFF, MEMBERS_SAVE};
-use crate::documents::{Document, DocumentId, Editor, IdempotencyKey, Scope};
+use crate::documents::{Document, DocumentId, Editor, IdempotencyKey, Scope, Ttl};
 use crate::drain;
 use crate::faults::{Faults, planted};
 use crate::identity::{Address, Boot, ChangeHash, ClusterId, Incarnation, NodeId, SessionId};
@@ -51,10 +53,12 @@ use crate::wire::Frame;
 use self::broadcast::BroadcastTree;
 use self::circuits::Circuits;
 use self::context::{Ids, context};
+use self::expiry::Expirer;
 use self::joining::Joining;
 use self::push::Push;
 use self::repair::Repair;
 use self::retention::Retainer;
+use self::returning::Returning;
 use self::sessions::Sessions;
 
 /// One node. It does no I/O: a driver performs each [`Output`], and reports the result with a `handle_*` method.
@@ -118,7 +122,9 @@ pub struct Engine<D> {
     sessions: Sessions,
     repair: Repair,
     retainer: Retainer,
+    expirer: Expirer,
     joining: Joining,
+    returning: Returning,
     push: Push,
     broadcast_tree: BroadcastTree,
     circuits: Circuits,
@@ -179,7 +185,9 @@ impl<D: Document> Engine<D> {
             sessions: Sessions::default(),
             repair: Repair::new(node, Random::new(&seed, "repairs")),
             retainer: Retainer::default(),
+            expirer: Expirer::default(),
             joining: Joining::default(),
+            returning: Returning::new(now),
             push: Push::new(faults),
             broadcast_tree: BroadcastTree::default(),
             circuits: Circuits::new(boot),
@@ -200,7 +208,8 @@ impl<D: Document> Engine<D> {
         engine
     }
 
-    /// Reports the wall clock, which only serves to display clock skew. Call it periodically and after a jump.
+    /// Reports the wall clock, which serves to display clock skew and to [expire](Engine::expire_documents) documents
+    /// after downtime. Call it periodically and after a jump.
     pub fn set_wall(&mut self, wall: Wall, now: Instant) {
         self.membership.set_wall(wall, now);
     }
@@ -273,6 +282,8 @@ impl<D: Document> Engine<D> {
             let is_joining = self.is_joining();
             planted!(self.faults, JoinerTrims, let is_joining = false);
             self.run_retention(retention::InEvent::Timeout { is_joining }, now);
+            let is_settled = !self.is_joining() && !self.is_catching_up(now);
+            self.run_expiry(expiry::InEvent::Timeout { is_settled }, now);
             self.replica.end_holds(now, &mut self.stats);
             self.close_idle_sessions(now);
             self.run_broadcast(broadcast::InEvent::Timeout, now);
@@ -305,6 +316,7 @@ impl<D: Document> Engine<D> {
             self.membership.poll_timeout().map(|(at, kind)| (at, TimeoutReason::Membership(kind))),
             self.repair.poll_timeout(),
             self.retainer.poll_timeout().map(|at| (at, TimeoutReason::Retention)),
+            self.expirer.poll_timeout().map(|at| (at, TimeoutReason::Expiry)),
             self.replica.poll_hold_timeout().map(|at| (at, TimeoutReason::ReplayHold)),
             self.push.poll_timeout().map(|at| (at, TimeoutReason::Replicas)),
             self.save_members.map(|at| (at, TimeoutReason::SaveMembers)),
@@ -393,7 +405,7 @@ impl<D: Document> Engine<D> {
 
     /// Like [`Engine::edit`], recording `editor` in the history.
     pub fn edit_by(&mut self, request: EditRequest, editor: Option<Editor>, wall: Wall, now: Instant) -> EditId {
-        self.start_edit((request, editor, None), wall, now)
+        self.edit_with(request, EditOptions::by(editor), wall, now)
     }
 
     /// Like [`Engine::edit_by`], for a request that the client may send again, to any node. If this node holds the first
@@ -406,19 +418,21 @@ impl<D: Document> Engine<D> {
         wall: Wall,
         now: Instant,
     ) -> EditId {
-        self.start_edit((request, editor, Some(key)), wall, now)
+        self.edit_with(request, EditOptions { key: Some(key), ..EditOptions::by(editor) }, wall, now)
     }
 
-    fn start_edit(
-        &mut self,
-        edit: (EditRequest, Option<Editor>, Option<IdempotencyKey>),
-        wall: Wall,
-        now: Instant,
-    ) -> EditId {
+    /// Like [`Engine::edit`], with any of the [`EditOptions`].
+    pub fn edit_with(&mut self, request: EditRequest, options: EditOptions, wall: Wall, now: Instant) -> EditId {
         self.last_request += 1;
         let id = EditId(self.last_request);
         self.stats.edits += 1;
-        self.replica.edit(id, edit, wall, now, &mut self.stats);
+        let may_expire = match options.ttl {
+            Ttl::For(_) | Ttl::IfNew(_) => true,
+            Ttl::Keep => self.replica.expiring() > 0,
+            Ttl::Never => false,
+        };
+        let clock = may_expire.then(|| self.membership.agreed_wall(now)).flatten();
+        self.replica.edit(id, (request, options), (wall, clock), now, &mut self.stats);
         self.settle(now);
         id
     }
@@ -480,6 +494,12 @@ impl<D: Document> Engine<D> {
         if self.replica.begin_first_sync(!self.is_last_member()) {
             self.joining.begin_first_sync(self.replica.is_fetching(), now);
         }
+    }
+
+    /// Lets this node delete the documents whose [`Ttl`] has ended. Call it once, after [`Engine::retain`], which starts
+    /// the clock that they go by. The deletes show as [`Event::Changed`]. A leaf deletes nothing.
+    pub fn expire_documents(&mut self, now: Instant) {
+        self.run_expiry(expiry::InEvent::Enable, now);
     }
 
     /// Removes an entry of [`Engine::unplaced`] or [`Engine::damaged`]; false if there is none. A damaged document then reads

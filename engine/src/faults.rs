@@ -37,6 +37,7 @@ pub(crate) use planted;
 
 /// The names that [`planted`] accepts.
 pub(crate) mod all {
+    pub(crate) use super::ExpiryFault::*;
     pub(crate) use super::Fault::*;
     pub(crate) use super::ReturnFault::*;
     pub(crate) use super::ValueFault::*;
@@ -454,39 +455,64 @@ impl ValueFault {
     }
 }
 
+/// Planted bugs in [expiry](crate::Engine::expire_documents).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ExpiryFault {
+    /// Deletes a document without asking the other replicas for renewals.
+    ExpiryUnchecked,
+    /// Goes by its wall clock, whatever the other clocks show.
+    OwnClockTrusted,
+    /// Deletes documents while most replicas are unreachable.
+    MinorityExpires,
+}
+
 /// The enabled bugs; none by default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Faults(u128);
+pub struct Faults([u64; 3]);
 
 impl Faults {
     /// Whether the bug is in the set. It takes effect only with the feature `planted`.
     #[must_use]
     pub const fn has(self, fault: Fault) -> bool {
-        self.0 & (1 << fault as u32) != 0
+        self.0[fault as usize / 64] & (1 << (fault as usize % 64)) != 0
     }
 
     pub(crate) fn contains(self, fault: impl Into<Self>) -> bool {
-        self.0 & fault.into().0 != 0
+        self.0.into_iter().zip(fault.into().0).any(|(ours, asked)| ours & asked != 0)
+    }
+
+    const fn only(bit: usize) -> Self {
+        let mut words = [0; 3];
+        words[bit / 64] = 1 << (bit % 64);
+        Self(words)
     }
 }
 
 impl From<Fault> for Faults {
     fn from(fault: Fault) -> Self {
-        Self(1 << fault as u32)
+        Self::only(fault as usize)
     }
 }
 
 impl From<ReturnFault> for Faults {
     fn from(fault: ReturnFault) -> Self {
-        Self(1 << (Fault::ALL.len() + fault as usize))
+        Self::only(Fault::ALL.len() + fault as usize)
     }
 }
 
 impl From<ValueFault> for Faults {
     fn from(fault: ValueFault) -> Self {
-        Self(1 << (FIRST_VALUE_FAULT + fault as usize))
+        Self::only(FIRST_VALUE_FAULT + fault as usize)
+    }
+}
+
+impl From<ExpiryFault> for Faults {
+    fn from(fault: ExpiryFault) -> Self {
+        Self::only(FIRST_EXPIRY_FAULT + fault as usize)
     }
 }
 
 const FIRST_VALUE_FAULT: usize = Fault::ALL.len() + ReturnFault::CreatorKept as usize + 1;
-const _: () = assert!(FIRST_VALUE_FAULT + ValueFault::ALL.len() <= u128::BITS as usize);
+const FIRST_EXPIRY_FAULT: usize = FIRST_VALUE_FAULT + ValueFault::ALL.len();
+const _: () = assert!(FIRST_EXPIRY_FAULT + (ExpiryFault::MinorityExpires as usize) < 8 * size_of::<Faults>());

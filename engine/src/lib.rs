@@ -45,7 +45,7 @@ pub use self::api::*;
 pub use self::circuit::*;
 pub use self::config::{Config, Limits};
 pub use self::engine::{EVICTED, Engine, TimeoutReason, TimerKind, eviction_of};
-pub use self::faults::{Area, Fault, Faults, ReturnFault, ValueFault};
+pub use self::faults::{Area, ExpiryFault, Fault, Faults, ReturnFault, ValueFault};
 pub use self::identity::*;
 pub use self::random::{Random, Seed};
 pub use self::replication::{Corrupt, Job, Recovered, StoredValue, Sum, ValueLocator, Verdict, archive};

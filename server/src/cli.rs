@@ -20,6 +20,7 @@ mod connect;
 pub mod demo;
 mod doc;
 mod error;
+mod grants;
 mod init;
 mod leaf;
 mod local;
@@ -28,6 +29,7 @@ mod netcheck;
 mod output;
 mod password;
 mod people;
+mod render;
 pub mod server;
 mod sessions;
 mod space;
@@ -36,6 +38,7 @@ mod template;
 mod token;
 mod typed;
 mod value;
+mod variable;
 mod versions;
 mod wait;
 
@@ -115,6 +118,9 @@ enum Command {
         #[command(subcommand)]
         command: doc::DocCommand,
     },
+    /// Write a file from a template and documents, and keep it current
+    #[command(after_help = render::EXAMPLES)]
+    Render(render::RenderArgs),
     /// Create, verify and restore backups
     #[command(subcommand, after_help = backup::EXAMPLES)]
     Backup(backup::BackupCommand),
@@ -157,6 +163,9 @@ enum Command {
     /// Manage templates
     #[command(subcommand, after_help = template::EXAMPLES)]
     Template(template::TemplateCommand),
+    /// Manage the variables of templates
+    #[command(subcommand, after_help = variable::EXAMPLES)]
+    Variable(variable::VariableCommand),
     /// Manage spaces
     #[command(subcommand, after_help = space::EXAMPLES)]
     Space(space::SpaceCommand),
@@ -205,6 +214,7 @@ pub fn main() -> ExitCode {
         Ok(()) => Exit::Ok.into(),
         Err(CliError::Unwell) => Exit::Failure.into(),
         Err(CliError::PeerUnreachable) => Exit::Unreachable.into(),
+        Err(CliError::Exited(code)) => code.into(),
         Err(error @ CliError::Unread) => error.exit().into(),
         Err(error) => {
             eprintln!("error: {error}");
@@ -234,6 +244,7 @@ fn run(command: Command) -> Result<(), CliError> {
         }
         Command::Ping { client } => block_on(cluster::ping(&client)),
         Command::Doc { command } => block_on(doc::run(command)),
+        Command::Render(args) => block_on(render::run(&args)),
         Command::Backup(command) => backup::run(command),
         Command::State(command) => backup::state::run(command),
         Command::Cluster { command } => block_on(cluster::run(command)),
@@ -251,6 +262,7 @@ fn run(command: Command) -> Result<(), CliError> {
         Command::Group(command) => block_on(people::group(command)),
         Command::Role(command) => block_on(people::role(command)),
         Command::Template(command) => block_on(template::run(command)),
+        Command::Variable(command) => block_on(variable::run(command)),
         Command::Space(command) => block_on(space::run(command)),
         Command::Leaf(command) => block_on(leaf::run(command)),
         Command::Token(command) => block_on(token::token(command)),

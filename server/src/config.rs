@@ -9,7 +9,6 @@ mod reach;
 mod retention;
 mod settings;
 mod source;
-mod value;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -39,7 +38,7 @@ pub use self::retention::HISTORY;
 use self::settings::{Raw, Settings, is_set};
 pub use self::settings::{SETTINGS, Setting};
 pub use self::source::{known_variables, unknown_variables};
-pub use self::value::parse_duration;
+pub use knot_domain::durations::parse_duration;
 
 /// The name of the configuration file that is searched for if no path is given.
 pub const FILE_NAME: &str = "knot.toml";

@@ -10,7 +10,7 @@ use knot_domain::coordinator::{Task, coordinate};
 use knot_domain::leaves::{self, Hub, Origin, Report, Uplink};
 use knot_domain::spaces::Spaces;
 use knot_engine::{Address, Corrupt, Limits, NodeKey, Seed, membership};
-use knot_http::api::{self, ApiState, LeafRole};
+use knot_http::api::{self, ApiState, Indexes, LeafRole};
 pub use knot_http::api::{Reload, Reloaded};
 use knot_http::metrics::Metrics;
 use knot_http::serve::{self, Serving};
@@ -233,8 +233,11 @@ async fn run_server(
     if let Some(source) = wiring.containers {
         tasks.spawn(spaces.clone().host(source, cluster_name(&config), config.cluster.is_none()));
     }
+    tasks.spawn(spaces.clone().serve_streams());
     let leaf_role = start_leaf_role(&config, &platform, &spaces, &accounts, &mut tasks);
-    let mut serving = serving(&config, &platform, &spaces, &accounts, leaf_role, arrivals, stopped.clone());
+    let (indexes, indexing) = Indexes::follow(handle.clone(), accounts.documents().collections().clone(), &config.zone);
+    tasks.spawn(indexing);
+    let mut serving = serving(&config, &platform, &spaces, &accounts, (leaf_role, indexes), arrivals, stopped.clone());
     serving.router = api::allow_origins(serving.router, &api_config.cors_origins);
     let http_task = tokio::spawn(serve::serve(http, serving, stopped));
     let shutdown = drain(shutdown, handle.clone(), config.shutdown_delay);
@@ -432,6 +435,7 @@ fn accounts<N>(
     let defect = wiring.hooks.as_ref().and_then(|hooks| hooks.defect);
     let accounts = Accounts::new(handle.clone(), passwords, wall, &platform.seed, &config.zone);
     let accounts = accounts.retaining(config.retention.clone(), config.login_history);
+    let accounts = accounts.adding_starter_records(wiring.adds_starter_records);
     Ok(Arc::new(accounts.revealing_tokens(config.reveal_tokens).with(defect)))
 }
 
@@ -471,7 +475,7 @@ fn serving<N>(
     platform: &Platform<N>,
     spaces: &Arc<Spaces>,
     accounts: &Arc<Accounts>,
-    leaf_role: LeafRole,
+    (leaf_role, indexes): (LeafRole, Indexes),
     arrivals: mpsc::Sender<Arrival>,
     stopping: watch::Receiver<bool>,
 ) -> Serving {
@@ -500,7 +504,7 @@ fn serving<N>(
         is_clustered: config.cluster.is_some(),
         limits: api::Limits::default(),
     };
-    let router = api::router_as(leaf_role, state);
+    let router = api::router_with(leaf_role, indexes, state);
     Serving {
         router,
         tls: platform.tls.as_ref().map(|tls| tls.config.clone()),

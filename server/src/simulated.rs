@@ -35,6 +35,8 @@ impl Simulated {
             hooks: Some(Hooks { commit_takes, faults, defect, later }),
             tune,
             hashes_inline: true,
+            // The checkers account for every record by the request that wrote it.
+            adds_starter_records: false,
             containers: containers.map(Source::Simulated),
             // Probes use real sockets.
             origin_check: None,

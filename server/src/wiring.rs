@@ -17,6 +17,8 @@ pub(crate) struct Wiring {
     pub(crate) tune: Arc<dyn Fn(&mut knot_engine::Config) + Send + Sync>,
     /// Whether passwords are hashed on the calling task instead of a thread.
     pub(crate) hashes_inline: bool,
+    /// Whether a new installation gets the role Developer and an example template.
+    pub(crate) adds_starter_records: bool,
     /// Where the containers of spaces run.
     pub(crate) containers: Option<Source>,
     /// A leaf's network check of the path to its origin.
@@ -30,6 +32,7 @@ impl Wiring {
             hooks: None,
             tune: Arc::new(|_| {}),
             hashes_inline: false,
+            adds_starter_records: true,
             containers: Some(Source::Runtime(config.spaces.clone(), config.data_dir.clone())),
             origin_check: origin_check::of(config, dialer),
         }

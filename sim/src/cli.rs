@@ -5,8 +5,12 @@ mod arguments;
 #[cfg(feature = "l2")]
 mod away;
 mod diff;
+#[cfg(feature = "l2")]
+mod expiry;
 mod explain;
 mod failure;
+#[cfg(feature = "l2")]
+mod grants;
 mod junit;
 #[cfg(feature = "l2")]
 mod leaves;
@@ -142,10 +146,18 @@ enum Command {
     #[cfg(feature = "l2")]
     #[command(after_help = leaves::EXAMPLES)]
     Leaves(leaves::LeavesArgs),
+    /// Check under many seeds that documents expire on time, and never while they are renewed
+    #[cfg(feature = "l2")]
+    #[command(after_help = expiry::EXAMPLES)]
+    Expiry(expiry::ExpiryArgs),
     /// Replace, restore and isolate servers and leaves under many seeds
     #[cfg(feature = "l2")]
     #[command(after_help = away::EXAMPLES)]
     Away(away::AwayArgs),
+    /// Check under many seeds that users and leaves get only the documents of their grants
+    #[cfg(feature = "l2")]
+    #[command(after_help = grants::EXAMPLES)]
+    Grants(grants::GrantsArgs),
     /// Replay one run, optionally with a log, a state dump or an HTML page
     #[command(after_help = replay::EXAMPLES)]
     Replay(replay::ReplayArgs),
@@ -223,7 +235,11 @@ fn perform(command: Command) -> Result<Exit, CliError> {
         #[cfg(feature = "l2")]
         Command::Leaves(args) => leaves::perform(&args),
         #[cfg(feature = "l2")]
+        Command::Expiry(args) => expiry::perform(&args),
+        #[cfg(feature = "l2")]
         Command::Away(args) => away::perform(&args),
+        #[cfg(feature = "l2")]
+        Command::Grants(args) => grants::perform(&args),
         Command::Replay(args) => replay::perform(&args),
         Command::Diff(args) => diff::perform(&args),
         Command::Shrink(args) => shrink::perform(&args),

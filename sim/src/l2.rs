@@ -8,6 +8,8 @@ mod cluster;
 mod containers;
 mod disk;
 mod draw;
+pub mod expiry;
+pub mod grants;
 mod host;
 mod laptop;
 pub mod leaves;

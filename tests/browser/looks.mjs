@@ -48,6 +48,7 @@ async function pages() {
   const { data } = await (await api(0, "GET", "/api/cluster")).json();
   const { users } = await (await api(0, "GET", "/api/users")).json();
   const { templates } = await (await api(0, "GET", "/api/templates")).json();
+  const php = templates.find(({ name }) => name === "php").template_id;
   const { variables } = await (await api(0, "GET", "/api/templatevars")).json();
   const { spaces } = await (await api(0, "GET", "/api/spaces")).json();
   const { roles } = await (await api(0, "GET", "/api/roles")).json();
@@ -58,8 +59,8 @@ async function pages() {
     ["groups", "/groups"], ["group-new", "/groups/new"],
     ["roles", "/roles"], ["role", `/roles/${roles.find(({ name }) => name === "Reader").role_id}`],
     ["administrator", `/roles/${roles.find(({ name }) => name === "Administrator").role_id}`],
-    ["templates", "/templates"], ["template-new", "/templates/new"], ["template", `/templates/${templates[0].template_id}`],
-    ["spaces", "/spaces"], ["space-choose", "/spaces/new"], ["space-new", `/spaces/new?template=${templates[0].template_id}`],
+    ["templates", "/templates"], ["template-new", "/templates/new"], ["template", `/templates/${php}`],
+    ["spaces", "/spaces"], ["space-choose", "/spaces/new"], ["space-new", `/spaces/new?template=${php}`],
     ["space", `/spaces/${spaces[0].space_id}`],
     ["variables", "/variables"], ["variable-new", "/variables/new"], ["variable", `/variables/${variables[0].templatevar_id}`],
     ["conflicts", "/conflicts"], ["profile", "/profile"], ["audit", "/audit"], ["documents", "/documents"], ["collection", "/documents/global/plans"],
@@ -74,6 +75,11 @@ export async function looks(page) {
     await page.goto(urls[0] + path);
     await look(page, name, found);
   }
+  await page.setViewportSize({ width: 390, height: 800 });
+  await page.goto(`${urls[0]}/audit`);
+  const hidden = await page.locator("#log .scroll").evaluate((table) => table.scrollWidth - table.clientWidth);
+  if (hidden > 0) found.push(`the audit log hides ${hidden} px on a phone`);
+  await page.setViewportSize({ width: 1440, height: 900 });
   const stranger = await person();
   for (const [name, path] of [["login", "/login"], ["setup-over", "/setup?code=none"]]) {
     await stranger.goto(urls[0] + path);

@@ -3,13 +3,13 @@ import { ADMIN } from "./people.mjs";
 import { api, check, logIn, person, until, urls, violations } from "./steps.mjs";
 
 const EVE = { name: "eve", password: "orange orange orange" };
-const JOB = "image: ${{ .var.registry }}/php:8\nports:\n  - 80\n";
+const JOB = "image: ${{ .var.registry }}/php:8\nports:\n  - web\n";
 
 /** A new template appears in another server's open list. */
 export async function templates(page, shoot) {
   const other = await person();
   await logIn(other, 2, ADMIN.name, ADMIN.password, "/templates");
-  await other.getByText("No templates").waitFor();
+  await other.getByRole("link", { name: "alpine-example" }).waitFor();
   await other.evaluate(() => { globalThis.isTheSamePage = true; });
 
   await page.goto(`${urls[0]}/variables/new`);
@@ -35,7 +35,7 @@ export async function templates(page, shoot) {
   await page.getByRole("button", { name: "Validate" }).click();
   await page.locator("#n-job").getByText("Line 3, ports[0]: is not a valid port.").waitFor();
   await shoot("template-wrong");
-  await page.getByLabel("Job (YAML)").fill(JOB.replace("- 80", "- 8080:80"));
+  await page.getByLabel("Job (YAML)").fill(JOB.replace("- web", "- 8080:80"));
   await page.getByRole("button", { name: "Validate" }).click();
   await page.getByText("The template is valid").waitFor();
   check((await page.locator("#n-job p").count()) === 0, "what was mended is complained of no more");
@@ -70,7 +70,8 @@ export async function readers() {
   check(found.length === 0, `on a template that is read:\n${found.join("\n")}`);
   const there = `${urls[1]}/templates`;
   await until("the session is known", async () => (await page.goto(there), page.url() === there));
-  await page.getByText("No templates are available to you").waitFor();
+  await page.getByRole("link", { name: "alpine-example" }).waitFor();
+  check((await page.getByRole("link", { name: "php", exact: true }).count()) === 0, "a template is offered in a zone that it excludes");
   await page.context().close();
 }
 

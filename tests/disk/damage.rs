@@ -278,6 +278,9 @@ fn backups_exports_and_feeds_show_that_whole_documents_are_lost() {
         (list.matches("\"lost\"").count() == 2 && list.contains("things/a")).then_some(())
     });
     assert_lacks_two(back_up(&server, "named"));
+    assert_eq!(client.get("/api/documents/things").json()["damaged"], json!(["a"]));
+    let granted = crate::grants::User::new(&client, "ann", &[], &["read things k", "read things l"]);
+    assert_eq!(granted.client.get("/api/documents/things").expect(200).json()["damaged"], Value::Null);
 
     assert!(knot(&server, &["cluster", "damaged", "dismiss", "--all", "--yes"]).0);
     let event = feed.expect("change").data;

@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use rustix::process::{Pid, Signal, kill_process};
+
 use super::{skip, wait_for};
 
 pub const IMAGE: &str = "localhost/knot-test:1";
@@ -16,16 +18,23 @@ const COMMAND_SECONDS: &str = "120";
 pub struct Podman {
     folder: tempfile::TempDir,
     service: Child,
+    has_own_network: bool,
 }
 
 impl Podman {
     /// Prints a skip notice if Podman is unavailable.
     pub fn start() -> Option<Self> {
-        let started = Self::try_start();
+        let started = Self::try_start(false);
         started.map_err(|why| skip("spaces in a real container runtime", &["containers"], &why)).ok()
     }
 
-    fn try_start() -> Result<Self, String> {
+    /// Runs Podman in a network namespace, so that its bridge, firewall rules and ports stay off the machine.
+    pub fn start_in_own_network() -> Option<Self> {
+        let started = Self::try_start(true);
+        started.map_err(|why| skip("published ports", &["containers", "namespaces", "nft"], &why)).ok()
+    }
+
+    fn try_start(has_own_network: bool) -> Result<Self, String> {
         if !Path::new(BUSYBOX).exists() {
             return Err(format!("there is no {BUSYBOX} to make an image of; apt-get install busybox-static"));
         }
@@ -45,34 +54,95 @@ impl Podman {
         )?;
         output(podman(folder, "timeout").arg("import").arg(folder.join("image.tar")).arg(IMAGE))?;
         output(podman(folder, "timeout").args(["run", "--rm", "--network=none", IMAGE, BUSYBOX, "true"]))?;
-        let socket = folder.join("podman.sock");
-        let service = podman(folder, "podman")
-            .args(["system", "service", "--time=0"])
-            .arg(format!("unix://{}", socket.display()))
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .map_err(|error| error.to_string())?;
-        let podman = Self { folder: temporary, service };
-        wait_for("Podman's socket", SERVICE_TIMEOUT, || socket.exists().then_some(()));
-        Ok(podman)
+        if has_own_network {
+            let mut run = podman(folder, "timeout");
+            output(&mut in_new_network(run.args(["run", "--rm", "--publish=80", IMAGE, BUSYBOX, "true"])))?;
+        }
+        Ok(Self { service: serve(folder, has_own_network)?, folder: temporary, has_own_network })
+    }
+
+    /// Ends the API service. The containers keep running.
+    pub fn stop_service(&mut self) {
+        self.service.kill().unwrap();
+        self.service.wait().unwrap();
+        fs::remove_file(self.socket()).unwrap();
+    }
+
+    pub fn start_service(&mut self) {
+        self.service = serve(self.folder.path(), self.has_own_network).unwrap();
+    }
+
+    /// The body of a page, requested in Podman's network.
+    pub fn fetch(&self, url: &str) -> Result<String, String> {
+        self.output(Command::new("timeout").args(["10", BUSYBOX, "wget", "-q", "-Y", "off", "-O", "-", url]))
     }
 
     pub fn socket(&self) -> PathBuf {
         self.folder.path().join("podman.sock")
     }
 
+    /// Creates an image from the files below `root`.
+    pub fn import(&self, root: &Path, image: &str) {
+        let archive = self.folder.path().join("import.tar");
+        output(Command::new("tar").arg("-C").arg(root).arg("-cf").arg(&archive).arg(".")).unwrap();
+        self.run(&["import", archive.to_str().unwrap(), image]);
+    }
+
     pub fn run(&self, arguments: &[&str]) -> String {
-        output(podman(self.folder.path(), "timeout").args(arguments)).unwrap()
+        self.output(podman(self.folder.path(), "timeout").args(arguments)).unwrap()
+    }
+
+    fn output(&self, command: &mut Command) -> Result<String, String> {
+        if self.has_own_network {
+            output(&mut wrapped(&["nsenter", "--net", "--target", &self.service.id().to_string()], command))
+        } else {
+            output(command)
+        }
     }
 }
 
 impl Drop for Podman {
     fn drop(&mut self) {
-        let _ = output(podman(self.folder.path(), "timeout").args(["rm", "--all", "--force", "--time=0"]));
+        let _ = self.output(podman(self.folder.path(), "timeout").args(["rm", "--all", "--force", "--time=0"]));
         let _ = self.service.kill();
         let _ = self.service.wait();
+        end_monitors(self.folder.path());
     }
+}
+
+/// Podman keeps a `conmon` for five minutes after each command, which would then create the folder again.
+fn end_monitors(folder: &Path) {
+    let ours = format!("{}/", folder.display());
+    for process in fs::read_dir("/proc").into_iter().flatten().flatten() {
+        let words = fs::read_to_string(process.path().join("cmdline")).unwrap_or_default();
+        let is_ours = words.split('\0').next().is_some_and(|it| it.ends_with("/conmon")) && words.contains(&ours);
+        let pid = process.file_name().to_str().and_then(|name| Pid::from_raw(name.parse().ok()?));
+        if let Some(pid) = pid.filter(|_| is_ours) {
+            let _ = kill_process(pid, Signal::KILL);
+        }
+    }
+}
+
+fn serve(folder: &Path, has_own_network: bool) -> Result<Child, String> {
+    let socket = folder.join("podman.sock");
+    let mut command = podman(folder, "podman");
+    command.args(["system", "service", "--time=0"]).arg(format!("unix://{}", socket.display()));
+    let mut command = if has_own_network { in_new_network(&command) } else { command };
+    let service = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().map_err(|error| error.to_string())?;
+    wait_for("Podman's socket", SERVICE_TIMEOUT, || socket.exists().then_some(()));
+    Ok(service)
+}
+
+/// Each program execs the next, so the pid stays valid.
+fn in_new_network(command: &Command) -> Command {
+    wrapped(&["unshare", "--net", "sh", "-c", "ip link set lo up && exec \"$@\"", "sh"], command)
+}
+
+fn wrapped(wrapper: &[&str], inner: &Command) -> Command {
+    let mut command = Command::new(wrapper[0]);
+    command.args(&wrapper[1..]).arg(inner.get_program()).args(inner.get_args()).stdin(Stdio::null());
+    command.envs(inner.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    command
 }
 
 fn podman(folder: &Path, program: &str) -> Command {

@@ -66,7 +66,8 @@ use self::view::Object;
 use super::gate::OPERATION_COUNTER_MAX;
 use super::{
     Actor, Authored, CHANGE_DEPS_MAX, CHANGE_OPS_MAX, ChangeHeader, Conflict, Cut, DOCUMENT_BYTES_MAX, Document,
-    DocumentId, Edit, EditRefused, Editor, IdempotencyKey, Lineage, Malformed, Quarantine, Signature, Trial, json,
+    DocumentId, Edit, EditRefused, Editor, IdempotencyKey, Lifetime, Lineage, Malformed, Quarantine, Signature, Trial,
+    json, lifetime,
 };
 use crate::identity::ChangeHash;
 use crate::time::Wall;
@@ -169,7 +170,11 @@ impl Document for AutomergeDocument {
     }
 
     fn editor(bytes: &Bytes) -> Option<Editor> {
-        Editor::of_message(chunk::message(bytes)?)
+        Editor::of_message(lifetime::split(chunk::message(bytes)?).1)
+    }
+
+    fn lifetime(bytes: &Bytes) -> Option<Lifetime> {
+        lifetime::split(chunk::message(bytes)?).0
     }
 
     fn value(&mut self) -> Value {
@@ -318,7 +323,8 @@ impl AutomergeDocument {
         if fields.is_empty() && !deleted {
             return Ok(None);
         }
-        let authored = encode::creation(self.source.genesis(), by.actor, fields, by.wall, by.editor)?;
+        let authored =
+            encode::creation(self.source.genesis(), by.actor, fields, by.wall, &by.message().unwrap_or_default())?;
         self.state = None;
         self.source.push_unapplied(authored.chunk.clone(), authored.header.clone());
         Ok(Some(authored))
@@ -352,7 +358,7 @@ impl AutomergeDocument {
             editing.adopt(&mut root, &joined.value, &joined.conflicts);
         }
         editing.apply(&mut root, edit, receipt.as_ref())?;
-        if !editing.is_changed && !is_due {
+        if !editing.is_changed && !is_due && !by.renews {
             return Ok(None);
         }
         // A merge can pass the limit. Such a document may still change, as long as it does not grow.
@@ -364,11 +370,14 @@ impl AutomergeDocument {
         let first = Id { counter: self.open().1.history.last_op() + 1, author };
         let mut attempt = |updates_plain: bool| {
             let written = write::document(self.open().1, &root, &editing.overwritten, first, updates_plain);
-            if !written.has_effect && !is_due {
+            let has_effect = editing.is_changed && written.has_effect || is_due;
+            if !has_effect && !by.renews {
                 return Ok(None);
             }
+            // Repeating a mere renewal is harmless, and its key would stay in every snapshot.
+            let receipt = receipt.filter(|_| has_effect);
             let ops = written.with_note(first, deleted, receipt, by.replays);
-            self.commit(by, by.editor.map(Editor::message), ops).map(Some)
+            self.commit(by, by.message(), ops).map(Some)
         };
         attempt(true).or_else(|_too_large| attempt(false))
     }

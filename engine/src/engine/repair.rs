@@ -106,12 +106,20 @@ pub(super) enum InEvent<'a> {
         scope: &'a Scope,
         sync: FullSync,
     },
+    /// Pull these documents, and report the end. Does nothing while there is no room, or another check of that peer runs.
+    Check {
+        peer: NodeId,
+        scope: &'a Scope,
+        check: u64,
+        documents: &'a mut dyn Iterator<Item = &'a DocumentId>,
+    },
     Timeout,
 }
 
 #[derive(Debug)]
 pub(super) enum OutEvent {
     FullSyncEnded { peer: NodeId, scope: Scope, sync: FullSync, is_complete: bool },
+    CheckEnded { peer: NodeId, scope: Scope, check: u64, is_complete: bool },
 }
 
 /// Whether this node has fetched what a peer held at some time of their session.
@@ -189,6 +197,9 @@ impl Repair {
             InEvent::Delivered { ticket, complete } => self.on_delivered(cx, ticket, complete, now),
             InEvent::Fetch { document, from } => self.fetch(cx, document, from, now),
             InEvent::FullSync { peer, scope, sync } => self.start_full_sync(cx, peer, scope, sync, now),
+            InEvent::Check { peer, scope, check, documents } => {
+                self.start_check(cx, (peer, scope), check, documents, now)
+            }
             InEvent::Timeout => {
                 self.compare_roots(cx, now);
                 self.expire_pulls(cx, now);
@@ -402,6 +413,27 @@ impl Repair {
         self.drive_pulls(cx, now);
     }
 
+    fn start_check<'a>(
+        &mut self,
+        cx: &mut Context<'_, impl Document>,
+        (peer, scope): (NodeId, &Scope),
+        check: u64,
+        documents: impl Iterator<Item = &'a DocumentId>,
+        now: Instant,
+    ) {
+        let is_rival = |pull: &Pull| pull.peer == peer && pull.scope == *scope && pull.check.is_some();
+        let is_free = self.pulls.len() < PULLS_MAX && !self.pulls.iter().any(is_rival);
+        let Some(session) = cx.sessions.of(peer).filter(|_| is_free) else { return };
+        // Empty heads mean unknown.
+        let mut documents = documents.map(|id| (id.clone(), Vec::new()));
+        let first = Task::documents(documents.next().into_iter().collect());
+        let mut pull = Pull::new(peer, session, scope.clone(), first, now);
+        pull.add_documents(documents.collect());
+        pull.check = Some(check);
+        self.pulls.push(pull);
+        self.drive_pulls(cx, now);
+    }
+
     fn fetch(&mut self, cx: &mut Context<'_, impl Document>, document: DocumentId, from: NodeId, now: Instant) {
         let Some(session) = cx.sessions.of(from) else { return };
         let scope = document.scope().clone();
@@ -412,7 +444,7 @@ impl Repair {
         let documents = vec![(document, Vec::new())];
         let room = self.pulls.len() < PULLS_MAX;
         planted!(cx.faults, FetchesUnbounded, let room = true);
-        match self.pulls.iter_mut().find(|pull| pull.peer == from && pull.scope == scope) {
+        match self.pulls.iter_mut().find(|pull| pull.peer == from && pull.scope == scope && pull.check.is_none()) {
             Some(pull) => {
                 sometimes!("fetch joined");
                 pull.add_documents(documents);
@@ -462,6 +494,14 @@ impl Repair {
         let is_complete = pull.is_complete && pull.is_done();
         if let Some(state) = self.peers.get_mut(&pull.peer).and_then(|scopes| scopes.get_mut(&pull.scope)) {
             state.is_fetched |= is_complete && pull.compares;
+        }
+        if let Some(check) = pull.check {
+            return self.events.push_back(OutEvent::CheckEnded {
+                peer: pull.peer,
+                scope: pull.scope,
+                check,
+                is_complete,
+            });
         }
         if let Some(sync) = pull.full_sync {
             self.events.push_back(OutEvent::FullSyncEnded { peer: pull.peer, scope: pull.scope, sync, is_complete });

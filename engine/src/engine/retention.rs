@@ -143,6 +143,9 @@ impl Retainer {
         if self.round.is_none() || cx.has_left {
             return;
         }
+        if let Some(((_, at), interval)) = self.round.zip(cx.replica.round(now)) {
+            self.round = Some((interval, at.min(now + interval)));
+        }
         for peer in std::mem::take(&mut self.unknown_zone) {
             let Some(session) = cx.sessions.of(peer) else { continue };
             match cx.membership.record(&peer).map(|record| record.zone == cx.config.zone) {

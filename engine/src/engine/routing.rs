@@ -1,11 +1,12 @@
 //! Routes frames and events between membership, the replica and the protocols.
 //!
-//! [`push`], [`broadcast`], [`repair`], [`circuits`] and [`retention`] each own their state. A protocol handles an
+//! [`push`], [`broadcast`], [`repair`], [`circuits`], [`retention`] and [`expiry`] each own their state. A protocol handles an
 //! `InEvent`, sends frames through its [`Context`](super::context::Context), and queues `OutEvent`s for other
-//! protocols, which the `run_*` methods deliver immediately. Push and retention build on repair and borrow it.
+//! protocols, which the `run_*` methods deliver immediately. Push, retention and expiry build on repair and borrow it.
 
 use super::context::context;
-use super::{EVICTED, Engine, broadcast, circuits, push, repair, retention};
+use super::expiry::Expirer;
+use super::{EVICTED, Engine, broadcast, circuits, expiry, push, repair, retention};
 use crate::api::{Event, MemberChange, Output};
 use crate::config::{MEMBERS_SAVE, MEMBERS_SAVED_AT_ONCE};
 use crate::documents::Document;
@@ -48,13 +49,25 @@ impl<D: Document> Engine<D> {
         self.route_repair_events(now);
     }
 
+    pub(super) fn run_expiry(&mut self, event: expiry::InEvent, now: Instant) {
+        self.expirer.handle(&mut context!(self), &mut self.repair, event, now);
+        self.route_repair_events(now);
+    }
+
     pub(super) fn run_circuits(&mut self, event: circuits::InEvent, now: Instant) {
         self.circuits.handle(&mut context!(self), event, now);
     }
 
     fn route_repair_events(&mut self, now: Instant) {
-        while let Some(repair::OutEvent::FullSyncEnded { peer, scope, sync, is_complete }) = self.repair.poll_event() {
-            self.run_retention(retention::InEvent::FullSyncEnded { peer, scope, sync, is_complete }, now);
+        while let Some(event) = self.repair.poll_event() {
+            match event {
+                repair::OutEvent::FullSyncEnded { peer, scope, sync, is_complete } => {
+                    self.run_retention(retention::InEvent::FullSyncEnded { peer, scope, sync, is_complete }, now);
+                }
+                repair::OutEvent::CheckEnded { peer, scope, check, is_complete } => {
+                    self.run_expiry(expiry::InEvent::Checked { peer, scope, check, is_complete }, now);
+                }
+            }
         }
     }
 
@@ -76,7 +89,9 @@ impl<D: Document> Engine<D> {
         }
         self.retainer.settle(&mut context!(self), now);
         if self.started {
+            self.expirer.settle(&mut context!(self), now);
             self.joining.settle(&mut context!(self), &self.repair, now);
+            self.returning.settle(&context!(self), &self.repair, now);
         }
         let membership = self.membership.stats();
         (self.stats.suspicions, self.stats.refutations) = (membership.suspicions, membership.refutations);
@@ -170,6 +185,9 @@ impl<D: Document> Engine<D> {
     fn on_effect(&mut self, effect: Effect, now: Instant) {
         match effect {
             Effect::Load { load, query } => self.outputs.push_back(Output::Load { load, query }),
+            Effect::Event(Event::Edited(id, outcome)) if Expirer::owns(id) => {
+                self.run_expiry(expiry::InEvent::Deleted(id, outcome), now);
+            }
             Effect::Event(event) => {
                 let mut eviction = None;
                 if let Event::Changed(summary) = &event {
@@ -196,7 +214,12 @@ impl<D: Document> Engine<D> {
             // Fatal during startup. Later, the next save retries it.
             Effect::NodeRefused if !self.started => self.emit(Event::StorageFailed),
             Effect::NodeRefused => self.save_node = true,
-            Effect::Durable { authored, edits } => self.run_push(push::InEvent::Durable { authored, edits }, now),
+            Effect::Durable { authored, mut edits } => {
+                for own in edits.extract_if(.., |edit| Expirer::owns(edit.id)) {
+                    self.run_expiry(expiry::InEvent::Deleted(own.id, Ok(own.edited)), now);
+                }
+                self.run_push(push::InEvent::Durable { authored, edits }, now);
+            }
             Effect::Delivered { ticket, complete } => self.on_delivered(ticket, complete, now),
             Effect::Missing { document, from } => self.run_repair(repair::InEvent::Fetch { document, from }, now),
             Effect::Late { document, peer } => self.run_retention(retention::InEvent::Diverged { document, peer }, now),

@@ -227,6 +227,20 @@ impl<D: Document> Engine<D> {
         self.settle(now);
     }
 
+    /// Reports that the driver needs a session to the member `peer` for frames of its own.
+    ///
+    /// A partial mesh then makes one attempt to connect, or keeps the session that it has. Repeat it every second.
+    pub fn keep_session(&mut self, peer: NodeId, now: Instant) {
+        match self.sessions.of(peer) {
+            Some(session) => self.sessions.note_use(session, now),
+            None if self.membership.is_neighbour(&peer) => {}
+            None => {
+                self.membership.call(peer, now);
+                self.settle(now);
+            }
+        }
+    }
+
     pub(super) fn connect(&mut self, address: Address, peer: Option<NodeId>, now: Instant) {
         let connecting = |session: &Session| session.peer.is_none() && session.address() == Some(&address);
         if self.sessions.len() >= self.config.limits.sessions || self.sessions.sessions.values().any(connecting) {
@@ -403,6 +417,7 @@ impl<D: Document> Engine<D> {
         self.membership.on_session_opened(peer, route, now);
         self.run_repair(repair::InEvent::SessionOpened { peer, session: id }, now);
         self.run_retention(retention::InEvent::SessionOpened { peer, session: id }, now);
+        self.run_expiry(super::expiry::InEvent::SessionOpened(peer), now);
         self.run_broadcast(broadcast::InEvent::SessionOpened { peer, session: id }, now);
     }
 

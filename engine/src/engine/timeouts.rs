@@ -26,6 +26,8 @@ pub enum TimeoutReason {
     Broadcast,
     /// Give up a circuit request that has no answer.
     CircuitRequest,
+    /// Check and delete the documents whose time to live has ended.
+    Expiry,
 }
 
 /// A coarser [`TimeoutReason`], from [`Engine::poll_timeout`](super::Engine::poll_timeout).
@@ -33,7 +35,7 @@ pub enum TimeoutReason {
 pub enum TimerKind {
     /// A timer of the membership protocol.
     Membership(membership::TimerKind),
-    /// Root comparison, retention work, or the end of a replay hold.
+    /// Root comparison, retention work, expiry, or the end of a replay hold.
     Roots,
     /// A stalled repair.
     Pull,
@@ -53,7 +55,10 @@ impl From<TimeoutReason> for TimerKind {
     fn from(reason: TimeoutReason) -> Self {
         match reason {
             TimeoutReason::Membership(kind) => Self::Membership(kind),
-            TimeoutReason::RootComparison | TimeoutReason::Retention | TimeoutReason::ReplayHold => Self::Roots,
+            TimeoutReason::RootComparison
+            | TimeoutReason::Retention
+            | TimeoutReason::ReplayHold
+            | TimeoutReason::Expiry => Self::Roots,
             TimeoutReason::StalledPull => Self::Pull,
             TimeoutReason::Replicas => Self::Replicas,
             TimeoutReason::SaveMembers => Self::Members,

@@ -1,11 +1,12 @@
 //! Read-only views.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::Engine;
 use super::context::shared_scopes;
 use super::retention::expected_members;
-use crate::api::{InSync, ScopeStatus, Summary};
+use crate::api::{ExpiryStatus, InSync, ScopeStatus, Summary};
 use crate::circuit::CIRCUITS_MAX;
 use crate::documents::{Document, DocumentId, Scope};
 use crate::identity::{ClusterId, NodeId, PeerIdentity, SessionId};
@@ -126,6 +127,19 @@ impl<D: Document> Engine<D> {
         index.summary(&index.key(id))
     }
 
+    /// The time until a document's deadline, which is zero once that has passed. `None` unless the document expires.
+    #[must_use]
+    pub fn expires_in(&self, id: &DocumentId, now: Instant) -> Option<Duration> {
+        let has_deadlines = self.replica.expiring() > 0;
+        has_deadlines.then(|| self.replica.expires_in(id, self.membership.agreed_wall(now), now))?
+    }
+
+    /// Counts the documents that expire, and tells whether their deletion is late.
+    #[must_use]
+    pub fn expiry_status(&self, now: Instant) -> ExpiryStatus {
+        self.expirer.status(&self.replica, &self.scopes, now)
+    }
+
     /// Lists live documents in key order.
     #[must_use]
     pub fn list(
@@ -242,6 +256,14 @@ impl<D: Document> Engine<D> {
     #[must_use]
     pub fn is_catching_up(&self, now: Instant) -> bool {
         self.first_sync(now).is_none() || self.replica.newcomer() == Some(Newcomer::Replacement) && self.is_joining()
+    }
+
+    /// The sequence number from which this node's state is complete, as far as it can know. `None` while it
+    /// [is joining](Engine::is_joining), during its [first sync](Engine::first_sync), and after a restart until it has
+    /// synced with a majority, or has waited a minute for one.
+    #[must_use]
+    pub fn complete_from(&self, now: Instant) -> Option<u64> {
+        Some(self.first_sync(now)?.max(self.returning.caught_up_at()?)).filter(|_| !self.is_joining())
     }
 
     /// Whether every expected member has reported an equal global root.

@@ -1,8 +1,9 @@
 //! Estimates wall clock offsets from probe replies. The membership protocol does not depend on them, but the server
-//! uses them to correct the time of accounts.
+//! uses them to correct the time of accounts, and expiry to tell whether this node's clock is right.
 
 use std::time::Duration;
 
+use super::Status;
 use super::machine::Membership;
 use crate::faults::planted;
 use crate::identity::NodeId;
@@ -15,10 +16,15 @@ const DRIFT: u32 = 1_000;
 /// Total error from truncating to milliseconds.
 const ROUNDING: Duration = Duration::from_millis(3);
 
+/// Clocks that differ by no more than this agree, and a clock that moves by more has jumped.
+const TOLERANCE_MS: u64 = 5_000;
+
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Reading {
     shown: Wall,
     at: Instant,
+    /// This node's clock or a member's has jumped during this run.
+    has_jumped: bool,
 }
 
 /// How far a member's wall clock is ahead of this node's.
@@ -53,11 +59,29 @@ impl ClockOffset {
 impl Membership {
     /// Sets the wall clock, which then advances with the monotonic clock.
     pub fn set_wall(&mut self, shown: Wall, now: Instant) {
-        self.reading = Some(Reading { shown, at: now });
+        let jumps = self.wall(now).is_some_and(|expected| expected.0.abs_diff(shown.0) > TOLERANCE_MS);
+        self.reading = Some(Reading { shown, at: now, has_jumped: jumps || self.has_clock_jumped() });
     }
 
-    pub(super) fn wall(&self, now: Instant) -> Option<Wall> {
-        let Reading { shown, at } = self.reading?;
+    /// Whether this node's clock or a member's has jumped during this run. Nobody knows whether it was right before or
+    /// after, so times from both sides of the jump cannot be compared.
+    pub(crate) fn has_clock_jumped(&self) -> bool {
+        self.reading.is_some_and(|reading| reading.has_jumped)
+    }
+
+    /// The wall clock, if more than half of the expected members agree with it, and at least one besides this node.
+    pub(crate) fn agreed_wall(&self, now: Instant) -> Option<Wall> {
+        let agrees = |clock: &ClockOffset| clock.ahead_ms.unsigned_abs() <= TOLERANCE_MS;
+        let (mut expected, mut agreeing) = (self.departures().missing().count(), 0);
+        for member in self.members().filter(|member| member.is_expected()) {
+            expected += 1;
+            agreeing += usize::from(member.status == Status::Alive && member.clock.as_ref().is_some_and(agrees));
+        }
+        self.wall(now).filter(|_| agreeing > 0 && 2 * (agreeing + 1) > expected)
+    }
+
+    pub(crate) fn wall(&self, now: Instant) -> Option<Wall> {
+        let Reading { shown, at, .. } = self.reading?;
         let since = now.since(at);
         planted!(self.faults, ClockStandsStill, let since = Duration::ZERO);
         Some(Wall(shown.0.saturating_add(i64::try_from(since.as_millis()).unwrap_or(i64::MAX))))
@@ -75,9 +99,12 @@ impl Membership {
         let held = &mut entry.contact_mut().clock;
         let is_current = held.is_some_and(|held| held.agrees_with(&seen) && held.within_at(now) < seen.within);
         sometimes!("clock seen to be set", held.is_some_and(|held| !held.agrees_with(&seen)));
+        let jumps =
+            held.is_some_and(|held| !held.agrees_with(&seen) && held.ahead_ms.abs_diff(seen.ahead_ms) > TOLERANCE_MS);
         if !is_current {
             *held = Some(seen);
         }
+        self.reading.iter_mut().for_each(|reading| reading.has_jumped |= jumps);
     }
 }
 

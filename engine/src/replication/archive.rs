@@ -4,6 +4,7 @@
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -15,10 +16,11 @@ use super::store::base::Rank;
 use super::store::meta::{DAMAGED, NEWCOMER, PURGED, TRIMMED, UNPLACED};
 use super::store::outbox::ActorRange;
 use super::store::records::{
-    DocKey, DocumentRecord, NODE, NodeRecord, SNAPSHOTS, Snapshot, change_key, decode, encode, prefix_end,
+    DocKey, DocumentRecord, NODE, NodeRecord, SNAPSHOTS, Snapshot, StoredChange, change_key, decode, encode, prefix_end,
 };
 use super::store::stored::{Chunks, Stored, content_at};
-use crate::documents::{Document, DocumentId, Scope};
+use super::store::terms::{Term, Terms};
+use crate::documents::{AutomergeDocument, Document, DocumentId, Scope};
 use crate::faults::Faults;
 use crate::identity::ClusterId;
 use crate::storage::{Query, Table, Write};
@@ -148,6 +150,7 @@ impl ArchiveEntry {
             Self::Document(mut document) => {
                 let key = DocKey::of(&cluster.secret, document.id());
                 document.record.base = document.base;
+                document.record.terms = document.terms();
                 let snapshot = document.snapshot.as_ref().map(|snapshot| snapshot.write(&key, 0));
                 let log =
                     document.rows(key, 0).map(|(key, value)| Write { table: Table::Changes, key, value: Some(value) });
@@ -168,6 +171,12 @@ impl ArchivedDocument {
     #[must_use]
     pub fn is_deleted(&self) -> bool {
         self.record.deleted
+    }
+
+    /// The time to live that the last write has given the document. `None` unless it expires.
+    #[must_use]
+    pub fn ttl(&self) -> Option<Duration> {
+        Some(Duration::from_millis(self.terms()?.deadline()?.ttl_ms))
     }
 
     /// `None` if the changes do not lead to the recorded heads.
@@ -191,6 +200,19 @@ impl ArchivedDocument {
             None => chunks.build::<D>(self.id(), stored.base_snapshot()),
         };
         Some(trial.ok()?.document.value())
+    }
+
+    /// An archive does not hold them. They start again, as the uptime of a restored store does.
+    fn terms(&self) -> Option<Box<Terms>> {
+        let rows: Vec<Row> = self.rows(DocKey(Default::default()), 0).collect();
+        let term = |(key, value): &Row| {
+            let chunk = StoredChange::read(key, value)?.chunk;
+            let lifetime = AutomergeDocument::lifetime(&chunk)?;
+            Some(Term::new(AutomergeDocument::reread(&chunk).ok()?.hash, lifetime, 0))
+        };
+        let terms = Some(rows.iter().filter_map(term).collect::<Vec<_>>()).filter(|terms| !terms.is_empty())?;
+        let root = AutomergeDocument::genesis_hash(self.id());
+        Terms::of(&Stored::read::<AutomergeDocument>(&rows, None, &root, Faults::default())?.log?, None, &terms)
     }
 
     fn rows(&self, key: DocKey, from: u32) -> impl Iterator<Item = Row> {

@@ -7,11 +7,13 @@
 //! | [`changes`] | each new change, past every part that must know of it |
 //! | [`storage`] | completions, rows and verdicts, back to the part that asked for them |
 //! | [`upkeep`] | the engine's rounds and full syncs, to retention and recovery |
+//! | [`deadlines`] | the questions of expiry, to the index |
 //! | [`causal`] | causal tokens, to the index and the logs |
 //! | [`values`] | each stored value, past every part that can forbid it |
 
 mod causal;
 mod changes;
+mod deadlines;
 pub(crate) mod job;
 pub(crate) mod recovered;
 mod requests;
@@ -67,11 +69,11 @@ pub(crate) enum Outgoing<D> {
 impl<D: Document> Replica<D> {
     pub(crate) fn new(author: Author, secret: [u8; 32], recovered: Recovered, limits: Limits, faults: Faults) -> Self {
         let Recovered { documents, removed, retained, recovery, leaf, rows, .. } = recovered;
-        let store = Store::new(author, secret, documents, (removed, retained.position()), limits, faults);
+        let mut store = Store::new(author, secret, documents, (removed, retained.position()), limits, faults);
         let mut replica = Self {
             open: Documents::new(store.limits(), faults),
             readers: Readers::default(),
-            retained: retained.open(&store.author, recovery.last_report()),
+            retained: retained.open(&mut store, recovery.last_report()),
             recovery,
             leaf,
             store,

@@ -27,15 +27,20 @@ use self::rounds::{Report, Rounds};
 use self::timeline::Timeline;
 use self::trim::Trim;
 use super::open::Documents;
-use super::store::meta::{HISTORY, MARKS, PURGED, document_in, meta_removal, meta_write};
+use super::store::Store;
+use super::store::meta::{HISTORY, JUMPED, MARKS, PURGED, document_in, meta_removal, meta_write};
 use super::store::outbox::ActorRange;
 use super::store::records::{Corrupt, DocKey, decode};
-use super::store::{Author, Store};
 use crate::documents::{Document, Scope};
 use crate::identity::NodeId;
 use crate::retention::{HistoryStatus, Retention};
 use crate::storage::Table;
 use crate::time::Instant;
+
+/// The longest round while documents are being renewed. A renewal is a change, and must be trimmed soon.
+const RENEWING_ROUND: Duration = Duration::from_secs(10);
+/// Rounds stay short this long after a renewal.
+const RENEWING_FOR: Duration = Duration::from_secs(300);
 
 #[derive(Debug)]
 pub(crate) struct Retained<D> {
@@ -55,6 +60,10 @@ pub(crate) struct Retained<D> {
     announced: VecDeque<DocKey>,
     /// The last number of an unplaced edit or damage report. It is stored with the rounds.
     last_report: u64,
+    /// When a document that expires was last written again.
+    renewed_at: Option<Instant>,
+    /// See [`JUMPED`]. [`u64::MAX`] for the rest of a run in which a clock has jumped.
+    jumped_ms: Option<u64>,
     trimmed_changes: u64,
     purged_documents: u64,
 }
@@ -81,6 +90,7 @@ pub(crate) struct StoredRetained {
     purged: BTreeMap<Scope, PurgedActors>,
     marks: BTreeMap<DocKey, Marks>,
     last_report: u64,
+    jumped_ms: Option<u64>,
 }
 
 impl StoredRetained {
@@ -88,6 +98,8 @@ impl StoredRetained {
     pub(crate) fn recover(&mut self, key: &[u8], value: &[u8]) -> Result<(), Corrupt> {
         if key == HISTORY {
             (self.timeline, self.rounds, self.last_report) = decode(Table::Meta, value)?;
+        } else if key == JUMPED {
+            self.jumped_ms = Some(decode(Table::Meta, value)?);
         } else if key.starts_with(PURGED) {
             let (scope, range): (Scope, ActorRange) = decode(Table::Meta, value)?;
             self.purged.entry(scope).or_default().insert(range);
@@ -103,7 +115,13 @@ impl StoredRetained {
     }
 
     /// `last_report` is the greatest number among the stored unplaced edits and damage reports.
-    pub(crate) fn open<D>(mut self, author: &Author, last_report: Option<u64>) -> Retained<D> {
+    pub(crate) fn open<D>(mut self, store: &mut Store, last_report: Option<u64>) -> Retained<D> {
+        self.timeline.has_reached(store.index().deadlines().last_start_ms());
+        if let Some(jumped_ms) = &mut self.jumped_ms {
+            *jumped_ms = self.timeline.clock_ms(Instant::ZERO).saturating_add(1).min(*jumped_ms);
+            store.trust_clock_from(*jumped_ms);
+        }
+        let author = &store.author;
         let state = |scope: Scope| {
             let mut purged = self.purged.remove(&scope).unwrap_or_default();
             purged.take_unsaved();
@@ -129,6 +147,8 @@ impl StoredRetained {
             trim: None,
             announced: VecDeque::new(),
             last_report: self.last_report.max(last_report.unwrap_or(0)),
+            renewed_at: None,
+            jumped_ms: self.jumped_ms,
             trimmed_changes: 0,
             purged_documents: 0,
         }
@@ -159,6 +179,24 @@ impl<D: Document> Retained<D> {
     pub(crate) fn enable(&mut self, store: &Store, retention: Retention, now: Instant) {
         self.retention = Some(retention);
         self.timeline.tick(store.index().sequence(), now);
+    }
+
+    /// The time between two rounds. `None` without a retention.
+    pub(crate) fn round(&self, now: Instant) -> Option<Duration> {
+        let is_renewing = self.renewed_at.is_some_and(|at| now.since(at) < RENEWING_FOR);
+        Some(self.retention.as_ref()?.round().min(if is_renewing { RENEWING_ROUND } else { Duration::MAX }))
+    }
+
+    /// No end that this run or an earlier one has stored counts any more.
+    pub(crate) fn on_clock_jumped(&mut self, store: &mut Store, now: Instant) {
+        if self.jumped_ms.replace(u64::MAX) != Some(u64::MAX) {
+            store.trust_clock_from(u64::MAX);
+            self.save_history(store, now);
+        }
+    }
+
+    pub(crate) const fn on_renewed(&mut self, now: Instant) {
+        self.renewed_at = Some(now);
     }
 
     pub(crate) const fn is_enabled(&self) -> bool {
@@ -211,11 +249,12 @@ impl<D: Document> Retained<D> {
         self.timeline.tick(store.index().sequence(), now);
         let rounds: BTreeMap<_, _> = self.scopes.iter().map(|(scope, state)| (scope, &state.rounds)).collect();
         store.write(meta_write(HISTORY, &[], Some(&(&self.timeline, rounds, self.last_report))));
+        store.extend(self.jumped_ms.map(|jumped_ms| meta_write(JUMPED, &[], Some(&jumped_ms))));
     }
 
     /// Restores a damaged row from memory. Ignores unrelated keys.
     pub(crate) fn rewrite(&mut self, store: &mut Store, key: &[u8], now: Instant) {
-        if key == HISTORY {
+        if key == HISTORY || key == JUMPED {
             self.save_history(store, now);
         } else if let Some(first) = key.strip_prefix(PURGED).and_then(<[u8]>::last_chunk) {
             self.scopes.values_mut().for_each(|state| state.purged.save_again([u128::from_be_bytes(*first)]));
@@ -272,7 +311,11 @@ impl<D: Document> Retained<D> {
 
     /// The running time of all runs together.
     pub(crate) fn uptime(&self, now: Instant) -> Duration {
-        Duration::from_millis(self.timeline.clock_ms(now))
+        Duration::from_millis(self.uptime_ms(now))
+    }
+
+    pub(crate) fn uptime_ms(&self, now: Instant) -> u64 {
+        self.timeline.clock_ms(now)
     }
 
     /// Without the figures of the recovery part.

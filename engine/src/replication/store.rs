@@ -19,6 +19,7 @@ pub(crate) mod outbox;
 mod recent;
 pub(crate) mod records;
 pub(crate) mod stored;
+pub(crate) mod terms;
 pub(crate) mod tree;
 pub(crate) mod value;
 
@@ -347,6 +348,11 @@ impl Store {
     }
 
     /// Returns the number of newly trimmed changes.
+    /// Deadlines whose terms started before this uptime no longer go by the wall clock.
+    pub(crate) fn trust_clock_from(&mut self, uptime_ms: u64) {
+        self.index.trust_clock_from(uptime_ms);
+    }
+
     pub(crate) fn set_base(&mut self, key: &DocKey, base: Rank) -> u32 {
         self.index.set_base(key, base)
     }
@@ -404,6 +410,7 @@ pub(crate) mod tests {
             verified: 1,
             quarantined: 0,
             base: Rank::default(),
+            terms: None,
         };
         store.on_updated(key, record, Origin::Repair, Instant::ZERO);
         while store.outbox.poll_effect().is_some() {}

@@ -79,6 +79,7 @@ impl Cluster {
         let seed = *blake3::hash(&self.numbers.to_le_bytes()).as_bytes();
         let mut engine = Engine::new(config, recovered, seed, Faults::default(), self.now);
         engine.retain(self.retention.clone(), self.now);
+        engine.expire_documents(self.now);
         engine.compact_after(16, 8);
         engine.join((0..self.nodes.len()).filter(|other| *other != node).map(address).collect(), self.now);
         self.close_streams(|one, other| one == node || other == node);

@@ -5,6 +5,7 @@ mod circuits;
 mod cluster;
 mod damaged;
 mod displaced;
+mod expiry;
 mod healing;
 mod history;
 mod range;

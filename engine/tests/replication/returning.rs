@@ -50,7 +50,7 @@ fn begin_return(cluster: &mut Cluster) {
 }
 
 /// What `backup restore --same-cluster` makes of this disk.
-fn replacement_from(disk: &Disk) -> Disk {
+pub(super) fn replacement_from(disk: &Disk) -> Disk {
     let mut entries = vec![ArchiveEntry::replacement()];
     archive::export::<()>(&|query| Ok(scan(disk, query).0), &mut |entry| {
         entries.push(entry);
@@ -61,6 +61,28 @@ fn replacement_from(disk: &Disk) -> Disk {
     let mut restored = Disk::new();
     apply(&mut restored, entries.into_iter().flat_map(|entry| entry.into_writes(&identity)));
     restored
+}
+
+#[test]
+fn a_restarted_node_is_complete_once_it_has_synced_or_waited() {
+    let complete_from = |cluster: &Cluster| cluster.nodes[0].engine.complete_from(cluster.now);
+    for is_healed in [true, false] {
+        let mut cluster = Cluster::new(3);
+        cluster.run(8_000);
+        cluster.partition(&[0]);
+        cluster.patch(1, &named("missed"), json!({"n": 1}));
+        assert!(complete_from(&cluster).is_some());
+        cluster.restart(0);
+        cluster.run(50_000);
+        assert_eq!(complete_from(&cluster), None);
+        if is_healed {
+            cluster.heal();
+        }
+        cluster.run_until(15_000, |cluster| complete_from(cluster).is_some());
+        let missed = cluster.nodes[0].engine.summary(&named("missed"));
+        assert_eq!(missed.is_some(), is_healed);
+        assert!(complete_from(&cluster) >= Some(missed.map_or(0, |summary| summary.sequence)));
+    }
 }
 
 #[test]

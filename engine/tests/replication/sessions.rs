@@ -1,4 +1,4 @@
-//! Which of two sessions with the same peer survives.
+//! Which of two sessions with the same peer survives, and when one is kept.
 
 use std::mem::take;
 use std::time::Duration;
@@ -7,6 +7,8 @@ use knot_engine::membership::Closed;
 use knot_engine::wire::Frame;
 use knot_engine::{Address, Boot, Instant, Limits, PeerIdentity, SessionEvent, SessionId};
 use knot_testkit::{Disk, TestNode};
+
+use super::cluster::Cluster;
 
 /// Two nodes, each with the other's identity. The lower id comes first.
 fn pair() -> [(TestNode, PeerIdentity); 2] {
@@ -110,4 +112,24 @@ fn a_restarted_peer_replaces_its_session_immediately() {
     let [(mut node, peer), _] = pair();
     assert_eq!(open(&mut node, SessionId(1), &peer), []);
     assert_eq!(open(&mut node, SessionId(3), &PeerIdentity { boot: Boot([9; 16]), ..peer }), [SessionId(1)]);
+}
+
+#[test]
+fn a_partial_mesh_opens_and_keeps_a_session_for_the_driver() {
+    const LONGER_THAN_IDLE_MS: u64 = 90_000;
+    let mut cluster = Cluster::keeping(36, Duration::MAX);
+    cluster.run(LONGER_THAN_IDLE_MS);
+    let stream_to = |cluster: &Cluster, peer| cluster.nodes[0].engine.stream_to(peer);
+    let mut peers = cluster.nodes[1..].iter().map(|node| node.engine.identity().node());
+    let stranger = peers.find(|peer| stream_to(&cluster, *peer).is_none()).expect("the mesh is partial");
+    let mut sessions = Vec::new();
+    for _ in 0..LONGER_THAN_IDLE_MS / 1_000 {
+        cluster.nodes[0].engine.keep_session(stranger, cluster.now);
+        cluster.run(1_000);
+        sessions.push(stream_to(&cluster, stranger));
+    }
+    sessions.dedup();
+    assert!(matches!(sessions[..], [Some(_)]), "{sessions:?}");
+    cluster.run(LONGER_THAN_IDLE_MS);
+    assert_eq!(stream_to(&cluster, stranger), None);
 }

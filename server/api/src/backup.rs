@@ -30,6 +30,9 @@ pub struct SavedDocument {
     /// Delete the document.
     #[serde(default)]
     pub delete: bool,
+    /// The document's time to live, such as `30s`. Without it, the document does not expire.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ttl: Option<String>,
 }
 
 /// The response of `POST /api/restore`.

@@ -41,6 +41,9 @@ pub struct BulkQuery {
     /// Replication timeout in milliseconds.
     #[schemars(range(max = 60_000))]
     pub timeout: Option<u64>,
+    /// The time to live of each written document, such as `30s`, or `never`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ttl: Option<String>,
 }
 
 /// What a bulk write does to an existing document.

@@ -76,6 +76,9 @@ pub struct DocumentChange<T = Value> {
 pub struct FeedProgress {
     /// The server has sent every change up to here.
     pub sequence: u64,
+    /// At the end of a snapshot: it may lack documents, because the server has not caught up or has damaged data.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub incomplete: bool,
 }
 
 /// Why the feed cannot continue.
@@ -123,7 +126,7 @@ impl FeedProgress {
     /// The feed is complete up to `sequence`.
     #[must_use]
     pub fn new(sequence: u64) -> Self {
-        Self { sequence }
+        Self { sequence, incomplete: false }
     }
 }
 

@@ -54,6 +54,9 @@ pub struct EditQuery {
     /// Replication timeout in milliseconds.
     #[schemars(range(max = 60_000))]
     pub timeout: Option<u64>,
+    /// Deletes the document after this time, such as `30s`, unless it is written again. `never` removes its deadline.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ttl: Option<String>,
 }
 
 /// A counter increment.
@@ -290,11 +293,55 @@ pub struct CollectionRow {
     pub bytes: Option<u64>,
 }
 
+/// The body of `PUT /api/collections/{collection}`. It replaces all settings.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct CollectionRequest {
+    /// The fields to index, as a query writes them.
+    #[schemars(length(max = 8))]
+    pub indexes: Vec<String>,
+    /// The time to live of a document that is created or replaced without one, such as `30s`.
+    pub ttl: Option<String>,
+}
+
+/// The settings of a collection, and the state of its indexes on this server.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default)]
+#[non_exhaustive]
+pub struct CollectionView {
+    /// The collection's name.
+    pub name: String,
+    /// The indexed fields, sorted.
+    pub indexes: Vec<String>,
+    /// The time to live of a document that is created or replaced without one.
+    pub ttl: Option<String>,
+    /// One entry for the global collection and one for that of the server's zone. Empty without indexes.
+    pub index_status: Vec<IndexProgress>,
+}
+
+/// The indexes of a collection in one scope.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default)]
+#[non_exhaustive]
+pub struct IndexProgress {
+    /// Null for the global collection.
+    pub zone: Option<String>,
+    /// `building`, `ready` or `too_large`. Queries use only indexes that are ready.
+    pub state: String,
+    /// The documents that are indexed so far.
+    pub documents: usize,
+    /// An estimate of the memory that the indexes take.
+    pub bytes: usize,
+}
+
 impl EditQuery {
     /// Waits for `w` other servers, for up to `timeout_ms`.
     #[must_use]
     pub fn new(w: Option<usize>, timeout_ms: Option<u64>) -> Self {
-        Self { w, timeout: timeout_ms }
+        Self { w, timeout: timeout_ms, ttl: None }
     }
 }
 

@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::grants::{GrantInfo, GrantRequest};
+
 /// The response of `GET /api/permissions`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
@@ -69,6 +71,8 @@ pub struct RoleDetails {
     pub name: String,
     /// Ids from `/api/permissions`.
     pub permissions: Vec<u16>,
+    /// The documents that the role gives beside its permissions.
+    pub grants: Vec<GrantInfo>,
 }
 
 /// The body of `POST /api/roles`, which requires `name`, and of `PUT /api/roles/{role_id}`, which leaves omitted fields
@@ -83,6 +87,9 @@ pub struct RoleRequest {
     /// Ids from `/api/permissions`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub permissions: Option<BTreeSet<u16>>,
+    /// The documents that the role gives beside its permissions. Replaces all grants; at most 64.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub grants: Option<Vec<GrantRequest>>,
 }
 
 /// The response of `POST /api/roles`.

@@ -55,7 +55,7 @@ pub struct SpaceInfo {
     pub failure: Option<String>,
     /// Startup progress.
     pub progress: Option<String>,
-    /// When its server became unreachable, in Unix milliseconds.
+    /// When its server or the runtime there became unreachable, in Unix milliseconds.
     pub unreachable_since: Option<i64>,
     /// Container start time, in Unix milliseconds.
     pub started_at: Option<i64>,
@@ -73,6 +73,73 @@ pub struct SpaceInfo {
     pub is_deleting: bool,
     /// Unix milliseconds.
     pub created_at: i64,
+    /// Why the space has this state: why it has failed, has stopped without a request, cannot be stopped or deleted,
+    /// or is unreachable although its server responds.
+    pub reason: Option<String>,
+    /// The published ports, while the space runs.
+    pub ports: Vec<SpacePort>,
+    /// The latest failure. It remains after later starts.
+    pub last_failure: Option<SpaceFailure>,
+    /// When its server will stop the running space.
+    pub auto_stop: Option<SpaceAutoStop>,
+}
+
+/// A port of a space's container that is reachable on its server, without a login.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default)]
+#[non_exhaustive]
+pub struct SpacePort {
+    /// The label from the template's named ports. May be empty.
+    pub name: String,
+    /// Such as `knot1.example:32768`. A loopback address means that of the space's server.
+    pub address: String,
+    /// Set if the template's named ports call the service `http` or `https`.
+    pub url: Option<String>,
+    /// The port inside the container.
+    pub container_port: u16,
+    /// `tcp` or `udp`.
+    pub protocol: String,
+    /// Whether the port is open beyond the server's loopback.
+    pub is_public: bool,
+}
+
+/// A start that failed, or a container that ended with an error.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default)]
+#[non_exhaustive]
+pub struct SpaceFailure {
+    /// The start that failed.
+    pub generation: u64,
+    /// Unix milliseconds.
+    pub at: i64,
+    /// What went wrong.
+    pub reason: String,
+    /// The end of the container's log: up to 20 lines and 4 KiB. Empty unless you own or manage the space.
+    pub last_lines: Vec<String>,
+}
+
+/// A stop that the limits of a space's template require.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default)]
+#[non_exhaustive]
+pub struct SpaceAutoStop {
+    /// Unix milliseconds.
+    pub at: i64,
+    /// max_uptime or schedule.
+    pub cause: AutoStopCause,
+}
+
+open_enum! {
+    /// The limit that stops a space.
+    pub enum AutoStopCause {
+        /// The template's maximum uptime.
+        MaxUptime = "max_uptime",
+        /// The end of a period in the template's schedule.
+        Schedule = "schedule",
+    }
 }
 
 open_enum! {
@@ -90,7 +157,7 @@ open_enum! {
         Stopped = "stopped",
         /// The container could not start, or ended with an error.
         Failed = "failed",
-        /// Its server does not respond, so the state is unknown.
+        /// Its server, or the container runtime there, does not respond, so the state is unknown.
         Unreachable = "unreachable",
         /// The space was deleted, and its server has not confirmed the removal.
         Deleting = "deleting",

@@ -117,6 +117,9 @@ pub struct ServerStatus {
     /// Present only on a leaf.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub leaf: Option<LeafStatus>,
+    /// Why the server cannot control the spaces that it last saw running. Absent if it can, or if there are none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub runtime_problem: Option<String>,
 }
 
 /// The documents of one scope on one server.

@@ -6,6 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::SecretText;
+use crate::grants::{GrantInfo, GrantRequest};
 
 /// One element of the response of `GET /api/tokens`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -17,8 +18,10 @@ pub struct TokenInfo {
     pub token_id: String,
     /// The name that its user gave it.
     pub name: String,
-    /// What the token is limited to. Empty if it has all permissions of its user.
+    /// What the token is limited to. Empty if scopes do not limit it.
     pub scopes: BTreeSet<String>,
+    /// The documents that the token is limited to. Null if grants do not limit it.
+    pub grants: Option<Vec<GrantInfo>>,
     /// When the token was created.
     pub created_at: String,
     /// Expiry time. If null, the token expires after two weeks without use.
@@ -39,6 +42,9 @@ pub struct TokenRequest {
     /// `read`, `leaf` or `documents:<collection>`. Empty grants all your permissions.
     #[serde(default)]
     pub scopes: BTreeSet<String>,
+    /// Limits the token to documents, and to those that both you and these grants allow. An empty list allows none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub grants: Option<Vec<GrantRequest>>,
     /// Lifetime in seconds. Unlimited by default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expires_in_s: Option<u32>,
@@ -72,6 +78,9 @@ pub struct TokenUpdate {
     /// The new scopes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub scopes: Option<BTreeSet<String>>,
+    /// The new grants. Once a token has grants, they always limit it: an empty list allows no document.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub grants: Option<Vec<GrantRequest>>,
 }
 
 /// The body of `POST /api/tokens/{token_id}/reveal`.

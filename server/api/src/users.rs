@@ -6,6 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::SecretText;
+use crate::grants::GrantInfo;
 
 /// The response of `GET /api/users`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -133,6 +134,8 @@ pub struct WhoAmI<U = UserInfo> {
     pub user: Option<U>,
     /// Ids from `/api/permissions`.
     pub permissions: Vec<u16>,
+    /// The grants of the user's roles.
+    pub grants: Vec<GrantInfo>,
 }
 
 /// The response of `GET /api/users/{user_id}/permissions`.
@@ -143,6 +146,8 @@ pub struct WhoAmI<U = UserInfo> {
 pub struct UserPermissions {
     /// Ids from `/api/permissions`.
     pub permissions: Vec<u16>,
+    /// The grants of the user's roles.
+    pub grants: Vec<GrantInfo>,
 }
 
 /// The query of `GET /api/users`.

@@ -171,6 +171,16 @@ impl Client {
         Self { choice: Arc::new(self.choice.fork()), ..self.clone() }
     }
 
+    /// A pinned clone for each server that this client may use, beginning with the server in use.
+    pub(crate) fn rotation(&self) -> Vec<Self> {
+        self.choice.starting_at(self.choice.current()).map(|server| self.pinned_to(server)).collect()
+    }
+
+    /// Moves this client and its clones to the server of `other`, which is from [`rotation`](Self::rotation).
+    pub(crate) fn move_to(&self, other: &Self) {
+        self.choice.on_answer(other.choice.current(), true);
+    }
+
     pub(crate) async fn call_with_head<T: DeserializeOwned>(&self, request: &ApiRequest) -> Result<Response<T>, Error> {
         let _turn = self.shared.calls.acquire().await.expect("the semaphore is never closed");
         let limit = self.shared.settings.response_timeout;

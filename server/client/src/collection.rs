@@ -1,12 +1,13 @@
 //! The documents of one collection.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::marker::PhantomData;
 
 use hyper::Method;
 use hyper::header::ETAG;
 use knot_api::documents::{
     ConflictView, DocumentPage, HistoryPage, HistoryQuery, INCREMENT, Increment, JSON_PATCH, ListQuery, MERGE_PATCH,
-    ReadQuery, collection_path, document_path,
+    PAGE_ROWS_MAX, ReadQuery, collection_path, document_path, percent_encode,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -14,8 +15,14 @@ use serde_json::Value;
 
 use crate::client::Client;
 use crate::error::{Error, ErrorKind};
+use crate::find::Find;
+use crate::mirror::MirrorBuilder;
+use crate::query::Query;
 use crate::request::ApiRequest;
 use crate::write::Write;
+
+/// The keys of one request. A server accepts URLs of 8 KiB, which must also hold the path and the cursor of a page.
+const KEY_PARAMETER_BYTES_MAX: usize = 5 << 10;
 
 /// Reads and writes the documents of one collection. A document is any value that serializes as a JSON object.
 #[derive(Clone, Debug)]
@@ -54,6 +61,31 @@ impl Collection {
     /// Reads a document. Returns `None` if it is missing or deleted.
     pub async fn get<T: DeserializeOwned>(&self, key: &str) -> Result<Option<Versioned<T>>, Error> {
         self.read(ApiRequest::get(self.path(key)?)).await
+    }
+
+    /// Reads many documents with few requests. The result leaves out those that are missing or deleted.
+    ///
+    /// Fails with [`Error::Incomplete`] if damage on the server may have hidden one of them.
+    pub async fn get_many<T: DeserializeOwned>(
+        &self,
+        keys: impl IntoIterator<Item: Into<String>>,
+    ) -> Result<BTreeMap<String, Versioned<T>>, Error> {
+        let keys: BTreeSet<String> = keys.into_iter().map(Into::into).collect();
+        let (mut keys, mut found) = (keys.into_iter().peekable(), BTreeMap::new());
+        // A list without keys would select the whole collection.
+        while keys.peek().is_some() {
+            let (mut query, mut bytes) = (ListQuery::default(), 0);
+            let size = |key: &String| "&key=".len() + percent_encode(key).len();
+            while query.keys.len() < PAGE_ROWS_MAX
+                && let Some(key) = keys.next_if(|key| bytes == 0 || bytes + size(key) <= KEY_PARAMETER_BYTES_MAX)
+            {
+                bytes += size(&key);
+                query.keys.push(key);
+            }
+            let documents = Find::new(self.clone(), query).all().await?.into_iter();
+            found.extend(documents.map(|one| (one.key, Versioned { value: one.value, etag: one.etag })));
+        }
+        Ok(found)
     }
 
     /// Like [`get`](Self::get), with the values that lost against concurrent writes.
@@ -105,6 +137,29 @@ impl Collection {
         Pages { collection: self.clone(), query: Some(query.clone()), document: PhantomData }
     }
 
+    /// Finds the documents that match `query`. Add an order or select fields, and then read the result.
+    pub fn find<T: DeserializeOwned>(&self, query: &Query) -> Find<T> {
+        Find::new(self.clone(), query.to_list())
+    }
+
+    /// Counts the documents that match `query`. Damaged documents do not count.
+    pub async fn count(&self, query: &Query) -> Result<u64, Error> {
+        let mut query = query.to_list();
+        (query.count, query.limit, query.values) = (true, Some(1), Some(false));
+        let page = self.list::<Value>(&query).next().await?;
+        page.and_then(|page| page.count).ok_or_else(|| Error::decode(self.client.server(), "it has no count"))
+    }
+
+    /// Keeps the result of `query` in memory. Awaiting the builder returns a [`Mirror`](crate::Mirror).
+    pub fn mirror<T>(&self, query: &Query) -> MirrorBuilder<T> {
+        MirrorBuilder::new(self.clone(), query.clone(), None)
+    }
+
+    /// Like [`mirror`](Self::mirror), for one document, which need not exist yet.
+    pub fn mirror_key<T>(&self, key: &str) -> MirrorBuilder<T> {
+        MirrorBuilder::new(self.clone(), Query::new().prefix(key), Some(key.to_owned()))
+    }
+
     /// Reads a document's history: all of it by default, or a page.
     ///
     /// Each server numbers the changes in its own order, so read several pages with a [pinned](Client::pinned) client.
@@ -115,6 +170,24 @@ impl Collection {
 
     pub(crate) fn new(client: Client, name: String) -> Self {
         Self { client, zone: None, name }
+    }
+
+    pub(crate) fn client(&self) -> &Client {
+        &self.client
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// As the feed names it.
+    pub(crate) fn scope(&self) -> String {
+        self.zone.as_ref().map_or_else(|| "global".to_owned(), |zone| format!("zone:{zone}"))
+    }
+
+    /// The same collection through another client.
+    pub(crate) fn through(&self, client: Client) -> Self {
+        Self { client, ..self.clone() }
     }
 
     async fn read<T: DeserializeOwned>(&self, request: ApiRequest) -> Result<Option<Versioned<T>>, Error> {
@@ -146,7 +219,7 @@ impl Collection {
         Ok(document_path(self.zone.as_deref(), &self.name, key))
     }
 
-    fn check_names(&self) -> Result<(), Error> {
+    pub(crate) fn check_names(&self) -> Result<(), Error> {
         let is_empty = self.name.is_empty() || self.zone.as_deref() == Some("");
         if is_empty { Err(Error::InvalidPart("the collection or zone")) } else { Ok(()) }
     }

@@ -68,7 +68,7 @@ impl HttpConnection {
         let mut driver = JoinSet::new();
         driver.spawn(async move {
             // Errors surface in the response.
-            let _ = connection.await;
+            let _ = connection.with_upgrades().await;
         });
         Ok(Self { url: url.clone(), sender, forwarder: None, pool: Weak::new(), _driver: driver })
     }

@@ -90,6 +90,27 @@ pub enum Error {
     /// A write was sent, and may or may not have been applied. Holds the failure that followed.
     #[error("the write may have been applied: {0}")]
     OutcomeUnknown(Box<Error>),
+    /// The server's result may lack documents, because it has damaged data or has not met its cluster.
+    #[error("{url} cannot give a complete result: {why}")]
+    #[non_exhaustive]
+    Incomplete {
+        /// The server.
+        url: ServerUrl,
+        /// What it lacks.
+        why: String,
+    },
+    /// The result of a query exceeds what the client may hold in memory.
+    #[error("the result exceeds the limit of {limit} {unit}")]
+    #[non_exhaustive]
+    TooLarge {
+        /// The greatest size allowed.
+        limit: usize,
+        /// `bytes` or `documents`.
+        unit: &'static str,
+    },
+    /// The task of a mirror has panicked, or its runtime has shut down.
+    #[error("the task of the mirror has stopped")]
+    MirrorStopped,
 }
 
 /// The classes of errors that a program treats differently.
@@ -128,6 +149,8 @@ pub enum ErrorKind {
     OutcomeUnknown,
     /// The request succeeded, but its response does not fit the expected type.
     Decode,
+    /// The result of a query exceeds a limit of the client. Select fewer documents.
+    TooLarge,
 }
 
 /// A response with an error status.
@@ -152,9 +175,13 @@ impl Error {
             | Self::InvalidTls(_)
             | Self::InvalidPart(_)
             | Self::Encode(_)
+            | Self::MirrorStopped
             | Self::Routing { .. }
             | Self::WrongScheme(_) => ErrorKind::Invalid,
-            Self::Unreachable { .. } | Self::Proxy { .. } | Self::Interrupted { .. } => ErrorKind::Unavailable,
+            Self::Unreachable { .. } | Self::Proxy { .. } | Self::Interrupted { .. } | Self::Incomplete { .. } => {
+                ErrorKind::Unavailable
+            }
+            Self::TooLarge { .. } => ErrorKind::TooLarge,
             Self::Untrusted { .. } => ErrorKind::Untrusted,
             Self::Decode { .. } => ErrorKind::Decode,
             Self::Refused(response) => response.kind(),

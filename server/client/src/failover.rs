@@ -86,7 +86,7 @@ impl Choice {
     }
 
     /// Stays with a server that has answered a call, unless an earlier server knew the credentials and this one does not.
-    fn on_answer(&self, server: usize, is_authenticated: bool) {
+    pub(crate) fn on_answer(&self, server: usize, is_authenticated: bool) {
         if is_authenticated {
             self.proven.store(server, Ordering::Relaxed);
         }
@@ -105,7 +105,7 @@ impl Choice {
     }
 
     /// Every allowed server once, beginning with `first`.
-    fn starting_at(&self, first: usize) -> impl Iterator<Item = usize> + use<> {
+    pub(crate) fn starting_at(&self, first: usize) -> impl Iterator<Item = usize> + use<> {
         (first..self.allowed.end).chain(self.allowed.start..first)
     }
 }
@@ -330,7 +330,7 @@ impl Call<'_> {
         is_read: bool,
     ) -> Result<Response<StreamedBody>, Setback> {
         let status = response.status();
-        if status.is_success() {
+        if status.is_success() || (status == StatusCode::SWITCHING_PROTOCOLS && self.request.is_upgrade()) {
             return Ok(response);
         }
         let url = response.body().url().clone();

@@ -133,7 +133,7 @@ impl Follower {
     }
 }
 
-async fn connect(client: &Client, query: &ChangesQuery) -> Result<(ServerUrl, EventStream), Error> {
+pub(crate) async fn connect(client: &Client, query: &ChangesQuery) -> Result<(ServerUrl, EventStream), Error> {
     let body = client.send(ApiRequest::get("/api/changes").query(query)?).await?.into_body();
     Ok((body.url().clone(), EventStream::new(body)))
 }

@@ -5,7 +5,8 @@
 //! ```
 //!
 //! [`Client::collection`] reads and writes documents, [`Client::changes`] follows the change feed, and
-//! [`Client::call`] reaches every other route with the types of [`api`].
+//! [`Client::call`] reaches every other route with the types of [`api`]. A [`Query`] selects documents by their
+//! fields, and a [`Mirror`] keeps its result in memory.
 //!
 //! # Failover
 //!
@@ -74,12 +75,16 @@ mod builder;
 mod causal;
 mod client;
 mod collection;
+mod condition;
 mod connection;
 mod error;
 mod events;
 mod failover;
 mod feed;
+mod find;
+mod mirror;
 mod pool;
+mod query;
 mod request;
 mod routing;
 mod url;
@@ -93,11 +98,15 @@ pub use self::builder::ClientBuilder;
 pub use self::causal::{CausalToken, WRITES_REMEMBERED};
 pub use self::client::{CALLS_MAX, Client};
 pub use self::collection::{Collection, Pages, Versioned};
+pub use self::condition::{Condition, Field, Sort};
 pub use self::connection::{HttpConnection, RESPONSE_BYTES_MAX, StreamedBody};
 pub use self::error::{Error, ErrorKind, ErrorResponse};
 pub use self::events::{EventStream, EventStreamError, ServerEvent};
 pub use self::failover::Failover;
 pub use self::feed::{ChangeFeed, RECONNECTS_MAX};
+pub use self::find::{FOUND_MAX, Find, KeyedDocument};
+pub use self::mirror::{MIRROR_BYTES_MAX, Mirror, MirrorBuilder, MirrorStatus, MirrorView};
+pub use self::query::Query;
 pub use self::request::ApiRequest;
 pub use self::routing::{HttpProxy, Routing, RoutingError};
 pub use self::url::ServerUrl;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::Full;
-use hyper::header::{CONTENT_TYPE, HOST, HeaderName, HeaderValue};
+use hyper::header::{CONTENT_TYPE, HOST, HeaderName, HeaderValue, UPGRADE};
 use hyper::{HeaderMap, Method, Request};
 use serde::Serialize;
 
@@ -85,6 +85,10 @@ impl ApiRequest {
 
     pub(crate) fn is_read(&self) -> bool {
         self.method.is_safe()
+    }
+
+    pub(crate) fn is_upgrade(&self) -> bool {
+        self.headers.contains_key(UPGRADE)
     }
 
     /// The path without its query. A document's history counts as the document.

@@ -17,6 +17,7 @@ pub struct Write {
     client: Client,
     request: Result<ApiRequest, Error>,
     query: EditQuery,
+    ttl: Option<Duration>,
 }
 
 /// A write that is durable on the server that took it.
@@ -58,6 +59,12 @@ impl Write {
         Self { query: EditQuery::new(Some(count), Some(timeout.as_millis().try_into().unwrap_or(u64::MAX))), ..self }
     }
 
+    /// Deletes the document after `ttl`, which must be at least 1 s. To renew it, write it again with a `ttl`, even with
+    /// the same value. It does not apply to a delete. Servers of release 4847fd2 and earlier refuse the write.
+    pub fn ttl(self, ttl: Duration) -> Self {
+        Self { ttl: Some(ttl), ..self }
+    }
+
     /// Names this write, so that repeating it counts once. Use 1 to 255 visible ASCII characters, such as a UUID. A
     /// delete ignores the key.
     pub fn idempotency_key(self, key: &str) -> Self {
@@ -65,7 +72,7 @@ impl Write {
     }
 
     pub(crate) fn new(client: Client, request: Result<ApiRequest, Error>) -> Self {
-        Self { client, request, query: EditQuery::default() }
+        Self { client, request, query: EditQuery::default(), ttl: None }
     }
 
     fn header(self, name: &'static str, value: &str) -> Self {
@@ -73,7 +80,12 @@ impl Write {
     }
 
     async fn send(self) -> Result<Written, Error> {
-        let request = self.request?.query(&self.query)?.waiting(Duration::from_millis(self.query.timeout.unwrap_or(0)));
+        let ttl = self.ttl.map(|ttl| match ttl.subsec_millis() {
+            0 => format!("{}s", ttl.as_secs()),
+            _ => format!("{}ms", ttl.as_millis()),
+        });
+        let request = self.request?.query(&self.query)?.query(&[("ttl", ttl)])?;
+        let request = request.waiting(Duration::from_millis(self.query.timeout.unwrap_or(0)));
         let response = self.client.call_with_head(&request).await?;
         let replicated = response.status() != StatusCode::ACCEPTED;
         let WriteResult { etag, created, changed, held_by, .. } = response.into_body();

@@ -8,12 +8,15 @@
 //! [`Accounts`] is the entry point. It passes each call to a private part, such as the record store, the audit log or
 //! the sessions.
 
+mod access;
 mod administration;
 pub(crate) mod authentication;
 pub(crate) mod caller;
 pub(crate) mod collections;
+mod coverage;
 pub(crate) mod directory;
 pub(crate) mod error;
+pub(crate) mod grant;
 pub(crate) mod kinds;
 mod maintenance;
 mod names;
@@ -26,21 +29,24 @@ mod service;
 mod session;
 mod throttle;
 mod time_zone;
-mod token;
+pub(crate) mod token;
 pub(crate) mod unicode;
 pub(crate) mod user;
 
+pub use self::access::Access;
 pub use self::administration::restore::{PORTABLE, Restored, is_portable, portable_value};
 pub use self::administration::setup::SETUP_MS;
 pub use self::administration::users::{NewUser, UserChange};
 pub use self::authentication::sessions::LoginFrom;
-pub use self::authentication::tokens::TokenChange;
+pub use self::authentication::tokens::{NewToken, TokenChange};
 pub use self::caller::{Caller, Who};
 pub use self::collections::{
     AUDIT, ELAPSED, FAILURES, GROUPS, OWN_COLLECTIONS, PASSWORDS, ROLES, SEALED, SESSIONS, TOKENS, USERS, USES,
 };
+pub use self::coverage::{Coverage, KeySet};
 pub use self::directory::{Directory, Limits, ROLES_MAX, USERS_MAX};
 pub use self::error::AccountError;
+pub use self::grant::{GRANT_PREFIX_BYTES_MAX, GRANTS_MAX, Grant, Grants};
 pub use self::names::Names;
 pub use self::password::{PASSWORD_BYTES_MAX, PASSWORD_CHARS_MIN, PasswordCost, Passwords, Verdict};
 pub use self::permission::{Permission, Permissions};

@@ -1,11 +1,15 @@
 //! Writes the documents of applications on behalf of a caller.
 
-use knot_engine::documents::{DocumentId, Edit, IdempotencyKey, Scope};
-use knot_engine::{EditError, EditRequest, Edited};
+use std::sync::Arc;
+
+use knot_engine::documents::{DocumentId, Edit, IdempotencyKey, Scope, Ttl};
+use knot_engine::{EditError, EditOptions, EditRequest, Edited};
 use knot_node::handle::{Handle, Stopped};
 
 use crate::accounts::caller::Caller;
 use crate::audit::AuditLog;
+use crate::collections::Collections;
+use crate::records::store::RecordStore;
 
 /// Names the caller in each change, and audits the edits that people make. It checks no permissions: see
 /// [`Caller::may_edit`]. Clones are cheap.
@@ -13,15 +17,33 @@ use crate::audit::AuditLog;
 pub struct DocumentWriter {
     handle: Handle,
     audit: AuditLog,
+    collections: Collections,
 }
 
 impl DocumentWriter {
-    pub(crate) fn new(handle: Handle, audit: &AuditLog) -> Self {
-        Self { handle, audit: audit.clone() }
+    pub(crate) fn new(store: &Arc<RecordStore>, audit: &AuditLog) -> Self {
+        Self { handle: store.handle().clone(), audit: audit.clone(), collections: Collections::new(store, audit) }
+    }
+
+    /// The settings of the collections.
+    #[must_use]
+    pub const fn collections(&self) -> &Collections {
+        &self.collections
+    }
+
+    /// What a write without a `ttl` does to a document of this collection. One that `replaces` the document gives it
+    /// the collection's time to live, or none. Any other keeps the deadline of an existing document.
+    pub async fn default_ttl(&self, collection: &str, replaces: bool) -> Result<Ttl, Stopped> {
+        Ok(match (self.collections.default_ttl(collection).await?, replaces) {
+            (Some(ttl), true) => Ttl::For(ttl),
+            (Some(ttl), false) => Ttl::IfNew(ttl),
+            (None, true) => Ttl::Never,
+            (None, false) => Ttl::Keep,
+        })
     }
 
     /// Audits deletes and session edits. Edits by API tokens can be thousands a minute, so they appear only in the
-    /// document's history.
+    /// document's history. An existing document keeps its deadline.
     pub async fn edit_as(&self, by: &Caller, request: EditRequest) -> Result<Result<Edited, EditError>, Stopped> {
         self.edit_once_as(by, request, None).await
     }
@@ -33,8 +55,22 @@ impl DocumentWriter {
         request: EditRequest,
         key: Option<IdempotencyKey>,
     ) -> Result<Result<Edited, EditError>, Stopped> {
+        let ttl = self.default_ttl(request.document.collection(), false).await?;
+        self.edit_with_ttl(by, request, key, ttl).await
+    }
+
+    /// Like [`DocumentWriter::edit_once_as`], and sets the document's deadline.
+    pub async fn edit_with_ttl(
+        &self,
+        by: &Caller,
+        request: EditRequest,
+        key: Option<IdempotencyKey>,
+        ttl: Ttl,
+    ) -> Result<Result<Edited, EditError>, Stopped> {
         let (id, is_delete) = (request.document.clone(), request.edit == Edit::Delete);
-        let edited = self.handle.edit_and_cover(by.editor(), request, key).await?;
+        let mut options = EditOptions::by(by.editor());
+        (options.key, options.ttl) = (key, ttl);
+        let edited = self.handle.edit_and_cover(request, options).await?;
         let has_changed = edited.as_ref().is_ok_and(|edited| edited.changed);
         if has_changed && (by.session().is_some() || (is_delete && by.user().is_some())) {
             self.audit_edit(by, &id, is_delete).await;
@@ -65,7 +101,7 @@ mod tests {
     #[tokio::test]
     async fn audits_sessions_and_the_deletes_of_users() {
         let fixture = Fixture::start();
-        let writer = DocumentWriter::new(fixture.store().handle().clone(), fixture.audit());
+        let writer = DocumentWriter::new(fixture.store(), fixture.audit());
         let user = |name: &str, session: Option<&str>| {
             let who = Who::User { id: name.to_owned(), username: name.to_owned(), session: session.map(str::to_owned) };
             Caller { who, ..Caller::machine() }

@@ -7,9 +7,11 @@ mod audit;
 pub mod backup;
 pub mod certificates;
 mod clock;
+pub mod collections;
 pub mod coordinator;
 mod defects;
 pub mod documents;
+pub mod durations;
 mod elapsed;
 pub mod excerpt;
 #[cfg(test)]
@@ -19,4 +21,6 @@ pub mod records;
 pub mod spaces;
 pub mod templates;
 
+#[doc(hidden)]
+pub use self::defects::GrantDefect;
 pub use knot_spaces::{nearest, zones};

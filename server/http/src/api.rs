@@ -11,21 +11,23 @@ mod bulk;
 pub(crate) mod causal;
 mod changes;
 pub(crate) mod cluster;
-mod collections;
+pub(crate) mod collections;
 mod cors;
 mod detach;
 pub(crate) mod documents;
 pub(crate) mod error;
 mod etag;
 pub(crate) mod eviction;
+pub(crate) mod grants;
 pub(crate) mod guard;
 mod history;
 mod idempotency;
 mod ingress;
+mod inside;
 pub(crate) mod large;
 pub(crate) mod leaves;
 pub(crate) mod limits;
-mod list;
+pub(crate) mod list;
 pub(crate) mod member_status;
 mod netcheck;
 mod openapi;
@@ -71,6 +73,7 @@ pub use self::reload::{Reload, Reloaded};
 pub use self::state::ApiState;
 use self::state::{Api, Shared};
 pub use self::timestamp::rfc3339;
+pub use crate::indexes::Indexes;
 pub use crate::leaf_role::LeafRole;
 use crate::web;
 
@@ -85,6 +88,7 @@ fn operations() -> Vec<Operation> {
     operations.extend(roles::operations());
     operations.extend(templates::operations());
     operations.extend(spaces::operations());
+    operations.extend(inside::operations());
     operations.extend(leaves::operations());
     operations.extend(collections::operations());
     operations.extend(documents::operations());
@@ -109,11 +113,16 @@ pub fn router(state: ApiState) -> Router {
 
 /// Like [`router`], for a leaf or a server that accepts leaves.
 pub fn router_as(leaf_role: LeafRole, state: ApiState) -> Router {
+    router_with(leaf_role, Indexes::default(), state)
+}
+
+/// Like [`router_as`], with indexes for its queries.
+pub fn router_with(leaf_role: LeafRole, indexes: Indexes, state: ApiState) -> Router {
     let operations: Vec<Arc<Operation>> = operations().into_iter().map(Arc::new).collect();
     let openapi = openapi::document(&operations, &state.version);
     let streams: BTreeSet<String> =
         state.stream_prefixes.iter().map(|prefix| format!("{prefix}{}", websocket::PATH)).collect();
-    let api: Shared = Arc::new(Api::new(state, openapi, leaf_role));
+    let api: Shared = Arc::new(Api::new(state, openapi, leaf_role, indexes));
     // No guard: peers authenticate inside the stream.
     let router =
         streams.iter().fold(Router::new(), |router, path| router.route(path, axum::routing::get(cluster::stream)));

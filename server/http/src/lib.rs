@@ -6,6 +6,7 @@ pub mod api;
 pub mod build;
 pub mod differences;
 pub mod import;
+mod indexes;
 pub mod json;
 mod leaf_role;
 pub mod metrics;

@@ -5,6 +5,7 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use axum::http::{Method, StatusCode};
+use knot_engine::ExpiryStatus;
 use knot_node::handle::ServerEngine;
 use knot_node::os::resident_bytes;
 use prometheus_client::encoding::{EncodeLabelSet, text};
@@ -172,6 +173,8 @@ pub struct EngineSample {
     disk_full: bool,
     leaf_role: LeafRole,
     trimming: Trimming,
+    expiry: ExpiryStatus,
+    index_bytes: usize,
 }
 
 impl EngineSample {
@@ -218,6 +221,8 @@ impl EngineSample {
             disk_full: engine.is_disk_full(),
             leaf_role: LeafRole::None,
             trimming: Trimming::default(),
+            expiry: ExpiryStatus::default(),
+            index_bytes: 0,
         }
     }
 
@@ -232,6 +237,14 @@ impl EngineSample {
 
     pub(crate) fn with_trimming(self, trimming: Trimming) -> Self {
         Self { trimming, ..self }
+    }
+
+    pub(crate) fn with_expiry(self, expiry: ExpiryStatus) -> Self {
+        Self { expiry, ..self }
+    }
+
+    pub(crate) fn with_index_bytes(self, index_bytes: usize) -> Self {
+        Self { index_bytes, ..self }
     }
 
     fn register(self, registry: &mut Registry) {
@@ -271,6 +284,11 @@ impl EngineSample {
         gauge(registry, "quarantined_changes", "Changes in quarantine", self.quarantined);
         gauge(registry, "sequence", "Document updates persisted on this server", self.sequence);
         gauge(registry, "disk_full", "1 if the disk is full", u64::from(self.disk_full));
+        gauge(registry, "index_bytes", "Estimated memory of all indexes", wide(self.index_bytes));
+        let ExpiryStatus { expiring, expired, overdue, .. } = self.expiry;
+        gauge(registry, "expiring_documents", "Documents that have a deadline", wide(expiring));
+        counter(registry, "expired_documents", "Documents that this server deleted at their deadline", expired);
+        gauge(registry, "expiry_overdue_seconds", "How long ago the first deadline passed", overdue.as_secs());
         register_leaves(registry, &self.leaf_role);
         register_trimming(registry, self.trimming);
     }

@@ -1,6 +1,6 @@
 //! The query language of lists and feeds: the parameters `where`, `order` and `fields`.
 //!
-//! `docs/queries.md` defines it. This module parses and evaluates it on single values, and reads nothing from the store.
+//! `docs/queries.md` defines it. This module parses and evaluates it, and reads nothing from the store.
 //!
 //! | Module | Job |
 //! |---|---|
@@ -9,8 +9,10 @@
 //! | [`filter`] | `where` |
 //! | [`order`] | `order`, and the cursor of an ordered list |
 //! | [`projection`] | `fields` |
+//! | [`index`] | finds the keys that may match a `where` |
 
 mod filter;
+mod index;
 mod order;
 mod projection;
 mod scalar;
@@ -19,6 +21,7 @@ mod syntax;
 mod tests;
 
 pub(crate) use self::filter::Filter;
+pub(crate) use self::index::{Candidates, Index, IndexedField};
 pub(crate) use self::order::{SortKey, SortOrder};
 pub(crate) use self::projection::Projection;
 pub(crate) use self::syntax::SyntaxError;

@@ -6,6 +6,7 @@ mod activity;
 mod exchange;
 mod pool;
 mod repoll;
+mod takeover;
 #[cfg(test)]
 mod tests;
 mod unread;
@@ -39,6 +40,7 @@ use self::activity::{Activity, Overdue, Watched};
 use self::exchange::{RequestBody, ResponseBody, Streams, is_event_stream};
 use self::pool::{Full, Pool};
 use self::repoll::Repoll;
+pub(crate) use self::takeover::Takeover;
 use crate::api;
 use crate::api::state::stopped;
 use crate::metrics::Metrics;
@@ -275,6 +277,9 @@ where
                     if let Some(leaf) = activity.leaf.get() {
                         return leaf.complete(Box::new(stream), &parts.read_buf).await;
                     }
+                    if let Some(takeover) = activity.takeover.get() {
+                        return takeover.run(Box::new(stream), parts.read_buf).await;
+                    }
                     return hand_over(stream, parts.read_buf, peer, serving).await;
                 }
                 // hyper responds to an invalid head itself.
@@ -330,6 +335,9 @@ fn service(
             }
             if let Some(leaf) = answer.extensions().get::<LeafUpgrade>() {
                 activity.leaf.get_or_init(|| leaf.clone());
+            }
+            if let Some(takeover) = answer.extensions().get::<Takeover>() {
+                activity.takeover.get_or_init(|| takeover.clone());
             }
             if !is_event_stream(answer.headers()) {
                 return Ok(answer.map(|body| ResponseBody::new(body, activity)));

@@ -11,6 +11,7 @@ mod cluster;
 mod conflicts;
 mod documents;
 mod form;
+mod grants;
 mod groups;
 mod guard;
 mod health;

@@ -47,6 +47,26 @@
   if (menu) menu.scrollLeft = entry.offsetLeft - (menu.clientWidth - entry.clientWidth) / 2;
   document.getElementById("problem")?.focus();
 
+  // A reload must not repeat the notice of a form.
+  const here = new URL(location.href);
+  if (here.searchParams.has("done")) {
+    here.searchParams.delete("done");
+    history.replaceState(history.state, "", here);
+  }
+
+  // Notices about a space end with its state.
+  const space = () => ({ ...document.getElementById("space")?.dataset });
+  let known = space();
+  if (known.state) {
+    new MutationObserver(() => {
+      const now = space();
+      if (now.state === known.state && now.generation === known.generation) return;
+      known = now;
+      for (const notice of document.querySelectorAll("[data-notice]")) notice.remove();
+      document.body.dispatchEvent(new CustomEvent("space-state", { detail: now.state }));
+    }).observe(document.getElementById("space"), { attributeFilter: ["data-state", "data-generation"] });
+  }
+
   // Show line numbers, because errors refer to them.
   for (const area of document.querySelectorAll(".numbered textarea")) {
     const gutter = document.createElement("pre");

@@ -89,6 +89,7 @@ use crate::net::{BoxedDatagrams, BoxedListener, BoxedNetwork, Datagrams, Listene
 use crate::netcheck::{Call, Checker, Netcheck};
 use crate::storage::Storage;
 use crate::transitions::Transitions;
+use crate::tunnels::Switchboard;
 use crate::websocket::{Arrival, Dialer};
 
 const INPUTS_MAX: usize = 8_192;
@@ -122,6 +123,7 @@ pub(crate) struct Resources {
     pub(crate) transitions: Transitions,
     pub(crate) supervisor: Supervisor,
     pub(crate) netcheck: Netcheck,
+    pub(crate) tunnels: Switchboard,
     pub(crate) values: ValueGate,
 }
 
@@ -320,6 +322,7 @@ impl Driver {
         self.observers.handle_timeout(&mut self.engine, &mut self.streams, &mut self.resolver, now);
         if self.upkeep.shares.take_due(now) {
             self.streams.share_answered(&self.persistent.answered, &mut self.engine, now);
+            self.streams.keep_tunnels(&mut self.engine, now);
             self.engine.scrub(now);
             self.report_damage(now);
             // An idle server has no commit that would report it.
@@ -373,6 +376,11 @@ impl Driver {
                     opener.close_circuit(session);
                 }
                 self.engine.handle_session(session, SessionEvent::Circuit(step), now);
+            }
+            Input::Tunnel(session, offer) => {
+                if let Some(peer) = self.streams.peer(session) {
+                    self.resources.tunnels.handle_offer(offer, (peer, session), &self.engine, &self.resources.links);
+                }
             }
             Input::Accepted(handle, session) => self.streams.add(session, handle),
             Input::Agreed(session, key) => self.on_agreed(session, key),

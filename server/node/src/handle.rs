@@ -24,8 +24,8 @@ use knot_engine::documents::{AutomergeDocument, DocumentId, Editor};
 use knot_engine::seal::KeyRing;
 use knot_engine::transfer::{Scan, Transfer};
 use knot_engine::{
-    ChangeHash, DocumentView, EditError, EditRequest, Edited, Engine, HistoryEntry, ReadError, Review, ReviewError,
-    Reviewed, Summary, VersionView,
+    ChangeHash, DocumentView, EditError, EditRequest, Edited, Engine, HistoryEntry, NodeId, ReadError, Review,
+    ReviewError, Reviewed, Summary, VersionView,
 };
 use tokio::sync::{Semaphore, SemaphorePermit, broadcast, mpsc, oneshot, watch};
 
@@ -47,6 +47,7 @@ use crate::links::Links;
 use crate::netcheck::Netcheck;
 use crate::storage::Storage;
 use crate::transitions::Transitions;
+use crate::tunnels::{Switchboard, Tunnel, TunnelError};
 
 /// Reads the wall clock. The simulator substitutes its own.
 pub type WallClock = Arc<dyn Fn() -> knot_engine::Wall + Send + Sync>;
@@ -116,6 +117,7 @@ pub struct Handle {
     links: Links,
     netcheck: Netcheck,
     transitions: Transitions,
+    tunnels: Switchboard,
     draining: Arc<OnceLock<()>>,
     rights: Rights,
     runs: Arc<OnceLock<Arc<Runs>>>,
@@ -141,6 +143,7 @@ impl Handle {
             links: Links::default(),
             netcheck: Netcheck::default(),
             transitions: Transitions::default(),
+            tunnels: Switchboard::default(),
             draining: Arc::default(),
             rights: Rights::default(),
             runs: Arc::default(),
@@ -283,6 +286,21 @@ impl Handle {
     #[must_use]
     pub fn netcheck(&self) -> &Netcheck {
         &self.netcheck
+    }
+
+    /// Opens a byte stream to another server. If it needs a relay, that one is in `within_zone`.
+    pub async fn open_tunnel(&self, to: NodeId, within_zone: Option<&str>) -> Result<Tunnel, TunnelError> {
+        Switchboard::open(self, to, within_zone).await
+    }
+
+    /// The tunnels that other servers open to this one. They are refused before the first call; later calls get `None`.
+    #[must_use]
+    pub fn take_tunnels(&self) -> Option<mpsc::Receiver<Tunnel>> {
+        self.tunnels.take_arrivals()
+    }
+
+    pub(crate) fn switchboard(&self) -> &Switchboard {
+        &self.tunnels
     }
 
     /// The recent status changes of members.

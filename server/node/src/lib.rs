@@ -22,6 +22,7 @@ pub mod storage;
 pub mod text;
 pub mod tls;
 pub mod transitions;
+pub mod tunnels;
 pub mod websocket;
 
 pub use self::driver::Stop;

@@ -9,6 +9,7 @@ use knot_engine::seal::KeyId;
 use knot_engine::{Instant, NodeId, SessionId, Wall};
 
 pub use self::addresses::{SharedAddress, settled_addresses, shared_addresses};
+use crate::tunnels::Line;
 
 const PROBLEMS_MAX: usize = 64;
 /// A problem expires unless it recurs. Retries are at most minutes apart.
@@ -116,7 +117,7 @@ pub struct Links(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
-    streams: HashMap<SessionId, (Link, String)>,
+    streams: HashMap<SessionId, (Link, String, Line)>,
     problems: BTreeMap<String, LinkProblem>,
     stalls: Vec<Stall>,
     unmet_peers: usize,
@@ -126,13 +127,13 @@ impl Links {
     /// `None` if the session has no open stream.
     #[must_use]
     pub fn get(&self, session: SessionId) -> Option<Link> {
-        self.state().streams.get(&session).map(|(link, _)| *link)
+        self.state().streams.get(&session).map(|(link, ..)| *link)
     }
 
     /// The dialed address, or the remote host.
     #[must_use]
     pub fn address(&self, session: SessionId) -> Option<String> {
-        self.state().streams.get(&session).map(|(_, address)| address.clone())
+        self.state().streams.get(&session).map(|(_, address, _)| address.clone())
     }
 
     /// The problems that occurred recently, and that no successful handshake has followed.
@@ -175,12 +176,16 @@ impl Links {
         self.state().problems.remove(address);
     }
 
-    pub(crate) fn opened(&self, session: SessionId, pipe: Pipe, address: String) {
-        self.state().streams.insert(session, (Link { pipe, key: None }, address));
+    pub(crate) fn opened(&self, session: SessionId, pipe: Pipe, address: String, line: Line) {
+        self.state().streams.insert(session, (Link { pipe, key: None }, address, line));
+    }
+
+    pub(crate) fn line(&self, session: SessionId) -> Option<Line> {
+        self.state().streams.get(&session).map(|(.., line)| line.clone())
     }
 
     pub(crate) fn agreed(&self, session: SessionId, agreed: KeyId) {
-        if let Some((link, _)) = self.state().streams.get_mut(&session) {
+        if let Some((link, ..)) = self.state().streams.get_mut(&session) {
             link.key = Some(agreed);
         }
     }

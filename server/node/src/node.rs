@@ -182,6 +182,7 @@ impl Node {
         });
         let mut engine = Engine::new(config, recover(&*storage)?, seed, environment.faults(), Instant::ZERO);
         engine.retain(options.retention, Instant::ZERO);
+        engine.expire_documents(Instant::ZERO);
         handle.record_run(&*storage, &engine);
         if session.is_some() {
             engine.join(options.peers.clone(), Instant::ZERO);
@@ -200,6 +201,7 @@ impl Node {
             transitions: handle.transitions().clone(),
             supervisor: supervisor.clone(),
             netcheck: handle.netcheck().clone(),
+            tunnels: handle.switchboard().clone(),
         };
         let driver = Driver::new(engine, resources, environment, origin, commands, queues, feed);
         let mut driver = Box::new(driver.map_err(OpenError::Thread)?);

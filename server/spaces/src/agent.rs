@@ -1,7 +1,8 @@
 //! Pure, idempotent reconciliation of desired spaces with local containers.
 //!
 //! A server never starts a space placed elsewhere, and removes its local containers. Each generation runs at most once:
-//! after an exit, a failure or a missed start, a user must start the space again.
+//! after an exit, a failure or a missed start, a user must start the space again. A failed space has no running
+//! container, so quotas need not count it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -141,6 +142,10 @@ pub fn failed(record: &SpaceRecord, error: &str) -> Report {
     Report { error: error[..end].to_owned(), ..report(record, State::Failed) }
 }
 
+pub(crate) fn ended_with(status: i64) -> String {
+    format!("its container ended with status {status}: see its log, then start it again")
+}
+
 fn report(record: &SpaceRecord, state: State) -> Report {
     Report { node_id: record.node_id.clone(), generation: record.generation, state, ..Report::default() }
 }
@@ -169,25 +174,27 @@ impl<'a> Space<'a> {
         match (record.wanted, current) {
             (Wanted::Running, Some(seen)) => match seen.state {
                 // Failed starts are not retried.
-                Container::Created if has_failed => {}
-                Container::Running if self.containers.len() > 1 && has_failed => {}
+                Container::Created if has_failed => self.stop_any(steps),
+                Container::Running | Container::Exited(_) if self.containers.len() > 1 && has_failed => {
+                    self.stop_any(steps)
+                }
                 Container::Created => self.begin(record, steps),
                 // Starting removes older containers.
                 Container::Running if self.containers.len() > 1 => steps.push(self.start(record)),
                 Container::Running => self.report_if_changed(report(record, State::Running), Some(seen), steps),
                 Container::Exited(0) => self.report_if_changed(report(record, State::Stopped), Some(seen), steps),
                 Container::Exited(status) => {
-                    let error = format!("its container ended with status {status}: see its log, then start it again");
-                    self.report_if_changed(failed(record, &error), Some(seen), steps);
+                    self.stop_any(steps);
+                    self.report_if_changed(failed(record, &ended_with(status)), Some(seen), steps);
                 }
             },
             (Wanted::Running, None) => match reported.map(|report| report.state) {
                 None | Some(State::Starting) => self.begin(record, steps),
                 Some(State::Running | State::Stopping) => {
                     let error = "its container was removed outside knot: start it again";
-                    self.report_if_changed(failed(record, error), None, steps);
+                    self.fail(record, error, steps);
                 }
-                Some(State::Stopped | State::Failed | State::Removed) => {}
+                Some(State::Stopped | State::Failed | State::Removed) => self.stop_any(steps),
             },
             (Wanted::Stopped, _) => {
                 let runs = |seen: &&&Seen| seen.state == Container::Running;
@@ -209,13 +216,23 @@ impl<'a> Space<'a> {
             .into_iter()
             .any(|(node, report)| node != self.known.node_id && report.generation > record.generation);
         if self.known.missed.contains(&(self.space_id.to_owned(), record.generation)) {
-            let error = "its server was down before it ran: start it again";
-            self.report_if_changed(failed(record, error), None, steps);
+            self.fail(record, "its server was down before it ran: start it again", steps);
         } else if is_overtaken {
-            let error = "another server started it more recently: start it again";
-            self.report_if_changed(failed(record, error), None, steps);
+            self.fail(record, "another server started it more recently: start it again", steps);
         } else {
             steps.push(self.start(record));
+        }
+    }
+
+    fn fail(&self, record: &SpaceRecord, error: &str, steps: &mut Vec<Step>) {
+        self.stop_any(steps);
+        self.report_if_changed(failed(record, error), None, steps);
+    }
+
+    /// Stops what an earlier start has left running.
+    fn stop_any(&self, steps: &mut Vec<Step>) {
+        if self.containers.iter().any(|seen| seen.state == Container::Running) {
+            steps.push(Step::Stop { space_id: self.space_id.to_owned() });
         }
     }
 

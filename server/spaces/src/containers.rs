@@ -5,8 +5,9 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use super::agent::Here;
+use super::notes::{Published, Remains};
 use super::runtime::{Progress, Runtime, RuntimeError, Start};
-use super::spec::ContainerSpec;
+use super::spec::{ContainerSpec, Options};
 use crate::templates::Platform;
 
 /// A pending call to the runtime.
@@ -34,6 +35,26 @@ pub trait Containers: fmt::Debug + Send + Sync {
 
     /// Stops and removes the space's containers, and with `with_volumes` its named volumes. Succeeds if there are none.
     fn remove<'a>(&'a self, space_id: &'a str, with_volumes: bool) -> Doing<'a, ()>;
+
+    /// As [`Containers::start`], with the rest of the job's settings. The default ignores them.
+    fn start_with<'a>(&'a self, start: Start<'a>, _options: &'a Options) -> Doing<'a, String> {
+        self.start(start)
+    }
+
+    /// The ports that a container publishes. The default knows none.
+    fn published<'a>(&'a self, _container_id: &'a str) -> Doing<'a, Vec<Published>> {
+        Box::pin(async { Ok(Vec::new()) })
+    }
+
+    /// Why a container has exited, and its last lines. The default knows neither.
+    fn remains<'a>(&'a self, _container_id: &'a str) -> Doing<'a, Remains> {
+        Box::pin(async { Ok(Remains::default()) })
+    }
+
+    /// The real runtime, through which users get inside containers. `None` for a simulated one.
+    fn runtime(&self) -> Option<&Runtime> {
+        None
+    }
 }
 
 impl Containers for Runtime {
@@ -63,6 +84,22 @@ impl Containers for Runtime {
 
     fn remove<'a>(&'a self, space_id: &'a str, with_volumes: bool) -> Doing<'a, ()> {
         Box::pin(Self::remove(self, space_id, with_volumes))
+    }
+
+    fn start_with<'a>(&'a self, start: Start<'a>, options: &'a Options) -> Doing<'a, String> {
+        Box::pin(async move { self.launch(start, options, &mut |_| ()).await })
+    }
+
+    fn published<'a>(&'a self, container_id: &'a str) -> Doing<'a, Vec<Published>> {
+        Box::pin(Self::published(self, container_id))
+    }
+
+    fn remains<'a>(&'a self, container_id: &'a str) -> Doing<'a, Remains> {
+        Box::pin(Self::remains(self, container_id))
+    }
+
+    fn runtime(&self) -> Option<&Runtime> {
+        Some(self)
     }
 }
 

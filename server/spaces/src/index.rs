@@ -6,9 +6,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::agent::Reports;
+use super::notes::{Failure, Notes};
 use super::record::{Report, SPACE_STATES, SPACES, SpaceRecord, Wanted};
 use crate::records;
-use crate::templates::Platform;
+use crate::templates::{Platform, TEMPLATES, Template};
 
 /// [`Stub`]s by space id.
 pub const SPACE_STUBS: &str = "knot.space-stubs";
@@ -68,6 +69,9 @@ impl Facts {
 pub struct Known {
     records: BTreeMap<String, SpaceRecord>,
     reports: Reports,
+    /// By space, then by server.
+    notes: BTreeMap<String, BTreeMap<String, Notes>>,
+    deleted_templates: BTreeMap<String, Template>,
     stubs: BTreeMap<String, Stub>,
     servers: BTreeMap<String, Facts>,
 }
@@ -80,7 +84,11 @@ impl Known {
                 let record = value.map(|value| SpaceRecord { id: key.to_owned(), ..SpaceRecord::read(value) });
                 set(&mut self.records, key, record);
             }
-            SPACE_STATES => self.set_report(key, value.map(Report::read)),
+            SPACE_STATES => self.set_report(key, value),
+            TEMPLATES => {
+                let deleted = value.filter(|value| records::is_deleted(value)).map(Template::read);
+                set(&mut self.deleted_templates, key, deleted.map(|it| Template { id: key.to_owned(), ..it }));
+            }
             SPACE_STUBS => {
                 let stub = value.filter(|value| !records::is_deleted(value)).map(records::read::<Stub>);
                 set(&mut self.stubs, key, stub.map(|stub| Stub { space_id: key.to_owned(), ..stub }));
@@ -96,13 +104,36 @@ impl Known {
         &self.records
     }
 
-    fn set_report(&mut self, key: &str, report: Option<Report>) {
+    fn set_report(&mut self, key: &str, value: Option<&Value>) {
         let Some((space_id, node_id)) = key.split_once('.') else { return };
-        let reports = self.reports.entry(space_id.to_owned()).or_default();
-        set(reports, node_id, report.map(|report| Report { node_id: node_id.to_owned(), ..report }));
-        if reports.is_empty() {
-            self.reports.remove(space_id);
-        }
+        let report = value.map(|value| Report { node_id: node_id.to_owned(), ..Report::read(value) });
+        set_nested(&mut self.reports, space_id, node_id, report);
+        set_nested(&mut self.notes, space_id, node_id, value.map(Notes::read));
+    }
+
+    /// A deleted template, as it was last saved. Its spaces still use it.
+    #[must_use]
+    pub fn deleted_template(&self, id: &str) -> Option<&Template> {
+        self.deleted_templates.get(id)
+    }
+
+    /// The notes of the assigned server.
+    #[must_use]
+    pub fn notes(&self, record: &SpaceRecord) -> Option<&Notes> {
+        self.notes.get(&record.id)?.get(&record.node_id)
+    }
+
+    /// The last failure on each server that has noted one, with the server's id.
+    pub fn failures(&self, space_id: &str) -> impl Iterator<Item = (&str, &Failure)> {
+        let notes = self.notes.get(space_id).into_iter().flatten();
+        notes.filter_map(|(node_id, notes)| Some((node_id.as_str(), notes.last_failure.as_ref()?)))
+    }
+
+    /// Whether a container of the space may have run on any server.
+    #[must_use]
+    pub fn has_run(&self, space_id: &str) -> bool {
+        let (Some(reports), Some(notes)) = (self.reports.get(space_id), self.notes.get(space_id)) else { return false };
+        reports.iter().any(|(node_id, report)| notes.get(node_id).is_none_or(|notes| notes.has_run(report)))
     }
 
     /// Includes the reports of servers that ran a space earlier.
@@ -157,6 +188,14 @@ pub fn with_outdated_stubs(known: &Known) -> impl Iterator<Item = &SpaceRecord> 
             Wanted::Running | Wanted::Stopped => stub != Some(&Stub::of(record)),
         }
     })
+}
+
+fn set_nested<T>(of: &mut BTreeMap<String, BTreeMap<String, T>>, outer: &str, inner: &str, value: Option<T>) {
+    let values = of.entry(outer.to_owned()).or_default();
+    set(values, inner, value);
+    if values.is_empty() {
+        of.remove(outer);
+    }
 }
 
 fn set<T>(of: &mut BTreeMap<String, T>, key: &str, value: Option<T>) {

@@ -11,13 +11,19 @@
 //! | That server compares the records with its containers, and plans its steps. | [`agent`] |
 //! | It resolves the template's variables. | [`spec`], [`server_variables`] |
 //! | It calls Docker or Podman. | [`containers`], [`runtime`] |
+//! | Users read its log, run commands and copy files. | [`inside`] |
+//! | It publishes the ports and the last failure. | [`notes`] |
+//! | It stops the space when the template's limits are reached. | [`auto_stop`] |
 
 #![deny(missing_docs)]
 
 pub mod agent;
+pub mod auto_stop;
 pub mod containers;
 pub mod index;
+pub mod inside;
 pub mod nearest;
+pub mod notes;
 pub mod placement;
 pub mod record;
 pub mod records;

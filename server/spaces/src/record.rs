@@ -40,7 +40,7 @@ pub struct SpaceRecord {
     pub note: String,
     /// The owner, against whose quotas the space counts.
     pub user_id: String,
-    /// The template is resolved at each start. It may have been deleted.
+    /// The template is resolved at each start. If it was deleted, its last version applies.
     pub template_id: String,
     /// The zone whose servers may run the space.
     pub zone: String,

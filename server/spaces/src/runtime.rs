@@ -1,12 +1,17 @@
 //! Docker or Podman, through their common socket API.
 //!
 //! Only containers with this server's labels are touched. Every call has a timeout.
+//!
+//! Streams go through `bollard`. Containers are listed, inspected and created with a small client of our own, because
+//! `bollard` cannot read all of Podman's answers: see `docs/decisions/space-runs-through-two-clients.md`.
 
 mod client;
 mod error;
 mod find;
 mod images;
+mod ports;
 mod read;
+mod remains;
 mod request;
 mod volumes;
 
@@ -14,7 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
@@ -23,8 +28,8 @@ pub use self::error::{Missing, RuntimeError};
 pub use self::find::sockets;
 use self::read::{Created, Details, Phase, Summary};
 use super::agent::{Container, Here, Seen};
-use super::spec::ContainerSpec;
-use crate::templates::Platform;
+use super::spec::{ContainerSpec, Options};
+use crate::templates::{Platform, PortRule};
 
 /// Log filters select spaces by their released path.
 const LOG_TARGET: &str = "knot_domain::spaces::runtime";
@@ -82,10 +87,26 @@ pub struct Progress {
     pub bytes: Option<(i64, i64)>,
 }
 
+/// The newest container of a space on this server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct SpaceContainer {
+    pub(crate) id: String,
+    /// Includes a paused container.
+    pub(crate) is_running: bool,
+    /// With a TTY, the log has no frames.
+    pub(crate) has_tty: bool,
+    /// The main process, as the runtime numbers it; 0 if it does not run.
+    pub(crate) pid: i64,
+    pub(crate) working_dir: String,
+    /// Whether the runtime knows of any command, running or finished.
+    pub(crate) has_commands: bool,
+}
+
 /// A client of one Docker or Podman socket.
 #[derive(Clone, Debug)]
 pub struct Runtime {
     client: Client,
+    docker: bollard::Docker,
     platform: Platform,
     version: String,
     owner: Owner,
@@ -118,6 +139,30 @@ impl Runtime {
         self.client.socket()
     }
 
+    /// The client for streams: logs, commands and archives. It waits [`CALL_TIMEOUT`] for the head of a response.
+    ///
+    /// Do not list or inspect containers with it: both fail while Podman reports the state `stopped`.
+    pub(crate) fn docker(&self) -> &bollard::Docker {
+        &self.docker
+    }
+
+    /// `None` if the space has no container here.
+    pub(crate) async fn container_of(&self, space_id: &str) -> Result<Option<SpaceContainer>, RuntimeError> {
+        let containers = self.containers_of(space_id).await?;
+        let present = containers.into_iter().filter(|container| container.phase() != Phase::Removing);
+        let Some(newest) = present.max_by_key(generation_of) else { return Ok(None) };
+        let is_running = newest.phase() == Phase::Running;
+        let details = optional(self.details(&newest.id, "inspect a container").await)?;
+        Ok(details.map(|details| SpaceContainer {
+            id: newest.id,
+            is_running,
+            has_tty: details.config.tty,
+            pid: details.state.pid,
+            working_dir: details.config.working_dir,
+            has_commands: details.exec_ids.is_some_and(|ids| !ids.is_empty()),
+        }))
+    }
+
     /// The containers and volumes with this server's labels. Containers that are being removed are omitted.
     pub async fn list(&self) -> Result<Here, RuntimeError> {
         let mut here = Here::default();
@@ -142,15 +187,26 @@ impl Runtime {
     }
 
     /// Idempotently starts a generation, removes older ones and returns the container id. Fails if a newer generation
-    /// exists.
+    /// exists. The command runs without an init process.
     pub async fn start(
         &self,
         start: Start<'_>,
         progress: &mut (dyn FnMut(Progress) + Send),
     ) -> Result<String, RuntimeError> {
+        self.launch(start, &Options { has_init: Some(false), ..Options::default() }, progress).await
+    }
+
+    pub(crate) async fn launch(
+        &self,
+        start: Start<'_>,
+        options: &Options,
+        progress: &mut (dyn FnMut(Progress) + Send),
+    ) -> Result<String, RuntimeError> {
         if let Some(id) = self.remove_older(start).await? {
             return self.start_container(&id).await;
         }
+        let spec = self.with_former_volumes(start, &options.volume_names).await?;
+        let start = Start { spec: &spec, ..start };
         for volume in &start.spec.volumes {
             self.ensure_volume(start.space_id, volume).await?;
         }
@@ -159,7 +215,7 @@ impl Runtime {
         if held >= CONTAINERS_MAX {
             return Err(RuntimeError::TooMany { found: held });
         }
-        let id = self.create(start).await?;
+        let id = self.create(start, options).await?;
         match self.start_container(&id).await {
             Ok(id) => Ok(id),
             Err(error) => {
@@ -210,7 +266,7 @@ impl Runtime {
         Ok(current)
     }
 
-    async fn create(&self, start: Start<'_>) -> Result<String, RuntimeError> {
+    async fn create(&self, start: Start<'_>, options: &Options) -> Result<String, RuntimeError> {
         let _guard = self.creating.lock().await;
         if let Some(id) = self.remove_older(start).await? {
             return Ok(id);
@@ -225,9 +281,22 @@ impl Runtime {
             LABEL_SPACE: start.space_id,
             LABEL_GENERATION: start.generation.to_string(),
         });
-        let call = Call::post(format!("/containers/create?name={}", encoded(&name)));
-        let created = self.client.read::<Created>(call.with_body(request::body(start.spec, labels)));
-        match self.within(&format!("create container {name}"), CALL_TIMEOUT, created).await {
+        let ports = start.spec.ports.iter().map(PortRule::from).chain(options.ports.iter().cloned());
+        let ports = self.choose_ports(ports.collect()).await?;
+        let has_init = match options.has_init {
+            Some(has_init) => has_init,
+            None => !self.runs_own_init(start.spec).await?,
+        };
+        let body = |has_init| request::body(start.spec, options, &ports, has_init, labels.clone());
+        let mut created = self.create_from(&name, body(has_init)).await;
+        if options.has_init.is_none()
+            && let Err(RuntimeError::Refused { message, .. }) = &created
+            && message.contains("init binary")
+        {
+            tracing::warn!(target: LOG_TARGET, space = start.space_id, "the space gets no init process; install catatonit");
+            created = self.create_from(&name, body(false)).await;
+        }
+        match created {
             Ok(created) => Ok(created.id),
             // Podman reports a name conflict as an internal error.
             Err(RuntimeError::Refused { status, message, .. })
@@ -239,9 +308,14 @@ impl Runtime {
         }
     }
 
+    async fn create_from(&self, name: &str, body: Value) -> Result<Created, RuntimeError> {
+        let call = Call::post(format!("/containers/create?name={}", encoded(name))).with_body(body);
+        self.within(&format!("create container {name}"), CALL_TIMEOUT, self.client.read(call)).await
+    }
+
     async fn start_container(&self, id: &str) -> Result<String, RuntimeError> {
         let started = self.client.execute(Call::post(format!("/containers/{id}/start")));
-        self.within("start the container", CALL_TIMEOUT, started).await?;
+        self.within("start the container", CALL_TIMEOUT, started).await.map_err(ports::explain)?;
         Ok(id.to_owned())
     }
 

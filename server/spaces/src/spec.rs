@@ -1,7 +1,8 @@
 //! Resolves a template into a container specification.
 
 use crate::templates::{
-    Bind, Complaint, Device, Facts, Job, PortMapping, Template, bind, cpus, device, memory, port_mapping,
+    Bind, Complaint, Device, Facts, HIDDEN, Job, PortMapping, PortRule, Template, VolumeName, bind, cpus, device,
+    memory, port_rules, volume_names,
 };
 
 /// A validated container. Empty values select defaults.
@@ -21,7 +22,7 @@ pub struct ContainerSpec {
     pub command: Vec<String>,
     /// `NAME=value`.
     pub environment: Vec<String>,
-    /// Ports to publish on the server.
+    /// Fixed ports to publish on all addresses of the server. [`Options::ports`] has the others.
     pub ports: Vec<PortMapping>,
     /// Volumes and host paths to mount.
     pub binds: Vec<Bind>,
@@ -49,6 +50,26 @@ pub struct ContainerSpec {
     pub nano_cpus: Option<i64>,
 }
 
+/// The settings of a container beyond its [`ContainerSpec`]. Empty values select the image's defaults.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Options {
+    /// Ports to publish on one address of the server, or on a port that is chosen at the start.
+    pub ports: Vec<PortRule>,
+    /// `user[:group]`, by name or id.
+    pub user: String,
+    /// The directory in which the command starts.
+    pub working_dir: String,
+    /// Gives the command a terminal and keeps its input open, so that a shell does not exit.
+    pub has_tty: bool,
+    /// Whether an init process runs the command, reaps orphans and passes on signals. `None` adds one if the runtime
+    /// has one and the command is not an init system itself.
+    pub has_init: Option<bool>,
+    /// The signal that asks the command to end, such as `SIGHUP`.
+    pub stop_signal: String,
+    pub(crate) volume_names: Vec<VolumeName>,
+}
+
 /// The login of an image registry.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Credentials {
@@ -69,22 +90,38 @@ const PORT_VARIABLES: [(&str, &str); 3] =
 
 /// Substitutes `facts` into the template's job and validates the result.
 pub fn container(template: &Template, facts: &Facts) -> Result<ContainerSpec, Vec<Complaint>> {
+    container_with_options(template, facts).map(|(spec, _)| spec)
+}
+
+/// As [`container`], with the rest of the job's settings.
+pub fn container_with_options(template: &Template, facts: &Facts) -> Result<(ContainerSpec, Options), Vec<Complaint>> {
     let job = Job::read(&template.job, &template.volumes, facts)?;
     let understood = "the job was checked for this when it was read";
+    let ports: Vec<PortRule> = job.ports.iter().flat_map(|text| port_rules(text).expect(understood)).collect();
+    let options = Options {
+        ports: ports.iter().filter(|rule| rule.as_mapping().is_none()).cloned().collect(),
+        user: job.user,
+        working_dir: job.working_dir,
+        has_tty: job.tty,
+        has_init: job.init,
+        stop_signal: job.stop_signal,
+        volume_names: volume_names(&template.volumes, facts),
+    };
+    let auth = job.auth.filter(|auth| auth.password != HIDDEN);
     // Docker rejects a host name when the network belongs to another container.
     let shares_network = job.network.starts_with("container:");
     let hostname = if job.hostname.is_empty() && !shares_network { facts.space_id.clone() } else { job.hostname };
     let amount =
         |text: &str, read: fn(&str) -> Result<i64, String>| (!text.is_empty()).then(|| read(text).ok()).flatten();
-    Ok(ContainerSpec {
+    let spec = ContainerSpec {
         name: job.container_name,
         hostname,
         image: job.image,
-        registry: job.auth.map(|auth| Credentials { username: auth.username, password: auth.password }),
+        registry: auth.map(|auth| Credentials { username: auth.username, password: auth.password }),
         entrypoint: job.entrypoint,
         command: job.command,
         environment: environment(template, job.environment),
-        ports: job.ports.iter().map(|text| port_mapping(text).expect(understood)).collect(),
+        ports: ports.iter().filter_map(PortRule::as_mapping).collect(),
         binds: job.volumes.iter().map(|text| bind(text).expect(understood)).collect(),
         volumes: job.kept,
         devices: job.devices.iter().map(|text| device(text).expect(understood)).collect(),
@@ -97,7 +134,8 @@ pub fn container(template: &Template, facts: &Facts) -> Result<ContainerSpec, Ve
         extra_hosts: job.add_host,
         memory_bytes: amount(&job.memory, memory),
         nano_cpus: amount(&job.cpus, cpus),
-    })
+    };
+    Ok((spec, options))
 }
 
 /// Overrides the port variables with the template's ports, as in `80=Web,3000=App`.
@@ -159,6 +197,18 @@ privileged: true
         assert_eq!((spec.memory_bytes, spec.nano_cpus, spec.is_privileged), (Some(2 << 30), Some(1_500_000_000), true));
         assert_eq!(spec.volumes, ["s1-home"]);
         assert!(!format!("{spec:?}").contains("secret"));
+    }
+
+    #[test]
+    fn ports_have_a_long_form() {
+        let job = "image: a\nports:\n  - 80\n  - {target: 81, published: 8081, mode: host}\n  - target: 53\n    \
+                   host_ip: \"::1\"\n    protocol: udp\n    published: ${{ .var.ports }}\n";
+        let template = Template { name: "a".to_owned(), job: job.to_owned(), ..Template::default() };
+        assert_eq!(crate::templates::check(&template, None), []);
+        let facts = Facts { variables: [("ports".to_owned(), "5300-5399".to_owned())].into(), ..Facts::default() };
+        let (spec, options) = container_with_options(&template, &facts).unwrap();
+        assert_eq!(spec.ports, [PortMapping { host: 8081, container: 81, protocol: Protocol::Tcp }]);
+        assert_eq!(options.ports.iter().map(ToString::to_string).collect::<Vec<_>>(), ["80", "[::1]:5300-5399:53/udp"]);
     }
 
     #[test]

@@ -5,19 +5,26 @@ mod check;
 mod file;
 mod job;
 mod lookalike;
+mod ports;
 mod record;
 mod schema;
+mod secrets;
 mod tree;
 mod values;
 mod variables;
+mod volume_names;
 
 pub use self::check::{check, check_variable};
 pub use self::file::{FileFormat, Mistake, TemplateFile, to_toml, to_yaml};
 pub(crate) use self::job::Job;
+pub use self::ports::PortRule;
+pub(crate) use self::ports::{PORTS_MAX, port_rules, range_text};
 pub use self::record::{
     Complaint, CustomField, DESCRIPTION_BYTES_MAX, JOB_BYTES_MAX, LIST_MAX, NAME_BYTES_MAX, Platform, Port,
     ScheduleDay, TEMPLATE_VARIABLES, TEMPLATES, Template, TemplateVariable, URL_BYTES_MAX, VALUE_BYTES_MAX, effective,
 };
+pub(crate) use self::secrets::HIDDEN;
 pub use self::values::{Bind, Device, PortMapping, Protocol};
-pub(crate) use self::values::{bind, cpus, device, memory, port_mapping};
+pub(crate) use self::values::{bind, cpus, device, memory};
 pub use self::variables::{Facts, Known, NAMES, names_in};
+pub(crate) use self::volume_names::{VolumeName, former_names, volume_names};

@@ -7,6 +7,7 @@ pub(super) mod delete;
 mod export;
 mod grouping;
 mod import;
+mod settings;
 
 use clap::Subcommand;
 use hyper::Method;
@@ -28,6 +29,9 @@ pub(super) enum BulkCommand {
     /// List collections with counts and sizes
     #[command(after_help = "EXAMPLES:\n  knot doc collections")]
     Collections(ClientArgs),
+    /// Show or change a collection's indexes and default time to live
+    #[command(after_help = settings::EXAMPLES)]
+    Settings(settings::SettingsArgs),
 }
 
 pub(super) async fn run(command: BulkCommand) -> Result<(), CliError> {
@@ -35,6 +39,7 @@ pub(super) async fn run(command: BulkCommand) -> Result<(), CliError> {
         BulkCommand::Import(args) => import::run(&args).await,
         BulkCommand::Export(args) => export::run(&args).await,
         BulkCommand::Collections(args) => collections(&args).await,
+        BulkCommand::Settings(args) => settings::run(&args).await,
     }
 }
 

@@ -70,8 +70,28 @@ impl ClientArgs {
         }
     }
 
+    /// The servers to use, and how to reach them. Call it on the result of [`ClientArgs::given`].
+    pub(super) fn routing(&self, local: &Local) -> Result<LocalRouting, ClientError> {
+        let mut endpoints = Endpoint::parse_list(self.server.as_ref().unwrap_or(&local.url))?;
+        for endpoint in &mut endpoints {
+            if self.server.is_none() {
+                endpoint.local = local.listen.clone();
+                endpoint.uses_proxies = false;
+            }
+            if endpoint.is_local() {
+                endpoint.own_certificate = local.certificate.clone();
+            }
+        }
+        let mut trusted: Vec<PathBuf> = self.cacert.iter().cloned().collect();
+        let own = local.data_dir.join(CERT_FILE);
+        if endpoints.iter().any(|endpoint| endpoint.tls) && own.is_file() {
+            trusted.push(own);
+        }
+        Ok(LocalRouting { endpoints, trusted })
+    }
+
     /// Treats empty variables as unset.
-    fn given(&self) -> Self {
+    pub(super) fn given(&self) -> Self {
         let given = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
         Self {
             server: given(&self.server),
@@ -373,21 +393,7 @@ impl Client {
     fn of(args: &ClientArgs, credential: Credential) -> Result<Self, ClientError> {
         let args = &args.given();
         let local = Local::of(args)?;
-        let mut endpoints = Endpoint::parse_list(args.server.as_ref().unwrap_or(&local.url))?;
-        for endpoint in &mut endpoints {
-            if args.server.is_none() {
-                endpoint.local = local.listen.clone();
-                endpoint.uses_proxies = false;
-            }
-            if endpoint.is_local() {
-                endpoint.own_certificate = local.certificate.clone();
-            }
-        }
-        let mut trusted: Vec<PathBuf> = args.cacert.iter().cloned().collect();
-        let own = local.data_dir.join(CERT_FILE);
-        if endpoints.iter().any(|endpoint| endpoint.tls) && own.is_file() {
-            trusted.push(own);
-        }
+        let LocalRouting { endpoints, trusted } = args.routing(&local)?;
         let (mut inner, mut targets) = (Self::over(endpoints.clone(), trusted)?.inner, Vec::new());
         for endpoint in &endpoints {
             let ours = may_have_our_token(args, endpoint);

@@ -1,6 +1,7 @@
 //! `knot demo`: a local cluster of server processes.
 
 mod servers;
+mod spaces;
 
 use std::io::Write as _;
 use std::path::PathBuf;
@@ -96,6 +97,9 @@ async fn run(args: &DemoArgs) -> Result<(), CliError> {
         outcome = shown => outcome,
         () = signalled => Ok(()),
     };
+    if args.dir.is_none() && outcome.is_ok() {
+        spaces::remove(&demo.servers).await;
+    }
     // The terminal may be closed, and the servers must still stop.
     let _ = writeln!(std::io::stderr(), "stopping {} servers", demo.servers.len());
     demo.stop().await;
@@ -176,6 +180,11 @@ fn overview(demo: &Demo, latencies: &[Duration], setup_url: Option<&str>, lastin
         line(format_args!("  knot cluster members"));
         line(format_args!("  kill -9 {}", last.pid()));
     }
+    line(format_args!("\nWith Docker or Podman, work in a container (see docs/spaces.md):\n"));
+    line(format_args!("  knot user create ann --admin     # unless you have an account"));
+    line(format_args!("  unset KNOT_TOKEN; knot login ann"));
+    line(format_args!("  knot space create web --template alpine-example --start --wait"));
+    line(format_args!("  knot space shell web"));
     match lasting {
         Some(lasting) => text.push_str(&format!("\nEnds in {lasting:?}, or with Ctrl-C.")),
         None => text.push_str("\nPress Ctrl-C to stop."),

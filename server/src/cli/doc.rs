@@ -54,6 +54,9 @@ pub(super) enum DocCommand {
         /// Name this write, so that repeating the command applies it once
         #[arg(long, value_name = "KEY")]
         idempotency_key: Option<String>,
+        /// Delete the document after this time, such as 30s, unless it is written again; `never` keeps it
+        #[arg(long, value_name = "DURATION")]
+        ttl: Option<String>,
         #[command(flatten)]
         options: WriteOptions,
         #[command(flatten)]
@@ -78,6 +81,9 @@ pub(super) enum DocCommand {
         /// Name this write, so that repeating the command applies it once
         #[arg(long, value_name = "KEY")]
         idempotency_key: Option<String>,
+        /// Delete the document after this time, such as 30s, unless it is written again; `never` keeps it
+        #[arg(long, value_name = "DURATION")]
+        ttl: Option<String>,
         #[command(flatten)]
         options: WriteOptions,
         #[command(flatten)]
@@ -204,7 +210,8 @@ const PUT_EXAMPLES: &str = "EXAMPLES:
   knot doc put users/ann '{\"name\": \"Ann\"}'
   knot doc get users/ann --json | knot doc put users/anna
   knot doc put users/ann @ann.json --if-none-match '*'
-  knot doc put users/ann @ann.json --replicas 2 --timeout 1000";
+  knot doc put users/ann @ann.json --replicas 2 --timeout 1000
+  knot doc put services/web-1 '{\"port\": 8080}' --ttl 30s";
 const PATCH_EXAMPLES: &str = "EXAMPLES:
   knot doc patch users/ann '{\"email\": \"ann@example.org\"}'
   knot doc patch users/ann --json-patch '[{\"op\": \"remove\", \"path\": \"/email\"}]'
@@ -262,11 +269,12 @@ pub(super) struct WriteOptions {
 pub(super) async fn run(command: DocCommand) -> Result<(), CliError> {
     match command {
         DocCommand::Get { document, conflicts, at, client } => get(&document, conflicts, at, &client).await,
-        DocCommand::Put { document, value, as_is, idempotency_key, options, client } => {
+        DocCommand::Put { document, value, as_is, idempotency_key, ttl, options, client } => {
             let body = document_body(value.as_deref(), as_is)?;
-            write(Method::PUT, Some(("application/json", body)), idempotency_key, &document, &options, &client).await
+            write(Method::PUT, Some(("application/json", body)), (idempotency_key, ttl), &document, &options, &client)
+                .await
         }
-        DocCommand::Patch { document, patch, as_is, json_patch, increment, idempotency_key, options, client } => {
+        DocCommand::Patch { document, patch, as_is, json_patch, increment, idempotency_key, ttl, options, client } => {
             let (kind, is_whole) = match (json_patch, increment) {
                 (true, _) => (JSON_PATCH, true),
                 (false, true) => (INCREMENT, true),
@@ -274,7 +282,7 @@ pub(super) async fn run(command: DocCommand) -> Result<(), CliError> {
             };
             let patch = patch.as_deref();
             let body = if is_whole { json_body(patch)? } else { document_body(patch, false)? };
-            write(Method::PATCH, Some((kind, body)), idempotency_key, &document, &options, &client).await
+            write(Method::PATCH, Some((kind, body)), (idempotency_key, ttl), &document, &options, &client).await
         }
         DocCommand::Bulk(command) => bulk::run(command).await,
         DocCommand::Delete { name, zone, many, options, client } if many.prefix.is_some() => {
@@ -282,7 +290,7 @@ pub(super) async fn run(command: DocCommand) -> Result<(), CliError> {
         }
         DocCommand::Delete { name, zone, options, client, .. } => {
             let document = Document { name: document_name(&name).map_err(CliError::Usage)?, zone };
-            write(Method::DELETE, None, None, &document, &options, &client).await
+            write(Method::DELETE, None, (None, None), &document, &options, &client).await
         }
         DocCommand::List { collection, prefix, conditions, order, fields, count, after, limit, zone, client } => {
             let mut query = ListQuery::default();
@@ -328,14 +336,16 @@ async fn get(document: &Document, conflicts: bool, at: Option<String>, args: &Cl
 async fn write(
     method: Method,
     body: Option<(&'static str, String)>,
-    idempotency_key: Option<String>,
+    (idempotency_key, ttl): (Option<String>, Option<String>),
     document: &Document,
     options: &WriteOptions,
     args: &ClientArgs,
 ) -> Result<(), CliError> {
     let deleting = method == Method::DELETE;
+    let mut query = options.query();
+    query.ttl = ttl;
     let mut ask = Ask::new(method, document.path())
-        .parameters(&options.query())?
+        .parameters(&query)?
         .header("idempotency-key", idempotency_key.as_deref())?
         .header("if-match", options.if_match.as_deref().map(quoted).as_deref())?
         .header("if-none-match", options.if_none_match.as_deref().map(quoted).as_deref())?

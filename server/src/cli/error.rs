@@ -114,6 +114,12 @@ pub enum CliError {
         /// The id of the last event.
         last: Option<String>,
     },
+    /// A stream into a space lost its connection, or could not reach the space's server.
+    #[error("{0}")]
+    Disconnected(String),
+    /// A command in a space has failed. Its exit code becomes that of `knot`.
+    #[error("the command exited with code {0}")]
+    Exited(u8),
 }
 
 impl CliError {
@@ -133,13 +139,14 @@ impl CliError {
             Self::Start(StartError::Retired(_)) => Exit::Usage,
             Self::Untold { source, .. } => source.exit(),
             Self::Absent(_) => Exit::NotFound,
-            Self::WatchEnded { .. } | Self::PeerUnreachable => Exit::Unreachable,
+            Self::WatchEnded { .. } | Self::PeerUnreachable | Self::Disconnected(_) => Exit::Unreachable,
             Self::Io { .. }
             | Self::Start(_)
             | Self::Downgrade(_)
             | Self::Random(_)
             | Self::NotReplicated { .. }
             | Self::NotSo(_)
+            | Self::Exited(_)
             | Self::Unwell => Exit::Failure,
             Self::Unread => Exit::Ok,
         }
@@ -162,6 +169,8 @@ impl CliError {
             | Self::NotSo(_)
             | Self::Unwell
             | Self::Unread
+            | Self::Disconnected(_)
+            | Self::Exited(_)
             | Self::PeerUnreachable
             | Self::Io { .. }
             | Self::Logging(_)

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use clap::{Args, Subcommand};
 use hyper::Method;
+use knot_api::grants::GrantRequest;
 use knot_api::groups::{GroupCreated, GroupList, GroupRequest};
 use knot_api::roles::{PermissionList, RoleCreated, RoleDetails, RoleList, RoleRequest};
 use knot_api::users::{UserCreated, UserInfo, UserList, UserRequest, WhoAmI};
@@ -13,6 +14,7 @@ use knot_http::api::path::encode;
 
 use super::client::{Client, ClientArgs, with_query};
 use super::error::CliError;
+use super::grants::{self, GRANT_HELP};
 use super::output::{number, print, print_pretty, print_table, printable, table, yes_or_no};
 use super::password::PasswordArgs;
 use super::typed::{NoFields, Received, get, send};
@@ -114,7 +116,7 @@ pub(super) enum RoleCommand {
         #[command(flatten)]
         client: ClientArgs,
     },
-    /// Show a role's permissions
+    /// Show a role's permissions and grants
     Show {
         /// The name or id
         role: String,
@@ -133,16 +135,23 @@ pub(super) enum RoleCommand {
         /// Permission name or number (repeatable)
         #[arg(long = "allow", value_name = "PERMISSION")]
         allowed: Vec<String>,
+        #[arg(long = "grant", value_name = "GRANT", value_parser = grants::parse, help = GRANT_HELP)]
+        grants: Vec<GrantRequest>,
         #[command(flatten)]
         client: ClientArgs,
     },
-    /// Replace a role's permissions
+    /// Replace a role's permissions, its grants, or both
     Update {
         /// The name or id
         role: String,
         /// Permission name or number (repeatable)
-        #[arg(long = "allow", value_name = "PERMISSION", required = true)]
+        #[arg(long = "allow", value_name = "PERMISSION", required_unless_present_any = ["grants", "no_grants"])]
         allowed: Vec<String>,
+        #[arg(long = "grant", value_name = "GRANT", value_parser = grants::parse, help = GRANT_HELP)]
+        grants: Vec<GrantRequest>,
+        /// Remove all grants
+        #[arg(long, conflicts_with = "grants")]
+        no_grants: bool,
         #[command(flatten)]
         client: ClientArgs,
     },
@@ -217,7 +226,8 @@ Use this if no administrator can log in. It requires the admin token, admin.toke
 server's data folder.";
 pub(super) const ROLE_EXAMPLES: &str = "EXAMPLES:
   knot role permissions
-  knot role create Developer --allow 'Use Spaces' --allow 'Use API Tokens'
+  knot role create Reader --allow 'Read Documents' --allow 'Use API Tokens'
+  knot role create 'To-do user' --grant 'write:todos/{user_id}:' --grant read:flags
   knot role show Developer";
 pub(super) const GROUP_EXAMPLES: &str = "EXAMPLES:
   knot group create web
@@ -294,19 +304,22 @@ pub(super) async fn role(command: RoleCommand) -> Result<(), CliError> {
             let known = permissions(&api).await?;
             let named = |id: &u16| known.get(id).cloned().unwrap_or_else(|| id.to_string());
             print(format_args!("{} ({id})", printable(&role.name)))?;
-            role.permissions.iter().map(named).try_for_each(|name| print(format_args!("  {name}")))
+            let granted = role.grants.iter().map(|grant| format!("grant {}", printable(&grants::text(grant))));
+            role.permissions.iter().map(named).chain(granted).try_for_each(|name| print(format_args!("  {name}")))
         }
-        RoleCommand::Create { name, allowed, client } => {
+        RoleCommand::Create { name, allowed, grants, client } => {
             let api = Client::from_args(&client)?;
             let permissions = Some(permission_ids(&api, &allowed).await?);
-            let body = build!(RoleRequest { name: Some(name.clone()), permissions });
+            let grants = (!grants.is_empty()).then_some(grants);
+            let body = build!(RoleRequest { name: Some(name.clone()), permissions, grants });
             let answer = send::<RoleCreated>(&api, Method::POST, "/api/roles", &body).await?;
             answer.print_or(&client, format_args!("created the role {name} ({})", printable(&answer.role_id)))
         }
-        RoleCommand::Update { role, allowed, client } => {
+        RoleCommand::Update { role, allowed, grants, no_grants, client } => {
             let api = Client::from_args(&client)?;
             let id = NamedRecord::Role.id(&api, &role).await?;
-            let body = build!(RoleRequest { permissions: Some(permission_ids(&api, &allowed).await?) });
+            let permissions = if allowed.is_empty() { None } else { Some(permission_ids(&api, &allowed).await?) };
+            let body = build!(RoleRequest { permissions, grants: (no_grants || !grants.is_empty()).then_some(grants) });
             let answer = send::<Success>(&api, Method::PUT, &format!("/api/roles/{id}"), &body).await?;
             answer.print_or(&client, format_args!("changed the role {role}"))
         }

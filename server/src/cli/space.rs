@@ -1,12 +1,19 @@
 //! `knot space`.
 
+mod inside;
+mod summary;
+
+use std::collections::BTreeSet;
+use std::io::IsTerminal;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use hyper::Method;
 use knot_api::spaces::{
-    FieldValue, NewSpaceRequest, SpaceCreated, SpaceInfo, SpaceList, SpaceState, StartSpaceRequest, TargetUser,
+    FieldValue, NewSpaceRequest, SpaceCreated, SpaceInfo, SpaceList, SpaceState, SpaceUpdate, StartSpaceRequest,
+    TargetUser,
 };
+use knot_api::users::WhoAmI;
 use knot_api::{Success, build};
 use serde::Serialize;
 
@@ -25,10 +32,13 @@ pub(super) enum SpaceCommand {
         #[command(flatten)]
         client: ClientArgs,
     },
-    /// Show a space
+    /// Show a space: as text in a terminal, as JSON in a pipe or file
     Show {
         /// The name or id
         space: String,
+        /// Print text also in a pipe or file
+        #[arg(long, conflicts_with = "json")]
+        text: bool,
         #[command(flatten)]
         client: ClientArgs,
     },
@@ -59,6 +69,15 @@ pub(super) enum SpaceCommand {
         start: bool,
         #[command(flatten)]
         wait: Wait,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
+    /// Change a space's name, description, note or template fields
+    Edit {
+        /// The name or id
+        space: String,
+        #[command(flatten)]
+        changes: Changes,
         #[command(flatten)]
         client: ClientArgs,
     },
@@ -126,6 +145,8 @@ pub(super) enum SpaceCommand {
         #[command(flatten)]
         client: ClientArgs,
     },
+    #[command(flatten)]
+    Inside(inside::InsideCommand),
 }
 
 #[derive(Args, Clone, Copy, Debug)]
@@ -138,12 +159,31 @@ pub(super) struct Wait {
     wait_timeout: u64,
 }
 
+#[derive(Args, Debug)]
+#[group(required = true, multiple = true)]
+pub(super) struct Changes {
+    /// New name (letters, digits and '-')
+    #[arg(long)]
+    name: Option<String>,
+    /// New description
+    #[arg(long)]
+    description: Option<String>,
+    /// New note
+    #[arg(long)]
+    note: Option<String>,
+    /// Template field value, which applies at the next start (repeatable)
+    #[arg(long = "field", value_name = "NAME=VALUE", value_parser = field)]
+    fields: Vec<(String, String)>,
+}
+
 pub(super) const EXAMPLES: &str = "EXAMPLES:
   knot space create web --template php --zone gb --start --wait
   knot space list
+  knot space edit web --field branch=main
   knot space stop web
   knot space start web --node knot2
   knot space share web bob
+A name means your own space first. For the space of another user, write OWNER/NAME.
 A space runs in a container on a server of its zone that has Docker or Podman; see docs/spaces.md.";
 
 fn field(argument: &str) -> Result<(String, String), String> {
@@ -153,12 +193,10 @@ fn field(argument: &str) -> Result<(String, String), String> {
 
 pub(super) async fn run(command: SpaceCommand) -> Result<(), CliError> {
     match command {
+        SpaceCommand::Inside(command) => Box::pin(inside::run(command)).await,
         SpaceCommand::List { client } => list(&client).await,
-        SpaceCommand::Show { space, client } => {
-            let api = Client::from_args(&client)?;
-            let found = find(&api, &space).await?;
-            if client.json { print(found.json()) } else { print_pretty(found.json()) }
-        }
+        SpaceCommand::Show { space, text, client } => show(&client, &space, text).await,
+        SpaceCommand::Edit { space, changes, client } => edit(&client, &space, changes).await,
         SpaceCommand::Create { name, template, zone, resident, description, fields, user, start, wait, client } => {
             let api = Client::from_args(&client)?;
             let body = build!(NewSpaceRequest {
@@ -167,7 +205,7 @@ pub(super) async fn run(command: SpaceCommand) -> Result<(), CliError> {
                 zone,
                 resident,
                 description,
-                custom_fields: fields.into_iter().map(|(name, value)| build!(FieldValue { name, value })).collect(),
+                custom_fields: field_values(fields),
                 user_id: user,
             });
             let answer = send::<SpaceCreated>(&api, Method::POST, "/api/spaces", &body).await?;
@@ -193,7 +231,8 @@ pub(super) async fn run(command: SpaceCommand) -> Result<(), CliError> {
         SpaceCommand::Delete { space, client } => {
             let api = Client::from_args(&client)?;
             let answer = send::<Success>(&api, Method::DELETE, &path(&api, &space).await?, &NoFields {}).await?;
-            answer.print_or(&client, format_args!("deleted the space {space}"))
+            let rest = "`knot space show` says `deleting` until its container and volumes are gone";
+            answer.print_or(&client, format_args!("deleted the space {space}; {rest}"))
         }
         SpaceCommand::Transfer { space, user, client } => {
             with_user(&client, &space, &user, "transfer", format!("transferred the space {space} to {user}")).await
@@ -228,6 +267,34 @@ async fn list(args: &ClientArgs) -> Result<(), CliError> {
         shown.add_row(["-", "elsewhere", &ask, &space.zone, "-", &space.username, &space.space_id].map(printable));
     }
     print_table(shown)
+}
+
+async fn show(args: &ClientArgs, space: &str, as_text: bool) -> Result<(), CliError> {
+    let found = find(&Client::from_args(args)?, space).await?;
+    if args.json {
+        print(found.json())
+    } else if as_text || std::io::stdout().is_terminal() {
+        summary::print_summary(&found)
+    } else {
+        // Earlier releases printed this everywhere, and programs parse it.
+        print_pretty(found.json())
+    }
+}
+
+async fn edit(args: &ClientArgs, space: &str, changes: Changes) -> Result<(), CliError> {
+    let client = Client::from_args(args)?;
+    let found = find(&client, space).await?;
+    let Changes { name, description, note, fields } = changes;
+    let needs_restart = !fields.is_empty() && found.state == SpaceState::Running;
+    let custom_fields = (!fields.is_empty()).then(|| field_values(fields));
+    let body = build!(SpaceUpdate { name, description, note, custom_fields });
+    let answer = send::<Success>(&client, Method::PUT, &format!("/api/spaces/{}", found.space_id), &body).await?;
+    let rest = if needs_restart { "; restart it to apply the fields" } else { "" };
+    answer.print_or(args, format_args!("changed the space {space}{rest}"))
+}
+
+fn field_values(fields: Vec<(String, String)>) -> Vec<FieldValue> {
+    fields.into_iter().map(|(name, value)| build!(FieldValue { name, value })).collect()
 }
 
 async fn act(
@@ -267,7 +334,7 @@ async fn report_outcome<T>(
         // The state always refers to the latest start.
         let has_exited = state == SpaceState::Running && space.state == SpaceState::Stopped;
         if has_exited || matches!(space.state, SpaceState::Failed | SpaceState::Unreachable) {
-            let why = space.failure.as_deref().unwrap_or("see `knot space show`");
+            let why = space.failure.as_deref().or(space.reason.as_deref()).unwrap_or("see `knot space show`");
             return Err(CliError::NotSo(format!("the space is {is}: {}", printable(why))));
         }
         if tokio::time::Instant::now() >= deadline {
@@ -302,7 +369,20 @@ async fn find(client: &Client, wanted: &str) -> Result<Received<SpaceInfo>, CliE
     if let Some(space) = known.spaces.iter().find(|space| space.space_id == wanted) {
         return Ok(space.clone());
     }
-    let named: Vec<_> = known.spaces.iter().filter(|space| space.name.eq_ignore_ascii_case(wanted)).collect();
+    let (owner, name) = wanted.rsplit_once('/').map_or((None, wanted), |(owner, name)| (Some(owner), name));
+    let is_named = |space: &&Received<SpaceInfo>| {
+        space.name.eq_ignore_ascii_case(name)
+            && owner.is_none_or(|owner| space.username.to_lowercase() == owner.to_lowercase())
+    };
+    let mut named: Vec<_> = known.spaces.iter().filter(is_named).collect();
+    if named.len() > 1 {
+        let me = get::<WhoAmI>(client, "/api/users/whoami").await?;
+        prefer(&mut named, |space| me.user.as_ref().is_some_and(|me| me.user_id == space.user_id));
+        // A deleted space frees its name before its server has removed it.
+        if named.iter().map(|space| &space.user_id).collect::<BTreeSet<_>>().len() == 1 {
+            prefer(&mut named, |space| space.state != SpaceState::Deleting);
+        }
+    }
     match named[..] {
         [space] => Ok(space.clone()),
         // The error names the servers of the zone.
@@ -316,5 +396,12 @@ async fn find(client: &Client, wanted: &str) -> Result<Received<SpaceInfo>, CliE
             let ids = printable(&ids.join(", "));
             Err(CliError::Usage(format!("several spaces are named {wanted}; name one by its id: {ids}")))
         }
+    }
+}
+
+/// Keeps only the preferred spaces, if there are any.
+fn prefer(spaces: &mut Vec<&Received<SpaceInfo>>, is_preferred: impl Fn(&SpaceInfo) -> bool) {
+    if spaces.iter().any(|space| is_preferred(space)) {
+        spaces.retain(|space| is_preferred(space));
     }
 }

@@ -130,6 +130,12 @@ fn findings(status: &ServerStatus, members: &MemberList) -> Vec<StatusFinding> {
             "knot cluster readmit, on another server",
         );
     }
+    if let Some(problem) = &status.runtime_problem {
+        find(
+            &format!("the state of this server's spaces is unknown: {problem}"),
+            "start Podman or Docker on this server",
+        );
+    }
     findings.extend(status.leaf.iter().flat_map(leaf::findings));
     findings.extend(member_findings(members));
     findings.extend(clock_finding(status, members));

@@ -3,11 +3,13 @@
 use clap::{Args, Subcommand};
 use hyper::Method;
 use knot_api::audit::AuditPage;
+use knot_api::grants::GrantRequest;
 use knot_api::tokens::{RevealRequest, TokenCreated, TokenInfo, TokenRequest, TokenRevealed};
 use knot_api::{Success, build};
 
 use super::client::{Client, ClientArgs, with_query};
 use super::error::CliError;
+use super::grants::{self, GRANT_HELP};
 use super::output::{or_dash, print, print_streamed, print_table, printable, table};
 use super::password::PasswordArgs;
 use super::typed::{NoFields, get, send};
@@ -26,6 +28,8 @@ pub(super) enum TokenCommand {
         /// Limit to read, leaf or documents:COLLECTION (repeatable)
         #[arg(long = "scope", value_name = "SCOPE")]
         scopes: Vec<String>,
+        #[arg(long = "grant", value_name = "GRANT", value_parser = grants::parse, help = GRANT_HELP)]
+        grants: Vec<GrantRequest>,
         /// Days until expiry
         #[arg(long, value_name = "DAYS", value_parser = clap::value_parser!(u32).range(1..=3650))]
         expires: Option<u32>,
@@ -61,6 +65,7 @@ pub(super) const TOKEN_EXAMPLES: &str = "EXAMPLES:
   knot login ann
   knot token create 'Leaf Test'
   knot token create backup --scope read --expires 30
+  knot token create web1 --grant write:services/web1/
   knot token create phone --revealable
   knot token reveal phone
   knot token revoke backup
@@ -94,13 +99,14 @@ pub(super) const AUDIT_EXAMPLES: &str = "EXAMPLES:
 pub(super) async fn token(command: TokenCommand) -> Result<(), CliError> {
     match command {
         TokenCommand::List { client } => list(&client).await,
-        TokenCommand::Create { name, scopes, expires, revealable, password, client } => {
+        TokenCommand::Create { name, scopes, grants, expires, revealable, password, client } => {
             let api = Client::from_args(&client)?;
             let expires_in_s = expires.map(|days| days.saturating_mul(24 * 3_600));
             let password = if revealable { Some(password.ask("Your password: ")?) } else { None };
             let body = build!(TokenRequest {
                 name: name.clone(),
                 scopes: scopes.into_iter().collect(),
+                grants: (!grants.is_empty()).then_some(grants),
                 expires_in_s,
                 password
             });
@@ -136,7 +142,11 @@ async fn list(args: &ClientArgs) -> Result<(), CliError> {
     }
     let mut shown = table(&["NAME", "SCOPES", "CREATED", "LAST USED", "EXPIRES", "ID"]);
     for token in tokens.iter() {
-        let scopes: Vec<&str> = token.scopes.iter().map(String::as_str).collect();
+        let mut scopes: Vec<String> = token.scopes.iter().cloned().collect();
+        match token.grants.as_deref() {
+            Some([]) => scopes.push("no documents".to_owned()),
+            granted => scopes.extend(granted.unwrap_or_default().iter().map(grants::text)),
+        }
         let scopes = if scopes.is_empty() { "all".to_owned() } else { scopes.join(", ") };
         let (used, expires) = (or_dash(token.last_used.as_deref()), or_dash(token.expires_after.as_deref()));
         shown.add_row(

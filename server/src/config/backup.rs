@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::error::ConfigError;
+use super::parse_duration;
 use super::settings::Settings;
-use super::value::parse_duration;
 
 const INTERVAL: Duration = Duration::from_secs(86_400);
 const INTERVAL_MIN: Duration = Duration::from_secs(1);

@@ -9,8 +9,8 @@ use knot_node::tls::Trust;
 use knot_node::websocket::OriginUrl;
 
 use super::error::ConfigError;
+use super::parse_duration;
 use super::settings::{SETTINGS, Settings, is_set};
-use super::value::parse_duration;
 
 const OFFLINE_LOGIN: Duration = Duration::from_secs(14 * 24 * 3_600);
 const TOKEN_BYTES_MAX: usize = 256;

@@ -1,4 +1,4 @@
-//! What the campaigns `leaves` and `away` share: their options, and one line of output for each seed.
+//! What the campaigns `leaves`, `away`, `grants` and `expiry` share: their options, and one line of output for each seed.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;

@@ -5,7 +5,7 @@
 
 mod audit;
 mod canaries;
-mod faults;
+pub(super) mod faults;
 mod rights;
 mod writes;
 

@@ -132,6 +132,11 @@ impl Network {
         all
     }
 
+    /// Like [`Network::take_received`] without the overlap, for a check that depends on when the bytes were sent.
+    pub(super) fn take_newly_received(&mut self, node: usize) -> Vec<u8> {
+        self.received.remove(&node).into_iter().flat_map(BTreeMap::into_values).flatten().collect()
+    }
+
     pub(super) fn counts(&self) -> crate::network::Counts {
         self.links.counts
     }

@@ -14,9 +14,7 @@ use super::chunk::{
     OBJECT_COUNTER, PREDECESSOR_ACTOR, PREDECESSOR_COUNT, PREDECESSOR_COUNTER, VALUE, VALUE_META, hash, own_header,
 };
 use super::note;
-use crate::documents::{
-    Actor, Authored, CHANGE_BYTES_MAX, CHANGE_OPS_MAX, ChangeHeader, ChangeKind, EditRefused, Editor,
-};
+use crate::documents::{Actor, Authored, CHANGE_BYTES_MAX, CHANGE_OPS_MAX, ChangeHeader, ChangeKind, EditRefused};
 use crate::identity::ChangeHash;
 use crate::time::Wall;
 
@@ -49,7 +47,7 @@ pub(super) fn creation(
     actor: &Actor,
     fields: &Map<String, Value>,
     wall: Wall,
-    editor: Option<&Editor>,
+    message: &str,
 ) -> Result<Authored, EditRefused> {
     let mut operations = Operations::of(fields)?;
     // Without arrays, a creation means the same to every release.
@@ -63,7 +61,7 @@ pub(super) fn creation(
     let columns = Columns::of(&operations);
 
     let mut body = Vec::with_capacity(PRELUDE_BYTES + columns.data.len());
-    prelude(&mut body, genesis, actor, (SEQ, START_OP), wall, &editor.map(Editor::message).unwrap_or_default());
+    prelude(&mut body, genesis, actor, (SEQ, START_OP), wall, message);
     unsigned(&mut body, columns.lengths.len() as u64);
     for (column, length) in columns.lengths {
         unsigned(&mut body, column);

@@ -67,6 +67,8 @@ pub(super) struct Pull {
     pub(super) has_fetched: bool,
     pub(super) compares: bool,
     pub(super) full_sync: Option<FullSync>,
+    /// The number of the expiry check that this pull belongs to.
+    pub(super) check: Option<u64>,
     /// False once a task was dropped or a change was not stored.
     pub(super) is_complete: bool,
     /// Hard deadline, regardless of progress.
@@ -89,6 +91,7 @@ impl Pull {
             ends: now + PULL_MAX,
             has_fetched: false,
             full_sync: None,
+            check: None,
             is_complete: true,
         };
         pull.add(first);

@@ -80,7 +80,9 @@ fn full_sync_is_complete_only_if_answered() {
         let sync = FullSync { report: Default::default(), wanted: 1 };
         repair.handle(&mut local.cx(), InEvent::FullSync { peer: node(1), scope: &Scope::Global, sync }, NOW);
         repair.handle(&mut local.cx(), event, NOW + PULL_TIMEOUT);
-        let OutEvent::FullSyncEnded { is_complete, .. } = repair.poll_event().unwrap();
+        let OutEvent::FullSyncEnded { is_complete, .. } = repair.poll_event().unwrap() else {
+            panic!("not a full sync")
+        };
         assert_eq!(is_complete, expected);
     }
 }

@@ -134,6 +134,12 @@ impl StoredDocument {
         Some(lineage.creations.iter().any(|birth| birth.counter != 0))
     }
 
+    /// Whether some retained change has given the document a deadline, so that the cluster may have deleted it by itself.
+    pub fn may_have_expired<D: Document>(&self, scan: Scan<'_>) -> bool {
+        self.whole_log::<D>(scan)
+            .is_some_and(|(stored, _)| stored.changes.iter().any(|change| D::lifetime(&change.chunk).is_some()))
+    }
+
     /// Whether the holder must adopt this replica's base.
     #[must_use]
     pub fn outranks(&self, holding: &Holding) -> bool {

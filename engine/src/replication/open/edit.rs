@@ -1,6 +1,7 @@
 //! Edits and reads of loaded documents.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::Duration;
 
 use bytes::Bytes;
 use serde_json::Value;
@@ -11,8 +12,8 @@ use crate::api::{DocumentView, EditError, Edited, Etag, EtagMatch, Event, Precon
 use crate::documents::gate::{Judgement, judge};
 use crate::documents::lineage::ReplayRecord;
 use crate::documents::{
-    Authored, ChangeHeader, ChangeKind, Document, Edit, EditRefused, Editor, IdempotencyKey, Lineage, Quarantine,
-    Signature,
+    Authored, ChangeHeader, ChangeKind, Document, Edit, EditRefused, Editor, IdempotencyKey, Lifetime, Lineage,
+    Quarantine, Signature, Ttl,
 };
 use crate::faults::planted;
 use crate::identity::ChangeHash;
@@ -21,6 +22,7 @@ use crate::replication::store::batch::{Completion, Origin};
 use crate::replication::store::index::{etag, summary};
 use crate::replication::store::outbox::{DurableEdit, Effect};
 use crate::replication::store::records::{DocKey, DocumentRecord, change_write};
+use crate::replication::store::terms::{Term, Terms};
 use crate::replication::store::value::Rendered;
 use crate::sometimes;
 use crate::stats::Stats;
@@ -33,6 +35,36 @@ pub(crate) struct Attribution<'a> {
     pub(crate) editor: Option<&'a Editor>,
     pub(crate) key: Option<IdempotencyKey>,
     pub(crate) replays: Option<&'a ReplayRecord>,
+    pub(crate) renewal: Renewal,
+}
+
+/// What an edit does to the deadline.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Renewal {
+    /// With the time that most members agree on.
+    Requested(Ttl, Option<Wall>),
+    /// For a replay, with the milliseconds of the late edit: the later deadline counts, as for concurrent writes.
+    AtLeast(Option<u64>),
+}
+
+impl Renewal {
+    /// The lifetime to record, and whether it is worth a change by itself.
+    pub(crate) fn resolve(self, record: Option<&DocumentRecord>, uptime_ms: u64) -> (Option<Lifetime>, bool) {
+        let record = record.filter(|record| !record.deleted);
+        let left_ms = record.and_then(DocumentRecord::deadline).map(|deadline| deadline.left_ms(uptime_ms));
+        let ms = |ttl: Duration| Some(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX));
+        let (ttl_ms, clock, renews) = match self {
+            Self::Requested(Ttl::For(ttl), clock) => (ms(ttl), clock, true),
+            Self::Requested(Ttl::IfNew(ttl), clock) if record.is_none() => (ms(ttl), clock, false),
+            Self::Requested(Ttl::Keep | Ttl::IfNew(_), clock) => (left_ms, clock, false),
+            // A concurrent edit without a lifetime may yet be overwritten, so the terms that it suspends must end too.
+            Self::Requested(Ttl::Never, _) => (None, None, record.is_some_and(|record| record.terms.is_some())),
+            Self::AtLeast(late_ms) if record.is_none() => (late_ms, None, false),
+            Self::AtLeast(late_ms) => (left_ms.zip(late_ms).map(|(left, late)| left.max(late)), None, false),
+        };
+        let ends = |ttl_ms| clock.map(|clock| Wall(clock.0.saturating_add_unsigned(ttl_ms)));
+        (ttl_ms.map(|ttl_ms| Lifetime { ttl_ms, ends: ends(ttl_ms) }), renews)
+    }
 }
 
 /// A change that is in the log and in the open batch. Its record must be [staged](Documents::stage_appended) next.
@@ -47,6 +79,11 @@ pub(crate) struct Appended {
 impl Appended {
     pub(crate) const fn chunk(&self) -> &Bytes {
         &self.chunk
+    }
+
+    /// Whether the change moves or keeps the deadline of an existing document.
+    pub(crate) fn is_renewal(&self) -> bool {
+        self.record.changes > 1 && self.record.terms.is_some()
     }
 }
 
@@ -183,7 +220,7 @@ impl<D: Document> Documents<D> {
         key: DocKey,
         (header, chunk): (&ChangeHeader, Bytes),
         quarantine: Option<Quarantine>,
-        origin: Origin,
+        (origin, uptime_ms): (Origin, u64),
         stats: &mut Stats,
     ) -> Appended {
         let authored = origin == Origin::Here;
@@ -207,6 +244,7 @@ impl<D: Document> Documents<D> {
         sometimes!("heads joined", heads.len() < headed);
         sometimes!("deleted twice", deleted && heads.len() > 1);
         sometimes!("delete beside an edit", log.is_revived());
+        let term = D::lifetime(&chunk).map(|lifetime| Term::new(header.hash, lifetime, uptime_ms));
         let record = DocumentRecord {
             id: open.id.clone(),
             heads,
@@ -219,6 +257,7 @@ impl<D: Document> Documents<D> {
             verified: if authored { number(order + 1) } else { before.map_or(0, |record| record.verified) },
             quarantined: before.map_or(0, |record| record.quarantined) + quarantined,
             base: before.map(|record| record.base).unwrap_or_default(),
+            terms: Terms::of(log, before.and_then(|record| record.terms.as_deref()), term.as_slice()),
         };
         store.extend(open.outdated_snapshots.drain(..));
         if D::COMPACTS && !authored && log.start() == record.base.changes as usize {

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use crate::api::{EditId, EditRequest, Etag, ReadId, Review};
-use crate::documents::{Actor, Editor, IdempotencyKey};
+use crate::api::{EditId, EditOptions, EditRequest, Etag, ReadId, Review};
+use crate::documents::Actor;
 use crate::identity::{ChangeHash, NodeId};
 use crate::replication::store::base::Base;
 use crate::replication::store::batch::Origin;
@@ -19,9 +19,10 @@ pub(crate) enum Waiter {
     Edit {
         id: EditId,
         request: Box<EditRequest>,
-        editor: Option<Editor>,
-        once: Option<IdempotencyKey>,
+        options: EditOptions,
         wall: Wall,
+        /// The time that most members agree on.
+        clock: Option<Wall>,
     },
     Read {
         id: ReadId,

@@ -15,6 +15,7 @@ use crate::replication::store::Store;
 use crate::replication::store::batch::Completion;
 use crate::replication::store::records::{DocKey, StoredChange};
 use crate::replication::store::stored::{extend_log, log_at};
+use crate::replication::store::terms::Terms;
 use crate::sometimes;
 
 impl<D: Document> Documents<D> {
@@ -92,6 +93,7 @@ impl<D: Document> Documents<D> {
         record.quarantined = u32::try_from(counted).unwrap_or(u32::MAX);
         record.deleted = log.is_deleted();
         record.revived = log.is_revived();
+        record.terms = Terms::of(&log, record.terms.as_deref(), &[]);
         planted!(faults, DropForgets if matches!(review, Review::Drop(_)), record.heads = log.live_heads());
         let record = record.clone();
         open.log = Some(log);

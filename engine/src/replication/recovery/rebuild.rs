@@ -26,8 +26,9 @@ use crate::replication::store::base::{Base, Fit, Rank};
 use crate::replication::store::outbox::LoadPurpose;
 use crate::replication::store::records::{DocKey, DocumentRecord, Snapshot, StoredChange, change_write, changes_of};
 use crate::replication::store::stored::{Chunks, Stored, content_at, extend_log, log_at};
+use crate::replication::store::terms::{Term, Terms};
 use crate::storage::{Table, Write};
-use crate::time::Wall;
+use crate::time::{Instant, Wall};
 
 #[derive(Debug)]
 pub(crate) struct Rebuild {
@@ -37,6 +38,8 @@ pub(crate) struct Rebuild {
     record: Option<DocumentRecord>,
     rows: Vec<(Bytes, Bytes)>,
     cause: Cause,
+    /// The start of any term that the record does not know.
+    uptime_ms: u64,
 }
 
 #[derive(Debug)]
@@ -45,6 +48,7 @@ pub(crate) struct Rebuilt {
     base: Rank,
     pub(super) writes: Vec<Write>,
     modified: Wall,
+    terms: Option<Box<Terms>>,
     pub(super) left_out: Vec<(Bytes, ChangeHeader)>,
     /// With the fields in which this node's edits had lost a conflict.
     pub(super) edits: Option<(Edits, Vec<String>)>,
@@ -80,7 +84,7 @@ impl Rebuild {
             D::header(&change.chunk).ok().map(|header| (change, header))
         };
         let (changes, headers): (Vec<_>, Vec<_>) = rows.iter().filter_map(read).unzip();
-        let intact = self.admit(root, base.as_ref(), &changes, &headers, &BTreeSet::new());
+        let intact = self.admit::<D>(root, base.as_ref(), &changes, &headers, &BTreeSet::new());
         let from_snapshot = |snapshot: &Snapshot| {
             let first = changes.partition_point(|change| change.order < snapshot.cut.changes());
             let log = extend_log(
@@ -92,7 +96,7 @@ impl Rebuild {
             Base::new(snapshot.clone(), &log).filter(|_| log.len() > intact.log.len())
         };
         match snapshot.and_then(from_snapshot) {
-            Some(base) => self.admit(root, Some(&base), &changes, &headers, &BTreeSet::new()),
+            Some(base) => self.admit::<D>(root, Some(&base), &changes, &headers, &BTreeSet::new()),
             None => intact,
         }
     }
@@ -101,7 +105,7 @@ impl Rebuild {
         let old = Stored::read::<D>(&self.rows, None, root, Faults::default())?;
         let changes = self.record.as_ref().map_or(0, |record| record.changes as usize);
         let log = old.log.as_ref().filter(|log| log.len() == changes)?;
-        let mut new = self.admit(root, base, &old.changes, &old.headers, purged);
+        let mut new = self.admit::<D>(root, base, &old.changes, &old.headers, purged);
         let dropped_heads: Vec<_> = log.live_heads().into_iter().filter(|head| !new.log.includes(log, head)).collect();
         let only_deletes = dropped_heads.iter().all(|head| log.is_delete(head));
         if dropped_heads.is_empty() || base.is_none() && only_deletes && (new.log.is_deleted() || !log.is_deleted()) {
@@ -126,6 +130,8 @@ impl Rebuild {
         let losers = value.as_mut().map(|value| show_losers(value, &document.conflicts(), &own, earlier));
         let modified = left_out().next_back().map_or(new.modified, |header| header.wall);
         let mut edits = Edits::new(value, modified);
+        let last_edit = new.left_out.iter().rfind(|(_, header)| header.ops > 0);
+        edits.ttl_ms = last_edit.and_then(|(chunk, _)| D::lifetime(chunk)).map(|lifetime| lifetime.ttl_ms);
         let verified = self.record.as_ref().map_or(0, |record| record.verified);
         let changes = LateChanges { genesis: &self.genesis, stored: &old, verified, late: &late, is_own: &is_own };
         if base.is_none() {
@@ -164,7 +170,7 @@ impl Rebuild {
         Some(Chunks::of(changes, verified).build::<D>(&self.genesis, stored.base_snapshot()).ok()?.document)
     }
 
-    fn admit(
+    fn admit<D: Document>(
         &self,
         root: &ChangeHash,
         base: Option<&Base>,
@@ -177,7 +183,7 @@ impl Rebuild {
         let mut writes: Vec<Write> = self.rows.iter().map(removal).collect();
         writes.extend(base.into_iter().flat_map(|base| base.writes(&self.key)));
         let mut modified = self.record.as_ref().map(DocumentRecord::modified).unwrap_or_default();
-        let mut left_out = Vec::new();
+        let (mut left_out, mut terms) = (Vec::new(), Vec::new());
         for (change, header) in changes.iter().zip(headers) {
             let fit = base.map_or(Fit::Follows, |base| base.fit(&log, header));
             let is_accepted = fit == Fit::Follows && !purged.contains(&header.actor);
@@ -195,8 +201,18 @@ impl Rebuild {
             writes.push(change_write(&self.key, order, quarantine, &change.chunk));
             log.push(header, quarantine);
             modified = header.wall;
+            terms.extend(D::lifetime(&change.chunk).map(|lifetime| Term::new(header.hash, lifetime, self.uptime_ms)));
         }
-        Rebuilt { log, base: base.map(|base| base.rank).unwrap_or_default(), writes, modified, left_out, edits: None }
+        let terms = Terms::of(&log, self.record.as_ref().and_then(|record| record.terms.as_deref()), &terms);
+        Rebuilt {
+            log,
+            base: base.map(|base| base.rank).unwrap_or_default(),
+            writes,
+            modified,
+            terms,
+            left_out,
+            edits: None,
+        }
     }
 }
 
@@ -228,6 +244,7 @@ impl Rebuilt {
             verified: base.changes,
             quarantined: number((log.start()..log.len()).filter_map(|index| log.quarantined(index)).count()),
             base: *base,
+            terms: self.terms.clone(),
         };
         cx.open.stage(cx.store, key, record);
     }
@@ -250,10 +267,19 @@ impl Rebuilds {
         cx: &Context<'_, impl Document>,
         (key, load): (DocKey, LoadId),
         rows: Vec<(Bytes, Bytes)>,
+        now: Instant,
     ) -> Option<Rebuild> {
         let cause = self.end_load(load);
         let (genesis, record) = (cx.store.genesis(cx.open.get(&key)?.id()), cx.store.index().record(&key));
-        Some(Rebuild { key, genesis, node: cx.store.author.node(), record, rows, cause })
+        Some(Rebuild {
+            key,
+            genesis,
+            node: cx.store.author.node(),
+            record,
+            rows,
+            cause,
+            uptime_ms: cx.retained.uptime_ms(now),
+        })
     }
 
     pub(crate) fn end_load(&mut self, load: LoadId) -> Cause {

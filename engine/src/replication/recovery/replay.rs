@@ -31,7 +31,7 @@ use self::plan::{Permit, Plan, WHOLE};
 pub(crate) use self::segments::{LateChanges, Segment};
 use crate::documents::{Edit, Editor, Lineage};
 use crate::faults::{Faults, planted};
-use crate::replication::open::edit::Attribution;
+use crate::replication::open::edit::{Attribution, Renewal};
 
 /// The document into which a replay writes. The replica provides it, because an edit involves all its parts.
 pub(crate) trait Target {
@@ -50,6 +50,8 @@ pub(crate) struct Replay<'a> {
     pub(super) may_write: bool,
     /// Lets the first segment create a document that does not exist.
     pub(super) may_create: bool,
+    /// That of the last late edit.
+    pub(super) ttl_ms: Option<u64>,
     pub(super) faults: Faults,
 }
 
@@ -131,7 +133,8 @@ impl Replay<'_> {
             let replays = (Some(index) == last).then_some(&record);
             planted!(self.faults, ReplayUnrecorded, let once = None);
             planted!(self.faults, ReplayUnrecorded, let replays = None);
-            target.write(edit, Attribution { wall: segment.wall, editor: editor.as_ref(), key: once, replays })
+            let renewal = Renewal::AtLeast(self.ttl_ms);
+            target.write(edit, Attribution { wall: segment.wall, editor: editor.as_ref(), key: once, replays, renewal })
         })
     }
 }

@@ -43,6 +43,9 @@ pub(super) struct Edits {
     /// `None` if the edits cannot be replayed. Stored after the entry, where earlier releases do not look.
     #[serde(skip)]
     segments: Option<Vec<Segment>>,
+    /// The time to live of the last edit. Stored last.
+    #[serde(skip)]
+    pub(super) ttl_ms: Option<u64>,
 }
 
 /// Only an author repeats edits. Stored: only append variants.
@@ -65,6 +68,7 @@ impl Edits {
             actors: Vec::new(),
             modified,
             segments: None,
+            ttl_ms: None,
         }
     }
 
@@ -94,8 +98,10 @@ struct Entry {
 
 impl Entry {
     fn read(row: &[u8]) -> Result<Self, Corrupt> {
+        type Rest = (Option<Vec<Segment>>, Option<Vec<String>>);
         let Ok((mut entry, rest)) = decode::<(Self, _)>(Table::Meta, row) else { return decode(Table::Meta, row) };
         (entry.edits.segments, entry.own_fields) = rest;
+        entry.edits.ttl_ms = decode::<(Self, Rest, _)>(Table::Meta, row).ok().and_then(|(_, _, ttl_ms)| ttl_ms);
         Ok(entry)
     }
 
@@ -104,7 +110,7 @@ impl Entry {
         meta_write(
             UNPLACED,
             &number.to_be_bytes(),
-            entry.map(|entry| (entry, (&entry.edits.segments, &entry.own_fields))).as_ref(),
+            entry.map(|entry| (entry, (&entry.edits.segments, &entry.own_fields), entry.edits.ttl_ms)).as_ref(),
         )
     }
 
@@ -160,7 +166,7 @@ impl Placement {
     pub(crate) fn replay(&self, target: &mut impl Target) -> Outcome {
         let Self { may_write, may_create, faults, .. } = *self;
         let Some(segments) = &self.entry.edits.segments else { return Outcome::whole_conflict() };
-        Replay { segments, may_write, may_create, faults }.run(target)
+        Replay { segments, may_write, may_create, ttl_ms: self.entry.edits.ttl_ms, faults }.run(target)
     }
 }
 

@@ -5,16 +5,15 @@ use serde_json::Value;
 
 use super::Replica;
 use super::values::ValueSource;
-use crate::api::{EditError, EditId, EditRequest, Edited, Etag, Event, Precondition};
+use crate::api::{EditError, EditId, EditOptions, EditRequest, Edited, Etag, Event, Precondition};
 use crate::config::RECENT;
 use crate::documents::{
-    Authored, ChangeHeader, ChangeKind, Document, DocumentId, Edit, Editor, IdempotencyKey, Lineage, Quarantine,
-    Signature,
+    Authored, ChangeHeader, ChangeKind, Document, DocumentId, Edit, Lineage, Quarantine, Signature,
 };
 use crate::faults::planted;
 use crate::replication::leaf;
 use crate::replication::open::admit::Admission;
-use crate::replication::open::edit::Attribution;
+use crate::replication::open::edit::{Attribution, Renewal};
 use crate::replication::open::queue::{Incoming, Task};
 use crate::replication::recovery::late;
 use crate::replication::recovery::replay::Target;
@@ -51,7 +50,7 @@ impl<D: Document> Replica<D> {
             Admission::Handled => {}
             Admission::Blocked => return false,
             Admission::Store(header, Incoming { chunk, ticket, origin, .. }, quarantine) => {
-                self.append(key, (&header, chunk), quarantine, (origin, ValueSource::Change), stats);
+                self.append(key, (&header, chunk), quarantine, (origin, ValueSource::Change), now, stats);
                 self.open.on_stored(&mut self.store, key, ticket, origin);
             }
         }
@@ -69,8 +68,8 @@ impl<D: Document> Replica<D> {
         &mut self,
         key: DocKey,
         id: EditId,
-        (request, by, once): (EditRequest, Option<Editor>, Option<IdempotencyKey>),
-        (wall, now): (Wall, Instant),
+        (request, EditOptions { editor: by, key: once, ttl }): (EditRequest, EditOptions),
+        (wall, clock, now): (Wall, Option<Wall>, Instant),
         stats: &mut Stats,
     ) {
         let EditRequest { document: name, edit, precondition, replicas, timeout } = request;
@@ -83,12 +82,18 @@ impl<D: Document> Replica<D> {
         if is_damaged && !(replaces && self.recovery.healing.is_lost(&key)) {
             return self.store.outbox.event(Event::Edited(id, Err(EditError::Unreadable)));
         }
-        let by = Attribution { wall, editor: by.as_ref(), key: once, replays: None };
+        let by = Attribution {
+            wall,
+            editor: by.as_ref(),
+            key: once,
+            replays: None,
+            renewal: Renewal::Requested(ttl, clock),
+        };
         let made =
             self.open.first_attempt(&self.store, &key, &edit, (by.editor, once)).transpose().unwrap_or_else(|| {
                 self.open.check_edit(&self.store, &key, &edit, &precondition)?;
                 let source = ValueSource::Content { is_recent: self.store.is_recent(&key, now, RECENT) };
-                self.make_edit((key, &name), &edit, by, source, stats)
+                self.make_edit((key, &name), &edit, by, source, now, stats)
             });
         if is_damaged && matches!(made, Ok(_) | Err(EditError::NotFound | EditError::Gone)) {
             let (recovery, mut cx) = self.recovery();
@@ -115,32 +120,36 @@ impl<D: Document> Replica<D> {
         &mut self,
         (key, name): (DocKey, &DocumentId),
         edit: &Edit,
-        Attribution { wall, editor, key: once, replays }: Attribution<'_>,
+        Attribution { wall, editor, key: once, replays, renewal }: Attribution<'_>,
         source: ValueSource,
+        now: Instant,
         stats: &mut Stats,
     ) -> Result<Edited, EditError> {
         let author = &self.store.author;
         let actor = leaf::actor(author, name, self.open.log(&key))
             .or_else(|| self.retained.numbered_actor(&self.store, &self.open, &key))
             .unwrap_or_else(|| author.hashed_actor(name, self.store.faults()));
-        let by = Signature { actor: &actor, wall, editor: author.editor_of(name, editor), key: once, replays };
+        let record = self.open.get(&key).and_then(|open| open.record());
+        let (lifetime, renews) = renewal.resolve(record, self.retained.uptime_ms(now));
+        let editor = author.editor_of(name, editor);
+        let by = Signature { actor: &actor, wall, editor, key: once, replays, lifetime, renews };
         let (mut edited, changes) = self.open.edit(&key, by, edit, stats)?;
         let mut changes = changes.into_iter().peekable();
         while let Some(Authored { chunk, header }) = changes.next() {
             let source = if changes.peek().is_none() { source } else { ValueSource::Nowhere };
             self.open.check_own(&key, &header, stats)?;
             self.leaf.note_unsent(&mut self.store, &self.open, key, header.hash);
-            edited.etag = self.append(key, (&header, chunk), None, (Origin::Here, source), stats);
+            edited.etag = self.append(key, (&header, chunk), None, (Origin::Here, source), now, stats);
             self.retained.on_actor_used(name.scope(), &actor);
         }
         Ok(edited)
     }
 
     /// Replays an unplaced edit, or compares it with the document.
-    pub(super) fn place(&mut self, key: DocKey, number: u64, stats: &mut Stats) {
+    pub(super) fn place(&mut self, key: DocKey, number: u64, now: Instant, stats: &mut Stats) {
         let (recovery, cx) = self.recovery();
         let Some(placement) = recovery.unplaced.begin_placing(&cx, key, number) else { return };
-        let outcome = placement.replay(&mut Replayed { replica: self, key, id: placement.document(), stats });
+        let outcome = placement.replay(&mut Replayed { replica: self, key, id: placement.document(), now, stats });
         let (recovery, mut cx) = self.recovery();
         recovery.unplaced.end_placing(&mut cx, key, placement, &outcome);
     }
@@ -151,9 +160,14 @@ impl<D: Document> Replica<D> {
         (header, chunk): (&ChangeHeader, Bytes),
         quarantine: Option<Quarantine>,
         (origin, source): (Origin, ValueSource),
+        now: Instant,
         stats: &mut Stats,
     ) -> Etag {
-        let appended = self.open.append(&mut self.store, key, (header, chunk), quarantine, origin, stats);
+        let uptime_ms = self.retained.uptime_ms(now);
+        let appended = self.open.append(&mut self.store, key, (header, chunk), quarantine, (origin, uptime_ms), stats);
+        if appended.is_renewal() {
+            self.retained.on_renewed(now);
+        }
         self.retained.on_appended(key, header);
         // A healed document must be unhidden before its record is durable, or the change feed would skip it.
         let (recovery, mut cx) = self.recovery();
@@ -168,6 +182,7 @@ struct Replayed<'a, D> {
     replica: &'a mut Replica<D>,
     key: DocKey,
     id: &'a DocumentId,
+    now: Instant,
     stats: &'a mut Stats,
 }
 
@@ -177,10 +192,10 @@ impl<D: Document> Target for Replayed<'_, D> {
     }
 
     fn write(&mut self, edit: &Edit, by: Attribution<'_>) -> bool {
-        let Self { replica, key, id, stats } = self;
+        let Self { replica, key, id, now, stats } = self;
         let first = replica.open.first_attempt(&replica.store, key, edit, (by.editor, by.key));
         first.is_ok_and(|first| {
-            first.is_some() || replica.make_edit((*key, id), edit, by, ValueSource::Nowhere, stats).is_ok()
+            first.is_some() || replica.make_edit((*key, id), edit, by, ValueSource::Nowhere, *now, stats).is_ok()
         })
     }
 }

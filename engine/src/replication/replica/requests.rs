@@ -3,8 +3,8 @@
 use std::ops::Range;
 
 use super::Replica;
-use crate::api::{EditError, EditId, EditRequest, Event, ReadError, ReadId, Review, ReviewError};
-use crate::documents::{Document, DocumentId, Editor, IdempotencyKey};
+use crate::api::{EditError, EditId, EditOptions, EditRequest, Event, ReadError, ReadId, Review, ReviewError};
+use crate::documents::{Document, DocumentId};
 use crate::faults::planted;
 use crate::identity::{ChangeHash, NodeId, SessionId};
 use crate::replication::leaf::Transfer;
@@ -24,8 +24,8 @@ impl<D: Document> Replica<D> {
     pub(crate) fn edit(
         &mut self,
         id: EditId,
-        (request, editor, once): (EditRequest, Option<Editor>, Option<IdempotencyKey>),
-        wall: Wall,
+        (request, options): (EditRequest, EditOptions),
+        (wall, clock): (Wall, Option<Wall>),
         now: Instant,
         stats: &mut Stats,
     ) {
@@ -33,7 +33,7 @@ impl<D: Document> Replica<D> {
             return self.store.outbox.event(Event::Edited(id, Err(error)));
         }
         let (key, document) = (self.index().key(&request.document), request.document.clone());
-        self.open.push_waiter(key, &document, Waiter::Edit { id, request: Box::new(request), editor, once, wall });
+        self.open.push_waiter(key, &document, Waiter::Edit { id, request: Box::new(request), options, wall, clock });
         self.advance(key, now, stats);
     }
 

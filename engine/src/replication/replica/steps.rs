@@ -81,12 +81,12 @@ impl<D: Document> Replica<D> {
         };
         match waiter {
             _ if is_refused => self.fail_waiter(&waiter, &EditError::StorageFailed, &ReviewError::StorageFailed),
-            Waiter::Edit { id, request, editor, once, wall } => {
-                self.perform_edit(key, id, (*request, editor, once), (wall, now), stats);
+            Waiter::Edit { id, request, options, wall, clock } => {
+                self.perform_edit(key, id, (*request, options), (wall, clock, now), stats);
             }
             Waiter::Read { id, conflicts } => self.open.read(&mut self.store, key, id, conflicts, stats),
             Waiter::Review { id, review, tried, .. } => self.open.end_review(&mut self.store, key, id, review, &tried),
-            Waiter::Place(number) => self.place(key, number, stats),
+            Waiter::Place(number) => self.place(key, number, now, stats),
             Waiter::Scrub => {
                 let (recovery, mut cx) = self.recovery();
                 recovery.scrub.read(&mut cx, key);

@@ -242,7 +242,7 @@ impl<D: Document> Replica<D> {
             }
             LoadPurpose::Rebuild(key) => {
                 let (recovery, cx) = self.recovery();
-                if let Some(rebuild) = recovery.rebuilds.on_loaded(&cx, (key, load), rows) {
+                if let Some(rebuild) = recovery.rebuilds.on_loaded(&cx, (key, load), rows, now) {
                     self.hand_off(key, Work::Rebuild(Box::new(rebuild)));
                 }
             }

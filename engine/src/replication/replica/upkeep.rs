@@ -22,6 +22,11 @@ impl<D: Document> Replica<D> {
         self.retained.enable(&self.store, retention, now);
     }
 
+    /// The time between two rounds. `None` without a retention.
+    pub(crate) fn round(&self, now: Instant) -> Option<Duration> {
+        self.retained.round(now)
+    }
+
     pub(crate) fn scope_state(&self, scope: &Scope) -> Option<&ScopeState> {
         self.retained.scope(scope)
     }

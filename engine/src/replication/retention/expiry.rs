@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::ops::{Bound, RangeInclusive};
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -12,6 +13,7 @@ use crate::replication::open::queue::Task;
 use crate::replication::store::Store;
 use crate::replication::store::meta::{MARKS, meta_write};
 use crate::replication::store::records::{DocKey, DocumentRecord};
+use crate::retention::Retention;
 use crate::time::Instant;
 
 const OPENED_PER_STEP: usize = 64;
@@ -23,6 +25,31 @@ const MARKS_PER_RETENTION: u32 = 8;
 const MARKS_MAX: usize = 24;
 /// A trim reads the whole log, so it waits until it can drop one change in this many.
 const TRIM_SHARE: u32 = 5;
+/// A document that expires keeps its history for its time to live, but for at least this long.
+const RENEWED_AGE_MIN: Duration = Duration::from_secs(60);
+const RENEWED_VERSIONS: u32 = 10;
+
+/// How much of one document's history stays.
+struct Kept {
+    age: Duration,
+    versions: u32,
+    /// A trim must drop more changes than this.
+    slack: u32,
+}
+
+impl Kept {
+    fn of(record: &DocumentRecord, retention: &Retention) -> Self {
+        let age = retention.of(record.id.collection());
+        // Anyone who may write a document can give it a deadline, so an operator's own choice comes first.
+        let is_chosen = age == Duration::MAX || retention.collections.contains_key(record.id.collection());
+        match record.deadline().map(|deadline| Duration::from_millis(deadline.ttl_ms).max(RENEWED_AGE_MIN)) {
+            Some(ttl) if ttl < age && !is_chosen => {
+                Self { age: ttl, versions: retention.versions.min(RENEWED_VERSIONS), slack: RENEWED_VERSIONS }
+            }
+            Some(_) | None => Self { age, versions: retention.versions, slack: 0 },
+        }
+    }
+}
 
 /// A document's change count at earlier index positions.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -129,12 +156,13 @@ impl<D: Document> Retained<D> {
         let (mut changed, mut writes) = (store.index().updated_after(*marked), Vec::new());
         for (key, record) in changed.by_ref().take(ENTRIES_PER_STEP) {
             *marked = record.sequence;
+            let kept = Kept::of(&record, retention);
             // A replaced log gets a new position and is marked then.
-            if record.changes - record.base.changes <= retention.versions || store.is_replacing(&key) {
+            if record.changes - record.base.changes <= kept.versions || store.is_replacing(&key) {
                 continue;
             }
             let marks = marks.entry(key).or_default();
-            if marks.add(&record, timeline.older_than(retention.of(record.id.collection()) / MARKS_PER_RETENTION)) {
+            if marks.add(&record, timeline.older_than(kept.age / MARKS_PER_RETENTION)) {
                 writes.push(meta_write(MARKS, &key.0, Some(marks)));
             }
         }
@@ -154,15 +182,16 @@ impl<D: Document> Retained<D> {
             state.sweep.long = next.map(|(key, _)| Bound::Excluded(*key));
             let (key, marks) = next?;
             let Some(record) = store.index().record(key).filter(|record| record.id.scope() == scope) else { continue };
-            let position = state.rounds.stable().min(timeline.older_than(retention.of(record.id.collection())));
-            let latest = record.changes.saturating_sub(retention.versions.max(1));
+            let kept = Kept::of(&record, retention);
+            let position = state.rounds.stable().min(timeline.older_than(kept.age));
+            let latest = record.changes.saturating_sub(kept.versions.max(1));
             let target = marks.changes_at(position, &record).min(latest);
             let gain = target.saturating_sub(record.base.changes);
             // Nothing more expires in a document that is no longer edited, so it gets a last attempt.
             let backoff = if record.sequence <= position { 1 } else { 2_u32.saturating_pow(marks.attempts) };
             let may_retry = target.saturating_sub(marks.tried) >= backoff;
             let may_trim = record.quarantined == 0 && !store.author.tracks(record.id.collection());
-            if may_trim && may_retry && gain > (record.changes - record.base.changes) / TRIM_SHARE {
+            if may_trim && may_retry && gain > kept.slack.max((record.changes - record.base.changes) / TRIM_SHARE) {
                 return Some((*key, Task::StartTrim { target }));
             }
         }

@@ -24,6 +24,11 @@ impl Timeline {
         self.clock_ms.saturating_add(self.ticked.map_or(0, |ticked| milliseconds(now.since(ticked))))
     }
 
+    /// A crash loses the running time since the last save. Other rows can prove some of it.
+    pub(super) fn has_reached(&mut self, clock_ms: u64) {
+        self.clock_ms = self.clock_ms.max(clock_ms);
+    }
+
     pub(super) fn tick(&mut self, position: u64, now: Instant) {
         (self.clock_ms, self.ticked) = (self.clock_ms(now), Some(now));
         if self.position() >= position {

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use super::Retained;
 use crate::documents::{ChangeHeader, Cut, Document, DocumentId, Log};
 use crate::faults::{Faults, planted};
+use crate::identity::ChangeHash;
 use crate::replication::open::Documents;
 use crate::replication::open::queue::Task;
 use crate::replication::store::Store;
@@ -40,6 +41,8 @@ pub(crate) struct Trimmer<D> {
     genesis: DocumentId,
     from: Rank,
     target: u32,
+    /// Changes that must stay, and so lower the target.
+    pinned: Vec<ChangeHash>,
     changes: u32,
     verified: u32,
     /// How many changes the first pass has read.
@@ -62,6 +65,9 @@ impl<D: Document> Trimmer<D> {
     fn survey(&mut self, rows: &[(Bytes, Bytes)]) -> Option<()> {
         let (changes, headers) = read_from::<D>(rows, self.surveyed)?;
         changes.iter().all(|change| change.quarantine.is_none()).then_some(())?;
+        if let Some((first, _)) = changes.iter().zip(&headers).find(|(_, header)| self.pinned.contains(&header.hash)) {
+            self.target = self.target.min(first.order);
+        }
         self.surveyed = changes.last()?.order + 1;
         self.pages.push_back((self.surveyed, headers.iter().map(|header| header.start_op.saturating_sub(1)).min()?));
         Some(())
@@ -114,6 +120,7 @@ impl<D: Document> Retained<D> {
             genesis: store.genesis(&record.id),
             from: record.base,
             target,
+            pinned: record.terms.iter().flat_map(|terms| terms.changes()).collect(),
             changes: record.changes,
             verified: record.verified,
             surveyed: record.base.changes,

@@ -8,10 +8,12 @@
 //! | [`entries`], [`records`] | hold each record in a numbered slot |
 //! | [`order`], [`sort`] | keep sets of those numbers sorted, and sort them at the start |
 //! | [`catalog`] | finds records by key, name and sequence number |
+//! | [`deadlines`] | finds the documents that expire next |
 //!
 //! The [`Index`] adds the sums for repair, the limits of the change feed and the hidden documents.
 
 mod catalog;
+mod deadlines;
 mod entries;
 mod order;
 mod records;
@@ -24,6 +26,7 @@ use std::sync::Arc;
 use blake3::hazmat::{ContextKey, HasherExt};
 
 use self::catalog::Catalog;
+use self::deadlines::Deadlines;
 use self::entries::Entry;
 pub(crate) use self::records::Records;
 use super::base::Rank;
@@ -101,6 +104,18 @@ impl Index {
 
     pub(crate) fn key(&self, id: &DocumentId) -> DocKey {
         DocKey::tagged(self.totals.tag(id.scope()), &self.totals.secret, id)
+    }
+
+    pub(crate) fn scope_tag(&self, scope: &Scope) -> [u8; SCOPE_TAG_BYTES] {
+        self.totals.tag(scope)
+    }
+
+    pub(super) fn trust_clock_from(&mut self, uptime_ms: u64) {
+        self.catalog.trust_clock_from(uptime_ms);
+    }
+
+    pub(crate) fn deadlines(&self) -> &Deadlines {
+        self.records().deadlines()
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -8,6 +8,7 @@ use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
 
 use super::base::Rank;
+use super::terms::{Deadline, Terms};
 use crate::documents::{CHANGE_BYTES_MAX, Cut, Document, DocumentId, Quarantine, Scope};
 use crate::identity::{ChangeHash, ClusterId, words};
 use crate::membership::{Record, Status};
@@ -126,6 +127,9 @@ pub(crate) struct DocumentRecord {
     /// Stored behind the other fields, and only if the document is trimmed.
     #[serde(skip)]
     pub(crate) base: Rank,
+    /// Stored behind the base, and only if a head has a lifetime. Earlier releases do not look there.
+    #[serde(skip)]
+    pub(crate) terms: Option<Box<Terms>>,
 }
 
 impl DocumentRecord {
@@ -133,16 +137,30 @@ impl DocumentRecord {
         Wall(self.modified)
     }
 
+    /// `None` unless the document expires.
+    pub(crate) fn deadline(&self) -> Option<Deadline> {
+        self.terms.as_ref()?.deadline()
+    }
+
     pub(crate) fn write(&self, key: &DocKey) -> Write {
-        let value = if self.base.changes == 0 { encode(self) } else { encode(&(self, self.base)) };
+        let value = match &self.terms {
+            Some(terms) => encode(&(self, self.base, terms)),
+            None if self.base.changes > 0 => encode(&(self, self.base)),
+            None => encode(self),
+        };
         Write { table: Table::Documents, key: Bytes::copy_from_slice(&key.0), value: Some(value) }
     }
 
     pub(crate) fn read(key: &[u8], value: &[u8]) -> Result<(DocKey, Self), Corrupt> {
         let (mut record, rest): (Self, _) = decode_start(Table::Documents, value)?;
         if !rest.is_empty() {
-            let base = postcard::from_bytes(rest).ok().filter(|base: &Rank| base.changes <= record.changes);
-            record.base = base.ok_or(Corrupt::Record(Table::Documents))?;
+            let corrupt = || Corrupt::Record(Table::Documents);
+            let base = postcard::take_from_bytes::<Rank>(rest).ok().filter(|(base, _)| base.changes <= record.changes);
+            let (base, rest) = base.ok_or_else(corrupt)?;
+            record.base = base;
+            if !rest.is_empty() {
+                record.terms = Some(postcard::from_bytes(rest).map_err(|_| corrupt())?);
+            }
         }
         let key = DocKey::from_slice(key).ok_or(Corrupt::Record(Table::Documents))?;
         record.id.check().map_err(|_| Corrupt::Record(Table::Documents))?;

@@ -41,6 +41,8 @@ pub struct StoredValue {
     pub json: Bytes,
     /// Whether no field has concurrent values.
     pub is_conflict_free: bool,
+    /// Whether the document has a deadline. [`Engine::expires_in`](crate::Engine::expires_in) tells which.
+    pub expires: bool,
 }
 
 impl StoredValue {
@@ -56,6 +58,7 @@ impl StoredValue {
             modified: record.modified(),
             json: value.slice(HEADER_BYTES..),
             is_conflict_free: flags & CONFLICT_FREE != 0,
+            expires: record.deadline().is_some(),
         })
     }
 }

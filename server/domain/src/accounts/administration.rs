@@ -2,9 +2,10 @@
 //! writes, then audits.
 //!
 //! [`users`], [`roles`] and [`restore`] do not use each other. [`setup`] creates the first administrator through
-//! [`users`], and owns the code of the setup link.
+//! [`users`], and owns the code of the setup link. [`starter`] has the role and the template of a new installation.
 
 pub(super) mod restore;
 pub(super) mod roles;
 pub(super) mod setup;
+mod starter;
 pub(super) mod users;

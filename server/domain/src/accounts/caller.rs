@@ -22,7 +22,7 @@ pub enum Who {
     },
 }
 
-/// An authenticated identity and its permissions.
+/// An authenticated identity and its permissions. It knows nothing of grants: see [`Access`](super::Access).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Caller {
     /// The identity that audit entries and changes name.
@@ -83,11 +83,7 @@ impl Caller {
     #[must_use]
     pub fn is_within_limits(&self, reads: bool, collection: Option<&str>) -> bool {
         let Some(limits) = &self.limits else { return true };
-        limits.iter().any(|limit| match limit {
-            TokenScope::Read => reads,
-            TokenScope::Collection(only) => collection == Some(only),
-            TokenScope::Leaf | TokenScope::Nothing => false,
-        })
+        limits.iter().any(|limit| limit.allows(reads, collection))
     }
 
     /// System collections are writable only through their dedicated routes.

@@ -6,7 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
+use super::access::Access;
 use super::caller::{Caller, Who};
+use super::grant::{self, Grant, Grants};
 use super::names::{Names, fallback_name};
 use super::permission::{Permission, Permissions};
 use super::refusal::Refusal;
@@ -36,6 +38,8 @@ pub struct Directory {
     emails: Names,
     roles: BTreeMap<String, Role>,
     role_names: Names,
+    /// By role id. No set is empty.
+    role_grants: BTreeMap<String, Grants>,
     groups: BTreeMap<String, Group>,
     group_names: Names,
     /// With the time of the name claim.
@@ -45,6 +49,8 @@ pub struct Directory {
     tokens: BTreeMap<String, Token>,
     /// Unrevoked token ids by user.
     tokens_of: BTreeMap<String, BTreeSet<String>>,
+    /// By token id, for the unrevoked tokens that grants restrict.
+    token_grants: BTreeMap<String, Grants>,
     spaces: Known,
     documents: BTreeMap<&'static str, BTreeMap<String, Value>>,
 }
@@ -111,6 +117,11 @@ impl Directory {
         }
     }
 
+    /// Whether a user exists or has been deleted.
+    pub(super) fn has_had_users(&self) -> bool {
+        !self.users.is_empty() || !self.deleted_users.is_empty()
+    }
+
     /// Identifies the current period without users, by the deletions that led to it. `None` while a user exists.
     pub(super) fn vacancy(&self) -> Option<Vacancy> {
         self.users.is_empty().then(|| {
@@ -127,10 +138,13 @@ impl Directory {
         if let Some(old) = self.roles.remove(id) {
             self.role_names.remove(&old.name, old.name_at, id);
         }
+        self.role_grants.remove(id);
         // A document cannot override the built-in role.
         if let Some(role) = role.filter(|role| role.id != ADMINISTRATOR) {
             self.role_names.insert(&role.name, role.name_at, id);
             self.roles.insert(id.to_owned(), role);
+            let grants = value.map(grant::read).filter(|grants| !grants.is_empty());
+            self.role_grants.extend(grants.map(|grants| (id.to_owned(), grants)));
         }
     }
 
@@ -167,7 +181,9 @@ impl Directory {
                 self.tokens_of.remove(&old.user);
             }
         }
+        self.token_grants.remove(id);
         if let Some(token) = token.filter(|token| token.revoked_at.is_none()) {
+            self.token_grants.extend(value.and_then(Token::grants).map(|grants| (id.to_owned(), grants)));
             self.tokens_of.entry(token.user.clone()).or_default().insert(id.to_owned());
             self.tokens.insert(id.to_owned(), token);
         }
@@ -354,6 +370,37 @@ impl Directory {
     pub fn allowed_by(&self, roles: &BTreeSet<String>) -> Permissions {
         let allowed = roles.iter().filter_map(|id| self.role(id)).map(|role| role.allows());
         allowed.fold(Permissions::default(), Permissions::with)
+    }
+
+    /// Empty for an unknown role.
+    #[must_use]
+    pub fn role_grants(&self, id: &str) -> &Grants {
+        static NONE: Grants = Grants::new();
+        self.role_grants.get(id).unwrap_or(&NONE)
+    }
+
+    /// `None` if no grants restrict the token. An empty set allows no document.
+    #[must_use]
+    pub fn token_grants(&self, id: &str) -> Option<&Grants> {
+        self.token_grants.get(id)
+    }
+
+    /// The grants of all of the user's roles, even if the user is inactive. Two roles can repeat a grant.
+    pub fn user_grants<'a>(&'a self, user: &'a User) -> impl Iterator<Item = &'a Grant> + Clone {
+        user.roles.iter().flat_map(|id| self.role_grants(id))
+    }
+
+    /// Adds the grants of its user's roles to a caller. The caller behind a token with grants gets no document from
+    /// this: use [`Accounts::access_by_token`](super::Accounts::access_by_token).
+    #[must_use]
+    pub fn access(&self, caller: Caller) -> Access {
+        let user = caller.user().and_then(|id| self.user(id)).filter(|user| user.active);
+        Access::new(caller, user.into_iter().flat_map(|user| self.user_grants(user)))
+    }
+
+    /// Fails unless `by` holds every document that the grants of its roles give to `user`.
+    pub(super) fn check_holds_grants_of(&self, by: &Caller, user: &User) -> Result<(), Refusal> {
+        self.access(by.clone()).check_holds(self.user_grants(user), Some(&user.id))
     }
 
     fn has_other_administrator(&self, id: &str) -> bool {

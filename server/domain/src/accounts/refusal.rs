@@ -1,5 +1,6 @@
 //! Client errors of operations on records.
 
+use super::grant::Grant;
 use super::permission::Permission;
 use crate::templates::Complaint;
 use knot_spaces::placement::Unplaceable;
@@ -117,6 +118,12 @@ pub enum Refusal {
     /// Names a collection or a document.
     #[error("this leaf has not fetched {0:?} from its cluster")]
     NotFetched(String),
+    /// The caller lacks some of the documents that this grant gives.
+    #[error("this requires access to all documents of the grant {0}, which you do not have")]
+    NotHeld(Grant),
+    /// The space is shared with the caller, but its owner has not admitted guests to the inside.
+    #[error("the owner has shared this space with you, but not its inside")]
+    GuestsNotAdmitted,
 }
 
 impl Refusal {

@@ -16,6 +16,7 @@ use knot_node::hooks::Defect;
 use knot_spaces::templates::{Complaint, Template, TemplateVariable};
 use serde_json::Value;
 
+use super::access::Access;
 use super::administration::restore::{Restored, Restorer};
 use super::administration::roles::Roles;
 use super::administration::setup::Setup;
@@ -26,11 +27,12 @@ use super::authentication::leaf_tokens::LeafTokens;
 use super::authentication::logins::Logins;
 use super::authentication::sealed::SealedTokens;
 use super::authentication::sessions::{LoginFrom, Sessions};
-use super::authentication::tokens::{TokenChange, Tokens};
+use super::authentication::tokens::{NewToken, TokenChange, Tokens};
 use super::authentication::uses::TokenUses;
 use super::caller::Caller;
 use super::directory::Directory;
 use super::error::AccountError;
+use super::grant::Grants;
 use super::maintenance::Maintenance;
 use super::password::Passwords;
 use super::refusal::Refusal;
@@ -93,7 +95,7 @@ impl Accounts {
         let tokens = Arc::new(Tokens::new(&store, &clock, &audit, &uses, &defects));
         let users = Arc::new(Users::new(&store, &clock, &audit, &credentials, &defects));
         Self {
-            documents: DocumentWriter::new(handle, &audit),
+            documents: DocumentWriter::new(&store, &audit),
             offers: Arc::new(Offers::new(&store)),
             sealed: SealedTokens::new(&store, &clock, &audit, &credentials, &logins, &uses, &tokens),
             leaf_tokens: LeafTokens::new(&store, &clock, &credentials, &uses),
@@ -119,6 +121,14 @@ impl Accounts {
     #[must_use]
     pub fn revealing_tokens(self, reveals_tokens: bool) -> Self {
         Self { sealed: self.sealed.enabled(reveals_tokens), ..self }
+    }
+
+    /// Adds the role Developer and an example template when the first account of an installation is created, if that
+    /// is an administrator. Off by default.
+    #[must_use]
+    pub fn adding_starter_records(self, adds: bool) -> Self {
+        self.users.set_adds_starter_records(adds);
+        self
     }
 
     /// Sets when ended sessions, revoked tokens and logins in the audit log are deleted. By default they are kept.
@@ -294,9 +304,28 @@ impl Accounts {
 /// API tokens.
 impl Accounts {
     /// Authenticates an API token and records its use. Returns `None` if it is unknown, expired or revoked, or if the
-    /// user is inactive.
+    /// user is inactive. If the token has grants, the caller may do nothing: see [`Accounts::access_by_token`].
     pub async fn by_token(&self, token: &Secret) -> Result<Option<Caller>, AccountError> {
+        Ok(self.access_by_token(token).await?.map(|access| access.caller().clone()))
+    }
+
+    /// Like [`Accounts::by_token`], with the documents that the token may use.
+    pub async fn access_by_token(&self, token: &Secret) -> Result<Option<Access>, AccountError> {
         self.tokens.authenticate(token).await
+    }
+
+    /// Like [`Accounts::create_token`], for a token that may have grants. With the user's `password`, it is like
+    /// [`Accounts::create_revealable_token`].
+    pub async fn issue_token(
+        &self,
+        by: &Caller,
+        new: NewToken,
+        password: Option<(&Secret, &LoginFrom)>,
+    ) -> Result<(Token, Secret), AccountError> {
+        match password {
+            Some((password, from)) => self.sealed.create(by, new, password, from).await,
+            None => self.tokens.create(by, new).await,
+        }
     }
 
     /// The secret is returned only once; the server stores its digest.
@@ -307,16 +336,28 @@ impl Accounts {
         scopes: BTreeSet<String>,
         expires_at: Option<i64>,
     ) -> Result<(Token, Secret), AccountError> {
-        self.tokens.create(by, name, scopes, expires_at).await
+        self.tokens.create(by, NewToken { name, scopes, grants: None, expires_at }).await
     }
 
     /// Renames a token or replaces its scopes. Only its owner may do that.
     pub async fn change_token(&self, by: &Caller, id: &str, change: TokenChange) -> Result<(), AccountError> {
-        self.tokens.change(by, id, change).await
+        self.tokens.change(by, id, change, None).await
+    }
+
+    /// Like [`Accounts::change_token`], and replaces the token's grants unless `grants` is `None`. Once a token has
+    /// grants, they always restrict it.
+    pub async fn change_token_with_grants(
+        &self,
+        by: &Caller,
+        id: &str,
+        change: TokenChange,
+        grants: Option<Grants>,
+    ) -> Result<(), AccountError> {
+        self.tokens.change(by, id, change, grants).await
     }
 
     /// Revokes a token permanently. The caller must be its owner, or have `ManageUsers` and all of the owner's
-    /// permissions.
+    /// permissions and grants.
     pub async fn revoke_token(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
         self.tokens.revoke(by, id).await
     }
@@ -340,7 +381,8 @@ impl Accounts {
         password: &Secret,
         from: &LoginFrom,
     ) -> Result<(Token, Secret), AccountError> {
-        self.sealed.create(by, token, password, from).await
+        let (name, scopes, expires_at) = token;
+        self.sealed.create(by, NewToken { name, scopes, grants: None, expires_at }, password, from).await
     }
 
     /// A wrong password counts as a failed login.
@@ -397,6 +439,17 @@ impl Accounts {
         by: &Caller,
         id: Option<&str>,
         change: impl FnOnce(Role) -> Result<Role, Refusal>,
+    ) -> Result<String, AccountError> {
+        self.roles.put_role(by, id, |role, grants| Ok((change(role)?, grants))).await
+    }
+
+    /// Like [`Accounts::put_role`], and also changes the role's grants. The caller must hold every document that the
+    /// old and the new grants can give to any user.
+    pub async fn put_role_with_grants(
+        &self,
+        by: &Caller,
+        id: Option<&str>,
+        change: impl FnOnce(Role, Grants) -> Result<(Role, Grants), Refusal>,
     ) -> Result<String, AccountError> {
         self.roles.put_role(by, id, change).await
     }
@@ -492,7 +545,7 @@ impl Accounts {
         self.library.preview_template(id, change).await
     }
 
-    /// Existing spaces are kept.
+    /// Existing spaces are kept, and start from its last version.
     pub async fn delete_template(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
         self.library.delete_template(by, id).await
     }

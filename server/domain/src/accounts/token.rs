@@ -1,11 +1,15 @@
 //! API tokens: documents `knot.tokens/{digest}`. Uses are recorded separately in `knot.uses`, so they cannot conflict
 //! with a revocation.
+//!
+//! A token with grants names its user in the field `owner` instead of `user`, and never changes back. To a release that
+//! does not know grants, such a token belongs to nobody: it cannot authenticate, and no user can edit it.
 
 use std::collections::BTreeSet;
 use std::str::FromStr;
 
 use serde_json::{Value, json};
 
+use super::grant::{self, Grants};
 use super::refusal::Refusal;
 use super::secret::Secret;
 use super::unicode::tidy;
@@ -16,6 +20,8 @@ use crate::records::is_deleted;
 pub const TOKEN_NAME_BYTES_MAX: usize = 64;
 /// The field that marks a token as removed for inactivity. Holds its last use, or 0.
 pub(super) const UNUSED: &str = "unused";
+/// Replaces the field `user` in a token with grants.
+pub(crate) const OWNER: &str = "owner";
 /// Per token.
 pub const SCOPES_MAX: usize = 32;
 /// Counts unrevoked tokens, and limits local creation only.
@@ -55,7 +61,7 @@ impl Token {
     pub fn read(id: &str, value: &Value) -> Self {
         Self {
             id: id.to_owned(),
-            user: text(value, "user"),
+            user: text(value, if value.get(OWNER).is_some() { OWNER } else { "user" }),
             name: text(value, "name"),
             scopes: set(value, "scopes"),
             limited: flag(value, "limited"),
@@ -78,6 +84,20 @@ impl Token {
         value
     }
 
+    /// The grants of a stored token. `None` if they do not restrict it; an empty set allows no document.
+    pub(crate) fn grants(value: &Value) -> Option<Grants> {
+        value.get(OWNER).map(|_| grant::read(value))
+    }
+
+    /// Like [`Token::document`], for a token that may have grants.
+    pub(super) fn document_with(&self, grants: Option<&Grants>) -> Value {
+        let mut value = self.document();
+        let (Some(grants), Some(fields)) = (grants, value.as_object_mut()) else { return value };
+        fields.remove("user");
+        fields.insert(OWNER.to_owned(), self.user.as_str().into());
+        grant::with_grants(value, grants)
+    }
+
     /// The merge patch that revokes a token.
     #[must_use]
     pub fn revocation(at: i64) -> Value {
@@ -90,7 +110,7 @@ impl Token {
         self.revoked_at.is_none() && self.expires_at.is_none_or(|at| now < at)
     }
 
-    /// `None` is unrestricted. An unknown scope grants nothing.
+    /// `None` is unrestricted by scopes; the token may also have grants. An unknown scope grants nothing.
     #[must_use]
     pub fn limits(&self) -> Option<Vec<TokenScope>> {
         let is_limited = self.limited || !self.scopes.is_empty();
@@ -127,6 +147,17 @@ pub enum TokenScope {
     Leaf,
     /// A scope from a newer version.
     Nothing,
+}
+
+impl TokenScope {
+    /// `collection` is `None` outside the document API.
+    pub(super) fn allows(&self, reads: bool, collection: Option<&str>) -> bool {
+        match self {
+            Self::Read => reads,
+            Self::Collection(only) => collection == Some(only),
+            Self::Leaf | Self::Nothing => false,
+        }
+    }
 }
 
 impl FromStr for TokenScope {

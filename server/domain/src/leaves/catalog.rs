@@ -7,7 +7,7 @@ use knot_engine::Etag;
 use knot_engine::documents::DocumentId;
 use serde::{Deserialize, Serialize};
 
-use super::selection::Selection;
+use super::selection::Share;
 
 const FANOUT: usize = 16;
 const DEPTH_MAX: u8 = 15;
@@ -65,28 +65,23 @@ impl Catalog {
         }
     }
 
-    pub(super) fn is_empty(&self, selection: &Selection, bucket: Bucket) -> bool {
-        self.within(selection, bucket).next().is_none()
+    pub(super) fn is_empty(&self, share: Share<'_>, bucket: Bucket) -> bool {
+        self.within(share, bucket).next().is_none()
     }
 
-    pub(super) fn contents(&self, selection: &Selection, bucket: Bucket, is_new: bool) -> Contents {
+    pub(super) fn contents(&self, share: Share<'_>, bucket: Bucket, is_new: bool) -> Contents {
         let listed_max = if is_new { LISTED_NEW_MAX } else { LISTED_MAX };
-        if bucket.depth < DEPTH_MAX && self.within(selection, bucket).nth(listed_max).is_some() {
-            return Contents::Sums(self.sums(selection, bucket));
+        if bucket.depth < DEPTH_MAX && self.within(share, bucket).nth(listed_max).is_some() {
+            return Contents::Sums(self.sums(share, bucket));
         }
-        Contents::Documents(self.within(selection, bucket).map(|(_, entry)| entry.clone()).collect())
+        Contents::Documents(self.within(share, bucket).map(|(_, entry)| entry.clone()).collect())
     }
 
     /// Returns the buckets to compare next, and the documents that differ.
-    pub(super) fn compare(
-        &self,
-        selection: &Selection,
-        bucket: Bucket,
-        theirs: Contents,
-    ) -> (Vec<Bucket>, Vec<DocumentId>) {
+    pub(super) fn compare(&self, share: Share<'_>, bucket: Bucket, theirs: Contents) -> (Vec<Bucket>, Vec<DocumentId>) {
         match theirs {
             Contents::Sums(theirs) => {
-                let ours = self.sums(selection, bucket);
+                let ours = self.sums(share, bucket);
                 let differing = (0..FANOUT).filter(|digit| bucket.depth < DEPTH_MAX && ours[*digit] != theirs[*digit]);
                 let child =
                     |digit| Bucket { depth: bucket.depth + 1, digits: bucket.digits * FANOUT as u64 + digit as u64 };
@@ -94,7 +89,7 @@ impl Catalog {
             }
             Contents::Documents(theirs) => {
                 let mut differing = BTreeMap::from_iter(theirs);
-                for (_, (id, ours)) in self.within(selection, bucket) {
+                for (_, (id, ours)) in self.within(share, bucket) {
                     if differing.insert(id.clone(), *ours) == Some(*ours) {
                         differing.remove(id);
                     }
@@ -104,18 +99,22 @@ impl Catalog {
         }
     }
 
-    fn sums(&self, selection: &Selection, bucket: Bucket) -> [u64; FANOUT] {
+    fn sums(&self, share: Share<'_>, bucket: Bucket) -> [u64; FANOUT] {
         let mut sums = [0_u64; FANOUT];
-        for (hash, (_, fingerprint)) in self.within(selection, bucket) {
+        for (hash, (_, fingerprint)) in self.within(share, bucket) {
             let sum = &mut sums[bucket.child_of(*hash)];
             *sum = sum.wrapping_add(*fingerprint);
         }
         sums
     }
 
-    fn within(&self, selection: &Selection, bucket: Bucket) -> impl Iterator<Item = (&u128, &(DocumentId, u64))> {
-        let selected = self.0.iter().filter(|(collection, _)| selection.matches(collection));
-        selected.flat_map(move |(_, documents)| documents.range(bucket.range()))
+    fn within(&self, share: Share<'_>, bucket: Bucket) -> impl Iterator<Item = (&u128, &(DocumentId, u64))> {
+        let selected = self.0.iter().filter(move |(collection, _)| share.selection.matches(collection));
+        selected.flat_map(move |(collection, documents)| {
+            let keys = share.readable.keys(collection);
+            let documents = (!keys.is_empty()).then(|| documents.range(bucket.range())).into_iter().flatten();
+            documents.filter(move |(_, (id, _))| keys.contains(id.key()))
+        })
     }
 }
 

@@ -3,7 +3,7 @@
 use knot_engine::documents::{COLLECTION_BYTES_MAX, DocumentId, Scope, is_label};
 use serde::{Deserialize, Serialize};
 
-use crate::accounts::{GROUPS, OWN_COLLECTIONS, ROLES, USERS};
+use crate::accounts::{Coverage, GROUPS, OWN_COLLECTIONS, ROLES, USERS};
 use crate::templates::{TEMPLATE_VARIABLES, TEMPLATES};
 
 /// The zone of every leaf.
@@ -16,6 +16,19 @@ const PATTERNS_MAX: usize = 64;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Vec<String>", into = "Vec<String>")]
 pub struct Selection(Vec<String>);
+
+/// The documents that a leaf syncs: those of its selection that it may read.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Share<'a> {
+    pub(super) selection: &'a Selection,
+    pub(super) readable: &'a Coverage,
+}
+
+impl Share<'_> {
+    pub(super) fn contains(self, id: &DocumentId) -> bool {
+        self.selection.contains(id) && self.readable.contains(id.collection(), id.key())
+    }
+}
 
 /// Why a list of patterns is not a valid [`Selection`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -75,6 +88,12 @@ impl Selection {
     pub(super) fn intersection(&self, other: &Self) -> Self {
         let ours = Self(self.0.iter().filter(|pattern| other.covers(pattern)).cloned().collect());
         ours.union(&Self(other.0.iter().filter(|pattern| self.covers(pattern)).cloned().collect()))
+    }
+
+    /// Keeps the patterns in which `new` has no document that `old` lacks.
+    pub(super) fn without_gains(&self, old: &Coverage, new: &Coverage) -> Self {
+        let is_kept = |pattern: &&String| old.covers(&new.intersection(&Coverage::of([(*pattern, "")])));
+        Self(self.0.iter().filter(is_kept).cloned().collect())
     }
 
     pub(super) fn covers_all(&self, other: &Self) -> bool {

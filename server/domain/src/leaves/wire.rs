@@ -15,6 +15,7 @@ pub use super::catalog::{Bucket, Contents};
 use super::roster::Report;
 use super::selection::Selection;
 use super::status::{Login, LoginError, Problem};
+use crate::accounts::Coverage;
 
 pub const VERSION: u16 = 1;
 /// Documents or buckets per request.
@@ -41,7 +42,8 @@ pub struct Hello {
     pub collections: Selection,
 }
 
-/// Follows the hello, and offers progress reports. Later versions may only append fields.
+/// Follows the hello, offers progress reports, and says that the leaf obeys [`Addendum::Readable`].
+/// Later versions may only append fields.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Greeting {
     /// Differs for each start of the leaf, and so between copies of its data folder.
@@ -81,10 +83,12 @@ pub(super) enum Addendum {
         token_actor: Option<Vec<u8>>,
         /// This server's entry in the list of servers.
         url: String,
-        /// Like [`Addendum::PushLost`], for a grant without Read Documents.
+        /// Like [`Addendum::PushLost`], for a leaf that may not read all documents.
         is_push_lost: bool,
         /// The present run of this server, then those of other live members.
         runs: Vec<Boot>,
+        /// Like [`Addendum::Readable`].
+        readable: Coverage,
     },
     /// After a denial: the cluster lacks the token and has not purged it, so it was restored to an earlier state.
     TokenLost,
@@ -94,6 +98,8 @@ pub(super) enum Addendum {
     PushLost,
     /// After a pong: the server has handled the [`DroppedCreations`] durably.
     CreationsPurged,
+    /// After each later grant: the documents that the leaf may hold. It must remove all others.
+    Readable(Coverage),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -156,6 +162,7 @@ pub struct Grant {
     pub user: String,
     pub username: String,
     pub password_mark: String,
+    /// Whether the leaf may hold any document. For a leaf of release 4847fd2, whether it may hold all.
     pub may_read: bool,
     /// The sum of the records' digests.
     pub records: u64,

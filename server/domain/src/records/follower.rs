@@ -23,6 +23,7 @@ use tokio::task::JoinSet;
 use super::registry;
 use crate::accounts::collections::TOKENS;
 use crate::accounts::directory::Directory;
+use crate::accounts::token::OWNER;
 use crate::clock::Clock;
 use crate::defects::{Defects, planted};
 
@@ -242,7 +243,8 @@ impl Follower {
 
     fn note_rights(&self, id: &DocumentId, value: Option<&Value>) {
         if let Some(kind) = registry::kind(id.collection()).filter(|kind| kind.affects_rights) {
-            self.handle.rights().note(kind.owner.user(id.key(), value));
+            let token_owner = || value.filter(|_| kind.collection == TOKENS)?.get(OWNER)?.as_str();
+            self.handle.rights().note(kind.owner.user(id.key(), value).or_else(token_owner));
         }
     }
 

@@ -13,6 +13,7 @@ use crate::accounts::permission::Permission;
 const KINDS: &[&[Kind]] = &[
     // In loading order.
     crate::accounts::kinds::KINDS,
+    crate::collections::KINDS,
     crate::templates::kinds::KINDS,
     crate::spaces::kinds::KINDS,
     crate::leaves::roster::KINDS,

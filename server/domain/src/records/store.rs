@@ -119,6 +119,14 @@ impl RecordStore {
         self.follower.caught_up().await
     }
 
+    /// Whether this server has met its configured peers and the directory holds what they had.
+    pub(crate) async fn knows_cluster(&self) -> Result<bool, Stopped> {
+        let has_joined = self.handle.query(|engine, now| !engine.is_joining() && engine.first_sync(now).is_some());
+        let has_joined = has_joined.await?;
+        self.caught_up().await?;
+        Ok(has_joined)
+    }
+
     /// Looks up the record that an update names. Without an id, the operation creates one.
     pub(crate) fn find<T>(
         &self,

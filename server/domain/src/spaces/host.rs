@@ -1,8 +1,10 @@
 //! The reconciliation loop for spaces placed on this server.
 
 mod bugs;
+mod countdowns;
 mod facts;
 mod start;
+mod worker;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -15,14 +17,17 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, MissedTickBehavior};
 
+use self::countdowns::Countdowns;
+use self::worker::{Task, Worker};
+use super::condition::planned_stop;
 use super::service::Spaces;
-use crate::accounts::AccountError;
+use crate::accounts::{AccountError, Directory};
 use crate::defects::planted;
-use knot_spaces::agent::{Container, Here, Knowledge, Reports, Step, decide, without_runtime};
+use knot_spaces::agent::{Container, Here, Knowledge, Reports, Seen, Step, decide, without_runtime};
 use knot_spaces::containers::{Containers, Hosting};
 use knot_spaces::index::with_outdated_stubs;
-use knot_spaces::record::{SPACES, SpaceRecord, Wanted};
-use knot_spaces::runtime::{Missing, Owner, Runtime, RuntimeError, sockets};
+use knot_spaces::record::{SPACES, SpaceRecord, State, Wanted};
+use knot_spaces::runtime::{Missing, Owner, Runtime, sockets};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(30);
@@ -80,6 +85,9 @@ struct Host {
     here: BTreeSet<String>,
     is_idle: bool,
     list_failures: u32,
+    /// Why the last listing failed. A runtime that is found again counts as missing until it lists its containers.
+    list_error: Option<String>,
+    countdowns: Countdowns,
     is_published: bool,
     counted_at: Option<Instant>,
 }
@@ -101,6 +109,8 @@ impl Spaces {
             here: BTreeSet::new(),
             is_idle: false,
             list_failures: 0,
+            list_error: None,
+            countdowns: Countdowns::new(),
             is_published: false,
             counted_at: None,
         };
@@ -181,36 +191,81 @@ impl Host {
         self.discover_runtime().await;
         self.publish_facts().await?;
         let hosting = self.spaces.hosting();
-        let Some(seen) = self.inventory(&hosting).await else { return Ok(()) };
+        let was_listed = self.list_error.is_none();
+        let seen = self.inventory(&hosting).await;
+        if was_listed != self.list_error.is_none() {
+            self.publish_facts().await?;
+        }
+        let Some(seen) = seen else { return Ok(()) };
         let spaces = self.spaces.clone();
         planted!(spaces.defects, SilentIsTakenOver, return bugs::take_over(self, seen, &hosting).await);
         let directory = spaces.store.directory();
         let (records, reports) = (directory.spaces().records(), directory.spaces().reports());
         planted!(spaces.defects, StartIsRepeated, let reports = &bugs::forget(reports, &seen));
-        self.act(records, reports, seen, &hosting);
+        self.act(&directory, records, reports, seen, &hosting);
         Ok(())
     }
 
     /// Plans the steps from what the runtime has to what the records ask for, and begins them.
     fn act(
         &mut self,
+        directory: &Directory,
         records: &BTreeMap<String, SpaceRecord>,
         reports: &Reports,
         seen: Result<Here, String>,
         hosting: &Hosting,
     ) {
-        let known = Knowledge { node_id: &self.owner.node_id, records, reports, missed: &self.missed };
+        let spaces = seen.iter().flat_map(|here| here.containers.iter().map(|seen| &seen.space_id).chain(&here.kept));
+        self.here = spaces.cloned().collect();
+        let in_effect = self.in_effect(directory, records);
+        let known = Knowledge { node_id: &self.owner.node_id, records: &in_effect, reports, missed: &self.missed };
+        let mut tasks: BTreeMap<String, Vec<Task>> = BTreeMap::new();
         let steps = match &seen {
-            Ok(here) => decide(known, here),
+            Ok(here) => {
+                for (space_id, stop) in self.countdowns.advance(&self.spaces, directory, here, &self.missed) {
+                    tasks.entry(space_id).or_default().push(Task::Announce(stop));
+                }
+                decide(known, here)
+            }
             Err(missing) => without_runtime(known, missing),
         };
+        for step in steps {
+            tasks.entry(space_of(&step).clone()).or_default().push(Task::Step(step));
+        }
+        let containers = seen.unwrap_or_default().containers;
+        for step in containers.iter().filter_map(|seen| self.missing_notes(directory, seen)) {
+            tasks.entry(space_of(&step).clone()).or_insert_with(|| vec![Task::Step(step)]);
+        }
         let should_run =
             |record: &SpaceRecord| record.node_id == self.owner.node_id && record.wanted == Wanted::Running;
-        let here = seen.unwrap_or_default();
         self.is_idle =
-            here.containers.iter().all(|seen| seen.state != Container::Running) && !records.values().any(should_run);
-        self.here = here.containers.into_iter().map(|seen| seen.space_id).chain(here.kept).collect();
-        self.begin(steps, records, hosting);
+            containers.iter().all(|seen| seen.state != Container::Running) && !in_effect.values().any(should_run);
+        self.begin(tasks, records, &containers, hosting);
+    }
+
+    /// The records that concern this server. A start whose auto-stop is due counts as stopped.
+    fn in_effect(
+        &self,
+        directory: &Directory,
+        records: &BTreeMap<String, SpaceRecord>,
+    ) -> BTreeMap<String, SpaceRecord> {
+        let concerns = |record: &&SpaceRecord| record.node_id == self.owner.node_id || self.here.contains(&record.id);
+        let in_effect = |record: &SpaceRecord| {
+            let is_due =
+                record.wanted == Wanted::Running && planned_stop(directory, record).is_some_and(|it| it.is_due);
+            let wanted = if is_due { Wanted::Stopped } else { record.wanted };
+            (record.id.clone(), SpaceRecord { wanted, ..record.clone() })
+        };
+        records.values().filter(concerns).map(in_effect).collect()
+    }
+
+    /// Repeats the report of a running container if an earlier release wrote it, which noted no ports.
+    fn missing_notes(&self, directory: &Directory, seen: &Seen) -> Option<Step> {
+        let known = directory.spaces();
+        let record = known.records().get(&seen.space_id).filter(|record| record.node_id == self.owner.node_id)?;
+        let report = known.report(record).filter(|report| report.container_id == seen.container_id)?;
+        (report.state == State::Running && known.notes(record)?.ports_of != report.container_id)
+            .then(|| Step::Report { space_id: record.id.clone(), report: report.clone() })
     }
 
     /// `None` means retry later.
@@ -224,12 +279,13 @@ impl Host {
         };
         match runtime.list().await {
             Ok(here) => {
-                self.list_failures = 0;
+                (self.list_failures, self.list_error) = (0, None);
                 Some(Ok(here))
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot list containers");
                 self.list_failures += 1;
+                self.list_error = Some(error.to_string());
                 // Triggers runtime discovery.
                 self.spaces.hosting.send_replace(Hosting::Without(error.to_string()));
                 (self.list_failures >= LIST_FAILURES_MAX).then(|| Err(error.to_string()))
@@ -238,33 +294,22 @@ impl Host {
     }
 
     /// Spawns one worker per space.
-    fn begin(&mut self, steps: Vec<Step>, records: &BTreeMap<String, SpaceRecord>, hosting: &Hosting) {
-        let mut by_space: BTreeMap<String, Vec<Step>> = BTreeMap::new();
-        for step in steps {
-            by_space.entry(space_of(&step).clone()).or_default().push(step);
-        }
-        for (space_id, steps) in by_space {
+    fn begin(
+        &mut self,
+        tasks: BTreeMap<String, Vec<Task>>,
+        records: &BTreeMap<String, SpaceRecord>,
+        containers: &[Seen],
+        hosting: &Hosting,
+    ) {
+        for (space_id, tasks) in tasks {
             let Some(record) = records.get(&space_id).cloned() else { continue };
             if !self.busy.insert(space_id.clone()) {
                 continue;
             }
+            let containers = containers.iter().filter(|seen| seen.space_id == space_id).cloned().collect();
             let (spaces, fetchers, hosting) = (self.spaces.clone(), self.fetchers.clone(), hosting.clone());
-            self.work.spawn(async move {
-                let mut is_done = true;
-                for step in steps {
-                    is_done = match execute(&spaces, &hosting, &fetchers, &record, step).await {
-                        Ok(is_done) => is_done,
-                        Err(error) => {
-                            tracing::warn!(space = space_id, %error, "cannot reconcile a space; will retry");
-                            false
-                        }
-                    };
-                    if !is_done {
-                        break;
-                    }
-                }
-                (space_id, is_done)
-            });
+            let worker = Worker { spaces, hosting, fetchers, record, containers };
+            self.work.spawn(async move { (space_id, worker.run(tasks).await) });
         }
     }
 
@@ -293,37 +338,6 @@ impl Host {
         };
         self.spaces.hosting.send_replace(hosting);
     }
-}
-
-#[derive(Debug, thiserror::Error)]
-enum StepError {
-    #[error(transparent)]
-    Account(#[from] AccountError),
-    #[error(transparent)]
-    Runtime(#[from] RuntimeError),
-}
-
-/// Returns whether the step succeeded.
-async fn execute(
-    spaces: &Spaces,
-    hosting: &Hosting,
-    fetchers: &Semaphore,
-    record: &SpaceRecord,
-    step: Step,
-) -> Result<bool, StepError> {
-    match (step, hosting) {
-        (Step::Report { report, .. }, _) => spaces.report(record, report).await?,
-        (Step::Start { generation, .. }, Hosting::On(runtime)) => {
-            return start::start(spaces, &**runtime, fetchers, record, generation).await;
-        }
-        (Step::Stop { space_id }, Hosting::On(runtime)) => runtime.stop(&space_id).await?,
-        (Step::Remove { space_id, with_volumes }, Hosting::On(runtime)) => {
-            runtime.remove(&space_id, with_volumes).await?;
-        }
-        // Never planned without a runtime.
-        (Step::Start { .. } | Step::Stop { .. } | Step::Remove { .. }, Hosting::Not | Hosting::Without(_)) => {}
-    }
-    Ok(true)
 }
 
 fn space_of(step: &Step) -> &String {

@@ -3,7 +3,7 @@
 use crate::accounts::permission::Permission::{ClusterInfo, ManageSpaces, UseSpaces};
 use crate::records::kind::{Index, Kind, Topic, TypedRecord};
 use knot_spaces::index::{Facts, SERVERS, SPACE_STUBS, Stub};
-use knot_spaces::record::{Report, SPACE_STATES, SPACES, SpaceRecord};
+use knot_spaces::record::{SPACE_STATES, SPACES, SpaceRecord};
 
 const SPACE_PAGES: Topic = Topic::new("spaces", &[UseSpaces, ManageSpaces]);
 
@@ -42,10 +42,6 @@ impl TypedRecord for Facts {
 
 impl TypedRecord for SpaceRecord {
     const COLLECTION: &'static str = SPACES;
-}
-
-impl TypedRecord for Report {
-    const COLLECTION: &'static str = SPACE_STATES;
 }
 
 impl TypedRecord for Stub {

@@ -33,7 +33,7 @@ pub(super) fn within_limits(
     let limits = directory.limits(owner);
     let stubs = directory.spaces().stubs().filter(|stub| stub.user_id == owner.id).count();
     let others: Vec<&SpaceRecord> = others_of(directory, owner, record).collect();
-    let units = |record: &&SpaceRecord| directory.template(&record.template_id).map_or(0, |of| of.storage_units.into());
+    let units = |record: &&SpaceRecord| directory.template_of(record).map_or(0, |of| of.storage_units.into());
     let storage: u64 = others.iter().map(units).sum();
     limit("spaces", limits.max_spaces, others.len() as u64 + stubs as u64 + 1)?;
     limit("storage units", limits.storage_units, storage + u64::from(template.storage_units))
@@ -52,7 +52,7 @@ pub(super) fn compute_within_limits(
     };
     let running = others_of(directory, owner, record)
         .filter(|other| other.wanted == Wanted::Running && !has_ended(other))
-        .filter_map(|other| directory.template(&other.template_id));
+        .filter_map(|other| directory.template_of(other));
     let compute: u64 = running.map(|template| u64::from(template.compute_units)).sum();
     limit("compute units", directory.limits(owner).compute_units, compute + u64::from(template.compute_units))
 }

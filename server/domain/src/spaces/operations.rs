@@ -11,7 +11,7 @@ use crate::records::is_deleted;
 use crate::templates::Template;
 use knot_spaces::index::{SPACE_STUBS, Stub};
 use knot_spaces::placement::{Unplaceable, place};
-use knot_spaces::record::{CustomValue, SHARES_MAX, SPACES, Server, Shown, SpaceRecord, Wanted, shown};
+use knot_spaces::record::{CustomValue, SHARES_MAX, SPACE_STATES, SPACES, Server, Shown, SpaceRecord, Wanted};
 
 /// The input of [`Spaces::create`].
 #[derive(Clone, Debug, Default)]
@@ -142,7 +142,7 @@ impl Spaces {
         {
             let directory = self.store.directory();
             let blank = Template::default();
-            let template = directory.template(&record.template_id).unwrap_or(&blank);
+            let template = directory.template_of(&record).unwrap_or(&blank);
             check(&SpaceRecord { custom_fields: custom_fields.clone(), ..record.clone() }, template, &directory)?;
         }
         for field in custom_fields {
@@ -164,10 +164,11 @@ impl Spaces {
         let node_id = {
             let directory = self.store.directory();
             let missing = if self.store.is_leaf() { Refusal::TemplateWithdrawn } else { Refusal::Unknown("template") };
-            let template = directory.template(&record.template_id).ok_or(missing)?;
+            let template = directory.template_of(&record).ok_or(missing)?;
             // The only server that a leaf can name is the user's own machine.
             let may_know = by.may(Permission::ClusterInfo) || by.may(Permission::ManageSpaces) || self.store.is_leaf();
-            let bound = target_server(&directory, &record, template, start, &servers);
+            let shown = self.status(&directory, &servers, &record);
+            let bound = target_server(&directory, &record, &shown, template, start, &servers);
             let bound = bound.map_err(|refusal| if may_know { refusal } else { without_names(refusal) });
             let Some(requested) = bound? else { return Ok(()) };
             let candidates = self.candidates(&directory, &servers, id);
@@ -210,6 +211,7 @@ impl Spaces {
         let now = self.clock.now();
         self.store.merge_in(record.scope(), SPACES, id, record.deletion(now)).await?;
         self.write_stub(&SpaceRecord { wanted: Wanted::Deleted, ..record.clone() }).await?;
+        self.erase_last_lines(&record).await?;
         self.note(by, "space.delete", format!("deleted the space {}", record.name), &record).await;
         Ok(self.store.caught_up().await?)
     }
@@ -225,7 +227,7 @@ impl Spaces {
             record.user_id.clone_from(&user.id);
             record.shares.remove(&user.id);
             let blank = Template::default();
-            let template = directory.template(&record.template_id).unwrap_or(&blank);
+            let template = directory.template_of(&record).unwrap_or(&blank);
             let is_theirs = directory.is_in_groups(user, &template.groups);
             if !is_theirs && !by.may(Permission::ManageSpaces) {
                 return Err(Refusal::invalid("user_id", "the user is in none of the template's groups").into());
@@ -237,6 +239,7 @@ impl Spaces {
             }
             directory.username(user).into_owned()
         };
+        self.write_guest_choice(&record, false).await?;
         self.write(&record).await?;
         self.note(by, "space.transfer", format!("transferred the space {} to {new_owner}", record.name), &record).await;
         Ok(self.store.caught_up().await?)
@@ -278,6 +281,19 @@ impl Spaces {
         let with = with.unwrap_or("all users");
         self.note(by, "space.unshare", format!("stopped sharing the space {} with {with}", record.name), &record).await;
         Ok(self.store.caught_up().await?)
+    }
+
+    /// A server that ran the space earlier never reports on it again, so it would keep them.
+    async fn erase_last_lines(&self, record: &SpaceRecord) -> Result<(), AccountError> {
+        let keys: Vec<String> = {
+            let directory = self.store.directory();
+            let with_lines = directory.spaces().failures(&record.id).filter(|(_, failure)| !failure.lines.is_empty());
+            with_lines.map(|(node_id, _)| format!("{}.{node_id}", record.id)).collect()
+        };
+        for key in keys {
+            self.store.merge_in(record.scope(), SPACE_STATES, &key, json!({"last_failure": null})).await?;
+        }
+        Ok(())
     }
 
     async fn accessible(&self, by: &Caller, id: &str) -> Result<(SpaceRecord, Access), AccountError> {
@@ -333,7 +349,7 @@ impl Spaces {
     }
 
     /// The audit log is global, so it omits details of resident spaces.
-    async fn note(&self, by: &Caller, event: &'static str, details: String, record: &SpaceRecord) {
+    pub(super) async fn note(&self, by: &Caller, event: &'static str, details: String, record: &SpaceRecord) {
         let details = if record.resident { format!("{event} of a space in {}", record.zone) } else { details };
         self.audit.record(by, event, details, &[("space_id", &record.id)]).await;
     }
@@ -364,6 +380,7 @@ pub(super) fn may_see_stub(by: &Caller, stub: &Stub) -> bool {
 fn target_server(
     directory: &Directory,
     record: &SpaceRecord,
+    shown: &Shown,
     template: &Template,
     start: Start<'_>,
     servers: &Servers,
@@ -372,7 +389,7 @@ fn target_server(
     let before = Some(record.node_id.clone()).filter(|node| !node.is_empty());
     let name = || servers.name(&record.node_id).to_owned();
     let server = servers.state(&record.node_id);
-    let shown = shown(record, known.report(record), server);
+    let is_unknown = matches!(shown, Shown::Unreachable { .. });
     // Concurrent starts can merge into a record that no server acts on.
     let is_under_way = before.is_some()
         && !known.is_overtaken(record)
@@ -383,12 +400,15 @@ fn target_server(
         Start::Somewhere if is_under_way => Ok(None),
         Start::On(requested) if is_under_way && is_there(requested) => Ok(None),
         // A space must stop before it leaves a live server.
-        Start::On(requested) if before.is_some() && !is_there(requested) && !has_ended && server == Server::Alive => {
+        Start::On(requested) if before.is_some() && !is_there(requested) && !has_ended && !is_unknown => {
             Err(Refusal::RunsElsewhere(name()))
         }
         Start::On(requested) => Ok(Some(Some(requested.to_owned()))),
         // It may still be running.
-        Start::Somewhere | Start::Again if matches!(shown, Shown::Unreachable { .. }) => Err(Refusal::Silent(name())),
+        Start::Somewhere | Start::Again if is_unknown && server == Server::Alive => {
+            Err(Refusal::Silent(format!("the container runtime of {}", name())))
+        }
+        Start::Somewhere | Start::Again if is_unknown => Err(Refusal::Silent(name())),
         Start::Somewhere if template.allow_node_migration && has_ended => Ok(Some(None)),
         Start::Somewhere | Start::Again if before.is_some() && server != Server::Alive => {
             Err(Refusal::VolumesAway(name()))

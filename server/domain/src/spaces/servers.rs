@@ -10,7 +10,7 @@ use crate::accounts::Directory;
 use crate::templates::Platform;
 use knot_spaces::index::Facts;
 use knot_spaces::placement::{Candidate, Unplaceable, loads};
-use knot_spaces::record::{Server, Shown, shown};
+use knot_spaces::record::{Server, Shown};
 
 #[derive(Clone, Debug)]
 pub struct Member {
@@ -100,7 +100,7 @@ impl Spaces {
         let mut places: BTreeMap<String, Place> = servers.0.iter().map(place).collect();
         for record in known.records().values() {
             let Some(place) = places.get_mut(&record.node_id) else { continue };
-            let shown = shown(record, known.report(record), servers.state(&record.node_id));
+            let shown = self.status(&directory, &servers, record);
             place.running += usize::from(shown == Shown::Running);
             place.placed += usize::from(shown != Shown::Removed);
         }
@@ -130,7 +130,7 @@ impl Spaces {
     /// Loads exclude `space_id` itself.
     #[must_use]
     pub(super) fn candidates(&self, directory: &Directory, servers: &Servers, space_id: &str) -> Vec<Candidate> {
-        let units = |template: &str| directory.template(template).map_or(0, |template| template.compute_units);
+        let units = |id: &str| directory.template_even_if_deleted(id).map_or(0, |template| template.compute_units);
         let others = directory.spaces().records().values().filter(|record| record.id != space_id);
         let mut loads = loads(others, units);
         let candidate = |(node_id, member): (&String, &Member)| Candidate {

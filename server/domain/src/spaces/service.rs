@@ -29,6 +29,7 @@ pub struct Spaces {
     pub(super) wall: WallClock,
     variables: ServerVariables,
     pub(super) hosting: watch::Sender<Hosting>,
+    pub(super) streams: super::inside::Streams,
     own_facts: Mutex<Option<Facts>>,
     /// Pull progress by space id.
     progress: Mutex<BTreeMap<String, String>>,
@@ -56,6 +57,7 @@ impl Spaces {
             wall,
             variables: ServerVariables::default(),
             hosting: watch::Sender::new(Hosting::Not),
+            streams: super::inside::Streams::new(),
             own_facts: Mutex::default(),
             progress: Mutex::default(),
         }

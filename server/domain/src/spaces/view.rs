@@ -5,7 +5,7 @@ use super::servers::Servers;
 use super::service::Spaces;
 use crate::accounts::{AccountError, Caller, Directory, Refusal};
 use knot_spaces::index::Stub;
-use knot_spaces::record::{Report, Shown, SpaceRecord, Wanted, shown};
+use knot_spaces::record::{Report, Shown, SpaceRecord, Wanted};
 
 /// A space as one caller sees it, with ids resolved to names.
 #[derive(Clone, Debug)]
@@ -73,7 +73,7 @@ impl View {
         if let Shown::Failed { error } = &self.shown { Some(error) } else { None }
     }
 
-    /// When the space's server became unreachable, in Unix milliseconds.
+    /// When the space's server, or that server's runtime, became unreachable, in Unix milliseconds.
     #[must_use]
     pub fn silent_since(&self) -> Option<i64> {
         if let Shown::Unreachable { since } = self.shown { since } else { None }
@@ -124,7 +124,7 @@ impl Spaces {
         let template = directory.template(&record.template_id);
         let name_of = |id: &String| (id.clone(), name_of(directory, id));
         View {
-            shown: shown(record, report, servers.state(&record.node_id)),
+            shown: self.status(directory, servers, record),
             report: report.filter(|report| report.is_of(record)).cloned(),
             owner: name_of(&record.user_id).1,
             template: template.map(|template| directory.template_name(template).into_owned()).unwrap_or_default(),

@@ -10,7 +10,10 @@ pub(crate) const TEMPLATE_PAGES: Topic = Topic::new("templates", &[UseSpaces, Ma
 pub(crate) const KINDS: &[Kind] = &[
     Kind {
         read: Some(ManageTemplates),
-        index: Index::Custom(Directory::set_template),
+        index: Index::Custom(|directory, key, value| {
+            directory.set_template(key, value);
+            directory.spaces_mut().apply(TEMPLATES, key, value);
+        }),
         topics: &[TEMPLATE_PAGES],
         ..Kind::new(TEMPLATES)
     },

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use knot_engine::documents::Scope;
+use knot_spaces::record::SpaceRecord;
 use knot_spaces::templates::{
     Complaint, TEMPLATE_VARIABLES, TEMPLATES, Template, TemplateVariable, check, check_variable,
 };
@@ -31,18 +32,36 @@ impl Directory {
         template.active && template.is_allowed_in(zone) && is_for_them()
     }
 
-    /// An empty list matches every user.
+    /// `groups` holds names or ids. An empty list matches every user.
     #[must_use]
     pub fn is_in_groups(&self, user: &User, groups: &[String]) -> bool {
-        let theirs = user.groups.iter().filter_map(|id| self.group(id)).map(|group| self.group_name(group));
-        let names: Vec<_> = theirs.collect();
-        groups.is_empty() || groups.iter().any(|group| names.iter().any(|name| name == group))
+        let mut theirs = user.groups.iter().filter_map(|id| self.group(id));
+        groups.is_empty()
+            || theirs.any(|group| groups.iter().any(|named| *named == group.id || *named == self.group_name(group)))
     }
 
     /// Whether the caller manages templates, or may create a space from this one in `zone`.
     #[must_use]
     pub fn may_see(&self, by: &Caller, template: &Template, zone: &str) -> bool {
         by.may(Permission::ManageTemplates) || (by.may(Permission::UseSpaces) && self.may_use(by, template, zone))
+    }
+
+    /// A copy to give to the caller: with its effective name, and without secrets unless the caller manages templates.
+    #[must_use]
+    pub fn template_for(&self, by: &Caller, template: &Template) -> Template {
+        let named = self.named_template(template);
+        if by.may(Permission::ManageTemplates) { named } else { named.without_secrets() }
+    }
+
+    /// The template from which a space starts.
+    pub(crate) fn template_of(&self, record: &SpaceRecord) -> Option<&Template> {
+        self.template_even_if_deleted(&record.template_id)
+    }
+
+    /// Spaces keep using a deleted template. No server could refuse the deletion instead, because it does not know the
+    /// spaces that are resident in other zones or that were created behind a partition.
+    pub(crate) fn template_even_if_deleted(&self, id: &str) -> Option<&Template> {
+        self.template(id).or_else(|| self.spaces().deleted_template(id))
     }
 
     fn variable_names(&self) -> Vec<String> {

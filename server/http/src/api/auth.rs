@@ -10,7 +10,8 @@ use knot_api::auth::{LoggedIn, PasswordLogin, SessionInfo, SetupRequest};
 use knot_api::tokens::{RevealRequest, TokenCreated, TokenInfo, TokenRequest, TokenRevealed, TokenUpdate};
 use knot_api::{SecretText, Success, build};
 use knot_domain::accounts::{
-    Caller, LoginFrom, NewUser, Permission, Refusal, SESSION_MS, Secret, Session, SessionKey, Token, TokenChange,
+    Caller, LoginFrom, NewToken, NewUser, Permission, Refusal, SESSION_MS, Secret, Session, SessionKey, Token,
+    TokenChange,
 };
 use knot_engine::Wall;
 
@@ -19,7 +20,7 @@ use super::guard::{self, Peer, SESSION_COOKIE};
 use super::operation::{Needs, Operation, get, post, put};
 use super::state::{Api, Shared};
 use super::users::SUCCESS;
-use super::{body, operation, timestamp};
+use super::{body, grants, operation, timestamp};
 
 pub(super) fn operations() -> Vec<Operation> {
     const TOKENS: Needs = Needs::OneOf(&[Permission::UseTokens]);
@@ -164,7 +165,9 @@ async fn tokens(
     let mut infos = Vec::new();
     for token in tokens {
         let last_used = api.accounts.last_use(&token.id).await?.map(|at| timestamp::rfc3339(Wall(at)));
+        let grants = api.accounts.directory().token_grants(&token.id).map(grants::describe);
         infos.push(build!(TokenInfo {
+            grants,
             revealable: revealable.contains(&token.id),
             token_id: token.id,
             name: token.name,
@@ -184,18 +187,14 @@ async fn create_token(
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, ApiError> {
-    let TokenRequest { name, scopes, expires_in_s, password, .. } = body::form(&api, &headers, body).await?;
+    let TokenRequest { name, scopes, grants, expires_in_s, password, .. } = body::form(&api, &headers, body).await?;
     if by.user().is_none() {
         return Err(RequestError::BadBody("the admin token does not belong to a user: log in to create a token").into());
     }
     let expires_at = expires_in_s.map(|seconds| api.accounts.now().saturating_add(i64::from(seconds) * 1_000));
-    let (token, secret) = match password {
-        None => api.accounts.create_token(&by, name, scopes, expires_at).await?,
-        Some(password) => {
-            let from = login_from(&api, peer.as_deref(), &headers);
-            api.accounts.create_revealable_token(&by, (name, scopes, expires_at), &secret_of(&password), &from).await?
-        }
-    };
+    let new = build!(NewToken { name, scopes, grants: grants::parse(grants)?, expires_at });
+    let (password, from) = (password.as_ref().map(secret_of), login_from(&api, peer.as_deref(), &headers));
+    let (token, secret) = api.accounts.issue_token(&by, new, password.as_ref().zip(Some(&from))).await?;
     let answer = build!(TokenCreated { status: true, token_id: token.id, token: SecretText::new(secret.reveal()) });
     let headers = [(header::CACHE_CONTROL, HeaderValue::from_static("no-store"))];
     Ok((StatusCode::CREATED, headers, axum::Json(answer)).into_response())
@@ -223,8 +222,8 @@ async fn update_token(
     headers: HeaderMap,
     body: Body,
 ) -> Result<axum::Json<Success>, ApiError> {
-    let TokenUpdate { name, scopes, .. } = body::form(&api, &headers, body).await?;
-    api.accounts.change_token(&by, &id, TokenChange { name, scopes }).await?;
+    let TokenUpdate { name, scopes, grants, .. } = body::form(&api, &headers, body).await?;
+    api.accounts.change_token_with_grants(&by, &id, TokenChange { name, scopes }, grants::parse(grants)?).await?;
     Ok(SUCCESS)
 }
 

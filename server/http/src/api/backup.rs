@@ -11,8 +11,9 @@ use axum::routing::post as on_post;
 use knot_api::backup::{RestoreOutcome, RestoreRequest, SavedDocument};
 use knot_domain::accounts::{AccountError, Caller, OWN_COLLECTIONS, Permission, Refusal, Restored};
 use knot_domain::backup::{Backup, BackupError};
-use knot_engine::EditRequest;
-use knot_engine::documents::{DocumentId, Edit, Scope};
+use knot_domain::collections::parse_ttl;
+use knot_engine::documents::{DocumentId, Edit, Scope, Ttl};
+use knot_engine::{EditOptions, EditRequest};
 use knot_node::handle::CausalContext;
 use knot_node::storage::StorageError;
 use serde_json::Value;
@@ -78,9 +79,9 @@ async fn restore(
     }
     let documents: Vec<_> = documents.into_iter().map(check).collect::<Result<_, _>>()?;
     let mut writes = JoinSet::new();
-    for (id, value) in documents {
+    for (id, value, ttl) in documents {
         let (api, by) = (api.clone(), by.clone());
-        let write = async move { (restore_value(&api, &by, id.clone(), value).await, id) };
+        let write = async move { (restore_value(&api, &by, id.clone(), value, ttl).await, id) };
         writes.spawn(CausalContext::current().scope(write));
     }
     let (mut outcome, mut example) = (RestoreOutcome::default(), None);
@@ -100,10 +101,18 @@ async fn restore(
     Ok(axum::Json(outcome))
 }
 
-async fn restore_value(api: &Api, by: &Caller, id: DocumentId, value: Option<Value>) -> Result<Restored, AccountError> {
+async fn restore_value(
+    api: &Api,
+    by: &Caller,
+    id: DocumentId,
+    value: Option<Value>,
+    ttl: Ttl,
+) -> Result<Restored, AccountError> {
     match value {
         Some(value) if !id.collection().starts_with(OWN_COLLECTIONS) => {
-            let edited = large::write(&api.handle, by.editor(), EditRequest::new(id, Edit::Put(value))).await??;
+            let mut options = EditOptions::by(by.editor());
+            options.ttl = ttl;
+            let edited = large::write(&api.handle, options, EditRequest::new(id, Edit::Put(value))).await??;
             Ok(if edited.changed { Restored::Changed } else { Restored::Unchanged })
         }
         value => api.accounts.restore_value(by, id, value).await,
@@ -119,13 +128,14 @@ fn ensure_allowed(api: &Api, by: &Caller) -> Result<(), Refusal> {
     if missing.is_empty() { Ok(()) } else { Err(Refusal::AboveYou(missing)) }
 }
 
-fn check(saved: SavedDocument) -> Result<(DocumentId, Option<Value>), ApiError> {
+fn check(saved: SavedDocument) -> Result<(DocumentId, Option<Value>, Ttl), ApiError> {
     let scope = saved.zone.map_or(Scope::Global, |zone| Scope::Zone(zone.into()));
     let id = DocumentId::new(scope, &saved.collection, &saved.key)?;
     if saved.delete == saved.value.is_some() {
         return Err(Refusal::Unfit(format!("{id} needs either `value` or `delete`")).into());
     }
-    Ok((id, saved.value.map(Value::Object)))
+    let ttl = saved.ttl.as_deref().map(parse_ttl).transpose().map_err(|why| Refusal::Invalid { field: "ttl", why })?;
+    Ok((id, saved.value.map(Value::Object), ttl.flatten().map_or(Ttl::Never, Ttl::For)))
 }
 
 /// The connection's write timeout bounds each wait.

@@ -17,9 +17,9 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use http_body_util::BodyExt;
 use knot_api::bulk::{BulkQuery, JSON_LINES};
-use knot_domain::accounts::Caller;
-use knot_engine::EditRequest;
-use knot_engine::documents::Edit;
+use knot_domain::accounts::Access;
+use knot_engine::documents::{Edit, Ttl};
+use knot_engine::{EditOptions, EditRequest};
 use knot_node::handle::{CausalContext, GROUP_BYTES, GROUP_EDITS, GroupOutcomes};
 use serde_json::{Map, Value};
 use tokio::sync::{Notify, mpsc};
@@ -33,7 +33,7 @@ use super::error::{ApiError, RequestError};
 use super::leaves::ClusterWait;
 use super::operation::{self as op, Needs, Operation};
 use super::state::{Shared, stopped};
-use super::{body, guard, large, query};
+use super::{body, documents, grants, guard, large, query};
 use crate::import::{Counts, Parser, Record};
 
 /// Unanswered groups per request.
@@ -55,7 +55,7 @@ pub(super) fn operations() -> [Operation; 2] {
 
 async fn write(
     State(api): State<Shared>,
-    Extension(caller): Extension<Caller>,
+    Extension(access): Extension<Access>,
     request: Request,
 ) -> Result<Response, ApiError> {
     let (parts, body) = request.into_parts();
@@ -63,22 +63,25 @@ async fn write(
     let target = Target::new(parts.uri.path(), &query)?;
     ensure_held(&api, &target.scope).await?;
     api.leaf_role.ensure_fetched(&target.scope, &target.collection, true).await?;
+    let ttl = documents::ttl(&api, &target.collection, query.ttl.as_deref(), target.replaces()).await?;
     body::ensure_plain(&parts.headers)?;
     let parser = Parser::new(options::parsing(&query, &parts.headers)?).with_large_documents();
     let respond = Arc::new(Notify::new());
     let (answers, response) = Answers::new(&query, api.bulk_answers.clone(), respond.clone());
     let (headers, authorized_at) = (parts.headers, Instant::now());
-    let upload = Upload { api, caller, headers, authorized_at, target, parser, dry_run: DryRun::default(), respond };
+    let upload =
+        Upload { api, access, headers, authorized_at, target, ttl, parser, dry_run: DryRun::default(), respond };
     tokio::spawn(CausalContext::current().scope(upload.run(body, answers)));
     response.await
 }
 
 struct Upload {
     api: Shared,
-    caller: Caller,
+    access: Access,
     headers: HeaderMap,
     authorized_at: Instant,
     target: Target,
+    ttl: Ttl,
     parser: Parser,
     dry_run: DryRun,
     /// Starts the response.
@@ -165,9 +168,10 @@ impl Upload {
 
     async fn reauthorize(&mut self) -> Result<(), ApiError> {
         if self.authorized_at.elapsed() >= REAUTHORIZE_INTERVAL {
-            let caller = guard::identify(&self.api, &Method::POST, &self.headers).await?;
-            if !caller.ok_or(ApiError::Unauthorized)?.may_edit(&self.target.collection) {
-                return Err(ApiError::Forbidden(Needs::Collection));
+            let access = guard::identify(&self.api, &Method::POST, &self.headers).await?;
+            self.access = access.ok_or(ApiError::Unauthorized)?;
+            if self.access.writable().keys(&self.target.collection).is_empty() {
+                return Err(grants::refusal(&self.access));
             }
             self.authorized_at = Instant::now();
         }
@@ -182,8 +186,9 @@ impl Upload {
             let request = entry.and_then(|entry| self.target.request(entry));
             let is_delete = request.as_ref().is_ok_and(|request| request.edit == Edit::Delete);
             let document = request.as_ref().map(|request| request.document.clone()).map_err(Clone::clone);
-            lines.push(Line { number: line, document, is_delete });
-            edits.extend(request.ok());
+            let is_forbidden = document.as_ref().is_ok_and(|id| !self.access.may_edit(id));
+            lines.push(Line { number: line, document, is_delete, is_forbidden });
+            edits.extend(request.ok().filter(|_| !is_forbidden));
         }
         // A leaf may lose the collection during a long upload.
         for edit in &edits {
@@ -193,7 +198,7 @@ impl Upload {
             std::future::ready(self.dry_run.predict(&self.api.handle, edits).await).boxed()
         } else {
             let wait = ClusterWait::take(&self.api, &mut edits);
-            let large = edits.pop_if(|_| ends_large && lines.last().is_some_and(|line| line.document.is_ok()));
+            let large = edits.pop_if(|_| ends_large && lines.last().is_some_and(Line::has_edit));
             let outcomes = self.edit(edits, large, bytes).await?;
             match wait {
                 Some(wait) => Box::pin(async move {
@@ -214,18 +219,19 @@ impl Upload {
         large: Option<EditRequest>,
         bytes: usize,
     ) -> Result<BoxFuture<'static, GroupOutcomes>, ApiError> {
-        let (handle, editor) = (&self.api.handle, self.caller.editor());
-        let outcomes = handle.edit_group(editor.clone(), edits, bytes).await?;
+        let (handle, mut options) = (&self.api.handle, EditOptions::by(self.access.caller().editor()));
+        options.ttl = self.ttl;
+        let outcomes = handle.edit_group(options.clone(), edits, bytes).await?;
         let Some(request) = large else { return Ok(outcomes) };
         let mut outcomes = outcomes.await?;
         CausalContext::depend_on(&request.document);
-        outcomes.push(large::write(handle, editor, request).await?);
+        outcomes.push(large::write(handle, options, request).await?);
         Ok(std::future::ready(Ok(outcomes)).boxed())
     }
 
     /// Follows the rule for single edits, with one entry per request.
     async fn audit(&self, Counts { created, changed, deleted, .. }: Counts) {
-        let (by, Target { scope, collection, is_dry_run, .. }) = (&self.caller, &self.target);
+        let (by, Target { scope, collection, is_dry_run, .. }) = (self.access.caller(), &self.target);
         if !is_dry_run && (by.session().is_some() && created + changed > 0 || by.user().is_some() && deleted > 0) {
             let details =
                 format!("created {created}, changed {changed} and deleted {deleted} documents in {scope}/{collection}");

@@ -4,12 +4,15 @@
 //! A reader gets `reset` if it lags too far or its position precedes a purged tombstone. A full snapshot ignores
 //! deletes from before it began, because its reader never saw those documents.
 //!
+//! It also gets `reset` if its grants have changed what it [may see](view), while it reads or since its position.
+//!
 //! With conditions, a change of a document that does not match becomes a `leave`, if the reader [may hold it](result).
 //!
 //! The body is produced on demand, so a slow reader holds at most one chunk, one lookup of stored values
 //! and one document.
 
 mod result;
+mod view;
 
 use std::collections::VecDeque;
 use std::fmt::{self, Write as _};
@@ -28,8 +31,8 @@ use axum::response::{IntoResponse, Response};
 use http_body_util::BodyExt;
 use hyper::body::Frame;
 use knot_api::changes::{ChangesQuery, DocumentChange, FeedEvent, FeedProgress, FeedReset};
-use knot_domain::accounts::{Caller, Permission};
-use knot_engine::documents::{COLLECTION_BYTES_MAX, NameError, Scope, is_label};
+use knot_domain::accounts::{Access, KeySet, Permission};
+use knot_engine::documents::{COLLECTION_BYTES_MAX, DocumentId, NameError, Scope, is_label};
 use knot_engine::{ReadError, Summary};
 use knot_node::handle::{
     ChangeStream, DocumentJson, FEED_EVENTS_MAX, Interrupt, Outbox, Position, Reader, Runs, Stopped,
@@ -37,12 +40,11 @@ use knot_node::handle::{
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 
 use self::result::HeldResult;
+use self::view::{Tag, View};
 use super::error::{ApiError, RequestError};
-use super::guard;
 use super::list::{end_object, summary_id};
-use super::operation::Needs;
-use super::query;
-use super::state::Shared;
+use super::state::{Api, Shared};
+use super::{grants, guard, query};
 use crate::search::Filter;
 
 pub(super) const PATH: &str = "/api/changes";
@@ -51,6 +53,8 @@ const PAGE: usize = 512;
 const LAST_PAGE_OF_VALUES_MAX: usize = 16;
 /// Live changes per write.
 const BATCH: usize = 256;
+/// With this many damaged documents, any snapshot counts as incomplete.
+const DAMAGED_MAX: usize = 1_000;
 const RETRY_MS: u32 = 1_000;
 /// A snapshot whose conditions match nothing would otherwise look like a dead connection.
 const SILENT_DOCUMENTS_MAX: usize = 20_000;
@@ -58,7 +62,7 @@ const SILENT_BYTES_MAX: usize = 16 << 20;
 
 pub(super) async fn changes(
     State(api): State<Shared>,
-    Extension(caller): Extension<Caller>,
+    Extension(access): Extension<Access>,
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
@@ -67,8 +71,8 @@ pub(super) async fn changes(
     if query.collection.as_ref().is_some_and(|name| !is_label(name, COLLECTION_BYTES_MAX)) {
         return Err(NameError::Collection.into());
     }
-    if !may_follow(&caller, &query) {
-        return Err(ApiError::Forbidden(Needs::Collection));
+    if !may_follow(&access, &query) {
+        return Err(grants::refusal(&access));
     }
     match &query.collection {
         Some(collection) => api.leaf_role.ensure_fetched(&Scope::Global, collection, false).await?,
@@ -78,12 +82,13 @@ pub(super) async fn changes(
     let handle = api.handle.clone();
     let start = api.handle.query(move |engine, _| (engine.me().record.node, engine.sequence(), handle.runs(engine)));
     let (node, sequence, runs) = start.await?;
-    let mut feed = Feed::new(api, (caller, headers), runs, (query, filter));
+    let mut feed = Feed::new(api, (access, headers), runs, (query, filter));
     feed.out.buffer().extend_from_slice(format!("retry: {RETRY_MS}\n\n").as_bytes());
     match since {
         Since::Start => (feed.began, feed.held) = (sequence, HeldResult::EMPTY),
         Since::Now => (feed.began, feed.cursor) = (sequence, sequence),
-        Since::After(EventId { position, within }) if feed.runs.holds(position, sequence) => {
+        Since::After(EventId { view, .. }) if view != feed.view.tag() => feed.start_over(sequence, OTHER_VIEW),
+        Since::After(EventId { position, within, .. }) if feed.runs.holds(position, sequence) => {
             (feed.began, feed.cursor) = (position.sequence, within.unwrap_or(position.sequence));
         }
         Since::After(EventId { position: Position { run, sequence: read }, .. }) => {
@@ -110,17 +115,38 @@ pub(super) async fn changes(
         .into_response())
 }
 
+/// The error for unknown credentials. A reader gives up on 401, so the server first makes sure that it would know them.
+pub(super) async fn unauthorized(api: &Api, headers: &HeaderMap) -> ApiError {
+    const UNSURE: &str = "the server does not know this token, but has not caught up with its cluster yet";
+    if !headers.contains_key(header::AUTHORIZATION) {
+        return ApiError::Unauthorized;
+    }
+    let is_unknown = async {
+        let complete_from = api.handle.query(|engine, now| engine.complete_from(now)).await?;
+        api.accounts.caught_up_to(complete_from.ok_or(ApiError::NotReady(UNSURE))?).await?;
+        Ok(guard::identify(api, &Method::GET, headers).await?.is_none())
+    };
+    match is_unknown.await {
+        Ok(true) => ApiError::Unauthorized,
+        Ok(false) => ApiError::NotReady(UNSURE),
+        Err(error) => error,
+    }
+}
+
 /// The one collection that a request for the feed names. A token for that collection may follow it.
 pub(super) fn collection_of(uri: &Uri) -> Option<String> {
     (uri.path() == PATH).then(|| query::parse_repeating::<ChangesQuery, 1>(uri, ["where"]).ok()?.0.collection)?
 }
 
-/// Whether the caller may open this feed. [`Feed::push_change`] checks each collection.
-fn may_follow(caller: &Caller, query: &ChangesQuery) -> bool {
-    let may_read = [Permission::ReadDocuments, Permission::ManageCluster].into_iter().any(|one| caller.may(one));
-    may_read
-        && caller.is_within_limits(true, query.collection.as_deref())
-        && query.collection.as_ref().is_none_or(|name| caller.may_read(name))
+/// Whether the caller may open this feed. [`Feed::push_change`] checks each document.
+fn may_follow(access: &Access, query: &ChangesQuery) -> bool {
+    let (caller, collection) = (access.caller(), query.collection.as_deref());
+    let is_permitted = [Permission::ReadDocuments, Permission::ManageCluster].into_iter().any(|one| caller.may(one))
+        && caller.is_within_limits(true, collection)
+        && collection.is_none_or(|name| caller.may_read(name));
+    let readable = access.readable();
+    let is_granted = collection.map_or(!readable.is_empty(), |name| !readable.keys(name).is_empty());
+    is_permitted || is_granted && access.is_within_scopes(true, collection)
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -130,7 +156,7 @@ enum Since {
     After(EventId),
 }
 
-/// The id of an event: `{position}` or `{position}.{within}`.
+/// The id of an event: `{position}` or `{position}.{within}`, and then `~{view}` if grants restrict the feed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct EventId {
     /// The reader needs no delete up to here.
@@ -138,22 +164,28 @@ struct EventId {
     /// The event's own sequence number, if it is in a snapshot that began at `position`, and either precedes purged
     /// tombstones or belongs to a feed with conditions.
     within: Option<u64>,
+    view: Tag,
 }
 
 impl EventId {
     fn parse(text: &str) -> Option<Self> {
+        let (text, view) = match text.split_once('~') {
+            Some((text, view)) => (text, Some(u64::from_str_radix(view, 16).ok()?)),
+            None => (text, None),
+        };
         let Some((position, within)) = text.split_once('.') else {
-            return Some(Self { position: text.parse().ok()?, within: None });
+            return Some(Self { position: text.parse().ok()?, within: None, view });
         };
         let (position, within): (Position, u64) = (position.parse().ok()?, within.parse().ok()?);
-        (within <= position.sequence).then_some(Self { position, within: Some(within) })
+        (within <= position.sequence).then_some(Self { position, within: Some(within), view })
     }
 }
 
 impl fmt::Display for EventId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.position)?;
-        self.within.map_or(Ok(()), |within| write!(f, ".{within}"))
+        self.within.map_or(Ok(()), |within| write!(f, ".{within}"))?;
+        self.view.map_or(Ok(()), |view| write!(f, "~{view:016x}"))
     }
 }
 
@@ -185,7 +217,8 @@ enum Phase {
 
 struct Feed {
     api: Shared,
-    caller: Caller,
+    access: Access,
+    view: View,
     credentials: HeaderMap,
     reader: Reader,
     runs: Arc<Runs>,
@@ -211,6 +244,8 @@ struct Feed {
     /// The previous change, whose strings the next one reuses.
     spare: DocumentChange,
     out: Outbox,
+    /// The reader may have received a part of the first event in `out`.
+    is_sending: bool,
 }
 
 enum End {
@@ -226,24 +261,23 @@ impl From<Stopped> for End {
     }
 }
 
+const OTHER_VIEW: &str = "the documents that you may read have changed";
 const TOO_SLOW: End = End::Reset("the reader is too slow: the change buffer overflowed");
 
 impl Feed {
     fn new(
         api: Shared,
-        (caller, credentials): (Caller, HeaderMap),
+        (access, credentials): (Access, HeaderMap),
         runs: Arc<Runs>,
         (query, filter): (ChangesQuery, Option<Filter>),
     ) -> Self {
-        let mut changes = api.handle.changes(0);
-        if let Some(collection) = &query.collection {
-            changes.narrow(collection, &query.prefix);
-        }
+        let right = api.handle.rights().of(access.caller().user());
         Self {
-            changes,
-            reader: Reader::new(api.handle.rights().of(caller.user()), api.limits.heartbeat, api.stopping.clone()),
+            changes: subscribe(&api, &access, &query),
+            reader: Reader::new(right, api.limits.heartbeat, api.stopping.clone()),
+            view: View::new(&access, &query),
             api,
-            caller,
+            access,
             credentials,
             runs,
             query,
@@ -259,6 +293,7 @@ impl Feed {
             has_more: true,
             spare: DocumentChange::default(),
             out: Outbox::default(),
+            is_sending: false,
         }
     }
 
@@ -276,7 +311,9 @@ impl Feed {
         if self.is_check_due() && self.reauthorize().await.is_err() {
             return None;
         }
-        Some((self.out.next_chunk(), self))
+        let chunk = self.out.next_chunk();
+        self.is_sending = !self.out.is_empty();
+        Some((chunk, self))
     }
 
     async fn advance(&mut self) -> Result<(), End> {
@@ -285,6 +322,9 @@ impl Feed {
         }
         if self.is_check_due() {
             self.reauthorize().await?;
+        }
+        if self.phase == Phase::Ended && !self.out.is_empty() {
+            return Ok(());
         }
         match self.phase {
             Phase::Snapshot => self.snapshot().await,
@@ -307,7 +347,7 @@ impl Feed {
                 }
                 return Ok(());
             }
-            self.page = page.changes.into_iter().filter(|summary| self.is_asked(summary)).collect();
+            self.page = page.changes.into_iter().filter(|summary| self.is_asked(&summary.id)).collect();
             self.has_more = page.has_more || self.reads_values() && self.page.len() > LAST_PAGE_OF_VALUES_MAX;
             self.feed_start = page.feed_start;
         }
@@ -328,9 +368,27 @@ impl Feed {
         }
         if self.page.is_empty() && !self.has_more {
             self.phase = Phase::Live;
-            self.push(Some(self.cursor), &FeedEvent::SnapshotEnd(FeedProgress::new(self.cursor)));
+            let mut progress = FeedProgress::new(self.cursor);
+            progress.incomplete = self.may_lack_documents().await?;
+            self.push(Some(self.cursor), &FeedEvent::SnapshotEnd(progress));
         }
         Ok(())
+    }
+
+    /// Whether the server's own state up to the cursor may lack documents that the reader has asked for.
+    async fn may_lack_documents(&mut self) -> Result<bool, Stopped> {
+        let cursor = self.cursor;
+        let state = self.api.handle.query(move |engine, now| {
+            let has_caught_up = engine.complete_from(now).is_some_and(|sequence| sequence <= cursor);
+            let damaged = engine.damaged(0, DAMAGED_MAX);
+            let is_unsure = !has_caught_up || damaged.len() == DAMAGED_MAX;
+            let damaged = damaged.into_iter().map(|entry| entry.document);
+            let hidden: Vec<_> =
+                damaged.filter(|id| id.as_ref().is_none_or(|id| engine.summary(id).is_none())).collect();
+            (is_unsure, hidden)
+        });
+        let (is_unsure, hidden) = state.await?;
+        Ok(is_unsure || hidden.iter().any(|id| id.as_ref().is_none_or(|id| self.is_asked(id))))
     }
 
     async fn live(&mut self) -> Result<(), End> {
@@ -347,7 +405,7 @@ impl Feed {
             return Err(End::Closed);
         }
         self.reauthorize().await?;
-        if interrupt == Interrupt::Heartbeat {
+        if interrupt == Interrupt::Heartbeat && self.phase == Phase::Live {
             self.push(Some(self.cursor), &FeedEvent::Heartbeat(FeedProgress::new(self.cursor)));
         }
         Ok(())
@@ -360,11 +418,39 @@ impl Feed {
 
     async fn reauthorize(&mut self) -> Result<(), End> {
         let check = self.reader.right.begin_check();
-        let caller = guard::identify(&self.api, &Method::GET, &self.credentials).await;
-        let caller = caller.ok().flatten().filter(|caller| may_follow(caller, &self.query)).ok_or(End::Closed)?;
-        let expires_at = self.api.accounts.right_expires_at(&caller).await.map_err(|_| End::Closed)?;
+        let access = guard::identify(&self.api, &Method::GET, &self.credentials).await;
+        let access = access.ok().flatten().ok_or(End::Closed)?;
+        let expires_at = self.api.accounts.right_expires_at(access.caller()).await.map_err(|_| End::Closed)?;
         self.reader.right.confirm(check, expires_at);
-        self.caller = caller;
+        let (view, may_continue) = (View::new(&access, &self.query), may_follow(&access, &self.query));
+        let had_grants = mem::replace(&mut self.access, access).has_grants();
+        // A reader that loses its last grant also gets the reset, as its last event.
+        let is_reset = view.tag() != self.view.tag() && (may_continue || had_grants);
+        if is_reset && self.phase == Phase::Ended {
+            return Err(End::Closed);
+        }
+        if is_reset {
+            self.change_view(view).await?;
+        }
+        if !may_continue {
+            self.phase = Phase::Ended;
+        }
+        if may_continue || is_reset { Ok(()) } else { Err(End::Closed) }
+    }
+
+    /// Begins a new snapshot. Unsent events must not outlive the right to them.
+    async fn change_view(&mut self, view: View) -> Result<(), End> {
+        if !view.covers(&self.view) {
+            // An event cannot be cut short. The reader resumes, and gets the reset then.
+            if self.is_sending {
+                return Err(End::Closed);
+            }
+            self.out = Outbox::default();
+        }
+        (self.view, self.changes) = (view, subscribe(&self.api, &self.access, &self.query));
+        (self.phase, self.has_more, self.page, self.stored) = (Phase::Snapshot, true, VecDeque::new(), VecDeque::new());
+        let present = self.api.handle.sequence().await?;
+        self.start_over(present, OTHER_VIEW);
         Ok(())
     }
 
@@ -388,14 +474,16 @@ impl Feed {
         Ok(())
     }
 
-    fn is_asked(&self, Summary { id, .. }: &Summary) -> bool {
+    /// Whether the query asks for the document, and the caller may read it.
+    fn is_asked(&self, id: &DocumentId) -> bool {
         self.query.collection.as_deref().is_none_or(|name| name == id.collection())
             && id.key().starts_with(&self.query.prefix)
+            && self.access.may_read(id)
     }
 
     /// Advances the cursor even if the change is filtered out. `stored` is its value, if that has been looked up.
     async fn push_change(&mut self, summary: &Summary, stored: Option<DocumentJson>) -> Result<(), End> {
-        if self.is_asked(summary) && self.caller.may_read(summary.id.collection()) {
+        if self.is_asked(&summary.id) {
             let mut change = describe(summary, mem::take(&mut self.spare));
             let needs_value = self.reads_values() && !summary.deleted;
             let mut document = stored.filter(|_| needs_value);
@@ -448,7 +536,8 @@ impl Feed {
         // A reader with conditions that resumes its snapshot needs no `leave` up to where that began.
         let end = if self.filter.is_some() { self.began.max(self.feed_start) } else { self.feed_start };
         let within = Some(sequence).filter(|sequence| (1..end).contains(sequence));
-        EventId { position: self.runs.position(if within.is_some() { self.began } else { sequence }), within }
+        let position = self.runs.position(if within.is_some() { self.began } else { sequence });
+        EventId { position, within, view: self.view.tag() }
     }
 
     /// Restarts the snapshot. `present` is the last sequence number.
@@ -468,6 +557,16 @@ impl Feed {
         let id = sequence.map(|sequence| self.event_id(sequence));
         push(self.out.buffer(), id, event, None);
     }
+}
+
+/// A snapshot of one collection skips the keys outside the readable range.
+fn subscribe(api: &Shared, access: &Access, query: &ChangesQuery) -> ChangeStream {
+    let mut changes = api.handle.changes(0);
+    if let Some(collection) = &query.collection {
+        let keys = access.readable_keys(collection).intersection(&KeySet::starting_with(&query.prefix));
+        changes.narrow(collection, if keys.is_empty() { &query.prefix } else { keys.common_prefix() });
+    }
+    changes
 }
 
 /// Overwrites `change`, so that an event allocates nothing.
@@ -543,7 +642,7 @@ mod tests {
     const RUN: &str = "00112233445566778899aabbccddeeff";
 
     fn event(sequence: u64) -> Since {
-        Since::After(EventId { position: Position { run: RUN.parse().unwrap(), sequence }, within: None })
+        Since::After(EventId { position: Position { run: RUN.parse().unwrap(), sequence }, within: None, view: None })
     }
 
     #[test]

@@ -14,8 +14,10 @@ use axum::response::Response;
 use tower_http::cors::{AllowHeaders, AllowOrigin, CorsLayer};
 
 use super::causal;
+use super::documents::EXPIRES_HEADER;
 use super::guard::is_same_origin;
 use super::ingress::is_api;
+use super::list::INDEX_HEADER;
 
 /// How long a browser may reuse the answer to a preflight request.
 const PREFLIGHT_AGE: Duration = Duration::from_secs(600);
@@ -38,7 +40,14 @@ pub fn allow_origins(router: Router, origins: &[String]) -> Router {
         .allow_origin(AllowOrigin::predicate(move |_, request| is_listed(&listed, &request.uri, &request.headers)))
         .allow_methods([Method::GET, Method::HEAD, Method::POST, Method::PUT, Method::PATCH, Method::DELETE])
         .allow_headers(AllowHeaders::mirror_request())
-        .expose_headers([header::ETAG, header::RETRY_AFTER, causal::HEADER, causal::RUN_HEADER])
+        .expose_headers([
+            header::ETAG,
+            header::RETRY_AFTER,
+            causal::HEADER,
+            causal::RUN_HEADER,
+            EXPIRES_HEADER,
+            INDEX_HEADER,
+        ])
         .max_age(PREFLIGHT_AGE);
     router.layer(from_fn_with_state(origins, without_cookies)).layer(cors)
 }

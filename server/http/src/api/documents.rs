@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::{Request, State};
-use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete as on_delete, get as on_get, patch as on_patch, put as on_put};
 use knot_api::changes::ChangesQuery;
@@ -14,7 +14,8 @@ use knot_api::documents::{
     MERGE_PATCH, PAGE_ROWS_MAX, REPLICAS_MAX, ReadQuery, WriteResult,
 };
 use knot_domain::accounts::{Caller, Permission};
-use knot_engine::documents::{CHANGE_DEPS_MAX, Conflict, DocumentId, Edit, Scope};
+use knot_domain::collections::parse_ttl;
+use knot_engine::documents::{CHANGE_DEPS_MAX, Conflict, DocumentId, Edit, Scope, Ttl};
 use knot_engine::membership::{MEMBERS_MAX, Status};
 use knot_engine::{ChangeHash, EditRequest, Edited, Etag, Precondition, ReadError};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
@@ -29,6 +30,8 @@ use super::state::{Api, Shared};
 use super::{body, changes, etag, history, idempotency, list, query};
 
 const TAG: &str = "Documents";
+/// The seconds until a document expires, rounded up.
+pub(super) const EXPIRES_HEADER: HeaderName = HeaderName::from_static("knot-expires-in");
 
 // The OpenAPI document publishes the limits of `knot_api`, and the handlers enforce ours.
 const _: () = assert!(REPLICAS_MAX == MEMBERS_MAX && PAGE_ROWS_MAX == LIMIT_MAX);
@@ -156,7 +159,12 @@ async fn edit(
         ensure_addressable(&document)?;
         idempotency::key(&parts.headers)?
     };
-    let (replicas, timeout) = durability(query::parse(&parts.uri)?)?;
+    let query: EditQuery = query::parse(&parts.uri)?;
+    if parts.method == Method::DELETE && query.ttl.is_some() {
+        return Err(RequestError::BadQuery("a delete takes no `ttl`".to_owned()).into());
+    }
+    let ttl = ttl(api, document.collection(), query.ttl.as_deref(), parts.method == Method::PUT).await?;
+    let (replicas, timeout) = durability(&query)?;
     let precondition = etag::precondition(&parts.headers)?;
     #[cfg(feature = "planted")]
     let precondition = plant_unchecked_condition(api, &parts.method, precondition);
@@ -164,7 +172,7 @@ async fn edit(
     let mut request = EditRequest { document, edit, precondition, replicas, timeout };
     let Some(caller) = parts.extensions.get::<Caller>() else { return Err(ApiError::Unauthorized) };
     let wait = ClusterWait::take(api, std::slice::from_mut(&mut request));
-    let mut outcome = [api.documents.edit_once_as(caller, request, key).await?];
+    let mut outcome = [api.documents.edit_with_ttl(caller, request, key, ttl).await?];
     if let Some(wait) = wait {
         wait.finish(&mut outcome).await;
     }
@@ -178,7 +186,16 @@ fn plant_unchecked_condition(api: &Api, method: &Method, precondition: Precondit
     if is_planted { Precondition::default() } else { precondition }
 }
 
-pub(super) fn durability(query: EditQuery) -> Result<(usize, Duration), ApiError> {
+/// What a write does to the deadline. `requested` is its parameter `ttl`.
+pub(super) async fn ttl(api: &Api, collection: &str, requested: Option<&str>, replaces: bool) -> Result<Ttl, ApiError> {
+    match requested.map(parse_ttl) {
+        None => Ok(api.documents.default_ttl(collection, replaces).await?),
+        Some(Ok(ttl)) => Ok(ttl.map_or(Ttl::Never, Ttl::For)),
+        Some(Err(why)) => Err(RequestError::BadQuery(format!("`ttl` is not valid: {why}")).into()),
+    }
+}
+
+pub(super) fn durability(query: &EditQuery) -> Result<(usize, Duration), ApiError> {
     let replicas = query.w.unwrap_or(0);
     if replicas > MEMBERS_MAX {
         return Err(RequestError::BadQuery(format!("w must be at most {MEMBERS_MAX}")).into());
@@ -231,15 +248,16 @@ async fn read(api: &Api, id: DocumentId, uri: &Uri, headers: &HeaderMap) -> Resu
         }
     }
     let answer = if conflicts {
-        api.handle.read(id, true).await?.map(|view| {
+        api.handle.read(id.clone(), true).await?.map(|view| {
             let conflicts = view.conflicts.into_iter().map(field_conflict).collect();
             let body = axum::Json(ConflictView::new(view.value, conflicts, view.summary.revived));
-            (view.summary.etag, body.into_response())
+            (view.summary.etag, true, body.into_response())
         })
     } else {
-        api.handle.read_json(id).await?.map(|document| (document.etag, list::json_response(document.json.into())))
+        let document = api.handle.read_json(id.clone()).await?;
+        document.map(|document| (document.etag, document.may_expire, list::json_response(document.json.into())))
     };
-    let (current, body) = match answer {
+    let (current, may_expire, mut body) = match answer {
         Err(ReadError::NotFound) if condition.if_match.is_some() => {
             return Err(ApiError::Edit(knot_engine::EditError::Precondition { current: None }));
         }
@@ -248,6 +266,10 @@ async fn read(api: &Api, id: DocumentId, uri: &Uri, headers: &HeaderMap) -> Resu
     ensure_matches(&condition, current)?;
     if let Some(response) = not_modified(&condition, current) {
         return Ok(response);
+    }
+    if may_expire && let Some(left) = api.handle.query(move |engine, now| engine.expires_in(&id, now)).await? {
+        let seconds = left.as_secs() + u64::from(left.subsec_nanos() > 0);
+        body.headers_mut().insert(EXPIRES_HEADER, seconds.into());
     }
     Ok(([(header::ETAG, etag::header(current))], body).into_response())
 }

@@ -30,6 +30,8 @@ pub(crate) enum ApiError {
     Forbidden(Needs),
     /// The request is outside the token's scopes.
     TokenLimited,
+    /// The document or collection is outside the grants of the caller's roles or token.
+    NotGranted,
     CrossSite,
     Refused(Refusal),
     NoRoute,
@@ -67,6 +69,8 @@ pub(crate) enum ApiError {
     /// Applying all entries leaves out those that another server may still replay.
     AwaitsAuthor,
     NoWebSocket(String),
+    /// The stream into a space was requested without an upgrade.
+    NoSpaceWebSocket(String),
     Stopping,
     NotReady(&'static str),
     BadConfig(String),
@@ -189,6 +193,7 @@ impl ApiError {
                 "the token's scopes do not allow this request",
                 "change the token's scopes, or create another token",
             ),
+            Self::NotGranted => not_granted(),
             Self::CrossSite => parts(
                 StatusCode::FORBIDDEN,
                 "cross-site request blocked: the origin is missing or does not match",
@@ -264,11 +269,8 @@ impl ApiError {
             Self::Member(error) => member::describe(error),
             Self::Causal(error) => causal::describe(*error),
             Self::PageBehind => causal::page_behind(),
-            Self::NoWebSocket(why) => parts(
-                StatusCode::UPGRADE_REQUIRED,
-                format!("this endpoint only accepts WebSockets from cluster members and leaves: {why}"),
-                "see docs/http-api.md for the client API",
-            ),
+            Self::NoWebSocket(why) => no_peer_websocket(why),
+            Self::NoSpaceWebSocket(why) => no_space_websocket(why),
             Self::Request(error) => request::describe(error),
         }
     }
@@ -314,7 +316,7 @@ impl ApiError {
         if *self == Self::HistoryIsReadOnly {
             add(header::ALLOW, "GET,HEAD");
         }
-        if matches!(self, Self::NoWebSocket(_)) {
+        if matches!(self, Self::NoWebSocket(_) | Self::NoSpaceWebSocket(_)) {
             add(header::UPGRADE, "websocket");
             add(header::CONNECTION, "upgrade");
         }
@@ -366,6 +368,30 @@ fn needed(needs: Needs) -> String {
             "Read Documents or Edit Documents (system collections require the matching management permission, and passwords are never readable)".to_owned()
         }
     }
+}
+
+fn no_peer_websocket(why: &str) -> ErrorParts {
+    parts(
+        StatusCode::UPGRADE_REQUIRED,
+        format!("this endpoint only accepts WebSockets from cluster members and leaves: {why}"),
+        "see docs/http-api.md for the client API",
+    )
+}
+
+fn no_space_websocket(why: &str) -> ErrorParts {
+    parts(
+        StatusCode::UPGRADE_REQUIRED,
+        format!("this endpoint only accepts WebSockets: {why}"),
+        "a proxy must pass on the headers Upgrade and Connection; see docs/inside-a-space.md",
+    )
+}
+
+fn not_granted() -> ErrorParts {
+    parts(
+        StatusCode::FORBIDDEN,
+        "permission denied: your grants do not allow this request",
+        "check the collection, the start of the key, and whether the grant allows writes; /api/users/whoami lists the grants of your roles, and /api/tokens those of your tokens",
+    )
 }
 
 fn misdirected(zone: &str, urls: &[String]) -> ErrorParts {

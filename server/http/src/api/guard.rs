@@ -1,6 +1,6 @@
 //! Request middleware: authentication and authorization.
 //!
-//! Handlers receive a [`Caller`]. To prevent CSRF, cookie-authenticated writes must be same-origin. Browsers also
+//! Handlers receive a [`Caller`], and an [`Access`] that adds its [grants](super::grants). To prevent CSRF, cookie-authenticated writes must be same-origin. Browsers also
 //! attach cookies to requests from other sites.
 
 use std::net::{IpAddr, SocketAddr};
@@ -11,7 +11,7 @@ use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use knot_domain::accounts::{Caller, Permission, Secret, SessionKey};
+use knot_domain::accounts::{Access, Caller, Permission, Secret, SessionKey};
 use knot_node::handle::CausalContext;
 
 use super::cors::ListedOrigin;
@@ -19,7 +19,7 @@ use super::detach::DetachOnDrop;
 use super::error::ApiError;
 use super::operation::{Needs, Operation};
 use super::state::{Api, Shared};
-use super::{causal, changes, path};
+use super::{causal, changes, grants, path};
 
 /// The `__Host-` prefix restricts the cookie to this host, over TLS or loopback.
 pub(super) const SESSION_COOKIE: &str = "__Host-knot";
@@ -51,10 +51,17 @@ pub(super) async fn admit(
             let is_cross_site = is_write && has_origin && !is_allowed;
             return if is_cross_site { Err(ApiError::CrossSite) } else { Ok(false) };
         }
-        let caller = identify(&api, request.method(), request.headers()).await?.ok_or(ApiError::Unauthorized)?;
-        check(&caller, operation.needs, request.method(), request.uri())?;
+        let access = match identify(&api, request.method(), request.headers()).await? {
+            Some(access) => access,
+            None if operation.path == changes::PATH => return Err(changes::unauthorized(&api, request.headers()).await),
+            None => return Err(ApiError::Unauthorized),
+        };
+        let caller = access.caller().clone();
+        check(&caller, operation.needs, request.method(), request.uri())
+            .or_else(|refused| grants::check(&access, &operation, request.uri(), refused))?;
         let may_see_servers = caller.may(Permission::ClusterInfo) || caller.may(Permission::ManageCluster);
         request.extensions_mut().insert(caller);
+        request.extensions_mut().insert(access);
         Ok::<_, ApiError>(may_see_servers)
     };
     let mut response = match admitted.await {
@@ -116,7 +123,8 @@ pub(crate) fn is_safe(method: &Method) -> bool {
 }
 
 /// Returns `None` without valid credentials.
-pub(crate) async fn identify(api: &Api, method: &Method, headers: &HeaderMap) -> Result<Option<Caller>, ApiError> {
+pub(crate) async fn identify(api: &Api, method: &Method, headers: &HeaderMap) -> Result<Option<Access>, ApiError> {
+    let with_grants = |caller: Caller| api.accounts.directory().access(caller);
     if let Some(value) = headers.get(header::AUTHORIZATION) {
         let token = value.as_bytes().split_at_checked("Bearer ".len());
         let token =
@@ -124,11 +132,11 @@ pub(crate) async fn identify(api: &Api, method: &Method, headers: &HeaderMap) ->
         let Some(token) = token.and_then(|token| std::str::from_utf8(token).ok()) else { return Ok(None) };
         // Hash comparison is constant-time.
         if blake3::hash(token.as_bytes()) == api.handle.admin_token().unwrap_or(api.token) {
-            return Ok(Some(Caller::machine()));
+            return Ok(Some(with_grants(Caller::machine())));
         }
         return Ok(match SessionKey::parse(token) {
-            Some(key) => api.accounts.by_session(&key).await?,
-            None => api.accounts.by_token(&Secret::new(token)).await?,
+            Some(key) => api.accounts.by_session(&key).await?.map(with_grants),
+            None => api.accounts.access_by_token(&Secret::new(token)).await?,
         });
     }
     let Some(key) = session_from_cookie(headers) else { return Ok(None) };
@@ -136,7 +144,7 @@ pub(crate) async fn identify(api: &Api, method: &Method, headers: &HeaderMap) ->
     if caller.is_some() && !is_safe(method) && !is_same_origin(headers) {
         return Err(ApiError::CrossSite);
     }
-    Ok(caller)
+    Ok(caller.map(with_grants))
 }
 
 /// Parses the session cookie without validating it.

@@ -13,11 +13,9 @@ mod plan;
 
 use std::collections::BTreeMap;
 
-use knot_engine::documents::{
-    DocumentId, Edit, EditRefused, Editor, IDEMPOTENCY_KEYS_KEPT, IdempotencyKey, JSON_NODES_MAX,
-};
+use knot_engine::documents::{DocumentId, Edit, EditRefused, IDEMPOTENCY_KEYS_KEPT, IdempotencyKey, JSON_NODES_MAX};
 use knot_engine::{
-    DocumentView, EditError, EditRequest, Edited, Etag, EtagMatch, HistoryEntry, Precondition, ReadError,
+    DocumentView, EditError, EditOptions, EditRequest, Edited, Etag, EtagMatch, HistoryEntry, Precondition, ReadError,
 };
 use knot_node::handle::{Handle, ServerEngine, Stopped};
 use serde_json::{Map, Value, json};
@@ -33,14 +31,14 @@ const ATTEMPTS_MAX: usize = 8;
 /// Interrupted creations on this many servers that had not synced are still recognised as one.
 const CONCURRENT_ATTEMPTS_MAX: u32 = 4;
 
-/// Like [`Handle::edit_by`], for a PUT or merge patch of any size. After an error, a part may have been written.
+/// Like [`Handle::edit_with`], for a PUT or merge patch of any size. After an error, a part may have been written.
 pub(super) async fn write(
     handle: &Handle,
-    editor: Option<Editor>,
+    options: EditOptions,
     request: EditRequest,
 ) -> Result<Result<Edited, EditError>, Stopped> {
     let is_create = request.precondition.if_none_match.is_some();
-    match handle.edit_by(editor.clone(), request.clone()).await? {
+    match handle.edit_with(request.clone(), options.clone()).await? {
         Err(EditError::Refused(EditRefused::TooLarge)) if request.edit != Edit::Delete => {}
         Err(EditError::Precondition { .. }) if is_create => {}
         outcome => return Ok(outcome),
@@ -56,7 +54,7 @@ pub(super) async fn write(
             Ok(resolved) => resolved,
             Err(error) => return Ok(Err(error)),
         };
-        let steps = Steps { handle, editor: &editor, request: &request };
+        let steps = Steps { handle, options: &options, request: &request };
         match steps.run(current, &target, &mut created).await? {
             Err(EditError::Precondition { .. }) => {}
             outcome => return Ok(outcome),
@@ -220,7 +218,7 @@ fn resolve(
 
 struct Steps<'a> {
     handle: &'a Handle,
-    editor: &'a Option<Editor>,
+    options: &'a EditOptions,
     request: &'a EditRequest,
 }
 
@@ -263,6 +261,12 @@ impl Steps<'_> {
         }
     }
 
+    async fn edit_once(&self, request: EditRequest, key: IdempotencyKey) -> Result<Result<Edited, EditError>, Stopped> {
+        let mut options = self.options.clone();
+        options.key = Some(key);
+        self.handle.edit_with(request, options).await
+    }
+
     /// Writes the value with which a new document begins.
     async fn create(&self, first: Value, target: &Value) -> Result<Result<Edited, EditError>, Stopped> {
         let id = self.request.document.clone();
@@ -270,7 +274,7 @@ impl Steps<'_> {
         let heads =
             move |engine: &ServerEngine, _| engine.stored(&id).heads().iter().map(ToString::to_string).collect();
         let key = creation_key(target, self.handle.query(heads).await?);
-        Ok(match self.handle.edit_once(self.editor.clone(), request, key).await? {
+        Ok(match self.edit_once(request, key).await? {
             // An equal write has come first.
             Ok(Edited { changed: false, etag, .. }) => Err(EditError::Precondition { current: Some(etag) }),
             outcome => outcome,
@@ -284,13 +288,13 @@ impl Steps<'_> {
             Edit::JsonPatch(patch) if *patch != json!([]) => blake3::hash(patch.to_string().as_bytes()),
             // The values were equal, so only the precondition and the wait for replicas are left.
             Edit::JsonPatch(_) | Edit::Put(_) | Edit::MergePatch(_) | Edit::Increment { .. } | Edit::Delete => {
-                return self.handle.edit_by(self.editor.clone(), request).await;
+                return self.handle.edit_with(request, self.options.clone()).await;
             }
         };
         let mut earlier = 0;
         loop {
             let key = IdempotencyKey::shared(format!("{earlier} {patch}").as_bytes());
-            match self.handle.edit_once(self.editor.clone(), request.clone(), key).await? {
+            match self.edit_once(request.clone(), key).await? {
                 // The document remembers the key from an earlier write of this step. Both servers take the next one.
                 Ok(Edited { changed: false, .. }) if earlier < IDEMPOTENCY_KEYS_KEPT => earlier += 1,
                 outcome => return Ok(outcome),

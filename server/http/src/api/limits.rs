@@ -17,7 +17,7 @@ pub const HEADERS_MAX: usize = 64;
 /// Maximum total size of header names and values.
 pub const HEADER_BYTES_MAX: usize = 32 << 10;
 /// Maximum items per page of documents, history or audit entries.
-pub(super) const LIMIT_MAX: usize = 1_000;
+pub(crate) const LIMIT_MAX: usize = 1_000;
 /// Unread answers to bulk writes, across all requests.
 pub(super) const BULK_ANSWER_BYTES_MAX: usize = 128 << 20;
 /// Upper bound of `?timeout=`.

@@ -2,27 +2,34 @@
 //!
 //! A page has the form of [`DocumentPage`](knot_api::documents::DocumentPage). In key order it is streamed: a request
 //! buffers only [`CHUNK_BYTES`] plus the documents that its [`walk`] is reading. Any other order needs a [`scan`].
+//!
+//! Grants split a request into one [`KeyRange`] for each readable prefix. A walk or scan sees one range at a time, and
+//! so needs to know nothing of grants. An index can narrow those ranges further: see [`plan`].
 
+mod plan;
 mod scan;
 mod walk;
 
+use std::collections::{BTreeSet, VecDeque};
 use std::io::Write as _;
 use std::mem;
 use std::sync::Arc;
 
+use axum::Extension;
 use axum::body::{Body, Bytes};
 use axum::extract::State;
-use axum::http::{HeaderValue, Uri, header};
+use axum::http::{HeaderName, HeaderValue, Uri, header};
 use axum::response::{IntoResponse, Response};
 use futures_util::stream;
 use knot_api::documents::ListQuery;
+use knot_domain::accounts::{Access, KeySet};
 use knot_engine::documents::DocumentId;
 use knot_engine::{Etag, ReadError, Wall};
 use knot_node::handle::Handle;
 use serde::Serialize;
 use serde_json::Value;
 
-use self::scan::{Ranking, scan};
+use self::scan::{Ranking, Scanned, scan};
 pub(super) use self::walk::summary_id;
 use self::walk::{KeyRange, Omitted, Visited, Walk};
 use super::documents::ensure_held;
@@ -32,6 +39,8 @@ use super::state::Shared;
 use super::{path, query, timestamp};
 use crate::search::{Filter, Projection, SortOrder};
 
+/// Names the field whose index a list has used.
+pub(super) const INDEX_HEADER: HeaderName = HeaderName::from_static("knot-index");
 pub(super) const LIMIT_DEFAULT: usize = 100;
 /// Soft limit: the last document may exceed it.
 const PAGE_BYTES_MAX: usize = 4 << 20;
@@ -41,7 +50,11 @@ const NAMES_AT_ONCE: usize = 512;
 /// A page with conditions ends here, even if it has found nothing.
 const PAGE_BUDGET: Budget = Budget { documents: 100_000, bytes: 64 << 20 };
 
-pub(super) async fn list(State(api): State<Shared>, uri: Uri) -> Result<Response, ApiError> {
+pub(crate) async fn list(
+    State(api): State<Shared>,
+    Extension(access): Extension<Access>,
+    uri: Uri,
+) -> Result<Response, ApiError> {
     let (scope, collection) = path::collection(uri.path())?;
     ensure_held(&api, &scope).await?;
     api.leaf_role.ensure_fetched(&scope, &collection, false).await?;
@@ -51,31 +64,78 @@ pub(super) async fn list(State(api): State<Shared>, uri: Uri) -> Result<Response
     if !(1..=LIMIT_MAX).contains(&limit) {
         return Err(RequestError::BadQuery(format!("limit must be 1 to {LIMIT_MAX}")).into());
     }
-    let listing = Listing {
-        range: Arc::new(KeyRange { scope, collection, prefix, keys: keys.into_iter().collect() }),
-        filter: Filter::parse(&conditions)?,
-        projection: fields.as_deref().map(Projection::parse).transpose()?,
-        with_values: values.unwrap_or(true),
-        with_count: count,
-        limit,
+    let (filter, projection) = (Filter::parse(&conditions)?, fields.as_deref().map(Projection::parse).transpose()?);
+    let order = order.as_deref().map(SortOrder::parse).transpose()?;
+    let readable = access.readable_keys(&collection).intersection(&KeySet::starting_with(&prefix));
+    let whole = KeyRange { scope, collection, prefix, keys: BTreeSet::new(), candidates: None };
+    let mut ranges = split(&whole, &readable, &keys);
+    let index = match &filter {
+        Some(filter) => plan::narrow(&api, &mut ranges, filter, count || order.is_some()).await?,
+        None => None,
     };
-    match order {
-        Some(order) => in_order(&api.handle, &listing, &SortOrder::parse(&order)?, after).await,
-        None => by_key(&api.handle, listing, after).await,
+    let Some(range) = ranges.first().cloned() else {
+        let mut json = PAGE_START.to_vec();
+        end_page(&mut json, None, count.then_some(0), &Omitted::default())?;
+        return Ok(json_response(json.into()));
+    };
+    let listing = Listing { range, filter, projection, with_values: values.unwrap_or(true), with_count: count, limit };
+    let mut response = match order {
+        Some(order) => in_order(&api.handle, (listing, ranges), &order, after).await?,
+        None => by_key(&api.handle, (listing, ranges), after).await?,
+    };
+    // The choice of an index depends on documents that a caller with grants may not know of.
+    let index = index.filter(|_| access.readable_keys(&whole.collection).is_all());
+    if let Some(field) = index.and_then(|field| HeaderValue::try_from(path::encode(&field)).ok()) {
+        response.headers_mut().insert(INDEX_HEADER, field);
     }
+    Ok(response)
 }
 
-async fn by_key(handle: &Handle, listing: Listing, after: Option<String>) -> Result<Response, ApiError> {
-    let count = if listing.with_count { Some(scan(handle, &listing, None).await?.count) } else { None };
+/// The readable parts of a collection, in key order. If the request names `keys`, only the parts that have some.
+fn split(collection: &KeyRange, readable: &KeySet, keys: &[String]) -> Vec<Arc<KeyRange>> {
+    let part = |prefix: &String| {
+        let within: BTreeSet<String> = keys.iter().filter(|key| key.starts_with(prefix)).cloned().collect();
+        (keys.is_empty() || !within.is_empty())
+            .then(|| Arc::new(KeyRange { prefix: prefix.clone(), keys: within, ..collection.clone() }))
+    };
+    readable.prefixes().iter().filter_map(part).collect()
+}
+
+/// Scans the ranges in turn. Each has its own budget.
+async fn scan_all(
+    handle: &Handle,
+    listing: &mut Listing,
+    ranges: &[Arc<KeyRange>],
+    mut ranking: Option<&mut Ranking<'_>>,
+) -> Result<Scanned, ApiError> {
+    let (mut all, current) = (Scanned::default(), listing.range.clone());
+    for range in ranges {
+        listing.range = range.clone();
+        let scanned = scan(handle, listing, ranking.as_deref_mut()).await?;
+        all.count += scanned.count;
+        all.damaged.extend(scanned.damaged);
+    }
+    listing.range = current;
+    Ok(all)
+}
+
+async fn by_key(
+    handle: &Handle,
+    (mut listing, ranges): (Listing, Vec<Arc<KeyRange>>),
+    after: Option<String>,
+) -> Result<Response, ApiError> {
+    let count =
+        if listing.with_count { Some(scan_all(handle, &mut listing, &ranges, None).await?.count) } else { None };
     let (names_max, budget) = match listing.filter {
         Some(_) => (NAMES_AT_ONCE, PAGE_BUDGET),
         None => (listing.limit, Budget { documents: listing.limit, ..PAGE_BUDGET }),
     };
     let with_values = listing.with_values || listing.filter.is_some();
-    let (walk, damaged) = Walk::begin(handle, (listing.range.clone(), after), names_max, with_values).await?;
+    let (walk, damaged) = Walk::begin(handle, (listing.range.clone(), after.clone()), names_max, with_values).await?;
+    let later = ranges.into_iter().skip(1).map(|range| (range, after.clone())).collect();
     let json = PAGE_START.to_vec();
     let mut page =
-        Page { listing, walk, budget, count, damaged, json, entries: 0, bytes: 0, last: None, is_done: false };
+        Page { listing, walk, later, budget, count, damaged, json, entries: 0, bytes: 0, last: None, is_done: false };
     // An error in the first chunk can still set the status.
     page.advance().await?;
     Ok(json_response(if page.is_done { page.json.into() } else { page.into_body() }))
@@ -83,14 +143,14 @@ async fn by_key(handle: &Handle, listing: Listing, after: Option<String>) -> Res
 
 async fn in_order(
     handle: &Handle,
-    listing: &Listing,
+    (mut listing, ranges): (Listing, Vec<Arc<KeyRange>>),
     order: &SortOrder,
     after: Option<String>,
 ) -> Result<Response, ApiError> {
     let foreign = || RequestError::BadQuery("`after` is not the `next` of a list with this order".to_owned());
     let after = after.filter(|after| !after.is_empty()).map(|after| order.resume(&after).ok_or_else(foreign));
     let mut ranking = Ranking::new(order, after.transpose()?, listing.limit);
-    let scanned = scan(handle, listing, Some(&mut ranking)).await?;
+    let scanned = scan_all(handle, &mut listing, &ranges, Some(&mut ranking)).await?;
     let (entries, next) = ranking.finish();
     let mut json = [PAGE_START, &entries.join(&b',')].concat();
     end_page(&mut json, next.as_deref(), listing.with_count.then_some(scanned.count), &scanned.damaged)?;
@@ -140,6 +200,7 @@ pub(super) fn rows<T: Serialize>(
 
 /// What a request asks for, apart from its order and position.
 struct Listing {
+    /// The range that is being read.
     range: Arc<KeyRange>,
     filter: Option<Filter>,
     projection: Option<Projection>,
@@ -185,6 +246,8 @@ impl Budget {
 struct Page {
     listing: Listing,
     walk: Walk,
+    /// The ranges after that of `walk`, each with the request's position.
+    later: VecDeque<(Arc<KeyRange>, Option<String>)>,
     budget: Budget,
     count: Option<usize>,
     damaged: Omitted,
@@ -212,6 +275,9 @@ impl Page {
     /// Writes the next chunk. A failed read ends the page early.
     async fn advance(&mut self) -> Result<(), ApiError> {
         let mut has_failed = false;
+        if self.last.is_none() {
+            self.skip_finished_ranges().await?;
+        }
         while self.json.len() < CHUNK_BYTES && !self.is_complete() && !has_failed {
             match self.add_next().await {
                 Ok(()) => {}
@@ -234,7 +300,7 @@ impl Page {
     }
 
     async fn add_next(&mut self) -> Result<(), ApiError> {
-        let Some((id, visited)) = self.walk.next().await? else { return Ok(()) };
+        let Some((id, visited)) = self.walk.next().await? else { return self.skip_finished_ranges().await };
         self.budget.spend(&visited);
         let Listing { filter, projection, .. } = &self.listing;
         match visited {
@@ -248,6 +314,16 @@ impl Page {
             Visited::Gone => {}
         }
         self.last = Some(id);
+        self.skip_finished_ranges().await
+    }
+
+    /// Afterwards, the walk has more unless all ranges are finished.
+    async fn skip_finished_ranges(&mut self) -> Result<(), ApiError> {
+        while !self.walk.has_more()
+            && let Some(next) = self.later.pop_front()
+        {
+            self.damaged.extend(self.walk.continue_with(next).await?);
+        }
         Ok(())
     }
 

@@ -68,7 +68,9 @@ fn describe(operation: &Operation, schemas: &mut SchemaGenerator) -> Value {
         object.insert("requestBody".to_owned(), json!({"required": true, "content": content}));
     }
     if let Some(needs) = needed(operation.needs) {
-        object.insert("description".to_owned(), needs.into());
+        let or_grant =
+            if super::grants::apply_to(operation) { " Grants allow it for the documents that they name." } else { "" };
+        object.insert("description".to_owned(), format!("{needs}{or_grant}").into());
     } else {
         object.insert("security".to_owned(), json!([]));
     }

@@ -40,7 +40,7 @@ pub(super) fn collection_of(path: &str) -> Result<String, ApiError> {
     label(rest.split('/').next().unwrap_or_default())
 }
 
-fn label(text: &str) -> Result<String, ApiError> {
+pub(crate) fn label(text: &str) -> Result<String, ApiError> {
     let collection = decode(text)?;
     if is_label(&collection, COLLECTION_BYTES_MAX) { Ok(collection) } else { Err(NameError::Collection.into()) }
 }

@@ -1,6 +1,6 @@
 //! This server's unplaced edits and damaged documents.
 //!
-//! Cluster access reveals document names. Values and field names also require read access to the collection.
+//! Cluster access reveals document names. Values and field names also require read access to the document.
 
 mod resolve;
 
@@ -12,7 +12,7 @@ use knot_api::build;
 use knot_api::recovery::{
     DamagedEntry, EntriesQuery, EntryPage, ResolvedEntries, ResolvedEntry, UnplacedEntry, UnplacedValue,
 };
-use knot_domain::accounts::{Caller, SESSIONS, TOKENS, Token};
+use knot_domain::accounts::{Access, Caller, SESSIONS, TOKENS, Token};
 use knot_engine::documents::{DocumentId, Edit, Scope};
 use knot_engine::{Damaged, EditRequest, Unplaced, UnplacedReason};
 
@@ -20,7 +20,8 @@ pub(crate) use self::resolve::{Resolution, apply_unplaced, count_entry, resolve_
 use self::resolve::{delete_all, post_apply, post_apply_all};
 use super::cluster::{MANAGE, TAG, VIEW};
 use super::error::ApiError;
-use super::operation::{Needs, Operation, delete, get, post};
+use super::grants;
+use super::operation::{Operation, delete, get, post};
 use super::query::{self, NoQuery};
 use super::state::{Api, Shared};
 use super::timestamp::rfc3339;
@@ -59,27 +60,27 @@ fn page<T: Default>(mut data: Vec<T>, number: fn(&T) -> u64) -> EntryPage<T> {
     build!(EntryPage::<T> { next: data.last().filter(|_| has_more).map(number), data })
 }
 
-fn describe(entry: &Unplaced, by: &Caller) -> UnplacedEntry {
+fn describe(entry: &Unplaced, by: &Access) -> UnplacedEntry {
     let (reason, explanation) = match entry.reason {
         UnplacedReason::Pending => ("pending", "the server will retry the edit once it has the current document"),
         UnplacedReason::Deleted => ("deleted", "the cluster has deleted the document"),
         UnplacedReason::Conflict => ("conflict", "the cluster has other values in the edited fields"),
         _ => ("other", "see the server's log"),
     };
-    let fields = by.may_read(entry.document.collection()).then(|| entry.fields.clone());
+    let fields = by.may_read(&entry.document).then(|| entry.fields.clone());
     let (document, modified) = (entry.document.to_string(), rfc3339(entry.modified));
     let (reason, explanation) = (reason.to_owned(), explanation.to_owned());
     build!(UnplacedEntry { number: entry.number, document, reason, explanation, fields, modified })
 }
 
 pub(crate) async fn unplaced(api: &Api, by: &Caller, mut after: u64) -> Result<EntryPage<UnplacedEntry>, ApiError> {
-    let mut rows = Vec::new();
+    let (mut rows, access) = (Vec::new(), api.access(by));
     // One at a time, because each entry carries a whole document.
     while rows.len() <= PAGE
         && let Some(entry) = api.handle.next_unplaced(after).await?
     {
         after = entry.number;
-        rows.push(describe(&entry, by));
+        rows.push(describe(&entry, &access));
     }
     Ok(page(rows, |row| row.number))
 }
@@ -104,10 +105,11 @@ pub(crate) async fn damaged(api: &Api, after: u64) -> Result<EntryPage<DamagedEn
 
 pub(crate) async fn unplaced_value(api: &Api, by: &Caller, number: &str) -> Result<UnplacedValue, ApiError> {
     let entry = find_unplaced(api, number).await?;
-    if !by.may_read(entry.document.collection()) {
-        return Err(ApiError::Forbidden(Needs::Collection));
+    let access = api.access(by);
+    if !access.may_read(&entry.document) {
+        return Err(grants::refusal(&access));
     }
-    Ok(build!(UnplacedValue { entry: describe(&entry, by), value: entry.value }))
+    Ok(build!(UnplacedValue { entry: describe(&entry, &access), value: entry.value }))
 }
 
 pub(crate) async fn dismiss_unplaced(api: &Api, by: &Caller, number: &str) -> Result<ResolvedEntry, ApiError> {

@@ -11,13 +11,13 @@ use axum::routing::{delete, get as on_get, post as on_post, put as on_put};
 use knot_api::groups::{GroupCreated, GroupInfo, GroupList, GroupRequest};
 use knot_api::roles::{PermissionInfo, PermissionList, RoleCreated, RoleDetails, RoleInfo, RoleList, RoleRequest};
 use knot_api::{Success, build};
-use knot_domain::accounts::{Caller, Directory, Group, Permission, Refusal, Role};
+use knot_domain::accounts::{Caller, Directory, Grants, Group, Permission, Refusal, Role};
 
 use super::error::{ApiError, RequestError};
 use super::operation::{Needs, Operation, get, post, put};
 use super::state::Shared;
 use super::users::SUCCESS;
-use super::{body, operation};
+use super::{body, grants, operation};
 
 pub(super) fn operations() -> Vec<Operation> {
     const ROLES: Needs = Needs::OneOf(&[Permission::ManageRoles]);
@@ -84,7 +84,8 @@ async fn read_role(State(api): State<Shared>, Path(id): Path<String>) -> Result<
     let directory = api.accounts.directory();
     let role = directory.role(&id).ok_or(Refusal::Unknown("role"))?;
     let permissions = role.permissions.iter().filter_map(|id| id.parse().ok()).collect();
-    Ok(axum::Json(build!(RoleDetails { role_id: id, name: directory.role_name(&role).into_owned(), permissions })))
+    let (name, grants) = (directory.role_name(&role).into_owned(), grants::describe(directory.role_grants(&id)));
+    Ok(axum::Json(build!(RoleDetails { role_id: id, name, permissions, grants })))
 }
 
 async fn create_role(
@@ -96,7 +97,9 @@ async fn create_role(
     let request: RoleRequest = body::form(&api, &headers, body).await?;
     let name = request.name.ok_or(RequestError::BadBody("\"name\" is required"))?;
     let permissions = numbered(request.permissions.unwrap_or_default())?;
-    let role_id = api.accounts.put_role(&by, None, |new| Ok(Role { name, permissions, ..new })).await?;
+    let grants = grants::parse(request.grants)?.unwrap_or_default();
+    let create = |new, _| Ok((Role { name, permissions, ..new }, grants));
+    let role_id = api.accounts.put_role_with_grants(&by, None, create).await?;
     Ok((StatusCode::CREATED, axum::Json(build!(RoleCreated { status: true, role_id }))).into_response())
 }
 
@@ -109,16 +112,17 @@ async fn update_role(
 ) -> Result<axum::Json<Success>, ApiError> {
     let request: RoleRequest = body::form(&api, &headers, body).await?;
     let permissions = request.permissions.map(numbered).transpose()?;
-    let change = |old: Role| {
+    let grants = grants::parse(request.grants)?;
+    let change = |old: Role, old_grants: Grants| {
         let mut role = Role { name: request.name.unwrap_or_else(|| old.name.clone()), ..old };
         if let Some(permissions) = permissions {
             // Preserve permissions unknown to this version.
             role.permissions.retain(|id| id.parse().ok().and_then(Permission::of).is_none());
             role.permissions.extend(permissions);
         }
-        Ok(role)
+        Ok((role, grants.unwrap_or(old_grants)))
     };
-    api.accounts.put_role(&by, Some(&id), change).await?;
+    api.accounts.put_role_with_grants(&by, Some(&id), change).await?;
     Ok(SUCCESS)
 }
 

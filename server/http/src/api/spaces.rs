@@ -7,13 +7,13 @@ use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get as on_get, post as on_post};
 use knot_api::spaces::{
-    FieldValue, NewSpaceRequest, RemoteSpace, SharedWith, SpaceCreated, SpaceInfo, SpaceList, SpaceUpdate, SpacesQuery,
-    StartSpaceRequest, TargetUser, UnshareQuery,
+    FieldValue, NewSpaceRequest, RemoteSpace, SharedWith, SpaceAutoStop, SpaceCreated, SpaceFailure, SpaceInfo,
+    SpaceList, SpacePort, SpaceUpdate, SpacesQuery, StartSpaceRequest, TargetUser, UnshareQuery,
 };
 use knot_api::{Success, build};
 use knot_domain::accounts::{Caller, Permission};
 use knot_domain::spaces::record::CustomValue;
-use knot_domain::spaces::{Away, NewSpace, Shown, SpaceChange, Start, View};
+use knot_domain::spaces::{Away, Condition, Failure, NewSpace, OpenPort, Shown, SpaceChange, Spaces, Start, View};
 
 use super::body;
 use super::error::ApiError;
@@ -62,7 +62,8 @@ pub(super) fn operations() -> Vec<Operation> {
     ]
 }
 
-fn describe(view: View) -> SpaceInfo {
+fn describe(spaces: &Spaces, view: View) -> SpaceInfo {
+    let Condition { reason, ports, last_failure, auto_stop, .. } = spaces.condition(&view);
     let state = view.state();
     let (failure, unreachable_since, started_at) =
         (view.error().map(str::to_owned), view.silent_since(), view.started_at());
@@ -95,7 +96,21 @@ fn describe(view: View) -> SpaceInfo {
         node_hostname: view.server,
         generation: record.generation,
         created_at: record.created_at,
+        reason,
+        ports: ports.into_iter().map(describe_port).collect(),
+        last_failure: last_failure.map(describe_failure),
+        auto_stop: auto_stop.map(|stop| build!(SpaceAutoStop { at: stop.at, cause: stop.cause.name().into() })),
     })
+}
+
+fn describe_port(port: OpenPort) -> SpacePort {
+    let OpenPort { name, address, url, container_port, protocol, is_public, .. } = port;
+    build!(SpacePort { name, address, url, container_port, protocol, is_public })
+}
+
+fn describe_failure(failure: Failure) -> SpaceFailure {
+    let Failure { generation, at, reason, lines, .. } = failure;
+    build!(SpaceFailure { generation, at, reason, last_lines: lines.lines().map(str::to_owned).collect() })
 }
 
 fn describe_remote(away: Away) -> RemoteSpace {
@@ -123,7 +138,7 @@ async fn list(
     let away = seen.away.into_iter().filter(|away| {
         template_id.is_none() && is_match(&user_id, &away.stub.user_id) && is_match(&zone, &away.stub.zone)
     });
-    let spaces: Vec<SpaceInfo> = here.map(describe).collect();
+    let spaces: Vec<SpaceInfo> = here.map(|view| describe(&api.spaces, view)).collect();
     Ok(axum::Json(build!(SpaceList { count: spaces.len(), spaces, elsewhere: away.map(describe_remote).collect() })))
 }
 
@@ -132,7 +147,7 @@ async fn read(
     Extension(by): Extension<Caller>,
     Path(id): Path<String>,
 ) -> Result<axum::Json<SpaceInfo>, ApiError> {
-    Ok(axum::Json(describe(api.spaces.read(&by, &id).await?)))
+    Ok(axum::Json(describe(&api.spaces, api.spaces.read(&by, &id).await?)))
 }
 
 async fn create(

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use axum::http::HeaderValue;
 use ipnet::IpNet;
-use knot_domain::accounts::Accounts;
+use knot_domain::accounts::{Access, Accounts, Caller};
 use knot_domain::documents::DocumentWriter;
 use knot_domain::spaces::Spaces;
 use knot_engine::Wall;
@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use super::limits::{BULK_ANSWER_BYTES_MAX, LARGE_UPLOADS_MAX, Limits};
 use super::reload::Reload;
+use crate::indexes::Indexes;
 use crate::leaf_role::LeafRole;
 use crate::metrics::Metrics;
 use crate::trimming::Trimming;
@@ -74,17 +75,23 @@ pub(crate) struct Api {
     pub(crate) documents: DocumentWriter,
     pub(crate) openapi: Value,
     pub(crate) leaf_role: LeafRole,
+    pub(crate) indexes: Indexes,
     pub(super) bulk_answers: Arc<Semaphore>,
     pub(super) large_uploads: Arc<Semaphore>,
 }
 
 impl Api {
-    pub(super) fn new(state: ApiState, openapi: Value, leaf_role: LeafRole) -> Self {
+    pub(super) fn new(state: ApiState, openapi: Value, leaf_role: LeafRole, indexes: Indexes) -> Self {
         let bulk_answers = Arc::new(Semaphore::new(BULK_ANSWER_BYTES_MAX));
         let large_uploads = Arc::new(Semaphore::new(LARGE_UPLOADS_MAX));
         let (token, documents) = (blake3::hash(state.token.as_bytes()), state.accounts.documents().clone());
         let run_id = super::causal::run_id(&token, &state.name, (state.wall)());
-        Self { token, run_id, documents, openapi, leaf_role, bulk_answers, large_uploads, state }
+        Self { token, run_id, documents, openapi, leaf_role, indexes, bulk_answers, large_uploads, state }
+    }
+
+    /// Adds the grants of the user's roles. A token with grants gets no document here, only from the guard.
+    pub(crate) fn access(&self, by: &Caller) -> Access {
+        self.accounts.directory().access(by.clone())
     }
 
     pub(crate) async fn trimming(&self) -> Result<Trimming, Stopped> {

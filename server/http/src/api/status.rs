@@ -124,6 +124,7 @@ pub(super) async fn status(State(api): State<Shared>, uri: Uri) -> Result<Respon
         status.coordinator = Some(api.accounts.coordination().await.ok().map(coordinator));
     }
     status.history = Some(trimming(api.trimming().await?));
+    status.runtime_problem = api.spaces.runtime_problem();
     status.tls = api.certificate.as_deref().map(certificate);
     // This route sorts its fields by name, at every depth.
     Ok(axum::Json(json!(status)).into_response())
@@ -224,7 +225,9 @@ fn describe(engine: &ServerEngine) -> ServerStatus {
 }
 
 pub(super) async fn metrics(State(api): State<Shared>) -> Result<Response, ApiError> {
-    let sample = api.handle.query(|engine, _| EngineSample::of(engine)).await?.with_trimming(api.trimming().await?);
+    let sample =
+        api.handle.query(|engine, now| EngineSample::of(engine).with_expiry(engine.expiry_status(now))).await?;
+    let sample = sample.with_trimming(api.trimming().await?).with_index_bytes(api.indexes.bytes());
     let expires_s = api.certificate.as_ref().and_then(|certificate| certificate.identity().expires_s);
     api.metrics.set_conflicts(api.handle.conflicts().count(|_, _| true));
     api.metrics.set_stalled_members(api.handle.links().stalls().len());

@@ -111,7 +111,7 @@ async fn list_templates(State(api): State<Shared>, Extension(by): Extension<Call
     // Skip templates deleted while streaming.
     let rows = visible.into_iter().filter_map(move |(_, id)| {
         let directory = api.accounts.directory();
-        directory.template(&id).map(|template| object(&directory.named_template(template)))
+        directory.template(&id).map(|template| object(&directory.template_for(&by, template)))
     });
     Ok(list::rows(before, rows, "]}".to_owned()))
 }
@@ -120,7 +120,7 @@ async fn visible(api: &Api, by: &Caller, id: &str) -> Result<Template, ApiError>
     api.accounts.ready().await?;
     let directory = api.accounts.directory();
     let template = directory.template(id).filter(|template| directory.may_see(by, template, &api.zone));
-    Ok(directory.named_template(template.ok_or(Refusal::Unknown("template"))?))
+    Ok(directory.template_for(by, template.ok_or(Refusal::Unknown("template"))?))
 }
 
 async fn read(

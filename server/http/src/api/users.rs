@@ -1,11 +1,14 @@
 //! User endpoints.
 
+use std::collections::BTreeSet;
+
 use axum::Extension;
 use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get as on_get, post as on_post, put as on_put};
+use knot_api::grants::GrantInfo;
 use knot_api::users::{UserCreated, UserInfo, UserList, UserPermissions, UserRequest, UsersQuery, WhoAmI};
 use knot_api::{Success, build};
 use knot_domain::accounts::{Caller, Directory, NewUser, Permission, Refusal, User, UserChange};
@@ -15,7 +18,7 @@ use super::error::{ApiError, RequestError};
 use super::operation::{Needs, Operation, get, post, put};
 use super::query::{self, NoQuery};
 use super::state::Shared;
-use super::{body, list, operation, timestamp};
+use super::{body, grants, list, operation, timestamp};
 
 const TAG: &str = "Users";
 
@@ -69,6 +72,10 @@ fn describe(directory: &Directory, user: &User, by: &Caller) -> UserInfo {
         created_at: timestamp::rfc3339(knot_engine::Wall(user.created_at)),
         updated_at: timestamp::rfc3339(knot_engine::Wall(user.updated_at)),
     })
+}
+
+fn grants_of(directory: &Directory, user: &User) -> Vec<GrantInfo> {
+    grants::describe(directory.user_grants(user).collect::<BTreeSet<_>>())
 }
 
 fn change_of(request: UserRequest) -> UserChange {
@@ -143,8 +150,10 @@ async fn create(
 
 async fn whoami(State(api): State<Shared>, Extension(by): Extension<Caller>) -> Result<axum::Json<WhoAmI>, ApiError> {
     let directory = api.accounts.directory();
-    let user = by.user().and_then(|id| directory.user(id)).map(|user| describe(&directory, user, &by));
-    Ok(axum::Json(build!(WhoAmI { user, permissions: by.permissions.iter().map(Permission::id).collect() })))
+    let user = by.user().and_then(|id| directory.user(id));
+    let grants = user.map(|user| grants_of(&directory, user)).unwrap_or_default();
+    let user = user.map(|user| describe(&directory, user, &by));
+    Ok(axum::Json(build!(WhoAmI { user, grants, permissions: by.permissions.iter().map(Permission::id).collect() })))
 }
 
 async fn read(
@@ -187,5 +196,5 @@ async fn permissions(
     let directory = api.accounts.directory();
     let user = directory.user(&id).ok_or(Refusal::Unknown("user"))?;
     let permissions = directory.permissions(user).iter().map(Permission::id).collect();
-    Ok(axum::Json(build!(UserPermissions { permissions })))
+    Ok(axum::Json(build!(UserPermissions { permissions, grants: grants_of(&directory, user) })))
 }

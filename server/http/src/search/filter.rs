@@ -27,7 +27,7 @@ struct Condition {
 
 /// Lists of values are sorted, and have no duplicates.
 #[derive(Clone, Debug)]
-enum Check {
+pub(super) enum Check {
     OneOf(Vec<Scalar<'static>>),
     Compare(Scalar<'static>, fn(Ordering) -> bool),
     /// The texts between the wildcards.
@@ -47,6 +47,11 @@ impl Filter {
         let conditions: Vec<Condition> =
             conditions.iter().map(|text| Condition::parse(text)).collect::<Result<_, _>>()?;
         Ok((!conditions.is_empty()).then_some(Self(conditions)))
+    }
+
+    /// The conditions without `not`.
+    pub(super) fn positive_checks(&self) -> impl Iterator<Item = (&FieldPath, &Check)> {
+        self.0.iter().filter(|condition| !condition.is_negated).map(|condition| (&condition.path, &condition.check))
     }
 
     pub(crate) fn matches(&self, document: &Value) -> bool {

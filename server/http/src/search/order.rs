@@ -71,21 +71,8 @@ impl SortField {
     /// No field's bytes are a prefix of another's, so inverting them reverses their order.
     fn write(&self, document: &Value, bytes: &mut Vec<u8>) {
         let start = bytes.len();
-        match self.path.find(document).map_or(Scalar::Null, Scalar::of) {
-            Scalar::Null => return bytes.push(if self.has_nulls_first { u8::MIN } else { u8::MAX }),
-            Scalar::Bool(yes) => bytes.extend([1, yes.into()]),
-            Scalar::Number(nearest, rest) => {
-                bytes.push(2);
-                bytes.extend(nearest.to_be_bytes());
-                bytes.extend((rest ^ i16::MIN).to_be_bytes());
-            }
-            Scalar::Text(text) => {
-                bytes.push(3);
-                // UTF-8 has no byte 0xff, so this frees 0 to end the string.
-                bytes.extend(text.bytes().take(TEXT_BYTES_MAX).map(|byte| byte + 1));
-                bytes.push(0);
-            }
-            Scalar::Nested => bytes.push(4),
+        if !self.path.find(document).map_or(Scalar::Null, Scalar::of).write(TEXT_BYTES_MAX, bytes) {
+            return bytes.push(if self.has_nulls_first { u8::MIN } else { u8::MAX });
         }
         if self.is_descending {
             bytes[start..].iter_mut().for_each(|byte| *byte = !*byte);

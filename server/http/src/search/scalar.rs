@@ -5,6 +5,11 @@ use std::mem::discriminant;
 
 use serde_json::{Number, Value};
 
+const BOOL: u8 = 1;
+const NUMBER: u8 = 2;
+const TEXT: u8 = 3;
+const NESTED: u8 = 4;
+
 /// A value as far as comparisons see it. The variants are in ascending order.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Scalar<'a> {
@@ -37,6 +42,38 @@ impl<'a> Scalar<'a> {
         let rest = number.as_i128().map_or(0, |exact| (exact - nearest as i128) as i16);
         let bits = nearest.to_bits();
         Self::Number(if bits & SIGN == 0 { bits | SIGN } else { !bits }, rest)
+    }
+
+    /// Appends bytes that sort like the value, and that are no prefix of another value's. The first is a tag from 1 to 4.
+    /// A string is cut after `text_bytes_max`. For null it appends nothing and returns false.
+    pub(super) fn write(&self, text_bytes_max: usize, bytes: &mut Vec<u8>) -> bool {
+        match self {
+            Self::Null => return false,
+            Self::Bool(yes) => bytes.extend([BOOL, (*yes).into()]),
+            Self::Number(nearest, rest) => {
+                bytes.push(NUMBER);
+                bytes.extend(nearest.to_be_bytes());
+                bytes.extend((rest ^ i16::MIN).to_be_bytes());
+            }
+            Self::Text(text) => {
+                bytes.push(TEXT);
+                // UTF-8 has no byte 0xff, so this frees 0 to end the string.
+                bytes.extend(text.bytes().take(text_bytes_max).map(|byte| byte + 1));
+                bytes.push(0);
+            }
+            Self::Nested => bytes.push(NESTED),
+        }
+        true
+    }
+
+    /// The length of the value that [`Scalar::write`] has put at the start of `bytes`. Any other tag stands alone.
+    pub(super) fn written_length(bytes: &[u8]) -> usize {
+        match bytes.first() {
+            Some(&BOOL) => 2,
+            Some(&NUMBER) => 1 + size_of::<u64>() + size_of::<i16>(),
+            Some(&TEXT) => bytes.iter().take_while(|byte| **byte != 0).count() + 1,
+            Some(_) | None => 1,
+        }
     }
 
     pub(super) fn has_type_of(&self, other: &Self) -> bool {

@@ -146,3 +146,53 @@ quickcheck! {
         errors.iter().flatten().all(|error| error.to_string().ends_with(&text))
     }
 }
+
+/// Strings and arrays reach beyond what an index keeps of them.
+fn sample(number: u8) -> Value {
+    let long = |tail: &str| json!("x".repeat(127) + tail);
+    let scalars =
+        [json!(null), json!(true), json!(-1), json!(2.5), json!(u64::MAX), json!(""), json!("\0"), json!("x")];
+    let all: Vec<Value> = scalars.into_iter().chain(["", "a", "ab", "ac", "é", "\u{10ffff}"].map(long)).collect();
+    match usize::from(number) % (all.len() + 3) {
+        0 => json!({"nested": 1}),
+        1 => json!([all[usize::from(number) % all.len()], all[usize::from(number) % 5]]),
+        2 => all.iter().cycle().skip(usize::from(number)).step_by(2).take(70).cloned().collect(),
+        at => all[at - 3].clone(),
+    }
+}
+
+quickcheck! {
+    fn an_index_offers_every_match(writes: Vec<(u8, Option<(u8, u8)>)>, checks: Vec<(bool, u8, u8, u8)>) -> bool {
+        let mut index = Index::new(["a", "b"].map(|field| IndexedField::parse(field).unwrap()).into());
+        let mut documents = std::collections::BTreeMap::new();
+        for (key, value) in writes {
+            let key = format!("k{}", key % 32);
+            match value.map(|(a, b)| if b < 16 { json!({"a": sample(a)}) } else { json!({"a": sample(a), "b": sample(b)}) }) {
+                Some(value) => (index.set(&key, &value), documents.insert(key, value)),
+                None => (index.remove(&key), documents.remove(&key)),
+            };
+        }
+        let condition = |(is_a, operator, one, other): &(bool, u8, u8, u8)| {
+            let (one, other) = (sample(*one), sample(*other));
+            let pattern = json!(format!("{}*", one.as_str().unwrap_or_default()));
+            let check = match operator % 10 {
+                at @ 0..5 => format!("{}.{one}", ["eq", "lt", "lte", "gt", "gte"][usize::from(at)]),
+                5 => format!("in.({one},{other})"),
+                6 => format!("like.{pattern}"),
+                7 => format!("cs.({one},{other})"),
+                8 => "is.null".to_owned(),
+                _ => "is.missing".to_owned(),
+            };
+            format!("{}.{check}", if *is_a { "a" } else { "b" })
+        };
+        let conditions: Vec<String> = checks.iter().map(condition).collect();
+        let mut filters = conditions.chunks(1).chain(conditions.chunks(2)).filter_map(|some| Filter::parse(some).ok()?);
+        let offers_all = filters.all(|filter| {
+            let offered = index.candidates(&filter, |_| true, usize::MAX).unwrap().keys;
+            let is_offered = |(key, value): (&String, &Value)| offered.contains(key) || !filter.matches(value);
+            documents.iter().all(is_offered) && offered.iter().all(|key| documents.contains_key(key))
+        });
+        documents.keys().for_each(|key| index.remove(key));
+        offers_all && (index.len(), index.bytes()) == (0, 0)
+    }
+}

@@ -11,8 +11,8 @@ use knot_node::websocket::LeafUpgrade;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
-use super::Limits;
 use super::unread::Unread;
+use super::{Limits, Takeover};
 
 /// Nothing read yet.
 const NEW: u8 = 0;
@@ -54,6 +54,7 @@ pub(super) struct Activity {
     /// Upgraded to a WebSocket.
     switched: AtomicBool,
     pub(super) leaf: OnceLock<LeafUpgrade>,
+    pub(super) takeover: OnceLock<Takeover>,
     half_closed: AtomicBool,
     pub(super) unread: Unread,
 }
@@ -67,6 +68,7 @@ impl Activity {
             blocked_ms: AtomicU64::new(UNBLOCKED),
             switched: AtomicBool::new(false),
             leaf: OnceLock::new(),
+            takeover: OnceLock::new(),
             half_closed: AtomicBool::new(false),
             unread: Unread::default(),
         }

@@ -28,6 +28,7 @@ struct Field {
     help: String,
 }
 
+#[derive(Default)]
 struct Operation {
     method: String,
     path: String,
@@ -91,6 +92,13 @@ fn groups(openapi: &Value) -> Vec<Group> {
 }
 
 fn describe(openapi: &Value, path: &str, method: &str, operation: &Value) -> Operation {
+    // The tables of a zone's route would repeat those of the global one, and double the size of the page.
+    let global = path.strip_prefix("/api/zones/{zone}").map(|rest| format!("/api{rest}"));
+    if let Some(global) = global.filter(|global| openapi["paths"][global].get(method).is_some()) {
+        let (method, path, summary) = (method.to_uppercase(), path.to_owned(), text(operation, "summary"));
+        let help = format!("The same as {method} {global}, for the documents of one zone.");
+        return Operation { method, path, summary, help, ..Operation::default() };
+    }
     let parameter = |parameter: &Value| Field {
         name: text(parameter, "name"),
         kind: format!("{}, {}", text(parameter, "in"), kind(openapi, parameter.get("schema").unwrap_or(&Value::Null))),

@@ -12,12 +12,26 @@ struct Asset {
     text: &'static str,
 }
 
-const ASSETS: [Asset; 5] = [
-    Asset { name: "knot.css", kind: "text/css; charset=utf-8", text: include_str!("../../static/knot.css") },
-    Asset { name: "knot.js", kind: "text/javascript; charset=utf-8", text: include_str!("../../static/knot.js") },
-    Asset { name: "drafts.js", kind: "text/javascript; charset=utf-8", text: include_str!("../../static/drafts.js") },
-    Asset { name: "htmx.js", kind: "text/javascript; charset=utf-8", text: include_str!("../../static/htmx.js") },
+const STYLE: &str = "text/css; charset=utf-8";
+const SCRIPT: &str = "text/javascript; charset=utf-8";
+
+/// Every page loads these.
+const SHARED: [Asset; 5] = [
+    Asset { name: "knot.css", kind: STYLE, text: include_str!("../../static/knot.css") },
+    Asset { name: "knot.js", kind: SCRIPT, text: include_str!("../../static/knot.js") },
+    Asset { name: "drafts.js", kind: SCRIPT, text: include_str!("../../static/drafts.js") },
+    Asset { name: "htmx.js", kind: SCRIPT, text: include_str!("../../static/htmx.js") },
     Asset { name: "icon.svg", kind: "image/svg+xml", text: include_str!("../../static/icon.svg") },
+];
+
+/// Only a space's page and its terminal load these.
+const OF_SPACES: [Asset; 6] = [
+    Asset { name: "stream.js", kind: SCRIPT, text: include_str!("../../static/stream.js") },
+    Asset { name: "log.js", kind: SCRIPT, text: include_str!("../../static/log.js") },
+    Asset { name: "terminal.js", kind: SCRIPT, text: include_str!("../../static/terminal.js") },
+    Asset { name: "xterm.js", kind: SCRIPT, text: include_str!("../../static/xterm.js") },
+    Asset { name: "xterm-fit.js", kind: SCRIPT, text: include_str!("../../static/xterm-fit.js") },
+    Asset { name: "xterm.css", kind: STYLE, text: include_str!("../../static/xterm.css") },
 ];
 
 #[derive(Debug)]
@@ -27,17 +41,18 @@ pub(super) struct Addresses {
     pub(super) drafts: String,
     pub(super) htmx: String,
     pub(super) icon: String,
+    pub(super) stream: String,
+    pub(super) log: String,
+    pub(super) terminal: String,
+    pub(super) xterm: String,
+    pub(super) xterm_fit: String,
+    pub(super) xterm_style: String,
 }
 
 pub(super) static ADDRESSES: LazyLock<Addresses> = LazyLock::new(|| {
-    let [style, script, drafts, htmx, icon] = &ASSETS;
-    Addresses {
-        style: address(style),
-        script: address(script),
-        drafts: address(drafts),
-        htmx: address(htmx),
-        icon: address(icon),
-    }
+    let [style, script, drafts, htmx, icon] = SHARED.each_ref().map(address);
+    let [stream, log, terminal, xterm, xterm_fit, xterm_style] = OF_SPACES.each_ref().map(address);
+    Addresses { style, script, drafts, htmx, icon, stream, log, terminal, xterm, xterm_fit, xterm_style }
 });
 
 fn address(asset: &Asset) -> String {
@@ -49,7 +64,7 @@ fn version(asset: &Asset) -> String {
 }
 
 pub(super) async fn serve(Path(name): Path<String>, uri: Uri) -> Response {
-    let Some(asset) = ASSETS.iter().find(|asset| asset.name == name) else {
+    let Some(asset) = SHARED.iter().chain(&OF_SPACES).find(|asset| asset.name == name) else {
         return StatusCode::NOT_FOUND.into_response();
     };
     // During a rolling upgrade, a page may request another version.
@@ -67,13 +82,15 @@ mod tests {
 
     #[test]
     fn a_first_visit_loads_little() {
-        let weight: usize = ASSETS.iter().map(|asset| asset.text.len()).sum();
+        let weight: usize = SHARED.iter().map(|asset| asset.text.len()).sum();
         assert!(weight < WEIGHT_MAX, "{weight} bytes");
     }
 
     #[test]
     fn assets_have_no_external_urls() {
-        for asset in ASSETS.iter().filter(|asset| asset.name != "htmx.js" && asset.name != "icon.svg") {
+        // Licences and XML namespaces contain URLs.
+        let is_exempt = |name: &str| name.starts_with("xterm") || ["htmx.js", "icon.svg"].contains(&name);
+        for asset in SHARED.iter().chain(&OF_SPACES).filter(|asset| !is_exempt(asset.name)) {
             assert!(!asset.text.contains("://"), "{}", asset.name);
         }
     }

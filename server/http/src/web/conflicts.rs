@@ -6,17 +6,17 @@ use axum::extract::State;
 use axum::http::Uri;
 use axum::response::Response;
 use axum::routing::get;
-use knot_domain::accounts::{Caller, OWN_COLLECTIONS, Permission};
+use knot_domain::accounts::{Access, OWN_COLLECTIONS, Permission};
 use knot_engine::documents::Scope;
 use knot_node::handle::{Conflicted, Handle};
 
 use super::listing::{Column, Key, Listing};
 use super::moment::Moment;
-use super::page::{Shell, is_shown, show};
+use super::page::{Shell, show};
 use super::route::{Page, page};
 use crate::api::operation::Needs;
 use crate::api::path::encode;
-use crate::api::state::Shared;
+use crate::api::state::{Api, Shared};
 
 const COLUMNS: &[Column] =
     &[("document", "Document"), ("collection", "Collection"), ("places", "Fields"), ("modified", "Last modified")];
@@ -27,7 +27,7 @@ pub async fn follow(handle: Handle) {
 }
 
 pub(super) fn pages() -> Vec<Page> {
-    vec![page("/conflicts", Needs::OneOf(&[Permission::ReadDocuments]), || get(list))]
+    vec![page("/conflicts", Needs::OneOf(&[Permission::ReadDocuments]), || get(list)).applying_grants()]
 }
 
 struct Row {
@@ -57,16 +57,30 @@ pub(super) fn href(scope: &Scope, collection: &str, key: &str) -> String {
     format!("/documents/{scope}/{}/{}", encode(collection), encode(key))
 }
 
+/// Counts the readable documents with conflicts in the collections that `is_wanted` accepts.
+pub(super) fn count(api: &Api, access: &Access, is_wanted: impl Fn(&Scope, &str) -> bool) -> usize {
+    let keys = |scope: &Scope, collection: &str| {
+        (scope.is_held_in(&api.zone) && is_wanted(scope, collection)).then(|| access.readable_keys(collection))
+    };
+    let conflicts = api.handle.conflicts();
+    let in_part =
+        conflicts.list(|scope, name| keys(scope, name).is_some_and(|keys| !keys.is_empty() && !keys.is_all()));
+    conflicts.count(|scope, name| keys(scope, name).is_some_and(|keys| keys.is_all()))
+        + in_part.iter().filter(|found| access.may_read(&found.id)).count()
+}
+
 async fn list(
     State(api): State<Shared>,
     Extension(shell): Extension<Shell>,
-    Extension(by): Extension<Caller>,
+    Extension(access): Extension<Access>,
     uri: Uri,
 ) -> Response {
     let mut list = Listing::new("/conflicts", &uri, COLUMNS);
     let conflicts = api.handle.conflicts();
-    let found = conflicts.list(|scope, collection| is_shown(&api, &by, scope, collection));
-    let found = found.into_iter().filter(|found| list.matches(&[found.id.key(), found.id.collection()])).collect();
+    let found =
+        conflicts.list(|scope, collection| scope.is_held_in(&api.zone) && !access.readable_keys(collection).is_empty());
+    let found = found.into_iter().filter(|found| access.may_read(&found.id));
+    let found = found.filter(|found| list.matches(&[found.id.key(), found.id.collection()])).collect();
     let now = api.accounts.now();
     let rows = list.arrange(found, |found, column| match column {
         "collection" => Key::text(found.id.collection()),

@@ -128,8 +128,8 @@ async fn authorize(
     let (method, uri) = (request.method().clone(), request.uri().clone());
     let headers = request.headers().clone();
     causal::wait(api, context, &headers).await?;
-    let caller = identify(api, &method, &headers).await?;
-    let shell = Shell::new(api, caller.as_ref(), &headers, &uri).await?;
+    let access = identify(api, &method, &headers).await?;
+    let shell = Shell::new(api, access.as_ref(), &headers, &uri).await?;
     request.extensions_mut().insert(shell.clone());
     if page.needs == Needs::Nothing {
         if !is_safe(&method) && !is_same_origin(&headers) {
@@ -137,10 +137,13 @@ async fn authorize(
         }
         return Ok(Some(shell));
     }
-    let Some(caller) = caller else { return Ok(None) };
-    let checked = check(&caller, page.needs, &method, &uri);
-    request.extensions_mut().insert(caller);
+    let Some(access) = access else { return Ok(None) };
+    let checked = check(access.caller(), page.needs, &method, &uri);
+    let is_granted = page.applies_grants && access.has_grants() && !access.readable().is_empty();
+    request.extensions_mut().insert(access.caller().clone());
+    request.extensions_mut().insert(access);
     match checked {
+        Err(ApiError::Forbidden(_)) if is_granted => Ok(Some(shell)),
         Ok(()) => Ok(Some(shell)),
         Err(error) => Err(Refused(error, Some(shell))),
     }

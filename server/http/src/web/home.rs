@@ -6,7 +6,7 @@ use axum::extract::State;
 use axum::http::{HeaderMap, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use knot_domain::accounts::{AuditFilter, Caller, Permission, Permissions};
+use knot_domain::accounts::{AuditFilter, Caller, Grants, Permission, Permissions};
 
 use super::audit::Line;
 use super::form::Fields;
@@ -14,6 +14,7 @@ use super::health::{self, MemberCounts};
 use super::moment::format_duration;
 use super::page::{LOGIN, PageError, Shell, show};
 use super::route::{Page, page};
+use super::spaces::OwnSpaces;
 use crate::api::error::ApiError;
 use crate::api::state::Shared;
 
@@ -32,7 +33,9 @@ pub(super) struct PermissionGroup {
 #[template(path = "home.html")]
 struct Home {
     shell: Shell,
+    spaces: Option<OwnSpaces>,
     allowed: Vec<PermissionGroup>,
+    grants: Grants,
     may_all: bool,
     uptime: String,
     documents: u64,
@@ -73,10 +76,24 @@ async fn home(
     } else {
         None
     };
-    let shell = shell.watching(&[("watch", if audit.is_some() { "audit" } else { "nothing" })]);
+    let spaces = OwnSpaces::of(&api, &by).await?;
+    let topics = match (&spaces, &audit) {
+        (Some(_), Some(_)) => "spaces,audit",
+        (Some(_), None) => "spaces",
+        (None, Some(_)) => "audit",
+        (None, None) => "nothing",
+    };
+    let shell = shell.watching(&[("watch", topics)]);
+    let grants = {
+        let directory = api.accounts.directory();
+        let user = by.user().and_then(|id| directory.user(id));
+        user.into_iter().flat_map(|user| directory.user_grants(user)).cloned().collect()
+    };
     Ok(show(&Home {
         shell,
+        spaces,
         allowed: grouped(by.permissions.iter()),
+        grants,
         may_all: by.permissions == Permissions::all(),
         uptime: format_duration(api.started.elapsed()),
         documents,
@@ -88,8 +105,8 @@ async fn home(
 }
 
 pub(crate) async fn error_page(api: &Shared, uri: &Uri, headers: &HeaderMap, error: ApiError) -> Response {
-    let caller = crate::api::guard::identify(api, &axum::http::Method::GET, headers).await.ok().flatten();
-    match Shell::new(api, caller.as_ref(), headers, uri).await {
+    let access = crate::api::guard::identify(api, &axum::http::Method::GET, headers).await.ok().flatten();
+    match Shell::new(api, access.as_ref(), headers, uri).await {
         Ok(shell) => super::guard::secured(shell.refuse(&error, Fields::default())),
         Err(error) => error.into_response(),
     }

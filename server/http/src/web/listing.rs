@@ -41,6 +41,8 @@ pub(super) struct Listing {
     search: &'static str,
     columns: &'static [Column],
     pub(super) text: String,
+    /// Further parameters of the search, which all links repeat.
+    kept: Vec<(&'static str, String)>,
     sort: String,
     is_descending: bool,
     page: usize,
@@ -76,11 +78,17 @@ impl Listing {
             search,
             columns,
             text: fields.text(search),
+            kept: Vec::new(),
             sort: if known { name } else { first }.to_owned(),
             is_descending: known && is_descending,
             page: fields.get("page").parse().unwrap_or(1).max(1),
             found: 0,
         }
+    }
+
+    pub(super) fn keeping(mut self, name: &'static str, values: &[String]) -> Self {
+        self.kept.extend(values.iter().map(|value| (name, value.clone())));
+        self
     }
 
     pub(super) fn matches(&self, texts: &[&str]) -> bool {
@@ -108,9 +116,17 @@ impl Listing {
 
     fn address(&self, sort: &str, page: usize) -> String {
         let first = self.columns.first().map_or("", |(name, _)| name);
-        let parts = [(self.search, self.text.as_str(), ""), ("sort", sort, first), ("page", &page.to_string(), "1")];
-        let params = parts.into_iter().filter(|(_, value, usual)| value != usual);
-        let query = params.map(|(name, value, _)| format!("{name}={}", encode(value))).collect::<Vec<_>>().join("&");
+        let page = if page == 1 { String::new() } else { page.to_string() };
+        self.with(&[("sort", if sort == first { "" } else { sort }), ("page", &page)])
+    }
+
+    /// The URL of the same search with these parameters, unless they are empty.
+    pub(super) fn with(&self, more: &[(&str, &str)]) -> String {
+        let kept = self.kept.iter().map(|(name, value)| (*name, value.as_str()));
+        let params = [(self.search, self.text.as_str())].into_iter().chain(kept).chain(more.iter().copied());
+        let params =
+            params.filter(|(_, value)| !value.is_empty()).map(|(name, value)| format!("{name}={}", encode(value)));
+        let query = params.collect::<Vec<_>>().join("&");
         if query.is_empty() { self.path.clone() } else { format!("{}?{query}", self.path) }
     }
 
@@ -120,11 +136,6 @@ impl Listing {
 
     pub(super) fn has_default_sort(&self) -> bool {
         self.columns.first().is_some_and(|(name, _)| *name == self.sort) && !self.is_descending
-    }
-
-    /// URL of the page after `key`.
-    pub(super) fn after(&self, key: &str) -> String {
-        format!("{}?{}={}&after={}", self.path, self.search, encode(&self.text), encode(key))
     }
 
     pub(super) fn here(&self) -> String {

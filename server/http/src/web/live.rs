@@ -12,7 +12,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use futures_util::stream;
-use knot_domain::accounts::{Caller, OWN_COLLECTIONS, Permission};
+use knot_domain::accounts::{Access, OWN_COLLECTIONS};
 use knot_domain::leaves::Status;
 use knot_domain::records::kind::Topic;
 use knot_domain::records::registry;
@@ -33,6 +33,8 @@ use crate::api::state::{Shared, stopped};
 const DEBOUNCE: Duration = Duration::from_millis(50);
 /// A page that is further behind always refreshes.
 const CAUGHT_UP_MAX: usize = 256;
+/// A page names its topics in `watch`, separated by commas.
+const TOPICS_MAX: usize = 4;
 const EVICTIONS: &str = "knot.evicted";
 
 pub(super) fn pages() -> Vec<Page> {
@@ -48,6 +50,8 @@ pub(super) fn address(engine: &ServerEngine, seen: u64) -> String {
 enum Watched {
     Nothing,
     Topic(&'static Topic),
+    /// Several topics.
+    Any(Vec<Watched>),
     /// All user collections.
     Documents,
     Collection(Scope, String),
@@ -64,34 +68,45 @@ impl Watched {
             ("documents", "", _) => Self::Documents,
             ("documents", collection, "") => Self::Collection(scope(), collection.to_owned()),
             ("documents", collection, key) => Self::Document(scope(), collection.to_owned(), key.to_owned()),
-            (name, _, _) => registry::topic(name).map_or(Self::Nothing, Self::Topic),
+            (names, _, _) if names.contains(',') => {
+                Self::Any(names.split(',').take(TOPICS_MAX).map(Self::topic).collect())
+            }
+            (name, _, _) => Self::topic(name),
         }
     }
 
-    fn is_open_to(&self, caller: &Caller) -> bool {
+    fn topic(name: &str) -> Self {
+        registry::topic(name).map_or(Self::Nothing, Self::Topic)
+    }
+
+    fn is_open_to(&self, access: &Access) -> bool {
+        let caller = access.caller();
         let is_open = match self {
             Self::Nothing => true,
             Self::Topic(topic) => topic.is_open_to(caller.permissions),
-            Self::Documents => caller.may(Permission::ReadDocuments),
-            Self::Collection(_, name) | Self::Document(_, name, _) => caller.may_read(name),
+            Self::Any(topics) => topics.iter().all(|topic| topic.is_open_to(access)),
+            Self::Documents => !access.readable().is_empty(),
+            Self::Collection(_, name) => !access.readable_keys(name).is_empty(),
+            Self::Document(_, name, key) => access.readable_keys(name).contains(key),
         };
         is_open && caller.is_within_limits(true, None)
     }
 
-    fn is_about(&self, summary: &Summary, caller: &Caller) -> bool {
-        let (collection, key) = (summary.id.collection(), summary.id.key());
+    fn is_about(&self, summary: &Summary, access: &Access) -> bool {
+        let (caller, collection, key) = (access.caller(), summary.id.collection(), summary.id.key());
         match self {
             Self::Nothing => false,
             Self::Topic(topic) => {
                 topic.is_open_to(caller.permissions)
                     && registry::kind(collection).is_some_and(|kind| kind.notifies(topic, key, caller.user()))
             }
-            Self::Documents => !collection.starts_with(OWN_COLLECTIONS),
+            Self::Any(topics) => topics.iter().any(|topic| topic.is_about(summary, access)),
+            Self::Documents => !collection.starts_with(OWN_COLLECTIONS) && access.may_read(&summary.id),
             Self::Collection(scope, name) => {
-                collection == name && summary.id.scope() == scope && caller.may_read(collection)
+                collection == name && summary.id.scope() == scope && access.may_read(&summary.id)
             }
             Self::Document(scope, name, document) => {
-                collection == name && key == document && summary.id.scope() == scope && caller.may_read(collection)
+                collection == name && key == document && summary.id.scope() == scope && access.may_read(&summary.id)
             }
         }
     }
@@ -99,12 +114,12 @@ impl Watched {
 
 async fn live(
     State(api): State<Shared>,
-    Extension(caller): Extension<Caller>,
+    Extension(access): Extension<Access>,
     uri: Uri,
     headers: HeaderMap,
 ) -> Response {
     let fields = Fields::of(&uri);
-    let feed = Feed::new(api, caller, headers, &fields);
+    let feed = Feed::new(api, access, headers, &fields);
     let pieces = stream::unfold(feed, |feed| Box::pin(feed.next()));
     let headers = [
         (header::CONTENT_TYPE, HeaderValue::from_static("text/event-stream")),
@@ -145,7 +160,7 @@ impl UplinkWatch {
 
 struct Feed {
     api: Shared,
-    caller: Caller,
+    access: Access,
     credentials: HeaderMap,
     reader: Reader,
     watched: Watched,
@@ -161,14 +176,18 @@ struct Feed {
 }
 
 impl Feed {
-    fn new(api: Shared, caller: Caller, credentials: HeaderMap, fields: &Fields) -> Self {
+    fn new(api: Shared, access: Access, credentials: HeaderMap, fields: &Fields) -> Self {
         Self {
             changes: api.handle.changes(fields.get("since").parse().unwrap_or(0)),
             transitions: api.handle.transitions().watch(),
             uplink: UplinkWatch(api.leaf_role.uplink().ok().map(|uplink| (uplink.watch(), uplink.status()))),
             stopping: api.stopping.clone(),
-            reader: Reader::new(api.handle.rights().of(caller.user()), api.limits.heartbeat, api.stopping.clone()),
-            caller,
+            reader: Reader::new(
+                api.handle.rights().of(access.caller().user()),
+                api.limits.heartbeat,
+                api.stopping.clone(),
+            ),
+            access,
             credentials,
             watched: Watched::of(fields),
             run: fields.get("run").to_owned(),
@@ -206,7 +225,7 @@ impl Feed {
         let is_old = self.run != run.to_string() || missed.may_miss_deletes;
         let page = is_old
             || missed.has_more
-            || missed.changes.iter().any(|change| self.watched.is_about(change, &self.caller));
+            || missed.changes.iter().any(|change| self.watched.is_about(change, &self.access));
         let cluster = is_old || *self.transitions.borrow_and_update() != self.seen || self.uplink.0.is_some();
         Some(Events { page, cluster, gone: false, keepalive: true })
     }
@@ -256,23 +275,25 @@ impl Feed {
     }
 
     fn on_change(&self, summary: &Summary, events: &mut Events) {
-        events.page |= self.watched.is_about(summary, &self.caller);
+        events.page |= self.watched.is_about(summary, &self.access);
         events.cluster |= summary.id.collection() == EVICTIONS;
     }
 
     async fn reauthorize(&mut self, events: &mut Events) {
         let check = self.reader.right.begin_check();
         // On an error the next check is due soon.
-        let Ok(caller) = identify(&self.api, &Method::GET, &self.credentials).await else { return };
-        let Some(caller) = caller else {
+        let Ok(access) = identify(&self.api, &Method::GET, &self.credentials).await else { return };
+        let Some(access) = access else {
             events.gone = true;
             return;
         };
-        let Ok(expires_at) = self.api.accounts.right_expires_at(&caller).await else { return };
+        let Ok(expires_at) = self.api.accounts.right_expires_at(access.caller()).await else { return };
         self.reader.right.confirm(check, expires_at);
-        events.gone = self.watched.is_open_to(&self.caller) && !self.watched.is_open_to(&caller);
-        events.page |= caller.permissions != self.caller.permissions;
-        self.caller = caller;
+        events.gone = self.watched.is_open_to(&self.access) && !self.watched.is_open_to(&access);
+        let (old, new) = (&self.access, &access);
+        events.page |= new.caller().permissions != old.caller().permissions
+            || (new.readable(), new.writable()) != (old.readable(), old.writable());
+        self.access = access;
     }
 }
 
@@ -282,7 +303,7 @@ mod tests {
     use knot_engine::{Etag, Wall};
 
     use super::*;
-    use knot_domain::accounts::{AUDIT, Permissions, ROLES, SESSIONS, USERS, Who};
+    use knot_domain::accounts::{AUDIT, Caller, Directory, Permissions, ROLES, SESSIONS, USERS, Who};
     use knot_domain::spaces::{SERVERS, SPACES};
     use knot_domain::templates::TEMPLATES;
 
@@ -305,7 +326,7 @@ mod tests {
     #[test]
     fn pages_refresh_only_for_watched_changes() {
         let ann = Who::User { id: "a".repeat(32), username: "ann".to_owned(), session: None };
-        let ann = Caller { who: ann, ..Caller::machine() };
+        let ann = Directory::default().access(Caller { who: ann, ..Caller::machine() });
         let own = format!("{}.1", "a".repeat(32));
         for (query, collection, key, is_about) in [
             ("watch=documents", "plans", "trip", true),
@@ -324,11 +345,14 @@ mod tests {
             ("watch=spaces", SERVERS, "1", true),
             ("watch=spaces", USERS, "1", false),
             ("watch=audit", AUDIT, "1", true),
+            ("watch=audit,spaces", SPACES, "1", true),
+            ("watch=audit,spaces", USERS, "1", false),
             ("", "plans", "trip", false),
         ] {
             assert_eq!(watched(query).is_about(&change(collection, key), &ann), is_about, "{query} {collection}");
         }
-        let nobody = Caller { permissions: Permissions::default(), ..ann };
+        let nobody =
+            Directory::default().access(Caller { permissions: Permissions::default(), ..ann.caller().clone() });
         assert!(!watched("watch=documents&collection=plans").is_about(&change("plans", "trip"), &nobody));
         assert!(!watched("watch=audit").is_about(&change(AUDIT, "1"), &nobody));
     }

@@ -6,21 +6,24 @@ use askama::Template;
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{Html, IntoResponse, Response};
 use knot_api::leaves::LeafStatus;
-use knot_domain::accounts::{Caller, Permission, Refusal, Who};
+use knot_domain::accounts::{Access, Permission, Refusal, Who};
 use knot_domain::leaves::Selection;
-use knot_engine::documents::Scope;
 use knot_node::handle::ServerEngine;
 
 use super::assets::{ADDRESSES, Addresses};
 use super::form::Fields;
 use super::moment::Moment;
-use super::{health, live};
+use super::{conflicts, health, live};
 use crate::api::error::ApiError;
 use crate::api::leaves::{self, SEES_ALL};
 use crate::api::operation::Needs;
 use crate::api::path::encode;
 use crate::api::state::{Api, Shared};
 use crate::leaf_role::LeafRole;
+
+/// These notices hold only in some states, which the space's page checks.
+pub(super) const SPACE_STARTING: &str = "The space is starting.";
+pub(super) const SPACE_STOPPING: &str = "The space is stopping.";
 
 /// Flash messages by `?done=` key.
 const FLASH_MESSAGES: &[(&str, &str)] = &[
@@ -48,10 +51,10 @@ const FLASH_MESSAGES: &[(&str, &str)] = &[
     ("password-changed", "Password changed. Your other sessions have been logged out."),
     ("session-ended", "Session revoked."),
     ("space-created", "Space created."),
-    ("space-started", "The space is starting."),
-    ("space-stopped", "The space is stopping."),
+    ("space-started", SPACE_STARTING),
+    ("space-stopped", SPACE_STOPPING),
     ("space-changed", "Space updated."),
-    ("space-deleted", "Space and volumes deleted."),
+    ("space-deleted", "Space deleted. Its container and volumes go with it."),
     ("space-given", "Space transferred."),
     ("space-shared", "Sharing updated."),
     ("unplaced-applied", "Edit applied."),
@@ -68,6 +71,8 @@ const FLASH_MESSAGES: &[(&str, &str)] = &[
 
 #[derive(Clone, Debug)]
 pub(super) struct Entry {
+    /// The heading, which neighbouring entries share. Empty for none.
+    pub(super) group: &'static str,
     pub(super) href: &'static str,
     pub(super) title: &'static str,
     /// Badge count.
@@ -114,6 +119,7 @@ pub(super) struct Shell {
     pub(super) menu: Vec<Entry>,
     /// URL of the live update stream.
     pub(super) live: Option<String>,
+    /// The notice of a form that has succeeded. Empty if the notice no longer holds.
     pub(super) done: Option<&'static str>,
     pub(super) banner: Option<String>,
     pub(super) leaf: Option<Arc<LeafBanner>>,
@@ -124,12 +130,12 @@ pub(super) struct Shell {
 impl Shell {
     pub(super) async fn new(
         api: &Shared,
-        caller: Option<&Caller>,
+        access: Option<&Access>,
         headers: &HeaderMap,
         uri: &Uri,
     ) -> Result<Self, ApiError> {
         let mut shell = Self::bare(api, headers);
-        let Some(caller) = caller else { return Ok(shell) };
+        let Some(access) = access else { return Ok(shell) };
         // Read the position before the content, so no update is missed.
         let seen = *api.handle.transitions().watch().borrow();
         let query = move |engine: &ServerEngine, _| {
@@ -138,15 +144,15 @@ impl Shell {
         let (live, banner) = api.handle.query(query).await?;
         shell.live = Some(live);
         shell.banner = banner;
-        shell.who = Some(match &caller.who {
+        shell.who = Some(match &access.caller().who {
             Who::Machine => "this machine".to_owned(),
             Who::User { username, .. } => username.clone(),
         });
         let is_leaf = shell.leaf.is_some();
-        shell.menu = menu(caller, api.is_clustered, is_leaf, uri.path());
+        shell.menu = menu(access, api.is_clustered, is_leaf, uri.path());
         shell.is_read_only = is_leaf && READ_ONLY_ON_LEAF.iter().any(|page| uri.path().starts_with(page));
         for entry in shell.menu.iter_mut().filter(|entry| entry.href == "/conflicts") {
-            entry.count = api.handle.conflicts().count(|scope, collection| is_shown(api, caller, scope, collection));
+            entry.count = conflicts::count(api, access, |_, _| true);
         }
         let word = Fields::of(uri);
         shell.done = FLASH_MESSAGES.iter().find(|(name, _)| *name == word.get("done")).map(|(_, text)| *text);
@@ -181,6 +187,10 @@ impl Shell {
         self
     }
 
+    pub(super) fn menu_groups(&self) -> impl Iterator<Item = &[Entry]> {
+        self.menu.chunk_by(|one, next| one.group == next.group)
+    }
+
     pub(super) fn initial(&self) -> String {
         self.who.iter().flat_map(|who| who.chars().next()).flat_map(char::to_uppercase).collect()
     }
@@ -192,43 +202,37 @@ impl Shell {
     }
 }
 
-pub(super) fn is_shown(api: &Api, caller: &Caller, scope: &Scope, collection: &str) -> bool {
-    let is_here = match scope {
-        Scope::Global => true,
-        Scope::Zone(zone) => **zone == *api.zone,
-    };
-    is_here && caller.may_read(collection)
-}
-
-fn menu(caller: &Caller, is_clustered: bool, is_leaf: bool, path: &str) -> Vec<Entry> {
+fn menu(access: &Access, is_clustered: bool, is_leaf: bool, path: &str) -> Vec<Entry> {
     const CLUSTER: &[Permission] = &[Permission::ClusterInfo, Permission::ManageCluster];
     const DOCUMENTS: &[Permission] = &[Permission::ReadDocuments];
     const TEMPLATES: &[Permission] = &[Permission::UseSpaces, Permission::ManageTemplates];
-    let entries: [(&str, &str, &[Permission]); _] = [
-        ("/", "Dashboard", &[]),
-        ("/spaces", "Spaces", &[Permission::UseSpaces, Permission::ManageSpaces]),
-        ("/templates", "Templates", TEMPLATES),
-        ("/variables", "Variables", &[Permission::ManageVariables]),
-        ("/cluster-info", "Cluster Info", CLUSTER),
-        if is_leaf { ("/leaf", "This leaf", &[]) } else { ("/leaves", "Leaves", SEES_ALL) },
-        ("/documents", "Documents", DOCUMENTS),
-        ("/conflicts", "Conflicts", DOCUMENTS),
-        ("/api-tokens", "API Tokens", &[Permission::UseTokens]),
-        ("/users", "Users", &[Permission::ManageUsers]),
-        ("/groups", "Groups", &[Permission::ManageGroups]),
-        ("/roles", "Roles", &[Permission::ManageRoles]),
-        ("/audit", "Audit log", &[Permission::ViewAuditLogs]),
-        ("/api-docs", "API", &[]),
+    let entries: [(&str, &str, &str, &[Permission]); _] = [
+        ("", "/", "Dashboard", &[]),
+        ("Data", "/documents", "Documents", DOCUMENTS),
+        ("Data", "/conflicts", "Conflicts", DOCUMENTS),
+        ("Data", "/api-docs", "API", &[]),
+        ("Development", "/spaces", "Spaces", &[Permission::UseSpaces, Permission::ManageSpaces]),
+        ("Development", "/templates", "Templates", TEMPLATES),
+        ("Development", "/variables", "Variables", &[Permission::ManageVariables]),
+        ("Servers", "/cluster-info", "Cluster Info", CLUSTER),
+        if is_leaf { ("Servers", "/leaf", "This leaf", &[]) } else { ("Servers", "/leaves", "Leaves", SEES_ALL) },
+        ("Access", "/users", "Users", &[Permission::ManageUsers]),
+        ("Access", "/groups", "Groups", &[Permission::ManageGroups]),
+        ("Access", "/roles", "Roles", &[Permission::ManageRoles]),
+        ("Access", "/api-tokens", "API Tokens", &[Permission::UseTokens]),
+        ("Access", "/audit", "Audit log", &[Permission::ViewAuditLogs]),
     ];
-    let is_allowed = |(href, _, permissions): &(&str, &str, &[Permission])| {
-        (permissions.is_empty() || permissions.iter().any(|permission| caller.may(*permission)))
-            && (*href != "/cluster-info" || is_clustered)
+    let holds = |permission: &Permission| {
+        access.caller().may(*permission) || *permission == Permission::ReadDocuments && !access.readable().is_empty()
+    };
+    let is_allowed = |(_, href, _, permissions): &(&str, &str, &str, &[Permission])| {
+        (permissions.is_empty() || permissions.iter().any(holds)) && (*href != "/cluster-info" || is_clustered)
     };
     let is_current = |href: &str| match path.strip_prefix(href) {
         Some(rest) => rest.is_empty() || (href != "/" && rest.starts_with('/')),
         None => false,
     };
-    let entry = |(href, title, _)| Entry { href, title, count: 0, is_current: is_current(href) };
+    let entry = |(group, href, title, _)| Entry { group, href, title, count: 0, is_current: is_current(href) };
     entries.into_iter().filter(is_allowed).map(entry).collect()
 }
 
@@ -336,6 +340,8 @@ pub(super) const LOGIN: Needs = Needs::Login;
 
 #[cfg(test)]
 mod tests {
+    use knot_domain::accounts::{Caller, Directory};
+
     use super::*;
 
     #[derive(Template)]
@@ -359,8 +365,9 @@ mod tests {
 
     #[test]
     fn menu_follows_permissions() {
+        let access = |caller: &Caller| Directory::default().access(caller.clone());
         let titles = |caller: &Caller, is_clustered| {
-            menu(caller, is_clustered, false, "/users/1").iter().map(|entry| entry.title).collect::<Vec<_>>()
+            menu(&access(caller), is_clustered, false, "/users/1").iter().map(|entry| entry.title).collect::<Vec<_>>()
         };
         let machine = Caller::machine();
         assert_eq!(titles(&machine, true).len(), 14);
@@ -368,7 +375,7 @@ mod tests {
         let nobody = Caller { permissions: knot_domain::accounts::Permissions::default(), ..machine.clone() };
         assert_eq!(titles(&nobody, true), ["Dashboard", "API"]);
         let current: Vec<_> =
-            menu(&machine, true, false, "/users/1").into_iter().filter(|entry| entry.is_current).collect();
+            menu(&access(&machine), true, false, "/users/1").into_iter().filter(|entry| entry.is_current).collect();
         assert_eq!(current.iter().map(|entry| entry.href).collect::<Vec<_>>(), ["/users"]);
     }
 

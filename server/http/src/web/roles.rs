@@ -9,11 +9,14 @@ use axum::http::Uri;
 use axum::response::Response;
 use axum::routing::{get, post};
 use knot_domain::accounts::{
-    ADMINISTRATOR, AccountError, Accounts, Caller, Directory, NAME_BYTES_MAX, Permission, Permissions, Refusal, Role,
+    ADMINISTRATOR, AccountError, Accounts, Caller, Directory, Grant, Grants, NAME_BYTES_MAX, Permission, Permissions,
+    Refusal, Role,
 };
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::form::Fields;
+use super::grants::{self, GrantRow};
 use super::home::{PermissionGroup, grouped};
 use super::listing::{Column, Key, Listing};
 use super::merge::{Values, to_values};
@@ -28,14 +31,23 @@ use crate::api::state::Shared;
 pub(super) fn pages() -> Vec<Page> {
     const ROLES: Needs = Needs::OneOf(&[Permission::ManageRoles]);
     vec![
-        page("/roles", ROLES, || get(list).post(record::create::<Role>)).keeping_text(),
-        page("/roles/new", ROLES, || get(record::form_new::<Role>)),
-        page("/roles/{id}", ROLES, || get(record::form_of::<Role>).post(record::change::<Role>)).keeping_text(),
-        page("/roles/{id}/delete", ROLES, || post(record::remove::<Role>)),
+        page("/roles", ROLES, || get(list).post(record::create::<RoleRecord>)).keeping_text(),
+        page("/roles/new", ROLES, || get(record::form_new::<RoleRecord>)),
+        page("/roles/{id}", ROLES, || get(record::form_of::<RoleRecord>).post(record::change::<RoleRecord>))
+            .keeping_text(),
+        page("/roles/{id}/delete", ROLES, || post(record::remove::<RoleRecord>)),
     ]
 }
 
 const COLUMNS: &[Column] = &[("name", "Name"), ("users", "Users"), ("allows", "Permissions")];
+
+/// A role with the text forms of its grants.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+struct RoleRecord {
+    #[serde(flatten)]
+    role: Role,
+    grants: Vec<String>,
+}
 
 struct Row {
     id: String,
@@ -57,9 +69,10 @@ struct List {
 struct RoleForm {
     shell: Shell,
     problem: Option<Problem>,
-    draft: Draft<Role>,
+    draft: Draft<RoleRecord>,
     allows: Permissions,
     groups: Vec<PermissionGroup>,
+    grant_rows: Vec<GrantRow>,
     name_max: usize,
     is_built_in: bool,
 }
@@ -75,7 +88,13 @@ async fn list(State(api): State<Shared>, Extension(shell): Extension<Shell>, uri
             users: users.get(&role.id).copied().unwrap_or_default(),
             titles: match role.id == ADMINISTRATOR {
                 true => "All permissions".to_owned(),
-                false => role.allows().iter().map(Permission::title).collect::<Vec<_>>().join(", "),
+                false => {
+                    let titles = role.allows().iter().map(|permission| permission.title().to_owned());
+                    titles
+                        .chain(directory.role_grants(&role.id).iter().map(Grant::to_string))
+                        .collect::<Vec<_>>()
+                        .join(", ")
+                }
             },
             id: role.id.clone(),
         };
@@ -95,30 +114,37 @@ impl RoleForm {
     }
 }
 
-impl Record for Role {
+impl RoleRecord {
+    fn new(role: Role, grants: &Grants) -> Self {
+        Self { role, grants: grants.iter().map(Grant::to_string).collect() }
+    }
+}
+
+impl Record for RoleRecord {
     const PATH: &'static str = "/roles";
     const KIND: &'static str = "role";
 
     fn find(directory: &Directory, id: &str) -> Option<Self> {
-        directory.role(id).map(Cow::into_owned)
+        Some(Self::new(directory.role(id)?.into_owned(), directory.role_grants(id)))
     }
 
     fn filled(fields: &Fields) -> Values {
         let chosen: Vec<String> = fields.all("permission").into_iter().filter(|id| is_known(id)).collect();
-        to_values(&json!({"name": fields.text("name"), "permissions": chosen}))
+        to_values(&json!({"name": fields.text("name"), "permissions": chosen, "grants": grants::filled(fields)}))
     }
 
     /// Omits permissions unknown to this version.
     fn shown(&self) -> Values {
-        let permissions: Vec<&String> = self.permissions.iter().filter(|id| is_known(id)).collect();
-        to_values(&json!({"name": self.name, "permissions": permissions}))
+        let permissions: Vec<&String> = self.role.permissions.iter().filter(|id| is_known(id)).collect();
+        to_values(&json!({"name": self.role.name, "permissions": permissions, "grants": self.grants}))
     }
 
     async fn page(_: &Shared, shell: Shell, draft: Draft<Self>) -> Result<impl Template + Send, ApiError> {
         Ok(RoleForm {
             shell,
             problem: draft.problem.clone(),
-            allows: draft.record.allows(),
+            allows: draft.record.role.allows(),
+            grant_rows: grants::rows(&draft.record.grants),
             is_built_in: draft.id.as_deref() == Some(ADMINISTRATOR),
             draft,
             groups: grouped(Permission::ALL.iter().copied()),
@@ -132,7 +158,11 @@ impl Record for Role {
         id: Option<&str>,
         change: impl FnOnce(Self) -> Result<Self, Refusal> + Send,
     ) -> Result<String, AccountError> {
-        accounts.put_role(by, id, change).await
+        let change = |role, old: Grants| {
+            let Self { role, grants } = change(Self::new(role, &old))?;
+            Ok((role, grants::parse(&grants)?))
+        };
+        accounts.put_role_with_grants(by, id, change).await
     }
 
     async fn delete(accounts: &Accounts, by: &Caller, id: &str) -> Result<(), AccountError> {

@@ -1,6 +1,8 @@
 //! Pages for listing and creating spaces.
 
 mod details;
+mod status;
+mod terminal;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,11 +35,13 @@ pub(super) fn pages() -> Vec<Page> {
         page("/spaces", USES, || get(list).post(create)).keeping_text(),
         page("/spaces/new", USES, || get(form)),
         page("/spaces/{id}", USES, || get(details::show_one).post(details::change)).keeping_text(),
+        page("/spaces/{id}/terminal", USES, || get(terminal::open)),
         page("/spaces/{id}/start", USES, || post(details::start)),
         page("/spaces/{id}/restart", USES, || post(details::restart)),
         page("/spaces/{id}/stop", USES, || post(details::stop)),
         page("/spaces/{id}/share", USES, || post(details::share)),
         page("/spaces/{id}/unshare", USES, || post(details::unshare)),
+        page("/spaces/{id}/access", USES, || post(details::set_access)),
         page("/spaces/{id}/transfer", USES, || post(details::transfer)),
         page("/spaces/{id}/delete", USES, || post(details::remove)),
     ]
@@ -51,19 +55,26 @@ const COLUMNS: &[Column] = &[
     ("zone", "Zone"),
     ("template", "Template"),
     ("owner", "Owner"),
+    ("", "Actions"),
 ];
 
-struct Row {
-    view: View,
-    state: &'static str,
+/// The dashboard lists this many spaces.
+const OWN_ROWS_MAX: usize = 20;
+
+pub(super) struct Row {
+    pub(super) view: View,
+    pub(super) state: &'static str,
     /// CSS class, shared with server states.
-    colour: &'static str,
-    is_mine: bool,
+    pub(super) colour: &'static str,
+    pub(super) is_mine: bool,
+    /// For a user with a share, it is false until [`Row::admit_guests`] has read the owner's choice.
+    pub(super) may_enter: bool,
     since: Option<Moment>,
 }
 
 impl Row {
-    fn of(view: View, by: &Caller, now: i64) -> Self {
+    fn of(api: &Shared, view: View, by: &Caller) -> Self {
+        let now = api.accounts.now();
         let state = view.state();
         let colour = match state {
             "running" => "alive",
@@ -72,11 +83,55 @@ impl Row {
             _ => "suspect",
         };
         let since = view.silent_since().or(view.started_at()).map(|at| Moment::of(at, now));
-        Self { state, colour, is_mine: by.user() == Some(&view.record.user_id), since, view }
+        let may_enter = view.may_change;
+        Self { state, colour, is_mine: by.user() == Some(&view.record.user_id), may_enter, since, view }
+    }
+
+    async fn admit_guests(rows: &mut [Self], api: &Shared, by: &Caller) {
+        for row in rows.iter_mut().filter(|row| !row.may_enter) {
+            // The space may be gone by now.
+            row.may_enter = api.spaces.access(by, &row.view.record.id).await.is_ok_and(|access| access.may_enter);
+        }
     }
 
     fn is_transitioning(&self) -> bool {
         matches!(self.state, "pending" | "starting" | "stopping" | "deleting")
+    }
+
+    /// Whether a start needs no choice of a server.
+    pub(super) fn can_start(&self) -> bool {
+        matches!(self.state, "stopped" | "failed")
+    }
+
+    pub(super) fn can_stop(&self) -> bool {
+        !matches!(self.state, "stopping" | "stopped" | "deleting")
+    }
+}
+
+/// The spaces on a user's dashboard: their own, then those that others share with them.
+pub(super) struct OwnSpaces {
+    pub(super) rows: Vec<Row>,
+    /// Spaces beyond the limit of rows, or resident in other zones.
+    pub(super) more: usize,
+}
+
+impl OwnSpaces {
+    /// `None` if the caller cannot have spaces.
+    pub(super) async fn of(api: &Shared, by: &Caller) -> Result<Option<Self>, PageError> {
+        let may_use = by.may(Permission::UseSpaces) || by.may(Permission::ManageSpaces);
+        let Some(user) = by.user().filter(|_| may_use) else { return Ok(None) };
+        let seen = api.spaces.list(by).await?;
+        let mut views: Vec<View> = seen.here.into_iter().filter(|view| view.record.is_for(user)).collect();
+        views.sort_by_key(|view| view.record.user_id != user);
+        let away = seen.away.iter().filter(|away| away.stub.user_id == user).count();
+        let more = views.len().saturating_sub(OWN_ROWS_MAX) + away;
+        let mut rows: Vec<Row> = views.into_iter().take(OWN_ROWS_MAX).map(|view| Row::of(api, view, by)).collect();
+        Row::admit_guests(&mut rows, api, by).await;
+        Ok(Some(Self { rows, more }))
+    }
+
+    pub(super) fn is_transitioning(&self) -> bool {
+        self.rows.iter().any(Row::is_transitioning)
     }
 }
 
@@ -122,10 +177,9 @@ async fn list(
 ) -> Result<Response, PageError> {
     let mut list = Listing::new("/spaces", &uri, COLUMNS);
     let seen = api.spaces.list(&by).await?;
-    let now = api.accounts.now();
     let is_found = |view: &View| list.matches(&[&view.record.name, &view.owner, &view.template, &view.server]);
-    let found = seen.here.into_iter().filter(is_found).map(|view| Row::of(view, &by, now)).collect();
-    let rows = list.arrange(found, |row: &Row, column| match column {
+    let found = seen.here.into_iter().filter(is_found).map(|view| Row::of(&api, view, &by)).collect();
+    let mut rows = list.arrange(found, |row: &Row, column| match column {
         "state" => Key::text(row.state),
         "since" => Key::Text(row.since.as_ref().map(|since| since.iso.clone()).unwrap_or_default()),
         "server" => Key::text(&row.view.server),
@@ -134,6 +188,7 @@ async fn list(
         "owner" => Key::text(&row.view.owner),
         _ => Key::text(&row.view.record.name),
     });
+    Row::admit_guests(&mut rows, &api, &by).await;
     let mut places: Vec<Place> = api.spaces.places().await?.into_values().collect();
     places.sort_by_cached_key(|place| (place.zone.clone(), place.name.clone()));
     let mut zones: BTreeMap<String, bool> = BTreeMap::new();

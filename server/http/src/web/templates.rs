@@ -9,10 +9,10 @@ use axum::extract::{Path, State};
 use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
 use axum::routing::{get, post};
-use knot_domain::accounts::{Caller, Permission, Refusal};
+use knot_domain::accounts::{Caller, Directory, Permission, Refusal};
 use knot_domain::templates::{Complaint, Template};
 
-use self::editor::{Editor, Outcome};
+use self::editor::{DAY_NAMES, Editor, Outcome};
 use self::preview::Preview;
 use super::form::Fields;
 use super::listing::{Column, Key, Listing};
@@ -76,7 +76,7 @@ async fn list(
         let row = |template: &Template| Row {
             template: directory.named_template(template),
             zones: template.zones.join(", "),
-            groups: template.groups.join(", "),
+            groups: template.groups.iter().map(|named| group_name(&directory, named)).collect::<Vec<_>>().join(", "),
         };
         let found = directory.templates().filter(is_found).map(row).collect();
         list.arrange(found, |row, column| match column {
@@ -92,11 +92,26 @@ async fn list(
     Ok(show(&List { shell: shell.watching(&[("watch", "templates")]), list, rows, may_manage }))
 }
 
+/// A template lists a group by name or by id.
+fn group_name(directory: &Directory, named: &str) -> String {
+    directory.group(named).map_or_else(|| named.to_owned(), |group| directory.group_name(group).into_owned())
+}
+
 #[derive(askama::Template)]
 #[template(path = "template_view.html")]
 struct View {
     shell: Shell,
     template: Template,
+}
+
+impl View {
+    /// The enabled days of an enabled schedule.
+    fn periods(&self) -> Vec<String> {
+        let time = |text: &str| if text.is_empty() { "midnight".to_owned() } else { text.to_owned() };
+        let days = DAY_NAMES.iter().zip(&self.template.schedule);
+        let enabled = days.filter(|(_, day)| self.template.schedule_enabled && day.enabled);
+        enabled.map(|(name, day)| format!("{name}, {} to {}", time(&day.from), time(&day.to))).collect()
+    }
 }
 
 /// Shows the editor, or a read-only view without the manage permission.
@@ -117,7 +132,7 @@ async fn show_one(
     if !directory.may_see(&by, &template, &api.zone) {
         return Err(Refusal::Unknown(Template::KIND).into());
     }
-    let template = directory.named_template(&template);
+    let template = directory.template_for(&by, &template);
     Ok(show(&View { shell: shell.watching(&[("watch", "templates")]), template }))
 }
 

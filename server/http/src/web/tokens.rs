@@ -9,10 +9,12 @@ use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::{get, post};
-use knot_domain::accounts::{Caller, Permission, Secret, TOKEN_NAME_BYTES_MAX, Token};
+use knot_api::build;
+use knot_domain::accounts::{Caller, Grants, NewToken, Permission, Secret, TOKEN_NAME_BYTES_MAX, Token};
 use serde::Deserialize;
 
 use super::form::Fields;
+use super::grants::{self, GrantRow};
 use super::listing::{Column, Key, Listing};
 use super::moment::Moment;
 use super::page::{PageError, Problem, Shell, show, show_as};
@@ -58,6 +60,7 @@ struct Row {
     id: String,
     name: String,
     scopes: Vec<String>,
+    grants: Option<Grants>,
     created: Moment,
     expires: Option<Moment>,
     used: Option<Moment>,
@@ -74,7 +77,8 @@ struct Shown {
 
 impl Shown {
     async fn new(api: &Shared, token: Token, secret: &Secret, is_kept: bool) -> Self {
-        let connects_leaf = api.leaf_role.hub().is_ok() && (token.scopes.is_empty() || token.scopes.contains("leaf"));
+        let is_unlimited = token.scopes.is_empty() && api.accounts.directory().token_grants(&token.id).is_none();
+        let connects_leaf = api.leaf_role.hub().is_ok() && (is_unlimited || token.scopes.contains("leaf"));
         let url = api.handle.query(|engine, _| engine.me().record.url.clone()).await.ok();
         let origin = url.filter(|url| connects_leaf && !url.is_empty());
         Self { name: token.name, secret: secret.reveal().to_owned(), is_kept, origin }
@@ -103,6 +107,7 @@ struct TokenForm {
     reads: bool,
     connects_leaf: bool,
     collections: String,
+    grant_rows: Vec<GrantRow>,
     expiry: u32,
     expiries: [(u32, &'static str); 5],
     reveals: bool,
@@ -130,6 +135,7 @@ impl List {
             let used = api.accounts.last_use(&token.id).await?.map(|at| used(at, now));
             rows.push(Row {
                 used,
+                grants: api.accounts.directory().token_grants(&token.id).cloned(),
                 revealable: revealable.contains(&token.id),
                 id: token.id,
                 name: token.name,
@@ -171,6 +177,7 @@ impl TokenForm {
             reads: false,
             connects_leaf: false,
             collections: String::new(),
+            grant_rows: grants::rows(&[]),
             expiry: 0,
             expiries: EXPIRIES,
             reveals: api.accounts.reveals_tokens(),
@@ -188,7 +195,9 @@ async fn create(
 ) -> Result<Response, PageError> {
     let from = login_from(&api, peer.as_deref(), &headers);
     let fields = Fields::read(&api, &headers, body).await?;
+    let granted = grants::filled(&fields);
     let form = TokenForm {
+        grant_rows: grants::rows(&granted),
         name: fields.text("name"),
         reads: fields.has("read"),
         connects_leaf: fields.has("leaf"),
@@ -203,12 +212,12 @@ async fn create(
     let expires_at = (form.expiry > 0).then(|| now.saturating_add(i64::from(form.expiry) * 1_000));
     let (password, name, scopes) = (fields.secret("password"), form.name.clone(), form.scopes());
     let is_kept = !password.is_empty();
-    let made = if is_kept {
-        api.accounts.create_revealable_token(&by, (name, scopes, expires_at), &password, &from).await
-    } else {
-        api.accounts.create_token(&by, name, scopes, expires_at).await
+    let made = async {
+        let grants = Some(grants::parse(&granted)?).filter(|grants| !grants.is_empty());
+        let new = build!(NewToken { name, scopes, grants, expires_at });
+        api.accounts.issue_token(&by, new, is_kept.then_some((&password, &from))).await
     };
-    match made {
+    match made.await {
         Ok((token, secret)) => {
             let list = List::new(&api, shell, &by, &Uri::default()).await?;
             let shown = Some(Shown::new(&api, token, &secret, is_kept).await);

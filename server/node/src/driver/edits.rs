@@ -60,17 +60,13 @@ impl PendingEdits {
     }
 
     pub(super) fn handle_single(&mut self, edit: SingleEdit, engine: &mut ServerEngine, wall: Wall, now: Instant) {
-        let SingleEdit { request, editor, key, token, answer } = edit;
+        let SingleEdit { request, options, token, answer } = edit;
         let waiter = Waiter::Single(answer, token.map(|token| (request.document.clone(), token)));
-        let id = match key {
-            Some(key) => engine.edit_once(request, editor, key, wall, now),
-            None => engine.edit_by(request, editor, wall, now),
-        };
-        self.add(id, waiter);
+        self.add(engine.edit_with(request, options, wall, now), waiter);
     }
 
     pub(super) fn handle_group(&mut self, group: EditGroup, engine: &mut ServerEngine, wall: Wall, now: Instant) {
-        let EditGroup { editor, requests, room, answer } = group;
+        let EditGroup { options, requests, room, answer } = group;
         if requests.is_empty() {
             let _ = answer.send(Vec::new());
             return;
@@ -79,7 +75,7 @@ impl PendingEdits {
         let (group, unanswered) = (self.last_group, requests.len());
         self.groups.insert(group, OpenGroup { outcomes: vec![None; unanswered], unanswered, _room: room, answer });
         for (position, request) in requests.into_iter().enumerate() {
-            self.add(engine.edit_by(request, editor.clone(), wall, now), Waiter::InGroup { group, position });
+            self.add(engine.edit_with(request, options.clone(), wall, now), Waiter::InGroup { group, position });
         }
     }
 

@@ -11,6 +11,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::stream::{StreamError, StreamHandle};
 use crate::netcheck::Call;
+use crate::tunnels::Offer;
 
 #[derive(Debug)]
 pub(super) enum Input {
@@ -21,6 +22,8 @@ pub(super) enum Input {
     Accepted(StreamHandle, SessionId),
     /// Output of a relayed session.
     Circuit(SessionId, Step),
+    /// The peer asks for a tunnel.
+    Tunnel(SessionId, Offer),
     Agreed(SessionId, KeyId),
     Storage(StorageEvent),
     Verdict(Box<Verdict<AutomergeDocument>>),

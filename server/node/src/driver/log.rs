@@ -62,7 +62,11 @@ impl RateLimited {
                 self.report(Cause::Dial, host, |suppressed| tracing::warn!(peer, suppressed, hint = HINT, "{error}"));
             }
             // Unauthenticated peers can cause these.
-            StreamError::Session(_) | StreamError::Stalled | StreamError::WriteStalled | StreamError::Panicked => {
+            StreamError::Session(_)
+            | StreamError::Tunnel(_)
+            | StreamError::Stalled
+            | StreamError::WriteStalled
+            | StreamError::Panicked => {
                 self.report(Cause::Closed, host, |suppressed| {
                     tracing::warn!(peer, %error, suppressed, "closed a stream");
                 });

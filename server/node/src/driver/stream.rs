@@ -9,7 +9,7 @@ use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -26,6 +26,7 @@ use super::half_open::HandshakePermit;
 use super::input::Input;
 use super::log;
 use crate::links::Pipe;
+use crate::tunnels::{Line, LineEnd, Offer, Violation};
 use crate::websocket::DialError;
 
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -40,6 +41,8 @@ const KEY_AGE_MAX: Duration = Duration::from_secs(3_600);
 const FINISH_TIMEOUT: Duration = Duration::from_secs(1);
 const READ_BYTES: usize = 64 << 10;
 const WRITE_BYTES: usize = 512 << 10;
+/// What tunnels may send before the driver's frames get their turn.
+const TUNNEL_TURN_BYTES: usize = 128 << 10;
 /// A queue that reached this many bytes notifies the engine when it drains.
 const DRAINED_FROM: usize = 64 << 10;
 
@@ -65,6 +68,7 @@ pub(super) struct StreamHandle {
     /// Frame bytes since [`StreamHandle::take_traffic`].
     pub(super) sent_bytes: u64,
     pub(super) received_bytes: u64,
+    pub(super) line: Line,
     open: oneshot::Sender<()>,
 }
 
@@ -74,12 +78,10 @@ impl StreamHandle {
         let (open, closed) = oneshot::channel();
         let queued = Arc::new(AtomicUsize::new(0));
         let drained_from = DRAINED_FROM.min(peer_queue_bytes);
-        let outbox = Outbox { frames: waiting, queued: queued.clone(), high: 0, drained_from, closed };
-        let (key, peer, sent_bytes, received_bytes) = (None, None, 0, 0);
-        (
-            Self { frames, queued, key, pipe, address, peer, has_digests: false, sent_bytes, received_bytes, open },
-            outbox,
-        )
+        let (line, tunnels) = Line::new();
+        let outbox = Outbox { frames: waiting, queued: queued.clone(), high: 0, drained_from, closed, tunnels };
+        let (key, peer, has_digests, sent_bytes, received_bytes) = (None, None, false, 0, 0);
+        (Self { frames, queued, key, pipe, address, peer, has_digests, sent_bytes, received_bytes, line, open }, outbox)
     }
 
     /// The bytes sent and received since the last call.
@@ -107,6 +109,7 @@ pub(super) struct Outbox {
     high: usize,
     drained_from: usize,
     closed: oneshot::Receiver<()>,
+    tunnels: LineEnd,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -127,6 +130,8 @@ pub(super) enum StreamError {
     HandshakeTimeout,
     #[error(transparent)]
     Session(#[from] SessionError),
+    #[error(transparent)]
+    Tunnel(#[from] Violation),
     #[error(
         "the rest of a segment did not arrive within {} s: its length is corrupt or the connection is dead",
         SEGMENT_TIMEOUT.as_secs()
@@ -149,7 +154,7 @@ impl StreamError {
             Self::Dial(_) | Self::HandshakeTimeout | Self::Stalled | Self::WriteStalled => Closed::Timeout,
             Self::Connect(_) | Self::Io(_) => Closed::Reset,
             Self::Eof | Self::HandshakeEof => Closed::Eof,
-            Self::Session(_) | Self::Panicked | Self::Local => Closed::Local,
+            Self::Session(_) | Self::Tunnel(_) | Self::Panicked | Self::Local => Closed::Local,
         }
     }
 
@@ -165,7 +170,7 @@ impl StreamError {
             | Self::Eof
             | Self::HandshakeEof
             | Self::HandshakeTimeout => role == Role::Initiator,
-            Self::Stalled | Self::WriteStalled | Self::Panicked | Self::Local => false,
+            Self::Stalled | Self::WriteStalled | Self::Tunnel(_) | Self::Panicked | Self::Local => false,
         }
     }
 }
@@ -228,6 +233,7 @@ enum Step {
     Flushed(io::Result<()>),
     WriteStalled,
     Dequeued(Bytes),
+    Tunnelled(Bytes),
     Closed,
     Finish,
 }
@@ -310,7 +316,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 Step::Read(Err(error)) | Step::Wrote(Err(error)) | Step::Flushed(Err(error)) => Err(error.into()),
                 Step::WriteStalled => Err(StreamError::WriteStalled),
                 Step::Dequeued(frame) if self.queue(&frame) => Ok(()),
-                Step::Dequeued(_) | Step::Closed => Err(StreamError::Local),
+                Step::Tunnelled(frame) if self.queue_tunnelled(&frame) => Ok(()),
+                Step::Dequeued(_) | Step::Tunnelled(_) | Step::Closed => Err(StreamError::Local),
                 Step::Finish => {
                     let _ = timeout(FINISH_TIMEOUT, self.finish(outgoing)).await;
                     return StreamError::Local;
@@ -350,9 +357,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                     self.check_write_deadline(flushed)
                 }
                 Operation::Write => Poll::Pending,
-                Operation::Dequeue if has_room => {
-                    self.outbox.frames.poll_recv(context).map(|frame| frame.map_or(Step::Closed, Step::Dequeued))
-                }
+                Operation::Dequeue if has_room => match self.outbox.tunnels.poll_frame(context) {
+                    Poll::Ready(frame) => Poll::Ready(Step::Tunnelled(frame)),
+                    Poll::Pending => {
+                        self.outbox.frames.poll_recv(context).map(|frame| frame.map_or(Step::Closed, Step::Dequeued))
+                    }
+                },
                 Operation::Dequeue => Poll::Pending,
             };
             if step.is_ready() {
@@ -405,6 +415,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         while let Some(event) = self.session.poll_event() {
             let (event, bytes) = match event {
                 session::SessionEvent::Established(peer) => (SessionEvent::Opened(peer), 0),
+                session::SessionEvent::Frame(frame) if LineEnd::takes(&frame) => {
+                    if let Some(offer) = self.outbox.tunnels.handle_frame(&frame)? {
+                        self.report_offer(offer).await?;
+                    }
+                    continue;
+                }
                 session::SessionEvent::Frame(frame) => {
                     let bytes = u32::try_from(frame.len()).unwrap_or(UNHANDLED_MAX);
                     (SessionEvent::Frame(frame), bytes)
@@ -418,6 +434,25 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             }
         }
         Ok(())
+    }
+
+    async fn report_offer(&mut self, offer: Offer) -> Result<(), StreamError> {
+        self.inputs.send(Input::Tunnel(self.id, offer)).await.map_err(|_| StreamError::Local)
+    }
+
+    /// Seals frames of tunnels and then those of the driver, so that neither kind starves the other.
+    fn queue_tunnelled(&mut self, first: &[u8]) -> bool {
+        // `poll_step` registers the real waker again before this task waits.
+        let context = Context::from_waker(Waker::noop());
+        let (mut sealed, mut taken) = (first.len(), self.seal(first));
+        while taken
+            && sealed < TUNNEL_TURN_BYTES
+            && let Poll::Ready(frame) = self.outbox.tunnels.poll_frame(&context)
+        {
+            sealed += frame.len();
+            taken = self.seal(&frame);
+        }
+        taken && self.outbox.frames.try_recv().ok().is_none_or(|frame| self.queue(&frame))
     }
 
     fn queue(&mut self, frame: &[u8]) -> bool {

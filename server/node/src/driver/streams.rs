@@ -24,7 +24,7 @@ impl PeerStreams {
     }
 
     pub(super) fn add(&mut self, session: SessionId, stream: StreamHandle) {
-        self.links.opened(session, stream.pipe, stream.address.clone());
+        self.links.opened(session, stream.pipe, stream.address.clone(), stream.line.clone());
         self.open.insert(session, stream);
     }
 
@@ -90,6 +90,15 @@ impl PeerStreams {
                 self.get_mut(session).is_some_and(|stream| std::mem::replace(&mut stream.has_digests, true));
             if let Some(frame) = if had_digests { news.clone() } else { answered.latest() } {
                 self.send(session, frame, engine, now);
+            }
+        }
+    }
+
+    /// The engine does not see the frames of tunnels, and would take their sessions for idle.
+    pub(super) fn keep_tunnels(&self, engine: &mut ServerEngine, now: Instant) {
+        for session in self.select(|_, stream| stream.line.is_in_use()) {
+            if let Some(peer) = self.peer(session) {
+                engine.keep_session(peer, now);
             }
         }
     }

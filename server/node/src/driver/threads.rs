@@ -1,8 +1,9 @@
 //! Runs the driver's blocking work on supervised threads.
 
+use std::collections::VecDeque;
 use std::io;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Wake, Waker};
 use std::thread::{self, JoinHandle, Thread};
 
@@ -14,10 +15,14 @@ use super::environment::{Startup, Workers};
 use super::loader::Loader;
 use crate::net::BoxedFuture;
 
+/// Verifications only compute, and each thread keeps a heap of its own. A few let short ones pass a long one.
+const VERIFIERS_MAX: usize = 8;
+
 /// Commits and loads have threads of their own, so that they never queue behind other work. The rest uses tokio's pool.
 pub(super) struct Threads {
     committer: JoinHandle<()>,
     loader: Loader,
+    verifications: Verifications,
     supervisor: Supervisor,
 }
 
@@ -28,7 +33,8 @@ impl Threads {
             let supervisor = supervisor.clone();
             move || supervisor.run("committer", || block_on(commits.run(|| std::future::ready(()))))
         })?;
-        Ok(Self { committer, loader: Loader::start(startup.resources, startup.inputs)?, supervisor })
+        let loader = Loader::start(startup.resources, startup.inputs)?;
+        Ok(Self { committer, loader, verifications: Verifications::default(), supervisor })
     }
 }
 
@@ -38,7 +44,10 @@ impl Workers for Threads {
     }
 
     fn verify(&self, verification: BoxedFuture<'static, ()>) {
-        self.supervisor.spawn_blocking("verifier", || block_on(verification));
+        if self.verifications.add(verification) {
+            let verifications = self.verifications.clone();
+            self.supervisor.spawn_blocking("verifier", move || verifications.run());
+        }
     }
 
     fn run_storage_job(&self, job: Box<dyn FnOnce() + Send>) {
@@ -52,6 +61,44 @@ impl Workers for Threads {
             }
             self.loader.finish();
         })
+    }
+}
+
+/// The verifications that wait for a thread. The engine bounds their number.
+#[derive(Clone, Default)]
+struct Verifications(Arc<Mutex<VerifierQueue>>);
+
+#[derive(Default)]
+struct VerifierQueue {
+    waiting: VecDeque<BoxedFuture<'static, ()>>,
+    verifiers: usize,
+}
+
+impl Verifications {
+    /// Returns whether another thread must call [`Verifications::run`].
+    fn add(&self, verification: BoxedFuture<'static, ()>) -> bool {
+        let mut queue = self.lock();
+        queue.waiting.push_back(verification);
+        let has_room = queue.verifiers < VERIFIERS_MAX;
+        queue.verifiers += usize::from(has_room);
+        has_room
+    }
+
+    fn run(&self) {
+        while let Some(verification) = self.next_or_leave() {
+            block_on(verification);
+        }
+    }
+
+    fn next_or_leave(&self) -> Option<BoxedFuture<'static, ()>> {
+        let mut queue = self.lock();
+        let next = queue.waiting.pop_front();
+        queue.verifiers -= usize::from(next.is_none());
+        next
+    }
+
+    fn lock(&self) -> MutexGuard<'_, VerifierQueue> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -72,5 +119,29 @@ struct Unpark(Thread);
 impl Wake for Unpark {
     fn wake(self: Arc<Self>) {
         self.0.unpark();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use super::*;
+
+    #[test]
+    fn a_burst_of_verifications_takes_few_threads_and_all_run() {
+        let (verifications, done) = (Verifications::default(), Arc::new(AtomicUsize::new(0)));
+        for burst in 1..=2 {
+            let add = |_: &usize| {
+                let done = done.clone();
+                verifications.add(Box::pin(async move {
+                    done.fetch_add(1, Ordering::Relaxed);
+                }))
+            };
+            let threads = (0..1_000).filter(add).count();
+            assert_eq!(threads, VERIFIERS_MAX);
+            thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(|| verifications.run()))));
+            assert_eq!(done.load(Ordering::Relaxed), burst * 1_000);
+        }
     }
 }

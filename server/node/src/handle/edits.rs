@@ -1,8 +1,8 @@
-//! Single edits that carry more than a [`Command`](super::Command) can: an idempotency key, or a causal token.
+//! Single edits that carry more than a [`Command`](super::Command) can: any of the [`EditOptions`], or a causal token.
 
 use knot_engine::causal::CausalToken;
 use knot_engine::documents::{Editor, IdempotencyKey};
-use knot_engine::{EditError, EditRequest, Edited};
+use knot_engine::{EditError, EditOptions, EditRequest, Edited};
 use tokio::sync::oneshot;
 
 use super::{CausalContext, Handle, IssuedToken, Stopped};
@@ -10,8 +10,7 @@ use super::{CausalContext, Handle, IssuedToken, Stopped};
 #[derive(Debug)]
 pub(crate) struct SingleEdit {
     pub(crate) request: EditRequest,
-    pub(crate) editor: Option<Editor>,
-    pub(crate) key: Option<IdempotencyKey>,
+    pub(crate) options: EditOptions,
     /// The driver adds the edit to this token, and seals it.
     pub(crate) token: Option<CausalToken>,
     pub(crate) answer: oneshot::Sender<EditAnswer>,
@@ -33,34 +32,44 @@ impl Handle {
         request: EditRequest,
         key: IdempotencyKey,
     ) -> Result<Result<Edited, EditError>, Stopped> {
-        self.submit(editor, request, Some(key), None).await
+        let mut options = EditOptions::by(editor);
+        options.key = Some(key);
+        self.edit_with(request, options).await
     }
 
-    /// Like [`Handle::edit_by`], or with a key like [`Handle::edit_once`], for a request that makes one edit.
+    /// Like [`Handle::edit`], with any of the [`EditOptions`].
+    pub async fn edit_with(
+        &self,
+        request: EditRequest,
+        options: EditOptions,
+    ) -> Result<Result<Edited, EditError>, Stopped> {
+        self.submit(request, options, None).await
+    }
+
+    /// Like [`Handle::edit_with`], for a request that makes one edit.
     ///
     /// The driver returns the request's causal token with the outcome. Unless the request makes further edits,
     /// [`Handle::issue_token`] then needs no second call to the driver.
     pub async fn edit_and_cover(
         &self,
-        editor: Option<Editor>,
         request: EditRequest,
-        key: Option<IdempotencyKey>,
+        options: EditOptions,
     ) -> Result<Result<Edited, EditError>, Stopped> {
-        if self.queues.is_none() && key.is_none() {
-            return self.edit_by(editor, request).await;
-        }
-        self.submit(editor, request, key, CausalContext::before_first_edit()).await
+        self.submit(request, options, CausalContext::before_first_edit()).await
     }
 
     async fn submit(
         &self,
-        editor: Option<Editor>,
         request: EditRequest,
-        key: Option<IdempotencyKey>,
+        options: EditOptions,
         received: Option<CausalToken>,
     ) -> Result<Result<Edited, EditError>, Stopped> {
+        // A handle without a driver has only commands, and its user keeps no deadlines.
+        if self.queues.is_none() && options.key.is_none() {
+            return self.edit_by(options.editor, request).await;
+        }
         let (document, (answer, answered)) = (request.document.clone(), oneshot::channel());
-        let edit = SingleEdit { request, editor, key, token: received.clone(), answer };
+        let edit = SingleEdit { request, options, token: received.clone(), answer };
         self.queues.as_ref().ok_or(Stopped)?.edits.send(edit).await.map_err(|_| Stopped)?;
         let EditAnswer { outcome, token } = answered.await.map_err(|_| Stopped)?;
         CausalContext::record_covered_edit(&document, &outcome, received.zip(token));

@@ -5,8 +5,7 @@
 
 use futures_util::future::BoxFuture;
 use knot_engine::causal::DOCUMENTS_COVERED;
-use knot_engine::documents::Editor;
-use knot_engine::{EditError, EditRequest, Edited};
+use knot_engine::{EditError, EditOptions, EditRequest, Edited};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use super::{CausalContext, Handle, Stopped};
@@ -30,7 +29,7 @@ pub type GroupOutcomes = Result<Vec<Result<Edited, EditError>>, Stopped>;
 
 #[derive(Debug)]
 pub(crate) struct EditGroup {
-    pub(crate) editor: Option<Editor>,
+    pub(crate) options: EditOptions,
     pub(crate) requests: Vec<EditRequest>,
     /// The driver frees the room, because the caller may be waiting for its client.
     pub(crate) room: OwnedSemaphorePermit,
@@ -38,12 +37,12 @@ pub(crate) struct EditGroup {
 }
 
 impl Handle {
-    /// Waits for room and submits independent edits in order. `bytes` is their size as JSON.
+    /// Waits for room and submits independent edits in order. `bytes` is their size as JSON. All share `options`.
     ///
     /// Groups run in the order of their submission. Other requests can overtake a group until its outcomes are known.
     pub async fn edit_group(
         &self,
-        editor: Option<Editor>,
+        options: EditOptions,
         requests: Vec<EditRequest>,
         bytes: usize,
     ) -> Result<BoxFuture<'static, GroupOutcomes>, Stopped> {
@@ -62,7 +61,7 @@ impl Handle {
             CausalContext::depend_on(&request.document);
         }
         let (answer, answered) = oneshot::channel();
-        let group = EditGroup { editor, requests, room, answer };
+        let group = EditGroup { options, requests, room, answer };
         self.queues.as_ref().ok_or(Stopped)?.groups.send(group).await.map_err(|_| Stopped)?;
         Ok(Box::pin(async { answered.await.map_err(|_| Stopped) }))
     }

@@ -33,11 +33,13 @@ pub struct DocumentJson {
     pub modified: Wall,
     /// Compact JSON, without line breaks.
     pub json: Bytes,
+    /// False if the document certainly has no deadline.
+    pub may_expire: bool,
 }
 
 impl From<StoredValue> for DocumentJson {
-    fn from(StoredValue { etag, modified, json, .. }: StoredValue) -> Self {
-        Self { etag, modified, json }
+    fn from(StoredValue { etag, modified, json, expires, .. }: StoredValue) -> Self {
+        Self { etag, modified, json, may_expire: expires }
     }
 }
 
@@ -141,7 +143,7 @@ impl Handle {
         Ok(self.read(id, false).await?.and_then(|view| {
             let json = serde_json::to_vec(&view.value).map_err(|_| ReadError::Unreadable)?.into();
             self.note_loaded(view.summary.id);
-            Ok(DocumentJson { etag: view.summary.etag, modified: view.summary.modified, json })
+            Ok(DocumentJson { etag: view.summary.etag, modified: view.summary.modified, json, may_expire: true })
         }))
     }
 

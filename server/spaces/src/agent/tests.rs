@@ -73,8 +73,11 @@ fn local_spaces_reach_the_desired_state() {
         (running(), Some((State::Running, 4)), vec![seen(4, Running)], &[]),
         (running(), Some((State::Starting, 4)), vec![], &["start 4"]),
         (stopped(), Some((State::Running, 4)), vec![seen(4, Running)], &["Stopping 4", "stop"]),
-        // A failed cleanup is not retried.
-        (running(), Some((State::Failed, 3)), vec![seen(2, Running), seen(3, Running)], &[]),
+        // A failed start is not retried, and leaves nothing running.
+        (running(), Some((State::Failed, 3)), vec![seen(2, Running), seen(3, Running)], &["stop"]),
+        (running(), Some((State::Failed, 3)), vec![seen(2, Running), seen(3, Created)], &["stop"]),
+        (running(), Some((State::Failed, 3)), vec![seen(2, Running)], &["stop"]),
+        (running(), Some((State::Failed, 3)), vec![seen(2, Exited(143)), seen(3, Exited(143))], &[]),
     ] {
         let context = format!("{record:?} {report:?} {containers:?}");
         assert_eq!(steps(record, report, &containers, true), expected, "{context}");
@@ -118,6 +121,9 @@ fn stale_starts_fail() {
         let known = Knowledge { missed: &missed, ..known("n1", &records, &reports) };
         assert_eq!(wording(known, &running), "Running ");
     }
+    let (earlier, none) = (Here { containers: vec![seen(2, Container::Running)], ..Here::default() }, Reports::new());
+    let steps = decide(Knowledge { missed: &missed, ..known("n1", &records, &none) }, &earlier);
+    assert!(matches!(steps[..], [Step::Stop { .. }, Step::Report { .. }]), "{steps:?}");
     let overtaken = wording(known("n1", &records, &reports(&later)), &Here::default());
     assert_eq!(overtaken, "Failed another server started it more recently: start it again");
 }

@@ -7,13 +7,15 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper::client::conn::http1;
-use hyper::{Method, Request, Response, StatusCode};
+use hyper::{Method, Request, Response, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::net::UnixStream;
+
+use super::CALL_TIMEOUT;
 
 const ANSWER_BYTES_MAX: usize = 32 << 20;
 /// The newest API version that knot supports.
@@ -95,6 +97,20 @@ impl Client {
         &self.socket
     }
 
+    /// A `bollard` client of the same socket and API version.
+    pub(super) fn for_streams(&self) -> Result<bollard::Docker, Failure> {
+        let socket = self.socket.to_string_lossy();
+        let docker = bollard::Docker::connect_with_unix(&socket, CALL_TIMEOUT.as_secs(), bollard::API_DEFAULT_VERSION);
+        let prefix = self.prefix();
+        // bollard leaves the version out of its paths, which would select the runtime's newest API.
+        Ok(docker.map_err(|error| unreachable(&error))?.with_request_modifier(move |mut request| {
+            if let Some(uri) = with_prefix(request.uri(), &prefix) {
+                *request.uri_mut() = uri;
+            }
+            request
+        }))
+    }
+
     pub(super) async fn read<T: DeserializeOwned>(&self, call: Call) -> Result<T, Failure> {
         let response = self.send(call).await?;
         let status = response.status().as_u16();
@@ -129,10 +145,13 @@ impl Client {
         sender.send_request(request).await.map_err(|error| unreachable(&error))
     }
 
+    fn prefix(&self) -> String {
+        self.version.map(|ApiVersion(major, minor)| format!("/v{major}.{minor}")).unwrap_or_default()
+    }
+
     fn request(&self, call: Call) -> Result<Request<Full<Bytes>>, hyper::http::Error> {
         let Call { method, path, body, login } = call;
-        let prefix = self.version.map(|ApiVersion(major, minor)| format!("/v{major}.{minor}")).unwrap_or_default();
-        let mut request = Request::builder().method(method).uri(format!("{prefix}{path}"));
+        let mut request = Request::builder().method(method).uri(format!("{}{path}", self.prefix()));
         request = request.header("host", "localhost").header("connection", "close");
         if let Some(login) = login {
             request = request.header("x-registry-auth", login);
@@ -142,6 +161,14 @@ impl Client {
             None => request.body(Full::default()),
         }
     }
+}
+
+/// `None` if the path already names a version.
+fn with_prefix(uri: &Uri, prefix: &str) -> Option<Uri> {
+    let path = uri.path_and_query().filter(|path| !path.as_str().starts_with("/v1."))?;
+    let mut parts = uri.clone().into_parts();
+    parts.path_and_query = Some(format!("{prefix}{path}").parse().ok()?);
+    Uri::from_parts(parts).ok()
 }
 
 async fn read_body(response: Response<Incoming>) -> Result<Bytes, Failure> {
@@ -194,6 +221,13 @@ mod tests {
         ] {
             assert_eq!(ApiVersion::negotiate(newest, oldest), spoken, "{newest} {oldest:?}");
         }
+    }
+
+    #[test]
+    fn streams_name_the_version_once() {
+        let prefixed = |uri: &str| with_prefix(&uri.parse().unwrap(), "/v1.41").map(|uri| uri.to_string());
+        assert_eq!(prefixed("unix://0a/exec/1/resize?h=2").as_deref(), Some("unix://0a/v1.41/exec/1/resize?h=2"));
+        assert_eq!(prefixed("unix://0a/v1.53/exec/1/json"), None);
     }
 
     #[test]

@@ -111,6 +111,20 @@ pub enum RuntimeError {
         /// Its containers, running or not.
         found: usize,
     },
+    /// A fixed port of the server is in use.
+    #[error(
+        "a port is taken on this server ({message}): in the template's ports, write only the container's port, as `80`, so that each space gets a free one"
+    )]
+    PortTaken {
+        /// The runtime's explanation, as one line.
+        message: String,
+    },
+    /// Every port in a range of the server's ports is in use.
+    #[error("the ports {range} are all taken on this server: stop another space, or widen the range in the template")]
+    NoFreePort {
+        /// Such as `8000-8099`.
+        range: String,
+    },
 }
 
 impl RuntimeError {

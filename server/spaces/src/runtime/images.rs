@@ -12,10 +12,24 @@ use serde_json::{Value, json};
 
 use super::client::{Call, Failure, encoded, unreachable};
 use super::error::shortened;
+use super::read::{Config, Image, Words};
 use super::{CALL_TIMEOUT, PULL_IDLE_TIMEOUT, PULL_TIMEOUT, Progress, Runtime, RuntimeError, optional};
 use crate::spec::{ContainerSpec, Credentials};
 
 const MESSAGE_BYTES_MAX: usize = 1 << 20;
+/// Programs that must be process 1, or that do the work of an init process.
+const INIT_SYSTEMS: [&str; 10] = [
+    "catatonit",
+    "docker-init",
+    "dumb-init",
+    "init",
+    "my_init",
+    "openrc-init",
+    "runit",
+    "s6-svscan",
+    "systemd",
+    "tini",
+];
 const DOCKER_HUB: &str = "https://index.docker.io/v1/";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,6 +84,16 @@ impl Runtime {
         Ok(optional(self.within(&format!("look for image {image}"), CALL_TIMEOUT, asked).await)?.is_some())
     }
 
+    /// Whether the container's first program is an init system.
+    pub(super) async fn runs_own_init(&self, spec: &ContainerSpec) -> Result<bool, RuntimeError> {
+        let asked = self.client.read::<Image>(Call::get(format!("/images/{}/json", unambiguous(&spec.image))));
+        let image = self.within(&format!("inspect image {}", spec.image), CALL_TIMEOUT, asked).await?;
+        let Config { entrypoint, cmd, .. } = image.config.unwrap_or_default();
+        let [entrypoint, cmd] = [entrypoint, cmd].map(|words| words.map(Words::into_vec).unwrap_or_default());
+        let program = [&spec.entrypoint, &entrypoint, &spec.command, &cmd].into_iter().flatten().next();
+        Ok(program.and_then(|path| path.rsplit('/').next()).is_some_and(|name| INIT_SYSTEMS.contains(&name)))
+    }
+
     pub(super) async fn pull(
         &self,
         spec: &ContainerSpec,
@@ -110,7 +134,7 @@ fn describe(failure: Failure) -> String {
     shortened(&failure.to_string())
 }
 
-async fn next(body: &mut Incoming) -> Option<Result<bytes::Bytes, Failure>> {
+pub(super) async fn next(body: &mut Incoming) -> Option<Result<bytes::Bytes, Failure>> {
     loop {
         match body.frame().await? {
             // Frames without data are trailers.

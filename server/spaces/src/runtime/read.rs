@@ -1,7 +1,7 @@
 //! Containers as the API describes them. States are kept as text, because Podman has some that Docker's documentation does
 //! not list.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 use serde::Deserialize;
 
@@ -13,6 +13,13 @@ pub(super) struct Summary {
     /// In seconds since 1970.
     pub(super) created: i64,
     pub(super) labels: Option<HashMap<String, String>>,
+    pub(super) ports: Option<Vec<ListedPort>>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(super) struct ListedPort {
+    pub(super) public_port: u16,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,12 +66,66 @@ impl Summary {
 #[serde(default, rename_all = "PascalCase")]
 pub(super) struct Details {
     pub(super) state: ExitState,
+    pub(super) config: Config,
+    #[serde(rename = "ExecIDs")]
+    pub(super) exec_ids: Option<Vec<String>>,
+    pub(super) network_settings: Option<NetworkSettings>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(super) struct Config {
+    pub(super) tty: bool,
+    pub(super) working_dir: String,
+    pub(super) entrypoint: Option<Words>,
+    pub(super) cmd: Option<Words>,
+}
+
+/// The API allows a single word in place of a list.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(untagged)]
+pub(super) enum Words {
+    One(String),
+    Many(Vec<String>),
+}
+
+impl Words {
+    pub(super) fn into_vec(self) -> Vec<String> {
+        match self {
+            Self::One(word) if word.is_empty() => Vec::new(),
+            Self::One(word) => vec![word],
+            Self::Many(words) => words,
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(super) struct NetworkSettings {
+    /// By container port, such as `80/tcp`.
+    pub(super) ports: Option<BTreeMap<String, Option<Vec<Binding>>>>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(super) struct Binding {
+    pub(super) host_ip: String,
+    pub(super) host_port: String,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(super) struct Image {
+    pub(super) config: Option<Config>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub(super) struct ExitState {
     pub(super) exit_code: i64,
+    pub(super) pid: i64,
+    #[serde(rename = "OOMKilled")]
+    pub(super) is_out_of_memory: bool,
 }
 
 #[derive(Debug, Deserialize)]
@@ -88,5 +149,16 @@ mod tests {
         assert_eq!((listed[0].label("knot.space"), listed[1].label("knot.space")), ("", "s1"));
         let details: Details = serde_json::from_str(r#"{"State": {"Status": "stopped", "ExitCode": 3}}"#).unwrap();
         assert_eq!(details.state.exit_code, 3);
+    }
+
+    /// If this fails, reconsider `docs/decisions/space-runs-through-two-clients.md`.
+    #[test]
+    fn bollard_cannot_read_podmans_state_stopped() {
+        use bollard::models::{ContainerInspectResponse, ContainerSummary};
+        for (state, is_read) in [("exited", true), ("stopped", false)] {
+            let listed = ContainerSummary::deserialize(serde_json::json!({"State": state}));
+            let inspected = ContainerInspectResponse::deserialize(serde_json::json!({"State": {"Status": state}}));
+            assert_eq!((listed.is_ok(), inspected.is_ok()), (is_read, is_read), "{state}");
+        }
     }
 }

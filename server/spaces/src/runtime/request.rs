@@ -4,15 +4,23 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
 
-use super::ContainerSpec;
 use super::images::unambiguous;
-use crate::templates::{Bind, Device, PortMapping, Protocol};
+use crate::spec::{ContainerSpec, Options};
+use crate::templates::{Bind, Device, PortRule, Protocol, range_text};
 
 /// Disables automatic restarts: after a crash the space may be running elsewhere.
-pub(super) fn body(spec: &ContainerSpec, labels: Value) -> Value {
+///
+/// `ports` and `has_init` are the final choices, and override those in `spec` and `options`.
+pub(super) fn body(
+    spec: &ContainerSpec,
+    options: &Options,
+    ports: &[PortRule],
+    has_init: bool,
+    labels: Value,
+) -> Value {
     let mut bindings: BTreeMap<String, Vec<Value>> = BTreeMap::new();
-    for port in &spec.ports {
-        bindings.entry(inside(port)).or_default().push(json!({"HostPort": port.host.to_string()}));
+    for port in ports {
+        bindings.entry(inside(port)).or_default().push(outside(port));
     }
     let exposed: Map<String, Value> = bindings.keys().map(|port| (port.clone(), json!({}))).collect();
     let host = object([
@@ -20,6 +28,7 @@ pub(super) fn body(spec: &ContainerSpec, labels: Value) -> Value {
         ("Binds", spec.binds.iter().map(bound).collect()),
         ("PortBindings", json!(bindings)),
         ("Privileged", json!(spec.is_privileged)),
+        ("Init", json!(has_init)),
         ("NetworkMode", json!(spec.network)),
         ("CapAdd", json!(spec.cap_add)),
         ("CapDrop", json!(spec.cap_drop)),
@@ -36,6 +45,11 @@ pub(super) fn body(spec: &ContainerSpec, labels: Value) -> Value {
         ("Entrypoint", json!(spec.entrypoint)),
         ("Cmd", json!(spec.command)),
         ("Env", json!(spec.environment)),
+        ("User", json!(options.user)),
+        ("WorkingDir", json!(options.working_dir)),
+        ("Tty", json!(options.has_tty)),
+        ("OpenStdin", json!(options.has_tty)),
+        ("StopSignal", json!(options.stop_signal)),
         ("ExposedPorts", exposed.into()),
         ("Labels", labels),
         ("HostConfig", host),
@@ -57,7 +71,16 @@ fn object<const COUNT: usize>(fields: [(&str, Value); COUNT]) -> Value {
     set.map(|(name, value)| (name.to_owned(), value)).collect::<Map<_, _>>().into()
 }
 
-fn inside(port: &PortMapping) -> String {
+/// An empty port lets the runtime choose.
+fn outside(port: &PortRule) -> Value {
+    let mut binding = json!({"HostPort": port.host.as_ref().map(range_text).unwrap_or_default()});
+    if let Some(ip) = port.ip {
+        binding["HostIp"] = json!(ip.to_string());
+    }
+    binding
+}
+
+fn inside(port: &PortRule) -> String {
     match port.protocol {
         Protocol::Tcp => format!("{}/tcp", port.container),
         Protocol::Udp => format!("{}/udp", port.container),
@@ -76,22 +99,23 @@ fn device(device: &Device) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::templates::port_rules;
 
     #[test]
     fn only_the_restart_policy_is_forced() {
         let spec = ContainerSpec { image: "php".to_owned(), ..ContainerSpec::default() };
         let expected = json!({"Image": "php", "HostConfig": {"RestartPolicy": {"Name": "no"}}});
-        assert_eq!(body(&spec, json!({})), expected);
+        assert_eq!(body(&spec, &Options::default(), &[], false, json!({})), expected);
     }
 
     #[test]
     fn several_ports_may_lead_to_one() {
-        let port = |host, protocol| PortMapping { host, container: 53, protocol };
-        let ports = vec![port(53, Protocol::Udp), port(5353, Protocol::Udp), port(53, Protocol::Tcp)];
-        let body = body(&ContainerSpec { ports, ..ContainerSpec::default() }, json!({}));
+        let ports =
+            ["53:53/udp", "5353:53/udp", "53:53", "127.0.0.1::53"].map(|text| port_rules(text).unwrap()).concat();
+        let body = body(&ContainerSpec::default(), &Options::default(), &ports, false, json!({}));
         let bindings = &body["HostConfig"]["PortBindings"];
         assert_eq!(bindings["53/udp"], json!([{"HostPort": "53"}, {"HostPort": "5353"}]));
-        assert_eq!(bindings["53/tcp"], json!([{"HostPort": "53"}]));
+        assert_eq!(bindings["53/tcp"], json!([{"HostPort": "53"}, {"HostPort": "", "HostIp": "127.0.0.1"}]));
         assert_eq!(body["ExposedPorts"], json!({"53/udp": {}, "53/tcp": {}}));
     }
 
@@ -100,7 +124,7 @@ mod tests {
         let words = |words: &[&str]| words.iter().map(|&word| word.to_owned()).collect::<Vec<_>>();
         let spec =
             ContainerSpec { entrypoint: words(&["/bin/sh"]), command: words(&["-c", "a"]), ..Default::default() };
-        let body = body(&spec, json!({}));
+        let body = body(&spec, &Options::default(), &[], false, json!({}));
         assert_eq!((&body["Entrypoint"], &body["Cmd"]), (&json!(["/bin/sh"]), &json!(["-c", "a"])));
     }
 }

@@ -6,12 +6,16 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::client::{Call, encoded};
-use super::{CALL_TIMEOUT, LABEL_CLUSTER, LABEL_SPACE, Runtime, RuntimeError, gone, optional};
+use super::{CALL_TIMEOUT, LABEL_CLUSTER, LABEL_SPACE, Runtime, RuntimeError, Start, gone, optional};
+use crate::spec::ContainerSpec;
+use crate::templates::{VolumeName, former_names};
 
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub(super) struct Volume {
     pub(super) name: String,
+    /// RFC 3339.
+    created_at: String,
     labels: Option<HashMap<String, String>>,
 }
 
@@ -42,6 +46,28 @@ impl Runtime {
             });
         }
         Ok(found)
+    }
+
+    /// The container of `start`, with the volumes that the space created before a rename.
+    pub(super) async fn with_former_volumes(
+        &self,
+        start: Start<'_>,
+        names: &[VolumeName],
+    ) -> Result<ContainerSpec, RuntimeError> {
+        let mut spec = start.spec.clone();
+        if names.is_empty() {
+            return Ok(spec);
+        }
+        let mut volumes = self.volumes(Some(start.space_id)).await?;
+        volumes.sort_by(|one, other| (&other.created_at, &other.name).cmp(&(&one.created_at, &one.name)));
+        let existing: Vec<&str> = volumes.iter().map(|volume| volume.name.as_str()).collect();
+        let former = former_names(names, &existing);
+        for name in spec.volumes.iter_mut().chain(spec.binds.iter_mut().map(|bind| &mut bind.source)) {
+            if let Some(former) = former.get(name.as_str()) {
+                *name = (*former).to_owned();
+            }
+        }
+        Ok(spec)
     }
 
     pub(super) async fn ensure_volume(&self, space_id: &str, name: &str) -> Result<(), RuntimeError> {

@@ -178,7 +178,7 @@ mod tests {
     fn job_errors_have_line_numbers() {
         let template = Template {
             name: "php".to_owned(),
-            job: "imgae: php\nports:\n  - 80\n  - 8080:80\nvolumes:\n  - home:/home\nX: ${{ .var.regsitry }}\n"
+            job: "imgae: php\nports:\n  - web\n  - 8080:80\nvolumes:\n  - home:/home\nX: ${{ .var.regsitry }}\n"
                 .to_owned(),
             ..Template::default()
         };
@@ -191,7 +191,7 @@ mod tests {
             wording(&template),
             [
                 "job line 1, imgae: unknown key; did you mean `image`?",
-                "job line 3, ports[0]: is not a valid port; write `host:container`, as `8080:80` or `5353:53/udp`",
+                "job line 3, ports[0]: is not a valid port; write `80`, `8080:80`, `127.0.0.1::80` or `5353:53/udp`",
             ]
         );
     }

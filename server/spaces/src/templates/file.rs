@@ -14,6 +14,7 @@ use super::record::{
 };
 use super::schema::{Key, Kind, Reader, any};
 use super::tree::{self, Fault, Node};
+use crate::auto_stop::minute_of_day;
 use crate::nearest::nearest;
 use crate::records;
 use crate::zones::ZONES_MAX;
@@ -298,13 +299,7 @@ fn one_of(what: &str, text: &str, words: &[&str]) -> Result<(), String> {
 }
 
 fn time(text: &str) -> Result<(), String> {
-    let clock = text.strip_suffix("am").or_else(|| text.strip_suffix("pm")).and_then(|time| time.split_once(':'));
-    let is_time = clock.is_some_and(|(hour, minute)| {
-        hour.parse::<u8>().is_ok_and(|hour| (1..=12).contains(&hour))
-            && minute.len() == 2
-            && minute.parse::<u8>().is_ok_and(|minute| minute < 60)
-    });
-    if text.is_empty() || is_time {
+    if text.is_empty() || minute_of_day(text).is_some() {
         Ok(())
     } else {
         Err("is not a valid time: write it as `9:00am` or `5:30pm`".to_owned())

@@ -4,12 +4,13 @@ use std::ops::Range;
 
 use serde::Deserialize;
 
+use super::ports::{LONG_FORM, PORTS_MAX, port_rules, shorten};
 use super::record::{Complaint, NAME_BYTES_MAX, VALUE_BYTES_MAX};
 use super::schema::{Key, Kind, Reader, any};
 use super::tree::{self, Fault, Node, Value};
 use super::values::{
     address, bind, capability, container_name, cpus, device, environment, extra_host, hostname, image, is_volume_name,
-    memory, port_mapping,
+    memory, signal, user, working_dir,
 };
 use super::variables::{self, Facts, Known};
 
@@ -19,12 +20,15 @@ const WORDS_MAX: usize = 256;
 const PATH_BYTES_MAX: usize = 1024;
 const DOMAIN_BYTES_MAX: usize = 253;
 
-const JOB: [Key; 19] = [
+const JOB: [Key; 24] = [
     Key { name: "container_name", kind: Kind::Text(PATH_BYTES_MAX, container_name) },
     Key { name: "hostname", kind: Kind::Text(PATH_BYTES_MAX, hostname) },
     Key { name: "image", kind: Kind::Text(PATH_BYTES_MAX, image) },
     Key { name: "auth", kind: Kind::Table(&AUTH) },
-    Key { name: "ports", kind: Kind::Texts(ENTRIES_MAX, PATH_BYTES_MAX, |text| port_mapping(text).map(drop)) },
+    Key {
+        name: "ports",
+        kind: Kind::TextsOrTables(ENTRIES_MAX, PATH_BYTES_MAX, |text| port_rules(text).map(drop), &LONG_FORM, shorten),
+    },
     Key { name: "volumes", kind: Kind::Texts(ENTRIES_MAX, 2 * PATH_BYTES_MAX, |text| bind(text).map(drop)) },
     Key { name: "entrypoint", kind: Kind::Texts(WORDS_MAX, VALUE_BYTES_MAX, any) },
     Key { name: "command", kind: Kind::Texts(WORDS_MAX, VALUE_BYTES_MAX, any) },
@@ -39,6 +43,11 @@ const JOB: [Key; 19] = [
     Key { name: "dns_search", kind: Kind::Texts(ENTRIES_MAX, DOMAIN_BYTES_MAX, any) },
     Key { name: "memory", kind: Kind::Text(NAME_BYTES_MAX, |text| memory(text).map(drop)) },
     Key { name: "cpus", kind: Kind::Text(NAME_BYTES_MAX, |text| cpus(text).map(drop)) },
+    Key { name: "user", kind: Kind::Text(PATH_BYTES_MAX, user) },
+    Key { name: "working_dir", kind: Kind::Text(PATH_BYTES_MAX, working_dir) },
+    Key { name: "tty", kind: Kind::Flag },
+    Key { name: "init", kind: Kind::Flag },
+    Key { name: "stop_signal", kind: Kind::Text(NAME_BYTES_MAX, signal) },
 ];
 const AUTH: [Key; 2] = [
     Key { name: "username", kind: Kind::Text(VALUE_BYTES_MAX, any) },
@@ -72,6 +81,11 @@ pub(crate) struct Job {
     pub(crate) dns_search: Vec<String>,
     pub(crate) memory: String,
     pub(crate) cpus: String,
+    pub(crate) user: String,
+    pub(crate) working_dir: String,
+    pub(crate) tty: bool,
+    pub(crate) init: Option<bool>,
+    pub(crate) stop_signal: String,
     /// Persistent volumes.
     #[serde(skip)]
     pub(crate) kept: Vec<String>,
@@ -217,6 +231,11 @@ fn check_consistency(text: &str, job: &Fields, kept: &[String], complaints: &mut
     for name in kept.iter().filter(|name| !variables::holds_any(name) && !is_volume_name(name)) {
         let message = format!("the volume \"{name}\" has no valid name");
         complain("volumes", message, "use two or more letters, digits, '.', '_' and '-'");
+    }
+    let ports = job.get("ports").and_then(serde_json::Value::as_array).into_iter().flatten();
+    let ports: usize = ports.filter_map(|entry| port_rules(entry.as_str()?).ok()).map(|rules| rules.len()).sum();
+    if ports > PORTS_MAX {
+        complain("ports", format!("must have at most {PORTS_MAX} ports, not {ports}"), "narrow the ranges");
     }
     let binds = job.get("volumes").and_then(serde_json::Value::as_array);
     for (at, bind) in binds.into_iter().flatten().filter_map(serde_json::Value::as_str).enumerate() {

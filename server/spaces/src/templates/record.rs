@@ -77,7 +77,7 @@ pub struct Template {
     pub volumes: String,
     /// Whether users may create new spaces from it.
     pub active: bool,
-    /// Names of the allowed groups; empty allows all users.
+    /// Names or ids of the allowed groups; empty allows all users.
     pub groups: Vec<String>,
     /// See [`zones::allows`].
     pub zones: Vec<String>,
@@ -102,13 +102,13 @@ pub struct Template {
     pub with_run_command: bool,
     /// Whether a later start may choose another server, where the space has empty volumes.
     pub allow_node_migration: bool,
-    /// Would apply `schedule`. Stored only.
+    /// Whether spaces may run only in the periods of `schedule`.
     pub schedule_enabled: bool,
     /// Would start spaces without a request. Stored only.
     pub auto_start: bool,
-    /// Starts on Sunday.
+    /// Starts on Sunday. Times are local to the server that runs a space.
     pub schedule: Vec<ScheduleDay>,
-    /// Would limit a run, in `max_uptime_unit`s. Stored only.
+    /// Limits each run, in `max_uptime_unit`s; 0 for no limit.
     pub max_uptime: u32,
     /// `disabled`, `minute`, `hour` or `day`.
     pub max_uptime_unit: String,
@@ -200,9 +200,9 @@ pub struct Port {
 pub struct ScheduleDay {
     /// Whether the day has a period.
     pub enabled: bool,
-    /// The start of the period; may be empty.
+    /// The start of the period; empty for midnight.
     pub from: String,
-    /// The end of the period; may be empty.
+    /// The end of the period; empty for midnight. Unless it is later than `from`, it lies in the next day.
     pub to: String,
 }
 

@@ -26,6 +26,8 @@ pub(crate) enum Kind {
     Count(u32),
     /// Maximum entries, and maximum bytes of each.
     Texts(usize, usize, Rule),
+    /// As `Texts`, but an entry may also be a table with these keys, which the function writes as a text.
+    TextsOrTables(usize, usize, Rule, &'static [Key], fn(&Map<String, serde_json::Value>) -> String),
     Table(&'static [Key]),
     /// A bounded list of tables.
     Tables(usize, &'static [Key]),
@@ -108,22 +110,18 @@ impl Reader {
             },
             (Kind::Texts(count_max, bytes_max, rule), Value::List(items)) => {
                 self.bounded(node, items.len(), count_max, path)?;
-                let mut texts = Vec::new();
-                for (at, item) in items.iter().enumerate() {
-                    let path = format!("{path}[{at}]");
-                    match &item.value {
-                        Value::Scalar { text, .. } if self.text(item, text, bytes_max, rule, &path) => {
-                            texts.push(text.as_str().into());
-                        }
-                        Value::Scalar { .. } => {}
-                        Value::List(_) | Value::Map(_) => {
-                            let hint = "write each string after a `-`, quoted if it contains `: `";
-                            let message = format!("must be a string, found {}", item.kind());
-                            self.fault(item.span.clone(), &path, message, Some(hint.to_owned()));
-                        }
-                    }
-                }
-                Some(serde_json::Value::Array(texts))
+                let entry = |(at, item)| self.entry(item, bytes_max, rule, &format!("{path}[{at}]"));
+                Some(items.iter().enumerate().filter_map(entry).collect())
+            }
+            (Kind::TextsOrTables(count_max, bytes_max, rule, keys, write), Value::List(items)) => {
+                self.bounded(node, items.len(), count_max, path)?;
+                let entry = |(at, item): (usize, &Node)| {
+                    let (path, faults) = (format!("{path}[{at}]"), self.faults.len());
+                    let Value::Map(_) = item.value else { return self.entry(item, bytes_max, rule, &path) };
+                    let text = write(&self.table(item, keys, &path));
+                    (self.faults.len() == faults && self.text(item, &text, bytes_max, rule, &path)).then_some(text)
+                };
+                Some(items.iter().enumerate().filter_map(entry).collect())
             }
             (Kind::Table(keys), Value::Map(_)) => Some(self.table(node, keys, path).into()),
             (Kind::Tables(count_max, keys), Value::List(items)) => {
@@ -148,7 +146,7 @@ impl Reader {
                 let message = format!("must be a single value, found {}", node.kind());
                 self.refuse(node, path, &message, "write one value after the name")
             }
-            (Kind::Texts(..) | Kind::Tables(..), Value::Scalar { .. } | Value::Map(_)) => {
+            (Kind::Texts(..) | Kind::TextsOrTables(..) | Kind::Tables(..), Value::Scalar { .. } | Value::Map(_)) => {
                 let message = format!("must be a list, found {}", node.kind());
                 self.refuse(node, path, &message, "write each entry after a `-` in YAML, or inside [ ]")
             }
@@ -157,6 +155,16 @@ impl Reader {
                 self.refuse(node, path, &message, "write names and values below it")
             }
         }
+    }
+
+    fn entry(&mut self, item: &Node, bytes_max: usize, rule: Rule, path: &str) -> Option<String> {
+        let Value::Scalar { text, .. } = &item.value else {
+            let hint = "write each string after a `-`, quoted if it contains `: `";
+            let message = format!("must be a string, found {}", item.kind());
+            self.fault(item.span.clone(), path, message, Some(hint.to_owned()));
+            return None;
+        };
+        self.text(item, text, bytes_max, rule, path).then(|| text.clone())
     }
 
     fn text(&mut self, node: &Node, text: &str, bytes_max: usize, rule: Rule, path: &str) -> bool {

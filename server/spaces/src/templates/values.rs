@@ -59,6 +59,30 @@ pub(super) fn capability(text: &str) -> Result<(), String> {
     }
 }
 
+pub(super) fn user(text: &str) -> Result<(), String> {
+    let is_name = |name: &str| {
+        !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-@$".contains(&byte))
+    };
+    if text.splitn(2, ':').all(is_name) {
+        Ok(())
+    } else {
+        Err("is not a valid user: write a name or id, as `dev` or `1000:1000`".to_owned())
+    }
+}
+
+pub(super) fn working_dir(text: &str) -> Result<(), String> {
+    if text.starts_with('/') { Ok(()) } else { Err("is not an absolute path: write it as `/home/dev`".to_owned()) }
+}
+
+pub(super) fn signal(text: &str) -> Result<(), String> {
+    let is_part = |byte: u8| byte.is_ascii_uppercase() || byte.is_ascii_digit() || byte == b'+';
+    if text.strip_prefix("SIG").is_some_and(|name| !name.is_empty() && name.bytes().all(is_part)) {
+        Ok(())
+    } else {
+        Err("is not a valid signal: write it as `SIGHUP`".to_owned())
+    }
+}
+
 pub(super) fn address(text: &str) -> Result<(), String> {
     text.parse::<IpAddr>().map(drop).map_err(|_| "is not a valid address: write it as `10.0.0.53`".to_owned())
 }
@@ -88,20 +112,6 @@ pub enum Protocol {
     Tcp,
     /// The suffix `/udp`.
     Udp,
-}
-
-/// Reads `8080:80` or `5353:53/udp`.
-pub(crate) fn port_mapping(text: &str) -> Result<PortMapping, String> {
-    let wrong = || "is not a valid port: write `host:container`, as `8080:80` or `5353:53/udp`".to_owned();
-    let (ports, protocol) = match text.split_once('/') {
-        None => (text, Protocol::Tcp),
-        Some((ports, "tcp")) => (ports, Protocol::Tcp),
-        Some((ports, "udp")) => (ports, Protocol::Udp),
-        Some(_) => return Err(wrong()),
-    };
-    let (host, container) = ports.split_once(':').ok_or_else(wrong)?;
-    let number = |text: &str| text.parse::<u16>().ok().filter(|port| *port != 0).ok_or_else(wrong);
-    Ok(PortMapping { host: number(host)?, container: number(container)?, protocol })
 }
 
 /// A mount, written `source:target[:options]`.
@@ -186,23 +196,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ports_lead_from_the_server_into_the_container() {
-        let mapping = |host, container, protocol| Some(PortMapping { host, container, protocol });
-        for (text, read) in [
-            ("8080:80", mapping(8080, 80, Protocol::Tcp)),
-            ("8080:80/tcp", mapping(8080, 80, Protocol::Tcp)),
-            ("5353:53/udp", mapping(5353, 53, Protocol::Udp)),
-            ("80", None),
-            ("0:80", None),
-            ("80:65536", None),
-            ("80:80/sctp", None),
-            ("127.0.0.1:80:80", None),
-        ] {
-            assert_eq!(port_mapping(text).ok(), read, "{text}");
-        }
-    }
-
-    #[test]
     fn volumes_are_names_or_paths_and_never_climb() {
         for (text, is_read) in [
             ("home:/home", true),
@@ -260,6 +253,9 @@ mod tests {
             (environment, "A=", "=a"),
             (capability, "CAP_NET_ADMIN", "net_admin"),
             (address, "fd00::1", "dns.example"),
+            (user, "1000:dev", "a:b:c"),
+            (working_dir, "/home", "home"),
+            (signal, "SIGRTMIN+3", "hup"),
             (extra_host, "db:10.0.0.5", "db"),
             (container_name, "ann-web.1", "ann web"),
             (hostname, "web_1.dev.example.com", &"a".repeat(64)),

@@ -42,7 +42,7 @@ pub struct Facts {
     pub space_id: String,
     /// `space.name`.
     pub space_name: String,
-    /// `space.first_boot`: whether this is the space's first start.
+    /// `space.first_boot`: true until a container of the space has run.
     pub is_first_boot: bool,
     /// `user.id`, of the space's owner.
     pub user_id: String,
@@ -132,6 +132,11 @@ impl Known {
 
 pub(super) fn holds_any(text: &str) -> bool {
     text.contains(OPEN)
+}
+
+pub(super) fn is_only_references(text: &str) -> bool {
+    let is_reference = |part: &Part<'_>| part.before.is_empty() && part.reference.as_ref().is_none_or(Result::is_ok);
+    parts(text, &(0..0)).iter().all(is_reference)
 }
 
 /// `at` is the span reported in faults.

@@ -11,6 +11,7 @@ use knot_api::build;
 use knot_api::status::Pong;
 use knot_domain::accounts::OWN_COLLECTIONS;
 use knot_domain::backup::BackupReader;
+use knot_domain::durations::duration_text;
 use knot_engine::documents::{DocumentId, Scope};
 use knot_http::api::{BODY_BYTES_MAX, BODY_TIMEOUT, DOCUMENT_TEXT_BYTES_MAX, RESTORES_MAX};
 use serde_json::{Value, json};
@@ -108,9 +109,19 @@ struct Totals {
 impl Upload<'_> {
     /// `None` deletes.
     pub(super) fn push(&mut self, id: &DocumentId, value: Option<&Value>) -> Result<(), CliError> {
+        self.push_expiring(id, value, None)
+    }
+
+    /// Like [`Upload::push`], for a document that may have a time to live.
+    pub(super) fn push_expiring(
+        &mut self,
+        id: &DocumentId,
+        value: Option<&Value>,
+        ttl: Option<Duration>,
+    ) -> Result<(), CliError> {
         self.totals.writes += u64::from(value.is_some());
         self.totals.deletes += u64::from(value.is_none());
-        match SizedDocument::new(id, value) {
+        match SizedDocument::new(id, value).map(|item| item.expiring(ttl)) {
             Err(error) => self.report_failure(&format!("{id}: {error}")),
             Ok(_) if self.is_dry_run && self.remote.as_json => {}
             Ok(_) if self.is_dry_run => print(format_args!("{} {id}", value.map_or("delete", |_| "write")))?,
@@ -248,5 +259,12 @@ impl SizedDocument {
             return Err(format!("larger than one request of {DOCUMENT_TEXT_BYTES_MAX} bytes"));
         }
         Ok(Self { document, bytes })
+    }
+
+    fn expiring(mut self, ttl: Option<Duration>) -> Self {
+        // An edit that keeps a deadline can record less than a server accepts.
+        self.document.ttl = ttl.map(|ttl| duration_text(ttl.max(Duration::from_secs(1))));
+        self.bytes += self.document.ttl.as_ref().map_or(0, |ttl| r#","ttl":"""#.len() + ttl.len());
+        self
     }
 }

@@ -92,7 +92,7 @@ fn write_values(args: RestoreArgs) -> Result<(), CliError> {
         match &preview {
             _ if !id.scope().is_held_in(&remote.zone) => elsewhere = Some(id.scope().clone()),
             Some(preview) => preview.report(&mut upload, id, &value)?,
-            None => upload.push(id, Some(&value))?,
+            None => upload.push_expiring(id, Some(&value), document.ttl())?,
         }
     }
     ensure_complete(&backup).unwrap_or_else(|error| eprintln!("warning: {error}"));

@@ -53,6 +53,9 @@ pub(in crate::cli) struct ImportArgs {
     /// The decimal separator in CSV
     #[arg(long, value_parser = ["point", "comma"])]
     decimal: Option<String>,
+    /// Delete each document after this time, such as 1h, unless it is written again
+    #[arg(long, value_name = "DURATION")]
+    ttl: Option<String>,
     /// Check and count without writing
     #[arg(long)]
     dry_run: bool,
@@ -215,7 +218,7 @@ impl ImportArgs {
             "merge" => BulkMode::Merge,
             _ => BulkMode::Replace,
         });
-        (query.dry_run, query.w) = (self.dry_run, self.replicas);
+        (query.dry_run, query.w, query.ttl) = (self.dry_run, self.replicas, self.ttl.clone());
         query
     }
 

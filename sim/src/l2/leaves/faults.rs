@@ -5,15 +5,15 @@ use std::ops::Range;
 use crate::draw::Draw;
 use crate::scenario::{Fault, FaultKind, LinkSpec, Scenario};
 
-pub(super) const SERVERS: Range<usize> = 0..3;
-pub(super) const LEAVES: Range<usize> = 3..6;
+pub(in crate::l2) const SERVERS: Range<usize> = 0..3;
+pub(in crate::l2) const LEAVES: Range<usize> = 3..6;
 /// This leaf is offline throughout the calm period.
 pub(super) const AWAY: usize = 3;
 
-pub(super) const LEAVES_START_MS: u64 = 3_000;
+pub(in crate::l2) const LEAVES_START_MS: u64 = 3_000;
 const FAULTS_BEGIN_MS: u64 = 9_000;
 /// The servers have recovered from their faults.
-pub(super) const CALM_MS: Range<u64> = 30_000..45_000;
+pub(in crate::l2) const CALM_MS: Range<u64> = 30_000..45_000;
 const RECOVERY_MS: u64 = 6_000;
 
 const MACHINES: &str = "
@@ -68,7 +68,7 @@ pub fn scenario(seed: u64) -> Scenario {
 }
 
 /// The server in a leaf's configuration.
-pub(super) fn origin(leaf: usize) -> usize {
+pub(in crate::l2) fn origin(leaf: usize) -> usize {
     leaf - LEAVES.start
 }
 

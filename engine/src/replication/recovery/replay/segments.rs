@@ -139,7 +139,9 @@ impl LateChanges<'_> {
             let before = Reading::of(&mut document, changes.first()?.exists[0]);
             document = chunks(range.clone())?.apply_to(document).ok()?.document;
             let after = Reading::of(&mut document, changes.last()?.exists[1]);
-            if before.value.is_some() || after.value.is_some() {
+            // Renewals change no value, so a replayed expiry would not see them, and would delete a live document.
+            let is_expiry = after.value.is_none() && has_expired::<D>(entries.get(..range.end)?);
+            if (before.value.is_some() || after.value.is_some()) && !is_expiry {
                 segments.push(self.segment::<D>(changes, &initial, before, after)?);
             }
             (segments.iter().map(Segment::bytes).sum::<usize>() <= BYTES_MAX).then_some(())?;
@@ -245,6 +247,13 @@ impl LateChanges<'_> {
     fn is_late(&self, entry: &Entry<'_>) -> bool {
         self.late.contains(&entry.header.hash)
     }
+}
+
+/// Whether the last entry deletes a version that had a lifetime, and names no editor.
+fn has_expired<D: Document>(entries: &[Entry<'_>]) -> bool {
+    let Some((last, earlier)) = entries.split_last() else { return false };
+    let is_parent = |entry: &&Entry<'_>| last.header.deps.contains(&entry.header.hash);
+    earlier.iter().filter(is_parent).any(|parent| D::lifetime(&parent.change.chunk).is_some())
 }
 
 impl Reading {

@@ -136,6 +136,10 @@ impl Catalog {
         self.records.set_base(number, base);
     }
 
+    pub(super) fn trust_clock_from(&mut self, uptime_ms: u64) {
+        self.records.trust_clock_from(uptime_ms);
+    }
+
     pub(super) fn set_verified(&mut self, number: Number, verified: u32) {
         self.records.set_verified(number, verified);
     }

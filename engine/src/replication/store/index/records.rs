@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::deadlines::Deadlines;
 use super::entries::{Entries, Entry, Name, Number};
 use crate::documents::{DocumentId, Scope};
 use crate::identity::ChangeHash;
@@ -20,6 +21,7 @@ pub(crate) struct Records {
     bases: BTreeMap<DocKey, Rank>,
     /// No count is zero.
     quarantined: BTreeMap<DocKey, u32>,
+    deadlines: Deadlines,
     /// Only those that an entry refers to.
     collections: BTreeMap<u32, Collection>,
     collection_numbers: BTreeMap<Scope, BTreeMap<Arc<str>, u32>>,
@@ -67,6 +69,7 @@ impl Records {
             verified,
             quarantined,
             base,
+            ref terms,
         } = *record;
         let entry = &mut self.entries[number];
         (entry.deleted, entry.revived, entry.sequence) = (deleted, revived, sequence);
@@ -77,6 +80,7 @@ impl Records {
         }
         set(&mut self.heads, entry.key, (!entry.has_one_head).then(|| heads[..].into()));
         set(&mut self.quarantined, entry.key, Some(quarantined).filter(|count| *count > 0));
+        self.deadlines.set(entry.key, terms.clone());
         self.set_base(number, base);
     }
 
@@ -96,6 +100,7 @@ impl Records {
         self.heads.remove(&key);
         self.bases.remove(&key);
         self.quarantined.remove(&key);
+        self.deadlines.set(key, None);
         self.swap_remove_superseded(number);
     }
 
@@ -126,6 +131,7 @@ impl Records {
             verified: entry.verified,
             quarantined: self.quarantined.get(&entry.key).copied().unwrap_or(0),
             base: self.base(entry),
+            terms: self.deadlines.terms(&entry.key).cloned().map(Box::new),
         }
     }
 
@@ -149,6 +155,14 @@ impl Records {
 
     pub(super) fn base(&self, entry: &Entry) -> Rank {
         if entry.has_base { self.bases[&entry.key] } else { Rank::default() }
+    }
+
+    pub(super) fn trust_clock_from(&mut self, uptime_ms: u64) {
+        self.deadlines.trust_clock_from(uptime_ms);
+    }
+
+    pub(super) const fn deadlines(&self) -> &Deadlines {
+        &self.deadlines
     }
 
     pub(super) const fn quarantined(&self) -> &BTreeMap<DocKey, u32> {

@@ -74,6 +74,7 @@ impl Run {
             verified: [0, 3, 8][self.random.index(3)],
             quarantined: [0, 0, 0, 1, 4][self.random.index(5)],
             base: self.base(),
+            terms: None,
         }
     }
 

@@ -3,9 +3,11 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use super::starter;
 use crate::accounts::caller::Caller;
 use crate::accounts::collections::{GROUPS, ROLES};
 use crate::accounts::error::AccountError;
+use crate::accounts::grant::{self, Grants};
 use crate::accounts::refusal::Refusal;
 use crate::accounts::role::{Group, Role};
 use crate::accounts::unicode::tidy;
@@ -31,18 +33,30 @@ impl Roles {
         &self,
         by: &Caller,
         id: Option<&str>,
-        change: impl FnOnce(Role) -> Result<Role, Refusal>,
+        change: impl FnOnce(Role, Grants) -> Result<(Role, Grants), Refusal>,
     ) -> Result<String, AccountError> {
         self.store.refuse_on_leaf()?;
         let (_lock, by) = &self.store.lock_for(by).await?;
         let old = self.store.find(id, "role", |directory, id| directory.role(id).map(Cow::into_owned))?;
         let id = id.map_or_else(|| self.store.fresh_id(), str::to_owned);
-        let role = change(old.clone().unwrap_or_default())?;
+        let old_grants = self.store.directory().role_grants(&id).clone();
+        let (role, grants) = change(old.clone().unwrap_or_default(), old_grants.clone())?;
         let role = Role { id, name: tidy(&role.name), name_at: self.clock.name_since(), ..role };
-        self.store.directory().check_role(by.permissions, &role)?;
+        let replaced = old.is_none().then(|| starter::role_replaced_by(&self.store.directory(), &role.name)).flatten();
+        // A replacement needs the same rights as an update.
+        let checked = Role { id: replaced.as_ref().unwrap_or(&role).id.clone(), ..role.clone() };
+        self.store.directory().check_role(by.permissions, &checked)?;
+        grant::check_count(&old_grants, &grants)?;
+        // Removing a grant also requires holding it.
+        self.store.directory().access(by.clone()).check_holds(grants.union(&old_grants), None)?;
+        if let Some(replaced) = &replaced {
+            self.mark_deleted(by, replaced).await?;
+        }
         match &old {
-            None => self.store.create(ROLES, &role.id, role.document()).await?,
-            Some(old) => self.store.merge_if(ROLES, &role.id, old.patch(&role)).await?,
+            None => self.store.create(ROLES, &role.id, grant::with_grants(role.document(), &grants)).await?,
+            Some(old) => {
+                self.store.merge_if(ROLES, &role.id, grant::patch(old.patch(&role), &old_grants, &grants)).await?
+            }
         }
         let event = if old.is_none() { "role.create" } else { "role.update" };
         self.audit.record(by, event, format!("saved the role {}", role.name), &[("role_id", &role.id)]).await;
@@ -54,10 +68,19 @@ impl Roles {
         self.store.refuse_on_leaf()?;
         let (_lock, by) = &self.store.lock_for(by).await?;
         let role = self.store.directory().role(id).ok_or(Refusal::Unknown("role"))?.into_owned();
-        self.store.directory().check_role_deletion(by.permissions, &role)?;
-        self.store.merge(ROLES, id, deletion(self.clock.now())).await?;
-        self.audit.record(by, "role.delete", format!("deleted the role {}", role.name), &[("role_id", id)]).await;
+        {
+            let directory = self.store.directory();
+            directory.check_role_deletion(by.permissions, &role)?;
+            directory.access(by.clone()).check_holds(directory.role_grants(id), None)?;
+        }
+        self.mark_deleted(by, &role).await?;
         Ok(self.store.caught_up().await?)
+    }
+
+    async fn mark_deleted(&self, by: &Caller, role: &Role) -> Result<(), AccountError> {
+        self.store.merge(ROLES, &role.id, deletion(self.clock.now())).await?;
+        self.audit.record(by, "role.delete", format!("deleted the role {}", role.name), &[("role_id", &role.id)]).await;
+        Ok(())
     }
 
     pub(crate) async fn put_group(

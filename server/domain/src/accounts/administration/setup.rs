@@ -100,11 +100,7 @@ impl Setup {
     }
 
     pub(crate) async fn knows_all_users(&self) -> Result<bool, AccountError> {
-        let has_joined =
-            self.store.handle().query(|engine, now| !engine.is_joining() && engine.first_sync(now).is_some());
-        let has_joined = has_joined.await?;
-        self.store.caught_up().await?;
-        Ok(has_joined)
+        Ok(self.store.knows_cluster().await?)
     }
 
     pub(crate) async fn accepts(&self, code: &Secret) -> Result<bool, AccountError> {

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use knot_engine::Precondition;
 use knot_engine::documents::Edit;
 use serde::Deserialize;
 use serde_json::Value;
 
+use super::starter;
 use crate::accounts::authentication::credentials::Credentials;
 use crate::accounts::caller::Caller;
 use crate::accounts::collections::{TOKENS, USERS};
@@ -34,7 +36,7 @@ pub struct NewUser {
     pub email: String,
     /// In clear text. Only its hash is stored.
     pub password: Secret,
-    /// Role ids. The caller must hold every permission that they grant.
+    /// Role ids. The caller must hold all of their permissions and grants.
     pub roles: BTreeSet<String>,
     /// Whether the user may log in.
     pub active: bool,
@@ -141,6 +143,7 @@ pub(crate) struct Users {
     audit: AuditLog,
     credentials: Arc<Credentials>,
     defects: Defects,
+    adds_starter_records: AtomicBool,
 }
 
 impl Users {
@@ -157,7 +160,12 @@ impl Users {
             audit: audit.clone(),
             credentials: credentials.clone(),
             defects: defects.clone(),
+            adds_starter_records: AtomicBool::new(false),
         }
+    }
+
+    pub(crate) fn set_adds_starter_records(&self, adds: bool) {
+        self.adds_starter_records.store(adds, Ordering::Release);
     }
 
     pub(crate) async fn create(&self, by: &Caller, new: NewUser) -> Result<String, AccountError> {
@@ -175,7 +183,14 @@ impl Users {
         let change = UserChange { email: Some(email), ..change }.normalized(&blank)?;
         let user = User { email_at: since, ..change.apply(&blank, now, since) };
         self.store.directory().check_new_user(by.permissions, &user)?;
+        self.store.directory().check_holds_grants_of(by, &user)?;
+        let is_first =
+            self.adds_starter_records.load(Ordering::Acquire) && starter::are_due(&self.store, &user).await?;
         let hash = self.credentials.hash(&password).await?;
+        // Before the user, so that the next attempt completes them after a crash.
+        if is_first {
+            starter::write(&self.store).await?;
+        }
         // Write the password first, so that no user exists without one.
         self.credentials.set(&user.id, hash, None).await?;
         self.store.create(USERS, &user.id, user.document()).await?;
@@ -210,6 +225,9 @@ impl Users {
             let checked = directory.check_user_change(by.permissions, own, &old, &new);
             planted!(self.defects, LastAdministratorGoes if checked == Err(Refusal::LastAdministrator), let checked = Ok(()));
             checked?;
+            // Callers hold the grants that they have, so for their own account this checks only the new roles.
+            directory.check_holds_grants_of(by, &old)?;
+            directory.check_holds_grants_of(by, &new)?;
             (old, new, password)
         };
         let patch = old.patch(&new);
@@ -240,6 +258,7 @@ impl Users {
             let directory = self.store.directory();
             let user = directory.user(id).ok_or(Refusal::Unknown("user"))?.clone();
             directory.check_user_deletion(by.permissions, &user)?;
+            directory.check_holds_grants_of(by, &user)?;
             let tokens: Vec<String> = directory.tokens_of(id).map(|token| token.id.clone()).collect();
             (user, tokens)
         };

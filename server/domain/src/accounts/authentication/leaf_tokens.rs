@@ -6,9 +6,11 @@ use knot_engine::documents::{DocumentId, Scope};
 
 use super::credentials::Credentials;
 use super::uses::TokenUses;
+use crate::accounts::access::Access;
 use crate::accounts::caller::Caller;
 use crate::accounts::collections::{TOKENS, USERS};
 use crate::accounts::error::AccountError;
+use crate::accounts::grant::Grants;
 use crate::accounts::secret::Secret;
 use crate::accounts::token::{Token, TokenScope, UNUSED};
 use crate::clock::Clock;
@@ -17,8 +19,9 @@ use crate::records::store::RecordStore;
 
 #[derive(Clone, Debug)]
 pub(crate) struct LeafAccess {
-    pub(crate) caller: Caller,
+    pub(crate) documents: Access,
     pub(crate) token: Token,
+    pub(crate) token_grants: Option<Grants>,
     pub(crate) password_mark: String,
 }
 
@@ -80,7 +83,9 @@ impl LeafTokens {
         if !token.is_good(self.clock.now()) {
             return Ok(Err(if is_unused { NoAccess::Unused } else { NoAccess::Expired }));
         }
-        if token.limits().is_some_and(|scopes| !scopes.contains(&TokenScope::Leaf)) {
+        // A leaf also receives templates and variables, which grants alone do not allow.
+        let token_grants = Token::grants(&stored.value);
+        if !token.limits().map_or(token_grants.is_none(), |scopes| scopes.contains(&TokenScope::Leaf)) {
             return Ok(Err(NoAccess::Scope));
         }
         match self.uses.record(&stored).await {
@@ -88,7 +93,8 @@ impl LeafTokens {
             Err(error) => return Err(error),
         }
         let password_mark = self.password_mark(&token.user).await?;
-        Ok(Ok(LeafAccess { caller, token: stored.token, password_mark }))
+        let documents = self.store.directory().access(caller).within(token_grants.as_ref());
+        Ok(Ok(LeafAccess { documents, token: stored.token, token_grants, password_mark }))
     }
 
     /// A digest that changes with the user's password.
@@ -96,7 +102,13 @@ impl LeafTokens {
         Ok(Secret::new(self.credentials.mark(user).await?).digest())
     }
 
-    pub(crate) fn active_caller(&self, user: &str) -> Option<Caller> {
+    /// What a leaf may sync now. `None` unless its user is active.
+    pub(crate) fn documents(&self, user: &str, token_grants: Option<&Grants>) -> Option<Access> {
+        let directory = self.store.directory();
+        Some(directory.access(directory.active_caller(user, None, None)?).within(token_grants))
+    }
+
+    fn active_caller(&self, user: &str) -> Option<Caller> {
         self.store.directory().active_caller(user, None, None)
     }
 }

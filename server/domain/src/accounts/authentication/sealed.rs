@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use super::credentials::Credentials;
 use super::logins::Logins;
 use super::sessions::LoginFrom;
-use super::tokens::Tokens;
+use super::tokens::{NewToken, Tokens};
 use super::uses::TokenUses;
 use crate::accounts::caller::Caller;
 use crate::accounts::collections::SEALED;
@@ -135,7 +135,7 @@ impl SealedTokens {
     pub(crate) async fn create(
         &self,
         by: &Caller,
-        (name, scopes, expires_at): (String, BTreeSet<String>, Option<i64>),
+        NewToken { name, scopes, grants, expires_at }: NewToken,
         password: &Secret,
         from: &LoginFrom,
     ) -> Result<(Token, Secret), AccountError> {
@@ -148,7 +148,7 @@ impl SealedTokens {
         let sealed =
             Sealed::seal(self.credentials.passwords(), password, mark, self.store.fresh_bytes(), &token, &secret).await;
         let sealed = sealed.ok_or_else(|| Refusal::invalid("password", "cannot be hashed"))?;
-        let token = self.tokens.insert(by, token, Some(sealed.document())).await?;
+        let token = self.tokens.insert(by, token, grants, Some(sealed.document())).await?;
         Ok((token, secret))
     }
 

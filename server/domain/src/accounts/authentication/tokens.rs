@@ -6,13 +6,15 @@ use std::sync::Arc;
 use serde_json::{Map, Value, json};
 
 use super::uses::TokenUses;
+use crate::accounts::access::Access;
 use crate::accounts::caller::Caller;
 use crate::accounts::collections::{SEALED, TOKENS};
 use crate::accounts::error::AccountError;
+use crate::accounts::grant::{self, Grants};
 use crate::accounts::permission::Permission;
 use crate::accounts::refusal::Refusal;
 use crate::accounts::secret::Secret;
-use crate::accounts::token::{TOKENS_A_USER_MAX, Token};
+use crate::accounts::token::{OWNER, TOKENS_A_USER_MAX, Token};
 use crate::accounts::unicode::tidy;
 use crate::audit::AuditLog;
 use crate::clock::Clock;
@@ -30,6 +32,20 @@ pub struct TokenChange {
     pub name: Option<String>,
     /// Replaces all scopes. An empty set lifts every restriction.
     pub scopes: Option<BTreeSet<String>>,
+}
+
+/// The input of [`Accounts::issue_token`](crate::accounts::Accounts::issue_token).
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct NewToken {
+    /// The label that the owner sees; it need not be unique.
+    pub name: String,
+    /// The text forms of [`TokenScope`](crate::accounts::TokenScope). An empty set does not restrict the token.
+    pub scopes: BTreeSet<String>,
+    /// If set, the token can only use documents, and only those that both these grants and its user's rights allow.
+    pub grants: Option<Grants>,
+    /// Unix milliseconds.
+    pub expires_at: Option<i64>,
 }
 
 /// Creates, checks, changes and revokes tokens.
@@ -59,7 +75,7 @@ impl Tokens {
         }
     }
 
-    pub(crate) async fn authenticate(&self, token: &Secret) -> Result<Option<Caller>, AccountError> {
+    pub(crate) async fn authenticate(&self, token: &Secret) -> Result<Option<Access>, AccountError> {
         self.store.ready().await?;
         let id = token.digest();
         let now = self.clock.now();
@@ -74,9 +90,10 @@ impl Tokens {
         let Some(caller) = self.store.directory().active_caller(&token.user, None, token.limits()) else {
             return Ok(None);
         };
+        let access = self.store.directory().access(caller).within(Token::grants(&stored.value).as_ref());
         match self.uses.record(&stored).await {
             // Reads must work even when writes fail.
-            Ok(()) | Err(AccountError::Edit(_)) => Ok(Some(caller)),
+            Ok(()) | Err(AccountError::Edit(_)) => Ok(Some(access)),
             Err(error) => Err(error),
         }
     }
@@ -91,15 +108,10 @@ impl Tokens {
         self.store.directory().tokens_of(user).filter_map(|token| token.expires_at).filter(|at| *at > since).min()
     }
 
-    pub(crate) async fn create(
-        &self,
-        by: &Caller,
-        name: String,
-        scopes: BTreeSet<String>,
-        expires_at: Option<i64>,
-    ) -> Result<(Token, Secret), AccountError> {
+    pub(crate) async fn create(&self, by: &Caller, new: NewToken) -> Result<(Token, Secret), AccountError> {
+        let NewToken { name, scopes, grants, expires_at } = new;
         let secret = self.store.fresh_secret();
-        let token = self.insert(by, Token::fresh(&secret, name, scopes, expires_at), None).await?;
+        let token = self.insert(by, Token::fresh(&secret, name, scopes, expires_at), grants, None).await?;
         Ok((token, secret))
     }
 
@@ -116,23 +128,36 @@ impl Tokens {
     }
 
     /// Stores `new` as a token of the caller, with its `sealed` secret if it is revealable.
-    pub(crate) async fn insert(&self, by: &Caller, new: Token, sealed: Option<Value>) -> Result<Token, AccountError> {
+    pub(crate) async fn insert(
+        &self,
+        by: &Caller,
+        new: Token,
+        grants: Option<Grants>,
+        sealed: Option<Value>,
+    ) -> Result<Token, AccountError> {
         let (_lock, by) = &self.store.lock_for(by).await?;
         self.check_new(by, &new)?;
+        grants.iter().try_for_each(|grants| grant::check_count(&Grants::new(), grants))?;
         let user = by.user().ok_or(Refusal::Unknown("user"))?.to_owned();
         let token = Token { user, created_at: self.clock.now(), ..new };
         // Written first: a sealed copy without its token is harmless.
         if let Some(sealed) = sealed {
             self.store.create(SEALED, &token.id, sealed).await?;
         }
-        self.store.create(TOKENS, &token.id, token.document()).await?;
+        self.store.create(TOKENS, &token.id, token.document_with(grants.as_ref())).await?;
         let details = format!("created the token {:?}", token.name);
         self.audit.record(by, "token.create", details, &[("token_id", &token.id)]).await;
         self.store.caught_up().await?;
         Ok(token)
     }
 
-    pub(crate) async fn change(&self, by: &Caller, id: &str, change: TokenChange) -> Result<(), AccountError> {
+    pub(crate) async fn change(
+        &self,
+        by: &Caller,
+        id: &str,
+        change: TokenChange,
+        grants: Option<Grants>,
+    ) -> Result<(), AccountError> {
         let (_lock, by) = &self.store.lock_for(by).await?;
         let old = self.token_for(by, id)?;
         if by.user() != Some(&old.user) {
@@ -152,7 +177,15 @@ impl Tokens {
             patch.insert("limited".to_owned(), (!new.scopes.is_empty()).into());
         }
         patch.extend(set_patch(&old.scopes, &new.scopes).map(|scopes| ("scopes".to_owned(), scopes)));
-        self.store.merge_if(TOKENS, id, (!patch.is_empty()).then_some(patch.into())).await?;
+        let old_grants = self.store.directory().token_grants(id).cloned();
+        if grants.is_some() && old_grants.is_none() {
+            patch.extend([("user".to_owned(), Value::Null), (OWNER.to_owned(), old.user.as_str().into())]);
+        }
+        let old_grants = old_grants.unwrap_or_default();
+        let grants = grants.as_ref().unwrap_or(&old_grants);
+        grant::check_count(&old_grants, grants)?;
+        let patch = grant::patch((!patch.is_empty()).then_some(patch.into()), &old_grants, grants);
+        self.store.merge_if(TOKENS, id, patch).await?;
         self.audit.record(by, "token.update", format!("changed the token {:?}", new.name), &[("token_id", id)]).await;
         Ok(self.store.caught_up().await?)
     }
@@ -171,8 +204,10 @@ impl Tokens {
         if by.user() == Some(&token.user) {
             return Ok(token.clone());
         }
-        let owner = directory.user(&token.user).map(|owner| directory.permissions(owner)).unwrap_or_default();
-        let manages = by.may(Permission::ManageUsers) && by.permissions.covers(owner);
+        let covers = |owner| {
+            by.permissions.covers(directory.permissions(owner)) && directory.check_holds_grants_of(by, owner).is_ok()
+        };
+        let manages = by.may(Permission::ManageUsers) && directory.user(&token.user).is_none_or(covers);
         if manages { Ok(token.clone()) } else { Err(Refusal::Unknown("token")) }
     }
 }
@@ -191,9 +226,10 @@ mod tests {
         let uses = Arc::new(TokenUses::new(store, clock, audit, &Arc::new(Elapsed::new(store, clock))));
         let tokens = Tokens::new(store, clock, audit, &uses, &Defects::default());
         let (ann, expires_at) = (fixture.administrator("ann").await, Some(clock.now() + 3_600_000));
-        let (token, secret) = tokens.create(&ann, "ci".to_owned(), BTreeSet::new(), expires_at).await.unwrap();
+        let new = NewToken { name: "ci".to_owned(), expires_at, ..NewToken::default() };
+        let (token, secret) = tokens.create(&ann, new).await.unwrap();
         assert_eq!(uses.last(&token.id).await, Ok(None));
-        assert_eq!(tokens.authenticate(&secret).await, Ok(Some(ann.clone())));
+        assert_eq!(tokens.authenticate(&secret).await.unwrap().unwrap().caller(), &ann);
         assert!(uses.last(&token.id).await.unwrap().is_some());
         assert_eq!(tokens.next_expiry(&token.user), expires_at);
 

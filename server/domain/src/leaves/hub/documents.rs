@@ -14,9 +14,9 @@ use knot_node::handle::{Handle, ServerEngine, Stopped};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use crate::accounts::{Caller, TOKENS};
+use crate::accounts::{Access, Caller, Coverage, TOKENS};
 use crate::documents::DocumentWriter;
-use crate::leaves::selection::Selection;
+use crate::leaves::selection::{Selection, Share};
 use crate::leaves::wire::{Creation, LastPush, Pull, Pulled, Pushed, Response, WINDOW_BYTES, bytes_of};
 
 /// Threads for all leaves together. A user occupies at most one.
@@ -45,7 +45,9 @@ type ExportKey = (Option<Etag>, Vec<ChangeHash>);
 
 #[derive(Clone, Debug)]
 pub(super) struct Requester {
-    pub(super) caller: Caller,
+    pub(super) access: Access,
+    /// The part of `access` that this leaf may hold.
+    pub(super) readable: Coverage,
     pub(super) node: NodeId,
     pub(super) selection: Arc<Selection>,
 }
@@ -65,11 +67,11 @@ impl From<Response> for Served {
 
 impl Requester {
     fn may_read(&self, id: &DocumentId) -> bool {
-        self.selection.contains(id) && self.caller.may_read(id.collection())
+        Share { selection: &self.selection, readable: &self.readable }.contains(id)
     }
 
     fn may_edit(&self, id: &DocumentId) -> bool {
-        self.may_read(id) && self.caller.may_edit(id.collection())
+        self.may_read(id) && self.access.may_edit(id)
     }
 }
 
@@ -105,10 +107,11 @@ impl Documents {
         let query =
             |engine: &ServerEngine, _| pushes.into_iter().map(|(id, changes)| (engine.stored(&id), changes)).collect();
         let pushes: Vec<_> = self.handle.query(query).await?;
-        let caller = by.caller.clone();
+        let (caller, has_grants) = (by.access.caller().clone(), by.access.has_grants());
         let check = move |scan: Scan<'_>, (stored, changes): (StoredDocument, Vec<Bytes>)| {
             let may_edit = by.may_edit(&stored.id);
-            let check = || stored.check::<AutomergeDocument>(scan, &changes, (by.node, by.caller.editor().as_ref()));
+            let check =
+                || stored.check::<AutomergeDocument>(scan, &changes, (by.node, by.access.caller().editor().as_ref()));
             let verdict = may_edit.then(check);
             Some((stored, changes, verdict))
         };
@@ -120,6 +123,7 @@ impl Documents {
                 Pushed::Refused(why)
             };
             let verdict = match verdict {
+                None if has_grants => refuse("the grants do not allow edits of this document".to_owned()),
                 None => refuse("the user may not edit this collection".to_owned()),
                 Some(Ok(count)) => {
                     changes.truncate(count);

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::accounts::{Accounts, OWN_COLLECTIONS};
 use crate::leaves::catalog::{Catalog, fingerprint};
-use crate::leaves::selection::Selection;
+use crate::leaves::selection::Share;
 use crate::leaves::wire::{BATCH_MAX, FromHub};
 use crate::templates::{TEMPLATE_VARIABLES, TEMPLATES};
 
@@ -119,13 +119,13 @@ impl Feed {
 
 impl Recent {
     /// Advances `position` past the announced changes.
-    pub(super) fn announce(&self, position: &mut usize, selection: &Selection) -> Option<FromHub> {
+    pub(super) fn announce(&self, position: &mut usize, share: Share<'_>) -> Option<FromHub> {
         let Some(first) = self.changes.len().checked_sub(self.end - *position) else {
             *position = self.end;
             return Some(FromHub::Lagged);
         };
         let unseen = self.changes.range(first..).inspect(|_| *position += 1);
-        let changes: Vec<_> = unseen.filter(|(id, _)| selection.contains(id)).take(BATCH_MAX).cloned().collect();
+        let changes: Vec<_> = unseen.filter(|(id, _)| share.contains(id)).take(BATCH_MAX).cloned().collect();
         (!changes.is_empty()).then_some(FromHub::Changed(changes))
     }
 }

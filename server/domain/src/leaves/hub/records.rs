@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use serde_json::{Value, json};
 
+use crate::accounts::grant::with_grants;
 use crate::accounts::{ADMINISTRATOR, Directory, GROUPS, Group, Permission, ROLES, Role, USERS, User};
 use crate::leaves::selection::ZONE;
 use crate::leaves::wire::{Record, Response, WINDOW_BYTES};
@@ -20,6 +21,8 @@ struct EncodedTemplate {
     template: Template,
     name: String,
     record: Arc<Record>,
+    /// For users who do not manage templates: they can read whatever their leaf stores.
+    without_secrets: Arc<Record>,
     variables: Vec<String>,
 }
 
@@ -30,7 +33,7 @@ impl Records {
         let mut records = Vec::new();
         for role in user.roles.iter().filter(|id| *id != ADMINISTRATOR).filter_map(|id| directory.role(id)) {
             let role = Role { name: directory.role_name(&role).into_owned(), ..Role::clone(&role) };
-            records.push(record(ROLES, &role.id, &role.document()));
+            records.push(record(ROLES, &role.id, &with_grants(role.document(), directory.role_grants(&role.id))));
         }
         for group in user.groups.iter().filter_map(|id| directory.group(id)) {
             let group = Group { name: directory.group_name(group).into_owned(), ..group.clone() };
@@ -51,7 +54,8 @@ impl Records {
                 let encoded = cache
                     .entry(template.id.clone())
                     .or_insert_with(|| encode(template.clone(), directory.named_template(template)));
-                records.push(encoded.record.clone());
+                let is_manager = caller.may(Permission::ManageTemplates);
+                records.push(if is_manager { &encoded.record } else { &encoded.without_secrets }.clone());
                 used.extend(encoded.variables.iter().cloned());
             }
         }
@@ -90,7 +94,10 @@ pub(super) fn difference(records: &[Arc<Record>], held: Vec<u64>) -> Response {
 fn encode(template: Template, named: Template) -> EncodedTemplate {
     let names = [&template.job, &template.volumes].into_iter().flat_map(|text| names_in(text));
     let variables = names.filter_map(|name| name.strip_prefix("var.")).map(str::to_owned).collect();
-    EncodedTemplate { record: record(TEMPLATES, &template.id, &json!(named)), name: named.name, variables, template }
+    let encoded = |template: &Template| record(TEMPLATES, &template.id, &json!(template));
+    let (record, public) = (encoded(&named), named.clone().without_secrets());
+    let without_secrets = if public == named { record.clone() } else { encoded(&public) };
+    EncodedTemplate { record, without_secrets, name: named.name, variables, template }
 }
 
 fn record(collection: &str, key: &str, value: &Value) -> Arc<Record> {

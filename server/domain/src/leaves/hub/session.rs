@@ -1,5 +1,6 @@
 //! One leaf's session. Rights are checked concurrently with requests, so a stalled leaf cannot delay its revocation.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::net::IpAddr;
@@ -18,9 +19,13 @@ use super::documents::{Documents, Requester, SLICE, Served, is_complete};
 use super::feed::Feed;
 use super::records::{self, Records};
 use crate::accounts::authentication::leaf_tokens::LeafAccess;
-use crate::accounts::{AccountError, Accounts, LoginFrom, PASSWORD_BYTES_MAX, Permission, Refusal, Secret};
+use crate::accounts::{
+    Access, AccountError, Accounts, Coverage, Grants, LoginFrom, PASSWORD_BYTES_MAX, Refusal, Secret,
+};
+use crate::defects::planted;
 use crate::leaves::link::{Link, decode_extended, malformed, timed_out};
 use crate::leaves::roster::{Leaf, Listing, Report};
+use crate::leaves::selection::Share;
 use crate::leaves::status::{Login, LoginError, NOT_SYNCED, Problem};
 use crate::leaves::wire::{
     Addendum, BATCH_MAX, Bucket, Contents, DroppedCreations, FromHub, Grant, Greeting, Hello, Request, Response,
@@ -61,13 +66,22 @@ struct HubSession<'a> {
     from: IpAddr,
     listing: Listing,
     budget: Budget,
-    grant: watch::Sender<Grant>,
+    rights: watch::Sender<Rights>,
     /// `None` for a leaf of release 4847fd2.
     welcome: Option<Addendum>,
 }
 
-struct Progress {
+/// A leaf's rights, as of their last check.
+#[derive(Clone, PartialEq, Eq)]
+struct Rights {
     grant: Grant,
+    readable: Coverage,
+    token_grants: Option<Grants>,
+}
+
+struct Progress {
+    /// What the leaf has been told.
+    rights: Rights,
     servers: Vec<String>,
     is_listed: bool,
     report: Report,
@@ -145,7 +159,8 @@ impl Services {
             (engine.cluster(), engine.me().record.clone(), engine.member(&node).is_some(), live_runs(engine))
         };
         let (cluster, me, is_member, runs) = self.accounts.handle().query(query).await?;
-        let grant = watch::Sender::new(self.grant(cluster, &access));
+        let rights = self.rights(cluster, &access, greeting.is_some());
+        let readable = rights.readable.clone();
         let leaf = Leaf {
             id: node.to_string(),
             user_id: access.token.user,
@@ -159,14 +174,19 @@ impl Services {
         let mut welcome = None;
         if greeting.is_some() {
             let token_actor = self.documents.token_actor(&leaf.token_id, node).await?;
-            let may_read = access.caller.may(Permission::ReadDocuments);
-            let is_push_lost = !may_read && self.is_push_lost(greeting, node, &budget).await?;
-            welcome = Some(Addendum::Welcome { token_actor, url: me.url.clone(), is_push_lost, runs });
+            let is_push_lost = !readable.is_all() && self.is_push_lost(greeting, node, &budget).await?;
+            welcome = Some(Addendum::Welcome {
+                token_actor,
+                url: me.url.clone(),
+                is_push_lost,
+                runs,
+                readable: readable.clone(),
+            });
         }
         let session = format!("{}.{}", me.boot, self.accounts.store().fresh_id());
         let listing = Listing::new(&self.accounts, leaf, session, greeting.map(|greeting| greeting.run.as_str()));
-        let by = Requester { caller: access.caller, node, selection: Arc::new(hello.collections) };
-        let session = HubSession { hub: self, by, from, listing, budget, grant, welcome };
+        let by = Requester { access: access.documents, readable, node, selection: Arc::new(hello.collections) };
+        let session = HubSession { hub: self, by, from, listing, budget, rights: watch::Sender::new(rights), welcome };
         if is_member {
             session.audit_refusal("claimed the identity of a member").await;
             return Err(Problem::Protocol("the leaf has the node key of a member".to_owned()));
@@ -174,15 +194,17 @@ impl Services {
         Ok(session)
     }
 
-    fn grant(&self, cluster: ClusterId, access: &LeafAccess) -> Grant {
-        Grant {
+    fn rights(&self, cluster: ClusterId, access: &LeafAccess, knows_grants: bool) -> Rights {
+        let readable = holdable(&access.documents, knows_grants);
+        let grant = Grant {
             cluster,
             user: access.token.user.clone(),
-            username: access.caller.actor().0.to_owned(),
+            username: access.documents.caller().actor().0.to_owned(),
             password_mark: access.password_mark.clone(),
-            may_read: access.caller.may(Permission::ReadDocuments),
+            may_read: !readable.is_empty(),
             records: records::sum(&self.records.visible_to(&self.accounts.directory(), &access.token.user)),
-        }
+        };
+        Rights { grant, readable, token_grants: access.token_grants.clone() }
     }
 
     async fn is_push_lost(&self, greeting: Option<&Greeting>, node: NodeId, budget: &Budget) -> Result<bool, Problem> {
@@ -241,7 +263,7 @@ impl Services {
 
 impl HubSession<'_> {
     async fn follow_rights(&self) -> Result<Infallible, Problem> {
-        let (accounts, leaf, cluster) = (&self.hub.accounts, &self.listing.leaf, self.grant.borrow().cluster);
+        let (accounts, leaf, cluster) = (&self.hub.accounts, &self.listing.leaf, self.rights.borrow().grant.cluster);
         let mut right = accounts.handle().rights().of(Some(&leaf.user_id));
         let mut refresh_at = Instant::now() + REFRESH_INTERVAL;
         loop {
@@ -251,15 +273,18 @@ impl HubSession<'_> {
             }
             let check = right.begin_check();
             let access = Box::pin(accounts.leaf_tokens().access(&leaf.token_id)).await??;
-            self.grant.send_replace(self.hub.grant(cluster, &access));
+            self.rights.send_replace(self.hub.rights(cluster, &access, self.welcome.is_some()));
             right.confirm(check, access.token.expires_at);
         }
     }
 
     async fn converse(&self, link: &mut Link) -> Result<Infallible, Problem> {
-        let (mut recent, mut grants) = (self.hub.feed.subscribe().await, self.grant.subscribe());
+        // The welcome names the first rights. If they change meanwhile, the receiver reports it.
+        let mut rights = self.rights.subscribe();
+        let first = rights.borrow().clone();
+        let mut recent = self.hub.feed.subscribe().await;
         let mut progress = Progress {
-            grant: grants.borrow().clone(),
+            rights: first,
             servers: Vec::new(),
             is_listed: false,
             report: Report::default(),
@@ -268,14 +293,15 @@ impl HubSession<'_> {
             is_throttled: false,
         };
         let (mut position, mut may_announce) = (recent.borrow().end, false);
-        link.send(&(FromHub::Grant(progress.grant.clone()), &self.welcome)).await?;
+        link.send(&(FromHub::Grant(progress.rights.grant.clone()), &self.welcome)).await?;
         loop {
             tokio::select! {
                 biased;
-                _ = grants.changed() => {
-                    let grant = grants.borrow_and_update().clone();
-                    if std::mem::replace(&mut progress.grant, grant.clone()) != grant {
-                        link.send(&FromHub::Grant(grant)).await?;
+                _ = rights.changed() => {
+                    let new = rights.borrow_and_update().clone();
+                    if std::mem::replace(&mut progress.rights, new.clone()) != new {
+                        let readable = self.welcome.is_some().then_some(Addendum::Readable(new.readable));
+                        link.send(&(FromHub::Grant(new.grant), readable)).await?;
                     }
                 }
                 bytes = link.receive_bytes(REQUEST_BYTES_MAX) => {
@@ -285,8 +311,10 @@ impl HubSession<'_> {
                 }
                 _ = recent.changed(), if may_announce => {}
             }
-            if may_announce && self.requester()?.caller.may(Permission::ReadDocuments) {
-                let news = recent.borrow_and_update().announce(&mut position, &self.by.selection);
+            if may_announce && let Some(share) = self.share(&self.requester()?, &progress) {
+                let readable = Cow::Borrowed(share.readable);
+                planted!(grants, AllAnnounced, let readable = Cow::Owned(Coverage::all()));
+                let news = recent.borrow_and_update().announce(&mut position, Share { readable: &readable, ..share });
                 if let Some(news) = news {
                     link.send(&news).await?;
                     may_announce = false;
@@ -296,9 +324,18 @@ impl HubSession<'_> {
     }
 
     fn requester(&self) -> Result<Requester, Problem> {
-        let caller =
-            self.hub.accounts.leaf_tokens().active_caller(&self.listing.leaf.user_id).ok_or(Problem::UserInactive)?;
-        Ok(Requester { caller, node: self.by.node, selection: self.by.selection.clone() })
+        let (tokens, grants) = (self.hub.accounts.leaf_tokens(), self.rights.borrow().token_grants.clone());
+        let access = tokens.documents(&self.listing.leaf.user_id, grants.as_ref()).ok_or(Problem::UserInactive)?;
+        let readable = holdable(&access, self.welcome.is_some());
+        Ok(Requester { access, readable, node: self.by.node, selection: self.by.selection.clone() })
+    }
+
+    /// The documents to compare and announce: those that the leaf knows to be its own. `None` while it has yet to hear
+    /// of a loss. Skipping changes instead would lose them if the right returned before the next check.
+    fn share<'a>(&'a self, by: &Requester, progress: &'a Progress) -> Option<Share<'a>> {
+        let readable = &progress.rights.readable;
+        (!readable.is_empty() && by.readable.covers(readable))
+            .then_some(Share { selection: &self.by.selection, readable })
     }
 
     async fn on_message(&self, bytes: Vec<u8>, progress: &mut Progress) -> Result<Response, Problem> {
@@ -336,10 +373,13 @@ impl HubSession<'_> {
             }
             Request::Records(held) => {
                 let records = hub.records.visible_to(&hub.accounts.directory(), &self.listing.leaf.user_id);
-                progress.grant.records = records::sum(&records);
+                progress.rights.grant.records = records::sum(&records);
                 timed(records::difference(&records, held))
             }
-            Request::Compare(buckets) => timed(Response::Compared(self.compare(&by, &buckets))),
+            Request::Compare(buckets) => {
+                let compared = self.share(&by, progress).map(|share| self.compare(share, &buckets));
+                timed(Response::Compared(compared.unwrap_or_default()))
+            }
             Request::Pull(pulls) => {
                 check_names(pulls.iter().map(|pull| &pull.id))?;
                 hub.documents.pull(by, pulls).await?
@@ -389,10 +429,10 @@ impl HubSession<'_> {
         Ok(Response::Pong { leaves, servers: is_news.then_some(servers) })
     }
 
-    fn compare(&self, by: &Requester, buckets: &[(Bucket, bool)]) -> Vec<Contents> {
+    fn compare(&self, share: Share<'_>, buckets: &[(Bucket, bool)]) -> Vec<Contents> {
         let (began, mut compared, mut bytes) = (Instant::now(), Vec::new(), 0);
-        for (bucket, is_new) in buckets.iter().take(BATCH_MAX).filter(|_| by.caller.may(Permission::ReadDocuments)) {
-            let contents = self.hub.feed.catalog().contents(&by.selection, *bucket, *is_new);
+        for (bucket, is_new) in buckets.iter().take(BATCH_MAX) {
+            let contents = self.hub.feed.catalog().contents(share, *bucket, *is_new);
             if let Contents::Documents(listed) = &contents {
                 bytes += listed
                     .iter()
@@ -435,8 +475,14 @@ impl HubSession<'_> {
         let leaf = &self.listing.leaf;
         let details = format!("a leaf with the token {:?} {what}", leaf.token_name);
         let about = [("leaf_id", leaf.id.as_str()), ("token_id", &leaf.token_id), ("user_id", &leaf.user_id)];
-        Box::pin(self.hub.accounts.note_about(&self.by.caller, event, details, about)).await;
+        Box::pin(self.hub.accounts.note_about(self.by.access.caller(), event, details, about)).await;
     }
+}
+
+/// A leaf of release 4847fd2 cannot remove a part of a collection, so it gets all documents or none.
+fn holdable(access: &Access, knows_grants: bool) -> Coverage {
+    let readable = access.readable();
+    if knows_grants || readable.is_all() { readable.clone() } else { Coverage::default() }
 }
 
 /// This server's comes first.

@@ -10,7 +10,7 @@ use knot_node::net::{BoxedFuture, BoxedStream};
 use serde::Serialize;
 use tokio::time::timeout;
 
-use crate::accounts::Secret;
+use crate::accounts::{Coverage, Secret};
 use crate::leaves::link::{Link, MESSAGE_BYTES_MAX, SILENCE_MAX, decode_extended, timed_out};
 use crate::leaves::selection::Selection;
 use crate::leaves::status::Problem;
@@ -28,6 +28,8 @@ pub type Dial = Arc<dyn Fn(String) -> BoxedFuture<'static, Result<BoxedStream, P
 pub(super) struct Connection {
     pub(super) link: Link,
     pub(super) grant: Grant,
+    /// The documents that `grant` allows.
+    pub(super) readable: Coverage,
     pub(super) is_grant_new: bool,
     pub(super) changed: Vec<(DocumentId, Option<u64>)>,
     pub(super) must_compare: bool,
@@ -79,17 +81,25 @@ impl Connection {
                 (FromHub::Grant(grant), addendum) => (grant, addendum),
                 _ => return Err(unexpected()),
             };
+            let readable = readable(&grant, addendum.as_ref());
             let (token_actor, url, is_push_lost, runs) = match addendum {
-                Some(Addendum::Welcome { token_actor, url, is_push_lost, runs }) => {
+                Some(Addendum::Welcome { token_actor, url, is_push_lost, runs, .. }) => {
                     (token_actor, Some(url), is_push_lost, runs)
                 }
-                Some(Addendum::TokenLost | Addendum::Copied | Addendum::PushLost | Addendum::CreationsPurged)
+                Some(
+                    Addendum::TokenLost
+                    | Addendum::Copied
+                    | Addendum::PushLost
+                    | Addendum::CreationsPurged
+                    | Addendum::Readable(_),
+                )
                 | None => (None, None, false, Vec::new()),
             };
             link.has_progress = url.is_some();
             Ok(Self {
                 link,
                 grant,
+                readable,
                 is_grant_new: true,
                 changed: Vec::new(),
                 must_compare: true,
@@ -158,8 +168,9 @@ impl Connection {
             FromHub::Response(response) => return Ok(Some((response, addendum))),
             FromHub::Denied { .. } => return Err(unexpected()),
             FromHub::Grant(grant) => {
-                self.must_compare |= grant.may_read != self.grant.may_read;
-                (self.grant, self.is_grant_new) = (grant, true);
+                let readable = readable(&grant, addendum.as_ref());
+                self.must_compare |= readable != self.readable;
+                (self.grant, self.readable, self.is_grant_new) = (grant, readable, true);
             }
             FromHub::Changed(changed) if self.changed.len() < CHANGED_MAX => {
                 self.changed.extend(changed);
@@ -180,6 +191,15 @@ async fn receive(link: &mut Link) -> Result<(FromHub, Option<Addendum>), Ended> 
             Err(Ended { problem, cluster: Some(cluster), signs_out, is_token_lost, is_push_lost })
         }
         received => Ok(received),
+    }
+}
+
+/// A server of release 4847fd2 allows all documents or none.
+fn readable(grant: &Grant, addendum: Option<&Addendum>) -> Coverage {
+    match addendum {
+        Some(Addendum::Welcome { readable, .. } | Addendum::Readable(readable)) => readable.clone(),
+        _ if grant.may_read => Coverage::all(),
+        _ => Coverage::default(),
     }
 }
 

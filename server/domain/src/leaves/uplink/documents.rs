@@ -110,16 +110,20 @@ impl<'a> Backlog<'a> {
             self.queued.remove(id);
             self.deferred.remove(id);
         }
-        if connection.grant.may_read {
-            let (current, is_complete) = self.pull(connection, batch).await?;
-            self.push(connection, current, is_complete).await?;
-        } else {
-            self.resume.clear();
-            for stored in self.store.stored(batch).await? {
+        let (readable, forbidden): (Vec<_>, Vec<_>) =
+            batch.into_iter().partition(|id| connection.readable.contains(id.collection(), id.key()));
+        if !forbidden.is_empty() {
+            let reason = if connection.grant.may_read { Reason::NotGranted } else { Reason::Unreadable };
+            for stored in self.store.stored(forbidden).await? {
+                self.resume.remove(&stored.id);
                 if stored.unsent.is_some() {
-                    self.store.discard(&stored.id, &Reason::Unreadable, false).await?;
+                    self.store.discard(&stored.id, &reason, false).await?;
                 }
             }
+        }
+        if !readable.is_empty() {
+            let (current, is_complete) = self.pull(connection, readable).await?;
+            self.push(connection, current, is_complete).await?;
         }
         Ok(true)
     }

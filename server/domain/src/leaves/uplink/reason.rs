@@ -27,6 +27,8 @@ pub(super) enum Reason {
     BeforeLeaf,
     #[error("the user may not read this collection")]
     Unreadable,
+    #[error("the grants do not include this document")]
+    NotGranted,
     #[error("the collection is no longer selected")]
     Deselected,
     #[error("the leaf now belongs to another user")]

@@ -22,7 +22,7 @@ use crate::accounts::{AccountError, Secret};
 use crate::leaves::catalog::{Bucket, Catalog, fingerprint};
 use crate::leaves::link::HEARTBEAT;
 use crate::leaves::roster::Report;
-use crate::leaves::selection::Selection;
+use crate::leaves::selection::{Selection, Share};
 use crate::leaves::status::{Login, LoginError, Problem, Warning};
 use crate::leaves::wire::{BATCH_MAX, Credential, Request, Response};
 
@@ -220,6 +220,11 @@ impl<'a> UplinkSession<'a> {
         store.attribute_edits().await?;
         store.set_warning(Warning::Unreadable, !grant.may_read && !store.configured.patterns().is_empty());
         if grant.may_read {
+            let readable = &self.connection.readable;
+            if store.restrict(readable).await? {
+                (self.comparison, self.has_compared, self.compare_at) = (None, false, Instant::now());
+                self.backlog.awaited.retain(|id| readable.contains(id.collection(), id.key()));
+            }
             store.hold(self.selection.clone(), Some(&Reason::Deselected)).await?;
         } else {
             (self.comparison, self.has_compared) = (None, false);
@@ -262,15 +267,16 @@ impl<'a> UplinkSession<'a> {
 
     /// Returns false if no comparison is running.
     async fn compare(&mut self) -> Result<bool, Ended> {
-        let selection = &self.selection;
         if std::mem::take(&mut self.connection.must_compare) {
             self.compare_at = Instant::now();
         }
+        let readable = self.connection.readable.clone();
+        let share = Share { selection: &self.selection, readable: &readable };
         if self.comparison.is_none() && self.compare_at <= Instant::now() {
             self.compare_at = Instant::now() + COMPARE_INTERVAL;
             let mut catalog = Catalog::default();
             let add = |summary: Summary| {
-                if selection.contains(&summary.id) {
+                if share.contains(&summary.id) {
                     catalog.set(&summary.id, Some(fingerprint(summary.etag)));
                 }
             };
@@ -282,17 +288,17 @@ impl<'a> UplinkSession<'a> {
         };
         let mut asked = buckets.split_off(buckets.len().saturating_sub(BATCH_MAX));
         let request =
-            Request::Compare(asked.iter().map(|bucket| (*bucket, catalog.is_empty(selection, *bucket))).collect());
+            Request::Compare(asked.iter().map(|bucket| (*bucket, catalog.is_empty(share, *bucket))).collect());
         let Response::Compared(answers) = self.connection.ask(&request).await? else { return Err(unexpected()) };
         if answers.is_empty() {
             sleep(FORBIDDEN_PAUSE).await;
         }
         buckets.extend(asked.drain(answers.len().min(asked.len())..));
         for (bucket, theirs) in asked.into_iter().zip(answers) {
-            let (children, documents) = catalog.compare(selection, bucket, theirs);
+            let (children, documents) = catalog.compare(share, bucket, theirs);
             buckets.extend(children);
             for id in documents {
-                if selection.contains(&id) && !self.store.inspect(|saved| saved.has_fetched(id.collection())) {
+                if share.contains(&id) && !self.store.inspect(|saved| saved.has_fetched(id.collection())) {
                     self.backlog.awaited.insert(id.clone());
                 }
                 self.backlog.add(id);

@@ -19,8 +19,9 @@ use tokio::time::{Instant, sleep};
 
 use super::reason::Reason;
 use super::resend;
-use crate::accounts::{AccountError, Accounts};
+use crate::accounts::{AccountError, Accounts, Coverage};
 use crate::clock::Clock;
+use crate::defects::planted;
 use crate::leaves::selection::Selection;
 use crate::leaves::status::{Problem, RefusedChange, RefusedEdit, Status, Warning};
 use crate::leaves::wire::{BATCH_MAX, Creation, LastPush, WINDOW_BYTES};
@@ -54,13 +55,15 @@ pub(super) struct Saved {
     pub(super) last_contact: Option<i64>,
     /// The collections that may contain cluster data.
     held: Selection,
+    /// The documents in `held` that may be the cluster's. `None` is all of them.
+    readable: Option<Coverage>,
     /// The collections that were compared with the cluster since they were last removed. Release 4847fd2 wrote none.
     fetched: Option<Selection>,
     /// The collections in `fetched` that still wait for some of their documents.
     incomplete: BTreeSet<String>,
     /// Documents that were discarded to make way for the cluster's version, which has not arrived.
     pub(super) replaced: BTreeSet<DocumentId>,
-    /// The user lacks Read Documents.
+    /// The user may read no document.
     pub(super) is_unreadable: bool,
     /// The cluster may have lost changes that it had confirmed. The next complete sync settles that.
     pub(super) is_in_doubt: bool,
@@ -345,6 +348,31 @@ impl Store {
         Ok(self.count_waiting().await?)
     }
 
+    /// Removes the cluster's documents outside `readable`. A collection that gains documents counts as unfetched again.
+    /// Returns whether anything has changed. The next session completes an interrupted call.
+    pub(super) async fn restrict(&self, readable: &Coverage) -> Result<bool, AccountError> {
+        let Saved { held, readable: old, .. } = self.saved();
+        let old = old.unwrap_or_else(Coverage::all);
+        if old == *readable {
+            return Ok(false);
+        }
+        let has = |coverage: &Coverage, id: &DocumentId| coverage.contains(id.collection(), id.key());
+        let is_lost = |id: &DocumentId| held.contains(id) && has(&old, id) && !has(readable, id);
+        self.note_pulled(is_lost).await?;
+        let mut lost = Vec::new();
+        self.for_each_document(|summary| lost.extend(Some(summary.id).filter(is_lost))).await?;
+        planted!(grants, LostDocumentsKept, let lost = Vec::new());
+        self.remove(lost, Some(&Reason::NotGranted)).await?;
+        self.refuse_unplaced(|id| is_lost(id).then_some(&Reason::NotGranted)).await?;
+        self.save(|saved| {
+            saved.fetched = saved.fetched.as_ref().map(|fetched| fetched.without_gains(&old, readable));
+            saved.readable = (!readable.is_all()).then(|| readable.clone());
+        })
+        .await?;
+        self.count_waiting().await?;
+        Ok(true)
+    }
+
     /// Also erases the documents from the files. While the cluster is in doubt, confirmed edits count as unsent.
     pub(super) async fn remove(&self, ids: Vec<DocumentId>, reason: Option<&Reason>) -> Result<(), AccountError> {
         let mut has_removed = false;
@@ -398,7 +426,10 @@ impl Store {
             let stored = self.stored(vec![id.clone()]).await?.swap_remove(0);
             let mut entry = None;
             if stored.etag().is_some() && (is_whole || stored.unsent.is_some()) {
-                let listed = self.refuse(id, reason, self.edits(&stored, is_whole).await?).await?;
+                // Nobody has chosen to delete a document that has expired, and this is its last copy.
+                let is_last_copy =
+                    matches!(reason, Reason::Deleted | Reason::NameReused) && self.may_have_expired(&stored).await?;
+                let listed = self.refuse(id, reason, self.edits(&stored, is_whole || is_last_copy).await?).await?;
                 if !is_whole && self.inspect(|saved| saved.signed_out == Some(Problem::UserInactive)) {
                     resend::keep(self, listed.number, &stored).await?;
                 }
@@ -444,6 +475,11 @@ impl Store {
         }
         let value = self.records.read(stored.id.collection(), stored.id.key()).await?;
         Ok(value.map(|value| Edits::new(value.clone(), &value)))
+    }
+
+    async fn may_have_expired(&self, stored: &StoredDocument) -> Result<bool, Stopped> {
+        let stored = stored.clone();
+        self.handle().with_scan(move |scan: Scan<'_>| stored.may_have_expired::<AutomergeDocument>(scan)).await
     }
 
     async fn additions(&self, stored: StoredDocument) -> Result<Option<Additions>, Stopped> {

@@ -10,12 +10,14 @@ use super::Host;
 /// Acts as if the spaces of unreachable servers were placed on this one.
 pub(super) async fn take_over(host: &mut Host, seen: Result<Here, String>, hosting: &Hosting) -> Result<(), Stopped> {
     let servers = host.spaces.servers().await?;
-    let known = host.spaces.store.directory().spaces().clone();
+    let spaces = host.spaces.clone();
+    let directory = spaces.store.directory();
+    let known = directory.spaces();
     let mut records = known.records().clone();
     for record in records.values_mut().filter(|record| matches!(servers.state(&record.node_id), Server::Silent(_))) {
         record.node_id.clone_from(&host.owner.node_id);
     }
-    host.act(&records, known.reports(), seen, hosting);
+    host.act(&directory, &records, known.reports(), seen, hosting);
     Ok(())
 }
 

@@ -21,6 +21,7 @@ impl Host {
         let (platform, runtime, missing) = match &hosting {
             Hosting::Not => (String::new(), String::new(), String::new()),
             Hosting::Without(missing) => (String::new(), String::new(), missing.clone()),
+            Hosting::On(_) if let Some(error) = &self.list_error => (String::new(), String::new(), error.clone()),
             Hosting::On(runtime) => (platform_name(runtime.platform()), runtime.name(), String::new()),
         };
         let facts = Facts { started_at: self.started_at, platform, runtime, missing, ..previous.clone() };

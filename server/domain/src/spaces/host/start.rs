@@ -2,19 +2,18 @@
 
 use std::time::Duration;
 
-use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use super::StepError;
+use super::worker::{StepError, Worker};
 use crate::accounts::{AccountError, Directory, User};
-use crate::defects::planted;
 use crate::spaces::service::Spaces;
 use crate::templates::{self, Complaint, Template, TemplateVariable, effective};
-use knot_spaces::agent;
+use knot_spaces::agent::{self, Container};
+use knot_spaces::auto_stop::RunLimits;
 use knot_spaces::containers::Containers;
-use knot_spaces::record::{Report, SpaceRecord};
+use knot_spaces::record::SpaceRecord;
 use knot_spaces::runtime::{Progress, Start};
-use knot_spaces::spec::{ContainerSpec, container};
+use knot_spaces::spec::{ContainerSpec, Options, container_with_options};
 
 /// How long a start waits for its template and owner to replicate.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(60);
@@ -22,29 +21,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const PROGRESS_CHARS_MAX: usize = 200;
 
 impl Spaces {
-    /// Skips the write if the desired state has changed.
-    pub(super) async fn report(&self, record: &SpaceRecord, report: Report) -> Result<(), AccountError> {
-        if !self.is_current(record) {
-            return Ok(());
-        }
-        let report = Report { at: self.clock.now(), ..report };
-        let key = format!("{}.{}", record.id, self.node_id);
-        self.store.save(record.scope(), &key, &report).await
-    }
-
-    fn is_current(&self, record: &SpaceRecord) -> bool {
-        planted!(self.defects, SilentIsTakenOver, return true);
-        let directory = self.store.directory();
-        let now = directory.spaces().records().get(&record.id);
-        now.is_some_and(|now| {
-            (&now.node_id, now.generation, now.wanted) == (&record.node_id, record.generation, record.wanted)
-        })
-    }
-
-    async fn spec(&self, record: &SpaceRecord) -> Result<ContainerSpec, String> {
+    async fn spec(&self, record: &SpaceRecord, is_first_boot: bool) -> Result<(ContainerSpec, Options), String> {
         let until = Instant::now() + REPLICATION_TIMEOUT;
         loop {
-            let spec = self.spec_now(&self.store.directory(), record);
+            let spec = self.spec_now(&self.store.directory(), record, is_first_boot);
             if let Some(spec) = spec {
                 return spec;
             }
@@ -56,19 +36,35 @@ impl Spaces {
         }
     }
 
-    fn spec_now(&self, directory: &Directory, record: &SpaceRecord) -> Option<Result<ContainerSpec, String>> {
-        let template = directory.template(&record.template_id)?;
+    fn spec_now(
+        &self,
+        directory: &Directory,
+        record: &SpaceRecord,
+        is_first_boot: bool,
+    ) -> Option<Result<(ContainerSpec, Options), String>> {
+        let template = directory.template_of(record)?;
         let user = directory.user(&record.user_id)?;
+        if let Some(refusal) = RunLimits::of(template, &self.server_variables().timezone).refusal(self.clock.now()) {
+            return Some(Err(refusal));
+        }
         let text =
             |complaints: Vec<Complaint>| complaints.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
-        let spec = container(template, &self.facts(directory, template, user, record)).map_err(text);
+        let facts = self.facts(directory, template, user, record, is_first_boot);
+        let spec = container_with_options(template, &facts).map_err(text);
         Some(spec.map_err(|why| {
             let may_be_protected = self.store.is_leaf() && why.contains("`.var.");
             if may_be_protected { format!("{why}; leaves do not receive protected variables") } else { why }
         }))
     }
 
-    fn facts(&self, directory: &Directory, template: &Template, user: &User, record: &SpaceRecord) -> templates::Facts {
+    fn facts(
+        &self,
+        directory: &Directory,
+        template: &Template,
+        user: &User,
+        record: &SpaceRecord,
+        is_first_boot: bool,
+    ) -> templates::Facts {
         let variables: Vec<TemplateVariable> = directory.variables().cloned().collect();
         let server = self.server_variables();
         // An empty `TZ` would mean UTC.
@@ -76,7 +72,7 @@ impl Spaces {
         templates::Facts {
             space_id: record.id.clone(),
             space_name: record.name.clone(),
-            is_first_boot: record.generation <= 1,
+            is_first_boot,
             user_id: user.id.clone(),
             username: directory.username(user).into_owned(),
             email: user.email.clone(),
@@ -95,42 +91,51 @@ impl Spaces {
 }
 
 /// Rechecks the desired state after each slow step. The next reconciliation reports success.
-pub(super) async fn start(
-    spaces: &Spaces,
-    runtime: &dyn Containers,
-    fetchers: &Semaphore,
-    record: &SpaceRecord,
-    generation: u64,
-) -> Result<bool, StepError> {
+pub(super) async fn start(worker: &Worker, runtime: &dyn Containers, generation: u64) -> Result<bool, StepError> {
+    let Worker { spaces, record, .. } = worker;
     let as_run = SpaceRecord { generation, ..record.clone() };
-    let spec = match spaces.spec(record).await {
+    let is_first_boot = is_first_boot(worker);
+    let (spec, options) = match spaces.spec(record, is_first_boot).await {
         Ok(spec) => spec,
-        Err(wrong) => return fail(spaces, record, agent::failed(&as_run, &wrong)).await,
+        Err(wrong) => return fail(worker, runtime, &as_run, &wrong).await,
     };
-    spaces.report(record, agent::starting(&as_run)).await?;
+    worker.report(agent::starting(&as_run)).await?;
     let fetched = {
-        let _permit = fetchers.acquire().await;
+        let _permit = worker.fetchers.acquire().await;
         let mut progress = |progress: Progress| spaces.set_progress(&record.id, Some(describe(&progress)));
-        let fetched = if spaces.is_current(record) { runtime.prepare(&spec, &mut progress).await } else { Ok(()) };
+        let fetched = if worker.is_current() { runtime.prepare(&spec, &mut progress).await } else { Ok(()) };
         spaces.set_progress(&record.id, None);
         fetched
     };
     if let Err(error) = fetched {
-        return fail(spaces, record, agent::failed(&as_run, &error.to_string())).await;
+        return fail(worker, runtime, &as_run, &error.to_string()).await;
     }
     spaces.store.caught_up().await.map_err(AccountError::from)?;
-    if !spaces.is_current(record) {
+    if !worker.is_current() {
         return Ok(true);
     }
-    match runtime.start(Start { space_id: &record.id, generation, spec: &spec }).await {
+    match runtime.start_with(Start { space_id: &record.id, generation, spec: &spec }, &options).await {
         Ok(_) => Ok(true),
-        Err(error) => fail(spaces, record, agent::failed(&as_run, &error.to_string())).await,
+        Err(error) => fail(worker, runtime, &as_run, &error.to_string()).await,
     }
 }
 
-async fn fail(spaces: &Spaces, record: &SpaceRecord, failed: Report) -> Result<bool, StepError> {
-    tracing::info!(space = record.id, error = failed.error, "cannot start a space");
-    spaces.report(record, failed).await?;
+/// Also looks at the containers, because a start may follow a run before that run is reported.
+fn is_first_boot(worker: &Worker) -> bool {
+    let directory = worker.spaces.store.directory();
+    let failure = directory.spaces().notes(&worker.record).and_then(|notes| notes.last_failure.as_ref());
+    !directory.spaces().has_run(&worker.record.id) && !worker.has_run_here(failure)
+}
+
+/// Stops the container of an earlier start first, because "failed" means that nothing runs.
+async fn fail(worker: &Worker, runtime: &dyn Containers, as_run: &SpaceRecord, error: &str) -> Result<bool, StepError> {
+    tracing::info!(space = as_run.id, error, "cannot start a space");
+    if worker.containers.iter().any(|seen| seen.state == Container::Running)
+        && let Err(error) = runtime.stop(&as_run.id).await
+    {
+        tracing::warn!(space = as_run.id, %error, "cannot stop a failed space; will retry");
+    }
+    worker.report(agent::failed(as_run, error)).await?;
     Ok(false)
 }
 

@@ -23,7 +23,7 @@ use crate::import::{Counts, Problem};
 
 pub(super) struct Group {
     pub(super) lines: Vec<Line>,
-    /// One for each line with a document.
+    /// One for each line that has an edit.
     pub(super) outcomes: BoxFuture<'static, GroupOutcomes>,
 }
 
@@ -31,6 +31,14 @@ pub(super) struct Line {
     pub(super) number: u64,
     pub(super) document: Result<DocumentId, Problem>,
     pub(super) is_delete: bool,
+    /// The document is outside the caller's grants.
+    pub(super) is_forbidden: bool,
+}
+
+impl Line {
+    pub(super) fn has_edit(&self) -> bool {
+        self.document.is_ok() && !self.is_forbidden
+    }
 }
 
 pub(super) struct Answers {
@@ -134,18 +142,24 @@ impl Answers {
     fn answer(&mut self, line: &Line, outcomes: &mut impl Iterator<Item = Result<Edited, EditError>>) -> RecordResult {
         let (counts, mut answer) = (&mut self.counts, RecordResult::default());
         (answer.line, answer.index, answer.status) = (line.number, counts.total(), 200);
-        match line.document.as_ref().map(|_| outcomes.next().expect("each edit has an outcome")) {
+        let outcome = |_| {
+            if line.is_forbidden {
+                return Err(ApiError::NotGranted);
+            }
+            outcomes.next().expect("each edit has an outcome").map_err(ApiError::Edit)
+        };
+        match line.document.as_ref().map(outcome) {
             Err(Problem { error, hint }) => {
                 (answer.status, answer.error, answer.hint) = (400, Some(error.to_string()), Some(hint.to_string()));
             }
             // Repeating a request must be harmless.
-            Ok(Err(EditError::NotFound | EditError::Gone)) if line.is_delete => counts.unchanged += 1,
-            Ok(Err(EditError::Precondition { .. })) => {
+            Ok(Err(ApiError::Edit(EditError::NotFound | EditError::Gone))) if line.is_delete => counts.unchanged += 1,
+            Ok(Err(ApiError::Edit(EditError::Precondition { .. }))) => {
                 answer.status = 412;
                 counts.unchanged += 1;
             }
             Ok(Err(error)) => {
-                let (status, error, hint) = ApiError::Edit(error).parts();
+                let (status, error, hint) = error.parts();
                 (answer.status, answer.error, answer.hint) = (status.as_u16(), Some(error.into()), Some(hint.into()));
             }
             Ok(Ok(edited)) => {

@@ -54,9 +54,14 @@ pub(super) struct Target {
 impl Target {
     pub(super) fn new(path: &str, query: &BulkQuery) -> Result<Self, ApiError> {
         let (scope, collection) = path::collection(path)?;
-        let (replicas, timeout) = durability(EditQuery::new(query.w, query.timeout))?;
+        let (replicas, timeout) = durability(&EditQuery::new(query.w, query.timeout))?;
         let mode = query.mode.unwrap_or(BulkMode::Replace);
         Ok(Self { scope, collection, is_dry_run: query.dry_run, mode, replicas, timeout })
+    }
+
+    /// Whether a record replaces its document.
+    pub(super) fn replaces(&self) -> bool {
+        self.mode != BulkMode::Merge
     }
 
     pub(super) fn request(&self, Entry { key, value, .. }: Entry) -> Result<EditRequest, Problem> {

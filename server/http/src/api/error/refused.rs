@@ -26,6 +26,11 @@ pub(super) fn describe(error: &Refusal) -> ErrorParts {
             StatusCode::FORBIDDEN,
             "ask an administrator: you cannot grant permissions that you lack, or edit a user with more permissions".into(),
         ),
+        Refusal::NotHeld(_) => (
+            StatusCode::FORBIDDEN,
+            "ask an administrator: you cannot give or remove a grant, or edit a user with it, unless you hold its documents".into(),
+        ),
+        Refusal::GuestsNotAdmitted => (StatusCode::FORBIDDEN, "ask the owner to run `knot space access NAME --guests allow`".into()),
         Refusal::BuiltIn => (StatusCode::CONFLICT, "create a custom role instead".into()),
         Refusal::WrongPassword => (
             StatusCode::UNAUTHORIZED,

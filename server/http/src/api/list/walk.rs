@@ -3,6 +3,7 @@
 //! Stored values are read as they are. The engine reads the documents that have none.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::ops::Bound;
 use std::sync::Arc;
 
 use axum::body::Bytes;
@@ -29,6 +30,8 @@ pub(super) struct KeyRange {
     pub(super) prefix: String,
     /// Only these keys, unless it is empty.
     pub(super) keys: BTreeSet<String>,
+    /// From an index: no other document matches the query.
+    pub(super) candidates: Option<BTreeSet<String>>,
 }
 
 /// What a walk finds under one key.
@@ -67,12 +70,20 @@ pub(super) struct Walk {
     reads: usize,
 }
 
+impl Omitted {
+    pub(super) fn extend(&mut self, other: Self) {
+        self.keys.extend(other.keys);
+        self.has_unnamed |= other.has_unnamed;
+    }
+}
+
 impl KeyRange {
-    fn names(&self, engine: &ServerEngine, after: Option<&str>, limit: usize) -> Vec<Summary> {
-        if self.keys.is_empty() {
+    pub(super) fn names(&self, engine: &ServerEngine, after: Option<&str>, limit: usize) -> Vec<Summary> {
+        let Some(keys) = self.candidates.as_ref().or(Some(&self.keys).filter(|keys| !keys.is_empty())) else {
             return engine.list(&self.scope, &self.collection, &self.prefix, after, limit);
-        }
-        let keys = self.keys.iter().filter(|key| self.has(key, after));
+        };
+        let keys = keys.range::<str, _>((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
+        let keys = keys.filter(|key| self.has(key, after));
         // Only a list finds the documents whose names are no longer valid.
         let first = |key: &String| engine.list(&self.scope, &self.collection, key, None, 1).pop();
         keys.filter_map(|key| first(key).filter(|found| found.id.key() == key)).take(limit).collect()
@@ -121,6 +132,13 @@ impl Walk {
         };
         walk.take_names(names);
         Ok((walk, damaged))
+    }
+
+    /// Leaves the current range for another one. Returns what [`Walk::begin`] does.
+    pub(super) async fn continue_with(&mut self, next: (Arc<KeyRange>, Option<String>)) -> Result<Omitted, Stopped> {
+        let (walk, damaged) = Self::begin(&self.handle, next, self.names_max, self.with_values).await?;
+        *self = walk;
+        Ok(damaged)
     }
 
     pub(super) fn has_more(&self) -> bool {

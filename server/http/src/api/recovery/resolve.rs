@@ -7,14 +7,14 @@ use knot_api::build;
 use knot_api::recovery::{ResolvedEntries, ResolvedEntry, SkippedEntry};
 use knot_domain::accounts::{Caller, OWN_COLLECTIONS};
 use knot_engine::documents::{DocumentId, Edit};
-use knot_engine::{EditError, ReadError, Unplaced, UnplacedReason};
+use knot_engine::{EditError, EditOptions, ReadError, Unplaced, UnplacedReason};
 use serde_json::Value;
 
 use super::{PAGE, audit, dismiss, find_unplaced};
 use crate::api::documents::ensure_held;
 use crate::api::error::ApiError;
+use crate::api::grants;
 use crate::api::large::{self, fields_of};
-use crate::api::operation::Needs;
 use crate::api::query::{self, NoQuery};
 use crate::api::state::{Api, Shared};
 use crate::pointer::unescape;
@@ -97,8 +97,9 @@ pub(crate) async fn rewrite(
     if id.collection().starts_with(OWN_COLLECTIONS) {
         return Err(ApiError::ReservedCollection);
     }
-    if !by.may_edit(id.collection()) {
-        return Err(ApiError::Forbidden(Needs::Collection));
+    let access = api.access(by);
+    if !access.may_edit(id) {
+        return Err(grants::refusal(&access));
     }
     ensure_held(api, id.scope()).await?;
     for _ in 0..ATTEMPTS_MAX {
@@ -118,7 +119,9 @@ pub(crate) async fn rewrite(
             None if etag.is_some() => Edit::Delete,
             None => return Ok(()),
         };
-        match large::write(&api.handle, by.editor(), large::conditional(id, edit, etag)).await? {
+        let mut options = EditOptions::by(by.editor());
+        options.ttl = api.documents.default_ttl(id.collection(), false).await?;
+        match large::write(&api.handle, options, large::conditional(id, edit, etag)).await? {
             Err(EditError::Precondition { .. }) => {}
             edited => return Ok(edited.map(drop)?),
         }

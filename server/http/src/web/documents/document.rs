@@ -6,7 +6,7 @@ use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::{IntoResponse, Redirect, Response};
-use knot_domain::accounts::Caller;
+use knot_domain::accounts::{Access, Caller};
 use knot_engine::documents::{Conflict, DocumentId, Edit};
 use knot_engine::{DocumentView, HistoryEntry, NodeId, ReadError, Summary};
 use knot_node::handle::ServerEngine;
@@ -16,6 +16,7 @@ use super::merge::{Dispute as Disputed, Merged, merge, whole};
 use super::save::{Refused, changed, edit, save, version};
 use super::{ensure_readable, scope_of, versions, watching};
 use crate::api::error::ApiError;
+use crate::api::grants;
 use crate::api::path::encode;
 use crate::api::state::Shared;
 use crate::web::form::Fields;
@@ -143,11 +144,11 @@ impl Document {
     async fn new(
         api: &Shared,
         shell: Shell,
-        by: &Caller,
+        access: &Access,
         (scope, collection, key): DocumentPath,
         shown_before: Option<u32>,
     ) -> Result<Self, ApiError> {
-        ensure_readable(by, &collection)?;
+        ensure_readable(access, &collection, &key)?;
         let id = DocumentId::new(scope_of(api, &scope)?, &collection, &key)?;
         api.leaf_role.ensure_document(&id, false).await?;
         let Current { read, summary, history, earlier, start, base } = Current::of(api, &id, shown_before).await?;
@@ -196,7 +197,7 @@ impl Document {
             earlier,
             start,
             before: shown_before,
-            may_edit: by.may_edit(&collection),
+            may_edit: access.may_edit(&id),
             is_open: false,
             scope,
             collection,
@@ -240,16 +241,16 @@ fn disputes(view: DocumentView, name: &impl Fn(&str) -> String) -> Vec<Dispute> 
 pub(super) async fn read(
     State(api): State<Shared>,
     Extension(shell): Extension<Shell>,
-    Extension(by): Extension<Caller>,
+    Extension(access): Extension<Access>,
     Path(place): Path<DocumentPath>,
     uri: Uri,
 ) -> Result<Response, PageError> {
     let fields = Fields::of(&uri);
     if fields.has("from") && fields.has("to") {
-        return versions::compare(&api, shell, &by, place, (fields.text("from"), fields.text("to"))).await;
+        return versions::compare(&api, shell, &access, place, (fields.text("from"), fields.text("to"))).await;
     }
     let before = fields.text("before").parse().ok();
-    let mut page = Document::new(&api, shell, &by, place, before).await?;
+    let mut page = Document::new(&api, shell, &access, place, before).await?;
     // Live refreshes send the editor's original ETag.
     let opened = fields.text("etag");
     if !opened.is_empty() {
@@ -261,22 +262,25 @@ pub(super) async fn read(
 pub(super) async fn change(
     State(api): State<Shared>,
     Extension(shell): Extension<Shell>,
-    Extension(by): Extension<Caller>,
+    Extension(access): Extension<Access>,
     Path(place): Path<DocumentPath>,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, PageError> {
     let fields = Fields::read(&api, &headers, body).await?;
     let (scope, collection, key) = place.clone();
-    if !by.may_edit(&collection) {
-        return Err(ApiError::Forbidden(crate::api::operation::Needs::Collection).into());
+    // The editor merges with the stored value, and shows it.
+    ensure_readable(&access, &collection, &key)?;
+    if !access.writable().contains(&collection, &key) {
+        return Err(grants::refusal(&access).into());
     }
+    let by = access.caller();
     let id = DocumentId::new(scope_of(&api, &scope)?, &collection, &key).map_err(ApiError::from)?;
     let changed = match fields.get("action") {
         _ if fields.is_resumed() => Err(Refused::from(Problem::resumed())),
-        "delete" => edit(&api, &by, &id, Edit::Delete, fields.get("etag")).await.map(|_| "document-deleted"),
-        "pick" => pick(&api, &by, &id, &fields).await.map(|()| "document-saved"),
-        _ => save(&api, &by, &id, &fields).await,
+        "delete" => edit(&api, by, &id, Edit::Delete, fields.get("etag")).await.map(|_| "document-deleted"),
+        "pick" => pick(&api, by, &id, &fields).await.map(|()| "document-saved"),
+        _ => save(&api, by, &id, &fields).await,
     };
     let refused = match changed {
         Ok(done @ "document-deleted") => {
@@ -289,7 +293,7 @@ pub(super) async fn change(
         }
         Err(refused) => refused,
     };
-    let page = Document::new(&api, shell, &by, place, None).await?;
+    let page = Document::new(&api, shell, &access, place, None).await?;
     let Refused { problem, merging } = refused;
     let page = match merging {
         Some((typed, base)) => page.with_typed(&typed, base.as_ref()),

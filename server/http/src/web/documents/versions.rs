@@ -2,7 +2,7 @@
 
 use askama::Template;
 use axum::response::Response;
-use knot_domain::accounts::Caller;
+use knot_domain::accounts::Access;
 use knot_engine::documents::DocumentId;
 use serde_json::{Value, json};
 
@@ -42,11 +42,11 @@ struct Versions {
 pub(super) async fn compare(
     api: &Shared,
     shell: Shell,
-    by: &Caller,
+    access: &Access,
     (scope, collection, key): DocumentPath,
     (from, to): (String, String),
 ) -> Result<Response, PageError> {
-    ensure_readable(by, &collection)?;
+    ensure_readable(access, &collection, &key)?;
     let id = DocumentId::new(scope_of(api, &scope)?, &collection, &key).map_err(ApiError::from)?;
     let (before, was) = version(api, &id, &from).await?;
     let (after, is) = version(api, &id, &to).await?;

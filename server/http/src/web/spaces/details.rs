@@ -4,7 +4,7 @@ use askama::Template;
 use axum::Extension;
 use axum::body::Body;
 use axum::extract::{Path, State};
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::{IntoResponse, Redirect, Response};
 use knot_domain::accounts::{AccountError, Caller, Permission};
 use knot_domain::spaces::record::{CustomValue, DESCRIPTION_BYTES_MAX, SpaceRecord};
@@ -12,12 +12,13 @@ use knot_domain::spaces::{NAME_BYTES_MAX, SpaceChange, Start};
 use knot_domain::templates::Template as SpaceTemplate;
 use serde_json::Value;
 
+use super::status::{LastFailure, Status};
 use super::{FIELD, Field, Row, fields_of, has_runtime, is_web};
 use crate::api::state::Shared;
 use crate::web::form::Fields;
 use crate::web::merge::{Baseline, Merged, Values, chosen};
 use crate::web::moment::Moment;
-use crate::web::page::{PageError, Problem, Shell, show, show_as};
+use crate::web::page::{PageError, Problem, SPACE_STARTING, SPACE_STOPPING, Shell, show, show_as};
 use crate::web::record::plain;
 
 #[derive(Template)]
@@ -25,7 +26,11 @@ use crate::web::record::plain;
 struct SpacePage {
     shell: Shell,
     problem: Option<Problem>,
+    /// Whether the problem is about the current state, and so ends with it.
+    is_problem_of_state: bool,
     row: Row,
+    status: Status,
+    guests_may_enter: bool,
     created: Moment,
     fields: Vec<Field>,
     /// Servers that can run the space.
@@ -50,8 +55,18 @@ struct Away {
 }
 
 impl SpacePage {
-    async fn new(api: &Shared, shell: Shell, by: &Caller, id: &str) -> Result<Self, AccountError> {
+    async fn new(api: &Shared, mut shell: Shell, by: &Caller, id: &str) -> Result<Self, AccountError> {
         let view = api.spaces.read(by, id).await?;
+        let is_outdated = match shell.done {
+            Some(SPACE_STARTING) => !matches!(view.state(), "pending" | "starting"),
+            Some(SPACE_STOPPING) => view.state() != "stopping",
+            Some(_) | None => false,
+        };
+        if is_outdated {
+            shell.done = Some("");
+        }
+        // A space that is being deleted has no inside.
+        let access = api.spaces.access(by, id).await.unwrap_or_default();
         let places = api.spaces.places().await?;
         let able =
             places.values().filter(|place| place.zone == view.record.zone && place.is_alive && has_runtime(place));
@@ -68,6 +83,7 @@ impl SpacePage {
         Ok(Self {
             shell: shell.watching(&[("watch", "spaces")]),
             problem: None,
+            is_problem_of_state: false,
             created: Moment::of(view.record.created_at, now),
             fields,
             nodes,
@@ -77,7 +93,9 @@ impl SpacePage {
             may_transfer: may(Permission::TransferSpaces),
             name_max: NAME_BYTES_MAX,
             text_max: DESCRIPTION_BYTES_MAX,
-            row: Row::of(view, by, now),
+            status: Status::of(&api.spaces, &view, now),
+            guests_may_enter: access.guests_may_enter,
+            row: Row { may_enter: access.may_enter, ..Row::of(api, view, by) },
         })
     }
 
@@ -93,8 +111,15 @@ impl SpacePage {
         self.theirs.get(field).map(plain)
     }
 
+    /// Whether the failure is the cause of the space's state.
+    fn is_current(&self, failure: &LastFailure) -> bool {
+        self.row.state == "failed" && self.status.reason.as_ref() == Some(&failure.reason)
+    }
+
     fn may_start(&self) -> bool {
-        matches!(self.row.state, "stopped" | "failed" | "stopping" | "unreachable")
+        // With a reason, the server responds and only its runtime does not. The space cannot leave a live server.
+        let is_server_lost = self.row.state == "unreachable" && self.status.reason.is_none();
+        is_server_lost || matches!(self.row.state, "stopped" | "failed" | "stopping")
     }
 }
 
@@ -122,7 +147,7 @@ pub(super) async fn refuse(
     problem: Problem,
 ) -> Result<Response, PageError> {
     let page = SpacePage::new(api, shell, by, id).await?;
-    Ok(show_as(problem.status, &SpacePage { problem: Some(problem), ..page }))
+    Ok(show_as(problem.status, &SpacePage { problem: Some(problem), is_problem_of_state: true, ..page }))
 }
 
 async fn done(
@@ -136,6 +161,27 @@ async fn done(
     match outcome {
         Ok(()) => Ok(Redirect::to(&format!("/spaces/{id}?done={word}")).into_response()),
         Err(error) => refuse(api, shell, by, id, Problem::of(&error.into())).await,
+    }
+}
+
+/// Like [`done`], for an action that other pages offer too. They name themselves in `back`, and show the new state.
+async fn done_from(
+    api: &Shared,
+    shell: Shell,
+    by: &Caller,
+    (id, uri): (&str, &Uri),
+    word: &str,
+    outcome: Result<(), AccountError>,
+) -> Result<Response, PageError> {
+    let back = match Fields::of(uri).get("back") {
+        "dashboard" => Some("/".to_owned()),
+        "list" => Some("/spaces".to_owned()),
+        "terminal" => Some(format!("/spaces/{id}/terminal")),
+        _ => None,
+    };
+    match back.filter(|_| outcome.is_ok()) {
+        Some(back) => Ok(Redirect::to(&back).into_response()),
+        None => done(api, shell, by, id, word, outcome).await,
     }
 }
 
@@ -202,13 +248,14 @@ pub(super) async fn start(
     Extension(shell): Extension<Shell>,
     Extension(by): Extension<Caller>,
     Path(id): Path<String>,
+    uri: Uri,
     headers: HeaderMap,
     body: Body,
 ) -> Result<Response, PageError> {
     let node = Fields::read(&api, &headers, body).await?.text("node");
     let start = if node.is_empty() { Start::Somewhere } else { Start::On(&node) };
     let outcome = api.spaces.start(&by, &id, start).await;
-    done(&api, shell, &by, &id, "space-started", outcome).await
+    done_from(&api, shell, &by, (&id, &uri), "space-started", outcome).await
 }
 
 pub(super) async fn restart(
@@ -226,9 +273,10 @@ pub(super) async fn stop(
     Extension(shell): Extension<Shell>,
     Extension(by): Extension<Caller>,
     Path(id): Path<String>,
+    uri: Uri,
 ) -> Result<Response, PageError> {
     let outcome = api.spaces.stop(&by, &id).await;
-    done(&api, shell, &by, &id, "space-stopped", outcome).await
+    done_from(&api, shell, &by, (&id, &uri), "space-stopped", outcome).await
 }
 
 pub(super) async fn share(
@@ -254,6 +302,19 @@ pub(super) async fn unshare(
 ) -> Result<Response, PageError> {
     let user = Fields::read(&api, &headers, body).await?.text("user");
     let outcome = api.spaces.unshare(&by, &id, Some(&user)).await;
+    done(&api, shell, &by, &id, "space-shared", outcome).await
+}
+
+pub(super) async fn set_access(
+    State(api): State<Shared>,
+    Extension(shell): Extension<Shell>,
+    Extension(by): Extension<Caller>,
+    Path(id): Path<String>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, PageError> {
+    let admits = Fields::read(&api, &headers, body).await?.get("guests") == "allow";
+    let outcome = api.spaces.admit_guests(&by, &id, admits).await;
     done(&api, shell, &by, &id, "space-shared", outcome).await
 }
 

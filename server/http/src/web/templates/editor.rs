@@ -2,7 +2,7 @@
 
 use axum::http::StatusCode;
 use axum::response::Response;
-use knot_domain::accounts::{AccountError, Accounts, Caller, Directory, Refusal};
+use knot_domain::accounts::{AccountError, Accounts, Caller, Directory, Group, Refusal};
 use knot_domain::templates::{Complaint, CustomField, Platform, Port, ScheduleDay, Template};
 use serde_json::{Value, json};
 
@@ -17,25 +17,26 @@ use crate::web::users::Choice;
 use crate::web::zones::{ZonePreview, entries};
 
 const DAYS: usize = 7;
+pub(super) const DAY_NAMES: [&str; DAYS] =
+    ["Sunday", "Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday"];
+const UNITS: [&str; 4] = ["disabled", "minute", "hour", "day"];
 const PROTOCOLS: [&str; 3] = ["http", "https", "tcp"];
 /// Unused settings: absent from the form, but preserved and accepted if submitted.
-const UNUSED_TEXTS: [&str; 4] = ["icon_url", "max_uptime_unit", "health_check_type", "health_check_config"];
-const UNUSED_COUNTS: [&str; 4] =
-    ["max_uptime", "health_check_timeout", "health_check_interval", "health_check_max_failures"];
-const UNUSED_FLAGS: [&str; 10] = [
+const UNUSED_TEXTS: [&str; 3] = ["icon_url", "health_check_type", "health_check_config"];
+const UNUSED_COUNTS: [&str; 3] = ["health_check_timeout", "health_check_interval", "health_check_max_failures"];
+const UNUSED_FLAGS: [&str; 9] = [
     "with_terminal",
     "with_ssh",
     "with_code_server",
     "with_vscode_tunnel",
     "with_run_command",
-    "schedule_enabled",
     "auto_start",
     "health_check_skip_ssl_verify",
     "health_check_auto_restart",
     "disable_user_activity",
 ];
 /// Fields with inline errors.
-const VALIDATED_FIELDS: [&str; 11] = [
+const VALIDATED_FIELDS: [&str; 13] = [
     "name",
     "platform",
     "description",
@@ -47,6 +48,8 @@ const VALIDATED_FIELDS: [&str; 11] = [
     "ports",
     "compute_units",
     "storage_units",
+    "max_uptime",
+    "schedule",
 ];
 
 pub(super) enum Outcome {
@@ -141,6 +144,15 @@ impl Editor {
         choices(Platform::NAMES.map(|(name, _)| name), &self.draft.record.platform)
     }
 
+    fn units(&self) -> Vec<&str> {
+        choices(UNITS, &self.draft.record.max_uptime_unit)
+    }
+
+    fn days(&self) -> Vec<(&'static str, ScheduleDay)> {
+        let days = self.draft.record.schedule.iter().cloned().chain(std::iter::repeat(ScheduleDay::default()));
+        DAY_NAMES.into_iter().zip(days).collect()
+    }
+
     fn protocols(port: &Port) -> Vec<&str> {
         choices(PROTOCOLS, &port.protocol)
     }
@@ -154,11 +166,18 @@ fn choices<'a, const N: usize>(known: [&'a str; N], stored: &'a str) -> Vec<&'a 
 
 /// Includes unknown groups that the template references.
 fn groups(directory: &Directory, template: &Template) -> Vec<Choice> {
-    let mut names: Vec<String> = directory.groups().map(|group| directory.group_name(group).into_owned()).collect();
-    names.extend(template.groups.iter().filter(|name| !names.contains(name)).cloned().collect::<Vec<_>>());
-    names.sort_by_cached_key(|name| name.to_lowercase());
-    let choice = |name: String| Choice { is_chosen: template.groups.contains(&name), id: name.clone(), name };
-    names.into_iter().map(choice).collect()
+    let choice = |group: &Group| {
+        let name = directory.group_name(group).into_owned();
+        let id = if template.groups.contains(&group.id) { group.id.clone() } else { name.clone() };
+        Choice { is_chosen: template.groups.contains(&id), id, name }
+    };
+    let mut choices: Vec<Choice> = directory.groups().map(choice).collect();
+    let unknown = template.groups.iter().filter(|named| choices.iter().all(|choice| choice.id != **named));
+    let unknown: Vec<Choice> =
+        unknown.map(|name| Choice { is_chosen: true, id: name.clone(), name: name.clone() }).collect();
+    choices.extend(unknown);
+    choices.sort_by_cached_key(|choice| choice.name.to_lowercase());
+    choices
 }
 
 fn short_hash(was: &str) -> String {
@@ -216,8 +235,18 @@ impl Record for Template {
         let flags = UNUSED_FLAGS.map(|name| (name, true.into()));
         let sent = texts.into_iter().chain(counts).chain(flags).filter(|(name, _)| fields.has(name));
         values.extend(sent.map(|(name, value)| (name.to_owned(), value)));
+        // The form of an earlier release has no limits, and must not clear them.
+        if fields.has("max_uptime") {
+            values.insert("max_uptime".to_owned(), number("max_uptime"));
+        }
+        if fields.has("max_uptime_unit") {
+            values.insert("max_uptime_unit".to_owned(), text("max_uptime_unit").into());
+        }
         if fields.has("schedule.from") {
-            values.extend(to_values(&json!({"schedule": schedule(fields)})));
+            values.insert("schedule".to_owned(), json!(schedule(fields)));
+        }
+        if fields.has("schedule.from") || fields.has("schedule_enabled") {
+            values.insert("schedule_enabled".to_owned(), fields.has("schedule_enabled").into());
         }
         values
     }
@@ -317,8 +346,8 @@ mod tests {
     #[test]
     fn every_field_of_a_template_that_does_something_is_on_the_form() {
         let all = to_values(&Template::default());
-        let on_form = Template::filled(&Fields::default());
-        let unused = [&UNUSED_TEXTS[..], &UNUSED_COUNTS, &UNUSED_FLAGS, &["schedule"]].concat();
+        let on_form = Template::filled(&fields("max_uptime=0&max_uptime_unit=disabled&schedule.from="));
+        let unused = [&UNUSED_TEXTS[..], &UNUSED_COUNTS, &UNUSED_FLAGS].concat();
         let lacking: Vec<&String> =
             all.keys().filter(|name| !on_form.contains_key(*name) && !unused.contains(&name.as_str())).collect();
         assert_eq!(lacking, ["template_id"]);

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use knot_domain::accounts::{Caller, Permission};
-use knot_domain::spaces::spec::{ContainerSpec, container};
+use knot_domain::spaces::spec::{ContainerSpec, Options, container_with_options};
 use knot_domain::templates::{Complaint, Facts, Platform, Protocol, Template, TemplateVariable, effective, names_in};
 
 use crate::api::error::ApiError;
@@ -35,8 +35,8 @@ impl Preview {
         if template.platform() == Some(Platform::Manual) {
             return Ok(Ok(Self { parts: Vec::new(), facts: Vec::new(), zone, has_hidden: false }));
         }
-        let made = container(template, &facts);
-        Ok(made.map(|spec| Self { parts: parts(&spec), facts: named(&facts), zone, has_hidden }))
+        let made = container_with_options(template, &facts);
+        Ok(made.map(|(spec, options)| Self { parts: parts(&spec, &options), facts: named(&facts), zone, has_hidden }))
     }
 }
 
@@ -91,7 +91,7 @@ fn named(facts: &Facts) -> Vec<(String, String)> {
     names.filter_map(fact).collect()
 }
 
-fn parts(spec: &ContainerSpec) -> Vec<(&'static str, Vec<String>)> {
+fn parts(spec: &ContainerSpec, options: &Options) -> Vec<(&'static str, Vec<String>)> {
     let text = |text: &str| if text.is_empty() { Vec::new() } else { vec![text.to_owned()] };
     let port = |port: &knot_domain::templates::PortMapping| {
         let protocol = match port.protocol {
@@ -111,8 +111,13 @@ fn parts(spec: &ContainerSpec) -> Vec<(&'static str, Vec<String>)> {
         ("Hostname", text(&spec.hostname)),
         ("Entrypoint", spec.entrypoint.clone()),
         ("Command", spec.command.clone()),
+        ("User", text(&options.user)),
+        ("Working directory", text(&options.working_dir)),
+        ("Terminal", text(if options.has_tty { "yes" } else { "" })),
+        ("Init process", text(options.has_init.map_or("", |has_init| if has_init { "yes" } else { "no" }))),
+        ("Stop signal", text(&options.stop_signal)),
         ("Environment", spec.environment.clone()),
-        ("Ports", spec.ports.iter().map(port).collect()),
+        ("Ports", spec.ports.iter().map(port).chain(options.ports.iter().map(ToString::to_string)).collect()),
         ("Mounts", spec.binds.iter().map(bind).collect()),
         ("Persistent volumes", spec.volumes.clone()),
         ("Devices", spec.devices.iter().map(|device| format!("{} at {}", device.host, device.container)).collect()),
@@ -156,8 +161,8 @@ mod tests {
                 .to_owned(),
             ..Template::default()
         };
-        let spec = container(&template, &Facts::default()).unwrap();
-        let shown = parts(&spec);
+        let (spec, options) = container_with_options(&template, &Facts::default()).unwrap();
+        let shown = parts(&spec, &options);
         let part = |name: &str| shown.iter().find(|(known, _)| *known == name).map(|(_, entries)| entries.join(" "));
         assert_eq!(part("CPUs").as_deref(), Some("1.5"));
         assert_eq!(part("Memory").as_deref(), Some("2048 MiB"));

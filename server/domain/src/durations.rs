@@ -1,6 +1,8 @@
-//! Duration parsing.
+//! Reads and writes durations such as `1h30m`.
 
 use std::time::Duration;
+
+const UNITS: [(&str, u64); 5] = [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
 
 /// Parses durations such as `1h30m`, with units `ms`, `s`, `m`, `h` and `d`.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
@@ -12,14 +14,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
         let (number, tail) = rest.split_at(digits);
         let unit_bytes = tail.bytes().take_while(u8::is_ascii_alphabetic).count();
         let (unit, tail) = tail.split_at(unit_bytes);
-        let unit_ms: u64 = match unit {
-            "ms" => 1,
-            "s" => 1_000,
-            "m" => 60_000,
-            "h" => 3_600_000,
-            "d" => 86_400_000,
-            _ => return Err(wrong()),
-        };
+        let (_, unit_ms) = UNITS.into_iter().find(|(name, _)| *name == unit).ok_or_else(wrong)?;
         let number: u64 = number.parse().map_err(|_| wrong())?;
         let part = number.checked_mul(unit_ms).ok_or_else(wrong)?;
         total = total.checked_add(Duration::from_millis(part)).ok_or_else(wrong)?;
@@ -30,9 +25,30 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     }
 }
 
+/// The shortest text that [`parse_duration`] reads as `duration`, to the millisecond.
+#[must_use]
+pub fn duration_text(duration: Duration) -> String {
+    let (mut text, mut left_ms) = (String::new(), duration.as_millis());
+    for (unit, unit_ms) in UNITS {
+        let count = left_ms / u128::from(unit_ms);
+        if count > 0 || unit_ms == 1 && text.is_empty() {
+            text.extend([count.to_string().as_str(), unit]);
+        }
+        left_ms %= u128::from(unit_ms);
+    }
+    text
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_written_duration_is_read_back() {
+        for text in ["0ms", "30s", "1h30m", "2d1s5ms"] {
+            assert_eq!(duration_text(parse_duration(text).unwrap()), text);
+        }
+    }
 
     #[test]
     fn durations_are_read_with_their_units() {

@@ -1,0 +1,124 @@
+/** The entry point: servers, credentials and causal tokens. */
+
+import { Collection } from "./collection.js";
+import { KnotError, positive } from "./error.js";
+import { type CallOptions, Cluster, type Failover, Route } from "./failover.js";
+import { encodeJson, headerValue } from "./request.js";
+
+const TIMEOUT_MS = 30_000;
+/** An overloaded server answers `/readyz` after 2 s. */
+const READY_TIMEOUT_MS = 3000;
+
+export interface ClientOptions {
+  /** URLs of servers of one cluster, such as `https://knot1.internal:3000`, in order of preference. */
+  servers: readonly string[];
+  /** An API token, or the token of an earlier login. An admin token is valid only on its own server. */
+  token?: string;
+  /** The writes of another client that this one must see. */
+  causalToken?: string;
+  /** The time that one server has for a response, and again for its body; 30,000 by default. */
+  timeoutMs?: number;
+  /** The time that a server has to report that it is ready, when the client chooses one; 3,000 by default. */
+  readyTimeoutMs?: number;
+  /** Called when the client passes over a server. */
+  onFailover?: (failover: Failover) => void;
+}
+
+export interface Login {
+  /** The session's bearer token. To keep the login, pass it to a later client. */
+  token: string;
+  userId: string;
+}
+
+/** A client for one cluster. It fails over between the servers, and reads its own writes on any of them. */
+export class Client {
+  readonly #route: Route;
+
+  /** Makes no request. */
+  constructor({ servers, token, causalToken = "", onFailover, ...limits }: ClientOptions) {
+    const timeoutMs = positive("timeoutMs", limits.timeoutMs ?? TIMEOUT_MS);
+    const readyTimeoutMs = positive("readyTimeoutMs", limits.readyTimeoutMs ?? READY_TIMEOUT_MS);
+    const origins = [...new Set(servers.map(origin))];
+    if (origins[0] === undefined) throw new KnotError("invalid", "a client needs at least one server");
+    const cluster = new Cluster(origins, timeoutMs, readyTimeoutMs, onFailover);
+    this.#route = new Route(cluster, origins[0], token === undefined ? undefined : headerValue("the token", token));
+    this.importCausalToken(causalToken);
+  }
+
+  /** The URL of the server that gets the next call. */
+  get server(): string {
+    return this.#route.current;
+  }
+
+  collection<T extends object = Record<string, unknown>>(name: string): Collection<T> {
+    return new Collection(this.#route, name);
+  }
+
+  /** Starts a session, which later calls use. `name` is a username or an email address. Open feeds keep their user. */
+  async login(name: string, password: string, { signal }: CallOptions = {}): Promise<Login> {
+    const request = { method: "POST", path: "/api/auth", ...json({ email: name, password }), signal };
+    // A lost attempt leaves at most a session whose token nobody has.
+    const { body } = await this.#route.json({ ...request, isRepeatable: true });
+    const { token, user_id } = body as { token: string; user_id: string };
+    this.#route.token = token;
+    return { token, userId: user_id };
+  }
+
+  /** Ends the session, and with it its feeds. The client forgets the token even if the call fails. */
+  async logout({ signal }: CallOptions = {}): Promise<void> {
+    const ended = this.#route.json({ method: "POST", path: "/api/auth/logout", isRepeatable: true, signal });
+    this.#route.token = undefined;
+    await ended.catch((error: unknown) => {
+      // The session has expired, or a lost attempt has ended it.
+      const last = error instanceof KnotError && error.kind === "outcome-unknown" ? error.cause : error;
+      if (!(last instanceof KnotError && last.kind === "unauthenticated")) throw error;
+    });
+  }
+
+  /** Calls any other route that takes and returns JSON. `path` begins with `/api/`, and is already percent-encoded. */
+  async call<T = unknown>(
+    method: "GET" | "POST" | "PUT" | "PATCH" | "DELETE",
+    path: string,
+    body?: unknown,
+    { signal }: CallOptions = {},
+  ): Promise<T> {
+    if (!path.startsWith("/api/")) throw new KnotError("invalid", "the path must begin with /api/");
+    if (method === "GET" && body !== undefined) throw new KnotError("invalid", "a GET request has no body");
+    return (await this.#route.json({ method, path, ...(body !== undefined && json(body)), signal })).body as T;
+  }
+
+  /** The writes that this client depends on, for {@link importCausalToken} of another client. It grants no access. */
+  causalToken(): string {
+    return this.#route.cluster.ledger.export();
+  }
+
+  /** Like {@link causalToken}, but only the latest writes, so that it fits a `Knot-Causal` header. */
+  shortCausalToken(): string {
+    return this.#route.cluster.ledger.exportLatest();
+  }
+
+  /** Later calls also wait for the writes of this token. */
+  importCausalToken(token: string): void {
+    this.#route.cluster.ledger.import(token);
+  }
+
+  /** Accepts that earlier writes may be lost. Call it if `behind` persists. */
+  dropCausalToken(): void {
+    this.#route.cluster.ledger.clear();
+  }
+}
+
+function json(value: unknown): { headers: Record<string, string>; body: string } {
+  return { headers: { "content-type": "application/json" }, body: encodeJson(value) };
+}
+
+/** The error does not quote the URL, which may contain a password. */
+function origin(server: string, index: number): string {
+  try {
+    const url = new URL(server);
+    if (["http:", "https:"].includes(url.protocol) && url.href === `${url.origin}/`) return url.origin;
+  } catch {
+    // Reported below.
+  }
+  throw new KnotError("invalid", `servers[${index}] must consist of http or https, a host and an optional port`);
+}

@@ -1,0 +1,268 @@
+/** Reads, writes, lists and follows the documents of one collection. */
+
+import { KnotError } from "./error.js";
+import type { CallOptions, Route } from "./failover.js";
+import { Feed, type FeedOptions, type FeedQuery, Follower, type Subject } from "./feed.js";
+import { Mirror, type MirrorOptions } from "./mirror.js";
+import { type ApiRequest, encodeJson, headerValue, segment } from "./request.js";
+
+/** The server's default. */
+const REPLICAS_TIMEOUT_MS = 5000;
+const PUT_TYPE = "application/json";
+const MERGE_TYPE = "application/merge-patch+json";
+
+/** A value, and the state of the document that it was read from. */
+export interface Versioned<T> {
+  value: T;
+  /** Pass it as `ifMatch` to replace only this state. */
+  etag: string;
+}
+
+/** One document of a list. */
+export interface Entry<T> extends Versioned<T> {
+  key: string;
+  /** In RFC 3339. */
+  modified: string;
+}
+
+/** Which documents to list or count. */
+export interface Selection {
+  /** Only keys that begin with this text. */
+  prefix?: string;
+  /** Conditions that must all hold. Build them with `field`. */
+  where?: string | readonly string[];
+  /** Only these keys. They must fit the 8 KiB of a URL. An empty array selects nothing. */
+  keys?: readonly string[];
+}
+
+export interface ListQuery extends Selection {
+  /** Such as `due.desc,title`. By default, documents are sorted by key. */
+  order?: string;
+  /** Only these fields of each value, such as `title,address.city`. */
+  fields?: string;
+  /** Also count the matching documents of all pages. */
+  count?: boolean;
+  /** The most documents in one page; 100 by default, and at most 1,000. */
+  limit?: number;
+  /** The `next` of the previous page. */
+  after?: string;
+}
+
+export interface Page<T> {
+  /** A page can be short or empty although more follow. */
+  data: Entry<T>[];
+  /** Null on the last page. */
+  next: string | null;
+  /** With `count: true`, the matching documents of all pages. */
+  count?: number;
+  /** Keys that the server has omitted because they are damaged there. */
+  damaged?: string[];
+  /** The server has damaged documents that it cannot name. */
+  incomplete?: boolean;
+}
+
+/** With `fields`, a value may lack any field. */
+type Projected<T, Query> = "fields" extends keyof Query ? Partial<T> : T;
+
+/** A merge patch (RFC 7396): null removes a field, and an array replaces the old one. */
+export type MergePatch<T> = T extends readonly unknown[]
+  ? T
+  : T extends object
+    ? { [Name in keyof T]?: MergePatch<T[Name]> | null }
+    : T;
+
+/** One operation of a JSON Patch (RFC 6902). */
+export type PatchOperation =
+  | { op: "add" | "replace" | "test"; path: string; value: unknown }
+  | { op: "remove"; path: string }
+  | { op: "move" | "copy"; path: string; from: string };
+
+export interface WriteOptions extends CallOptions {
+  /** Writes only if the document has this etag, or with `*` if it exists. Each server checks that by itself. */
+  ifMatch?: string;
+  /** Also waits until this many other servers hold the write. Check {@link Written.replicated}. */
+  replicas?: number;
+  /** How long to wait for `replicas`; 5,000 by default, and at most 60,000. */
+  replicasTimeoutMs?: number;
+}
+
+export interface EditOptions extends WriteOptions {
+  /** Writes only if the document is missing or deleted. */
+  ifAbsent?: boolean;
+  /** The document expires after this time, such as `30s`, unless a later write renews it. */
+  ttl?: string;
+  /** Names this write, so that repeating the call counts once. By default, the client picks a random key. */
+  idempotencyKey?: string;
+  /** With `false`, the client never repeats a write that may have been applied. */
+  retry?: boolean;
+}
+
+/** A write that is durable on the server that took it. */
+export interface Written {
+  /** The document's state after the write. */
+  etag: string;
+  /** The document was missing or deleted. False if an earlier attempt created it. */
+  created: boolean;
+  /** False if the write had no effect, or if the server held an earlier attempt. */
+  changed: boolean;
+  /** The number of other servers known to hold the write durably. */
+  heldBy: number;
+  /** False if the wait for `replicas` timed out. The write still replicates when the other servers are reachable. */
+  replicated: boolean;
+}
+
+/** The documents of one collection. `T` describes them to the compiler; the client does not validate them. */
+export class Collection<T extends object> {
+  readonly #route: Route;
+  readonly #subject: Subject;
+
+  constructor(route: Route, collection: string, zone?: string) {
+    const base = zone === undefined ? "/api" : `/api/zones/${segment("the zone", zone)}`;
+    this.#route = route;
+    this.#subject = { collection, zone, path: `${base}/documents/${segment("the collection", collection)}` };
+  }
+
+  /** The collection of this name that only the servers of `zone` hold. The client's list must include one of them. */
+  inZone(zone: string): Collection<T> {
+    return new Collection(this.#route, this.#subject.collection, zone);
+  }
+
+  /** Returns `undefined` if the document is missing or deleted. */
+  async get(key: string, { signal }: CallOptions = {}): Promise<Versioned<T> | undefined> {
+    try {
+      const { server, headers, body } = await this.#route.json({ method: "GET", path: this.#path(key), signal });
+      const etag = headers.get("etag");
+      if (etag === null) throw new KnotError("decode", `${server} has sent no ETag`, { server });
+      return { value: body as T, etag: bareEtag(etag) };
+    } catch (error) {
+      // A 404 without a body of ours comes from a proxy, and says nothing about the document.
+      if (error instanceof KnotError && error.body && ["not-found", "deleted"].includes(error.kind)) return undefined;
+      throw error;
+    }
+  }
+
+  /** Creates or replaces a document. The server records only the differences, so edits of other fields survive. */
+  put(key: string, value: T, options: EditOptions = {}): Promise<Written> {
+    return this.#edit("PUT", key, PUT_TYPE, value, options);
+  }
+
+  /** Sets the fields of `patch`, and removes those that are null. Creates a missing document, but no deleted one. */
+  merge(key: string, patch: MergePatch<T>, options: EditOptions = {}): Promise<Written> {
+    return this.#edit("PATCH", key, MERGE_TYPE, patch, options);
+  }
+
+  /** Applies a JSON Patch. */
+  patch(key: string, operations: readonly PatchOperation[], options: EditOptions = {}): Promise<Written> {
+    return this.#edit("PATCH", key, "application/json-patch+json", operations, options);
+  }
+
+  /** Adds `by` to the counter at `pointer`, such as `/visits`. Increments on different servers add up. */
+  increment(key: string, pointer: string, by: number, options: EditOptions = {}): Promise<Written> {
+    return this.#edit("PATCH", key, "application/vnd.knot.increment+json", { pointer, by }, options);
+  }
+
+  /**
+   * Fails with `not-found` or `deleted` if there is no such document. Servers ignore the idempotency key of a delete,
+   * so the client never repeats one that may have been applied.
+   */
+  async delete(key: string, options: WriteOptions = {}): Promise<Written> {
+    return this.#write({ method: "DELETE", path: this.#path(key) }, options);
+  }
+
+  /** Reads one page of a list. */
+  async page<Query extends ListQuery = Selection>(
+    query?: Query,
+    { signal }: CallOptions = {},
+  ): Promise<Page<Projected<T, Query>>> {
+    const { prefix, where, keys, order, fields, count, limit, after }: ListQuery = query ?? {};
+    // Without any `key` parameter, the server would list everything.
+    if (keys?.length === 0) return { data: [], next: null, ...(count && { count: 0 }) };
+    const parameters = { prefix, where, key: keys, order, fields, count, limit, after };
+    const { server, body } = await this.#route.json({
+      method: "GET",
+      path: this.#subject.path,
+      query: parameters,
+      signal,
+    });
+    const page = body as Page<Projected<T, Query>>;
+    if (!Array.isArray(page.data) || (page.next !== null && (typeof page.next !== "string" || page.next === after))) {
+      throw new KnotError("decode", `${server} has sent no page, or one that does not advance`, { server });
+    }
+    return page;
+  }
+
+  /**
+   * Yields the documents of all pages, which it fetches on demand. It is no snapshot: each page shows the documents as
+   * they are then. If a server has omitted damaged documents, it fails with `damaged` after the last page.
+   */
+  async *list<Query extends Omit<ListQuery, "count"> = Selection>(
+    query?: Query,
+    options: CallOptions = {},
+  ): AsyncGenerator<Entry<Projected<T, Query>>, void> {
+    let isComplete = true;
+    for (let after: string | null | undefined = query?.after; after !== null;) {
+      const page: Page<unknown> = await this.page({ ...query, after }, options);
+      yield* page.data as Entry<Projected<T, Query>>[];
+      isComplete &&= !page.incomplete && !page.damaged?.length;
+      after = page.next;
+    }
+    if (!isComplete) throw new KnotError("damaged", "the list lacks documents that are damaged on the server");
+  }
+
+  /** The number of matching documents. */
+  async count({ prefix, where, keys }: Selection = {}, options: CallOptions = {}): Promise<number> {
+    return (await this.page({ prefix, where, keys, count: true, limit: 1 }, options)).count ?? 0;
+  }
+
+  /** Opens the change feed. Close it when you are done. */
+  async changes(query: FeedQuery = {}, options: FeedOptions = {}): Promise<Feed<T>> {
+    return new Feed(await new Follower<T>(this.#route, this.#subject, query, options).open(), query.since);
+  }
+
+  /** Loads the matching documents, and keeps them current. Close the mirror when you are done. */
+  async mirror({ prefix, where }: Omit<FeedQuery, "since"> = {}, options: MirrorOptions = {}): Promise<Mirror<T>> {
+    const reconnectsMax = options.reconnectsMax ?? Infinity;
+    return Mirror.open(
+      new Follower<T>(this.#route, this.#subject, { prefix, where }, { ...options, reconnectsMax, needsAll: true }),
+      options,
+    );
+  }
+
+  async #edit(method: string, key: string, type: string, value: unknown, options: EditOptions): Promise<Written> {
+    const { ifAbsent, ifMatch, ttl, retry = true } = options;
+    // A document remembers 10,000 keys, so frequent renewals would grow it. Repeating a plain one does no harm.
+    const isRenewal = ttl !== undefined && [PUT_TYPE, MERGE_TYPE].includes(type) && !ifAbsent && ifMatch === undefined;
+    const idempotencyKey = options.idempotencyKey ?? (isRenewal ? undefined : randomKey());
+    const headers: Record<string, string> = { "content-type": type };
+    if (ifAbsent) headers["if-none-match"] = "*";
+    if (idempotencyKey !== undefined) headers["idempotency-key"] = headerValue("the idempotency key", idempotencyKey);
+    const body = encodeJson(value);
+    return this.#write({ method, path: this.#path(key), query: { ttl }, headers, body, isRepeatable: retry }, options);
+  }
+
+  async #write(request: ApiRequest, options: WriteOptions): Promise<Written> {
+    const { ifMatch, replicas, replicasTimeoutMs = REPLICAS_TIMEOUT_MS, signal } = options;
+    const headers = { ...request.headers };
+    if (ifMatch !== undefined) {
+      headers["if-match"] = ifMatch === "*" ? "*" : `"${headerValue("the etag", bareEtag(ifMatch))}"`;
+    }
+    const extraWaitMs = replicas === undefined ? undefined : replicasTimeoutMs;
+    const query = { ...request.query, w: replicas, timeout: extraWaitMs };
+    const { status, body } = await this.#route.json({ ...request, headers, query, extraWaitMs, signal });
+    const { etag, created, changed, held_by } = body as Written & { held_by: number };
+    return { etag, created, changed, heldBy: held_by, replicated: status !== 202 };
+  }
+
+  #path(key: string): string {
+    return `${this.#subject.path}/${segment("the key", key)}`;
+  }
+}
+
+function bareEtag(etag: string): string {
+  return etag.replace(/^(W\/)?"|"$/g, "");
+}
+
+/** `crypto.randomUUID` is missing on pages without HTTPS. */
+function randomKey(): string {
+  return Array.from(crypto.getRandomValues(new Uint8Array(16)), (byte) => byte.toString(16).padStart(2, "0")).join("");
+}

@@ -1,0 +1,110 @@
+/** One HTTP request to one server, with limits on time and size. */
+
+import { KnotError } from "./error.js";
+
+/** The size of a response or of an event, in UTF-16 code units. */
+export const TEXT_LENGTH_MAX = 128 * 1024 * 1024;
+/** `setTimeout` fires at once above this. */
+const TIMER_MAX_MS = 2 ** 31 - 1;
+/** The codes with which Node reports that it has opened no connection. A browser reveals no reason. */
+const NOT_CONNECTED = ["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "UND_ERR_CONNECT_TIMEOUT"];
+
+/** The server has sent no response, or half of one. */
+export class NoResponse extends KnotError {
+  readonly reason: "not-connected" | "broken" | "timeout";
+
+  constructor(server: string, reason: NoResponse["reason"], message: string, cause?: unknown) {
+    super("unavailable", `${server} ${message}`, { server, cause });
+    this.reason = reason;
+  }
+}
+
+/** Holds a connection until the body has been read or {@link close} is called. */
+export class Exchange {
+  readonly server: string;
+  readonly #signal: AbortSignal | undefined;
+  readonly #abort = new AbortController();
+  readonly #decoder = new TextDecoder();
+  #reader: ReadableStreamDefaultReader<Uint8Array> | undefined;
+  #hasTimedOut = false;
+  /** Valid once {@link send} has resolved. */
+  response!: Response;
+
+  constructor(server: string, signal: AbortSignal | undefined) {
+    signal?.throwIfAborted();
+    this.server = server;
+    this.#signal = signal;
+    signal?.addEventListener("abort", this.close);
+  }
+
+  /** Resolves when the head of the response has arrived. */
+  async send(target: string, init: RequestInit, limitMs: number): Promise<void> {
+    // A redirect could repeat a write elsewhere, and the cookie of the pages must not stand in for a token.
+    const fixed = { signal: this.#abort.signal, redirect: "manual", credentials: "omit", cache: "no-store" } as const;
+    this.response = await this.#within(limitMs, () => fetch(this.server + target, { ...init, ...fixed }));
+    this.#reader = this.response.body?.getReader();
+  }
+
+  /** The next piece of the body, or `undefined` at its end. */
+  read(limitMs: number): Promise<string | undefined> {
+    return this.#within(limitMs, () => this.#read());
+  }
+
+  /** The whole body. */
+  async text(limitMs: number): Promise<string> {
+    const text = await this.#within(limitMs, async () => {
+      let text = "";
+      for (let piece; text.length <= TEXT_LENGTH_MAX && (piece = await this.#read()) !== undefined;) text += piece;
+      return text;
+    });
+    if (text.length <= TEXT_LENGTH_MAX) return text;
+    this.close();
+    throw new KnotError("too-large", `the response of ${this.server} exceeds 128 MiB`, { server: this.server });
+  }
+
+  readonly close = (): void => {
+    this.#signal?.removeEventListener("abort", this.close);
+    this.#abort.abort();
+  };
+
+  async #read(): Promise<string | undefined> {
+    const bytes = (await this.#reader?.read())?.value;
+    if (bytes) return this.#decoder.decode(bytes, { stream: true });
+    this.#signal?.removeEventListener("abort", this.close);
+    return undefined;
+  }
+
+  async #within<T>(limitMs: number, step: () => Promise<T>): Promise<T> {
+    const timer = setTimeout(
+      () => {
+        this.#hasTimedOut = true;
+        this.close();
+      },
+      Math.min(limitMs, TIMER_MAX_MS),
+    );
+    try {
+      return await step();
+    } catch (error) {
+      this.close();
+      this.#signal?.throwIfAborted();
+      if (this.#hasTimedOut) throw new NoResponse(this.server, "timeout", `has not answered within ${limitMs} ms`);
+      const code = (error as { cause?: { code?: string } }).cause?.code;
+      const reason = code !== undefined && NOT_CONNECTED.includes(code) ? "not-connected" : "broken";
+      throw new NoResponse(this.server, reason, `is unreachable: ${code ?? String(error)}`, error);
+    } finally {
+      clearTimeout(timer);
+    }
+  }
+}
+
+/** Parses what `server` has sent. Every response and event of knot is an object or an array. */
+export function parseJson(server: string, text: string): object {
+  let cause;
+  try {
+    const value: unknown = JSON.parse(text);
+    if (typeof value === "object" && value !== null) return value;
+  } catch (error) {
+    cause = error;
+  }
+  throw new KnotError("decode", `${server} has sent no JSON object`, { server, cause });
+}

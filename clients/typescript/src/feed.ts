@@ -1,0 +1,277 @@
+/** The change feed, across lost connections. */
+
+import { KnotError, positive } from "./error.js";
+import { EventParser, type ServerEvent } from "./events.js";
+import { type Exchange, NoResponse, parseJson } from "./exchange.js";
+import type { CallOptions, Route } from "./failover.js";
+import type { ApiRequest } from "./request.js";
+
+/** Three missed heartbeats. */
+const SILENCE_MS = 45_000;
+/** The pauses add up to at most 36 s. */
+const RECONNECTS_MAX = 12;
+/** Doubles after each attempt. */
+const PAUSE_MIN_MS = 100;
+const PAUSE_MAX_MS = 5000;
+
+/** Which documents a feed reports. */
+export interface FeedQuery {
+  /** Only keys that begin with this text. */
+  prefix?: string;
+  /** Conditions that must all hold. Build them with `field`. */
+  where?: string | readonly string[];
+  /** The {@link Feed.position} of an earlier feed with the same query, or `now` to skip the snapshot. */
+  since?: string;
+}
+
+/** `signal` ends the feed, also after it has opened. */
+export interface FeedOptions extends CallOptions {
+  /** The feed reconnects after this long without a byte; 45,000 by default. A server sends a heartbeat every 15 s. */
+  silenceMs?: number;
+  /** How often to reconnect without receiving an event. By default, 12 for a feed and `Infinity` for a mirror. */
+  reconnectsMax?: number;
+}
+
+export type FeedEvent<T> =
+  /** The document matches the query. `value` is missing only if the document is damaged on this server. */
+  | { type: "change"; key: string; etag: string; value?: T }
+  /** The document is deleted, or no longer matches. It may be one that the reader does not hold. */
+  | { type: "delete" | "leave"; key: string; etag: string }
+  /** Discard what you have built from the feed, because a full snapshot follows. */
+  | { type: "reset"; reason: string }
+  /**
+   * The reader has the server's current state. Every connection has its own. With `incomplete`, that state may lack
+   * documents, because the server has not caught up with its cluster or has damaged data.
+   */
+  | { type: "snapshot-end"; incomplete?: true }
+  /** The connection is lost, and the feed is about to reconnect. */
+  | { type: "interrupted"; error: KnotError };
+
+/** An event, and the feed's position after it. A heartbeat has only the position. */
+export interface Step<T> {
+  event?: FeedEvent<T>;
+  position?: string;
+  /** Of the event's JSON, in UTF-16 code units. */
+  length: number;
+}
+
+/** The documents that a feed is about. */
+export interface Subject {
+  collection: string;
+  zone?: string;
+  /** The path of their list. */
+  path: string;
+}
+
+/** The data of the server's events. */
+interface EventData<T> {
+  scope: string;
+  key: string;
+  etag: string;
+  deleted: boolean;
+  value?: T;
+  reason: string;
+}
+
+/** The latest state of each document, and then live changes. Read it with `for await`; leaving the loop closes it. */
+export class Feed<T> implements AsyncIterable<FeedEvent<T>> {
+  readonly #follower: Follower<T>;
+  readonly #events = this.#read();
+  #position: string | undefined;
+
+  constructor(follower: Follower<T>, since: string | undefined) {
+    this.#follower = follower;
+    this.#position = since === "now" ? undefined : since;
+  }
+
+  /** The id of the last event returned. To resume in another feed, pass it as `since`. */
+  get position(): string | undefined {
+    return this.#position;
+  }
+
+  /** The URL of the server that the feed uses. */
+  get server(): string {
+    return this.#follower.server;
+  }
+
+  /** Releases the connection, and ends a loop that is reading. */
+  close(): void {
+    this.#follower.close();
+  }
+
+  [Symbol.asyncIterator](): AsyncGenerator<FeedEvent<T>, void> {
+    return this.#events;
+  }
+
+  async *#read(): AsyncGenerator<FeedEvent<T>, void> {
+    try {
+      for (let steps; (steps = await this.#follower.next());) {
+        for (const { event, position } of steps) {
+          if (this.#follower.isClosed) break;
+          this.#position = position;
+          if (event) yield event;
+        }
+      }
+    } finally {
+      this.close();
+    }
+  }
+}
+
+/** Connects, resumes and fails over. It reads only on demand, so a slow reader holds back the server. */
+export class Follower<T> {
+  readonly #route: Route;
+  readonly #request: ApiRequest;
+  readonly #scope: string;
+  readonly #silenceMs: number;
+  readonly #reconnectsMax: number;
+  readonly #needsAll: boolean;
+  readonly #signal: AbortSignal | undefined;
+  readonly #closed = new AbortController();
+  #connection: { exchange: Exchange; parser: EventParser } | undefined;
+  #position: string | undefined;
+  /** Read, but not yet returned. */
+  #steps: Step<T>[] = [];
+  /** Since the last event. */
+  #reconnects = 0;
+
+  /** With `needsAll`, an incomplete snapshot counts as a broken connection. */
+  constructor(
+    route: Route,
+    { collection, zone, path }: Subject,
+    query: FeedQuery,
+    options: FeedOptions & { needsAll?: boolean },
+  ) {
+    // A position is valid on one server and for one user, so the feed must not follow other calls.
+    this.#route = route.fork();
+    this.#request = {
+      method: "GET",
+      path: "/api/changes",
+      query: { collection, prefix: query.prefix, where: query.where, values: true },
+      // A server outside the zone would serve an empty feed, but answers a list with 421.
+      prerequisite: zone === undefined ? undefined : `${path}?limit=1&values=false`,
+      signal: this.#closed.signal,
+    };
+    this.#scope = zone === undefined ? "global" : `zone:${zone}`;
+    this.#position = query.since;
+    this.#silenceMs = positive("silenceMs", options.silenceMs ?? SILENCE_MS);
+    this.#reconnectsMax = options.reconnectsMax ?? RECONNECTS_MAX;
+    this.#needsAll = options.needsAll ?? false;
+    this.#signal = options.signal;
+  }
+
+  get server(): string {
+    return this.#route.current;
+  }
+
+  get isClosed(): boolean {
+    return this.#closed.signal.aborted;
+  }
+
+  /** Fails unless some server accepts the feed now. */
+  async open(): Promise<this> {
+    this.#signal?.throwIfAborted();
+    this.#signal?.addEventListener("abort", this.close);
+    try {
+      await this.#connect();
+      // Reconnecting with `now` would skip changes, so the feed is open only once it has a real position.
+      while (this.#position === "now") await this.#receive();
+      return this;
+    } catch (error) {
+      this.close();
+      this.#signal?.throwIfAborted();
+      throw error;
+    }
+  }
+
+  /** The events of one chunk, or `undefined` after {@link close}. */
+  async next(): Promise<Step<T>[] | undefined> {
+    while (!this.isClosed && this.#steps.length === 0) await this.#advance();
+    this.#signal?.throwIfAborted();
+    return this.isClosed ? undefined : this.#steps.splice(0);
+  }
+
+  readonly close = (): void => {
+    this.#signal?.removeEventListener("abort", this.close);
+    this.#closed.abort();
+  };
+
+  async #advance(): Promise<void> {
+    try {
+      if (!this.#connection) {
+        await this.#pause();
+        await this.#connect();
+      }
+      await this.#receive();
+    } catch (error) {
+      if (this.isClosed) return;
+      const isTemporary = error instanceof KnotError && (error.kind === "unavailable" || error.kind === "behind");
+      if (!isTemporary || this.#reconnects >= this.#reconnectsMax) {
+        this.close();
+        throw error;
+      }
+      this.#connection?.exchange.close();
+      this.#connection = undefined;
+      this.#route.doubt();
+      this.#steps.push({ event: { type: "interrupted", error }, position: this.#position, length: 0 });
+    }
+  }
+
+  async #connect(): Promise<void> {
+    const request = { ...this.#request, query: { ...this.#request.query, since: this.#position } };
+    this.#connection = await this.#route.send(request, (exchange) => {
+      const { server, response } = exchange;
+      if (response.headers.get("content-type")?.startsWith("text/event-stream")) {
+        return { exchange, parser: new EventParser() };
+      }
+      exchange.close();
+      throw new KnotError("decode", `${server} has sent no stream of events`, { server });
+    });
+  }
+
+  async #receive(): Promise<void> {
+    const connection = this.#connection;
+    const piece = await connection?.exchange.read(this.#silenceMs);
+    if (!connection || piece === undefined) throw new NoResponse(this.server, "broken", "has closed the feed");
+    for (const received of connection.parser.read(piece)) {
+      const event = this.#decode(received);
+      this.#reconnects = 0;
+      this.#position = received.id ?? this.#position;
+      this.#steps.push({ event, position: this.#position, length: received.data.length });
+    }
+  }
+
+  /** Skips heartbeats, the documents of other scopes, and events that a later release has added. */
+  #decode({ name, id, data }: ServerEvent): FeedEvent<T> | undefined {
+    if (name === "snapshot-end") {
+      if (!(parseJson(this.server, data) as { incomplete?: boolean }).incomplete) return { type: name };
+      if (!this.#needsAll) return { type: name, incomplete: true };
+      throw new NoResponse(this.server, "broken", "has not caught up with its cluster, or has damaged data");
+    }
+    if (name !== "reset" && name !== "change" && name !== "leave") return undefined;
+    const { scope, key, etag, deleted, value, reason } = parseJson(this.server, data) as EventData<T>;
+    if (name === "reset") {
+      // Without an id, the reader keeps its state and resumes.
+      if (id === undefined) throw new NoResponse(this.server, "broken", `has ended the feed: ${reason}`);
+      return { type: name, reason };
+    }
+    if (scope !== this.#scope) return undefined;
+    if (deleted) return { type: "delete", key, etag };
+    return name === "leave" ? { type: name, key, etag } : { type: name, key, etag, value };
+  }
+
+  /** The random part keeps the readers of a lost server from arriving at the next one together. */
+  #pause(): Promise<void> {
+    const { signal } = this.#closed;
+    const pauseMs = Math.min(PAUSE_MAX_MS, PAUSE_MIN_MS * 2 ** this.#reconnects++) * (1 - Math.random() / 4);
+    return new Promise((resolve) => {
+      const wake = () => {
+        clearTimeout(timer);
+        signal.removeEventListener("abort", wake);
+        resolve();
+      };
+      const timer = setTimeout(wake, pauseMs);
+      signal.addEventListener("abort", wake);
+    });
+  }
+}

@@ -1,0 +1,25 @@
+/**
+ * A client for a knot cluster, for browsers and Node. Start with {@link Client}; the manual is `docs/typescript.md`.
+ *
+ * @module
+ */
+
+export { Client, type ClientOptions, type Login } from "./client.js";
+export type {
+  Collection,
+  Entry,
+  ListQuery,
+  Page,
+  PatchOperation,
+  MergePatch,
+  Selection,
+  Versioned,
+  WriteOptions,
+  EditOptions,
+  Written,
+} from "./collection.js";
+export { type Field, field, quote, type Scalar } from "./conditions.js";
+export { type ErrorBody, type ErrorKind, KnotError } from "./error.js";
+export type { CallOptions, Failover } from "./failover.js";
+export type { Feed, FeedEvent, FeedOptions, FeedQuery } from "./feed.js";
+export type { Mirror, MirrorOptions, MirrorState } from "./mirror.js";

@@ -1,0 +1,184 @@
+import assert from "node:assert/strict";
+import { spawn } from "node:child_process";
+import { cpSync, mkdirSync, readFileSync, symlinkSync } from "node:fs";
+import { basename, join, resolve } from "node:path";
+import { createInterface } from "node:readline";
+import { test } from "node:test";
+import { Client } from "knot-client";
+import type { Browser, Page } from "playwright-core";
+import { launch } from "./support/chromium.js";
+import { DEADLINE_MS, ENVIRONMENT, freePort, KNOT, SOURCE } from "./support/cluster.js";
+import { snippets } from "./support/markdown.js";
+
+const MARKUP = '<img src=x onerror="document.title=1"> & <b>eggs</b>';
+const PASSWORDS = { ann: "correct horse battery", bob: "staple paper clip" };
+
+/** One shell, which runs the tutorial's commands in order. Only the page's port differs from the text. */
+class Terminal {
+  readonly remaining = snippets("tutorial.md").filter(({ language }) => language === "sh");
+  readonly #shell;
+  readonly #lines;
+
+  constructor(
+    cwd: string,
+    readonly port: number,
+  ) {
+    const env = { ...ENVIRONMENT, XDG_CONFIG_HOME: cwd, npm_config_prefer_offline: "true", NO_COLOR: "1" };
+    // In a process group of its own, so that the test can end all that the shell has started.
+    this.#shell = spawn("bash", ["-euo", "pipefail"], { cwd, env, detached: true, stdio: ["pipe", "pipe", "ignore"] });
+    this.#lines = createInterface({ input: this.#shell.stdout })[Symbol.asyncIterator]();
+    this.#shell.stdin.write("exec 2>&1\n");
+    // The shell's background jobs would keep its output open after a failure.
+    this.#shell.on("exit", () => this.close());
+    process.on("exit", () => this.close());
+  }
+
+  /** Runs the next block, which must be in this section, and returns its output. */
+  async run(section: string): Promise<string> {
+    const block = this.remaining.shift();
+    assert.equal(block?.section, section);
+    return this.type(block.code.replaceAll("8000", String(this.port)));
+  }
+
+  async type(commands: string): Promise<string> {
+    this.#shell.stdin.write(`{\n${commands}\n} </dev/null\necho; echo END OF BLOCK\n`);
+    for (let output = ""; ;) {
+      const line = await this.#lines.next();
+      if (line.done) throw new Error(`these commands failed:\n${commands}\n${output}`);
+      if (line.value === "END OF BLOCK") return output;
+      output += `${line.value}\n`;
+    }
+  }
+
+  close(): void {
+    try {
+      if (this.#shell.pid !== undefined) process.kill(-this.#shell.pid, "SIGKILL");
+    } catch {
+      // The group has ended already.
+    }
+  }
+}
+
+/** What a fresh clone has after `cargo build --release`. */
+function clone(): string {
+  const root = resolve("clone");
+  const filter = (path: string) => !["node_modules", "dist"].includes(basename(path));
+  for (const part of ["clients", "examples"]) cpSync(join(SOURCE, part), join(root, part), { recursive: true, filter });
+  mkdirSync(join(root, "target/release"), { recursive: true });
+  symlinkSync(KNOT, join(root, "target/release/knot"));
+  return root;
+}
+
+async function visit(browser: Browser, url: string, problems: Error[]): Promise<Page> {
+  const page = await browser.newPage();
+  page.setDefaultTimeout(DEADLINE_MS / 2);
+  page.on("pageerror", (error) => problems.push(error));
+  await page.goto(url);
+  return page;
+}
+
+async function logIn(page: Page, name: string, password: string): Promise<void> {
+  await page.getByLabel("Name").fill(name);
+  await page.getByLabel("Password").fill(password);
+  await page.getByRole("button", { name: "Log in" }).click();
+}
+
+async function add(page: Page, title: string): Promise<void> {
+  await page.getByLabel("New item").fill(title);
+  await page.keyboard.press("Enter");
+  await page.getByLabel(title).waitFor();
+}
+
+/** Waits until the page shows exactly these items. A ticked one ends with a check mark. */
+async function shows(page: Page, ...items: string[]): Promise<void> {
+  await page.waitForFunction(
+    (expected) => {
+      const labels = [...document.querySelectorAll("li label")];
+      return (
+        labels.map((label) => label.textContent + (label.querySelector(":checked") ? " ✓" : "")).join("\n") === expected
+      );
+    },
+    items.join("\n"),
+    { polling: 50 },
+  );
+}
+
+test("the excerpts of docs/tutorial.md are lines of the page", () => {
+  const trim = (code: string) => code.replace(/^ +/gm, "");
+  const app = trim(readFileSync(join(SOURCE, "examples/todo/app.js"), "utf8"));
+  for (const { language, code } of snippets("tutorial.md"))
+    assert.ok(language === "sh" || app.includes(trim(code)), code);
+});
+
+test(
+  "the tutorial leads to a page for two users that survives a killed server",
+  { timeout: 2 * DEADLINE_MS },
+  async (t) => {
+    const root = clone();
+    const terminal = new Terminal(root, await freePort());
+    t.after(() => terminal.close());
+    await terminal.run("Start three servers");
+    await terminal.run("Start three servers");
+    await terminal.run("Create the users");
+    await terminal.run("Serve the page");
+    const servers = JSON.parse(readFileSync(join(root, "knot-demo/site/servers.json"), "utf8")) as string[];
+    const url = `http://127.0.0.1:${terminal.port}/`;
+    // A reader takes longer to open the page than the web server takes to start.
+    await terminal.type(`curl -sSf -o /dev/null --noproxy '*' --retry 90 --retry-delay 1 --retry-connrefused ${url}`);
+
+    const browser = await launch();
+    t.after(() => browser.close());
+    const problems: Error[] = [];
+    const tab = () => visit(browser, url, problems);
+    const [ann, annToo, bob] = await Promise.all([tab(), tab(), tab()]);
+    await logIn(bob, "bob", "not the password");
+    await bob.getByRole("alert").getByText("wrong name or password").waitFor();
+    await Promise.all([
+      logIn(ann, "ann", PASSWORDS.ann),
+      logIn(annToo, "ann", PASSWORDS.ann),
+      logIn(bob, "bob", PASSWORDS.bob),
+    ]);
+    await add(ann, "Buy milk");
+    await add(ann, MARKUP);
+    await add(bob, "Pay rent");
+    await Promise.all([shows(annToo, "Buy milk", MARKUP), shows(bob, "Pay rent")]);
+    assert.equal(await annToo.locator("li img, li b").count(), 0);
+    const keys = (listed: string) => listed.match(/\b[0-9a-f]{32}:\S+/g) ?? [];
+    const before = keys(await terminal.run("Serve the page"));
+    assert.equal(before.length, 3);
+
+    // The servers keep the users apart, not the page.
+    const asBob = new Client({ servers });
+    const { userId } = await asBob.login("bob", PASSWORDS.bob);
+    const foreign = before.find((key) => !key.startsWith(userId)) ?? "";
+    await assert.rejects(asBob.collection("todos").get(foreign), { kind: "forbidden" });
+    await assert.rejects(asBob.collection("todos").delete(foreign), { kind: "forbidden" });
+
+    // A page shows an item before a second server has confirmed it.
+    await terminal.type("knot wait --in-sync --servers 3");
+    await terminal.run("Kill a server");
+    await ann.getByRole("listitem").filter({ hasText: "eggs" }).getByRole("button", { name: "Delete" }).click();
+    await annToo.getByLabel("Buy milk").click();
+    await add(bob, "Call Ann");
+    await Promise.all([shows(ann, "Buy milk ✓"), shows(annToo, "Buy milk ✓"), shows(bob, "Pay rent", "Call Ann")]);
+    await ann.reload();
+    await shows(ann, "Buy milk ✓");
+    for (const page of [ann, annToo, bob]) {
+      assert.ok(servers.slice(1).includes((await page.getByRole("status").innerText()).replace("Connected to ", "")));
+      assert.equal(await page.locator("#problem").textContent(), "");
+    }
+    const after = keys(await terminal.run("Kill a server"));
+    assert.deepEqual([after.length, after.filter((key) => before.includes(key)).length], [3, 2]);
+
+    // The next user of a tab sees nothing of the last, and a blocked user's list disappears.
+    await ann.getByRole("button", { name: "Log out" }).click();
+    await logIn(ann, "bob", PASSWORDS.bob);
+    await shows(ann, "Pay rent", "Call Ann");
+    await terminal.type("knot user update ann --active false");
+    await annToo.getByRole("button", { name: "Log in" }).waitFor();
+    await shows(annToo);
+
+    await terminal.run("Clean up");
+    assert.deepEqual([terminal.remaining, problems], [[], []]);
+  },
+);

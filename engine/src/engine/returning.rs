@@ -1,0 +1,59 @@
+//! Tells whether a node has fetched what its cluster wrote while it was down.
+//!
+//! A restarted node serves its old state at once. That is right for a single read, but a reader that replaces its copy
+//! of a collection with that state would lose documents. So the node says until when it may lack them.
+
+use std::time::Duration;
+
+use super::context::Context;
+use super::repair::{CatchUp, Repair};
+use super::retention::expected_members;
+use crate::documents::{Document, Scope};
+use crate::time::Instant;
+
+/// After this time, unreachable members count as a partition, in which a node serves what it has.
+const AWAITS_MEMBERS_FOR: Duration = Duration::from_secs(60);
+
+#[derive(Debug)]
+pub(super) struct Returning {
+    awaits_until: Instant,
+    /// The index position at which this run had caught up.
+    caught_up_at: Option<u64>,
+}
+
+impl Returning {
+    pub(super) fn new(now: Instant) -> Self {
+        Self { awaits_until: now + AWAITS_MEMBERS_FOR, caught_up_at: None }
+    }
+
+    pub(super) const fn caught_up_at(&self) -> Option<u64> {
+        self.caught_up_at
+    }
+
+    /// Call after every event. The node must have synced with all connected peers, and with them be a majority.
+    pub(super) fn settle(&mut self, cx: &Context<'_, impl Document>, repair: &Repair, now: Instant) {
+        if self.caught_up_at.is_some() {
+            return;
+        }
+        let is_fetched = |peer, scope: &Scope| repair.catch_up(peer, scope) == CatchUp::Done;
+        let is_synced = |peer| {
+            cx.membership.record(&peer).is_some()
+                && cx.scopes.iter().all(|scope| !cx.shares(peer, scope) || is_fetched(peer, scope))
+        };
+        if !cx.sessions.peers().all(|(peer, _)| is_synced(peer)) {
+            return;
+        }
+        let has_enough = |scope: &Scope| {
+            let synced = cx.holders(scope).len();
+            // Beyond a full mesh, a node has sessions only to some members.
+            if cx.membership.is_full_mesh() {
+                2 * (synced + 1) > expected_members(cx.membership, cx.faults, scope).len() + 1
+            } else {
+                synced > 0 || *scope != Scope::Global
+            }
+        };
+        if self.awaits_until <= now || cx.scopes.iter().all(has_enough) {
+            self.caught_up_at = Some(cx.replica.index().sequence());
+        }
+    }
+}

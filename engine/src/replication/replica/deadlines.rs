@@ -1,0 +1,70 @@
+//! What the engine's expiry protocol may ask of a replica.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::Replica;
+use crate::api::Etag;
+use crate::documents::{Document, DocumentId, Scope};
+use crate::time::{Instant, Wall};
+
+impl<D: Document> Replica<D> {
+    /// The number of documents that have a deadline.
+    pub(crate) fn expiring(&self) -> usize {
+        self.index().deadlines().len()
+    }
+
+    /// The time until a document's deadline, by this node's uptime or by the members' `clock`, whichever is less.
+    pub(crate) fn expires_in(&self, id: &DocumentId, clock: Option<Wall>, now: Instant) -> Option<Duration> {
+        let deadlines = self.index().deadlines();
+        let terms = deadlines.terms(&self.index().key(id))?;
+        let by_clock = deadlines.trusted_end(terms).zip(clock).map(|(ends, clock)| until(ends, clock));
+        let by_uptime = terms.deadline()?.left_ms(self.retained.uptime_ms(now));
+        Some(Duration::from_millis(by_clock.unwrap_or(u64::MAX).min(by_uptime)))
+    }
+
+    /// The first deadline of a scope, in milliseconds from `now` by this node's uptime. Negative if it has passed.
+    pub(crate) fn first_deadline_ms(&self, scope: &Scope, now: Instant) -> Option<i64> {
+        let (due_ms, _) = self.index().deadlines().by_uptime(self.index().scope_tag(scope)).next()?;
+        Some(due_ms.checked_signed_diff(self.retained.uptime_ms(now)).unwrap_or(i64::MAX))
+    }
+
+    /// The first deadline of a scope by the members' clocks.
+    pub(crate) fn first_end(&self, scope: &Scope) -> Option<Wall> {
+        self.index().deadlines().by_clock(self.index().scope_tag(scope)).next().map(|(ends, _)| ends)
+    }
+
+    /// Up to `limit` documents whose deadlines passed at least `ago`, or before `clock`. Leaves out damaged ones.
+    pub(crate) fn expired(
+        &self,
+        scope: &Scope,
+        (ago, clock): (Duration, Option<Wall>),
+        limit: usize,
+        now: Instant,
+    ) -> BTreeMap<DocumentId, Etag> {
+        let (index, tag) = (self.index(), self.index().scope_tag(scope));
+        let horizon = self.retained.uptime(now).checked_sub(ago);
+        let by_uptime = index.deadlines().by_uptime(tag);
+        let by_uptime = by_uptime.take_while(|(due_ms, _)| Some(Duration::from_millis(*due_ms)) <= horizon);
+        let by_clock = index.deadlines().by_clock(tag).take_while(|(ends, _)| Some(*ends) <= clock);
+        let keys = by_uptime.map(|(_, key)| key).chain(by_clock.map(|(_, key)| key));
+        keys.filter_map(|key| index.summary(&key)).take(limit).map(|summary| (summary.id, summary.etag)).collect()
+    }
+
+    pub(crate) fn on_clock_jumped(&mut self, now: Instant) {
+        self.retained.on_clock_jumped(&mut self.store, now);
+    }
+
+    pub(crate) fn has_etag(&self, id: &DocumentId, etag: Etag) -> bool {
+        self.index().summary(&self.index().key(id)).is_some_and(|summary| summary.etag == etag)
+    }
+
+    /// Only the cluster deletes a leaf's documents.
+    pub(crate) const fn is_leaf(&self) -> bool {
+        self.store.author.is_leaf()
+    }
+}
+
+fn until(ends: Wall, clock: Wall) -> u64 {
+    ends.0.saturating_sub(clock.0).try_into().unwrap_or(0)
+}

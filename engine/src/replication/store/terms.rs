@@ -1,0 +1,87 @@
+//! What a record knows about the lifetimes of its heads. `docs/decisions/expiry.md` states the laws.
+
+use serde::{Deserialize, Serialize};
+
+use crate::documents::{Lifetime, Log};
+use crate::identity::ChangeHash;
+use crate::time::Wall;
+
+/// The lifetime of one change, as this node counts it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Term {
+    change: ChangeHash,
+    /// This node's uptime when it stored the change. The author wrote it no later.
+    started_ms: u64,
+    ttl_ms: u64,
+    ends_ms: Option<i64>,
+}
+
+/// The terms of a document's live heads. Never empty.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Terms {
+    terms: Vec<Term>,
+    /// False while an edit without a lifetime is a head too.
+    is_running: bool,
+}
+
+/// When the last term of a document ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Deadline {
+    /// In this node's uptime.
+    pub(crate) due_ms: u64,
+    /// By the members' clocks. `None` unless every term has such an end.
+    pub(crate) ends: Option<Wall>,
+    /// The longest term.
+    pub(crate) ttl_ms: u64,
+}
+
+impl Term {
+    pub(crate) fn new(change: ChangeHash, Lifetime { ttl_ms, ends }: Lifetime, uptime_ms: u64) -> Self {
+        Self { change, started_ms: uptime_ms, ttl_ms, ends_ms: ends.map(|ends| ends.0) }
+    }
+}
+
+impl Terms {
+    /// Selects the terms of the live heads of `log`, from `known` or else from `new`.
+    pub(crate) fn of(log: &Log, known: Option<&Self>, new: &[Term]) -> Option<Box<Self>> {
+        if known.is_none() && new.is_empty() {
+            return None;
+        }
+        let edits: Vec<ChangeHash> = log.live_heads().into_iter().filter(|head| !log.is_delete(head)).collect();
+        let candidates = || known.into_iter().flat_map(|known| &known.terms).chain(new);
+        let term_of = |head: &ChangeHash| candidates().find(|term| term.change == *head).copied();
+        let terms: Vec<Term> = edits.iter().filter_map(term_of).collect();
+        (!terms.is_empty()).then(|| Box::new(Self { is_running: terms.len() == edits.len(), terms }))
+    }
+
+    /// `None` if the document does not expire.
+    pub(crate) fn deadline(&self) -> Option<Deadline> {
+        let single = |term: &Term| Deadline {
+            due_ms: term.started_ms.saturating_add(term.ttl_ms),
+            ends: term.ends_ms.map(Wall),
+            ttl_ms: term.ttl_ms,
+        };
+        let later = |one: Deadline, two: Deadline| Deadline {
+            due_ms: one.due_ms.max(two.due_ms),
+            ends: one.ends.zip(two.ends).map(|(one, two)| one.max(two)),
+            ttl_ms: one.ttl_ms.max(two.ttl_ms),
+        };
+        self.terms.iter().map(single).reduce(later).filter(|_| self.is_running)
+    }
+
+    /// The changes that a trim must keep, because a peer that receives a base learns their lifetimes only from them.
+    pub(crate) fn changes(&self) -> impl Iterator<Item = ChangeHash> {
+        self.terms.iter().map(|term| term.change)
+    }
+
+    /// The uptime at the start of each term.
+    pub(crate) fn starts_ms(&self) -> impl Iterator<Item = u64> {
+        self.terms.iter().map(|term| term.started_ms)
+    }
+}
+
+impl Deadline {
+    pub(crate) const fn left_ms(self, uptime_ms: u64) -> u64 {
+        self.due_ms.saturating_sub(uptime_ms)
+    }
+}

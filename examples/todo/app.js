@@ -1,0 +1,157 @@
+// A to-do list for several users, with no backend but knot. docs/tutorial.md explains it.
+
+import { Client, KnotError } from "./dist/index.js";
+
+/** @typedef {{ title: string, done: boolean }} Todo */
+/** @typedef {import("./dist/index.js").Mirror<Todo>} TodoMirror */
+
+/** A write waits for a second server, so that it survives the loss of the first. */
+const SAFELY = { replicas: 1 };
+
+/** @type {unknown} */
+const servers = await (await fetch("servers.json")).json();
+const knot = new Client({
+  servers: /** @type {string[]} */ (servers),
+  token: sessionStorage.getItem("token") ?? undefined,
+  causalToken: sessionStorage.getItem("causal") ?? undefined,
+  timeoutMs: 10_000,
+});
+/** @type {import("./dist/index.js").Collection<Todo>} */
+const todos = knot.collection("todos");
+
+const page = {
+  login: element("login", HTMLFormElement),
+  name: element("name", HTMLInputElement),
+  password: element("password", HTMLInputElement),
+  app: element("app", HTMLElement),
+  add: element("add", HTMLFormElement),
+  title: element("title", HTMLInputElement),
+  items: element("items", HTMLUListElement),
+  status: element("status", HTMLElement),
+  logout: element("logout", HTMLButtonElement),
+  problem: element("problem", HTMLElement),
+};
+/** The rows on the page, by key. A row is kept across renders, so that it keeps the focus. */
+const rows = /** @type {Map<string, ReturnType<typeof createRow>>} */ (new Map());
+/** @type {TodoMirror | undefined} */
+let mirror;
+
+page.login.addEventListener("submit", (event) => {
+  event.preventDefault();
+  void attempt(async () => {
+    const { token, userId } = await knot.login(page.name.value, page.password.value);
+    sessionStorage.setItem("token", token);
+    sessionStorage.setItem("user", userId);
+    page.login.reset();
+    await follow();
+  });
+});
+
+page.add.addEventListener("submit", (event) => {
+  event.preventDefault();
+  const title = page.title.value;
+  page.add.reset();
+  void attempt(async () => {
+    // The grant allows only keys that begin with the user's id. The time sorts the list.
+    const key = `${sessionStorage.getItem("user") ?? ""}:${Date.now()}-${crypto.randomUUID()}`;
+    await todos.put(key, { title, done: false }, SAFELY).catch((/** @type {unknown} */ error) => {
+      page.title.value ||= title;
+      throw error;
+    });
+  });
+});
+
+page.logout.addEventListener("click", () => {
+  forgetSession();
+  void attempt(() => knot.logout());
+});
+
+// After a reload, the page still reads its own writes on any server.
+addEventListener("pagehide", () => sessionStorage.setItem("causal", knot.shortCausalToken()));
+
+await attempt(() => (sessionStorage.getItem("token") === null ? undefined : follow()));
+
+async function follow() {
+  const opened = await todos.mirror();
+  mirror?.close();
+  mirror = opened;
+  mirror.subscribe(render);
+}
+
+function forgetSession() {
+  sessionStorage.clear();
+  mirror?.close();
+  mirror = undefined;
+  render();
+}
+
+/**
+ * Runs what the user has asked for, and shows its failure.
+ * @param {() => Promise<unknown> | undefined} action
+ */
+async function attempt(action) {
+  page.problem.textContent = "";
+  try {
+    await action();
+  } catch (error) {
+    report(error);
+  }
+  render();
+}
+
+/** @param {unknown} error */
+function report(error) {
+  const kind = error instanceof KnotError ? error.kind : undefined;
+  // The only server with one of our writes is gone. Continue without that write.
+  if (kind === "behind" || kind === "invalid-causal-token") knot.dropCausalToken();
+  if (kind === "unauthenticated") forgetSession();
+  page.problem.textContent = error instanceof KnotError ? (error.body?.error ?? error.message) : String(error);
+}
+
+function render() {
+  const error = mirror?.error;
+  if (mirror?.state === "ended") forgetSession();
+  if (error instanceof KnotError && error.kind !== "unavailable") report(error);
+  page.login.hidden = mirror !== undefined;
+  page.app.hidden = mirror === undefined;
+  page.status.textContent = mirror?.state === "live" ? `Connected to ${mirror.server}` : "Reconnecting…";
+
+  for (const [key, { item }] of rows) {
+    if (mirror?.get(key)) continue;
+    item.remove();
+    rows.delete(key);
+  }
+  const sorted = [...(mirror ?? [])].sort(([one], [other]) => (one < other ? -1 : 1));
+  for (const [index, [key, todo]] of sorted.entries()) {
+    const row = rows.get(key) ?? createRow(key);
+    rows.set(key, row);
+    // Never innerHTML: the title is a user's text.
+    row.title.textContent = todo.title;
+    row.done.checked = todo.done;
+    const present = page.items.children.item(index);
+    if (present !== row.item) page.items.insertBefore(row.item, present);
+  }
+}
+
+/** @param {string} key */
+function createRow(key) {
+  const item = document.createElement("li");
+  const label = item.appendChild(document.createElement("label"));
+  const done = label.appendChild(Object.assign(document.createElement("input"), { type: "checkbox" }));
+  const title = label.appendChild(document.createElement("span"));
+  const remove = item.appendChild(Object.assign(document.createElement("button"), { textContent: "Delete" }));
+  done.addEventListener("change", () => void attempt(() => todos.merge(key, { done: done.checked }, SAFELY)));
+  remove.addEventListener("click", () => void attempt(() => todos.delete(key, SAFELY)));
+  return { item, done, title };
+}
+
+/**
+ * @template {HTMLElement} T
+ * @param {string} id
+ * @param {new () => T} type
+ */
+function element(id, type) {
+  const found = document.getElementById(id);
+  if (!(found instanceof type)) throw new Error(`the page has no ${type.name} with the id ${id}`);
+  return found;
+}

@@ -1,0 +1,66 @@
+//! A selection of documents, which lists, counts, feeds and mirrors share.
+
+use knot_api::changes::ChangesQuery;
+use knot_api::documents::ListQuery;
+
+use crate::condition::Condition;
+
+/// Selects documents by the start of their key, and by conditions that must all hold.
+///
+/// ```
+/// # use knot_client::{Collection, Error, Field, Query};
+/// # async fn open_todos(todos: Collection, owner: &str) -> Result<(), Error> {
+/// let open = Query::new().matching(Field::new("owner").eq(owner)).matching(!Field::new("done").eq(true));
+/// let count = todos.count(&open).await?;
+/// let next = todos.find::<serde_json::Value>(&open).order_by(Field::new("due").ascending()).first(10).await?;
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[must_use]
+pub struct Query {
+    prefix: String,
+    conditions: Vec<String>,
+}
+
+impl Query {
+    /// Selects every document.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Selects only keys that begin with `prefix`.
+    pub fn prefix(self, prefix: impl Into<String>) -> Self {
+        Self { prefix: prefix.into(), ..self }
+    }
+
+    /// Adds a condition. A server accepts 16.
+    pub fn matching(self, condition: Condition) -> Self {
+        self.matching_text(condition.to_string())
+    }
+
+    /// Adds a condition in the syntax of the parameter `where`, such as `done.eq.false`. It quotes nothing, so do not
+    /// build the text from a user's input.
+    pub fn matching_text(mut self, condition: impl Into<String>) -> Self {
+        self.conditions.push(condition.into());
+        self
+    }
+
+    /// The parameters for [`Collection::list`](crate::Collection::list).
+    #[must_use]
+    pub fn to_list(&self) -> ListQuery {
+        let mut list = ListQuery::default();
+        (list.prefix, list.conditions) = (self.prefix.clone(), self.conditions.clone());
+        list
+    }
+
+    /// The parameters for [`Client::changes`](crate::Client::changes), with values. The feed also reports the
+    /// collection of this name in its server's zone.
+    #[must_use]
+    pub fn to_changes(&self, collection: &str) -> ChangesQuery {
+        let mut changes = ChangesQuery::default();
+        (changes.prefix, changes.conditions) = (self.prefix.clone(), self.conditions.clone());
+        (changes.collection, changes.values) = (Some(collection.to_owned()), true);
+        changes
+    }
+}

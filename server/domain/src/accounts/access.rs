@@ -1,0 +1,168 @@
+//! Which documents a caller may read and write. `docs/grants.md` states the laws.
+//!
+//! ```text
+//! documents = (permissions ∪ grants of the roles) ∩ scopes of the token ∩ grants of the token
+//! ```
+//!
+//! A [`Caller`] alone never shows what a grant allows: its methods know only permissions, which cover whole
+//! collections, and the caller behind a token with grants has no scope at all. Code that does not ask an [`Access`]
+//! therefore denies.
+
+use knot_engine::documents::DocumentId;
+
+use super::caller::Caller;
+use super::collections::OWN_COLLECTIONS;
+use super::coverage::{Coverage, KeySet};
+use super::grant::{Grant, Grants, USER_ID};
+use super::permission::{Permission, Permissions};
+use super::refusal::Refusal;
+use super::token::TokenScope;
+use crate::defects::planted;
+
+/// A caller, and the documents that it may read and write at the time of its request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Access {
+    caller: Caller,
+    rights: DocumentRights,
+    /// The token's scopes, which `caller` lacks if the token has grants.
+    scopes: Option<Vec<TokenScope>>,
+    has_grants: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct DocumentRights {
+    readable: Coverage,
+    writable: Coverage,
+}
+
+impl Access {
+    /// `of_roles` are the grants of the user's roles.
+    pub(super) fn new<'a>(caller: Caller, of_roles: impl Iterator<Item = &'a Grant> + Clone) -> Self {
+        let has_grants = of_roles.clone().next().is_some();
+        let mut rights = DocumentRights::new(caller.permissions, of_roles, caller.user());
+        if let Some(scopes) = &caller.limits {
+            rights = rights.intersection(&DocumentRights::of_scopes(scopes));
+        }
+        Self { scopes: caller.limits.clone(), caller, rights, has_grants }
+    }
+
+    /// Narrows the access to the grants of a token, if it has any.
+    pub(crate) fn within(self, of_token: Option<&Grants>) -> Self {
+        let Some(grants) = of_token else { return self };
+        let rights = self.rights.intersection(&DocumentRights::granted(grants.iter(), self.caller.user()));
+        planted!(grants, TokenGrantsIgnored, let rights = self.rights.clone());
+        Self { caller: Caller { limits: Some(Vec::new()), ..self.caller }, rights, has_grants: true, ..self }
+    }
+
+    /// The identity, and its rights to everything but the documents of applications.
+    #[must_use]
+    pub fn caller(&self) -> &Caller {
+        &self.caller
+    }
+
+    /// Whether a role or the token has grants.
+    #[must_use]
+    pub fn has_grants(&self) -> bool {
+        self.has_grants
+    }
+
+    /// Like [`Caller::is_within_limits`], for a request that applies the grants.
+    #[must_use]
+    pub fn is_within_scopes(&self, reads: bool, collection: Option<&str>) -> bool {
+        self.scopes.as_ref().is_none_or(|scopes| scopes.iter().any(|scope| scope.allows(reads, collection)))
+    }
+
+    /// The readable documents outside the system collections.
+    #[must_use]
+    pub fn readable(&self) -> &Coverage {
+        &self.rights.readable
+    }
+
+    /// The documents that the caller may create, change and delete.
+    #[must_use]
+    pub fn writable(&self) -> &Coverage {
+        &self.rights.writable
+    }
+
+    /// The readable keys of any collection. A system collection is readable as a whole or not at all.
+    #[must_use]
+    pub fn readable_keys(&self, collection: &str) -> KeySet {
+        if self.may_read_system(collection) { KeySet::starting_with("") } else { self.readable().keys(collection) }
+    }
+
+    /// Whether the caller may read the document, its history and its conflicts.
+    #[must_use]
+    pub fn may_read(&self, id: &DocumentId) -> bool {
+        self.readable().contains(id.collection(), id.key()) || self.may_read_system(id.collection())
+    }
+
+    /// Whether the caller may create, change and delete the document.
+    #[must_use]
+    pub fn may_edit(&self, id: &DocumentId) -> bool {
+        self.writable().contains(id.collection(), id.key())
+    }
+
+    fn may_read_system(&self, collection: &str) -> bool {
+        collection.starts_with(OWN_COLLECTIONS) && self.caller.may_read(collection)
+    }
+
+    /// Fails unless the caller holds every document that the grants give to `user`, or to any user for `None`.
+    pub(super) fn check_holds<'a>(
+        &self,
+        grants: impl IntoIterator<Item = &'a Grant>,
+        user: Option<&str>,
+    ) -> Result<(), Refusal> {
+        let is_held = |grant: &Grant| {
+            let (collection, prefix) = (grant.collection(), prefix_for(grant, user));
+            self.readable().contains(collection, &prefix)
+                && (!grant.allows_writes() || self.writable().contains(collection, &prefix))
+        };
+        grants.into_iter().find(|grant| !is_held(grant)).map_or(Ok(()), |grant| Err(Refusal::NotHeld(grant.clone())))
+    }
+}
+
+impl DocumentRights {
+    fn new<'a>(permissions: Permissions, grants: impl Iterator<Item = &'a Grant> + Clone, user: Option<&str>) -> Self {
+        let Self { readable, writable } = Self::granted(grants, user);
+        let or_all = |permission, granted| if permissions.has(permission) { Coverage::all() } else { granted };
+        Self {
+            readable: or_all(Permission::ReadDocuments, readable),
+            writable: or_all(Permission::EditDocuments, writable),
+        }
+    }
+
+    /// Only users have roles and tokens, so nothing is granted without one.
+    fn granted<'a>(grants: impl Iterator<Item = &'a Grant> + Clone, user: Option<&str>) -> Self {
+        let grants = grants.filter(|_| user.is_some());
+        planted!(grants, UserIdIgnored, let user = None);
+        let area = |grant: &'a Grant| (grant.collection(), prefix_for(grant, user));
+        Self {
+            readable: Coverage::of(grants.clone().map(area)),
+            writable: Coverage::of(grants.filter(|grant| grant.allows_writes()).map(area)),
+        }
+    }
+
+    fn of_scopes(scopes: &[TokenScope]) -> Self {
+        let collections = scopes.iter().filter_map(|scope| match scope {
+            TokenScope::Collection(name) => Some((name, "")),
+            TokenScope::Read | TokenScope::Leaf | TokenScope::Nothing => None,
+        });
+        let writable = Coverage::of(collections);
+        Self { readable: if scopes.contains(&TokenScope::Read) { Coverage::all() } else { writable.clone() }, writable }
+    }
+
+    fn intersection(&self, other: &Self) -> Self {
+        Self {
+            readable: self.readable.intersection(&other.readable),
+            writable: self.writable.intersection(&other.writable),
+        }
+    }
+}
+
+/// The grant's prefix for one user. For `None`, the prefix that includes those of all users.
+fn prefix_for(grant: &Grant, user: Option<&str>) -> String {
+    match user {
+        Some(user) => grant.prefix().replace(USER_ID, user),
+        None => grant.prefix().split(USER_ID).next().unwrap_or_default().to_owned(),
+    }
+}

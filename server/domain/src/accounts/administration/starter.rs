@@ -1,0 +1,117 @@
+//! The *starter records* of a new installation: the role Developer and an example template.
+//!
+//! The server writes them together with the first account, if that is an administrator. It cannot write them at its
+//! start, because a new server adopts its cluster's identity, and takes a restore, only while it is empty.
+//!
+//! | Case | Outcome |
+//! |---|---|
+//! | an upgrade or a restore | users exist or have existed, so nothing is added |
+//! | a server that has not met its peers | its cluster may have users, so nothing is added |
+//! | two servers create a first account at once | the ids and values are fixed, so the copies merge into one |
+//! | another record claims the same name | the starter records have no claim time, so the other keeps the name |
+//! | an administrator edits or deletes them | they are ordinary records, and are never written again |
+
+use knot_spaces::templates::{TEMPLATES, Template};
+use serde_json::{Value, json};
+
+use crate::accounts::collections::ROLES;
+use crate::accounts::directory::Directory;
+use crate::accounts::error::AccountError;
+use crate::accounts::permission::Permission::{ShareSpaces, TransferSpaces, UseSpaces, UseTokens};
+use crate::accounts::role::{ADMINISTRATOR, Role};
+use crate::accounts::unicode::folded;
+use crate::accounts::user::User;
+use crate::records::store::RecordStore;
+
+const ROLE_ID: &str = "00000000000000000000000000000001";
+const TEMPLATE_ID: &str = "00000000000000000000000000000002";
+
+const JOB: &str = "\
+image: ${{ .server.base_image_registry }}/library/alpine:3
+command: [sleep, infinity]
+hostname: ${{ .space.name }}
+working_dir: /root
+volumes:
+  - ${{ .space.id }}-home:/root
+";
+const VOLUMES: &str = "\
+volumes:
+  ${{ .space.id }}-home: {}
+";
+
+/// Whether `user`, which is not stored yet, is the administrator with which the installation begins.
+pub(super) async fn are_due(store: &RecordStore, user: &User) -> Result<bool, AccountError> {
+    if !user.roles.contains(ADMINISTRATOR) || store.directory().has_had_users() {
+        return Ok(false);
+    }
+    Ok(store.knows_cluster().await? && !store.directory().has_had_users())
+}
+
+/// Skips a kind of which the operator has created records already. The caller holds the write lock.
+pub(super) async fn write(store: &RecordStore) -> Result<(), AccountError> {
+    let (has_roles, has_templates) = {
+        let directory = store.directory();
+        (directory.roles().any(|role| role.id != ADMINISTRATOR), directory.templates().next().is_some())
+    };
+    if !has_roles {
+        let mut document = role().document();
+        document.as_object_mut().and_then(|fields| fields.remove("name_at"));
+        write_once(store, ROLES, ROLE_ID, Some(document)).await?;
+    }
+    if !has_templates {
+        write_once(store, TEMPLATES, TEMPLATE_ID, template().patch(&json!({}))).await?;
+    }
+    Ok(())
+}
+
+/// The starter role, if a new role named `name` replaces it: no administrator has changed it, and no user has it.
+///
+/// Provisioning scripts that were written for earlier releases create a role Developer of their own.
+pub(super) fn role_replaced_by(directory: &Directory, name: &str) -> Option<Role> {
+    let starter = role();
+    let is_replaced = folded(name) == folded(&starter.name)
+        && directory.role(ROLE_ID).is_some_and(|stored| *stored == starter)
+        && directory.role_grants(ROLE_ID).is_empty()
+        && !directory.users().any(|user| user.roles.contains(ROLE_ID));
+    is_replaced.then_some(starter)
+}
+
+async fn write_once(
+    store: &RecordStore,
+    collection: &str,
+    key: &str,
+    value: Option<Value>,
+) -> Result<(), AccountError> {
+    if store.read(collection, key).await?.is_some() {
+        return Ok(());
+    }
+    store.merge_if(collection, key, value).await
+}
+
+fn role() -> Role {
+    let permissions = [UseSpaces, ShareSpaces, TransferSpaces, UseTokens].map(|permission| permission.id().to_string());
+    Role { id: ROLE_ID.to_owned(), name: "Developer".to_owned(), name_at: i64::MAX, permissions: permissions.into() }
+}
+
+fn template() -> Template {
+    Template {
+        id: TEMPLATE_ID.to_owned(),
+        name: "alpine-example".to_owned(),
+        description: "A shell in Alpine Linux. Files in /root outlive a restart.".to_owned(),
+        job: JOB.to_owned(),
+        volumes: VOLUMES.to_owned(),
+        compute_units: 1,
+        storage_units: 1,
+        ..Template::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_example_template_is_valid() {
+        assert_eq!(knot_spaces::templates::check(&template(), Some(&[])), []);
+    }
+}

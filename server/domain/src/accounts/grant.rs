@@ -1,0 +1,170 @@
+//! Grants, as roles and tokens store them.
+//!
+//! A record holds a set of the grants' text forms: `{"grants": {"write:todos/{user_id}:": true}}`. Each grant is thus
+//! one value. Concurrent edits can add and remove whole grants, but cannot combine the parts of two.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::str::FromStr;
+
+use knot_engine::documents::{COLLECTION_BYTES_MAX, is_label};
+use serde_json::Value;
+
+use super::collections::OWN_COLLECTIONS;
+use super::refusal::Refusal;
+use super::unicode::has_bidi_controls;
+use crate::records::fields::{set, set_patch, set_value};
+
+/// Per role or token. It limits each edit; concurrent edits can merge into more.
+pub const GRANTS_MAX: usize = 64;
+/// Before `{user_id}` is replaced.
+pub const GRANT_PREFIX_BYTES_MAX: usize = 256;
+pub(super) const USER_ID: &str = "{user_id}";
+const FIELD: &str = "grants";
+
+/// The right to read, or to read and write, the documents of a collection whose keys start with a prefix.
+///
+/// Its text form is `ACCESS:COLLECTION` or `ACCESS:COLLECTION/PREFIX`:
+///
+/// ```
+/// let grant: knot_domain::accounts::Grant = "write:todos/{user_id}:".parse()?;
+/// assert_eq!((grant.access(), grant.collection(), grant.prefix()), ("write", "todos", "{user_id}:"));
+/// # Ok::<(), knot_domain::accounts::Refusal>(())
+/// ```
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Grant {
+    collection: String,
+    prefix: String,
+    allows_writes: bool,
+}
+
+/// The grants of one role or token.
+pub type Grants = BTreeSet<Grant>;
+
+impl Grant {
+    /// Validates the parts. `collection` may end in `*`, `prefix` may contain `{user_id}`, and `access` is `read` or
+    /// `write`.
+    pub fn new(collection: &str, prefix: &str, access: &str) -> Result<Self, Refusal> {
+        let invalid = |why: String| Err(Refusal::invalid(FIELD, why));
+        if collection != "*" && !is_label(collection.strip_suffix('*').unwrap_or(collection), COLLECTION_BYTES_MAX) {
+            return invalid("a collection is a name, or the start of a name followed by `*`".to_owned());
+        }
+        if collection.starts_with(OWN_COLLECTIONS) {
+            return invalid(format!("{collection} names system collections, which cannot be granted"));
+        }
+        if prefix.len() > GRANT_PREFIX_BYTES_MAX || prefix.chars().any(char::is_control) || has_bidi_controls(prefix) {
+            return invalid(format!("a prefix has at most {GRANT_PREFIX_BYTES_MAX} bytes and no control characters"));
+        }
+        // A misspelled placeholder would give all users the same prefix.
+        if prefix.split(USER_ID).any(|part| part.contains(['{', '}'])) {
+            return invalid(format!("the prefix {prefix:?} has braces, which are only allowed in {USER_ID}"));
+        }
+        if prefix.ends_with('*') {
+            return invalid(format!("the prefix {prefix:?} ends in `*`; omit it, since a prefix is not a pattern"));
+        }
+        if !matches!(access, "read" | "write") {
+            return invalid("access is `read` or `write`".to_owned());
+        }
+        Ok(Self { collection: collection.to_owned(), prefix: prefix.to_owned(), allows_writes: access == "write" })
+    }
+
+    /// A name, or the start of names followed by `*`.
+    #[must_use]
+    pub fn collection(&self) -> &str {
+        &self.collection
+    }
+
+    /// As written, with its placeholders. Empty for all keys.
+    #[must_use]
+    pub fn prefix(&self) -> &str {
+        &self.prefix
+    }
+
+    /// `read` or `write`.
+    #[must_use]
+    pub fn access(&self) -> &'static str {
+        if self.allows_writes { "write" } else { "read" }
+    }
+
+    pub(super) fn allows_writes(&self) -> bool {
+        self.allows_writes
+    }
+}
+
+impl fmt::Display for Grant {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let separator = if self.prefix.is_empty() { "" } else { "/" };
+        write!(f, "{}:{}{separator}{}", self.access(), self.collection, self.prefix)
+    }
+}
+
+impl FromStr for Grant {
+    type Err = Refusal;
+
+    fn from_str(text: &str) -> Result<Self, Refusal> {
+        let malformed = || Refusal::invalid(FIELD, "write ACCESS:COLLECTION or ACCESS:COLLECTION/PREFIX");
+        let (access, rest) = text.split_once(':').ok_or_else(malformed)?;
+        let (collection, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+        Self::new(collection, prefix, access)
+    }
+}
+
+/// The grants of a record. Those of a later release grant nothing here, and survive edits.
+pub(super) fn read(record: &Value) -> Grants {
+    let known = |text: String| text.parse().ok().filter(|grant: &Grant| grant.to_string() == text);
+    set(record, FIELD).into_iter().filter_map(known).collect()
+}
+
+/// Adds the grants to a new record.
+pub(crate) fn with_grants(mut record: Value, grants: &Grants) -> Value {
+    if !grants.is_empty() {
+        record[FIELD] = set_value(&texts(grants));
+    }
+    record
+}
+
+/// Extends a merge patch by the difference between two sets of grants.
+pub(super) fn patch(patch: Option<Value>, old: &Grants, new: &Grants) -> Option<Value> {
+    let Some(difference) = set_patch(&texts(old), &texts(new)) else { return patch };
+    let mut patch = patch.unwrap_or_default();
+    patch[FIELD] = difference;
+    Some(patch)
+}
+
+/// A record that a merge has taken over the limit can still lose grants.
+pub(super) fn check_count(old: &Grants, new: &Grants) -> Result<(), Refusal> {
+    if new.len() > GRANTS_MAX && !new.is_subset(old) {
+        return Err(Refusal::invalid(FIELD, format!("at most {GRANTS_MAX}")));
+    }
+    Ok(())
+}
+
+fn texts(grants: &Grants) -> BTreeSet<String> {
+    grants.iter().map(Grant::to_string).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_text_form_round_trips() {
+        for text in ["read:*", "write:app.*/a:b/c ", "read:todos/{user_id}/{user_id}"] {
+            assert_eq!(text.parse::<Grant>().unwrap().to_string(), text);
+        }
+        for text in
+            ["", "read", "read:", "own:a", "read:a*b", "read:knot.*", "read:a/{userid}", "read:a/b*", "read:a/\n"]
+        {
+            assert!(text.parse::<Grant>().is_err(), "{text:?}");
+        }
+    }
+
+    #[test]
+    fn grants_of_a_later_release_grant_nothing_and_stay() {
+        let old = read(&json!({"grants": {"read:a": true, "append:a": true, "read:a/{group}": true, "read:b": false}}));
+        assert_eq!(texts(&old), ["read:a".to_owned()].into());
+        assert_eq!(patch(None, &old, &Grants::new()), Some(json!({"grants": {"read:a": null}})));
+    }
+}

@@ -1,0 +1,163 @@
+//! The settings of collections: their indexes, and the time to live of their documents.
+//!
+//! Settings belong to a collection's name, so they hold in the global scope and in every zone.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use knot_engine::documents::{COLLECTION_BYTES_MAX, DocumentId, Scope, is_label};
+use knot_node::handle::Stopped;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::accounts::caller::Caller;
+use crate::accounts::collections::OWN_COLLECTIONS;
+use crate::accounts::error::AccountError;
+use crate::accounts::refusal::Refusal;
+use crate::audit::AuditLog;
+use crate::durations::parse_duration;
+use crate::records::kind::{Index, Kind, TypedRecord};
+use crate::records::store::RecordStore;
+
+/// The system collection that holds the settings, by the name of their collection.
+pub const COLLECTION_SETTINGS: &str = "knot.collections";
+/// Indexes of one collection. Concurrent changes can declare more, and the first in order then count.
+pub const INDEXES_MAX: usize = 8;
+const FIELD_BYTES_MAX: usize = 256;
+/// Collections that have, or once had, settings.
+const RECORDS_MAX: usize = 10_000;
+const TTL_MIN: Duration = Duration::from_secs(1);
+const TTL_MAX: Duration = Duration::from_secs(3_650 * 86_400);
+
+pub(crate) const KINDS: &[Kind] = &[Kind { index: Index::ByKey, ..Kind::new(COLLECTION_SETTINGS) }];
+
+/// The settings of one collection. The default has none.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CollectionSettings {
+    /// The indexed fields, as a query writes them.
+    pub indexes: BTreeSet<String>,
+    /// The time to live of a document that is created or replaced without one.
+    pub ttl: Option<Duration>,
+}
+
+/// Reads and changes [`CollectionSettings`]. Clones are cheap.
+#[derive(Clone, Debug)]
+pub struct Collections {
+    store: Arc<RecordStore>,
+    audit: AuditLog,
+}
+
+/// The indexes are an object, so that concurrent declarations merge.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+struct SettingsRecord {
+    indexes: BTreeMap<String, bool>,
+    ttl_ms: Option<u64>,
+}
+
+/// Parses a time to live, such as `30s`. `never` gives `None`.
+///
+/// # Errors
+/// With a sentence for the user, if the text is no duration or is out of range.
+pub fn parse_ttl(text: &str) -> Result<Option<Duration>, String> {
+    match parse_duration(text) {
+        _ if text == "never" => Ok(None),
+        Ok(ttl) if (TTL_MIN..=TTL_MAX).contains(&ttl) => Ok(Some(ttl)),
+        Ok(_) | Err(_) => Err("write a duration from 1s to 3650d, such as 30s or 1h30m, or `never`".to_owned()),
+    }
+}
+
+impl Collections {
+    pub(crate) fn new(store: &Arc<RecordStore>, audit: &AuditLog) -> Self {
+        Self { store: store.clone(), audit: audit.clone() }
+    }
+
+    /// The settings as this server holds them now.
+    pub async fn get(&self, name: &str) -> Result<CollectionSettings, Stopped> {
+        self.store.caught_up().await?;
+        Ok(self.store.directory().documents(COLLECTION_SETTINGS).get(name).map(settings_of).unwrap_or_default())
+    }
+
+    /// The indexed fields of each collection that has some.
+    pub async fn indexes(&self) -> Result<BTreeMap<String, BTreeSet<String>>, Stopped> {
+        self.store.caught_up().await?;
+        let directory = self.store.directory();
+        let all =
+            directory.documents(COLLECTION_SETTINGS).iter().map(|(name, value)| (name, settings_of(value).indexes));
+        let is_valid = |name: &str| !name.starts_with(OWN_COLLECTIONS);
+        Ok(all
+            .filter(|(name, fields)| is_valid(name) && !fields.is_empty())
+            .map(|(name, fields)| (name.clone(), fields))
+            .collect())
+    }
+
+    /// Cheap enough for every write.
+    pub(crate) async fn default_ttl(&self, name: &str) -> Result<Option<Duration>, Stopped> {
+        if !self.store.follower().has_loaded_all() {
+            // Loading can take seconds, so only a collection with settings waits for it.
+            let Ok(id) = DocumentId::new(Scope::Global, COLLECTION_SETTINGS, name) else { return Ok(None) };
+            if !matches!(self.store.handle().summary(id).await, Ok(Some(_))) {
+                return Ok(None);
+            }
+            self.store.ready().await?;
+        }
+        Ok(self.store.directory().documents(COLLECTION_SETTINGS).get(name).and_then(ttl_of))
+    }
+
+    /// Replaces the settings. The caller must be allowed to edit the whole collection.
+    pub async fn put(&self, by: &Caller, name: &str, settings: CollectionSettings) -> Result<(), AccountError> {
+        self.store.refuse_on_leaf()?;
+        let (_lock, by) = &self.store.lock_for(by).await?;
+        check(name, &settings)?;
+        if !by.may_edit(name) {
+            return Err(Refusal::Unknown("collection").into());
+        }
+        let (known, count) = {
+            let directory = self.store.directory();
+            let all = directory.documents(COLLECTION_SETTINGS);
+            (all.contains_key(name), all.len())
+        };
+        if !known && settings == CollectionSettings::default() {
+            return Ok(());
+        } else if !known && count >= RECORDS_MAX {
+            return Err(Refusal::TooMany { kind: "collections with settings", max: RECORDS_MAX }.into());
+        }
+        let record = SettingsRecord {
+            indexes: settings.indexes.into_iter().map(|field| (field, true)).collect(),
+            ttl_ms: settings.ttl.and_then(|ttl| ttl.as_millis().try_into().ok()),
+        };
+        self.store.save(Scope::Global, name, &record).await?;
+        let details = format!("saved the settings of the collection {name}");
+        self.audit.record(by, "collection.update", details, &[("collection", name)]).await;
+        Ok(self.store.caught_up().await?)
+    }
+}
+
+impl TypedRecord for SettingsRecord {
+    const COLLECTION: &'static str = COLLECTION_SETTINGS;
+}
+
+fn check(name: &str, CollectionSettings { indexes, ttl }: &CollectionSettings) -> Result<(), Refusal> {
+    if !is_label(name, COLLECTION_BYTES_MAX) || name.starts_with(OWN_COLLECTIONS) {
+        Err(Refusal::invalid("name", "only the collections of users have settings"))
+    } else if indexes.len() > INDEXES_MAX {
+        Err(Refusal::invalid("indexes", format!("a collection has at most {INDEXES_MAX} indexes")))
+    } else if indexes.iter().any(|field| field.len() > FIELD_BYTES_MAX) {
+        Err(Refusal::invalid("indexes", format!("the name of a field has at most {FIELD_BYTES_MAX} bytes")))
+    } else if ttl.is_some_and(|ttl| !(TTL_MIN..=TTL_MAX).contains(&ttl)) {
+        Err(Refusal::invalid("ttl", "choose a duration from 1s to 3650d"))
+    } else {
+        Ok(())
+    }
+}
+
+fn settings_of(record: &Value) -> CollectionSettings {
+    let fields = record["indexes"].as_object().into_iter().flatten().map(|(field, _)| field.clone());
+    CollectionSettings { indexes: fields.take(INDEXES_MAX).collect(), ttl: ttl_of(record) }
+}
+
+fn ttl_of(record: &Value) -> Option<Duration> {
+    Some(Duration::from_millis(record["ttl_ms"].as_u64()?)).filter(|ttl| *ttl >= TTL_MIN)
+}

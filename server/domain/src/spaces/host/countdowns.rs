@@ -1,0 +1,99 @@
+//! Applies [`knot_spaces::auto_stop`] to the running spaces of this server.
+//!
+//! The server never writes a space's record to stop it. After a partition, that write could merge with a user's later
+//! start and stop the wrong run. It marks the stop as due in its own notes instead, which name the generation.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use knot_spaces::agent::{Container, Here, Seen};
+use knot_spaces::auto_stop::{Countdown, RunLimits};
+use knot_spaces::notes::PlannedStop;
+use knot_spaces::record::{SpaceRecord, Wanted};
+use tokio::time::Instant;
+
+use crate::accounts::Directory;
+use crate::clock::millis;
+use crate::spaces::condition::planned_stop;
+use crate::spaces::service::Spaces;
+
+/// A restarted server first compares clocks with its peers, and fetches changes of templates.
+const RESUME_DELAY: Duration = Duration::from_secs(30);
+/// A smaller change of the announced time is not worth a replicated write.
+const DRIFT_MS_MAX: u64 = 2_000;
+
+pub(super) struct Countdowns {
+    started: Instant,
+    /// By container id.
+    running: BTreeMap<String, Countdown>,
+}
+
+impl Countdowns {
+    pub(super) fn new() -> Self {
+        Self { started: Instant::now(), running: BTreeMap::new() }
+    }
+
+    /// Returns the spaces whose announced stop has to change. `missed` holds the starts that preceded this process.
+    pub(super) fn advance(
+        &mut self,
+        spaces: &Spaces,
+        directory: &Directory,
+        here: &Here,
+        missed: &BTreeSet<(String, u64)>,
+    ) -> Vec<(String, Option<PlannedStop>)> {
+        let (steady_ms, wall_ms) = (millis(self.started.elapsed()), spaces.clock.now());
+        let mut earlier = std::mem::take(&mut self.running);
+        let mut changes = Vec::new();
+        for seen in here.containers.iter().filter(|seen| seen.state == Container::Running) {
+            let Some(record) = current_record(spaces, directory, seen) else { continue };
+            let announced = planned_stop(directory, record);
+            let mut countdown = match earlier.remove(&seen.container_id) {
+                Some(countdown) => countdown,
+                None if !missed.contains(&(record.id.clone(), record.generation)) => {
+                    Countdown::begin(seen.generation, steady_ms)
+                }
+                None if self.started.elapsed() < RESUME_DELAY => continue,
+                None => {
+                    // The runtime stamps containers with the machine's uncorrected clock.
+                    let by_runtime = || (spaces.wall)().0.saturating_sub(seen.started_at);
+                    let uptime_ms = announced.map_or_else(by_runtime, |stop| wall_ms.saturating_sub(stop.since));
+                    let remaining_ms = announced.map(|stop| stop.at.saturating_sub(wall_ms));
+                    Countdown::resume(seen.generation, steady_ms, uptime_ms, remaining_ms)
+                }
+            };
+            let planned = match directory.template_of(record) {
+                Some(template) => {
+                    let limits = RunLimits::of(template, &spaces.server_variables().timezone);
+                    countdown.advance(&limits, steady_ms, wall_ms)
+                }
+                // A leaf has lost access to the template.
+                None => announced.map(|mut stop| {
+                    stop.is_due = stop.at <= wall_ms;
+                    stop
+                }),
+            };
+            self.running.insert(seen.container_id.clone(), countdown);
+            if is_news(announced, planned) {
+                changes.push((record.id.clone(), planned));
+            }
+        }
+        changes
+    }
+}
+
+/// The record, if it asks for this container to run here.
+fn current_record<'a>(spaces: &Spaces, directory: &'a Directory, seen: &Seen) -> Option<&'a SpaceRecord> {
+    let known = directory.spaces();
+    let record = known.records().get(&seen.space_id)?;
+    let report = known.report(record).filter(|report| report.is_of(record))?;
+    (record.node_id == spaces.node_id && record.wanted == Wanted::Running && report.generation == seen.generation)
+        .then_some(record)
+}
+
+fn is_news(announced: Option<PlannedStop>, planned: Option<PlannedStop>) -> bool {
+    match (announced, planned) {
+        (Some(old), _) if old.is_due => false,
+        (Some(old), Some(new)) => new.is_due || old.cause != new.cause || old.at.abs_diff(new.at) > DRIFT_MS_MAX,
+        (old, new) => old.is_some() != new.is_some(),
+    }
+}

@@ -1,0 +1,122 @@
+//! Streams into spaces: logs, commands, terminals, ports and files.
+//!
+//! The *entry server* is the one that the user talks to, and the *hosting server* has the container. If they are the
+//! same server, a pipe in memory replaces the tunnel.
+//!
+//! ```text
+//! client --WebSocket--> entry server --tunnel--> hosting server --container API--> container
+//!                       checks the right         checks the right
+//!                       writes the audit entry   ends the processes after a disconnect
+//! ```
+//!
+//! Both servers check the right twice a second, because either may learn of a revocation first. No part queues more
+//! than a few messages, so a reader that stalls blocks the process in the container.
+
+mod entry;
+mod hosting;
+mod link;
+mod rights;
+mod slots;
+mod warnings;
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use knot_api::inside::{Event, Reason};
+use knot_spaces::inside::InsideError;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+
+pub use self::entry::{Entered, Incoming, Outgoing, Received};
+use self::link::Link;
+pub use self::rights::{CHECK_INTERVAL, Entrant};
+use self::slots::Slots;
+pub use self::slots::{STREAMS_A_USER_MAX, STREAMS_MAX};
+use super::service::Spaces;
+use crate::accounts::{AccountError, Refusal};
+
+/// Why a stream could not begin, or has ended early.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub struct StreamError {
+    reason: Reason,
+    message: String,
+}
+
+impl StreamError {
+    /// `message` is for the user.
+    #[must_use]
+    pub fn new(reason: Reason, message: impl Into<String>) -> Self {
+        Self { reason, message: message.into() }
+    }
+}
+
+impl From<StreamError> for Event {
+    fn from(StreamError { reason, message }: StreamError) -> Self {
+        Self::Error { reason, message }
+    }
+}
+
+impl From<AccountError> for StreamError {
+    fn from(error: AccountError) -> Self {
+        match error {
+            AccountError::Refused(Refusal::Unknown(_)) => {
+                Self::new(Reason::Denied, "the space was deleted, or you may no longer enter it")
+            }
+            AccountError::Refused(_) | AccountError::Elsewhere { .. } => Self::new(Reason::Denied, error.to_string()),
+            AccountError::Stopped => Self::new(Reason::Unreachable, error.to_string()),
+            AccountError::Edit(_) | AccountError::Read(_) => Self::new(Reason::Failed, error.to_string()),
+        }
+    }
+}
+
+impl From<InsideError> for StreamError {
+    fn from(error: InsideError) -> Self {
+        let reason = match error {
+            InsideError::NoContainer | InsideError::NotRunning => Reason::NotRunning,
+            InsideError::NoSuchPath(_) => Reason::NotFound,
+            InsideError::Failed(_) | InsideError::Runtime(_) | _ => Reason::Failed,
+        };
+        Self::new(reason, error.to_string())
+    }
+}
+
+/// What [`Spaces`] keeps for its streams.
+pub(super) struct Streams {
+    slots: Slots,
+    /// Streams that enter on the hosting server.
+    local: mpsc::Sender<Link>,
+    arrivals: Mutex<Option<mpsc::Receiver<Link>>>,
+}
+
+impl Streams {
+    pub(super) fn new() -> Self {
+        let (local, arrivals) = mpsc::channel(STREAMS_MAX);
+        Self { slots: Slots::default(), local, arrivals: Mutex::new(Some(arrivals)) }
+    }
+}
+
+impl Spaces {
+    /// Serves the streams into this server's containers until shutdown. Spawn it once.
+    pub async fn serve_streams(self: Arc<Self>) {
+        let local = self.streams.arrivals.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let (Some(mut local), Some(mut tunnels)) = (local, self.store.handle().take_tunnels()) else { return };
+        let run: Arc<str> = (self.wall)().0.unsigned_abs().to_string().into();
+        let mut tasks = JoinSet::new();
+        tasks.spawn(hosting::end_abandoned(self.clone(), run.clone()));
+        loop {
+            let link = tokio::select! {
+                biased;
+                Some(ended) = tasks.join_next() => {
+                    if let Err(error) = ended {
+                        tracing::error!(%error, "a stream into a space has failed, which is a bug in knot");
+                    }
+                    continue;
+                }
+                Some(tunnel) = tunnels.recv() => Link::over(tunnel),
+                Some(link) = local.recv() => link,
+                else => return,
+            };
+            tasks.spawn(Box::pin(hosting::serve(self.clone(), run.clone(), link)));
+        }
+    }
+}

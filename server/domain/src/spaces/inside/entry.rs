@@ -1,0 +1,166 @@
+//! The entry server's end of a stream.
+
+use std::fmt;
+
+use bytes::Bytes;
+use knot_api::inside::{Control, Event, Open, Reason, Terminal};
+use knot_spaces::record::SpaceRecord;
+
+use super::StreamError;
+use super::link::{FrameReader, FrameWriter, INPUT, JSON, Link, Request};
+use super::rights::Entrant;
+use super::slots::Slot;
+use crate::spaces::service::Spaces;
+
+/// All words of a command together. Linux allows 128 KiB for one.
+const COMMAND_BYTES_MAX: usize = 128 << 10;
+const PATH_BYTES_MAX: usize = 4 << 10;
+const NAME_BYTES_MAX: usize = 64;
+const AUDITED_CHARS_MAX: usize = 200;
+
+/// An open stream. Dropping both halves disconnects it.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Entered {
+    /// To the space.
+    pub outgoing: Outgoing,
+    /// From the space.
+    pub incoming: Incoming,
+}
+
+/// Sends to the space. It ignores failures, because the reason arrives at [`Incoming`].
+pub struct Outgoing(FrameWriter);
+
+/// Receives from the space.
+pub struct Incoming {
+    reader: FrameReader,
+    _slot: Slot,
+}
+
+/// One message for the client.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum Received {
+    /// Begins with the number of the output stream.
+    Output(Bytes),
+    /// [`Event::Exit`] and [`Event::Error`] are the last.
+    Event(Event),
+}
+
+impl fmt::Debug for Outgoing {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Outgoing")
+    }
+}
+
+impl fmt::Debug for Incoming {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Incoming")
+    }
+}
+
+impl Outgoing {
+    /// Waits while the space does not read. `data` is one message of the client.
+    pub async fn input(&mut self, data: &[u8]) {
+        let _ = self.0.send(INPUT, data).await;
+    }
+
+    /// Takes effect after the input that was sent before it.
+    pub async fn control(&mut self, control: Control) {
+        let _ = self.0.send_json(&control).await;
+    }
+}
+
+impl Incoming {
+    /// Cancelling the call loses nothing.
+    pub async fn next(&mut self) -> Received {
+        let lost = || StreamError::new(Reason::Unreachable, "the connection to the space's server was lost").into();
+        match self.reader.next().await {
+            Ok(frame) if frame[0] != JSON => Received::Output(frame),
+            Ok(frame) => Received::Event(serde_json::from_slice(&frame[1..]).unwrap_or_else(|_| lost())),
+            Err(_) => Received::Event(lost()),
+        }
+    }
+}
+
+impl Spaces {
+    /// Checks the request, writes the audit entry and connects to the space's server. While the stream is open, call
+    /// [`Spaces::check_stream`] every [`CHECK_INTERVAL`](super::CHECK_INTERVAL).
+    pub async fn enter(&self, by: &Entrant, id: &str, open: &Open) -> Result<Entered, StreamError> {
+        let action = describe(open).map_err(|why| StreamError::new(Reason::Invalid, why))?;
+        let record = self.admit(&by.caller, id, open).await?;
+        let slot = self.streams.slots.take(by.caller.user())?;
+        let Link { reader, mut writer, .. } = self.link_to_host(&record).await?;
+        self.note(&by.caller, "space.enter", format!("{action} the space {}", record.name), &record).await;
+        let request = Request { space_id: record.id, identity: by.identity(), open: open.clone() };
+        // If this fails, so does the first read.
+        let _ = writer.send_json(&request).await;
+        Ok(Entered { outgoing: Outgoing(writer), incoming: Incoming { reader, _slot: slot } })
+    }
+
+    async fn link_to_host(&self, record: &SpaceRecord) -> Result<Link, StreamError> {
+        let unreachable = |why: &dyn fmt::Display| {
+            StreamError::new(Reason::Unreachable, format!("cannot connect to the space's server: {why}"))
+        };
+        if record.node_id.is_empty() {
+            return Err(StreamError::new(Reason::NotRunning, "the space has never been started"));
+        }
+        if record.node_id == self.node_id {
+            let (near, far) = Link::pair();
+            self.streams.local.send(far).await.map_err(|_| unreachable(&"it is shutting down"))?;
+            return Ok(near);
+        }
+        let host = record.node_id.parse().map_err(|_| unreachable(&"its id is invalid"))?;
+        // Only the servers of a resident space's zone hold its record, so this one is in that zone too.
+        let zone = record.resident.then_some(record.zone.as_str());
+        self.store.handle().open_tunnel(host, zone).await.map(Link::over).map_err(|error| unreachable(&error))
+    }
+}
+
+/// Validates a request, and returns its words for the audit log. They omit a command's arguments, which may be secret.
+fn describe(open: &Open) -> Result<String, String> {
+    let quoted = |text: &str| format!("{:?}", text.chars().take(AUDITED_CHARS_MAX).collect::<String>());
+    match open {
+        Open::Logs { .. } => Ok("read the log of".to_owned()),
+        Open::Exec { command, terminal } => {
+            let program = command.first().filter(|program| !program.is_empty()).ok_or("the command is empty")?;
+            if program.starts_with('-') {
+                return Err("a program's name must not begin with '-'".to_owned());
+            }
+            check_text("the command", &command.join(" "), COMMAND_BYTES_MAX)?;
+            terminal.iter().try_for_each(check_terminal)?;
+            Ok(format!("ran {} in", quoted(program)))
+        }
+        Open::Shell { terminal } => {
+            terminal.iter().try_for_each(check_terminal)?;
+            Ok("opened a shell in".to_owned())
+        }
+        Open::Forward { port: 0 } => Err("the port must be between 1 and 65535".to_owned()),
+        Open::Forward { port } => Ok(format!("connected to port {port} of")),
+        Open::Ssh { login } => {
+            check_text("the login", login, NAME_BYTES_MAX)?;
+            Ok(format!("connected with SSH as {} to", quoted(login)))
+        }
+        Open::Download { path } => {
+            check_text("the path", path, PATH_BYTES_MAX)?;
+            Ok(format!("copied {} from", quoted(path)))
+        }
+        Open::Upload { path } => {
+            check_text("the path", path, PATH_BYTES_MAX)?;
+            Ok(format!("copied to {} in", quoted(path)))
+        }
+        _ => Err("this server does not know the request".to_owned()),
+    }
+}
+
+fn check_terminal(terminal: &Terminal) -> Result<(), String> {
+    if terminal.columns == 0 || terminal.rows == 0 {
+        return Err("a terminal needs at least one column and one row".to_owned());
+    }
+    terminal.term.iter().try_for_each(|term| check_text("the terminal's type", term, NAME_BYTES_MAX))
+}
+
+fn check_text(what: &str, text: &str, bytes_max: usize) -> Result<(), String> {
+    let is_valid = (1..=bytes_max).contains(&text.len()) && !text.contains('\0');
+    if is_valid { Ok(()) } else { Err(format!("{what} must have 1 to {bytes_max} bytes, and no zero byte")) }
+}

@@ -1,0 +1,234 @@
+//! The hosting server's end of a stream.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures_util::TryStreamExt;
+use knot_api::inside::{Control, Event, Open, Reason, STDERR, STDOUT, Terminal};
+use knot_spaces::containers::Hosting;
+use knot_spaces::inside::{Channel, Chunk, Container, Input, Mark, Output, Process, SshLogin, Window};
+use knot_spaces::runtime::Runtime;
+use tokio::io::AsyncWriteExt;
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
+
+use super::StreamError;
+use super::link::{FrameReader, FrameWriter, INPUT, JSON, Link, Request};
+use super::warnings::Warnings;
+use crate::spaces::service::Spaces;
+
+/// The entry server writes its audit entry before it sends the request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a right that the entry server knows of may take to arrive here.
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(5);
+const REPLICATION_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How long a stalled reader has to take the error that ends its stream.
+const ERROR_TIMEOUT: Duration = Duration::from_secs(5);
+const WARNING_POLL_INTERVAL: Duration = Duration::from_secs(1);
+const DEFAULT_TERM: &str = "xterm-256color";
+
+/// Serves one stream to its end.
+pub(super) async fn serve(spaces: Arc<Spaces>, run: Arc<str>, link: Link) {
+    let Link { mut reader, mut writer, mut closed, is_local } = link;
+    let Ok(Ok(frame)) = timeout(REQUEST_TIMEOUT, reader.next()).await else { return };
+    let Ok(request) = serde_json::from_slice::<Request>(&frame[1..]) else {
+        let why = "the space's server does not know this request; it may run an earlier release of knot";
+        return fail(&mut writer, StreamError::new(Reason::Invalid, why)).await;
+    };
+    let user = request.identity.user_id.as_deref();
+    let _slot = match (!is_local).then(|| spaces.streams.slots.take(user)).transpose() {
+        Ok(slot) => slot,
+        Err(error) => return fail(&mut writer, error).await,
+    };
+    // Nothing cancels this, because it would lose track of a process that is just starting.
+    let (channel, greeting) = match Box::pin(begin(&spaces, &run, &request)).await {
+        Ok(begun) => begun,
+        Err(error) => return fail(&mut writer, error).await,
+    };
+    let Channel { input, output, process, .. } = channel;
+    let stream = Stream { spaces: &spaces, request: &request, process: process.as_ref(), has_input: false.into() };
+    let outcome = tokio::select! {
+        outcome = stream.copy_output(output, greeting, &mut writer) => outcome,
+        () = stream.copy_input(&mut reader, input) => Err(disconnected()),
+        () = &mut closed => Err(disconnected()),
+        error = spaces.right_lost(&request.identity, &request.space_id, &request.open) => Err(error),
+    };
+    let Err(error) = outcome else { return };
+    let end = async {
+        if let Some(process) = &process
+            && let Err(error) = Box::pin(process.end()).await
+        {
+            tracing::warn!(space = request.space_id, %error, "a disconnected command may still be running");
+        }
+    };
+    tokio::join!(end, fail(&mut writer, error));
+}
+
+/// Ends the commands whose streams were cut by a restart of this server.
+pub(super) async fn end_abandoned(spaces: Arc<Spaces>, run: Arc<str>) {
+    if spaces.hosting.subscribe().wait_for(|hosting| hosting.platform().is_some()).await.is_err() {
+        return;
+    }
+    let Ok(runtime) = runtime(&spaces) else { return };
+    for seen in runtime.list().await.unwrap_or_default().containers {
+        let ended = async { Container::of(&runtime, &seen.space_id).await?.end_abandoned(&run).await };
+        if let Err(error) = Box::pin(ended).await {
+            tracing::warn!(space = seen.space_id, %error, "commands from before the restart may still be running");
+        }
+    }
+}
+
+async fn fail(writer: &mut FrameWriter, error: StreamError) {
+    let _ = timeout(ERROR_TIMEOUT, send_last(writer, error.into())).await;
+}
+
+async fn send_last(writer: &mut FrameWriter, event: Event) -> std::io::Result<()> {
+    writer.send_json(&event).await?;
+    writer.finish().await
+}
+
+fn disconnected() -> StreamError {
+    StreamError::new(Reason::Unreachable, "the connection between the servers was lost")
+}
+
+fn runtime(spaces: &Spaces) -> Result<Runtime, StreamError> {
+    let found = match spaces.hosting() {
+        Hosting::On(containers) => containers.runtime().cloned().ok_or_else(|| "it is simulated".to_owned()),
+        Hosting::Without(why) => Err(why),
+        Hosting::Not => Err("it is starting, or hosts no spaces".to_owned()),
+    };
+    found.map_err(|why| StreamError::new(Reason::Failed, format!("the space's server has no container runtime: {why}")))
+}
+
+/// Returns the channel, and the events that precede its output.
+async fn begin(spaces: &Spaces, run: &str, request: &Request) -> Result<(Channel, Vec<Event>), StreamError> {
+    await_right(spaces, request).await?;
+    let container = Container::of(&runtime(spaces)?, &request.space_id).await?;
+    let mark = Mark::new(run, &spaces.store.fresh_id());
+    let user = request.identity.user_id.as_ref().and_then(|id| spaces.store.directory().user(id).cloned());
+    let user = user.unwrap_or_default();
+    let (mut is_folder, mut notice) = (None, None);
+    let channel = match &request.open {
+        Open::Logs { follow, tail } => container.logs(*follow, *tail).await?,
+        Open::Exec { command, terminal } => container.exec(command, window(terminal.as_ref()).as_ref(), &mark).await?,
+        Open::Shell { terminal } => {
+            container.shell(&user.preferred_shell, window(terminal.as_ref()).as_ref(), &mark).await?
+        }
+        Open::Forward { port } => container.connect(*port, &mark).await?,
+        Open::Ssh { login } => {
+            let message = "your knot account has no SSH public key; add one to your profile".to_owned();
+            notice = user.ssh_public_key.trim().is_empty().then_some(Event::Notice { message });
+            container.ssh(&SshLogin::new(login, &user.id, &user.ssh_public_key), &mark).await?
+        }
+        Open::Download { path } => container.download(path).await?,
+        Open::Upload { path } => {
+            let (channel, found_folder) = container.upload(path).await?;
+            is_folder = Some(found_folder);
+            channel
+        }
+        _ => return Err(StreamError::new(Reason::Invalid, "the space's server does not know this request")),
+    };
+    Ok((channel, std::iter::once(Event::Ready { is_folder }).chain(notice).collect()))
+}
+
+async fn await_right(spaces: &Spaces, Request { space_id, identity, open }: &Request) -> Result<(), StreamError> {
+    let deadline = Instant::now() + REPLICATION_TIMEOUT;
+    loop {
+        let error = match spaces.admit_identity(identity, space_id, open).await {
+            Ok(record) if record.node_id == spaces.node_id => return Ok(()),
+            Ok(_) => StreamError::new(Reason::NotRunning, "the space has moved to another server"),
+            Err(error) => error,
+        };
+        if Instant::now() >= deadline {
+            return Err(error);
+        }
+        sleep(REPLICATION_POLL_INTERVAL).await;
+    }
+}
+
+fn window(terminal: Option<&Terminal>) -> Option<Window> {
+    terminal.map(|it| Window::new(it.columns, it.rows, it.term.as_deref().unwrap_or(DEFAULT_TERM)))
+}
+
+/// A stream that has begun.
+struct Stream<'a> {
+    spaces: &'a Spaces,
+    request: &'a Request,
+    process: Option<&'a Process>,
+    has_input: AtomicBool,
+}
+
+impl Stream<'_> {
+    fn is_command(&self) -> bool {
+        matches!(self.request.open, Open::Exec { .. } | Open::Shell { .. })
+    }
+
+    fn has_terminal(&self) -> bool {
+        matches!(self.request.open, Open::Exec { terminal: Some(_), .. } | Open::Shell { terminal: Some(_) })
+    }
+
+    /// Succeeds once it has sent the exit code.
+    async fn copy_output(
+        &self,
+        mut output: Output,
+        greeting: Vec<Event>,
+        writer: &mut FrameWriter,
+    ) -> Result<(), StreamError> {
+        for event in greeting {
+            writer.send_json(&event).await.map_err(|_| disconnected())?;
+        }
+        let (mut ticks, mut warnings) = (interval(WARNING_POLL_INTERVAL), Warnings::default());
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            let sent = tokio::select! {
+                chunk = output.try_next() => match chunk? {
+                    Some(chunk) => self.send_chunk(chunk, writer).await,
+                    None => break,
+                },
+                _ = ticks.tick(), if self.has_terminal() => match warnings.advance(self.spaces.auto_stop(&self.request.space_id)) {
+                    Some(message) => writer.send_json(&Event::Notice { message }).await,
+                    None => Ok(()),
+                },
+            };
+            sent.map_err(|_| disconnected())?;
+        }
+        let code = match self.process.filter(|_| self.is_command()) {
+            Some(process) => process.exit_code().await?,
+            None => 0,
+        };
+        // The command is complete. What it has left running on purpose stays, even if the client has gone.
+        let _ = send_last(writer, Event::Exit { code }).await;
+        Ok(())
+    }
+
+    async fn send_chunk(&self, chunk: Chunk, writer: &mut FrameWriter) -> std::io::Result<()> {
+        match chunk {
+            Chunk::Stdout(data) => writer.send(STDOUT, &data).await,
+            Chunk::Stderr(data) => writer.send(STDERR, &data).await,
+            Chunk::InputUnread if self.has_input.load(Ordering::Relaxed) => {
+                let message = "the command did not read all its input, so Podman may have cut its output".to_owned();
+                writer.send_json(&Event::Notice { message }).await
+            }
+            Chunk::InputUnread | _ => Ok(()),
+        }
+    }
+
+    /// Resolves when the entry server has gone. A process may close its input and go on, so failed writes are ignored.
+    async fn copy_input(&self, reader: &mut FrameReader, mut input: Input) {
+        while let Ok(frame) = reader.next().await {
+            let (tag, payload) = (frame[0], &frame[1..]);
+            if tag == INPUT {
+                self.has_input.store(true, Ordering::Relaxed);
+                let _ = input.write_all(payload).await;
+            }
+            let control = (tag == JSON).then(|| serde_json::from_slice(payload).ok()).flatten();
+            match (control, self.process.filter(|_| self.has_terminal())) {
+                (Some(Control::Eof), None) => drop(input.shutdown().await),
+                (Some(Control::Resize { columns, rows }), Some(process)) if columns > 0 && rows > 0 => {
+                    let _ = Box::pin(process.resize(columns, rows)).await;
+                }
+                _ => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! The frames between the entry server and the hosting server.
+//!
+//! A frame is a big-endian length of four bytes, a tag, and the payload. The length counts the tag.
+//!
+//! | Tag | To the hosting server | To the entry server |
+//! |---|---|---|
+//! | 0 | JSON: first a [`Request`], then `Control` messages | JSON: an `Event` |
+//! | 1 | input | standard output |
+//! | 2 | | standard error |
+//!
+//! A frame of output, from its tag on, is the client's binary message.
+
+use std::io;
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use futures_util::future::BoxFuture;
+use knot_api::inside::{MESSAGE_BYTES_MAX, Open};
+use knot_node::net::BoxedStream;
+use knot_node::tunnels::Tunnel;
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
+use tokio::sync::oneshot;
+
+use super::rights::Identity;
+
+pub(super) const JSON: u8 = 0;
+pub(super) const INPUT: u8 = 1;
+const LENGTH_BYTES: usize = 4;
+/// Leaves room for the rest of a [`Request`] around the largest `Open`.
+const FRAME_BYTES_MAX: usize = 2 * MESSAGE_BYTES_MAX;
+const READ_BYTES: usize = 128 << 10;
+
+/// The first frame.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Request {
+    pub(super) space_id: String,
+    pub(super) identity: Identity,
+    pub(super) open: Open,
+}
+
+/// One end of the way between the two servers.
+pub(super) struct Link {
+    pub(super) reader: FrameReader,
+    pub(super) writer: FrameWriter,
+    /// Resolves when the other end has gone, even while frames are unread.
+    pub(super) closed: BoxFuture<'static, ()>,
+    pub(super) is_local: bool,
+}
+
+impl Link {
+    pub(super) fn over(tunnel: Tunnel) -> Self {
+        let closed = Box::pin(tunnel.closed());
+        let (reader, writer) = halves(Box::new(tunnel), None);
+        Self { reader, writer, closed, is_local: false }
+    }
+
+    /// Both ends of a link within one server.
+    pub(super) fn pair() -> (Self, Self) {
+        let end = |stream, alive, other: oneshot::Receiver<()>| {
+            let (reader, writer) = halves(Box::new(stream), Some(alive));
+            Self { reader, writer, closed: Box::pin(async { drop(other.await) }), is_local: true }
+        };
+        let (near, far) = tokio::io::duplex(2 * READ_BYTES);
+        let ((near_alive, near_gone), (far_alive, far_gone)) = (oneshot::channel(), oneshot::channel());
+        (end(near, near_alive, far_gone), end(far, far_alive, near_gone))
+    }
+}
+
+fn halves(stream: BoxedStream, alive: Option<oneshot::Sender<()>>) -> (FrameReader, FrameWriter) {
+    let (reader, writer) = tokio::io::split(stream);
+    let reader = FrameReader { stream: reader, arrived: BytesMut::new(), _alive: alive };
+    (reader, FrameWriter { stream: writer, unsent: BytesMut::new() })
+}
+
+pub(super) struct FrameReader {
+    stream: ReadHalf<BoxedStream>,
+    arrived: BytesMut,
+    /// Dropping it tells the other end of a local link.
+    _alive: Option<oneshot::Sender<()>>,
+}
+
+impl FrameReader {
+    /// The next frame with its tag. The end of the stream is an error. Cancelling the call loses nothing.
+    pub(super) async fn next(&mut self) -> io::Result<Bytes> {
+        loop {
+            if let Some(mut length) = self.arrived.get(..LENGTH_BYTES) {
+                let length = length.get_u32() as usize;
+                if !(1..=FRAME_BYTES_MAX).contains(&length) {
+                    return Err(io::Error::new(io::ErrorKind::InvalidData, "a frame has an invalid length"));
+                }
+                if self.arrived.len() >= LENGTH_BYTES + length {
+                    self.arrived.advance(LENGTH_BYTES);
+                    return Ok(self.arrived.split_to(length).freeze());
+                }
+            }
+            if self.arrived.capacity() - self.arrived.len() < READ_BYTES / 8 {
+                self.arrived.reserve(READ_BYTES);
+            }
+            if self.stream.read_buf(&mut self.arrived).await? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
+    }
+}
+
+pub(super) struct FrameWriter {
+    stream: WriteHalf<BoxedStream>,
+    /// A cancelled call leaves the rest of its frame here, so that a last event can still follow it.
+    unsent: BytesMut,
+}
+
+impl FrameWriter {
+    pub(super) async fn send(&mut self, tag: u8, payload: &[u8]) -> io::Result<()> {
+        self.unsent.put_u32(u32::try_from(payload.len() + 1).map_err(io::Error::other)?);
+        self.unsent.put_u8(tag);
+        self.unsent.put_slice(payload);
+        self.stream.write_all_buf(&mut self.unsent).await?;
+        self.stream.flush().await
+    }
+
+    pub(super) async fn send_json(&mut self, message: &(impl Serialize + Sync)) -> io::Result<()> {
+        self.send(JSON, &serde_json::to_vec(message)?).await
+    }
+
+    pub(super) async fn finish(&mut self) -> io::Result<()> {
+        self.stream.shutdown().await
+    }
+}

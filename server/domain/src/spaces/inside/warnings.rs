@@ -1,0 +1,56 @@
+//! Warns the person at a terminal of a coming auto-stop.
+
+use crate::spaces::AutoStop;
+
+/// A terminal gets a warning whenever the remaining time falls below one of these.
+const MARKS_S: [u64; 3] = [15 * 60, 5 * 60, 60];
+
+#[derive(Debug, Default)]
+pub(super) struct Warnings {
+    /// How many marks had been passed at the last call.
+    passed: usize,
+}
+
+impl Warnings {
+    /// The warning that is due, if any. A stop that is postponed gets its warnings again.
+    pub(super) fn advance(&mut self, stop: Option<AutoStop>) -> Option<String> {
+        let passed = stop.map_or(0, |stop| MARKS_S.iter().filter(|mark| stop.remaining.as_secs() < **mark).count());
+        let is_due = passed > std::mem::replace(&mut self.passed, passed);
+        let stop = stop.filter(|_| is_due)?;
+        let time = match stop.remaining.as_secs() {
+            0..60 => "less than a minute".to_owned(),
+            60..90 => "a minute".to_owned(),
+            seconds => format!("{} minutes", (seconds + 30) / 60),
+        };
+        Some(format!("this space stops in {time} because of {}; save your work", stop.cause.words()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use knot_spaces::auto_stop::StopCause;
+
+    use super::*;
+
+    #[test]
+    fn each_mark_warns_once() {
+        let mut warnings = Warnings::default();
+        for (seconds, expected) in [
+            (900, None),
+            (899, Some("15 minutes")),
+            (300, None),
+            (299, Some("5 minutes")),
+            (59, Some("less than a minute")),
+            (0, None),
+            (3_600, None),
+            (80, Some("in a minute")),
+        ] {
+            let stop = AutoStop { at: 0, remaining: Duration::from_secs(seconds), cause: StopCause::Schedule };
+            let warning = warnings.advance(Some(stop));
+            assert_eq!(warning.is_some(), expected.is_some(), "{seconds}");
+            assert!(warning.unwrap_or_default().contains(expected.unwrap_or_default()), "{seconds}");
+        }
+    }
+}

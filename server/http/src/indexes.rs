@@ -1,0 +1,124 @@
+//! This server's indexes. They are derived from the documents, live only in memory, and are built anew at each start.
+//!
+//! One task, the [`follower`], writes them. A query first asks it to catch up, and so sees every write that this server
+//! has acknowledged. An index only narrows a query: without one, the same query scans and gets the same answer.
+
+mod follower;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::time::Duration;
+
+use knot_domain::collections::Collections;
+use knot_engine::documents::Scope;
+use knot_node::handle::Handle;
+use tokio::sync::{mpsc, oneshot};
+
+use self::follower::Follower;
+use crate::search::{Candidates, Filter, Index};
+
+/// A query scans if the follower is further behind, or if this many queries already wait for it.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+const WAITING_MAX: usize = 4_096;
+
+/// The indexes of one server. Clones share them. The default has none, so that every query scans.
+#[derive(Clone, Debug, Default)]
+pub struct Indexes {
+    built: Arc<RwLock<BTreeMap<Place, Built>>>,
+    catch_up: Option<mpsc::Sender<oneshot::Sender<()>>>,
+}
+
+/// A collection in one scope.
+type Place = (Scope, Arc<str>);
+
+#[derive(Debug)]
+struct Built {
+    index: Index,
+    state: IndexState,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum IndexState {
+    /// Holds the last key that the build has read.
+    Building(Option<String>),
+    Ready,
+    /// It would exceed the memory for all indexes, and is empty.
+    TooLarge,
+}
+
+#[derive(Debug)]
+pub(crate) struct IndexStatus {
+    pub(crate) scope: Scope,
+    pub(crate) state: IndexState,
+    pub(crate) documents: usize,
+    pub(crate) bytes: usize,
+}
+
+impl Indexes {
+    /// Also returns the task that builds and updates them until shutdown. `zone` is the server's own.
+    pub fn follow(handle: Handle, collections: Collections, zone: &str) -> (Self, impl Future<Output = ()> + use<>) {
+        let (catch_up, waiting) = mpsc::channel(WAITING_MAX);
+        let indexes = Self { built: Arc::default(), catch_up: Some(catch_up) };
+        let follower = Follower::new(handle, collections, Scope::Zone(zone.into()), indexes.built.clone());
+        (indexes, async { _ = follower.run(waiting).await })
+    }
+
+    /// Whether a complete index covers one of the conditions.
+    pub(crate) fn serves(&self, place: &Place, filter: &Filter) -> bool {
+        self.read().get(place).is_some_and(|built| built.state == IndexState::Ready && built.index.serves(filter))
+    }
+
+    /// The keys that may match now. `None` means that the caller must scan.
+    pub(crate) async fn candidates(
+        &self,
+        place: &Place,
+        filter: &Filter,
+        is_wanted: impl Fn(&str) -> bool,
+        entries_max: usize,
+    ) -> Option<Candidates> {
+        self.caught_up().await?;
+        let all = self.read();
+        all.get(place).filter(|built| built.state == IndexState::Ready)?.index.candidates(
+            filter,
+            is_wanted,
+            entries_max,
+        )
+    }
+
+    /// The indexes of a collection, for each scope that this server holds.
+    pub(crate) async fn status(&self, collection: &str) -> Vec<IndexStatus> {
+        self.caught_up().await;
+        let status = |((scope, _), Built { index, state }): (&Place, &Built)| IndexStatus {
+            scope: scope.clone(),
+            state: state.clone(),
+            documents: index.len(),
+            bytes: index.bytes(),
+        };
+        self.read().iter().filter(|((_, name), _)| **name == *collection).map(status).collect()
+    }
+
+    /// The estimated memory of all indexes.
+    pub(crate) fn bytes(&self) -> usize {
+        self.read().values().map(|built| built.index.bytes()).sum()
+    }
+
+    async fn caught_up(&self) -> Option<()> {
+        let (answer, answered) = oneshot::channel();
+        self.catch_up.as_ref()?.try_send(answer).ok()?;
+        tokio::time::timeout(CATCH_UP_TIMEOUT, answered).await.ok()?.ok()
+    }
+
+    fn read(&self) -> RwLockReadGuard<'_, BTreeMap<Place, Built>> {
+        self.built.read().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl IndexState {
+    pub(crate) const fn name(&self) -> &'static str {
+        match self {
+            Self::Building(_) => "building",
+            Self::Ready => "ready",
+            Self::TooLarge => "too_large",
+        }
+    }
+}

@@ -1,0 +1,58 @@
+// The stream into a space, for the terminal and the log. knot-api's module `inside` documents its messages.
+"use strict";
+globalThis.openStream = (space, request, { onReady, onOutput, onNotice, onEnd }) => {
+  const INPUT_BYTES_MAX = 64 << 10;
+  const path = `/api/spaces/${space}`;
+  const socket = new WebSocket(`${location.origin.replace("http", "ws")}${path}/stream`);
+  socket.binaryType = "arraybuffer";
+  let wasOpen = false;
+  let hasEnded = false;
+
+  const sentence = (text) => `${text.charAt(0).toUpperCase()}${text.slice(1)}${/[.?!]$/.test(text) ? "" : "."}`;
+  /** `outcome` has the exit `code`, or an `error` for people. */
+  const end = (outcome) => {
+    if (hasEnded) return;
+    hasEnded = true;
+    socket.close();
+    if (outcome) onEnd(outcome);
+  };
+  // A browser hides the response to a refused WebSocket.
+  const whyRefused = async () => {
+    try {
+      const response = await fetch(`${path}/access`);
+      if (response.status === 401) return "Your session has ended. Log in again.";
+      const body = await response.json();
+      if (!response.ok) return sentence(body.error);
+      if (!body.may_enter) return "You may not enter this space.";
+      return "The connection was refused. A proxy in front of this server may block WebSockets.";
+    } catch {
+      return "This server cannot be reached.";
+    }
+  };
+
+  socket.onopen = () => {
+    wasOpen = true;
+    socket.send(JSON.stringify(request));
+  };
+  socket.onmessage = ({ data }) => {
+    if (hasEnded) return;
+    if (typeof data !== "string") return onOutput(new Uint8Array(data, 1), new Uint8Array(data)[0]);
+    const event = JSON.parse(data);
+    if (event.type === "ready") onReady();
+    else if (event.type === "notice") onNotice?.(sentence(event.message));
+    else if (event.type === "exit") end({ code: event.code });
+    else if (event.type === "error") end({ error: sentence(event.message) });
+  };
+  socket.onclose = async () => {
+    if (!hasEnded) end({ error: wasOpen ? "The connection to this server was lost." : await whyRefused() });
+  };
+
+  const send = (message) => socket.readyState === WebSocket.OPEN && socket.send(message);
+  return {
+    write(bytes) {
+      for (let at = 0; at < bytes.length; at += INPUT_BYTES_MAX) send(bytes.subarray(at, at + INPUT_BYTES_MAX));
+    },
+    control: (message) => send(JSON.stringify(message)),
+    close: () => end(null),
+  };
+};

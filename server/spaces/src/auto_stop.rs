@@ -1,0 +1,144 @@
+//! Stops spaces after their template's maximum uptime, and outside its schedule.
+//!
+//! The server that runs a space decides alone, so the limits also hold in a partition and on an offline leaf. It keeps
+//! a [`Countdown`] for each running space, and passes two times to it, both in milliseconds:
+//!
+//! - The *steady* time is monotonic. It measures uptime, so setting the clock neither shortens nor extends a run.
+//! - The *wall* time finds the place in the schedule, and carries the uptime across a restart of the server.
+//!
+//! A stop never comes as a surprise. If a new limit or a step of the clock makes it due earlier than announced, the
+//! space still gets [`NOTICE`]. For example, a space has run for three hours when its template gets a maximum of one
+//! hour: it stops five minutes later.
+
+mod schedule;
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use self::schedule::Schedule;
+pub(crate) use self::schedule::minute_of_day;
+use crate::notes::PlannedStop;
+use crate::templates::Template;
+
+/// The least time between the announcement of an earlier stop and that stop.
+pub const NOTICE: Duration = Duration::from_secs(NOTICE_MS.unsigned_abs() / 1_000);
+const NOTICE_MS: i64 = 5 * MINUTE_MS;
+const MINUTE_MS: i64 = 60_000;
+
+/// The limit that stops a space.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum StopCause {
+    /// The template's `max_uptime`.
+    #[default]
+    MaxUptime,
+    /// The end of a period in the template's `schedule`.
+    Schedule,
+}
+
+impl StopCause {
+    /// The cause as the API spells it.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::MaxUptime => "max_uptime",
+            Self::Schedule => "schedule",
+        }
+    }
+
+    /// Follows "because of" in a sentence about a space.
+    #[must_use]
+    pub fn words(self) -> &'static str {
+        match self {
+            Self::MaxUptime => "its template's maximum uptime",
+            Self::Schedule => "its template's schedule",
+        }
+    }
+}
+
+/// When the spaces of a template may run.
+#[derive(Clone, Debug, Default)]
+pub struct RunLimits {
+    uptime_ms_max: Option<i64>,
+    schedule: Option<Schedule>,
+}
+
+impl RunLimits {
+    /// Reads the schedule in the time zone with this IANA name, or in UTC if the name is unknown.
+    #[must_use]
+    pub fn of(template: &Template, timezone: &str) -> Self {
+        let unit_ms = match template.max_uptime_unit.as_str() {
+            "minute" => MINUTE_MS,
+            "hour" => 60 * MINUTE_MS,
+            "day" => 24 * 60 * MINUTE_MS,
+            _ => 0,
+        };
+        Self {
+            uptime_ms_max: Some(i64::from(template.max_uptime) * unit_ms).filter(|max| *max > 0),
+            schedule: template.schedule_enabled.then(|| Schedule::new(&template.schedule, timezone)).flatten(),
+        }
+    }
+
+    /// Why a space cannot start at this wall time; `None` if it can.
+    #[must_use]
+    pub fn refusal(&self, wall_ms: i64) -> Option<String> {
+        let schedule = self.schedule.as_ref().filter(|schedule| schedule.remaining_ms(wall_ms) == Some(0))?;
+        let next = schedule.next_start(wall_ms).unwrap_or_else(|| "the next period".to_owned());
+        Some(format!("its template's schedule does not allow it to run until {next}: start it then"))
+    }
+
+    fn remaining_ms(&self, uptime_ms: i64, wall_ms: i64) -> Option<(i64, StopCause)> {
+        let by_uptime = self.uptime_ms_max.map(|max| (max.saturating_sub(uptime_ms), StopCause::MaxUptime));
+        let by_schedule = self.schedule.as_ref().and_then(|schedule| schedule.remaining_ms(wall_ms));
+        by_uptime.into_iter().chain(by_schedule.map(|ms| (ms, StopCause::Schedule))).min_by_key(|(ms, _)| *ms)
+    }
+}
+
+/// The time that one run of a space has left.
+#[derive(Clone, Copy, Debug)]
+pub struct Countdown {
+    generation: u64,
+    /// In steady time.
+    began_ms: i64,
+    /// The steady time until which users expect the space to run.
+    promised_ms: i64,
+}
+
+impl Countdown {
+    /// For a run that begins now.
+    #[must_use]
+    pub fn begin(generation: u64, steady_ms: i64) -> Self {
+        Self { generation, began_ms: steady_ms, promised_ms: steady_ms }
+    }
+
+    /// For a run that began before the server restarted. `remaining_ms` is what the server last announced.
+    #[must_use]
+    pub fn resume(generation: u64, steady_ms: i64, uptime_ms: i64, remaining_ms: Option<i64>) -> Self {
+        let promised_ms = remaining_ms.map_or(i64::MAX, |ms| steady_ms.saturating_add(ms));
+        Self { generation, began_ms: steady_ms.saturating_sub(uptime_ms.max(0)), promised_ms }
+    }
+
+    /// The stop to announce, or `None` if the space may run for ever.
+    pub fn advance(&mut self, limits: &RunLimits, steady_ms: i64, wall_ms: i64) -> Option<PlannedStop> {
+        let uptime_ms = steady_ms.saturating_sub(self.began_ms);
+        let Some((remaining_ms, cause)) = limits.remaining_ms(uptime_ms, wall_ms) else {
+            self.promised_ms = i64::MAX;
+            return None;
+        };
+        let notice_ms = self.promised_ms.saturating_sub(steady_ms).min(NOTICE_MS);
+        let remaining_ms = remaining_ms.max(notice_ms).max(0);
+        self.promised_ms = steady_ms.saturating_add(remaining_ms);
+        Some(PlannedStop {
+            generation: self.generation,
+            since: wall_ms.saturating_sub(uptime_ms),
+            at: wall_ms.saturating_add(remaining_ms),
+            cause,
+            is_due: remaining_ms == 0,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,138 @@
+//! The ways into a space's container: its log, commands, ports and files.
+//!
+//! Each method of [`Container`] opens a [`Channel`]. Nothing is buffered beyond one chunk, so a reader that stalls
+//! blocks the process that writes.
+//!
+//! The container API cannot end a command or reach a port. For those, knot runs the scripts in `inside/*.sh` with the
+//! image's shell, and uses the calls in `os` if the server has the privileges.
+
+mod attach;
+mod files;
+mod os;
+mod ports;
+mod process;
+
+use std::fmt;
+use std::pin::Pin;
+
+use bytes::Bytes;
+use futures_util::stream::BoxStream;
+use tokio::io::AsyncWrite;
+
+pub use self::ports::SshLogin;
+pub use self::process::{Mark, Process, Window};
+use crate::runtime::{CALL_TIMEOUT, Runtime, RuntimeError, SpaceContainer};
+
+/// The most data in one [`Chunk`].
+pub const CHUNK_BYTES_MAX: usize = 128 << 10;
+
+/// Why a channel could not be opened, or has failed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum InsideError {
+    /// This server has no container of the space.
+    #[error("the space has no container; start it first")]
+    NoContainer,
+    /// The request needs a running container.
+    #[error("the space is not running")]
+    NotRunning,
+    /// Holds the absolute path.
+    #[error("the space has no file or folder {0}")]
+    NoSuchPath(String),
+    /// Holds the whole message, which may quote the container.
+    #[error("{0}")]
+    Failed(String),
+    /// The runtime could not list the containers.
+    #[error(transparent)]
+    Runtime(#[from] RuntimeError),
+}
+
+impl InsideError {
+    fn cannot(what: &str, why: impl fmt::Display) -> Self {
+        Self::Failed(format!("cannot {what}: {why}"))
+    }
+}
+
+/// A piece of a channel's output.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Chunk {
+    /// Also the output of a terminal, a port or an archive.
+    Stdout(Bytes),
+    /// Standard error of a process without a terminal.
+    Stderr(Bytes),
+    /// The process exited without reading all its input. Podman then stops copying the output at once.
+    InputUnread,
+}
+
+/// Ends when the process exits, the port closes or the copy is complete.
+pub type Output = BoxStream<'static, Result<Chunk, InsideError>>;
+/// A shutdown ends the input and leaves the output open.
+pub type Input = Pin<Box<dyn AsyncWrite + Send>>;
+
+/// One open way into a container.
+#[non_exhaustive]
+pub struct Channel {
+    /// Logs and downloads discard it.
+    pub input: Input,
+    /// Poll it even during an upload, which it drives.
+    pub output: Output,
+    /// It survives the channel unless [`Process::end`] is called.
+    pub process: Option<Process>,
+}
+
+impl fmt::Debug for Channel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Channel").field("process", &self.process).finish_non_exhaustive()
+    }
+}
+
+impl Channel {
+    fn reading(output: Output) -> Self {
+        Self { input: Box::pin(tokio::io::sink()), output, process: None }
+    }
+}
+
+/// The container of a space, as it was when it was looked up.
+#[derive(Clone, Debug)]
+pub struct Container {
+    runtime: Runtime,
+    seen: SpaceContainer,
+}
+
+impl Container {
+    /// Looks up the space's container, running or not.
+    pub async fn of(runtime: &Runtime, space_id: &str) -> Result<Self, InsideError> {
+        let seen = runtime.container_of(space_id).await?.ok_or(InsideError::NoContainer)?;
+        Ok(Self { runtime: runtime.clone(), seen })
+    }
+
+    /// The output of the main process: all of it, or the last `tail` lines.
+    pub async fn logs(&self, follow: bool, tail: Option<u32>) -> Result<Channel, InsideError> {
+        Ok(Channel::reading(attach::logs(self, follow, tail).await?))
+    }
+
+    fn ensure_running(&self) -> Result<(), InsideError> {
+        if self.seen.is_running { Ok(()) } else { Err(InsideError::NotRunning) }
+    }
+}
+
+/// Makes a call with a timeout. `None` if its subject does not exist.
+async fn call<T>(
+    what: &str,
+    call: impl Future<Output = Result<T, bollard::errors::Error>>,
+) -> Result<Option<T>, InsideError> {
+    match tokio::time::timeout(CALL_TIMEOUT, Box::pin(call)).await {
+        Ok(Ok(value)) => Ok(Some(value)),
+        Ok(Err(bollard::errors::Error::DockerResponseServerError { status_code: 404, .. })) => Ok(None),
+        Ok(Err(error)) => Err(refusal(what, &error)),
+        Err(_) => Err(InsideError::cannot(what, "the container runtime does not respond")),
+    }
+}
+
+fn refusal(what: &str, error: &bollard::errors::Error) -> InsideError {
+    if let bollard::errors::Error::DockerResponseServerError { message, .. } = error {
+        return InsideError::cannot(what, message);
+    }
+    InsideError::cannot(what, error)
+}

@@ -1,0 +1,172 @@
+//! The two responses that carry a process's output: the start of a command, and the log.
+//!
+//! Without a terminal, the output comes in frames: the number of the stream, three zeros, a length of four bytes, and
+//! the data. With a terminal it has no frames. bollard guesses which it is from the first byte of each read, so it
+//! hangs when a terminal prints a byte below 3. This module therefore sends these two requests itself.
+
+use std::io;
+
+use bytes::{Buf, Bytes, BytesMut};
+use futures_util::stream::{self, BoxStream, Stream, StreamExt, TryStreamExt};
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::body::Incoming;
+use hyper::header::{CONNECTION, CONTENT_TYPE, HOST, UPGRADE};
+use hyper::http::request::Builder;
+use hyper::{Request, Response, StatusCode};
+use hyper_util::rt::TokioIo;
+use serde_json::{Value, json};
+use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio::net::UnixStream;
+
+use super::{CHUNK_BYTES_MAX, Chunk, Container, Input, InsideError, Output, Window};
+use crate::runtime::CALL_TIMEOUT;
+
+const HEADER_BYTES: usize = 8;
+const STDERR: u8 = 2;
+const ERROR_BYTES_MAX: usize = 16 << 10;
+
+/// Starts a command that has been created.
+pub(super) async fn start(
+    container: &Container,
+    exec_id: &str,
+    window: Option<&Window>,
+) -> Result<(Input, Output), InsideError> {
+    const WHAT: &str = "start the command";
+    let body = match window {
+        // Docker reads `ConsoleSize`, and Podman `h` and `w`.
+        Some(Window { columns, rows, .. }) => {
+            json!({"Tty": true, "ConsoleSize": [rows, columns], "h": rows, "w": columns})
+        }
+        None => json!({"Tty": false}),
+    };
+    let request = Request::post(format!("/exec/{exec_id}/start"))
+        .header(CONTENT_TYPE, "application/json")
+        .header(CONNECTION, "Upgrade")
+        .header(UPGRADE, "tcp");
+    let response = send(container, WHAT, request, body.to_string().into()).await?;
+    let upgraded = hyper::upgrade::on(response).await.map_err(|error| InsideError::cannot(WHAT, error))?;
+    let (reader, writer) = tokio::io::split(TokioIo::new(upgraded));
+    Ok((Box::pin(writer), decode(pieces(reader), window.is_some())))
+}
+
+pub(super) async fn logs(container: &Container, follow: bool, tail: Option<u32>) -> Result<Output, InsideError> {
+    let tail = tail.map_or_else(|| "all".to_owned(), |lines| lines.to_string());
+    let path = format!("/containers/{}/logs?stdout=true&stderr=true&follow={follow}&tail={tail}", container.seen.id);
+    let response = send(container, "read the log", Request::get(path), Bytes::new()).await?;
+    Ok(decode(response.into_body().into_data_stream().map_err(io::Error::other).boxed(), container.seen.has_tty))
+}
+
+/// Reads until the end. A reset counts as the end: a peer causes it by closing with unread input.
+pub(super) fn pieces(reader: impl AsyncRead + Send + Unpin + 'static) -> BoxStream<'static, io::Result<Bytes>> {
+    let read = stream::try_unfold((reader, BytesMut::new()), |(mut reader, mut buffer)| async move {
+        if buffer.capacity() < CHUNK_BYTES_MAX / 2 {
+            buffer.reserve(CHUNK_BYTES_MAX);
+        }
+        match reader.read_buf(&mut buffer).await {
+            Ok(0) => Ok(None),
+            Ok(_) => Ok(Some((buffer.split().freeze(), (reader, buffer)))),
+            Err(error) if error.kind() == io::ErrorKind::ConnectionReset => Ok(None),
+            Err(error) => Err(error),
+        }
+    });
+    read.boxed()
+}
+
+/// Turns bytes into chunks. Raw bytes have no frames.
+pub(super) fn decode(bytes: impl Stream<Item = io::Result<Bytes>> + Send + 'static, is_raw: bool) -> Output {
+    let mut frames = Frames { is_raw, ..Frames::default() };
+    bytes
+        .map_ok(move |piece| stream::iter(frames.split(piece).into_iter().map(Ok)))
+        .map_err(|error| InsideError::cannot("read from the container", error))
+        .try_flatten()
+        .boxed()
+}
+
+/// Passes data on as it arrives, so the length in a header allocates nothing.
+#[derive(Default)]
+struct Frames {
+    is_raw: bool,
+    /// The part of a header that has arrived.
+    header: Vec<u8>,
+    is_stderr: bool,
+    /// The data of the current frame that is still to come.
+    left_bytes: usize,
+}
+
+impl Frames {
+    fn split(&mut self, mut piece: Bytes) -> Vec<Chunk> {
+        let mut chunks = Vec::new();
+        while !piece.is_empty() {
+            if self.is_raw {
+                self.left_bytes = piece.len();
+            }
+            if self.left_bytes > 0 {
+                let data = piece.split_to(self.left_bytes.min(piece.len()).min(CHUNK_BYTES_MAX));
+                self.left_bytes -= data.len();
+                chunks.push(if self.is_stderr { stderr(data) } else { Chunk::Stdout(data) });
+                continue;
+            }
+            self.header.push(piece.get_u8());
+            if self.header.len() == HEADER_BYTES {
+                self.is_stderr = self.header[0] == STDERR;
+                self.left_bytes = (&self.header[4..]).get_u32() as usize;
+                self.header.clear();
+            }
+        }
+        chunks
+    }
+}
+
+/// Podman reports trouble with its own socket as if the process had printed it.
+fn stderr(data: Bytes) -> Chunk {
+    let is_podman = [&b"Error: write unixpacket @->"[..], b"Error: read unixpacket @->"];
+    if is_podman.iter().any(|start| data.starts_with(start)) { Chunk::InputUnread } else { Chunk::Stderr(data) }
+}
+
+async fn send(
+    container: &Container,
+    what: &str,
+    request: Builder,
+    body: Bytes,
+) -> Result<Response<Incoming>, InsideError> {
+    let exchange = async {
+        let socket = UnixStream::connect(container.runtime.socket()).await?;
+        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(socket)).await?;
+        // The task ends with the upgrade, or when the response is dropped.
+        tokio::spawn(connection.with_upgrades());
+        let response = sender.send_request(request.header(HOST, "localhost").body(Full::new(body))?).await?;
+        let status = response.status();
+        if status.is_success() || status == StatusCode::SWITCHING_PROTOCOLS {
+            return Ok(response);
+        }
+        let body = Limited::new(response.into_body(), ERROR_BYTES_MAX).collect().await?.to_bytes();
+        let body: Value = serde_json::from_slice(&body).unwrap_or_default();
+        let message = body["message"].as_str().map_or_else(|| status.to_string(), str::to_owned);
+        Err::<_, Box<dyn std::error::Error + Send + Sync>>(message.into())
+    };
+    match tokio::time::timeout(CALL_TIMEOUT, exchange).await {
+        Ok(outcome) => outcome.map_err(|error| InsideError::cannot(what, error)),
+        Err(_) => Err(InsideError::cannot(what, "the container runtime does not respond")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn frames_may_be_cut_anywhere() {
+        let bytes = b"\x01\0\0\0\0\0\0\x03a\0c\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\x02\x01e";
+        for size in 1..=bytes.len() {
+            let (mut frames, mut out, mut err) = (Frames::default(), Vec::new(), Vec::new());
+            for chunk in bytes.chunks(size).flat_map(|piece| frames.split(Bytes::copy_from_slice(piece))) {
+                match chunk {
+                    Chunk::Stdout(data) => out.extend(data),
+                    Chunk::Stderr(data) => err.extend(data),
+                    Chunk::InputUnread => panic!("not in the input"),
+                }
+            }
+            assert_eq!((&out[..], &err[..]), (&b"a\0c"[..], &b"\x01e"[..]), "{size}");
+        }
+    }
+}

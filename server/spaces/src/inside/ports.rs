@@ -1,0 +1,133 @@
+//! Connections to a container's loopback address, and to its SSH server.
+//!
+//! | The server | The way in |
+//! |---|---|
+//! | runs as root, on the runtime's machine | It creates the socket in the container's network namespace. |
+//! | is unprivileged, or runs in a container | `relay.sh` runs a program of the image. |
+//!
+//! Both work with `network: none`, which still has a loopback interface.
+
+use std::fmt::Write as _;
+use std::io;
+use std::net::{Ipv4Addr, Ipv6Addr};
+use std::time::Duration;
+
+use futures_util::{StreamExt, TryStreamExt, future};
+use tokio::net::{TcpSocket, TcpStream};
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+use super::{Channel, Chunk, Container, InsideError, Mark, attach, os};
+use crate::runtime::CALL_TIMEOUT;
+
+const RELAY: &str = include_str!("relay.sh");
+const SSH: &str = include_str!("ssh.sh");
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Above the ephemeral ports.
+const SSH_PORT_FIRST: u16 = 61_000;
+const REASON_BYTES_MAX: usize = 2 << 10;
+
+/// Who logs in over SSH.
+#[derive(Clone, Debug)]
+pub struct SshLogin {
+    account: String,
+    tag: String,
+    /// The lines for `authorized_keys`.
+    keys: String,
+}
+
+impl SshLogin {
+    /// `keys` has one public key in each line. They replace the keys of the same `user_id` from an earlier login.
+    #[must_use]
+    pub fn new(account: &str, user_id: &str, keys: &str) -> Self {
+        let (tag, mut lines) = (format!("knot:{user_id}"), String::new());
+        for key in keys.lines().map(str::trim).filter(|key| !key.is_empty() && !key.contains('\0')) {
+            let _ = writeln!(lines, "{key} {tag}");
+        }
+        Self { account: account.to_owned(), tag, keys: lines }
+    }
+}
+
+impl Container {
+    /// Connects to a TCP port of the container's loopback address.
+    pub async fn connect(&self, port: u16, mark: &Mark) -> Result<Channel, InsideError> {
+        self.ensure_running()?;
+        let Ok((ipv4, ipv6)) = self.sockets().await else { return self.relay(port, mark).await };
+        let connected = async {
+            match (ipv4.connect((Ipv4Addr::LOCALHOST, port).into()).await, ipv6) {
+                (Err(error), Some(ipv6)) => ipv6.connect((Ipv6Addr::LOCALHOST, port).into()).await.or(Err(error)),
+                (outcome, _) => outcome,
+            }
+        };
+        let stream: TcpStream = match timeout(CONNECT_TIMEOUT, connected).await {
+            Ok(Ok(stream)) => stream,
+            Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {
+                return Err(InsideError::Failed(format!("nothing listens on port {port} in the space")));
+            }
+            Ok(Err(error)) => return Err(InsideError::cannot(&format!("connect to port {port}"), error)),
+            Err(_) => return Err(InsideError::Failed(format!("port {port} in the space does not respond"))),
+        };
+        let _ = stream.set_nodelay(true);
+        let (reader, writer) = stream.into_split();
+        Ok(Channel { input: Box::pin(writer), output: attach::decode(attach::pieces(reader), true), process: None })
+    }
+
+    /// Installs the login's keys, starts the image's SSH server if needed, and connects to it.
+    pub async fn ssh(&self, login: &SshLogin, mark: &Mark) -> Result<Channel, InsideError> {
+        let shell = self.require_shell("start an SSH server").await?;
+        // Containers with `network: host` share their ports.
+        let offset = self.seen.id.get(..3).and_then(|digits| u16::from_str_radix(digits, 16).ok()).unwrap_or_default();
+        let port = SSH_PORT_FIRST + offset;
+        let digits = port.to_string();
+        let command = [shell, &["-c", SSH, "sh", &login.account, &login.tag, &login.keys, &digits]].concat();
+        let Channel { mut output, process, input: _input } = self.start(&command, None, None).await?;
+        let prepared = async {
+            let mut reason = Vec::new();
+            while let Some(chunk) = output.try_next().await? {
+                if let (Chunk::Stderr(text), true) = (chunk, reason.len() < REASON_BYTES_MAX) {
+                    reason.extend(text);
+                }
+            }
+            match process {
+                Some(process) if process.exit_code().await? != 0 => Err(failure(&reason)),
+                Some(_) | None => Ok(()),
+            }
+        };
+        let late = |_| InsideError::cannot("start the SSH server", "it takes too long");
+        timeout(CALL_TIMEOUT, prepared).await.map_err(late)??;
+        self.connect(port, mark).await
+    }
+
+    /// Unconnected sockets in the container's network namespace.
+    async fn sockets(&self) -> io::Result<(TcpSocket, Option<TcpSocket>)> {
+        let (pid, id) = (self.seen.pid, self.seen.id.clone());
+        let (sender, receiver) = oneshot::channel();
+        // The thread stays in that namespace, so it cannot be one of a pool.
+        std::thread::Builder::new().name("knot-netns".to_owned()).spawn(move || {
+            let entered = os::enter_network(pid, &id);
+            let _ = sender.send(entered.and_then(|()| Ok((TcpSocket::new_v4()?, TcpSocket::new_v6().ok()))));
+        })?;
+        receiver.await.map_err(io::Error::other)?
+    }
+
+    async fn relay(&self, port: u16, mark: &Mark) -> Result<Channel, InsideError> {
+        let why = "the server may not enter the container's network, and the image has no /bin/sh";
+        let shell = self.find_shell().await?.ok_or_else(|| InsideError::cannot("reach a port", why))?;
+        let port = port.to_string();
+        let command = [shell, &["-c", RELAY, "sh", &port]].concat();
+        let channel = self.start_announced(shell, &command, None, mark).await?;
+        let output = channel.output.try_filter_map(|chunk| {
+            future::ready(match chunk {
+                Chunk::Stdout(_) => Ok(Some(chunk)),
+                Chunk::Stderr(reason) => Err(failure(&reason)),
+                Chunk::InputUnread => Ok(None),
+            })
+        });
+        Ok(Channel { output: output.boxed(), ..channel })
+    }
+}
+
+fn failure(reason: &[u8]) -> InsideError {
+    let text = String::from_utf8_lossy(&reason[..reason.len().min(REASON_BYTES_MAX)]);
+    InsideError::Failed(text.trim().replace('\n', "; "))
+}

@@ -1,0 +1,246 @@
+//! Commands and shells, and how to end them.
+//!
+//! A command survives the connection that started it, and the container API has no call to end it. So every command
+//! gets a [`Mark`] in its environment, and reports its process id before it begins. `end.sh` finds the processes by
+//! both.
+
+use std::fmt;
+use std::time::Duration;
+
+use bollard::exec::{CreateExecOptions, ResizeExecOptions};
+use bollard::models::ExecInspectResponse;
+use bytes::{Buf, BytesMut};
+use futures_util::stream::{self, StreamExt};
+use tokio::io::AsyncWriteExt;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{CHUNK_BYTES_MAX, Channel, Chunk, Container, InsideError, Output, attach, call, os};
+use crate::runtime::CALL_TIMEOUT;
+
+const END: &str = include_str!("end.sh");
+/// Prints the process id, which is also the id of the command's session, and then becomes the command.
+const ANNOUNCE: &str = r#"echo "$$"; exec "$@""#;
+const ANNOUNCEMENT_BYTES_MAX: usize = 16;
+const EARLY_CHUNKS_MAX: usize = 64;
+const LOGIN_SHELL: &str = r#"for shell in "$1" "$SHELL" bash; do
+    shell=$(command -v -- "$shell" 2>/dev/null) && [ -x "$shell" ] && SHELL=$shell exec "$shell" -l
+done
+shift
+exec "$@" -l"#;
+const SHELLS: [&[&str]; 3] = [&["/bin/sh"], &["/bin/busybox", "sh"], &["/busybox/sh"]];
+/// Podman cannot turn these off, and holds back the first key until the next arrives. Its default begins with Ctrl-P,
+/// which shells use.
+const DETACH_KEYS: &str = "ctrl-^,ctrl-@,ctrl-],ctrl-@,ctrl-^,k,n,o,t";
+/// The time between `SIGHUP` and `SIGKILL`.
+const END_GRACE: Duration = Duration::from_millis(500);
+const EXIT_POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
+
+/// The value of `KNOT_STREAM` in the environment of a stream's processes.
+#[derive(Clone, Debug)]
+pub struct Mark(String);
+
+impl Mark {
+    /// `run` differs for each start of the server, and `stream` for each stream. Both are letters and digits.
+    #[must_use]
+    pub fn new(run: &str, stream: &str) -> Self {
+        Self(format!("{run}-{stream}"))
+    }
+}
+
+impl fmt::Display for Mark {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // The dot ends the value for `end.sh`, which cannot see the zero bytes between variables.
+        write!(f, "KNOT_STREAM={}.", self.0)
+    }
+}
+
+/// The terminal of a command.
+#[derive(Clone, Debug)]
+pub struct Window {
+    pub(super) columns: u16,
+    pub(super) rows: u16,
+    term: String,
+}
+
+impl Window {
+    /// `term` becomes the variable `TERM`.
+    #[must_use]
+    pub fn new(columns: u16, rows: u16, term: &str) -> Self {
+        Self { columns, rows, term: term.to_owned() }
+    }
+}
+
+/// A command that has been started.
+#[derive(Debug)]
+pub struct Process {
+    container: Container,
+    exec_id: String,
+    /// `None` for knot's own scripts, which end by themselves.
+    mark: Option<Mark>,
+    /// In the container's numbering. Unknown if the image has no shell.
+    session: Option<u32>,
+}
+
+impl Container {
+    /// Runs a program with its arguments.
+    pub async fn exec(&self, command: &[String], window: Option<&Window>, mark: &Mark) -> Result<Channel, InsideError> {
+        self.ensure_running()?;
+        let command: Vec<&str> = command.iter().map(String::as_str).collect();
+        match self.find_shell().await? {
+            Some(shell) => self.start_announced(shell, &command, window, mark).await,
+            None => self.start(&command, window, Some(mark)).await,
+        }
+    }
+
+    /// Runs a login shell: `preferred` if the image has it, and else `$SHELL`, `bash` or `sh`.
+    pub async fn shell(&self, preferred: &str, window: Option<&Window>, mark: &Mark) -> Result<Channel, InsideError> {
+        let shell = self.require_shell("open a shell").await?;
+        let command = [shell, &["-c", LOGIN_SHELL, "sh", preferred], shell].concat();
+        self.start_announced(shell, &command, window, mark).await
+    }
+
+    /// Ends the commands that other runs of this server have left behind, because they stopped or crashed.
+    pub async fn end_abandoned(&self, run: &str) -> Result<(), InsideError> {
+        if !self.seen.is_running || !self.seen.has_commands {
+            return Ok(());
+        }
+        match self.find_shell().await? {
+            Some(shell) => self.run_end(shell, &["abandoned", run]).await,
+            None => Ok(()),
+        }
+    }
+
+    pub(super) async fn require_shell(&self, what: &str) -> Result<&'static [&'static str], InsideError> {
+        self.ensure_running()?;
+        self.find_shell().await?.ok_or_else(|| InsideError::cannot(what, "the image has no /bin/sh"))
+    }
+
+    pub(super) async fn find_shell(&self) -> Result<Option<&'static [&'static str]>, InsideError> {
+        for shell in SHELLS {
+            if self.stat(shell[0]).await?.is_some() {
+                return Ok(Some(shell));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns once the command runs, or has failed to start.
+    pub(super) async fn start_announced(
+        &self,
+        shell: &[&str],
+        command: &[&str],
+        window: Option<&Window>,
+        mark: &Mark,
+    ) -> Result<Channel, InsideError> {
+        let command = [shell, &["-c", ANNOUNCE, "sh"], command].concat();
+        let Channel { input, output, process } = self.start(&command, window, Some(mark)).await?;
+        let (session, output) = take_announcement(output).await;
+        Ok(Channel { input, output, process: process.map(|process| Process { session, ..process }) })
+    }
+
+    pub(super) async fn start(
+        &self,
+        command: &[&str],
+        window: Option<&Window>,
+        mark: Option<&Mark>,
+    ) -> Result<Channel, InsideError> {
+        let term = window.map(|window| format!("TERM={}", window.term));
+        let options = CreateExecOptions {
+            attach_stdin: Some(true),
+            attach_stdout: Some(true),
+            attach_stderr: Some(true),
+            tty: Some(window.is_some()),
+            detach_keys: Some(DETACH_KEYS.to_owned()),
+            env: Some(mark.map(Mark::to_string).into_iter().chain(term).collect()),
+            cmd: Some(command.iter().map(|&word| word.to_owned()).collect()),
+            ..CreateExecOptions::default()
+        };
+        let created = call("create the command", self.runtime.docker().create_exec(&self.seen.id, options)).await?;
+        let exec_id = created.ok_or(InsideError::NoContainer)?.id;
+        let (input, output) = attach::start(self, &exec_id, window).await?;
+        let process = Process { container: self.clone(), exec_id, mark: mark.cloned(), session: None };
+        Ok(Channel { input, output, process: Some(process) })
+    }
+
+    async fn run_end(&self, shell: &[&str], arguments: &[&str]) -> Result<(), InsideError> {
+        let command = [shell, &["-c", END, "sh"], arguments].concat();
+        let Channel { mut input, mut output, .. } = self.start(&command, None, None).await?;
+        let run = async {
+            // The script prints a line once it has sent `SIGHUP`. Not every image has `sleep`.
+            if output.next().await.is_some() {
+                sleep(END_GRACE).await;
+                let _ = input.shutdown().await;
+                while let Some(Ok(_)) = output.next().await {}
+            }
+        };
+        timeout(CALL_TIMEOUT, run).await.map_err(|_| InsideError::cannot("end the command", "it takes too long"))
+    }
+}
+
+impl Process {
+    /// Tells the command's terminal its new size.
+    pub async fn resize(&self, columns: u16, rows: u16) -> Result<(), InsideError> {
+        let size = ResizeExecOptions { height: rows, width: columns };
+        call("resize the terminal", self.container.runtime.docker().resize_exec(&self.exec_id, size)).await.map(drop)
+    }
+
+    /// Waits for the exit code. Call it after the end of the output.
+    pub async fn exit_code(&self) -> Result<i64, InsideError> {
+        let (deadline, mut pause) = (Instant::now() + CALL_TIMEOUT, Duration::from_millis(2));
+        while Instant::now() < deadline {
+            let why = "the container runtime has forgotten the command, as it does when the space stops";
+            let state = self.inspect().await?.ok_or_else(|| InsideError::cannot("read the exit code", why))?;
+            if let (Some(false), Some(code)) = (state.running, state.exit_code) {
+                return Ok(code);
+            }
+            sleep(pause).await;
+            pause = (pause * 2).min(EXIT_POLL_INTERVAL_MAX);
+        }
+        Err(InsideError::Failed("the container runtime has closed the output of a command that still runs".to_owned()))
+    }
+
+    /// Ends the command and the processes that it has started.
+    pub async fn end(&self) -> Result<(), InsideError> {
+        let Some(Mark(mark)) = &self.mark else { return Ok(()) };
+        let container = &self.container;
+        let by_script = match container.find_shell().await {
+            Ok(Some(shell)) => {
+                let session = self.session.map(|session| session.to_string()).unwrap_or_default();
+                container.run_end(shell, &["stream", mark, &session]).await
+            }
+            Ok(None) => Err(InsideError::cannot("end the command", "the image has no /bin/sh")),
+            Err(error) => Err(error),
+        };
+        // The script also fails in a container that has reached its limit of processes.
+        let running = self.inspect().await?.filter(|state| state.running == Some(true));
+        match running.and_then(|state| state.pid) {
+            Some(pid) if os::kill_group(pid, &container.seen.id).is_err() => by_script,
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    async fn inspect(&self) -> Result<Option<ExecInspectResponse>, InsideError> {
+        call("inspect the command", self.container.runtime.docker().inspect_exec(&self.exec_id)).await
+    }
+}
+
+/// Removes the first line of standard output if it is a process id. All else stays, such as an error of the runtime.
+async fn take_announcement(output: Output) -> (Option<u32>, Output) {
+    let (mut output, mut line, mut early) = (output.fuse(), BytesMut::new(), Vec::new());
+    while !line.contains(&b'\n') && line.len() < ANNOUNCEMENT_BYTES_MAX && early.len() < EARLY_CHUNKS_MAX {
+        match timeout(CALL_TIMEOUT, output.next()).await {
+            Ok(Some(Ok(Chunk::Stdout(data)))) => line.extend_from_slice(&data),
+            // The two streams have no common order, so standard error can overtake the id.
+            Ok(Some(other)) => early.push(other),
+            Ok(None) | Err(_) => break,
+        }
+    }
+    let length = line.iter().position(|byte| *byte == b'\n').map_or(0, |end| end + 1);
+    let session = std::str::from_utf8(&line[..length]).ok().and_then(|text| text.trim().parse().ok());
+    if session.is_some() {
+        line.advance(length);
+    }
+    let line = line.freeze();
+    early.extend(line.chunks(CHUNK_BYTES_MAX).map(|data| Ok(Chunk::Stdout(line.slice_ref(data)))));
+    (session, stream::iter(early).chain(output).boxed())
+}

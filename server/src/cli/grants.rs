@@ -1,0 +1,19 @@
+//! The text form of grants, for `--grant` and for output.
+
+use knot_api::build;
+use knot_api::grants::{GrantInfo, GrantRequest};
+use knot_domain::accounts::{Grant, Refusal};
+
+pub(super) const GRANT_HELP: &str = "read:COLLECTION or write:COLLECTION, optionally with /PREFIX (repeatable)";
+
+pub(super) fn parse(text: &str) -> Result<GrantRequest, Refusal> {
+    let grant: Grant = text.parse()?;
+    let (collection, prefix) = (grant.collection().to_owned(), grant.prefix().to_owned());
+    Ok(build!(GrantRequest { collection, prefix, access: grant.access().into() }))
+}
+
+/// Also shows a grant of a later release, which [`Grant`] would reject.
+pub(super) fn text(GrantInfo { collection, prefix, access, .. }: &GrantInfo) -> String {
+    let separator = if prefix.is_empty() { "" } else { "/" };
+    format!("{access}:{collection}{separator}{prefix}")
+}

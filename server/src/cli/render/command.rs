@@ -1,0 +1,62 @@
+//! The command of `--exec`. Its text is never rendered, and it receives nothing from documents.
+
+use std::io;
+use std::process::{ExitStatus, Stdio};
+use std::time::Duration;
+
+use rustix::process::{Pid, Signal, kill_process_group};
+use tokio::process::{Child, Command};
+use tokio::time::timeout;
+
+/// Between SIGTERM and SIGKILL.
+const GRACE: Duration = Duration::from_secs(5);
+
+pub(super) struct ReloadCommand {
+    line: String,
+    limit: Duration,
+    /// Outlives a cancelled `run`, so that `stop` can end it.
+    running: Option<(Child, Pid)>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum CommandFailure {
+    #[error("cannot run the command: {0}")]
+    Io(#[from] io::Error),
+    #[error("the command failed ({0})")]
+    Failed(ExitStatus),
+    #[error("the command did not end within {0:?}")]
+    TimedOut(Duration),
+}
+
+impl ReloadCommand {
+    pub(super) fn new(line: &str, limit: Duration) -> Self {
+        Self { line: line.to_owned(), limit, running: None }
+    }
+
+    /// Processes that the command leaves in the background keep running, unless it times out.
+    pub(super) async fn run(&mut self) -> Result<(), CommandFailure> {
+        // A group of its own lets a signal reach the children of the shell.
+        let child = Command::new("/bin/sh").arg("-c").arg(&self.line).stdin(Stdio::null()).process_group(0).spawn()?;
+        let group = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)).expect("a new child has an id");
+        let (child, _) = self.running.insert((child, group));
+        let Ok(status) = timeout(self.limit, child.wait()).await else {
+            self.stop().await;
+            return Err(CommandFailure::TimedOut(self.limit));
+        };
+        self.running = None;
+        let status = status?;
+        if status.success() { Ok(()) } else { Err(CommandFailure::Failed(status)) }
+    }
+
+    /// Ends a running command with all its processes.
+    pub(super) async fn stop(&mut self) {
+        let Some((child, group)) = &mut self.running else { return };
+        let _ = kill_process_group(*group, Signal::TERM);
+        let _ = timeout(GRACE, child.wait()).await;
+        // The shell may have ended before its children. The group's id stays reserved while one of them lives.
+        let _ = kill_process_group(*group, Signal::KILL);
+        // A process of another user, as under sudo, may survive. The runtime reaps it when it ends.
+        let _ = timeout(GRACE, child.wait()).await;
+        self.running = None;
+    }
+}

@@ -1,0 +1,148 @@
+//! The output file.
+//!
+//! Two hidden files can appear beside it. Their names begin with a dot, so that `include conf.d/*` does not read them.
+//!
+//! | File | Exists |
+//! |---|---|
+//! | `.NAME.PID.knot-new` | while the new content is written |
+//! | `.NAME.knot-pending` | from before the content changes until the command has succeeded |
+//!
+//! Without the second, a process that starts after a failed command would find the file current, and never run it.
+
+use std::ffi::OsString;
+use std::fs::{self, File, Metadata};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
+use std::path::{Path, PathBuf};
+use std::{fmt, process};
+
+use crate::cli::error::CliError;
+
+/// As many as Linux follows.
+const LINKS_MAX: usize = 40;
+
+pub(super) struct TargetFile {
+    path: PathBuf,
+    /// The marker of an owed command.
+    pending: Option<PathBuf>,
+}
+
+impl TargetFile {
+    pub(super) fn new(path: &Path, template: &Path) -> Result<Self, CliError> {
+        let unusable = |why: &dyn fmt::Display| CliError::Usage(format!("cannot write {}: {why}", path.display()));
+        let (real, existing) = resolve(path).map_err(|error| unusable(&error))?;
+        if !folder_of(&real).is_dir() {
+            return Err(unusable(&"its folder does not exist"));
+        }
+        let identity = |file: Metadata| (file.dev(), file.ino());
+        if existing.is_some() && existing.map(identity) == fs::metadata(template).ok().map(identity) {
+            return Err(unusable(&"it is the template"));
+        }
+        Ok(Self { path: path.to_owned(), pending: Some(marker_of(&real)).filter(|marker| marker.exists()) })
+    }
+
+    /// Returns whether the content has changed. If so and `has_command`, the command is owed.
+    pub(super) fn replace(&mut self, text: &str, has_command: bool) -> Result<bool, CliError> {
+        self.replace_if_different(text.as_bytes(), has_command).map_err(|source| {
+            let is_mounted = source.kind() == io::ErrorKind::ResourceBusy;
+            let advice = if is_mounted { " (mount its folder instead of the file)" } else { "" };
+            CliError::Io { what: format!("cannot replace {self}{advice}"), source }
+        })
+    }
+
+    pub(super) fn owes_command(&self) -> bool {
+        self.pending.is_some()
+    }
+
+    /// A marker that stays only makes the next process run the command once more.
+    pub(super) fn settle_command(&mut self) {
+        let _ = self.pending.take().map(fs::remove_file);
+    }
+
+    fn replace_if_different(&mut self, content: &[u8], has_command: bool) -> io::Result<bool> {
+        let (real, existing) = resolve(&self.path)?;
+        if existing.as_ref().is_some_and(|old| old.len() == content.len() as u64) && fs::read(&real)? == content {
+            return Ok(false);
+        }
+        let (new, was_owed) = (beside(&real, &format!("{}.knot-new", process::id())), self.owes_command());
+        let replaced = write_new(&new, content, existing.as_ref())
+            .and_then(|()| if has_command && !was_owed { self.owe_command(&real) } else { Ok(()) })
+            .and_then(|()| fs::rename(&new, &real));
+        if let Err(error) = replaced {
+            let _ = fs::remove_file(&new);
+            if !was_owed {
+                self.settle_command();
+            }
+            return Err(error);
+        }
+        // The file has changed by now, and some file systems cannot sync a folder.
+        let _ = File::open(folder_of(&real)).and_then(|folder| folder.sync_all());
+        Ok(true)
+    }
+
+    fn owe_command(&mut self, real: &Path) -> io::Result<()> {
+        let marker = marker_of(real);
+        match File::create_new(&marker) {
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
+            Ok(_) | Err(_) => self.pending = Some(marker),
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Display for TargetFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.path.display().fmt(f)
+    }
+}
+
+/// Follows symbolic links, also to a file that does not exist yet. Renaming onto a link would replace the link.
+fn resolve(path: &Path) -> io::Result<(PathBuf, Option<Metadata>)> {
+    // The kernel applies its rules for links in shared folders only when it follows them itself.
+    let existing = match fs::metadata(path) {
+        Ok(found) if found.is_file() => Some(found),
+        Ok(_) => return Err(io::Error::other("it is not a regular file")),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+        Err(error) => return Err(error),
+    };
+    let mut real = path.to_owned();
+    for _ in 0..=LINKS_MAX {
+        match fs::read_link(&real) {
+            Ok(next) => real = folder_of(&real).join(next),
+            Err(_) => return Ok((real, existing)),
+        }
+    }
+    Err(io::Error::other("too many levels of symbolic links"))
+}
+
+/// The file has its final owner and mode before it has content.
+fn write_new(path: &Path, content: &[u8], like: Option<&Metadata>) -> io::Result<()> {
+    // An earlier process with this id may have left one.
+    let _ = fs::remove_file(path);
+    let mode = if like.is_some() { 0o600 } else { 0o666 };
+    let mut file = File::options().write(true).create_new(true).mode(mode).open(path)?;
+    if let Some(old) = like {
+        let new = file.metadata()?;
+        if (new.uid(), new.gid()) != (old.uid(), old.gid()) {
+            fchown(&file, Some(old.uid()), Some(old.gid()))
+                .map_err(|error| io::Error::other(format!("cannot keep its owner and group: {error}")))?;
+        }
+        file.set_permissions(old.permissions())?;
+    }
+    file.write_all(content)?;
+    file.sync_all()
+}
+
+fn marker_of(real: &Path) -> PathBuf {
+    beside(real, "knot-pending")
+}
+
+fn beside(real: &Path, suffix: &str) -> PathBuf {
+    let mut name = OsString::from(".");
+    name.extend([real.file_name().unwrap_or_default(), ".".as_ref(), suffix.as_ref()]);
+    folder_of(real).join(name)
+}
+
+fn folder_of(path: &Path) -> &Path {
+    path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}

@@ -1,0 +1,207 @@
+//! The tar archives of `knot space cp`.
+//!
+//! An archive from a space is untrusted. It is unpacked by these rules, so it cannot write outside its target:
+//!
+//! - The target replaces the first part of each name, and the other parts must be plain names.
+//! - No path leads through a symbolic link, whether the archive has created it or it was there before.
+//! - A file or link replaces an existing one, and is never written through it.
+//! - Devices, pipes, owners and the setuid, setgid and sticky bits are left out.
+
+use std::fs::{self, File, Metadata, Permissions};
+use std::io::{self, BufWriter, Read, Write};
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, symlink};
+use std::path::{Component, Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
+
+use tar::{Archive, Builder, Entry, EntryType, Header};
+
+use super::stream::CHUNK_BYTES;
+use crate::cli::output::printable;
+
+const PERMISSIONS: u32 = 0o777;
+/// The owner must be able to fill a folder.
+const FOLDER_PERMISSIONS_MIN: u32 = 0o700;
+
+/// Writes `source` and everything below it as `name`. Symbolic links stay links.
+pub(super) fn pack(source: &Path, name: &Path, to: impl Write) -> io::Result<()> {
+    let mut builder = Builder::new(to);
+    let mut waiting = vec![(source.to_owned(), name.to_owned())];
+    while let Some((path, name)) = waiting.pop() {
+        pack_one(&mut builder, &path, &name, &mut waiting).map_err(|error| at(&path, &error))?;
+    }
+    builder.finish()
+}
+
+fn pack_one(
+    builder: &mut Builder<impl Write>,
+    path: &Path,
+    name: &Path,
+    waiting: &mut Vec<(PathBuf, PathBuf)>,
+) -> io::Result<()> {
+    let metadata = fs::symlink_metadata(path)?;
+    let mut header = Header::new_gnu();
+    header.set_metadata(&metadata);
+    header.set_uid(0);
+    header.set_gid(0);
+    header.set_mode(metadata.permissions().mode() & PERMISSIONS);
+    if metadata.is_dir() {
+        for child in fs::read_dir(path)? {
+            let child = child?;
+            waiting.push((child.path(), name.join(child.file_name())));
+        }
+        builder.append_data(&mut header, name, io::empty())
+    } else if metadata.is_symlink() {
+        builder.append_link(&mut header, name, fs::read_link(path)?)
+    } else if metadata.is_file() {
+        // The header has promised this length, even if the file changes.
+        let mut data = File::open(path)?.take(metadata.len());
+        builder.append_data(&mut header, name, &mut data)?;
+        if data.limit() == 0 { Ok(()) } else { Err(io::Error::other("the file shrank during the copy")) }
+    } else {
+        warn_of_special(path);
+        Ok(())
+    }
+}
+
+/// Creates `target` from the archive's one top-level entry. An existing folder keeps its other files.
+pub(super) fn unpack(archive: impl Read, target: &Path) -> io::Result<()> {
+    let mut is_empty = true;
+    for entry in Archive::new(archive).entries()? {
+        let mut entry = entry?;
+        let path = resolve(target, &entry.path()?)?;
+        unpack_one(&mut entry, target, &path).map_err(|error| at(&path, &error))?;
+        is_empty = false;
+    }
+    if is_empty { Err(io::Error::other("the space sent an empty archive")) } else { Ok(()) }
+}
+
+fn unpack_one(entry: &mut Entry<'_, impl Read>, target: &Path, path: &Path) -> io::Result<()> {
+    let (kind, mode) = (entry.header().entry_type(), entry.header().mode()? & PERMISSIONS);
+    let link = || io::Result::Ok(entry.link_name()?.ok_or(io::ErrorKind::InvalidData)?.into_owned());
+    if kind.is_dir() {
+        if existing(path)?.is_some_and(|found| found.is_dir()) {
+            return Ok(());
+        }
+        fs::create_dir(path)?;
+        fs::set_permissions(path, Permissions::from_mode(mode | FOLDER_PERMISSIONS_MIN))
+    } else if kind.is_symlink() {
+        remove_file(path)?;
+        symlink(link()?, path)
+    } else if kind.is_hard_link() {
+        let original = resolve(target, &link()?)?;
+        remove_file(path)?;
+        // This links a symbolic link itself, not what it points to.
+        fs::hard_link(original, path)
+    } else if kind.is_file() || kind == EntryType::Continuous || kind.is_gnu_sparse() {
+        remove_file(path)?;
+        let file = File::options().write(true).create_new(true).mode(mode).open(path)?;
+        let mut writer = BufWriter::with_capacity(CHUNK_BYTES, &file);
+        if io::copy(entry, &mut writer)? != entry.size() {
+            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the archive ends inside this file"));
+        }
+        writer.flush()?;
+        let modified = entry.header().mtime().ok().and_then(|time| UNIX_EPOCH.checked_add(Duration::from_secs(time)));
+        // Not every file system can store every time.
+        let _ = modified.map(|time| file.set_modified(time));
+        Ok(())
+    } else {
+        warn_of_special(path);
+        Ok(())
+    }
+}
+
+/// The local path of a name in the archive. All folders from `target` down to it are real ones.
+fn resolve(target: &Path, name: &Path) -> io::Result<PathBuf> {
+    let refused = || io::Error::other(format!("the archive has the unsafe path {}", name.display()));
+    if !name.components().all(|part| matches!(part, Component::Normal(_))) {
+        return Err(refused());
+    }
+    let mut path = target.to_owned();
+    for part in name.components().skip(1) {
+        if !existing(&path)?.is_some_and(|found| found.is_dir()) {
+            return Err(refused());
+        }
+        path.push(part);
+    }
+    Ok(path)
+}
+
+/// Does not follow a link.
+fn existing(path: &Path) -> io::Result<Option<Metadata>> {
+    match fs::symlink_metadata(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        found => found.map(Some),
+    }
+}
+
+/// Makes room for a file or link. A device such as `/dev/null` must not be replaced.
+fn remove_file(path: &Path) -> io::Result<()> {
+    match existing(path)? {
+        Some(found) if found.is_file() || found.is_symlink() => fs::remove_file(path),
+        Some(_) => Err(io::Error::other("it exists, and is not a file")),
+        None => Ok(()),
+    }
+}
+
+fn warn_of_special(path: &Path) {
+    eprintln!("warning: skipping {}, which is no file, folder or link", printable(&path.to_string_lossy()));
+}
+
+fn at(path: &Path, error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Takes kinds, names and link targets. Writes them unchecked.
+    fn archive(entries: &[(EntryType, &str, &str)]) -> Vec<u8> {
+        let mut builder = Builder::new(Vec::new());
+        for (kind, name, link) in entries {
+            let data = if kind.is_file() { &b"new"[..] } else { b"" };
+            let mut header = Header::new_gnu();
+            header.as_old_mut().name[..name.len()].copy_from_slice(name.as_bytes());
+            header.as_old_mut().linkname[..link.len()].copy_from_slice(link.as_bytes());
+            header.set_entry_type(*kind);
+            header.set_mode(0o4755);
+            header.set_size(data.len() as u64);
+            header.set_cksum();
+            builder.append(&header, data).unwrap();
+        }
+        builder.into_inner().unwrap()
+    }
+
+    #[test]
+    fn an_archive_cannot_write_outside_its_target() {
+        use EntryType::{Directory, Link, Regular, Symlink};
+        let top = (Directory, "top", "");
+        for (entries, is_accepted) in [
+            (&[top, (Regular, "top/../secret", "")][..], false),
+            (&[top, (Regular, "../secret", "")], false),
+            (&[top, (Symlink, "top/up", ".."), (Regular, "top/up/secret", "")], false),
+            (&[(Symlink, "top", "."), (Regular, "top/secret", "")], false),
+            (&[top, (Symlink, "top/up", ".."), (Directory, "top/up", ""), (Regular, "top/up/secret", "")], false),
+            (&[top, (Link, "top/hard", "../secret")], false),
+            (&[top, (Symlink, "top/up", ".."), (Link, "top/hard", "top/up/secret")], false),
+            (&[top, (Symlink, "top/file", "../secret"), (Regular, "top/file", "")], true),
+            (&[(Regular, "secret", "")], true),
+        ] {
+            let folder = tempfile::tempdir().unwrap();
+            let (secret, target) = (folder.path().join("secret"), folder.path().join("target"));
+            fs::write(&secret, "old").unwrap();
+            assert_eq!(unpack(&archive(entries)[..], &target).is_ok(), is_accepted, "{entries:?}");
+            assert_eq!(fs::read_to_string(&secret).unwrap(), "old", "{entries:?}");
+            assert!(fs::read_dir(folder.path()).unwrap().count() <= 2 && !target.join("hard").exists());
+        }
+    }
+
+    #[test]
+    fn a_file_loses_its_setuid_bit_and_must_be_complete() {
+        let (folder, bytes) = (tempfile::tempdir().unwrap(), archive(&[(EntryType::Regular, "file", "")]));
+        let target = folder.path().join("target");
+        unpack(&bytes[..], &target).unwrap();
+        assert_eq!(fs::metadata(&target).unwrap().permissions().mode() & 0o7700, 0o700);
+        assert!(unpack(&bytes[..513], &target).unwrap_err().to_string().contains("ends inside this file"));
+    }
+}

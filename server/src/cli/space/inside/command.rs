@@ -1,0 +1,101 @@
+//! `knot space exec` and `knot space shell`: a remote process on this process's standard streams.
+
+use std::io::{self, IsTerminal};
+
+use knot_api::build;
+use knot_api::inside::{Control, Open, Terminal};
+use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::mpsc;
+
+use super::stdio;
+use super::stream::{Input, Space, queue};
+use crate::cli::error::CliError;
+
+/// Shells report a process that a signal has ended as this plus the signal's number.
+const SIGNALLED: i64 = 128;
+
+/// Describes the local terminal, or one of 80 by 24 if there is none.
+pub(super) fn terminal() -> Terminal {
+    let (columns, rows) = size().unwrap_or((80, 24));
+    build!(Terminal { columns, rows, term: std::env::var("TERM").ok().filter(|term| !term.is_empty()) })
+}
+
+pub(super) async fn run(space: &Space, open: &Open, has_terminal: bool) -> Result<(), CliError> {
+    let stream = space.open(open).await?;
+    let failed = |source| CliError::Io { what: "cannot set up the terminal".to_owned(), source };
+    let ((input, to_space), (from_space, output)) = (queue(), queue());
+    // Installed before the terminal changes, so that no signal leaves it in raw mode.
+    let signals = has_terminal.then(|| follow_signals(input.clone())).transpose().map_err(failed)?;
+    let raw_mode = (has_terminal && io::stdin().is_terminal()).then(RawMode::enter).transpose().map_err(failed)?;
+    let is_raw = raw_mode.is_some();
+    drop(stdio::spawn(move || stdio::send_stdin(&input)));
+    let written = stdio::spawn(move || stdio::write_output(output, stdio::unbuffered_stdout()?, io::stderr(), is_raw));
+    let relayed = async { stdio::outcome(stream.relay(to_space, from_space).await, written.await) };
+    let outcome = match signals {
+        None => relayed.await,
+        Some(signals) => tokio::select! {
+            outcome = relayed => outcome,
+            number = signals => Ok(SIGNALLED + i64::from(number)),
+        },
+    };
+    if is_raw && outcome.is_err() {
+        // The cursor is behind a prompt.
+        eprint!("\r\n");
+    }
+    match outcome? {
+        0 => Ok(()),
+        code => Err(CliError::Exited(u8::try_from(code).unwrap_or(u8::MAX))),
+    }
+}
+
+/// Reports changes of the window's size, until a signal asks this process to end. Returns that signal's number.
+fn follow_signals(input: mpsc::Sender<Input>) -> io::Result<impl Future<Output = i32>> {
+    let kinds = [SignalKind::terminate(), SignalKind::hangup(), SignalKind::interrupt()];
+    let (mut terminate, mut hangup, mut interrupt) = (signal(kinds[0])?, signal(kinds[1])?, signal(kinds[2])?);
+    let mut resized = signal(SignalKind::window_change())?;
+    let resize = async move {
+        // The size may also have changed while the stream opened.
+        loop {
+            if let Some((columns, rows)) = size() {
+                let _ = input.send(Input::Control(Control::Resize { columns, rows })).await;
+            }
+            if resized.recv().await.is_none() {
+                return std::future::pending().await;
+            }
+        }
+    };
+    Ok(async move {
+        let kind: SignalKind = tokio::select! {
+            _ = terminate.recv() => kinds[0],
+            _ = hangup.recv() => kinds[1],
+            _ = interrupt.recv() => kinds[2],
+            never = resize => never,
+        };
+        kind.as_raw_value()
+    })
+}
+
+fn size() -> Option<(u16, u16)> {
+    let size = tcgetwinsize(io::stdin()).or_else(|_| tcgetwinsize(io::stdout())).ok()?;
+    (size.ws_col > 0 && size.ws_row > 0).then_some((size.ws_col, size.ws_row))
+}
+
+/// Passes every key to the space, Ctrl-C too. Dropping it restores the terminal.
+struct RawMode(Termios);
+
+impl RawMode {
+    fn enter() -> io::Result<Self> {
+        let before = tcgetattr(io::stdin())?;
+        let mut raw = before.clone();
+        raw.make_raw();
+        tcsetattr(io::stdin(), OptionalActions::Now, &raw)?;
+        Ok(Self(before))
+    }
+}
+
+impl Drop for RawMode {
+    fn drop(&mut self) {
+        let _ = tcsetattr(io::stdin(), OptionalActions::Now, &self.0);
+    }
+}

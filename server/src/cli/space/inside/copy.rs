@@ -1,0 +1,115 @@
+//! `knot space cp`. If the destination is a folder, the copy goes into it; otherwise the destination names the copy.
+
+use std::io::{self, BufWriter, Read, Write};
+use std::path::{Path, PathBuf};
+
+use bytes::{Buf, Bytes};
+use knot_api::inside::{Control, Open};
+use tokio::sync::mpsc;
+
+use super::stream::{CHUNK_BYTES, Input, Output, Space, queue};
+use super::{archive, stdio};
+use crate::cli::client::ClientArgs;
+use crate::cli::error::CliError;
+use crate::cli::output::printable;
+
+pub(super) async fn run(args: &ClientArgs, from: &str, to: &str) -> Result<(), CliError> {
+    match (in_space(from), in_space(to)) {
+        (Some((space, path)), None) => download(&Space::find(args, space).await?, path, to).await,
+        (None, Some((space, path))) => upload(&Space::find(args, space).await?, from, path).await,
+        (Some(_), Some(_)) | (None, None) => Err(CliError::Usage(
+            "exactly one of the two paths must be SPACE:PATH; begin a local name that has a colon with ./".to_owned(),
+        )),
+    }
+}
+
+/// Splits `SPACE:PATH`. An empty path is the container's working directory.
+fn in_space(argument: &str) -> Option<(&str, &str)> {
+    let (space, path) = argument.split_once(':').filter(|(space, _)| !space.is_empty() && !space.contains('/'))?;
+    Some((space, if path.is_empty() { "." } else { path }))
+}
+
+async fn download(space: &Space, path: &str, to: &str) -> Result<(), CliError> {
+    // The name is the user's, so that the space cannot choose which file it replaces.
+    let target = match (Path::new(to).is_dir(), Path::new(path).file_name()) {
+        (true, Some(name)) => Path::new(to).join(name),
+        (true, None) => return Err(CliError::Usage(format!("{path} has no name; give the copy one that is new"))),
+        (false, _) if to.ends_with('/') => return Err(CliError::Absent(format!("there is no folder {to}"))),
+        (false, _) => PathBuf::from(to),
+    };
+    let stream = space.open(&Open::Download { path: path.to_owned() }).await?;
+    let ((_input, to_space), (from_space, output)) = (queue(), queue());
+    let unpacked = stdio::spawn(move || {
+        let mut arriving = Arriving { output, rest: Bytes::new() };
+        archive::unpack(&mut arriving, &target)?;
+        io::copy(&mut arriving, &mut io::sink())
+    });
+    match (stream.relay(to_space, from_space).await, unpacked.await) {
+        (Ok(_) | Err(CliError::Unread), Err(error)) => Err(failed(&format!("cannot copy to {to}"), &error)),
+        (relayed, _) => relayed.map(drop),
+    }
+}
+
+async fn upload(space: &Space, from: &str, path: &str) -> Result<(), CliError> {
+    let unreadable = |error: io::Error| failed(&format!("cannot copy {from}"), &error);
+    let source = std::fs::canonicalize(from).map_err(unreadable)?;
+    let stream = space.open(&Open::Upload { path: path.to_owned() }).await?;
+    let name =
+        if stream.is_folder { Path::new(from).file_name().or(source.file_name()) } else { Path::new(path).file_name() };
+    let name = PathBuf::from(name.ok_or_else(|| CliError::Usage("the copy would have no name".to_owned()))?);
+    let ((input, to_space), (from_space, _output)) = (queue(), queue());
+    let packed = stdio::spawn(move || {
+        let mut leaving = BufWriter::with_capacity(CHUNK_BYTES, Leaving(input.clone()));
+        archive::pack(&source, &name, &mut leaving)?;
+        leaving.flush()?;
+        stdio::send(&input, Input::Control(Control::Eof))
+    });
+    // A broken pipe means that the stream has ended, which has the better explanation.
+    let local_failure = async { packed.await.err().filter(|error| error.kind() != io::ErrorKind::BrokenPipe) };
+    tokio::select! {
+        biased;
+        Some(error) = local_failure => Err(unreadable(error)),
+        relayed = stream.relay(to_space, from_space) => relayed.map(drop),
+    }
+}
+
+/// The error may quote a name from the space.
+fn failed(what: &str, error: &io::Error) -> CliError {
+    CliError::Io { what: what.to_owned(), source: io::Error::new(error.kind(), printable(&error.to_string())) }
+}
+
+/// A stream's output as a blocking reader.
+struct Arriving {
+    output: mpsc::Receiver<Output>,
+    rest: Bytes,
+}
+
+impl Read for Arriving {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.rest.is_empty() {
+            match self.output.blocking_recv() {
+                Some(Output::Stdout(data)) => self.rest = data,
+                Some(Output::Stderr(_) | Output::Notice(_)) => {}
+                None => return Ok(0),
+            }
+        }
+        let length = self.rest.len().min(buffer.len());
+        self.rest.copy_to_slice(&mut buffer[..length]);
+        Ok(length)
+    }
+}
+
+/// A stream's input as a blocking writer.
+struct Leaving(mpsc::Sender<Input>);
+
+impl Write for Leaving {
+    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
+        let length = data.len().min(CHUNK_BYTES);
+        stdio::send(&self.0, Input::Data(Bytes::copy_from_slice(&data[..length])))?;
+        Ok(length)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

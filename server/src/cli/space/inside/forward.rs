@@ -1,0 +1,114 @@
+//! `knot space forward`. Each connection gets a stream of its own.
+
+use std::net::IpAddr;
+use std::str::FromStr;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use futures_util::StreamExt;
+use futures_util::stream::{self, FuturesUnordered};
+use knot_api::inside::{Control, Open, SpaceAccess};
+use serde_json::json;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+
+use super::stream::{CHUNK_BYTES, Input, Output, Space, queue};
+use crate::cli::error::{CliError, Exit};
+use crate::cli::output::print;
+use crate::cli::typed::get;
+
+/// Further connections wait in the listener's queue. This stays below the server's limit for one user.
+const CONNECTIONS_MAX: usize = 48;
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// A port of this machine, and the port in the space that it leads to.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::cli) struct PortPair {
+    local: u16,
+    remote: u16,
+}
+
+impl FromStr for PortPair {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let (local, remote) = text.split_once(':').unwrap_or((text, text));
+        match (local.parse(), remote.parse()) {
+            (Ok(local), Ok(remote @ 1..)) => Ok(Self { local, remote }),
+            _ => Err("write LOCAL:PORT such as 8080:80, with ports up to 65535"),
+        }
+    }
+}
+
+/// Runs until it is interrupted, or the user may no longer enter the space.
+pub(super) async fn run(space: &Space, address: IpAddr, ports: &[PortPair], as_json: bool) -> Result<(), CliError> {
+    if !get::<SpaceAccess>(&space.client, &space.path("access")).await?.may_enter {
+        // The server explains why.
+        space.open(&Open::Logs { follow: false, tail: Some(0) }).await?;
+    }
+    let mut listeners = Vec::new();
+    for &PortPair { local, remote } in ports {
+        let failed = |source| CliError::Io { what: format!("cannot listen on port {local} of {address}"), source };
+        let listener = TcpListener::bind((address, local)).await.map_err(failed)?;
+        let bound = listener.local_addr().map_err(failed)?;
+        if as_json {
+            print(json!({"address": bound, "port": remote}))?;
+        } else {
+            print(format_args!("forwarding {bound} to port {remote} of {}", space.name))?;
+        }
+        listeners.push(stream::poll_fn(move |context| listener.poll_accept(context).map(|it| Some((it, remote)))));
+    }
+    if !address.is_loopback() {
+        eprintln!("warning: everybody who can reach {address} can use these ports without a login");
+    }
+    let (mut arrivals, mut connections) = (stream::select_all(listeners), FuturesUnordered::new());
+    loop {
+        tokio::select! {
+            Some((accepted, port)) = arrivals.next(), if connections.len() < CONNECTIONS_MAX => match accepted {
+                Ok((connection, _)) => connections.push(Box::pin(forward(space, connection, port))),
+                Err(error) => {
+                    eprintln!("warning: cannot accept a connection: {error}");
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                }
+            },
+            Some(outcome) = connections.next() => match outcome {
+                Ok(()) | Err(CliError::Unread) => {}
+                Err(error) if matches!(error.exit(), Exit::Denied | Exit::NotFound) => return Err(error),
+                Err(error) => eprintln!("warning: {error}"),
+            },
+        }
+    }
+}
+
+async fn forward(space: &Space, mut connection: TcpStream, port: u16) -> Result<(), CliError> {
+    let _ = connection.set_nodelay(true);
+    let stream = space.open(&Open::Forward { port }).await?;
+    let ((input, to_space), (from_space, mut output)) = (queue(), queue());
+    let (mut reader, mut writer) = connection.split();
+    let send = async {
+        let mut buffer = BytesMut::new();
+        loop {
+            buffer.reserve(CHUNK_BYTES / 2);
+            if (&mut reader).take(CHUNK_BYTES as u64).read_buf(&mut buffer).await? == 0 {
+                break;
+            }
+            let _ = input.send(Input::Data(buffer.split().freeze())).await;
+        }
+        let _ = input.send(Input::Control(Control::Eof)).await;
+        std::future::pending::<std::io::Result<()>>().await
+    };
+    let receive = async move {
+        while let Some(received) = output.recv().await {
+            if let Output::Stdout(data) = received
+                && writer.write_all(&data).await.is_err()
+            {
+                break;
+            }
+        }
+    };
+    tokio::select! {
+        (relayed, ()) = async { tokio::join!(stream.relay(to_space, from_space), receive) } => relayed.map(drop),
+        // The local program has reset its connection.
+        _ = send => Ok(()),
+    }
+}

@@ -1,0 +1,127 @@
+//! Documents with a time to live, on real servers. The engine's tests and `knot-sim expiry` cover faults and clocks.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use support::cluster::{self, SPREAD_TIMEOUT, wait_until_answers, wait_until_reads};
+use support::releases::{self, Release};
+use support::{Client, Reply, Server, Setup, wait_for};
+
+use crate::leaves::fixture::knot;
+
+const MERGE: &str = "application/merge-patch+json";
+const SETTINGS: &str = "/api/collections/services";
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+fn path(rest: &str) -> String {
+    format!("/api/documents/services/{rest}")
+}
+
+/// The minutes that a document has left, rounded up.
+fn minutes(client: &Client, key: &str) -> Option<u64> {
+    let reply = client.get(&path(key)).expect(200);
+    reply.header("knot-expires-in").map(|seconds| seconds.parse::<u64>().unwrap().div_ceil(60))
+}
+
+fn import(client: &Client, query: &str, records: &Value) -> Reply {
+    let (path, body) = (format!("/api/documents/services{query}"), records.to_string());
+    client.request("POST", &path, &[("content-type", "application/json")], Some(body.as_bytes()))
+}
+
+#[test]
+fn an_expired_document_is_a_delete_in_every_feed() {
+    let servers = cluster::start(Setup::cluster(&["au", "au", "gb"]));
+    let mut feeds: Vec<_> = servers.iter().map(|server| server.client().changes("?collection=services", &[])).collect();
+    feeds.iter_mut().for_each(|feed| drop(feed.snapshot()));
+    servers[0].client().put(&path("web?ttl=1h&w=2"), &json!({"port": 80})).expect(201);
+    let renewed = servers[2].client().put(&path("web?ttl=1s"), &json!({"port": 80})).expect(200);
+    assert_eq!(renewed.json()["changed"], true);
+    for feed in &mut feeds {
+        while feed.expect("change").data["deleted"] != true {}
+    }
+    wait_until_answers(&servers, &path("web"), 410);
+    let zonal = "/api/zones/gb/documents/services/web";
+    servers[2].client().put(&format!("{zonal}?ttl=1s"), &json!({})).expect(201);
+    wait_until_answers(&servers[2..], zonal, 410);
+}
+
+#[test]
+fn a_put_replaces_the_deadline_and_a_patch_keeps_it() {
+    let mut server = Server::start(Setup::new("n1", "au"));
+    let (client, body) = (server.client(), json!({"port": 80}));
+    client.put(&path("a?ttl=30m"), &body).expect(201);
+    client.patch(&path("a"), MERGE, &json!({"up": true})).expect(200);
+    server.kill();
+    server.restart();
+    assert_eq!(minutes(&client, "a"), Some(30));
+    client.patch(&path("a?ttl=1h"), MERGE, &json!({})).expect(200);
+    assert_eq!(minutes(&client, "a"), Some(60));
+    client.put(&path("a"), &json!({"port": 80, "up": true})).expect(200);
+    assert_eq!(minutes(&client, "a"), None);
+
+    assert_eq!(client.put(SETTINGS, &json!({"ttl": "600s"})).expect(200).json()["ttl"], "10m");
+    client.patch(&path("a"), MERGE, &json!({"up": false})).expect(200);
+    client.patch(&path("b"), MERGE, &body).expect(201);
+    client.put(&path("c"), &body).expect(201);
+    client.put(&path("d?ttl=never"), &body).expect(201);
+    import(&client, "", &json!([{"key": "e"}])).expect(200);
+    import(&client, "?ttl=20m", &json!([{"key": "f"}, {"key": "g", "texts": vec!["x".repeat(500_000); 5]}]))
+        .expect(200);
+    import(&client, "?mode=merge", &json!([{"key": "f", "more": 1}, {"key": "h"}])).expect(200);
+    let left = ["a", "b", "c", "d", "e", "f", "g", "h"].map(|key| minutes(&client, key));
+    assert_eq!(left, [None, Some(10), Some(10), None, Some(10), Some(20), Some(20), Some(10)]);
+    assert!(client.get("/metrics").expect(200).text().contains("knot_expiring_documents 6"));
+
+    for ttl in ["0s", "999ms", "30", "3651d", "soon", ""] {
+        client.put(&path(&format!("x?ttl={ttl}")), &body).expect_error(400, "`ttl` is not valid");
+        client.put(SETTINGS, &json!({"ttl": ttl})).expect_error(400, "`ttl` is not valid");
+    }
+    client.delete(&path("a?ttl=1s")).expect_error(400, "takes no `ttl`");
+    client.put("/api/collections/knot.users", &json!({"ttl": "1s"})).expect(400);
+    client.get(&path("x")).expect(404);
+}
+
+#[test]
+fn the_command_line_sets_deadlines_and_settings() {
+    let server = Server::start(Setup::new("n1", "au"));
+    let knot = |arguments: &str| knot(&server, arguments, 0);
+    knot("doc put services/a {} --ttl 1h");
+    assert_eq!(minutes(&server.client(), "a"), Some(60));
+    knot("doc patch services/a {} --ttl never");
+    assert_eq!(minutes(&server.client(), "a"), None);
+    knot("doc settings services --ttl 30s --index port --index host");
+    assert!(knot("doc settings services --drop-index host").starts_with("ttl:     30s\nindexes: port\n"));
+}
+
+#[test]
+fn a_restore_into_a_running_server_keeps_each_time_to_live() {
+    let server = Server::start(Setup::new("n1", "au"));
+    let (client, file) = (server.client(), server.data_dir().with_file_name("saved.knotbackup"));
+    client.put(&path("short?ttl=10m"), &json!({})).expect(201);
+    client.put(&path("kept"), &json!({})).expect(201);
+    knot(&server, &format!("backup create {}", file.display()), 0);
+    client.put(SETTINGS, &json!({"ttl": "1h"})).expect(200);
+    ["short", "kept"].into_iter().for_each(|key| drop(client.delete(&path(key)).expect(200)));
+    knot(&server, &format!("backup restore {} --collection services", file.display()), 0);
+    assert_eq!(["short", "kept"].map(|key| minutes(&client, key)), [Some(10), None]);
+}
+
+#[test]
+fn earlier_releases_replicate_documents_that_expire() {
+    releases::with_each("expiry in a mixed cluster", |old: &Release| {
+        let mut setups = Setup::cluster(&["au", "au"]);
+        setups[1].binary = Some(old.binary.clone());
+        let servers = cluster::start(setups);
+        let (client, body) = (servers[0].client(), json!({"tags": ["a"]}));
+        client.put(SETTINGS, &json!({"indexes": ["tags"]})).expect(200);
+        (0..3).for_each(|_| assert!(client.put(&path("web?ttl=1h"), &body).status < 300));
+        cluster::wait_until_equal(&servers, SPREAD_TIMEOUT);
+        wait_until_reads(&servers, &path("web"), &body);
+        assert_eq!(servers[1].client().put(&path("web?ttl=1s"), &body).status, 400);
+        client.put(&path("web?ttl=1s"), &body).expect(200);
+        wait_for("the old server has the delete", TIMEOUT, || {
+            (servers[1].client().get(&path("web")).status == 410).then_some(())
+        });
+        assert_eq!(servers[1].client().get("/api/cluster/status").json()["quarantined"], json!([]));
+    });
+}

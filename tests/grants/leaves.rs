@@ -1,0 +1,100 @@
+//! A leaf holds and changes only what its user and its token may.
+
+use knot_domain::leaves::wire::{Bucket, Pulled, Request, Response};
+use serde_json::json;
+use support::releases::{self, Commit};
+use support::{Server, Setup};
+
+use super::{SECRET, USE_TOKENS, User, fill, grants, keys, log_in, quick, start};
+use crate::leaves::fixture::{Cluster, ManualLeaf, id, merge, path, wait_for_code, wait_for_status, wait_until};
+
+fn leaf_setup(cluster: &Cluster, token: &str) -> Setup {
+    let origin = cluster.addresses[0];
+    let extra = format!("\n[server.origin]\nserver = 'http://{origin}'\ntoken = '{token}'\ncollections = ['*']\n");
+    quick(Setup { extra, ..Setup::new("laptop", "leaf") })
+}
+
+fn wait_for_keys(leaf: &Server, expected: &[&str]) {
+    wait_until(&format!("the leaf holds {expected:?}"), || {
+        let page = leaf.client().get(&path("todos")).json();
+        page["data"].as_array().is_some_and(|rows| rows.iter().map(|row| &row["key"]).eq(expected))
+    });
+}
+
+fn refused_keys(leaf: &Server) -> Vec<String> {
+    let page = leaf.client().get("/api/leaf/refused").json();
+    page["data"].as_array().unwrap().iter().map(|entry| entry["key"].as_str().unwrap().to_owned()).collect()
+}
+
+#[test]
+fn a_leaf_follows_the_grants_of_its_user_and_its_token() {
+    let mut cluster = Cluster::start(1, "1h");
+    let admin = cluster.admin();
+    let ann = User::new(&admin, "ann", &[USE_TOKENS], &["write todos a:", "read todos r:", "read other"]);
+    fill(&admin, &["todos/a:1", "todos/b:1", "todos/r:1", &format!("todos/{SECRET}"), &format!("other/{SECRET}")]);
+    let (token, token_path) = ann.token(&["leaf"], &["write todos"]);
+    let leaf = Server::start(leaf_setup(&cluster, token.token().unwrap()));
+    wait_for_keys(&leaf, &["a:1", "r:1"]);
+
+    let local = log_in(&leaf.client(), "ann");
+    local.put(&path("todos/a:2"), &json!({})).expect(201);
+    local.put(&path("todos/r:1"), &json!({})).expect(403);
+    wait_for_code(&cluster.servers[0], "todos/a:2", 200);
+    // The leaf's own admin token can write anything there.
+    ["todos/r:1", "todos/b:2"].iter().for_each(|name| merge(&leaf, name, &json!({"forged": true})));
+    wait_for_status(&leaf, "refused", 2);
+    assert!(!admin.get(&path("todos")).text().contains("forged"));
+    fill(&admin, &[format!("todos/{SECRET}2"), "todos/a:3".to_owned()]);
+    wait_for_keys(&leaf, &["a:1", "a:2", "a:3", "r:1"]);
+
+    ann.set_grants(&admin, &["write todos a:", "write todos b:"]);
+    wait_for_keys(&leaf, &["a:1", "a:2", "a:3", "b:1"]);
+    ann.client.put(&token_path, &json!({"grants": grants(&["write todos a:1", "write todos b:"])})).expect(200);
+    wait_for_keys(&leaf, &["a:1", "b:1"]);
+    assert!(!String::from_utf8_lossy(&cluster.traffic()).contains(SECRET));
+
+    // The leaf keeps an edit that it can no longer send.
+    cluster.cut();
+    merge(&leaf, "todos/b:1", &json!({"offline": true}));
+    ann.set_grants(&admin, &["write todos a:"]);
+    cluster.connect(0);
+    leaf.client().request("POST", "/api/leaf/retry", &[], None).expect(200);
+    wait_for_keys(&leaf, &["a:1"]);
+    wait_for_status(&leaf, "synced", true);
+    assert_eq!(refused_keys(&leaf).last().unwrap(), "b:1");
+    assert_eq!(keys(&admin, "todos?where=offline.eq.true"), [""; 0]);
+    wait_until("the lost document is erased", || !support::is_on_disk(&leaf.data_dir(), "todos/a:3"));
+}
+
+#[tokio::test]
+async fn a_leaf_that_knows_no_grants_gets_nothing_whatever_it_asks() {
+    let server = start();
+    let admin = server.client();
+    let ann = User::new(&admin, "ann", &[USE_TOKENS, 1001], &[]);
+    fill(&admin, &["todos/a:1", "todos/b:1"]);
+    let (token, _) = ann.token(&["leaf"], &["read todos a:"]);
+    let mut leaf = ManualLeaf::open(&server, token.token().unwrap(), [1; 32]).await.unwrap();
+    for key in ["a:1", "b:1"] {
+        assert!(matches!(leaf.pull(id("todos", key), Vec::new()).await, Pulled::Retry));
+    }
+    let compared = leaf.ask(&Request::Compare(vec![(Bucket::default(), true)])).await;
+    assert!(matches!(&compared, Ok(Response::Compared(contents)) if contents.is_empty()), "{compared:?}");
+    let (unscoped, _) = ann.token(&[], &["read *"]);
+    assert!(ManualLeaf::open(&server, unscoped.token().unwrap(), [2; 32]).await.is_err());
+}
+
+#[test]
+fn a_leaf_of_an_earlier_release_holds_all_documents_or_none() {
+    let Some(binary) = releases::binary(Commit::C4847fd2, "grants and an earlier leaf") else { return };
+    let cluster = Cluster::start(1, "1h");
+    let admin = cluster.admin();
+    let ann = User::new(&admin, "ann", &[USE_TOKENS], &["write *"]);
+    fill(&admin, &["todos/a:1", "todos/b:1"]);
+    let (token, _) = ann.token(&["leaf"], &["write *"]);
+    let leaf = Server::start(Setup { binary: Some(binary), ..leaf_setup(&cluster, token.token().unwrap()) });
+    wait_for_keys(&leaf, &["a:1", "b:1"]);
+    ann.set_grants(&admin, &["write todos a:"]);
+    fill(&admin, &[format!("todos/{SECRET}")]);
+    wait_for_keys(&leaf, &[]);
+    assert!(!String::from_utf8_lossy(&cluster.traffic()).contains(SECRET));
+}

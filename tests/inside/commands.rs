@@ -1,0 +1,128 @@
+//! `knot space logs`, `exec` and `shell`.
+
+use std::fs;
+use std::io::Write as _;
+use std::process::Command;
+
+use serde_json::json;
+use support::podman::BUSYBOX;
+use tokio_tungstenite::tungstenite::Message;
+
+use super::fixture::{ABROAD, HOST, Space, World, eventually, noise, spawn, template};
+use super::ports;
+
+pub(super) fn logs_are_read_and_followed(World { ann, .. }: &mut World) {
+    let following = ann.knot(&["logs", "web", "--follow"]);
+    following.wait_for("one\ntwo\n");
+    let all = ann.knot(&["logs", "web"]).finish();
+    assert_eq!((all.code, &all.stdout[..], &all.stderr[..]), (Some(0), &b"one\n"[..], "two\n"));
+    ann.sh("web", "echo three > /proc/1/fd/1");
+    following.wait_for("three");
+    let last = ann.knot(&["logs", "web", "--tail", "1"]).finish();
+    assert_eq!((&last.stdout[..], &last.stderr[..]), (&b"three\n"[..], ""));
+}
+
+pub(super) fn a_command_has_input_two_outputs_and_an_exit_code(World { ann, servers, web, .. }: &mut World) {
+    let data = noise(3 << 20);
+    for person in [ann.clone(), ann.at(&servers[HOST], web), ann.at(&servers[ABROAD], web)] {
+        let mut command = person.knot(&["exec", "web", "--", "sh", "-c", "cat; echo \"$0\" >&2; exit 7", "-a $b"]);
+        command.stdin().write_all(&data).unwrap();
+        let finished = command.finish();
+        assert_eq!((finished.code, &finished.stderr[..]), (Some(7), "-a $b\n"));
+        assert!(finished.stdout == data);
+    }
+    ann.knot(&["exec", "web", "--", "no-such-program"]).expect_error(127, "no-such-program");
+    // These bytes begin a frame in the runtime's other format.
+    let raw = ann.knot(&["exec", "web", "--tty", "--", "sh", "-c", r"sleep 0.2; printf '\1\0\0\0\77\0\0\0end'"]);
+    assert_eq!(raw.expect(0), "\x01\0\0\0?\0\0\0end");
+    let mut script = ann.knot(&["shell", "web"]);
+    script.stdin().write_all(b"tty; exit 4").unwrap();
+    assert_eq!(script.expect(4), "not a tty\n");
+}
+
+pub(super) fn a_shell_has_a_terminal_that_follows_the_window(World { ann, .. }: &mut World) {
+    let session = format!(
+        "tty > tty; stty rows 30 cols 100; stty -g > before; '{}' space shell web; echo code=$?; stty -g > after",
+        support::knot().display()
+    );
+    let mut terminal = spawn(ann.command("script").args(["-qefc", &session, "/dev/null"]).env("TERM", "vt100"));
+    terminal.wait_for("# ");
+    terminal.stdin().write_all(b"echo \"$TERM $(stty size)\"\r").unwrap();
+    terminal.wait_for("vt100 30 100");
+    // Ctrl-P recalls that line, and would be held back if it began Podman's sequence for detaching.
+    let typed = terminal.text().matches("$(stty size)").count();
+    terminal.stdin().write_all(b"\x10").unwrap();
+    eventually("the recalled line", || terminal.text().matches("$(stty size)").count() > typed);
+    let watch =
+        b"\x15until [ \"$(stty size)\" = '41 132' ]; do sleep 0.1; done; sh -c 'echo re''sized; exec sleep 999'\r";
+    terminal.stdin().write_all(watch).unwrap();
+    let tty = fs::read_to_string(ann.home.join("tty")).unwrap();
+    spawn(Command::new("stty").args(["-F", tty.trim(), "rows", "41", "cols", "132"])).expect(0);
+    terminal.wait_for("resized");
+    // Ctrl-C goes to the program in the space, and the shell prompts again.
+    let prompts = terminal.text().matches("# ").count();
+    terminal.stdin().write_all(b"\x03").unwrap();
+    eventually("a prompt", || terminal.text().matches("# ").count() > prompts);
+    terminal.stdin().write_all(b"exit 3\r").unwrap();
+    terminal.wait_for("code=3");
+    terminal.expect(0);
+    assert_eq!(fs::read(ann.home.join("before")).unwrap(), fs::read(ann.home.join("after")).unwrap());
+}
+
+pub(super) fn bad_messages_get_a_clear_error(World { ann, web, template_id, .. }: &mut World) {
+    for (open, reason, words) in [
+        (json!({"type": "dance"}), "invalid", "unknown variant `dance`"),
+        (json!({"type": "logs", "folow": true}), "invalid", "unknown field `folow`"),
+        (json!({"type": "exec", "command": []}), "invalid", "the command is empty"),
+        (json!({"type": "exec", "command": ["a\0b"]}), "invalid", "no zero byte"),
+        (json!({"type": "shell", "terminal": {"columns": 0, "rows": 1}}), "invalid", "at least one column"),
+        (json!({"type": "forward", "port": 0}), "invalid", "between 1 and 65535"),
+        (json!({"type": "forward", "port": 9}), "failed", "nothing listens on port 9"),
+        (json!({"type": "download", "path": "/none"}), "not_found", "no file or folder /none"),
+    ] {
+        let (mut socket, mut event) = ann.open(web, &open);
+        if event["type"] == "ready" {
+            event = socket.event();
+        }
+        assert!(event["reason"] == reason && event["message"].as_str().unwrap().contains(words), "{open}: {event}");
+    }
+    let mut socket = ann.socket(web);
+    socket.0.send(Message::binary(&b"ls"[..])).unwrap();
+    assert_eq!(socket.event()["message"], "the first message must be text");
+    let (mut socket, _) = ann.open(web, &json!({"type": "logs", "follow": true}));
+    socket.0.send(Message::binary(vec![0; (256 << 10) + 1])).unwrap();
+    assert_eq!(socket.event()["message"], "a message has more than 262144 bytes");
+    ann.client.get(&web.path("/stream")).expect_error(426, "only accepts WebSockets");
+    Space::create(ann, "new", template_id, &json!({}));
+    ann.knot(&["shell", "new"]).expect_error(6, "never been started");
+    ann.knot(&["shell", "none"]).expect_error(5, "no space is named none");
+}
+
+pub(super) fn an_image_needs_no_shell(World { ann, podman, servers, .. }: &mut World) {
+    let root = ann.home.join("bare");
+    fs::create_dir(&root).unwrap();
+    fs::copy(BUSYBOX, root.join("busybox-only")).unwrap();
+    podman.import(&root, "localhost/bare:1");
+    let command = ["/busybox-only", "nc", "-ll", "-p", "7", "-e", "/busybox-only", "cat"];
+    let job = json!({"image": "localhost/bare:1", "command": command});
+    let limit = json!({"max_uptime": 14, "max_uptime_unit": "minute"});
+    let bare = Space::create(ann, "bare", &template(&servers[0].client(), "bare", &job, &limit), &json!({}));
+    bare.start(ann, Some("n1"));
+    assert_eq!(ann.knot(&["exec", "bare", "--", "/busybox-only", "echo", "12"]).expect(0), "12\n");
+    ann.knot(&["shell", "bare"]).expect_error(1, "the image has no /bin/sh");
+    if rustix::process::geteuid().is_root() {
+        let (_forward, address) = ports::forward(ann, "bare", 7);
+        ports::echo(&mut ports::connect(address), b"no program helps");
+        let sleeper = ann.knot(&["exec", "bare", "--", "/busybox-only", "sleep", "999"]);
+        eventually("the command runs", || bare.processes(podman).contains("sleep 999"));
+        drop(sleeper);
+        eventually("the command ends", || !bare.processes(podman).contains("sleep 999"));
+    }
+}
+
+/// Uses the space of [`an_image_needs_no_shell`], whose template has a maximum uptime.
+pub(super) fn a_terminal_is_warned_of_an_auto_stop(World { ann, .. }: &mut World) {
+    let terminal = ann.knot(&["exec", "bare", "--tty", "--", "/busybox-only", "sleep", "900"]);
+    terminal.wait_for("minutes because of its template's maximum uptime");
+    assert!(terminal.text().starts_with("knot: this space stops in "), "{}", terminal.text());
+}

@@ -1,0 +1,88 @@
+//! Disconnects, stalls and crashes.
+
+use std::fs;
+use std::io::Write as _;
+
+use serde_json::json;
+use support::Server;
+use support::podman::Podman;
+
+use super::fixture::{A_WHILE, ENTRY, HOST, Person, Space, World, eventually};
+
+/// Each `sleep 80N` is found in another way. None of them ends on `SIGHUP`.
+const FAMILY: &str = "trap '' HUP TERM
+(setsid sleep 801 &)
+(env -i sleep 802 &)
+env -i setsid sleep 803 &
+exec env -i sleep 804";
+
+pub(super) fn disconnect(by: &Person, space: &Space, podman: &Podman) {
+    let count = |words: &str| space.processes(podman).lines().filter(|line| line.contains(words)).count();
+    by.sh(&space.name, "sleep 700 > /dev/null 2>&1 &");
+    let other = by.sleeper(&space.name, "701");
+    let family = by.knot(&["exec", &space.name, "--", "sh", "-c", FAMILY]);
+    eventually("all have started", || {
+        let processes = space.processes(podman);
+        (801..=804).all(|number| processes.lines().any(|line| line.starts_with(&format!("sleep {number}"))))
+    });
+    drop(family);
+    eventually("all have ended", || count("sleep 80") == 0);
+    assert_eq!((count("sleep 700"), count("sleep 701")), (1, 1), "other streams keep their processes");
+    drop(other);
+    eventually("the other has ended", || count("sleep 701") == 0);
+}
+
+pub(super) fn a_disconnect_ends_what_the_stream_started(World { ann, web, podman, servers, .. }: &mut World) {
+    disconnect(ann, web, podman);
+    // A shell puts its jobs into groups of their own.
+    let mut shell = ann.knot(&["exec", "web", "--tty", "--", "sh", "-i"]);
+    shell.stdin().write_all(b"(trap '' HUP; exec sleep $((800 + 5))) &\n").unwrap();
+    eventually("the job runs", || web.processes(podman).contains("sleep 805"));
+    drop(shell);
+    eventually("the job ends", || !web.processes(podman).contains("sleep 805"));
+
+    let descriptors = |server: &Server| fs::read_dir(format!("/proc/{}/fd", server.pid())).unwrap().count();
+    let (processes, before) = (web.processes(podman).lines().count(), servers.iter().map(descriptors).sum::<usize>());
+    for _ in 0..12 {
+        let (mut socket, _) = ann.open(web, &json!({"type": "exec", "command": ["true"]}));
+        assert_eq!(socket.event(), json!({"type": "exit", "code": 0}));
+    }
+    eventually("nothing is left", || {
+        // Other activity opens a few files too.
+        web.processes(podman).lines().count() <= processes
+            && servers.iter().map(descriptors).sum::<usize>() < before + 8
+    });
+}
+
+pub(super) fn a_stalled_reader_blocks_the_writer(World { ann, web, podman, .. }: &mut World) {
+    let flood = "while head -c 1048576 /dev/zero; do echo >> /tmp/megabytes; done # flood";
+    let (mut socket, _) = ann.open(web, &json!({"type": "exec", "command": ["sh", "-c", flood]}));
+    let mut last = 0;
+    eventually("the writer blocks", || {
+        std::thread::sleep(A_WHILE);
+        socket.send(&json!({"type": "eof"}));
+        let now: usize = ann.sh("web", "cat /tmp/megabytes | wc -l").trim().parse().unwrap();
+        // Most of what fits is in the buffers of the kernel's sockets.
+        assert!(now < 64, "{now} MB are buffered");
+        std::mem::replace(&mut last, now) == now && now > 0
+    });
+    drop(socket);
+    eventually("the writer ends", || !web.processes(podman).contains("# flood"));
+}
+
+pub(super) fn streams_end_with_the_hosting_server(World { ann, web, podman, servers, .. }: &mut World) {
+    let sleeper = ann.sleeper("web", "995");
+    servers[HOST].kill();
+    sleeper.expect_error(3, "the connection to the space's server was lost");
+    ann.knot(&["logs", "web"]).expect_error(3, "the space's server");
+    assert!(web.processes(podman).contains("sleep 995"));
+    servers[HOST].restart();
+    eventually("the abandoned command ends", || !web.processes(podman).contains("sleep 995"));
+    assert!(web.processes(podman).contains("sleep 700"), "what a finished command has left running stays");
+
+    eventually("the servers are connected", || ann.knot(&["logs", "web"]).finish().code == Some(0));
+    let sleeper = ann.sleeper("web", "994");
+    assert!(servers[ENTRY].stop().success());
+    sleeper.expect_error(3, "the server is shutting down");
+    eventually("the command ends", || !web.processes(podman).contains("sleep 994"));
+}

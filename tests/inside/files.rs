@@ -1,0 +1,46 @@
+//! `knot space cp`.
+
+use std::fs;
+use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::path::Path;
+
+use serde_json::json;
+
+use super::fixture::{World, noise, post};
+
+pub(super) fn files_are_copied_both_ways(World { ann, web, .. }: &mut World) {
+    let (home, data, long) = (ann.home.clone(), noise(3 << 20), "ü".repeat(100));
+    fs::create_dir_all(home.join("tree/empty")).unwrap();
+    fs::write(home.join("tree").join(&long), &data).unwrap();
+    fs::write(home.join("tree/run"), "#!/bin/sh\necho ran\n").unwrap();
+    fs::set_permissions(home.join("tree/run"), fs::Permissions::from_mode(0o750)).unwrap();
+    symlink("/etc/passwd", home.join("tree/link")).unwrap();
+    let cp = |from: &str, to: &str| ann.knot(&["cp", from, to]);
+    cp("tree", "web:/home").expect(0);
+    cp("tree/run", "web:/home/renamed").expect(0);
+    assert_eq!(ann.sh("web", "/home/tree/run; /home/renamed; ln /home/tree/run /home/tree/same"), "ran\nran\n");
+
+    let sleeper = ann.sleeper("web", "998");
+    post(&ann.client, &web.path("/stop"), &json!({})).expect(200);
+    web.wait_until(ann, "stopped");
+    assert_ne!(sleeper.finish().code, Some(0));
+    ann.knot(&["exec", "web", "--", "true"]).expect_error(6, "the space is not running");
+    assert!(ann.knot(&["logs", "web"]).expect(0).starts_with("one\n"));
+    fs::write(home.join("note"), "while stopped").unwrap();
+    cp("note", "web:/home/tree/").expect(0);
+    cp("web:/home/tree", "copy").expect(0);
+    let copy = home.join("copy");
+    assert!(fs::read(copy.join(&long)).unwrap() == data && copy.join("empty").is_dir());
+    assert_eq!(fs::read_link(copy.join("link")).unwrap(), Path::new("/etc/passwd"));
+    assert_eq!(fs::metadata(copy.join("same")).unwrap().permissions().mode() & 0o700, 0o700);
+    cp("web:/home/renamed", "copy/empty").expect(0);
+    assert!(copy.join("empty/renamed").is_file());
+
+    cp("web:/home/none", "none").expect_error(5, "no file or folder /home/none");
+    cp("note", "web:/none/note").expect_error(5, "no file or folder /none/");
+    cp("none", "web:/home").expect_error(1, "cannot copy none");
+    cp("web:/home/tree", "note").expect_error(1, "cannot copy to note");
+    cp("note", "other").expect_error(2, "exactly one of the two paths");
+    web.start(ann, None);
+    assert_eq!(ann.sh("web", "cat /home/tree/note"), "while stopped");
+}

@@ -1,0 +1,111 @@
+//! `knot space forward` and `ssh-config`.
+
+use std::fs;
+use std::io::{Read as _, Write as _};
+use std::net::{Shutdown, SocketAddr, TcpStream};
+
+use serde_json::json;
+use support::skip;
+
+use super::fixture::{ABROAD, Person, Running, World, eventually, noise, spawn};
+use crate::leaves::fixture::TIMEOUT;
+
+/// Forwards a free port to an echo service, once that listens.
+pub(super) fn forward(by: &Person, space: &str, port: u16) -> (Running, SocketAddr) {
+    let running = by.knot(&["forward", space, &format!("0:{port}")]);
+    running.wait_for(&format!(" to port {port} of {space}\n"));
+    let address = running.text().split(' ').nth(1).unwrap().parse().unwrap();
+    eventually("the service listens", || {
+        let mut connection = connect(address);
+        connection.write_all(b"?").is_ok() && connection.read_exact(&mut [0]).is_ok()
+    });
+    (running, address)
+}
+
+pub(super) fn connect(address: SocketAddr) -> TcpStream {
+    let connection = TcpStream::connect(address).unwrap();
+    connection.set_read_timeout(Some(TIMEOUT)).unwrap();
+    connection
+}
+
+pub(super) fn echo(connection: &mut TcpStream, data: &[u8]) {
+    connection.write_all(data).unwrap();
+    let mut echoed = vec![0; data.len()];
+    connection.read_exact(&mut echoed).unwrap();
+    assert_eq!(echoed, data);
+}
+
+pub(super) fn a_port_on_loopback_is_forwarded(World { ann, .. }: &mut World) {
+    let (_forward, address) = forward(ann, "web", 7);
+    let (mut idle, mut busy, data) = (connect(address), connect(address), noise(4 << 20));
+    let mut echoed = Vec::new();
+    std::thread::scope(|scope| {
+        let (mut writer, data) = (busy.try_clone().unwrap(), &data);
+        scope.spawn(move || {
+            writer.write_all(data).unwrap();
+            writer.shutdown(Shutdown::Write).unwrap();
+        });
+        // The service closes only after it has seen the end of its input.
+        busy.read_to_end(&mut echoed).unwrap();
+    });
+    assert!(echoed == data);
+    echo(&mut idle, b"still here");
+    ann.knot(&["forward", "web", &format!("{}:7", address.port())]).expect_error(1, "cannot listen on port");
+    ann.knot(&["forward", "web", "80:http"]).expect_error(2, "write LOCAL:PORT");
+}
+
+pub(super) fn ssh_and_rsync_use_the_stored_key(World { ann, has_ssh, .. }: &mut World) {
+    if !*has_ssh {
+        return skip("SSH into a space", &["containers"], "apt-get install openssh-client dropbear-bin rsync");
+    }
+    let user = ann.client.get("/api/users/whoami").json()["user"]["user_id"].as_str().unwrap().to_owned();
+    let store_key = |name: &str| {
+        spawn(ann.command("ssh-keygen").args(["-q", "-t", "ed25519", "-N", "", "-f", name])).expect(0);
+        let key = fs::read_to_string(ann.home.join(format!("{name}.pub"))).unwrap();
+        ann.client.put(&format!("/api/users/{user}"), &json!({"ssh_public_key": key})).expect(200);
+    };
+    let config = ann.knot(&["ssh-config"]).expect(0);
+    assert!(config.contains(" web.knot *.knot\n") && !config.contains(ann.token()), "{config}");
+    fs::write(ann.home.join("config"), config + "    BatchMode yes\n    IdentitiesOnly yes\n").unwrap();
+    let ssh = |key: &str, host: &str| spawn(ann.command("ssh").args(["-F", "config", "-i", key, host, "echo $USER"]));
+    // The key reaches the hosting server a moment after the write.
+    let log_in = |key: &str| eventually("a login", || ssh(key, "web.knot").finish().stdout == b"root\n");
+    store_key("first");
+    log_in("first");
+
+    fs::create_dir_all(ann.home.join("site/deep")).unwrap();
+    fs::write(ann.home.join("site/deep/data"), noise(1 << 20)).unwrap();
+    for (from, to) in [("site/", "web.knot:/home/site"), ("web.knot:/home/site/", "back")] {
+        spawn(ann.command("rsync").args(["-a", "-e", "ssh -F config -i first", from, to])).expect(0);
+    }
+    assert!(fs::read(ann.home.join("back/deep/data")).unwrap() == noise(1 << 20));
+
+    store_key("second");
+    log_in("second");
+    ssh("first", "web.knot").expect_error(255, "Permission denied");
+    ssh("second", "nobody@web.knot").expect_error(255, "the space has no account nobody; log in as root");
+}
+
+/// Half of the streams enter at each of two servers, so only the hosting server can count them all.
+pub(super) fn the_streams_of_a_user_are_limited(World { ann, servers, web, .. }: &mut World) {
+    let (people, open) = ([ann.clone(), ann.at(&servers[ABROAD], web)], json!({"type": "logs", "follow": true}));
+    let mut sockets = Vec::new();
+    // The streams of earlier parts may still be closing.
+    eventually("64 streams", || {
+        let (socket, event) = people[sockets.len() % 2].open(web, &open);
+        sockets.extend((event["type"] == "ready").then_some(socket));
+        // Any message keeps a stream open on a slow machine.
+        sockets.iter_mut().for_each(|socket| socket.send(&json!({"type": "eof"})));
+        sockets.len() == 64
+    });
+    let (_, refusal) = ann.open(web, &open);
+    assert_eq!(refusal["reason"], "too_many", "{refusal}");
+    let admin = Person::new(&servers[0], servers[0].client().token().unwrap().to_owned(), &ann.home);
+    assert_eq!(admin.open(web, &open).1["type"], "ready");
+    drop(sockets);
+    let mut again = Vec::new();
+    eventually("room for more", || {
+        again.extend(Some(ann.open(web, &open)).filter(|(_, event)| event["type"] == "ready"));
+        again.len() == 8
+    });
+}

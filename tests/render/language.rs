@@ -1,0 +1,108 @@
+//! What templates can express, and their errors.
+
+use std::fs;
+
+use serde_json::{Value, json};
+use support::Server;
+
+use super::{Shell, alone, blocks, put};
+
+fn render(shell: &Shell, template: impl AsRef<[u8]>, code: i32, words: &str) -> String {
+    fs::write(shell.path("t"), template).unwrap();
+    shell.expect("knot render t", code, words)
+}
+
+#[test]
+fn the_first_example_and_its_error_are_as_documented() {
+    let server = Server::start(alone());
+    let shell = Shell::on(&server);
+    let printed = shell.run(blocks("sh")[0]);
+    assert!(printed.ends_with(&format!("\n{}", blocks("text")[0])) && !printed.contains("10.0.0.9"), "{printed}");
+    shell.expect("sed -i s/.ip/.ipp/ hosts.j2; knot render hosts.j2", 1, blocks("text")[1]);
+    shell.expect("knot render --help", 0, "EXAMPLES:");
+}
+
+#[test]
+fn templates_select_documents_and_keep_values_text() {
+    let server = Server::start(alone());
+    let shell = Shell::on(&server);
+    let odd = json!({"name": "a,b.eq.\"; } \\", "n": 2, "big": u64::MAX, "more": [null, 1.5, true, "<\n\u{2028}😀"]});
+    put(&server, "odd", &odd);
+    put(&server, "one", &json!({"name": "2", "n": 1, "in": {"on": true}}));
+    put(&server, "7", &json!({"name": 2, "n": 3, "none": null}));
+    server.client().put("/api/zones/au/documents/c/zoned", &json!({})).expect(201);
+    for (options, keys) in [
+        ("prefix='o'", "odd one"),
+        ("where={'name': doc('c', 'odd').name}", "odd"),
+        ("where={'name': 2}", "7"),
+        ("where={'name': '2', 'in.on': true}", "one"),
+        ("where={'n': [1, 3]}", "7 one"),
+        ("where={'none': none}", "7"),
+        ("where=['n.gt.1', 'name.eq.' ~ (doc('c', 'odd').name | tojson)]", "odd"),
+        ("zone='au'", "zoned"),
+    ] {
+        let template = format!("{{{{ docs('c', {options}) | map(attribute='key') | join(' ') }}}}");
+        assert_eq!(render(&shell, template, 0, ""), keys, "{options}");
+    }
+    assert_eq!(render(&shell, "{{ doc('c', 'odd') | tojson }}", 0, "").parse::<Value>().unwrap(), odd);
+    for (expression, text) in [
+        ("doc('c', 'odd').name | nginx", r#""a,b.eq.\"; } \\""#),
+        ("doc('c', 7).none", "null"),
+        ("doc('c', 'none') | default('absent')", "absent"),
+        ("(docs('c') | sort(attribute='value.n') | last).key", "7"),
+        ("'a' if false", ""),
+        ("[1] | tojson(indent=1)", "[\n 1\n]"),
+        ("'<a>' | e", "&lt;a&gt;"),
+        ("['[::1]:80', '10.0.0.5:80', '10.0.0.5', 'x:80', '10.0.0.5:0', 1] | select('address') | list | length", "2"),
+        (
+            "['[::ffff:255.255.255.255]:80', '[1:2:3:4:5:6:7::]:80', '255.255.255.255:80'] | select('address') | list | length",
+            "0",
+        ),
+    ] {
+        assert_eq!(render(&shell, format!("{{{{ {expression} }}}}"), 0, ""), text);
+    }
+}
+
+#[test]
+fn errors_name_their_line_and_work_is_bounded() {
+    let server = Server::start(alone());
+    let shell = Shell::on(&server);
+    put(&server, "k", &json!({"v": 1}));
+    let nested = "{% for a in range(9999) %}{% for b in range(9999) %}";
+    for (line, code, words) in [
+        ("{{ nothing }}", 1, "`nothing` is undefined"),
+        ("{% if doc('c', 'k').w %}{% endif %}", 1, "undefined"),
+        ("{{ doc('c', 'none') }}", 1, "there is no document c/none"),
+        ("{{ nothing | e }}", 1, "undefined"),
+        ("{{ [nothing] }}", 1, "undefined"),
+        ("{{ {'a': doc('c', 'k').w} | tojson }}", 1, "undefined"),
+        ("{{ docs('c') | map(attribute='value.w') | join }}", 1, "undefined"),
+        ("{{ nothing | nginx }}", 1, "undefined"),
+        ("{{ docs('c', prefix=nothing) }}", 1, "undefined"),
+        ("{{ docs('c', where={'v': nothing}) }}", 1, "undefined"),
+        ("{{ docs('c', were='v.eq.1') }}", 1, "were"),
+        ("{{ docs('c', where='v.eqq.1') }}", 1, "`eqq` is not an operator"),
+        ("{{ docs('no such name') }}", 1, "collection"),
+        ("{{ '$host' | nginx }}", 1, "nginx cannot quote '$'"),
+        ("{{ 'a\\nb' | nginx }}", 1, "nginx cannot quote '\\n'"),
+        ("{% include 'knot.toml' %}", 2, "syntax error"),
+        ("{% macro m() %}{{ m() }}{% endmacro %}{{ m() }}", 1, "recursion"),
+        ("{% for n in range(65) %}{{ doc('c', n) is defined }}{% endfor %}", 1, "at most 64"),
+        (&format!("{nested}{{% set text = 'x' * 99999 ~ b %}}{{% endfor %}}{{% endfor %}}"), 1, "10000000 steps"),
+    ] {
+        assert_eq!(render(&shell, format!("first\n{line}\n"), code, words), "");
+        shell.expect("knot render t", code, "error: t:2: ");
+    }
+    render(&shell, "{% for n in range(99) %}{{ 'x' * 999999 }}{% endfor %}", 1, "exceeds the limit of 16 MiB");
+}
+
+#[test]
+fn templates_from_windows_render() {
+    let server = Server::start(alone());
+    let shell = Shell::on(&server);
+    let text = "\u{feff}{% for n in [1] %}\r\n  {% if n %}\r\né{{ n }}\r\n  {% endif %}\r\n{% endfor %}\r\n";
+    let wide: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    assert_eq!([render(&shell, text, 0, ""), render(&shell, wide, 0, "")], ["é1\r\n"; 2]);
+    render(&shell, b"a\n\xe9", 2, "line 2");
+    render(&shell, "", 2, "is empty");
+}

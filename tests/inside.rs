@@ -26,9 +26,10 @@ type Part = (&'static str, fn(&mut World));
 #[test]
 fn a_space_is_entered_through_a_server_that_does_not_host_it() {
     let Some(mut world) = World::start() else { return };
-    let parts: [Part; 16] = [
+    let parts: [Part; 20] = [
         ("logs", commands::logs_are_read_and_followed),
         ("exec", commands::a_command_has_input_two_outputs_and_an_exit_code),
+        ("unread input", commands::unread_input_does_not_cut_the_output),
         ("shell", commands::a_shell_has_a_terminal_that_follows_the_window),
         ("bad input", commands::bad_messages_get_a_clear_error),
         ("bare image", commands::an_image_needs_no_shell),
@@ -37,11 +38,14 @@ fn a_space_is_entered_through_a_server_that_does_not_host_it() {
         ("ssh", ports::ssh_and_rsync_use_the_stored_key),
         ("limit", ports::the_streams_of_a_user_are_limited),
         ("cp", files::files_are_copied_both_ways),
+        ("names", files::any_name_is_copied),
+        ("changing folder", files::a_changing_folder_is_copied_whole_or_fails),
         ("credentials", rights::origins_and_scopes_are_checked),
         ("guests", rights::guests_enter_only_while_the_owner_admits_them),
         ("resident", rights::a_resident_space_is_entered_only_from_its_zone),
         ("disconnect", endings::a_disconnect_ends_what_the_stream_started),
         ("stall", endings::a_stalled_reader_blocks_the_writer),
+        ("runtime restart", endings::a_command_ends_after_a_restart_of_the_runtime),
         ("crash", endings::streams_end_with_the_hosting_server),
     ];
     for (name, part) in parts {

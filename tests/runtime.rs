@@ -24,7 +24,11 @@ use tokio::net::UnixListener;
 
 /// Retries discovery, as a server does.
 async fn runtime_of(podman: &Podman, node: &str) -> Runtime {
-    let owner = Owner { cluster: "test".to_owned(), node_id: node.to_owned() };
+    runtime_in(podman, "test", node).await
+}
+
+async fn runtime_in(podman: &Podman, cluster: &str, node: &str) -> Runtime {
+    let owner = Owner { cluster: cluster.to_owned(), node_id: node.to_owned() };
     let deadline = Instant::now() + SERVICE_TIMEOUT;
     loop {
         match Runtime::find(&[podman.socket()], owner.clone()).await {
@@ -131,6 +135,39 @@ async fn volumes_outlive_containers_and_go_when_asked() {
     runtime.remove("s1", true).await.unwrap();
     assert!(runtime.list().await.unwrap().kept.is_empty());
     assert_eq!(podman.run(&["volume", "ls", "--quiet"]), "theirs");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restored_server_takes_over_volumes_and_never_shares_them() {
+    let Some(podman) = Podman::start() else { return };
+    let job = format!(
+        "image: {IMAGE}\nnetwork: none\nvolumes:\n  - home:/home\ncommand:\n  - {BUSYBOX}\n  - sh\n  - -c\n  - echo run >> /home/runs; {WAIT}\n"
+    );
+    let template = Template { job, volumes: "volumes:\n  home: {}\n".to_owned(), ..Template::default() };
+    let spec = container(&template, &Facts { space_id: "s1".to_owned(), ..Facts::default() }).unwrap();
+    let all = || podman.run(&["ps", "--all", "--quiet", "--no-trunc"]);
+    let has_run = |id: &str, times: usize| {
+        let runs = || podman.run(&["exec", id, BUSYBOX, "sh", "-c", "/bin/busybox cat /home/runs || true"]);
+        wait_for("the data of earlier starts", SERVICE_TIMEOUT, || (runs().lines().count() == times).then_some(()));
+    };
+    let lost = start(&runtime_of(&podman, "lost").await, 2, &spec).await.unwrap();
+    has_run(&lost, 1);
+
+    let replacement = runtime_of(&podman, "replacement").await;
+    assert!(start(&replacement, 1, &spec).await.unwrap_err().contains(&format!("podman rm --force {}", &lost[..12])));
+    let second = start(&replacement, 3, &spec).await.unwrap();
+    assert_eq!(all(), second);
+    has_run(&second, 2);
+
+    // The former cluster may still be in use, so only the operator removes its container.
+    let restored = runtime_in(&podman, "restored", "new").await;
+    restored.remove("s1", true).await.unwrap();
+    assert!(start(&restored, 4, &spec).await.unwrap_err().contains(&format!("podman rm --force {}", &second[..12])));
+    podman.run(&["rm", "--force", "--time=0", &second[..12]]);
+    has_run(&start(&restored, 5, &spec).await.unwrap(), 3);
+
+    runtime_in(&podman, "restored", "newer").await.remove("s1", true).await.unwrap();
+    assert_eq!((all(), podman.run(&["volume", "ls", "--quiet"])), (String::new(), "home".to_owned()));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -20,6 +20,15 @@ pub(super) fn logs_are_read_and_followed(World { ann, .. }: &mut World) {
     following.wait_for("three");
     let last = ann.knot(&["logs", "web", "--tail", "1"]).finish();
     assert_eq!((&last.stdout[..], &last.stderr[..]), (&b"three\n"[..], ""));
+    ann.sh("web", "for piece in f ou 'r\n' fi ve; do printf $piece; sleep 0.1; done > /proc/1/fd/1");
+    following.wait_for("five");
+    assert_eq!(ann.knot(&["logs", "web", "--tail", "2"]).expect(0), "four\nfive");
+    assert_eq!(ann.knot(&["logs", "web", "--tail", "99"]).expect(0), "one\nthree\nfour\nfive");
+    let rest = ann.knot(&["logs", "web", "--tail", "1", "--follow"]);
+    rest.wait_for("five");
+    ann.sh("web", "echo ' six' > /proc/1/fd/1");
+    rest.wait_for("six");
+    assert_eq!(rest.text(), "five six\n");
 }
 
 pub(super) fn a_command_has_input_two_outputs_and_an_exit_code(World { ann, servers, web, .. }: &mut World) {
@@ -32,12 +41,26 @@ pub(super) fn a_command_has_input_two_outputs_and_an_exit_code(World { ann, serv
         assert!(finished.stdout == data);
     }
     ann.knot(&["exec", "web", "--", "no-such-program"]).expect_error(127, "no-such-program");
+    let listed = ann.knot(&["exec", "web", "--", "ps", "-o", "pid,ppid,args"]).expect(0);
+    assert_eq!(listed.matches("pid,ppid,args").count(), 1, "`pgrep -f` would find more than it should: {listed}");
     // These bytes begin a frame in the runtime's other format.
     let raw = ann.knot(&["exec", "web", "--tty", "--", "sh", "-c", r"sleep 0.2; printf '\1\0\0\0\77\0\0\0end'"]);
     assert_eq!(raw.expect(0), "\x01\0\0\0?\0\0\0end");
     let mut script = ann.knot(&["shell", "web"]);
     script.stdin().write_all(b"tty; exit 4").unwrap();
     assert_eq!(script.expect(4), "not a tty\n");
+}
+
+/// Podman drops the output that is on its way when it cannot deliver input.
+pub(super) fn unread_input_does_not_cut_the_output(World { ann, .. }: &mut World) {
+    let script = r#"yes | "$0" space exec web -- head -c 3000000 /dev/zero | (sleep 0.3; wc -c)"#;
+    for _ in 0..3 {
+        let finished = spawn(ann.command("sh").args(["-c", script]).arg(support::knot())).finish();
+        assert_eq!((String::from_utf8_lossy(&finished.stdout).trim(), &finished.stderr[..]), ("3000000", ""));
+    }
+    let mut early = ann.knot(&["exec", "web", "--", "true"]);
+    early.stdin().write_all(b"never read").unwrap();
+    early.expect(0);
 }
 
 pub(super) fn a_shell_has_a_terminal_that_follows_the_window(World { ann, .. }: &mut World) {

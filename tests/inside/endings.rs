@@ -1,13 +1,14 @@
 //! Disconnects, stalls and crashes.
 
 use std::fs;
-use std::io::Write as _;
+use std::io::{ErrorKind, Read as _, Write as _};
 
 use serde_json::json;
 use support::Server;
 use support::podman::Podman;
 
 use super::fixture::{A_WHILE, ENTRY, HOST, Person, Space, World, eventually};
+use super::ports;
 
 /// Each `sleep 80N` is found in another way. None of them ends on `SIGHUP`.
 const FAMILY: &str = "trap '' HUP TERM
@@ -70,9 +71,22 @@ pub(super) fn a_stalled_reader_blocks_the_writer(World { ann, web, podman, .. }:
     eventually("the writer ends", || !web.processes(podman).contains("# flood"));
 }
 
+pub(super) fn a_command_ends_after_a_restart_of_the_runtime(World { ann, web, podman, .. }: &mut World) {
+    let sleeper = ann.sleeper("web", "996");
+    podman.stop_service();
+    assert_ne!(sleeper.finish().code, Some(0));
+    podman.start_service();
+    eventually("the command ends", || !web.processes(podman).contains("sleep 996"));
+    eventually("the runtime is found", || ann.knot(&["exec", "web", "--", "true"]).finish().code == Some(0));
+}
+
 pub(super) fn streams_end_with_the_hosting_server(World { ann, web, podman, servers, .. }: &mut World) {
     let sleeper = ann.sleeper("web", "995");
+    let (_forward, address) = ports::forward(ann, "web", 7);
+    let mut connection = ports::connect(address);
+    ports::echo(&mut connection, b"before");
     servers[HOST].kill();
+    assert_eq!(connection.read(&mut [0]).unwrap_err().kind(), ErrorKind::ConnectionReset, "a cut is no normal end");
     sleeper.expect_error(3, "the connection to the space's server was lost");
     ann.knot(&["logs", "web"]).expect_error(3, "the space's server");
     assert!(web.processes(podman).contains("sleep 995"));

@@ -44,3 +44,31 @@ pub(super) fn files_are_copied_both_ways(World { ann, web, .. }: &mut World) {
     web.start(ann, None);
     assert_eq!(ann.sh("web", "cat /home/tree/note"), "while stopped");
 }
+
+/// Podman encodes these names with the two characters in which its base64 differs from Docker's.
+pub(super) fn any_name_is_copied(World { ann, .. }: &mut World) {
+    for name in ["???~~~", "日本語のフォルダ", "-a b&c"] {
+        ann.knot(&["exec", "web", "--", "sh", "-c", r#"mkdir "/tmp/$0" && echo in > "/tmp/$0/$0""#, name]).expect(0);
+        ann.knot(&["cp", &format!("ann/web:/tmp/{name}"), "."]).expect(0);
+        assert_eq!(fs::read_to_string(ann.home.join(name).join(name)).unwrap(), "in\n");
+        ann.knot(&["cp", "--", &format!("./{name}/{name}"), &format!("web:/tmp/{name}/again")]).expect(0);
+    }
+}
+
+/// Podman would end the archive at the first file that grows or disappears, and report success.
+pub(super) fn a_changing_folder_is_copied_whole_or_fails(World { ann, web, .. }: &mut World) {
+    ann.sh("web", "mkdir /tmp/live; cd /tmp/live; head -c 9000000 /dev/zero > a.log; touch b c d");
+    let writer = ann.knot(&["exec", "web", "--", "sh", "-c", "echo begun; while :; do echo >> /tmp/live/a.log; done"]);
+    writer.wait_for("begun");
+    ann.knot(&["cp", "web:/tmp/live", "live"]).expect(0);
+    assert_eq!(fs::read_dir(ann.home.join("live")).unwrap().count(), 4);
+    drop(writer);
+
+    // The copy stalls inside the first file, and the others are deleted meanwhile.
+    ann.sh("web", "cd /tmp/live; rm *; for name in a b c; do truncate -s 100M $name; done");
+    let (mut socket, _) = ann.open(web, &json!({"type": "download", "path": "/tmp/live"}));
+    while !socket.0.read().unwrap().is_binary() {}
+    ann.sh("web", "rm /tmp/live/*");
+    let last = socket.event();
+    assert!(last["message"].as_str().is_some_and(|it| it.contains("the copy may be incomplete")), "{last}");
+}

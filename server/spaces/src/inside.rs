@@ -8,6 +8,8 @@
 
 mod attach;
 mod files;
+mod finish;
+mod logs;
 mod os;
 mod ports;
 mod process;
@@ -19,6 +21,7 @@ use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use tokio::io::AsyncWrite;
 
+pub(crate) use self::logs::Log;
 pub use self::ports::SshLogin;
 pub use self::process::{Mark, Process, Window};
 use crate::runtime::{CALL_TIMEOUT, Runtime, RuntimeError, SpaceContainer};
@@ -61,6 +64,8 @@ pub enum Chunk {
     Stdout(Bytes),
     /// Standard error of a process without a terminal.
     Stderr(Bytes),
+    /// The command has ended. The output goes on until the input is shut down.
+    Finished,
     /// The process exited without reading all its input. Podman then stops copying the output at once.
     InputUnread,
 }
@@ -109,7 +114,8 @@ impl Container {
 
     /// The output of the main process: all of it, or the last `tail` lines.
     pub async fn logs(&self, follow: bool, tail: Option<u32>) -> Result<Channel, InsideError> {
-        Ok(Channel::reading(attach::logs(self, follow, tail).await?))
+        let log = Log { runtime: &self.runtime, container_id: &self.seen.id, has_tty: self.seen.has_tty };
+        Ok(Channel::reading(log.read(follow, tail).await?))
     }
 
     fn ensure_running(&self) -> Result<(), InsideError> {

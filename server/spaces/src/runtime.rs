@@ -1,6 +1,7 @@
 //! Docker or Podman, through their common socket API.
 //!
-//! Only containers with this server's labels are touched. Every call has a timeout.
+//! Only containers with this server's labels are touched, and those that another server of the cluster has left in the
+//! same runtime: see `strays`. Every call has a timeout.
 //!
 //! Streams go through `bollard`. Containers are listed, inspected and created with a small client of our own, because
 //! `bollard` cannot read all of Podman's answers: see `docs/decisions/space-runs-through-two-clients.md`.
@@ -13,6 +14,7 @@ mod ports;
 mod read;
 mod remains;
 mod request;
+mod strays;
 mod volumes;
 
 use std::path::{Path, PathBuf};
@@ -23,7 +25,8 @@ use serde_json::{Value, json};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use self::client::{Call, Client, Failure, encoded};
+pub(crate) use self::client::encoded;
+use self::client::{Call, Client, Failure};
 pub use self::error::{Missing, RuntimeError};
 pub use self::find::sockets;
 use self::read::{Created, Details, Phase, Summary};
@@ -146,6 +149,12 @@ impl Runtime {
         &self.docker
     }
 
+    /// Whether the last lines of a log can come out wrong. `inside/logs.rs` has the details.
+    pub(crate) fn garbles_tails(&self) -> bool {
+        let numbers: Vec<u32> = self.version.split('.').map_while(|number| number.parse().ok()).collect();
+        self.platform == Platform::Podman && numbers[..] < [4, 7][..]
+    }
+
     /// `None` if the space has no container here.
     pub(crate) async fn container_of(&self, space_id: &str) -> Result<Option<SpaceContainer>, RuntimeError> {
         let containers = self.containers_of(space_id).await?;
@@ -207,6 +216,7 @@ impl Runtime {
         }
         let spec = self.with_former_volumes(start, &options.volume_names).await?;
         let start = Start { spec: &spec, ..start };
+        self.displace_strays(start).await?;
         for volume in &start.spec.volumes {
             self.ensure_volume(start.space_id, volume).await?;
         }
@@ -240,6 +250,7 @@ impl Runtime {
             self.remove_container(&container).await?;
         }
         if with_volumes {
+            self.remove_strays(space_id).await?;
             for volume in self.volumes(Some(space_id)).await? {
                 self.remove_volume(&volume.name).await?;
             }
@@ -377,9 +388,7 @@ impl Runtime {
         let Owner { cluster, node_id } = &self.owner;
         let mut labels = vec![format!("{LABEL_CLUSTER}={cluster}"), format!("{LABEL_NODE}={node_id}")];
         labels.extend(space_id.map(|id| format!("{LABEL_SPACE}={id}")));
-        let filters = encoded(&json!({ "label": labels }).to_string());
-        let asked = self.client.read::<Vec<Summary>>(Call::get(format!("/containers/json?all=true&filters={filters}")));
-        let mut found = self.within("list containers", CALL_TIMEOUT, asked).await?;
+        let mut found = self.labelled(&labels).await?;
         // A runtime that read the filter differently must not make this server touch containers of another.
         let may_be = |found: &str, wanted: &str| found.is_empty() || found == wanted;
         found.retain(|container| {
@@ -389,6 +398,13 @@ impl Runtime {
                 && space_id.is_none_or(|id| may_be(container.label(LABEL_SPACE), id))
         });
         Ok(found)
+    }
+
+    /// Each label is `NAME=VALUE`.
+    async fn labelled(&self, labels: &[String]) -> Result<Vec<Summary>, RuntimeError> {
+        let filters = encoded(&json!({ "label": labels }).to_string());
+        let asked = self.client.read(Call::get(format!("/containers/json?all=true&filters={filters}")));
+        self.within("list containers", CALL_TIMEOUT, asked).await
     }
 
     /// `None` for a container that was removed meanwhile.

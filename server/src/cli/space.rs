@@ -17,7 +17,7 @@ use knot_api::users::WhoAmI;
 use knot_api::{Success, build};
 use serde::Serialize;
 
-use super::client::{Client, ClientArgs, with_query};
+use super::client::{Client, ClientArgs, ClientError, with_query};
 use super::error::CliError;
 use super::output::{print, print_pretty, print_table, printable, table};
 use super::template;
@@ -214,7 +214,8 @@ pub(super) async fn run(command: SpaceCommand) -> Result<(), CliError> {
                 return answer.print_or(&client, format_args!("created the space {name} ({id})"));
             }
             let path = format!("/api/spaces/{id}/start");
-            send::<Success>(&api, Method::POST, &path, &StartSpaceRequest::default()).await?;
+            let started = send::<Success>(&api, Method::POST, &path, &StartSpaceRequest::default()).await;
+            started.map_err(|error| not_started(error.into(), &name))?;
             let sentence = format!("created and started the space {name} ({id})");
             report_outcome(&api, &client, &id, wait, &answer, (SpaceState::Running, &sentence)).await
         }
@@ -389,7 +390,12 @@ async fn find(client: &Client, wanted: &str) -> Result<Received<SpaceInfo>, CliE
         [] if known.elsewhere.iter().any(|space| space.space_id == wanted) => {
             Ok(get(client, &format!("/api/spaces/{wanted}")).await?)
         }
-        [] => Err(CliError::Absent(format!("no space is named {wanted}; see `knot space list`"))),
+        [] if known.elsewhere.is_empty() => {
+            Err(CliError::Absent(format!("no space is named {wanted}; see `knot space list`")))
+        }
+        [] => Err(CliError::Absent(format!(
+            "no space is named {wanted} here; only its own zone knows the name of a resident space; see `knot space list`"
+        ))),
         [..] => {
             let ids: Vec<String> =
                 named.iter().map(|space| format!("{} of {}", space.space_id, space.username)).collect();
@@ -397,6 +403,14 @@ async fn find(client: &Client, wanted: &str) -> Result<Received<SpaceInfo>, CliE
             Err(CliError::Usage(format!("several spaces are named {wanted}; name one by its id: {ids}")))
         }
     }
+}
+
+/// The server's hint may say that nothing was changed, but the space exists by now.
+fn not_started(mut error: CliError, name: &str) -> CliError {
+    if let CliError::Client(ClientError::Refused { hint, .. }) = &mut error {
+        *hint = Some(format!("the space {name} was created; start it later with `knot space start {name}`"));
+    }
+    error
 }
 
 /// Keeps only the preferred spaces, if there are any.

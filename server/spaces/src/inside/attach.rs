@@ -1,12 +1,14 @@
-//! The two responses that carry a process's output: the start of a command, and the log.
+//! The requests that bollard cannot make: the start of a command, the log, and the description of a path.
 //!
 //! Without a terminal, the output comes in frames: the number of the stream, three zeros, a length of four bytes, and
 //! the data. With a terminal it has no frames. bollard guesses which it is from the first byte of each read, so it
-//! hangs when a terminal prints a byte below 3. This module therefore sends these two requests itself.
+//! hangs when a terminal prints a byte below 3. It also reads the description of a path in Docker's
+//! base64 alphabet only, and Podman uses the other one.
 
 use std::io;
 
 use bytes::{Buf, Bytes, BytesMut};
+use data_encoding::BASE64URL;
 use futures_util::stream::{self, BoxStream, Stream, StreamExt, TryStreamExt};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
@@ -14,16 +16,29 @@ use hyper::header::{CONNECTION, CONTENT_TYPE, HOST, UPGRADE};
 use hyper::http::request::Builder;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
+use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::net::UnixStream;
 
 use super::{CHUNK_BYTES_MAX, Chunk, Container, Input, InsideError, Output, Window};
-use crate::runtime::CALL_TIMEOUT;
+use crate::runtime::{CALL_TIMEOUT, Runtime, encoded};
 
 const HEADER_BYTES: usize = 8;
 const STDERR: u8 = 2;
 const ERROR_BYTES_MAX: usize = 16 << 10;
+const STAT_HEADER: &str = "x-docker-container-path-stat";
+
+/// What a path in a container is.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Stat {
+    /// Go's `FileMode`.
+    pub(super) mode: u32,
+    /// Fully resolved.
+    #[serde(default)]
+    pub(super) link_target: String,
+}
 
 /// Starts a command that has been created.
 pub(super) async fn start(
@@ -43,21 +58,39 @@ pub(super) async fn start(
         .header(CONTENT_TYPE, "application/json")
         .header(CONNECTION, "Upgrade")
         .header(UPGRADE, "tcp");
-    let response = send(container, WHAT, request, body.to_string().into()).await?;
+    let response = send(&container.runtime, WHAT, request, body.to_string().into(), None).await?;
     let upgraded = hyper::upgrade::on(response).await.map_err(|error| InsideError::cannot(WHAT, error))?;
     let (reader, writer) = tokio::io::split(TokioIo::new(upgraded));
     Ok((Box::pin(writer), decode(pieces(reader), window.is_some())))
 }
 
-pub(super) async fn logs(container: &Container, follow: bool, tail: Option<u32>) -> Result<Output, InsideError> {
-    let tail = tail.map_or_else(|| "all".to_owned(), |lines| lines.to_string());
-    let path = format!("/containers/{}/logs?stdout=true&stderr=true&follow={follow}&tail={tail}", container.seen.id);
-    let response = send(container, "read the log", Request::get(path), Bytes::new()).await?;
-    Ok(decode(response.into_body().into_data_stream().map_err(io::Error::other).boxed(), container.seen.has_tty))
+/// The output in the body of a response.
+pub(super) async fn get(runtime: &Runtime, what: &str, path: String, is_raw: bool) -> Result<Output, InsideError> {
+    let response = send(runtime, what, Request::get(path), Bytes::new(), None).await?;
+    Ok(decode(response.into_body().into_data_stream().map_err(io::Error::other).boxed(), is_raw))
 }
 
-/// Reads until the end. A reset counts as the end: a peer causes it by closing with unread input.
+/// `None` if the path does not exist.
+pub(super) async fn stat(container: &Container, path: &str) -> Result<Option<Stat>, InsideError> {
+    let what = format!("look for {path}");
+    let request = Request::head(format!("/containers/{}/archive?path={}", container.seen.id, encoded(path)));
+    let response = send(&container.runtime, &what, request, Bytes::new(), Some(StatusCode::NOT_FOUND)).await?;
+    if response.status() == StatusCode::NOT_FOUND {
+        return Ok(None);
+    }
+    let header = response.headers().get(STAT_HEADER).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let json = BASE64URL.decode(header.replace('+', "-").replace('/', "_").as_bytes()).unwrap_or_default();
+    serde_json::from_slice(&json).map(Some).map_err(|error| InsideError::cannot(&what, error))
+}
+
+/// As [`strict_pieces`], but a reset counts as the end: a peer causes it by closing with unread input.
 pub(super) fn pieces(reader: impl AsyncRead + Send + Unpin + 'static) -> BoxStream<'static, io::Result<Bytes>> {
+    let is_reset = |piece: &io::Result<Bytes>| matches!(piece, Err(it) if it.kind() == io::ErrorKind::ConnectionReset);
+    strict_pieces(reader).take_while(move |piece| std::future::ready(!is_reset(piece))).boxed()
+}
+
+/// Reads until the end.
+pub(super) fn strict_pieces(reader: impl AsyncRead + Send + Unpin + 'static) -> BoxStream<'static, io::Result<Bytes>> {
     let read = stream::try_unfold((reader, BytesMut::new()), |(mut reader, mut buffer)| async move {
         if buffer.capacity() < CHUNK_BYTES_MAX / 2 {
             buffer.reserve(CHUNK_BYTES_MAX);
@@ -65,7 +98,6 @@ pub(super) fn pieces(reader: impl AsyncRead + Send + Unpin + 'static) -> BoxStre
         match reader.read_buf(&mut buffer).await {
             Ok(0) => Ok(None),
             Ok(_) => Ok(Some((buffer.split().freeze(), (reader, buffer)))),
-            Err(error) if error.kind() == io::ErrorKind::ConnectionReset => Ok(None),
             Err(error) => Err(error),
         }
     });
@@ -123,20 +155,22 @@ fn stderr(data: Bytes) -> Chunk {
     if is_podman.iter().any(|start| data.starts_with(start)) { Chunk::InputUnread } else { Chunk::Stderr(data) }
 }
 
+/// An error status other than `expected` is an error.
 async fn send(
-    container: &Container,
+    runtime: &Runtime,
     what: &str,
     request: Builder,
     body: Bytes,
+    expected: Option<StatusCode>,
 ) -> Result<Response<Incoming>, InsideError> {
     let exchange = async {
-        let socket = UnixStream::connect(container.runtime.socket()).await?;
+        let socket = UnixStream::connect(runtime.socket()).await?;
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(socket)).await?;
         // The task ends with the upgrade, or when the response is dropped.
         tokio::spawn(connection.with_upgrades());
         let response = sender.send_request(request.header(HOST, "localhost").body(Full::new(body))?).await?;
         let status = response.status();
-        if status.is_success() || status == StatusCode::SWITCHING_PROTOCOLS {
+        if status.is_success() || status == StatusCode::SWITCHING_PROTOCOLS || Some(status) == expected {
             return Ok(response);
         }
         let body = Limited::new(response.into_body(), ERROR_BYTES_MAX).collect().await?.to_bytes();
@@ -163,7 +197,7 @@ mod tests {
                 match chunk {
                     Chunk::Stdout(data) => out.extend(data),
                     Chunk::Stderr(data) => err.extend(data),
-                    Chunk::InputUnread => panic!("not in the input"),
+                    Chunk::Finished | Chunk::InputUnread => panic!("not in the input"),
                 }
             }
             assert_eq!((&out[..], &err[..]), (&b"a\0c"[..], &b"\x01e"[..]), "{size}");

@@ -25,7 +25,7 @@ const SSH: &str = include_str!("ssh.sh");
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Above the ephemeral ports.
 const SSH_PORT_FIRST: u16 = 61_000;
-const REASON_BYTES_MAX: usize = 2 << 10;
+pub(super) const REASON_BYTES_MAX: usize = 2 << 10;
 
 /// Who logs in over SSH.
 #[derive(Clone, Debug)]
@@ -49,8 +49,12 @@ impl SshLogin {
 }
 
 impl Container {
-    /// Connects to a TCP port of the container's loopback address.
+    /// Connects to a TCP port of the container's loopback address. A reset of the connection is an error.
     pub async fn connect(&self, port: u16, mark: &Mark) -> Result<Channel, InsideError> {
+        self.open(port, mark, false).await
+    }
+
+    async fn open(&self, port: u16, mark: &Mark, may_reset: bool) -> Result<Channel, InsideError> {
         self.ensure_running()?;
         let Ok((ipv4, ipv6)) = self.sockets().await else { return self.relay(port, mark).await };
         let connected = async {
@@ -69,7 +73,8 @@ impl Container {
         };
         let _ = stream.set_nodelay(true);
         let (reader, writer) = stream.into_split();
-        Ok(Channel { input: Box::pin(writer), output: attach::decode(attach::pieces(reader), true), process: None })
+        let pieces = if may_reset { attach::pieces(reader) } else { attach::strict_pieces(reader) };
+        Ok(Channel { input: Box::pin(writer), output: attach::decode(pieces, true), process: None })
     }
 
     /// Installs the login's keys, starts the image's SSH server if needed, and connects to it.
@@ -95,7 +100,8 @@ impl Container {
         };
         let late = |_| InsideError::cannot("start the SSH server", "it takes too long");
         timeout(CALL_TIMEOUT, prepared).await.map_err(late)??;
-        self.connect(port, mark).await
+        // SSH servers often close with unread input, and the client notices a cut by itself.
+        self.open(port, mark, true).await
     }
 
     /// Unconnected sockets in the container's network namespace.
@@ -118,16 +124,15 @@ impl Container {
         let channel = self.start_announced(shell, &command, None, mark).await?;
         let output = channel.output.try_filter_map(|chunk| {
             future::ready(match chunk {
-                Chunk::Stdout(_) => Ok(Some(chunk)),
+                Chunk::Stdout(_) | Chunk::Finished | Chunk::InputUnread => Ok(Some(chunk)),
                 Chunk::Stderr(reason) => Err(failure(&reason)),
-                Chunk::InputUnread => Ok(None),
             })
         });
         Ok(Channel { output: output.boxed(), ..channel })
     }
 }
 
-fn failure(reason: &[u8]) -> InsideError {
+pub(super) fn failure(reason: &[u8]) -> InsideError {
     let text = String::from_utf8_lossy(&reason[..reason.len().min(REASON_BYTES_MAX)]);
     InsideError::Failed(text.trim().replace('\n', "; "))
 }

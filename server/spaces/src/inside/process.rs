@@ -14,11 +14,12 @@ use futures_util::stream::{self, StreamExt};
 use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{CHUNK_BYTES_MAX, Channel, Chunk, Container, InsideError, Output, attach, call, os};
+use super::{CHUNK_BYTES_MAX, Channel, Chunk, Container, InsideError, Output, attach, call, finish, os};
 use crate::runtime::CALL_TIMEOUT;
 
 const END: &str = include_str!("end.sh");
-/// Prints the process id, which is also the id of the command's session, and then becomes the command.
+/// Prints the process id, which is also the id of the command's session, and then becomes the command. Without a
+/// terminal, `command.sh` takes its place.
 const ANNOUNCE: &str = r#"echo "$$"; exec "$@""#;
 const ANNOUNCEMENT_BYTES_MAX: usize = 16;
 const EARLY_CHUNKS_MAX: usize = 64;
@@ -33,6 +34,9 @@ const SHELLS: [&[&str]; 3] = [&["/bin/sh"], &["/bin/busybox", "sh"], &["/busybox
 const DETACH_KEYS: &str = "ctrl-^,ctrl-@,ctrl-],ctrl-@,ctrl-^,k,n,o,t";
 /// The time between `SIGHUP` and `SIGKILL`.
 const END_GRACE: Duration = Duration::from_millis(500);
+/// How long the end of a command waits for a runtime that is restarting.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(600);
+const RESTART_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const EXIT_POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 /// The value of `KNOT_STREAM` in the environment of a stream's processes.
@@ -71,7 +75,7 @@ impl Window {
 }
 
 /// A command that has been started.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Process {
     container: Container,
     exec_id: String,
@@ -132,9 +136,18 @@ impl Container {
         window: Option<&Window>,
         mark: &Mark,
     ) -> Result<Channel, InsideError> {
-        let command = [shell, &["-c", ANNOUNCE, "sh"], command].concat();
-        let Channel { input, output, process } = self.start(&command, window, Some(mark)).await?;
-        let (session, output) = take_announcement(output).await;
+        let script = finish::arguments(mark);
+        let words = match window {
+            Some(_) => [shell, &["-c", ANNOUNCE, "sh"], command].concat(),
+            None => [shell, &script.each_ref().map(String::as_str)].concat(),
+        };
+        let Channel { mut input, output, process } = self.start(&words, window, Some(mark)).await?;
+        let (session, mut output) = take_announcement(output).await;
+        if window.is_none() {
+            // If the script does not run, the output says why.
+            let _ = timeout(CALL_TIMEOUT, input.write_all(finish::command_line(command).as_bytes())).await;
+            output = finish::watch(output, mark);
+        }
         Ok(Channel { input, output, process: process.map(|process| Process { session, ..process }) })
     }
 
@@ -202,6 +215,10 @@ impl Process {
     /// Ends the command and the processes that it has started.
     pub async fn end(&self) -> Result<(), InsideError> {
         let Some(Mark(mark)) = &self.mark else { return Ok(()) };
+        let deadline = Instant::now() + RESTART_TIMEOUT;
+        while self.inspect().await.is_err() && Instant::now() < deadline {
+            sleep(RESTART_POLL_INTERVAL).await;
+        }
         let container = &self.container;
         let by_script = match container.find_shell().await {
             Ok(Some(shell)) => {

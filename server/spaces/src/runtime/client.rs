@@ -200,7 +200,7 @@ fn complaint(body: &[u8]) -> String {
 }
 
 /// Percent-encodes a query value or path segment.
-pub(super) fn encoded(value: &str) -> String {
+pub(crate) fn encoded(value: &str) -> String {
     const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
     utf8_percent_encode(value, RESERVED).to_string()
 }

@@ -134,7 +134,7 @@ fn describe(failure: Failure) -> String {
     shortened(&failure.to_string())
 }
 
-pub(super) async fn next(body: &mut Incoming) -> Option<Result<bytes::Bytes, Failure>> {
+async fn next(body: &mut Incoming) -> Option<Result<bytes::Bytes, Failure>> {
     loop {
         match body.frame().await? {
             // Frames without data are trailers.

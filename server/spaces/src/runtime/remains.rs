@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
-use super::client::{Call, Failure};
-use super::images::next;
+use futures_util::TryStreamExt;
+use tokio::time::timeout;
+
 use super::{LOG_TARGET, Runtime, RuntimeError, optional};
+use crate::inside::{Chunk, InsideError, Log};
 use crate::notes::{LINES_BYTES_MAX, LINES_MAX, Remains};
 
 /// The report of a failure waits for its lines.
 const LOG_TIMEOUT: Duration = Duration::from_secs(20);
-/// Lines can have any length, so the server stops reading here.
-const READ_BYTES_MAX: usize = 1 << 20;
+/// Lines can have any length, so the server keeps only this much of their end.
+const KEPT_BYTES_MAX: usize = 1 << 20;
 const PROGRAM_CHARS_MAX: usize = 200;
-/// Each frame of a log without a TTY begins with its stream, three zeros and its length.
-const HEADER_BYTES: usize = 8;
 
 impl Runtime {
     /// The lines are empty if the runtime keeps no log.
@@ -21,28 +21,31 @@ impl Runtime {
         let Some(details) = optional(self.details(container_id, "inspect a container").await)? else {
             return Ok(Remains::default());
         };
-        let log = self.within("read the log", LOG_TIMEOUT, self.log_tail(container_id)).await.unwrap_or_else(|error| {
+        let log = Log { runtime: self, container_id, has_tty: details.config.tty };
+        let ending = timeout(LOG_TIMEOUT, Box::pin(ending(log))).await;
+        let ending = ending.unwrap_or_else(|late| Err(InsideError::Failed(late.to_string()))).unwrap_or_else(|error| {
             tracing::debug!(target: LOG_TARGET, container = container_id, %error, "cannot read the last lines");
             Vec::new()
         });
-        let lines = last_lines(&String::from_utf8_lossy(&if details.config.tty { log } else { unframe(&log) }));
+        let lines = last_lines(&String::from_utf8_lossy(&ending));
         let words = [details.config.entrypoint, details.config.cmd].into_iter().flatten();
         let program = words.flat_map(super::read::Words::into_vec).next().filter(|_| is_complaint_of_init(&lines));
         let unrunnable = program.map(|program| plain(&program).chars().take(PROGRAM_CHARS_MAX).collect());
         Ok(Remains { lines, is_out_of_memory: details.state.is_out_of_memory, unrunnable })
     }
+}
 
-    async fn log_tail(&self, container_id: &str) -> Result<Vec<u8>, Failure> {
-        let call = Call::get(format!("/containers/{container_id}/logs?stdout=true&stderr=true&tail={LINES_MAX}"));
-        let mut body = self.client.send(call).await?.into_body();
-        let mut log = Vec::new();
-        while log.len() < READ_BYTES_MAX
-            && let Some(more) = next(&mut body).await
-        {
-            log.extend_from_slice(&more?);
+async fn ending(log: Log<'_>) -> Result<Vec<u8>, InsideError> {
+    let (mut output, mut kept) = (log.ending(LINES_MAX.try_into().unwrap_or(u32::MAX)).await?, Vec::new());
+    while let Some(chunk) = output.try_next().await? {
+        if let Chunk::Stdout(data) | Chunk::Stderr(data) = chunk {
+            kept.extend_from_slice(&data);
         }
-        Ok(log)
+        if kept.len() > KEPT_BYTES_MAX {
+            kept.drain(..kept.len() - KEPT_BYTES_MAX / 2);
+        }
     }
+    Ok(kept)
 }
 
 /// Whether the whole log is the message with which catatonit or tini gives up.
@@ -50,17 +53,6 @@ fn is_complaint_of_init(log: &str) -> bool {
     let is_catatonit = log.starts_with("ERROR (catatonit:") && log.contains("failed to exec pid1");
     let is_tini = log.starts_with("[FATAL tini") && log.contains("] exec ");
     (is_catatonit || is_tini) && log.lines().count() == 1
-}
-
-fn unframe(mut framed: &[u8]) -> Vec<u8> {
-    let mut log = Vec::new();
-    while let Some(([.., a, b, c, d], rest)) = framed.split_first_chunk::<HEADER_BYTES>() {
-        let length = usize::try_from(u32::from_be_bytes([*a, *b, *c, *d])).unwrap_or(usize::MAX);
-        let (payload, rest) = rest.split_at(length.min(rest.len()));
-        log.extend_from_slice(payload);
-        framed = rest;
-    }
-    log
 }
 
 fn last_lines(log: &str) -> String {
@@ -97,11 +89,5 @@ mod tests {
         assert!(last_lines(&many).starts_with("81\n82\n"));
         let long = last_lines(&format!("{}end", "é".repeat(LINES_BYTES_MAX)));
         assert!(long.len() == LINES_BYTES_MAX - 1 && long.ends_with("éend"));
-    }
-
-    #[test]
-    fn a_frame_may_be_cut_off() {
-        assert_eq!(unframe(b"\x01\0\0\0\0\0\0\x02a\n\x02\0\0\0\xff\xff\xff\xffb"), b"a\nb");
-        assert_eq!(unframe(b"\x01\0\0"), b"");
     }
 }

@@ -36,9 +36,7 @@ impl Runtime {
         let cluster = format!("{LABEL_CLUSTER}={}", self.owner.cluster);
         let space = space_id.map(|id| format!("{LABEL_SPACE}={id}"));
         let labels: Vec<String> = std::iter::once(cluster).chain(space).collect();
-        let filters = encoded(&json!({ "label": labels }).to_string());
-        let asked = self.client.read::<Listed>(Call::get(format!("/volumes?filters={filters}")));
-        let mut found = self.within("list volumes", CALL_TIMEOUT, asked).await?.volumes.unwrap_or_default();
+        let mut found = self.labelled_volumes(&labels).await?;
         // A runtime that read the filter differently must not make this server remove other volumes.
         if let Some(space_id) = space_id {
             found.retain(|volume| {
@@ -46,6 +44,12 @@ impl Runtime {
             });
         }
         Ok(found)
+    }
+
+    async fn labelled_volumes(&self, labels: &[String]) -> Result<Vec<Volume>, RuntimeError> {
+        let filters = encoded(&json!({ "label": labels }).to_string());
+        let asked = self.client.read::<Listed>(Call::get(format!("/volumes?filters={filters}")));
+        Ok(self.within("list volumes", CALL_TIMEOUT, asked).await?.volumes.unwrap_or_default())
     }
 
     /// The container of `start`, with the volumes that the space created before a rename.
@@ -58,7 +62,8 @@ impl Runtime {
         if names.is_empty() {
             return Ok(spec);
         }
-        let mut volumes = self.volumes(Some(start.space_id)).await?;
+        let mut volumes = self.labelled_volumes(&[format!("{LABEL_SPACE}={}", start.space_id)]).await?;
+        volumes.retain(|volume| volume.label(LABEL_SPACE) == start.space_id);
         volumes.sort_by(|one, other| (&other.created_at, &other.name).cmp(&(&one.created_at, &one.name)));
         let existing: Vec<&str> = volumes.iter().map(|volume| volume.name.as_str()).collect();
         let former = former_names(names, &existing);
@@ -79,7 +84,8 @@ impl Runtime {
             return self.within(&format!("create volume {name}"), CALL_TIMEOUT, self.client.execute(call)).await;
         };
         let owner = volume.label(LABEL_SPACE);
-        if owner == space_id && volume.label(LABEL_CLUSTER) == self.owner.cluster {
+        // After a restore, the volume may have the label of the former cluster.
+        if owner == space_id {
             return Ok(());
         }
         Err(RuntimeError::ForeignVolume { name: name.to_owned(), owner: owner.to_owned() })

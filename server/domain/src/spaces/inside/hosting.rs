@@ -10,6 +10,7 @@ use knot_spaces::containers::Hosting;
 use knot_spaces::inside::{Channel, Chunk, Container, Input, Mark, Output, Process, SshLogin, Window};
 use knot_spaces::runtime::Runtime;
 use tokio::io::AsyncWriteExt;
+use tokio::sync::Notify;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use super::StreamError;
@@ -26,6 +27,9 @@ const REPLICATION_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const ERROR_TIMEOUT: Duration = Duration::from_secs(5);
 const WARNING_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const DEFAULT_TERM: &str = "xterm-256color";
+const UNCHECKED_COPY: &str =
+    "the image has no tar, so a file that changes now can cut the copy short; a copy from the stopped space is exact";
+const OUTPUT_CUT: &str = "the command did not read all its input, so Podman may have cut its output";
 
 /// Serves one stream to its end.
 pub(super) async fn serve(spaces: Arc<Spaces>, run: Arc<str>, link: Link) {
@@ -46,7 +50,8 @@ pub(super) async fn serve(spaces: Arc<Spaces>, run: Arc<str>, link: Link) {
         Err(error) => return fail(&mut writer, error).await,
     };
     let Channel { input, output, process, .. } = channel;
-    let stream = Stream { spaces: &spaces, request: &request, process: process.as_ref(), has_input: false.into() };
+    let (has_input, finished) = (AtomicBool::new(false), Notify::new());
+    let stream = Stream { spaces: &spaces, request: &request, process: process.as_ref(), has_input, finished };
     let outcome = tokio::select! {
         outcome = stream.copy_output(output, greeting, &mut writer) => outcome,
         () = stream.copy_input(&mut reader, input) => Err(disconnected()),
@@ -120,7 +125,11 @@ async fn begin(spaces: &Spaces, run: &str, request: &Request) -> Result<(Channel
             notice = user.ssh_public_key.trim().is_empty().then_some(Event::Notice { message });
             container.ssh(&SshLogin::new(login, &user.id, &user.ssh_public_key), &mark).await?
         }
-        Open::Download { path } => container.download(path).await?,
+        Open::Download { path } => {
+            let (channel, is_checked) = container.download(path, &mark).await?;
+            notice = (!is_checked).then(|| Event::Notice { message: UNCHECKED_COPY.to_owned() });
+            channel
+        }
         Open::Upload { path } => {
             let (channel, found_folder) = container.upload(path).await?;
             is_folder = Some(found_folder);
@@ -156,6 +165,8 @@ struct Stream<'a> {
     request: &'a Request,
     process: Option<&'a Process>,
     has_input: AtomicBool,
+    /// The command has ended, and its output lasts until the input is shut down.
+    finished: Notify,
 }
 
 impl Stream<'_> {
@@ -179,9 +190,14 @@ impl Stream<'_> {
         }
         let (mut ticks, mut warnings) = (interval(WARNING_POLL_INTERVAL), Warnings::default());
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut may_be_cut = false;
         loop {
             let sent = tokio::select! {
                 chunk = output.try_next() => match chunk? {
+                    Some(Chunk::InputUnread) => {
+                        may_be_cut = self.has_input.load(Ordering::Relaxed) && !self.has_terminal();
+                        Ok(())
+                    }
                     Some(chunk) => self.send_chunk(chunk, writer).await,
                     None => break,
                 },
@@ -196,6 +212,11 @@ impl Stream<'_> {
             Some(process) => process.exit_code().await?,
             None => 0,
         };
+        if may_be_cut {
+            let error = StreamError::new(Reason::Failed, format!("{OUTPUT_CUT}; its exit code is {code}"));
+            fail(writer, error).await;
+            return Ok(());
+        }
         // The command is complete. What it has left running on purpose stays, even if the client has gone.
         let _ = send_last(writer, Event::Exit { code }).await;
         Ok(())
@@ -205,16 +226,26 @@ impl Stream<'_> {
         match chunk {
             Chunk::Stdout(data) => writer.send(STDOUT, &data).await,
             Chunk::Stderr(data) => writer.send(STDERR, &data).await,
-            Chunk::InputUnread if self.has_input.load(Ordering::Relaxed) => {
-                let message = "the command did not read all its input, so Podman may have cut its output".to_owned();
-                writer.send_json(&Event::Notice { message }).await
+            Chunk::Finished => {
+                self.finished.notify_one();
+                Ok(())
             }
             Chunk::InputUnread | _ => Ok(()),
         }
     }
 
-    /// Resolves when the entry server has gone. A process may close its input and go on, so failed writes are ignored.
+    /// Resolves when the entry server has gone.
     async fn copy_input(&self, reader: &mut FrameReader, mut input: Input) {
+        tokio::select! {
+            () = self.pass_input(reader, &mut input) => return,
+            () = self.finished.notified() => {}
+        }
+        let _ = input.shutdown().await;
+        while reader.next().await.is_ok() {}
+    }
+
+    /// A process may close its input and go on, so failed writes are ignored.
+    async fn pass_input(&self, reader: &mut FrameReader, input: &mut Input) {
         while let Ok(frame) = reader.next().await {
             let (tag, payload) = (frame[0], &frame[1..]);
             if tag == INPUT {

@@ -23,9 +23,10 @@ pub(super) async fn run(args: &ClientArgs, from: &str, to: &str) -> Result<(), C
     }
 }
 
-/// Splits `SPACE:PATH`. An empty path is the container's working directory.
+/// Splits `SPACE:PATH` or `OWNER/SPACE:PATH`. An empty path is the container's working directory.
 fn in_space(argument: &str) -> Option<(&str, &str)> {
-    let (space, path) = argument.split_once(':').filter(|(space, _)| !space.is_empty() && !space.contains('/'))?;
+    let is_name = |space: &str| space.splitn(2, '/').all(|it| !matches!(it, "" | "." | "..") && !it.contains('/'));
+    let (space, path) = argument.split_once(':').filter(|(space, _)| is_name(space))?;
     Some((space, if path.is_empty() { "." } else { path }))
 }
 
@@ -89,7 +90,8 @@ impl Read for Arriving {
         while self.rest.is_empty() {
             match self.output.blocking_recv() {
                 Some(Output::Stdout(data)) => self.rest = data,
-                Some(Output::Stderr(_) | Output::Notice(_)) => {}
+                Some(Output::Notice(text)) => eprintln!("warning: {text}"),
+                Some(Output::Stderr(_)) => {}
                 None => return Ok(0),
             }
         }

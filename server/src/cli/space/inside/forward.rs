@@ -1,4 +1,7 @@
 //! `knot space forward`. Each connection gets a stream of its own.
+//!
+//! A connection closes normally only after its stream is complete. Otherwise it is reset, so that the local program
+//! cannot take a part of the data for the whole.
 
 use std::net::IpAddr;
 use std::str::FromStr;
@@ -9,6 +12,7 @@ use futures_util::StreamExt;
 use futures_util::stream::{self, FuturesUnordered};
 use knot_api::inside::{Control, Open, SpaceAccess};
 use serde_json::json;
+use socket2::SockRef;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -82,6 +86,8 @@ pub(super) async fn run(space: &Space, address: IpAddr, ports: &[PortPair], as_j
 
 async fn forward(space: &Space, mut connection: TcpStream, port: u16) -> Result<(), CliError> {
     let _ = connection.set_nodelay(true);
+    // This also holds if the process is killed.
+    let _ = SockRef::from(&connection).set_linger(Some(Duration::ZERO));
     let stream = space.open(&Open::Forward { port }).await?;
     let ((input, to_space), (from_space, mut output)) = (queue(), queue());
     let (mut reader, mut writer) = connection.split();
@@ -107,8 +113,10 @@ async fn forward(space: &Space, mut connection: TcpStream, port: u16) -> Result<
         }
     };
     tokio::select! {
-        (relayed, ()) = async { tokio::join!(stream.relay(to_space, from_space), receive) } => relayed.map(drop),
+        (relayed, ()) = async { tokio::join!(stream.relay(to_space, from_space), receive) } => relayed?,
         // The local program has reset its connection.
-        _ = send => Ok(()),
-    }
+        _ = send => return Ok(()),
+    };
+    let _ = SockRef::from(&connection).set_linger(None);
+    Ok(())
 }

@@ -20,7 +20,7 @@ pub(super) fn logs_are_read_and_followed(World { ann, .. }: &mut World) {
     following.wait_for("three");
     let last = ann.knot(&["logs", "web", "--tail", "1"]).finish();
     assert_eq!((&last.stdout[..], &last.stderr[..]), (&b"three\n"[..], ""));
-    ann.sh("web", "for piece in f ou 'r\n' fi ve; do printf $piece; sleep 0.1; done > /proc/1/fd/1");
+    ann.sh("web", "for piece in f ou 'r\n' fi ve; do printf \"$piece\"; sleep 0.1; done > /proc/1/fd/1");
     following.wait_for("five");
     assert_eq!(ann.knot(&["logs", "web", "--tail", "2"]).expect(0), "four\nfive");
     assert_eq!(ann.knot(&["logs", "web", "--tail", "99"]).expect(0), "one\nthree\nfour\nfive");
@@ -41,7 +41,7 @@ pub(super) fn a_command_has_input_two_outputs_and_an_exit_code(World { ann, serv
         assert!(finished.stdout == data);
     }
     ann.knot(&["exec", "web", "--", "no-such-program"]).expect_error(127, "no-such-program");
-    let listed = ann.knot(&["exec", "web", "--", "ps", "-o", "pid,ppid,args"]).expect(0);
+    let listed = ann.knot(&["exec", "web", "--", "/bin/ps", "-o", "pid,ppid,args"]).expect(0);
     assert_eq!(listed.matches("pid,ppid,args").count(), 1, "`pgrep -f` would find more than it should: {listed}");
     // These bytes begin a frame in the runtime's other format.
     let raw = ann.knot(&["exec", "web", "--tty", "--", "sh", "-c", r"sleep 0.2; printf '\1\0\0\0\77\0\0\0end'"]);

@@ -10,7 +10,7 @@ mod ports;
 mod rights;
 
 use std::fs;
-use std::io::Write as _;
+use std::io::{ErrorKind, Read as _, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::time::Instant;
 
@@ -93,4 +93,9 @@ fn an_unprivileged_leaf_enters_its_own_space_offline() {
     drop(connection);
     eventually("the relay ends", || !space.processes(&podman).contains("nc 127.0.0.1 7"));
     endings::disconnect(&person, &space, &podman);
+
+    let mut connection = ports::connect(address);
+    ports::echo(&mut connection, b"before the relay dies");
+    person.sh("web", "kill -9 $(ps -o pid,args | grep 'nc 127.0.0.[1]' | awk '{ print $1 }')");
+    assert_eq!(connection.read(&mut [0]).unwrap_err().kind(), ErrorKind::ConnectionReset);
 }

@@ -43,6 +43,9 @@ pub(super) fn a_command_has_input_two_outputs_and_an_exit_code(World { ann, serv
     ann.knot(&["exec", "web", "--", "no-such-program"]).expect_error(127, "no-such-program");
     let listed = ann.knot(&["exec", "web", "--", "/bin/ps", "-o", "pid,ppid,args"]).expect(0);
     assert_eq!(listed.matches("pid,ppid,args").count(), 1, "`pgrep -f` would find more than it should: {listed}");
+    let group = "trap '' USR1; kill -USR1 0; kill -0 -$$ && echo leads; exit 5";
+    assert_eq!(ann.knot(&["exec", "web", "--", "sh", "-c", group]).expect(5), "leads\n");
+    assert!(ann.knot(&["exec", "web", "--", "/bin/env"]).expect(0).lines().any(|line| line == "node.kind=single"));
     // These bytes begin a frame in the runtime's other format.
     let raw = ann.knot(&["exec", "web", "--tty", "--", "sh", "-c", r"sleep 0.2; printf '\1\0\0\0\77\0\0\0end'"]);
     assert_eq!(raw.expect(0), "\x01\0\0\0?\0\0\0end");

@@ -45,14 +45,21 @@ pub(super) fn files_are_copied_both_ways(World { ann, web, .. }: &mut World) {
     assert_eq!(ann.sh("web", "cat /home/tree/note"), "while stopped");
 }
 
-/// Podman encodes these names with the two characters in which its base64 differs from Docker's.
+/// Podman reads paths as patterns, and describes them in another base64 alphabet than Docker.
 pub(super) fn any_name_is_copied(World { ann, .. }: &mut World) {
-    for name in ["???~~~", "日本語のフォルダ", "-a b&c"] {
+    ann.sh("web", "mkdir /tmp/d; echo other | tee /tmp/d/d > '/tmp/d/[id]'; ln -s '[id]' /tmp/linked");
+    for name in ["???~~~", "日本語のフォルダ", "-a b&c", "[id]", r"back\slash"] {
         ann.knot(&["exec", "web", "--", "sh", "-c", r#"mkdir "/tmp/$0" && echo in > "/tmp/$0/$0""#, name]).expect(0);
         ann.knot(&["cp", &format!("ann/web:/tmp/{name}"), "."]).expect(0);
         assert_eq!(fs::read_to_string(ann.home.join(name).join(name)).unwrap(), "in\n");
         ann.knot(&["cp", "--", &format!("./{name}/{name}"), &format!("web:/tmp/{name}/again")]).expect(0);
+        for file in [name, "again"] {
+            ann.knot(&["cp", &format!("web:/tmp/{name}/{file}"), "single"]).expect(0);
+            assert_eq!(fs::read_to_string(ann.home.join("single")).unwrap(), "in\n", "{name}");
+        }
     }
+    ann.knot(&["cp", "web:/tmp/linked", "."]).expect(0);
+    assert_eq!(fs::read_to_string(ann.home.join("linked/again")).unwrap(), "in\n");
 }
 
 /// Podman would end the archive at the first file that grows or disappears, and report success.

@@ -113,8 +113,8 @@ pub(super) fn image(podman: &Podman, programs: &[&str]) -> Value {
 
 pub(super) fn template(admin: &Client, name: &str, job: &Value, more: &Value) -> String {
     let (image, command) = (&job["image"], &job["command"]);
-    let job =
-        format!("image: {image}\ncommand: {command}\nnetwork: none\nvolumes:\n  - ${{{{ .space.id }}}}-home:/home\n");
+    let rest = "network: none\nenvironment: [node.kind=single]\nvolumes:\n  - ${{ .space.id }}-home:/home\n";
+    let job = format!("image: {image}\ncommand: {command}\n{rest}");
     let volumes = "volumes:\n  ${{ .space.id }}-home: {}\n";
     let body = json!({"name": name, "platform": "container", "job": job, "volumes": volumes});
     create(admin, "templates", "template_id", &merged(body, more))

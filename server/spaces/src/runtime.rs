@@ -101,6 +101,8 @@ pub(crate) struct SpaceContainer {
     /// The main process, as the runtime numbers it; 0 if it does not run.
     pub(crate) pid: i64,
     pub(crate) working_dir: String,
+    /// Each is `NAME=VALUE`.
+    pub(crate) environment: Vec<String>,
     /// Whether the runtime knows of any command, running or finished.
     pub(crate) has_commands: bool,
 }
@@ -168,6 +170,7 @@ impl Runtime {
             has_tty: details.config.tty,
             pid: details.state.pid,
             working_dir: details.config.working_dir,
+            environment: details.config.env.unwrap_or_default(),
             has_commands: details.exec_ids.is_some_and(|ids| !ids.is_empty()),
         }))
     }

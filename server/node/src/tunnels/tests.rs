@@ -190,8 +190,10 @@ async fn a_copy_fills_the_link_but_not_its_buffer() {
         let longest = session.queueing.lock().unwrap().iter().copied().max().unwrap();
         let case = format!("{bytes_per_second} B/s, {one_way_ms} ms: took {took:?}, queued {longest:?}, key {echo:?}");
         assert!(took < Duration::from_millis(seconds * 1_250), "{case}");
-        assert!(longest < Duration::from_millis(100), "{case}");
-        assert!(echo < Duration::from_millis(100 + one_way_ms), "{case}");
+        // At the start, the budget doubles once more before the delay is known, which queues one round trip.
+        let queue_ms = 100 + 2 * one_way_ms;
+        assert!(longest < Duration::from_millis(queue_ms), "{case}");
+        assert!(echo < Duration::from_millis(queue_ms + one_way_ms), "{case}");
     }
 }
 

@@ -35,6 +35,8 @@ const STAT_HEADER: &str = "x-docker-container-path-stat";
 pub(super) struct Stat {
     /// Go's `FileMode`.
     pub(super) mode: u32,
+    /// Only Podman sends it. It also holds for a link to a folder.
+    pub(super) is_dir: Option<bool>,
     /// Fully resolved.
     #[serde(default)]
     pub(super) link_target: String,

@@ -9,8 +9,8 @@ use bollard::query_parameters::{DownloadFromContainerOptions, UploadToContainerO
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 
 use super::attach::{self, Stat};
-use super::ports::{REASON_BYTES_MAX, failure};
-use super::{CHUNK_BYTES_MAX, Channel, Chunk, Container, InsideError, Mark, Output, Process, refusal};
+use super::{CHUNK_BYTES_MAX, Channel, Container, InsideError, Mark, refusal};
+use crate::templates::Platform;
 
 /// The response to an upload comes after its last byte. The stream's own limits end a stalled one.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3_600);
@@ -27,16 +27,14 @@ impl Container {
         if path == "/" || path.ends_with("/..") {
             return Err(InsideError::cannot(&format!("copy {path}"), "name a file or a folder"));
         }
-        self.stat(&path).await?.ok_or_else(|| InsideError::NoSuchPath(path.clone()))?;
-        let changing = if self.seen.is_running { self.folder_at(&path).await? } else { None };
-        if let Some(folder) = &changing
-            && let Some(channel) = Box::pin(self.pack(folder, mark)).await?
-        {
+        let found = self.stat(&path).await?.ok_or_else(|| InsideError::NoSuchPath(path.clone()))?;
+        let may_change = self.seen.is_running && self.leads_to_folder(&found).await?;
+        if may_change && let Some(channel) = Box::pin(self.pack(&path, found.mode & MODE_LINK != 0, mark)).await? {
             return Ok((channel, true));
         }
-        let options = DownloadFromContainerOptions { path };
+        let options = DownloadFromContainerOptions { path: self.literal(&path) };
         let archive = self.runtime.docker().download_from_container(&self.seen.id, Some(options));
-        Ok((Channel::reading(attach::decode(archive.map_err(std::io::Error::other), true)), changing.is_none()))
+        Ok((Channel::reading(attach::decode(archive.map_err(std::io::Error::other), true)), !may_change))
     }
 
     /// Extracts the channel's input into `path` if that is a folder, and else into its parent. Returns whether it is
@@ -70,35 +68,43 @@ impl Container {
     }
 
     pub(super) async fn stat(&self, path: &str) -> Result<Option<Stat>, InsideError> {
-        attach::stat(self, path).await
+        attach::stat(self, &self.literal(path)).await
+    }
+
+    /// Podman reads the path of a download or a description as a pattern, but not that of an upload.
+    fn literal(&self, path: &str) -> String {
+        let is_special = |char: char| self.runtime.platform() == Platform::Podman && r"\*?[".contains(char);
+        path.chars().flat_map(|char| is_special(char).then_some('\\').into_iter().chain([char])).collect()
     }
 
     /// `None` if the image has no `tar`.
-    async fn pack(&self, folder: &str, mark: &Mark) -> Result<Option<Channel>, InsideError> {
-        let Some((parent, name)) = folder.rsplit_once('/').filter(|(_, name)| !name.is_empty()) else {
-            return Ok(None);
-        };
+    async fn pack(&self, folder: &str, is_link: bool, mark: &Mark) -> Result<Option<Channel>, InsideError> {
+        let (parent, name) = folder.rsplit_once('/').unwrap_or_default();
+        let name = if is_link { format!("{name}/.") } else { name.to_owned() };
         for tar in TARS {
             if self.stat(tar).await?.is_some() {
-                let command = [tar, "-c", "-f", "-", "-C", &format!("{parent}/"), "--", name].map(str::to_owned);
-                let Channel { input, output, process } = self.exec(&command, None, mark).await?;
-                return Ok(Some(Channel { input, output: checked(output, process.clone()), process }));
+                let command = [tar, "-c", "-f", "-", "-C", &format!("{parent}/"), "--", &name].map(str::to_owned);
+                return Ok(Some(self.exec(&command, None, mark).await?.checked(|reason| {
+                    Some(format!("the copy may be incomplete ({reason}); a copy from the stopped space is exact"))
+                })));
             }
         }
         Ok(None)
     }
 
     async fn is_folder(&self, path: &str) -> Result<bool, InsideError> {
-        Ok(self.folder_at(path).await?.is_some())
+        match self.stat(path).await? {
+            Some(found) => self.leads_to_folder(&found).await,
+            None => Ok(false),
+        }
     }
 
-    /// The folder that `path` is, or links to.
-    async fn folder_at(&self, path: &str) -> Result<Option<String>, InsideError> {
-        let (found, path) = match self.stat(path).await? {
-            Some(link) if link.mode & MODE_LINK != 0 => (self.stat(&link.link_target).await?, link.link_target),
-            other => (other, path.to_owned()),
-        };
-        Ok(found.filter(|found| found.mode & MODE_FOLDER != 0).map(|_| path))
+    async fn leads_to_folder(&self, found: &Stat) -> Result<bool, InsideError> {
+        Ok(match found.is_dir {
+            Some(is_dir) => is_dir,
+            None if found.mode & MODE_LINK == 0 => found.mode & MODE_FOLDER != 0,
+            None => self.stat(&found.link_target).await?.is_some_and(|target| target.mode & MODE_FOLDER != 0),
+        })
     }
 
     /// The runtimes differ in where a relative path starts, and give a final `/.` a meaning.
@@ -108,27 +114,4 @@ impl Container {
             start.split('/').chain(path.split('/')).filter(|part| !matches!(*part, "" | ".")).collect();
         format!("/{}", parts.join("/"))
     }
-}
-
-/// The archive that `tar` prints. It ends with an error that quotes standard error, unless `tar` succeeds.
-fn checked(output: Output, process: Option<Process>) -> Output {
-    let archive = stream::try_unfold((output, process, Vec::new()), |(mut output, process, mut reason)| async move {
-        while let Some(chunk) = output.try_next().await? {
-            match chunk {
-                Chunk::Stderr(text) if reason.len() < REASON_BYTES_MAX => reason.extend(text),
-                Chunk::Stderr(_) => {}
-                Chunk::Stdout(_) | Chunk::Finished | Chunk::InputUnread => {
-                    return Ok(Some((chunk, (output, process, reason))));
-                }
-            }
-        }
-        match process {
-            Some(process) if process.exit_code().await? != 0 => Err(InsideError::Failed(format!(
-                "the copy may be incomplete ({}); a copy from the stopped space is exact",
-                failure(&reason)
-            ))),
-            Some(_) | None => Ok(None),
-        }
-    });
-    archive.boxed()
 }

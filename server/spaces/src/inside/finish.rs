@@ -20,7 +20,7 @@ const SEPARATOR: char = '\x1e';
 
 /// The shell's arguments. Comments are left out, because every list of processes shows them.
 pub(super) fn arguments(mark: &Mark) -> [String; 4] {
-    let lines = SCRIPT.lines().filter(|line| !line.starts_with('#')).map(str::trim_start);
+    let lines = SCRIPT.lines().map(str::trim_start).filter(|line| !line.starts_with('#'));
     ["-c".to_owned(), lines.collect::<Vec<_>>().join("\n"), "sh".to_owned(), format!("{SEPARATOR}{mark}")]
 }
 

@@ -12,11 +12,12 @@ use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
-use futures_util::{StreamExt, TryStreamExt, future};
+use futures_util::TryStreamExt;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
+use super::process::{REASON_BYTES_MAX, quote};
 use super::{Channel, Chunk, Container, InsideError, Mark, attach, os};
 use crate::runtime::CALL_TIMEOUT;
 
@@ -25,7 +26,6 @@ const SSH: &str = include_str!("ssh.sh");
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Above the ephemeral ports.
 const SSH_PORT_FIRST: u16 = 61_000;
-pub(super) const REASON_BYTES_MAX: usize = 2 << 10;
 
 /// Who logs in over SSH.
 #[derive(Clone, Debug)]
@@ -56,7 +56,7 @@ impl Container {
 
     async fn open(&self, port: u16, mark: &Mark, may_reset: bool) -> Result<Channel, InsideError> {
         self.ensure_running()?;
-        let Ok((ipv4, ipv6)) = self.sockets().await else { return self.relay(port, mark).await };
+        let Ok((ipv4, ipv6)) = self.sockets().await else { return self.relay(port, mark, may_reset).await };
         let connected = async {
             match (ipv4.connect((Ipv4Addr::LOCALHOST, port).into()).await, ipv6) {
                 (Err(error), Some(ipv6)) => ipv6.connect((Ipv6Addr::LOCALHOST, port).into()).await.or(Err(error)),
@@ -94,7 +94,7 @@ impl Container {
                 }
             }
             match process {
-                Some(process) if process.exit_code().await? != 0 => Err(failure(&reason)),
+                Some(process) if process.exit_code().await? != 0 => Err(InsideError::Failed(quote(&reason))),
                 Some(_) | None => Ok(()),
             }
         };
@@ -116,23 +116,16 @@ impl Container {
         receiver.await.map_err(io::Error::other)?
     }
 
-    async fn relay(&self, port: u16, mark: &Mark) -> Result<Channel, InsideError> {
+    async fn relay(&self, port: u16, mark: &Mark, may_reset: bool) -> Result<Channel, InsideError> {
         let why = "the server may not enter the container's network, and the image has no /bin/sh";
         let shell = self.find_shell().await?.ok_or_else(|| InsideError::cannot("reach a port", why))?;
         let port = port.to_string();
         let command = [shell, &["-c", RELAY, "sh", &port]].concat();
         let channel = self.start_announced(shell, &command, None, mark).await?;
-        let output = channel.output.try_filter_map(|chunk| {
-            future::ready(match chunk {
-                Chunk::Stdout(_) | Chunk::Finished | Chunk::InputUnread => Ok(Some(chunk)),
-                Chunk::Stderr(reason) => Err(failure(&reason)),
-            })
-        });
-        Ok(Channel { output: output.boxed(), ..channel })
+        Ok(channel.checked(move |reason| match reason.as_str() {
+            "" if may_reset => None,
+            "" => Some(format!("the connection to port {port} in the space was cut")),
+            _ => Some(reason),
+        }))
     }
-}
-
-pub(super) fn failure(reason: &[u8]) -> InsideError {
-    let text = String::from_utf8_lossy(&reason[..reason.len().min(REASON_BYTES_MAX)]);
-    InsideError::Failed(text.trim().replace('\n', "; "))
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bollard::exec::{CreateExecOptions, ResizeExecOptions};
 use bollard::models::ExecInspectResponse;
 use bytes::{Buf, BytesMut};
-use futures_util::stream::{self, StreamExt};
+use futures_util::stream::{self, StreamExt, TryStreamExt};
 use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -23,6 +23,9 @@ const END: &str = include_str!("end.sh");
 const ANNOUNCE: &str = r#"echo "$$"; exec "$@""#;
 const ANNOUNCEMENT_BYTES_MAX: usize = 16;
 const EARLY_CHUNKS_MAX: usize = 64;
+/// How much of a helper's standard error an error quotes.
+pub(super) const REASON_BYTES_MAX: usize = 2 << 10;
+const ENVS: [&str; 2] = ["/usr/bin/env", "/bin/env"];
 const LOGIN_SHELL: &str = r#"for shell in "$1" "$SHELL" bash; do
     shell=$(command -v -- "$shell" 2>/dev/null) && [ -x "$shell" ] && SHELL=$shell exec "$shell" -l
 done
@@ -91,7 +94,10 @@ impl Container {
         self.ensure_running()?;
         let command: Vec<&str> = command.iter().map(String::as_str).collect();
         match self.find_shell().await? {
-            Some(shell) => self.start_announced(shell, &command, window, mark).await,
+            Some(shell) => {
+                let command = [self.environment_prefix(&command).await?, command].concat();
+                self.start_announced(shell, &command, window, mark).await
+            }
             None => self.start(&command, window, Some(mark)).await,
         }
     }
@@ -112,6 +118,21 @@ impl Container {
             Some(shell) => self.run_end(shell, &["abandoned", run]).await,
             None => Ok(()),
         }
+    }
+
+    /// A call of `env` that restores the variables which a shell drops or resets, such as `discovery.type`.
+    async fn environment_prefix(&self, command: &[&str]) -> Result<Vec<&str>, InsideError> {
+        let lost: Vec<&str> = self.seen.environment.iter().map(String::as_str).filter(|it| shell_loses(it)).collect();
+        // `env` would take such a program for a variable.
+        if lost.is_empty() || command.first().is_some_and(|program| program.contains('=')) {
+            return Ok(Vec::new());
+        }
+        for env in ENVS {
+            if self.stat(env).await?.is_some() {
+                return Ok([&[env, "--"], &lost[..]].concat());
+            }
+        }
+        Ok(Vec::new())
     }
 
     pub(super) async fn require_shell(&self, what: &str) -> Result<&'static [&'static str], InsideError> {
@@ -239,6 +260,39 @@ impl Process {
     async fn inspect(&self) -> Result<Option<ExecInspectResponse>, InsideError> {
         call("inspect the command", self.container.runtime.docker().inspect_exec(&self.exec_id)).await
     }
+}
+
+impl Channel {
+    /// Withholds standard error. If the process fails, `explain` turns that into the error which ends the output.
+    pub(super) fn checked(self, explain: impl FnOnce(String) -> Option<String> + Send + 'static) -> Self {
+        let state = (self.output, self.process.clone(), Vec::new(), explain);
+        let output = stream::try_unfold(state, |(mut output, process, mut reason, explain)| async move {
+            while let Some(chunk) = output.try_next().await? {
+                let Chunk::Stderr(text) = chunk else { return Ok(Some((chunk, (output, process, reason, explain)))) };
+                reason.extend(text.iter().take(REASON_BYTES_MAX - reason.len()));
+            }
+            match process {
+                Some(process) if process.exit_code().await? != 0 => {
+                    explain(quote(&reason)).map_or(Ok(None), |message| Err(InsideError::Failed(message)))
+                }
+                Some(_) | None => Ok(None),
+            }
+        });
+        Self { output: output.boxed(), ..self }
+    }
+}
+
+/// The beginning of standard error, as one line.
+pub(super) fn quote(stderr: &[u8]) -> String {
+    String::from_utf8_lossy(&stderr[..stderr.len().min(REASON_BYTES_MAX)]).trim().replace('\n', "; ")
+}
+
+/// Takes `NAME=VALUE`.
+fn shell_loses(variable: &str) -> bool {
+    let Some((name, _)) = variable.split_once('=') else { return false };
+    let is_identifier = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
+        && !name.starts_with(|first: char| first.is_ascii_digit());
+    !is_identifier || matches!(name, "IFS" | "OPTIND" | "PS1" | "PS2")
 }
 
 /// Removes the first line of standard output if it is a process id. All else stays, such as an error of the runtime.

@@ -77,6 +77,7 @@ pub(super) struct Details {
 pub(super) struct Config {
     pub(super) tty: bool,
     pub(super) working_dir: String,
+    pub(super) env: Option<Vec<String>>,
     pub(super) entrypoint: Option<Words>,
     pub(super) cmd: Option<Words>,
 }

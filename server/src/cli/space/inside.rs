@@ -6,6 +6,7 @@ mod copy;
 mod forward;
 mod logs;
 mod ssh;
+mod staging;
 mod stdio;
 mod stream;
 

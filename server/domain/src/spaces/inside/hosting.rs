@@ -50,8 +50,7 @@ pub(super) async fn serve(spaces: Arc<Spaces>, run: Arc<str>, link: Link) {
         Err(error) => return fail(&mut writer, error).await,
     };
     let Channel { input, output, process, .. } = channel;
-    let (has_input, finished) = (AtomicBool::new(false), Notify::new());
-    let stream = Stream { spaces: &spaces, request: &request, process: process.as_ref(), has_input, finished };
+    let stream = Stream::new(&spaces, &request, process.as_ref());
     let outcome = tokio::select! {
         outcome = stream.copy_output(output, greeting, &mut writer) => outcome,
         () = stream.copy_input(&mut reader, input) => Err(disconnected()),
@@ -165,11 +164,17 @@ struct Stream<'a> {
     request: &'a Request,
     process: Option<&'a Process>,
     has_input: AtomicBool,
+    /// A socket reports a reset once. If a write has seen it, the output ends as if nothing had happened.
+    was_reset: AtomicBool,
     /// The command has ended, and its output lasts until the input is shut down.
     finished: Notify,
 }
 
-impl Stream<'_> {
+impl<'a> Stream<'a> {
+    fn new(spaces: &'a Spaces, request: &'a Request, process: Option<&'a Process>) -> Self {
+        Self { spaces, request, process, has_input: false.into(), was_reset: false.into(), finished: Notify::new() }
+    }
+
     fn is_command(&self) -> bool {
         matches!(self.request.open, Open::Exec { .. } | Open::Shell { .. })
     }
@@ -208,6 +213,9 @@ impl Stream<'_> {
             };
             sent.map_err(|_| disconnected())?;
         }
+        if self.was_reset.load(Ordering::Relaxed) && matches!(self.request.open, Open::Forward { .. }) {
+            return Err(StreamError::new(Reason::Failed, "the service has reset the connection"));
+        }
         let code = match self.process.filter(|_| self.is_command()) {
             Some(process) => process.exit_code().await?,
             None => 0,
@@ -244,13 +252,15 @@ impl Stream<'_> {
         while reader.next().await.is_ok() {}
     }
 
-    /// A process may close its input and go on, so failed writes are ignored.
+    /// A process may close its input and go on, so a failed write ends nothing.
     async fn pass_input(&self, reader: &mut FrameReader, input: &mut Input) {
         while let Ok(frame) = reader.next().await {
             let (tag, payload) = (frame[0], &frame[1..]);
             if tag == INPUT {
                 self.has_input.store(true, Ordering::Relaxed);
-                let _ = input.write_all(payload).await;
+                if input.write_all(payload).await.is_err_and(|it| it.kind() == std::io::ErrorKind::ConnectionReset) {
+                    self.was_reset.store(self.process.is_none(), Ordering::Relaxed);
+                }
             }
             let control = (tag == JSON).then(|| serde_json::from_slice(payload).ok()).flatten();
             match (control, self.process.filter(|_| self.has_terminal())) {

@@ -4,7 +4,7 @@
 //!
 //! - The target replaces the first part of each name, and the other parts must be plain names.
 //! - No path leads through a symbolic link, whether the archive has created it or it was there before.
-//! - A file or link replaces an existing one once it is complete, and is never written through it.
+//! - A file or link replaces an existing one, and is never written through it.
 //! - Devices, pipes, owners and the setuid, setgid and sticky bits are left out.
 
 use std::fs::{self, File, Metadata, Permissions};
@@ -21,8 +21,6 @@ use crate::cli::output::printable;
 const PERMISSIONS: u32 = 0o777;
 /// The owner must be able to fill a folder.
 const FOLDER_PERMISSIONS_MIN: u32 = 0o700;
-/// With the process id, the name of a file that is still arriving.
-const PARTIAL_PREFIX: &str = ".knot-cp-";
 
 /// Writes `source` and everything below it as `name`. Symbolic links stay links.
 pub(super) fn pack(source: &Path, name: &Path, to: impl Write) -> io::Result<()> {
@@ -95,28 +93,23 @@ fn unpack_one(entry: &mut Entry<'_, impl Read>, target: &Path, path: &Path) -> i
         // This links a symbolic link itself, not what it points to.
         fs::hard_link(original, path)
     } else if kind.is_file() || kind == EntryType::Continuous || kind.is_gnu_sparse() {
-        ensure_replaceable(path)?;
-        let partial = path.with_file_name(format!("{PARTIAL_PREFIX}{}", std::process::id()));
-        remove_file(&partial)?;
-        let written = write_file(entry, &partial, mode).and_then(|()| fs::rename(&partial, path));
-        written.inspect_err(|_| drop(fs::remove_file(&partial)))
+        remove_file(path)?;
+        let file = File::options().write(true).create_new(true).mode(mode).open(path)?;
+        let mut writer = BufWriter::with_capacity(CHUNK_BYTES, &file);
+        if io::copy(entry, &mut writer)? != entry.size() {
+            drop(writer);
+            fs::remove_file(path)?;
+            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the archive ends inside this file"));
+        }
+        writer.flush()?;
+        let modified = entry.header().mtime().ok().and_then(|time| UNIX_EPOCH.checked_add(Duration::from_secs(time)));
+        // Not every file system can store every time.
+        let _ = modified.map(|time| file.set_modified(time));
+        Ok(())
     } else {
         warn_of_special(path);
         Ok(())
     }
-}
-
-fn write_file(entry: &mut Entry<'_, impl Read>, path: &Path, mode: u32) -> io::Result<()> {
-    let file = File::options().write(true).create_new(true).mode(mode).open(path)?;
-    let mut writer = BufWriter::with_capacity(CHUNK_BYTES, &file);
-    if io::copy(entry, &mut writer)? != entry.size() {
-        return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the archive ends inside this file"));
-    }
-    writer.flush()?;
-    let modified = entry.header().mtime().ok().and_then(|time| UNIX_EPOCH.checked_add(Duration::from_secs(time)));
-    // Not every file system can store every time.
-    let _ = modified.map(|time| file.set_modified(time));
-    Ok(())
 }
 
 /// The local path of a name in the archive. All folders from `target` down to it are real ones.
@@ -136,23 +129,19 @@ fn resolve(target: &Path, name: &Path) -> io::Result<PathBuf> {
 }
 
 /// Does not follow a link.
-fn existing(path: &Path) -> io::Result<Option<Metadata>> {
+pub(super) fn existing(path: &Path) -> io::Result<Option<Metadata>> {
     match fs::symlink_metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         found => found.map(Some),
     }
 }
 
-/// Makes room for a file or link.
+/// Makes room for a file or link. A device such as `/dev/null` must not be replaced.
 fn remove_file(path: &Path) -> io::Result<()> {
-    if ensure_replaceable(path)? { fs::remove_file(path) } else { Ok(()) }
-}
-
-/// Returns whether `path` exists. A device such as `/dev/null` must not be replaced.
-fn ensure_replaceable(path: &Path) -> io::Result<bool> {
     match existing(path)? {
-        Some(found) if !found.is_file() && !found.is_symlink() => Err(io::Error::other("it exists, and is not a file")),
-        found => Ok(found.is_some()),
+        Some(found) if found.is_file() || found.is_symlink() => fs::remove_file(path),
+        Some(_) => Err(io::Error::other("it exists, and is not a file")),
+        None => Ok(()),
     }
 }
 
@@ -160,7 +149,7 @@ fn warn_of_special(path: &Path) {
     eprintln!("warning: skipping {}, which is no file, folder or link", printable(&path.to_string_lossy()));
 }
 
-fn at(path: &Path, error: &io::Error) -> io::Error {
+pub(super) fn at(path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
@@ -216,7 +205,5 @@ mod tests {
         unpack(&bytes[..], &target).unwrap();
         assert_eq!(fs::metadata(&target).unwrap().permissions().mode() & 0o7700, 0o700);
         assert!(unpack(&bytes[..513], &target).unwrap_err().to_string().contains("ends inside this file"));
-        assert_eq!(fs::read_to_string(&target).unwrap(), "new", "a part does not replace the file");
-        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
     }
 }

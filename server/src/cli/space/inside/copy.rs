@@ -5,13 +5,18 @@ use std::path::{Path, PathBuf};
 
 use bytes::{Buf, Bytes};
 use knot_api::inside::{Control, Open};
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
+use super::staging::Staging;
 use super::stream::{CHUNK_BYTES, Input, Output, Space, queue};
 use super::{archive, stdio};
 use crate::cli::client::ClientArgs;
 use crate::cli::error::CliError;
 use crate::cli::output::printable;
+
+/// The exit code that shells report after Ctrl-C.
+const INTERRUPTED: u8 = 130;
 
 pub(super) async fn run(args: &ClientArgs, from: &str, to: &str) -> Result<(), CliError> {
     match (in_space(from), in_space(to)) {
@@ -40,15 +45,26 @@ async fn download(space: &Space, path: &str, to: &str) -> Result<(), CliError> {
     };
     let stream = space.open(&Open::Download { path: path.to_owned() }).await?;
     let ((_input, to_space), (from_space, output)) = (queue(), queue());
+    let unwritable = |error: io::Error| failed(&format!("cannot copy to {to}"), &error);
+    let mut interrupt = signal(SignalKind::interrupt()).map_err(unwritable)?;
+    let staging = Staging::new(&target).map_err(unwritable)?;
+    let staged = staging.path().to_owned();
     let unpacked = stdio::spawn(move || {
         let mut arriving = Arriving { output, rest: Bytes::new() };
-        archive::unpack(&mut arriving, &target)?;
+        archive::unpack(&mut arriving, &staged)?;
         io::copy(&mut arriving, &mut io::sink())
     });
-    match (stream.relay(to_space, from_space).await, unpacked.await) {
-        (Ok(_) | Err(CliError::Unread), Err(error)) => Err(failed(&format!("cannot copy to {to}"), &error)),
-        (relayed, _) => relayed.map(drop),
-    }
+    let relayed = tokio::select! {
+        relayed = stream.relay(to_space, from_space) => relayed,
+        _ = interrupt.recv() => Err(CliError::Exited(INTERRUPTED)),
+    };
+    let error = match (relayed, unpacked.await) {
+        (Ok(_), Ok(_)) => return staging.commit().map_err(unwritable),
+        (Ok(_) | Err(CliError::Unread), Err(error)) => unwritable(error),
+        (Err(error), _) => error,
+    };
+    let _ = staging.salvage();
+    Err(error)
 }
 
 async fn upload(space: &Space, from: &str, path: &str) -> Result<(), CliError> {

@@ -170,6 +170,21 @@ async fn a_restored_server_takes_over_volumes_and_never_shares_them() {
     assert_eq!((all(), podman.run(&["volume", "ls", "--quiet"])), (String::new(), "home".to_owned()));
 }
 
+#[tokio::test]
+async fn a_container_that_is_removed_during_a_list_is_no_failure() {
+    let docker = Docker::start(|call, before| {
+        let gone = (500, json!({"message": "container 0a does not exist in database: no such container"}));
+        let is_list = |call: &Call| call.is("GET /containers/json");
+        let labels = json!({"knot.cluster": "test", "knot.node": "n1", "knot.space": "s1", "knot.generation": "1"});
+        if is_list(call) && before.iter().any(is_list) {
+            return Some((200, json!([{"Id": "0a", "State": "exited", "Labels": labels}])));
+        }
+        (is_list(call) || call.is("GET /containers/0a/json")).then_some(gone)
+    });
+    assert_eq!(held(&docker.runtime().await).await, []);
+    assert_eq!(docker.calls_to("GET /containers/0a/json").len(), 1);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn failed_start_reports_the_cause_and_cleans_up() {
     let Some(podman) = Podman::start() else { return };

@@ -21,6 +21,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -45,6 +46,7 @@ pub const GREETING_TIMEOUT: Duration = Duration::from_secs(20);
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a container has to end after `SIGTERM` before it is killed.
 pub const STOP_GRACE: Duration = Duration::from_secs(10);
+const LIST_ATTEMPTS_MAX: u32 = 3;
 const REMOVAL_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A pull fails after this long without progress.
 pub const PULL_IDLE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -406,8 +408,18 @@ impl Runtime {
     /// Each label is `NAME=VALUE`.
     async fn labelled(&self, labels: &[String]) -> Result<Vec<Summary>, RuntimeError> {
         let filters = encoded(&json!({ "label": labels }).to_string());
-        let asked = self.client.read(Call::get(format!("/containers/json?all=true&filters={filters}")));
-        self.within("list containers", CALL_TIMEOUT, asked).await
+        self.listing("list containers", &format!("/containers/json?all=true&filters={filters}")).await
+    }
+
+    /// Retries a list that failed because one of its entries was removed meanwhile.
+    async fn listing<T: DeserializeOwned>(&self, what: &str, path: &str) -> Result<T, RuntimeError> {
+        let ask = || self.within(what, CALL_TIMEOUT, self.client.read(Call::get(path.to_owned())));
+        for _ in 1..LIST_ATTEMPTS_MAX {
+            if let Some(listed) = optional(ask().await)? {
+                return Ok(listed);
+            }
+        }
+        ask().await
     }
 
     /// `None` for a container that was removed meanwhile.

@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::CONTAINERS_MAX;
 use super::client::Failure;
+use super::{CONTAINERS_MAX, NOT_FOUND};
 
 const MESSAGE_BYTES_MAX: usize = 1024;
 
@@ -139,7 +139,12 @@ impl RuntimeError {
     pub(super) fn of(failure: Failure, what: &str, runtime: &str, socket: &Path) -> Self {
         let (runtime, what) = (runtime.to_owned(), what.to_owned());
         match failure {
-            Failure::Refused(status, message) => Self::Refused { runtime, what, status, message: shortened(&message) },
+            Failure::Refused(status, message) => {
+                // Podman reports an internal error for a container or volume that is removed during the call.
+                let is_gone = ["no such container", "no such volume"].iter().any(|end| message.ends_with(end));
+                let status = if is_gone { NOT_FOUND } else { status };
+                Self::Refused { runtime, what, status, message: shortened(&message) }
+            }
             Failure::Absent | Failure::Unreachable(_) => {
                 Self::Unreachable { runtime, socket: socket.to_owned(), message: shortened(&failure.to_string()) }
             }

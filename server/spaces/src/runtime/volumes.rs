@@ -48,8 +48,8 @@ impl Runtime {
 
     async fn labelled_volumes(&self, labels: &[String]) -> Result<Vec<Volume>, RuntimeError> {
         let filters = encoded(&json!({ "label": labels }).to_string());
-        let asked = self.client.read::<Listed>(Call::get(format!("/volumes?filters={filters}")));
-        Ok(self.within("list volumes", CALL_TIMEOUT, asked).await?.volumes.unwrap_or_default())
+        let listed: Listed = self.listing("list volumes", &format!("/volumes?filters={filters}")).await?;
+        Ok(listed.volumes.unwrap_or_default())
     }
 
     /// The container of `start`, with the volumes that the space created before a rename.

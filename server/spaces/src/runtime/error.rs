@@ -105,14 +105,6 @@ pub enum RuntimeError {
         /// A space id, or empty.
         owner: String,
     },
-    /// Another server has a container of the space in the same runtime.
-    #[error(
-        "container {container} of another server has this space's volumes: if a restore has replaced that server, run `podman rm --force {container}` or `docker rm --force {container}`, and start the space again"
-    )]
-    VolumesHeld {
-        /// The beginning of its id.
-        container: String,
-    },
     /// The server has reached [`CONTAINERS_MAX`](super::CONTAINERS_MAX).
     #[error("this server has {found} containers and the limit is {CONTAINERS_MAX}: remove spaces, or add servers")]
     TooMany {
@@ -132,6 +124,14 @@ pub enum RuntimeError {
     NoFreePort {
         /// Such as `8000-8099`.
         range: String,
+    },
+    /// Another server has a container of the space in the same runtime.
+    #[error(
+        "container {container} of another server has this space's volumes: if a restore has replaced that server, run `podman rm --force {container}` or `docker rm --force {container}`, and start the space again"
+    )]
+    VolumesHeld {
+        /// The beginning of its id.
+        container: String,
     },
 }
 

@@ -79,7 +79,8 @@ pub(super) fn is_lossless(written: &str, value: f64) -> bool {
         return true;
     }
     let is_whole = !written.contains(['.', 'e', 'E']);
-    !is_whole && length <= DIGITS_MAX && number.is(&format!("{value:.*e}", length - 1))
+    let is_rounded = || number.is(&format!("{value:.*e}", length - 1));
+    !is_whole && length <= DIGITS_MAX && (is_rounded() || number.is_tie_of(&format!("{value:.DIGITS_MAX$e}")))
 }
 
 /// Significant digits and the exponent of the first digit. Unsigned.
@@ -109,6 +110,19 @@ impl<'a> Decimal<'a> {
     fn is(&self, written: &str) -> bool {
         let other = Decimal::new(written);
         self.exponent == other.exponent && self.digits().eq(other.digits())
+    }
+
+    /// Whether `exact` lies halfway between two decimals of this length. Programs differ in which of them they print.
+    fn is_tie_of(&self, exact: &str) -> bool {
+        let exact = Decimal::new(exact);
+        let (mut own, theirs): (Vec<u8>, Vec<u8>) = (self.digits().collect(), exact.digits().collect());
+        let Some(rounded_down) = theirs.strip_suffix(b"5").filter(|_| self.exponent == exact.exponent) else {
+            return false;
+        };
+        let is_rounded_down = own == rounded_down;
+        // The last significant digit is never 0.
+        own.last_mut().into_iter().for_each(|digit| *digit -= 1);
+        is_rounded_down || own == rounded_down
     }
 
     fn digits(&self) -> impl Iterator<Item = u8> {

@@ -43,6 +43,11 @@ fn numbers_are_kept_or_refused() {
         "0.10000000000000001",
         "0.10000000000000000555",
         "1.7976931348623157e308",
+        // Exactly 784460479208281.25, and 0.500003814697265625.
+        "784460479208281.2",
+        "-7.844604792082813e14",
+        "0.50000381469726562",
+        "0.50000381469726563",
         "5e-324",
         "2.2250738585072014E-308",
         "0.000000000000000000000000000",
@@ -58,6 +63,9 @@ fn numbers_are_kept_or_refused() {
         "123456789012345678901234567890",
         "0.1234567890123456789",
         "3.14159265358979323846",
+        "784460479208281.26",
+        "0.50000381469726564",
+        "9007199254740993.0",
         "1e400",
         "-1e400",
         "1e-400",
@@ -70,6 +78,22 @@ fn numbers_are_kept_or_refused() {
     assert!(refused("{\"price\": 0.1234567890123456789}").what.contains("at /price"));
     let long = format!("0.{}1", "7".repeat(100_000));
     assert!(refused(&long).what.len() < 200, "an error does not repeat a whole text");
+}
+
+/// Doubles with few binary places often lie halfway between two decimals. Random doubles rarely do.
+#[test]
+fn doubles_with_short_fractions_read_back() {
+    for (shift, offset) in (1..64).flat_map(|shift| (0..64).map(move |offset| (shift, offset))) {
+        for first in [1.0, 2_f64.powi(52), 3_137_841_916_833_100.0, 2_f64.powi(53) - 64.0] {
+            assert_reads_back((first + f64::from(offset)) / 2_f64.powi(shift));
+        }
+    }
+}
+
+fn assert_reads_back(value: f64) {
+    for text in [json!(value).to_string(), format!("{value:e}"), format!("{value:.16e}"), format!("{value:.19e}")] {
+        assert_eq!(parse(&text).unwrap().as_f64(), Some(value), "{text}");
+    }
 }
 
 #[test]
@@ -141,9 +165,7 @@ quickcheck! {
         if !value.is_finite() || value.abs() > 1e300 {
             return TestResult::discard();
         }
-        for text in [json!(value).to_string(), format!("{value:e}"), format!("{value:.16e}"), format!("{value:.19e}")] {
-            assert_eq!(parse(&text).unwrap().as_f64(), Some(value), "{text}");
-        }
+        assert_reads_back(value);
         TestResult::passed()
     }
 

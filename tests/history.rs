@@ -473,7 +473,7 @@ fn an_unplaced_edit_of_a_large_document_is_applied() {
     while_partitioned(&mut servers[2], |server| {
         for name in ["x", "y", "z"] {
             large[name] = name.repeat(500_000).into();
-            merge(server, GONE, &json!({name: large[name]}));
+            merge(server, &format!("{GONE}?ttl=1h"), &json!({name: large[name]}));
         }
     });
     assert_eq!(knot(&servers[0], "cluster force-leave n2 --force").0, 0);
@@ -483,6 +483,8 @@ fn an_unplaced_edit_of_a_large_document_is_applied() {
     wait_until("the edit is listed", || settled_unplaced(&servers[2]).len() == 1);
     assert_eq!(knot(&servers[2], "cluster unplaced apply --all"), (0, "1 applied\n".to_owned()));
     wait_until("the cluster holds the document", || servers[0].client().get(GONE).json() == large);
+    let left_s: u64 = servers[0].client().get(GONE).header("knot-expires-in").unwrap().parse().unwrap();
+    assert_eq!(left_s.div_ceil(600), 6);
 }
 
 #[test]

@@ -490,6 +490,7 @@ impl<D: Document> Engine<D> {
 
     /// Enables trimming, purging and healing. Call it once, first. A member that omits it blocks trimming everywhere.
     pub fn retain(&mut self, retention: Retention, now: Instant) {
+        self.run_expiry(expiry::InEvent::TrustClocks(retention.expire_by_clock), now);
         self.run_retention(retention::InEvent::Enable(retention), now);
         if self.replica.begin_first_sync(!self.is_last_member()) {
             self.joining.begin_first_sync(self.replica.is_fetching(), now);

@@ -25,13 +25,16 @@ pub struct Retention {
     pub collections: BTreeMap<String, Duration>,
     /// Latest changes per document to keep at any age.
     pub versions: u32,
+    /// Whether a document also expires once the wall clocks of most members show its deadline. Its time to live then
+    /// runs during downtime too, but ends early if those clocks were set ahead meanwhile.
+    pub expire_by_clock: bool,
 }
 
 impl Retention {
     /// Keeps `history`, and at least 100 versions of each document.
     #[must_use]
     pub const fn new(history: Duration) -> Self {
-        Self { history, collections: BTreeMap::new(), versions: 100 }
+        Self { history, collections: BTreeMap::new(), versions: 100, expire_by_clock: false }
     }
 
     /// The collection's own retention, or else the default.
@@ -88,6 +91,8 @@ pub struct Unplaced {
     pub awaits_author: bool,
     /// By the last author's clock.
     pub modified: Wall,
+    /// The time to live that the last edit gave the document.
+    pub ttl: Option<Duration>,
 }
 
 /// Why a late edit is listed instead of replayed.

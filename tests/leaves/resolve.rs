@@ -61,6 +61,32 @@ fn applying_a_refused_change_writes_only_what_the_user_changed() {
 }
 
 #[test]
+fn an_applied_change_keeps_its_time_to_live_unless_a_later_deadline_exists() {
+    const KEYS: [&str; 5] = ["new", "shorter", "longer", "endless", "unlimited"];
+    let mut cluster = Cluster::start(1, "30d");
+    let put = |server: &Server, key: &str, ttl: &str, by: &str| {
+        assert!(server.client().put(&path(&format!("notes/{key}?ttl={ttl}")), &json!({"by": by})).status < 300);
+    };
+    for (key, ttl) in KEYS[1..].iter().zip(["1h", "3h", "never", "1h"]) {
+        put(&cluster.servers[0], key, ttl, "server");
+    }
+    let ann = cluster.user("ann");
+    let leaf = cluster.leaf(&ann);
+    refuse(&mut cluster, (&ann, &leaf), 5, || {
+        KEYS.iter().zip(["2h", "2h", "2h", "2h", "never"]).for_each(|(key, ttl)| put(&leaf, key, ttl, "leaf"));
+    });
+    cluster.permit(&ann, READ_AND_EDIT);
+    KEYS[1..].iter().for_each(|key| wait_for_value(&[&leaf], &format!("notes/{key}"), &json!({"by": "server"})));
+    assert_eq!(knot(&leaf, "leaf refused apply --all", 0), "5 applied\n");
+    let hours_left = KEYS.map(|key| {
+        wait_for_value(&[&cluster.servers[0]], &format!("notes/{key}"), &json!({"by": "leaf"}));
+        let reply = cluster.servers[0].client().get(&path(&format!("notes/{key}")));
+        reply.header("knot-expires-in").map(|seconds| seconds.parse::<u64>().unwrap().div_ceil(3_600))
+    });
+    assert_eq!(hours_left, [Some(2), Some(2), Some(3), None, None]);
+}
+
+#[test]
 fn applying_adds_to_what_others_have_added() {
     let mut cluster = Cluster::start(1, "30d");
     merge(&cluster.servers[0], "notes/a", &json!({"n": 10, "todo": [], "set": 1, "sorted": [2, 1]}));

@@ -20,7 +20,7 @@ use crate::api::{EditError, EditId, EditOptions, EditRequest, Edited, Etag, Etag
 use crate::documents::{Document, DocumentId, Edit, Scope};
 use crate::faults::planted;
 use crate::identity::NodeId;
-use crate::membership::Status;
+use crate::membership::{Membership, Status};
 use crate::replication::Replica;
 use crate::time::{Instant, Wall};
 
@@ -52,6 +52,8 @@ const ZONE_EDIT: u64 = 1 << 62;
 
 pub(super) enum InEvent {
     Enable,
+    /// See [`Retention::expire_by_clock`](crate::Retention::expire_by_clock).
+    TrustClocks(bool),
     SessionOpened(NodeId),
     Checked {
         peer: NodeId,
@@ -70,6 +72,7 @@ pub(super) enum InEvent {
 #[derive(Debug, Default)]
 pub(super) struct Expirer {
     enabled_at: Option<Instant>,
+    trusts_clocks: bool,
     /// When to save the uptime.
     save_at: Option<Instant>,
     /// In the order of [`Context::scopes`].
@@ -129,6 +132,7 @@ impl Expirer {
     ) {
         match event {
             InEvent::Enable => self.enabled_at = Some(now),
+            InEvent::TrustClocks(trusts) => self.trusts_clocks = trusts,
             InEvent::SessionOpened(peer) if self.enabled_at.is_some() => {
                 self.met.retain(|node| cx.membership.record(node).is_some());
                 self.met.insert(peer);
@@ -174,8 +178,9 @@ impl Expirer {
         if self.enabled_at.is_none() || cx.replica.expiring() == 0 || cx.replica.is_leaf() || cx.has_left {
             return;
         }
-        let has_jumped = cx.membership.has_clock_jumped();
+        let (has_jumped, trusts_clocks) = (cx.membership.has_clock_jumped(), self.trusts_clocks);
         planted!(cx.faults, OwnClockTrusted, let has_jumped = false);
+        planted!(cx.faults, OwnClockTrusted, let trusts_clocks = true);
         if has_jumped {
             cx.replica.on_clock_jumped(now);
         }
@@ -184,13 +189,18 @@ impl Expirer {
             let mut wait = Duration::from_millis(first_ms.try_into().unwrap_or(0)) + GRACE * u32::from(first_ms > 0);
             let save_at = now + (wait / SAVES_PER_WAIT).clamp(SAVE_INTERVAL.0, SAVE_INTERVAL.1);
             self.save_at = Some(self.save_at.map_or(save_at, |known| known.min(save_at)));
-            if let Some((ends, wall)) = cx.replica.first_end(scope).zip(cx.membership.wall(now)) {
+            if trusts_clocks && let Some((ends, wall)) = cx.replica.first_end(scope).zip(cx.membership.wall(now)) {
                 let left_ms = ends.0.saturating_add(CLOCK_MARGIN_MS).saturating_sub(wall.0);
                 wait = wait.min(Duration::from_millis(left_ms.try_into().unwrap_or(0)).max(CLOCK_POLL));
             }
             let at = (now + wait).max(state.paused_until);
             state.wake_at = Some(state.wake_at.map_or(at, |known| known.min(at)));
         }
+    }
+
+    /// The wall clock by which documents expire, if there is one.
+    pub(super) fn clock(&self, membership: &Membership, now: Instant) -> Option<Wall> {
+        self.trusts_clocks.then(|| membership.agreed_wall(now))?
     }
 
     pub(super) fn status(&self, replica: &Replica<impl Document>, scopes: &[Scope], now: Instant) -> ExpiryStatus {
@@ -228,7 +238,7 @@ impl Expirer {
         let delay = GRACE + STAGGER * u32::try_from(rank).unwrap_or(0);
         let margin_ms = CLOCK_MARGIN_MS + i64::try_from(delay.as_millis()).unwrap_or(0);
         let has_settled = self.enabled_at.is_some_and(|at| now.since(at) >= CLOCK_SETTLES);
-        let clock = cx.membership.agreed_wall(now).filter(|_| has_settled);
+        let clock = self.clock(cx.membership, now).filter(|_| has_settled);
         planted!(cx.faults, OwnClockTrusted, let clock = cx.membership.wall(now));
         let clock = clock.map(|clock| Wall(clock.0.saturating_sub(margin_ms)));
         let documents = cx.replica.expired(scope, (delay, clock), CHECKED_MAX, now);

@@ -131,7 +131,7 @@ impl<D: Document> Engine<D> {
     #[must_use]
     pub fn expires_in(&self, id: &DocumentId, now: Instant) -> Option<Duration> {
         let has_deadlines = self.replica.expiring() > 0;
-        has_deadlines.then(|| self.replica.expires_in(id, self.membership.agreed_wall(now), now))?
+        has_deadlines.then(|| self.replica.expires_in(id, self.expirer.clock(&self.membership, now), now))?
     }
 
     /// Counts the documents that expire, and tells whether their deletion is late.

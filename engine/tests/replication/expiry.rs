@@ -11,6 +11,7 @@ use super::cluster::Cluster;
 use super::returning::replacement_from;
 
 const DAY: Duration = Duration::from_secs(86_400);
+const YEAR_S: i64 = 365 * 86_400;
 
 fn cluster(nodes: usize) -> Cluster {
     Cluster::keeping(nodes, 30 * DAY)
@@ -185,17 +186,33 @@ fn restart_with_clocks(cluster: &mut Cluster, nodes: &[usize], ahead_s: &[i64]) 
     set_clocks(cluster, ahead_s);
 }
 
-fn registered_by_clocks(ahead_s: [i64; 3]) -> Cluster {
-    let mut cluster = cluster(3);
+fn registered_at(ahead_s: [i64; 3], mut cluster: Cluster) -> Cluster {
     set_clocks(&mut cluster, &ahead_s);
     cluster.run(70_000);
     register(&mut cluster, 0, seconds(600));
     cluster
 }
 
+fn registered_by_clocks(ahead_s: [i64; 3]) -> Cluster {
+    let mut cluster = cluster(3);
+    cluster.retention.expire_by_clock = true;
+    (0..3).for_each(|node| cluster.restart(node));
+    registered_at(ahead_s, cluster)
+}
+
+#[test]
+fn clocks_that_are_set_ahead_during_downtime_shorten_nothing() {
+    for later in [[YEAR_S; 3], [YEAR_S, YEAR_S, 0], [3_600; 3]] {
+        let mut cluster = registered_at([0; 3], cluster(3));
+        restart_with_clocks(&mut cluster, &[0, 1, 2], &later);
+        assert_lives(&mut cluster, &[0, 1, 2], 100_000);
+        assert_eq!(cluster.nodes[0].engine.expires_in(&service(), cluster.now), Some(Duration::from_secs(500)));
+        assert_expires_in(&mut cluster, 500);
+    }
+}
+
 #[test]
 fn only_the_clock_of_a_majority_shows_downtime() {
-    const YEAR_S: i64 = 365 * 86_400;
     for (at_write, later, expires) in [
         ([0, 0, 0], [YEAR_S, 0, 0], false),
         ([-YEAR_S, 0, 0], [0, 0, 0], false),

@@ -16,6 +16,7 @@ const RETENTION_MAX: Duration = Duration::from_secs(36_500 * 86_400);
 pub(super) fn read(settings: &Settings<'_>) -> Result<Retention, ConfigError> {
     const COLLECTIONS: &str = "server.collection_history";
     let mut retention = Retention::new(setting(settings, "server.history")?.unwrap_or(HISTORY));
+    retention.expire_by_clock = settings.get("server.expire_by_clock").map_or(Ok(false), |raw| raw.flag())?;
     let Some(raw) = settings.get(COLLECTIONS) else { return Ok(retention) };
     for (collection, duration) in raw.check_each(of_collection)? {
         if retention.collections.insert(collection.clone(), duration).is_some() {

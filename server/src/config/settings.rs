@@ -91,6 +91,7 @@ pub const SETTINGS: &[Setting] = settings![
     "server.backup.passphrase_file" "KNOT_BACKUP_PASSPHRASE_FILE" Text "encrypts backups (none)",
     "server.tls.shared" "KNOT_TLS_SHARED" Flag "use one certificate for the cluster (false)",
     "server.cors_origins" "KNOT_CORS_ORIGINS" List "origins whose scripts may call the API with a bearer token (none)",
+    "server.expire_by_clock" "KNOT_EXPIRE_BY_CLOCK" Flag "let a time to live also run while servers are down, by their wall clocks (false)",
 ];
 
 #[derive(Clone, Debug)]

@@ -352,6 +352,12 @@ fn history_has_a_default_and_collections_may_have_their_own() {
 }
 
 #[test]
+fn documents_expire_by_the_clock_only_on_request() {
+    let by_clock = |text: &str| parse(text).unwrap().config.retention.expire_by_clock;
+    assert_eq!(["", "[server]\nexpire_by_clock = true"].map(by_clock), [false, true]);
+}
+
+#[test]
 fn a_wrong_retention_is_refused_with_its_line() {
     for (text, words) in [
         ("[server]\nhistory = '0s'", "out of range"),

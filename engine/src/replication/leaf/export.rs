@@ -1,6 +1,7 @@
 //! Reads a stored log on behalf of a replica outside the cluster. Runs off the engine's task.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -138,6 +139,12 @@ impl StoredDocument {
     pub fn may_have_expired<D: Document>(&self, scan: Scan<'_>) -> bool {
         self.whole_log::<D>(scan)
             .is_some_and(|(stored, _)| stored.changes.iter().any(|change| D::lifetime(&change.chunk).is_some()))
+    }
+
+    /// The time to live that the last write has given the document. `None` unless it expires.
+    #[must_use]
+    pub fn ttl(&self) -> Option<Duration> {
+        Some(Duration::from_millis(self.record.as_ref()?.deadline()?.ttl_ms))
     }
 
     /// Whether the holder must adopt this replica's base.

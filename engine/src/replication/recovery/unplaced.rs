@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -368,6 +369,7 @@ impl UnplacedEdits {
             fields: entry.fields.clone(),
             awaits_author: entry.own_fields.as_ref().is_some_and(|own| *own != entry.fields),
             modified: entry.edits.modified,
+            ttl: entry.edits.ttl_ms.map(Duration::from_millis),
         };
         entries.take(limit).map(shown).collect()
     }

@@ -1,5 +1,7 @@
 //! What a leaf reports to its user. Times are Unix milliseconds.
 
+use std::time::Duration;
+
 use knot_engine::transfer::Additions;
 use knot_node::handle::Stopped;
 use schemars::JsonSchema;
@@ -273,6 +275,9 @@ pub struct RefusedEdit {
     pub(super) certain_until: Option<u64>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) awaits_author: bool,
+    /// The time to live that the edits gave the document.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ttl: Option<Duration>,
 }
 
 impl RefusedEdit {

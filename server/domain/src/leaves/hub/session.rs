@@ -330,8 +330,9 @@ impl HubSession<'_> {
         Ok(Requester { access, readable, node: self.by.node, selection: self.by.selection.clone() })
     }
 
-    /// The documents to compare and announce: those that the leaf knows to be its own. `None` while it has yet to hear
-    /// of a loss. Skipping changes instead would lose them if the right returned before the next check.
+    /// The documents to compare and announce: those that the leaf was last told it may read. `None` if the user has
+    /// lost one of those rights since. Skipping only the affected changes would lose them if the right returned before
+    /// the next check.
     fn share<'a>(&'a self, by: &Requester, progress: &'a Progress) -> Option<Share<'a>> {
         let readable = &progress.rights.readable;
         (!readable.is_empty() && by.readable.covers(readable))

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use knot_engine::documents::{Actor, AutomergeDocument, Document, DocumentId, Edit};
+use knot_engine::documents::{Actor, AutomergeDocument, Document, DocumentId, Edit, Ttl};
 use knot_engine::transfer::{Export, Holding, Scan, StoredDocument, Transfer};
-use knot_engine::{Boot, ChangeHash, EditRequest, EtagMatch, NodeId, Precondition};
+use knot_engine::{Boot, ChangeHash, EditOptions, EditRequest, EtagMatch, NodeId, Precondition};
 use knot_node::handle::ServerEngine;
 use tokio::time::Instant;
 
@@ -16,6 +16,7 @@ use super::creations;
 use super::reason::Reason;
 use super::store::Store;
 use crate::leaves::selection::Selection;
+use crate::leaves::status::RefusedEdit;
 use crate::leaves::wire::{BATCH_MAX, LastPush, Pull, Pulled, Pushed, Request, Response, WINDOW_BYTES, bytes_of};
 
 const RETRY_MIN: Duration = Duration::from_millis(500);
@@ -264,14 +265,14 @@ impl<'a> Backlog<'a> {
     /// Discards a document. `is_new` then writes its value as a new document.
     async fn replace(&mut self, id: DocumentId, reason: &Reason, is_whole: bool, is_new: bool) -> Result<(), Ended> {
         let handle = self.store.handle();
-        if let Some(entry) = self.store.discard(&id, reason, is_whole).await? {
+        if let Some(RefusedEdit { change: entry, ttl, .. }) = self.store.discard(&id, reason, is_whole).await? {
             let is_settled = match entry.value {
                 Some(value) if is_new => {
                     let precondition = Precondition { if_none_match: Some(EtagMatch::Any), ..Precondition::default() };
-                    handle
-                        .edit(EditRequest { precondition, ..EditRequest::new(id.clone(), Edit::Put(value)) })
-                        .await?
-                        .is_ok()
+                    let request = EditRequest { precondition, ..EditRequest::new(id.clone(), Edit::Put(value)) };
+                    let mut options = EditOptions::default();
+                    options.ttl = ttl.map_or(Ttl::Keep, Ttl::For);
+                    handle.edit_with(request, options).await?.is_ok()
                 }
                 None if is_new => true,
                 Some(_) if *reason != Reason::Deleted => false,

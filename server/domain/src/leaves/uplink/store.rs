@@ -420,7 +420,7 @@ impl Store {
         id: &DocumentId,
         reason: &Reason,
         is_whole: bool,
-    ) -> Result<Option<RefusedChange>, AccountError> {
+    ) -> Result<Option<RefusedEdit>, AccountError> {
         let _turn = self.discarding.lock().await;
         for _ in 0..REMOVAL_TRIES {
             let stored = self.stored(vec![id.clone()]).await?.swap_remove(0);
@@ -429,9 +429,10 @@ impl Store {
                 // Nobody has chosen to delete a document that has expired, and this is its last copy.
                 let is_last_copy =
                     matches!(reason, Reason::Deleted | Reason::NameReused) && self.may_have_expired(&stored).await?;
-                let listed = self.refuse(id, reason, self.edits(&stored, is_whole || is_last_copy).await?).await?;
+                let edits = self.edits(&stored, is_whole || is_last_copy).await?;
+                let listed = self.refuse(id, reason, edits, stored.ttl()).await?;
                 if !is_whole && self.inspect(|saved| saved.signed_out == Some(Problem::UserInactive)) {
-                    resend::keep(self, listed.number, &stored).await?;
+                    resend::keep(self, listed.change.number, &stored).await?;
                 }
                 entry = Some(listed);
             }
@@ -443,7 +444,7 @@ impl Store {
                 return Ok(entry);
             }
             if let Some(entry) = entry {
-                self.dismiss(entry.number).await?;
+                self.dismiss(entry.change.number).await?;
             }
         }
         Err(EditError::Busy.into())
@@ -506,7 +507,7 @@ impl Store {
                     continue;
                 }
             };
-            self.refuse(&entry.document, why, unplaced_fields(&entry)).await?;
+            self.refuse(&entry.document, why, unplaced_fields(&entry), entry.ttl).await?;
             self.handle().dismiss(after).await?;
         }
         Ok(pending)
@@ -517,7 +518,8 @@ impl Store {
         id: &DocumentId,
         reason: &Reason,
         edits: Option<Edits>,
-    ) -> Result<RefusedChange, AccountError> {
+        ttl: Option<Duration>,
+    ) -> Result<RefusedEdit, AccountError> {
         self.save(|saved| saved.last_refused += 1).await?;
         let (collection, key) = (id.collection().to_owned(), id.key().to_owned());
         let (value, nulls, additions) =
@@ -532,13 +534,12 @@ impl Store {
         };
         let certain_until = (*reason == Reason::ReceivedBefore).then_some(0);
         let awaits_author = *reason == Reason::OfAnotherAuthor;
-        let stored = RefusedEdit { change, nulls, additions, certain_until, awaits_author };
+        let stored = RefusedEdit { change, nulls, additions, certain_until, awaits_author, ttl };
         self.write(refused_key(stored.change.number), Some(json!(stored))).await?;
-        let entry = stored.change;
-        tracing::warn!(document = id.to_string(), reason = entry.reason, "a change is listed as refused");
+        tracing::warn!(document = id.to_string(), reason = stored.change.reason, "a change is listed as refused");
         self.update(|status| status.refused += 1);
         self.verdicts.send_replace(());
-        Ok(entry)
+        Ok(stored)
     }
 
     pub(super) async fn refused(&self, after: u64, limit: usize) -> Result<Vec<RefusedEdit>, AccountError> {

@@ -1,12 +1,14 @@
 //! Applies unplaced edits, and resolves all of them at once.
 
+use std::time::Duration;
+
 use axum::extract::State;
 use axum::http::Uri;
 use axum::{Extension, Json};
 use knot_api::build;
 use knot_api::recovery::{ResolvedEntries, ResolvedEntry, SkippedEntry};
 use knot_domain::accounts::{Caller, OWN_COLLECTIONS};
-use knot_engine::documents::{DocumentId, Edit};
+use knot_engine::documents::{DocumentId, Edit, Ttl};
 use knot_engine::{EditError, EditOptions, ReadError, Unplaced, UnplacedReason};
 use serde_json::Value;
 
@@ -81,16 +83,18 @@ async fn resolve(api: &Api, by: &Caller, entry: &Unplaced, resolution: Resolutio
             (ours, Some(current)) if !entry.fields.is_empty() => Some(overlay(current, ours, &entry.fields)),
             (ours, _) => Some(ours.clone()),
         };
-        rewrite(api, by, &entry.document, wanted).await?;
+        rewrite(api, by, &entry.document, entry.ttl, wanted).await?;
     }
     dismiss(api, entry.number).await
 }
 
-/// Replaces a document with what `wanted` makes of its current value. `None` stands for no document.
+/// Replaces a document with what `wanted` makes of its current value. `None` stands for no document. `ttl` is that
+/// of the edits which are applied.
 pub(crate) async fn rewrite(
     api: &Api,
     by: &Caller,
     id: &DocumentId,
+    ttl: Option<Duration>,
     wanted: impl Fn(Option<Value>) -> Option<Value>,
 ) -> Result<(), ApiError> {
     // A raw write could revive a revoked token or a deleted user.
@@ -120,7 +124,14 @@ pub(crate) async fn rewrite(
             None => return Ok(()),
         };
         let mut options = EditOptions::by(by.editor());
-        options.ttl = api.documents.default_ttl(id.collection(), false).await?;
+        let own = id.clone();
+        let left = api.handle.query(move |engine, now| engine.expires_in(&own, now)).await?;
+        options.ttl = match (ttl, etag.filter(|_| !is_part)) {
+            (Some(ttl), None) => Ttl::For(ttl),
+            // As with concurrent writes, the later deadline counts, and no deadline is the latest of all.
+            (Some(ttl), Some(_)) => left.filter(|left| *left < ttl).map_or(Ttl::Keep, |_| Ttl::For(ttl)),
+            (None, _) => Ttl::Never,
+        };
         match large::write(&api.handle, options, large::conditional(id, edit, etag)).await? {
             Err(EditError::Precondition { .. }) => {}
             edited => return Ok(edited.map(drop)?),

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::task::{Context, Poll, Waker};
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Buf, Bytes};
 use knot_engine::NodeId;
 use tokio::io::ReadBuf;
 use tokio::sync::watch;
@@ -59,11 +59,12 @@ pub(super) struct Multiplexer {
 #[derive(Debug)]
 struct Channel {
     phase: watch::Sender<Phase>,
-    unread: BytesMut,
+    /// A ring, like `unsent`. A flat buffer would move what is left in it whenever it reaches its end.
+    unread: VecDeque<u8>,
     /// Read, but not yet reported as room.
     taken_bytes: usize,
     has_peer_finished: bool,
-    unsent: BytesMut,
+    unsent: VecDeque<u8>,
     credit_bytes: usize,
     is_finished: bool,
     /// The [`Tunnel`](super::Tunnel) is gone, and the channel only sends what is left.
@@ -76,10 +77,10 @@ impl Channel {
     fn new(phase: Phase) -> Self {
         Self {
             phase: watch::Sender::new(phase),
-            unread: BytesMut::new(),
+            unread: VecDeque::new(),
             taken_bytes: 0,
             has_peer_finished: false,
-            unsent: BytesMut::new(),
+            unsent: VecDeque::new(),
             credit_bytes: WINDOW_BYTES,
             is_finished: false,
             is_dropped: false,
@@ -101,7 +102,7 @@ impl Channel {
         if self.failure().is_none() {
             self.phase.send_replace(if self.has_peer_finished { Phase::Closed } else { Phase::Reset(reason.into()) });
         }
-        self.unsent = BytesMut::new();
+        self.unsent = VecDeque::new();
         wake(&mut self.reader);
         wake(&mut self.writer);
     }
@@ -165,7 +166,7 @@ impl Multiplexer {
         if channel.has_peer_finished || channel.unread.len() + channel.taken_bytes + bytes.len() > WINDOW_BYTES {
             return Err(Violation("it sent more than there was room for"));
         }
-        channel.unread.extend_from_slice(bytes);
+        channel.unread.extend(bytes);
         wake(&mut channel.reader);
         Ok(())
     }
@@ -203,8 +204,8 @@ impl Multiplexer {
 
     fn take_piece(&mut self, id: TunnelId, now: Instant) -> Bytes {
         let channel = self.channels.get_mut(&id).expect("a channel keeps its turn only while it exists");
-        let bytes = channel.unsent.len().min(PIECE_BYTES);
-        let frame = frame::encode(id, &Step::Data(&channel.unsent[..bytes]));
+        let bytes = channel.unsent.chunk().len().min(PIECE_BYTES);
+        let frame = frame::encode(id, &Step::Data(&channel.unsent.chunk()[..bytes]));
         channel.unsent.advance(bytes);
         self.budget.handle_sent(bytes, now);
         if channel.unsent.len() <= UNSENT_BYTES_MAX / 2 {
@@ -265,8 +266,8 @@ impl Multiplexer {
                 None => wait(&mut channel.reader, context),
             };
         }
-        let bytes = channel.unread.len().min(buffer.remaining());
-        buffer.put_slice(&channel.unread[..bytes]);
+        let bytes = channel.unread.chunk().len().min(buffer.remaining());
+        buffer.put_slice(&channel.unread.chunk()[..bytes]);
         channel.unread.advance(bytes);
         channel.taken_bytes += bytes;
         if channel.taken_bytes >= ROOM_BYTES_MIN {
@@ -288,7 +289,7 @@ impl Multiplexer {
             return if data.is_empty() { Poll::Ready(Ok(0)) } else { wait(&mut channel.writer, context) };
         }
         let has_turn = !channel.unsent.is_empty();
-        channel.unsent.extend_from_slice(&data[..bytes]);
+        channel.unsent.extend(&data[..bytes]);
         channel.credit_bytes -= bytes;
         if !has_turn {
             self.turns.push_back(id);
@@ -308,7 +309,7 @@ impl Multiplexer {
     pub(super) fn release(&mut self, id: TunnelId, reason: &str) {
         let channel = self.channel(id);
         if channel.is_finished && !channel.unsent.is_empty() {
-            (channel.is_dropped, channel.unread) = (true, BytesMut::new());
+            (channel.is_dropped, channel.unread) = (true, VecDeque::new());
             return;
         }
         if channel.failure().is_none() {

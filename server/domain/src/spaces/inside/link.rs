@@ -28,7 +28,7 @@ pub(super) const INPUT: u8 = 1;
 const LENGTH_BYTES: usize = 4;
 /// Leaves room for the rest of a [`Request`] around the largest `Open`.
 const FRAME_BYTES_MAX: usize = 2 * MESSAGE_BYTES_MAX;
-const READ_BYTES: usize = 128 << 10;
+const LOCAL_BUFFER_BYTES: usize = 256 << 10;
 
 /// The first frame.
 #[derive(Debug, Serialize, Deserialize)]
@@ -60,7 +60,7 @@ impl Link {
             let (reader, writer) = halves(Box::new(stream), Some(alive));
             Self { reader, writer, closed: Box::pin(async { drop(other.await) }), is_local: true }
         };
-        let (near, far) = tokio::io::duplex(2 * READ_BYTES);
+        let (near, far) = tokio::io::duplex(LOCAL_BUFFER_BYTES);
         let ((near_alive, near_gone), (far_alive, far_gone)) = (oneshot::channel(), oneshot::channel());
         (end(near, near_alive, far_gone), end(far, far_alive, near_gone))
     }
@@ -83,6 +83,8 @@ impl FrameReader {
     /// The next frame with its tag. The end of the stream is an error. Cancelling the call loses nothing.
     pub(super) async fn next(&mut self) -> io::Result<Bytes> {
         loop {
+            // Reading no further than the next length leaves nothing to move when the buffer is used again.
+            let mut wanted = LENGTH_BYTES;
             if let Some(mut length) = self.arrived.get(..LENGTH_BYTES) {
                 let length = length.get_u32() as usize;
                 if !(1..=FRAME_BYTES_MAX).contains(&length) {
@@ -92,11 +94,11 @@ impl FrameReader {
                     self.arrived.advance(LENGTH_BYTES);
                     return Ok(self.arrived.split_to(length).freeze());
                 }
+                wanted += length + LENGTH_BYTES;
             }
-            if self.arrived.capacity() - self.arrived.len() < READ_BYTES / 8 {
-                self.arrived.reserve(READ_BYTES);
-            }
-            if self.stream.read_buf(&mut self.arrived).await? == 0 {
+            let missing = wanted - self.arrived.len();
+            self.arrived.reserve(missing);
+            if self.stream.read_buf(&mut (&mut self.arrived).limit(missing)).await? == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
         }

@@ -26,7 +26,7 @@ type Part = (&'static str, fn(&mut World));
 #[test]
 fn a_space_is_entered_through_a_server_that_does_not_host_it() {
     let Some(mut world) = World::start() else { return };
-    let parts: [Part; 20] = [
+    let parts: [Part; 21] = [
         ("logs", commands::logs_are_read_and_followed),
         ("exec", commands::a_command_has_input_two_outputs_and_an_exit_code),
         ("unread input", commands::unread_input_does_not_cut_the_output),
@@ -36,6 +36,7 @@ fn a_space_is_entered_through_a_server_that_does_not_host_it() {
         ("auto-stop", commands::a_terminal_is_warned_of_an_auto_stop),
         ("forward", ports::a_port_on_loopback_is_forwarded),
         ("ssh", ports::ssh_and_rsync_use_the_stored_key),
+        ("ssh and auto-stop", ports::ssh_is_warned_of_an_auto_stop),
         ("limit", ports::the_streams_of_a_user_are_limited),
         ("cp", files::files_are_copied_both_ways),
         ("names", files::any_name_is_copied),
@@ -60,6 +61,7 @@ fn a_space_is_entered_through_a_server_that_does_not_host_it() {
 /// The leaf has no capabilities, like the packaged service, so it reaches ports and processes only through scripts.
 #[test]
 fn an_unprivileged_leaf_enters_its_own_space_offline() {
+    const RELAY: &str = "sh -c exec 5<&0";
     let Some(podman) = support::podman::Podman::start() else { return };
     let folder = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(1, "1h");
@@ -89,13 +91,13 @@ fn an_unprivileged_leaf_enters_its_own_space_offline() {
     let (_forward, address) = ports::forward(&person, "web", 7);
     let mut connection = ports::connect(address);
     ports::echo(&mut connection, b"through a script");
-    assert!(space.processes(&podman).contains("nc 127.0.0.1 7"));
+    assert!(space.processes(&podman).contains(RELAY));
     drop(connection);
-    eventually("the relay ends", || !space.processes(&podman).contains("nc 127.0.0.1 7"));
+    eventually("the relay ends", || !space.processes(&podman).contains(RELAY));
     endings::disconnect(&person, &space, &podman);
 
     let mut connection = ports::connect(address);
     ports::echo(&mut connection, b"before the relay dies");
-    person.sh("web", "kill -9 $(ps -o pid,args | grep 'nc 127.0.0.[1]' | awk '{ print $1 }')");
+    person.sh("web", "kill -9 $(ps -o pid,args | grep 'sh -c exec [5]' | awk '{ print $1 }')");
     assert_eq!(connection.read(&mut [0]).unwrap_err().kind(), ErrorKind::ConnectionReset);
 }

@@ -44,6 +44,8 @@ pub(super) struct World {
     pub(super) ann: Person,
     pub(super) web: Space,
     pub(super) template_id: String,
+    /// The image and command of that template.
+    pub(super) job: Value,
     pub(super) has_ssh: bool,
     role: String,
     folder: tempfile::TempDir,
@@ -61,12 +63,13 @@ impl World {
         let admin = servers[ENTRY].client();
         let programs = ["/usr/sbin/dropbear", "/usr/bin/dropbearkey", "/usr/bin/rsync"];
         let has_ssh = programs.iter().chain(&["/usr/bin/ssh"]).all(|program| Path::new(program).exists());
-        let template_id = template(&admin, "tools", &image(&podman, if has_ssh { &programs } else { &[] }), &json!({}));
+        let job = image(&podman, if has_ssh { &programs } else { &[] });
+        let template_id = template(&admin, "tools", &job, &json!({}));
         let role = create(&admin, "roles", "role_id", &json!({"name": "inside", "permissions": PERMISSIONS}));
         let ann = person(&servers[ENTRY], "ann", &role, folder.path());
         let web = Space::create(&ann, "web", &template_id, &json!({}));
         web.start(&ann, Some("n1"));
-        Some(Self { servers, podman, ann, web, template_id, has_ssh, role, folder })
+        Some(Self { servers, podman, ann, web, template_id, job, has_ssh, role, folder })
     }
 
     /// A new user at the entry server.

@@ -7,7 +7,7 @@ use std::net::{Shutdown, SocketAddr, TcpStream};
 use serde_json::json;
 use support::skip;
 
-use super::fixture::{ABROAD, Person, Running, World, eventually, noise, spawn};
+use super::fixture::{ABROAD, Person, Running, Space, World, eventually, noise, spawn, template};
 use crate::leaves::fixture::TIMEOUT;
 
 /// Forwards a free port to an echo service, once that listens.
@@ -84,6 +84,15 @@ pub(super) fn ssh_and_rsync_use_the_stored_key(World { ann, has_ssh, .. }: &mut 
     log_in("second");
     ssh("first", "web.knot").expect_error(255, "Permission denied");
     ssh("second", "nobody@web.knot").expect_error(255, "the space has no account nobody; log in as root");
+}
+
+pub(super) fn ssh_is_warned_of_an_auto_stop(World { ann, has_ssh, servers, job, .. }: &mut World) {
+    if *has_ssh {
+        let limit = json!({"max_uptime": 14, "max_uptime_unit": "minute"});
+        let timed = Space::create(ann, "timed", &template(&servers[0].client(), "timed", job, &limit), &json!({}));
+        timed.start(ann, Some("n1"));
+        ann.knot(&["ssh-proxy", "timed.knot"]).wait_for("minutes because of its template's maximum uptime");
+    }
 }
 
 /// Half of the streams enter at each of two servers, so only the hosting server can count them all.

@@ -407,13 +407,18 @@ impl Runtime {
 
     /// Each label is `NAME=VALUE`.
     async fn labelled(&self, labels: &[String]) -> Result<Vec<Summary>, RuntimeError> {
-        let filters = encoded(&json!({ "label": labels }).to_string());
-        self.listing("list containers", &format!("/containers/json?all=true&filters={filters}")).await
+        self.listing("list containers", "/containers/json?all=true&", labels).await
     }
 
-    /// Retries a list that failed because one of its entries was removed meanwhile.
-    async fn listing<T: DeserializeOwned>(&self, what: &str, path: &str) -> Result<T, RuntimeError> {
-        let ask = || self.within(what, CALL_TIMEOUT, self.client.read(Call::get(path.to_owned())));
+    /// Lists what has all `labels`, and retries if an entry was removed meanwhile. `route` ends with `?` or `&`.
+    async fn listing<T: DeserializeOwned>(
+        &self,
+        what: &str,
+        route: &str,
+        labels: &[String],
+    ) -> Result<T, RuntimeError> {
+        let path = format!("{route}filters={}", encoded(&json!({ "label": labels }).to_string()));
+        let ask = || self.within(what, CALL_TIMEOUT, self.client.read(Call::get(path.clone())));
         for _ in 1..LIST_ATTEMPTS_MAX {
             if let Some(listed) = optional(ask().await)? {
                 return Ok(listed);

@@ -111,7 +111,7 @@ impl Row {
 /// The spaces on a user's dashboard: their own, then those that others share with them.
 pub(super) struct OwnSpaces {
     pub(super) rows: Vec<Row>,
-    /// Spaces beyond the limit of rows, or resident in other zones.
+    /// The number of spaces without a row: those beyond the limit, and those resident in other zones.
     pub(super) more: usize,
 }
 

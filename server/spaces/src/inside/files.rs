@@ -9,6 +9,7 @@ use bollard::query_parameters::{DownloadFromContainerOptions, UploadToContainerO
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 
 use super::attach::{self, Stat};
+use super::process::Program;
 use super::{CHUNK_BYTES_MAX, Channel, Container, InsideError, Mark, refusal};
 use crate::templates::Platform;
 
@@ -17,14 +18,14 @@ const UPLOAD_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3_600);
 /// Bits of Go's `FileMode`.
 const MODE_FOLDER: u32 = 1 << 31;
 const MODE_LINK: u32 = 1 << 27;
-const TARS: [&str; 3] = ["/bin/tar", "/usr/bin/tar", "/busybox/tar"];
+const TARS: [Program; 3] = [&["/bin/tar"], &["/usr/bin/tar"], &["/busybox/tar"]];
 
 impl Container {
     /// An archive whose one top-level entry is the file or folder at `path`. Also returns whether the channel fails if
     /// the archive is incomplete.
     pub async fn download(&self, path: &str, mark: &Mark) -> Result<(Channel, bool), InsideError> {
-        let path = self.absolute(path);
-        if path == "/" || path.ends_with("/..") {
+        let path = self.absolute(path).await?;
+        if path == "/" {
             return Err(InsideError::cannot(&format!("copy {path}"), "name a file or a folder"));
         }
         let found = self.stat(&path).await?.ok_or_else(|| InsideError::NoSuchPath(path.clone()))?;
@@ -40,7 +41,7 @@ impl Container {
     /// Extracts the channel's input into `path` if that is a folder, and else into its parent. Returns whether it is
     /// a folder. The files belong to the container's user.
     pub async fn upload(&self, path: &str) -> Result<(Channel, bool), InsideError> {
-        let (must_be_folder, path) = (path.ends_with('/'), self.absolute(path));
+        let (must_be_folder, path) = (path.ends_with('/'), self.absolute(path).await?);
         let is_folder = self.is_folder(&path).await?;
         let folder = match path.rsplit_once('/') {
             Some(("", _)) if !is_folder && !must_be_folder => "/",
@@ -81,15 +82,11 @@ impl Container {
     async fn pack(&self, folder: &str, is_link: bool, mark: &Mark) -> Result<Option<Channel>, InsideError> {
         let (parent, name) = folder.rsplit_once('/').unwrap_or_default();
         let name = if is_link { format!("{name}/.") } else { name.to_owned() };
-        for tar in TARS {
-            if self.stat(tar).await?.is_some() {
-                let command = [tar, "-c", "-f", "-", "-C", &format!("{parent}/"), "--", &name].map(str::to_owned);
-                return Ok(Some(self.exec(&command, None, mark).await?.checked(|reason| {
-                    Some(format!("the copy may be incomplete ({reason}); a copy from the stopped space is exact"))
-                })));
-            }
-        }
-        Ok(None)
+        let Some(tar) = self.find_program(&TARS).await? else { return Ok(None) };
+        let command = [tar[0], "-c", "-f", "-", "-C", &format!("{parent}/"), "--", &name].map(str::to_owned);
+        Ok(Some(self.exec(&command, None, mark).await?.checked(|reason| {
+            Some(format!("the copy may be incomplete ({reason}); a copy from the stopped space is exact"))
+        })))
     }
 
     async fn is_folder(&self, path: &str) -> Result<bool, InsideError> {
@@ -107,11 +104,26 @@ impl Container {
         })
     }
 
-    /// The runtimes differ in where a relative path starts, and give a final `/.` a meaning.
-    fn absolute(&self, path: &str) -> String {
+    /// The runtimes differ in where a relative path starts, and give a final `/.` a meaning. They also drop the name
+    /// before a `..`, even if that is a symbolic link, and would then copy another file.
+    async fn absolute(&self, path: &str) -> Result<String, InsideError> {
         let start = if path.starts_with('/') { "" } else { &self.seen.working_dir };
-        let parts: Vec<&str> =
-            start.split('/').chain(path.split('/')).filter(|part| !matches!(*part, "" | ".")).collect();
-        format!("/{}", parts.join("/"))
+        let mut absolute = String::new();
+        for part in start.split('/').chain(path.split('/')) {
+            match part {
+                "" | "." => {}
+                ".." if absolute.is_empty() => {}
+                ".." => {
+                    let found = self.stat(&absolute).await?.ok_or_else(|| InsideError::NoSuchPath(absolute.clone()))?;
+                    if found.mode & MODE_LINK != 0 {
+                        let why = format!("{absolute} is a symbolic link; write the path without `..`");
+                        return Err(InsideError::cannot(&format!("follow {path}"), why));
+                    }
+                    absolute.truncate(absolute.rfind('/').unwrap_or(0));
+                }
+                name => absolute.extend(["/", name]),
+            }
+        }
+        Ok(if absolute.is_empty() { "/".to_owned() } else { absolute })
     }
 }

@@ -7,18 +7,20 @@
 //!
 //! Both work with `network: none`, which still has a loopback interface.
 
+#[cfg(test)]
+mod tests;
+
 use std::fmt::Write as _;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
-use futures_util::TryStreamExt;
+use futures_util::{TryStreamExt, future};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::process::{REASON_BYTES_MAX, quote};
-use super::{Channel, Chunk, Container, InsideError, Mark, attach, os};
+use super::{Channel, Container, InsideError, Mark, attach, os};
 use crate::runtime::CALL_TIMEOUT;
 
 const RELAY: &str = include_str!("relay.sh");
@@ -85,19 +87,8 @@ impl Container {
         let port = SSH_PORT_FIRST + offset;
         let digits = port.to_string();
         let command = [shell, &["-c", SSH, "sh", &login.account, &login.tag, &login.keys, &digits]].concat();
-        let Channel { mut output, process, input: _input } = self.start(&command, None, None).await?;
-        let prepared = async {
-            let mut reason = Vec::new();
-            while let Some(chunk) = output.try_next().await? {
-                if let (Chunk::Stderr(text), true) = (chunk, reason.len() < REASON_BYTES_MAX) {
-                    reason.extend(text);
-                }
-            }
-            match process {
-                Some(process) if process.exit_code().await? != 0 => Err(InsideError::Failed(quote(&reason))),
-                Some(_) | None => Ok(()),
-            }
-        };
+        let Channel { output, input: _input, .. } = self.start(&command, None, None).await?.checked(Some);
+        let prepared = output.try_for_each(|_| future::ok(()));
         let late = |_| InsideError::cannot("start the SSH server", "it takes too long");
         timeout(CALL_TIMEOUT, prepared).await.map_err(late)??;
         // SSH servers often close with unread input, and the client notices a cut by itself.

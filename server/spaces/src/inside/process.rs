@@ -24,14 +24,14 @@ const ANNOUNCE: &str = r#"echo "$$"; exec "$@""#;
 const ANNOUNCEMENT_BYTES_MAX: usize = 16;
 const EARLY_CHUNKS_MAX: usize = 64;
 /// How much of a helper's standard error an error quotes.
-pub(super) const REASON_BYTES_MAX: usize = 2 << 10;
-const ENVS: [&str; 2] = ["/usr/bin/env", "/bin/env"];
+const REASON_BYTES_MAX: usize = 2 << 10;
+const ENVS: [Program; 2] = [&["/usr/bin/env"], &["/bin/env"]];
 const LOGIN_SHELL: &str = r#"for shell in "$1" "$SHELL" bash; do
     shell=$(command -v -- "$shell" 2>/dev/null) && [ -x "$shell" ] && SHELL=$shell exec "$shell" -l
 done
 shift
 exec "$@" -l"#;
-const SHELLS: [&[&str]; 3] = [&["/bin/sh"], &["/bin/busybox", "sh"], &["/busybox/sh"]];
+const SHELLS: [Program; 3] = [&["/bin/sh"], &["/bin/busybox", "sh"], &["/busybox/sh"]];
 /// Podman cannot turn these off, and holds back the first key until the next arrives. Its default begins with Ctrl-P,
 /// which shells use.
 const DETACH_KEYS: &str = "ctrl-^,ctrl-@,ctrl-],ctrl-@,ctrl-^,k,n,o,t";
@@ -41,6 +41,9 @@ const END_GRACE: Duration = Duration::from_millis(500);
 const RESTART_TIMEOUT: Duration = Duration::from_secs(600);
 const RESTART_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const EXIT_POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
+
+/// An absolute path, and the arguments that every call begins with.
+pub(super) type Program = &'static [&'static str];
 
 /// The value of `KNOT_STREAM` in the environment of a stream's processes.
 #[derive(Clone, Debug)]
@@ -127,23 +130,23 @@ impl Container {
         if lost.is_empty() || command.first().is_some_and(|program| program.contains('=')) {
             return Ok(Vec::new());
         }
-        for env in ENVS {
-            if self.stat(env).await?.is_some() {
-                return Ok([&[env, "--"], &lost[..]].concat());
-            }
-        }
-        Ok(Vec::new())
+        Ok(self.find_program(&ENVS).await?.map(|env| [env, &["--"], &lost].concat()).unwrap_or_default())
     }
 
-    pub(super) async fn require_shell(&self, what: &str) -> Result<&'static [&'static str], InsideError> {
+    pub(super) async fn require_shell(&self, what: &str) -> Result<Program, InsideError> {
         self.ensure_running()?;
         self.find_shell().await?.ok_or_else(|| InsideError::cannot(what, "the image has no /bin/sh"))
     }
 
-    pub(super) async fn find_shell(&self) -> Result<Option<&'static [&'static str]>, InsideError> {
-        for shell in SHELLS {
-            if self.stat(shell[0]).await?.is_some() {
-                return Ok(Some(shell));
+    pub(super) async fn find_shell(&self) -> Result<Option<Program>, InsideError> {
+        self.find_program(&SHELLS).await
+    }
+
+    /// The first candidate that the container has now.
+    pub(super) async fn find_program(&self, candidates: &[Program]) -> Result<Option<Program>, InsideError> {
+        for &program in candidates {
+            if self.stat(program[0]).await?.is_some() {
+                return Ok(Some(program));
             }
         }
         Ok(None)
@@ -282,9 +285,9 @@ impl Channel {
     }
 }
 
-/// The beginning of standard error, as one line.
-pub(super) fn quote(stderr: &[u8]) -> String {
-    String::from_utf8_lossy(&stderr[..stderr.len().min(REASON_BYTES_MAX)]).trim().replace('\n', "; ")
+/// Standard error as one line.
+fn quote(stderr: &[u8]) -> String {
+    String::from_utf8_lossy(stderr).trim().replace('\n', "; ")
 }
 
 /// Takes `NAME=VALUE`.

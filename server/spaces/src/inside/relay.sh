@@ -1,12 +1,14 @@
 # Connects standard input and output to the port $1 of the loopback address, with a program that the image has.
-# Standard error carries only the reason for a failure. A connection that was cut ends with a nonzero code, except with
-# busybox, whose nc takes a reset for the end.
+# Standard error carries only the reason for a failure. A connection that was cut ends with a nonzero code.
+#
+# A socket reports a reset once. If the writing process takes that report, the reading one sees a normal end. So each
+# relay also asks, after that end, whether the socket is still connected.
 
 port=$1
 refused="nothing listens on port $port in the space"
 
 if perl -MIO::Socket::IP -e 1 2>/dev/null; then
-    PERL_BADLANG=0 exec perl -MErrno -MIO::Socket::IP -e '
+    PERL_BADLANG=0 exec perl -MIO::Socket::IP -e '
         my ($port, $refused) = @ARGV;
         my $socket = IO::Socket::IP->new(PeerHost => "127.0.0.1", PeerPort => $port)
             || IO::Socket::IP->new(PeerHost => "::1", PeerPort => $port) or die "$refused\n";
@@ -15,41 +17,71 @@ if perl -MIO::Socket::IP -e 1 2>/dev/null; then
             my ($from, $to) = @_;
             binmode $_ for $from, $to;
             $to->autoflush(1);
-            $! = 0;
-            while (sysread($from, my $data, 65536)) { print {$to} $data or last }
-            return $! == Errno::ECONNRESET() ? 1 : 0;
+            while (sysread($from, my $data, 65536) // return 0) { print {$to} $data or return 0 }
+            return 1;
         }
-        my $child = fork() // die "cannot fork: $!\n";
-        if (!$child) { my $reset = copy(\*STDIN, $socket); shutdown($socket, 1); exit $reset }
-        my $reset = copy($socket, \*STDOUT);
-        kill "KILL", $child;
+        my $writer = fork() // die "cannot fork: $!\n";
+        if (!$writer) {
+            copy(\*STDIN, $socket) or exit 1;
+            $SIG{TERM} = "IGNORE";
+            shutdown($socket, 1);
+            exit 0;
+        }
+        my $ended = copy($socket, \*STDOUT);
+        my $connected = getpeername($socket);
+        kill "TERM", $writer;
         wait;
-        exit($reset || $? >> 8);
+        # Once the writer has ended its direction, a normal end disconnects the socket too.
+        exit($ended && ($connected || $? == 0) ? 0 : 1);
     ' "$port" "$refused"
 fi
 
+# Copies between the socket on descriptor 5 and standard input and output. $1 is busybox, or empty. The code for a cut
+# is 3. A shell cannot close one direction, so after the input the connection is cut once the service is silent.
+copy='
+    exec 6<&0 2>/dev/null
+    $1 cat <&5 &
+    reader=$!
+    {
+        $1 cat >&5
+        while read -r before </proc/$reader/io; $1 sleep 5; read -r after </proc/$reader/io; do
+            [ "$before" != "$after" ] || break
+        done
+        kill "$reader"
+    } <&6 >/dev/null &
+    wait "$reader"
+    code=$?
+    kill "$!"
+    [ "$code" = 0 ] || exit 3
+    socket=$($1 readlink /proc/$$/fd/5) && [ -r /proc/net/tcp ] || exit 0
+    inode=${socket#*[}
+    # The kernel can skip a line of a table that changes while it is read.
+    for table in tcp tcp6 tcp tcp6; do
+        $1 grep -qE "^( *[^ ]+){9} +${inode%]} " /proc/net/$table
+        case $? in 0 | 127) exit 0; esac
+    done
+    exit 3
+'
+
+if command -v bash >/dev/null; then
+    exec bash -c '
+        { exec 5<>"/dev/tcp/127.0.0.1/$2" || exec 5<>"/dev/tcp/::1/$2"; } 2>/dev/null || { echo "$3" >&2; exit 1; }
+    '"$copy" bash "" "$port" "$refused"
+fi
+
+# nc only connects. As a relay, one of its two variants hides a reset, and the other also the end of the output.
 for busybox in busybox /bin/busybox /busybox/busybox; do
-    case $("$busybox" nc --help 2>&1) in *"Usage: nc"*)
-        "$busybox" nc 127.0.0.1 "$port" 2>/dev/null || "$busybox" nc ::1 "$port" 2>/dev/null && exit
+    case $("$busybox" nc --help 2>&1) in *"-e PROG"*)
+        exec 7<&0 8>&1
+        for address in 127.0.0.1 ::1; do
+            "$busybox" nc "$address" "$port" -e "$busybox" sh -c "exec 5<&0 <&7 >&8 7<&- 8>&-; $copy" sh "$busybox" 2>/dev/null
+            code=$?
+            [ "$code" = 1 ] || exit "$code"
+        done
         echo "$refused" >&2
         exit 1
     esac
 done
 
-if command -v bash >/dev/null; then
-    # bash cannot close one direction, so the connection is cut a while after the input.
-    exec bash -c '
-        { exec 3<>"/dev/tcp/127.0.0.1/$1" || exec 3<>"/dev/tcp/::1/$1"; } 2>/dev/null || { echo "$2" >&2; exit 1; }
-        exec 2>/dev/null
-        cat <&3 &
-        reader=$!
-        { cat >&3; sleep 5; kill "$reader"; } <&0 >/dev/null &
-        wait "$reader"
-        code=$?
-        kill "$!"
-        exit "$code"
-    ' bash "$port" "$refused"
-fi
-
-echo "cannot reach a port: the server may not enter the container's network, and the image has no perl, busybox or bash" >&2
+echo "cannot reach a port: the server may not enter the container's network, and the image has no perl, bash or busybox" >&2
 exit 1

@@ -47,8 +47,7 @@ impl Runtime {
     }
 
     async fn labelled_volumes(&self, labels: &[String]) -> Result<Vec<Volume>, RuntimeError> {
-        let filters = encoded(&json!({ "label": labels }).to_string());
-        let listed: Listed = self.listing("list volumes", &format!("/volumes?filters={filters}")).await?;
+        let listed: Listed = self.listing("list volumes", "/volumes?", labels).await?;
         Ok(listed.volumes.unwrap_or_default())
     }
 

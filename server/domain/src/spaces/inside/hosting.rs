@@ -195,6 +195,8 @@ impl<'a> Stream<'a> {
         }
         let (mut ticks, mut warnings) = (interval(WARNING_POLL_INTERVAL), Warnings::default());
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        // ssh shows what its proxy command prints.
+        let is_warned = self.has_terminal() || matches!(self.request.open, Open::Ssh { .. });
         let mut may_be_cut = false;
         loop {
             let sent = tokio::select! {
@@ -203,17 +205,25 @@ impl<'a> Stream<'a> {
                         may_be_cut = self.has_input.load(Ordering::Relaxed) && !self.has_terminal();
                         Ok(())
                     }
-                    Some(chunk) => self.send_chunk(chunk, writer).await,
+                    Some(Chunk::Stdout(data)) => writer.send(STDOUT, &data).await,
+                    Some(Chunk::Stderr(data)) => writer.send(STDERR, &data).await,
+                    Some(Chunk::Finished) => {
+                        self.finished.notify_one();
+                        Ok(())
+                    }
+                    Some(_) => Ok(()),
                     None => break,
                 },
-                _ = ticks.tick(), if self.has_terminal() => match warnings.advance(self.spaces.auto_stop(&self.request.space_id)) {
+                _ = ticks.tick(), if is_warned => match warnings.advance(self.spaces.auto_stop(&self.request.space_id)) {
                     Some(message) => writer.send_json(&Event::Notice { message }).await,
                     None => Ok(()),
                 },
             };
             sent.map_err(|_| disconnected())?;
         }
-        if self.was_reset.load(Ordering::Relaxed) && matches!(self.request.open, Open::Forward { .. }) {
+        // A relay's process reports a reset through its exit code, and SSH notices one by itself.
+        let is_socket = self.process.is_none() && matches!(self.request.open, Open::Forward { .. });
+        if is_socket && self.was_reset.load(Ordering::Relaxed) {
             return Err(StreamError::new(Reason::Failed, "the service has reset the connection"));
         }
         let code = match self.process.filter(|_| self.is_command()) {
@@ -228,18 +238,6 @@ impl<'a> Stream<'a> {
         // The command is complete. What it has left running on purpose stays, even if the client has gone.
         let _ = send_last(writer, Event::Exit { code }).await;
         Ok(())
-    }
-
-    async fn send_chunk(&self, chunk: Chunk, writer: &mut FrameWriter) -> std::io::Result<()> {
-        match chunk {
-            Chunk::Stdout(data) => writer.send(STDOUT, &data).await,
-            Chunk::Stderr(data) => writer.send(STDERR, &data).await,
-            Chunk::Finished => {
-                self.finished.notify_one();
-                Ok(())
-            }
-            Chunk::InputUnread | _ => Ok(()),
-        }
     }
 
     /// Resolves when the entry server has gone.
@@ -259,7 +257,7 @@ impl<'a> Stream<'a> {
             if tag == INPUT {
                 self.has_input.store(true, Ordering::Relaxed);
                 if input.write_all(payload).await.is_err_and(|it| it.kind() == std::io::ErrorKind::ConnectionReset) {
-                    self.was_reset.store(self.process.is_none(), Ordering::Relaxed);
+                    self.was_reset.store(true, Ordering::Relaxed);
                 }
             }
             let control = (tag == JSON).then(|| serde_json::from_slice(payload).ok()).flatten();

@@ -66,7 +66,7 @@ impl Spaces {
         self.admit(by, id, open).await.map(drop)
     }
 
-    /// The owner's choice, and what it means for a caller who may see the space.
+    /// Whether the owner admits guests, and whether the caller may enter. Fails unless the caller may see the space.
     pub async fn access(&self, by: &Caller, id: &str) -> Result<SpaceAccess, AccountError> {
         self.store.caught_up().await?;
         let record = self.visible(by, id).await?;

@@ -29,8 +29,11 @@ pub(super) async fn run(space: &Space, open: &Open, has_terminal: bool) -> Resul
     let signals = has_terminal.then(|| follow_signals(input.clone())).transpose().map_err(failed)?;
     let raw_mode = (has_terminal && io::stdin().is_terminal()).then(RawMode::enter).transpose().map_err(failed)?;
     let is_raw = raw_mode.is_some();
+    // ssh sets the mode of the terminal that it shares with its proxy command.
+    let may_be_raw = is_raw || matches!(open, Open::Ssh { .. }) && io::stderr().is_terminal();
     drop(stdio::spawn(move || stdio::send_stdin(&input)));
-    let written = stdio::spawn(move || stdio::write_output(output, stdio::unbuffered_stdout()?, io::stderr(), is_raw));
+    let written =
+        stdio::spawn(move || stdio::write_output(output, stdio::unbuffered_stdout()?, io::stderr(), may_be_raw));
     let relayed = async { stdio::outcome(stream.relay(to_space, from_space).await, written.await) };
     let outcome = match signals {
         None => relayed.await,

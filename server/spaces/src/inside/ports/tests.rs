@@ -1,0 +1,99 @@
+//! `relay.sh` with each of its programs, against a service on this machine's loopback address.
+
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::os::unix::fs::symlink;
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use std::thread;
+
+use tempfile::TempDir;
+
+use super::RELAY;
+
+/// The programs of three images.
+const IMAGES: [&[&str]; 3] = [&["perl"], &["bash", "cat", "sleep", "readlink", "grep"], &["busybox"]];
+
+/// A folder for `PATH` with these programs only. `None` if this machine lacks one.
+fn image(programs: &[&str]) -> Option<TempDir> {
+    let (folder, path) = (TempDir::new().unwrap(), std::env::var_os("PATH")?);
+    for program in programs {
+        let found: PathBuf = std::env::split_paths(&path).map(|it| it.join(program)).find(|it| it.is_file())?;
+        symlink(found, folder.path().join(program)).unwrap();
+    }
+    Some(folder)
+}
+
+fn relay(image: &TempDir, port: u16) -> Child {
+    let mut command = Command::new("/bin/sh");
+    command.args(["-c", RELAY, "sh", &port.to_string()]).env("PATH", image.path());
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
+}
+
+/// Runs `check` with the name of each relay, its process, and the service's end of the connection.
+fn with_each_relay(check: impl Fn(&str, Child, TcpStream)) {
+    for (name, image) in IMAGES.iter().filter_map(|programs| Some((programs[0], image(programs)?))) {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let process = relay(&image, listener.local_addr().unwrap().port());
+        check(name, process, listener.accept().unwrap().0);
+    }
+}
+
+fn output_of(process: &mut Child) -> String {
+    std::io::read_to_string(process.stdout.take().unwrap()).unwrap()
+}
+
+#[test]
+fn the_output_ends_when_the_service_closes() {
+    with_each_relay(|name, mut process, mut service| {
+        let mut input = process.stdin.take().unwrap();
+        input.write_all(b"?").unwrap();
+        service.read_exact(&mut [0]).unwrap();
+        service.write_all(b"whole").unwrap();
+        drop(service);
+        assert!(process.wait().unwrap().success(), "{name}");
+        assert_eq!(output_of(&mut process), "whole", "{name}");
+    });
+}
+
+#[test]
+fn a_response_after_the_end_of_the_input_arrives() {
+    with_each_relay(|name, mut process, mut service| {
+        process.stdin.take().unwrap().write_all(b"?").unwrap();
+        service.read_exact(&mut [0]).unwrap();
+        if name == "perl" {
+            assert_eq!(service.read(&mut [0]).unwrap(), 0);
+        }
+        service.write_all(b"whole").unwrap();
+        drop(service);
+        assert_eq!((output_of(&mut process).as_str(), process.wait().unwrap().success()), ("whole", true), "{name}");
+    });
+}
+
+#[test]
+fn a_reset_is_a_failure_even_during_an_upload() {
+    for bytes in [1, 32 << 20].repeat(5) {
+        with_each_relay(|name, mut process, service| {
+            let mut input = process.stdin.take().unwrap();
+            let upload = thread::spawn(move || (input.write_all(&vec![0; bytes]), input));
+            service.peek(&mut [0]).unwrap();
+            // Closing with unread input resets the connection.
+            drop(service);
+            assert!(!process.wait().unwrap().success(), "{name}, {bytes} bytes");
+            drop(upload.join().unwrap());
+        });
+    }
+}
+
+#[test]
+fn a_closed_port_is_named() {
+    // A bound socket that does not listen keeps other tests off the port.
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let port = socket.local_addr().unwrap().port();
+    for image in IMAGES.iter().filter_map(|programs| image(programs)) {
+        let output = relay(&image, port).wait_with_output().unwrap();
+        assert!(!output.status.success());
+        assert_eq!(String::from_utf8_lossy(&output.stderr), format!("nothing listens on port {port} in the space\n"));
+    }
+}

@@ -35,7 +35,7 @@ use bytes::Bytes;
 
 use crate::api::{EditId, EditOptions, EditRequest, Event, Output, ReadId, Review, SessionEvent, StorageEvent};
 use crate::config::{Config, FULL_BACKOFF, MEMBERS_SAVE};
-use crate::documents::{Document, DocumentId, Editor, IdempotencyKey, Scope, Ttl};
+use crate::documents::{Document, DocumentId, Edit, Editor, IdempotencyKey, Scope, Ttl};
 use crate::drain;
 use crate::faults::{Faults, planted};
 use crate::identity::{Address, Boot, ChangeHash, ClusterId, Incarnation, NodeId, SessionId};
@@ -432,7 +432,13 @@ impl<D: Document> Engine<D> {
             Ttl::Never => false,
         };
         let clock = may_expire.then(|| self.membership.agreed_wall(now)).flatten();
-        self.replica.edit(id, (request, options), (wall, clock), now, &mut self.stats);
+        let keeps_deadline = matches!(options.ttl, Ttl::Keep | Ttl::IfNew(_)) && !matches!(request.edit, Edit::Delete);
+        if keeps_deadline && self.replica.is_overdue(&request.document, now) {
+            let edit = expiry::OverdueEdit { id, request, options, times: (wall, clock) };
+            self.run_expiry(expiry::InEvent::OverdueEdit(Box::new(edit)), now);
+        } else {
+            self.replica.edit(id, (request, options), (wall, clock), now, &mut self.stats);
+        }
         self.settle(now);
         id
     }

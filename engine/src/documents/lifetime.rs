@@ -3,12 +3,15 @@
 //! A change records its lifetime in its message, before the editor: `ttl=30000,ends=1798761630000 by ann`. Earlier
 //! releases store and forward such a change like any other.
 
+use std::str::FromStr;
 use std::time::Duration;
 
 use super::Editor;
 use crate::time::Wall;
 
 const TTL_PREFIX: &str = "ttl=";
+const FULL_PREFIX: &str = ",of=";
+const KEEPS_PREFIX: &str = ",keeps=";
 const ENDS_PREFIX: &str = ",ends=";
 
 /// What an edit does to its document's expiry.
@@ -32,16 +35,22 @@ pub enum Ttl {
 pub struct Lifetime {
     /// Counts from the moment of the write.
     pub ttl_ms: u64,
+    /// The time to live that was requested. It is longer than `ttl_ms` if the change has kept an earlier deadline.
+    pub full_ms: u64,
+    /// If the change keeps the deadline of one earlier change: the first eight bytes of that one's hash, big-endian.
+    pub keeps: Option<u64>,
     /// The deadline by the author's clock, if the clocks of most members agreed with that one.
     pub ends: Option<Wall>,
 }
 
 /// The message of a change that is not a delete.
 pub(super) fn message(lifetime: Option<Lifetime>, editor: Option<&Editor>) -> Option<String> {
-    let Some(Lifetime { ttl_ms, ends }) = lifetime else { return editor.map(Editor::message) };
+    let Some(Lifetime { ttl_ms, full_ms, keeps, ends }) = lifetime else { return editor.map(Editor::message) };
+    let full = if full_ms == ttl_ms { String::new() } else { format!("{FULL_PREFIX}{full_ms}") };
+    let keeps = keeps.map(|origin| format!("{KEEPS_PREFIX}{origin}")).unwrap_or_default();
     let ends = ends.map(|ends| format!("{ENDS_PREFIX}{}", ends.0)).unwrap_or_default();
     let editor = editor.map(|editor| format!(" {}", editor.message())).unwrap_or_default();
-    Some(format!("{TTL_PREFIX}{ttl_ms}{ends}{editor}"))
+    Some(format!("{TTL_PREFIX}{ttl_ms}{full}{keeps}{ends}{editor}"))
 }
 
 /// Returns the lifetime in an untrusted message, and the part that can name an editor.
@@ -49,13 +58,22 @@ pub(super) fn split(message: &[u8]) -> (Option<Lifetime>, &[u8]) {
     let parse = || {
         let text = std::str::from_utf8(message.strip_prefix(TTL_PREFIX.as_bytes())?).ok()?;
         let (own, rest) = text.split_once(' ').unwrap_or((text, ""));
-        let (ttl_ms, ends) = match own.split_once(ENDS_PREFIX) {
-            Some((ttl_ms, ends)) => (ttl_ms, Some(Wall(ends.parse().ok()?))),
-            None => (own, None),
-        };
-        Some((Some(Lifetime { ttl_ms: ttl_ms.parse().ok()?, ends }), rest.as_bytes()))
+        let (own, ends) = take_last(own, ENDS_PREFIX)?;
+        let (own, keeps) = take_last(own, KEEPS_PREFIX)?;
+        let (own, full_ms) = take_last(own, FULL_PREFIX)?;
+        let ttl_ms = own.parse().ok()?;
+        let lifetime = Lifetime { ttl_ms, full_ms: full_ms.unwrap_or(ttl_ms), keeps, ends: ends.map(Wall) };
+        Some((Some(lifetime), rest.as_bytes()))
     };
     parse().unwrap_or((None, message))
+}
+
+/// Splits off an optional number at the end. `None` if it is malformed.
+fn take_last<'a, T: FromStr>(text: &'a str, prefix: &str) -> Option<(&'a str, Option<T>)> {
+    match text.split_once(prefix) {
+        Some((before, number)) => Some((before, Some(number.parse().ok()?))),
+        None => Some((text, None)),
+    }
 }
 
 #[cfg(test)]
@@ -64,7 +82,10 @@ mod tests {
 
     #[test]
     fn a_message_keeps_its_lifetime_apart_from_any_editor() {
-        let lifetimes = [None, Some(Wall(-5))].map(|ends| Some(Lifetime { ttl_ms: 30_000, ends }));
+        let lifetimes =
+            [(30_000, None), (30_000, Some(Wall(-5))), (0, None), (7, Some(Wall(9)))].map(|(ttl_ms, ends)| {
+                Some(Lifetime { ttl_ms, full_ms: 30_000, keeps: (ttl_ms < 10).then_some(u64::MAX), ends })
+            });
         for lifetime in lifetimes.into_iter().chain([None]) {
             for editor in ["ann", "ttl=1", "a by ttl=1,ends=2", ""].map(Editor::new) {
                 let message = message(lifetime, editor.as_ref()).unwrap_or_default();
@@ -76,7 +97,16 @@ mod tests {
 
     #[test]
     fn a_malformed_lifetime_is_none() {
-        for message in ["ttl=", "ttl=-1", "ttl=1,ends=", "ttl=1,x=2", "ttl=99999999999999999999", "delete"] {
+        for message in [
+            "ttl=1,keeps=x",
+            "ttl=",
+            "ttl=-1",
+            "ttl=1,ends=",
+            "ttl=1,x=2",
+            "ttl=1,of=",
+            "ttl=99999999999999999999",
+            "delete",
+        ] {
             assert_eq!(split(message.as_bytes()).0, None, "{message}");
         }
     }

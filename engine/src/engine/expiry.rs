@@ -9,6 +9,9 @@
 //!
 //! A *check* fetches what the other replicas hold of the due documents. It begins after their deadlines, so it brings
 //! every renewal that a live replica accepted in time. Each delete then requires the etag from before the check.
+//!
+//! Frequent edits would make every such delete fail. So an edit that keeps a deadline which has passed is *held* until
+//! the document is deleted or renewed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -45,6 +48,9 @@ const DELETING_MAX: usize = 256;
 const PAUSE: Duration = Duration::from_millis(50);
 /// After a failed pull, or a check that has deleted nothing.
 const RETRY: Duration = Duration::from_millis(250);
+/// An edit is held no longer, and no more edits are held. Otherwise a stalled expiry would block writes.
+const HOLD_MAX: Duration = Duration::from_secs(2);
+const HELD_MAX: usize = 256;
 /// Marks the ids of the engine's own deletes.
 const OWN_EDIT: u64 = 1 << 63;
 /// Marks those in the zone's scope.
@@ -55,6 +61,7 @@ pub(super) enum InEvent {
     /// See [`Retention::expire_by_clock`](crate::Retention::expire_by_clock).
     TrustClocks(bool),
     SessionOpened(NodeId),
+    OverdueEdit(Box<OverdueEdit>),
     Checked {
         peer: NodeId,
         scope: Scope,
@@ -69,6 +76,22 @@ pub(super) enum InEvent {
     },
 }
 
+/// An edit that would keep a deadline which has passed.
+#[derive(Debug)]
+pub(super) struct OverdueEdit {
+    pub(super) id: EditId,
+    pub(super) request: EditRequest,
+    pub(super) options: EditOptions,
+    /// The time of the request, and the time that most members agree on.
+    pub(super) times: (Wall, Option<Wall>),
+}
+
+impl OverdueEdit {
+    fn apply(self, cx: &mut Context<'_, impl Document>, now: Instant) {
+        cx.replica.edit(self.id, (self.request, self.options), self.times, now, cx.stats);
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Expirer {
     enabled_at: Option<Instant>,
@@ -79,6 +102,10 @@ pub(super) struct Expirer {
     scopes: [ScopeExpiry; 2],
     /// The members that this run has had a session with.
     met: BTreeSet<NodeId>,
+    /// In the order of arrival, each with the end of its hold.
+    held: Vec<(Instant, OverdueEdit)>,
+    /// When to look at the held edits.
+    release_at: Option<Instant>,
     last_number: u64,
     expired: u64,
 }
@@ -138,6 +165,18 @@ impl Expirer {
                 self.met.insert(peer);
             }
             InEvent::SessionOpened(_) => {}
+            InEvent::OverdueEdit(edit) => {
+                let may_expire = self.enabled_at.is_some() && !cx.replica.is_leaf() && !cx.has_left;
+                if may_expire
+                    && self.held.len() < HELD_MAX
+                    && self.replicas(cx, edit.request.document.scope()).has_quorum()
+                {
+                    self.held.push((now + HOLD_MAX, *edit));
+                    self.release_at.get_or_insert(now + PAUSE);
+                } else {
+                    edit.apply(cx, now);
+                }
+            }
             InEvent::Checked { peer, scope, check, is_complete } => {
                 let state = &mut self.scopes[usize::from(scope != Scope::Global)];
                 match &mut state.phase {
@@ -160,6 +199,9 @@ impl Expirer {
                 if self.save_at.take_if(|at| *at <= now).is_some() && !cx.has_left {
                     cx.replica.save_history(now);
                 }
+                if self.release_at.take_if(|at| *at <= now).is_some() {
+                    self.release(cx, now);
+                }
                 for at in 0..self.scopes.len() {
                     if self.scopes[at].wake_at.take_if(|wake_at| *wake_at <= now).is_some() {
                         self.advance(cx, repair, (at, is_settled), now);
@@ -170,7 +212,7 @@ impl Expirer {
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        self.scopes.iter().filter_map(|state| state.wake_at).chain(self.save_at).min()
+        self.scopes.iter().filter_map(|state| state.wake_at).chain(self.save_at).chain(self.release_at).min()
     }
 
     /// Sets the timers of idle scopes. Call it after every event, because any change can move the first deadline.
@@ -207,6 +249,17 @@ impl Expirer {
         let first_ms = scopes.iter().filter_map(|scope| replica.first_deadline_ms(scope, now)).min().unwrap_or(0);
         let overdue = Duration::from_millis(first_ms.min(0).unsigned_abs());
         ExpiryStatus { expiring: replica.expiring(), expired: self.expired, overdue }
+    }
+
+    fn release(&mut self, cx: &mut Context<'_, impl Document>, now: Instant) {
+        for (until, edit) in std::mem::take(&mut self.held) {
+            if now < until && cx.replica.is_overdue(&edit.request.document, now) {
+                self.held.push((until, edit));
+            } else {
+                edit.apply(cx, now);
+            }
+        }
+        self.release_at = (!self.held.is_empty()).then_some(now + PAUSE);
     }
 
     fn advance(

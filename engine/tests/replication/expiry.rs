@@ -108,6 +108,42 @@ fn an_edit_keeps_sets_or_removes_the_deadline() {
 }
 
 #[test]
+fn an_edit_after_the_deadline_remembers_the_whole_time_to_live() {
+    let mut cluster = cluster(3);
+    register(&mut cluster, 0, seconds(10));
+    cluster.partition(&[2]);
+    cluster.run(90_000);
+    write(&mut cluster, 2, &service(), Edit::MergePatch(json!({"port": 81})), Ttl::Keep);
+    cluster.restart(2);
+    let engine = &cluster.nodes[2].engine;
+    assert_eq!(engine.expires_in(&service(), cluster.now), Some(Duration::ZERO));
+    assert_eq!(engine.stored(&service()).ttl(), Some(Duration::from_secs(10)));
+}
+
+#[test]
+fn frequent_edits_do_not_postpone_an_expiry() {
+    for nodes in [1, 3] {
+        let mut cluster = cluster(nodes);
+        register(&mut cluster, 0, seconds(3));
+        let written = cluster.now;
+        for count in 0.. {
+            // Each edit takes 40 ms to reach the other nodes.
+            cluster.held = (cluster.now.since(written) < Duration::from_millis(2_800)).then(Vec::new);
+            write(&mut cluster, count % nodes, &service(), Edit::MergePatch(json!({"n": count})), Ttl::Keep);
+            cluster.run(40);
+            while cluster.held.as_ref().is_some_and(|held| !held.is_empty()) {
+                cluster.deliver_held();
+            }
+            assert!(cluster.now.since(written) < Duration::from_secs(4), "{nodes} nodes");
+            if cluster.read(0, &service()) == Ok(json!({"n": count})) {
+                break;
+            }
+        }
+        assert!(cluster.now.since(written) > Duration::from_secs(3));
+    }
+}
+
+#[test]
 fn the_later_of_two_concurrent_deadlines_counts() {
     for (one, other) in [(seconds(10), seconds(30)), (seconds(30), seconds(10)), (seconds(10), Ttl::Never)] {
         let mut cluster = cluster(3);
@@ -322,6 +358,27 @@ fn a_returning_node_replays_no_expiry_and_keeps_the_ttl_of_its_creations() {
     cluster.assert_all_read(&own, &Ok(json!({"a": 1, "n": 19, "late": true})));
     assert!(cluster.nodes[0].engine.expires_in(&own, cluster.now) > Some(Duration::from_secs(2_900)));
     assert!(cluster.nodes.iter().all(|node| node.engine.unplaced(0, 1).is_empty()));
+}
+
+#[test]
+fn a_returning_node_replays_a_renewal_that_changes_no_value() {
+    for (ttl, thousands_left) in [(seconds(9_500), Some(9)), (Ttl::Never, None), (seconds(500), Some(1))] {
+        let mut cluster = Cluster::new(2);
+        register(&mut cluster, 0, seconds(1_500));
+        cluster.partition(&[1]);
+        for count in 0..20 {
+            write(&mut cluster, 0, &service(), Edit::MergePatch(json!({"n": count})), Ttl::Keep);
+        }
+        register(&mut cluster, 1, ttl);
+        cluster.run(90_000);
+        cluster.force_leave(0, 1);
+        cluster.run(10_000);
+        assert!(cluster.nodes[0].engine.history_start(&service()) > 0);
+        cluster.heal();
+        cluster.run(60_000);
+        let left = cluster.nodes[0].engine.expires_in(&service(), cluster.now);
+        assert_eq!(left.map(|left| left.as_secs() / 1_000), thousands_left, "{ttl:?}");
+    }
 }
 
 #[test]

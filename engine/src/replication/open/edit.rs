@@ -51,19 +51,28 @@ impl Renewal {
     /// The lifetime to record, and whether it is worth a change by itself.
     pub(crate) fn resolve(self, record: Option<&DocumentRecord>, uptime_ms: u64) -> (Option<Lifetime>, bool) {
         let record = record.filter(|record| !record.deleted);
-        let left_ms = record.and_then(DocumentRecord::deadline).map(|deadline| deadline.left_ms(uptime_ms));
-        let ms = |ttl: Duration| Some(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX));
-        let (ttl_ms, clock, renews) = match self {
-            Self::Requested(Ttl::For(ttl), clock) => (ms(ttl), clock, true),
-            Self::Requested(Ttl::IfNew(ttl), clock) if record.is_none() => (ms(ttl), clock, false),
-            Self::Requested(Ttl::Keep | Ttl::IfNew(_), clock) => (left_ms, clock, false),
+        let kept = record.and_then(DocumentRecord::deadline).map(|deadline| Lifetime {
+            ttl_ms: deadline.left_ms(uptime_ms),
+            full_ms: deadline.ttl_ms,
+            keeps: deadline.origin,
+            ends: None,
+        });
+        let new = |ttl_ms: u64| Lifetime { ttl_ms, full_ms: ttl_ms, keeps: None, ends: None };
+        let ms = |ttl: Duration| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
+        let (lifetime, clock, renews) = match self {
+            Self::Requested(Ttl::For(ttl), clock) => (Some(new(ms(ttl))), clock, true),
+            Self::Requested(Ttl::IfNew(ttl), clock) if record.is_none() => (Some(new(ms(ttl))), clock, false),
+            Self::Requested(Ttl::Keep | Ttl::IfNew(_), clock) => (kept, clock, false),
             // A concurrent edit without a lifetime may yet be overwritten, so the terms that it suspends must end too.
             Self::Requested(Ttl::Never, _) => (None, None, record.is_some_and(|record| record.terms.is_some())),
-            Self::AtLeast(late_ms) if record.is_none() => (late_ms, None, false),
-            Self::AtLeast(late_ms) => (left_ms.zip(late_ms).map(|(left, late)| left.max(late)), None, false),
+            Self::AtLeast(late_ms) if record.is_none() => (late_ms.map(new), None, false),
+            Self::AtLeast(late_ms) if kept.is_some_and(|kept| late_ms.is_none_or(|late| kept.ttl_ms < late)) => {
+                (late_ms.map(new), None, true)
+            }
+            Self::AtLeast(_) => (kept, None, false),
         };
         let ends = |ttl_ms| clock.map(|clock| Wall(clock.0.saturating_add_unsigned(ttl_ms)));
-        (ttl_ms.map(|ttl_ms| Lifetime { ttl_ms, ends: ends(ttl_ms) }), renews)
+        (lifetime.map(|lifetime| Lifetime { ends: ends(lifetime.ttl_ms), ..lifetime }), renews)
     }
 }
 

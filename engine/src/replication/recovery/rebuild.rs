@@ -131,7 +131,7 @@ impl Rebuild {
         let modified = left_out().next_back().map_or(new.modified, |header| header.wall);
         let mut edits = Edits::new(value, modified);
         let last_edit = new.left_out.iter().rfind(|(_, header)| header.ops > 0);
-        edits.ttl_ms = last_edit.and_then(|(chunk, _)| D::lifetime(chunk)).map(|lifetime| lifetime.ttl_ms);
+        edits.ttl_ms = last_edit.and_then(|(chunk, _)| D::lifetime(chunk)).map(|lifetime| lifetime.full_ms);
         let verified = self.record.as_ref().map_or(0, |record| record.verified);
         let changes = LateChanges { genesis: &self.genesis, stored: &old, verified, late: &late, is_own: &is_own };
         if base.is_none() {

@@ -23,7 +23,7 @@ mod segments;
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 pub use self::additions::Additions;
 pub(super) use self::losers::show_losers;
@@ -124,6 +124,12 @@ impl Replay<'_> {
     /// Returns false if an edit is refused.
     fn write_plan(&self, target: &mut impl Target, segment: &Segment, plan: &Plan, has_conflicts: bool) -> bool {
         let editor = segment.editor.as_deref().and_then(Editor::new);
+        let renewal = Renewal::AtLeast(self.ttl_ms);
+        let by = Attribution { wall: segment.wall, editor: editor.as_ref(), key: None, replays: None, renewal };
+        if plan.edits.is_empty() && plan.may_renew {
+            // This makes a change only if it postpones the deadline.
+            return target.write(&Edit::MergePatch(Map::new().into()), by);
+        }
         let record = segment.record(&plan.conflicts, has_conflicts);
         // A delete has no room for the record.
         let last = plan.edits.iter().rposition(|edit| *edit != Edit::Delete);
@@ -133,8 +139,7 @@ impl Replay<'_> {
             let replays = (Some(index) == last).then_some(&record);
             planted!(self.faults, ReplayUnrecorded, let once = None);
             planted!(self.faults, ReplayUnrecorded, let replays = None);
-            let renewal = Renewal::AtLeast(self.ttl_ms);
-            target.write(edit, Attribution { wall: segment.wall, editor: editor.as_ref(), key: once, replays, renewal })
+            target.write(edit, Attribution { key: once, replays, ..by })
         })
     }
 }

@@ -23,6 +23,11 @@ impl<D: Document> Replica<D> {
         Some(Duration::from_millis(by_clock.unwrap_or(u64::MAX).min(by_uptime)))
     }
 
+    /// Whether a document's deadline has passed, by this node's uptime.
+    pub(crate) fn is_overdue(&self, id: &DocumentId, now: Instant) -> bool {
+        self.expiring() > 0 && self.expires_in(id, None, now) == Some(Duration::ZERO)
+    }
+
     /// The first deadline of a scope, in milliseconds from `now` by this node's uptime. Negative if it has passed.
     pub(crate) fn first_deadline_ms(&self, scope: &Scope, now: Instant) -> Option<i64> {
         let (due_ms, _) = self.index().deadlines().by_uptime(self.index().scope_tag(scope)).next()?;

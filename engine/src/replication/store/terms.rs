@@ -10,9 +10,12 @@ use crate::time::Wall;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Term {
     change: ChangeHash,
-    /// This node's uptime when it stored the change. The author wrote it no later.
+    /// Names the change that has set the deadline, as [`Lifetime::keeps`] does.
+    origin: u64,
+    /// This node's uptime when it stored the first change of that origin. The author wrote it no later.
     started_ms: u64,
     ttl_ms: u64,
+    full_ms: u64,
     ends_ms: Option<i64>,
 }
 
@@ -31,25 +34,33 @@ pub(crate) struct Deadline {
     pub(crate) due_ms: u64,
     /// By the members' clocks. `None` unless every term has such an end.
     pub(crate) ends: Option<Wall>,
-    /// The longest term.
+    /// The longest time to live that was requested.
     pub(crate) ttl_ms: u64,
+    /// The origin of all terms, unless they have several.
+    pub(crate) origin: Option<u64>,
 }
 
 impl Term {
-    pub(crate) fn new(change: ChangeHash, Lifetime { ttl_ms, ends }: Lifetime, uptime_ms: u64) -> Self {
-        Self { change, started_ms: uptime_ms, ttl_ms, ends_ms: ends.map(|ends| ends.0) }
+    pub(crate) fn new(change: ChangeHash, Lifetime { ttl_ms, full_ms, keeps, ends }: Lifetime, uptime_ms: u64) -> Self {
+        let origin = keeps.unwrap_or_else(|| u64::from_be_bytes(change.0.first_chunk().copied().unwrap_or_default()));
+        Self { change, origin, started_ms: uptime_ms, ttl_ms, full_ms, ends_ms: ends.map(|ends| ends.0) }
     }
 }
 
 impl Terms {
     /// Selects the terms of the live heads of `log`, from `known` or else from `new`.
+    ///
+    /// A change that keeps a deadline continues the running term. A term of its own would add the change's travel time.
     pub(crate) fn of(log: &Log, known: Option<&Self>, new: &[Term]) -> Option<Box<Self>> {
         if known.is_none() && new.is_empty() {
             return None;
         }
         let edits: Vec<ChangeHash> = log.live_heads().into_iter().filter(|head| !log.is_delete(head)).collect();
         let candidates = || known.into_iter().flat_map(|known| &known.terms).chain(new);
-        let term_of = |head: &ChangeHash| candidates().find(|term| term.change == *head).copied();
+        let term_of = |head: &ChangeHash| {
+            let own = candidates().find(|term| term.change == *head)?;
+            candidates().find(|term| term.origin == own.origin).map(|first| Term { change: *head, ..*first })
+        };
         let terms: Vec<Term> = edits.iter().filter_map(term_of).collect();
         (!terms.is_empty()).then(|| Box::new(Self { is_running: terms.len() == edits.len(), terms }))
     }
@@ -59,12 +70,14 @@ impl Terms {
         let single = |term: &Term| Deadline {
             due_ms: term.started_ms.saturating_add(term.ttl_ms),
             ends: term.ends_ms.map(Wall),
-            ttl_ms: term.ttl_ms,
+            ttl_ms: term.full_ms,
+            origin: Some(term.origin),
         };
         let later = |one: Deadline, two: Deadline| Deadline {
             due_ms: one.due_ms.max(two.due_ms),
             ends: one.ends.zip(two.ends).map(|(one, two)| one.max(two)),
             ttl_ms: one.ttl_ms.max(two.ttl_ms),
+            origin: one.origin.filter(|_| one.origin == two.origin),
         };
         self.terms.iter().map(single).reduce(later).filter(|_| self.is_running)
     }

@@ -34,6 +34,8 @@ pub(super) struct Permit {
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     pub(super) edits: Vec<Edit>,
+    /// The segment's fields are replayed into a document that exists, so its deadline counts even without `edits`.
+    pub(super) may_renew: bool,
     /// Fields that have the segment's value afterwards, so that earlier conflicts there are void.
     pub(super) settled: Vec<String>,
     pub(super) conflicts: Vec<String>,
@@ -84,7 +86,9 @@ impl Plan {
                 Some(Merge { has_set: true, ..merge }.run(&Map::new(), &after, Map::new()))
             }
             (before, Some(Value::Object(after)), Some(Value::Object(present))) if is_same => {
-                Some(merge.run(before.as_ref().and_then(Value::as_object).unwrap_or(&Map::new()), &after, present))
+                let plan =
+                    merge.run(before.as_ref().and_then(Value::as_object).unwrap_or(&Map::new()), &after, present);
+                Some(Self { may_renew: fields == Treatment::Replay, ..plan })
             }
             (_, Some(_), _) => None,
         };

@@ -66,6 +66,27 @@ fn a_leaf_follows_the_grants_of_its_user_and_its_token() {
     wait_until("the lost document is erased", || !support::is_on_disk(&leaf.data_dir(), "todos/a:3"));
 }
 
+#[test]
+fn a_returning_server_does_not_act_on_its_old_grants() {
+    let mut cluster = Cluster::start(2, "1h");
+    let ann = User::new(&cluster.admin(), "ann", &[USE_TOKENS], &["read other"]);
+    let (token, _) = ann.token(&["leaf"], &["read other"]);
+    let reader = cluster.servers[0].client().with_token(ann.client.token());
+    support::cluster::wait_until_equal(&cluster.servers, support::cluster::SPREAD_TIMEOUT);
+    cluster.servers.iter_mut().for_each(Server::kill);
+    cluster.servers[0].restart();
+    // The other server may know of a new grant.
+    reader.get("/api/changes?collection=todos").expect_error(503, "has not caught up");
+    let leaf = Server::start(leaf_setup(&cluster, token.token().unwrap()));
+    wait_until("the leaf is turned away", || {
+        leaf.client().get("/api/leaf").text().contains("the server has not synced with the other servers yet")
+    });
+    cluster.servers[1].restart();
+    wait_until("the refusal is final", || reader.get("/api/changes?collection=todos").status == 403);
+    leaf.client().request("POST", "/api/leaf/retry", &[], None).expect(200);
+    wait_for_status(&leaf, "synced", true);
+}
+
 #[tokio::test]
 async fn a_leaf_that_knows_no_grants_gets_nothing_whatever_it_asks() {
     let server = start();

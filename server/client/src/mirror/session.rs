@@ -75,8 +75,11 @@ impl Session {
             }
         }
         let checked = ensure_undamaged(collection, selection).await;
-        if checked.as_ref().is_err_and(|error| error.kind() == ErrorKind::Unauthenticated) {
-            // Only the feed tells an invalid token from one that the server has not fetched yet.
+        if checked
+            .as_ref()
+            .is_err_and(|error| matches!(error.kind(), ErrorKind::Unauthenticated | ErrorKind::Forbidden))
+        {
+            // Only the feed tells a final refusal from a token or a right that the server has not fetched yet.
             Self::connect(collection, selection, None).await?;
             ensure_undamaged(collection, selection).await?;
         } else {

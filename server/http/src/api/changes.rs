@@ -72,7 +72,7 @@ pub(super) async fn changes(
         return Err(NameError::Collection.into());
     }
     if !may_follow(&access, &query) {
-        return Err(grants::refusal(&access));
+        return Err(confirm_refusal(&api, &headers, grants::refusal(&access), |it| may_follow(it, &query)).await);
     }
     match &query.collection {
         Some(collection) => api.leaf_role.ensure_fetched(&Scope::Global, collection, false).await?,
@@ -115,20 +115,26 @@ pub(super) async fn changes(
         .into_response())
 }
 
-/// The error for unknown credentials. A reader gives up on 401, so the server first makes sure that it would know them.
-pub(super) async fn unauthorized(api: &Api, headers: &HeaderMap) -> ApiError {
-    const UNSURE: &str = "the server does not know this token, but has not caught up with its cluster yet";
+/// The error for a refused reader. It gives up on 401 and 403, so the server first makes sure that it knows the current
+/// tokens and rights. `admits` repeats the check that has failed.
+pub(super) async fn confirm_refusal(
+    api: &Api,
+    headers: &HeaderMap,
+    refusal: ApiError,
+    admits: impl FnOnce(&Access) -> bool,
+) -> ApiError {
+    const UNSURE: &str = "the server would refuse this token, but has not caught up with its cluster yet";
     if !headers.contains_key(header::AUTHORIZATION) {
-        return ApiError::Unauthorized;
+        return refusal;
     }
-    let is_unknown = async {
+    let current = async {
         let complete_from = api.handle.query(|engine, now| engine.complete_from(now)).await?;
         api.accounts.caught_up_to(complete_from.ok_or(ApiError::NotReady(UNSURE))?).await?;
-        Ok(guard::identify(api, &Method::GET, headers).await?.is_none())
+        guard::identify(api, &Method::GET, headers).await
     };
-    match is_unknown.await {
-        Ok(true) => ApiError::Unauthorized,
-        Ok(false) => ApiError::NotReady(UNSURE),
+    match current.await.map(|access| access.as_ref().is_some_and(admits)) {
+        Ok(false) => refusal,
+        Ok(true) => ApiError::NotReady(UNSURE),
         Err(error) => error,
     }
 }

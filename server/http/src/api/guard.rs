@@ -53,12 +53,23 @@ pub(super) async fn admit(
         }
         let access = match identify(&api, request.method(), request.headers()).await? {
             Some(access) => access,
-            None if operation.path == changes::PATH => return Err(changes::unauthorized(&api, request.headers()).await),
+            None if operation.path == changes::PATH => {
+                return Err(changes::confirm_refusal(&api, request.headers(), ApiError::Unauthorized, |_| true).await);
+            }
             None => return Err(ApiError::Unauthorized),
         };
         let caller = access.caller().clone();
-        check(&caller, operation.needs, request.method(), request.uri())
-            .or_else(|refused| grants::check(&access, &operation, request.uri(), refused))?;
+        let (method, uri) = (request.method(), request.uri());
+        let admit = |access: &Access| {
+            check(access.caller(), operation.needs, method, uri)
+                .or_else(|refused| grants::check(access, &operation, uri, refused))
+        };
+        match admit(&access) {
+            Err(refusal) if operation.path == changes::PATH => {
+                return Err(changes::confirm_refusal(&api, request.headers(), refusal, |it| admit(it).is_ok()).await);
+            }
+            admitted => admitted?,
+        }
         let may_see_servers = caller.may(Permission::ClusterInfo) || caller.may(Permission::ManageCluster);
         request.extensions_mut().insert(caller);
         request.extensions_mut().insert(access);

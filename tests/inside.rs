@@ -26,8 +26,9 @@ type Part = (&'static str, fn(&mut World));
 #[test]
 fn a_space_is_entered_through_a_server_that_does_not_host_it() {
     let Some(mut world) = World::start() else { return };
-    let parts: [Part; 21] = [
+    let parts: [Part; 23] = [
         ("logs", commands::logs_are_read_and_followed),
+        ("end of a log", commands::a_follower_gets_the_last_lines_of_a_container),
         ("exec", commands::a_command_has_input_two_outputs_and_an_exit_code),
         ("unread input", commands::unread_input_does_not_cut_the_output),
         ("shell", commands::a_shell_has_a_terminal_that_follows_the_window),
@@ -39,6 +40,7 @@ fn a_space_is_entered_through_a_server_that_does_not_host_it() {
         ("ssh and auto-stop", ports::ssh_is_warned_of_an_auto_stop),
         ("limit", ports::the_streams_of_a_user_are_limited),
         ("cp", files::files_are_copied_both_ways),
+        ("read-only", files::a_read_only_mount_stays_unchanged),
         ("names", files::any_name_is_copied),
         ("changing folder", files::a_changing_folder_is_copied_whole_or_fails),
         ("credentials", rights::origins_and_scopes_are_checked),

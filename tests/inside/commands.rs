@@ -31,6 +31,20 @@ pub(super) fn logs_are_read_and_followed(World { ann, .. }: &mut World) {
     assert_eq!(rest.text(), "five six\n");
 }
 
+pub(super) fn a_follower_gets_the_last_lines_of_a_container(World { ann, servers, job, .. }: &mut World) {
+    let script = "echo begun; until [ -e /tmp/go ]; do sleep 0.1; done; seq 30000; exit 1";
+    let job = json!({"image": job["image"], "command": ["/bin/sh", "-c", script]});
+    let space = Space::create(ann, "ending", &template(&servers[0].client(), "ending", &job, &json!({})), &json!({}));
+    space.start(ann, Some("n1"));
+    let following = ann.knot(&["logs", "ending", "--follow"]);
+    following.wait_for("begun");
+    // The container may end before the command has reported its code.
+    ann.knot(&["exec", "ending", "--", "touch", "/tmp/go"]).finish();
+    let lines: Vec<String> = (1..=30_000).map(|number| format!("{number}\n")).collect();
+    assert!(following.expect(0) == format!("begun\n{}", lines.concat()));
+    assert_eq!(ann.knot(&["logs", "ending", "--follow", "--tail", "100"]).expect(0), lines[29_900..].concat());
+}
+
 pub(super) fn a_command_has_input_two_outputs_and_an_exit_code(World { ann, servers, web, .. }: &mut World) {
     let data = noise(3 << 20);
     for person in [ann.clone(), ann.at(&servers[HOST], web), ann.at(&servers[ABROAD], web)] {

@@ -21,6 +21,12 @@ pub(super) fn disconnect(by: &Person, space: &Space, podman: &Podman) {
     let count = |words: &str| space.processes(podman).lines().filter(|line| line.contains(words)).count();
     by.sh(&space.name, "sleep 700 > /dev/null 2>&1 &");
     let other = by.sleeper(&space.name, "701");
+    let mut cut = by.knot(&["exec", &space.name, "--", "sh", "-c", "cat && touch /tmp/complete # reader"]);
+    cut.stdin().write_all(b"a part").unwrap();
+    cut.wait_for("a part");
+    drop(cut);
+    eventually("the reader has ended", || count("# reader") == 0);
+    by.sh(&space.name, "test ! -e /tmp/complete");
     let family = by.knot(&["exec", &space.name, "--", "sh", "-c", FAMILY]);
     eventually("all have started", || {
         let processes = space.processes(podman);

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use serde_json::json;
 
-use super::fixture::{World, noise, post};
+use super::fixture::{Space, World, noise, post, template};
 
 pub(super) fn files_are_copied_both_ways(World { ann, web, .. }: &mut World) {
     let (home, data, long) = (ann.home.clone(), noise(3 << 20), "ü".repeat(100));
@@ -19,6 +19,11 @@ pub(super) fn files_are_copied_both_ways(World { ann, web, .. }: &mut World) {
     cp("tree", "web:/home").expect(0);
     cp("tree/run", "web:/home/renamed").expect(0);
     assert_eq!(ann.sh("web", "/home/tree/run; /home/renamed; ln /home/tree/run /home/tree/same"), "ran\nran\n");
+
+    ann.sh("web", "cd /home; ln -s tree/empty down; ln -s down/../run crooked; echo other > run");
+    cp("web:/home/crooked", "followed").expect(0);
+    assert_eq!(fs::read(home.join("followed")).unwrap(), fs::read(home.join("tree/run")).unwrap());
+    ann.sh("web", "ln -s /home /linked");
 
     let sleeper = ann.sleeper("web", "998");
     post(&ann.client, &web.path("/stop"), &json!({})).expect(200);
@@ -36,6 +41,10 @@ pub(super) fn files_are_copied_both_ways(World { ann, web, .. }: &mut World) {
     cp("web:/home/renamed", "copy/empty").expect(0);
     assert!(copy.join("empty/renamed").is_file());
 
+    cp("web:/home", "volume").expect(0);
+    assert_eq!(fs::read(home.join("volume/tree/same")).unwrap(), fs::read(home.join("tree/run")).unwrap());
+    cp("web:/linked", "none").expect_error(1, "/linked is a symbolic link");
+    cp("tree", "web:/").expect_error(1, "lacks the volume at /home");
     cp("web:/home/none", "none").expect_error(5, "no file or folder /home/none");
     cp("note", "web:/none/note").expect_error(5, "no file or folder /none/");
     cp("none", "web:/home").expect_error(1, "cannot copy none");
@@ -45,6 +54,23 @@ pub(super) fn files_are_copied_both_ways(World { ann, web, .. }: &mut World) {
     cp("note", "other").expect_error(2, "exactly one of the two paths");
     web.start(ann, None);
     assert_eq!(ann.sh("web", "cat /home/tree/note"), "while stopped");
+}
+
+pub(super) fn a_read_only_mount_stays_unchanged(World { ann, servers, job, .. }: &mut World) {
+    let shared = ann.home.join("shared");
+    fs::create_dir(&shared).unwrap();
+    fs::write(ann.home.join("tool"), "new").unwrap();
+    let (image, command) = (&job["image"], &job["command"]);
+    let text =
+        format!("image: {image}\ncommand: {command}\nnetwork: none\nvolumes: ['{}:/shared:ro']", shared.display());
+    let template_id = template(&servers[0].client(), "sharing", job, &json!({"job": text, "volumes": ""}));
+    let space = Space::create(ann, "sharing", &template_id, &json!({}));
+    space.start(ann, Some("n1"));
+    ann.knot(&["cp", "tool", "sharing:/shared"]).expect_error(1, "read-only");
+    post(&ann.client, &space.path("/stop"), &json!({})).expect(200);
+    space.wait_until(ann, "stopped");
+    ann.knot(&["cp", "tool", "sharing:/shared/tool"]).expect_error(1, "read-only");
+    assert_eq!(fs::read_dir(shared).unwrap().count(), 0);
 }
 
 /// Podman reads paths as patterns, and describes them in another base64 alphabet than Docker.

@@ -30,6 +30,7 @@ pub(crate) use self::client::encoded;
 use self::client::{Call, Client, Failure};
 pub use self::error::{Missing, RuntimeError};
 pub use self::find::sockets;
+pub(crate) use self::read::Mount;
 use self::read::{Created, Details, Phase, Summary};
 use super::agent::{Container, Here, Seen};
 use super::spec::{ContainerSpec, Options};
@@ -107,6 +108,7 @@ pub(crate) struct SpaceContainer {
     pub(crate) environment: Vec<String>,
     /// Whether the runtime knows of any command, running or finished.
     pub(crate) has_commands: bool,
+    pub(crate) mounts: Vec<Mount>,
 }
 
 /// A client of one Docker or Podman socket.
@@ -174,7 +176,13 @@ impl Runtime {
             working_dir: details.config.working_dir,
             environment: details.config.env.unwrap_or_default(),
             has_commands: details.exec_ids.is_some_and(|ids| !ids.is_empty()),
+            mounts: details.mounts.unwrap_or_default(),
         }))
+    }
+
+    /// Whether the container exists, and its main process has not ended.
+    pub(crate) async fn is_alive(&self, id: &str) -> Result<bool, RuntimeError> {
+        Ok(optional(self.details(id, "inspect a container").await)?.is_some_and(|details| details.state.pid != 0))
     }
 
     /// The containers and volumes with this server's labels. Containers that are being removed are omitted.

@@ -1,16 +1,23 @@
-//! Files into and out of a container, as tar archives. The runtime resolves paths inside the container's root.
+//! Files into and out of a container, as tar archives. Paths stay inside the container's root.
 //!
 //! If a file grows or disappears while Podman packs its folder, Podman ends the archive there and reports success. So
 //! the image's `tar` packs the folders of a running container.
+//!
+//! Podman can also take another file than a process in the container would. It resolves a `..` in a link's target
+//! before the links in front of it. In a stopped container it mounts no volumes, and finds one only if the path begins
+//! with its mount point. It then writes there even if the mount is read-only.
 
+use std::path::Path;
 use std::time::Duration;
 
 use bollard::query_parameters::{DownloadFromContainerOptions, UploadToContainerOptions};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
+use tokio::time::timeout;
 
 use super::attach::{self, Stat};
 use super::process::Program;
-use super::{CHUNK_BYTES_MAX, Channel, Container, InsideError, Mark, refusal};
+use super::{CHUNK_BYTES_MAX, Channel, Chunk, Container, InsideError, Mark, refusal};
+use crate::runtime::{CALL_TIMEOUT, Mount};
 use crate::templates::Platform;
 
 /// The response to an upload comes after its last byte. The stream's own limits end a stalled one.
@@ -19,12 +26,14 @@ const UPLOAD_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3_600);
 const MODE_FOLDER: u32 = 1 << 31;
 const MODE_LINK: u32 = 1 << 27;
 const TARS: [Program; 3] = [&["/bin/tar"], &["/usr/bin/tar"], &["/busybox/tar"]];
+const READLINKS: [Program; 3] = [&["/bin/readlink"], &["/usr/bin/readlink"], &["/bin/busybox", "readlink"]];
+const PATH_BYTES_MAX: usize = 4 << 10;
 
 impl Container {
     /// An archive whose one top-level entry is the file or folder at `path`. Also returns whether the channel fails if
     /// the archive is incomplete.
     pub async fn download(&self, path: &str, mark: &Mark) -> Result<(Channel, bool), InsideError> {
-        let path = self.absolute(path).await?;
+        let path = Box::pin(self.unambiguous(self.absolute(path).await?)).await?;
         if path == "/" {
             return Err(InsideError::cannot(&format!("copy {path}"), "name a file or a folder"));
         }
@@ -52,8 +61,13 @@ impl Container {
         if !is_folder && !self.is_folder(folder).await? {
             return Err(InsideError::NoSuchPath(format!("{folder}/")));
         }
+        let folder = Box::pin(self.unambiguous(folder.to_owned())).await?;
+        if self.unmounted().iter().any(|mount| !mount.is_writable && Path::new(&folder).starts_with(&mount.destination))
+        {
+            return Err(InsideError::cannot(&format!("copy into {folder}"), "it is mounted read-only"));
+        }
         let options = UploadToContainerOptions {
-            path: folder.to_owned(),
+            path: folder,
             no_overwrite_dir_non_dir: Some("true".to_owned()),
             copy_uidgid: Some("true".to_owned()),
         };
@@ -87,6 +101,55 @@ impl Container {
         Ok(Some(self.exec(&command, None, mark).await?.checked(|reason| {
             Some(format!("the copy may be incomplete ({reason}); a copy from the stopped space is exact"))
         })))
+    }
+
+    /// A form of an absolute path that the runtime cannot misread, or an error that says how to write one.
+    async fn unambiguous(&self, path: String) -> Result<String, InsideError> {
+        if self.runtime.platform() != Platform::Podman {
+            return Ok(path);
+        }
+        let ends = path.match_indices('/').skip(1).map(|(end, _)| end).chain([path.len()]);
+        for start in ends.map(|end| &path[..end]) {
+            if self.stat(start).await?.is_some_and(|found| found.mode & MODE_LINK != 0) {
+                let why =
+                    format!("{start} is a symbolic link, and the space is stopped or has no readlink; name its target");
+                return self.real_path(&path).await?.ok_or_else(|| InsideError::cannot(&format!("follow {path}"), why));
+            }
+        }
+        let stopped = |why: String| InsideError::cannot(&format!("use {path} of the stopped space"), why);
+        let (around, others): (Vec<_>, Vec<_>) =
+            self.unmounted().iter().partition(|mount| Path::new(&path).starts_with(&mount.destination));
+        if let Some(below) = others.iter().find(|mount| mount.destination.starts_with(&path)) {
+            let point = below.destination.display();
+            return Err(stopped(format!("it lacks the volume at {point}; name that path, or start the space")));
+        }
+        if around.len() > 1 {
+            return Err(stopped("it is in a volume inside another volume; start the space".to_owned()));
+        }
+        Ok(path)
+    }
+
+    /// The mounts that Podman only imitates, because the container is stopped.
+    fn unmounted(&self) -> &[Mount] {
+        if self.seen.is_running || self.runtime.platform() != Platform::Podman { &[] } else { &self.seen.mounts }
+    }
+
+    /// The path without links, as the container resolves it. `None` if the container cannot be asked.
+    async fn real_path(&self, path: &str) -> Result<Option<String>, InsideError> {
+        let found = if self.seen.is_running { self.find_program(&READLINKS).await? } else { None };
+        let Some(readlink) = found else { return Ok(None) };
+        let started = self.start(&[readlink, &["-f", path]].concat(), None, None).await?;
+        let failure = format!("cannot follow the symbolic links of {path}");
+        let Channel { output, input: _input, .. } = started.checked(|_| Some(failure));
+        let line = output.try_fold(Vec::new(), |mut line, chunk| {
+            if let Chunk::Stdout(data) = chunk {
+                line.extend(data.iter().take(PATH_BYTES_MAX - line.len()));
+            }
+            std::future::ready(Ok(line))
+        });
+        let late = |_| InsideError::cannot(&format!("follow {path}"), "it takes too long");
+        let line = String::from_utf8(timeout(CALL_TIMEOUT, line).await.map_err(late)??).unwrap_or_default();
+        Ok(line.strip_suffix('\n').filter(|real| real.starts_with('/')).map(str::to_owned))
     }
 
     async fn is_folder(&self, path: &str) -> Result<bool, InsideError> {

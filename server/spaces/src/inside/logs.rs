@@ -3,19 +3,28 @@
 //! Before release 4.7, Podman garbles the tail of a log if a line was written in several pieces: it appends the pieces
 //! to the line before, in reverse order. The whole log is right, and so is the part since a given time. With these
 //! releases, the server takes only the time of the first line from the tail, and counts the lines from there itself.
+//!
+//! A follower of Podman's log misses lines, and not only the last ones, once the container has ended. So the server
+//! passes a followed part on only if the container still runs after that part has arrived. It takes the rest from a
+//! plain read.
 
 use std::future::ready;
+use std::time::Duration;
 
 use bytes::{Buf, Bytes};
-use futures_util::{StreamExt, TryStreamExt};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use jiff::Timestamp;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{Chunk, InsideError, Output, attach};
 use crate::runtime::{CALL_TIMEOUT, Runtime};
+use crate::templates::Platform;
 
 /// More than the time before a line.
 const STAMP_BYTES: usize = 64;
+/// A followed part ends after this time, or at this many bytes. Each chunk counts for its overhead too.
+const PART_TIME: Duration = Duration::from_millis(200);
+const PART_BYTES_MAX: usize = 1 << 20;
 
 /// The log of one container.
 #[derive(Clone, Copy, Debug)]
@@ -29,14 +38,31 @@ pub(crate) struct Log<'a> {
 impl Log<'_> {
     /// All of the log, or its last `tail` lines.
     pub(super) async fn read(self, follow: bool, tail: Option<u32>) -> Result<Output, InsideError> {
-        let Some(wanted) = tail.filter(|lines| *lines > 0 && self.runtime.garbles_tails()) else {
-            let tail = tail.map_or_else(|| "all".to_owned(), |lines| lines.to_string());
-            return self.request(&format!("follow={follow}&tail={tail}")).await;
+        let needs_check = follow && self.runtime.platform() == Platform::Podman;
+        let (start, lines_before) = match tail {
+            // The follower reads twice, so its start must not move.
+            Some(wanted) if needs_check || wanted > 0 && self.runtime.garbles_tails() => {
+                let start = format!("since={}", self.time_before(wanted).await?);
+                let found = self.count(&start).await?.lines();
+                (start, found.saturating_sub(wanted.into()))
+            }
+            Some(wanted) => (format!("tail={wanted}"), 0),
+            None => ("tail=all".to_owned(), 0),
         };
-        let since = self.time_before(wanted).await?;
-        let found = self.count(&format!("since={since}")).await?.lines();
-        let output = self.request(&format!("follow={follow}&since={since}")).await?;
-        Ok(skip_lines(output, found.saturating_sub(wanted.into())))
+        let output = self.request(&format!("follow={follow}&{start}")).await?;
+        Ok(skip_lines(if needs_check { self.checked(output, start) } else { output }, lines_before))
+    }
+
+    fn checked(self, followed: Output, start: String) -> Output {
+        let (runtime, container_id) = (self.runtime.clone(), self.container_id.to_owned());
+        let follower = Follower { runtime, container_id, has_tty: self.has_tty, start, followed, passed_bytes: 0 };
+        let parts = stream::try_unfold(Some(follower), |follower| async move {
+            match follower {
+                Some(follower) => Box::pin(follower.next_part()).await.map(Some),
+                None => Ok(None),
+            }
+        });
+        parts.try_flatten().boxed()
     }
 
     /// The last `lines` lines, and maybe some before them.
@@ -68,6 +94,57 @@ impl Log<'_> {
     }
 }
 
+/// Follows Podman's log.
+struct Follower {
+    runtime: Runtime,
+    container_id: String,
+    has_tty: bool,
+    /// The query that selects the first line.
+    start: String,
+    followed: Output,
+    passed_bytes: usize,
+}
+
+impl Follower {
+    /// Also returns the follower, unless the part is the last.
+    async fn next_part(mut self) -> Result<(Output, Option<Self>), InsideError> {
+        if let Some((part, bytes)) = self.collect().await?
+            && self.runtime.is_alive(&self.container_id).await?
+        {
+            self.passed_bytes += bytes;
+            return Ok((stream::iter(part).map(Ok).boxed(), Some(self)));
+        }
+        let Self { runtime, container_id, has_tty, start, followed, mut passed_bytes } = self;
+        drop(followed);
+        let whole = Log { runtime: &runtime, container_id: &container_id, has_tty }.request(&start).await?;
+        let rest = skip(whole, move |data| {
+            let bytes = passed_bytes.min(data.len());
+            data.advance(bytes);
+            passed_bytes -= bytes;
+        });
+        Ok((rest, None))
+    }
+
+    /// The next chunks, and the length of their data. `None` if the followed log has ended.
+    async fn collect(&mut self) -> Result<Option<(Vec<Chunk>, usize)>, InsideError> {
+        let (mut next, mut part, mut bytes) = (self.followed.try_next().await?, Vec::new(), 0);
+        let deadline = Instant::now() + PART_TIME;
+        while let Some(chunk) = next {
+            if let Chunk::Stdout(data) | Chunk::Stderr(data) = &chunk {
+                bytes += data.len();
+            }
+            part.push(chunk);
+            let is_full = bytes + part.len() * size_of::<Chunk>() >= PART_BYTES_MAX;
+            if !is_full && let Ok(more) = timeout_at(deadline, self.followed.try_next()).await {
+                next = more?;
+            } else {
+                return Ok(Some((part, bytes)));
+            }
+        }
+        Ok(None)
+    }
+}
+
 #[derive(Default)]
 struct Count {
     newlines: u64,
@@ -92,14 +169,18 @@ impl Count {
 }
 
 fn skip_lines(output: Output, mut lines: u64) -> Output {
-    let mut skip = move |data: &mut Bytes| {
+    skip(output, move |data| {
         while lines > 0 && !data.is_empty() {
             lines -= u64::from(data.get_u8() == b'\n');
         }
-    };
+    })
+}
+
+/// `cut` removes the beginning of each chunk's data.
+fn skip(output: Output, mut cut: impl FnMut(&mut Bytes) + Send + 'static) -> Output {
     let rest = output.try_filter_map(move |mut chunk| {
         let (Chunk::Stdout(data) | Chunk::Stderr(data)) = &mut chunk else { return ready(Ok(None)) };
-        skip(data);
+        cut(data);
         ready(Ok((!data.is_empty()).then_some(chunk)))
     });
     rest.boxed()

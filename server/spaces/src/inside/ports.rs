@@ -74,7 +74,9 @@ impl Container {
             Err(_) => return Err(InsideError::Failed(format!("port {port} in the space does not respond"))),
         };
         let _ = stream.set_nodelay(true);
-        let (reader, writer) = stream.into_split();
+        // A cut must reach the service as a reset. The halves of `into_split` would end its input normally.
+        let _ = stream.set_zero_linger();
+        let (reader, writer) = tokio::io::split(stream);
         let pieces = if may_reset { attach::pieces(reader) } else { attach::strict_pieces(reader) };
         Ok(Channel { input: Box::pin(writer), output: attach::decode(pieces, true), process: None })
     }

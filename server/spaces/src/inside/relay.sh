@@ -10,8 +10,11 @@ refused="nothing listens on port $port in the space"
 if perl -MIO::Socket::IP -e 1 2>/dev/null; then
     PERL_BADLANG=0 exec perl -MIO::Socket::IP -e '
         my ($port, $refused) = @ARGV;
-        my $socket = IO::Socket::IP->new(PeerHost => "127.0.0.1", PeerPort => $port)
-            || IO::Socket::IP->new(PeerHost => "::1", PeerPort => $port) or die "$refused\n";
+        # The default flags rule out ::1 unless another interface has IPv6.
+        my @peer = (PeerPort => $port, GetAddrInfoFlags => 0);
+        my $socket = IO::Socket::IP->new(PeerHost => "127.0.0.1", @peer)
+            || IO::Socket::IP->new(PeerHost => "::1", @peer) or die "$refused\n";
+        setsockopt($socket, Socket::SOL_SOCKET(), Socket::SO_LINGER(), pack("ii", 1, 0));
         setsockopt($socket, Socket::IPPROTO_TCP(), Socket::TCP_NODELAY(), 1);
         sub copy {
             my ($from, $to) = @_;
@@ -38,12 +41,13 @@ fi
 
 # Copies between the socket on descriptor 5 and standard input and output. $1 is busybox, or empty. The code for a cut
 # is 3. A shell cannot close one direction, so after the input the connection is cut once the service is silent.
+# The cat of busybox would wait for the socket in sendfile, which locks the output's pipe against its reader.
 copy='
     exec 6<&0 2>/dev/null
-    $1 cat <&5 &
+    $1 dd bs=65536 <&5 &
     reader=$!
     {
-        $1 cat >&5
+        $1 dd bs=65536 >&5
         while read -r before </proc/$reader/io; $1 sleep 5; read -r after </proc/$reader/io; do
             [ "$before" != "$after" ] || break
         done
@@ -64,7 +68,8 @@ copy='
 '
 
 if command -v bash >/dev/null; then
-    exec bash -c '
+    # Without -p, bash runs $BASH_ENV first, whose output would precede that of the service.
+    exec bash -p -c '
         { exec 5<>"/dev/tcp/127.0.0.1/$2" || exec 5<>"/dev/tcp/::1/$2"; } 2>/dev/null || { echo "$3" >&2; exit 1; }
     '"$copy" bash "" "$port" "$refused"
 fi

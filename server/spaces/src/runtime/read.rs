@@ -2,6 +2,7 @@
 //! not list.
 
 use std::collections::{BTreeMap, HashMap};
+use std::path::PathBuf;
 
 use serde::Deserialize;
 
@@ -70,6 +71,16 @@ pub(super) struct Details {
     #[serde(rename = "ExecIDs")]
     pub(super) exec_ids: Option<Vec<String>>,
     pub(super) network_settings: Option<NetworkSettings>,
+    pub(super) mounts: Option<Vec<Mount>>,
+}
+
+/// A volume or a path of the host in a container.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(crate) struct Mount {
+    pub(crate) destination: PathBuf,
+    #[serde(rename = "RW")]
+    pub(crate) is_writable: bool,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]

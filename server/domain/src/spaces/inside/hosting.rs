@@ -49,11 +49,12 @@ pub(super) async fn serve(spaces: Arc<Spaces>, run: Arc<str>, link: Link) {
         Ok(begun) => begun,
         Err(error) => return fail(&mut writer, error).await,
     };
-    let Channel { input, output, process, .. } = channel;
+    // Both stay open until the process has ended. It would take a closed input for a complete one.
+    let Channel { mut input, mut output, process, .. } = channel;
     let stream = Stream::new(&spaces, &request, process.as_ref());
     let outcome = tokio::select! {
-        outcome = stream.copy_output(output, greeting, &mut writer) => outcome,
-        () = stream.copy_input(&mut reader, input) => Err(disconnected()),
+        outcome = stream.copy_output(&mut output, greeting, &mut writer) => outcome,
+        () = stream.copy_input(&mut reader, &mut input) => Err(disconnected()),
         () = &mut closed => Err(disconnected()),
         error = spaces.right_lost(&request.identity, &request.space_id, &request.open) => Err(error),
     };
@@ -64,6 +65,7 @@ pub(super) async fn serve(spaces: Arc<Spaces>, run: Arc<str>, link: Link) {
         {
             tracing::warn!(space = request.space_id, %error, "a disconnected command may still be running");
         }
+        drop((input, output));
     };
     tokio::join!(end, fail(&mut writer, error));
 }
@@ -186,7 +188,7 @@ impl<'a> Stream<'a> {
     /// Succeeds once it has sent the exit code.
     async fn copy_output(
         &self,
-        mut output: Output,
+        output: &mut Output,
         greeting: Vec<Event>,
         writer: &mut FrameWriter,
     ) -> Result<(), StreamError> {
@@ -241,9 +243,9 @@ impl<'a> Stream<'a> {
     }
 
     /// Resolves when the entry server has gone.
-    async fn copy_input(&self, reader: &mut FrameReader, mut input: Input) {
+    async fn copy_input(&self, reader: &mut FrameReader, input: &mut Input) {
         tokio::select! {
-            () = self.pass_input(reader, &mut input) => return,
+            () = self.pass_input(reader, input) => return,
             () = self.finished.notified() => {}
         }
         let _ = input.shutdown().await;

@@ -6,13 +6,14 @@ use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::thread;
+use std::time::Duration;
 
 use tempfile::TempDir;
 
 use super::RELAY;
 
 /// The programs of three images.
-const IMAGES: [&[&str]; 3] = [&["perl"], &["bash", "cat", "sleep", "readlink", "grep"], &["busybox"]];
+const IMAGES: [&[&str]; 3] = [&["perl"], &["bash", "dd", "sleep", "readlink", "grep"], &["busybox"]];
 
 /// A folder for `PATH` with these programs only. `None` if this machine lacks one.
 fn image(programs: &[&str]) -> Option<TempDir> {
@@ -27,6 +28,8 @@ fn image(programs: &[&str]) -> Option<TempDir> {
 fn relay(image: &TempDir, port: u16) -> Child {
     let mut command = Command::new("/bin/sh");
     command.args(["-c", RELAY, "sh", &port.to_string()]).env("PATH", image.path());
+    std::fs::write(image.path().join("profile"), "echo noise").unwrap();
+    command.env("BASH_ENV", image.path().join("profile"));
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
 }
 
@@ -53,6 +56,26 @@ fn the_output_ends_when_the_service_closes() {
         drop(service);
         assert!(process.wait().unwrap().success(), "{name}");
         assert_eq!(output_of(&mut process), "whole", "{name}");
+    });
+}
+
+#[test]
+fn each_message_of_a_dialogue_arrives_at_once() {
+    with_each_relay(|name, mut process, service| {
+        let (mut input, mut output) = (process.stdin.take().unwrap(), process.stdout.take().unwrap());
+        // This ends the relay if a message is stuck, so that the test fails instead of hanging.
+        service.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+        thread::spawn(move || std::io::copy(&mut &service, &mut &service));
+        for byte in 0..20 {
+            let mut echoed = [0];
+            input.write_all(&[byte]).unwrap();
+            thread::sleep(Duration::from_millis(10));
+            output.read_exact(&mut echoed).unwrap();
+            assert_eq!(echoed, [byte], "{name}");
+        }
+        drop(input);
+        // Only perl passes the end of the input on. The others cut the silent connection.
+        assert_eq!(process.wait().unwrap().success(), name == "perl");
     });
 }
 

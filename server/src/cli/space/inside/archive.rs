@@ -115,7 +115,8 @@ fn unpack_one(entry: &mut Entry<'_, impl Read>, target: &Path, path: &Path) -> i
 /// The local path of a name in the archive. All folders from `target` down to it are real ones.
 fn resolve(target: &Path, name: &Path) -> io::Result<PathBuf> {
     let refused = || io::Error::other(format!("the archive has the unsafe path {}", name.display()));
-    if !name.components().all(|part| matches!(part, Component::Normal(_))) {
+    // Podman names the mount point of a stopped container's volume `/`. That can only be the first part.
+    if !name.components().all(|part| matches!(part, Component::Normal(_) | Component::RootDir)) {
         return Err(refused());
     }
     let mut path = target.to_owned();
@@ -188,6 +189,8 @@ mod tests {
             (&[top, (Symlink, "top/up", ".."), (Link, "top/hard", "top/up/secret")], false),
             (&[top, (Symlink, "top/file", "../secret"), (Regular, "top/file", "")], true),
             (&[(Regular, "secret", "")], true),
+            (&[(Directory, "/", ""), (Regular, "/secret", "")], true),
+            (&[(Directory, "/", ""), (Regular, "/../secret", "")], false),
         ] {
             let folder = tempfile::tempdir().unwrap();
             let (secret, target) = (folder.path().join("secret"), folder.path().join("target"));

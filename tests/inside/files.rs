@@ -44,6 +44,7 @@ pub(super) fn files_are_copied_both_ways(World { ann, web, .. }: &mut World) {
     cp("web:/home", "volume").expect(0);
     assert_eq!(fs::read(home.join("volume/tree/same")).unwrap(), fs::read(home.join("tree/run")).unwrap());
     cp("web:/linked", "none").expect_error(1, "/linked is a symbolic link");
+    cp("web:/home/crooked", "none").expect_error(1, "/home/crooked is a symbolic link");
     cp("tree", "web:/").expect_error(1, "lacks the volume at /home");
     cp("web:/home/none", "none").expect_error(5, "no file or folder /home/none");
     cp("note", "web:/none/note").expect_error(5, "no file or folder /none/");

@@ -110,7 +110,7 @@ impl Container {
         }
         let ends = path.match_indices('/').skip(1).map(|(end, _)| end).chain([path.len()]);
         for start in ends.map(|end| &path[..end]) {
-            if self.stat(start).await?.is_some_and(|found| found.mode & MODE_LINK != 0) {
+            if self.is_link(start).await? {
                 let why =
                     format!("{start} is a symbolic link, and the space is stopped or has no readlink; name its target");
                 return self.real_path(&path).await?.ok_or_else(|| InsideError::cannot(&format!("follow {path}"), why));
@@ -152,6 +152,16 @@ impl Container {
         Ok(line.strip_suffix('\n').filter(|real| real.starts_with('/')).map(str::to_owned))
     }
 
+    /// In a stopped container's volume, Podman describes a link's target, unless the link's name is a pattern.
+    async fn is_link(&self, path: &str) -> Result<bool, InsideError> {
+        let literal = self.literal(path);
+        let pattern = match literal.rsplit_once('/').filter(|_| !self.unmounted().is_empty()) {
+            Some((parent, name)) if !name.is_empty() && !name.contains('\\') => format!(r"{parent}/\{name}"),
+            Some(_) | None => literal,
+        };
+        Ok(attach::stat(self, &pattern).await?.is_some_and(|found| found.mode & MODE_LINK != 0))
+    }
+
     async fn is_folder(&self, path: &str) -> Result<bool, InsideError> {
         match self.stat(path).await? {
             Some(found) => self.leads_to_folder(&found).await,
@@ -177,10 +187,12 @@ impl Container {
                 "" | "." => {}
                 ".." if absolute.is_empty() => {}
                 ".." => {
-                    let found = self.stat(&absolute).await?.ok_or_else(|| InsideError::NoSuchPath(absolute.clone()))?;
-                    if found.mode & MODE_LINK != 0 {
+                    if self.is_link(&absolute).await? {
                         let why = format!("{absolute} is a symbolic link; write the path without `..`");
                         return Err(InsideError::cannot(&format!("follow {path}"), why));
+                    }
+                    if !self.is_folder(&absolute).await? {
+                        return Err(InsideError::NoSuchPath(absolute + "/"));
                     }
                     absolute.truncate(absolute.rfind('/').unwrap_or(0));
                 }

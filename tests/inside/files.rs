@@ -51,7 +51,7 @@ pub(super) fn files_are_copied_both_ways(World { ann, web, .. }: &mut World) {
     cp("none", "web:/home").expect_error(1, "cannot copy none");
     cp("web:/home/tree", "note").expect_error(1, "cannot copy to note");
     cp("web:/home/tree/empty/../run", "above").expect(0);
-    cp("web:/home/tree/link/../run", "above").expect_error(1, "/home/tree/link is a symbolic link");
+    cp("web:/home/down/../run", "above").expect_error(1, "/home/down is a symbolic link");
     cp("note", "other").expect_error(2, "exactly one of the two paths");
     web.start(ann, None);
     assert_eq!(ann.sh("web", "cat /home/tree/note"), "while stopped");

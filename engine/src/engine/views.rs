@@ -258,9 +258,15 @@ impl<D: Document> Engine<D> {
         self.first_sync(now).is_none() || self.replica.newcomer() == Some(Newcomer::Replacement) && self.is_joining()
     }
 
+    /// True after a restart until this node has synced with a majority, or has waited a minute for one.
+    #[must_use]
+    pub const fn is_returning(&self) -> bool {
+        self.returning.caught_up_at().is_none()
+    }
+
     /// The sequence number from which this node's state is complete, as far as it can know. `None` while it
-    /// [is joining](Engine::is_joining), during its [first sync](Engine::first_sync), and after a restart until it has
-    /// synced with a majority, or has waited a minute for one.
+    /// [is joining](Engine::is_joining), during its [first sync](Engine::first_sync), and while it
+    /// [is returning](Engine::is_returning).
     #[must_use]
     pub fn complete_from(&self, now: Instant) -> Option<u64> {
         Some(self.first_sync(now)?.max(self.returning.caught_up_at()?)).filter(|_| !self.is_joining())

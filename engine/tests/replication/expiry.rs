@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use knot_engine::documents::{DocumentId, Edit, IdempotencyKey, Scope, Ttl};
-use knot_engine::{EditOptions, EditRequest, Edited, Event, ReadError, Table, Wall};
+use knot_engine::{EditError, EditOptions, EditRequest, Edited, Event, ReadError, Table, Wall};
 use knot_testkit::{Disk, id};
 use serde_json::{Value, json};
 
@@ -30,11 +30,15 @@ const fn seconds(count: u64) -> Ttl {
 }
 
 fn write(cluster: &mut Cluster, node: usize, id: &DocumentId, edit: Edit, ttl: Ttl) -> Edited {
+    try_write(cluster, node, id, edit, ttl).unwrap()
+}
+
+fn try_write(cluster: &mut Cluster, node: usize, id: &DocumentId, edit: Edit, ttl: Ttl) -> Result<Edited, EditError> {
     let mut options = EditOptions::default();
     (options.ttl, options.key) =
         (ttl, Some(IdempotencyKey::new(format!("{} {edit:?} {ttl:?}", cluster.now).as_bytes())));
     cluster.nodes[node].engine.edit_with(EditRequest::new(id.clone(), edit), options, Wall(1), cluster.now);
-    cluster.answer(node, |event| if let Event::Edited(_, answer) = event { Some(answer) } else { None }).unwrap()
+    cluster.answer(node, |event| if let Event::Edited(_, answer) = event { Some(answer) } else { None })
 }
 
 fn register(cluster: &mut Cluster, node: usize, ttl: Ttl) -> Edited {
@@ -129,15 +133,16 @@ fn frequent_edits_do_not_postpone_an_expiry() {
         for count in 0.. {
             // Each edit takes 40 ms to reach the other nodes.
             cluster.held = (cluster.now.since(written) < Duration::from_millis(2_800)).then(Vec::new);
-            write(&mut cluster, count % nodes, &service(), Edit::MergePatch(json!({"n": count})), Ttl::Keep);
+            let patch = Edit::MergePatch(json!({"n": count}));
+            if let Err(error) = try_write(&mut cluster, count % nodes, &service(), patch, Ttl::Keep) {
+                assert_eq!(error, EditError::Gone);
+                break;
+            }
             cluster.run(40);
             while cluster.held.as_ref().is_some_and(|held| !held.is_empty()) {
                 cluster.deliver_held();
             }
             assert!(cluster.now.since(written) < Duration::from_secs(4), "{nodes} nodes");
-            if cluster.read(0, &service()) == Ok(json!({"n": count})) {
-                break;
-            }
         }
         assert!(cluster.now.since(written) > Duration::from_secs(3));
     }

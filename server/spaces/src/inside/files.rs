@@ -62,8 +62,9 @@ impl Container {
             return Err(InsideError::NoSuchPath(format!("{folder}/")));
         }
         let folder = Box::pin(self.unambiguous(folder.to_owned())).await?;
-        if self.unmounted().iter().any(|mount| !mount.is_writable && Path::new(&folder).starts_with(&mount.destination))
-        {
+        // This also covers a container that stops before the upload begins.
+        let around = self.seen.mounts.iter().filter(|mount| Path::new(&folder).starts_with(&mount.destination));
+        if around.max_by_key(|mount| &mount.destination).is_some_and(|innermost| !innermost.is_writable) {
             return Err(InsideError::cannot(&format!("copy into {folder}"), "it is mounted read-only"));
         }
         let options = UploadToContainerOptions {
@@ -149,7 +150,9 @@ impl Container {
         });
         let late = |_| InsideError::cannot(&format!("follow {path}"), "it takes too long");
         let line = String::from_utf8(timeout(CALL_TIMEOUT, line).await.map_err(late)??).unwrap_or_default();
-        Ok(line.strip_suffix('\n').filter(|real| real.starts_with('/')).map(str::to_owned))
+        // The container's owner can replace the program.
+        let is_plain = |real: &&str| real.starts_with('/') && real.split('/').all(|part| part != "..");
+        Ok(line.strip_suffix('\n').filter(is_plain).map(str::to_owned))
     }
 
     /// In a stopped container's volume, Podman describes a link's target, unless the link's name is a pattern.

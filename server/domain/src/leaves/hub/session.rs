@@ -147,11 +147,7 @@ impl Services {
             return Err(Problem::Version);
         }
         // The leaf would take this server's gaps and outdated rights for the cluster's.
-        let is_behind = |engine: &ServerEngine, now| {
-            let is_returning = !engine.is_joining() && engine.complete_from(now).is_none();
-            is_returning || engine.is_catching_up(now)
-        };
-        if self.accounts.handle().query(is_behind).await? {
+        if self.accounts.handle().query(|engine, now| engine.is_returning() || engine.is_catching_up(now)).await? {
             return Err(Problem::Unreachable(NOT_SYNCED.to_owned()));
         }
         let access = self.accounts.leaf_tokens().access(&Secret::new(hello.token.0).digest()).await??;

@@ -179,8 +179,9 @@ fn a_leaf_delivers_the_changes_that_4847fd2_left_unsent() {
         "sorted": {"tasks": [{"id": 3, "done": true}, {"id": 1}, {"id": 2}]},
         "new": {"written": "offline"},
     });
+    // The server waits a minute for the other members of its former cluster before it accepts leaves.
     for holder in [&server, &leaf] {
-        wait_for(&format!("{} holds {expected}", holder.setup.name), START_TIMEOUT, || {
+        wait_for(&format!("{} holds {expected}", holder.setup.name), 6 * START_TIMEOUT, || {
             (json!(support::cluster::documents(&holder.client(), "notes")) == expected).then_some(())
         });
     }

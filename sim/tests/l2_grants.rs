@@ -1,21 +1,11 @@
 //! Grants in simulation.
 
-use knot_sim::checker::Invariant::{self, NoPhantom, ScopeEntitlement};
+mod sabotage;
+
+use knot_sim::checker::Invariant::{NoPhantom, ScopeEntitlement};
 use knot_sim::l2::grants::{Sabotage, run};
 
-/// Searches seeds until each invariant was violated with its words.
-fn assert_found(sabotage: Sabotage, expected: &[(Invariant, &str)]) {
-    let mut missing = expected.to_vec();
-    for seed in 0..20 {
-        for violation in run(seed, Some(sabotage)).violations {
-            missing.retain(|(invariant, words)| violation.invariant != *invariant || !violation.detail.contains(words));
-        }
-        if missing.is_empty() {
-            return println!("{sabotage:?} is found by seed {seed}");
-        }
-    }
-    panic!("{sabotage:?} does not cause {missing:?}");
-}
+use self::sabotage::assert_found;
 
 #[test]
 fn seeds_pass_and_repeat() {
@@ -34,20 +24,20 @@ fn documents_of_another_user_are_found() {
         (ScopeEntitlement, "received bytes"),
         (NoPhantom, "without a grant"),
     ];
-    assert_found(Sabotage::UserIdIgnored, &expected);
+    assert_found(run, Sabotage::UserIdIgnored, &expected);
 }
 
 #[test]
 fn a_token_that_exceeds_its_grants_is_found() {
-    assert_found(Sabotage::TokenGrantsIgnored, &[(ScopeEntitlement, "response of Token")]);
+    assert_found(run, Sabotage::TokenGrantsIgnored, &[(ScopeEntitlement, "response of Token")]);
 }
 
 #[test]
 fn a_leaked_name_is_found() {
-    assert_found(Sabotage::AllAnnounced, &[(ScopeEntitlement, "received bytes")]);
+    assert_found(run, Sabotage::AllAnnounced, &[(ScopeEntitlement, "received bytes")]);
 }
 
 #[test]
 fn a_kept_document_is_found() {
-    assert_found(Sabotage::LostDocumentsKept, &[(ScopeEntitlement, "not removed")]);
+    assert_found(run, Sabotage::LostDocumentsKept, &[(ScopeEntitlement, "not removed")]);
 }

@@ -1,23 +1,13 @@
 //! Leaves in simulation.
 
+mod sabotage;
+
 use knot_sim::checker::Invariant::{
-    self, AcknowledgedKept, Convergence, DeletedStaysDeleted, HistoryBounded, NoPhantom, ScopeEntitlement,
+    AcknowledgedKept, Convergence, DeletedStaysDeleted, HistoryBounded, NoPhantom, ScopeEntitlement,
 };
 use knot_sim::l2::leaves::{Sabotage, run};
 
-/// Searches seeds until each invariant was violated with its words.
-fn assert_found(sabotage: Sabotage, expected: &[(Invariant, &str)]) {
-    let mut missing = expected.to_vec();
-    for seed in 0..20 {
-        for violation in run(seed, Some(sabotage)).violations {
-            missing.retain(|(invariant, words)| violation.invariant != *invariant || !violation.detail.contains(words));
-        }
-        if missing.is_empty() {
-            return println!("{sabotage:?} is found by seed {seed}");
-        }
-    }
-    panic!("{sabotage:?} does not cause {missing:?}");
-}
+use self::sabotage::assert_found;
 
 #[test]
 fn seeds_pass_and_repeat() {
@@ -36,25 +26,25 @@ fn forbidden_data_and_edits_are_found() {
     let places = ["in the leaf's memory", "in the leaf's received bytes", "in the leaf's disk", "not removed"];
     let mut expected = places.map(|place| (ScopeEntitlement, place)).to_vec();
     expected.push((NoPhantom, "without the right"));
-    assert_found(Sabotage::RightsKept, &expected);
+    assert_found(run, Sabotage::RightsKept, &expected);
 }
 
 #[test]
 fn lost_changes_are_found() {
-    assert_found(Sabotage::RefusalsHidden, &[(AcknowledgedKept, "neither kept nor listed")]);
+    assert_found(run, Sabotage::RefusalsHidden, &[(AcknowledgedKept, "neither kept nor listed")]);
 }
 
 #[test]
 fn a_resurrection_is_found() {
-    assert_found(Sabotage::PurgeForgotten, &[(DeletedStaysDeleted, "is back")]);
+    assert_found(run, Sabotage::PurgeForgotten, &[(DeletedStaysDeleted, "is back")]);
 }
 
 #[test]
 fn a_diverging_leaf_is_found() {
-    assert_found(Sabotage::CollectionIgnored, &[(Convergence, "instead of")]);
+    assert_found(run, Sabotage::CollectionIgnored, &[(Convergence, "instead of")]);
 }
 
 #[test]
 fn blocked_trimming_is_found() {
-    assert_found(Sabotage::LeafIsMember, &[(HistoryBounded, "while a leaf is away")]);
+    assert_found(run, Sabotage::LeafIsMember, &[(HistoryBounded, "while a leaf is away")]);
 }

@@ -205,6 +205,8 @@ impl<D: Document> Engine<D> {
         };
         planted!(faults, SpeaksEarly, engine.started = true);
         engine.load_evictions(now);
+        // A node without peers lacks nothing, even before its start count is durable.
+        engine.returning.settle(&context!(engine), &engine.repair, now);
         engine
     }
 

@@ -280,7 +280,7 @@ impl Cluster {
     }
 }
 
-fn number(index: usize) -> u8 {
+pub(super) fn number(index: usize) -> u8 {
     u8::try_from(index + 1).unwrap()
 }
 

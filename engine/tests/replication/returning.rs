@@ -1,14 +1,14 @@
 //! Servers that were away: newcomers, replacements, and the replay of late changes.
 
 use knot_engine::archive::{self, ArchiveEntry};
-use knot_engine::documents::{DocumentId, Edit, Editor, IdempotencyKey, Scope};
-use knot_engine::{EditRequest, Event, Limits, ReadError, Table, UnplacedReason, Wall};
+use knot_engine::documents::{AutomergeDocument, DocumentId, Edit, Editor, IdempotencyKey, Scope};
+use knot_engine::{EditRequest, Engine, Event, Faults, Limits, ReadError, Recovered, Table, UnplacedReason, Wall};
 use knot_testkit::disk::{apply, scan};
 use knot_testkit::draw::Draw;
-use knot_testkit::{Disk, id};
+use knot_testkit::{Disk, id, node};
 use serde_json::{Value, json};
 
-use super::cluster::{Cluster, VERSIONS};
+use super::cluster::{Cluster, VERSIONS, number};
 
 /// Long enough for everything that was written before to expire.
 const EXPIRY_MS: u64 = 8_000;
@@ -82,6 +82,19 @@ fn a_restarted_node_is_complete_once_it_has_synced_or_waited() {
         let missed = cluster.nodes[0].engine.summary(&named("missed"));
         assert_eq!(missed.is_some(), is_healed);
         assert!(complete_from(&cluster) >= Some(missed.map_or(0, |summary| summary.sequence)));
+    }
+}
+
+#[test]
+fn before_its_first_write_to_disk_only_a_lone_node_is_complete() {
+    for nodes in [1, 3] {
+        let mut cluster = Cluster::new(nodes);
+        cluster.run(8_000);
+        let mut recovered = Recovered::new(false);
+        cluster.nodes[0].disk.iter().for_each(|((table, key), value)| recovered.push(*table, key, value).unwrap());
+        let config = node::config(number(0), "au", Limits::default());
+        let engine = Engine::<AutomergeDocument>::new(config, recovered, [7; 32], Faults::default(), cluster.now);
+        assert_eq!(engine.complete_from(cluster.now).is_some(), nodes == 1);
     }
 }
 

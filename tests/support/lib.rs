@@ -20,7 +20,7 @@ mod skip;
 use std::fmt::Write as _;
 use std::fs::{self, File};
 use std::io::Write as _;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -101,12 +101,23 @@ pub fn free_port() -> u16 {
     for _ in 0..count {
         let step = NEXT.fetch_add(1, Ordering::Relaxed);
         let port = u16::try_from(PORTS.start + first.wrapping_add(step) % count).unwrap();
-        let address = (Ipv4Addr::LOCALHOST, port);
-        if TcpListener::bind(address).is_ok() && UdpSocket::bind(address).is_ok() {
+        if is_free(port) {
             return port;
         }
     }
     panic!("no port of {PORTS:?} is free");
+}
+
+/// Must not occupy the port even briefly: a process that another thread spawns holds all open sockets until its `exec`.
+/// A reusable TCP socket that does not listen blocks nobody. UDP has no such state, so the kernel's table is read.
+fn is_free(port: u16) -> bool {
+    let probe = tokio::net::TcpSocket::new_v4().unwrap();
+    probe.set_reuseaddr(true).unwrap();
+    let suffix = format!(":{port:04X}");
+    let has_port = |line: &str| line.split_whitespace().nth(1).is_some_and(|local| local.ends_with(&suffix));
+    let lists_port = |table| fs::read_to_string(table).is_ok_and(|text| text.lines().any(has_port));
+    probe.bind((Ipv4Addr::LOCALHOST, port).into()).is_ok()
+        && !["/proc/net/udp", "/proc/net/udp6"].into_iter().any(lists_port)
 }
 
 #[derive(Clone, Debug)]

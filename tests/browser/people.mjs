@@ -86,7 +86,10 @@ export async function makeUsers(page) {
 /** A missing permission hides the menu entry and blocks the page. */
 export async function permissions() {
   const page = await person();
-  await until("bob is known", async () => (await logIn(page, 1, BOB.name, BOB.password), page.url() === `${urls[1]}/`));
+  await until("bob is known", async () => {
+    await logIn(page, 1, BOB.name, BOB.password);
+    return page.url() === `${urls[1]}/`;
+  });
   const entries = await page.getByRole("navigation", { name: "Main" }).getByRole("link").allTextContents();
   check(entries.join() === "Dashboard,API", `the menu of who may nothing: ${entries}`);
   for (const [path, title] of [["/users", "Manage Users"], ["/cluster-info", "View Cluster Info"], ["/audit", "View Audit Logs"], ["/templates", "Use Spaces"], ["/variables", "Manage Variables"], ["/documents/global/knot.users", "Read Documents"]]) {

@@ -3,6 +3,7 @@ import { ADMIN } from "./people.mjs";
 import { api, check, logIn, person, until, urls, violations } from "./steps.mjs";
 
 const EVE = { name: "eve", password: "orange orange orange" };
+// biome-ignore lint/suspicious/noTemplateCurlyInString: a placeholder of a knot template
 const JOB = "image: ${{ .var.registry }}/php:8\nports:\n  - web\n";
 
 /** A new template appears in another server's open list. */
@@ -69,7 +70,10 @@ export async function readers() {
   const found = await violations(page);
   check(found.length === 0, `on a template that is read:\n${found.join("\n")}`);
   const there = `${urls[1]}/templates`;
-  await until("the session is known", async () => (await page.goto(there), page.url() === there));
+  await until("the session is known", async () => {
+    await page.goto(there);
+    return page.url() === there;
+  });
   await page.getByRole("link", { name: "alpine-example" }).waitFor();
   check((await page.getByRole("link", { name: "php", exact: true }).count()) === 0, "a template is offered in a zone that it excludes");
   await page.context().close();

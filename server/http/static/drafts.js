@@ -53,7 +53,11 @@
         continue;
       }
       // Recreate added rows.
-      for (let row; inputs().length < values.length && (row = inputs().at(-1).closest(".row-of")); ) row.after(row.cloneNode(true));
+      while (inputs().length < values.length) {
+        const row = inputs().at(-1).closest(".row-of");
+        if (!row) break;
+        row.after(row.cloneNode(true));
+      }
       for (const [at, input] of inputs().entries()) if (at < values.length) input.value = values[at];
     }
     for (const area of form.querySelectorAll("textarea")) area.dispatchEvent(new Event("input", { bubbles: true }));
@@ -69,7 +73,10 @@
       const made = document.createElement("button");
       made.type = "button";
       made.textContent = title;
-      made.addEventListener("click", () => (note.remove(), act()));
+      made.addEventListener("click", () => {
+        note.remove();
+        act();
+      });
       return made;
     };
     const restore = button("Restore draft", () => {

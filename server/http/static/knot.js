@@ -8,6 +8,7 @@
   // The server reads this cookie to render the right theme.
   const remember = (theme) => {
     root.dataset.theme = theme;
+    // biome-ignore lint/suspicious/noDocumentCookie: the Cookie Store API needs HTTPS
     document.cookie = `knot-theme=${theme}; Path=/; Max-Age=31536000; SameSite=Lax`;
   };
 

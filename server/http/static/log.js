@@ -2,26 +2,32 @@
 "use strict";
 (() => {
   const card = document.getElementById("space-log");
-  if (!card) return;
+  const space = card?.dataset.spaceId;
+  if (!card || !space) return;
   const TAIL_LINES = 500;
   const CHARACTERS_MAX = 200_000;
   const PAINT_MS = 100;
   // Escape sequences, such as colours and titles, and then single control characters except tab and line feed.
+  // biome-ignore lint/suspicious/noControlCharactersInRegex: it removes them
   const CONTROLS = /\x1b\[[0-?]*[ -/]*[@-~]|\x1b\][^\x07\x1b\n]*(?:\x07|\x1b\\)|[\x00-\x08\x0b-\x1f\x7f-\x9f]/g;
-  const [button, status, output] = ["button", "[role=status]", "pre"].map((part) => card.querySelector(part));
+  const [button, status, output] = /** @type {HTMLElement[]} */ (
+    ["button", "[role=status]", "pre"].map((part) => card.querySelector(part))
+  );
+  /** @type {SpaceStream | null} */
   let stream = null;
   let isWanted = false;
   let text = "";
-  let painting = null;
+  let isPaintDue = false;
 
   const paint = () => {
-    painting = null;
+    isPaintDue = false;
     // A reader who has scrolled up keeps their place.
     const isAtEnd = output.scrollHeight - output.scrollTop - output.clientHeight < 8;
     output.textContent = text.replace(/\r(?=[^\r\n])/g, "\n").replace(CONTROLS, "");
     output.hidden = text === "";
     if (isAtEnd) output.scrollTop = output.scrollHeight;
   };
+  /** @type {(next: SpaceStream | null, message: string) => void} */
   const show = (next, message) => {
     stream = next;
     status.textContent = message;
@@ -32,12 +38,15 @@
     text = "";
     paint();
     // A character can be split between two messages of one output stream.
+    /** @type {Record<number, TextDecoder>} */
     const decoders = {};
-    const opened = openStream(card.dataset.spaceId, { type: "logs", follow: true, tail: TAIL_LINES }, {
+    const opened = openStream(space, { type: "logs", follow: true, tail: TAIL_LINES }, {
       onReady: () => { status.textContent = `Following, from the last ${TAIL_LINES} lines.`; },
       onOutput(bytes, source) {
-        text = (text + (decoders[source] ??= new TextDecoder()).decode(bytes, { stream: true })).slice(-CHARACTERS_MAX);
-        painting ??= setTimeout(paint, PAINT_MS);
+        decoders[source] ??= new TextDecoder();
+        text = (text + decoders[source].decode(bytes, { stream: true })).slice(-CHARACTERS_MAX);
+        if (!isPaintDue) setTimeout(paint, PAINT_MS);
+        isPaintDue = true;
       },
       onEnd: ({ error }) => show(null, error ?? (text ? "End of the log. The container has stopped." : "The log is empty.")),
     });
@@ -46,7 +55,7 @@
 
   button.addEventListener("click", () => {
     isWanted = !stream;
-    if (isWanted) return follow();
+    if (!stream) return follow();
     stream.close();
     show(null, "Not following.");
   });

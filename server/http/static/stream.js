@@ -1,6 +1,23 @@
 // The stream into a space, for the terminal and the log. knot-api's module `inside` documents its messages.
 "use strict";
-globalThis.openStream = (space, request, { onReady, onOutput, onNotice, onEnd }) => {
+
+/**
+ * @typedef {{ code?: number, error?: string }} Outcome The exit code, or an error for people.
+ * @typedef {{ write(bytes: Uint8Array): void, control(message: object): void, close(): void }} SpaceStream
+ */
+
+/**
+ * @param {string} space
+ * @param {object} request
+ * @param {object} handlers
+ * @param {() => void} handlers.onReady
+ * @param {(bytes: Uint8Array, source: number) => void} handlers.onOutput
+ * @param {(message: string) => void} [handlers.onNotice]
+ * @param {(outcome: Outcome) => void} handlers.onEnd
+ * @returns {SpaceStream}
+ */
+// biome-ignore lint/correctness/noUnusedVariables: log.js and terminal.js call it
+const openStream = (space, request, { onReady, onOutput, onNotice, onEnd }) => {
   const INPUT_BYTES_MAX = 64 << 10;
   const path = `/api/spaces/${space}`;
   const socket = new WebSocket(`${location.origin.replace("http", "ws")}${path}/stream`);
@@ -8,8 +25,9 @@ globalThis.openStream = (space, request, { onReady, onOutput, onNotice, onEnd })
   let wasOpen = false;
   let hasEnded = false;
 
+  /** @param {string} text */
   const sentence = (text) => `${text.charAt(0).toUpperCase()}${text.slice(1)}${/[.?!]$/.test(text) ? "" : "."}`;
-  /** `outcome` has the exit `code`, or an `error` for people. */
+  /** @param {Outcome | null} outcome */
   const end = (outcome) => {
     if (hasEnded) return;
     hasEnded = true;
@@ -47,6 +65,7 @@ globalThis.openStream = (space, request, { onReady, onOutput, onNotice, onEnd })
     if (!hasEnded) end({ error: wasOpen ? "The connection to this server was lost." : await whyRefused() });
   };
 
+  /** @param {string | Uint8Array} message */
   const send = (message) => socket.readyState === WebSocket.OPEN && socket.send(message);
   return {
     write(bytes) {

@@ -2,14 +2,18 @@
 "use strict";
 (() => {
   const screen = document.getElementById("terminal");
-  if (!screen) return;
+  const space = screen?.dataset.spaceId;
+  if (!screen?.parentElement || !space) return;
   const SCROLLBACK_LINES = 5000;
   const BACKLOG_BYTES_MAX = 4 << 20;
-  const [status, notice, again] = ["status", "notice", "again"].map((name) => document.getElementById(`terminal-${name}`));
+  const [status, notice, again, copyButton, pasteButton] = /** @type {HTMLElement[]} */ (
+    ["status", "notice", "again", "copy", "paste"].map((name) => document.getElementById(`terminal-${name}`))
+  );
 
   // xterm.js writes <style> elements and style attributes, which the Content-Security-Policy forbids. The policy
   // allows the same through the CSS object model, so this page redirects both instead of weakening it.
   const create = document.createElement.bind(document);
+  /** @type {(name: string, options?: ElementCreationOptions) => HTMLElement} */
   document.createElement = (name, options) => {
     if (name === "style") {
       const sheet = new CSSStyleSheet();
@@ -20,6 +24,7 @@
     if (name === "span") element.setAttribute = setAttribute;
     return element;
   };
+  /** @type {(this: HTMLElement, name: string, value: string) => void} */
   function setAttribute(name, value) {
     if (name === "style") this.style.cssText = value;
     else Element.prototype.setAttribute.call(this, name, value);
@@ -40,10 +45,12 @@
   fit.fit();
   new ResizeObserver(() => fit.fit()).observe(screen);
 
+  /** @param {string} message */
   const say = (message, kind = "") => {
     status.textContent = message;
     status.className = `note ${kind}`;
   };
+  /** @param {string} message */
   const warn = (message) => {
     notice.textContent = message;
     notice.hidden = message === "";
@@ -51,6 +58,7 @@
 
   // A page cannot slow a WebSocket down. If output arrives faster than it is drawn, the oldest part is dropped, which
   // is far more than the scrollback would have kept.
+  /** @type {(string | Uint8Array)[]} */
   let backlog = [];
   let backlogBytes = 0;
   let isDrawing = false;
@@ -59,6 +67,7 @@
     [backlog, backlogBytes, isDrawing] = [[], 0, chunks.length > 0];
     for (const [at, chunk] of chunks.entries()) terminal.write(chunk, at === chunks.length - 1 ? draw : undefined);
   };
+  /** @param {string | Uint8Array} chunk */
   const print = (chunk) => {
     backlog.push(chunk);
     backlogBytes += chunk.length;
@@ -70,6 +79,7 @@
     if (!isDrawing) draw();
   };
 
+  /** @type {SpaceStream | null} */
   let stream = null;
   let wasUsed = false;
   const size = () => ({ columns: terminal.cols, rows: terminal.rows });
@@ -78,7 +88,7 @@
     again.hidden = true;
     warn("");
     say("Connecting…");
-    stream = openStream(screen.dataset.spaceId, { type: "shell", terminal: size() }, {
+    stream = openStream(space, { type: "shell", terminal: size() }, {
       onReady() {
         // Undo what the programs of the previous shell had set: the alternate screen, mouse reports and modes.
         if (wasUsed) print(`${terminal.buffer.active.type === "alternate" ? "\x1b[?1049l" : ""}\x1b[?1000l\x1b[!p\r\n`);
@@ -116,9 +126,8 @@
       warn("The browser does not let this page read the clipboard. Paste with Ctrl+Shift+V or ⌘V.");
     }
   };
-  const copyButton = document.getElementById("terminal-copy");
   copyButton.addEventListener("click", copy);
-  document.getElementById("terminal-paste").addEventListener("click", paste);
+  pasteButton.addEventListener("click", paste);
   terminal.attachCustomKeyEventHandler((event) => {
     if (!event.ctrlKey || !event.shiftKey || event.altKey) return true;
     // The browser pastes by itself.
@@ -130,11 +139,12 @@
     return false;
   });
 
+  /** @param {string | undefined} state */
   const follow = (state) => {
     if (stream) return;
     if (state === "running") connect();
     else if (!wasUsed) say("The terminal opens when the space is running.");
   };
   document.body.addEventListener("space-state", ({ detail }) => follow(detail));
-  follow(document.getElementById("space").dataset.state);
+  follow(document.getElementById("space")?.dataset.state);
 })();

@@ -5,6 +5,7 @@
 #
 # A process belongs to a stream if it has the stream's mark, or if its parent or its session does.
 
+# shellcheck disable=SC2086 # Lists are words in a string.
 exec 2>/dev/null
 marks=' ' sessions=' ' found=' '
 
@@ -68,7 +69,7 @@ echo
 # The server closes the input when the grace period is over.
 read -r line
 # A stopped process cannot fork while the scan looks for its children.
-for round in 1 2 3 4 5 6 7 8; do
+for _ in 1 2 3 4 5 6 7 8; do
     kill -STOP $found
     scan || break
 done

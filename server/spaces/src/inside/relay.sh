@@ -42,6 +42,7 @@ fi
 # Copies between the socket on descriptor 5 and standard input and output. $1 is busybox, or empty. The code for a cut
 # is 3. A shell cannot close one direction, so after the input the connection is cut once the service is silent.
 # The cat of busybox would wait for the socket in sendfile, which locks the output's pipe against its reader.
+# shellcheck disable=SC2016 # Another shell expands it.
 copy='
     exec 6<&0 2>/dev/null
     $1 dd bs=65536 <&5 &

@@ -23,7 +23,7 @@ is_listening() {
 server=$(command -v sshd || command -v dropbear) ||
     fail "the image has no SSH server; install openssh-server or dropbear, or use \`knot space shell\` and \`knot space cp\`"
 
-me=$(id -u) owner= home= my_name= my_home=
+me=$(id -u) owner='' home='' my_name='' my_home=''
 while IFS=: read -r name _ uid gid _ folder _; do
     [ "$name" != "$login" ] || owner=$uid:$gid home=$folder
     [ "$uid" != "$me" ] || my_name=$name my_home=$folder
@@ -32,7 +32,7 @@ done </etc/passwd
 [ -n "$owner" ] || fail "the space has no account $login; log in as $my_name"
 [ "$me" = 0 ] || [ "$me" = "${owner%:*}" ] || fail "the space runs as $my_name; log in as $my_name, not as $login"
 
-file=$home/.ssh/authorized_keys old= new=
+file=$home/.ssh/authorized_keys old='' new=''
 if [ -f "$file" ]; then
     while IFS= read -r line || [ -n "$line" ]; do
         old=$old$line$newline
@@ -41,7 +41,7 @@ if [ -f "$file" ]; then
 fi
 case $old in *"$keys"*) is_current=$((${#old} == ${#new} + ${#keys})) ;; *) is_current=0 ;; esac
 if [ "$is_current" = 0 ]; then
-    mkdir -p "$home/.ssh" && printf %s "$new$keys" >"$file.$$" || fail "cannot write $file"
+    { mkdir -p "$home/.ssh" && printf %s "$new$keys" >"$file.$$"; } || fail "cannot write $file"
     [ "$me" != 0 ] || chown "$owner" "$home/.ssh" "$file.$$"
     mv -f "$file.$$" "$file" || fail "cannot write $file"
 fi

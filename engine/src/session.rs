@@ -12,6 +12,7 @@
 //! Lengths are little-endian and exclude themselves. Memory grows only with received bytes. On invalid input the
 //! session fails without replying.
 
+mod cipher;
 mod error;
 mod frame;
 mod handshake;

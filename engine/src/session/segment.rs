@@ -5,9 +5,8 @@
 use std::mem::take;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use chacha20poly1305::{AeadInOut, ChaCha20Poly1305, KeyInit};
 
-use super::noise::nonce;
+use super::cipher::{Cipher, TAG_BYTES};
 use super::{PeerMisbehaved, SendError};
 
 /// With its tag, the longest Noise message.
@@ -17,31 +16,30 @@ pub(super) const SEGMENT_PLAIN_BYTES_MAX: usize = u16::MAX as usize - TAG_BYTES;
 pub(super) const KEY_BYTES_MAX: u64 = 1 << 30;
 
 const BUFFER_BYTES_KEPT: usize = 128 << 10;
-const TAG_BYTES: usize = 16;
 const LENGTH_BYTES: usize = 2;
 
 /// The counter continues across rekeys.
 struct Direction {
-    cipher: ChaCha20Poly1305,
+    cipher: Cipher,
     counter: u64,
 }
 
 impl Direction {
     fn new(key: &[u8; 32]) -> Self {
-        Self { cipher: ChaCha20Poly1305::new(key.into()), counter: 0 }
+        Self { cipher: Cipher::new(key), counter: 0 }
     }
 
     /// `u64::MAX` is reserved for rekeying.
-    fn next_nonce(&mut self) -> Option<chacha20poly1305::Nonce> {
+    fn next_nonce(&mut self) -> Option<u64> {
         let counter = self.counter;
         self.counter = counter.checked_add(1)?;
-        Some(nonce(counter))
+        Some(counter)
     }
 
     fn rekey(&mut self) -> Option<()> {
         let mut key = [0; 32];
-        let _tag = self.cipher.encrypt_inout_detached(&nonce(u64::MAX), &[], key.as_mut_slice().into()).ok()?;
-        self.cipher = ChaCha20Poly1305::new(&key.into());
+        let _tag = self.cipher.seal(u64::MAX, &[], &mut key)?;
+        self.cipher = Cipher::new(&key);
         Some(())
     }
 }
@@ -123,7 +121,7 @@ impl Sealer {
         *length = u16::try_from(plain.len() + TAG_BYTES).ok()?.to_le_bytes();
         self.key_bytes += plain.len() as u64;
         let nonce = self.direction.next_nonce()?;
-        let tag = self.direction.cipher.encrypt_inout_detached(&nonce, length, plain.into()).ok()?;
+        let tag = self.direction.cipher.seal(nonce, length, plain)?;
         self.buffer.put_slice(&tag);
         self.open_at = None;
         Some(())
@@ -168,12 +166,8 @@ impl Opener {
         received.advance(LENGTH_BYTES);
         let mut segment = received.split_to(sealed_bytes);
         let nonce = self.direction.next_nonce().ok_or(PeerMisbehaved::Exhausted)?;
-        let (plain, tag) = segment.split_last_chunk_mut::<TAG_BYTES>().ok_or(PeerMisbehaved::SegmentForged)?;
-        let plain_bytes = plain.len();
-        self.direction
-            .cipher
-            .decrypt_inout_detached(&nonce, &length, plain.into(), (&*tag).into())
-            .map_err(|_| PeerMisbehaved::SegmentForged)?;
+        let plain_bytes =
+            self.direction.cipher.open(nonce, &length, &mut segment).ok_or(PeerMisbehaved::SegmentForged)?;
         if plain_bytes == 0 {
             self.direction.rekey().ok_or(PeerMisbehaved::SegmentForged)?;
         }

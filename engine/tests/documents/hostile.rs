@@ -197,6 +197,21 @@ fn runs_that_claim_more_than_the_limits_are_refused_unexpanded() {
 }
 
 #[test]
+fn a_repeated_field_name_counts_once_for_each_operation() {
+    let repeating = |name_bytes: usize| {
+        let run_of_1024 = |value: &[u8]| [&[0x80, 0x08], value].concat();
+        let mut name = Vec::new();
+        unsigned(&mut name, name_bytes as u64);
+        name.extend(vec![b'k'; name_bytes]);
+        let columns: [(u8, &[u8]); 5] = [(0x15, &name), (0x34, &[]), (0x42, &[1]), (0x56, &[0]), (0x70, &[0])];
+        let change = chunk(&body(&bomb(&columns.map(|(column, value)| (column, run_of_1024(value)))))).unwrap();
+        AutomergeDocument::header(&change).map(|header| header.ops)
+    };
+    assert_eq!(repeating(64 << 10), Ok(1_024));
+    assert_eq!(repeating((64 << 10) + 1), Err(Malformed::Columns));
+}
+
+#[test]
 fn only_a_single_uncompressed_change_is_accepted() {
     let mut a = Replica::<AutomergeDocument>::new(1);
     let change = a.put(json!({"text": "x".repeat(1_000)})).unwrap();

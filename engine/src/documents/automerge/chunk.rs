@@ -11,7 +11,9 @@ use bytes::Bytes;
 use sha2::{Digest, Sha256};
 
 use super::DELETE_MESSAGE;
-use crate::documents::{Actor, CHANGE_BYTES_MAX, CHANGE_OPS_MAX, ChangeHeader, ChangeKind, Malformed};
+use crate::documents::{
+    Actor, CHANGE_BYTES_MAX, CHANGE_OPS_MAX, ChangeHeader, ChangeKind, DOCUMENT_BYTES_MAX, Malformed,
+};
 use crate::identity::ChangeHash;
 use crate::time::Wall;
 
@@ -20,6 +22,9 @@ pub(super) const CHECKSUM_BYTES: usize = 4;
 const HASHED_AT: usize = MAGIC.len() + CHECKSUM_BYTES;
 pub(super) const CHUNK_CHANGE: u8 = 1;
 const CHANGE_PREDECESSORS_MAX: u64 = 4 * CHANGE_OPS_MAX;
+/// The field names of all operations together. A chunk stores a repeated name once, but each decoded operation has a
+/// copy. An edit can remove one whole document and write another, and merges can exceed a document's limit.
+const CHANGE_NAME_BYTES_MAX: u64 = 4 * DOCUMENT_BYTES_MAX as u64;
 
 pub(super) const OBJECT_ACTOR: u64 = 0x01;
 pub(super) const OBJECT_COUNTER: u64 = 0x02;
@@ -121,6 +126,7 @@ fn read(bytes: &[u8]) -> Result<ChangeHeader, Malformed> {
     let (header, columns) =
         read_parts(bytes).filter(|(header, _)| !header.deps.is_empty()).ok_or(Malformed::NotAChange)?;
     columns.check(header.refers_to.len() as u64).ok_or(Malformed::Columns)?;
+    columns.check_names().ok_or(Malformed::Columns)?;
     Ok(header)
 }
 
@@ -232,6 +238,14 @@ impl<'a> Columns<'a> {
         })?;
         for_runs(self.get(PREDECESSOR_ACTOR), predecessors, Reader::unsigned, known_actor)?;
         check_counters(self.get(PREDECESSOR_COUNTER), predecessors)
+    }
+
+    fn check_names(&self) -> Option<()> {
+        let mut bytes_left = CHANGE_NAME_BYTES_MAX;
+        for_runs(self.get(KEY_TEXT), self.ops, Reader::prefixed, |name, run| {
+            bytes_left = bytes_left.checked_sub((name.unwrap_or_default().len() as u64).checked_mul(run)?)?;
+            Some(())
+        })
     }
 
     fn check_values(&self) -> Option<()> {

@@ -93,6 +93,51 @@ fn a_member_with_a_full_disk_is_stalled_for_the_others() {
     servers[1].kill();
 }
 
+/// A running server on a disk of its own.
+fn on_small_disk(what: &str) -> Option<(Server, Disk)> {
+    let mut server = Server::prepare(Setup::new("n1", "au"));
+    let disk = Disk::mount(&server.data_dir()).inspect_err(|why| skip(what, &["tmpfs"], why)).ok()?;
+    server.restart();
+    Some((server, disk))
+}
+
+#[test]
+fn a_start_returns_the_space_of_a_killed_compaction_or_conversion() {
+    let Some((mut server, disk)) = on_small_disk("the leftovers on a full disk") else { return };
+    let (client, data) = (server.client(), server.data_dir());
+    client.put("/api/documents/notes/a", &json!({})).expect(201);
+    assert!(server.stop().success());
+    // The start then needs space for a checkpoint.
+    fs::remove_file(data.join("segments/0000000001-0000.keys")).unwrap();
+    fs::rename(disk.fill(), data.join("segments/0000000001-0001.data")).unwrap();
+    server.restart();
+    client.put("/api/documents/notes/b", &json!({})).expect(201);
+
+    assert!(server.stop().success());
+    let downgrade =
+        Command::new(support::knot()).args(["downgrade", "--format", "3", "--config"]).arg(server.config()).output();
+    assert!(downgrade.as_ref().unwrap().status.success(), "{downgrade:?}");
+    fs::create_dir(data.join("segments.new")).unwrap();
+    fs::rename(disk.fill(), data.join("segments.new/0000000001-0000.data")).unwrap();
+    server.restart();
+    wait_for("the conversion", ROOM_TIMEOUT, || data.join("segments").exists().then_some(()));
+    client.get("/api/documents/notes/b").expect(200);
+}
+
+#[test]
+fn stored_values_leave_the_last_space_to_writes() {
+    let Some((mut server, _disk)) = on_small_disk("stored values on a small disk") else { return };
+    let (client, path) = (server.client(), "/api/documents/notes/large");
+    // A small edit of a large document brings no value along.
+    for n in 0..2 {
+        assert!(client.put(path, &json!({"n": n, "text": "x".repeat(50_000)})).status < 300);
+    }
+    server.kill();
+    server.restart();
+    (0..300).for_each(|_| drop(client.get(path).expect(200)));
+    assert!(client.get("/metrics").text().contains("knot_stored_reads_total 0\n"));
+}
+
 #[test]
 fn a_full_disk_refuses_writes_and_recovers_by_itself() {
     let mut server = Server::prepare(Setup::new("n1", "au"));

@@ -56,12 +56,17 @@ pub(crate) struct Healing {
     /// The new states that await storage, in the order of their completions. `None` ends a report.
     saving: VecDeque<Option<Damage>>,
     healed: u64,
+    /// The documents whose reports the store has lost, until [`Healing::recall`].
+    lost_reports: Vec<DocKey>,
 }
 
 impl Healing {
-    /// Ignores unrelated keys.
+    /// Ignores unrelated keys. A store leaves an empty row in place of a damaged report.
     pub(crate) fn recover(&mut self, key: &[u8], value: &[u8]) -> Result<(), Corrupt> {
-        if let Some(document) = document_in(key, DAMAGED) {
+        let Some(document) = document_in(key, DAMAGED) else { return Ok(()) };
+        if value.is_empty() {
+            self.lost_reports.push(document);
+        } else {
             self.damaged.insert(document, decode(Table::Meta, value)?);
         }
         Ok(())
@@ -88,6 +93,9 @@ impl Healing {
 
     /// Hides previously damaged and incomplete documents.
     pub(crate) fn recall(&mut self, cx: &mut Context<'_, impl Document>, rows: Option<RowCounts>) {
+        for key in std::mem::take(&mut self.lost_reports) {
+            self.renew_report(cx, key, rows.as_ref().and_then(|rows| rows.get(&key)).map_or(0, |(_, end)| *end));
+        }
         for (key, damage) in &self.damaged {
             cx.store.set_hidden(*key, !damage.is_readable);
         }
@@ -101,6 +109,21 @@ impl Healing {
         for (key, changes) in incomplete.into_iter().chain(rows.into_iter().map(|(key, (_, end))| (key, end))) {
             self.note_damage(cx, key, changes);
         }
+    }
+
+    /// A rebuilt log looks complete, so only the report showed that it lacks changes. At least one is missing.
+    fn renew_report(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey, rows_end: u32) {
+        let record = cx.store.index().record(&key);
+        let damage = Damage {
+            number: cx.retained.next_report_number(),
+            document: cx.store.index().id(&key),
+            changes: record.as_ref().map_or(rows_end, |record| record.changes.saturating_add(1)),
+            missing: 1,
+            is_salvaged: record.is_some(),
+            ..Damage::default()
+        };
+        cx.store.write(meta_write(DAMAGED, &key.0, Some(&damage)));
+        self.damaged.insert(key, damage);
     }
 
     /// Removes the stored values of the hidden documents.

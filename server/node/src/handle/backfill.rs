@@ -81,7 +81,7 @@ impl Handle {
             if let Some((from, _)) = retry.take_if(|(_, at)| *at <= Instant::now()) {
                 cursor = from;
             }
-            while cursor < until && self.stored_values.is_open() {
+            while cursor < until && self.stored_values.has_spare_room() {
                 let begun = Instant::now();
                 let read = move |engine: &ServerEngine, _| {
                     (!engine.is_disk_full()).then(|| engine.changes_since(cursor, PAGE))
@@ -127,6 +127,9 @@ impl Handle {
     async fn store_values(&self, mut documents: Vec<DocumentId>) -> Result<bool, Stopped> {
         let mut is_complete = true;
         while !documents.is_empty() {
+            if !self.stored_values.has_spare_room() {
+                return Ok(false);
+            }
             let store = move |engine: &mut ServerEngine, now| {
                 let mut bytes = 0;
                 for _ in 0..STORED_AT_ONCE_MAX {

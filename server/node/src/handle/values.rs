@@ -72,6 +72,10 @@ impl StoredValues {
         self.sequence.load(Ordering::Acquire) > 0
     }
 
+    pub(super) fn has_spare_room(&self) -> bool {
+        self.open().is_some_and(|(storage, ..)| storage.has_spare_room())
+    }
+
     /// Whether the document should have a stored value, and has none. Never blocks.
     pub(super) fn lacks(&self, id: &DocumentId) -> bool {
         self.open().is_some_and(|(storage, locator, _)| locator.place(id).is_some_and(|at| !storage.has_value(&at)))

@@ -9,13 +9,12 @@ use knot_engine::storage::{Table, VALUE_PREFIX};
 use super::error::StorageError;
 use super::folder::Folder;
 use super::layout::{Found, install_tree, open_segments};
-use super::names::{FILE_NAME, SALVAGED_KEY, SEGMENTS_NAME, TRIMMED_KEY};
+use super::names::{DAMAGED_PREFIX, FILE_NAME, SALVAGED_KEY, SEGMENTS_NAME, TRIMMED_KEY};
 use super::store::{Storage, for_each_row};
 use super::tree::{self, FORMAT_CHECKED, FORMAT_PLAIN, TreeFiles, TreeStore};
 
 /// Snapshots are a cache. The release of format 2 writes its own.
 const SNAPSHOT_PREFIX: &[u8] = b"snapshot/";
-const DAMAGED_PREFIX: &[u8] = b"damaged/";
 
 /// Why a downgrade failed.
 #[derive(Debug, thiserror::Error)]
@@ -87,6 +86,8 @@ fn copy(
             Table::Meta if is_plain && (key == SALVAGED_KEY || key.starts_with(DAMAGED_PREFIX)) => {
                 Err(DowngradeError::Damaged)
             }
+            // Earlier releases cannot read what stands for a lost report.
+            Table::Meta if key.starts_with(DAMAGED_PREFIX) && value.is_empty() => Err(DowngradeError::Damaged),
             Table::Meta | Table::Documents | Table::Changes => Ok(insert(table, key, value)?),
         })?;
     }

@@ -179,6 +179,12 @@ impl Storage for JournaledStorage {
         self.switch.current().keeps_values()
     }
 
+    fn has_spare_room(&self) -> bool {
+        /// Two segments: one for a compaction, and one for commits.
+        const RESERVE_BYTES: u64 = 64 << 20;
+        self.folder.as_ref().is_none_or(|folder| folder.has_free(RESERVE_BYTES))
+    }
+
     fn has_value(&self, place: &Place) -> bool {
         self.switch.current().has_value(place)
     }

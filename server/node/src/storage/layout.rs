@@ -227,7 +227,8 @@ impl NewSegments {
         self.install().map(drop)
     }
 
-    fn discard(folder: &Arc<Folder>) {
+    /// Removes an unfinished copy.
+    pub(super) fn discard(folder: &Arc<Folder>) {
         TreeFiles::of(folder.clone()).remove_new_file();
         if let Err(error) = remove_new_segments(folder) {
             tracing::warn!(%error, "cannot remove an unfinished copy of the data");

@@ -114,6 +114,11 @@ impl Migration {
     }
 
     fn begin(&self) -> Result<Copying, StorageError> {
+        // After a failed switch, the copy may be the only data.
+        if self.tree.has_failed() {
+            return Err(StorageError::Closed);
+        }
+        NewSegments::discard(&self.folder);
         // The copy is smaller than the original, and must not take the last space from commits.
         if !self.folder.has_free(self.tree.size_bytes()) {
             return Err(StorageError::Full);

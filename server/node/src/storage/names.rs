@@ -25,3 +25,5 @@ pub const NODE_KEY: &[u8] = b"node";
 pub(super) const TRIMMED_KEY: &[u8] = b"trimmed";
 /// Meta row set when records are lost, until the engine has checked for incomplete documents.
 pub(crate) const SALVAGED_KEY: &[u8] = b"driver/salvaged";
+/// Meta rows with the engine's reports of damaged documents.
+pub(super) const DAMAGED_PREFIX: &[u8] = b"damaged/";

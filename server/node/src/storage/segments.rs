@@ -153,7 +153,8 @@ impl SegmentStore {
 
     /// Makes the recovered data durable, unless the disk is full. Then reads work, and each commit tries again.
     pub(super) fn finish_recovery(&self) -> Result<(), StorageError> {
-        match self.log.checkpoint().and_then(|()| self.log.remove_leftovers()) {
+        // The checkpoint may need the space of the leftovers.
+        match self.log.remove_leftovers().and_then(|()| self.log.checkpoint()) {
             Err(StorageError::Full) => {
                 tracing::warn!(
                     "no room on disk: the data is open for reading, and writes are refused until space is freed"

@@ -86,6 +86,11 @@ pub trait Storage: Send + Sync + 'static {
         false
     }
 
+    /// False if the disk is nearly full. Values that no edit brings along are then not stored.
+    fn has_spare_room(&self) -> bool {
+        true
+    }
+
     /// Whether the document at `place` has a stored value. Never blocks on the disk.
     fn has_value(&self, _place: &Place) -> bool {
         false

@@ -2,6 +2,7 @@
 //!
 //! Locks are taken in this order: writer, manifest, index. The index is never locked during I/O.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -303,6 +304,15 @@ impl Log {
         segments
     }
 
+    /// A data file that has lost its name. The store can read and write it only until the process ends. No compaction
+    /// may be running.
+    pub(super) fn missing_file(&self) -> Option<String> {
+        let segments = self.segments();
+        // A lack of file descriptors is no failure of the store.
+        let names = BTreeSet::from_iter(self.folder.list().ok()?);
+        segments.iter().map(|segment| segment.id.data_name()).find(|name| !names.contains(name))
+    }
+
     /// Brings the keys files and the manifest up to date.
     pub(super) fn checkpoint(&self) -> Result<(), StorageError> {
         self.settle()?;
@@ -312,10 +322,18 @@ impl Log {
         for key in SPARED.into_iter().filter(|_| !due.is_empty()) {
             self.copy_to_spare(Bytes::from_static(key))?;
         }
-        self.health.guard(|| {
+        let listed = self.health.guard(|| {
             self.manifest().save()?;
             due.iter().try_for_each(|(end, segment)| segment.list(&*self.folder, *end))
-        })
+        });
+        if matches!(listed, Err(StorageError::Corrupt(_))) {
+            // The store has ended. Without the segment's end, the next start would take a damaged last commit for torn.
+            self.seal();
+            if let Err(error) = self.manifest().save() {
+                tracing::error!(%error, "cannot record the damage, so the next start may silently lack the last commit");
+            }
+        }
+        listed
     }
 
     fn copy_to_spare(&self, key: Bytes) -> Result<(), StorageError> {

@@ -3,6 +3,7 @@
 //! The engine finds an incomplete document by comparing its record with its changes. If the record is lost together with
 //! the last changes, the rest would pass for a complete document, and an overwritten value would return. The last lost
 //! change of such a document therefore stays as an empty row, until the engine rebuilds or gives up the document.
+//! After the rebuild, only the engine's report shows the loss, so a lost report also stays as an empty row.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +16,7 @@ use super::log::cell_of;
 use super::read::RowReader;
 use super::rows::{FIRST_CHANGE, Group, RECORD, VALUE, rows_in};
 use crate::storage::error::StorageError;
-use crate::storage::names::SALVAGED_KEY;
+use crate::storage::names::{DAMAGED_PREFIX, SALVAGED_KEY};
 use crate::storage::store::salvaged_mark;
 
 /// The damaged records of the documents in `damaged`, apart from those that it lists itself.
@@ -43,6 +44,10 @@ pub(super) fn replacements(lost: &[Run], index: &Index, spares: &BTreeMap<Bytes,
             continue;
         }
         is_salvaged |= *lost_rows != (VALUE..RECORD);
+        if matches!(group, Group::Single(Table::Meta, key) if key.starts_with(DAMAGED_PREFIX)) {
+            rows.insert((group, RECORD), Some(Bytes::new()));
+            continue;
+        }
         // Otherwise the value of a document that has lost all else would stay for ever.
         let value = matches!(group, Group::Document(_)).then_some(VALUE);
         rows.extend(lost_rows.clone().chain(value).map(|row| ((group, row), None)));

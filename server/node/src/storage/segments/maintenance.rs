@@ -95,11 +95,11 @@ impl Schedule {
             if let Some((Task::Compaction(_), _)) = self.task.take() {
                 tracing::warn!(%error, "compaction failed, and is retried in a minute");
                 self.retry_at = now + RETRY_INTERVAL;
-                // Returns the space of the unfinished copy, if the disk allows it.
-                let _ = log.remove_leftovers();
             } else if error.is_fatal() {
                 tracing::error!(%error, "maintenance of the data failed");
             }
+            // Returns the space of an unfinished copy, also of an earlier run, if the disk allows it.
+            let _ = log.remove_leftovers();
             NextStep::After(CHECKPOINT_INTERVAL)
         })
     }
@@ -164,6 +164,12 @@ impl Schedule {
     fn choose_task(&mut self, log: &Log, now: Duration) -> Result<(), StorageError> {
         if matches!(self.task, Some((Task::Compaction(_), _))) {
             return Ok(());
+        }
+        if now >= self.retry_at
+            && let Some(name) = log.missing_file()
+        {
+            tracing::warn!("{name} was deleted: copying what is left of it into a new file");
+            (self.has_damaged_files, self.rested_at) = (true, now);
         }
         if self.needs_compaction(log, now) {
             self.task = Some((Task::Compaction(Pass::begin(log)?), now));

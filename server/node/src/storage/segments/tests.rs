@@ -316,6 +316,18 @@ fn damage_before_a_checkpoint_costs_the_later_commits_and_is_not_taken_for_a_tor
 }
 
 #[test]
+fn a_last_commit_that_a_checkpoint_has_found_damaged_is_not_taken_for_a_torn_write() {
+    let folder = MemoryFolder::default();
+    let store = open_idle(&folder);
+    ["overwritten", "the latest"]
+        .into_iter()
+        .for_each(|value| store.commit(&[&[put(Table::Meta, "a", value)]]).unwrap());
+    flip(&folder, b"the latest");
+    assert!(matches!(store.log.checkpoint(), Err(StorageError::Corrupt(_))));
+    assert!(matches!(open(&folder.after_kill()), Err(StorageError::Corrupt(_))));
+}
+
+#[test]
 fn a_store_whose_older_commits_are_lost_without_a_trace_is_refused() {
     let folder = MemoryFolder::default();
     for value in ["the oldest", "the newest", "elsewhere"] {
@@ -393,6 +405,16 @@ fn a_disk_that_has_refused_a_commit_takes_no_smaller_one_until_it_has_room() {
     write(Some(1)).expect("a small commit is one write");
     assert!(matches!((write(Some(0)), write(Some(1))), (Err(StorageError::Full), Err(StorageError::Full))));
     write(None).unwrap();
+}
+
+#[test]
+fn a_data_file_that_is_deleted_under_an_open_store_is_written_again() {
+    let (folder, mut model) = (MemoryFolder::default(), Model::new());
+    let store = open(&folder).unwrap();
+    commit(&store, &mut model, [put(Table::Meta, "before", "1")]);
+    folder.remove(&store.log.segments()[0].id.data_name()).unwrap();
+    (0..12).for_each(|key| commit(&store, &mut model, [put(Table::Meta, &key.to_string(), "2")]));
+    assert_eq!(contents(&open(&folder.after_kill()).unwrap()), model);
 }
 
 #[test]

@@ -26,20 +26,23 @@ type Part = (&'static str, fn(&mut World));
 #[test]
 fn a_space_is_entered_through_a_server_that_does_not_host_it() {
     let Some(mut world) = World::start() else { return };
-    let parts: [Part; 23] = [
+    let parts: [Part; 26] = [
         ("logs", commands::logs_are_read_and_followed),
         ("end of a log", commands::a_follower_gets_the_last_lines_of_a_container),
         ("exec", commands::a_command_has_input_two_outputs_and_an_exit_code),
         ("unread input", commands::unread_input_does_not_cut_the_output),
+        ("odd input", commands::input_that_would_block_is_awaited_and_unreadable_input_fails),
         ("shell", commands::a_shell_has_a_terminal_that_follows_the_window),
         ("bad input", commands::bad_messages_get_a_clear_error),
         ("bare image", commands::an_image_needs_no_shell),
         ("auto-stop", commands::a_terminal_is_warned_of_an_auto_stop),
         ("forward", ports::a_port_on_loopback_is_forwarded),
+        ("half-close", ports::a_service_reads_on_after_the_end_of_its_output),
         ("ssh", ports::ssh_and_rsync_use_the_stored_key),
         ("ssh and auto-stop", ports::ssh_is_warned_of_an_auto_stop),
         ("limit", ports::the_streams_of_a_user_are_limited),
         ("cp", files::files_are_copied_both_ways),
+        ("contents", files::a_final_dot_copies_the_contents_of_a_folder),
         ("read-only", files::a_read_only_mount_stays_unchanged),
         ("names", files::any_name_is_copied),
         ("changing folder", files::a_changing_folder_is_copied_whole_or_fails),

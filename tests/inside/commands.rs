@@ -1,8 +1,8 @@
 //! `knot space logs`, `exec` and `shell`.
 
 use std::fs;
-use std::io::Write as _;
-use std::process::Command;
+use std::io::{Read as _, Write as _};
+use std::process::{Command, Stdio};
 
 use serde_json::json;
 use support::podman::BUSYBOX;
@@ -32,11 +32,14 @@ pub(super) fn logs_are_read_and_followed(World { ann, .. }: &mut World) {
 }
 
 pub(super) fn a_follower_gets_the_last_lines_of_a_container(World { ann, servers, job, .. }: &mut World) {
-    let script = "echo begun; until [ -e /tmp/go ]; do sleep 0.1; done; seq 30000; exit 1";
+    let script = "until [ -e /tmp/go ]; do sleep 0.1; done; seq 30000; exit 1";
     let job = json!({"image": job["image"], "command": ["/bin/sh", "-c", script]});
     let space = Space::create(ann, "ending", &template(&servers[0].client(), "ending", &job, &json!({})), &json!({}));
     space.start(ann, Some("n1"));
+    let (_, first) = ann.open(&space, &json!({"type": "logs", "follow": true}));
+    assert_eq!(first["type"], "ready", "an empty log can be followed");
     let following = ann.knot(&["logs", "ending", "--follow"]);
+    ann.sh("ending", "echo begun > /proc/1/fd/1");
     following.wait_for("begun");
     // The container may end before the command has reported its code.
     ann.knot(&["exec", "ending", "--", "touch", "/tmp/go"]).finish();
@@ -165,4 +168,23 @@ pub(super) fn a_terminal_is_warned_of_an_auto_stop(World { ann, .. }: &mut World
     let terminal = ann.knot(&["exec", "bare", "--tty", "--", "/busybox-only", "sleep", "900"]);
     terminal.wait_for("minutes because of its template's maximum uptime");
     assert!(terminal.text().starts_with("knot: this space stops in "), "{}", terminal.text());
+}
+
+pub(super) fn input_that_would_block_is_awaited_and_unreadable_input_fails(World { ann, .. }: &mut World) {
+    let cat = |input: Stdio| {
+        let mut command = ann.command(support::knot());
+        command.args(["space", "exec", "web", "--", "cat"]).stdin(input);
+        command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
+    };
+    let (reader, mut writer) = std::io::pipe().unwrap();
+    rustix::io::ioctl_fionbio(&reader, true).unwrap();
+    writer.write_all(b"1").unwrap();
+    let mut running = cat(reader.into());
+    running.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+    writer.write_all(b"2").unwrap();
+    drop(writer);
+    assert_eq!(running.wait_with_output().unwrap().stdout, b"2");
+
+    let folder = cat(fs::File::open("/").unwrap().into()).wait_with_output().unwrap();
+    assert!(!folder.status.success() && String::from_utf8_lossy(&folder.stderr).contains("cannot read standard input"));
 }

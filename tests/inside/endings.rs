@@ -88,6 +88,8 @@ pub(super) fn a_command_ends_after_a_restart_of_the_runtime(World { ann, web, po
 
 pub(super) fn streams_end_with_the_hosting_server(World { ann, web, podman, servers, .. }: &mut World) {
     let sleeper = ann.sleeper("web", "995");
+    let parent = ann.knot(&["exec", "web", "--", "sh", "-c", "sleep $((990 + 3)) & echo begun; cat # parent"]);
+    parent.wait_for("begun");
     let (_forward, address) = ports::forward(ann, "web", 7);
     let mut connection = ports::connect(address);
     ports::echo(&mut connection, b"before");
@@ -96,8 +98,11 @@ pub(super) fn streams_end_with_the_hosting_server(World { ann, web, podman, serv
     sleeper.expect_error(3, "the connection to the space's server was lost");
     ann.knot(&["logs", "web"]).expect_error(3, "the space's server");
     assert!(web.processes(podman).contains("sleep 995"));
+    eventually("a command ends with its input", || !web.processes(podman).contains("# parent"));
+    assert!(web.processes(podman).contains("sleep 993"));
     servers[HOST].restart();
     eventually("the abandoned command ends", || !web.processes(podman).contains("sleep 995"));
+    eventually("the abandoned child ends", || !web.processes(podman).contains("sleep 993"));
     assert!(web.processes(podman).contains("sleep 700"), "what a finished command has left running stays");
 
     eventually("the servers are connected", || ann.knot(&["logs", "web"]).finish().code == Some(0));

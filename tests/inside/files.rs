@@ -2,11 +2,10 @@
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
-use std::path::Path;
 
 use serde_json::json;
 
-use super::fixture::{Space, World, noise, post, template};
+use super::fixture::{Space, World, noise, post, spawn, template};
 
 pub(super) fn files_are_copied_both_ways(World { ann, web, .. }: &mut World) {
     let (home, data, long) = (ann.home.clone(), noise(3 << 20), "ü".repeat(100));
@@ -14,7 +13,7 @@ pub(super) fn files_are_copied_both_ways(World { ann, web, .. }: &mut World) {
     fs::write(home.join("tree").join(&long), &data).unwrap();
     fs::write(home.join("tree/run"), "#!/bin/sh\necho ran\n").unwrap();
     fs::set_permissions(home.join("tree/run"), fs::Permissions::from_mode(0o750)).unwrap();
-    symlink("/etc/passwd", home.join("tree/link")).unwrap();
+    symlink("/etc/./passwd", home.join("tree/link")).unwrap();
     let cp = |from: &str, to: &str| ann.knot(&["cp", from, to]);
     cp("tree", "web:/home").expect(0);
     cp("tree/run", "web:/home/renamed").expect(0);
@@ -28,15 +27,16 @@ pub(super) fn files_are_copied_both_ways(World { ann, web, .. }: &mut World) {
     let sleeper = ann.sleeper("web", "998");
     post(&ann.client, &web.path("/stop"), &json!({})).expect(200);
     web.wait_until(ann, "stopped");
-    assert_ne!(sleeper.finish().code, Some(0));
+    sleeper.expect_error(6, "the space was stopped");
     ann.knot(&["exec", "web", "--", "true"]).expect_error(6, "the space is not running");
     assert!(ann.knot(&["logs", "web"]).expect(0).starts_with("one\n"));
     fs::write(home.join("note"), "while stopped").unwrap();
     cp("note", "web:/home/tree/").expect(0);
+    cp("note", "web:/tmp").expect_error(1, "the next start discards");
     cp("web:/home/tree", "copy").expect(0);
     let copy = home.join("copy");
     assert!(fs::read(copy.join(&long)).unwrap() == data && copy.join("empty").is_dir());
-    assert_eq!(fs::read_link(copy.join("link")).unwrap(), Path::new("/etc/passwd"));
+    assert_eq!(fs::read_link(copy.join("link")).unwrap().as_os_str(), "/etc/./passwd");
     assert_eq!(fs::metadata(copy.join("same")).unwrap().permissions().mode() & 0o700, 0o700);
     cp("web:/home/renamed", "copy/empty").expect(0);
     assert!(copy.join("empty/renamed").is_file());
@@ -55,6 +55,16 @@ pub(super) fn files_are_copied_both_ways(World { ann, web, .. }: &mut World) {
     cp("note", "other").expect_error(2, "exactly one of the two paths");
     web.start(ann, None);
     assert_eq!(ann.sh("web", "cat /home/tree/note"), "while stopped");
+}
+
+pub(super) fn a_final_dot_copies_the_contents_of_a_folder(World { ann, .. }: &mut World) {
+    let prepare = "mkdir www fetched; echo new > www/index; chmod 666 www/index; touch -d 1969-12-01 www/index";
+    spawn(ann.command("sh").args(["-c", prepare])).expect(0);
+    ann.sh("web", "mkdir -m 710 /tmp/served; echo old > /tmp/served/index");
+    ann.knot(&["cp", "www/.", "web:/tmp/served"]).expect(0);
+    assert_eq!(ann.sh("web", "cd /tmp/served; cat *; stat -c %a ."), "new\n710\n");
+    ann.knot(&["cp", "web:/tmp/served/.", "fetched"]).expect(0);
+    assert_eq!(fs::metadata(ann.home.join("fetched/index")).unwrap().permissions().mode() & 0o777, 0o666);
 }
 
 pub(super) fn a_read_only_mount_stays_unchanged(World { ann, servers, job, .. }: &mut World) {

@@ -54,6 +54,19 @@ pub(super) fn a_port_on_loopback_is_forwarded(World { ann, .. }: &mut World) {
     ann.knot(&["forward", "web", "80:http"]).expect_error(2, "write LOCAL:PORT");
 }
 
+pub(super) fn a_service_reads_on_after_the_end_of_its_output(World { ann, .. }: &mut World) {
+    let service = ann.knot(&["exec", "web", "--", "sh", "-c", "echo hello | nc -l -p 9 | wc -c"]);
+    let forward = ann.knot(&["forward", "web", "0:9"]);
+    forward.wait_for(" to port 9 of web\n");
+    let address = forward.text().split(' ').nth(1).unwrap().parse().unwrap();
+    let mut connection = support::wait_for("the whole output of the service", TIMEOUT, || {
+        Some(connect(address)).filter(|it| std::io::read_to_string(it).is_ok_and(|text| text == "hello\n"))
+    });
+    connection.write_all(&noise(5_000_000)).unwrap();
+    drop(connection);
+    assert_eq!(service.expect(0), "5000000\n");
+}
+
 pub(super) fn ssh_and_rsync_use_the_stored_key(World { ann, has_ssh, .. }: &mut World) {
     if !*has_ssh {
         return skip("SSH into a space", &["containers"], "apt-get install openssh-client dropbear-bin rsync");

@@ -150,6 +150,8 @@ pub enum Event {
         /// One sentence of plain text.
         message: String,
     },
+    /// Only for [`Open::Forward`]: the service sends no more, but may still read. The stream ends with the input.
+    Eof,
     /// The request is complete, and all its output has been sent.
     Exit {
         /// The exit code of a command or shell; otherwise 0.

@@ -68,6 +68,8 @@ pub enum Chunk {
     Finished,
     /// The process exited without reading all its input. Podman then stops copying the output at once.
     InputUnread,
+    /// The service behind a port sends no more, but may still read.
+    OutputEnded,
 }
 
 /// Ends when the process exits, the port closes or the copy is complete.

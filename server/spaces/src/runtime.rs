@@ -231,7 +231,7 @@ impl Runtime {
         let start = Start { spec: &spec, ..start };
         self.displace_strays(start).await?;
         for volume in &start.spec.volumes {
-            self.ensure_volume(start.space_id, volume).await?;
+            self.ensure_volume(start.space_id, volume, &options.volume_names.origin()).await?;
         }
         self.prepare(start.spec, progress).await?;
         let held = self.containers(None).await?.len();

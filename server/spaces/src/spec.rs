@@ -1,8 +1,8 @@
 //! Resolves a template into a container specification.
 
 use crate::templates::{
-    Bind, Complaint, Device, Facts, HIDDEN, Job, PortMapping, PortRule, Template, VolumeName, bind, cpus, device,
-    memory, port_rules, volume_names,
+    Bind, Complaint, Device, Facts, HIDDEN, Job, PortMapping, PortRule, Template, VolumeNames, bind, cpus, device,
+    memory, port_rules,
 };
 
 /// A validated container. Empty values select defaults.
@@ -67,7 +67,7 @@ pub struct Options {
     pub has_init: Option<bool>,
     /// The signal that asks the command to end, such as `SIGHUP`.
     pub stop_signal: String,
-    pub(crate) volume_names: Vec<VolumeName>,
+    pub(crate) volume_names: VolumeNames,
 }
 
 /// The login of an image registry.
@@ -105,7 +105,7 @@ pub fn container_with_options(template: &Template, facts: &Facts) -> Result<(Con
         has_tty: job.tty,
         has_init: job.init,
         stop_signal: job.stop_signal,
-        volume_names: volume_names(&template.volumes, facts),
+        volume_names: VolumeNames::new(&template.volumes, facts),
     };
     let auth = job.auth.filter(|auth| auth.password != HIDDEN);
     // Docker rejects a host name when the network belongs to another container.

@@ -27,4 +27,4 @@ pub(crate) use self::secrets::HIDDEN;
 pub use self::values::{Bind, Device, PortMapping, Protocol};
 pub(crate) use self::values::{bind, cpus, device, memory};
 pub use self::variables::{Facts, Known, NAMES, names_in};
-pub(crate) use self::volume_names::{VolumeName, former_names, volume_names};
+pub(crate) use self::volume_names::{ExistingVolume, VolumeNames};

@@ -17,6 +17,7 @@ mod hosting;
 mod link;
 mod rights;
 mod slots;
+mod unfinished;
 mod warnings;
 
 use std::sync::{Arc, Mutex, PoisonError};

@@ -69,7 +69,17 @@ pub(super) async fn start(
 /// The output in the body of a response.
 pub(super) async fn get(runtime: &Runtime, what: &str, path: String, is_raw: bool) -> Result<Output, InsideError> {
     let response = send(runtime, what, Request::get(path), Bytes::new(), None).await?;
-    Ok(decode(response.into_body().into_data_stream().map_err(io::Error::other).boxed(), is_raw))
+    Ok(output_of(response, is_raw))
+}
+
+/// Like [`get`], but waits for the response without a limit. Podman sends its head only with the first output.
+pub(super) fn follow(runtime: Runtime, what: &'static str, path: String, is_raw: bool) -> Output {
+    let response = async move { send_unlimited(&runtime, what, Request::get(path), Bytes::new(), None).await };
+    stream::once(response).map_ok(move |response| output_of(response, is_raw)).try_flatten().boxed()
+}
+
+fn output_of(response: Response<Incoming>, is_raw: bool) -> Output {
+    decode(response.into_body().into_data_stream().map_err(io::Error::other).boxed(), is_raw)
 }
 
 /// `None` if the path does not exist.
@@ -165,6 +175,17 @@ async fn send(
     body: Bytes,
     expected: Option<StatusCode>,
 ) -> Result<Response<Incoming>, InsideError> {
+    let late = |_| InsideError::cannot(what, "the container runtime does not respond");
+    tokio::time::timeout(CALL_TIMEOUT, send_unlimited(runtime, what, request, body, expected)).await.map_err(late)?
+}
+
+async fn send_unlimited(
+    runtime: &Runtime,
+    what: &str,
+    request: Builder,
+    body: Bytes,
+    expected: Option<StatusCode>,
+) -> Result<Response<Incoming>, InsideError> {
     let exchange = async {
         let socket = UnixStream::connect(runtime.socket()).await?;
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(socket)).await?;
@@ -180,10 +201,7 @@ async fn send(
         let message = body["message"].as_str().map_or_else(|| status.to_string(), str::to_owned);
         Err::<_, Box<dyn std::error::Error + Send + Sync>>(message.into())
     };
-    match tokio::time::timeout(CALL_TIMEOUT, exchange).await {
-        Ok(outcome) => outcome.map_err(|error| InsideError::cannot(what, error)),
-        Err(_) => Err(InsideError::cannot(what, "the container runtime does not respond")),
-    }
+    exchange.await.map_err(|error| InsideError::cannot(what, error))
 }
 
 #[cfg(test)]
@@ -199,7 +217,7 @@ mod tests {
                 match chunk {
                     Chunk::Stdout(data) => out.extend(data),
                     Chunk::Stderr(data) => err.extend(data),
-                    Chunk::Finished | Chunk::InputUnread => panic!("not in the input"),
+                    Chunk::Finished | Chunk::InputUnread | Chunk::OutputEnded => panic!("not in the input"),
                 }
             }
             assert_eq!((&out[..], &err[..]), (&b"a\0c"[..], &b"\x01e"[..]), "{size}");

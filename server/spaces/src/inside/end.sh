@@ -1,7 +1,7 @@
 # Ends the processes of streams. It uses only what is built into every POSIX shell.
 #
 #   stream MARK SESSION   one stream
-#   abandoned RUN         the streams that another run of the server began, and whose command still runs
+#   abandoned RUN MARKS   these streams, and those that another run of the server began and whose command still runs
 #
 # A process belongs to a stream if it has the stream's mark, or if its parent or its session does.
 
@@ -52,6 +52,7 @@ scan() {
 if [ "$1" = stream ]; then
     marks=" $2 " sessions=" $3 "
 else
+    marks=" $3 "
     for path in /proc/[0-9]*; do
         pid=${path#/proc/}
         # The parent of a command is outside the container.

@@ -64,8 +64,13 @@ impl Container {
         let folder = Box::pin(self.unambiguous(folder.to_owned())).await?;
         // This also covers a container that stops before the upload begins.
         let around = self.seen.mounts.iter().filter(|mount| Path::new(&folder).starts_with(&mount.destination));
-        if around.max_by_key(|mount| &mount.destination).is_some_and(|innermost| !innermost.is_writable) {
+        let innermost = around.max_by_key(|mount| &mount.destination);
+        if innermost.is_some_and(|mount| !mount.is_writable) {
             return Err(InsideError::cannot(&format!("copy into {folder}"), "it is mounted read-only"));
+        }
+        if !self.seen.is_running && innermost.is_none_or(Mount::is_anonymous) {
+            let why = "the next start discards all that is outside the template's volumes; start the space first";
+            return Err(InsideError::cannot(&format!("copy into {folder}"), why));
         }
         let options = UploadToContainerOptions {
             path: folder,
@@ -100,6 +105,7 @@ impl Container {
         let Some(tar) = self.find_program(&TARS).await? else { return Ok(None) };
         let command = [tar[0], "-c", "-f", "-", "-C", &format!("{parent}/"), "--", &name].map(str::to_owned);
         Ok(Some(self.exec(&command, None, mark).await?.checked(|reason| {
+            let reason = if reason.is_empty() { "tar was interrupted" } else { &reason };
             Some(format!("the copy may be incomplete ({reason}); a copy from the stopped space is exact"))
         })))
     }

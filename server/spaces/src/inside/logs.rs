@@ -49,7 +49,16 @@ impl Log<'_> {
             Some(wanted) => (format!("tail={wanted}"), 0),
             None => ("tail=all".to_owned(), 0),
         };
-        let output = self.request(&format!("follow={follow}&{start}")).await?;
+        let output = if follow {
+            attach::follow(
+                self.runtime.clone(),
+                "read the log",
+                self.path(&format!("follow=true&{start}")),
+                self.has_tty,
+            )
+        } else {
+            self.request(&format!("follow=false&{start}")).await?
+        };
         Ok(skip_lines(if needs_check { self.checked(output, start) } else { output }, lines_before))
     }
 
@@ -89,8 +98,11 @@ impl Log<'_> {
     }
 
     async fn request(self, query: &str) -> Result<Output, InsideError> {
-        let path = format!("/containers/{}/logs?stdout=true&stderr=true&{query}", self.container_id);
-        attach::get(self.runtime, "read the log", path, self.has_tty).await
+        attach::get(self.runtime, "read the log", self.path(query), self.has_tty).await
+    }
+
+    fn path(self, query: &str) -> String {
+        format!("/containers/{}/logs?stdout=true&stderr=true&{query}", self.container_id)
     }
 }
 

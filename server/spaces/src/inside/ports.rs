@@ -7,6 +7,7 @@
 //!
 //! Both work with `network: none`, which still has a loopback interface.
 
+mod half_close;
 #[cfg(test)]
 mod tests;
 
@@ -74,11 +75,14 @@ impl Container {
             Err(_) => return Err(InsideError::Failed(format!("port {port} in the space does not respond"))),
         };
         let _ = stream.set_nodelay(true);
-        // A cut must reach the service as a reset. The halves of `into_split` would end its input normally.
+        // A cut must reach the service as a reset.
         let _ = stream.set_zero_linger();
+        if !may_reset {
+            return Ok(half_close::of_socket(stream));
+        }
+        // The halves of `into_split` would end the service's input normally.
         let (reader, writer) = tokio::io::split(stream);
-        let pieces = if may_reset { attach::pieces(reader) } else { attach::strict_pieces(reader) };
-        Ok(Channel { input: Box::pin(writer), output: attach::decode(pieces, true), process: None })
+        Ok(Channel { input: Box::pin(writer), output: attach::decode(attach::pieces(reader), true), process: None })
     }
 
     /// Installs the login's keys, starts the image's SSH server if needed, and connects to it.
@@ -113,8 +117,9 @@ impl Container {
         let why = "the server may not enter the container's network, and the image has no /bin/sh";
         let shell = self.find_shell().await?.ok_or_else(|| InsideError::cannot("reach a port", why))?;
         let port = port.to_string();
-        let command = [shell, &["-c", RELAY, "sh", &port]].concat();
+        let command = [shell, &["-c", RELAY, "sh", &port, if may_reset { "" } else { "half-close" }]].concat();
         let channel = self.start_announced(shell, &command, None, mark).await?;
+        let channel = Channel { output: half_close::of_relay(channel.output), ..channel };
         Ok(channel.checked(move |reason| match reason.as_str() {
             "" if may_reset => None,
             "" => Some(format!("the connection to port {port} in the space was cut")),

@@ -113,12 +113,14 @@ impl Container {
     }
 
     /// Ends the commands that other runs of this server have left behind, because they stopped or crashed.
-    pub async fn end_abandoned(&self, run: &str) -> Result<(), InsideError> {
-        if !self.seen.is_running || !self.seen.has_commands {
+    /// The processes of `unfinished` end even if their command has exited.
+    pub async fn end_abandoned(&self, run: &str, unfinished: &[Mark]) -> Result<(), InsideError> {
+        if !self.seen.is_running || (!self.seen.has_commands && unfinished.is_empty()) {
             return Ok(());
         }
+        let marks: Vec<&str> = unfinished.iter().map(|Mark(mark)| mark.as_str()).collect();
         match self.find_shell().await? {
-            Some(shell) => self.run_end(shell, &["abandoned", run]).await,
+            Some(shell) => self.run_end(shell, &["abandoned", run, &marks.join(" ")]).await,
             None => Ok(()),
         }
     }
@@ -182,12 +184,14 @@ impl Container {
         mark: Option<&Mark>,
     ) -> Result<Channel, InsideError> {
         let term = window.map(|window| format!("TERM={}", window.term));
+        // The end of the mark makes the sequence differ for each stream.
+        let unique = mark.into_iter().flat_map(|Mark(mark)| mark.chars().rev().take(12)).flat_map(|key| [',', key]);
         let options = CreateExecOptions {
             attach_stdin: Some(true),
             attach_stdout: Some(true),
             attach_stderr: Some(true),
             tty: Some(window.is_some()),
-            detach_keys: Some(DETACH_KEYS.to_owned()),
+            detach_keys: Some(DETACH_KEYS.chars().chain(unique).collect()),
             env: Some(mark.map(Mark::to_string).into_iter().chain(term).collect()),
             cmd: Some(command.iter().map(|&word| word.to_owned()).collect()),
             ..CreateExecOptions::default()

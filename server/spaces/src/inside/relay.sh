@@ -3,13 +3,16 @@
 #
 # A socket reports a reset once. If the writing process takes that report, the reading one sees a normal end. So each
 # relay also asks, after that end, whether the socket is still connected.
+#
+# If $2 is not empty, perl goes on sending after the end of the output, which it announces as `half_close.rs` expects.
 
 port=$1
 refused="nothing listens on port $port in the space"
 
 if perl -MIO::Socket::IP -e 1 2>/dev/null; then
     PERL_BADLANG=0 exec perl -MIO::Socket::IP -e '
-        my ($port, $refused) = @ARGV;
+        my ($port, $refused, $half_close) = @ARGV;
+        my $copied = 0;
         # The default flags rule out ::1 unless another interface has IPv6.
         my @peer = (PeerPort => $port, GetAddrInfoFlags => 0);
         my $socket = IO::Socket::IP->new(PeerHost => "127.0.0.1", @peer)
@@ -20,23 +23,27 @@ if perl -MIO::Socket::IP -e 1 2>/dev/null; then
             my ($from, $to) = @_;
             binmode $_ for $from, $to;
             $to->autoflush(1);
-            while (sysread($from, my $data, 65536) // return 0) { print {$to} $data or return 0 }
+            while (sysread($from, my $data, 65536) // return 0) {
+                print {$to} $data or return 0;
+                $copied += length $data;
+            }
             return 1;
         }
         my $writer = fork() // die "cannot fork: $!\n";
         if (!$writer) {
             copy(\*STDIN, $socket) or exit 1;
             $SIG{TERM} = "IGNORE";
+            setsockopt($socket, Socket::SOL_SOCKET(), Socket::SO_LINGER(), pack("ii", 0, 0));
             shutdown($socket, 1);
             exit 0;
         }
         my $ended = copy($socket, \*STDOUT);
         my $connected = getpeername($socket);
-        kill "TERM", $writer;
+        if ($ended && $connected && $half_close) { print STDERR "ended $copied\n" } else { kill "TERM", $writer }
         wait;
         # Once the writer has ended its direction, a normal end disconnects the socket too.
         exit($ended && ($connected || $? == 0) ? 0 : 1);
-    ' "$port" "$refused"
+    ' "$port" "$refused" "$2"
 fi
 
 # Copies between the socket on descriptor 5 and standard input and output. $1 is busybox, or empty. The code for a cut

@@ -133,6 +133,14 @@ pub enum RuntimeError {
         /// The beginning of its id.
         container: String,
     },
+    /// After a rename, an existing volume fits the template's declarations in more than one way.
+    #[error(
+        "cannot tell where volume {name} belongs now: undo the last change of a name or field, or create a new space"
+    )]
+    AmbiguousVolume {
+        /// The existing volume.
+        name: String,
+    },
 }
 
 impl RuntimeError {

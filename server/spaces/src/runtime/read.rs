@@ -81,6 +81,14 @@ pub(crate) struct Mount {
     pub(crate) destination: PathBuf,
     #[serde(rename = "RW")]
     pub(crate) is_writable: bool,
+    name: String,
+}
+
+impl Mount {
+    /// The runtime names such a volume with 64 hexadecimal digits, and it is removed with its container.
+    pub(crate) fn is_anonymous(&self) -> bool {
+        self.name.len() == 64 && self.name.bytes().all(|byte| byte.is_ascii_hexdigit())
+    }
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]

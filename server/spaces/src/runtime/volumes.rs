@@ -8,7 +8,9 @@ use serde_json::json;
 use super::client::{Call, encoded};
 use super::{CALL_TIMEOUT, LABEL_CLUSTER, LABEL_SPACE, Runtime, RuntimeError, Start, gone, optional};
 use crate::spec::ContainerSpec;
-use crate::templates::{VolumeName, former_names};
+use crate::templates::{ExistingVolume, VolumeNames};
+
+const LABEL_ORIGIN: &str = "knot.origin";
 
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
@@ -55,7 +57,7 @@ impl Runtime {
     pub(super) async fn with_former_volumes(
         &self,
         start: Start<'_>,
-        names: &[VolumeName],
+        names: &VolumeNames,
     ) -> Result<ContainerSpec, RuntimeError> {
         let mut spec = start.spec.clone();
         if names.is_empty() {
@@ -64,8 +66,11 @@ impl Runtime {
         let mut volumes = self.labelled_volumes(&[format!("{LABEL_SPACE}={}", start.space_id)]).await?;
         volumes.retain(|volume| volume.label(LABEL_SPACE) == start.space_id);
         volumes.sort_by(|one, other| (&other.created_at, &other.name).cmp(&(&one.created_at, &one.name)));
-        let existing: Vec<&str> = volumes.iter().map(|volume| volume.name.as_str()).collect();
-        let former = former_names(names, &existing);
+        let existing: Vec<_> = volumes
+            .iter()
+            .map(|volume| ExistingVolume { name: &volume.name, origin: volume.label(LABEL_ORIGIN) })
+            .collect();
+        let former = names.assign(&existing).map_err(|name| RuntimeError::AmbiguousVolume { name: name.to_owned() })?;
         for name in spec.volumes.iter_mut().chain(spec.binds.iter_mut().map(|bind| &mut bind.source)) {
             if let Some(former) = former.get(name.as_str()) {
                 *name = (*former).to_owned();
@@ -74,11 +79,11 @@ impl Runtime {
         Ok(spec)
     }
 
-    pub(super) async fn ensure_volume(&self, space_id: &str, name: &str) -> Result<(), RuntimeError> {
+    pub(super) async fn ensure_volume(&self, space_id: &str, name: &str, origin: &str) -> Result<(), RuntimeError> {
         let asked = self.client.read::<Volume>(Call::get(format!("/volumes/{}", encoded(name))));
         let found = optional(self.within(&format!("inspect volume {name}"), CALL_TIMEOUT, asked).await)?;
         let Some(volume) = found else {
-            let labels = json!({LABEL_CLUSTER: self.owner.cluster, LABEL_SPACE: space_id});
+            let labels = json!({LABEL_CLUSTER: self.owner.cluster, LABEL_SPACE: space_id, LABEL_ORIGIN: origin});
             let call = Call::post("/volumes/create").with_body(json!({"Name": name, "Labels": labels}));
             return self.within(&format!("create volume {name}"), CALL_TIMEOUT, self.client.execute(call)).await;
         };

@@ -1,10 +1,15 @@
 //! Volume names that change when a space, its owner or its template is renamed, or when the space is transferred.
 //!
-//! The volume `${{ .space.name }}-home` of the space `web` is created as `web-home`. After the space is renamed to
-//! `site`, no volume is called `site-home`. But one of the space's own volumes matches `*-home`, so the space keeps it.
+//! The volume `${{ .space.name }}-home` of the space `web` is created as `web-home`, with its *origin* in a label: the
+//! names of the space, its owner and its template at that time. After the space is renamed to `site`, the declaration
+//! still gives `web-home` with those names, so the space keeps that volume.
+//!
+//! The volumes of earlier releases have no origin. The space keeps such a volume if it matches `*-home`, unless that
+//! leaves a doubt.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::fmt;
 
 use super::tree::{self, Value};
 use super::variables::{self, Facts};
@@ -12,42 +17,91 @@ use super::variables::{self, Facts};
 /// No valid volume name contains it.
 const WILDCARD: char = '*';
 
-/// The name of one persistent volume.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct VolumeName {
-    /// With today's values.
-    name: String,
-    /// With a wildcard for each value that may have been different.
-    pattern: String,
+/// The persistent volumes that a template declares, and today's values of their references.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub(crate) struct VolumeNames {
+    declared: Vec<String>,
+    facts: Facts,
 }
 
-/// The names in a valid `volumes` text.
-pub(crate) fn volume_names(volumes: &str, facts: &Facts) -> Vec<VolumeName> {
-    let Ok(root) = tree::yaml(volumes) else { return Vec::new() };
-    let Some(Value::Map(entries)) = tree::value(&root, "volumes").map(|node| &node.value) else { return Vec::new() };
-    let [space_name, user_id, username, email, template_name] = [WILDCARD; 5].map(String::from);
-    let masked = Facts { space_name, user_id, username, email, template_name, ..facts.clone() };
-    let resolve = |text: &str, facts| variables::resolve(text, &(0..0), facts, false).ok();
-    let name = |text: &str| Some(VolumeName { name: resolve(text, facts)?, pattern: resolve(text, &masked)? });
-    entries.iter().filter_map(|(key, _)| name(&key.text)).collect()
+/// A volume that the space has.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ExistingVolume<'a> {
+    pub(crate) name: &'a str,
+    /// Empty if an earlier release has created it.
+    pub(crate) origin: &'a str,
 }
 
-/// Maps each name that has changed to the volume that the space had under it. `existing` lists the space's volumes,
-/// newest first.
-pub(crate) fn former_names<'a>(names: &'a [VolumeName], existing: &[&'a str]) -> BTreeMap<&'a str, &'a str> {
-    let mut taken: BTreeSet<&str> = names.iter().map(|volume| volume.name.as_str()).collect();
-    let mut missing: Vec<&VolumeName> =
-        names.iter().filter(|volume| !existing.contains(&volume.name.as_str())).collect();
-    // `*-cache` chooses before `*`.
-    missing.sort_by_key(|volume| Reverse(volume.pattern.replace(WILDCARD, "").len()));
-    let mut former = BTreeMap::new();
-    for volume in missing {
-        if let Some(found) = existing.iter().find(|name| !taken.contains(**name) && is_match(&volume.pattern, name)) {
-            taken.insert(*found);
-            former.insert(volume.name.as_str(), *found);
-        }
+impl VolumeNames {
+    /// Takes a valid `volumes` text.
+    pub(crate) fn new(volumes: &str, facts: &Facts) -> Self {
+        let Ok(root) = tree::yaml(volumes) else { return Self::default() };
+        let Some(Value::Map(entries)) = tree::value(&root, "volumes").map(|node| &node.value) else {
+            return Self::default();
+        };
+        Self { declared: entries.iter().map(|(key, _)| key.text.to_string()).collect(), facts: facts.clone() }
     }
-    former
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.declared.is_empty()
+    }
+
+    /// The label of a volume that is created now.
+    pub(crate) fn origin(&self) -> String {
+        let Facts { space_name, user_id, username, email, template_name, .. } = &self.facts;
+        serde_json::json!([space_name, user_id, username, email, template_name]).to_string()
+    }
+
+    /// Maps today's names to the volumes that the space has for them. `existing` lists the newest first. The error is
+    /// a volume whose declaration is in doubt.
+    pub(crate) fn assign<'a>(&self, existing: &[ExistingVolume<'a>]) -> Result<BTreeMap<String, &'a str>, &'a str> {
+        let (mut assigned, mut missing) = (BTreeMap::new(), Vec::new());
+        for text in &self.declared {
+            let Some(name) = resolve(text, &self.facts) else { continue };
+            let name_at = |origin| self.resolve_with(text, serde_json::from_str(origin).ok()?);
+            let own = existing.iter().find(|volume| name_at(volume.origin).is_some_and(|then| then == volume.name));
+            match own.or_else(|| existing.iter().find(|volume| volume.name == name)) {
+                Some(volume) if assigned.iter().any(|(other, taken)| *taken == volume.name && *other != name) => {
+                    return Err(volume.name);
+                }
+                Some(volume) => drop(assigned.insert(name, volume.name)),
+                None => {
+                    missing.extend(self.resolve_with(text, [WILDCARD; 5].map(String::from)).zip(Some((name, text))))
+                }
+            }
+        }
+        // `*-cache` chooses before `*`.
+        let precision = |pattern: &str| pattern.replace(WILDCARD, "").len();
+        missing.sort_by_key(|(pattern, _)| Reverse(precision(pattern)));
+        for (pattern, (name, text)) in &missing {
+            let earlier = existing.iter().filter(|volume| volume.origin.is_empty()).map(|volume| volume.name);
+            let mut free = earlier.filter(|volume| !assigned.values().any(|taken| taken == volume));
+            let Some(found) = free.find(|volume| is_match(pattern, volume)) else { continue };
+            let claims = missing.iter().filter(|(it, _)| precision(it) == precision(pattern) && is_match(it, found));
+            // `a-fix-main` may be the branch `main` of the space `a-fix`, or the branch `fix-main` of the space `a`.
+            if claims.count() > 1 || text.contains(".custom.") || text.contains(".var.") {
+                return Err(found);
+            }
+            assigned.insert(name.clone(), found);
+        }
+        Ok(assigned)
+    }
+
+    fn resolve_with(&self, text: &str, origin: [String; 5]) -> Option<String> {
+        let [space_name, user_id, username, email, template_name] = origin;
+        resolve(text, &Facts { space_name, user_id, username, email, template_name, ..self.facts.clone() })
+    }
+}
+
+impl fmt::Debug for VolumeNames {
+    /// The facts hold the values of protected variables.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(&self.declared).finish()
+    }
+}
+
+fn resolve(text: &str, facts: &Facts) -> Option<String> {
+    variables::resolve(text, &(0..0), facts, false).ok()
 }
 
 fn is_match(pattern: &str, name: &str) -> bool {
@@ -61,15 +115,46 @@ fn is_match(pattern: &str, name: &str) -> bool {
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_volume_stays_with_its_space_whatever_was_renamed() {
+    const TWO_OF_A_FORM: [&str; 2] =
+        ["${{ .user.username }}-${{ .space.name }}", "${{ .space.name }}-${{ .user.username }}"];
+    const WITH_FIELD: [&str; 1] = ["${{ .space.name }}-${{ .custom.branch }}"];
+
+    fn names(declared: &[&str], space: &str, user: &str) -> VolumeNames {
         let facts = Facts {
             space_id: "s1".to_owned(),
-            space_name: "site".to_owned(),
-            username: "bob".to_owned(),
+            space_name: space.to_owned(),
+            username: user.to_owned(),
             custom: [("branch".to_owned(), "next".to_owned())].into(),
             ..Facts::default()
         };
+        let entries: String = declared.iter().map(|name| format!("  {name}: {{}}\n")).collect();
+        VolumeNames::new(&format!("volumes:\n{entries}"), &facts)
+    }
+
+    /// The volumes that bob's space `site` uses under another name.
+    fn renamed(declared: &[&str], existing: &[&str], origin: &str) -> String {
+        let existing: Vec<_> = existing.iter().map(|name| ExistingVolume { name, origin }).collect();
+        let Ok(assigned) = names(declared, "site", "bob").assign(&existing) else { return "in doubt".to_owned() };
+        let changed = assigned.into_iter().filter(|(name, volume)| name != volume);
+        changed.map(|(name, volume)| format!("{name}={volume}")).collect::<Vec<_>>().join(" ")
+    }
+
+    #[test]
+    fn a_volume_stays_with_its_declaration_whatever_was_renamed() {
+        let origin = names(&WITH_FIELD, "web", "ann").origin();
+        for (declared, existing, expected) in [
+            (&TWO_OF_A_FORM[..], &["web-ann", "ann-web"][..], "bob-site=ann-web site-bob=web-ann"),
+            (&["${{ .user.username }}.${{ toUpper .space.name }}"], &["other", "ann.WEB"], "bob.SITE=ann.WEB"),
+            (&WITH_FIELD, &["web-fix-next", "web-next"], "site-next=web-next"),
+            (&WITH_FIELD, &["web-fix-next"], ""),
+            (&["${{ .space.name }}", "web"], &["web"], "in doubt"),
+        ] {
+            assert_eq!(renamed(declared, existing, &origin), expected, "{declared:?}");
+        }
+    }
+
+    #[test]
+    fn a_volume_of_an_earlier_release_is_found_by_its_form() {
         for (declared, existing, expected) in [
             (&["${{ .space.name }}-home"][..], &["web-home"][..], "site-home=web-home"),
             (&["${{ .space.name }}-home"], &["web-home", "site-home"], ""),
@@ -80,12 +165,10 @@ mod tests {
             // The template or the user has asked for another volume.
             (&["${{ .space.name }}-v2"], &["site-home"], ""),
             (&["${{ .space.id }}-${{ .custom.branch }}"], &["s1-main"], ""),
+            (&TWO_OF_A_FORM, &["web-ann", "ann-web"], "in doubt"),
+            (&WITH_FIELD, &["site-fix-next"], "in doubt"),
         ] {
-            let entries: String = declared.iter().map(|name| format!("  {name}: {{}}\n")).collect();
-            let names = volume_names(&format!("volumes:\n{entries}"), &facts);
-            let former: Vec<String> =
-                former_names(&names, existing).iter().map(|(name, former)| format!("{name}={former}")).collect();
-            assert_eq!((names.len(), former.join(" ").as_str()), (declared.len(), expected), "{declared:?}");
+            assert_eq!(renamed(declared, existing, ""), expected, "{declared:?}");
         }
     }
 }

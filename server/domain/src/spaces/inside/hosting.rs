@@ -8,6 +8,7 @@ use futures_util::TryStreamExt;
 use knot_api::inside::{Control, Event, Open, Reason, STDERR, STDOUT, Terminal};
 use knot_spaces::containers::Hosting;
 use knot_spaces::inside::{Channel, Chunk, Container, Input, Mark, Output, Process, SshLogin, Window};
+use knot_spaces::record::Wanted;
 use knot_spaces::runtime::Runtime;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::Notify;
@@ -15,6 +16,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use super::StreamError;
 use super::link::{FrameReader, FrameWriter, INPUT, JSON, Link, Request};
+use super::unfinished::Unfinished;
 use super::warnings::Warnings;
 use crate::spaces::service::Spaces;
 
@@ -26,6 +28,8 @@ const REPLICATION_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a stalled reader has to take the error that ends its stream.
 const ERROR_TIMEOUT: Duration = Duration::from_secs(5);
 const WARNING_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The exit code after `SIGKILL`, with which the commands of a container end when it stops.
+const KILLED: i64 = 137;
 const DEFAULT_TERM: &str = "xterm-256color";
 const UNCHECKED_COPY: &str =
     "the image has no tar, so a file that changes now can cut the copy short; a copy from the stopped space is exact";
@@ -44,30 +48,54 @@ pub(super) async fn serve(spaces: Arc<Spaces>, run: Arc<str>, link: Link) {
         Ok(slot) => slot,
         Err(error) => return fail(&mut writer, error).await,
     };
+    let generation = match await_right(&spaces, &request).await {
+        Ok(generation) => generation,
+        Err(error) => return fail(&mut writer, error).await,
+    };
+    let name = Unfinished { space_id: request.space_id.clone(), run: run.to_string(), stream: spaces.store.fresh_id() };
     // Nothing cancels this, because it would lose track of a process that is just starting.
-    let (channel, greeting) = match Box::pin(begin(&spaces, &run, &request)).await {
+    let (channel, greeting) = match Box::pin(begin(&spaces, name.mark(), &request)).await {
         Ok(begun) => begun,
         Err(error) => return fail(&mut writer, error).await,
     };
     // Both stay open until the process has ended. It would take a closed input for a complete one.
     let Channel { mut input, mut output, process, .. } = channel;
-    let stream = Stream::new(&spaces, &request, process.as_ref());
+    let stream = Stream::new(&spaces, &request, process.as_ref(), generation);
+    if stream.is_command() {
+        name.note(spaces.store.handle()).await;
+    }
     let outcome = tokio::select! {
         outcome = stream.copy_output(&mut output, greeting, &mut writer) => outcome,
         () = stream.copy_input(&mut reader, &mut input) => Err(disconnected()),
         () = &mut closed => Err(disconnected()),
         error = spaces.right_lost(&request.identity, &request.space_id, &request.open) => Err(error),
     };
-    let Err(error) = outcome else { return };
     let end = async {
-        if let Some(process) = &process
+        // What a complete command has left running on purpose stays, even if the client has gone.
+        if let Some(process) = process.as_ref().filter(|_| outcome.is_err())
             && let Err(error) = Box::pin(process.end()).await
         {
             tracing::warn!(space = request.space_id, %error, "a disconnected command may still be running");
         }
         drop((input, output));
+        if stream.is_command() {
+            name.forget(spaces.store.handle()).await;
+        }
     };
-    tokio::join!(end, fail(&mut writer, error));
+    match outcome.clone() {
+        Ok(last) => {
+            end.await;
+            tokio::select! {
+                biased;
+                _ = send_last(&mut writer, last) => {}
+                // The entry server may be blocked in a write.
+                () = async { while reader.next().await.is_ok() {} } => {}
+            }
+        }
+        Err(error) => {
+            tokio::join!(end, fail(&mut writer, error));
+        }
+    }
 }
 
 /// Ends the commands whose streams were cut by a restart of this server.
@@ -76,11 +104,18 @@ pub(super) async fn end_abandoned(spaces: Arc<Spaces>, run: Arc<str>) {
         return;
     }
     let Ok(runtime) = runtime(&spaces) else { return };
-    for seen in runtime.list().await.unwrap_or_default().containers {
-        let ended = async { Container::of(&runtime, &seen.space_id).await?.end_abandoned(&run).await };
+    let Ok(listed) = runtime.list().await else { return };
+    let unfinished = Unfinished::of_other_runs(spaces.store.handle(), &run).await;
+    for seen in listed.containers {
+        let marks: Vec<Mark> =
+            unfinished.iter().filter(|it| it.space_id == seen.space_id).map(Unfinished::mark).collect();
+        let ended = async { Container::of(&runtime, &seen.space_id).await?.end_abandoned(&run, &marks).await };
         if let Err(error) = Box::pin(ended).await {
             tracing::warn!(space = seen.space_id, %error, "commands from before the restart may still be running");
         }
+    }
+    for command in unfinished {
+        command.forget(spaces.store.handle()).await;
     }
 }
 
@@ -107,10 +142,8 @@ fn runtime(spaces: &Spaces) -> Result<Runtime, StreamError> {
 }
 
 /// Returns the channel, and the events that precede its output.
-async fn begin(spaces: &Spaces, run: &str, request: &Request) -> Result<(Channel, Vec<Event>), StreamError> {
-    await_right(spaces, request).await?;
+async fn begin(spaces: &Spaces, mark: Mark, request: &Request) -> Result<(Channel, Vec<Event>), StreamError> {
     let container = Container::of(&runtime(spaces)?, &request.space_id).await?;
-    let mark = Mark::new(run, &spaces.store.fresh_id());
     let user = request.identity.user_id.as_ref().and_then(|id| spaces.store.directory().user(id).cloned());
     let user = user.unwrap_or_default();
     let (mut is_folder, mut notice) = (None, None);
@@ -141,11 +174,12 @@ async fn begin(spaces: &Spaces, run: &str, request: &Request) -> Result<(Channel
     Ok((channel, std::iter::once(Event::Ready { is_folder }).chain(notice).collect()))
 }
 
-async fn await_right(spaces: &Spaces, Request { space_id, identity, open }: &Request) -> Result<(), StreamError> {
+/// Returns the generation of the space, which each start raises.
+async fn await_right(spaces: &Spaces, Request { space_id, identity, open }: &Request) -> Result<u64, StreamError> {
     let deadline = Instant::now() + REPLICATION_TIMEOUT;
     loop {
         let error = match spaces.admit_identity(identity, space_id, open).await {
-            Ok(record) if record.node_id == spaces.node_id => return Ok(()),
+            Ok(record) if record.node_id == spaces.node_id => return Ok(record.generation),
             Ok(_) => StreamError::new(Reason::NotRunning, "the space has moved to another server"),
             Err(error) => error,
         };
@@ -165,6 +199,8 @@ struct Stream<'a> {
     spaces: &'a Spaces,
     request: &'a Request,
     process: Option<&'a Process>,
+    /// Of the space, when the stream began.
+    generation: u64,
     has_input: AtomicBool,
     /// A socket reports a reset once. If a write has seen it, the output ends as if nothing had happened.
     was_reset: AtomicBool,
@@ -173,8 +209,16 @@ struct Stream<'a> {
 }
 
 impl<'a> Stream<'a> {
-    fn new(spaces: &'a Spaces, request: &'a Request, process: Option<&'a Process>) -> Self {
-        Self { spaces, request, process, has_input: false.into(), was_reset: false.into(), finished: Notify::new() }
+    fn new(spaces: &'a Spaces, request: &'a Request, process: Option<&'a Process>, generation: u64) -> Self {
+        Self {
+            spaces,
+            request,
+            process,
+            generation,
+            has_input: false.into(),
+            was_reset: false.into(),
+            finished: Notify::new(),
+        }
     }
 
     fn is_command(&self) -> bool {
@@ -185,13 +229,13 @@ impl<'a> Stream<'a> {
         matches!(self.request.open, Open::Exec { terminal: Some(_), .. } | Open::Shell { terminal: Some(_) })
     }
 
-    /// Succeeds once it has sent the exit code.
+    /// Returns the last event, unless the stream is cut.
     async fn copy_output(
         &self,
         output: &mut Output,
         greeting: Vec<Event>,
         writer: &mut FrameWriter,
-    ) -> Result<(), StreamError> {
+    ) -> Result<Event, StreamError> {
         for event in greeting {
             writer.send_json(&event).await.map_err(|_| disconnected())?;
         }
@@ -213,6 +257,9 @@ impl<'a> Stream<'a> {
                         self.finished.notify_one();
                         Ok(())
                     }
+                    Some(Chunk::OutputEnded) if !self.was_reset.load(Ordering::Relaxed) => {
+                        writer.send_json(&Event::Eof).await
+                    }
                     Some(_) => Ok(()),
                     None => break,
                 },
@@ -232,14 +279,19 @@ impl<'a> Stream<'a> {
             Some(process) => process.exit_code().await?,
             None => 0,
         };
-        if may_be_cut {
-            let error = StreamError::new(Reason::Failed, format!("{OUTPUT_CUT}; its exit code is {code}"));
-            fail(writer, error).await;
-            return Ok(());
-        }
-        // The command is complete. What it has left running on purpose stays, even if the client has gone.
-        let _ = send_last(writer, Event::Exit { code }).await;
-        Ok(())
+        Ok(if code == KILLED && self.was_stopped().await {
+            StreamError::new(Reason::NotRunning, "the space was stopped or restarted").into()
+        } else if may_be_cut {
+            StreamError::new(Reason::Failed, format!("{OUTPUT_CUT}; its exit code is {code}")).into()
+        } else {
+            Event::Exit { code }
+        })
+    }
+
+    async fn was_stopped(&self) -> bool {
+        let Request { space_id, identity, open } = self.request;
+        let record = self.spaces.admit_identity(identity, space_id, open).await;
+        record.is_ok_and(|record| record.wanted != Wanted::Running || record.generation != self.generation)
     }
 
     /// Resolves when the entry server has gone.

@@ -8,9 +8,11 @@ use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::Duration;
 
+use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use tempfile::TempDir;
 
-use super::RELAY;
+use super::{RELAY, half_close};
+use crate::inside::Chunk;
 
 /// The programs of three images.
 const IMAGES: [&[&str]; 3] = [&["perl"], &["bash", "dd", "sleep", "readlink", "grep"], &["busybox"]];
@@ -25,9 +27,9 @@ fn image(programs: &[&str]) -> Option<TempDir> {
     Some(folder)
 }
 
-fn relay(image: &TempDir, port: u16) -> Child {
+fn relay(image: &TempDir, port: u16, half_close: &str) -> Child {
     let mut command = Command::new("/bin/sh");
-    command.args(["-c", RELAY, "sh", &port.to_string()]).env("PATH", image.path());
+    command.args(["-c", RELAY, "sh", &port.to_string(), half_close]).env("PATH", image.path());
     std::fs::write(image.path().join("profile"), "echo noise").unwrap();
     command.env("BASH_ENV", image.path().join("profile"));
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
@@ -37,7 +39,7 @@ fn relay(image: &TempDir, port: u16) -> Child {
 fn with_each_relay(check: impl Fn(&str, Child, TcpStream)) {
     for (name, image) in IMAGES.iter().filter_map(|programs| Some((programs[0], image(programs)?))) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let process = relay(&image, listener.local_addr().unwrap().port());
+        let process = relay(&image, listener.local_addr().unwrap().port(), "");
         check(name, process, listener.accept().unwrap().0);
     }
 }
@@ -94,6 +96,25 @@ fn a_response_after_the_end_of_the_input_arrives() {
 }
 
 #[test]
+fn perl_goes_on_sending_after_the_service_has_ended_its_output() {
+    let Some(image) = image(&["perl"]) else { return };
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut process = relay(&image, listener.local_addr().unwrap().port(), "half-close");
+    let (mut service, mut announcement) = (listener.accept().unwrap().0, vec![0; 8]);
+    service.write_all(b"hi").unwrap();
+    service.shutdown(std::net::Shutdown::Write).unwrap();
+    process.stderr.as_mut().unwrap().read_exact(&mut announcement).unwrap();
+    process.stdin.take().unwrap().write_all(b"late").unwrap();
+    assert!(process.wait().unwrap().success());
+    assert_eq!(std::io::read_to_string(service).unwrap(), "late");
+
+    let data = Chunk::Stdout(output_of(&mut process).into());
+    let overtaken = stream::iter([Chunk::Stderr(announcement.into()), data.clone()]).map(Ok).boxed();
+    let chunks: Vec<Chunk> = half_close::of_relay(overtaken).try_collect().now_or_never().unwrap().unwrap();
+    assert_eq!(chunks[1..], [data, Chunk::OutputEnded]);
+}
+
+#[test]
 fn a_reset_is_a_failure_even_during_an_upload() {
     for bytes in [1, 32 << 20].repeat(5) {
         with_each_relay(|name, mut process, service| {
@@ -115,7 +136,7 @@ fn a_closed_port_is_named() {
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let port = socket.local_addr().unwrap().port();
     for image in IMAGES.iter().filter_map(|programs| image(programs)) {
-        let output = relay(&image, port).wait_with_output().unwrap();
+        let output = relay(&image, port, "").wait_with_output().unwrap();
         assert!(!output.status.success());
         assert_eq!(String::from_utf8_lossy(&output.stderr), format!("nothing listens on port {port} in the space\n"));
     }

@@ -9,7 +9,7 @@
 
 use std::fs::{self, File, Metadata, Permissions};
 use std::io::{self, BufWriter, Read, Write};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, symlink};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, symlink};
 use std::path::{Component, Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -22,7 +22,7 @@ const PERMISSIONS: u32 = 0o777;
 /// The owner must be able to fill a folder.
 const FOLDER_PERMISSIONS_MIN: u32 = 0o700;
 
-/// Writes `source` and everything below it as `name`. Symbolic links stay links.
+/// Writes `source` and everything below it as `name`, or only its contents if that is empty. Symbolic links stay links.
 pub(super) fn pack(source: &Path, name: &Path, to: impl Write) -> io::Result<()> {
     let mut builder = Builder::new(to);
     let mut waiting = vec![(source.to_owned(), name.to_owned())];
@@ -41,6 +41,8 @@ fn pack_one(
     let metadata = fs::symlink_metadata(path)?;
     let mut header = Header::new_gnu();
     header.set_metadata(&metadata);
+    // A header cannot hold a time before 1970.
+    header.set_mtime(metadata.mtime().try_into().unwrap_or(0));
     header.set_uid(0);
     header.set_gid(0);
     header.set_mode(metadata.permissions().mode() & PERMISSIONS);
@@ -49,9 +51,14 @@ fn pack_one(
             let child = child?;
             waiting.push((child.path(), name.join(child.file_name())));
         }
-        builder.append_data(&mut header, name, io::empty())
+        if name.as_os_str().is_empty() { Ok(()) } else { builder.append_data(&mut header, name, io::empty()) }
     } else if metadata.is_symlink() {
-        builder.append_link(&mut header, name, fs::read_link(path)?)
+        // The builder would normalize a target that fits into the header.
+        let target = fs::read_link(path)?;
+        match header.set_link_name_literal(target.as_os_str().as_encoded_bytes()) {
+            Ok(()) => builder.append_data(&mut header, name, io::empty()),
+            Err(_) => builder.append_link(&mut header, name, target),
+        }
     } else if metadata.is_file() {
         // The header has promised this length, even if the file changes.
         let mut data = File::open(path)?.take(metadata.len());
@@ -103,7 +110,8 @@ fn unpack_one(entry: &mut Entry<'_, impl Read>, target: &Path, path: &Path) -> i
         }
         writer.flush()?;
         let modified = entry.header().mtime().ok().and_then(|time| UNIX_EPOCH.checked_add(Duration::from_secs(time)));
-        // Not every file system can store every time.
+        // Not every file system can store every time and mode.
+        let _ = file.set_permissions(Permissions::from_mode(mode));
         let _ = modified.map(|time| file.set_modified(time));
         Ok(())
     } else {

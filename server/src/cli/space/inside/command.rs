@@ -8,7 +8,7 @@ use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetat
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
-use super::stdio;
+use super::stdio::{self, Blocking};
 use super::stream::{Input, Space, queue};
 use crate::cli::error::CliError;
 
@@ -31,10 +31,19 @@ pub(super) async fn run(space: &Space, open: &Open, has_terminal: bool) -> Resul
     let is_raw = raw_mode.is_some();
     // ssh sets the mode of the terminal that it shares with its proxy command.
     let may_be_raw = is_raw || matches!(open, Open::Ssh { .. }) && io::stderr().is_terminal();
-    drop(stdio::spawn(move || stdio::send_stdin(&input)));
-    let written =
-        stdio::spawn(move || stdio::write_output(output, stdio::unbuffered_stdout()?, io::stderr(), may_be_raw));
-    let relayed = async { stdio::outcome(stream.relay(to_space, from_space).await, written.await) };
+    let sent = stdio::spawn(move || stdio::send_stdin(&input));
+    let written = stdio::spawn(move || {
+        stdio::write_output(output, Blocking(stdio::unbuffered_stdout()?), Blocking(io::stderr()), may_be_raw)
+    });
+    let relayed = async {
+        let relayed = tokio::select! {
+            relayed = stream.relay(to_space, from_space) => relayed,
+            Some(source) = stdio::local_failure(sent) => {
+                Err(CliError::Io { what: "cannot read standard input".to_owned(), source })
+            }
+        };
+        stdio::outcome(relayed, written.await)
+    };
     let outcome = match signals {
         None => relayed.await,
         Some(signals) => tokio::select! {

@@ -35,9 +35,15 @@ fn in_space(argument: &str) -> Option<(&str, &str)> {
     Some((space, if path.is_empty() { "." } else { path }))
 }
 
+/// As with `cp`, `site/.` is what the folder holds.
+fn names_contents(path: &str) -> bool {
+    path.trim_end_matches('/').rsplit('/').next() == Some(".")
+}
+
 async fn download(space: &Space, path: &str, to: &str) -> Result<(), CliError> {
     // The name is the user's, so that the space cannot choose which file it replaces.
     let target = match (Path::new(to).is_dir(), Path::new(path).file_name()) {
+        (true, _) if names_contents(path) => Path::new(to).join("."),
         (true, Some(name)) => Path::new(to).join(name),
         (true, None) => return Err(CliError::Usage(format!("{path} has no name; give the copy one that is new"))),
         (false, _) if to.ends_with('/') => return Err(CliError::Absent(format!("there is no folder {to}"))),
@@ -71,8 +77,11 @@ async fn upload(space: &Space, from: &str, path: &str) -> Result<(), CliError> {
     let unreadable = |error: io::Error| failed(&format!("cannot copy {from}"), &error);
     let source = std::fs::canonicalize(from).map_err(unreadable)?;
     let stream = space.open(&Open::Upload { path: path.to_owned() }).await?;
-    let name =
-        if stream.is_folder { Path::new(from).file_name().or(source.file_name()) } else { Path::new(path).file_name() };
+    let name = match (stream.is_folder, names_contents(from)) {
+        (true, true) => Some("".as_ref()),
+        (true, false) => Path::new(from).file_name().or(source.file_name()),
+        (false, _) => Path::new(path).file_name(),
+    };
     let name = PathBuf::from(name.ok_or_else(|| CliError::Usage("the copy would have no name".to_owned()))?);
     let ((input, to_space), (from_space, _output)) = (queue(), queue());
     let packed = stdio::spawn(move || {
@@ -81,11 +90,9 @@ async fn upload(space: &Space, from: &str, path: &str) -> Result<(), CliError> {
         leaving.flush()?;
         stdio::send(&input, Input::Control(Control::Eof))
     });
-    // A broken pipe means that the stream has ended, which has the better explanation.
-    let local_failure = async { packed.await.err().filter(|error| error.kind() != io::ErrorKind::BrokenPipe) };
     tokio::select! {
         biased;
-        Some(error) = local_failure => Err(unreadable(error)),
+        Some(error) = stdio::local_failure(packed) => Err(unreadable(error)),
         relayed = stream.relay(to_space, from_space) => relayed.map(drop),
     }
 }
@@ -107,7 +114,7 @@ impl Read for Arriving {
             match self.output.blocking_recv() {
                 Some(Output::Stdout(data)) => self.rest = data,
                 Some(Output::Notice(text)) => eprintln!("warning: {text}"),
-                Some(Output::Stderr(_)) => {}
+                Some(Output::Stderr(_) | Output::Eof) => {}
                 None => return Ok(0),
             }
         }

@@ -15,6 +15,8 @@ use serde_json::json;
 use socket2::SockRef;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+use tokio::time::sleep;
 
 use super::stream::{CHUNK_BYTES, Input, Output, Space, queue};
 use crate::cli::error::{CliError, Exit};
@@ -23,6 +25,8 @@ use crate::cli::typed::get;
 
 /// Further connections wait in the listener's queue. This stays below the server's limit for one user.
 const CONNECTIONS_MAX: usize = 48;
+/// Ends a connection that only the service has closed. Pools keep such connections, and each holds a stream.
+const HALF_CLOSED_TIMEOUT: Duration = Duration::from_secs(30);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// A port of this machine, and the port in the space that it leads to.
@@ -72,7 +76,7 @@ pub(super) async fn run(space: &Space, address: IpAddr, ports: &[PortPair], as_j
                 Ok((connection, _)) => connections.push(Box::pin(forward(space, connection, port))),
                 Err(error) => {
                     eprintln!("warning: cannot accept a connection: {error}");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    sleep(ACCEPT_PAUSE).await;
                 }
             },
             Some(outcome) = connections.next() => match outcome {
@@ -91,11 +95,21 @@ async fn forward(space: &Space, mut connection: TcpStream, port: u16) -> Result<
     let stream = space.open(&Open::Forward { port }).await?;
     let ((input, to_space), (from_space, mut output)) = (queue(), queue());
     let (mut reader, mut writer) = connection.split();
+    let (has_output_ended, mut output_end) = watch::channel(false);
     let send = async {
         let mut buffer = BytesMut::new();
         loop {
             buffer.reserve(CHUNK_BYTES / 2);
-            if (&mut reader).take(CHUNK_BYTES as u64).read_buf(&mut buffer).await? == 0 {
+            let abandoned = async {
+                let _ = output_end.wait_for(|has_ended| *has_ended).await;
+                sleep(HALF_CLOSED_TIMEOUT).await;
+            };
+            let mut limited = (&mut reader).take(CHUNK_BYTES as u64);
+            let bytes = tokio::select! {
+                read = limited.read_buf(&mut buffer) => read?,
+                () = abandoned => return Ok(()),
+            };
+            if bytes == 0 {
                 break;
             }
             let _ = input.send(Input::Data(buffer.split().freeze())).await;
@@ -105,16 +119,23 @@ async fn forward(space: &Space, mut connection: TcpStream, port: u16) -> Result<
     };
     let receive = async move {
         while let Some(received) = output.recv().await {
-            if let Output::Stdout(data) = received
-                && writer.write_all(&data).await.is_err()
-            {
+            let written = match received {
+                Output::Stdout(data) => writer.write_all(&data).await,
+                Output::Eof => {
+                    has_output_ended.send_replace(true);
+                    let _ = SockRef::from(writer.as_ref()).set_linger(None);
+                    writer.shutdown().await
+                }
+                Output::Stderr(_) | Output::Notice(_) => Ok(()),
+            };
+            if written.is_err() {
                 break;
             }
         }
     };
     tokio::select! {
         (relayed, ()) = async { tokio::join!(stream.relay(to_space, from_space), receive) } => relayed?,
-        // The local program has reset its connection.
+        // The local program has reset or abandoned its connection.
         _ = send => return Ok(()),
     };
     let _ = SockRef::from(&connection).set_linger(None);

@@ -4,7 +4,7 @@ use std::io::{self, IsTerminal, Write};
 
 use knot_api::inside::Open;
 
-use super::stdio;
+use super::stdio::{self, Blocking};
 use super::stream::{Space, queue};
 use crate::cli::error::CliError;
 
@@ -19,7 +19,7 @@ pub(super) async fn run(space: &Space, follow: bool, tail: Option<u32>) -> Resul
 
 /// A file or pipe gets the log unchanged.
 fn for_display(to: impl Write + IsTerminal + 'static) -> Box<dyn Write> {
-    if to.is_terminal() { Box::new(PlainText { to, state: State::Text }) } else { Box::new(to) }
+    if to.is_terminal() { Box::new(PlainText { to: Blocking(to), state: State::Text }) } else { Box::new(Blocking(to)) }
 }
 
 /// Drops control characters and sequences, so that a log cannot drive the terminal.

@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::fd::AsFd;
+use std::time::Duration;
 
 use bytes::Bytes;
 use knot_api::inside::Control;
@@ -10,6 +11,8 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::stream::{CHUNK_BYTES, Input, Output};
 use crate::cli::error::CliError;
+
+const RETRY_PAUSE: Duration = Duration::from_millis(2);
 
 /// Runs `work` on a thread that does not keep the process alive.
 pub(super) fn spawn<T: Send + 'static, F: FnOnce() -> io::Result<T> + Send + 'static>(
@@ -23,16 +26,21 @@ pub(super) fn spawn<T: Send + 'static, F: FnOnce() -> io::Result<T> + Send + 'st
     }
 }
 
-/// Sends standard input up to its end. An input that cannot be read has ended.
+/// Sends standard input up to its end.
 pub(super) fn send_stdin(input: &mpsc::Sender<Input>) -> io::Result<()> {
     let (mut stdin, mut buffer) = (io::stdin().lock(), vec![0; CHUNK_BYTES]);
     loop {
-        match stdin.read(&mut buffer) {
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Ok(0) | Err(_) => return send(input, Input::Control(Control::Eof)),
-            Ok(length) => send(input, Input::Data(Bytes::copy_from_slice(&buffer[..length])))?,
+        match blocking(|| stdin.read(&mut buffer))? {
+            0 => return send(input, Input::Control(Control::Eof)),
+            length => send(input, Input::Data(Bytes::copy_from_slice(&buffer[..length])))?,
         }
     }
+}
+
+/// The error of a thread that sends input. A broken pipe means that the stream has ended, which has the better
+/// explanation.
+pub(super) async fn local_failure(sent: impl Future<Output = io::Result<()>>) -> Option<io::Error> {
+    sent.await.err().filter(|error| error.kind() != io::ErrorKind::BrokenPipe)
 }
 
 pub(super) fn send(input: &mpsc::Sender<Input>, message: Input) -> io::Result<()> {
@@ -53,6 +61,7 @@ pub(super) fn write_output(
             Output::Stderr(data) => drop(stderr.write_all(&data)),
             Output::Notice(text) if is_raw => drop(write!(stderr, "\r\nknot: {text}\r\n")),
             Output::Notice(text) => drop(writeln!(stderr, "knot: {text}")),
+            Output::Eof => {}
         }
     }
     Ok(())
@@ -70,5 +79,28 @@ pub(super) fn outcome(relayed: Result<i64, CliError>, written: io::Result<()>) -
             Err(CliError::Io { what: "cannot write".to_owned(), source })
         }
         Ok(()) | Err(_) => relayed,
+    }
+}
+
+/// Waits instead of failing if another program has made a shared pipe or terminal non-blocking, as ssh and Node do.
+pub(super) struct Blocking<W>(pub(super) W);
+
+impl<W: Write> Write for Blocking<W> {
+    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
+        blocking(|| self.0.write(data))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        blocking(|| self.0.flush())
+    }
+}
+
+fn blocking<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    loop {
+        match call() {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => std::thread::sleep(RETRY_PAUSE),
+            outcome => return outcome,
+        }
     }
 }

@@ -51,6 +51,8 @@ pub(super) enum Output {
     Stderr(Bytes),
     /// Free of control characters.
     Notice(String),
+    /// The service behind a port sends no more.
+    Eof,
 }
 
 /// A stream that the server has declared ready.
@@ -154,6 +156,7 @@ async fn receive_all(source: &mut SplitStream<Socket>, output: &mpsc::Sender<Out
                 }
             }
             Incoming::Event(Event::Notice { message }) => Output::Notice(printable(&message)),
+            Incoming::Event(Event::Eof) => Output::Eof,
             Incoming::Event(Event::Exit { code }) => return Ok(code),
             Incoming::Event(_) => continue,
         };

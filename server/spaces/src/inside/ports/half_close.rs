@@ -1,0 +1,75 @@
+//! Lets a service end its output and go on reading, as `nc -l </dev/null >file` does.
+//!
+//! The output of such a connection has a [`Chunk::OutputEnded`], and lasts until the input has ended or failed too.
+
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use futures_util::stream::{self, StreamExt};
+use tokio::io::AsyncWrite;
+use tokio::net::TcpStream;
+use tokio::net::tcp::OwnedWriteHalf;
+use tokio::sync::oneshot;
+
+use crate::inside::{Channel, Chunk, Output, attach};
+
+/// Takes a socket that is set to be reset when it is dropped.
+pub(super) fn of_socket(socket: TcpStream) -> Channel {
+    let ((reader, writer), (is_open, ended)) = (socket.into_split(), oneshot::channel());
+    let rest = stream::iter([Ok(Chunk::OutputEnded)]).chain(stream::once(ended).filter_map(|_| async { None }));
+    let output = attach::decode(attach::strict_pieces(reader), true).chain(rest).boxed();
+    Channel { input: Box::pin(SocketInput(Some((writer, is_open)))), output, process: None }
+}
+
+/// The runtime does not report that a process has closed its output, so `relay.sh` writes `ended BYTES` to standard
+/// error. That line can overtake the data.
+pub(super) fn of_relay(output: Output) -> Output {
+    let (mut passed_bytes, mut total_bytes) = (0, None);
+    let chunks = output.flat_map(move |mut chunk| {
+        if let Ok(Chunk::Stdout(data)) = &chunk {
+            passed_bytes += data.len() as u64;
+        } else if let Ok(Chunk::Stderr(text)) = &mut chunk
+            && let Some(bytes) = announced_bytes(text)
+        {
+            total_bytes = Some(bytes);
+            text.clear();
+        }
+        let ended = total_bytes.take_if(|total| *total == passed_bytes).map(|_| Ok(Chunk::OutputEnded));
+        stream::iter(std::iter::once(chunk).chain(ended))
+    });
+    chunks.boxed()
+}
+
+fn announced_bytes(text: &[u8]) -> Option<u64> {
+    str::from_utf8(text).ok()?.lines().find_map(|line| line.strip_prefix("ended ")?.parse().ok())
+}
+
+/// `None` once the input has ended or failed. Dropping the sender ends the output.
+struct SocketInput(Option<(OwnedWriteHalf, oneshot::Sender<()>)>);
+
+impl AsyncWrite for SocketInput {
+    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
+        let Some((writer, _)) = &mut self.0 else { return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())) };
+        Pin::new(writer).poll_write(context, data).map(|written| written.inspect_err(|_| self.0 = None))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    /// Dropping the half ends its direction. A reset would now discard input that the service has yet to read.
+    #[expect(deprecated, reason = "only a linger time makes closing block, and this removes it")]
+    fn poll_shutdown(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(self.0.take().map_or(Ok(()), |(writer, _)| writer.as_ref().set_linger(None)))
+    }
+}
+
+impl Drop for SocketInput {
+    /// A cut must not reach the service as the end of its input.
+    fn drop(&mut self) {
+        if let Some((writer, _)) = self.0.take() {
+            writer.forget();
+        }
+    }
+}

@@ -386,6 +386,32 @@ fn a_write_with_a_lost_response_is_not_repeated() {
 }
 
 #[test]
+fn a_write_with_retries_counts_once_although_its_response_is_lost() {
+    let servers = start(["au"; 2]);
+    let urls = [losing_responses(servers[0].address()), servers[1].setup.url()];
+    run(async {
+        client(&[&servers[0]]).collection("c").increment("k", "/n", 1).replicas(1, SPREAD_TIMEOUT).await.unwrap();
+        for _ in 0..2 {
+            let client = Client::builder().servers(urls.clone()).token(TOKEN).without_connection_reuse();
+            client.build().unwrap().collection("c").increment("k", "/n", 1).retries(1).await.unwrap();
+        }
+    });
+    wait_until_equal(&servers, SPREAD_TIMEOUT);
+    wait_until_reads(&servers, "/api/documents/c/k", &json!({"n": 3}));
+}
+
+#[test]
+fn a_server_that_has_not_met_its_cluster_is_left_if_it_refuses_the_token() {
+    let joining = Server::start(Setup { token: None, ..Setup::cluster(&["au"; 3]).remove(0) });
+    wait_for("it is ready", START_TIMEOUT, || (joining.client().get("/readyz").status == 200).then_some(()));
+    let other = Server::start(alone());
+    run(async {
+        assert_eq!(failure(client(&[&joining]).collection("c").put("k", &json!({}))).await, ErrorKind::Unauthenticated);
+        assert!(client(&[&joining, &other]).collection("c").put("k", &json!({})).await.unwrap().created);
+    });
+}
+
+#[test]
 fn a_feed_resumes_on_its_server_and_starts_over_on_another() {
     let [mut a, b] = start(["au"; 2]);
     let put =

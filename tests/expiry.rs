@@ -82,6 +82,48 @@ fn a_put_replaces_the_deadline_and_a_patch_keeps_it() {
 }
 
 #[test]
+fn never_wins_against_a_deadline_that_its_server_has_not_seen() {
+    let mut servers = cluster::start(Setup::cluster(&["au", "au"]));
+    servers[0].client().put(&path("web?w=1"), &json!({})).expect(201);
+    servers[1].kill();
+    servers[0].client().put(&path("web?ttl=1h"), &json!({})).expect(200);
+    servers[0].kill();
+    servers[1].restart();
+    servers[1].client().put(&path("web?ttl=never"), &json!({})).expect(200);
+    servers[0].restart();
+    cluster::wait_until_equal(&servers, TIMEOUT);
+    servers.iter().for_each(|server| assert_eq!(minutes(&server.client(), "web"), None));
+}
+
+#[test]
+fn an_idempotency_key_covers_the_time_to_live() {
+    let server = Server::start(Setup::new("n1", "au"));
+    let headers = [("idempotency-key", "one"), ("content-type", "application/json")];
+    let put = |rest| server.client().request("PUT", &path(rest), &headers, Some(b"{}")).status;
+    assert_eq!(["a?ttl=1h", "a?ttl=60m", "a?ttl=2h", "a?ttl=never", "a"].map(put), [201, 200, 422, 422, 422]);
+}
+
+#[test]
+fn dry_runs_count_a_moved_deadline_as_a_change() {
+    let server = Server::start(Setup::new("n1", "au"));
+    let (client, file) = (server.client(), server.data_dir().with_file_name("saved.knotbackup"));
+    client.put(&path("a?ttl=1h"), &json!({"key": "a"})).expect(201);
+    knot(&server, &format!("backup create {}", file.display()), 0);
+    for (ttl, changed) in [("", 1), ("", 0), ("&ttl=1h", 2), ("&ttl=never", 2)] {
+        for is_dry in [true, false] {
+            let query = format!("?errors_only=true&dry_run={is_dry}{ttl}");
+            assert_eq!(
+                import(&client, &query, &json!([{"key": "a"}, {"key": "a"}])).json()["changed"],
+                changed,
+                "{query}"
+            );
+        }
+    }
+    let preview = knot(&server, &format!("backup restore {} --collection services --dry-run", file.display()), 0);
+    assert!(preview.contains("services/a"), "{preview}");
+}
+
+#[test]
 fn the_command_line_sets_deadlines_and_settings() {
     let server = Server::start(Setup::new("n1", "au"));
     let knot = |arguments: &str| knot(&server, arguments, 0);

@@ -6,6 +6,8 @@ use serde_json::{Value, json};
 use support::cluster::{self, SPREAD_TIMEOUT};
 use support::{Client, Server, Setup, wait_for};
 
+use crate::leaves::fixture::knot;
+
 const MERGE_PATCH: &str = "application/merge-patch+json";
 const BACKFILL_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -120,5 +122,24 @@ fn the_snapshot_of_a_small_collection_equals_its_part_of_the_whole_feed() {
         assert!(part_end.data["sequence"].as_u64() >= end.data["sequence"].as_u64());
         client.put(&path("k1live"), &json!({"since": since, "prefix": prefix}));
         assert_eq!(feed.expect("change").data["value"], json!({"since": since, "prefix": prefix}));
+    }
+}
+
+#[test]
+fn a_field_name_that_serde_json_reserves_survives_queries_and_restores() {
+    let server = Server::start(Setup::new("n1", "au"));
+    let (client, file) = (server.client(), server.data_dir().with_file_name("saved.knotbackup"));
+    for text in ["[1]", "no JSON"] {
+        let value = json!({"n": 1, "x": {"$serde_json::private::RawValue": text}});
+        client.put(&path("a"), &value).expect(201);
+        let queried = client.get("/api/documents/notes?where=n.eq.1&fields=n,x").expect(200).text();
+        assert!(queried.contains(&value.to_string()), "{queried}");
+        assert!(knot(&server, "doc list notes --json", 0).contains("RawValue"));
+        knot(&server, &format!("backup create {}", file.display()), 0);
+        client.delete(&path("a")).expect(200);
+        knot(&server, &format!("backup restore {} --collection notes", file.display()), 0);
+        assert_eq!(client.get(&path("a")).text(), value.to_string());
+        client.delete(&path("a")).expect(200);
+        std::fs::remove_file(&file).unwrap();
     }
 }

@@ -8,6 +8,7 @@
 
 mod automerge;
 mod editor;
+pub(crate) mod exact;
 pub mod gate;
 mod id;
 mod json;
@@ -55,6 +56,7 @@ pub const IDEMPOTENCY_KEYS_KEPT: usize = 10_000;
 pub struct IdempotencyKey {
     hash: [u8; 16],
     is_shared: bool,
+    ttl_ms: Option<u64>,
 }
 
 impl IdempotencyKey {
@@ -62,14 +64,25 @@ impl IdempotencyKey {
     #[must_use]
     pub fn new(key: &[u8]) -> Self {
         let hash = blake3::derive_key("knot 2026 idempotency key", key).first_chunk().copied().unwrap_or_default();
-        Self { hash, is_shared: false }
+        Self { hash, is_shared: false, ttl_ms: None }
     }
 
     /// A key that names one request whichever editor sends it. It never equals the key of a client.
     #[must_use]
     pub fn shared(key: &[u8]) -> Self {
         let hash = blake3::derive_key("knot 2026 shared key", key).first_chunk().copied().unwrap_or_default();
-        Self { hash, is_shared: true }
+        Self { hash, is_shared: true, ttl_ms: None }
+    }
+
+    /// Makes the time to live that a request names a part of its edit, so a request with another one is no retry.
+    #[must_use]
+    pub fn with_ttl(self, ttl: Ttl) -> Self {
+        let ttl_ms = match ttl {
+            Ttl::For(ttl) | Ttl::IfNew(ttl) => u64::try_from(ttl.as_millis()).ok(),
+            Ttl::Never | Ttl::Forever => Some(u64::MAX),
+            Ttl::Keep => None,
+        };
+        Self { ttl_ms, ..self }
     }
 }
 

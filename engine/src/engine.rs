@@ -431,7 +431,7 @@ impl<D: Document> Engine<D> {
         let may_expire = match options.ttl {
             Ttl::For(_) | Ttl::IfNew(_) => true,
             Ttl::Keep => self.replica.expiring() > 0,
-            Ttl::Never => false,
+            Ttl::Never | Ttl::Forever => false,
         };
         let clock = may_expire.then(|| self.membership.agreed_wall(now)).flatten();
         let keeps_deadline = matches!(options.ttl, Ttl::Keep | Ttl::IfNew(_)) && !matches!(request.edit, Edit::Delete);

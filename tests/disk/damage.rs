@@ -178,6 +178,9 @@ fn a_server_alone_names_the_document_that_it_lost() {
     assert_eq!(client.get("/api/documents/people/bob").expect(200).json(), json!({"text": "this is bob"}));
     assert!(!server.log().contains("people/bob"));
     assert_eq!(client.get("/api/documents/people?count=true").json()["count"], 1);
+    client.put("/api/documents/people/abe", &json!({})).expect(201);
+    let first = client.get("/api/documents/people?count=true&limit=1").json();
+    assert_eq!((&first["count"], &first["damaged"]), (&json!(2), &json!(["ann"])));
 }
 
 /// The newest data file, and where its last commit ends.
@@ -230,6 +233,35 @@ fn a_server_alone_serves_no_older_version_of_a_document_whose_latest_write_is_lo
             assert_eq!(client.get(&path(key)).expect(200).json(), json!({"version": "newest"}));
         }
     }
+}
+
+#[test]
+fn damage_to_the_report_of_a_loss_brings_back_no_older_version() {
+    let mut server = Server::start(Setup::new("n1", "au"));
+    let (client, path) = (server.client(), "/api/documents/things/edited");
+    client.put(path, &json!({"version": "old"})).expect(201);
+    client.put(path, &json!({"version": "Qx7Lm2Vp9"})).expect(200);
+    // The second place is behind the report's key.
+    for (text, distance) in [(&b"Qx7Lm2Vp9"[..], 0), (b"damaged/", 50)] {
+        assert!(server.stop().success());
+        for file in fs::read_dir(server.data_dir().join("segments")).unwrap().map(|entry| entry.unwrap().path()) {
+            let mut bytes = fs::read(&file).unwrap();
+            let found = bytes.windows(text.len()).rposition(|window| window == text);
+            if let Some(at) = found.filter(|_| file.extension().is_some_and(|extension| extension == "data")) {
+                bytes[at + distance] ^= 1;
+                fs::write(&file, bytes).unwrap();
+            }
+        }
+        assert!(!knot(&server, &["server", "--check"]).0, "the damage has hit a current row");
+        server.restart();
+        wait_for("the document is listed as lost", HEAL_TIMEOUT, || {
+            client.get(path).expect(503);
+            (client.get("/api/cluster/damaged").json()["data"][0]["state"] == "lost").then_some(())
+        });
+        client.get(path).expect(503);
+    }
+    assert!(client.put(path, &json!({"version": "newest"})).status < 300);
+    assert_eq!(client.get(path).expect(200).json(), json!({"version": "newest"}));
 }
 
 fn knot(server: &Server, arguments: &[&str]) -> (bool, String) {

@@ -1,6 +1,7 @@
 //! A reader that applies the feed holds exactly the documents of its current grants.
 
 use std::collections::BTreeSet;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use serde_json::json;
@@ -95,4 +96,20 @@ fn a_position_holds_only_under_the_grants_that_it_was_taken_with() {
         assert_eq!(mirror.resets, resets, "{granted:?}");
     }
     ann.client.get("/api/changes?collection=knot.users").expect(403);
+}
+
+#[test]
+fn a_template_cannot_take_forbidden_documents_for_missing_ones() {
+    let server = start();
+    let ann = User::new(&server.client(), "ann", &[], &["read rules allow-"]);
+    ann.client.get("/api/changes?collection=rules&prefix=deny-").expect(403);
+    let template = server.config().with_file_name("rules.j2");
+    for (source, code) in
+        [("doc('rules', 'allow-1')", 0), ("doc('rules', 'allow')", 4), ("docs('rules', prefix='deny-')", 4)]
+    {
+        std::fs::write(&template, format!("{{{{ {source} is defined }}}}")).unwrap();
+        let mut render = Command::new(support::knot());
+        render.env_clear().env("KNOT_SERVER", server.setup.url()).env("KNOT_TOKEN", ann.client.token().unwrap());
+        assert_eq!(render.arg("render").arg(&template).output().unwrap().status.code(), Some(code), "{source}");
+    }
 }

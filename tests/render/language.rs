@@ -52,6 +52,7 @@ fn templates_select_documents_and_keep_values_text() {
         ("(docs('c') | sort(attribute='value.n') | last).key", "7"),
         ("'a' if false", ""),
         ("[1] | tojson(indent=1)", "[\n 1\n]"),
+        ("[true, none, false | e, true | string] | join(' ')", "true null false true"),
         ("'<a>' | e", "&lt;a&gt;"),
         ("['[::1]:80', '10.0.0.5:80', '10.0.0.5', 'x:80', '10.0.0.5:0', 1] | select('address') | list | length", "2"),
         (
@@ -74,6 +75,7 @@ fn errors_name_their_line_and_work_is_bounded() {
         ("{% if doc('c', 'k').w %}{% endif %}", 1, "undefined"),
         ("{{ doc('c', 'none') }}", 1, "there is no document c/none"),
         ("{{ nothing | e }}", 1, "undefined"),
+        ("{{ doc('c', 'k').w | indent(2) }}", 1, "undefined"),
         ("{{ [nothing] }}", 1, "undefined"),
         ("{{ {'a': doc('c', 'k').w} | tojson }}", 1, "undefined"),
         ("{{ docs('c') | map(attribute='value.w') | join }}", 1, "undefined"),

@@ -203,15 +203,17 @@ export class Collection<T extends object> {
     for (let after: string | null | undefined = query?.after; after !== null;) {
       const page: Page<unknown> = await this.page({ ...query, after }, options);
       yield* page.data as Entry<Projected<T, Query>>[];
-      isComplete &&= !page.incomplete && !page.damaged?.length;
+      isComplete &&= isWhole(page);
       after = page.next;
     }
     if (!isComplete) throw new KnotError("damaged", "the list lacks documents that are damaged on the server");
   }
 
-  /** The number of matching documents. */
+  /** The number of matching documents. Fails with `damaged` if the server may have left some out. */
   async count({ prefix, where, keys }: Selection = {}, options: CallOptions = {}): Promise<number> {
-    return (await this.page({ prefix, where, keys, count: true, limit: 1 }, options)).count ?? 0;
+    const page = await this.page({ prefix, where, keys, count: true, limit: 1 }, options);
+    if (!isWhole(page)) throw new KnotError("damaged", "the count lacks documents that are damaged on the server");
+    return page.count ?? 0;
   }
 
   /** Opens the change feed. Close it when you are done. */
@@ -256,6 +258,10 @@ export class Collection<T extends object> {
   #path(key: string): string {
     return `${this.#subject.path}/${segment("the key", key)}`;
   }
+}
+
+function isWhole(page: Page<unknown>): boolean {
+  return !page.incomplete && !page.damaged?.length;
 }
 
 function bareEtag(etag: string): string {

@@ -43,7 +43,7 @@ export interface ErrorBody {
   error: string;
   /** What the user can do about it. */
   hint?: string;
-  /** With 401: `required` or `wrong_password`. */
+  /** With 401: `required`, `wrong_password` or `joining`. */
   auth?: string;
   /** The request was refused for its causal token: `behind`, `busy` or `invalid`. */
   causal?: string;

@@ -119,6 +119,12 @@ export class Route {
     this.#isInDoubt = true;
   }
 
+  /** The next call begins its search for a ready server behind this one. */
+  passOver(server: string): void {
+    this.current = this.#startingAt(server)[1] ?? server;
+    this.doubt();
+  }
+
   /** Sends a request whose response is JSON. */
   json(request: ApiRequest): Promise<Answer> {
     return this.send(request, async (exchange) => {
@@ -138,8 +144,7 @@ export class Route {
       } catch (error) {
         // A caller whose own deadline is short would otherwise never leave a server that hangs or is behind.
         if (request.signal?.aborted && call.server !== undefined) {
-          this.current = this.#startingAt(call.server)[1] ?? call.server;
-          this.doubt();
+          this.passOver(call.server);
         }
         throw error;
       }
@@ -282,7 +287,7 @@ class Call {
   classify(error: KnotError): "final" | "no-effect" | "uncertain" {
     const { status, body } = error;
     if (error.kind === "invalid-causal-token") return "final";
-    if (body?.causal !== undefined || status === 421) return "no-effect";
+    if (body?.causal !== undefined || body?.auth === "joining" || status === 421) return "no-effect";
     if (status !== undefined && (status < 500 || (status === 507 && !this.isRead))) return "final";
     const isUnsent = !this.#wasSent || (error instanceof NoResponse && error.reason === "not-connected");
     return isUnsent ? "no-effect" : "uncertain";

@@ -246,7 +246,10 @@ export class Follower<T> {
     if (name === "snapshot-end") {
       if (!(parseJson(this.server, data) as { incomplete?: boolean }).incomplete) return { type: name };
       if (!this.#needsAll) return { type: name, incomplete: true };
-      throw new NoResponse(this.server, "broken", "has not caught up with its cluster, or has damaged data");
+      // Such a server still reports that it is ready.
+      const { server } = this;
+      this.#route.passOver(server);
+      throw new NoResponse(server, "broken", "has not caught up with its cluster, or has damaged data");
     }
     if (name !== "reset" && name !== "change" && name !== "leave") return undefined;
     const { scope, key, etag, deleted, value, reason } = parseJson(this.server, data) as EventData<T>;

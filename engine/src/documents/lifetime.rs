@@ -27,6 +27,8 @@ pub enum Ttl {
     For(Duration),
     /// Like [`Ttl::For`] if the edit creates the document, and otherwise like [`Ttl::Keep`].
     IfNew(Duration),
+    /// Like [`Ttl::Never`], but the edit always makes a change, so it also wins against a concurrent deadline.
+    Forever,
 }
 
 /// The time to live that one change records.

@@ -26,6 +26,8 @@ pub struct SavedDocument {
     /// The document's key.
     pub key: String,
     /// The value to write.
+    #[serde(default, deserialize_with = "crate::ExactValue::optional_object")]
+    #[schemars(!default)]
     pub value: Option<Map<String, Value>>,
     /// Delete the document.
     #[serde(default)]

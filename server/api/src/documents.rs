@@ -127,6 +127,7 @@ pub struct ConflictSide {
     /// The id of the server that wrote it.
     pub node: String,
     /// Null if the write removed the field or element.
+    #[serde(deserialize_with = "crate::ExactValue::required")]
     pub value: Value,
 }
 

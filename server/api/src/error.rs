@@ -44,6 +44,8 @@ pub enum AuthFailure {
     Required,
     /// The name or password in the request's body is wrong.
     WrongPassword,
+    /// The server has not met its cluster yet, so another server may accept the token.
+    Joining,
     /// A reason that a later release has added.
     #[serde(other)]
     Unknown,
@@ -89,7 +91,7 @@ fn auth_failure_of_earlier_release(message: &str) -> Option<AuthFailure> {
 }
 
 fn auth_schema(_: &mut SchemaGenerator) -> Schema {
-    json_schema!({"enum": [AuthFailure::Required, AuthFailure::WrongPassword]})
+    json_schema!({"enum": [AuthFailure::Required, AuthFailure::WrongPassword, AuthFailure::Joining]})
 }
 
 fn causal_schema(_: &mut SchemaGenerator) -> Schema {
@@ -125,7 +127,7 @@ mod tests {
             property.as_object_mut().unwrap().remove("description");
         }
         let properties = json!({
-            "auth": {"enum": ["required", "wrong_password"]},
+            "auth": {"enum": ["required", "wrong_password", "joining"]},
             "causal": {"enum": ["invalid", "behind", "busy"]},
             "error": {"type": "string"},
             "etag": {"type": ["string", "null"]},

@@ -61,6 +61,7 @@ pub mod cluster;
 pub mod documents;
 pub mod error;
 mod evolution;
+mod exact;
 pub mod grants;
 pub mod groups;
 pub mod inside;
@@ -77,5 +78,6 @@ pub mod templates;
 pub mod tokens;
 pub mod users;
 
+pub use self::exact::ExactValue;
 pub use self::secret::SecretText;
 pub use self::success::Success;

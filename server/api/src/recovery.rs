@@ -46,6 +46,7 @@ pub struct UnplacedValue {
     #[serde(flatten)]
     pub entry: UnplacedEntry,
     /// This server's former version. Null for a deletion.
+    #[serde(deserialize_with = "crate::ExactValue::optional")]
     pub value: Option<Value>,
 }
 

@@ -181,6 +181,10 @@ impl Client {
         self.choice.on_answer(other.choice.current(), true);
     }
 
+    pub(crate) fn pass_over_server(&self) {
+        self.choice.pass_over();
+    }
+
     pub(crate) async fn call_with_head<T: DeserializeOwned>(&self, request: &ApiRequest) -> Result<Response<T>, Error> {
         let _turn = self.shared.calls.acquire().await.expect("the semaphore is never closed");
         let limit = self.shared.settings.response_timeout;

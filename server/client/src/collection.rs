@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use crate::client::Client;
 use crate::error::{Error, ErrorKind};
-use crate::find::Find;
+use crate::find::{Find, ensure_complete};
 use crate::mirror::MirrorBuilder;
 use crate::query::Query;
 use crate::request::ApiRequest;
@@ -142,11 +142,12 @@ impl Collection {
         Find::new(self.clone(), query.to_list())
     }
 
-    /// Counts the documents that match `query`. Damaged documents do not count.
+    /// Counts the documents that match `query`. Fails if the server may have left damaged ones out.
     pub async fn count(&self, query: &Query) -> Result<u64, Error> {
         let mut query = query.to_list();
         (query.count, query.limit, query.values) = (true, Some(1), Some(false));
         let page = self.list::<Value>(&query).next().await?;
+        page.iter().try_for_each(|page| ensure_complete(self.client.server(), page))?;
         page.and_then(|page| page.count).ok_or_else(|| Error::decode(self.client.server(), "it has no count"))
     }
 

@@ -16,7 +16,7 @@ use std::{io, mem};
 
 use hyper::header::{AUTHORIZATION, HeaderValue};
 use hyper::{Response, StatusCode};
-use knot_api::error::CausalRefusal;
+use knot_api::error::{AuthFailure, CausalRefusal};
 
 use crate::causal::{self, Dependency, Holder, Ledger};
 use crate::client::Transport;
@@ -96,6 +96,12 @@ impl Choice {
         }
     }
 
+    /// The next call begins its search for a ready server behind the current one.
+    pub(crate) fn pass_over(&self) {
+        self.current.store(self.after(self.current()), Ordering::Relaxed);
+        self.doubt();
+    }
+
     fn after(&self, server: usize) -> usize {
         self.starting_at(server).nth(1).unwrap_or(server)
     }
@@ -143,10 +149,12 @@ impl Setback {
 
     fn of_response(response: ErrorResponse, is_read: bool) -> Self {
         let (causal, status) = (response.causal(), response.status);
+        let is_joining = response.body.as_ref().is_some_and(|body| body.auth == Some(AuthFailure::Joining));
         let error = Error::Refused(Box::new(response));
         match (causal, status) {
             (Some(CausalRefusal::Invalid), _) => Self::Final(error),
             (Some(_), _) | (None, StatusCode::MISDIRECTED_REQUEST) => Self::Repeatable(error),
+            (None, _) if is_joining => Self::Repeatable(error),
             (None, StatusCode::INSUFFICIENT_STORAGE) if !is_read => Self::Final(error),
             (None, _) if status.is_server_error() => Self::Uncertain(error),
             (None, _) => Self::Final(error),

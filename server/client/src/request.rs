@@ -87,6 +87,14 @@ impl ApiRequest {
         self.method.is_safe()
     }
 
+    pub(crate) fn is_delete(&self) -> bool {
+        self.method == Method::DELETE
+    }
+
+    pub(crate) fn has_header(&self, name: &str) -> bool {
+        self.headers.contains_key(name)
+    }
+
     pub(crate) fn is_upgrade(&self) -> bool {
         self.headers.contains_key(UPGRADE)
     }

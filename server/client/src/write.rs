@@ -1,5 +1,6 @@
 //! A write of one document, with its options.
 
+use std::hash::{BuildHasher, RandomState};
 use std::pin::Pin;
 use std::time::Duration;
 
@@ -10,6 +11,8 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::request::ApiRequest;
 
+const IDEMPOTENCY_KEY: &str = "idempotency-key";
+
 /// A write that has not been sent yet. Add options, then await it.
 #[derive(Debug)]
 #[must_use = "a write is sent only when it is awaited"]
@@ -18,6 +21,7 @@ pub struct Write {
     request: Result<ApiRequest, Error>,
     query: EditQuery,
     ttl: Option<Duration>,
+    retries: usize,
 }
 
 /// A write that is durable on the server that took it.
@@ -68,11 +72,18 @@ impl Write {
     /// Names this write, so that repeating it counts once. Use 1 to 255 visible ASCII characters, such as a UUID. A
     /// delete ignores the key.
     pub fn idempotency_key(self, key: &str) -> Self {
-        self.header("idempotency-key", key)
+        self.header(IDEMPOTENCY_KEY, key)
+    }
+
+    /// Repeats the write up to `retries` times while its outcome is unknown, each time beginning with the next server.
+    /// All attempts have one idempotency key, which is random unless you set it. A delete is never repeated, because it
+    /// could hit a newer document. Servers of release 4847fd2 and earlier ignore the key, and may apply the write twice.
+    pub fn retries(self, retries: usize) -> Self {
+        Self { retries, ..self }
     }
 
     pub(crate) fn new(client: Client, request: Result<ApiRequest, Error>) -> Self {
-        Self { client, request, query: EditQuery::default(), ttl: None }
+        Self { client, request, query: EditQuery::default(), ttl: None, retries: 0 }
     }
 
     fn header(self, name: &'static str, value: &str) -> Self {
@@ -85,8 +96,23 @@ impl Write {
             _ => format!("{}ms", ttl.as_millis()),
         });
         let request = self.request?.query(&self.query)?.query(&[("ttl", ttl)])?;
-        let request = request.waiting(Duration::from_millis(self.query.timeout.unwrap_or(0)));
-        let response = self.client.call_with_head(&request).await?;
+        let mut request = request.waiting(Duration::from_millis(self.query.timeout.unwrap_or(0)));
+        let mut retries = if request.is_delete() { 0 } else { self.retries };
+        if retries > 0 && !request.has_header(IDEMPOTENCY_KEY) {
+            request = request.header(IDEMPOTENCY_KEY, &random_key())?;
+        }
+        let mut unknown = None;
+        let response = loop {
+            match self.client.call_with_head(&request).await {
+                Ok(response) => break response,
+                Err(error @ Error::OutcomeUnknown(_)) if retries > 0 => {
+                    (unknown, retries) = (Some(error), retries - 1);
+                    self.client.pass_over_server();
+                }
+                // A refusal does not undo an earlier attempt.
+                Err(error) => return Err(unknown.unwrap_or(error)),
+            }
+        };
         let replicated = response.status() != StatusCode::ACCEPTED;
         let WriteResult { etag, created, changed, held_by, .. } = response.into_body();
         Ok(Written { etag, created, changed, held_by, replicated })
@@ -100,4 +126,10 @@ impl IntoFuture for Write {
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(self.send())
     }
+}
+
+/// Each `RandomState` has a key of its own, from 128 random bits of the operating system.
+fn random_key() -> String {
+    let state = RandomState::new();
+    format!("{:016x}{:016x}", state.hash_one(0), state.hash_one(1))
 }

@@ -533,7 +533,7 @@ impl Client {
     }
 
     fn switch_to_spare(&self, refusal: &ErrorResponse) -> bool {
-        auth_failure(refusal) == Some(AuthFailure::Required)
+        matches!(auth_failure(refusal), Some(AuthFailure::Required | AuthFailure::Joining))
             && self.target(refusal).is_some_and(Target::switch_to_spare)
     }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use hyper::{Method, StatusCode};
+use knot_api::ExactValue;
 use knot_api::changes::{ChangesQuery, DocumentChange, FeedEvent};
 use knot_api::documents::{
     DocumentPage, EditQuery, HistoryPage, HistoryQuery, INCREMENT, JSON_PATCH, ListQuery, MERGE_PATCH, PAGE_ROWS_MAX,
@@ -384,7 +385,7 @@ fn effect(deleting: bool, result: Option<&WriteResult>) -> &'static str {
 /// A page's rows as the server sent them, with the fields that this release does not know.
 #[derive(Deserialize)]
 struct RawRows {
-    data: Vec<Value>,
+    data: Vec<ExactValue>,
 }
 
 async fn list(path: &str, mut query: ListQuery, limit: u32, args: &ClientArgs) -> Result<(), CliError> {
@@ -394,12 +395,13 @@ async fn list(path: &str, mut query: ListQuery, limit: u32, args: &ClientArgs) -
     loop {
         query.limit = Some(left.min(PAGE_ROWS_MAX));
         let body = client.ask(Ask::new(Method::GET, path.to_owned()).parameters(&query)?).await?.body;
-        let page: DocumentPage = client.view(&body)?;
+        let page: DocumentPage<ExactValue> = client.view(&body)?;
         if args.json {
-            raw.extend(client.view::<RawRows>(&body)?.data);
+            raw.extend(client.view::<RawRows>(&body)?.data.into_iter().map(Value::from));
         } else {
             for row in &page.data {
-                let value = shortened(&row.value.as_ref().map_or("-".to_owned(), Value::to_string), VALUE_CHARACTERS);
+                let value =
+                    shortened(&row.value.as_ref().map_or("-".to_owned(), ToString::to_string), VALUE_CHARACTERS);
                 shown.add_row([printable(&row.key), printable(&row.modified), abbreviated(&row.etag), value]);
             }
         }
@@ -511,7 +513,7 @@ async fn watch(query: &ChangesQuery, once: bool, args: &ClientArgs) -> Result<()
 
 /// The event's data as the server sent it, plus its id. A `leave` also gets `"matches": false`.
 fn with_id(event: &ServerEvent) -> Value {
-    let mut data: Value = serde_json::from_str(&event.data).unwrap_or_default();
+    let mut data = ExactValue::parse(event.data.as_bytes()).unwrap_or_default();
     if let (Some(data), Some(id)) = (data.as_object_mut(), &event.id) {
         data.insert("id".to_owned(), id.as_str().into());
         data.extend((event.name == "leave").then(|| ("matches".to_owned(), false.into())));
@@ -519,7 +521,7 @@ fn with_id(event: &ServerEvent) -> Value {
     data
 }
 
-fn change_line(change: &DocumentChange) -> String {
+fn change_line(change: &DocumentChange<ExactValue>) -> String {
     let DocumentChange { sequence, scope, collection, key, .. } = change;
     let state = if change.deleted { "deleted".to_owned() } else { abbreviated(&change.etag) };
     let value = change.value.as_ref().map(|value| format!("  {value}")).unwrap_or_default();

@@ -4,6 +4,7 @@ use std::fmt::Arguments;
 use std::ops::Deref;
 
 use hyper::Method;
+use knot_api::ExactValue;
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
@@ -62,7 +63,7 @@ impl<T> Deref for Received<T> {
 
 impl<'de, T: DeserializeOwned> Deserialize<'de> for Received<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Self::decode(Value::deserialize(deserializer)?).map_err(D::Error::custom)
+        Self::decode(ExactValue::required(deserializer)?).map_err(D::Error::custom)
     }
 }
 

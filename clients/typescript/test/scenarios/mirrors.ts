@@ -109,6 +109,21 @@ export const mirrors: Scenarios = {
     await fails("too-large", ending(short));
   },
 
+  "a server that lacks data is left by a mirror and a write, and fails a count": async (rig) => {
+    const { control, docs, urls, signal } = rig;
+    const lacking = await control.proxy(urls[0]);
+    const writer = docs(lacking, urls[1]);
+    await writer.get("a");
+    await control.fault(lacking, { answer: { status: 401, body: '{"error": "unknown", "auth": "joining"}' } });
+    await writer.put("a", {});
+    const body = 'event: snapshot-end\ndata: {"incomplete": true}\n\n';
+    await control.fault(lacking, { answer: { status: 200, type: "text/event-stream", body } });
+    equal(keysOf(await docs(lacking, urls[1]).mirror({}, { signal })), ["a"]);
+    const page = JSON.stringify({ data: [], next: null, count: 0, damaged: ["a"] });
+    await control.fault(lacking, { answer: { status: 200, body: page } });
+    await fails("damaged", () => docs(lacking).count());
+  },
+
   "behind a balancer, a mirror is never stale, unlike a cache that refills": async ({
     control,
     docs,

@@ -45,6 +45,7 @@ pub(super) struct Increment {
 impl Receipt {
     pub(super) fn new(key: IdempotencyKey, editor: Option<&Editor>, edit: &Edit) -> Self {
         let editor = editor.filter(|_| !key.is_shared).map(Editor::message).unwrap_or_default();
+        let ttl = key.ttl_ms.map(|ms| format!("for {ms} ")).unwrap_or_default();
         let key = blake3::Hasher::new().update(&key.hash).update(editor.as_bytes()).finalize();
         let text = match edit {
             Edit::Put(value) => format!("put {value}"),
@@ -53,7 +54,7 @@ impl Receipt {
             Edit::Increment { pointer, by } => format!("add {by} {pointer}"),
             Edit::Delete => "delete".to_owned(),
         };
-        let edit = blake3::hash(text.as_bytes());
+        let edit = blake3::Hasher::new().update(ttl.as_bytes()).update(text.as_bytes()).finalize();
         Self {
             key: key.as_bytes().first_chunk().copied().unwrap_or_default(),
             edit: edit.as_bytes().first_chunk().copied().unwrap_or_default(),

@@ -65,6 +65,7 @@ impl Renewal {
             Self::Requested(Ttl::Keep | Ttl::IfNew(_), clock) => (kept, clock, false),
             // A concurrent edit without a lifetime may yet be overwritten, so the terms that it suspends must end too.
             Self::Requested(Ttl::Never, _) => (None, None, record.is_some_and(|record| record.terms.is_some())),
+            Self::Requested(Ttl::Forever, _) => (None, None, true),
             Self::AtLeast(late_ms) if record.is_none() => (late_ms.map(new), None, false),
             Self::AtLeast(late_ms) if kept.is_some_and(|kept| late_ms.is_none_or(|late| kept.ttl_ms < late)) => {
                 (late_ms.map(new), None, true)

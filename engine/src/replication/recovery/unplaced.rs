@@ -13,7 +13,7 @@ use serde_json::Value;
 use super::Context;
 use super::holds::Holds;
 use super::replay::{Outcome, Replay, Segment, Target};
-use crate::documents::{Document, DocumentId};
+use crate::documents::{Document, DocumentId, exact};
 use crate::faults::{Faults, planted};
 use crate::replication::open::queue::Waiter;
 use crate::replication::store::Store;
@@ -376,5 +376,5 @@ impl UnplacedEdits {
 }
 
 fn parsed(json: Option<&String>) -> Option<Value> {
-    serde_json::from_str(json?).ok()
+    exact::value(json?)
 }

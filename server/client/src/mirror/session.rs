@@ -11,6 +11,7 @@
 //!
 //! The list precedes the snapshot. In the other order, a document that heals between the two would be missing unnoticed.
 
+use knot_api::ExactValue;
 use knot_api::changes::{DocumentChange, FeedEvent};
 use knot_api::documents::PAGE_ROWS_MAX;
 use knot_api::status::ServerStatus;
@@ -146,11 +147,15 @@ impl Session {
         Ok(view)
     }
 
-    fn decode<T: DeserializeOwned>(&self, change: DocumentChange, bytes: usize) -> Result<Update<T>, Error> {
+    fn decode<T: DeserializeOwned>(
+        &self,
+        change: DocumentChange<ExactValue>,
+        bytes: usize,
+    ) -> Result<Update<T>, Error> {
         let DocumentChange { key, etag, value, .. } = change;
         let value = value.ok_or_else(|| damaged(&self.url, &key))?;
         let name = key.as_str().into();
-        let document = T::deserialize(value).map(|value| KeyedDocument { key, etag, value });
+        let document = T::deserialize(Value::from(value)).map(|value| KeyedDocument { key, etag, value });
         Ok((name, Some(Mirrored { document: document.map_err(|error| error.to_string()), bytes })))
     }
 
@@ -160,13 +165,20 @@ impl Session {
 }
 
 impl Selection {
-    fn has(&self, change: &DocumentChange) -> bool {
+    fn has(&self, change: &DocumentChange<ExactValue>) -> bool {
         change.scope == self.scope && self.key.as_ref().is_none_or(|key| *key == change.key)
     }
 }
 
 /// This also fails on a server outside the collection's zone, whose feed would be empty.
 async fn ensure_undamaged(collection: &Collection, selection: &Selection) -> Result<(), Error> {
+    // A list leaves out a forbidden key as if it were missing.
+    if let Some(key) = &selection.key
+        && let Err(error) = collection.get::<IgnoredAny>(key).await
+        && error.kind() == ErrorKind::Forbidden
+    {
+        return Err(error);
+    }
     let mut query = selection.query.to_list();
     (query.limit, query.values) = (Some(PAGE_ROWS_MAX), Some(false));
     query.keys.extend(selection.key.clone());

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use knot_api::ExactValue;
 use knot_engine::transfer::Additions;
 use knot_node::handle::Stopped;
 use schemars::JsonSchema;
@@ -254,6 +255,8 @@ pub struct RefusedChange {
     /// When the leaf listed the entry, in Unix milliseconds.
     pub at: i64,
     /// A merge patch of the edited fields; null for a delete.
+    #[serde(default, deserialize_with = "ExactValue::optional")]
+    #[schemars(!default)]
     pub value: Option<Value>,
 }
 
@@ -265,7 +268,7 @@ pub struct RefusedEdit {
     #[serde(flatten)]
     pub change: RefusedChange,
     /// The part of the merge patch whose nulls are values, not removals. Release 4847fd2 stored none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "ExactValue::optional")]
     pub nulls: Option<Value>,
     /// The fields of the patch that the edits have only added to.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -195,7 +195,7 @@ impl Upload {
             self.api.leaf_role.ensure_document(&edit.document, true).await?;
         }
         let outcomes = if self.target.is_dry_run {
-            std::future::ready(self.dry_run.predict(&self.api.handle, edits).await).boxed()
+            std::future::ready(self.dry_run.predict(&self.api.handle, edits, self.ttl).await).boxed()
         } else {
             let wait = ClusterWait::take(&self.api, &mut edits);
             let large = edits.pop_if(|_| ends_large && lines.last().is_some_and(Line::has_edit));

@@ -30,6 +30,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, header};
 use axum::response::{IntoResponse, Response};
 use http_body_util::BodyExt;
 use hyper::body::Frame;
+use knot_api::ExactValue;
 use knot_api::changes::{ChangesQuery, DocumentChange, FeedEvent, FeedProgress, FeedReset};
 use knot_domain::accounts::{Access, KeySet, Permission};
 use knot_engine::documents::{COLLECTION_BYTES_MAX, DocumentId, NameError, Scope, is_label};
@@ -151,7 +152,9 @@ fn may_follow(access: &Access, query: &ChangesQuery) -> bool {
         && caller.is_within_limits(true, collection)
         && collection.is_none_or(|name| caller.may_read(name));
     let readable = access.readable();
-    let is_granted = collection.map_or(!readable.is_empty(), |name| !readable.keys(name).is_empty());
+    // An empty snapshot would pass for the absence of the forbidden documents.
+    let has_keys = |name| !readable.keys(name).intersection(&KeySet::starting_with(&query.prefix)).is_empty();
+    let is_granted = collection.map_or(!readable.is_empty(), has_keys);
     is_permitted || is_granted && access.is_within_scopes(true, collection)
 }
 
@@ -526,7 +529,7 @@ impl Feed {
     fn event_for(&mut self, summary: &Summary, change: DocumentChange, json: Option<&[u8]>) -> Option<FeedEvent> {
         let Some(filter) = &self.filter else { return Some(FeedEvent::Change(change)) };
         // A damaged document cannot be judged. It returns to the feed when it is healed.
-        if !change.deleted && filter.matches(&serde_json::from_slice(json?).ok()?) {
+        if !change.deleted && filter.matches(&ExactValue::parse(json?).ok()?) {
             self.held.insert(&summary.id);
             return Some(FeedEvent::Change(change));
         }

@@ -164,6 +164,8 @@ async fn edit(
         return Err(RequestError::BadQuery("a delete takes no `ttl`".to_owned()).into());
     }
     let ttl = ttl(api, document.collection(), query.ttl.as_deref(), parts.method == Method::PUT).await?;
+    // A default may change between two attempts.
+    let key = key.map(|key| if query.ttl.is_some() { key.with_ttl(ttl) } else { key });
     let (replicas, timeout) = durability(&query)?;
     let precondition = etag::precondition(&parts.headers)?;
     #[cfg(feature = "planted")]
@@ -190,7 +192,7 @@ fn plant_unchecked_condition(api: &Api, method: &Method, precondition: Precondit
 pub(super) async fn ttl(api: &Api, collection: &str, requested: Option<&str>, replaces: bool) -> Result<Ttl, ApiError> {
     match requested.map(parse_ttl) {
         None => Ok(api.documents.default_ttl(collection, replaces).await?),
-        Some(Ok(ttl)) => Ok(ttl.map_or(Ttl::Never, Ttl::For)),
+        Some(Ok(ttl)) => Ok(ttl.map_or(Ttl::Forever, Ttl::For)),
         Some(Err(why)) => Err(RequestError::BadQuery(format!("`ttl` is not valid: {why}")).into()),
     }
 }

@@ -27,6 +27,8 @@ pub(super) const PATCH_TYPES: &str =
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum ApiError {
     Unauthorized,
+    /// The token may be valid on the servers that this one has not met.
+    UnauthorizedWhileJoining,
     Forbidden(Needs),
     /// The request is outside the token's scopes.
     TokenLimited,
@@ -178,7 +180,7 @@ impl ApiError {
 
     pub(crate) fn parts(&self) -> ErrorParts {
         match self {
-            Self::Unauthorized => parts(
+            Self::Unauthorized | Self::UnauthorizedWhileJoining => parts(
                 StatusCode::UNAUTHORIZED,
                 "authentication required",
                 "log in, or send an API token as `Authorization: Bearer <token>`; the admin token is in the file `admin.token` in the server's data_dir",
@@ -292,6 +294,9 @@ impl ApiError {
     fn auth_failure(&self) -> Option<AuthFailure> {
         if *self == Self::Refused(Refusal::WrongPassword) {
             return Some(AuthFailure::WrongPassword);
+        }
+        if *self == Self::UnauthorizedWhileJoining {
+            return Some(AuthFailure::Joining);
         }
         (*self == Self::Unauthorized).then_some(AuthFailure::Required)
     }

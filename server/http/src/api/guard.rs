@@ -56,7 +56,7 @@ pub(super) async fn admit(
             None if operation.path == changes::PATH => {
                 return Err(changes::confirm_refusal(&api, request.headers(), ApiError::Unauthorized, |_| true).await);
             }
-            None => return Err(ApiError::Unauthorized),
+            None => return Err(unauthorized(&api, request.headers()).await),
         };
         let caller = access.caller().clone();
         let (method, uri) = (request.method(), request.uri());
@@ -94,6 +94,15 @@ pub(super) async fn admit(
     // Disable heuristic caching.
     response.headers_mut().entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static("no-cache"));
     response
+}
+
+async fn unauthorized(api: &Api, headers: &HeaderMap) -> ApiError {
+    let is_joining = api.handle.query(|engine, now| engine.is_joining() || engine.first_sync(now).is_none());
+    if headers.contains_key(header::AUTHORIZATION) && is_joining.await.unwrap_or(false) {
+        ApiError::UnauthorizedWhileJoining
+    } else {
+        ApiError::Unauthorized
+    }
 }
 
 /// Runs the handler. Writes complete even if the client disconnects, and `context` records them.

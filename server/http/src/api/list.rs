@@ -21,6 +21,7 @@ use axum::extract::State;
 use axum::http::{HeaderName, HeaderValue, Uri, header};
 use axum::response::{IntoResponse, Response};
 use futures_util::stream;
+use knot_api::ExactValue;
 use knot_api::documents::ListQuery;
 use knot_domain::accounts::{Access, KeySet};
 use knot_engine::documents::DocumentId;
@@ -124,14 +125,17 @@ async fn by_key(
     (mut listing, ranges): (Listing, Vec<Arc<KeyRange>>),
     after: Option<String>,
 ) -> Result<Response, ApiError> {
-    let count =
-        if listing.with_count { Some(scan_all(handle, &mut listing, &ranges, None).await?.count) } else { None };
+    let counted =
+        if listing.with_count { scan_all(handle, &mut listing, &ranges, None).await? } else { Scanned::default() };
+    let count = listing.with_count.then_some(counted.count);
     let (names_max, budget) = match listing.filter {
         Some(_) => (NAMES_AT_ONCE, PAGE_BUDGET),
         None => (listing.limit, Budget { documents: listing.limit, ..PAGE_BUDGET }),
     };
     let with_values = listing.with_values || listing.filter.is_some();
-    let (walk, damaged) = Walk::begin(handle, (listing.range.clone(), after.clone()), names_max, with_values).await?;
+    let (walk, mut damaged) =
+        Walk::begin(handle, (listing.range.clone(), after.clone()), names_max, with_values).await?;
+    damaged.extend(counted.damaged);
     let later = ranges.into_iter().skip(1).map(|range| (range, after.clone())).collect();
     let json = PAGE_START.to_vec();
     let mut page =
@@ -211,7 +215,7 @@ struct Listing {
 
 impl Listing {
     fn parse_if_matching(&self, json: &[u8]) -> Result<Option<Value>, ApiError> {
-        let value = serde_json::from_slice(json).map_err(|_| ReadError::Unreadable)?;
+        let value = ExactValue::parse(json).map_err(|_| ReadError::Unreadable)?;
         Ok(Some(value).filter(|value| self.filter.as_ref().is_none_or(|filter| filter.matches(value))))
     }
 
@@ -287,7 +291,8 @@ impl Page {
         }
         if has_failed || self.is_complete() {
             let next = self.last.as_ref().filter(|_| has_failed || self.walk.has_more()).map(DocumentId::key);
-            self.damaged.keys.retain(|key| next.is_none_or(|last| key.as_str() <= last));
+            // A count also lacks the damaged documents of the other pages.
+            self.damaged.keys.retain(|key| self.count.is_some() || next.is_none_or(|last| key.as_str() <= last));
             end_page(&mut self.json, next, self.count, &self.damaged)?;
             self.is_done = true;
         }

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock, RwLockWriteGuard};
 use std::time::Duration;
 
+use knot_api::ExactValue;
 use knot_domain::collections::{COLLECTION_SETTINGS, Collections};
 use knot_engine::documents::{DocumentId, Scope};
 use knot_engine::{ReadError, Summary};
@@ -155,7 +156,7 @@ impl Follower {
             let (read, rest) = documents.split_at(stored.len());
             for (summary, stored) in read.iter().zip(stored) {
                 let value = match stored {
-                    Some(stored) => serde_json::from_slice(&stored.json).map_err(|_| ReadError::Unreadable),
+                    Some(stored) => ExactValue::parse(&stored.json).map_err(|_| ReadError::Unreadable),
                     // The stream names it again if it is recreated.
                     None if summary.deleted => Err(ReadError::NotFound),
                     None => self.load(&summary.id).await?,

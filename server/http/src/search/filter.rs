@@ -11,7 +11,7 @@ use super::syntax::{FieldPath, Scanner, SyntaxError};
 
 /// Bounds the work for one document.
 const CONDITIONS_MAX: usize = 16;
-const OPERATORS: [&str; 10] = ["eq", "neq", "lt", "lte", "gt", "gte", "in", "like", "cs", "is"];
+pub(super) const OPERATORS: [&str; 10] = ["eq", "neq", "lt", "lte", "gt", "gte", "in", "like", "cs", "is"];
 const FORM: &str = "write FIELD.OPERATOR.VALUE, with eq, neq, lt, lte, gt, gte, in, like, cs or is";
 
 /// Conditions that must all hold.

@@ -5,11 +5,12 @@ use std::fmt;
 use serde::de::IgnoredAny;
 use serde_json::Value;
 
+use super::filter::OPERATORS;
 use super::scalar::Scalar;
 use crate::json;
 
 /// These would make a habit from another language, such as `due desc` or `age>3`, pass for the name of a field.
-const NOT_IN_NAMES: &str = "\"()=<>!*";
+const NOT_IN_NAMES: &str = "\"()[]=<>!*";
 
 /// A mistake in a parameter.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -116,6 +117,13 @@ impl<'a> Scanner<'a> {
             _ if token.starts_with('\'') => {
                 return Err(self.error("unexpected `'`", "strings take double quotes, or none"));
             }
+            _ if token.trim() != token => {
+                return Err(self.error("the value has a space at one end", "remove it, or put text in double quotes"));
+            }
+            _ if token.split(',').skip(1).any(is_condition) => {
+                let hint = "give each condition its own `where`, or put text in double quotes";
+                return Err(self.error("the value contains another condition", hint));
+            }
             _ if is_number => match json::parse(token) {
                 Ok(Value::Number(number)) => Scalar::number(&number),
                 _ => return Err(self.error("no document can hold this number", "put text in double quotes")),
@@ -155,4 +163,8 @@ impl<'a> Scanner<'a> {
         self.offset += name.len();
         Ok(name.to_owned())
     }
+}
+
+fn is_condition(text: &str) -> bool {
+    text.rsplit_once('.').is_some_and(|(start, _)| start.split('.').skip(1).any(|word| OPERATORS.contains(&word)))
 }

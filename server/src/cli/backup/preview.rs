@@ -1,6 +1,7 @@
 //! Predicts what a restore into a running server would do with each document.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use knot_domain::accounts::portable_value;
 use knot_engine::documents::DocumentId;
@@ -14,6 +15,7 @@ use crate::cli::error::CliError;
 
 /// What the server holds now. Only a backup reveals its passwords.
 pub(super) struct Preview {
+    /// Without the documents that expire: a restore always renews or removes their deadline.
     hashes: BTreeMap<DocumentId, blake3::Hash>,
     access: Access,
 }
@@ -26,22 +28,29 @@ impl Preview {
             if is_selected(id) {
                 let value = value_of(&document)?;
                 access.insert(id, &value);
-                hashes.extend(portable_value(id, value).map(|value| (id.clone(), hash(&value))));
+                let lasting = portable_value(id, value).filter(|_| document.ttl().is_none());
+                hashes.extend(lasting.map(|value| (id.clone(), hash(&value))));
             }
         }
         Ok(Self { hashes, access })
     }
 
     /// Reports one saved document. `upload` must be a dry run.
-    pub(super) fn report(&self, upload: &mut Upload<'_>, id: &DocumentId, value: &Value) -> Result<(), CliError> {
+    pub(super) fn report(
+        &self,
+        upload: &mut Upload<'_>,
+        id: &DocumentId,
+        value: &Value,
+        ttl: Option<Duration>,
+    ) -> Result<(), CliError> {
         if let Some(token) = self.access.token_name(id).filter(|_| self.access.is_revoked(id)) {
             upload.skip_revoked(&token);
-        } else if self.hashes.get(id) == Some(&hash(value)) {
+        } else if ttl.is_none() && self.hashes.get(id) == Some(&hash(value)) {
             upload.skip_unchanged();
         } else if let Err(why) = check_writable(id, value) {
             upload.skip_invalid(&format!("{id}: {why}"));
         } else {
-            upload.push(id, Some(value))?;
+            upload.push_expiring(id, Some(value), ttl)?;
         }
         Ok(())
     }

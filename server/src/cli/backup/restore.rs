@@ -91,7 +91,7 @@ fn write_values(args: RestoreArgs) -> Result<(), CliError> {
         }
         match &preview {
             _ if !id.scope().is_held_in(&remote.zone) => elsewhere = Some(id.scope().clone()),
-            Some(preview) => preview.report(&mut upload, id, &value)?,
+            Some(preview) => preview.report(&mut upload, id, &value, document.ttl())?,
             None => upload.push_expiring(id, Some(&value), document.ttl())?,
         }
     }

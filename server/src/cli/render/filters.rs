@@ -14,25 +14,33 @@ pub(super) fn add_to(environment: &mut Environment<'_>) {
     for (name, builtin) in [
         ("e", Value::from_function(filters::escape)),
         ("escape", Value::from_function(filters::escape)),
+        ("indent", Value::from_function(filters::indent)),
+        ("pprint", Value::from_function(filters::pprint)),
+        ("string", Value::from_function(filters::string)),
         ("join", Value::from_function(filters::join)),
         ("safe", Value::from_function(filters::safe)),
         ("tojson", Value::from_function(filters::tojson)),
     ] {
         environment.add_filter(name, move |state: &mut State<'_, '_>, arguments: Rest<ValueOrKwargs>| {
-            let arguments = arguments.into_values();
-            arguments.iter().take(1).try_for_each(|input| ensure_defined(state, input, 0))?;
+            let mut arguments = arguments.into_values();
+            if let Some(input) = arguments.first_mut() {
+                ensure_defined(state, input, 0)?;
+                match name {
+                    "pprint" | "tojson" => {}
+                    "join" => *input = input.try_iter()?.map(spelled_as_json).collect(),
+                    _ => *input = spelled_as_json(input.clone()),
+                }
+            }
             builtin.call(state, &arguments)
         });
     }
     environment.add_filter("nginx", quote_for_nginx);
     environment.add_test("address", is_address);
-    // Jinja would print `True` and `None`, as Python does.
     environment.set_formatter(|out, state, value| match value {
-        _ if value.is_none() => Ok(out.write_str("null")?),
-        _ if value.kind() == ValueKind::Bool => Ok(out.write_str(&scalar_text(value)?)?),
         // Strict mode has let this pass, so it is an `if` without `else`.
         _ if value.is_undefined() => Ok(()),
-        _ => ensure_defined(state, value, 0).and_then(|()| minijinja::escape_formatter(out, state, value)),
+        _ => ensure_defined(state, value, 0)
+            .and_then(|()| minijinja::escape_formatter(out, state, &spelled_as_json(value.clone()))),
     });
 }
 
@@ -50,6 +58,17 @@ pub(super) fn scalar_text(value: &Value) -> Result<String, Error> {
 
 pub(super) fn invalid(problem: impl Into<Cow<'static, str>>) -> Error {
     Error::new(ErrorKind::InvalidOperation, problem)
+}
+
+/// Jinja would print `True` and `None`, as Python does.
+fn spelled_as_json(value: Value) -> Value {
+    if value.is_none() {
+        "null".into()
+    } else if value.kind() == ValueKind::Bool {
+        value.is_true().to_string().into()
+    } else {
+        value
+    }
 }
 
 /// Charges for all that the value will print, because a list can hold one large value many times.

@@ -5,6 +5,7 @@ use std::io::{self, Read as _};
 use std::path::Path;
 use std::sync::Arc;
 
+use knot_api::ExactValue;
 use knot_client::{Field, Query};
 use knot_node::text;
 use minijinja::syntax::SyntaxConfig;
@@ -97,7 +98,7 @@ impl Program {
 
 impl<'de> Deserialize<'de> for TemplateDocument {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Json::deserialize(deserializer).map(|json| Self(from_json(json)))
+        ExactValue::required(deserializer).map(|json| Self(from_json(json)))
     }
 }
 

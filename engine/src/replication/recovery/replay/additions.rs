@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 use super::difference::{Counter, Place};
 use super::plan::WHOLE;
 use super::segments::Segment;
-use crate::documents::{ChangeHeader, pointer_push};
+use crate::documents::{ChangeHeader, exact, pointer_push};
 
 /// What some changes have added to counters and to the ends of arrays, by JSON pointer. Leaves store it as JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,6 +17,7 @@ pub struct Additions {
     /// The net amount added to each counter; negative for a decrease.
     pub amounts: BTreeMap<String, i64>,
     /// The elements appended to each array, in order.
+    #[serde(deserialize_with = "exact::arrays")]
     pub elements: BTreeMap<String, Vec<Value>>,
     /// The actor and sequence number of the first change. A document that holds it has some of the additions already.
     pub first: (Vec<u8>, u64),
@@ -34,7 +35,7 @@ impl Additions {
         let ((amounts, elements), first) = (Default::default(), (first.actor.0.to_vec(), first.seq));
         let mut collector = Collector { additions: Self { amounts, elements, first }, written: BTreeSet::new() };
         for segment in segments {
-            let parse = |json: &Option<String>| serde_json::from_str::<Map<String, Value>>(json.as_ref()?).ok();
+            let parse = |json: &Option<String>| exact::object(json.as_ref()?);
             collector.object(segment, WHOLE, &parse(&segment.before).unwrap_or_default(), &parse(&segment.after)?);
         }
         let Collector { mut additions, written } = collector;

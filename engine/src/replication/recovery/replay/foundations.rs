@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 use super::difference::{Counter, Place};
 use super::plan::WHOLE;
 use super::segments::Segment;
-use crate::documents::pointer_push;
+use crate::documents::{exact, pointer_push};
 
 /// For each segment, whether it is this server's own or a later one that is needed depends on it.
 pub(super) fn needed(segments: &[Segment]) -> Vec<bool> {
@@ -46,7 +46,7 @@ fn overlaps(pointers: &BTreeSet<String>, at: &str) -> bool {
 
 /// The outermost values that a segment creates, changes or removes.
 fn touched(segment: &Segment) -> BTreeSet<String> {
-    let parse = |json: &Option<String>| serde_json::from_str::<Map<String, Value>>(json.as_ref()?).ok();
+    let parse = |json: &Option<String>| exact::object(json.as_ref()?);
     let Some((before, after)) = parse(&segment.before).zip(parse(&segment.after)) else {
         return BTreeSet::from([WHOLE.to_owned()]);
     };

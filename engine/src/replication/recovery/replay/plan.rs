@@ -15,7 +15,7 @@ use serde_json::{Map, Value};
 use super::difference::{Counter, Place, fingerprint};
 use super::segments::Segment;
 use crate::documents::lineage::Replayed;
-use crate::documents::{Edit, Lineage, pointer_push};
+use crate::documents::{Edit, Lineage, exact, pointer_push};
 
 /// The pointer to the whole document.
 pub(super) const WHOLE: &str = "";
@@ -74,7 +74,7 @@ impl Plan {
         }
         let is_present = |ours| lineage.creations.iter().any(|theirs| theirs.may_be_same_creation(ours));
         let is_same = segment.creations.is_empty() || segment.creations.iter().any(is_present);
-        let [before, after] = [&segment.before, &segment.after].map(|json| serde_json::from_str(json.as_ref()?).ok());
+        let [before, after] = [&segment.before, &segment.after].map(|json| exact::value(json.as_ref()?));
         let merge = Merge { segment, present: lineage, fields, increments, has_set: false, plan: Self::default() };
         let plan = match (before, after, present) {
             (_, None, None) => Some(Self::default()),

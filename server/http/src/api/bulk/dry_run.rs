@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use futures_util::{StreamExt, stream};
-use knot_engine::documents::{Actor, AutomergeDocument, Document, DocumentId, Edit};
+use knot_api::ExactValue;
+use knot_engine::documents::{Actor, AutomergeDocument, Document, DocumentId, Edit, Ttl};
 use knot_engine::{DocumentView, EditError, EditRequest, Edited, Etag, ReadError, Wall};
 use knot_node::handle::{GroupOutcomes, Handle};
 use serde_json::Value;
@@ -32,7 +33,7 @@ enum State {
 }
 
 impl DryRun {
-    pub(super) async fn predict(&mut self, handle: &Handle, requests: Vec<EditRequest>) -> GroupOutcomes {
+    pub(super) async fn predict(&mut self, handle: &Handle, requests: Vec<EditRequest>, ttl: Ttl) -> GroupOutcomes {
         let read = |request: EditRequest| async move {
             let permit = handle.value_permit().await?;
             let stored = handle.read(request.document.clone(), false).await?;
@@ -41,7 +42,15 @@ impl DryRun {
         let (mut reads, mut outcomes) = (stream::iter(requests).map(read).buffered(READS_MAX), Vec::new());
         while let Some(read) = reads.next().await {
             let (request, stored, continues, _permit) = read?;
-            outcomes.push(continues.and_then(|continues| self.on_request(request, stored, continues)));
+            let id = request.document.clone();
+            let moves_deadline = match (&stored, ttl) {
+                _ if request.edit == Edit::Delete => false,
+                (Ok(_), Ttl::Never) if !self.written.contains_key(&id) => {
+                    handle.query(move |engine, now| engine.expires_in(&id, now)).await?.is_some()
+                }
+                _ => matches!(ttl, Ttl::For(_) | Ttl::Forever),
+            };
+            outcomes.push(continues.and_then(|continues| self.on_request(request, stored, continues, moves_deadline)));
         }
         Ok(outcomes)
     }
@@ -56,16 +65,20 @@ impl DryRun {
         request: EditRequest,
         stored: Result<DocumentView, ReadError>,
         continues: bool,
+        moves_deadline: bool,
     ) -> Result<Edited, EditError> {
         let before = match (self.written.get(&request.document), stored) {
-            (Some(Some(text)), _) => State::Live(text.parse().map_err(|_| EditError::Unreadable)?),
+            (Some(Some(text)), _) => {
+                State::Live(ExactValue::parse(text.as_bytes()).map_err(|_| EditError::Unreadable)?)
+            }
             (Some(None), _) | (None, Err(ReadError::Gone { .. })) => State::Deleted,
             (None, Ok(view)) => State::Live(view.value),
             (None, Err(ReadError::NotFound)) => State::Absent,
             (None, Err(ReadError::Busy)) => return Err(EditError::Busy),
             (None, Err(_)) => return Err(EditError::Unreadable),
         };
-        let edited = apply(&request, &before, continues && !self.written.contains_key(&request.document))?;
+        let mut edited = apply(&request, &before, continues && !self.written.contains_key(&request.document))?;
+        edited.changed |= moves_deadline;
         if edited.changed {
             let after = outcome(&request.edit, &before).map(|value| value.to_string());
             self.remember(request.document, after);

@@ -124,6 +124,7 @@ impl Healing {
         };
         cx.store.write(meta_write(DAMAGED, &key.0, Some(&damage)));
         self.damaged.insert(key, damage);
+        cx.retained.want_all_syncs();
     }
 
     /// Removes the stored values of the hidden documents.

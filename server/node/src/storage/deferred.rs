@@ -96,6 +96,10 @@ impl<S: Storage> Storage for DeferredStart<S> {
         self.inner.keeps_values()
     }
 
+    fn has_spare_room(&self) -> bool {
+        self.inner.has_spare_room()
+    }
+
     fn has_value(&self, place: &Place) -> bool {
         self.inner.has_value(place)
     }

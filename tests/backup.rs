@@ -596,7 +596,7 @@ fn a_failed_backup_shows_in_the_status_and_is_retried() {
 
 #[test]
 fn an_old_server_coordinates_only_if_its_release_can() {
-    releases::with_each("the coordinator beside an earlier release", roll_back_the_coordinator);
+    releases::with_each(.., "the coordinator beside an earlier release", roll_back_the_coordinator);
 }
 
 fn roll_back_the_coordinator(old: &Release) {
@@ -607,14 +607,16 @@ fn roll_back_the_coordinator(old: &Release) {
         (coordinator(&servers[1]) == servers[0].setup.name).then_some(())
     });
     servers[0].stop();
-    Shell::new().ok(&servers[0], "downgrade");
+    if old.commit.format() < 4 {
+        Shell::new().ok(&servers[0], "downgrade");
+    }
     servers[0].configure(|setup| setup.binary = Some(old.binary.clone()));
     servers[0].restart();
     wait_until_alive(&servers);
     wait_until_equal(&servers, TIMEOUT);
     match old.commit {
         Commit::C4524b05 => assert_eq!(coordinator(&servers[1]), servers[1].setup.name),
-        Commit::C4847fd2 => wait_for("the old server coordinates", TIMEOUT, || {
+        Commit::C4847fd2 | Commit::C51b150e7 => wait_for("the old server coordinates", TIMEOUT, || {
             servers.iter().all(|server| coordinator(server) == servers[0].setup.name).then_some(())
         }),
     }

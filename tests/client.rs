@@ -177,7 +177,7 @@ fn documents_are_written_read_and_listed() {
 
 #[test]
 fn earlier_releases_work_with_the_client_and_the_commands() {
-    releases::with_each("the client", |release| {
+    releases::with_each(.., "the client", |release| {
         let server = Server::start(Setup { binary: Some(release.binary.clone()), ..alone() });
         run(exercise(&client(&[&server])));
         let shell = Shell::on(&server);
@@ -185,7 +185,7 @@ fn earlier_releases_work_with_the_client_and_the_commands() {
         shell.expect("knot doc list listed --prefix 'p &'", 0, "p &3");
         shell.expect("knot doc history c/k", 0, "edit");
         shell.expect("knot doc watch listed --once --values", 0, "listed/q");
-        if release.commit == releases::Commit::C4847fd2 {
+        if release.commit >= releases::Commit::C4847fd2 {
             shell.expect("knot doc export listed | knot doc import - --collection copy", 0, "4 created");
             shell.expect("knot doc delete copy --prefix p --yes", 0, "3 deleted");
             shell.expect("knot doc collections", 0, "copy");

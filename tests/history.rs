@@ -285,7 +285,19 @@ fn a_stopped_server_holds_trimming_back_until_it_returns_with_its_writes() {
 
 #[test]
 fn an_old_server_holds_trimming_back_until_it_is_upgraded() {
-    releases::with_each("trimming beside an earlier release", hold_trimming_back);
+    releases::with_each(..Commit::C51b150e7, "trimming beside a release that blocks it", hold_trimming_back);
+}
+
+#[test]
+fn servers_trim_together_with_an_earlier_release() {
+    releases::with_each(Commit::C51b150e7.., "trimming beside an earlier release", |old| {
+        let mut setups = setups();
+        setups[2].binary = Some(old.binary.clone());
+        let servers = start(setups);
+        churn(&servers[2]);
+        wait_until_trimmed(&servers);
+        wait_until_all_hold(&servers, &json!({"hot": {"n": EDITS}}));
+    });
 }
 
 fn hold_trimming_back(old: &Release) {

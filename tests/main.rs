@@ -21,6 +21,7 @@ mod drafts;
 mod evict;
 mod expiry;
 mod feed;
+mod fixtures;
 mod grants;
 mod history;
 mod hostile;

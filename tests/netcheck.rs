@@ -188,24 +188,26 @@ fn websocket_peers_are_checked_through_their_proxies() {
 
 #[test]
 fn a_release_with_netcheck_gets_a_full_verdict() {
-    let Some(old) = releases::binary(Commit::C4847fd2, "netcheck between releases") else { return };
-    let mut setups = Setup::cluster(&["au", "gb"]);
-    setups[1].binary = Some(old);
-    let servers = cluster::start(setups);
-    assert!(expect(&servers[0], &[], Verdict::Well, &[]).pairs[0].both_directions);
-    expect(&servers[0], &["--all"], Verdict::Well, &[]);
+    releases::with_each(Commit::C4847fd2.., "netcheck between releases", |old| {
+        let mut setups = Setup::cluster(&["au", "gb"]);
+        setups[1].binary = Some(old.binary.clone());
+        let servers = cluster::start(setups);
+        assert!(expect(&servers[0], &[], Verdict::Well, &[]).pairs[0].both_directions);
+        expect(&servers[0], &["--all"], Verdict::Well, &[]);
+    });
 }
 
 #[test]
 fn a_release_without_netcheck_gets_a_partial_verdict() {
-    let Some(old) = releases::binary(Commit::C4524b05, "netcheck of a release without it") else { return };
-    let mut setups = Setup::cluster(&["au", "gb"]);
-    setups[1].binary = Some(old);
-    let servers = cluster::start(setups);
-    let report = expect(&servers[0], &[], Verdict::Well, &[(Cause::NotChecked, "n1")]);
-    assert!(!report.pairs[0].both_directions && report.problems[0].remedy.contains("upgrade n1"));
-    expect(&servers[0], &["--all"], Verdict::Degraded, &[(Cause::NotChecked, "n1"); 2]);
-    servers[0].client().put("/api/documents/after/check?w=1", &json!({})).expect(201);
+    releases::with_each(..Commit::C4847fd2, "netcheck of a release without it", |old| {
+        let mut setups = Setup::cluster(&["au", "gb"]);
+        setups[1].binary = Some(old.binary.clone());
+        let servers = cluster::start(setups);
+        let report = expect(&servers[0], &[], Verdict::Well, &[(Cause::NotChecked, "n1")]);
+        assert!(!report.pairs[0].both_directions && report.problems[0].remedy.contains("upgrade n1"));
+        expect(&servers[0], &["--all"], Verdict::Degraded, &[(Cause::NotChecked, "n1"); 2]);
+        servers[0].client().put("/api/documents/after/check?w=1", &json!({})).expect(201);
+    });
 }
 
 #[tokio::test]

@@ -127,27 +127,30 @@ fn commands_read_todays_server() {
 
 #[test]
 fn commands_read_earlier_releases() {
-    releases::with_each("commands against an earlier release", |release| match release.commit {
+    releases::with_each(.., "commands against an earlier release", |release| match release.commit {
         Commit::C4524b05 => run_commands(Some(release.binary.clone()), &[READS]),
-        Commit::C4847fd2 => run_commands(Some(release.binary.clone()), &[READS, READS_SINCE_4847FD2]),
+        Commit::C4847fd2 | Commit::C51b150e7 => {
+            run_commands(Some(release.binary.clone()), &[READS, READS_SINCE_4847FD2])
+        }
     });
 }
 
-/// That release sends neither `fetched` nor `agreed_ms_ago`.
+/// Release 4847fd2 sends neither `fetched` nor `agreed_ms_ago`.
 #[test]
-fn commands_read_a_leaf_of_4847fd2() {
-    let Some(binary) = releases::binary(Commit::C4847fd2, "commands against an earlier leaf") else { return };
-    let origin = Server::start(Setup::new("n0", "au"));
-    let token = Operator::log_in(&origin).run("token create laptop --scope leaf");
-    let extra = format!("\n[server.origin]\nserver = '{}'\ntoken = '{}'\n", origin.setup.url(), token.trim());
-    let leaf = Server::start(Setup { extra, binary: Some(binary), ..Setup::new("leaf", "leaf") });
-    let (operator, token) = (Operator::at(leaf.setup.url()), leaf.client().token().unwrap().to_owned());
-    operator.expect(&format!("wait --in-sync --timeout 60s --token {token}"), "in sync");
-    for line in ["leaf status", "status"] {
-        let output = operator.run(&format!("{line} --token {token}"));
-        assert!(output.contains("online") && !output.contains("not fetched"), "{output}");
-    }
-    operator.expect(&format!("leaf refused --token {token}"), "NUMBER");
+fn commands_read_a_leaf_of_an_earlier_release() {
+    releases::with_each(Commit::C4847fd2.., "commands against an earlier leaf", |old| {
+        let origin = Server::start(Setup::new("n0", "au"));
+        let token = Operator::log_in(&origin).run("token create laptop --scope leaf");
+        let extra = format!("\n[server.origin]\nserver = '{}'\ntoken = '{}'\n", origin.setup.url(), token.trim());
+        let leaf = Server::start(Setup { extra, binary: Some(old.binary.clone()), ..Setup::new("leaf", "leaf") });
+        let (operator, token) = (Operator::at(leaf.setup.url()), leaf.client().token().unwrap().to_owned());
+        operator.expect(&format!("wait --in-sync --timeout 60s --token {token}"), "in sync");
+        for line in ["leaf status", "status"] {
+            let output = operator.run(&format!("{line} --token {token}"));
+            assert!(output.contains("online") && !output.contains("not fetched"), "{output}");
+        }
+        operator.expect(&format!("leaf refused --token {token}"), "NUMBER");
+    });
 }
 
 /// Gives the responses in order, one for each connection.

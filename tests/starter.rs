@@ -117,14 +117,15 @@ fn a_server_that_has_not_met_its_cluster_adds_nothing() {
 
 #[test]
 fn an_upgrade_adds_nothing() {
-    let Some(binary) = releases::binary(Commit::C4847fd2, "an upgrade without starter records") else { return };
-    let mut server = Server::start(Setup { binary: Some(binary), ..quick(Setup::new("n1", "au")) });
-    create_administrator(&server.client(), "ann");
-    server.stop();
-    server.configure(|setup| setup.binary = None);
-    server.restart();
-    create_administrator(&server.client(), "bob");
-    assert_eq!(names(&server.client()), ["Administrator"]);
+    releases::with_each(Commit::C4847fd2..Commit::C51b150e7, "an upgrade without starter records", |old| {
+        let mut server = Server::start(Setup { binary: Some(old.binary.clone()), ..quick(Setup::new("n1", "au")) });
+        create_administrator(&server.client(), "ann");
+        server.stop();
+        server.configure(|setup| setup.binary = None);
+        server.restart();
+        create_administrator(&server.client(), "bob");
+        assert_eq!(names(&server.client()), ["Administrator"]);
+    });
 }
 
 #[test]

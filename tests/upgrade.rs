@@ -1,6 +1,5 @@
 //! Upgrades and downgrades. Tests that run an earlier release are skipped unless `KNOT_OLD_BINARY` names it.
 
-mod fixtures;
 mod mixed;
 
 use std::process::{Command, Output};
@@ -10,9 +9,9 @@ use support::cluster::{self, SPREAD_TIMEOUT, wait_until_alive, wait_until_equal,
 use support::releases::{self, Commit, Release};
 use support::{Client, START_TIMEOUT, Server, Setup, wait_for};
 
-const MERGE: &str = "application/merge-patch+json";
-const INCREMENT: &str = "application/vnd.knot.increment+json";
-const PASSWORD: &str = "correct horse battery";
+pub(crate) const MERGE: &str = "application/merge-patch+json";
+pub(crate) const INCREMENT: &str = "application/vnd.knot.increment+json";
+pub(crate) const PASSWORD: &str = "correct horse battery";
 
 fn create_user(server: &Server) {
     let ann = json!({"username": "ann", "password": PASSWORD, "roles": ["0".repeat(32)]});
@@ -28,20 +27,20 @@ fn log_in(server: &Server) -> Client {
     server.client().with_token(session["token"].as_str())
 }
 
-fn create_leaf_token(server: &Server) -> String {
+pub(crate) fn create_leaf_token(server: &Server) -> String {
     let wanted = json!({"name": "leaf", "scopes": ["leaf"]}).to_string();
     let reply = log_in(server).request("POST", "/api/tokens", &[], Some(wanted.as_bytes())).expect(201);
     reply.json()["token"].as_str().unwrap().to_owned()
 }
 
-fn leaf_setup(origin: &Setup, token: &str, collections: &[&str]) -> Setup {
+pub(crate) fn leaf_setup(origin: &Setup, token: &str, collections: &[&str]) -> Setup {
     let url = origin.url();
     let extra = format!("\n[server.origin]\nserver = '{url}'\ntoken = '{token}'\ncollections = {collections:?}\n");
     Setup { extra, ..Setup::new("leaf", "leaf") }
 }
 
 /// Also asserts that the cluster has refused none of the leaf's changes.
-fn wait_until_synced(leaf: &Server) {
+pub(crate) fn wait_until_synced(leaf: &Server) {
     let status = wait_for("the leaf is synced", START_TIMEOUT, || {
         Some(leaf.client().get("/api/leaf").json()).filter(|status| status["synced"] == true)
     });
@@ -49,7 +48,7 @@ fn wait_until_synced(leaf: &Server) {
 }
 
 #[track_caller]
-fn assert_nothing_is_quarantined(server: &Server) {
+pub(crate) fn assert_nothing_is_quarantined(server: &Server) {
     let status = server.client().get("/api/cluster/status").expect(200).json();
     assert_eq!(status["quarantined"], json!([]), "on {}", server.setup.name);
 }
@@ -85,7 +84,7 @@ fn check<'a>(servers: impl IntoIterator<Item = &'a Server> + Clone, by: &str) {
 
 #[test]
 fn a_cluster_is_upgraded_one_server_after_another() {
-    releases::with_each("a rolling upgrade", upgrade_one_after_another);
+    releases::with_each(.., "a rolling upgrade", upgrade_one_after_another);
 }
 
 fn upgrade_one_after_another(old: &Release) {
@@ -112,7 +111,24 @@ fn upgrade_one_after_another(old: &Release) {
 
 #[test]
 fn old_data_survives_upgrade_and_downgrade() {
-    releases::with_each("an upgrade and a downgrade", upgrade_and_downgrade);
+    releases::with_each(..Commit::C51b150e7, "an upgrade and a downgrade", upgrade_and_downgrade);
+}
+
+#[test]
+fn releases_of_format_4_take_turns_on_one_folder() {
+    releases::with_each(Commit::C51b150e7.., "an upgrade and a rollback without a conversion", |old| {
+        let mut server = Server::start(Setup { binary: Some(old.binary.clone()), ..Setup::new("one", "au") });
+        create_user(&server);
+        let turns = [("old", None), ("new", Some(old.binary.clone())), ("back", None)];
+        for (done, (by, next)) in turns.iter().enumerate() {
+            write(&server, by);
+            server.kill();
+            server.setup.binary.clone_from(next);
+            server.restart();
+            turns[..=done].iter().for_each(|(by, _)| check([&server], by));
+        }
+        assert_nothing_is_quarantined(&server);
+    });
 }
 
 fn upgrade_and_downgrade(old: &Release) {
@@ -156,7 +172,7 @@ fn downgrade(server: &Server, to: &Release) -> Output {
     command.output().expect("knot runs")
 }
 
-fn wait_for_conversion(server: &Server) {
+pub(crate) fn wait_for_conversion(server: &Server) {
     wait_for("the conversion", START_TIMEOUT, || server.log().contains("converted the data to format 4").then_some(()));
 }
 

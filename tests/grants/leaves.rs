@@ -106,16 +106,18 @@ async fn a_leaf_that_knows_no_grants_gets_nothing_whatever_it_asks() {
 
 #[test]
 fn a_leaf_of_an_earlier_release_holds_all_documents_or_none() {
-    let Some(binary) = releases::binary(Commit::C4847fd2, "grants and an earlier leaf") else { return };
-    let cluster = Cluster::start(1, "1h");
-    let admin = cluster.admin();
-    let ann = User::new(&admin, "ann", &[USE_TOKENS], &["write *"]);
-    fill(&admin, &["todos/a:1", "todos/b:1"]);
-    let (token, _) = ann.token(&["leaf"], &["write *"]);
-    let leaf = Server::start(Setup { binary: Some(binary), ..leaf_setup(&cluster, token.token().unwrap()) });
-    wait_for_keys(&leaf, &["a:1", "b:1"]);
-    ann.set_grants(&admin, &["write todos a:"]);
-    fill(&admin, &[format!("todos/{SECRET}")]);
-    wait_for_keys(&leaf, &[]);
-    assert!(!String::from_utf8_lossy(&cluster.traffic()).contains(SECRET));
+    releases::with_each(Commit::C4847fd2..Commit::C51b150e7, "grants and an earlier leaf", |old| {
+        let cluster = Cluster::start(1, "1h");
+        let admin = cluster.admin();
+        let ann = User::new(&admin, "ann", &[USE_TOKENS], &["write *"]);
+        fill(&admin, &["todos/a:1", "todos/b:1"]);
+        let (token, _) = ann.token(&["leaf"], &["write *"]);
+        let leaf =
+            Server::start(Setup { binary: Some(old.binary.clone()), ..leaf_setup(&cluster, token.token().unwrap()) });
+        wait_for_keys(&leaf, &["a:1", "b:1"]);
+        ann.set_grants(&admin, &["write todos a:"]);
+        fill(&admin, &[format!("todos/{SECRET}")]);
+        wait_for_keys(&leaf, &[]);
+        assert!(!String::from_utf8_lossy(&cluster.traffic()).contains(SECRET));
+    });
 }

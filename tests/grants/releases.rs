@@ -1,15 +1,16 @@
-//! Servers of earlier releases deny what grants allow, and their edits widen nothing.
+//! Grants in mixed clusters. A release without grants denies what they allow, and its edits widen nothing.
 
 use serde_json::json;
 use support::cluster::{self, SPREAD_TIMEOUT};
-use support::{Setup, releases, wait_for};
+use support::releases::{self, Commit};
+use support::{Setup, wait_for};
 
 use super::{USE_TOKENS, User, fill, grants, post, quick};
 use crate::leaves::fixture::path;
 
 #[test]
 fn an_earlier_release_denies_and_cannot_widen() {
-    releases::with_each("grants in a mixed cluster", |release| {
+    releases::with_each(..Commit::C51b150e7, "grants beside a release without them", |release| {
         let mut setups: Vec<Setup> = Setup::cluster(&["au", "au"]).into_iter().map(quick).collect();
         setups[1].binary = Some(release.binary.clone());
         let servers = cluster::start(setups);
@@ -49,5 +50,28 @@ fn an_earlier_release_denies_and_cannot_widen() {
         wait_for("the revocation arrives", SPREAD_TIMEOUT, || {
             (token.get(&path("todos/a:1")).status == 401).then_some(())
         });
+    });
+}
+
+#[test]
+fn each_release_with_grants_enforces_those_of_the_other() {
+    releases::with_each(Commit::C51b150e7.., "grants beside an earlier release", |release| {
+        let mut setups: Vec<Setup> = Setup::cluster(&["au", "au"]).into_iter().map(quick).collect();
+        setups[1].binary = Some(release.binary.clone());
+        let servers = cluster::start(setups);
+        fill(&servers[0].client(), &["todos/a:1", "todos/a:2", "todos/b:1"]);
+        for (name, author, reader) in [("ann", 0, 1), ("bob", 1, 0)] {
+            let user = User::new(&servers[author].client(), name, &[USE_TOKENS], &["write todos a:"]);
+            let (token, _) = user.token(&[], &["read todos a:1"]);
+            let [session, token] = [&user.client, &token].map(|it| servers[reader].client().with_token(it.token()));
+            cluster::wait_until_equal(&servers, SPREAD_TIMEOUT);
+            wait_for("the token arrives", SPREAD_TIMEOUT, || {
+                (token.get(&path("todos/a:1")).status == 200).then_some(())
+            });
+            token.get(&path("todos/a:2")).expect(403);
+            token.put(&path("todos/a:1"), &json!({})).expect(403);
+            session.put(&path("todos/a:2"), &json!({"by": name})).expect(200);
+            session.get(&path("todos/b:1")).expect(403);
+        }
     });
 }

@@ -159,13 +159,14 @@ fn a_link_that_is_slower_than_the_writes_is_a_stall() {
 
 #[test]
 fn small_segments_also_reach_an_earlier_release() {
-    let Some(binary) = releases::binary(Commit::C4847fd2, "a black hole in a mixed cluster") else { return };
-    let Some((lab, mut setups)) = Lab::new(&["au", "gb"]) else { return };
-    setups[1].binary = Some(binary);
-    let servers = cluster::start(setups);
-    black_hole(&lab, 1_400);
-    write_large(&servers[0], LARGE);
-    wait_for_document(&servers[1], LARGE);
+    releases::with_each(Commit::C4847fd2.., "a black hole in a mixed cluster", |old| {
+        let Some((lab, mut setups)) = Lab::new(&["au", "gb"]) else { return };
+        setups[1].binary = Some(old.binary.clone());
+        let servers = cluster::start(setups);
+        black_hole(&lab, 1_400);
+        write_large(&servers[0], LARGE);
+        wait_for_document(&servers[1], LARGE);
+    });
 }
 
 #[test]

@@ -62,8 +62,7 @@ fn leave_waits_for_a_peer_beyond_the_servers_deadline() {
 
 /// The test takes the place of systemd, which `packaging/test` covers.
 fn run_block(block: &str, server: &mut Server, shell: &Shell, old: &Path, commit: Commit) {
-    let format = if commit == Commit::C4524b05 { 2 } else { 3 };
-    let variables = format!("FORMAT={format} OLD={old:?} NEW={:?}", support::knot());
+    let variables = format!("FORMAT={} OLD={old:?} NEW={:?}", commit.format(), support::knot());
     for line in block.lines().take_while(|line| *line != "```") {
         match line {
             "systemctl stop knot" => assert!(server.stop().success()),
@@ -75,7 +74,7 @@ fn run_block(block: &str, server: &mut Server, shell: &Shell, old: &Path, commit
 
 #[test]
 fn the_documented_upgrade_and_rollback_keep_all_writes() {
-    releases::with_each("docs/upgrade.md", upgrade_and_roll_back);
+    releases::with_each(.., "docs/upgrade.md", upgrade_and_roll_back);
 }
 
 fn upgrade_and_roll_back(Release { commit, binary: old }: &Release) {
@@ -93,7 +92,9 @@ fn upgrade_and_roll_back(Release { commit, binary: old }: &Release) {
             shell.run(&format!("knot doc put c/{step}-{at} {{}}"));
             run_block(block, server, shell, old, *commit);
             shell.run(&format!("cmp /proc/{}/exe {binary:?}", server.pid()));
-            wait_for("the data is converted", START_TIMEOUT, || server.log().find("converted the data"));
+            if commit.format() < 4 {
+                wait_for("the data is converted", START_TIMEOUT, || server.log().find("converted the data"));
+            }
         }
     }
     wait_until_equal(&servers, JOIN_TIMEOUT);

@@ -1,19 +1,45 @@
 //! Earlier releases, for the tests of mixed clusters.
 //!
-//! `KNOT_OLD_BINARY` names their binaries, separated by colons. `.ci/run` sets it to both releases.
+//! `KNOT_OLD_BINARY` names their binaries, separated by colons. `.ci/run` sets it to the latest release, and
+//! `.ci/run full` to all.
 
+use std::ops::RangeBounds;
 use std::path::PathBuf;
 use std::process::Command;
 
 use super::skip;
 
-/// Both releases call themselves 0.1.0, so tests name them by commit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Oldest first. Two releases call themselves 0.1.0, so tests name all by commit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Commit {
-    /// Data format 2. It has no leaves, backups, netcheck or trimming.
+    /// It has no leaves, backups, netcheck or trimming.
     C4524b05,
-    /// Data format 3.
+    /// It has no laws of merging, deadlines, idempotency keys, indexes or grants.
     C4847fd2,
+    /// Version 0.1.1.
+    C51b150e7,
+}
+
+impl Commit {
+    const ALL: [Self; 3] = [Self::C4524b05, Self::C4847fd2, Self::C51b150e7];
+
+    /// The data format that the release writes.
+    pub const fn format(self) -> u32 {
+        match self {
+            Self::C4524b05 => 2,
+            Self::C4847fd2 => 3,
+            Self::C51b150e7 => 4,
+        }
+    }
+
+    /// The name that `.ci/impossible` prints if the release is missing.
+    const fn need(self) -> &'static str {
+        match self {
+            Self::C4524b05 => "4524b05",
+            Self::C4847fd2 => "4847fd2",
+            Self::C51b150e7 => "51b150e",
+        }
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -26,21 +52,28 @@ pub struct Release {
 impl Release {
     fn identify(binary: PathBuf) -> Self {
         let binary = binary.canonicalize().unwrap_or_else(|error| panic!("{}: {error}", binary.display()));
-        let has_backups = Command::new(&binary).args(["backup", "--help"]).output().unwrap().status.success();
-        Self { commit: if has_backups { Commit::C4847fd2 } else { Commit::C4524b05 }, binary }
+        let run = |arguments: &[&str]| Command::new(&binary).args(arguments).output().unwrap();
+        let version = String::from_utf8(run(&["--version"]).stdout).unwrap();
+        let commit = match version.split_whitespace().nth(1) {
+            Some("0.1.0") if run(&["backup", "--help"]).status.success() => Commit::C4847fd2,
+            Some("0.1.0") => Commit::C4524b05,
+            Some("0.1.1") => Commit::C51b150e7,
+            _ => panic!("{} is not a release: {version}", binary.display()),
+        };
+        Self { commit, binary }
     }
 }
 
-fn named() -> Vec<Release> {
+/// Runs `test` with each release in `commits`, and reports `what` as skipped if there is none.
+///
+/// The runs overlap, because they mostly wait. A panic names its release as the thread.
+pub fn with_each(commits: impl RangeBounds<Commit>, what: &str, test: impl Fn(&Release) + Sync) {
     let paths = std::env::var_os("KNOT_OLD_BINARY").unwrap_or_default();
-    std::env::split_paths(&paths).filter(|path| !path.as_os_str().is_empty()).map(Release::identify).collect()
-}
-
-/// Runs `test` with each release. The runs overlap, because they mostly wait. A panic names its release as the thread.
-pub fn with_each(what: &str, test: impl Fn(&Release) + Sync) {
-    let releases = named();
+    let named = std::env::split_paths(&paths).filter(|path| !path.as_os_str().is_empty()).map(Release::identify);
+    let releases: Vec<Release> = named.filter(|release| commits.contains(&release.commit)).collect();
     if releases.is_empty() {
-        skip(what, &["releases"], "KNOT_OLD_BINARY names no earlier release");
+        let needs: Vec<&str> = Commit::ALL.into_iter().filter(|it| commits.contains(it)).map(Commit::need).collect();
+        skip(what, &needs, "KNOT_OLD_BINARY names no such release");
     }
     std::thread::scope(|scope| {
         for release in &releases {
@@ -48,13 +81,4 @@ pub fn with_each(what: &str, test: impl Fn(&Release) + Sync) {
             thread.spawn_scoped(scope, || test(release)).unwrap();
         }
     });
-}
-
-/// The binary of one release. If it is missing, reports `what` as skipped.
-pub fn binary(commit: Commit, what: &str) -> Option<PathBuf> {
-    let found = named().into_iter().find(|release| release.commit == commit);
-    if found.is_none() {
-        skip(what, &["releases"], &format!("KNOT_OLD_BINARY does not name {commit:?}"));
-    }
-    found.map(|release| release.binary)
 }

@@ -1,4 +1,4 @@
-//! Release 4847fd2 and today's binary edit the same documents, as two members or as a server and its leaf.
+//! An earlier release and today's binary edit the same documents, as two members or as a server and its leaf.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -207,22 +207,25 @@ impl Pair {
 
 #[test]
 fn an_old_and_a_new_member_agree_on_every_kind_of_edit() {
-    let Some(old) = releases::binary(Commit::C4847fd2, "edits beside an old member") else { return };
-    Pair::members(old).edit_in_every_way();
+    releases::with_each(Commit::C4847fd2.., "edits beside an old member", |old| {
+        Pair::members(old.binary.clone()).edit_in_every_way();
+    });
 }
 
 #[test]
 fn an_old_leaf_and_a_new_server_agree_on_every_kind_of_edit() {
-    let Some(old) = releases::binary(Commit::C4847fd2, "an old leaf") else { return };
-    let mut pair = Pair::server_and_leaf(None, Some(old));
-    pair.edit_in_every_way();
-    wait_until_synced(&pair.0[1]);
+    releases::with_each(Commit::C4847fd2.., "an old leaf", |old| {
+        let mut pair = Pair::server_and_leaf(None, Some(old.binary.clone()));
+        pair.edit_in_every_way();
+        wait_until_synced(&pair.0[1]);
+    });
 }
 
 #[test]
 fn a_new_leaf_and_an_old_server_agree_on_every_kind_of_edit() {
-    let Some(old) = releases::binary(Commit::C4847fd2, "a leaf of an old server") else { return };
-    let mut pair = Pair::server_and_leaf(Some(old), None);
-    pair.edit_in_every_way();
-    wait_until_synced(&pair.0[1]);
+    releases::with_each(Commit::C4847fd2.., "a leaf of an old server", |old| {
+        let mut pair = Pair::server_and_leaf(Some(old.binary.clone()), None);
+        pair.edit_in_every_way();
+        wait_until_synced(&pair.0[1]);
+    });
 }

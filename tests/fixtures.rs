@@ -1,7 +1,9 @@
-//! Data that release 4847fd2 wrote must read as it did there. `tests/fixtures/4847fd2/make` describes the documents.
+//! Data that a release wrote must read as it did there. `tests/fixtures/make` describes the documents.
 //!
-//! `tests/fixtures/format-4` is the fixture `server` after its conversion. That server stored the values, took one more
+//! `tests/fixtures/format-4` is `4847fd2/server` after its conversion. That server stored the values, took one more
 //! write, and was killed.
+
+mod features;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,13 +13,16 @@ use knot_server::storage::{JournaledStorage, StorageError, Table, for_each_row};
 use serde_json::{Value, json};
 use support::{Client, START_TIMEOUT, Server, Setup, wait_for};
 
-use super::{MERGE, leaf_setup, wait_until_synced};
+use self::features::hours_left;
+use crate::upgrade::{
+    MERGE, assert_nothing_is_quarantined, create_leaf_token, leaf_setup, wait_for_conversion, wait_until_synced,
+};
 
 /// The collections `long` and `forked` have eight documents each.
 const SNAPSHOTS_MIN: usize = 16;
 
 fn fixture(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fixtures/4847fd2").join(name)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fixtures").join(name)
 }
 
 fn unpack(name: &str, setup: Setup) -> Server {
@@ -75,7 +80,7 @@ fn assert_all_equal<'a>(when: &str, pairs: impl Iterator<Item = (&'a Value, Valu
 fn assert_answers(server: &Server, answers: &[Value]) {
     let client = server.client();
     assert_all_equal("as stored", answers.iter().map(|answer| (answer, answer.clone(), answer_today(&client, answer))));
-    super::assert_nothing_is_quarantined(server);
+    assert_nothing_is_quarantined(server);
 }
 
 /// Adds a field to every document, and checks that the rest of its value stays, also after a crash.
@@ -97,15 +102,15 @@ fn assert_values_survive_a_write(server: &mut Server, answers: &[Value]) {
     server.kill();
     server.restart();
     assert_all_equal("after a write and a restart", values());
-    super::assert_nothing_is_quarantined(server);
+    assert_nothing_is_quarantined(server);
 }
 
 #[test]
 fn the_data_of_a_server_reads_as_in_4847fd2() {
-    let (mut server, answers) = (unpack("server", Setup::new("a", "au")), recorded_answers("server"));
+    let (mut server, answers) = (unpack("4847fd2/server", Setup::new("a", "au")), recorded_answers("4847fd2/server"));
     server.restart();
     assert_answers(&server, &answers);
-    super::wait_for_conversion(&server);
+    wait_for_conversion(&server);
     server.kill();
     server.restart();
     assert_answers(&server, &answers);
@@ -113,9 +118,18 @@ fn the_data_of_a_server_reads_as_in_4847fd2() {
 }
 
 #[test]
+fn the_data_of_a_server_reads_as_in_51b150e7() {
+    let (mut server, answers) = (unpack("51b150e7/server", Setup::new("a", "au")), recorded_answers("51b150e7/server"));
+    server.restart();
+    assert_answers(&server, &answers);
+    assert_values_survive_a_write(&mut server, &answers);
+    assert!(!server.log().contains("damaged"));
+}
+
+#[test]
 fn the_data_of_a_killed_server_of_format_4_reads_as_it_was_written() {
-    let mut server = unpack_folder(&fixture("../format-4"), Setup::new("a", "au"));
-    let answers = recorded_answers("server");
+    let mut server = unpack_folder(&fixture("format-4"), Setup::new("a", "au"));
+    let answers = recorded_answers("4847fd2/server");
     server.restart();
     assert_eq!(server.client().get("/api/documents/latest/write").expect(200).json(), json!({"format": 4}));
     for answer in answers.iter().filter(|answer| answer["status"] == 200) {
@@ -127,8 +141,12 @@ fn the_data_of_a_killed_server_of_format_4_reads_as_it_was_written() {
 }
 
 #[test]
-fn the_server_fixture_has_snapshots_and_trimmed_histories() {
-    let server = unpack("server", Setup::new("a", "au"));
+fn the_server_fixtures_have_snapshots_and_trimmed_histories() {
+    ["4847fd2/server", "51b150e7/server"].into_iter().for_each(assert_has_snapshots_and_trimmed_histories);
+}
+
+fn assert_has_snapshots_and_trimmed_histories(name: &str) {
+    let server = unpack(name, Setup::new("a", "au"));
     let storage = JournaledStorage::open(&server.data_dir()).unwrap();
     let mut snapshots = 0;
     for_each_row::<StorageError>(&storage, (Table::Meta, "snapshot/".into(), "snapshot0".into()), |_, _| {
@@ -137,30 +155,61 @@ fn the_server_fixture_has_snapshots_and_trimmed_histories() {
     })
     .unwrap();
     assert!(snapshots >= SNAPSHOTS_MIN, "{snapshots}");
-    assert!(recorded_answers("server").iter().any(|answer| answer["history"]["trimmed"] != 0));
+    assert!(recorded_answers(name).iter().any(|answer| answer["history"]["trimmed"] != 0));
+}
+
+/// Commits write only part 0 of a generation.
+#[test]
+fn the_server_fixture_of_51b150e7_is_compacted() {
+    let files = support::files_in(&fixture("51b150e7/server/data/segments"));
+    assert!(files.iter().any(|file| file.to_str().unwrap().ends_with("-0001.data.lz4")), "{files:?}");
+}
+
+/// Starts a new cluster from the backup of a release.
+fn restore(release: &str) -> Server {
+    let mut server = Server::prepare(Setup::new("copy", "au"));
+    for arguments in [&["verify"][..], &["restore", "--new-cluster"]] {
+        let mut command = Command::new(support::knot());
+        command.env_clear().env("KNOT_CONFIG", server.config()).arg("backup").args(arguments);
+        let output = command.arg(fixture(release).join("backup/knot.backup")).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
+    server.restart();
+    server
+}
+
+fn assert_backup_restores(release: &str) {
+    let (mut server, answers) = (restore(release), recorded_answers(&format!("{release}/backup")));
+    assert_answers(&server, &answers);
+    assert_values_survive_a_write(&mut server, &answers);
 }
 
 #[test]
 fn a_backup_restores_as_in_4847fd2() {
-    let (mut server, answers) = (Server::prepare(Setup::new("copy", "au")), recorded_answers("backup"));
-    for arguments in [&["verify"][..], &["restore", "--new-cluster"]] {
-        let mut command = Command::new(support::knot());
-        command.env_clear().env("KNOT_CONFIG", server.config()).arg("backup").args(arguments);
-        let output = command.arg(fixture("backup/knot.backup")).output().unwrap();
-        assert!(output.status.success(), "{output:?}");
-    }
-    server.restart();
-    assert_answers(&server, &answers);
-    assert_values_survive_a_write(&mut server, &answers);
+    assert_backup_restores("4847fd2");
+}
+
+#[test]
+fn a_backup_restores_as_in_51b150e7() {
+    assert_backup_restores("51b150e7");
 }
 
 const LEAF_COLLECTIONS: [&str; 3] = ["merged", "trimmed", "notes"];
 
 #[test]
 fn the_data_of_a_leaf_reads_as_in_4847fd2() {
+    assert_leaf_reads("4847fd2/leaf");
+}
+
+#[test]
+fn the_data_of_a_leaf_reads_as_in_51b150e7() {
+    assert_leaf_reads("51b150e7/leaf");
+}
+
+fn assert_leaf_reads(name: &str) {
     let absent = Setup::new("a", "au");
-    let mut leaf = unpack("leaf", leaf_setup(&absent, "a-token-that-no-server-sees", &LEAF_COLLECTIONS));
-    let answers = recorded_answers("leaf");
+    let mut leaf = unpack(name, leaf_setup(&absent, "a-token-that-no-server-sees", &LEAF_COLLECTIONS));
+    let answers = recorded_answers(name);
     leaf.restart();
     assert_answers(&leaf, &answers);
     assert_values_survive_a_write(&mut leaf, &answers);
@@ -168,11 +217,23 @@ fn the_data_of_a_leaf_reads_as_in_4847fd2() {
 
 #[test]
 fn a_leaf_delivers_the_changes_that_4847fd2_left_unsent() {
-    let mut server = unpack("server", Setup::new("a", "au"));
+    deliver_unsent_changes("4847fd2");
+}
+
+#[test]
+fn a_leaf_delivers_the_changes_that_51b150e7_left_unsent() {
+    let server = deliver_unsent_changes("51b150e7");
+    assert_eq!(hours_left(&server.client(), "notes/new"), Some(3));
+}
+
+/// Returns the server that has received them.
+fn deliver_unsent_changes(release: &str) -> Server {
+    let leaf_fixture = format!("{release}/leaf");
+    let mut server = unpack(&format!("{release}/server"), Setup::new("a", "au"));
     server.restart();
     // The fixture's own token expires when it is unused for two weeks.
-    let token = super::create_leaf_token(&server);
-    let mut leaf = unpack("leaf", leaf_setup(&server.setup, &token, &LEAF_COLLECTIONS));
+    let token = create_leaf_token(&server);
+    let mut leaf = unpack(&leaf_fixture, leaf_setup(&server.setup, &token, &LEAF_COLLECTIONS));
     leaf.restart();
     let expected = json!({
         "shared": {"title": "Trip", "items": ["a", "b", "c"], "owner": "ann", "visits": 16},
@@ -187,7 +248,8 @@ fn a_leaf_delivers_the_changes_that_4847fd2_left_unsent() {
     }
     wait_until_synced(&leaf);
     server.client().get("/api/documents/scratch/local").expect(404);
-    let mut answers = recorded_answers("leaf");
+    let mut answers = recorded_answers(&leaf_fixture);
     answers.retain(|answer| !path(answer).contains("/notes/"));
     assert_answers(&leaf, &answers);
+    server
 }

@@ -1,7 +1,7 @@
 //! Reading history and old versions.
 
 use knot_engine::documents::{DocumentId, Edit, Scope};
-use knot_engine::{EditRequest, Event, Limits, ReadError, VersionView};
+use knot_engine::{EditRequest, Event, Limits, ReadError, Table, VersionView};
 use knot_testkit::{Disk, TestNode, id};
 use serde_json::json;
 
@@ -32,6 +32,23 @@ fn reads_wait_until_recovered_data_is_durable() {
     node.settle();
     assert_eq!(node.events.iter().filter(answered).count(), 2, "{:?}", node.events);
     assert_eq!(history_lengths(&node), [1]);
+}
+
+#[test]
+fn a_history_with_lost_changes_is_refused() {
+    let ada = id(Scope::Global, "ada");
+    // Each bit stands for one of three changes.
+    for lost in 1..8_u8 {
+        let mut node = TestNode::new(Limits::default());
+        node.write(&ada, 3);
+        assert_eq!(node.history(&ada).map(|history| history.len()), Ok(3));
+        let rows: Vec<_> = node.disk.keys().filter(|(table, _)| *table == Table::Changes).cloned().collect();
+        assert_eq!(rows.len(), 3);
+        for (_, row) in rows.iter().enumerate().filter(|(order, _)| lost & (1 << order) != 0) {
+            node.disk.remove(row);
+        }
+        assert_eq!(node.history(&ada).map(|history| history.len()), Err(ReadError::Unreadable), "{lost:03b}");
+    }
 }
 
 #[test]

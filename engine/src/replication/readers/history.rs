@@ -49,6 +49,7 @@ impl Histories {
             self.early.push((id, document.clone(), changes));
         } else if let Some(record) = store.index().record(&key) {
             self.running += 1;
+            let changes = changes.start..changes.end.min(record.changes);
             store.outbox.load(query(&key, &record, &changes), LoadPurpose::History(id, key, changes));
         } else {
             store.outbox.event(Event::History(id, Err(ReadError::NotFound)));
@@ -62,18 +63,23 @@ impl Histories {
         }
     }
 
+    /// `trimming` is the document that is being trimmed.
     pub(crate) fn on_loaded<D: Document>(
         &mut self,
         store: &mut Store,
         (id, key, changes): (ReadId, DocKey, Range<u32>),
         rows: Vec<(Bytes, Bytes)>,
+        trimming: Option<DocKey>,
     ) -> Option<HistoryPage> {
         let Some(record) = store.index().record(&key) else {
             self.finish(store, id, Err(ReadError::NotFound));
             return None;
         };
         let genesis = D::genesis_hash(&store.genesis(&record.id));
-        Some(HistoryPage { id, changes, durable: record.changes, genesis, rows, faults: store.faults() })
+        let is_in_flux = trimming == Some(key) || store.is_replacing(&key);
+        let required =
+            if is_in_flux { 0..0 } else { changes.start.max(record.base.changes)..changes.end.min(record.changes) };
+        Some(HistoryPage { id, changes, required, durable: record.changes, genesis, rows, faults: store.faults() })
     }
 
     pub(crate) fn finish(&mut self, store: &mut Store, id: ReadId, answer: Result<Vec<HistoryEntry>, ReadError>) {
@@ -86,6 +92,8 @@ impl Histories {
 pub(crate) struct HistoryPage {
     id: ReadId,
     changes: Range<u32>,
+    /// The changes that must be among the rows. A missing one is damage that the node has yet to notice.
+    required: Range<u32>,
     /// The index's change count; storage may be ahead.
     durable: u32,
     genesis: ChangeHash,
@@ -109,6 +117,9 @@ impl HistoryPage {
             rows.first().and_then(|(key, value)| StoredChange::read(key, value)).map_or(0, |change| change.order);
         let rows = rows.get(..self.durable.saturating_sub(first) as usize).unwrap_or(rows);
         let (stored, headers) = read_from::<D>(rows, first).ok_or(ReadError::Unreadable)?;
+        if stored.iter().filter(|change| self.required.contains(&change.order)).count() < self.required.len() {
+            return Err(ReadError::Unreadable);
+        }
         // Inherited quarantine is derived from the log.
         let log = if first == 0 || base.is_some() {
             let start = log_at(&genesis, base.as_ref().map(|base| &base.snapshot));

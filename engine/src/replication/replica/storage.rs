@@ -218,7 +218,8 @@ impl<D: Document> Replica<D> {
                 self.advance(key, now, stats);
             }
             LoadPurpose::History(id, key, changes) => {
-                if let Some(page) = self.readers.histories.on_loaded::<D>(&mut self.store, (id, key, changes), rows) {
+                let (asked, trimming) = ((id, key, changes), self.retained.trimming());
+                if let Some(page) = self.readers.histories.on_loaded::<D>(&mut self.store, asked, rows, trimming) {
                     self.run_job(key, Work::History(Box::new(page)), stats);
                 }
             }

@@ -78,10 +78,8 @@ pub use crate::leaf_role::LeafRole;
 use crate::web;
 
 fn operations() -> Vec<Operation> {
-    let mut operations = vec![
-        get("/api/openapi.json", "Server", "Get the OpenAPI document", Needs::Nothing, || axum::routing::get(describe))
-            .gives::<Value>(),
-    ];
+    let mut operations =
+        vec![get("/api/openapi.json", "Server", "Get the OpenAPI document", Needs::Nothing, describe).gives::<Value>()];
     operations.extend(status::operations());
     operations.extend(auth::operations());
     operations.extend(users::operations());
@@ -128,7 +126,7 @@ pub fn router_with(leaf_role: LeafRole, indexes: Indexes, state: ApiState) -> Ro
         streams.iter().fold(Router::new(), |router, path| router.route(path, axum::routing::get(cluster::stream)));
     let router = operations.into_iter().fold(router, |router, operation| {
         let guarded =
-            (operation.handler)().layer(from_fn_with_state((Arc::clone(&api), Arc::clone(&operation)), admit));
+            operation.handler.clone().layer(from_fn_with_state((Arc::clone(&api), Arc::clone(&operation)), admit));
         // Keys may contain slashes.
         router.route(&operation.path.replace("{key}", "{*key}"), guarded)
     });

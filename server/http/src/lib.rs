@@ -5,6 +5,7 @@
 pub mod api;
 pub mod build;
 pub mod differences;
+mod handler;
 pub mod import;
 mod indexes;
 pub mod json;

@@ -77,7 +77,7 @@ pub(crate) fn router(api: &Shared) -> Router<Shared> {
     let budgets = guard::FormBudgets::default();
     let pages = pages().into_iter().map(Arc::new).fold(statics, |router, page| {
         let gate = guard::Gate { api: Arc::clone(api), page: Arc::clone(&page), budgets: budgets.clone() };
-        router.route(page.path, (page.handler)().layer(from_fn_with_state(gate, guard::admit)))
+        router.route(page.path, page.handler.clone().layer(from_fn_with_state(gate, guard::admit)))
     });
     pages.method_not_allowed_fallback(guard::wrong_method).layer(from_fn(guard::secure))
 }

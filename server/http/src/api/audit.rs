@@ -2,7 +2,6 @@
 
 use axum::extract::State;
 use axum::http::Uri;
-use axum::routing::get as on_get;
 use knot_api::audit::{AuditLogEntry, AuditPage, AuditQuery};
 use knot_api::build;
 use knot_domain::accounts::{AuditEntry, AuditFilter, Permission};
@@ -23,7 +22,7 @@ const PAGE_BYTES_MAX: usize = 1 << 20;
 
 pub(super) fn operations() -> Vec<Operation> {
     const VIEW: Needs = Needs::OneOf(&[Permission::ViewAuditLogs]);
-    let list = get("/api/audit-logs", "Audit", "List audit log entries, newest first", VIEW, || on_get(list));
+    let list = get("/api/audit-logs", "Audit", "List audit log entries, newest first", VIEW, list);
     vec![list.query::<AuditQuery>().gives::<AuditPage>()]
 }
 

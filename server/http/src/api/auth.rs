@@ -5,7 +5,6 @@ use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{delete, get as on_get, post as on_post, put as on_put};
 use knot_api::auth::{LoggedIn, PasswordLogin, SessionInfo, SetupRequest};
 use knot_api::tokens::{RevealRequest, TokenCreated, TokenInfo, TokenRequest, TokenRevealed, TokenUpdate};
 use knot_api::{SecretText, Success, build};
@@ -25,35 +24,32 @@ use super::{body, grants, operation, timestamp};
 pub(super) fn operations() -> Vec<Operation> {
     const TOKENS: Needs = Needs::OneOf(&[Permission::UseTokens]);
     vec![
-        post("/api/auth", "Login", "Log in", Needs::Nothing, || on_post(login))
-            .takes::<PasswordLogin>()
-            .gives::<LoggedIn>(),
-        post("/api/auth/setup", "Login", "Create the first admin account", Needs::Nothing, || on_post(set_up))
+        post("/api/auth", "Login", "Log in", Needs::Nothing, login).takes::<PasswordLogin>().gives::<LoggedIn>(),
+        post("/api/auth/setup", "Login", "Create the first admin account", Needs::Nothing, set_up)
             .takes::<SetupRequest>()
             .gives::<LoggedIn>(),
-        post("/api/auth/logout", "Login", "Log out", Needs::Login, || on_post(logout)).gives::<Success>(),
-        get("/api/sessions", "Login", "List your sessions", Needs::Login, || on_get(sessions))
-            .gives::<Vec<SessionInfo>>(),
-        operation::delete("/api/sessions/{session_id}", "Login", "Revoke one of your sessions", Needs::Login, || {
-            delete(end_session)
-        })
+        post("/api/auth/logout", "Login", "Log out", Needs::Login, logout).gives::<Success>(),
+        get("/api/sessions", "Login", "List your sessions", Needs::Login, sessions).gives::<Vec<SessionInfo>>(),
+        operation::delete(
+            "/api/sessions/{session_id}",
+            "Login",
+            "Revoke one of your sessions",
+            Needs::Login,
+            end_session,
+        )
         .gives::<Success>(),
-        get("/api/tokens", "Tokens", "List your tokens", TOKENS, || on_get(tokens)).gives::<Vec<TokenInfo>>(),
-        post("/api/tokens", "Tokens", "Create a token and return its secret", TOKENS, || on_post(create_token))
+        get("/api/tokens", "Tokens", "List your tokens", TOKENS, tokens).gives::<Vec<TokenInfo>>(),
+        post("/api/tokens", "Tokens", "Create a token and return its secret", TOKENS, create_token)
             .takes::<TokenRequest>()
             .gives::<TokenCreated>()
             .status(201),
-        put("/api/tokens/{token_id}", "Tokens", "Update a token; omitted fields are unchanged", TOKENS, || {
-            on_put(update_token)
-        })
-        .takes::<TokenUpdate>()
-        .gives::<Success>(),
-        post("/api/tokens/{token_id}/reveal", "Tokens", "Reveal a token with your password", TOKENS, || {
-            on_post(reveal_token)
-        })
-        .takes::<RevealRequest>()
-        .gives::<TokenRevealed>(),
-        operation::delete("/api/tokens/{token_id}", "Tokens", "Revoke a token", TOKENS, || delete(revoke_token))
+        put("/api/tokens/{token_id}", "Tokens", "Update a token; omitted fields are unchanged", TOKENS, update_token)
+            .takes::<TokenUpdate>()
+            .gives::<Success>(),
+        post("/api/tokens/{token_id}/reveal", "Tokens", "Reveal a token with your password", TOKENS, reveal_token)
+            .takes::<RevealRequest>()
+            .gives::<TokenRevealed>(),
+        operation::delete("/api/tokens/{token_id}", "Tokens", "Revoke a token", TOKENS, revoke_token)
             .gives::<Success>(),
     ]
 }

@@ -7,7 +7,6 @@ use axum::body::{Body, Bytes};
 use axum::extract::State;
 use axum::http::{HeaderMap, Uri, header};
 use axum::response::{IntoResponse, Response};
-use axum::routing::post as on_post;
 use knot_api::backup::{RestoreOutcome, RestoreRequest, SavedDocument};
 use knot_domain::accounts::{AccountError, Caller, OWN_COLLECTIONS, Permission, Refusal, Restored};
 use knot_domain::backup::{Backup, BackupError};
@@ -35,9 +34,8 @@ const CHUNK_BYTES_MAX: usize = 256 << 10;
 
 pub(super) fn operations() -> Vec<Operation> {
     vec![
-        post("/api/backup", TAG, "Stream a backup of this server", MANAGE, || on_post(create))
-            .gives_as::<String>(MEDIA_TYPE),
-        post("/api/restore", TAG, "Write saved documents and records", MANAGE, || on_post(restore))
+        post("/api/backup", TAG, "Stream a backup of this server", MANAGE, create).gives_as::<String>(MEDIA_TYPE),
+        post("/api/restore", TAG, "Write saved documents and records", MANAGE, restore)
             .takes::<RestoreRequest>()
             .gives::<RestoreOutcome>(),
     ]

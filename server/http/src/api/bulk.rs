@@ -12,7 +12,6 @@ use axum::body::{Body, Bytes};
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, Method};
 use axum::response::Response;
-use axum::routing::post;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use http_body_util::BodyExt;
@@ -44,7 +43,7 @@ const REAUTHORIZE_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) fn operations() -> [Operation; 2] {
     ["/api/documents/{collection}", "/api/zones/{zone}/documents/{collection}"].map(|path| {
-        op::post(path, "Documents", "Write many documents", Needs::Collection, || post(write))
+        op::post(path, "Documents", "Write many documents", Needs::Collection, write)
             .query::<BulkQuery>()
             .takes::<Vec<Map<String, Value>>>()
             .takes_as::<String>(JSON_LINES)

@@ -7,7 +7,6 @@ use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{delete as on_delete, get as on_get, post as on_post};
 use knot_api::build;
 use knot_api::cluster::{
     ConnectionProblem, EvictionRequest, ForceLeaveRequest, LeaveOutcome, LeaveRequest, LeaveState, MemberInfo,
@@ -39,36 +38,33 @@ pub(super) const MANAGE: Needs = Needs::OneOf(&[Permission::ManageCluster]);
 
 pub(super) fn operations() -> Vec<Operation> {
     vec![
-        get("/api/cluster", TAG, "List servers", VIEW, || on_get(members))
-            .query::<MembersQuery>()
-            .gives::<MemberList>(),
-        op::delete("/api/cluster", TAG, "Force a server to leave", MANAGE, || on_delete(force_leave))
+        get("/api/cluster", TAG, "List servers", VIEW, members).query::<MembersQuery>().gives::<MemberList>(),
+        op::delete("/api/cluster", TAG, "Force a server to leave", MANAGE, force_leave)
             .takes::<ForceLeaveRequest>()
             .gives::<Value>(),
-        get("/api/cluster-info", TAG, "List server summaries", VIEW, || on_get(info)).gives::<Vec<ServerSummary>>(),
-        get("/api/cluster/status", TAG, "Get this server's status", VIEW, || on_get(status::status)).gives::<Value>(),
-        get("/api/cluster/timeline", TAG, "Get the status history of servers", VIEW, || on_get(timeline::timeline))
+        get("/api/cluster-info", TAG, "List server summaries", VIEW, info).gives::<Vec<ServerSummary>>(),
+        get("/api/cluster/status", TAG, "Get this server's status", VIEW, status::status).gives::<Value>(),
+        get("/api/cluster/timeline", TAG, "Get the status history of servers", VIEW, timeline::timeline)
             .query::<TimelineQuery>()
             .gives::<MemberTimeline>(),
-        post("/api/cluster/evict", TAG, "Evict a server", MANAGE, || on_post(eviction::evict))
+        post("/api/cluster/evict", TAG, "Evict a server", MANAGE, eviction::evict)
             .takes::<EvictionRequest>()
             .gives::<Value>(),
-        post("/api/cluster/readmit", TAG, "Readmit an evicted server", MANAGE, || on_post(eviction::readmit))
+        post("/api/cluster/readmit", TAG, "Readmit an evicted server", MANAGE, eviction::readmit)
             .takes::<EvictionRequest>()
             .gives::<Value>(),
-        get("/api/cluster/quarantine", TAG, "List quarantined changes", VIEW, || on_get(quarantine::list))
-            .gives::<Value>(),
-        post("/api/cluster/quarantine/release", TAG, "Revalidate changes", MANAGE, || on_post(quarantine::release))
+        get("/api/cluster/quarantine", TAG, "List quarantined changes", VIEW, quarantine::list).gives::<Value>(),
+        post("/api/cluster/quarantine/release", TAG, "Revalidate changes", MANAGE, quarantine::release)
             .takes::<ReviewRequest>()
             .gives::<Value>(),
-        post("/api/cluster/quarantine/drop", TAG, "Drop a change on this server", MANAGE, || on_post(quarantine::drop))
+        post("/api/cluster/quarantine/drop", TAG, "Drop a change on this server", MANAGE, quarantine::drop)
             .takes::<ReviewRequest>()
             .gives::<Value>(),
-        post("/api/cluster/leave", TAG, "Retire and stop this server", MANAGE, || on_post(leave))
+        post("/api/cluster/leave", TAG, "Retire and stop this server", MANAGE, leave)
             .takes::<LeaveRequest>()
             .gives::<Value>()
             .status(202),
-        post("/api/reload", TAG, "Reload the configuration", MANAGE, || on_post(status::reload)).gives::<Value>(),
+        post("/api/reload", TAG, "Reload the configuration", MANAGE, status::reload).gives::<Value>(),
     ]
 }
 

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use axum::extract::{Request, State};
 use axum::http::Uri;
-use axum::routing::{get, put};
 use axum::{Extension, Json};
 use knot_api::build;
 use knot_api::documents::{
@@ -30,11 +29,11 @@ pub(super) fn operations() -> [Operation; 3] {
     const EDITS: Needs = Needs::OneOf(&[Permission::EditDocuments]);
     const ONE: &str = "/api/collections/{collection}";
     [
-        op::get("/api/collections", "Documents", "List the collections", READS, || get(list))
+        op::get("/api/collections", "Documents", "List the collections", READS, list)
             .query::<CollectionsQuery>()
             .gives::<CollectionList>(),
-        op::get(ONE, "Documents", "Read a collection's settings", READS, || get(show)).gives::<CollectionView>(),
-        op::put(ONE, "Documents", "Replace a collection's indexes and default time to live", EDITS, || put(replace))
+        op::get(ONE, "Documents", "Read a collection's settings", READS, show).gives::<CollectionView>(),
+        op::put(ONE, "Documents", "Replace a collection's indexes and default time to live", EDITS, replace)
             .takes::<CollectionRequest>()
             .gives::<CollectionView>(),
     ]

@@ -7,7 +7,6 @@ use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{delete as on_delete, get as on_get, patch as on_patch, put as on_put};
 use knot_api::changes::ChangesQuery;
 use knot_api::documents::{
     ConflictSide, ConflictView, DocumentPage, EditQuery, FieldConflict, INCREMENT, Increment, JSON_PATCH, ListQuery,
@@ -39,7 +38,7 @@ const _: () = assert!(REPLICAS_MAX == MEMBERS_MAX && PAGE_ROWS_MAX == LIMIT_MAX)
 pub(super) fn operations() -> Vec<Operation> {
     const C: Needs = Needs::Collection;
     let mut operations = vec![
-        op::get(changes::PATH, TAG, "Stream changes as server-sent events", READS, || on_get(changes::changes))
+        op::get(changes::PATH, TAG, "Stream changes as server-sent events", READS, changes::changes)
             .takes_last_event_id()
             .query::<ChangesQuery>()
             .gives_as::<String>("text/event-stream"),
@@ -50,15 +49,13 @@ pub(super) fn operations() -> Vec<Operation> {
     ];
     for (collection, document) in paths {
         operations.extend([
-            op::get(collection, TAG, "List a collection", C, || on_get(list::list))
-                .query::<ListQuery>()
-                .gives::<DocumentPage>(),
-            op::get(document, TAG, "Read a document or its history", C, || on_get(get))
+            op::get(collection, TAG, "List a collection", C, list::list).query::<ListQuery>().gives::<DocumentPage>(),
+            op::get(document, TAG, "Read a document or its history", C, get)
                 .conditional()
                 .query::<ReadQuery>()
                 .gives::<Map<String, Value>>()
                 .also(304),
-            op::put(document, TAG, "Create or replace a document", C, || on_put(put))
+            op::put(document, TAG, "Create or replace a document", C, put)
                 .conditional()
                 .takes_idempotency_key()
                 .query::<EditQuery>()
@@ -66,7 +63,7 @@ pub(super) fn operations() -> Vec<Operation> {
                 .gives::<WriteResult>()
                 .also(201)
                 .also(202),
-            op::patch(document, TAG, "Patch a document", C, || on_patch(patch))
+            op::patch(document, TAG, "Patch a document", C, patch)
                 .conditional()
                 .takes_idempotency_key()
                 .query::<EditQuery>()
@@ -76,7 +73,7 @@ pub(super) fn operations() -> Vec<Operation> {
                 .gives::<WriteResult>()
                 .also(201)
                 .also(202),
-            op::delete(document, TAG, "Delete a document", C, || on_delete(delete))
+            op::delete(document, TAG, "Delete a document", C, delete)
                 .conditional()
                 .query::<EditQuery>()
                 .gives::<WriteResult>()

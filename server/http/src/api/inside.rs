@@ -7,7 +7,6 @@ use axum::body::Body;
 use axum::extract::{Path, Request, State};
 use axum::http::{HeaderMap, header};
 use axum::response::Response;
-use axum::routing::get as on_get;
 use knot_api::Success;
 use knot_api::inside::{AccessRequest, SpaceAccess};
 use knot_domain::accounts::{Caller, Permission, Secret};
@@ -30,12 +29,9 @@ pub(super) fn operations() -> Vec<Operation> {
     const STREAM: &str = "Open a WebSocket for a space's log, a command, a shell, a port or files";
     const CHOOSE: &str = "Choose whether the users that a space is shared with may enter it";
     vec![
-        get("/api/spaces/{space_id}/stream", TAG, STREAM, USES, || on_get(stream)).status(101),
-        get("/api/spaces/{space_id}/access", TAG, "Read who may enter a space", USES, || on_get(access))
-            .gives::<SpaceAccess>(),
-        put("/api/spaces/{space_id}/access", TAG, CHOOSE, USES, || axum::routing::put(choose))
-            .takes::<AccessRequest>()
-            .gives::<Success>(),
+        get("/api/spaces/{space_id}/stream", TAG, STREAM, USES, stream).status(101),
+        get("/api/spaces/{space_id}/access", TAG, "Read who may enter a space", USES, access).gives::<SpaceAccess>(),
+        put("/api/spaces/{space_id}/access", TAG, CHOOSE, USES, choose).takes::<AccessRequest>().gives::<Success>(),
     ]
 }
 

@@ -8,7 +8,6 @@ use axum::body::Body;
 use axum::extract::{Path, Request, State};
 use axum::http::{Uri, header};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{delete as on_delete, get as on_get, post as on_post};
 use axum::{Extension, Json};
 use knot_api::leaves::{LeafList, LeafProblem, LeafStatus, RefusedPage, RefusedQuery};
 use knot_api::recovery::{ResolvedEntries, ResolvedEntry};
@@ -42,26 +41,23 @@ pub(super) fn operations() -> Vec<Operation> {
     const TAG: &str = "Leaves";
     const LOGIN: Needs = Needs::Login;
     vec![
-        get("/api/leaves", TAG, "List the leaves that you may see", LOGIN, || on_get(list)).gives::<LeafList<Leaf>>(),
-        delete("/api/leaves/{leaf_id}", TAG, "Disconnect a leaf and revoke its token", LOGIN, || on_delete(revoke))
+        get("/api/leaves", TAG, "List the leaves that you may see", LOGIN, list).gives::<LeafList<Leaf>>(),
+        delete("/api/leaves/{leaf_id}", TAG, "Disconnect a leaf and revoke its token", LOGIN, revoke)
             .gives::<Success>(),
-        get("/api/leaf", TAG, "Get this leaf's status", LOGIN, || on_get(status)).gives::<LeafStatus>(),
-        post("/api/leaf/retry", TAG, "Reconnect this leaf now", LOGIN, || on_post(retry)).gives::<Success>(),
-        post("/api/leaf/disconnect", TAG, "Sign this leaf out and remove cluster data", LOGIN, || on_post(disconnect))
+        get("/api/leaf", TAG, "Get this leaf's status", LOGIN, status).gives::<LeafStatus>(),
+        post("/api/leaf/retry", TAG, "Reconnect this leaf now", LOGIN, retry).gives::<Success>(),
+        post("/api/leaf/disconnect", TAG, "Sign this leaf out and remove cluster data", LOGIN, disconnect)
             .gives::<Success>(),
-        get("/api/leaf/refused", TAG, "List refused changes", LOGIN, || on_get(refused))
+        get("/api/leaf/refused", TAG, "List refused changes", LOGIN, refused)
             .query::<RefusedQuery>()
             .gives::<RefusedPage<RefusedChange>>(),
-        get("/api/leaf/refused.jsonl", TAG, "Export all refused changes", LOGIN, || on_get(export))
-            .gives_as::<String>(JSON_LINES),
-        delete("/api/leaf/refused/{number}", TAG, "Dismiss a refused change", LOGIN, || on_delete(dismiss))
-            .gives::<Success>(),
-        post("/api/leaf/refused/{number}/apply", TAG, "Apply a refused change", LOGIN, || on_post(post_apply))
+        get("/api/leaf/refused.jsonl", TAG, "Export all refused changes", LOGIN, export).gives_as::<String>(JSON_LINES),
+        delete("/api/leaf/refused/{number}", TAG, "Dismiss a refused change", LOGIN, dismiss).gives::<Success>(),
+        post("/api/leaf/refused/{number}/apply", TAG, "Apply a refused change", LOGIN, post_apply)
             .gives::<ResolvedEntry>(),
-        post("/api/leaf/refused/apply", TAG, "Apply all refused changes", LOGIN, || on_post(post_apply_all))
+        post("/api/leaf/refused/apply", TAG, "Apply all refused changes", LOGIN, post_apply_all)
             .gives::<ResolvedEntries>(),
-        delete("/api/leaf/refused", TAG, "Dismiss all refused changes", LOGIN, || on_delete(delete_all))
-            .gives::<ResolvedEntries>(),
+        delete("/api/leaf/refused", TAG, "Dismiss all refused changes", LOGIN, delete_all).gives::<ResolvedEntries>(),
     ]
 }
 

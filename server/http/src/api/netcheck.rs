@@ -23,7 +23,7 @@ const _: () = assert!(HOLD_S_MAX == HOLD_MAX.as_secs());
 
 pub(super) fn operations() -> Vec<Operation> {
     vec![
-        post("/api/cluster/netcheck", TAG, "Check the network", VIEW, || axum::routing::post(check))
+        post("/api/cluster/netcheck", TAG, "Check the network", VIEW, check)
             .takes::<NetcheckRequest>()
             .gives::<Report>(),
     ]

@@ -1,11 +1,12 @@
 //! Endpoint declarations: the single source for routing, permissions, metrics and OpenAPI.
 
 use axum::http::Method;
-use axum::routing::MethodRouter;
+use axum::routing::{self, MethodRouter};
 use knot_domain::accounts::Permission;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 
 use super::state::Shared;
+use crate::handler::{AnyHandler, HandlerFn};
 
 /// The authorization that a route requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,7 +40,7 @@ pub(super) struct Operation {
     /// Success statuses, most common first.
     pub(super) statuses: Vec<u16>,
     pub(super) answer: Option<(&'static str, SchemaOf)>,
-    pub(super) handler: fn() -> MethodRouter<Shared>,
+    pub(super) handler: MethodRouter<Shared>,
 }
 
 const JSON: &str = "application/json";
@@ -51,7 +52,7 @@ impl Operation {
         tag: &'static str,
         summary: &'static str,
         needs: Needs,
-        handler: fn() -> MethodRouter<Shared>,
+        handler: MethodRouter<Shared>,
     ) -> Self {
         Self {
             method,
@@ -133,14 +134,14 @@ impl Operation {
 
 macro_rules! methods {
     ($($name:ident $method:ident)+) => {
-        $(pub(super) fn $name(
+        $(pub(super) fn $name<T>(
             path: &'static str,
             tag: &'static str,
             summary: &'static str,
             needs: Needs,
-            handler: fn() -> MethodRouter<Shared>,
+            handler: impl HandlerFn<T>,
         ) -> Operation {
-            Operation::new(Method::$method, path, tag, summary, needs, handler)
+            Operation::new(Method::$method, path, tag, summary, needs, routing::$name(AnyHandler::new(handler)))
         })+
     };
 }

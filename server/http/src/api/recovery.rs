@@ -6,7 +6,6 @@ mod resolve;
 
 use axum::extract::State;
 use axum::http::Uri;
-use axum::routing::{delete as on_delete, get as on_get, post as on_post};
 use axum::{Extension, Json};
 use knot_api::build;
 use knot_api::recovery::{
@@ -31,25 +30,22 @@ const PAGE: usize = 100;
 pub(super) fn operations() -> Vec<Operation> {
     const UNPLACED: &str = "/api/cluster/unplaced/{number}";
     vec![
-        get("/api/cluster/unplaced", TAG, "List edits that could not be merged", VIEW, || on_get(get_unplaced))
+        get("/api/cluster/unplaced", TAG, "List edits that could not be merged", VIEW, get_unplaced)
             .query::<EntriesQuery>()
             .gives::<EntryPage<UnplacedEntry>>(),
-        get(UNPLACED, TAG, "Read an unplaced edit with its value", VIEW, || on_get(get_value)).gives::<UnplacedValue>(),
-        delete(UNPLACED, TAG, "Dismiss an unplaced edit", MANAGE, || on_delete(delete_unplaced))
+        get(UNPLACED, TAG, "Read an unplaced edit with its value", VIEW, get_value).gives::<UnplacedValue>(),
+        delete(UNPLACED, TAG, "Dismiss an unplaced edit", MANAGE, delete_unplaced).gives::<ResolvedEntry>(),
+        post("/api/cluster/unplaced/{number}/apply", TAG, "Apply an unplaced edit", MANAGE, post_apply)
             .gives::<ResolvedEntry>(),
-        post("/api/cluster/unplaced/{number}/apply", TAG, "Apply an unplaced edit", MANAGE, || on_post(post_apply))
-            .gives::<ResolvedEntry>(),
-        post("/api/cluster/unplaced/apply", TAG, "Apply all unplaced edits", MANAGE, || on_post(post_apply_all))
+        post("/api/cluster/unplaced/apply", TAG, "Apply all unplaced edits", MANAGE, post_apply_all)
             .gives::<ResolvedEntries>(),
-        delete("/api/cluster/unplaced", TAG, "Dismiss all unplaced edits", MANAGE, || on_delete(delete_all))
+        delete("/api/cluster/unplaced", TAG, "Dismiss all unplaced edits", MANAGE, delete_all)
             .gives::<ResolvedEntries>(),
-        get("/api/cluster/damaged", TAG, "List damaged documents", VIEW, || on_get(get_damaged))
+        get("/api/cluster/damaged", TAG, "List damaged documents", VIEW, get_damaged)
             .query::<EntriesQuery>()
             .gives::<EntryPage<DamagedEntry>>(),
-        delete("/api/cluster/damaged/{number}", TAG, "Accept the loss of damaged changes", MANAGE, || {
-            on_delete(delete_damaged)
-        })
-        .gives::<ResolvedEntry>(),
+        delete("/api/cluster/damaged/{number}", TAG, "Accept the loss of damaged changes", MANAGE, delete_damaged)
+            .gives::<ResolvedEntry>(),
     ]
 }
 

@@ -7,7 +7,6 @@ use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{delete, get as on_get, post as on_post, put as on_put};
 use knot_api::groups::{GroupCreated, GroupInfo, GroupList, GroupRequest};
 use knot_api::roles::{PermissionInfo, PermissionList, RoleCreated, RoleDetails, RoleInfo, RoleList, RoleRequest};
 use knot_api::{Success, build};
@@ -23,35 +22,29 @@ pub(super) fn operations() -> Vec<Operation> {
     const ROLES: Needs = Needs::OneOf(&[Permission::ManageRoles]);
     const GROUPS: Needs = Needs::OneOf(&[Permission::ManageGroups]);
     vec![
-        get("/api/permissions", "Roles", "List permissions", Needs::Login, || on_get(permissions))
-            .gives::<PermissionList>(),
-        get("/api/roles", "Roles", "List roles", Needs::Login, || on_get(list_roles)).gives::<RoleList>(),
-        post("/api/roles", "Roles", "Create a role", ROLES, || on_post(create_role))
+        get("/api/permissions", "Roles", "List permissions", Needs::Login, permissions).gives::<PermissionList>(),
+        get("/api/roles", "Roles", "List roles", Needs::Login, list_roles).gives::<RoleList>(),
+        post("/api/roles", "Roles", "Create a role", ROLES, create_role)
             .takes::<RoleRequest>()
             .requires(&["name"])
             .gives::<RoleCreated>()
             .status(201),
-        get("/api/roles/{role_id}", "Roles", "Read a role", ROLES, || on_get(read_role)).gives::<RoleDetails>(),
-        put("/api/roles/{role_id}", "Roles", "Update a role; omitted fields are unchanged", ROLES, || {
-            on_put(update_role)
-        })
-        .takes::<RoleRequest>()
-        .gives::<Success>(),
-        operation::delete("/api/roles/{role_id}", "Roles", "Delete a role", ROLES, || delete(remove_role))
+        get("/api/roles/{role_id}", "Roles", "Read a role", ROLES, read_role).gives::<RoleDetails>(),
+        put("/api/roles/{role_id}", "Roles", "Update a role; omitted fields are unchanged", ROLES, update_role)
+            .takes::<RoleRequest>()
             .gives::<Success>(),
-        get("/api/groups", "Groups", "List groups", Needs::Login, || on_get(list_groups)).gives::<GroupList>(),
-        post("/api/groups", "Groups", "Create a group", GROUPS, || on_post(create_group))
+        operation::delete("/api/roles/{role_id}", "Roles", "Delete a role", ROLES, remove_role).gives::<Success>(),
+        get("/api/groups", "Groups", "List groups", Needs::Login, list_groups).gives::<GroupList>(),
+        post("/api/groups", "Groups", "Create a group", GROUPS, create_group)
             .takes::<GroupRequest>()
             .requires(&["name"])
             .gives::<GroupCreated>()
             .status(201),
-        get("/api/groups/{group_id}", "Groups", "Read a group", GROUPS, || on_get(read_group)).gives::<GroupInfo>(),
-        put("/api/groups/{group_id}", "Groups", "Update a group; omitted fields are unchanged", GROUPS, || {
-            on_put(update_group)
-        })
-        .takes::<GroupRequest>()
-        .gives::<Success>(),
-        operation::delete("/api/groups/{group_id}", "Groups", "Delete a group", GROUPS, || delete(remove_group))
+        get("/api/groups/{group_id}", "Groups", "Read a group", GROUPS, read_group).gives::<GroupInfo>(),
+        put("/api/groups/{group_id}", "Groups", "Update a group; omitted fields are unchanged", GROUPS, update_group)
+            .takes::<GroupRequest>()
+            .gives::<Success>(),
+        operation::delete("/api/groups/{group_id}", "Groups", "Delete a group", GROUPS, remove_group)
             .gives::<Success>(),
     ]
 }

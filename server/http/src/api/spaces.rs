@@ -5,7 +5,6 @@ use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get as on_get, post as on_post};
 use knot_api::spaces::{
     FieldValue, NewSpaceRequest, RemoteSpace, SharedWith, SpaceAutoStop, SpaceCreated, SpaceFailure, SpaceInfo,
     SpaceList, SpacePort, SpaceUpdate, SpacesQuery, StartSpaceRequest, TargetUser, UnshareQuery,
@@ -27,36 +26,30 @@ const TAG: &str = "Spaces";
 
 pub(super) fn operations() -> Vec<Operation> {
     vec![
-        get("/api/spaces", TAG, "List your own and shared spaces, or all spaces if you manage them", USES, || {
-            on_get(list)
-        })
-        .query::<SpacesQuery>()
-        .gives::<SpaceList>(),
-        post("/api/spaces", TAG, "Create a space from a template", USES, || on_post(create))
+        get("/api/spaces", TAG, "List your own and shared spaces, or all spaces if you manage them", USES, list)
+            .query::<SpacesQuery>()
+            .gives::<SpaceList>(),
+        post("/api/spaces", TAG, "Create a space from a template", USES, create)
             .takes::<NewSpaceRequest>()
             .gives::<SpaceCreated>()
             .status(201),
-        get("/api/spaces/{space_id}", TAG, "Read a space", USES, || on_get(read)).gives::<SpaceInfo>(),
-        put("/api/spaces/{space_id}", TAG, "Update a space; omitted fields are unchanged", USES, || {
-            axum::routing::put(change)
-        })
-        .takes::<SpaceUpdate>()
-        .gives::<Success>(),
-        delete("/api/spaces/{space_id}", TAG, "Delete a space and its volumes", USES, || axum::routing::delete(remove))
+        get("/api/spaces/{space_id}", TAG, "Read a space", USES, read).gives::<SpaceInfo>(),
+        put("/api/spaces/{space_id}", TAG, "Update a space; omitted fields are unchanged", USES, change)
+            .takes::<SpaceUpdate>()
             .gives::<Success>(),
-        post("/api/spaces/{space_id}/start", TAG, "Start a space unless it is running", USES, || on_post(start))
+        delete("/api/spaces/{space_id}", TAG, "Delete a space and its volumes", USES, remove).gives::<Success>(),
+        post("/api/spaces/{space_id}/start", TAG, "Start a space unless it is running", USES, start)
             .takes::<StartSpaceRequest>()
             .gives::<Success>(),
-        post("/api/spaces/{space_id}/restart", TAG, "Restart a space", USES, || on_post(restart)).gives::<Success>(),
-        post("/api/spaces/{space_id}/stop", TAG, "Stop a space and keep its volumes", USES, || on_post(stop))
-            .gives::<Success>(),
-        post("/api/spaces/{space_id}/transfer", TAG, "Transfer a space to another user", USES, || on_post(transfer))
+        post("/api/spaces/{space_id}/restart", TAG, "Restart a space", USES, restart).gives::<Success>(),
+        post("/api/spaces/{space_id}/stop", TAG, "Stop a space and keep its volumes", USES, stop).gives::<Success>(),
+        post("/api/spaces/{space_id}/transfer", TAG, "Transfer a space to another user", USES, transfer)
             .takes::<TargetUser>()
             .gives::<Success>(),
-        post("/api/spaces/{space_id}/share", TAG, "Share a space with another user", USES, || on_post(share))
+        post("/api/spaces/{space_id}/share", TAG, "Share a space with another user", USES, share)
             .takes::<TargetUser>()
             .gives::<Success>(),
-        delete("/api/spaces/{space_id}/share", TAG, "Stop sharing a space", USES, || axum::routing::delete(unshare))
+        delete("/api/spaces/{space_id}/share", TAG, "Stop sharing a space", USES, unshare)
             .query::<UnshareQuery>()
             .gives::<Success>(),
     ]

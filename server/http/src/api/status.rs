@@ -6,7 +6,6 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::http::{Uri, header};
 use axum::response::{IntoResponse, Response};
-use axum::routing::get as on_get;
 use knot_api::build;
 use knot_api::status::{
     AwaitedServer, CertificateInfo, CoordinatorStatus, HealthSummary, JoiningStatus, Pong, ProbeStatus,
@@ -38,12 +37,12 @@ const QUARANTINED_MAX: usize = 100;
 pub(super) fn operations() -> Vec<Operation> {
     const OPEN: Needs = Needs::Nothing;
     vec![
-        get("/health", TAG, "Get a health summary", OPEN, || on_get(health)).gives::<Value>(),
-        get("/livez", TAG, "Check liveness", OPEN, || on_get(livez)).gives::<Value>(),
-        get("/readyz", TAG, "Check readiness", OPEN, || on_get(readyz)).gives::<Value>(),
-        get("/metrics", TAG, "Get Prometheus metrics", OPEN, || on_get(metrics))
+        get("/health", TAG, "Get a health summary", OPEN, health).gives::<Value>(),
+        get("/livez", TAG, "Check liveness", OPEN, livez).gives::<Value>(),
+        get("/readyz", TAG, "Check readiness", OPEN, readyz).gives::<Value>(),
+        get("/metrics", TAG, "Get Prometheus metrics", OPEN, metrics)
             .gives_as::<String>("application/openmetrics-text"),
-        get("/api/ping", TAG, "Ping the server", OPEN, || on_get(ping)).gives::<Value>(),
+        get("/api/ping", TAG, "Ping the server", OPEN, ping).gives::<Value>(),
     ]
 }
 

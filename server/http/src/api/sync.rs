@@ -2,7 +2,6 @@
 
 use axum::Json;
 use axum::extract::State;
-use axum::routing::get as on_get;
 use knot_api::build;
 use knot_api::cluster::{PeerSync, SyncStatus};
 use knot_engine::Instant;
@@ -15,10 +14,7 @@ use super::operation::{Operation, get};
 use super::state::Shared;
 
 pub(super) fn operations() -> Vec<Operation> {
-    vec![
-        get("/api/cluster/sync", TAG, "Compare this server's data with its peers", VIEW, || on_get(sync))
-            .gives::<SyncStatus>(),
-    ]
+    vec![get("/api/cluster/sync", TAG, "Compare this server's data with its peers", VIEW, sync).gives::<SyncStatus>()]
 }
 
 async fn sync(State(api): State<Shared>) -> Result<Json<SyncStatus>, ApiError> {

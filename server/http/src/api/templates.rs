@@ -5,7 +5,6 @@ use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{delete, get as on_get, post as on_post, put as on_put};
 use knot_api::templates::{
     ExportQuery, TemplateCreated, TemplateFieldError, TemplateList, TemplateValidation, ValidateQuery, VariableCreated,
     VariableList,
@@ -30,46 +29,43 @@ const TAG: &str = "Templates";
 
 pub(super) fn operations() -> Vec<Operation> {
     vec![
-        get("/api/templates", TAG, "List the templates you can use or manage", VIEW, || on_get(list_templates))
+        get("/api/templates", TAG, "List the templates you can use or manage", VIEW, list_templates)
             .gives::<TemplateList>(),
-        post("/api/templates", TAG, "Create a template", MANAGE, || on_post(create))
+        post("/api/templates", TAG, "Create a template", MANAGE, create)
             .takes::<Map<String, Value>>()
             .requires(&["name", "job"])
             .gives::<TemplateCreated>()
             .status(201),
-        post("/api/templates/validate", TAG, "Validate a template", MANAGE, || on_post(validate))
+        post("/api/templates/validate", TAG, "Validate a template", MANAGE, validate)
             .query::<ValidateQuery>()
             .takes::<Map<String, Value>>()
             .gives::<TemplateValidation>(),
-        get("/api/templates/{template_id}", TAG, "Read a template", VIEW, || on_get(read))
-            .gives::<Map<String, Value>>(),
-        put("/api/templates/{template_id}", TAG, "Update a template; omitted fields are unchanged", MANAGE, || {
-            on_put(update)
-        })
-        .takes::<Map<String, Value>>()
-        .gives::<Success>(),
-        operation::delete("/api/templates/{template_id}", TAG, "Delete a template", MANAGE, || delete(remove))
+        get("/api/templates/{template_id}", TAG, "Read a template", VIEW, read).gives::<Map<String, Value>>(),
+        put("/api/templates/{template_id}", TAG, "Update a template; omitted fields are unchanged", MANAGE, update)
+            .takes::<Map<String, Value>>()
             .gives::<Success>(),
-        get("/api/templates/{template_id}/export", TAG, "Export a template", VIEW, || on_get(export))
+        operation::delete("/api/templates/{template_id}", TAG, "Delete a template", MANAGE, remove).gives::<Success>(),
+        get("/api/templates/{template_id}/export", TAG, "Export a template", VIEW, export)
             .query::<ExportQuery>()
             .gives_as::<String>("text/plain"),
-        get("/api/templatevars", TAG, "List template variables", VARIABLES, || on_get(list_variables))
-            .gives::<VariableList>(),
-        post("/api/templatevars", TAG, "Create a template variable", VARIABLES, || on_post(create_variable))
+        get("/api/templatevars", TAG, "List template variables", VARIABLES, list_variables).gives::<VariableList>(),
+        post("/api/templatevars", TAG, "Create a template variable", VARIABLES, create_variable)
             .takes::<Map<String, Value>>()
             .requires(&["name"])
             .gives::<VariableCreated>()
             .status(201),
-        get("/api/templatevars/{templatevar_id}", TAG, "Read a template variable", VARIABLES, || on_get(read_variable))
+        get("/api/templatevars/{templatevar_id}", TAG, "Read a template variable", VARIABLES, read_variable)
             .gives::<Map<String, Value>>(),
-        put("/api/templatevars/{templatevar_id}", TAG, "Update a template variable", VARIABLES, || {
-            on_put(update_variable)
-        })
-        .takes::<Map<String, Value>>()
-        .gives::<Success>(),
-        operation::delete("/api/templatevars/{templatevar_id}", TAG, "Delete a template variable", VARIABLES, || {
-            delete(remove_variable)
-        })
+        put("/api/templatevars/{templatevar_id}", TAG, "Update a template variable", VARIABLES, update_variable)
+            .takes::<Map<String, Value>>()
+            .gives::<Success>(),
+        operation::delete(
+            "/api/templatevars/{templatevar_id}",
+            TAG,
+            "Delete a template variable",
+            VARIABLES,
+            remove_variable,
+        )
         .gives::<Success>(),
     ]
 }

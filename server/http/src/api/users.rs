@@ -7,7 +7,6 @@ use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{delete, get as on_get, post as on_post, put as on_put};
 use knot_api::grants::GrantInfo;
 use knot_api::users::{UserCreated, UserInfo, UserList, UserPermissions, UserRequest, UsersQuery, WhoAmI};
 use knot_api::{Success, build};
@@ -26,15 +25,15 @@ pub(super) fn operations() -> Vec<Operation> {
     const VIEW: Needs = Needs::OneOf(&[Permission::ManageUsers, Permission::ManageSpaces]);
     const OWN: Needs = Needs::OwnOr(Permission::ManageUsers);
     vec![
-        get("/api/users", TAG, "List users", VIEW, || on_get(list)).query::<UsersQuery>().gives::<UserList>(),
-        post("/api/users", TAG, "Create a user", Needs::OneOf(&[Permission::ManageUsers]), || on_post(create))
+        get("/api/users", TAG, "List users", VIEW, list).query::<UsersQuery>().gives::<UserList>(),
+        post("/api/users", TAG, "Create a user", Needs::OneOf(&[Permission::ManageUsers]), create)
             .takes::<UserRequest>()
             .requires(&["username", "password"])
             .gives::<UserCreated>()
             .status(201),
-        get("/api/users/whoami", TAG, "Get the current user", Needs::Login, || on_get(whoami)).gives::<WhoAmI>(),
-        get("/api/users/{user_id}", TAG, "Read a user", OWN, || on_get(read)).gives::<UserInfo>(),
-        put("/api/users/{user_id}", TAG, "Update a user; omitted fields are unchanged", OWN, || on_put(update))
+        get("/api/users/whoami", TAG, "Get the current user", Needs::Login, whoami).gives::<WhoAmI>(),
+        get("/api/users/{user_id}", TAG, "Read a user", OWN, read).gives::<UserInfo>(),
+        put("/api/users/{user_id}", TAG, "Update a user; omitted fields are unchanged", OWN, update)
             .takes::<UserRequest>()
             .gives::<Success>(),
         operation::delete(
@@ -42,10 +41,10 @@ pub(super) fn operations() -> Vec<Operation> {
             TAG,
             "Delete a user",
             Needs::OneOf(&[Permission::ManageUsers]),
-            || delete(remove),
+            remove,
         )
         .gives::<Success>(),
-        get("/api/users/{user_id}/permissions", TAG, "List a user's permissions", OWN, || on_get(permissions))
+        get("/api/users/{user_id}/permissions", TAG, "List a user's permissions", OWN, permissions)
             .gives::<UserPermissions>(),
     ]
 }

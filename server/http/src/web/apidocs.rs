@@ -6,11 +6,10 @@ use askama::Template;
 use axum::Extension;
 use axum::extract::{Path, State};
 use axum::response::Response;
-use axum::routing::get;
 use serde_json::Value;
 
 use super::page::{LOGIN, PageError, Shell, show};
-use super::route::{Page, page};
+use super::route::{Page, get, page};
 use crate::api::error::ApiError;
 use crate::api::state::Shared;
 
@@ -18,7 +17,7 @@ use crate::api::state::Shared;
 const DEPTH_MAX: usize = 4;
 
 pub(super) fn pages() -> Vec<Page> {
-    vec![page("/api-docs", LOGIN, || get(docs)), page("/api-docs/{tag}", LOGIN, || get(part))]
+    vec![page("/api-docs", LOGIN, get(docs)), page("/api-docs/{tag}", LOGIN, get(part))]
 }
 
 struct Field {

@@ -5,13 +5,12 @@ use axum::Extension;
 use axum::extract::State;
 use axum::http::Uri;
 use axum::response::Response;
-use axum::routing::get;
 use knot_domain::accounts::{AuditEntry, AuditFilter, Permission};
 
 use super::form::Fields;
 use super::moment::Moment;
 use super::page::{PageError, Shell, show};
-use super::route::{Page, page};
+use super::route::{Page, get, page};
 use crate::api::operation::Needs;
 use crate::api::path::encode;
 use crate::api::state::Shared;
@@ -19,7 +18,7 @@ use crate::api::state::Shared;
 const LINES: usize = 100;
 
 pub(super) fn pages() -> Vec<Page> {
-    vec![page("/audit", Needs::OneOf(&[Permission::ViewAuditLogs]), || get(log))]
+    vec![page("/audit", Needs::OneOf(&[Permission::ViewAuditLogs]), get(log))]
 }
 
 pub(super) struct Line {

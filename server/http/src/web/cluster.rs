@@ -11,7 +11,6 @@ use askama::Template;
 use axum::Extension;
 use axum::extract::State;
 use axum::response::Response;
-use axum::routing::{get, post};
 use knot_domain::accounts::{Caller, Permission};
 use knot_domain::coordinator::{Coordination, Run};
 use knot_domain::spaces::Place;
@@ -25,7 +24,7 @@ use self::history::HistorySection;
 use super::leaves::LeafTable;
 use super::moment::{Moment, format_duration, milliseconds};
 use super::page::{LOGIN, PageError, Shell, show};
-use super::route::{Page, page};
+use super::route::{Page, get, page, post};
 use super::zone_map::{Map, Zone};
 use crate::api::cluster::via;
 use crate::api::error::ApiError;
@@ -43,17 +42,17 @@ pub(super) fn pages() -> Vec<Page> {
     const VIEW: Needs = Needs::OneOf(&[Permission::ClusterInfo, Permission::ManageCluster]);
     const MANAGE: Needs = Needs::OneOf(&[Permission::ManageCluster]);
     vec![
-        page("/banner", LOGIN, || get(banner)),
-        page("/cluster-info", VIEW, || get(overview)),
-        page("/cluster-info/network", VIEW, || get(network::show_network)),
-        page("/cluster-info/{id}", VIEW, || get(server::show_one)),
-        page("/cluster-info/{id}/{act}", MANAGE, || post(server::act)),
-        page("/cluster-info/unplaced/{number}", VIEW, || get(history::show_unplaced)),
-        page("/cluster-info/unplaced/{number}/dismiss", MANAGE, || post(history::dismiss_unplaced)),
-        page("/cluster-info/unplaced/{number}/apply", MANAGE, || post(history::apply_unplaced)),
-        page("/cluster-info/unplaced/apply", MANAGE, || post(history::apply_all_unplaced)),
-        page("/cluster-info/unplaced/dismiss", MANAGE, || post(history::dismiss_all_unplaced)),
-        page("/cluster-info/damaged/{number}/dismiss", MANAGE, || post(history::dismiss_damaged)),
+        page("/banner", LOGIN, get(banner)),
+        page("/cluster-info", VIEW, get(overview)),
+        page("/cluster-info/network", VIEW, get(network::show_network)),
+        page("/cluster-info/{id}", VIEW, get(server::show_one)),
+        page("/cluster-info/{id}/{act}", MANAGE, post(server::act)),
+        page("/cluster-info/unplaced/{number}", VIEW, get(history::show_unplaced)),
+        page("/cluster-info/unplaced/{number}/dismiss", MANAGE, post(history::dismiss_unplaced)),
+        page("/cluster-info/unplaced/{number}/apply", MANAGE, post(history::apply_unplaced)),
+        page("/cluster-info/unplaced/apply", MANAGE, post(history::apply_all_unplaced)),
+        page("/cluster-info/unplaced/dismiss", MANAGE, post(history::dismiss_all_unplaced)),
+        page("/cluster-info/damaged/{number}/dismiss", MANAGE, post(history::dismiss_damaged)),
     ]
 }
 

@@ -5,7 +5,6 @@ use axum::Extension;
 use axum::extract::State;
 use axum::http::Uri;
 use axum::response::Response;
-use axum::routing::get;
 use knot_domain::accounts::{Access, OWN_COLLECTIONS, Permission};
 use knot_engine::documents::Scope;
 use knot_node::handle::{Conflicted, Handle};
@@ -13,7 +12,7 @@ use knot_node::handle::{Conflicted, Handle};
 use super::listing::{Column, Key, Listing};
 use super::moment::Moment;
 use super::page::{Shell, show};
-use super::route::{Page, page};
+use super::route::{Page, get, page};
 use crate::api::operation::Needs;
 use crate::api::path::encode;
 use crate::api::state::{Api, Shared};
@@ -27,7 +26,7 @@ pub async fn follow(handle: Handle) {
 }
 
 pub(super) fn pages() -> Vec<Page> {
-    vec![page("/conflicts", Needs::OneOf(&[Permission::ReadDocuments]), || get(list)).applying_grants()]
+    vec![page("/conflicts", Needs::OneOf(&[Permission::ReadDocuments]), get(list)).applying_grants()]
 }
 
 struct Row {

@@ -15,7 +15,6 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::{HeaderMap, Uri};
 use axum::response::{IntoResponse, Redirect, Response};
-use axum::routing::get;
 use knot_domain::accounts::{Access, OWN_COLLECTIONS, Permission};
 use knot_engine::documents::{COLLECTION_BYTES_MAX, DocumentId, Edit, Scope, is_label};
 use knot_engine::{EditRequest, EtagMatch, Precondition};
@@ -24,7 +23,7 @@ use super::cluster::format_bytes;
 use super::conflicts;
 use super::form::Fields;
 use super::page::{PageError, Problem, Shell, show, show_as};
-use super::route::{Page, page};
+use super::route::{Page, get, page};
 use crate::api::error::ApiError;
 use crate::api::grants::{self, VisibleCollection};
 use crate::api::operation::Needs;
@@ -37,13 +36,13 @@ pub(super) fn pages() -> Vec<Page> {
     const READS: Needs = Needs::OneOf(&[Permission::ReadDocuments]);
     const EDITS: Needs = Needs::OneOf(&[Permission::EditDocuments]);
     let pages = [
-        page("/documents", READS, || get(collections)),
-        page("/documents/new", EDITS, || get(form_new).post(create)).keeping_text(),
-        page("/documents/{scope}/{collection}", READS, || get(collection::read)),
-        page("/documents/{scope}/{collection}/{*key}", READS, || get(document::read).post(document::change))
+        page("/documents", READS, get(collections)),
+        page("/documents/new", EDITS, get(form_new).post(create)).keeping_text(),
+        page("/documents/{scope}/{collection}", READS, get(collection::read)),
+        page("/documents/{scope}/{collection}/{*key}", READS, get(document::read).post(document::change))
             .keeping_text(),
     ];
-    let settings = page("/collections/{collection}", EDITS, || get(settings::read).post(settings::change));
+    let settings = page("/collections/{collection}", EDITS, get(settings::read).post(settings::change));
     pages.map(Page::applying_grants).into_iter().chain([settings]).collect()
 }
 

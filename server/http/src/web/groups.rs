@@ -5,7 +5,6 @@ use axum::Extension;
 use axum::extract::State;
 use axum::http::Uri;
 use axum::response::Response;
-use axum::routing::{get, post};
 use knot_domain::accounts::{AccountError, Accounts, Caller, Directory, Group, NAME_BYTES_MAX, Permission, Refusal};
 use serde_json::json;
 
@@ -14,7 +13,7 @@ use super::listing::{Column, Key, Listing};
 use super::merge::{Values, to_values};
 use super::page::{PageError, Problem, Shell, show};
 use super::record::{self, Draft, Record};
-use super::route::{Page, page};
+use super::route::{Page, get, page, post};
 use super::users::tally;
 use crate::api::error::ApiError;
 use crate::api::operation::Needs;
@@ -23,10 +22,10 @@ use crate::api::state::Shared;
 pub(super) fn pages() -> Vec<Page> {
     const GROUPS: Needs = Needs::OneOf(&[Permission::ManageGroups]);
     vec![
-        page("/groups", GROUPS, || get(list).post(record::create::<Group>)).keeping_text(),
-        page("/groups/new", GROUPS, || get(record::form_new::<Group>)),
-        page("/groups/{id}", GROUPS, || get(record::form_of::<Group>).post(record::change::<Group>)).keeping_text(),
-        page("/groups/{id}/delete", GROUPS, || post(record::remove::<Group>)),
+        page("/groups", GROUPS, get(list).post(record::create::<Group>)).keeping_text(),
+        page("/groups/new", GROUPS, get(record::form_new::<Group>)),
+        page("/groups/{id}", GROUPS, get(record::form_of::<Group>).post(record::change::<Group>)).keeping_text(),
+        page("/groups/{id}/delete", GROUPS, post(record::remove::<Group>)),
     ]
 }
 

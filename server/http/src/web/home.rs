@@ -5,7 +5,6 @@ use axum::Extension;
 use axum::extract::State;
 use axum::http::{HeaderMap, Uri};
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
 use knot_domain::accounts::{AuditFilter, Caller, Grants, Permission, Permissions};
 
 use super::audit::Line;
@@ -13,7 +12,7 @@ use super::form::Fields;
 use super::health::{self, MemberCounts};
 use super::moment::format_duration;
 use super::page::{LOGIN, PageError, Shell, show};
-use super::route::{Page, page};
+use super::route::{Page, get, page};
 use super::spaces::OwnSpaces;
 use crate::api::error::ApiError;
 use crate::api::state::Shared;
@@ -21,7 +20,7 @@ use crate::api::state::Shared;
 const LAST: usize = 8;
 
 pub(super) fn pages() -> Vec<Page> {
-    vec![page("/", LOGIN, || get(home))]
+    vec![page("/", LOGIN, get(home))]
 }
 
 pub(super) struct PermissionGroup {

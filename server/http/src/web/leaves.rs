@@ -5,7 +5,6 @@ use axum::Extension;
 use axum::extract::{Path, State};
 use axum::http::Uri;
 use axum::response::{Redirect, Response};
-use axum::routing::{get, post};
 use knot_api::leaves::{LeafStatus, RefusedPage};
 use knot_domain::accounts::{Caller, Permission, Refusal};
 use knot_domain::leaves::{Leaf, RefusedChange};
@@ -14,7 +13,7 @@ use super::form::Fields;
 use super::listing::{Column, Key, Listing};
 use super::moment::Moment;
 use super::page::{LOGIN, PageError, Shell, sentence, show};
-use super::route::{Page, page};
+use super::route::{Page, get, page, post};
 use crate::api::error::ApiError;
 use crate::api::leaves::{apply_refused, dismiss_refused, refused_page, resolve_all_refused, status_of, visible};
 use crate::api::recovery::Resolution;
@@ -37,14 +36,14 @@ const COLUMNS: &[Column] = &[
 
 pub(super) fn pages() -> Vec<Page> {
     vec![
-        page("/leaves", LOGIN, || get(list)),
-        page("/leaves/{id}", LOGIN, || post(disconnect)),
-        page("/leaf", LOGIN, || get(this_leaf)),
-        page("/leaf/retry", LOGIN, || post(retry)),
-        page("/leaf/{number}", LOGIN, || post(dismiss)),
-        page("/leaf/{number}/apply", LOGIN, || post(apply)),
-        page("/leaf/apply", LOGIN, || post(apply_all)),
-        page("/leaf/dismiss", LOGIN, || post(dismiss_all)),
+        page("/leaves", LOGIN, get(list)),
+        page("/leaves/{id}", LOGIN, post(disconnect)),
+        page("/leaf", LOGIN, get(this_leaf)),
+        page("/leaf/retry", LOGIN, post(retry)),
+        page("/leaf/{number}", LOGIN, post(dismiss)),
+        page("/leaf/{number}/apply", LOGIN, post(apply)),
+        page("/leaf/apply", LOGIN, post(apply_all)),
+        page("/leaf/dismiss", LOGIN, post(dismiss_all)),
     ]
 }
 

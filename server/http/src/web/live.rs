@@ -10,7 +10,6 @@ use axum::body::{Body, Bytes};
 use axum::extract::State;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, header};
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
 use futures_util::stream;
 use knot_domain::accounts::{Access, OWN_COLLECTIONS};
 use knot_domain::leaves::Status;
@@ -25,7 +24,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::form::Fields;
 use super::page::LOGIN;
-use super::route::{Page, page};
+use super::route::{Page, get, page};
 use crate::api::guard::identify;
 use crate::api::state::{Shared, stopped};
 
@@ -38,7 +37,7 @@ const TOPICS_MAX: usize = 4;
 const EVICTIONS: &str = "knot.evicted";
 
 pub(super) fn pages() -> Vec<Page> {
-    vec![page("/live", LOGIN, || get(live))]
+    vec![page("/live", LOGIN, get(live))]
 }
 
 /// The stream URL for a page that shows `seen` membership transitions.

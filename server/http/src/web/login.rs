@@ -6,20 +6,19 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri, header};
 use axum::response::{AppendHeaders, IntoResponse, Redirect, Response};
-use axum::routing::{get, post};
 use knot_domain::accounts::{Caller, SESSION_MS, SessionKey};
 
 use super::form::{Fields, RESUME};
 use super::guard::local_path;
 use super::page::{LOGIN, PageError, Problem, Shell, show, show_as};
-use super::route::{Page, page};
+use super::route::{Page, get, page, post};
 use crate::api::auth::{cookie, expired_cookie, login_from};
 use crate::api::guard::{LOOPBACK_COOKIE, Peer, is_loopback};
 use crate::api::operation::Needs;
 use crate::api::state::{Api, Shared};
 
 pub(super) fn pages() -> Vec<Page> {
-    vec![page("/login", Needs::Nothing, || get(form).post(log_in)), page("/logout", LOGIN, || post(log_out))]
+    vec![page("/login", Needs::Nothing, get(form).post(log_in)), page("/logout", LOGIN, post(log_out))]
 }
 
 #[derive(Template)]

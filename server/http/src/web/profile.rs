@@ -6,7 +6,6 @@ use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::{IntoResponse, Redirect, Response};
-use axum::routing::{get, post};
 use knot_domain::accounts::{Caller, Directory, PASSWORD_CHARS_MIN, Refusal, Session, User, UserChange, time_zones};
 
 use super::form::Fields;
@@ -16,7 +15,7 @@ use super::merge::{Baseline, Merged, Values, chosen, to_values, with};
 use super::moment::Moment;
 use super::page::{LOGIN, PageError, Problem, Shell, show_as};
 use super::record::{invalid_field, plain};
-use super::route::{Page, page};
+use super::route::{Page, get, page, post};
 use super::setup::password_mismatch;
 use super::users::change_of;
 use crate::api::auth::login_from;
@@ -31,9 +30,9 @@ const UNUSED: [&str; 3] = ["preferred_shell", "github_username", "ssh_public_key
 
 pub(super) fn pages() -> Vec<Page> {
     vec![
-        page("/profile", LOGIN, || get(profile).post(change)).keeping_text(),
-        page("/profile/password", LOGIN, || post(change_password)),
-        page("/profile/sessions/{id}/end", LOGIN, || post(end_session)),
+        page("/profile", LOGIN, get(profile).post(change)).keeping_text(),
+        page("/profile/password", LOGIN, post(change_password)),
+        page("/profile/sessions/{id}/end", LOGIN, post(end_session)),
     ]
 }
 

@@ -7,7 +7,6 @@ use axum::Extension;
 use axum::extract::State;
 use axum::http::Uri;
 use axum::response::Response;
-use axum::routing::{get, post};
 use knot_domain::accounts::{
     ADMINISTRATOR, AccountError, Accounts, Caller, Directory, Grant, Grants, NAME_BYTES_MAX, Permission, Permissions,
     Refusal, Role,
@@ -22,7 +21,7 @@ use super::listing::{Column, Key, Listing};
 use super::merge::{Values, to_values};
 use super::page::{PageError, Problem, Shell, show};
 use super::record::{self, Draft, Record};
-use super::route::{Page, page};
+use super::route::{Page, get, page, post};
 use super::users::tally;
 use crate::api::error::ApiError;
 use crate::api::operation::Needs;
@@ -31,11 +30,11 @@ use crate::api::state::Shared;
 pub(super) fn pages() -> Vec<Page> {
     const ROLES: Needs = Needs::OneOf(&[Permission::ManageRoles]);
     vec![
-        page("/roles", ROLES, || get(list).post(record::create::<RoleRecord>)).keeping_text(),
-        page("/roles/new", ROLES, || get(record::form_new::<RoleRecord>)),
-        page("/roles/{id}", ROLES, || get(record::form_of::<RoleRecord>).post(record::change::<RoleRecord>))
+        page("/roles", ROLES, get(list).post(record::create::<RoleRecord>)).keeping_text(),
+        page("/roles/new", ROLES, get(record::form_new::<RoleRecord>)),
+        page("/roles/{id}", ROLES, get(record::form_of::<RoleRecord>).post(record::change::<RoleRecord>))
             .keeping_text(),
-        page("/roles/{id}/delete", ROLES, || post(record::remove::<RoleRecord>)),
+        page("/roles/{id}/delete", ROLES, post(record::remove::<RoleRecord>)),
     ]
 }
 

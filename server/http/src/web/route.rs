@@ -1,16 +1,17 @@
 //! Page declarations.
 
-use axum::routing::MethodRouter;
+use axum::routing::{self, MethodRouter};
 
 use crate::api::operation::Needs;
 use crate::api::state::Shared;
+use crate::handler::{AnyHandler, HandlerFn};
 
 /// A page or form action.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Page {
     pub(super) path: &'static str,
     pub(super) needs: Needs,
-    pub(super) handler: fn() -> MethodRouter<Shared>,
+    pub(super) handler: MethodRouter<Shared>,
     pub(super) keeps_text: bool,
     pub(super) applies_grants: bool,
 }
@@ -27,6 +28,23 @@ impl Page {
     }
 }
 
-pub(super) fn page(path: &'static str, needs: Needs, handler: fn() -> MethodRouter<Shared>) -> Page {
-    Page { path, needs, handler, keeps_text: false, applies_grants: false }
+pub(super) fn page(path: &'static str, needs: Needs, methods: Methods) -> Page {
+    Page { path, needs, handler: methods.0, keeps_text: false, applies_grants: false }
+}
+
+/// The handlers of one path.
+pub(super) struct Methods(MethodRouter<Shared>);
+
+impl Methods {
+    pub(super) fn post<T>(self, handler: impl HandlerFn<T>) -> Self {
+        Self(self.0.post(AnyHandler::new(handler)))
+    }
+}
+
+pub(super) fn get<T>(handler: impl HandlerFn<T>) -> Methods {
+    Methods(routing::get(AnyHandler::new(handler)))
+}
+
+pub(super) fn post<T>(handler: impl HandlerFn<T>) -> Methods {
+    Methods(MethodRouter::new()).post(handler)
 }

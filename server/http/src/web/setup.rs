@@ -6,13 +6,12 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::{Redirect, Response};
-use axum::routing::get;
 use knot_domain::accounts::{NewUser, PASSWORD_CHARS_MIN, Secret};
 
 use super::form::Fields;
 use super::login::logged_in;
 use super::page::{PageError, Problem, Shell, show_as};
-use super::route::{Page, page};
+use super::route::{Page, get, page};
 use crate::api::auth::login_from;
 use crate::api::error::ApiError;
 use crate::api::guard::Peer;
@@ -20,7 +19,7 @@ use crate::api::operation::Needs;
 use crate::api::state::Shared;
 
 pub(super) fn pages() -> Vec<Page> {
-    vec![page("/setup", Needs::Nothing, || get(form).post(set_up))]
+    vec![page("/setup", Needs::Nothing, get(form).post(set_up))]
 }
 
 #[derive(Template)]

@@ -12,7 +12,6 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::{HeaderMap, Uri};
 use axum::response::{IntoResponse, Redirect, Response};
-use axum::routing::{get, post};
 use knot_domain::accounts::{Caller, Permission, Refusal};
 use knot_domain::spaces::record::CustomValue;
 use knot_domain::spaces::{Away, NAME_BYTES_MAX, NewSpace, Place, Start, View};
@@ -22,7 +21,7 @@ use super::form::Fields;
 use super::listing::{Column, Key, Listing};
 use super::moment::Moment;
 use super::page::{PageError, Problem, Shell, show, show_as};
-use super::route::{Page, page};
+use super::route::{Page, get, page, post};
 use crate::api::operation::Needs;
 use crate::api::state::Shared;
 
@@ -32,18 +31,18 @@ const FIELD: &str = "field:";
 pub(super) fn pages() -> Vec<Page> {
     const USES: Needs = Needs::OneOf(&[Permission::UseSpaces, Permission::ManageSpaces]);
     vec![
-        page("/spaces", USES, || get(list).post(create)).keeping_text(),
-        page("/spaces/new", USES, || get(form)),
-        page("/spaces/{id}", USES, || get(details::show_one).post(details::change)).keeping_text(),
-        page("/spaces/{id}/terminal", USES, || get(terminal::open)),
-        page("/spaces/{id}/start", USES, || post(details::start)),
-        page("/spaces/{id}/restart", USES, || post(details::restart)),
-        page("/spaces/{id}/stop", USES, || post(details::stop)),
-        page("/spaces/{id}/share", USES, || post(details::share)),
-        page("/spaces/{id}/unshare", USES, || post(details::unshare)),
-        page("/spaces/{id}/access", USES, || post(details::set_access)),
-        page("/spaces/{id}/transfer", USES, || post(details::transfer)),
-        page("/spaces/{id}/delete", USES, || post(details::remove)),
+        page("/spaces", USES, get(list).post(create)).keeping_text(),
+        page("/spaces/new", USES, get(form)),
+        page("/spaces/{id}", USES, get(details::show_one).post(details::change)).keeping_text(),
+        page("/spaces/{id}/terminal", USES, get(terminal::open)),
+        page("/spaces/{id}/start", USES, post(details::start)),
+        page("/spaces/{id}/restart", USES, post(details::restart)),
+        page("/spaces/{id}/stop", USES, post(details::stop)),
+        page("/spaces/{id}/share", USES, post(details::share)),
+        page("/spaces/{id}/unshare", USES, post(details::unshare)),
+        page("/spaces/{id}/access", USES, post(details::set_access)),
+        page("/spaces/{id}/transfer", USES, post(details::transfer)),
+        page("/spaces/{id}/delete", USES, post(details::remove)),
     ]
 }
 

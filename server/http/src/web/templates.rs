@@ -8,7 +8,6 @@ use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, Uri};
 use axum::response::Response;
-use axum::routing::{get, post};
 use knot_domain::accounts::{Caller, Directory, Permission, Refusal};
 use knot_domain::templates::{Complaint, Template};
 
@@ -19,7 +18,7 @@ use super::listing::{Column, Key, Listing};
 use super::merge::with;
 use super::page::{PageError, Shell, show};
 use super::record::{self, Draft, Record, invalid_field};
-use super::route::{Page, page};
+use super::route::{Page, get, page, post};
 use crate::api::operation::Needs;
 use crate::api::state::Shared;
 
@@ -27,12 +26,12 @@ pub(super) fn pages() -> Vec<Page> {
     const VIEW: Needs = Needs::OneOf(&[Permission::UseSpaces, Permission::ManageTemplates]);
     const MANAGE: Needs = Needs::OneOf(&[Permission::ManageTemplates]);
     vec![
-        page("/templates", VIEW, || get(list)),
-        page("/templates", MANAGE, || post(create)).keeping_text(),
-        page("/templates/new", MANAGE, || get(record::form_new::<Template>)),
-        page("/templates/{id}", VIEW, || get(show_one)),
-        page("/templates/{id}", MANAGE, || post(change)).keeping_text(),
-        page("/templates/{id}/delete", MANAGE, || post(record::remove::<Template>)),
+        page("/templates", VIEW, get(list)),
+        page("/templates", MANAGE, post(create)).keeping_text(),
+        page("/templates/new", MANAGE, get(record::form_new::<Template>)),
+        page("/templates/{id}", VIEW, get(show_one)),
+        page("/templates/{id}", MANAGE, post(change)).keeping_text(),
+        page("/templates/{id}/delete", MANAGE, post(record::remove::<Template>)),
     ]
 }
 

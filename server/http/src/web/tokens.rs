@@ -8,7 +8,6 @@ use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::{IntoResponse, Redirect, Response};
-use axum::routing::{get, post};
 use knot_api::build;
 use knot_domain::accounts::{Caller, Grants, NewToken, Permission, Secret, TOKEN_NAME_BYTES_MAX, Token};
 use serde::Deserialize;
@@ -19,7 +18,7 @@ use super::listing::{Column, Key, Listing};
 use super::moment::Moment;
 use super::page::{PageError, Problem, Shell, show, show_as};
 use super::record::invalid_field;
-use super::route::{Page, page};
+use super::route::{Page, get, page, post};
 use crate::api::auth::login_from;
 use crate::api::error::ApiError;
 use crate::api::guard::Peer;
@@ -49,10 +48,10 @@ const COLUMNS: &[Column] = &[
 pub(super) fn pages() -> Vec<Page> {
     const TOKENS: Needs = Needs::OneOf(&[Permission::UseTokens]);
     vec![
-        page("/api-tokens", TOKENS, || get(list).post(create)).keeping_text(),
-        page("/api-tokens/new", TOKENS, || get(form)),
-        page("/api-tokens/{id}/revoke", TOKENS, || post(revoke)),
-        page("/api-tokens/{id}/reveal", TOKENS, || post(reveal)),
+        page("/api-tokens", TOKENS, get(list).post(create)).keeping_text(),
+        page("/api-tokens/new", TOKENS, get(form)),
+        page("/api-tokens/{id}/revoke", TOKENS, post(revoke)),
+        page("/api-tokens/{id}/reveal", TOKENS, post(reveal)),
     ]
 }
 

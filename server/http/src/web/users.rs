@@ -8,7 +8,6 @@ use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::{IntoResponse, Redirect, Response};
-use axum::routing::{get, post};
 use knot_domain::accounts::{
     Caller, Directory, NewUser, PASSWORD_CHARS_MIN, Permission, Refusal, User, UserChange, time_zones,
 };
@@ -21,7 +20,7 @@ use super::merge::{Baseline, Merged, Values, chosen, to_values, with};
 use super::moment::Moment;
 use super::page::{PageError, Problem, Shell, show, show_as};
 use super::record::{Draft, invalid_field};
-use super::route::{Page, page};
+use super::route::{Page, get, page, post};
 use crate::api::error;
 use crate::api::operation::Needs;
 use crate::api::state::Shared;
@@ -38,10 +37,10 @@ const COLUMNS: &[Column] = &[
 pub(super) fn pages() -> Vec<Page> {
     const USERS: Needs = Needs::OneOf(&[Permission::ManageUsers]);
     vec![
-        page("/users", USERS, || get(list).post(create)).keeping_text(),
-        page("/users/new", USERS, || get(form_new)),
-        page("/users/{id}", USERS, || get(form_of).post(change)).keeping_text(),
-        page("/users/{id}/delete", USERS, || post(remove)),
+        page("/users", USERS, get(list).post(create)).keeping_text(),
+        page("/users/new", USERS, get(form_new)),
+        page("/users/{id}", USERS, get(form_of).post(change)).keeping_text(),
+        page("/users/{id}/delete", USERS, post(remove)),
     ]
 }
 

@@ -5,7 +5,6 @@ use axum::Extension;
 use axum::extract::State;
 use axum::http::Uri;
 use axum::response::Response;
-use axum::routing::{get, post};
 use knot_domain::accounts::{AccountError, Accounts, Caller, Directory, Permission, Refusal};
 use knot_domain::templates::{NAME_BYTES_MAX, TemplateVariable};
 use serde_json::json;
@@ -15,7 +14,7 @@ use super::listing::{Column, Key, Listing};
 use super::merge::{Values, to_values};
 use super::page::{PageError, Problem, Shell, sentence, show};
 use super::record::{self, Draft, Record};
-use super::route::{Page, page};
+use super::route::{Page, get, page, post};
 use super::zones::{ZonePreview, entries};
 use crate::api::error::ApiError;
 use crate::api::operation::Needs;
@@ -24,13 +23,15 @@ use crate::api::state::Shared;
 pub(super) fn pages() -> Vec<Page> {
     const VARIABLES: Needs = Needs::OneOf(&[Permission::ManageVariables]);
     vec![
-        page("/variables", VARIABLES, || get(list).post(record::create::<TemplateVariable>)).keeping_text(),
-        page("/variables/new", VARIABLES, || get(record::form_new::<TemplateVariable>)),
-        page("/variables/{id}", VARIABLES, || {
-            get(record::form_of::<TemplateVariable>).post(record::change::<TemplateVariable>)
-        })
+        page("/variables", VARIABLES, get(list).post(record::create::<TemplateVariable>)).keeping_text(),
+        page("/variables/new", VARIABLES, get(record::form_new::<TemplateVariable>)),
+        page(
+            "/variables/{id}",
+            VARIABLES,
+            get(record::form_of::<TemplateVariable>).post(record::change::<TemplateVariable>),
+        )
         .keeping_text(),
-        page("/variables/{id}/delete", VARIABLES, || post(record::remove::<TemplateVariable>)),
+        page("/variables/{id}/delete", VARIABLES, post(record::remove::<TemplateVariable>)),
     ]
 }
 

@@ -6,7 +6,6 @@ use askama::Template;
 use axum::extract::State;
 use axum::http::Uri;
 use axum::response::Response;
-use axum::routing::get;
 use knot_domain::accounts::Permission;
 use knot_domain::{leaves, zones};
 use knot_engine::membership::Status;
@@ -14,13 +13,13 @@ use knot_node::handle::Stopped;
 
 use super::form::Fields;
 use super::page::{PageError, sentence, show};
-use super::route::{Page, page};
+use super::route::{Page, get, page};
 use crate::api::operation::Needs;
 use crate::api::state::Shared;
 
 pub(super) fn pages() -> Vec<Page> {
     const WRITES: Needs = Needs::OneOf(&[Permission::ManageTemplates, Permission::ManageVariables]);
-    vec![page("/zones", WRITES, || get(preview))]
+    vec![page("/zones", WRITES, get(preview))]
 }
 
 pub(super) struct Zone {

@@ -11,6 +11,8 @@ use knot_sim::library::named;
 use knot_sim::report::Report;
 use knot_sim::scenario::{Length, Scenario, Shape};
 
+use crate::sabotage;
+
 const CUT_OFF: &str = include_str!("../corpus-level-2/dark-while-cut-off.toml");
 
 fn scenario(text: &str) -> Scenario {
@@ -176,11 +178,11 @@ fn bugs_in_accounts_are_found() {
         assert_passes(&format!("seed {seed}"), &run(with(seed), Planted::default()));
     }
     for defect in Defect::IN_ACCOUNTS {
-        let is_found = |seed: &u64| {
-            let report = run(with(*seed), Planted { defect: Some(defect), ..Planted::default() });
+        let finds = |seed| {
+            let report = run(with(seed), Planted { defect: Some(defect), ..Planted::default() });
             report.violations.iter().any(|violation| violation.invariant == Invariant::Accounts)
         };
-        assert!((0..50).any(|seed| is_found(&seed)), "{defect:?} is not found by 50 seeds");
+        assert!(sabotage::is_found(defect, 0..50, finds), "{defect:?} is not found by 50 seeds");
     }
 }
 
@@ -192,11 +194,11 @@ fn bugs_in_spaces_are_found() {
         assert_passes(&format!("seed {seed}"), &run(with(seed), Planted::default()));
     }
     for defect in Defect::IN_SPACES {
-        let is_found = |seed: &u64| {
-            let report = run(with(*seed), Planted { defect: Some(defect), ..Planted::default() });
+        let finds = |seed| {
+            let report = run(with(seed), Planted { defect: Some(defect), ..Planted::default() });
             report.violations.iter().any(|violation| violation.invariant == Invariant::Spaces)
         };
-        assert!((0..50).any(|seed| is_found(&seed)), "{defect:?} is not found by 50 seeds");
+        assert!(sabotage::is_found(defect, 0..50, finds), "{defect:?} is not found by 50 seeds");
     }
 }
 

@@ -3,15 +3,16 @@
 use knot_sim::checker::Invariant::{self, AcknowledgedKept, DeletedStaysDeleted, NoPhantom, ReadsOwnWrites};
 use knot_sim::l2::away::{Absence, Sabotage, absences, run};
 
+use crate::sabotage::is_found;
+
 /// Searches the seeds that begin with a fitting absence for this violation.
 fn assert_found(sabotage: Sabotage, fits: impl Fn(&Absence) -> bool, (invariant, words): (Invariant, &str)) {
-    for seed in (0..).filter(|seed| fits(&absences(*seed)[0])).take(12) {
+    let seeds = (0..).filter(|seed| fits(&absences(*seed)[0])).take(12);
+    let finds = |seed| {
         let violations = run(seed, Some(sabotage)).violations;
-        if violations.iter().any(|violation| violation.invariant == invariant && violation.detail.contains(words)) {
-            return println!("{sabotage:?} is found by seed {seed}");
-        }
-    }
-    panic!("{sabotage:?} does not cause {invariant:?} with {words:?}");
+        violations.iter().any(|violation| violation.invariant == invariant && violation.detail.contains(words))
+    };
+    assert!(is_found(sabotage, seeds, finds), "{sabotage:?} does not cause {invariant:?} with {words:?}");
 }
 
 fn returns_twice(absence: &Absence) -> bool {

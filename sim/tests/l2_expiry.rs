@@ -3,11 +3,13 @@
 use knot_sim::l2::expiry::{Sabotage, run, scenario};
 use knot_sim::scenario::FaultKind;
 
+use crate::sabotage::is_found;
+
 /// Asserts that the checker finds the bug in one of the first four seeds whose first fault `fits`.
 fn assert_found(sabotage: Sabotage, fits: impl Fn(&FaultKind) -> bool) {
-    let mut seeds = (0..).filter(|seed| fits(&scenario(*seed).faults[0].kind)).take(4);
+    let seeds = (0..).filter(|seed| fits(&scenario(*seed).faults[0].kind)).take(4);
     let finds = |seed| run(seed, Some(sabotage)).violations.iter().any(|it| it.detail.contains("was renewed"));
-    assert!(seeds.any(finds), "{sabotage:?} is not found");
+    assert!(is_found(sabotage, seeds, finds), "{sabotage:?} is not found");
 }
 
 #[test]

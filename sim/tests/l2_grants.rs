@@ -1,11 +1,9 @@
 //! Grants in simulation.
 
-mod sabotage;
-
 use knot_sim::checker::Invariant::{NoPhantom, ScopeEntitlement};
 use knot_sim::l2::grants::{Sabotage, run};
 
-use self::sabotage::assert_found;
+use crate::sabotage::assert_found;
 
 #[test]
 fn seeds_pass_and_repeat() {

@@ -1,13 +1,11 @@
 //! Leaves in simulation.
 
-mod sabotage;
-
 use knot_sim::checker::Invariant::{
     AcknowledgedKept, Convergence, DeletedStaysDeleted, HistoryBounded, NoPhantom, ScopeEntitlement,
 };
 use knot_sim::l2::leaves::{Sabotage, run};
 
-use self::sabotage::assert_found;
+use crate::sabotage::assert_found;
 
 #[test]
 fn seeds_pass_and_repeat() {

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use knot_engine::{Fault, ValueFault};
 use serde::Deserialize;
 
-const RESEED: &str = "KNOT_RESEED=1 cargo test --workspace --test planted";
+const RESEED: &str = "KNOT_RESEED=1 cargo test --workspace --test sim planted::";
 /// The search for one bug gives up after this time.
 const SEARCH_TIME_MAX: Duration = Duration::from_secs(180);
 

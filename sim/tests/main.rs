@@ -1,0 +1,22 @@
+//! Tests of levels 1 and 2. They share one binary, so that they link once and keep all cores busy.
+
+mod campaign;
+mod cli;
+#[cfg(feature = "l2")]
+mod l2;
+#[cfg(feature = "l2")]
+mod l2_away;
+#[cfg(feature = "l2")]
+mod l2_expiry;
+#[cfg(feature = "l2")]
+mod l2_grants;
+#[cfg(feature = "l2")]
+mod l2_leaves;
+mod page;
+mod planted;
+#[cfg(feature = "l2")]
+mod sabotage;
+
+/// The allocator of `knot-sim`.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

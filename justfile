@@ -94,7 +94,7 @@ bench *args:
 # Update the screenshots of docs/pages.md; needs Chromium, Node and pngquant
 pictures:
     rm -rf target/pictures docs/images/pages && mkdir -p docs/images/pages
-    KNOT_SCREENSHOTS=$PWD/target/pictures cargo test -p knot-server --test server browser::
+    KNOT_SCREENSHOTS=$PWD/target/pictures cargo test --workspace --test server browser::
     for name in $(grep -o 'images/pages/[a-z0-9-]*.png' docs/pages.md | sort -u); do \
         pngquant --speed 1 --strip --output "docs/$name" 32 "target/pictures/$(basename "$name")"; done
 
@@ -127,4 +127,4 @@ netcheck:
 
 # Three servers on this machine until Ctrl-C
 demo *args:
-    cargo run --release -- demo {{args}}
+    cargo run -- demo {{args}}

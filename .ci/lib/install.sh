@@ -1,0 +1,87 @@
+# Installs what the steps need: Debian packages on the machine, and all else in $tools.
+
+deny_version=0.19.0
+fuzz_version=0.13.2
+# It must read the rustdoc JSON of the toolchain, which is format 57 for Rust 1.95.
+semver_version=0.51.0
+# From 4.19, rpmbuild adds requirements for users and groups.
+rpm_version=4.20.1
+
+has_tool() { # name version
+  [[ "$("$1" --version 2>/dev/null || true)" == "$1 $2" ]]
+}
+
+install_tool() { # name version [opt-level]
+  has_tool "$1" "$2" && return
+  echo "installing $1 $2 into $tools, once"
+  mkdir -p "$tools/bin"
+  if command -v micromamba >/dev/null && micromamba create -q -y -p "$tools/$1" -c conda-forge "$1=$2" >/dev/null 2>&1; then
+    ln -sf "$tools/$1/bin/$1" "$tools/bin/$1"
+    return
+  fi
+  # The tools' own release profiles take minutes longer to build.
+  CARGO_PROFILE_RELEASE_LTO=off CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16 CARGO_PROFILE_RELEASE_OPT_LEVEL=${3:-1} \
+    CARGO_TARGET_DIR="$tools/target" cargo install --quiet --locked --force --version "$2" --root "$tools" "$1"
+  rm -rf "$tools/target"
+}
+
+# Installs the Debian packages of missing programs, if it may.
+install_debian() { # program:package...
+  local wanted missing=()
+  for wanted; do PATH=$PATH:/usr/sbin command -v "${wanted%:*}" >/dev/null || missing+=("${wanted#*:}"); done
+  ((${#missing[@]})) || return 0
+  [[ $EUID == 0 ]] && command -v apt-get >/dev/null || return 0
+  echo "installing ${missing[*]}, once"
+  apt-get update -qq && apt-get install -qq -y --no-install-recommends "${missing[@]}" >/dev/null || true
+}
+
+# Tests are skipped without these programs.
+install_test_programs() {
+  local wanted=(node:nodejs npm curl jq ip:iproute2 nft:nftables
+    ssh:openssh-client dropbear:dropbear-bin rsync script:bsdutils setpriv:util-linux)
+  command -v chromium-browser google-chrome >/dev/null || wanted+=(chromium)
+  # Without this policy, Debian would start these as services.
+  [[ ! -x /usr/sbin/policy-rc.d ]] || wanted+=(nginx caddy haproxy podman runc catatonit busybox:busybox-static)
+  install_debian "${wanted[@]}"
+  if [[ ! -x $tools/deploy/bin/kubectl ]] && command -v micromamba >/dev/null; then
+    micromamba create -q -y -p "$tools/deploy" -c conda-forge prometheus docker-compose kubernetes-client >/dev/null || true
+  fi
+  if [[ ! -x $tools/rpm-$rpm_version/bin/rpmbuild ]] && command -v micromamba >/dev/null; then
+    micromamba create -q -y -p "$tools/rpm-$rpm_version" -c conda-forge "rpm-tools=$rpm_version" >/dev/null || true
+  fi
+  # Its folder also holds a Python, which must not hide the system's.
+  mkdir -p "$tools/bin"
+  [[ ! -x $tools/rpm-$rpm_version/bin/rpmbuild ]] || ln -sf "$tools/rpm-$rpm_version"/bin/{rpm,rpmbuild} "$tools/bin"
+  PATH=$tools/deploy/bin:$PATH
+}
+
+install_python() { # folder requirements
+  cmp -s "$2" "$1/installed.txt" && return
+  echo "installing $2 into $1, once"
+  rm -rf "$1"
+  python3 -m venv "$1"
+  "$1/bin/pip" install --quiet --disable-pip-version-check --requirement "$2"
+  cp "$2" "$1/installed.txt"
+}
+
+install_npm() { # folder source
+  cmp -s "$2/package-lock.json" "$1/installed.json" && return
+  echo "installing $2/package.json into $1, once"
+  cp "$2"/package{,-lock}.json "$1"
+  npm ci --prefix "$1" --silent --no-audit --no-fund --ignore-scripts
+  cp "$2/package-lock.json" "$1/installed.json"
+}
+
+has_python() {
+  python3 -c 'import ensurepip, venv' 2>/dev/null
+}
+
+has_browser() {
+  command -v chromium chromium-browser google-chrome google-chrome-stable >/dev/null
+}
+
+# The generators of clients, and the linters and type checkers.
+install_client_tools() {
+  install_python "$tools/clients" .ci/api/clients/requirements.txt
+  install_npm "$tools/clients" .ci/api/clients
+}

@@ -1,0 +1,53 @@
+# Runs steps, and reports their times, the slowest tests and what was not checked.
+
+# CI stops a run after 90 minutes, and some machines are half as fast as others.
+minutes_max=${KNOT_CI_MINUTES_MAX:-40}
+
+report=$(mktemp -d)
+touch "$report"/{times,tests,notes,failed}
+
+loudly() {
+  printf '\n!!!! %s\n\n' "$*"
+  echo "!!!! $*" >>"$report/notes"
+}
+
+# Runs a function in a subshell that stops at its first error. The run goes on, so that it shows all failed steps.
+step() { # name
+  local start=$SECONDS result=ok status
+  printf '\n==== %s\n' "$1"
+  # In a condition, bash would ignore errexit throughout the function.
+  set +e
+  (set -e && "$1")
+  status=$?
+  set -e
+  ((status == 0)) || { result=FAILED && echo "$1" >>"$report/failed"; }
+  printf '%6d s  %s\n' $((SECONDS - start)) "$1${lane:+ ($lane)}" >>"$report/times"
+  printf '==== %s: %s in %d s\n' "$1" "$result" $((SECONDS - start))
+}
+
+has_failed() {
+  [[ -s $report/failed ]]
+}
+
+# Reads the output of tests that ran under .ci/timed.
+slowest_tests() {
+  sed -nE 's/^test (.*) \.\.\. (ok|FAILED) <([0-9.]+)s>$/\3 \1/p' "$report/tests" | sort -rn |
+    LC_ALL=C awk 'NR <= 10 { printf "%6.0f s  %s\n", $1, $2 }'
+}
+
+summary() {
+  local status=$? slowest
+  ! has_failed || status=1
+  slowest=$(slowest_tests)
+  [[ -z $slowest ]] || printf '\nThe slowest tests:\n%s\n' "$slowest"
+  printf '\nSteps:\n'
+  cat "$report/times"
+  printf '%6d s  in all\n' "$SECONDS"
+  cat "$report/notes"
+  if ((SECONDS > minutes_max * 60)) && ! is_full; then
+    echo "!!!! TOO SLOW: this run took more than $minutes_max minutes. Speed up the steps and tests above."
+  fi
+  if ((status)); then echo "FAILED $(xargs <"$report/failed")"; else echo "passed"; fi
+  rm -r "$report"
+  exit "$status"
+}

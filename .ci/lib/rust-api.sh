@@ -1,0 +1,75 @@
+# Checks the documentation and the compatibility of the Rust API. One run of rustdoc serves both.
+
+# The release whose Rust API must keep working.
+semver_baseline=51b150e7f3fad92a0633d7695f874b91badc30f9
+
+# Writes the rustdoc JSON of a workspace to a new folder.
+describe_api() { # workspace folder rustdoc-flags
+  local -x RUSTDOC=$PWD/.ci/rustdoc-json RUSTDOCFLAGS=$3 CARGO_TARGET_DIR=$target
+  # Cargo does not track the JSON files. It reruns rustdoc if the HTML is missing.
+  rm -rf "$target/doc" "$2"
+  cargo doc --quiet --locked --no-deps --workspace --keep-going --manifest-path "$1/Cargo.toml"
+  mkdir -p "$(dirname "$2")"
+  mv "$target/doc" "$2"
+}
+
+# Fails on any warning of rustdoc.
+docs() {
+  describe_api . "$report/api" -Dwarnings
+}
+
+# Describes the baseline, and lists its published libraries in `published`. That file marks the folder as complete.
+describe_baseline() { # folder
+  local source=$report/baseline
+  mkdir "$source"
+  git archive "$semver_baseline" | tar -x -C "$source"
+  # With a wrapper, cargo keeps the artifacts of these crates apart from those of today's.
+  RUSTC_WORKSPACE_WRAPPER=$(command -v env) describe_api "$source" "$1" "--cap-lints allow"
+  cargo metadata --no-deps --format-version 1 --manifest-path "$source/Cargo.toml" |
+    jq -r '.packages[] | select(.publish != []) | .targets[] | select(.kind == ["lib"]) | .name' >"$source/published"
+  mv "$source/published" "$1"
+}
+
+# Writes the description of a library, including all that it re-exports from the other crates in the folder.
+follow_reexports() { # folder library output
+  local crate inlined=" $2 " partial=$3.$$ queue
+  cp "$1/$2.json" "$partial"
+  # An inlined crate can re-export from further crates.
+  while queue=$(jq -r -L .ci 'include "reexports"; reexported_crates' "$partial"); do
+    for crate in $queue; do
+      [[ -f $1/$crate.json && $inlined != *" $crate "* ]] || continue
+      jq -c -L .ci 'include "reexports"; inline(input)' "$partial" "$1/$crate.json" >"$partial.next"
+      mv "$partial.next" "$partial"
+      inlined+="$crate "
+      continue 2
+    done
+    mv "$partial" "$3"
+    return
+  done
+  return 1
+}
+
+# Fails if a published crate breaks programs that were written against the baseline.
+semver() {
+  local library baseline whole status=0 current=$report/api
+  if ! git cat-file -e "$semver_baseline^{commit}" 2>/dev/null; then
+    loudly "RUST API NOT CHECKED: the baseline commit $semver_baseline is not in this checkout. Try git fetch --unshallow."
+    return
+  fi
+  install_debian jq
+  install_tool cargo-semver-checks "$semver_version" 0
+  baseline=$tools/semver/$semver_baseline-$(rustc --version | cut -d' ' -f2)
+  [[ -s $baseline/published ]] || describe_baseline "$baseline"
+  [[ -d $current ]] || docs
+  for library in $(<"$baseline/published"); do
+    echo "$library"
+    # The name has a checksum, so that a change of the script replaces the cached baseline.
+    whole=$library.$(cksum <.ci/reexports.jq | cut -d' ' -f1).json
+    [[ -f $baseline/$whole ]] || follow_reexports "$baseline" "$library" "$baseline/$whole"
+    follow_reexports "$current" "$library" "$current/$whole"
+    # A minor release may add and deprecate, but not break. The version numbers play no part.
+    cargo-semver-checks semver-checks --release-type minor \
+      --baseline-rustdoc "$baseline/$whole" --current-rustdoc "$current/$whole" || status=$?
+  done
+  return "$status"
+}

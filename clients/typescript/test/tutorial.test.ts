@@ -59,13 +59,13 @@ class Terminal {
   }
 }
 
-/** What a fresh clone has after `cargo build --release`. */
+/** What a fresh clone has after `cargo build`. */
 function clone(): string {
   const root = resolve("clone");
   const filter = (path: string) => !["node_modules", "dist"].includes(basename(path));
   for (const part of ["clients", "examples"]) cpSync(join(SOURCE, part), join(root, part), { recursive: true, filter });
-  mkdirSync(join(root, "target/release"), { recursive: true });
-  symlinkSync(KNOT, join(root, "target/release/knot"));
+  mkdirSync(join(root, "target/debug"), { recursive: true });
+  symlinkSync(KNOT, join(root, "target/debug/knot"));
   return root;
 }
 

@@ -284,6 +284,26 @@ fn a_stopped_server_holds_trimming_back_until_it_returns_with_its_writes() {
 }
 
 #[test]
+fn a_history_is_missing_or_whole_while_its_document_is_created() {
+    let server = Server::start(Setup::new("one", "au"));
+    let (writer, reader) = (server.client(), server.client());
+    for number in 0..200 {
+        let path = format!("{NEW}{number}");
+        std::thread::scope(|scope| {
+            let creation = scope.spawn(|| writer.put(&path, &json!({"a": 1})).expect(201));
+            let reply = loop {
+                let is_created = creation.is_finished();
+                let reply = reader.get(&format!("{path}/history"));
+                if is_created || reply.status != 404 {
+                    break reply;
+                }
+            };
+            assert_eq!(reply.expect(200).json()["data"].as_array().map(Vec::len), Some(1));
+        });
+    }
+}
+
+#[test]
 fn an_old_server_holds_trimming_back_until_it_is_upgraded() {
     releases::with_each(..Commit::C51b150e7, "trimming beside a release that blocks it", hold_trimming_back);
 }

@@ -41,12 +41,18 @@ pub(super) async fn get(api: &Api, id: DocumentId, uri: &Uri) -> Result<Response
 
 /// The range of untrimmed changes.
 async fn kept(api: &Api, id: &DocumentId) -> Result<Range<u32>, ApiError> {
-    let looked = id.clone();
-    let kept = api.handle.query(move |engine, _| Some(engine.history_start(&looked)..engine.summary(&looked)?.changes));
-    match kept.await? {
-        Some(kept) => Ok(kept),
-        // The index hides damaged documents. A read distinguishes them from missing ones.
-        None => Err(api.handle.read(id.clone(), false).await?.err().unwrap_or(ReadError::Busy).into()),
+    let look_up = || {
+        let id = id.clone();
+        api.handle.query(move |engine, _| Some(engine.history_start(&id)..engine.summary(&id)?.changes))
+    };
+    if let Some(kept) = look_up().await? {
+        return Ok(kept);
+    }
+    // The index hides damaged documents. A read distinguishes them from missing ones.
+    match api.handle.read(id.clone(), false).await? {
+        // The document has arrived in the meantime.
+        Ok(_) | Err(ReadError::Gone { .. }) => Ok(look_up().await?.ok_or(ReadError::NotFound)?),
+        Err(error) => Err(error.into()),
     }
 }
 

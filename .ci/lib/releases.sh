@@ -21,8 +21,8 @@ provide_release() { # commit
   mkdir -p "$tools/bin"
   if [[ -f $packed ]] && command -v xz >/dev/null; then
     # Another run may be executing the previous copy.
-    xz --decompress --stdout "$packed" | install /dev/stdin "$binary.$BASHPID"
-    mv "$binary.$BASHPID" "$binary"
+    xz --decompress --stdout "$packed" | install /dev/stdin "$binary.$$"
+    mv "$binary.$$" "$binary"
   elif [[ -x $binary ]]; then
     return
   elif ! is_full; then
@@ -45,8 +45,8 @@ build_release() { # commit binary
   (cd "$source" && KNOT_BUILD_COMMIT=$(git -C "$OLDPWD" rev-parse --short=12 "$1") CARGO_INCREMENTAL=0 \
     CARGO_PROFILE_DEV_DEBUG=false CARGO_PROFILE_DEV_DEBUG_ASSERTIONS=false CARGO_PROFILE_DEV_OVERFLOW_CHECKS=false \
     cargo build --quiet --locked --target-dir "$report/release-target" -p knot-server --bin knot)
-  install "$report/release-target/debug/knot" "$2.$BASHPID"
-  mv "$2.$BASHPID" "$2"
+  install "$report/release-target/debug/knot" "$2.$$"
+  mv "$2.$$" "$2"
 }
 
 releases() {

@@ -5,6 +5,9 @@ minutes_max=${KNOT_CI_MINUTES_MAX:-40}
 
 report=$(mktemp -d)
 touch "$report"/{times,tests,notes,failed}
+is_finished=false
+# The process group of the steps that run in the background.
+background=
 
 loudly() {
   printf '\n!!!! %s\n\n' "$*"
@@ -36,18 +39,21 @@ slowest_tests() {
 }
 
 summary() {
-  local status=$? slowest
-  ! has_failed || status=1
+  local status=0 slowest
+  [[ -z $background ]] || kill -- "-$background" 2>/dev/null || true
+  if has_failed || ! "$is_finished"; then status=1; fi
   slowest=$(slowest_tests)
   [[ -z $slowest ]] || printf '\nThe slowest tests:\n%s\n' "$slowest"
   printf '\nSteps:\n'
   cat "$report/times"
   printf '%6d s  in all\n' "$SECONDS"
-  cat "$report/notes"
+  awk '!seen[$0]++' "$report/notes"
   if ((SECONDS > minutes_max * 60)) && ! is_full; then
     echo "!!!! TOO SLOW: this run took more than $minutes_max minutes. Speed up the steps and tests above."
   fi
-  if ((status)); then echo "FAILED $(xargs <"$report/failed")"; else echo "passed"; fi
+  "$is_finished" || echo "INTERRUPTED"
+  ! has_failed || echo "FAILED $(xargs <"$report/failed")"
+  ((status)) || echo "passed"
   rm -r "$report"
   exit "$status"
 }

@@ -45,6 +45,8 @@ fn binary() -> PathBuf {
     }) {
         let mut build = Command::new(env!("CARGO"));
         build.args(["build", "--locked", "-p", "knot-server"]);
+        // `.ci/timed` sets this variable, and build scripts that see it change would run again.
+        build.env_remove("RUSTC_BOOTSTRAP");
         if beside.parent().is_some_and(|folder| folder.ends_with("release")) {
             build.arg("--release");
         }

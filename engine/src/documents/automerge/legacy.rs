@@ -65,7 +65,7 @@ pub(super) fn joined(source: &Source, state: &State) -> Option<Joined> {
     join(snapshot::plain_changes(&base, &later)?, &later, &common)
 }
 
-/// Whether a snapshot would hide part of the history that [`joined`] needs.
+/// Whether a snapshot would hide part of the history that [`joined()`] needs.
 pub(super) fn forbids_cut(cut: &Cut, later: &[&Applied]) -> bool {
     let heads: BTreeSet<&ChangeHash> = cut.heads().collect();
     let mut seen: BTreeMap<&ChangeHash, BTreeSet<&ChangeHash>> = BTreeMap::new();

@@ -73,6 +73,7 @@ fn a_returning_server_does_not_act_on_its_old_grants() {
     let (token, _) = ann.token(&["leaf"], &["read other"]);
     let reader = cluster.servers[0].client().with_token(ann.client.token());
     support::cluster::wait_until_equal(&cluster.servers, support::cluster::SPREAD_TIMEOUT);
+    support::cluster::wait_until_remembered(&cluster.servers[0], &cluster.servers[1]);
     cluster.servers.iter_mut().for_each(Server::kill);
     cluster.servers[0].restart();
     // The other server may know of a new grant.

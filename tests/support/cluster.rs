@@ -34,6 +34,13 @@ pub fn wait_until_alive<'a>(servers: impl IntoIterator<Item = &'a Server>) {
     }
 }
 
+/// Waits until `server` would know `other` after a kill. A server stores its members up to a second after it meets them.
+pub fn wait_until_remembered(server: &Server, other: &Server) {
+    let address = &other.setup.cluster.as_ref().unwrap().address;
+    let what = format!("{} has stored {address}", server.setup.name);
+    wait_for(&what, JOIN_TIMEOUT, || super::is_on_disk(&server.data_dir(), address).then_some(()));
+}
+
 pub fn wait_for_status(server: &Server, name: &str, status: &str, timeout: Duration) -> Duration {
     let (client, started) = (server.client(), Instant::now());
     let what = format!("{} lists {name} as {status}", server.setup.name);

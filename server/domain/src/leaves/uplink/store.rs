@@ -73,8 +73,17 @@ pub(super) struct Saved {
     pub(super) token_actor: Option<Vec<u8>>,
     pub(super) last_push: Option<LastPush>,
     pub(super) last_refused: u64,
+    /// Where the edits of the entry `last_refused` come from, as long as they may still be there.
+    last_source: Option<Source>,
     /// The [creations](super::creations) that a pull may have dropped.
     pub(super) creations: BTreeSet<Creation>,
+}
+
+/// What holds edits before they are listed as refused.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+enum Source {
+    Document { id: DocumentId, etag: String },
+    Unplaced(u64),
 }
 
 impl Saved {
@@ -168,6 +177,8 @@ impl Store {
             (status.servers, status.refused) = (saved.servers.clone(), refused);
         });
         *self.saved.lock().unwrap_or_else(PoisonError::into_inner) = saved;
+        // The next listing tries again, so a full disk need not stop the leaf.
+        self.withdraw_interrupted().await.ok();
         self.attribute_edits().await?;
         Ok(self.count_waiting().await?)
     }
@@ -422,25 +433,29 @@ impl Store {
         is_whole: bool,
     ) -> Result<Option<RefusedEdit>, AccountError> {
         let _turn = self.discarding.lock().await;
+        self.withdraw_interrupted().await?;
         for _ in 0..REMOVAL_TRIES {
             let stored = self.stored(vec![id.clone()]).await?.swap_remove(0);
             let mut entry = None;
-            if stored.etag().is_some() && (is_whole || stored.unsent.is_some()) {
+            if let Some(etag) = stored.etag().filter(|_| is_whole || stored.unsent.is_some()) {
                 // Nobody has chosen to delete a document that has expired, and this is its last copy.
                 let is_last_copy =
                     matches!(reason, Reason::Deleted | Reason::NameReused) && self.may_have_expired(&stored).await?;
                 let edits = self.edits(&stored, is_whole || is_last_copy).await?;
-                let listed = self.refuse(id, reason, edits, stored.ttl()).await?;
+                let source = Source::Document { id: id.clone(), etag: etag.to_string() };
+                let listed = self.refuse(id, source, reason, edits, stored.ttl()).await?;
                 if !is_whole && self.inspect(|saved| saved.signed_out == Some(Problem::UserInactive)) {
                     resend::keep(self, listed.change.number, &stored).await?;
                 }
                 entry = Some(listed);
             }
             if self.forget(&stored).await? {
-                if is_whole {
+                self.save(|saved| {
+                    saved.last_source = None;
                     // The cluster will never have this push, and that says nothing about later restores.
-                    self.save(|saved| drop(saved.last_push.take_if(|push| push.id == *id))).await?;
-                }
+                    saved.last_push.take_if(|push| is_whole && push.id == *id);
+                })
+                .await?;
                 return Ok(entry);
             }
             if let Some(entry) = entry {
@@ -448,6 +463,25 @@ impl Store {
             }
         }
         Err(EditError::Busy.into())
+    }
+
+    /// Removes the last entry if a crash came between listing its edits and removing them. They would otherwise be
+    /// listed again or sent, and applying the entry would count an increment twice.
+    async fn withdraw_interrupted(&self) -> Result<(), AccountError> {
+        let (source, entry) = self.inspect(|saved| (saved.last_source.clone(), saved.last_refused));
+        let is_there = match source {
+            None => return Ok(()),
+            Some(Source::Document { id, etag }) => {
+                self.stored(vec![id]).await?[0].etag().is_some_and(|held| held.to_string() == etag)
+            }
+            Some(Source::Unplaced(number)) => {
+                self.handle().next_unplaced(number.saturating_sub(1)).await?.is_some_and(|next| next.number == number)
+            }
+        };
+        if is_there {
+            self.dismiss(entry).await?;
+        }
+        self.save(|saved| saved.last_source = None).await
     }
 
     pub(super) async fn stored(&self, ids: Vec<DocumentId>) -> Result<Vec<StoredDocument>, Stopped> {
@@ -494,6 +528,7 @@ impl Store {
         &self,
         reason: impl Fn(&DocumentId) -> Option<&'a Reason>,
     ) -> Result<Vec<DocumentId>, AccountError> {
+        self.withdraw_interrupted().await?;
         let (mut pending, mut after) = (Vec::new(), 0);
         while let Some(entry) = self.handle().next_unplaced(after).await? {
             after = entry.number;
@@ -507,7 +542,7 @@ impl Store {
                     continue;
                 }
             };
-            self.refuse(&entry.document, why, unplaced_fields(&entry), entry.ttl).await?;
+            self.refuse(&entry.document, Source::Unplaced(after), why, unplaced_fields(&entry), entry.ttl).await?;
             self.handle().dismiss(after).await?;
         }
         Ok(pending)
@@ -516,11 +551,12 @@ impl Store {
     async fn refuse(
         &self,
         id: &DocumentId,
+        source: Source,
         reason: &Reason,
         edits: Option<Edits>,
         ttl: Option<Duration>,
     ) -> Result<RefusedEdit, AccountError> {
-        self.save(|saved| saved.last_refused += 1).await?;
+        self.save(|saved| (saved.last_refused, saved.last_source) = (saved.last_refused + 1, Some(source))).await?;
         let (collection, key) = (id.collection().to_owned(), id.key().to_owned());
         let (value, nulls, additions) =
             edits.map_or((None, None, None), |edits| (Some(edits.patch), edits.nulls, edits.additions));

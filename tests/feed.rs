@@ -92,9 +92,7 @@ fn restore_invalidates_later_positions() {
 #[test]
 fn disk_snapshot_restore_invalidates_later_positions() {
     restore(Server::start(Setup::new("n0", "au")), |server, backup| {
-        server.signal("STOP");
-        support::copy_folder(&server.data_dir(), backup);
-        server.signal("CONT");
+        server.while_suspended(|| support::copy_folder(&server.data_dir(), backup));
     });
 }
 

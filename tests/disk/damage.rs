@@ -291,7 +291,7 @@ fn backups_exports_and_feeds_show_that_whole_documents_are_lost() {
         |(is_whole, said): (bool, String)| assert!(!is_whole && said.contains("2 documents"), "{said}");
     // The server has not noticed yet, and is killed before it can repair the records from memory.
     let before = config.with_file_name("before");
-    support::copy_folder(&server.data_dir(), &before);
+    server.while_suspended(|| support::copy_folder(&server.data_dir(), &before));
     assert_lacks_two(back_up(&server, "running"));
     server.kill();
     support::copy_folder(&before, &server.data_dir());

@@ -321,6 +321,13 @@ impl Server {
         assert!(status.success());
     }
 
+    /// The server's files do not change during `work`.
+    pub fn while_suspended(&self, work: impl FnOnce()) {
+        self.signal("STOP");
+        work();
+        self.signal("CONT");
+    }
+
     pub fn pid(&self) -> u32 {
         self.child.as_ref().expect("the server runs").id()
     }

@@ -246,7 +246,7 @@ const CHECKSUM_BYTES: usize = 16;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Snapshot {
     pub(crate) cut: Cut,
-    /// The output of [`Document::compact`](crate::documents::Document::compact).
+    /// The output of [`Document::compact`].
     pub(crate) kept: Bytes,
 }
 

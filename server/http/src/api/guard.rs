@@ -1,7 +1,7 @@
 //! Request middleware: authentication and authorization.
 //!
-//! Handlers receive a [`Caller`], and an [`Access`] that adds its [grants](super::grants). To prevent CSRF, cookie-authenticated writes must be same-origin. Browsers also
-//! attach cookies to requests from other sites.
+//! Handlers receive a [`Caller`], and an [`Access`] that adds its [grants]. To prevent CSRF, cookie-authenticated
+//! writes must be same-origin. Browsers also attach cookies to requests from other sites.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;

@@ -5,7 +5,7 @@
 //!
 //! - the roots have differed for [`STALLED_AFTER`] while no data moved, or
 //! - its stream timed out although it is alive and out of sync, or
-//! - its [pulse](super::pulse) shows a full disk or a backlog. The remedies below would not help there.
+//! - its [pulse] shows a full disk or a backlog. The remedies below would not help there.
 //!
 //! Time during which a member is suspected does not count, since that is how a plain partition begins. The exception
 //! is a member that keeps accepting new streams. Without UDP, its pings wait behind the data that does not pass, so it

@@ -105,7 +105,7 @@ pub enum RuntimeError {
         /// A space id, or empty.
         owner: String,
     },
-    /// The server has reached [`CONTAINERS_MAX`](super::CONTAINERS_MAX).
+    /// The server has reached [`CONTAINERS_MAX`].
     #[error("this server has {found} containers and the limit is {CONTAINERS_MAX}: remove spaces, or add servers")]
     TooMany {
         /// Its containers, running or not.

@@ -37,7 +37,7 @@ enum Codec {
     Plain,
     /// A value in LZ4. The dictionary is the entry's first plain change, which mostly holds the same text.
     Compressed,
-    /// Consecutive changes of one block, as a [`pack`].
+    /// Consecutive changes of one block, as a [`mod@pack`].
     Packed,
 }
 

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
 use clap::builder::PossibleValue;
-use knot_engine::{Fault, Faults, ValueFault, marks};
+use knot_engine::{ExpiryFault, Fault, Faults, ReturnFault, ValueFault, marks};
 use serde::Serialize;
 
 use crate::checker::Account;
@@ -69,9 +69,23 @@ pub(crate) fn options(shape: &Shape) -> String {
 }
 
 pub(crate) fn plant_option(planted: Faults) -> String {
-    let in_values = || ValueFault::ALL.iter().find(|bug| planted == Faults::from(**bug)).map(|bug| bug.name());
-    let bug = Fault::ALL.iter().find(|bug| planted.has(**bug)).map(|bug| bug.name()).or_else(in_values);
-    bug.map(|bug| format!(" --plant {bug}")).unwrap_or_default()
+    let bug = named_bugs().find(|(_, bug)| *bug == planted);
+    bug.map(|(name, _)| format!(" --plant {name}")).unwrap_or_default()
+}
+
+/// Every bug that `--plant` takes.
+pub(crate) fn named_bugs() -> impl Iterator<Item = (&'static str, Faults)> {
+    let of_servers: [(&str, Faults); 7] = [
+        ("joiner_trims", ReturnFault::JoinerTrims.into()),
+        ("replay_unawaited", ReturnFault::ReplayUnawaited.into()),
+        ("replay_unrecorded", ReturnFault::ReplayUnrecorded.into()),
+        ("creator_kept", ReturnFault::CreatorKept.into()),
+        ("expiry_unchecked", ExpiryFault::ExpiryUnchecked.into()),
+        ("own_clock_trusted", ExpiryFault::OwnClockTrusted.into()),
+        ("minority_expires", ExpiryFault::MinorityExpires.into()),
+    ];
+    let of_values = ValueFault::ALL.iter().map(|bug| (bug.name(), Faults::from(*bug)));
+    Fault::ALL.iter().map(|bug| (bug.name(), Faults::from(*bug))).chain(of_values).chain(of_servers)
 }
 
 /// A range of seeds and how to run them.

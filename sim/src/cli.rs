@@ -28,6 +28,8 @@ mod scenario;
 #[cfg(feature = "l2")]
 mod seeds;
 mod shrink;
+#[cfg(feature = "l2")]
+mod swarm;
 mod trace;
 
 use std::io::ErrorKind;
@@ -142,6 +144,10 @@ enum Command {
     /// Run many seeds and check every invariant
     #[command(after_help = run::EXAMPLES)]
     Run(run::RunArgs),
+    /// Run whole servers and leaves under many seeds, each with its own mix of features and faults
+    #[cfg(feature = "l2")]
+    #[command(after_help = swarm::EXAMPLES)]
+    Swarm(swarm::SwarmArgs),
     /// Run a cluster with leaves under many seeds
     #[cfg(feature = "l2")]
     #[command(after_help = leaves::EXAMPLES)]
@@ -232,6 +238,8 @@ pub fn main() -> ExitCode {
 fn perform(command: Command) -> Result<Exit, CliError> {
     match command {
         Command::Run(args) => run::perform(&args),
+        #[cfg(feature = "l2")]
+        Command::Swarm(args) => swarm::perform(&args),
         #[cfg(feature = "l2")]
         Command::Leaves(args) => leaves::perform(&args),
         #[cfg(feature = "l2")]

@@ -16,7 +16,9 @@ pub mod leaves;
 mod network;
 mod panics;
 mod play;
+mod server_log;
 mod simulation;
+pub(crate) mod swarm;
 mod watched;
 mod wires;
 

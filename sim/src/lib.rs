@@ -47,6 +47,8 @@ mod shared;
 pub mod shrink;
 mod spread;
 pub mod state;
+#[cfg(feature = "l2")]
+mod swarm;
 mod tap;
 mod trace;
 pub mod watch;

@@ -30,11 +30,13 @@ pub(crate) use self::schedule::{Command, Schedule};
 #[cfg(feature = "l2")]
 pub(crate) use self::{
     request::{Answer, Request, path},
-    retention::rows,
+    retention::{force_leave_overdue, rows},
 };
 use crate::scenario::{FaultKind, Scenario};
 
 pub(crate) const CLUSTER_PORT: u16 = 3_100;
+/// In a swarm, the machines of this zone are leaves.
+pub(crate) const LEAF_ZONE: &str = "leaf";
 const CLUSTER_KEY: &str = "0123456789abcdefghijklmnopqrstuv";
 /// The first key of a server that founded its own cluster. All servers accept it.
 const OTHER_KEY: &str = "vutsrqponmlkjihgfedcba9876543210";
@@ -65,7 +67,8 @@ pub(crate) fn config(
 ) -> String {
     let spec = &scenario.nodes[node];
     let (name, zone) = (&spec.name, &spec.zone);
-    let seeds = (0..scenario.nodes.len()).take(PEERS).filter(|seed| *seed != node || spec.own_seed);
+    let is_member = |other: &usize| zone == LEAF_ZONE || scenario.nodes[*other].zone != LEAF_ZONE;
+    let seeds = (0..scenario.nodes.len()).filter(is_member).take(PEERS).filter(|seed| *seed != node || spec.own_seed);
     // The cluster id derives from the founder's first key.
     let mut keys = vec![CLUSTER_KEY];
     if scenario.nodes.iter().any(|node| node.own_cluster) {

@@ -5,13 +5,16 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use clap::Args;
-use knot_engine::{Fault, Faults, ValueFault};
+use knot_engine::{Fault, Faults};
 
 use super::CliError;
-use crate::campaign::{options, plant_option};
+use crate::campaign::{named_bugs, options, plant_option};
 use crate::level::{Level, NotRun};
 use crate::library::{LIBRARY, about, named};
+use crate::report::Report;
 use crate::scenario::{DocumentKind, Length, NodeSpec, Profile, Scenario, Shape};
+#[cfg(feature = "l2")]
+use crate::swarm::{draw, scenario::Swarm};
 
 #[derive(Clone, Copy, Debug, Args)]
 #[command(next_help_heading = "Scenario generation")]
@@ -102,6 +105,10 @@ pub(super) struct RunOf {
     /// Plant the named bug
     #[arg(long, value_name = "BUG", value_parser = planted_by_name)]
     plant: Option<Faults>,
+    /// The seed is one of `knot-sim swarm`
+    #[cfg(feature = "l2")]
+    #[arg(long)]
+    swarm: bool,
     #[command(flatten)]
     level: LevelArgs,
     #[command(flatten)]
@@ -111,8 +118,34 @@ pub(super) struct RunOf {
 impl RunOf {
     pub(super) fn pick(&self) -> Result<Selection, CliError> {
         let planted = self.plant.unwrap_or_default();
+        #[cfg(feature = "l2")]
+        if let Some(picked) = self.pick_swarm(planted)? {
+            ShapeArgs::check_unused(&self.shape.shape())?;
+            if self.level.level == Level::Processes {
+                return Err(CliError::Usage("a swarm runs only at level 2; remove --level".to_owned()));
+            }
+            return Ok(picked);
+        }
         let how = RunOptions { planted, level: self.level.playable(planted)? };
         pick(self.what.as_deref(), self.seed, &self.shape.shape(), how)
+    }
+
+    /// `None` unless the run is a seed with `--swarm`, or a file with the table `[swarm]`.
+    #[cfg(feature = "l2")]
+    fn pick_swarm(&self, planted: Faults) -> Result<Option<Selection>, CliError> {
+        if let Some(seed) = seed_of(self.what.as_deref(), self.seed)? {
+            return Ok(self.swarm.then(|| Selection::of_swarm_seed(seed, planted)));
+        }
+        let what = self.what.as_deref().unwrap_or_default();
+        let swarm = Swarm::from_toml(&read_text(what)?);
+        match swarm.map_err(|source| CliError::BadScenario { what: what.to_owned(), source })? {
+            Some(mut swarm) => {
+                swarm.stage.seed = self.seed.unwrap_or(swarm.stage.seed);
+                Ok(Some(Selection::of_swarm(swarm, name_and_arguments(what, self.seed), planted)))
+            }
+            None if self.swarm => Err(CliError::Usage(format!("{what} has no table [swarm]; remove --swarm"))),
+            None => Ok(None),
+        }
     }
 }
 
@@ -137,11 +170,63 @@ pub(super) struct Selection {
     pub(super) scenario: Scenario,
     pub(super) planted: Faults,
     pub(super) level: Level,
-    /// The arguments that select it again.
+    /// The arguments that select it again, without its [options](Self::options).
     arguments: String,
+    /// If set, `scenario` is its outline.
+    #[cfg(feature = "l2")]
+    swarm: Option<Swarm>,
 }
 
 impl Selection {
+    fn new(scenario: Scenario, (name, arguments): (String, String), how: RunOptions) -> Self {
+        Self {
+            name,
+            about: None,
+            scenario,
+            planted: how.planted,
+            level: how.level,
+            arguments,
+            #[cfg(feature = "l2")]
+            swarm: None,
+        }
+    }
+
+    #[cfg(feature = "l2")]
+    pub(super) fn of_swarm_seed(seed: u64, planted: Faults) -> Self {
+        Self::of_swarm(draw::swarm(seed), (format!("swarm seed {seed}"), format!("{seed} --swarm")), planted)
+    }
+
+    #[cfg(feature = "l2")]
+    fn of_swarm(swarm: Swarm, names: (String, String), planted: Faults) -> Self {
+        let picked = Self::new(swarm.outline(), names, RunOptions { planted, level: Level::Servers });
+        Self { swarm: Some(swarm), ..picked }
+    }
+
+    pub(super) fn is_swarm(&self) -> bool {
+        #[cfg(feature = "l2")]
+        return self.swarm.is_some();
+        #[cfg(not(feature = "l2"))]
+        false
+    }
+
+    /// Runs the selected scenario, or a part of it.
+    pub(super) fn run(&self, scenario: Scenario) -> Result<Report, NotRun> {
+        #[cfg(feature = "l2")]
+        if let Some(swarm) = &self.swarm {
+            return Ok(crate::l2::swarm::run(&swarm.cut_to(scenario), self.planted).report);
+        }
+        self.level.run(scenario, self.planted)
+    }
+
+    /// The file of the selected scenario, or of a part of it.
+    pub(super) fn to_toml(&self, scenario: &Scenario) -> Result<String, toml::ser::Error> {
+        #[cfg(feature = "l2")]
+        if let Some(swarm) = &self.swarm {
+            return swarm.cut_to(scenario.clone()).to_toml();
+        }
+        scenario.to_toml()
+    }
+
     /// Maps log indices to server names, if they differ.
     pub(super) fn servers(&self) -> Option<String> {
         let own = |(index, node): (usize, &NodeSpec)| node.name != format!("n{index}");
@@ -152,7 +237,13 @@ impl Selection {
 
     /// The command line that applies `command` to this run.
     pub(super) fn line(&self, command: &str) -> String {
-        format!("knot-sim {command} {}", self.arguments)
+        format!("knot-sim {command} {}{}", self.arguments, self.options())
+    }
+
+    /// What a file of this run needs on the command line. A swarm implies its level.
+    pub(super) fn options(&self) -> String {
+        let level = if self.is_swarm() { Level::default() } else { self.level };
+        RunOptions { planted: self.planted, level }.options()
     }
 }
 
@@ -162,34 +253,37 @@ pub(super) fn pick(
     shape: &Shape,
     how: RunOptions,
 ) -> Result<Selection, CliError> {
-    let (RunOptions { planted, level }, plant) = (how, how.options());
-    let number = what.map_or(seed, |what| what.parse().ok());
-    if let Some(drawn) = number {
-        if let (Some(what), Some(_)) = (what, seed) {
-            return Err(CliError::Usage(format!("{what} is already a seed; remove --seed")));
-        }
-        return Ok(Selection {
-            name: format!("seed {drawn}"),
-            about: None,
-            scenario: level.generate(drawn, shape),
-            planted,
-            level,
-            arguments: format!("{drawn}{}{plant}", options(shape)),
-        });
+    if let Some(drawn) = seed_of(what, seed)? {
+        let names = (format!("seed {drawn}"), format!("{drawn}{}", options(shape)));
+        return Ok(Selection::new(how.level.generate(drawn, shape), names, how));
     }
     let what = what.unwrap_or_default();
     ShapeArgs::check_unused(shape)?;
     let (mut scenario, about) = read_scenario(what)?;
-    let mut arguments = quoted(what);
-    if let Some(seed) = seed {
-        scenario.seed = seed;
-        arguments.push_str(&format!(" --seed {seed}"));
+    scenario.seed = seed.unwrap_or(scenario.seed);
+    let picked = Selection { about, ..Selection::new(scenario, name_and_arguments(what, seed), how) };
+    check_played(how.level, &picked.name, &picked.scenario)?;
+    Ok(picked)
+}
+
+/// `None` if `what` names a scenario.
+fn seed_of(what: Option<&str>, seed: Option<u64>) -> Result<Option<u64>, CliError> {
+    match (what, what.map_or(seed, |what| what.parse().ok())) {
+        (Some(what), Some(_)) if seed.is_some() => {
+            Err(CliError::Usage(format!("{what} is already a seed; remove --seed")))
+        }
+        (_, drawn) => Ok(drawn),
     }
+}
+
+/// How reports and command lines name a scenario.
+fn name_and_arguments(what: &str, seed: Option<u64>) -> (String, String) {
     let stem = std::path::Path::new(what).file_stem().map(|stem| stem.to_string_lossy().into_owned());
-    let name = stem.unwrap_or_else(|| what.to_owned());
-    let name = if seed.is_some() { format!("{name}, seed {}", scenario.seed) } else { name };
-    check_played(level, &name, &scenario)?;
-    Ok(Selection { name, about, scenario, planted, level, arguments: format!("{arguments}{plant}") })
+    let (name, arguments) = (stem.unwrap_or_else(|| what.to_owned()), quoted(what));
+    match seed {
+        Some(seed) => (format!("{name}, seed {seed}"), format!("{arguments} --seed {seed}")),
+        None => (name, arguments),
+    }
 }
 
 /// Quotes for a shell.
@@ -200,16 +294,18 @@ fn quoted(word: &str) -> String {
 
 /// Loads a built-in scenario or a file, with its description.
 pub(super) fn read_scenario(what: &str) -> Result<(Scenario, Option<String>), CliError> {
-    let text = match named(what) {
-        Some(known) => known.text.to_owned(),
-        None => {
-            std::fs::read_to_string(what).map_err(|source| CliError::NoScenario { what: what.to_owned(), source })?
-        }
-    };
+    let text = read_text(what)?;
     let scenario =
         Scenario::from_toml(&text).map_err(|source| CliError::BadScenario { what: what.to_owned(), source })?;
     let about = Some(about(&text)).filter(|about| !about.is_empty());
     Ok((scenario, about))
+}
+
+fn read_text(what: &str) -> Result<String, CliError> {
+    match named(what) {
+        Some(known) => Ok(known.text.to_owned()),
+        None => std::fs::read_to_string(what).map_err(|source| CliError::NoScenario { what: what.to_owned(), source }),
+    }
 }
 
 /// The closest built-in name, for typos.
@@ -265,10 +361,10 @@ impl FromStr for Moment {
 }
 
 pub(super) fn planted_by_name(name: &str) -> Result<Faults, String> {
-    match ValueFault::ALL.iter().find(|fault| fault.name() == name) {
-        Some(fault) => Ok(Faults::from(*fault)),
-        None => fault_by_name(name).map(Faults::from),
-    }
+    named_bugs().find(|(known, _)| *known == name).map(|(_, bug)| bug).ok_or_else(|| {
+        let names: Vec<&str> = named_bugs().map(|(name, _)| name).collect();
+        format!("unknown bug; expected one of {}", names.join(", "))
+    })
 }
 
 pub(super) fn fault_by_name(name: &str) -> Result<Fault, String> {

@@ -27,8 +27,8 @@ pub(super) fn print_to_reader(line: impl Display) -> Result<(), CliError> {
     written.map_err(|source| CliError::Write { what: STDOUT.to_owned(), source })
 }
 
-pub(super) fn print_scenario(scenario: &Scenario) -> Result<(), CliError> {
-    print(scenario.to_toml()?.trim_end())
+pub(super) fn print_scenario(picked: &Selection, scenario: &Scenario) -> Result<(), CliError> {
+    print(picked.to_toml(scenario)?.trim_end())
 }
 
 pub(super) fn print_json(value: &impl serde::Serialize) -> Result<(), CliError> {
@@ -102,7 +102,7 @@ pub(super) fn print_report(picked: &Selection, report: &Report, stopped: bool) -
     .map(|(count, what)| format!("{count} {what}"))
     .collect();
     lines.extend((!counts.is_empty()).then(|| format!("  {}", counts.join(", "))));
-    if !stopped {
+    if !stopped && !picked.is_swarm() {
         lines.extend(account::lines(&report.account, 8).into_iter().map(|line| format!("  {line}")));
     }
     let left = report.left_behind.iter().map(|folder| format!("  server data and logs are in {}", folder.display()));

@@ -21,6 +21,7 @@ EXAMPLES:
   knot-sim replay 17 --until 12.5s              show the state at that time
   knot-sim replay region-lost --seed 5 --page out.html
   knot-sim replay 17 --level 2 --page out.html  whole servers; seeds differ from level 1
+  knot-sim replay 17 --swarm --log              a seed of `knot-sim swarm`
   knot-sim replay 3 --plant scope_ignored --page broken.html";
 
 #[derive(Debug, Args)]
@@ -84,11 +85,12 @@ pub(super) fn perform(args: &ReplayArgs) -> Result<Exit, CliError> {
 
 /// Replays at level 2 or 3.
 fn servers(args: &ReplayArgs, picked: &Selection) -> Result<Exit, CliError> {
-    if args.until.is_some() || args.log || args.trace {
+    if args.until.is_some() || args.log && !picked.is_swarm() || args.trace {
         let all = "--until, --log and --trace need level 1; remove them or remove --level";
         return Err(CliError::Usage(all.to_owned()));
     }
-    let report = picked.level.run(picked.scenario.clone(), picked.planted)?;
+    let report = picked.run(picked.scenario.clone())?;
+    report.recording.lines.iter().filter(|_| args.log).try_for_each(print)?;
     if args.json {
         print_json(&Outcome { report: &report, state: None })?;
     } else {

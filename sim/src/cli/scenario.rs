@@ -22,10 +22,12 @@ pub(super) struct ScenarioArgs {
 
 pub(super) fn perform(args: &ScenarioArgs) -> Result<Exit, CliError> {
     let picked = args.run.pick()?;
-    if args.json {
+    if args.json && picked.is_swarm() {
+        print_json(&picked.to_toml(&picked.scenario)?.parse::<toml::Table>().unwrap_or_default())?;
+    } else if args.json {
         print_json(&picked.scenario)?;
     } else {
-        print_scenario(&picked.scenario)?;
+        print_scenario(&picked, &picked.scenario)?;
     }
     Ok(Exit::Held)
 }

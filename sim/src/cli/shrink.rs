@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use super::arguments::{RunOf, RunOptions};
+use super::arguments::RunOf;
 use super::output::{print, print_scenario, write_file};
 use super::{CliError, Exit, failure};
 use crate::analysis::page::Page;
@@ -37,7 +37,7 @@ pub(super) fn perform(args: &ShrinkArgs) -> Result<Exit, CliError> {
             eprintln!("{replays} runs, {events} events left");
         }
     };
-    let run = |scenario| picked.level.run(scenario, picked.planted);
+    let run = |scenario| picked.run(scenario);
     let Some(shrunk) = shrink_with(picked.scenario.clone(), &run, args.replays, &progress)? else {
         eprintln!("nothing fails in {}", picked.name);
         return Ok(Exit::Broke);
@@ -46,7 +46,7 @@ pub(super) fn perform(args: &ShrinkArgs) -> Result<Exit, CliError> {
     if let Some(folder) = &shrunk.report.left_behind {
         eprintln!("server data and logs are in {}", folder.display());
     }
-    let how = RunOptions { planted: picked.planted, level: picked.level }.options();
+    let how = picked.options();
     if let Some(path) = &args.page {
         let report = failure::recorded(picked.level, &shrunk.scenario, picked.planted, &shrunk.report);
         let page = Page {
@@ -63,7 +63,7 @@ pub(super) fn perform(args: &ShrinkArgs) -> Result<Exit, CliError> {
         eprintln!("wrote {}", path.display());
     }
     print(comment(&shrunk, &how))?;
-    print_scenario(&shrunk.scenario)?;
+    print_scenario(&picked, &shrunk.scenario)?;
     Ok(Exit::Held)
 }
 

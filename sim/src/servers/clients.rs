@@ -369,7 +369,7 @@ async fn show_once<R: Transport>(
 }
 
 pub(super) fn shown(answer: Answer) -> Result<Seen, String> {
-    let Answer { status, etag: tag, body } = answer;
+    let Answer { status, etag: tag, body, .. } = answer;
     let known = tag.as_deref().and_then(etag);
     match status {
         200 if known.is_some() && body.is_object() => Ok(Seen { etag: known, value: Some(body), ..Seen::default() }),
@@ -390,7 +390,7 @@ mod tests {
     use super::*;
 
     fn answer(status: u16, etag: Option<&str>, body: Value) -> Answer {
-        Answer { status, etag: etag.map(str::to_owned), body }
+        Answer { status, etag: etag.map(str::to_owned), body, causal: None }
     }
 
     #[test]

@@ -229,7 +229,7 @@ fn engine_result(answer: &Answer) -> Result<Option<Result<Edited, EditError>>, S
 }
 
 fn made(answer: &Answer) -> Option<Edited> {
-    let Answer { status, etag, body } = answer;
+    let Answer { status, etag, body, .. } = answer;
     let reported = body["etag"].as_str()?;
     let edited = Edited {
         etag: reported.parse().ok()?,
@@ -289,7 +289,8 @@ mod tests {
     fn status_header_and_body_must_agree() {
         let etag = Etag([0xab; 16]);
         let body = json!({ "etag": etag.to_string(), "created": true, "changed": true, "held_by": 0 });
-        let answer = |status, tag: Etag| Answer { status, etag: Some(format!("\"{tag}\"")), body: body.clone() };
+        let answer =
+            |status, tag: Etag| Answer { status, etag: Some(format!("\"{tag}\"")), body: body.clone(), causal: None };
         assert!(engine_result(&answer(201, etag)).unwrap().unwrap().is_ok());
         assert!(engine_result(&answer(202, etag)).unwrap().unwrap().is_ok());
         assert!(engine_result(&answer(200, etag)).is_err(), "it was created");

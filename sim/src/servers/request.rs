@@ -20,6 +20,8 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct Answer {
     pub(crate) status: u16,
     pub(crate) etag: Option<String>,
+    #[cfg_attr(not(feature = "l2"), expect(dead_code, reason = "only the swarm sends causal tokens"))]
+    pub(crate) causal: Option<String>,
     /// A string if the body is not valid JSON.
     pub(crate) body: Value,
 }
@@ -36,7 +38,11 @@ pub(crate) struct Request {
 
 impl Request {
     pub(crate) fn get(path: &str) -> Self {
-        Self { method: "GET", path: path.to_owned(), ..Self::default() }
+        Self::empty("GET", path)
+    }
+
+    pub(crate) fn empty(method: &'static str, path: &str) -> Self {
+        Self { method, path: path.to_owned(), ..Self::default() }
     }
 
     pub(crate) fn json(method: &'static str, path: &str, body: &Value) -> Self {
@@ -45,6 +51,11 @@ impl Request {
 
     pub(crate) fn by(self, token: &str) -> Self {
         Self { token: Some(token.to_owned()), ..self }
+    }
+
+    #[cfg(feature = "l2")]
+    pub(crate) fn with(self, header: &str, value: &str) -> Self {
+        Self { headers: format!("{}{header}: {value}\r\n", self.headers), ..self }
     }
 
     pub(crate) fn of(operation: &Operation) -> Self {
@@ -84,7 +95,19 @@ impl Request {
         answer.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
     }
 
-    async fn exchange<R: Transport>(&self, transport: &R, node: usize) -> io::Result<Answer> {
+    /// What arrives of an endless response within `lasting`. `None` unless its status is 200.
+    #[cfg(feature = "l2")]
+    pub(crate) async fn listen<R: Transport>(&self, transport: &R, node: usize, lasting: Duration) -> Option<String> {
+        let mut reply = Vec::new();
+        let read = async { self.send(transport, node).await?.read_to_end(&mut reply).await };
+        // The events before an error count.
+        let _ = tokio::time::timeout(lasting, read).await;
+        let reply = String::from_utf8_lossy(&reply);
+        let (_, body) = reply.strip_prefix("HTTP/1.1 200")?.split_once("\r\n\r\n")?;
+        Some(chunks(body).collect())
+    }
+
+    async fn send<R: Transport>(&self, transport: &R, node: usize) -> io::Result<R::Stream> {
         let Self { method, path, headers, body, token } = self;
         let token = token.as_deref().unwrap_or(TOKEN);
         let mut stream = transport.connect(node).await?;
@@ -95,8 +118,12 @@ impl Request {
         );
         stream.write_all(head.as_bytes()).await?;
         stream.write_all(body.as_bytes()).await?;
+        Ok(stream)
+    }
+
+    async fn exchange<R: Transport>(&self, transport: &R, node: usize) -> io::Result<Answer> {
         let mut reply = String::new();
-        stream.read_to_string(&mut reply).await?;
+        self.send(transport, node).await?.read_to_string(&mut reply).await?;
         let (head, body) = reply.split_once("\r\n\r\n").ok_or(io::ErrorKind::InvalidData)?;
         let status = head.split(' ').nth(1).and_then(|status| status.parse().ok()).ok_or(io::ErrorKind::InvalidData)?;
         let header = |wanted: &str| {
@@ -108,21 +135,24 @@ impl Request {
         };
         let is_chunked = header("transfer-encoding").is_some_and(|encoding| encoding.eq_ignore_ascii_case("chunked"));
         let body = if is_chunked { dechunk(body).ok_or(io::ErrorKind::InvalidData)? } else { body.to_owned() };
-        Ok(Answer { status, etag: header("etag"), body: serde_json::from_str(&body).unwrap_or(Value::String(body)) })
+        let body = serde_json::from_str(&body).unwrap_or(Value::String(body));
+        Ok(Answer { status, etag: header("etag"), causal: header("knot-causal"), body })
     }
 }
 
-fn dechunk(mut chunks: &str) -> Option<String> {
-    let mut body = String::new();
-    loop {
-        let (length, rest) = chunks.split_once("\r\n")?;
-        let length = usize::from_str_radix(length, 16).ok()?;
-        if length == 0 {
-            return Some(body);
-        }
-        body.push_str(rest.get(..length)?);
-        chunks = rest.get(length..)?.strip_prefix("\r\n")?;
-    }
+/// `None` unless the last, empty chunk has arrived.
+fn dechunk(body: &str) -> Option<String> {
+    chunks(body).any(str::is_empty).then(|| chunks(body).collect())
+}
+
+/// The chunks that have arrived whole.
+fn chunks(mut body: &str) -> impl Iterator<Item = &str> {
+    std::iter::from_fn(move || {
+        let (length, rest) = body.split_once("\r\n")?;
+        let (chunk, rest) = rest.split_at_checked(usize::from_str_radix(length, 16).ok()?)?;
+        body = rest.strip_prefix("\r\n")?;
+        Some(chunk)
+    })
 }
 
 /// The body of a successful GET.

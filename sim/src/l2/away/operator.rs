@@ -18,10 +18,11 @@ use super::{Absence, Cluster, LEAVES, MACHINES, SERVERS, Sabotage, audit};
 use crate::draw::Draw;
 use crate::l2::cluster::{is_success, text};
 use crate::l2::host::Host;
+use crate::l2::laptop;
 use crate::l2::simulation::Simulation;
 use crate::node::CLUSTER_KEY;
 use crate::scenario::FaultKind;
-use crate::servers::{Command, HTTP_PORT, Request, joined};
+use crate::servers::{Command, Request, joined};
 use crate::shared::Shared;
 
 const PASSWORD: &str = "correct horse battery";
@@ -251,12 +252,8 @@ impl Operator {
         let session = text(&self.cluster.send("POST", "/api/auth", login).await?["token"]);
         let request = Request::json("POST", "/api/tokens", &json!({ "name": "laptop", "scopes": ["leaf"] }));
         let token = text(&self.cluster.until(0, &request.by(&session), is_success).await?["token"]);
-        let origin = leaf - LEAVES.start;
-        self.cluster.laptops[&leaf].get().config = Some(format!(
-            "[server]\nlisten = '0.0.0.0:{HTTP_PORT}'\nurl = 'http://n{leaf}:{HTTP_PORT}'\n\
-             [server.tls]\nuse_tls = false\n[server.accounts]\nargon2_memory_kib = 8\n\
-             [server.origin]\nserver = 'http://n{origin}:{HTTP_PORT}'\ntoken = '{token}'\ncollections = {COLLECTIONS:?}\n"
-        ));
+        let config = laptop::config(&self.cluster.scenario, leaf, leaf - LEAVES.start, &token, &COLLECTIONS);
+        self.cluster.laptops[&leaf].get().config = Some(config);
         Ok(())
     }
 

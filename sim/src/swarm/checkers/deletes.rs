@@ -1,0 +1,28 @@
+//! What an acknowledged delete saw stays deleted, unless a write that it did not see revives the document.
+
+use super::{LISTED, LOST_DISK, Promise, Verdicts, name};
+use crate::swarm::history::History;
+use crate::swarm::scenario::{Swarm, Verb};
+
+pub(super) fn check(_: &Swarm, history: &History, verdicts: &mut Verdicts) {
+    let Some(end) = history.settled() else { return };
+    let deletes = history.writes.iter().filter(|write| write.step.action == Verb::Delete);
+    for delete in deletes.filter(|write| write.acknowledged().is_some()) {
+        let left = end.documents.get(&delete.step.target()).map(|state| state.all_marks()).unwrap_or_default();
+        let is_retried = |mark: &u32| {
+            history.writes_to(&delete.step).filter(|it| it.step.mark == *mark && !it.is_refused()).count() > 1
+        };
+        if left.is_empty() || !left.is_subset(&delete.seen) {
+            verdicts.hold(Promise::Deleted);
+        } else if end.lists(&delete.step) {
+            verdicts.excuse(Promise::Deleted, LISTED);
+        } else if history.may_be_lost(delete) {
+            verdicts.excuse(Promise::Deleted, LOST_DISK);
+        } else if left.iter().any(is_retried) {
+            verdicts.excuse(Promise::Deleted, "a retry can be a write that the delete did not see");
+        } else {
+            let what = format!("{} is undone: the document has the marks {left:?}", name(delete));
+            verdicts.breach(Promise::Deleted, end.at, delete.step.node, &what);
+        }
+    }
+}

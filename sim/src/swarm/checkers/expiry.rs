@@ -1,0 +1,112 @@
+//! A lease does not expire while live servers renew it in time. Without a fault, it is gone 2 s after its deadline.
+//!
+//! For example, a lease of 3 s is renewed by requests that are sent at 10 s and 12 s, and answered 0.1 s later. It is
+//! *covered* until 15 s, and no server may show it as deleted before then.
+
+use std::time::Duration;
+
+use knot_engine::Instant;
+
+use super::{Promise, Verdicts};
+use crate::scenario::FaultKind;
+use crate::swarm::history::{History, Read, View, Write};
+use crate::swarm::scenario::{LEASES, Swarm};
+
+const DELETED_WITHIN: Duration = Duration::from_secs(2);
+/// The members' views are sampled, so they count for this long before and after.
+const VIEW_MARGIN: Duration = Duration::from_secs(1);
+
+pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
+    for read in history.reads.iter().filter(|read| read.step.collection == LEASES) {
+        let renewals =
+            history.writes_to(&read.step).filter(|write| !write.is_refused() && write.sent <= read.look.answered);
+        let renewals: Vec<&Write> = renewals.collect();
+        check_not_early(swarm, history, read, &renewals, verdicts);
+        check_not_late(swarm, read, &renewals, verdicts);
+    }
+}
+
+fn check_not_early(swarm: &Swarm, history: &History, read: &Read, renewals: &[&Write], verdicts: &mut Verdicts) {
+    let (Ok(state), Some(first), at) = (&read.look.state, renewals.first(), read.look.answered) else { return };
+    if covered_until(renewals, |_| true) <= at {
+        return;
+    }
+    let is_heard = |renewal: &Write| {
+        let node = renewal.step.node;
+        !swarm.is_leaf(node) && !history.has_lost_disk(node, first.sent, at) && is_live(swarm, history, renewal, at)
+    };
+    let until = covered_until(renewals, is_heard);
+    if state.status != 410 {
+        verdicts.hold(Promise::NeverEarly);
+    } else if until <= at {
+        verdicts.excuse(Promise::NeverEarly, "a renewal was not on a live server");
+    } else {
+        let what = format!("{} has expired, although it was renewed until {until}", read.step.target().id());
+        verdicts.breach(Promise::NeverEarly, at, read.look.node, &what);
+    }
+}
+
+/// The first moment at which a server may delete the lease.
+fn covered_until(renewals: &[&Write], counts: impl Fn(&Write) -> bool) -> Instant {
+    let mut until = renewals.iter().map(|write| write.sent + ttl(write)).min().unwrap_or_default();
+    for renewal in renewals {
+        if renewal.acknowledged().is_some_and(|reply| reply.at < until) && counts(renewal) {
+            until = until.max(renewal.sent + ttl(renewal));
+        }
+    }
+    until
+}
+
+/// Whether every server that could delete has counted the renewal's server as live since the renewal.
+fn is_live(swarm: &Swarm, history: &History, renewal: &Write, until: Instant) -> bool {
+    let node = renewal.step.node;
+    let is_near = |from: Instant, to: Instant| renewal.sent <= to + VIEW_MARGIN && from <= until + VIEW_MARGIN;
+    let may_overlook =
+        |view: &View| !view.live.contains(&swarm.stage.nodes[node].name) && view.live.len() >= view.failed;
+    // A server can fail and be back between two samples.
+    let is_away = swarm.stage.faults.iter().any(|fault| {
+        takes_away(swarm, &fault.kind, node)
+            && is_near(at_ms(fault.at_ms), at_ms(fault.ends_at_ms().unwrap_or(swarm.stage.quiet_at_ms)))
+    });
+    !is_away && !history.views.iter().any(|view| is_near(view.at, view.at) && may_overlook(view))
+}
+
+/// Whether the fault ends the server's process, or parts it from at least half of the servers.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the views show the effect of all other faults")]
+fn takes_away(swarm: &Swarm, kind: &FaultKind, server: usize) -> bool {
+    match kind {
+        FaultKind::Stop { node, .. } | FaultKind::Crash { node, .. } => *node == server,
+        FaultKind::Partition { left, right, .. } => [(left, right), (right, left)].iter().any(|(own, other)| {
+            own.contains(&server)
+                && 2 * swarm.servers().filter(|it| other.contains(it)).count() >= swarm.servers().count()
+        }),
+        _ => false,
+    }
+}
+
+fn check_not_late(swarm: &Swarm, read: &Read, renewals: &[&Write], verdicts: &mut Verdicts) {
+    let deadline = |write: &&Write| Some(write.reply.as_ref()?.at + ttl(write));
+    let deadline = renewals.iter().map(deadline).collect::<Option<Vec<_>>>().and_then(|all| all.into_iter().max());
+    let (Ok(state), Some(deadline), look) = (&read.look.state, deadline, &read.look) else { return };
+    // A leaf's renewal counts from its arrival in the cluster.
+    let has_leaf = swarm.is_leaf(look.node) || renewals.iter().any(|write| swarm.is_leaf(write.step.node));
+    if has_leaf || look.sent <= deadline + DELETED_WITHIN {
+        return;
+    }
+    if !state.exists() {
+        verdicts.hold(Promise::ExpiresInTime);
+    } else if swarm.stage.faults.iter().any(|fault| at_ms(fault.at_ms) <= look.answered) {
+        verdicts.excuse(Promise::ExpiresInTime, "a fault had begun");
+    } else {
+        let what = format!("{} outlives its deadline of {deadline}", read.step.target().id());
+        verdicts.breach(Promise::ExpiresInTime, look.answered, look.node, &what);
+    }
+}
+
+fn ttl(renewal: &Write) -> Duration {
+    Duration::from_secs(renewal.step.ttl_s.unwrap_or_default())
+}
+
+const fn at_ms(milliseconds: u64) -> Instant {
+    Instant::from_micros(milliseconds * 1_000)
+}

@@ -1,0 +1,69 @@
+//! A read shows the earlier writes of its own machine, and the write of its causal token. Once the cluster is in sync,
+//! no server waits for a token any more.
+//!
+//! Only ledgers keep every edit, so only their reads are judged.
+
+use super::{LISTED, LOST_DISK, Promise, Verdicts, name};
+use crate::swarm::history::{History, Look, Write};
+use crate::swarm::scenario::{LEDGERS, Swarm};
+
+pub(super) fn check(_: &Swarm, history: &History, verdicts: &mut Verdicts) {
+    for read in history.reads.iter().filter(|read| read.step.collection == LEDGERS) {
+        let is_earlier = |write: &&Write| {
+            write.step.node == read.look.node
+                && write.acknowledged().is_some_and(|reply| reply.changed && reply.at < read.look.sent)
+        };
+        for write in history.writes_to(&read.step).filter(is_earlier) {
+            check_shown(history, Promise::OwnWrites, write, &read.look, verdicts);
+        }
+        if let Some(index) = read.token_of {
+            check_shown(history, Promise::TokenShows, &history.writes[index], &read.look, verdicts);
+        }
+    }
+    for (index, look) in history.settled().iter().flat_map(|end| &end.token_reads) {
+        check_arrived(history, &history.writes[*index], look, verdicts);
+    }
+}
+
+fn check_shown(history: &History, promise: Promise, write: &Write, look: &Look, verdicts: &mut Verdicts) {
+    let (Ok(state), step) = (&look.state, &write.step) else { return };
+    let is_listed = look.listed.iter().flatten().any(|entry| !entry.is_pending && entry.has(step));
+    let end = history.settled();
+    if state.shows(step.mark) {
+        verdicts.hold(promise);
+    } else if is_listed || end.is_none_or(|end| end.lists(step)) {
+        verdicts.excuse(promise, LISTED);
+    } else if history.has_author_lost(write)
+        || end.is_some_and(|end| history.has_lost_disk(step.node, look.answered, end.at))
+    {
+        // The list may have gone with a later loss.
+        verdicts.excuse(promise, LOST_DISK);
+    } else {
+        verdicts.breach(promise, look.answered, look.node, &format!("a read lacks {}", name(write)));
+    }
+}
+
+fn check_arrived(history: &History, write: &Write, look: &Look, verdicts: &mut Verdicts) {
+    let Err(why) = &look.state else { return verdicts.hold(Promise::TokenArrives) };
+    // A token covers the token that its request sent. Without a change, it covers the heads that its server held.
+    let mut covered: Vec<&Write> =
+        std::iter::successors(Some(write), |it| Some(&history.writes[it.token_of?])).collect();
+    if write.acknowledged().is_some_and(|reply| !reply.changed) {
+        covered.extend(history.writes_to(&write.step));
+    }
+    if covered.iter().any(|write| history.has_author_lost(write)) {
+        verdicts.excuse(Promise::TokenArrives, LOST_DISK);
+    } else if history
+        .settled()
+        .is_some_and(|end| end.listed.iter().any(|it| it.document == write.step.target().id().to_string()))
+    {
+        verdicts.excuse(Promise::TokenArrives, LISTED);
+    } else {
+        verdicts.breach(
+            Promise::TokenArrives,
+            look.answered,
+            look.node,
+            &format!("the token of {} gets {why}", name(write)),
+        );
+    }
+}

@@ -1,0 +1,47 @@
+//! As many other servers hold an edit as `held_by` says, and `w` succeeds only with that many.
+
+use std::collections::BTreeSet;
+
+use super::{LOST_DISK, Promise, Verdicts, name};
+use crate::servers::Loss;
+use crate::swarm::history::{History, Look};
+use crate::swarm::scenario::Swarm;
+
+pub(super) fn check(_: &Swarm, history: &History, verdicts: &mut Verdicts) {
+    for write in &history.writes {
+        let (Some(reply), step) = (write.acknowledged(), &write.step) else { continue };
+        let mut breach = |what: String| verdicts.breach(Promise::HeldBy, reply.at, step.node, &what);
+        if reply.status != 202 && reply.held_by < step.w {
+            breach(format!("{} meets w={} with held_by {}", name(write), step.w, reply.held_by));
+        }
+        if write.witnesses.is_empty() {
+            continue;
+        }
+        let holds = |look: &Look| {
+            look.state.as_ref().is_ok_and(|state| state.shows(step.mark))
+                || look.listed.iter().flatten().any(|entry| entry.has(step))
+        };
+        let is_silent = |look: &Look| look.state.is_err() || look.listed.is_none();
+        // A server and its replacement can both have held the edit.
+        let until = write.witnesses.iter().map(|look| look.answered).max().unwrap_or(reply.at);
+        let is_meanwhile = |loss: &&Loss| loss.node != step.node && (write.sent..=until).contains(&loss.until);
+        let lost = history.losses.iter().filter(is_meanwhile).count();
+        let count = |counts: &dyn Fn(&Look) -> bool| {
+            write.witnesses.iter().filter(|look| counts(look)).map(|look| look.node).collect::<BTreeSet<_>>().len()
+        };
+        if count(&holds) >= reply.held_by || history.is_deleted(step) {
+            verdicts.hold(Promise::HeldBy);
+        } else if count(&|look| holds(look) || is_silent(look)) >= reply.held_by {
+            verdicts.excuse(Promise::HeldBy, "a server did not answer");
+        } else if count(&|look| holds(look) || is_silent(look)) + lost >= reply.held_by {
+            verdicts.excuse(Promise::HeldBy, LOST_DISK);
+        } else {
+            breach(format!(
+                "{} has held_by {}, but {} other servers hold it",
+                name(write),
+                reply.held_by,
+                count(&holds)
+            ));
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! Reads of documents, queries, and the lists of unplaced and refused edits.
+
+use serde_json::Value;
+
+use super::{Client, collection_path, text};
+use crate::scenario::Target;
+use crate::servers::{Answer, Request, Transport, path, rows};
+use crate::swarm::history::marks::{self, LIST};
+use crate::swarm::history::{Listed, Look, Query, Read, State};
+use crate::swarm::scenario::Step;
+
+pub(super) async fn read<R: Transport>(client: &Client<R>, id: usize, step: Step) {
+    let target = step.target();
+    let (request, token_of) = client.with_options(&step, request_for(&target));
+    let look = look(client, step.node, &target, &request).await;
+    client.history.get().reads.push(Read { id, step, token_of, look });
+}
+
+/// `None` if a request fails, or the array is empty.
+pub(super) async fn query<R: Transport>(client: &Client<R>, step: Step) -> Option<()> {
+    let request = request_for(&step.target());
+    let before = state(client, step.node, &request).await.ok()?;
+    let element = rows(&before.value[LIST]).last()?.as_u64()?;
+    let path = format!("{}?where={LIST}.cs.{element}", collection_path(step.zone.as_deref(), &step.collection));
+    let (rows, at) = (client.pages(step.node, &path).await.ok()?, client.now());
+    let after = state(client, step.node, &request).await.ok()?;
+    client.history.get().queries.push(Query { step, at, element, etags: [before.etag, after.etag], rows });
+    Some(())
+}
+
+pub(super) fn request_for(target: &Target) -> Request {
+    Request::get(&format!("{}?conflicts=true", path(target)))
+}
+
+pub(super) async fn look<R: Transport>(client: &Client<R>, node: usize, target: &Target, request: &Request) -> Look {
+    let sent = client.now();
+    let (state, answered) = (state(client, node, request).await, client.now());
+    let listed = listed(client, node, Some(target)).await.ok();
+    Look { node, sent, answered, state, listed }
+}
+
+pub(super) async fn state<R: Transport>(client: &Client<R>, node: usize, request: &Request) -> Result<State, String> {
+    let Answer { status, etag, mut body, .. } = client.ask(node, request).await?;
+    let etag = etag.unwrap_or_default().trim_matches('"').to_owned();
+    match status {
+        200 if body["value"].is_object() => {
+            let in_conflicts = rows(&body["conflicts"]).flat_map(marks_in_conflict).collect();
+            let value = body["value"].take();
+            Ok(State { status, etag, marks: marks::of(&value), value, in_conflicts })
+        }
+        404 | 410 => Ok(State { status, etag, ..State::default() }),
+        _ => Err(format!("{status} {}", body["error"])),
+    }
+}
+
+fn marks_in_conflict(conflict: &Value) -> Vec<u32> {
+    let field = conflict["pointer"].as_str().and_then(|pointer| pointer.split('/').nth(1)).unwrap_or_default();
+    rows(&conflict["values"]).flat_map(|rival| marks::in_field(field, &rival["value"])).collect()
+}
+
+/// The entries of one document, or of all.
+pub(super) async fn listed<R: Transport>(
+    client: &Client<R>,
+    node: usize,
+    target: Option<&Target>,
+) -> Result<Vec<Listed>, String> {
+    let is_leaf = client.swarm.is_leaf(node);
+    let list = if is_leaf { "/api/leaf/refused" } else { "/api/cluster/unplaced" };
+    let mut listed = Vec::new();
+    for mut entry in client.pages(node, &format!("{list}?")).await? {
+        let document = if is_leaf {
+            format!("global/{}/{}", text(&entry["collection"]), text(&entry["key"]))
+        } else {
+            text(&entry["document"])
+        };
+        if target.is_some_and(|target| target.id().to_string() != document) {
+            continue;
+        }
+        if !is_leaf {
+            entry = client.get(node, &format!("{list}/{}", entry["number"])).await?;
+        }
+        listed.push(Listed { node, document, is_pending: entry["reason"] == "pending", value: entry["value"].take() });
+    }
+    Ok(listed)
+}

@@ -1,0 +1,78 @@
+//! Draws the faults. They know nothing of the requests.
+
+use super::super::scenario::{SET_UP_MS, Swarm};
+use crate::draw::Draw;
+use crate::scenario::{Fault, FaultKind, Packets};
+
+const FAULTS_MAX: u64 = 5;
+const BRIEF_MS: (u64, u64) = (200, 2_000);
+/// Long enough for a force-leave, a trim and a purge.
+const LONG_MS: (u64, u64) = (5_000, 14_000);
+const DOWN_MS: u64 = 200;
+
+pub(super) fn faults(swarm: &Swarm) -> Vec<Fault> {
+    let (draw, end_ms) = (&mut Draw::new(swarm.stage.seed, "swarm faults"), swarm.stage.quiet_at_ms);
+    let mut faults: Vec<Fault> = Vec::new();
+    for _ in 0..draw.between(1, FAULTS_MAX + 1) {
+        let (shortest_ms, longest_ms) = if draw.chance(700) { LONG_MS } else { BRIEF_MS };
+        let for_ms = draw.between(shortest_ms, longest_ms);
+        let (at_ms, node) = (draw.between(SET_UP_MS, end_ms - for_ms), draw.index(swarm.machines().end));
+        let fault = Fault::new(at_ms, Some(for_ms), kind(draw, swarm, node));
+        if faults.iter().any(|earlier| are_incompatible(earlier, &fault)) {
+            continue;
+        }
+        // An old disk does most harm if it takes writes before it meets the cluster.
+        if fault.takes_disk_away() && draw.chance(600) {
+            let ends_ms = at_ms + for_ms;
+            let alone_ms = draw.between(1_000, 6_000).min(end_ms - ends_ms);
+            faults.push(Fault::new(ends_ms, Some(alone_ms), isolation(swarm, node)));
+        }
+        faults.push(fault);
+    }
+    faults.sort_by_key(|fault| fault.at_ms);
+    faults
+}
+
+fn kind(draw: &mut Draw, swarm: &Swarm, node: usize) -> FaultKind {
+    match draw.index(24) {
+        0..4 => isolation(swarm, node),
+        4 | 5 => split(draw, swarm),
+        6..10 => FaultKind::Restore { node, down_ms: DOWN_MS },
+        10 => FaultKind::DiskLost { node },
+        11 | 12 => FaultKind::Crash { node, power: draw.chance(500), moves: false },
+        13 => FaultKind::Stop { node, moves: false },
+        14 => FaultKind::CrashAtStorage { node, operation: draw.between(1, 20), power: draw.chance(500) },
+        15 => FaultKind::StreamsStall { node },
+        16 if draw.chance(500) => FaultKind::Reset { node },
+        16 => FaultKind::HalfOpen { node },
+        17 => FaultKind::Loss(Packets::everywhere(*draw.pick(&[20, 200]))),
+        18 => FaultKind::Lag { node, extra_ms: draw.between(100, 600) },
+        19 => FaultKind::Clock { node, offset_s: *draw.pick(&[40, 3_600, -3_600, 31_536_000]) },
+        20 => FaultKind::DiskFull { node },
+        21 => FaultKind::SlowDisk { node, commit_ms: draw.between(50, 400) },
+        22 => FaultKind::FsyncFails { node, power: draw.chance(500) },
+        _ => FaultKind::BitRot { node, bits: *draw.pick(&[1, 4, 64]) },
+    }
+}
+
+fn isolation(swarm: &Swarm, node: usize) -> FaultKind {
+    let right = swarm.machines().filter(|other| *other != node).collect();
+    FaultKind::Partition { left: vec![node], right, one_way: false }
+}
+
+fn split(draw: &mut Draw, swarm: &Swarm) -> FaultKind {
+    let mut left: Vec<usize> = swarm.machines().collect();
+    draw.shuffle(&mut left);
+    let right = left.split_off(1 + draw.index(left.len() - 1));
+    FaultKind::Partition { left, right, one_way: false }
+}
+
+/// A machine has one copy of its disk at a time. At most one disk is lost or damaged, because several new servers can
+/// found a cluster of their own.
+fn are_incompatible(one: &Fault, other: &Fault) -> bool {
+    let wipes = |fault: &Fault| fault.takes_disk_away() && !matches!(fault.kind, FaultKind::Restore { .. });
+    let outlasts =
+        |one: &Fault, other: &Fault| one.ends_at_ms().is_some_and(|ends_ms| other.at_ms <= ends_ms + DOWN_MS);
+    let shares_disk = one.takes_disk_away() && other.takes_disk_away() && one.kind.nodes() == other.kind.nodes();
+    wipes(one) && wipes(other) || shares_disk && outlasts(one, other) && outlasts(other, one)
+}

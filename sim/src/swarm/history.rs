@@ -1,0 +1,231 @@
+//! What clients and operators have seen of a run, and the faults that were injected. Nothing here comes from inside a
+//! server.
+
+pub(crate) mod marks;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use knot_engine::Instant;
+use serde_json::Value;
+
+use self::marks::Marks;
+use super::scenario::{Step, Verb};
+use crate::scenario::Target;
+use crate::servers::Loss;
+
+#[derive(Debug, Default)]
+pub(crate) struct History {
+    /// In the order of sending.
+    pub(crate) writes: Vec<Write>,
+    pub(crate) reads: Vec<Read>,
+    pub(crate) queries: Vec<Query>,
+    /// In order for each collection.
+    pub(crate) feeds: Vec<FeedSession>,
+    pub(crate) views: Vec<View>,
+    pub(crate) losses: Vec<Loss>,
+    /// `None` if the run ended early. An error names a machine that is not in sync, and why.
+    pub(crate) end: Option<Result<End, (usize, String)>>,
+}
+
+/// One attempt of an edit.
+#[derive(Debug)]
+pub(crate) struct Write {
+    /// The request's index in the scenario.
+    pub(crate) id: usize,
+    pub(crate) step: Step,
+    pub(crate) sent: Instant,
+    /// The write whose causal token this one sent.
+    pub(crate) token_of: Option<usize>,
+    /// For a delete, the marks of the state that it deletes.
+    pub(crate) seen: BTreeSet<u32>,
+    pub(crate) reply: Option<Reply>,
+    /// If the reply counts other servers: what each of them showed right afterwards.
+    pub(crate) witnesses: Vec<Look>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Reply {
+    pub(crate) at: Instant,
+    pub(crate) status: u16,
+    pub(crate) changed: bool,
+    pub(crate) held_by: usize,
+    pub(crate) token: Option<String>,
+    pub(crate) error: String,
+}
+
+#[derive(Debug)]
+pub(crate) struct Read {
+    pub(crate) id: usize,
+    pub(crate) step: Step,
+    /// The write whose causal token the read sent.
+    pub(crate) token_of: Option<usize>,
+    pub(crate) look: Look,
+}
+
+/// A GET of one document, and then the machine's unplaced or refused edits of it.
+#[derive(Debug)]
+pub(crate) struct Look {
+    pub(crate) node: usize,
+    pub(crate) sent: Instant,
+    pub(crate) answered: Instant,
+    /// Or why there is none.
+    pub(crate) state: Result<State, String>,
+    /// `None` if the machine did not answer.
+    pub(crate) listed: Option<Vec<Listed>>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct State {
+    /// 200, 404 or 410.
+    pub(crate) status: u16,
+    pub(crate) etag: String,
+    pub(crate) value: Value,
+    pub(crate) marks: Marks,
+    pub(crate) in_conflicts: BTreeSet<u32>,
+}
+
+/// An unplaced edit of a server, or a refused change of a leaf.
+#[derive(Debug)]
+pub(crate) struct Listed {
+    pub(crate) node: usize,
+    /// As [`DocumentId`](knot_engine::documents::DocumentId) prints it.
+    pub(crate) document: String,
+    /// The server has yet to replay it.
+    pub(crate) is_pending: bool,
+    /// Null for a delete.
+    pub(crate) value: Value,
+}
+
+/// A query for an element of a document's array, between two reads of that document.
+#[derive(Debug)]
+pub(crate) struct Query {
+    pub(crate) step: Step,
+    pub(crate) at: Instant,
+    pub(crate) element: u64,
+    pub(crate) etags: [String; 2],
+    pub(crate) rows: Vec<Value>,
+}
+
+/// One connection to the feed. It resumes from the last id of the collection's earlier sessions.
+#[derive(Debug)]
+pub(crate) struct FeedSession {
+    pub(crate) collection: String,
+    pub(crate) node: usize,
+    pub(crate) at: Instant,
+    pub(crate) events: Vec<FeedEvent>,
+}
+
+#[derive(Debug)]
+pub(crate) struct FeedEvent {
+    pub(crate) name: String,
+    pub(crate) id: Option<String>,
+    pub(crate) data: Value,
+}
+
+/// One server's list of members.
+#[derive(Debug)]
+pub(crate) struct View {
+    pub(crate) at: Instant,
+    /// The names of the members that are alive or suspect.
+    pub(crate) live: Vec<String>,
+    pub(crate) failed: usize,
+}
+
+/// The state on which all machines agree after the faults.
+#[derive(Debug)]
+pub(crate) struct End {
+    pub(crate) at: Instant,
+    /// Only those that exist.
+    pub(crate) documents: BTreeMap<Target, State>,
+    pub(crate) listed: Vec<Listed>,
+    /// Reads with the causal tokens of a sample of the writes.
+    pub(crate) token_reads: Vec<(usize, Look)>,
+}
+
+impl History {
+    pub(crate) fn settled(&self) -> Option<&End> {
+        self.end.as_ref()?.as_ref().ok()
+    }
+
+    /// The attempts of each edit.
+    pub(crate) fn edits(&self) -> BTreeMap<(Target, u32), Vec<&Write>> {
+        let mut edits: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for write in &self.writes {
+            edits.entry((write.step.target(), write.step.mark)).or_default().push(write);
+        }
+        edits
+    }
+
+    pub(crate) fn writes_to<'a>(&'a self, step: &'a Step) -> impl Iterator<Item = &'a Write> {
+        self.writes.iter().filter(move |write| write.step.has_same_document(step))
+    }
+
+    /// Whether a delete that may have been applied had seen the edit.
+    pub(crate) fn is_deleted(&self, step: &Step) -> bool {
+        self.writes_to(step).any(|write| !write.is_refused() && write.seen.contains(&step.mark))
+    }
+
+    /// Whether a fault has taken the write from its own machine.
+    pub(crate) fn has_author_lost(&self, write: &Write) -> bool {
+        let stored = write.reply.as_ref().map_or(write.sent, |reply| reply.at);
+        self.losses.iter().any(|loss| loss.node == write.step.node && loss.since <= stored && write.sent <= loss.until)
+    }
+
+    /// Whether faults can have taken the write from its machine, and from as many others as the reply counted.
+    pub(crate) fn may_be_lost(&self, write: &Write) -> bool {
+        let later = self.losses.iter().filter(|loss| loss.node != write.step.node && write.sent <= loss.until);
+        let others: BTreeSet<usize> = later.map(|loss| loss.node).collect();
+        self.has_author_lost(write) && write.reply.as_ref().is_none_or(|reply| reply.held_by <= others.len())
+    }
+
+    /// Whether the machine's disk was replaced or damaged in this interval.
+    pub(crate) fn has_lost_disk(&self, node: usize, from: Instant, until: Instant) -> bool {
+        self.losses.iter().any(|loss| loss.node == node && (from..=until).contains(&loss.until))
+    }
+}
+
+impl Write {
+    pub(crate) fn acknowledged(&self) -> Option<&Reply> {
+        self.reply.as_ref().filter(|reply| (200..300).contains(&reply.status))
+    }
+
+    /// After any other failure, the write may have been applied.
+    pub(crate) fn is_refused(&self) -> bool {
+        self.reply.as_ref().is_some_and(|reply| matches!(reply.status, 400..500 | 507))
+    }
+}
+
+impl State {
+    pub(crate) const fn exists(&self) -> bool {
+        self.status == 200
+    }
+
+    pub(crate) fn shows(&self, mark: u32) -> bool {
+        self.marks.contains_key(&mark) || self.in_conflicts.contains(&mark)
+    }
+
+    pub(crate) fn all_marks(&self) -> BTreeSet<u32> {
+        self.marks.keys().chain(&self.in_conflicts).copied().collect()
+    }
+}
+
+impl Listed {
+    pub(crate) fn has(&self, step: &Step) -> bool {
+        let is_edit = if step.action == Verb::Delete {
+            self.value.is_null()
+        } else {
+            marks::of(&self.value).contains_key(&step.mark)
+        };
+        is_edit && self.document == step.target().id().to_string()
+    }
+}
+
+impl End {
+    pub(crate) fn shows(&self, step: &Step) -> bool {
+        self.documents.get(&step.target()).is_some_and(|state| state.shows(step.mark))
+    }
+
+    pub(crate) fn lists(&self, step: &Step) -> bool {
+        self.listed.iter().any(|entry| entry.has(step))
+    }
+}

@@ -1,0 +1,118 @@
+//! Adds a history to a run's recording, from which the log and the page are made.
+
+use knot_engine::Instant;
+
+use super::history::{History, Listed, Look, Write};
+use super::scenario::{Step, Swarm};
+use crate::recording::Recording;
+use crate::scenario::{Action, Operation, words};
+use crate::watch::{Answer, Observed, Observer};
+
+/// A line of the log, without its time.
+pub(crate) type Line = (Instant, String);
+
+/// `lines` are what the servers have logged.
+pub(crate) fn add(recording: &mut Recording, swarm: &Swarm, history: &History, mut lines: Vec<Line>) {
+    add_operations(recording, history);
+    for fault in &recording.faults {
+        let what = words::fault(&swarm.stage.faults[fault.fault], &swarm.stage.nodes);
+        lines.push((fault.begins, format!("fault begins: {what}")));
+        lines.extend(fault.ends.map(|at| (at, format!("fault ends: {what}"))));
+    }
+    for write in &history.writes {
+        let request = request(&write.step, write.token_of.is_some());
+        let seen = if write.seen.is_empty() { String::new() } else { format!(" seeing {:?}", write.seen) };
+        lines.push((write.sent, format!("{request}{seen}: {}", outcome(write))));
+        lines.extend(
+            write
+                .witnesses
+                .iter()
+                .map(|look| (look.answered, format!("n{} witness of {}: {}", look.node, write.step.mark, shown(look)))),
+        );
+    }
+    for read in &history.reads {
+        lines.push((
+            read.look.answered,
+            format!("{}: {}", request(&read.step, read.token_of.is_some()), shown(&read.look)),
+        ));
+    }
+    for query in &history.queries {
+        let found = query.rows.iter().map(|row| row["key"].to_string()).collect::<Vec<_>>().join(" ");
+        lines.push((query.at, format!("{} for {}: {found}", request(&query.step, false), query.element)));
+    }
+    for session in &history.feeds {
+        lines.push((session.at, format!("n{} follow {}", session.node, session.collection)));
+        let events =
+            session.events.iter().map(|it| format!("   {} {} {}", it.name, it.id.as_deref().unwrap_or("-"), it.data));
+        lines.extend(events.map(|event| (session.at, event)));
+    }
+    if let Some(end) = history.settled() {
+        lines.extend(
+            end.documents.iter().map(|(it, state)| (end.at, format!("all have {} as {}", it.id(), state.value))),
+        );
+        lines.extend(
+            end.listed
+                .iter()
+                .map(|entry| (end.at, format!("n{} lists {} as {}", entry.node, entry.document, entry.value))),
+        );
+    }
+    lines.sort_by_key(|(at, _)| *at);
+    recording.lines = lines.into_iter().map(|(at, line)| format!("{at} {line}")).collect();
+}
+
+fn add_operations(recording: &mut Recording, history: &History) {
+    let writes = history.writes.iter().map(|write| (write.sent, write.step.operation(write.id), &write.step));
+    let reads = history
+        .reads
+        .iter()
+        .map(|read| (read.look.sent, Operation { action: Action::Read, ..read.step.operation(read.id) }, &read.step));
+    let mut operations: Vec<_> = writes.chain(reads).collect();
+    operations.sort_by_key(|(at, ..)| *at);
+    for (at, operation, step) in operations {
+        recording.commands.insert(operation.id, step.action.name().to_owned());
+        recording.observe(at, Observed::Asked(operation));
+    }
+    for write in &history.writes {
+        let Some(reply) = &write.reply else { continue };
+        let answer = match write.acknowledged() {
+            Some(_) => Answer::Acknowledged { changed: reply.changed },
+            None if write.is_refused() => Answer::Refused(reply.error.clone()),
+            None => Answer::Unknown,
+        };
+        recording.observe(reply.at, Observed::Answered { write: write.step.operation(write.id).id, answer });
+    }
+}
+
+fn request(step: &Step, has_token: bool) -> String {
+    let options = [
+        step.action.is_write().then(|| step.mark.to_string()),
+        Some(step.target().id().to_string()),
+        (step.w > 0).then(|| format!("w={}", step.w)),
+        step.keyed.then(|| "keyed".to_owned()),
+        step.after.filter(|_| has_token).map(|mark| format!("after={mark}")),
+        step.ttl_s.map(|ttl_s| format!("ttl={ttl_s}s")),
+        step.user.then(|| "user".to_owned()),
+    ];
+    format!("n{} {} {}", step.node, step.action.name(), options.into_iter().flatten().collect::<Vec<_>>().join(" "))
+}
+
+fn outcome(write: &Write) -> String {
+    match (&write.reply, write.acknowledged()) {
+        (_, Some(reply)) => {
+            let unchanged = if reply.changed { "" } else { ", unchanged" };
+            format!("{} at {}, held by {}{unchanged}", reply.status, reply.at, reply.held_by)
+        }
+        (Some(reply), None) => format!("{} at {}, {}", reply.status, reply.at, reply.error),
+        (None, None) => "no response".to_owned(),
+    }
+}
+
+fn shown(look: &Look) -> String {
+    let state = match &look.state {
+        Ok(state) if state.exists() => format!("{:?}", state.all_marks()),
+        Ok(state) => state.status.to_string(),
+        Err(why) => why.clone(),
+    };
+    let entry = |entry: &Listed| if entry.is_pending { ", pending edit" } else { ", listed edit" };
+    state + &look.listed.iter().flatten().map(entry).collect::<String>()
+}

@@ -61,6 +61,8 @@ pub(super) enum InEvent<'a> {
         ticket: Ticket,
         complete: bool,
     },
+    /// Late edits of this document will not be replayed.
+    Listed(&'a DocumentId),
     Timeout,
     /// Completes all pending edits with their current counts.
     Leave,
@@ -109,6 +111,7 @@ impl Push {
                     cx.send(session, &Frame::Held { seq });
                 }
             }
+            InEvent::Listed(document) => self.pending.handle_listed(document),
             InEvent::Timeout => {
                 for (id, edited) in self.pending.expire(now) {
                     planted!(cx.faults, TimeoutCountsAsHeld, let edited = Edited { replicated: true, ..edited });
@@ -158,7 +161,7 @@ impl Push {
             if !edit.edited.changed {
                 self.answer_unchanged(cx, repair, edit, waits, now);
             } else if waits {
-                waiting.entry(edit.scope.clone()).or_default().push(edit);
+                waiting.entry(edit.document.scope().clone()).or_default().push(edit);
             } else {
                 answer(cx, edit);
             }
@@ -181,7 +184,7 @@ impl Push {
         now: Instant,
     ) {
         if edit.replicas > 0 {
-            let scope = edit.scope.clone();
+            let scope = edit.document.scope().clone();
             let holders: Vec<NodeId> = repair.in_sync(&scope, cx.replica.index().root(&scope)).collect();
             edit.edited.held_by = holders.len();
             edit.edited.replicated = holders.len() >= edit.replicas;
@@ -270,7 +273,8 @@ impl Push {
             let is_equal = *sum == cx.replica.index().root(scope);
             planted!(cx.faults, InStepUnseen, let is_equal = true);
             if is_equal && cx.shares(peer, scope) {
-                answer_all(cx, self.pending.handle_equal_root(scope, peer));
+                let answers = self.pending.handle_equal_root(scope, peer, &cx.replica.awaiting_replay().collect());
+                answer_all(cx, answers);
             }
         }
     }

@@ -226,6 +226,7 @@ impl<D: Document> Engine<D> {
             Effect::Purged { to, scope, ranges, documents } => {
                 self.run_retention(retention::InEvent::Purged { to, scope, ranges, documents }, now);
             }
+            Effect::Listed(document) => self.run_push(push::InEvent::Listed(&document), now),
             Effect::Shrunk(scope) => self.run_repair(repair::InEvent::ScopeShrunk(&scope), now),
             Effect::Window { session, request, changes, next } => {
                 self.send(session, &Frame::Window { request, changes, next });

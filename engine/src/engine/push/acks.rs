@@ -3,11 +3,14 @@
 //! A peer counts once it has acknowledged every frame of a push on the session that carried it. Other acknowledgements
 //! may refer to a previous run. A peer also counts if it reports an equal root by stream, which covers lost sessions
 //! and edits that changed nothing.
+//!
+//! An equal root proves only that the peer holds what this node holds now. If the cluster refuses an edit as late, this
+//! node drops it too. So roots do not count for a document while it awaits a replay, nor after its edits were listed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::api::{EditId, Edited};
-use crate::documents::Scope;
+use crate::documents::{DocumentId, Scope};
 use crate::faults::{Faults, planted};
 use crate::identity::{NodeId, SessionId};
 use crate::replication::DurableEdit;
@@ -27,9 +30,13 @@ struct Group {
 #[derive(Debug)]
 struct PendingEdit {
     id: EditId,
+    document: DocumentId,
     edited: Edited,
     needed: usize,
     deadline: Instant,
+    /// The peers that have reported an equal root while this node held the edit or its replay.
+    equal: BTreeSet<NodeId>,
+    may_be_listed: bool,
 }
 
 /// The sessions that carried a frame.
@@ -59,9 +66,12 @@ impl PendingAcks {
             .into_iter()
             .map(|edit| PendingEdit {
                 id: edit.id,
+                document: edit.document,
                 edited: edit.edited,
                 needed: edit.replicas,
                 deadline: now + edit.timeout,
+                equal: BTreeSet::new(),
+                may_be_listed: false,
             })
             .collect();
         self.deadlines.extend(waiting.iter().map(|wait| (wait.deadline, group)));
@@ -95,25 +105,38 @@ impl PendingAcks {
     }
 
     /// Handles an equal root and returns the completed edits.
-    pub(super) fn handle_equal_root(&mut self, scope: &Scope, by: NodeId) -> Vec<(EditId, Edited)> {
+    pub(super) fn handle_equal_root(
+        &mut self,
+        scope: &Scope,
+        by: NodeId,
+        awaiting_replay: &BTreeSet<&DocumentId>,
+    ) -> Vec<(EditId, Edited)> {
         let mut met = Vec::new();
-        for (number, group) in &mut self.groups {
-            let frames: BTreeSet<u64> = group.frames.keys().copied().collect();
-            if group.scope == *scope && group.held.get(&by) != Some(&frames) {
-                group.held.insert(by, frames);
-                met.push(*number);
+        for (number, group) in self.groups.iter_mut().filter(|(_, group)| group.scope == *scope) {
+            let (is_known, mut is_news) = (group.acknowledged().contains(&by), false);
+            for wait in group.waiting.iter_mut().filter(|_| !is_known) {
+                is_news |= !wait.may_be_listed && !awaiting_replay.contains(&wait.document) && wait.equal.insert(by);
             }
+            met.extend(is_news.then_some(*number));
         }
         sometimes!("held by who is in step", !met.is_empty());
         met.into_iter().flat_map(|number| self.complete_acknowledged(number)).collect()
     }
 
+    pub(super) fn handle_listed(&mut self, document: &DocumentId) {
+        for wait in self.groups.values_mut().flat_map(|group| &mut group.waiting) {
+            wait.may_be_listed |= wait.document == *document;
+        }
+    }
+
     fn complete_acknowledged(&mut self, number: u64) -> Vec<(EditId, Edited)> {
         let Some(group) = self.groups.get_mut(&number) else { return Vec::new() };
-        let held_by = group.holders();
-        planted!(self.faults, CountsItself, let held_by = held_by + 1);
+        let acknowledged = group.acknowledged();
+        let itself = 0;
+        planted!(self.faults, CountsItself, let itself = 1);
+        let held_by = |wait: &PendingEdit| wait.held_by(&acknowledged) + itself;
         let (met, waiting): (Vec<PendingEdit>, Vec<PendingEdit>) =
-            group.waiting.drain(..).partition(|wait| wait.needed <= held_by);
+            group.waiting.drain(..).partition(|wait| wait.needed <= held_by(wait));
         sometimes!("wait met", !met.is_empty());
         sometimes!("wait met for some", !met.is_empty() && !waiting.is_empty());
         group.waiting = waiting;
@@ -127,17 +150,22 @@ impl PendingAcks {
         {
             self.deadlines.pop_first();
             let Some(group) = self.groups.get_mut(&number) else { continue };
-            let held_by = group.holders();
+            let acknowledged = group.acknowledged();
             let (late, waiting): (Vec<PendingEdit>, Vec<PendingEdit>) =
                 group.waiting.drain(..).partition(|wait| wait.deadline <= now);
             sometimes!("wait timed out", !late.is_empty());
             group.waiting = waiting;
-            answers.extend(self.answer(number, late, held_by));
+            answers.extend(self.answer(number, late, |wait| wait.held_by(&acknowledged)));
         }
         answers
     }
 
-    fn answer(&mut self, number: u64, waits: Vec<PendingEdit>, held_by: usize) -> Vec<(EditId, Edited)> {
+    fn answer(
+        &mut self,
+        number: u64,
+        waits: Vec<PendingEdit>,
+        count: impl Fn(&PendingEdit) -> usize,
+    ) -> Vec<(EditId, Edited)> {
         self.count -= waits.len();
         for wait in &waits {
             self.deadlines.remove(&(wait.deadline, number));
@@ -154,10 +182,11 @@ impl PendingAcks {
             // A remaining edit may share a deadline that was just removed.
             self.deadlines.extend(remaining.iter().map(|wait| (wait.deadline, number)));
         }
-        waits
-            .into_iter()
-            .map(|wait| (wait.id, Edited { held_by, replicated: held_by >= wait.needed, ..wait.edited }))
-            .collect()
+        let answer = |wait: PendingEdit| {
+            let held_by = count(&wait);
+            (wait.id, Edited { held_by, replicated: held_by >= wait.needed, ..wait.edited })
+        };
+        waits.into_iter().map(answer).collect()
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
@@ -170,7 +199,14 @@ impl PendingAcks {
 }
 
 impl Group {
-    fn holders(&self) -> usize {
-        self.held.values().filter(|frames| frames.len() >= self.frames.len()).count()
+    /// The peers that have acknowledged every frame.
+    fn acknowledged(&self) -> BTreeSet<NodeId> {
+        self.held.iter().filter(|(_, frames)| frames.len() >= self.frames.len()).map(|(peer, _)| *peer).collect()
+    }
+}
+
+impl PendingEdit {
+    fn held_by(&self, acknowledged: &BTreeSet<NodeId>) -> usize {
+        acknowledged.len() + self.equal.difference(acknowledged).count()
     }
 }

@@ -14,7 +14,8 @@ fn setup(zones: &[&str]) -> (Push, Fixture, Repair) {
 fn edit(scope: Scope, replicas: usize) -> InEvent<'static> {
     let edited = Edited { etag: Etag([0; 16]), created: true, changed: true, held_by: 0, replicated: replicas == 0 };
     let authored = vec![(document(scope.clone()), Bytes::from_static(&[0; 32]))];
-    InEvent::Durable { authored, edits: vec![DurableEdit { id: EditId(1), edited, scope, replicas, timeout: TIMEOUT }] }
+    let edit = DurableEdit { id: EditId(1), edited, document: document(scope), replicas, timeout: TIMEOUT };
+    InEvent::Durable { authored, edits: vec![edit] }
 }
 
 fn ack(n: u8) -> InEvent<'static> {
@@ -52,6 +53,17 @@ fn timeout_reports_the_peers_with_equal_roots() {
     assert_eq!(push.poll_timeout(), Some(NOW + TIMEOUT));
     push.handle(&mut local.cx(), &repair, InEvent::Timeout, NOW + TIMEOUT);
     assert!(matches!(local.answers()[..], [Edited { held_by: 1, replicated: false, .. }]));
+}
+
+#[test]
+fn an_equal_root_does_not_count_for_a_listed_edit() {
+    let (mut push, mut local, repair) = setup(&["a"]);
+    let (listed, roots) = (document(Scope::Global), &[Root { scope: Scope::Global, sum: Sum::default() }]);
+    for event in [edit(Scope::Global, 1), InEvent::Listed(&listed), InEvent::Roots { peer: node(1), roots }] {
+        push.handle(&mut local.cx(), &repair, event, NOW);
+    }
+    push.handle(&mut local.cx(), &repair, InEvent::Timeout, NOW + TIMEOUT);
+    assert!(matches!(local.answers()[..], [Edited { held_by: 0, replicated: false, .. }]));
 }
 
 #[test]

@@ -20,6 +20,7 @@ use crate::replication::store::Store;
 use crate::replication::store::batch::Completion;
 use crate::replication::store::index::Index;
 use crate::replication::store::meta::{UNPLACED, meta_write};
+use crate::replication::store::outbox::Effect;
 use crate::replication::store::records::{Corrupt, DocKey, decode};
 use crate::retention::{Notice, Unplaced, UnplacedReason};
 use crate::storage::{Table, Write};
@@ -242,6 +243,7 @@ impl UnplacedEdits {
             cx.retained.want_sync(entry.document.scope());
         } else {
             cx.store.outbox.notify(Notice::Unplaced { number, document: entry.document.clone() });
+            cx.store.outbox.emit(Effect::Listed(entry.document.clone()));
         }
         self.entries.insert(number, entry);
     }

@@ -102,11 +102,11 @@ impl<D: Document> Replica<D> {
         }
         match made {
             Ok(edited) => {
-                let (edited, scope) = (Edited { replicated: replicas == 0, ..edited }, name.scope().clone());
+                let edited = Edited { replicated: replicas == 0, ..edited };
                 self.open.answer_when_durable(
                     &mut self.store,
                     &key,
-                    DurableEdit { id, edited, scope, replicas, timeout },
+                    DurableEdit { id, edited, document: name, replicas, timeout },
                 );
             }
             Err(error @ (EditError::NotFound | EditError::Gone)) if is_damaged => {

@@ -234,6 +234,10 @@ impl<D: Document> Replica<D> {
         }
     }
 
+    pub(crate) fn awaiting_replay(&self) -> impl Iterator<Item = &DocumentId> {
+        self.recovery.unplaced.pending().map(|(_, document)| document)
+    }
+
     pub(crate) fn unplaced(&self, after: u64, limit: usize) -> Vec<Unplaced> {
         self.recovery.unplaced.list(after, limit)
     }

@@ -63,6 +63,8 @@ pub(crate) enum Effect {
         ranges: Vec<ActorRange>,
         documents: Vec<DocKey>,
     },
+    /// Late edits of this document were listed instead of replayed.
+    Listed(DocumentId),
     /// The node dropped data of this scope.
     Shrunk(Scope),
     /// A repair response.
@@ -79,7 +81,7 @@ pub(crate) enum Effect {
 pub(crate) struct DurableEdit {
     pub(crate) id: EditId,
     pub(crate) edited: Edited,
-    pub(crate) scope: Scope,
+    pub(crate) document: DocumentId,
     pub(crate) replicas: usize,
     pub(crate) timeout: std::time::Duration,
 }

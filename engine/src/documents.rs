@@ -458,6 +458,12 @@ pub trait Document: Sized + Send + std::fmt::Debug + 'static {
         Lineage::default()
     }
 
+    /// The actors whose own servers have replayed their late changes, each with the last sequence number.
+    #[doc(hidden)]
+    fn replayed(&self) -> Vec<(Actor, u64)> {
+        Vec::new()
+    }
+
     /// Approximate heap bytes, for the cache limit.
     fn weight(&self) -> usize;
 

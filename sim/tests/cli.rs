@@ -5,35 +5,35 @@ use std::process::{Command, Output, Stdio};
 
 use serde_json::Value;
 
-fn knot_sim(arguments: &[&str]) -> Output {
+pub(crate) fn knot_sim(arguments: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_knot-sim")).args(arguments).output().expect("knot-sim starts")
 }
 
 /// Asserts the exit code and returns stdout.
-fn printed(arguments: &[&str], code: i32) -> String {
+pub(crate) fn printed(arguments: &[&str], code: i32) -> String {
     let output = knot_sim(arguments);
     assert_eq!(output.status.code(), Some(code), "{arguments:?}: {output:?}");
     String::from_utf8(output.stdout).expect("text")
 }
 
 /// Expects a usage error and returns stderr.
-fn usage_error(arguments: &[&str]) -> String {
+pub(crate) fn usage_error(arguments: &[&str]) -> String {
     let output = knot_sim(arguments);
     assert_eq!(output.status.code(), Some(2), "{arguments:?}: {output:?}");
     String::from_utf8(output.stderr).expect("text")
 }
 
-fn json(arguments: &[&str], code: i32) -> Value {
+pub(crate) fn json(arguments: &[&str], code: i32) -> Value {
     serde_json::from_str(&printed(arguments, code)).expect("JSON")
 }
 
-fn folder(name: &str) -> PathBuf {
+pub(crate) fn folder(name: &str) -> PathBuf {
     let folder = std::env::temp_dir().join(format!("knot-sim-cli-{name}-{}", std::process::id()));
     std::fs::create_dir_all(&folder).expect("a folder");
     folder
 }
 
-fn path(path: &Path) -> &str {
+pub(crate) fn path(path: &Path) -> &str {
     path.to_str().expect("UTF-8")
 }
 

@@ -16,6 +16,8 @@ mod page;
 mod planted;
 #[cfg(feature = "l2")]
 mod sabotage;
+#[cfg(feature = "l2")]
+mod swarm;
 
 /// The allocator of `knot-sim`.
 #[global_allocator]

@@ -204,6 +204,11 @@ impl Document for AutomergeDocument {
         provenance::lineage(self.open().1)
     }
 
+    fn replayed(&self) -> Vec<(Actor, u64)> {
+        let replayed = self.state.iter().flat_map(|state| &state.replayed);
+        replayed.map(|(author, replayed)| (Actor(author.to_vec().into()), replayed.increments)).collect()
+    }
+
     fn weight(&self) -> usize {
         // Texts are stored again in the state, and in the joined value.
         let copies = 1 + usize::from(self.state.is_some()) + usize::from(self.joined.is_some());

@@ -33,6 +33,7 @@ pub(crate) mod edit;
 pub(crate) mod load;
 mod orphans;
 pub(crate) mod queue;
+mod replays;
 mod review;
 mod rewrite;
 pub(crate) mod update;

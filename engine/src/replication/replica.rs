@@ -25,6 +25,7 @@ mod values;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use self::causal::AwaitedDots;
 use self::job::Job;
 use self::recovered::Recovered;
 use super::leaf::export::StoredDocument;
@@ -54,6 +55,7 @@ pub(crate) struct Replica<D> {
     retained: Retained<D>,
     recovery: Recovery,
     leaf: Leaf,
+    awaited: AwaitedDots,
     /// The jobs, each after the effects that were in the outbox before it.
     outgoing: VecDeque<Outgoing<D>>,
     /// The engine has left or is fenced.
@@ -77,6 +79,7 @@ impl<D: Document> Replica<D> {
             recovery,
             leaf,
             store,
+            awaited: AwaitedDots::default(),
             outgoing: VecDeque::new(),
             is_closed: false,
         };

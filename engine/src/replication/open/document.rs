@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use super::queue::{Incoming, Task, Waiter};
+use super::replays::Replays;
 use super::value::ValueRow;
 use crate::api::{BatchId, LoadId};
 use crate::documents::{Document, DocumentId, Log};
@@ -60,6 +61,8 @@ pub(crate) struct Open<D> {
     pub(super) changes_max: usize,
     /// Raises the number of changes that compaction keeps.
     pub(super) changes_kept: usize,
+    /// Outlasts the content, but not the log.
+    pub(super) replays: Option<Box<Replays>>,
     pub(super) value_row: ValueRow,
     /// The size of the value when it was last computed, or zero.
     pub(super) value_bytes: usize,
@@ -85,6 +88,7 @@ impl<D: Document> Open<D> {
             outdated_snapshots: Vec::new(),
             changes_max: 0,
             changes_kept: 0,
+            replays: None,
             value_row: ValueRow::Unknown,
             value_bytes: 0,
         }
@@ -189,6 +193,7 @@ impl<D: Document> Open<D> {
         self.drop_content();
         self.log = None;
         self.base = None;
+        self.replays = None;
         self.start_before = None;
         self.outdated_snapshots.clear();
         self.wants_content = false;

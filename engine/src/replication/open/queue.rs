@@ -37,6 +37,8 @@ pub(crate) enum Waiter {
     },
     /// Merges the unplaced edit of this number.
     Place(u64),
+    /// Notes which changes were [replayed](super::replays), for a causal token.
+    Replays,
     Scrub,
 }
 

@@ -1,9 +1,11 @@
 //! Describes durable document states for [causal tokens](crate::causal), and checks them.
 
+use std::collections::BTreeMap;
+
 use super::Replica;
 use crate::api::Etag;
 use crate::causal::{CausalToken, CoveredState, DOTS_MAX, Dot, Tag, prefix};
-use crate::documents::{Document, DocumentId, Log, Scope};
+use crate::documents::{Actor, Document, DocumentId, Log, Scope};
 use crate::identity::ChangeHash;
 use crate::replication::open::queue::Task;
 use crate::replication::retention::actors::number_of;
@@ -14,6 +16,37 @@ use crate::time::Instant;
 
 /// How far back to look for an edit's own change. Failing that, the current heads cover it.
 const SEARCHED_CHANGES_MAX: usize = 64;
+/// Beyond it, all are forgotten. The tokens that still wait add theirs again.
+const AWAITED_MAX: usize = 16_384;
+
+/// The dots that tokens wait for. Each is judged as soon as its log has loaded, because a busy cache evicts the log
+/// before the token's next look. A verdict is the index position at which the document held the dot.
+#[derive(Debug, Default)]
+pub(super) struct AwaitedDots(BTreeMap<(DocKey, [u8; 16], u64), Option<u64>>);
+
+impl AwaitedDots {
+    fn add(&mut self, key: DocKey, dots: &[Dot]) {
+        if self.0.len() >= AWAITED_MAX {
+            self.0.clear();
+        }
+        for dot in dots {
+            self.0.entry((key, dot.actor, dot.seq)).or_default();
+        }
+    }
+
+    fn of(&self, key: DocKey) -> Vec<Dot> {
+        let dots = self.0.range((key, [0; 16], 0)..=(key, [u8::MAX; 16], u64::MAX));
+        dots.map(|(&(_, actor, seq), _)| Dot { actor, seq }).collect()
+    }
+
+    fn note_held(&mut self, key: DocKey, dot: &Dot, position: u64) {
+        self.0.insert((key, dot.actor, dot.seq), Some(position));
+    }
+
+    fn was_held(&self, key: DocKey, dot: &Dot, position: u64) -> bool {
+        self.0.get(&(key, dot.actor, dot.seq)) == Some(&Some(position))
+    }
+}
 
 impl<D: Document> Replica<D> {
     /// Returns false while the log loads.
@@ -60,32 +93,57 @@ impl<D: Document> Replica<D> {
         if keys.is_empty() {
             return state.dots.iter().all(|dot| self.is_dot_purged(&scope, dot));
         }
-        keys.into_iter().any(|key| self.document_holds(key, &scope, state, now, stats))
+        keys.into_iter().any(|key| self.document_holds(key, state, now, stats))
     }
 
-    fn document_holds(
-        &mut self,
-        key: DocKey,
-        scope: &Scope,
-        state: &CoveredState,
-        now: Instant,
-        stats: &mut Stats,
-    ) -> bool {
+    fn document_holds(&mut self, key: DocKey, state: &CoveredState, now: Instant, stats: &mut Stats) -> bool {
         let Some(record) = self.index().record(&key) else { return false };
         // A damaged document refuses reads, and must not block requests for other documents.
         if etag(&record.heads).0.starts_with(&state.etag) || self.index().is_hidden(&key) {
             return true;
         }
+        if state.dots.iter().all(|dot| self.awaited.was_held(key, dot, record.sequence)) {
+            return true;
+        }
+        let holds_all = state.dots.iter().try_fold(true, |all, dot| Some(self.holds_dot(&key, dot)? && all));
+        if holds_all != Some(true) {
+            self.awaited.add(key, &state.dots);
+        }
+        match holds_all {
+            None => self.load_log(key, now, stats),
+            Some(false) if self.open.want_replays(key, record.changes as usize) => self.advance(key, now, stats),
+            Some(_) => {}
+        }
+        holds_all == Some(true)
+    }
+
+    /// Call while the log is in memory. Returns the number of durable changes if a token still misses a dot.
+    pub(super) fn judge_awaited(&mut self, key: DocKey) -> Option<usize> {
+        let dots = self.awaited.of(key);
+        let (record, mut misses) = (dots.first().and_then(|_| self.index().record(&key))?, false);
+        for dot in dots {
+            if self.holds_dot(&key, &dot)? {
+                self.awaited.note_held(key, &dot, record.sequence);
+            } else {
+                misses = true;
+            }
+        }
+        misses.then_some(record.changes as usize)
+    }
+
+    /// Whether the change is durable here, was replayed, or is purged. `None` without the log.
+    fn holds_dot(&self, key: &DocKey, dot: &Dot) -> Option<bool> {
         // A log with a purged actor predates the delete. The check that loads it also drops it.
-        let Some(log) = self.cached_log(&key).filter(|_| !self.retained.has_purged_actor(&self.open, &key)) else {
-            self.load_log(key, now, stats);
-            return false;
-        };
-        let is_durable = |dot: &Dot| {
-            let mut actors = log.actors().filter(|actor| number_of(actor) == Some(u128::from_be_bytes(dot.actor)));
-            actors.any(|actor| log.has_before(actor, dot.seq, record.changes as usize))
-        };
-        state.dots.iter().all(|dot| is_durable(dot) || self.is_dot_purged(scope, dot))
+        let log = self.cached_log(key).filter(|_| !self.retained.has_purged_actor(&self.open, key))?;
+        let record = self.index().record(key)?;
+        let durable = record.changes as usize;
+        let is_author = |actor: &Actor| number_of(actor) == Some(u128::from_be_bytes(dot.actor));
+        let is_replayed = |(actor, last): &(Actor, u64)| is_author(actor) && dot.seq <= *last;
+        Some(
+            log.actors().any(|actor| is_author(actor) && log.has_before(actor, dot.seq, durable))
+                || self.is_dot_purged(record.id.scope(), dot)
+                || self.open.replayed(key, durable).iter().any(is_replayed),
+        )
     }
 
     fn is_dot_purged(&self, scope: &Scope, dot: &Dot) -> bool {

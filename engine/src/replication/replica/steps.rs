@@ -76,7 +76,7 @@ impl<D: Document> Replica<D> {
         let is_refused = match waiter {
             // After a storage failure, memory may hold changes that will never be durable.
             Waiter::Edit { .. } | Waiter::Review { .. } => is_failed,
-            Waiter::Read { .. } | Waiter::Place(_) => is_failed || is_hidden,
+            Waiter::Read { .. } | Waiter::Place(_) | Waiter::Replays => is_failed || is_hidden,
             Waiter::Scrub => false,
         };
         match waiter {
@@ -87,6 +87,10 @@ impl<D: Document> Replica<D> {
             Waiter::Read { id, conflicts } => self.open.read(&mut self.store, key, id, conflicts, stats),
             Waiter::Review { id, review, tried, .. } => self.open.end_review(&mut self.store, key, id, review, &tried),
             Waiter::Place(number) => self.place(key, number, now, stats),
+            Waiter::Replays => {
+                self.open.note_replays(&key);
+                self.judge_awaited(key);
+            }
             Waiter::Scrub => {
                 let (recovery, mut cx) = self.recovery();
                 recovery.scrub.read(&mut cx, key);
@@ -148,7 +152,11 @@ impl<D: Document> Replica<D> {
         let Self { store, open, retained, recovery, leaf, .. } = self;
         let cx = &mut Context { store, open, retained };
         match task {
-            Task::Check => {}
+            Task::Check => {
+                if let Some(durable) = self.judge_awaited(key) {
+                    self.open.want_replays(key, durable);
+                }
+            }
             Task::Purge { sequence } => cx.retained.purge_tombstone(cx.store, cx.open, key, sequence),
             Task::StartTrim { target } => cx.retained.start_trim(cx.store, key, target),
             Task::CommitTrim => cx.retained.commit_trim(cx.store, cx.open, key),
@@ -198,6 +206,7 @@ impl<D: Document> Replica<D> {
             Waiter::Read { id, .. } => cx.store.outbox.event(Event::Read(id, Err(ReadError::Unreadable))),
             Waiter::Review { id, .. } => cx.store.outbox.event(Event::Reviewed(id, Err(review.clone()))),
             Waiter::Place(number) => recovery.unplaced.retry(&mut cx, number),
+            Waiter::Replays => {}
             Waiter::Scrub => recovery.scrub.skip(),
         }
     }

@@ -1,0 +1,43 @@
+//! Tells a causal token whether a change that the log lacks was [replayed](crate::replication::recovery::replay).
+//!
+//! Only the content records replays. The answer is kept with the log, so that a waiting token loads the content once
+//! for each state of the document.
+
+use super::Documents;
+use super::queue::Waiter;
+use crate::documents::{Actor, Document};
+use crate::replication::store::records::DocKey;
+
+#[derive(Debug)]
+pub(super) struct Replays {
+    /// The length of the log that the content reflected.
+    changes: usize,
+    /// The last replayed sequence number of each actor.
+    until: Vec<(Actor, u64)>,
+}
+
+impl<D: Document> Documents<D> {
+    /// The replays within the first `durable` changes, as far as they are known.
+    pub(crate) fn replayed(&self, key: &DocKey, durable: usize) -> &[(Actor, u64)] {
+        let replays = self.cache.get(key).and_then(|open| open.replays.as_deref());
+        replays.filter(|replays| replays.changes <= durable).map_or(&[], |replays| &replays.until)
+    }
+
+    /// Queues a look at the content if the last one is outdated. Returns whether it did.
+    pub(crate) fn want_replays(&mut self, key: DocKey, durable: usize) -> bool {
+        let Some(open) = self.cache.get(&key) else { return false };
+        let is_due = open.replays.as_ref().is_none_or(|replays| replays.changes < durable)
+            && !open.waiters.iter().any(|waiter| matches!(waiter, Waiter::Replays));
+        if is_due {
+            self.push_waiter(key, &open.id.clone(), Waiter::Replays);
+        }
+        is_due
+    }
+
+    /// Serves [`Waiter::Replays`].
+    pub(crate) fn note_replays(&mut self, key: &DocKey) {
+        let Some(open) = self.cache.get_mut(key) else { return };
+        let changes = open.log.as_ref().map_or(0, |log| log.len());
+        open.replays = open.content_mut().map(|document| Box::new(Replays { changes, until: document.replayed() }));
+    }
+}

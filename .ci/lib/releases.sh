@@ -35,7 +35,7 @@ provide_release() { # commit
   fi
 }
 
-# The dev profile builds in a third of the time. Without debug assertions, the binary behaves as the released one.
+# The dev profile builds faster. Without debug assertions, the binary behaves as the released one.
 build_release() { # commit binary
   local source=$report/release-$1
   echo "building release $1 into $tools, once"

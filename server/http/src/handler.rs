@@ -1,7 +1,7 @@
 //! Request handlers without their types.
 //!
 //! axum wraps a handler in a dozen generic types, and for each of them the compiler proves again that the handler's
-//! future is `Send`. With one type for all handlers it does that once, which takes a third off this crate's build.
+//! future is `Send`. With one type for all handlers it does that once, which halves this crate's build time.
 
 use std::fmt;
 use std::sync::Arc;

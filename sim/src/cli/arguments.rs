@@ -118,15 +118,15 @@ pub(super) struct RunOf {
 impl RunOf {
     pub(super) fn pick(&self) -> Result<Selection, CliError> {
         let planted = self.plant.unwrap_or_default();
+        let how = RunOptions { planted, level: self.level.playable(planted)? };
         #[cfg(feature = "l2")]
         if let Some(picked) = self.pick_swarm(planted)? {
             ShapeArgs::check_unused(&self.shape.shape())?;
-            if self.level.level == Level::Processes {
+            if how.level == Level::Processes {
                 return Err(CliError::Usage("a swarm runs only at level 2; remove --level".to_owned()));
             }
             return Ok(picked);
         }
-        let how = RunOptions { planted, level: self.level.playable(planted)? };
         pick(self.what.as_deref(), self.seed, &self.shape.shape(), how)
     }
 

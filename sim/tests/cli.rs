@@ -41,6 +41,15 @@ const COMMANDS: [&str; 11] =
     ["run", "replay", "diff", "shrink", "list", "explain", "plan", "scenario", "trace", "matrix", "completions"];
 
 #[test]
+fn a_scenario_can_come_from_a_pipe() {
+    let command = || Command::new(env!("CARGO_BIN_EXE_knot-sim"));
+    let mut writer = command().args(["scenario", "brief-outage"]).stdout(Stdio::piped()).spawn().expect("it starts");
+    let read = command().args(["scenario", "/dev/stdin"]).stdin(writer.stdout.take().expect("a pipe")).output();
+    assert!(writer.wait().expect("it was started here").success());
+    assert_eq!(String::from_utf8_lossy(&read.expect("it starts").stdout), printed(&["scenario", "brief-outage"], 0));
+}
+
+#[test]
 fn every_command_has_examples() {
     for command in COMMANDS {
         assert!(printed(&[command, "--help"], 0).contains("EXAMPLES:"), "{command}");

@@ -120,9 +120,10 @@ impl RunOf {
         let planted = self.plant.unwrap_or_default();
         let how = RunOptions { planted, level: self.level.playable(planted)? };
         #[cfg(feature = "l2")]
-        if let Some(picked) = self.pick_swarm(planted)? {
+        if self.swarm || seed_of(self.what.as_deref(), self.seed)?.is_none() {
             ShapeArgs::check_unused(&self.shape.shape())?;
-            if how.level == Level::Processes {
+            let picked = self.pick_swarm_or_file(how)?;
+            if picked.is_swarm() && how.level == Level::Processes {
                 return Err(CliError::Usage("a swarm runs only at level 2; remove --level".to_owned()));
             }
             return Ok(picked);
@@ -130,21 +131,21 @@ impl RunOf {
         pick(self.what.as_deref(), self.seed, &self.shape.shape(), how)
     }
 
-    /// `None` unless the run is a seed with `--swarm`, or a file with the table `[swarm]`.
+    /// Reads a file only once, because it may be a pipe.
     #[cfg(feature = "l2")]
-    fn pick_swarm(&self, planted: Faults) -> Result<Option<Selection>, CliError> {
+    fn pick_swarm_or_file(&self, how: RunOptions) -> Result<Selection, CliError> {
         if let Some(seed) = seed_of(self.what.as_deref(), self.seed)? {
-            return Ok(self.swarm.then(|| Selection::of_swarm_seed(seed, planted)));
+            return Ok(Selection::of_swarm_seed(seed, how.planted));
         }
         let what = self.what.as_deref().unwrap_or_default();
-        let swarm = Swarm::from_toml(&read_text(what)?);
-        match swarm.map_err(|source| CliError::BadScenario { what: what.to_owned(), source })? {
+        let text = read_text(what)?;
+        match Swarm::from_toml(&text).map_err(|source| CliError::BadScenario { what: what.to_owned(), source })? {
             Some(mut swarm) => {
                 swarm.stage.seed = self.seed.unwrap_or(swarm.stage.seed);
-                Ok(Some(Selection::of_swarm(swarm, name_and_arguments(what, self.seed), planted)))
+                Ok(Selection::of_swarm(swarm, name_and_arguments(what, self.seed), how.planted))
             }
             None if self.swarm => Err(CliError::Usage(format!("{what} has no table [swarm]; remove --swarm"))),
-            None => Ok(None),
+            None => pick_text(what, &text, self.seed, how),
         }
     }
 }
@@ -259,7 +260,11 @@ pub(super) fn pick(
     }
     let what = what.unwrap_or_default();
     ShapeArgs::check_unused(shape)?;
-    let (mut scenario, about) = read_scenario(what)?;
+    pick_text(what, &read_text(what)?, seed, how)
+}
+
+fn pick_text(what: &str, text: &str, seed: Option<u64>, how: RunOptions) -> Result<Selection, CliError> {
+    let (mut scenario, about) = parse_scenario(what, text)?;
     scenario.seed = seed.unwrap_or(scenario.seed);
     let picked = Selection { about, ..Selection::new(scenario, name_and_arguments(what, seed), how) };
     check_played(how.level, &picked.name, &picked.scenario)?;
@@ -294,10 +299,13 @@ fn quoted(word: &str) -> String {
 
 /// Loads a built-in scenario or a file, with its description.
 pub(super) fn read_scenario(what: &str) -> Result<(Scenario, Option<String>), CliError> {
-    let text = read_text(what)?;
+    parse_scenario(what, &read_text(what)?)
+}
+
+fn parse_scenario(what: &str, text: &str) -> Result<(Scenario, Option<String>), CliError> {
     let scenario =
-        Scenario::from_toml(&text).map_err(|source| CliError::BadScenario { what: what.to_owned(), source })?;
-    let about = Some(about(&text)).filter(|about| !about.is_empty());
+        Scenario::from_toml(text).map_err(|source| CliError::BadScenario { what: what.to_owned(), source })?;
+    let about = Some(about(text)).filter(|about| !about.is_empty());
     Ok((scenario, about))
 }
 

@@ -1,4 +1,4 @@
-//! Sends a scenario's requests over HTTP, and writes down what comes back.
+//! Sends a scenario's requests over HTTP, and records the responses in the history.
 
 mod audit;
 mod feed;

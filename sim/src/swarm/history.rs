@@ -34,7 +34,7 @@ pub(crate) struct Write {
     pub(crate) id: usize,
     pub(crate) step: Step,
     pub(crate) sent: Instant,
-    /// The write whose causal token this one sent.
+    /// If the request had a causal token: the index of the write that returned it.
     pub(crate) token_of: Option<usize>,
     /// For a delete, the marks of the state that it deletes.
     pub(crate) seen: BTreeSet<u32>,
@@ -57,7 +57,7 @@ pub(crate) struct Reply {
 pub(crate) struct Read {
     pub(crate) id: usize,
     pub(crate) step: Step,
-    /// The write whose causal token the read sent.
+    /// As for [`Write::token_of`].
     pub(crate) token_of: Option<usize>,
     pub(crate) look: Look,
 }
@@ -68,7 +68,7 @@ pub(crate) struct Look {
     pub(crate) node: usize,
     pub(crate) sent: Instant,
     pub(crate) answered: Instant,
-    /// Or why there is none.
+    /// The error of a failed GET is its status and message.
     pub(crate) state: Result<State, String>,
     /// `None` if the machine did not answer.
     pub(crate) listed: Option<Vec<Listed>>,
@@ -135,7 +135,7 @@ pub(crate) struct View {
 #[derive(Debug)]
 pub(crate) struct End {
     pub(crate) at: Instant,
-    /// Only those that exist.
+    /// Without deleted and expired documents.
     pub(crate) documents: BTreeMap<Target, State>,
     pub(crate) listed: Vec<Listed>,
     /// Reads with the causal tokens of a sample of the writes.

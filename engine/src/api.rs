@@ -185,6 +185,11 @@ pub struct EditOptions {
     pub key: Option<IdempotencyKey>,
     /// Takes effect where [`Engine::expire_documents`](crate::Engine::expire_documents) was called. A delete ignores it.
     pub ttl: Ttl,
+    /// A merge patch or an increment creates a deleted document again, instead of failing with [`EditError::Gone`].
+    pub recreates: bool,
+    /// The driver takes the total of an increment with [`Engine::take_total`](crate::Engine::take_total).
+    #[doc(hidden)]
+    pub reports_total: bool,
 }
 
 impl EditOptions {
@@ -283,7 +288,7 @@ pub enum EditError {
     /// The edit needs an existing document.
     #[error("no such document")]
     NotFound,
-    /// The document is deleted, and only [`Edit::Put`] recreates it.
+    /// The document is deleted. [`Edit::Put`] recreates it, and so does an edit with [`EditOptions::recreates`].
     #[error("the document is deleted")]
     Gone,
     /// Reads continue. Writes resume once space is free.
@@ -403,6 +408,14 @@ pub struct HistoryEntry {
     pub quarantine: Option<String>,
     /// See [`Review::Drop`].
     pub dropped: bool,
+}
+
+impl HistoryEntry {
+    /// Whether the change is a delete that the document's deadline has caused. Its editor is then `knot.expiry`.
+    #[must_use]
+    pub fn is_expiry(&self) -> bool {
+        self.kind == "delete" && self.editor.as_deref().is_some_and(Editor::names_expiry)
+    }
 }
 
 /// An action on quarantined changes.

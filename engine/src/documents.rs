@@ -24,14 +24,15 @@ use serde_json::Value;
 
 pub use self::automerge::AutomergeDocument;
 pub use self::editor::Editor;
-pub use self::gate::{Cut, Judgement, Log, OPERATION_COUNTER_MAX, judge};
+pub use self::gate::{Cut, DeadlineEffect, Judgement, Log, OPERATION_COUNTER_MAX, judge};
 pub use self::id::{COLLECTION_BYTES_MAX, DocumentId, KEY_BYTES_MAX, NameError, Scope, ZONE_BYTES_MAX, is_label};
 pub use self::json::element_identifier;
 pub(crate) use self::json::{pointer_push, pointer_tokens};
 pub use self::lifetime::{Lifetime, Ttl};
 pub use self::lineage::Lineage;
-use self::lineage::ReplayRecord;
+use self::lineage::{EditHash, KeyHash, ReplayRecord};
 pub use self::model::ModelDocument;
+use crate::faults::Faults;
 use crate::identity::{ChangeHash, NodeId};
 use crate::time::Wall;
 
@@ -43,7 +44,7 @@ pub const CHANGE_OPS_MAX: u64 = 100_000;
 pub const CHANGE_DEPS_MAX: usize = 256;
 /// Nesting limit of objects and arrays.
 pub const JSON_DEPTH_MAX: usize = 32;
-/// Limit on fields and elements at all levels of a document.
+/// No edit grows a document beyond this many fields and elements, at all levels together.
 pub const JSON_NODES_MAX: usize = 50_000;
 /// No edit grows a document beyond this size: the UTF-8 bytes of its field names and strings, plus 8 for each other scalar.
 pub const DOCUMENT_BYTES_MAX: usize = 16 << 20;
@@ -57,21 +58,28 @@ pub struct IdempotencyKey {
     hash: [u8; 16],
     is_shared: bool,
     ttl_ms: Option<u64>,
+    /// Replaces the other fields, and the edit.
+    recorded: Option<(KeyHash, EditHash)>,
 }
 
 impl IdempotencyKey {
+    /// The key of a request that a change has recorded with these hashes.
+    pub(crate) const fn recorded(key: KeyHash, edit: EditHash) -> Self {
+        Self { hash: [0; 16], is_shared: true, ttl_ms: None, recorded: Some((key, edit)) }
+    }
+
     /// Hashes the client's key, which may have any length.
     #[must_use]
     pub fn new(key: &[u8]) -> Self {
         let hash = blake3::derive_key("knot 2026 idempotency key", key).first_chunk().copied().unwrap_or_default();
-        Self { hash, is_shared: false, ttl_ms: None }
+        Self { hash, is_shared: false, ttl_ms: None, recorded: None }
     }
 
     /// A key that names one request whichever editor sends it. It never equals the key of a client.
     #[must_use]
     pub fn shared(key: &[u8]) -> Self {
         let hash = blake3::derive_key("knot 2026 shared key", key).first_chunk().copied().unwrap_or_default();
-        Self { hash, is_shared: true, ttl_ms: None }
+        Self { hash, is_shared: true, ttl_ms: None, recorded: None }
     }
 
     /// Makes the time to live that a request names a part of its edit, so a request with another one is no retry.
@@ -103,17 +111,30 @@ pub struct Signature<'a> {
     pub(crate) lifetime: Option<Lifetime>,
     /// The edit moves the deadline, so it makes a change even if it alters nothing.
     pub(crate) renews: bool,
+    /// Without a lifetime, the change leaves a concurrent deadline alone.
+    pub(crate) keeps_deadline: bool,
+    pub(crate) faults: Faults,
 }
 
 impl<'a> Signature<'a> {
     /// A signature without editor or key.
     #[must_use]
     pub const fn new(actor: &'a Actor, wall: Wall) -> Self {
-        Self { actor, wall, editor: None, key: None, replays: None, lifetime: None, renews: false }
+        Self {
+            actor,
+            wall,
+            editor: None,
+            key: None,
+            replays: None,
+            lifetime: None,
+            renews: false,
+            keeps_deadline: false,
+            faults: Faults::NONE,
+        }
     }
 
     fn message(&self) -> Option<String> {
-        lifetime::message(self.lifetime, self.editor)
+        lifetime::message(self.lifetime, self.keeps_deadline, self.editor)
     }
 }
 
@@ -338,6 +359,17 @@ pub struct ConflictValue {
     pub node: String,
 }
 
+/// An edit that removes what two attempts of one request have written twice, in the name of that request.
+#[derive(Debug)]
+#[doc(hidden)]
+#[non_exhaustive]
+pub struct Correction {
+    pub(crate) edit: Edit,
+    pub(crate) key: IdempotencyKey,
+    pub(crate) editor: Option<Editor>,
+    pub(crate) wall: Wall,
+}
+
 /// The result of [`Document::trial`].
 #[derive(Debug)]
 pub struct Trial<D> {
@@ -428,6 +460,20 @@ pub trait Document: Sized + Send + std::fmt::Debug + 'static {
     /// The lifetime recorded in a change. Documents of a type that records none never expire.
     fn lifetime(bytes: &Bytes) -> Option<Lifetime> {
         let _ = bytes;
+        None
+    }
+
+    /// What a change does to the deadline.
+    #[doc(hidden)]
+    fn deadline_effect(bytes: &Bytes) -> DeadlineEffect {
+        let _ = bytes;
+        DeadlineEffect::default()
+    }
+
+    /// The next correction of a request that an actor of this node has attempted. Each is returned once.
+    #[doc(hidden)]
+    fn correction(&mut self, is_own: &dyn Fn(&Actor) -> bool) -> Option<Correction> {
+        let _ = is_own;
         None
     }
 

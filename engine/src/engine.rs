@@ -435,6 +435,9 @@ impl<D: Document> Engine<D> {
         };
         let clock = may_expire.then(|| self.membership.agreed_wall(now)).flatten();
         let keeps_deadline = matches!(options.ttl, Ttl::Keep | Ttl::IfNew(_)) && !matches!(request.edit, Edit::Delete);
+        if keeps_deadline {
+            self.run_expiry(expiry::InEvent::DeadlineKept, now);
+        }
         if keeps_deadline && self.replica.is_overdue(&request.document, now) {
             let edit = expiry::OverdueEdit { id, request, options, times: (wall, clock) };
             self.run_expiry(expiry::InEvent::OverdueEdit(Box::new(edit)), now);
@@ -443,6 +446,26 @@ impl<D: Document> Engine<D> {
         }
         self.settle(now);
         id
+    }
+
+    /// The counter's value right after an increment with [`EditOptions::reports_total`]. Call it once for each of them,
+    /// when the edit is answered.
+    #[doc(hidden)]
+    pub fn take_total(&mut self, edit: EditId) -> Option<i64> {
+        self.replica.take_total(edit)
+    }
+
+    /// Whether a delete is an expiry. The summary must be current, or come from a recent [`Event::Changed`].
+    #[must_use]
+    pub fn has_expired(&self, summary: &crate::Summary) -> bool {
+        self.replica.has_expired(summary)
+    }
+
+    /// Names the collections that leaves sync. Their documents keep the whole retention even if they have a deadline.
+    /// A pattern is a name, or a prefix followed by `*`.
+    #[doc(hidden)]
+    pub fn keep_history_of(&mut self, patterns: std::collections::BTreeSet<String>) {
+        self.replica.keep_history_of(patterns);
     }
 
     /// Answered by [`Event::Read`] with durable state.

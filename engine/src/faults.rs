@@ -5,6 +5,8 @@
 
 use std::fmt;
 
+use crate::documents::JSON_NODES_MAX;
+
 /// Plants a bug, like a fail point in TiKV. Deleting the line leaves the correct code.
 ///
 /// ```text
@@ -39,6 +41,7 @@ pub(crate) use planted;
 pub(crate) mod all {
     pub(crate) use super::ExpiryFault::*;
     pub(crate) use super::Fault::*;
+    pub(crate) use super::PromiseFault::*;
     pub(crate) use super::ReturnFault::*;
     pub(crate) use super::ValueFault::*;
 }
@@ -467,25 +470,89 @@ pub enum ExpiryFault {
     MinorityExpires,
 }
 
+/// Planted bugs that show only where two features meet, for the simulator's swarm.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+#[non_exhaustive]
+pub enum PromiseFault {
+    /// Takes each late delete of a document with a deadline for an expiry, and drops the edits before it.
+    ExpiryInferred,
+    /// Does not record an expiry as one.
+    ExpiryUnmarked,
+    /// Waits for seconds after a deadline.
+    ExpiresLate,
+    /// Beyond a full mesh, asks only its neighbours for renewals.
+    NeighboursAsked,
+    /// Lets a patch remove a deadline that it has not seen.
+    PatchRemovesDeadline,
+    /// Trims a document with a deadline early although a leaf syncs it.
+    LeafHistoryTrimmed,
+    /// Replays an increment without its idempotency key.
+    ReplayUnkeyed,
+    /// Keeps the elements that two attempts of one request have inserted twice.
+    RepeatsKept,
+    /// Forgets at a purge which late changes were replayed.
+    ReplaysForgotten,
+    /// Refuses every edit of a document that has merged past a limit.
+    MergedFrozen,
+    /// As a leaf, refuses the cluster's changes of an actor that it has purged by itself.
+    LeafPurges,
+}
+
+impl PromiseFault {
+    /// Every bug, with its command-line name.
+    pub const NAMED: &[(&str, Self)] = &[
+        ("expiry_inferred", Self::ExpiryInferred),
+        ("expiry_unmarked", Self::ExpiryUnmarked),
+        ("expires_late", Self::ExpiresLate),
+        ("neighbours_asked", Self::NeighboursAsked),
+        ("patch_removes_deadline", Self::PatchRemovesDeadline),
+        ("leaf_history_trimmed", Self::LeafHistoryTrimmed),
+        ("replay_unkeyed", Self::ReplayUnkeyed),
+        ("repeats_kept", Self::RepeatsKept),
+        ("replays_forgotten", Self::ReplaysForgotten),
+        ("merged_frozen", Self::MergedFrozen),
+        ("leaf_purges", Self::LeafPurges),
+    ];
+}
+
 /// The enabled bugs; none by default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Faults([u64; 3]);
+pub struct Faults {
+    bugs: [u64; WORDS],
+    nodes_max: Option<u16>,
+}
+
+const WORDS: usize = 3;
 
 impl Faults {
+    pub(crate) const NONE: Self = Self { bugs: [0; WORDS], nodes_max: None };
+
+    /// Lowers [`JSON_NODES_MAX`] for edits, so that small documents reach it. It needs the feature `planted` too.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn with_nodes_max(self, nodes_max: Option<u16>) -> Self {
+        Self { nodes_max, ..self }
+    }
+
+    pub(crate) fn nodes_max(self) -> usize {
+        self.nodes_max.filter(|_| cfg!(feature = "planted")).map_or(JSON_NODES_MAX, usize::from)
+    }
+
     /// Whether the bug is in the set. It takes effect only with the feature `planted`.
     #[must_use]
     pub const fn has(self, fault: Fault) -> bool {
-        self.0[fault as usize / 64] & (1 << (fault as usize % 64)) != 0
+        self.bugs[fault as usize / 64] & (1 << (fault as usize % 64)) != 0
     }
 
     pub(crate) fn contains(self, fault: impl Into<Self>) -> bool {
-        self.0.into_iter().zip(fault.into().0).any(|(ours, asked)| ours & asked != 0)
+        self.bugs.into_iter().zip(fault.into().bugs).any(|(ours, asked)| ours & asked != 0)
     }
 
     const fn only(bit: usize) -> Self {
-        let mut words = [0; 3];
-        words[bit / 64] = 1 << (bit % 64);
-        Self(words)
+        let mut bugs = [0; WORDS];
+        bugs[bit / 64] = 1 << (bit % 64);
+        Self { bugs, nodes_max: None }
     }
 }
 
@@ -513,6 +580,13 @@ impl From<ExpiryFault> for Faults {
     }
 }
 
+impl From<PromiseFault> for Faults {
+    fn from(fault: PromiseFault) -> Self {
+        Self::only(FIRST_PROMISE_FAULT + fault as usize)
+    }
+}
+
 const FIRST_VALUE_FAULT: usize = Fault::ALL.len() + ReturnFault::CreatorKept as usize + 1;
 const FIRST_EXPIRY_FAULT: usize = FIRST_VALUE_FAULT + ValueFault::ALL.len();
-const _: () = assert!(FIRST_EXPIRY_FAULT + (ExpiryFault::MinorityExpires as usize) < 8 * size_of::<Faults>());
+const FIRST_PROMISE_FAULT: usize = FIRST_EXPIRY_FAULT + ExpiryFault::MinorityExpires as usize + 1;
+const _: () = assert!(FIRST_PROMISE_FAULT + PromiseFault::NAMED.len() <= 64 * WORDS);

@@ -93,6 +93,8 @@ pub struct Unplaced {
     pub modified: Wall,
     /// The time to live that the last edit gave the document.
     pub ttl: Option<Duration>,
+    /// No edit said anything about the deadline. Otherwise, edits without a `ttl` have removed it.
+    pub keeps_deadline: bool,
 }
 
 /// Why a late edit is listed instead of replayed.

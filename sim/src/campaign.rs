@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
 use clap::builder::PossibleValue;
-use knot_engine::{ExpiryFault, Fault, Faults, ReturnFault, ValueFault, marks};
+use knot_engine::{ExpiryFault, Fault, Faults, PromiseFault, ReturnFault, ValueFault, marks};
 use serde::Serialize;
 
 use crate::checker::Account;
@@ -85,7 +85,8 @@ pub(crate) fn named_bugs() -> impl Iterator<Item = (&'static str, Faults)> {
         ("minority_expires", ExpiryFault::MinorityExpires.into()),
     ];
     let of_values = ValueFault::ALL.iter().map(|bug| (bug.name(), Faults::from(*bug)));
-    Fault::ALL.iter().map(|bug| (bug.name(), Faults::from(*bug))).chain(of_values).chain(of_servers)
+    let of_promises = PromiseFault::NAMED.iter().map(|(name, bug)| (*name, Faults::from(*bug)));
+    Fault::ALL.iter().map(|bug| (bug.name(), Faults::from(*bug))).chain(of_values).chain(of_servers).chain(of_promises)
 }
 
 /// A range of seeds and how to run them.

@@ -23,6 +23,8 @@ export interface Entry<T> extends Versioned<T> {
   key: string;
   /** In RFC 3339. */
   modified: string;
+  /** With `conflicts: true`, the places that concurrent writes have set to different values, each winner first. */
+  conflicts?: { pointer: string; values: { node: string; value: unknown }[] }[];
 }
 
 /** Which documents to list or count. */
@@ -33,6 +35,8 @@ export interface Selection {
   where?: string | readonly string[];
   /** Only these keys. They must fit the 8 KiB of a URL. An empty array selects nothing. */
   keys?: readonly string[];
+  /** Only documents that have conflicts. */
+  conflicts?: boolean;
 }
 
 export interface ListQuery extends Selection {
@@ -91,6 +95,10 @@ export interface EditOptions extends WriteOptions {
   ifAbsent?: boolean;
   /** The document expires after this time, such as `30s`, unless a later write renews it. */
   ttl?: string;
+  /** Like `ttl`, but only if the write creates the document. */
+  initialTtl?: string;
+  /** Lets a merge or an increment create a deleted or expired document again. */
+  recreate?: boolean;
   /** Names this write, so that repeating the call counts once. By default, the client picks a random key. */
   idempotencyKey?: string;
   /** With `false`, the client never repeats a write that may have been applied. */
@@ -109,6 +117,8 @@ export interface Written {
   heldBy: number;
   /** False if the wait for `replicas` timed out. The write still replicates when the other servers are reachable. */
   replicated: boolean;
+  /** For an increment, the counter's value on that server right after it. */
+  total?: number;
 }
 
 /** The documents of one collection. `T` describes them to the compiler; the client does not validate them. */
@@ -174,10 +184,10 @@ export class Collection<T extends object> {
     query?: Query,
     { signal }: CallOptions = {},
   ): Promise<Page<Projected<T, Query>>> {
-    const { prefix, where, keys, order, fields, count, limit, after }: ListQuery = query ?? {};
+    const { prefix, where, keys, conflicts, order, fields, count, limit, after }: ListQuery = query ?? {};
     // Without any `key` parameter, the server would list everything.
     if (keys?.length === 0) return { data: [], next: null, ...(count && { count: 0 }) };
-    const parameters = { prefix, where, key: keys, order, fields, count, limit, after };
+    const parameters = { prefix, where, key: keys, conflicts, order, fields, count, limit, after };
     const { server, body } = await this.#route.json({
       method: "GET",
       path: this.#subject.path,
@@ -210,8 +220,8 @@ export class Collection<T extends object> {
   }
 
   /** The number of matching documents. Fails with `damaged` if the server may have left some out. */
-  async count({ prefix, where, keys }: Selection = {}, options: CallOptions = {}): Promise<number> {
-    const page = await this.page({ prefix, where, keys, count: true, limit: 1 }, options);
+  async count({ prefix, where, keys, conflicts }: Selection = {}, options: CallOptions = {}): Promise<number> {
+    const page = await this.page({ prefix, where, keys, conflicts, count: true, limit: 1 }, options);
     if (!isWhole(page)) throw new KnotError("damaged", "the count lacks documents that are damaged on the server");
     return page.count ?? 0;
   }
@@ -231,7 +241,7 @@ export class Collection<T extends object> {
   }
 
   async #edit(method: string, key: string, type: string, value: unknown, options: EditOptions): Promise<Written> {
-    const { ifAbsent, ifMatch, ttl, retry = true } = options;
+    const { ifAbsent, ifMatch, ttl, initialTtl, recreate, retry = true } = options;
     // A document remembers 10,000 keys, so frequent renewals would grow it. Repeating a plain one does no harm.
     const isRenewal = ttl !== undefined && [PUT_TYPE, MERGE_TYPE].includes(type) && !ifAbsent && ifMatch === undefined;
     const idempotencyKey = options.idempotencyKey ?? (isRenewal ? undefined : randomKey());
@@ -239,7 +249,8 @@ export class Collection<T extends object> {
     if (ifAbsent) headers["if-none-match"] = "*";
     if (idempotencyKey !== undefined) headers["idempotency-key"] = headerValue("the idempotency key", idempotencyKey);
     const body = encodeJson(value);
-    return this.#write({ method, path: this.#path(key), query: { ttl }, headers, body, isRepeatable: retry }, options);
+    const query = { ttl, initial_ttl: initialTtl, recreate };
+    return this.#write({ method, path: this.#path(key), query, headers, body, isRepeatable: retry }, options);
   }
 
   async #write(request: ApiRequest, options: WriteOptions): Promise<Written> {
@@ -251,8 +262,8 @@ export class Collection<T extends object> {
     const extraWaitMs = replicas === undefined ? undefined : replicasTimeoutMs;
     const query = { ...request.query, w: replicas, timeout: extraWaitMs };
     const { status, body } = await this.#route.json({ ...request, headers, query, extraWaitMs, signal });
-    const { etag, created, changed, held_by } = body as Written & { held_by: number };
-    return { etag, created, changed, heldBy: held_by, replicated: status !== 202 };
+    const { etag, created, changed, held_by, total } = body as Written & { held_by: number };
+    return { etag, created, changed, heldBy: held_by, replicated: status !== 202, ...(total !== undefined && { total }) };
   }
 
   #path(key: string): string {

@@ -35,8 +35,11 @@ export interface FeedOptions extends CallOptions {
 export type FeedEvent<T> =
   /** The document matches the query. `value` is missing only if the document is damaged on this server. */
   | { type: "change"; key: string; etag: string; value?: T }
-  /** The document is deleted, or no longer matches. It may be one that the reader does not hold. */
-  | { type: "delete" | "leave"; key: string; etag: string }
+  /**
+   * The document is deleted, or no longer matches. It may be one that the reader does not hold. With `expired`, its
+   * deadline has deleted it.
+   */
+  | { type: "delete" | "leave"; key: string; etag: string; expired?: true }
   /** Discard what you have built from the feed, because a full snapshot follows. */
   | { type: "reset"; reason: string }
   /**
@@ -69,6 +72,7 @@ interface EventData<T> {
   key: string;
   etag: string;
   deleted: boolean;
+  expired?: true;
   value?: T;
   reason: string;
 }
@@ -252,14 +256,14 @@ export class Follower<T> {
       throw new NoResponse(server, "broken", "has not caught up with its cluster, or has damaged data");
     }
     if (name !== "reset" && name !== "change" && name !== "leave") return undefined;
-    const { scope, key, etag, deleted, value, reason } = parseJson(this.server, data) as EventData<T>;
+    const { scope, key, etag, deleted, expired, value, reason } = parseJson(this.server, data) as EventData<T>;
     if (name === "reset") {
       // Without an id, the reader keeps its state and resumes.
       if (id === undefined) throw new NoResponse(this.server, "broken", `has ended the feed: ${reason}`);
       return { type: name, reason };
     }
     if (scope !== this.#scope) return undefined;
-    if (deleted) return { type: "delete", key, etag };
+    if (deleted) return { type: "delete", key, etag, ...(expired && { expired }) };
     return name === "leave" ? { type: name, key, etag } : { type: name, key, etag, value };
   }
 

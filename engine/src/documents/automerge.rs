@@ -17,6 +17,7 @@
 //! | [`tree`], [`id_map`], [`state`] | hold and apply operations |
 //! | [`read`], [`view`] | choose winners, unite equal writes, list conflicts |
 //! | [`edit`], [`align`], [`retries`] | decide what a request means |
+//! | [`repeats`] | finds what two attempts of one request have inserted twice |
 //! | [`write`](mod@write), [`note`], [`identity`] | record that decision |
 //! | [`source`], [`snapshot`] | replace old changes |
 //! | [`provenance`] | tells a replay which writes made each value |
@@ -38,6 +39,7 @@ mod note;
 mod op;
 mod provenance;
 mod read;
+mod repeats;
 mod retries;
 mod snapshot;
 mod source;
@@ -65,10 +67,11 @@ use self::state::{Invalid, State};
 use self::view::Object;
 use super::gate::OPERATION_COUNTER_MAX;
 use super::{
-    Actor, Authored, CHANGE_DEPS_MAX, CHANGE_OPS_MAX, ChangeHeader, Conflict, Cut, DOCUMENT_BYTES_MAX, Document,
-    DocumentId, Edit, EditRefused, Editor, IdempotencyKey, Lifetime, Lineage, Malformed, Quarantine, Signature, Trial,
-    json, lifetime,
+    Actor, Authored, CHANGE_DEPS_MAX, CHANGE_OPS_MAX, ChangeHeader, Conflict, Correction, Cut, DOCUMENT_BYTES_MAX,
+    DeadlineEffect, Document, DocumentId, Edit, EditRefused, Editor, IdempotencyKey, Lifetime, Lineage, Malformed,
+    Quarantine, Signature, Trial, json, lifetime,
 };
+use crate::faults::planted;
 use crate::identity::ChangeHash;
 use crate::time::Wall;
 
@@ -175,6 +178,32 @@ impl Document for AutomergeDocument {
 
     fn lifetime(bytes: &Bytes) -> Option<Lifetime> {
         lifetime::split(chunk::message(bytes)?).0
+    }
+
+    fn deadline_effect(bytes: &Bytes) -> DeadlineEffect {
+        chunk::message(bytes).map(lifetime::effect).unwrap_or_default()
+    }
+
+    fn correction(&mut self, is_own: &dyn Fn(&Actor) -> bool) -> Option<Correction> {
+        // The indexes in the view are not those that the rules of an earlier release show.
+        let state = self.state.as_mut().filter(|_| self.joined.is_none())?;
+        while let Some(repeat) = state.repeats.pop_unchecked() {
+            let is_attempt = |Applied { header, .. }: &&Applied| {
+                repeat.stamps().any(|stamp| header.seq == stamp.progress.seq && header.actor.0[..] == stamp.author)
+            };
+            let own = self.source.changes().iter().filter(is_attempt).find(|change| is_own(&change.header.actor));
+            if let Some(own) = own.filter(|_| !state.receipts.has_key(repeat.key()))
+                && let Some(edit) = repeat.removal(&read::document(state), &state.history)
+            {
+                return Some(Correction {
+                    edit,
+                    key: repeat.key(),
+                    editor: Self::editor(&own.chunk),
+                    wall: own.header.wall,
+                });
+            }
+        }
+        None
     }
 
     fn value(&mut self) -> Value {
@@ -324,7 +353,7 @@ impl AutomergeDocument {
     }
 
     fn create(&mut self, by: Signature<'_>, value: &Value, deleted: bool) -> Result<Option<Authored>, EditRefused> {
-        let fields = json::fields(value)?;
+        let fields = json::fields(value, by.faults.nodes_max())?;
         if fields.is_empty() && !deleted {
             return Ok(None);
         }
@@ -335,9 +364,11 @@ impl AutomergeDocument {
         Ok(Some(authored))
     }
 
-    /// A delete cannot name its editor, so an empty change precedes it.
+    /// A delete cannot name its editor, or say that it is an expiry, so an empty change precedes it.
     fn delete(&mut self, by: Signature<'_>) -> Result<Vec<Authored>, EditRefused> {
-        let messages = by.editor.map(Editor::message).into_iter().chain([DELETE_MESSAGE.to_owned()]);
+        let signature =
+            lifetime::message(by.editor.is_some_and(Editor::is_expiry).then_some(Lifetime::ENDED), false, by.editor);
+        let messages = signature.into_iter().chain([DELETE_MESSAGE.to_owned()]);
         let mut authored = Vec::new();
         for message in messages {
             // A work queue deletes documents that it has only created, and never reads them.
@@ -362,11 +393,13 @@ impl AutomergeDocument {
         if let Some(joined) = self.joined.as_ref().filter(|_| !deleted) {
             editing.adopt(&mut root, &joined.value, &joined.conflicts);
         }
-        editing.apply(&mut root, edit, receipt.as_ref())?;
+        // A merge can pass a limit. Such a document may still change, as long as it does not grow.
+        let nodes_max = by.faults.nodes_max().max(root.nodes());
+        planted!(by.faults, MergedFrozen, let nodes_max = by.faults.nodes_max());
+        editing.apply(&mut root, edit, receipt.as_ref(), nodes_max)?;
         if !editing.is_changed && !is_due && !by.renews {
             return Ok(None);
         }
-        // A merge can pass the limit. Such a document may still change, as long as it does not grow.
         let bytes = root.bytes();
         if bytes > DOCUMENT_BYTES_MAX && (deleted || bytes > self.view().bytes()) {
             return Err(EditRefused::DocumentTooLarge);

@@ -4,6 +4,7 @@ use std::fmt;
 
 /// Keeps an editor named `delete` from marking a change as a delete.
 const MESSAGE_PREFIX: &str = "by ";
+const EXPIRY: &str = "knot.expiry";
 
 /// The application user behind an edit. Replicated with the history, for information only.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,6 +19,19 @@ impl Editor {
     pub fn new(name: &str) -> Option<Self> {
         let is_valid = !name.is_empty() && name.len() <= Self::BYTES_MAX && !name.chars().any(char::is_control);
         is_valid.then(|| Self(name.into()))
+    }
+
+    /// The editor of the deletes that a deadline causes.
+    pub(crate) fn expiry() -> Self {
+        Self(EXPIRY.into())
+    }
+
+    pub(crate) fn names_expiry(name: &str) -> bool {
+        name == EXPIRY
+    }
+
+    pub(crate) fn is_expiry(&self) -> bool {
+        Self::names_expiry(&self.0)
     }
 
     pub(super) fn message(&self) -> String {

@@ -15,11 +15,13 @@
 //! may not have run the trial.
 
 mod cut;
+mod deadlines;
 mod dots;
 
 use std::collections::BTreeSet;
 
 pub use self::cut::Cut;
+pub use self::deadlines::DeadlineEffect;
 use super::{Actor, CHANGE_DEPS_MAX, CHANGE_OPS_MAX, ChangeHeader, ChangeKind, Quarantine};
 use crate::identity::ChangeHash;
 
@@ -74,6 +76,7 @@ struct Entry {
     deps_len: u32,
     author: u32,
     kind: ChangeKind,
+    effect: DeadlineEffect,
     contends: bool,
     quarantined: Option<Quarantine>,
 }
@@ -145,6 +148,7 @@ impl Log {
             deps_len: position_of(deps.len()) - 1,
             author,
             kind: header.kind,
+            effect: DeadlineEffect::default(),
             contends,
             quarantined,
         });

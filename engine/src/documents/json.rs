@@ -16,21 +16,22 @@ pub fn element_identifier(element: &Value) -> Option<(&'static str, &Value)> {
 }
 
 pub(super) fn check(value: &Value) -> Result<(), EditRefused> {
-    fields(value).map(drop)
+    fields(value, JSON_NODES_MAX).map(drop)
 }
 
-/// The fields of a valid document.
-pub(super) fn fields(value: &Value) -> Result<&Map<String, Value>, EditRefused> {
+/// The fields of a valid document that has at most `nodes_max` fields and elements.
+pub(super) fn fields(value: &Value, mut nodes_max: usize) -> Result<&Map<String, Value>, EditRefused> {
     let fields = value.as_object().ok_or_else(|| EditRefused::NotAnObject(kind(value)))?;
-    check_part(value, 0).map(|()| fields)
+    measure(value, 0, &mut nodes_max).map(|()| fields)
 }
 
+/// Checks only the depth. The nodes are counted in the edit's result.
 fn check_part(value: &Value, level: usize) -> Result<(), EditRefused> {
-    let mut nodes = 0;
-    measure(value, level, &mut nodes)
+    let mut room = usize::MAX;
+    measure(value, level, &mut room)
 }
 
-fn measure(value: &Value, level: usize, nodes: &mut usize) -> Result<(), EditRefused> {
+fn measure(value: &Value, level: usize, room: &mut usize) -> Result<(), EditRefused> {
     let is_container = value.is_object() || value.is_array();
     if is_container && level >= JSON_DEPTH_MAX {
         return Err(EditRefused::TooDeep);
@@ -40,13 +41,10 @@ fn measure(value: &Value, level: usize, nodes: &mut usize) -> Result<(), EditRef
         Value::Array(elements) => elements.len(),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => 0,
     };
-    *nodes += fields;
-    if *nodes > JSON_NODES_MAX {
-        return Err(EditRefused::TooManyNodes);
-    }
+    *room = room.checked_sub(fields).ok_or(EditRefused::TooManyNodes)?;
     match value {
-        Value::Object(fields) => fields.values().try_for_each(|value| measure(value, level + 1, nodes)),
-        Value::Array(elements) => elements.iter().try_for_each(|value| measure(value, level + 1, nodes)),
+        Value::Object(fields) => fields.values().try_for_each(|value| measure(value, level + 1, room)),
+        Value::Array(elements) => elements.iter().try_for_each(|value| measure(value, level + 1, room)),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => Ok(()),
     }
 }

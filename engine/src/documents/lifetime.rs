@@ -2,14 +2,17 @@
 //!
 //! A change records its lifetime in its message, before the editor: `ttl=30000,ends=1798761630000 by ann`. Earlier
 //! releases store and forward such a change like any other.
+//!
+//! A change without a lifetime removes the deadline, unless its message begins with `ttl=keep`.
 
 use std::str::FromStr;
 use std::time::Duration;
 
-use super::Editor;
+use super::{DeadlineEffect, Editor};
 use crate::time::Wall;
 
 const TTL_PREFIX: &str = "ttl=";
+const KEEP: &str = "ttl=keep";
 const FULL_PREFIX: &str = ",of=";
 const KEEPS_PREFIX: &str = ",keeps=";
 const ENDS_PREFIX: &str = ",ends=";
@@ -45,13 +48,21 @@ pub struct Lifetime {
     pub ends: Option<Wall>,
 }
 
-/// The message of a change that is not a delete.
-pub(super) fn message(lifetime: Option<Lifetime>, editor: Option<&Editor>) -> Option<String> {
-    let Some(Lifetime { ttl_ms, full_ms, keeps, ends }) = lifetime else { return editor.map(Editor::message) };
+impl Lifetime {
+    /// That of the change which announces an expiry. If the delete after it is lost, the document expires again.
+    pub(crate) const ENDED: Self = Self { ttl_ms: 0, full_ms: 0, keeps: None, ends: None };
+}
+
+/// The message of a change that is not a delete. `keeps_deadline` counts only without a lifetime.
+pub(super) fn message(lifetime: Option<Lifetime>, keeps_deadline: bool, editor: Option<&Editor>) -> Option<String> {
+    if lifetime.is_none() && !keeps_deadline {
+        return editor.map(Editor::message);
+    }
+    let editor = editor.map(|editor| format!(" {}", editor.message())).unwrap_or_default();
+    let Some(Lifetime { ttl_ms, full_ms, keeps, ends }) = lifetime else { return Some(format!("{KEEP}{editor}")) };
     let full = if full_ms == ttl_ms { String::new() } else { format!("{FULL_PREFIX}{full_ms}") };
     let keeps = keeps.map(|origin| format!("{KEEPS_PREFIX}{origin}")).unwrap_or_default();
     let ends = ends.map(|ends| format!("{ENDS_PREFIX}{}", ends.0)).unwrap_or_default();
-    let editor = editor.map(|editor| format!(" {}", editor.message())).unwrap_or_default();
     Some(format!("{TTL_PREFIX}{ttl_ms}{full}{keeps}{ends}{editor}"))
 }
 
@@ -67,7 +78,26 @@ pub(super) fn split(message: &[u8]) -> (Option<Lifetime>, &[u8]) {
         let lifetime = Lifetime { ttl_ms, full_ms: full_ms.unwrap_or(ttl_ms), keeps, ends: ends.map(Wall) };
         Some((Some(lifetime), rest.as_bytes()))
     };
-    parse().unwrap_or((None, message))
+    parse().unwrap_or_else(|| (None, after_keep(message).unwrap_or(message)))
+}
+
+pub(super) fn effect(message: &[u8]) -> DeadlineEffect {
+    if after_keep(message).is_some() {
+        return DeadlineEffect::Keeps;
+    }
+    match split(message) {
+        (Some(Lifetime::ENDED), rest) if Editor::of_message(rest).is_some_and(|editor| editor.is_expiry()) => {
+            DeadlineEffect::Expires
+        }
+        _ => DeadlineEffect::Sets,
+    }
+}
+
+fn after_keep(message: &[u8]) -> Option<&[u8]> {
+    match message.strip_prefix(KEEP.as_bytes())? {
+        [b' ', rest @ ..] | rest @ [] => Some(rest),
+        _ => None,
+    }
 }
 
 /// Splits off an optional number at the end. `None` if it is malformed.
@@ -90,9 +120,12 @@ mod tests {
             });
         for lifetime in lifetimes.into_iter().chain([None]) {
             for editor in ["ann", "ttl=1", "a by ttl=1,ends=2", ""].map(Editor::new) {
-                let message = message(lifetime, editor.as_ref()).unwrap_or_default();
-                let (found, rest) = split(message.as_bytes());
-                assert_eq!((found, Editor::of_message(rest)), (lifetime, editor));
+                for keeps in [false, true] {
+                    let message = message(lifetime, keeps, editor.as_ref()).unwrap_or_default();
+                    let (found, rest) = split(message.as_bytes());
+                    assert_eq!((found, &Editor::of_message(rest)), (lifetime, &editor));
+                    assert_eq!(effect(message.as_bytes()) == DeadlineEffect::Keeps, keeps && lifetime.is_none());
+                }
             }
         }
     }

@@ -23,10 +23,21 @@ pub struct Lineage {
     pub(crate) replayed: BTreeMap<ActorBytes, Replayed>,
     /// The idempotency keys that the document remembers.
     pub(crate) keys: BTreeMap<KeyHash, EditHash>,
+    /// The increments among those requests, as far as the document remembers them.
+    pub(crate) increments: BTreeMap<KeyHash, Incremented>,
+}
+
+/// One increment of a counter.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Incremented {
+    /// Orders the increments of one author.
+    pub(crate) operation: u32,
+    pub(crate) counter: Birth,
+    pub(crate) by: i64,
 }
 
 /// The operation that created a value. The default stands for a creation that an earlier release has trimmed away.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Birth {
     pub(crate) actor: ActorBytes,
     /// Zero for the creation of a document that its author had never seen.

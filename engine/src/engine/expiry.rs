@@ -10,6 +10,9 @@
 //! A *check* fetches what the other replicas hold of the due documents. It begins after their deadlines, so it brings
 //! every renewal that a live replica accepted in time. Each delete then requires the etag from before the check.
 //!
+//! Beyond a full mesh, a check opens sessions to the replicas that it asks. The others wait longer for their turn there,
+//! so that they do not all connect to each other.
+//!
 //! Frequent edits would make every such delete fail. So an edit that keeps a deadline which has passed is *held* until
 //! the document is deleted or renewed.
 
@@ -20,7 +23,7 @@ use super::context::Context;
 use super::repair::{self, Repair};
 use super::retention::expected_members;
 use crate::api::{EditError, EditId, EditOptions, EditRequest, Edited, Etag, EtagMatch, ExpiryStatus, Precondition};
-use crate::documents::{Document, DocumentId, Edit, Scope};
+use crate::documents::{Document, DocumentId, Edit, Editor, Scope};
 use crate::faults::planted;
 use crate::identity::NodeId;
 use crate::membership::{Membership, Status};
@@ -31,7 +34,12 @@ use crate::time::{Instant, Wall};
 const GRACE: Duration = Duration::from_millis(200);
 /// Each replica waits this much longer than the one before it, so that usually only one deletes a document.
 const STAGGER: Duration = Duration::from_millis(300);
-const STAGGERED_MAX: usize = 3;
+const STAGGERED_MAX: u32 = 3;
+/// Beyond a full mesh, the nth replica waits n² times this long.
+const STAGGER_WIDE: Duration = Duration::from_secs(1);
+/// These releases would not show the editor of a change that says that it keeps the deadline.
+const EARLIER_VERSIONS: [&str; 2] = ["0.1.0", "0.1.1"];
+const VERSIONS_POLL: Duration = Duration::from_secs(1);
 /// Author and reader may each differ from most clocks by the tolerance of `agreed_wall`, and those may have drifted.
 const CLOCK_MARGIN_MS: i64 = 60_000;
 /// After a start, the clock counts only from then on. Wrong clocks can be corrected meanwhile, and clients can renew.
@@ -41,6 +49,9 @@ const SAVES_PER_WAIT: u32 = 8;
 const SAVE_INTERVAL: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(600));
 /// How often a deadline by the clock is looked at, because the clock can jump or gain a majority.
 const CLOCK_POLL: Duration = Duration::from_secs(1);
+/// Sessions that checks open at once, and how often.
+const CALLS_MAX: usize = 128;
+const CALL_INTERVAL: Duration = Duration::from_millis(500);
 const CHECKED_MAX: usize = 2_048;
 /// Deletes in flight for each scope. Other requests share their commits.
 const DELETING_MAX: usize = 256;
@@ -61,6 +72,8 @@ pub(super) enum InEvent {
     /// See [`Retention::expire_by_clock`](crate::Retention::expire_by_clock).
     TrustClocks(bool),
     SessionOpened(NodeId),
+    /// An edit that keeps the deadline follows.
+    DeadlineKept,
     OverdueEdit(Box<OverdueEdit>),
     Checked {
         peer: NodeId,
@@ -96,6 +109,8 @@ impl OverdueEdit {
 pub(super) struct Expirer {
     enabled_at: Option<Instant>,
     trusts_clocks: bool,
+    /// When the members' versions were last looked at.
+    versions_at: Option<Instant>,
     /// When to save the uptime.
     save_at: Option<Instant>,
     /// In the order of [`Context::scopes`].
@@ -106,6 +121,10 @@ pub(super) struct Expirer {
     held: Vec<(Instant, OverdueEdit)>,
     /// When to look at the held edits.
     release_at: Option<Instant>,
+    /// The replicas to open a session to.
+    calls: Vec<NodeId>,
+    /// No further calls are due earlier.
+    call_at: Instant,
     last_number: u64,
     expired: u64,
 }
@@ -158,13 +177,22 @@ impl Expirer {
         now: Instant,
     ) {
         match event {
-            InEvent::Enable => self.enabled_at = Some(now),
+            InEvent::Enable => {
+                self.enabled_at = Some(now);
+                self.review_versions(cx, now);
+            }
+            InEvent::DeadlineKept if self.versions_at.is_some_and(|at| now.since(at) >= VERSIONS_POLL) => {
+                self.review_versions(cx, now);
+            }
             InEvent::TrustClocks(trusts) => self.trusts_clocks = trusts,
             InEvent::SessionOpened(peer) if self.enabled_at.is_some() => {
                 self.met.retain(|node| cx.membership.record(node).is_some());
                 self.met.insert(peer);
+                if cx.membership.record(&peer).is_some_and(|record| is_earlier(&record.version)) {
+                    cx.replica.mark_kept_deadlines(false);
+                }
             }
-            InEvent::SessionOpened(_) => {}
+            InEvent::SessionOpened(_) | InEvent::DeadlineKept => {}
             InEvent::OverdueEdit(edit) => {
                 let may_expire = self.enabled_at.is_some() && !cx.replica.is_leaf() && !cx.has_left;
                 if may_expire
@@ -211,6 +239,11 @@ impl Expirer {
         }
     }
 
+    /// A member to which the engine should open a session.
+    pub(super) fn poll_call(&mut self) -> Option<NodeId> {
+        self.calls.pop()
+    }
+
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         self.scopes.iter().filter_map(|state| state.wake_at).chain(self.save_at).chain(self.release_at).min()
     }
@@ -251,6 +284,13 @@ impl Expirer {
         ExpiryStatus { expiring: replica.expiring(), expired: self.expired, overdue }
     }
 
+    fn review_versions(&mut self, cx: &mut Context<'_, impl Document>, now: Instant) {
+        let members = expected_members(cx.membership, cx.faults, &Scope::Global);
+        let mut records = members.iter().filter_map(|node| cx.membership.record(node));
+        cx.replica.mark_kept_deadlines(!records.any(|record| is_earlier(&record.version)));
+        self.versions_at = Some(now);
+    }
+
     fn release(&mut self, cx: &mut Context<'_, impl Document>, now: Instant) {
         for (until, edit) in std::mem::take(&mut self.held) {
             if now < until && cx.replica.is_overdue(&edit.request.document, now) {
@@ -287,8 +327,11 @@ impl Expirer {
     }
 
     fn begin_check(&mut self, cx: &Context<'_, impl Document>, scope: &Scope, now: Instant) -> Option<Check> {
-        let rank = self.replicas(cx, scope).live.range(..cx.node).take(STAGGERED_MAX).count();
-        let delay = GRACE + STAGGER * u32::try_from(rank).unwrap_or(0);
+        let rank = u32::try_from(self.replicas(cx, scope).live.range(..cx.node).count()).unwrap_or(u32::MAX);
+        let is_wide = !cx.membership.is_full_mesh();
+        let delay =
+            GRACE + if is_wide { STAGGER_WIDE * rank.saturating_pow(2) } else { STAGGER * rank.min(STAGGERED_MAX) };
+        planted!(cx.faults, ExpiresLate, let delay = delay + HOLD_MAX * 2);
         let margin_ms = CLOCK_MARGIN_MS + i64::try_from(delay.as_millis()).unwrap_or(0);
         let has_settled = self.enabled_at.is_some_and(|at| now.since(at) >= CLOCK_SETTLES);
         let clock = self.clock(cx.membership, now).filter(|_| has_settled);
@@ -315,13 +358,17 @@ impl Expirer {
         if !has_quorum || check.documents.is_empty() {
             return (Phase::Idle, RETRY);
         }
-        // Beyond a full mesh, a node has sessions only to some of the live members.
-        let is_asked = |peer: &&NodeId| cx.membership.is_full_mesh() || cx.sessions.of(**peer).is_some();
-        let awaited: Vec<NodeId> = replicas.live.difference(&check.answered).filter(is_asked).copied().collect();
-        let is_done = awaited.is_empty() && (replicas.live.is_empty() || !check.answered.is_empty());
+        let mut awaited: Vec<NodeId> = replicas.live.difference(&check.answered).copied().collect();
+        planted!(cx.faults, NeighboursAsked, awaited.retain(|peer| cx.sessions.of(*peer).is_some()));
+        let is_done = awaited.is_empty();
         planted!(cx.faults, ExpiryUnchecked, let is_done = true);
         if is_done {
             return (self.delete(cx, at, check.documents, false, now), PAUSE);
+        }
+        if self.call_at <= now {
+            let is_unconnected = |peer: &&NodeId| cx.sessions.of(**peer).is_none() && !cx.membership.is_neighbour(peer);
+            self.calls = awaited.iter().filter(is_unconnected).take(CALLS_MAX).copied().collect();
+            self.call_at = if self.calls.is_empty() { now } else { now + CALL_INTERVAL };
         }
         for peer in awaited {
             let documents = &mut check.documents.keys();
@@ -347,7 +394,9 @@ impl Expirer {
             let request = EditRequest { precondition, ..EditRequest::new(document, Edit::Delete) };
             self.last_number += 1;
             let id = EditId(OWN_EDIT | if at == 0 { 0 } else { ZONE_EDIT } | self.last_number);
-            cx.replica.edit(id, (request, EditOptions::default()), (wall, None), now, cx.stats);
+            let editor = Some(Editor::expiry());
+            planted!(cx.faults, ExpiryUnmarked, let editor = None);
+            cx.replica.edit(id, (request, EditOptions::by(editor)), (wall, None), now, cx.stats);
             in_flight += 1;
         }
         Phase::Deleting { left, in_flight, has_deleted }
@@ -360,6 +409,10 @@ impl Expirer {
         live.retain(|node| matches!(status(node), Some(Status::Alive | Status::Suspect)));
         Replicas { expected, live, has_met_one }
     }
+}
+
+fn is_earlier(version: &str) -> bool {
+    EARLIER_VERSIONS.contains(&version)
 }
 
 impl ScopeExpiry {

@@ -42,6 +42,8 @@ use crate::wire::history::HistoryMessage;
 use crate::wire::{Differences, DocumentChanges, DocumentHeads, Frame, Root, Wanted};
 
 const PULLS_MAX: usize = 3;
+/// Beside the other pulls. A check asks every live replica, and most answers are empty.
+const CHECKS_MAX: usize = 32;
 /// Caps the backoff.
 const MISMATCHES_MAX: u32 = 8;
 /// Per message: the global scope and one zone.
@@ -259,7 +261,12 @@ impl Repair {
     }
 
     pub(super) fn active_pulls(&self) -> (usize, usize) {
-        (self.pulls.len(), PULLS_MAX)
+        (self.repairs(), PULLS_MAX)
+    }
+
+    /// The pulls that are not checks.
+    fn repairs(&self) -> usize {
+        self.pulls.iter().filter(|pull| pull.check.is_none()).count()
     }
 
     fn on_roots(
@@ -379,7 +386,7 @@ impl Repair {
                 .any(|pull| pull.scope == scope && pull.is_comparing() && (pull.peer == peer || !pull.is_stalled(now)));
             let Some(session) = cx.sessions.of(peer) else { continue };
             sometimes!("repair waits", busy);
-            if busy || self.pulls.len() >= PULLS_MAX {
+            if busy || self.repairs() >= PULLS_MAX {
                 continue;
             }
             if let Some(state) = self.peers.get_mut(&peer).and_then(|scopes| scopes.get_mut(&scope)) {
@@ -405,7 +412,7 @@ impl Repair {
     ) {
         let is_rival =
             |pull: &Pull| pull.scope == *scope && pull.compares && (pull.peer == peer || !pull.is_stalled(now));
-        let is_free = self.pulls.len() < PULLS_MAX && !self.pulls.iter().any(is_rival);
+        let is_free = self.repairs() < PULLS_MAX && !self.pulls.iter().any(is_rival);
         let Some(session) = cx.sessions.of(peer).filter(|_| is_free) else { return };
         let mut pull = Pull::new(peer, session, scope.clone(), Task::Compare(Vec::new()), now);
         pull.full_sync = Some(sync);
@@ -422,7 +429,7 @@ impl Repair {
         now: Instant,
     ) {
         let is_rival = |pull: &Pull| pull.peer == peer && pull.scope == *scope && pull.check.is_some();
-        let is_free = self.pulls.len() < PULLS_MAX && !self.pulls.iter().any(is_rival);
+        let is_free = self.pulls.len() - self.repairs() < CHECKS_MAX && !self.pulls.iter().any(is_rival);
         let Some(session) = cx.sessions.of(peer).filter(|_| is_free) else { return };
         // Empty heads mean unknown.
         let mut documents = documents.map(|id| (id.clone(), Vec::new()));
@@ -442,7 +449,7 @@ impl Repair {
         }
         // Empty heads mean unknown.
         let documents = vec![(document, Vec::new())];
-        let room = self.pulls.len() < PULLS_MAX;
+        let room = self.repairs() < PULLS_MAX;
         planted!(cx.faults, FetchesUnbounded, let room = true);
         match self.pulls.iter_mut().find(|pull| pull.peer == from && pull.scope == scope && pull.check.is_none()) {
             Some(pull) => {

@@ -51,6 +51,9 @@ impl<D: Document> Engine<D> {
 
     pub(super) fn run_expiry(&mut self, event: expiry::InEvent, now: Instant) {
         self.expirer.handle(&mut context!(self), &mut self.repair, event, now);
+        while let Some(peer) = self.expirer.poll_call() {
+            self.membership.call(peer, now);
+        }
         self.route_repair_events(now);
     }
 

@@ -150,7 +150,7 @@ impl ArchiveEntry {
             Self::Document(mut document) => {
                 let key = DocKey::of(&cluster.secret, document.id());
                 document.record.base = document.base;
-                document.record.terms = document.terms();
+                (document.record.terms, document.record.expired) = document.expiry().unwrap_or_default();
                 let snapshot = document.snapshot.as_ref().map(|snapshot| snapshot.write(&key, 0));
                 let log =
                     document.rows(key, 0).map(|(key, value)| Write { table: Table::Changes, key, value: Some(value) });
@@ -176,7 +176,7 @@ impl ArchivedDocument {
     /// The time to live that the last write has given the document. `None` unless it expires.
     #[must_use]
     pub fn ttl(&self) -> Option<Duration> {
-        Some(Duration::from_millis(self.terms()?.deadline()?.ttl_ms))
+        Some(Duration::from_millis(self.expiry()?.0?.deadline()?.ttl_ms))
     }
 
     /// `None` if the changes do not lead to the recorded heads.
@@ -202,8 +202,9 @@ impl ArchivedDocument {
         Some(trial.ok()?.document.value())
     }
 
-    /// An archive does not hold them. They start again, as the uptime of a restored store does.
-    fn terms(&self) -> Option<Box<Terms>> {
+    /// The terms, and whether the document has expired. An archive holds neither. The terms start again, as the uptime
+    /// of a restored store does.
+    fn expiry(&self) -> Option<(Option<Box<Terms>>, bool)> {
         let rows: Vec<Row> = self.rows(DocKey(Default::default()), 0).collect();
         let term = |(key, value): &Row| {
             let chunk = StoredChange::read(key, value)?.chunk;
@@ -212,7 +213,8 @@ impl ArchivedDocument {
         };
         let terms = Some(rows.iter().filter_map(term).collect::<Vec<_>>()).filter(|terms| !terms.is_empty())?;
         let root = AutomergeDocument::genesis_hash(self.id());
-        Terms::of(&Stored::read::<AutomergeDocument>(&rows, None, &root, Faults::default())?.log?, None, &terms)
+        let log = Stored::read::<AutomergeDocument>(&rows, None, &root, Faults::default())?.log?;
+        Some((Terms::of(&log, None, &terms), log.is_expired()))
     }
 
     fn rows(&self, key: DocKey, from: u32) -> impl Iterator<Item = Row> {

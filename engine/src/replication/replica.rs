@@ -13,6 +13,7 @@
 
 mod causal;
 mod changes;
+mod corrections;
 mod deadlines;
 pub(crate) mod job;
 pub(crate) mod recovered;
@@ -39,9 +40,10 @@ use super::store::index::Index;
 use super::store::outbox::Effect;
 use super::store::records::DocKey;
 use super::store::{Author, Store};
+use crate::api::EditId;
 use crate::config::Limits;
 use crate::documents::{Document, DocumentId, Editor, Log};
-use crate::faults::Faults;
+use crate::faults::{Faults, planted};
 use crate::identity::ChangeHash;
 use crate::retention::Notice;
 use crate::stats::Queue;
@@ -56,6 +58,10 @@ pub(crate) struct Replica<D> {
     recovery: Recovery,
     leaf: Leaf,
     awaited: AwaitedDots,
+    /// The totals of increments whose drivers have yet to take them.
+    totals: BTreeMap<EditId, i64>,
+    /// Changes say that they keep the deadline. Earlier releases would not show the editors of such changes.
+    marks_kept_deadlines: bool,
     /// The jobs, each after the effects that were in the outbox before it.
     outgoing: VecDeque<Outgoing<D>>,
     /// The engine has left or is fenced.
@@ -80,6 +86,8 @@ impl<D: Document> Replica<D> {
             leaf,
             store,
             awaited: AwaitedDots::default(),
+            totals: BTreeMap::new(),
+            marks_kept_deadlines: false,
             outgoing: VecDeque::new(),
             is_closed: false,
         };
@@ -109,6 +117,8 @@ impl<D: Document> Replica<D> {
 
     pub(crate) fn become_leaf(&mut self, editor: Option<Editor>) {
         self.store.author.become_leaf(editor);
+        planted!(self.store.faults(), LeafPurges, return);
+        self.retained.stop_purging_actors();
     }
 
     pub(crate) fn compact_after(&mut self, changes: usize, kept: usize) {

@@ -62,6 +62,10 @@ pub(crate) struct Retained<D> {
     last_report: u64,
     /// When a document that expires was last written again.
     renewed_at: Option<Instant>,
+    /// Patterns of the collections whose history a deadline does not shorten.
+    kept_whole: BTreeSet<String>,
+    /// False on a leaf, which takes whatever its cluster holds. A restore can bring back an actor there.
+    purges_actors: bool,
     /// See [`JUMPED`]. [`u64::MAX`] for the rest of a run in which a clock has jumped.
     jumped_ms: Option<u64>,
     trimmed_changes: u64,
@@ -148,6 +152,8 @@ impl StoredRetained {
             announced: VecDeque::new(),
             last_report: self.last_report.max(last_report.unwrap_or(0)),
             renewed_at: None,
+            kept_whole: BTreeSet::new(),
+            purges_actors: true,
             jumped_ms: self.jumped_ms,
             trimmed_changes: 0,
             purged_documents: 0,

@@ -35,6 +35,7 @@ use self::meta::{TRIMMED, meta_write};
 use self::outbox::{Effect, Outbox};
 use self::recent::Recent;
 use self::records::{DocKey, DocumentRecord, change_key};
+use crate::RecentExpiries;
 use crate::api::{BatchId, Event, Summary};
 use crate::config::Limits;
 use crate::documents::DocumentId;
@@ -61,6 +62,7 @@ pub(crate) struct Store {
     replacing: BTreeSet<DocKey>,
     /// Recently pushed documents, which repair skips.
     recent: Recent,
+    expiries: RecentExpiries,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -115,6 +117,7 @@ impl Store {
             removed: Removed { sequence: removed, is_saved: true },
             replacing: BTreeSet::new(),
             recent: Recent::default(),
+            expiries: RecentExpiries::default(),
         }
     }
 
@@ -247,7 +250,14 @@ impl Store {
     }
 
     /// Enters a durable record into the index.
-    pub(crate) fn on_updated(&mut self, key: DocKey, record: DocumentRecord, origin: Origin, now: Instant) {
+    /// `is_reported` is false for a state that the same batch supersedes, and that no reader of the feed needs.
+    pub(crate) fn on_updated(
+        &mut self,
+        key: DocKey,
+        record: DocumentRecord,
+        (origin, is_reported): (Origin, bool),
+        now: Instant,
+    ) {
         // Repaired changes are not being pushed, so repair must not skip them.
         if origin != Origin::Repair {
             self.recent.insert(key, now);
@@ -255,10 +265,21 @@ impl Store {
         if self.replacing.remove(&key) || self.index.is_hidden(&key) {
             self.outbox.emit(Effect::Shrunk(record.id.scope().clone()));
         }
+        if record.expired {
+            self.expiries.push(record.sequence);
+        }
         self.index.update(key, record);
-        if let Some(summary) = self.index.summary(&key) {
+        if let Some(summary) = self.index.summary(&key).filter(|_| is_reported) {
             self.outbox.event(Event::Changed(summary));
         }
+    }
+
+    /// Whether the update is an expiry. It must be the document's latest update, or a recent one.
+    pub(crate) fn has_expired(&self, summary: &Summary) -> bool {
+        let is_latest = |record: DocumentRecord| record.expired && record.sequence == summary.sequence;
+        summary.deleted
+            && (self.expiries.contains(summary.sequence)
+                || self.index.record(&self.index.key(&summary.id)).is_some_and(is_latest))
     }
 
     pub(crate) fn remove_rows(&mut self, key: &DocKey, rows: Range<u32>) {
@@ -411,8 +432,9 @@ pub(crate) mod tests {
             quarantined: 0,
             base: Rank::default(),
             terms: None,
+            expired: false,
         };
-        store.on_updated(key, record, Origin::Repair, Instant::ZERO);
+        store.on_updated(key, record, (Origin::Repair, true), Instant::ZERO);
         while store.outbox.poll_effect().is_some() {}
         key
     }

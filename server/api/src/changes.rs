@@ -8,6 +8,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::documents::FieldConflict;
+
 /// Change feed options.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -29,6 +31,10 @@ pub struct ChangesQuery {
     #[serde(default, rename = "where", skip_serializing_if = "Vec::is_empty")]
     #[schemars(!skip_serializing_if)]
     pub conditions: Vec<String>,
+    /// Only documents that have conflicts, each with those. The event `leave` names a document that has none any more.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schemars(!skip_serializing_if)]
+    pub conflicts: bool,
 }
 
 /// One event of the feed. It serializes as its data alone, because the name travels beside the data.
@@ -65,6 +71,14 @@ pub struct DocumentChange<T = Value> {
     pub etag: String,
     /// The document is deleted.
     pub deleted: bool,
+    /// Its deadline has deleted it. Omitted if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schemars(!skip_serializing_if)]
+    pub expired: bool,
+    /// Sent with `conflicts=true`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(!skip_serializing_if)]
+    pub conflicts: Vec<FieldConflict>,
     /// Sent with `values=true`, unless the document is deleted or damaged. It may be newer than `sequence`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub value: Option<T>,

@@ -57,6 +57,13 @@ pub struct EditQuery {
     /// Deletes the document after this time, such as `30s`, unless it is written again. `never` removes its deadline.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ttl: Option<String>,
+    /// Like `ttl`, but only if the write creates the document. An existing one keeps its deadline.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub initial_ttl: Option<String>,
+    /// A merge patch or an increment creates a deleted or expired document again, instead of failing with 410.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schemars(!skip_serializing_if)]
+    pub recreate: bool,
 }
 
 /// A counter increment.
@@ -83,6 +90,9 @@ pub struct WriteResult {
     pub changed: bool,
     /// The number of other servers known to hold the edit durably.
     pub held_by: usize,
+    /// For an increment, the counter's value on this server right after it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub total: Option<i64>,
 }
 
 /// Read options.
@@ -163,6 +173,10 @@ pub struct ListQuery {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[schemars(!skip_serializing_if)]
     pub count: bool,
+    /// Only documents that have conflicts, each with those.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schemars(!skip_serializing_if)]
+    pub conflicts: bool,
 }
 
 /// A page of documents.
@@ -198,6 +212,10 @@ pub struct ListedDocument<T = Value> {
     pub etag: String,
     /// The time of the latest change, in RFC 3339 form.
     pub modified: String,
+    /// Sent with `conflicts=true`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(!skip_serializing_if)]
+    pub conflicts: Vec<FieldConflict>,
     /// Omitted with `values=false`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub value: Option<T>,
@@ -261,6 +279,10 @@ pub struct RecordedChange {
     pub dropped: bool,
     /// The name of the user.
     pub editor_name: Option<String>,
+    /// The change is a delete that the document's deadline has caused. Omitted if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[schemars(!skip_serializing_if)]
+    pub expired: bool,
 }
 
 /// Options of the list of collections.
@@ -342,7 +364,7 @@ impl EditQuery {
     /// Waits for `w` other servers, for up to `timeout_ms`.
     #[must_use]
     pub fn new(w: Option<usize>, timeout_ms: Option<u64>) -> Self {
-        Self { w, timeout: timeout_ms, ttl: None }
+        Self { w, timeout: timeout_ms, ..Self::default() }
     }
 }
 
@@ -379,9 +401,9 @@ impl ConflictSide {
 }
 
 impl<T> ListedDocument<T> {
-    /// Takes every field.
+    /// A document without conflicts.
     #[must_use]
     pub fn new(key: String, etag: String, modified: String, value: Option<T>) -> Self {
-        Self { key, etag, modified, value }
+        Self { key, etag, modified, conflicts: Vec::new(), value }
     }
 }

@@ -21,6 +21,7 @@ use crate::condition::Condition;
 pub struct Query {
     prefix: String,
     conditions: Vec<String>,
+    has_conflicts: bool,
 }
 
 impl Query {
@@ -46,11 +47,17 @@ impl Query {
         self
     }
 
+    /// Selects only documents that have conflicts. Servers of release 51b150e7 and earlier refuse such a query.
+    pub fn with_conflicts(self) -> Self {
+        Self { has_conflicts: true, ..self }
+    }
+
     /// The parameters for [`Collection::list`](crate::Collection::list).
     #[must_use]
     pub fn to_list(&self) -> ListQuery {
         let mut list = ListQuery::default();
         (list.prefix, list.conditions) = (self.prefix.clone(), self.conditions.clone());
+        list.conflicts = self.has_conflicts;
         list
     }
 
@@ -61,6 +68,7 @@ impl Query {
         let mut changes = ChangesQuery::default();
         (changes.prefix, changes.conditions) = (self.prefix.clone(), self.conditions.clone());
         (changes.collection, changes.values) = (Some(collection.to_owned()), true);
+        changes.conflicts = self.has_conflicts;
         changes
     }
 }

@@ -20,7 +20,6 @@ pub struct Write {
     client: Client,
     request: Result<ApiRequest, Error>,
     query: EditQuery,
-    ttl: Option<Duration>,
     retries: usize,
 }
 
@@ -38,6 +37,8 @@ pub struct Written {
     pub held_by: usize,
     /// False if [`Write::replicas`] timed out. The write still replicates when the other servers are reachable.
     pub replicated: bool,
+    /// For an increment, the counter's value on that server right after it. Releases before 0.1.2 do not send it.
+    pub total: Option<i64>,
 }
 
 impl Write {
@@ -59,14 +60,28 @@ impl Write {
 
     /// Also waits until `count` other servers hold the write, for up to `timeout`, which must not exceed 60 s. Check
     /// [`Written::replicated`].
-    pub fn replicas(self, count: usize, timeout: Duration) -> Self {
-        Self { query: EditQuery::new(Some(count), Some(timeout.as_millis().try_into().unwrap_or(u64::MAX))), ..self }
+    pub fn replicas(mut self, count: usize, timeout: Duration) -> Self {
+        (self.query.w, self.query.timeout) = (Some(count), Some(timeout.as_millis().try_into().unwrap_or(u64::MAX)));
+        self
     }
 
     /// Deletes the document after `ttl`, which must be at least 1 s. To renew it, write it again with a `ttl`, even with
     /// the same value. It does not apply to a delete. Servers of release 4847fd2 and earlier refuse the write.
-    pub fn ttl(self, ttl: Duration) -> Self {
-        Self { ttl: Some(ttl), ..self }
+    pub fn ttl(mut self, ttl: Duration) -> Self {
+        self.query.ttl = Some(duration(ttl));
+        self
+    }
+
+    /// Like [`Write::ttl`], but only if the write creates the document. An existing one keeps its deadline.
+    pub fn initial_ttl(mut self, ttl: Duration) -> Self {
+        self.query.initial_ttl = Some(duration(ttl));
+        self
+    }
+
+    /// Lets a merge or an increment create a deleted or expired document again.
+    pub fn recreate(mut self) -> Self {
+        self.query.recreate = true;
+        self
     }
 
     /// Names this write, so that repeating it counts once. Use 1 to 255 visible ASCII characters, such as a UUID. A
@@ -83,7 +98,7 @@ impl Write {
     }
 
     pub(crate) fn new(client: Client, request: Result<ApiRequest, Error>) -> Self {
-        Self { client, request, query: EditQuery::default(), ttl: None, retries: 0 }
+        Self { client, request, query: EditQuery::default(), retries: 0 }
     }
 
     fn header(self, name: &'static str, value: &str) -> Self {
@@ -91,11 +106,7 @@ impl Write {
     }
 
     async fn send(self) -> Result<Written, Error> {
-        let ttl = self.ttl.map(|ttl| match ttl.subsec_millis() {
-            0 => format!("{}s", ttl.as_secs()),
-            _ => format!("{}ms", ttl.as_millis()),
-        });
-        let request = self.request?.query(&self.query)?.query(&[("ttl", ttl)])?;
+        let request = self.request?.query(&self.query)?;
         let mut request = request.waiting(Duration::from_millis(self.query.timeout.unwrap_or(0)));
         let mut retries = if request.is_delete() { 0 } else { self.retries };
         if retries > 0 && !request.has_header(IDEMPOTENCY_KEY) {
@@ -114,8 +125,8 @@ impl Write {
             }
         };
         let replicated = response.status() != StatusCode::ACCEPTED;
-        let WriteResult { etag, created, changed, held_by, .. } = response.into_body();
-        Ok(Written { etag, created, changed, held_by, replicated })
+        let WriteResult { etag, created, changed, held_by, total, .. } = response.into_body();
+        Ok(Written { etag, created, changed, held_by, replicated, total })
     }
 }
 
@@ -125,6 +136,13 @@ impl IntoFuture for Write {
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(self.send())
+    }
+}
+
+fn duration(ttl: Duration) -> String {
+    match ttl.subsec_millis() {
+        0 => format!("{}s", ttl.as_secs()),
+        _ => format!("{}ms", ttl.as_millis()),
     }
 }
 

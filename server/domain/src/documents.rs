@@ -67,15 +67,27 @@ impl DocumentWriter {
         key: Option<IdempotencyKey>,
         ttl: Ttl,
     ) -> Result<Result<Edited, EditError>, Stopped> {
-        let (id, is_delete) = (request.document.clone(), request.edit == Edit::Delete);
-        let mut options = EditOptions::by(by.editor());
+        let mut options = EditOptions::default();
         (options.key, options.ttl) = (key, ttl);
-        let edited = self.handle.edit_and_cover(request, options).await?;
+        Ok(self.write(by, request, options).await?.0)
+    }
+
+    /// Takes all options but the editor. Also returns the total of an increment that asks for it.
+    #[doc(hidden)]
+    pub async fn write(
+        &self,
+        by: &Caller,
+        request: EditRequest,
+        mut options: EditOptions,
+    ) -> Result<(Result<Edited, EditError>, Option<i64>), Stopped> {
+        let (id, is_delete) = (request.document.clone(), request.edit == Edit::Delete);
+        options.editor = by.editor();
+        let (edited, total) = self.handle.edit_for_request(request, options).await?;
         let has_changed = edited.as_ref().is_ok_and(|edited| edited.changed);
         if has_changed && (by.session().is_some() || (is_delete && by.user().is_some())) {
             self.audit_edit(by, &id, is_delete).await;
         }
-        Ok(edited)
+        Ok((edited, total))
     }
 
     pub(crate) async fn audit_edit(&self, by: &Caller, id: &DocumentId, is_delete: bool) {

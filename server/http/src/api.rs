@@ -12,6 +12,7 @@ pub(crate) mod causal;
 mod changes;
 pub(crate) mod cluster;
 pub(crate) mod collections;
+mod conflicts;
 mod cors;
 mod detach;
 pub(crate) mod documents;

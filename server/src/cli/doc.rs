@@ -79,6 +79,12 @@ pub(super) enum DocCommand {
         /// Apply an increment: {"pointer": "/visits", "by": 1}
         #[arg(long, conflicts_with = "json_patch")]
         increment: bool,
+        /// Create a deleted or expired document again
+        #[arg(long, conflicts_with = "json_patch")]
+        recreate: bool,
+        /// Like --ttl, but only if the patch creates the document
+        #[arg(long, value_name = "DURATION", conflicts_with = "ttl")]
+        initial_ttl: Option<String>,
         /// Name this write, so that repeating the command applies it once
         #[arg(long, value_name = "KEY")]
         idempotency_key: Option<String>,
@@ -117,6 +123,9 @@ pub(super) enum DocCommand {
         /// Filter by a condition, such as done.eq.false; repeat it for several
         #[arg(long = "where", value_name = "CONDITION")]
         conditions: Vec<String>,
+        /// Show only documents that have conflicts, and where those are
+        #[arg(long)]
+        conflicts: bool,
         /// Sort by fields, such as due.desc,title [default: by key]
         #[arg(long, value_name = "FIELDS")]
         order: Option<String>,
@@ -177,6 +186,9 @@ pub(super) enum DocCommand {
         /// Filter by a condition, such as done.eq.false; repeat it for several
         #[arg(long = "where", value_name = "CONDITION")]
         conditions: Vec<String>,
+        /// Show only documents that have conflicts
+        #[arg(long)]
+        conflicts: bool,
         /// Resume after this event; `now` skips the current state
         #[arg(long, value_name = "ID")]
         since: Option<String>,
@@ -224,6 +236,7 @@ const DELETE_EXAMPLES: &str = "EXAMPLES:
 const LIST_EXAMPLES: &str = "EXAMPLES:
   knot doc list users
   knot doc list users --prefix a --limit 20 --json
+  knot doc list users --conflicts
   knot doc list todos --where done.eq.false --order due.desc --fields title,due";
 const HISTORY_EXAMPLES: &str = "EXAMPLES:
   knot doc history users/ann";
@@ -272,10 +285,24 @@ pub(super) async fn run(command: DocCommand) -> Result<(), CliError> {
         DocCommand::Get { document, conflicts, at, client } => get(&document, conflicts, at, &client).await,
         DocCommand::Put { document, value, as_is, idempotency_key, ttl, options, client } => {
             let body = document_body(value.as_deref(), as_is)?;
-            write(Method::PUT, Some(("application/json", body)), (idempotency_key, ttl), &document, &options, &client)
+            let mut query = options.query();
+            query.ttl = ttl;
+            write(Method::PUT, Some(("application/json", body)), (idempotency_key, query), &document, &options, &client)
                 .await
         }
-        DocCommand::Patch { document, patch, as_is, json_patch, increment, idempotency_key, ttl, options, client } => {
+        DocCommand::Patch {
+            document,
+            patch,
+            as_is,
+            json_patch,
+            increment,
+            recreate,
+            initial_ttl,
+            idempotency_key,
+            ttl,
+            options,
+            client,
+        } => {
             let (kind, is_whole) = match (json_patch, increment) {
                 (true, _) => (JSON_PATCH, true),
                 (false, true) => (INCREMENT, true),
@@ -283,7 +310,9 @@ pub(super) async fn run(command: DocCommand) -> Result<(), CliError> {
             };
             let patch = patch.as_deref();
             let body = if is_whole { json_body(patch)? } else { document_body(patch, false)? };
-            write(Method::PATCH, Some((kind, body)), (idempotency_key, ttl), &document, &options, &client).await
+            let mut query = options.query();
+            (query.ttl, query.initial_ttl, query.recreate) = (ttl, initial_ttl, recreate);
+            write(Method::PATCH, Some((kind, body)), (idempotency_key, query), &document, &options, &client).await
         }
         DocCommand::Bulk(command) => bulk::run(command).await,
         DocCommand::Delete { name, zone, many, options, client } if many.prefix.is_some() => {
@@ -291,12 +320,24 @@ pub(super) async fn run(command: DocCommand) -> Result<(), CliError> {
         }
         DocCommand::Delete { name, zone, options, client, .. } => {
             let document = Document { name: document_name(&name).map_err(CliError::Usage)?, zone };
-            write(Method::DELETE, None, (None, None), &document, &options, &client).await
+            write(Method::DELETE, None, (None, options.query()), &document, &options, &client).await
         }
-        DocCommand::List { collection, prefix, conditions, order, fields, count, after, limit, zone, client } => {
+        DocCommand::List {
+            collection,
+            prefix,
+            conditions,
+            conflicts,
+            order,
+            fields,
+            count,
+            after,
+            limit,
+            zone,
+            client,
+        } => {
             let mut query = ListQuery::default();
             (query.conditions, query.order, query.fields, query.count) = (conditions, order, fields, count);
-            (query.prefix, query.after) = (prefix.unwrap_or_default(), after);
+            (query.prefix, query.after, query.conflicts) = (prefix.unwrap_or_default(), after, conflicts);
             list(&collection_path(zone.as_deref(), &collection), query, limit, &client).await
         }
         DocCommand::History { document, limit, before, client } => {
@@ -307,10 +348,10 @@ pub(super) async fn run(command: DocCommand) -> Result<(), CliError> {
         DocCommand::Diff { document, from, to, client } => {
             versions::diff(&document.path(), &from, to.as_deref(), &client).await
         }
-        DocCommand::Watch { collection, prefix, conditions, since, values, once, client } => {
+        DocCommand::Watch { collection, prefix, conditions, conflicts, since, values, once, client } => {
             let mut query = ChangesQuery::default();
             (query.since, query.collection, query.conditions) = (since, collection, conditions);
-            (query.prefix, query.values) = (prefix.unwrap_or_default(), values);
+            (query.prefix, query.values, query.conflicts) = (prefix.unwrap_or_default(), values, conflicts);
             watch(&query, once, &client).await
         }
     }
@@ -337,14 +378,12 @@ async fn get(document: &Document, conflicts: bool, at: Option<String>, args: &Cl
 async fn write(
     method: Method,
     body: Option<(&'static str, String)>,
-    (idempotency_key, ttl): (Option<String>, Option<String>),
+    (idempotency_key, query): (Option<String>, EditQuery),
     document: &Document,
     options: &WriteOptions,
     args: &ClientArgs,
 ) -> Result<(), CliError> {
     let deleting = method == Method::DELETE;
-    let mut query = options.query();
-    query.ttl = ttl;
     let mut ask = Ask::new(method, document.path())
         .parameters(&query)?
         .header("idempotency-key", idempotency_key.as_deref())?
@@ -362,6 +401,9 @@ async fn write(
     } else {
         let etag = reply.etag.as_deref().or(result.as_ref().map(|result| result.etag.as_str())).unwrap_or("-");
         let DocumentName { collection, key } = &document.name;
+        if let Some(total) = result.as_ref().and_then(|result| result.total) {
+            eprintln!("total: {total}");
+        }
         print(format_args!("{collection}/{key} {} {}", effect(deleting, result.as_ref()), printable(etag)))?;
     }
     if reply.status == StatusCode::ACCEPTED {
@@ -391,7 +433,8 @@ struct RawRows {
 async fn list(path: &str, mut query: ListQuery, limit: u32, args: &ClientArgs) -> Result<(), CliError> {
     let client = Client::from_args(args)?;
     let (mut left, mut count, mut is_incomplete) = (usize::try_from(limit).unwrap_or(usize::MAX), None, false);
-    let (mut raw, mut shown, mut damaged) = (Vec::new(), table(&["KEY", "MODIFIED", "ETAG", "VALUE"]), BTreeSet::new());
+    let last = if query.conflicts { "CONFLICTS" } else { "VALUE" };
+    let (mut raw, mut shown, mut damaged) = (Vec::new(), table(&["KEY", "MODIFIED", "ETAG", last]), BTreeSet::new());
     loop {
         query.limit = Some(left.min(PAGE_ROWS_MAX));
         let body = client.ask(Ask::new(Method::GET, path.to_owned()).parameters(&query)?).await?.body;
@@ -400,8 +443,9 @@ async fn list(path: &str, mut query: ListQuery, limit: u32, args: &ClientArgs) -
             raw.extend(client.view::<RawRows>(&body)?.data.into_iter().map(Value::from));
         } else {
             for row in &page.data {
-                let value =
-                    shortened(&row.value.as_ref().map_or("-".to_owned(), ToString::to_string), VALUE_CHARACTERS);
+                let places: Vec<String> = row.conflicts.iter().map(|conflict| printable(&conflict.pointer)).collect();
+                let value = row.value.as_ref().map_or("-".to_owned(), ToString::to_string);
+                let value = shortened(&if query.conflicts { places.join(" ") } else { value }, VALUE_CHARACTERS);
                 shown.add_row([printable(&row.key), printable(&row.modified), abbreviated(&row.etag), value]);
             }
         }
@@ -466,7 +510,7 @@ async fn history(document: &Document, query: &HistoryQuery, args: &ClientArgs) -
 }
 
 fn kind(change: &RecordedChange) -> String {
-    let kind = printable(&change.kind);
+    let kind = printable(if change.expired { "expiry" } else { &change.kind });
     match change.quarantine {
         None => kind,
         Some(_) if change.dropped => format!("{kind}, dropped"),
@@ -524,6 +568,7 @@ fn with_id(event: &ServerEvent) -> Value {
 fn change_line(change: &DocumentChange<ExactValue>) -> String {
     let DocumentChange { sequence, scope, collection, key, .. } = change;
     let state = if change.deleted { "deleted".to_owned() } else { abbreviated(&change.etag) };
+    let state = if change.expired { state + " (expired)" } else { state };
     let value = change.value.as_ref().map(|value| format!("  {value}")).unwrap_or_default();
     printable(&format!("{sequence}  {scope}  {collection}/{key}  {state}")) + &value
 }

@@ -38,26 +38,32 @@ enum Body {
 }
 
 impl Editing {
-    /// After an error, the view must be discarded.
+    /// The result may have `nodes_max` fields and elements. After an error, the view must be discarded.
     pub(super) fn apply(
         &mut self,
         root: &mut Object,
         edit: &Edit,
         receipt: Option<&Receipt>,
+        nodes_max: usize,
     ) -> Result<(), EditRefused> {
         match edit {
-            Edit::Put(value) => self.differ_fields(root, json::fields(value)?, Body::Put),
+            Edit::Put(value) => self.differ_fields(root, json::fields(value, nodes_max)?, Body::Put),
             Edit::MergePatch(patch) => {
-                json::check(&json::merge_patch(Value::Object(root.value()), patch)?)?;
+                json::fields(&json::merge_patch(Value::Object(root.value()), patch)?, nodes_max)?;
                 self.differ_fields(root, patch.as_object().unwrap_or(&Map::new()), Body::MergePatch);
             }
             Edit::JsonPatch(patch) => {
                 let result = json::json_patch(Value::Object(root.value()), patch)?;
-                self.patch(root, patch.as_array().map_or(&[], Vec::as_slice), json::fields(&result)?, receipt);
+                self.patch(
+                    root,
+                    patch.as_array().map_or(&[], Vec::as_slice),
+                    json::fields(&result, nodes_max)?,
+                    receipt,
+                );
             }
             Edit::Increment { pointer, by } => {
                 self.increment(root, pointer, *by).map_err(|why| EditRefused::Increment(why.to_owned()))?;
-                json::check(&Value::Object(root.value()))?;
+                json::fields(&Value::Object(root.value()), nodes_max)?;
             }
             Edit::Delete => {}
         }

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use super::op::{Atom, Id};
 use super::read;
+use super::retries::Increment;
 use super::state::State;
 use super::tree::Tree;
 use super::view::{Content, Item};
-use crate::documents::lineage::{Birth, Fingerprint, Lineage, Provenance};
+use crate::documents::lineage::{Birth, Fingerprint, Incremented, Lineage, Provenance};
 use crate::documents::pointer_push;
 
 pub(super) fn lineage(state: &State) -> Lineage {
@@ -15,11 +16,14 @@ pub(super) fn lineage(state: &State) -> Lineage {
     let shown = lives.iter().filter(|life| !lives.iter().any(|other| state.history.replaces(other, life)));
     let mut walk = Walk { tree: &state.merged, pointer: String::new(), values: BTreeMap::new() };
     walk.item(&Item::of(Content::Object(read::document(state))), false);
+    let incremented =
+        |Increment { id, counter, by }| Incremented { operation: id.counter, counter: birth(&counter), by };
     Lineage {
         creations: shown.map(|life| birth(&life.root)).collect(),
         values: walk.values,
         replayed: state.replayed.clone(),
         keys: state.receipts.keys().collect(),
+        increments: state.receipts.increments().map(|(key, increment)| (key, incremented(increment))).collect(),
     }
 }
 

@@ -44,6 +44,9 @@ pub(super) struct Increment {
 
 impl Receipt {
     pub(super) fn new(key: IdempotencyKey, editor: Option<&Editor>, edit: &Edit) -> Self {
+        if let Some((key, edit)) = key.recorded {
+            return Self { key, edit };
+        }
         let editor = editor.filter(|_| !key.is_shared).map(Editor::message).unwrap_or_default();
         let ttl = key.ttl_ms.map(|ms| format!("for {ms} ")).unwrap_or_default();
         let key = blake3::Hasher::new().update(&key.hash).update(editor.as_bytes()).finalize();
@@ -59,6 +62,10 @@ impl Receipt {
             key: key.as_bytes().first_chunk().copied().unwrap_or_default(),
             edit: edit.as_bytes().first_chunk().copied().unwrap_or_default(),
         }
+    }
+
+    pub(super) const fn hashes(self) -> (KeyHash, EditHash) {
+        (self.key, self.edit)
     }
 
     /// The identity of the element that a JSON Patch inserts with this operation.
@@ -78,6 +85,16 @@ impl Receipts {
 
     pub(super) fn keys(&self) -> impl Iterator<Item = (KeyHash, EditHash)> {
         self.attempts.iter().filter_map(|(key, attempts)| Some((*key, attempts.first()?.edit)))
+    }
+
+    /// Of each key, the first attempt that has a known increment.
+    pub(super) fn increments(&self) -> impl Iterator<Item = (KeyHash, Increment)> {
+        self.attempts.iter().filter_map(|(key, attempts)| Some((*key, attempts.iter().find_map(|it| it.increment)?)))
+    }
+
+    /// Whether a change has recorded the key, for whichever edit.
+    pub(super) fn has_key(&self, key: IdempotencyKey) -> bool {
+        self.attempts.contains_key(&Receipt::new(key, None, &Edit::Delete).key)
     }
 
     /// Records an attempt whose change was replayed.

@@ -14,6 +14,7 @@ use super::identity::Digest;
 use super::legacy;
 use super::note::{Note, Role};
 use super::op::{Action, Atom, Author, Id, Op, Place, Target, author};
+use super::repeats::Repeats;
 use super::retries::{Increment, Receipts};
 use super::tree::{Node, Position, Tree, Writer};
 use crate::documents::lineage::Replayed;
@@ -27,6 +28,7 @@ pub(super) struct State {
     pub(super) plain: Tree,
     pub(super) copies: Copies,
     pub(super) receipts: Receipts,
+    pub(super) repeats: Repeats,
     pub(super) replayed: BTreeMap<Author, Replayed>,
     /// The state began at a base of an earlier release, which drops notes. Later notes may name what it lacks.
     pub(super) may_lack_notes: bool,
@@ -78,8 +80,8 @@ impl State {
     pub(super) fn new(history: History) -> Self {
         let mut plain = Tree::default();
         plain.add_root(Id::ROOT);
-        let (merged, copies, receipts, replayed) = Default::default();
-        Self { history, merged, plain, copies, receipts, replayed, may_lack_notes: false }
+        let (merged, copies, receipts, repeats, replayed) = Default::default();
+        Self { history, merged, plain, copies, receipts, repeats, replayed, may_lack_notes: false }
     }
 
     pub(super) fn apply(&mut self, header: &ChangeHeader, mut ops: Vec<Op>) -> Result<Rules, Invalid> {
@@ -89,7 +91,7 @@ impl State {
         let root = stamp.lives.last().map_or(Id::ROOT, |life| life.root);
         self.merged.add_root(root);
 
-        let Self { history, merged, plain, copies, receipts, replayed, may_lack_notes } = self;
+        let Self { history, merged, plain, copies, receipts, repeats, replayed, may_lack_notes } = self;
         let seen = |id: Id| history.sees(&stamp.clock, id);
         let count = ops.len();
         ops.retain(|op| op.references().all(|id| id < op.id && seen(id)) && apply_plain(plain, op).is_some());
@@ -104,6 +106,10 @@ impl State {
                 true
             }
         };
+        // Concurrent increments count once by their receipts.
+        if let Some(note) = note.as_ref().filter(|_| merging.increment.is_none()) {
+            repeats.note(note, &stamp, first, &seen);
+        }
         if let Some(record) = note.as_ref().and_then(|note| note.replays.as_ref()) {
             record.changes.iter().for_each(|(author, progress)| replayed.entry(*author).or_default().merge(*progress));
             record.keys.iter().for_each(|(key, edit)| receipts.remember(*key, *edit));
@@ -128,7 +134,8 @@ impl State {
     pub(super) fn weight(&self) -> usize {
         const ENTRY_BYTES: usize = 120;
         let entries = (self.copies.values.len() + self.copies.positions.len() + self.replayed.len()) * ENTRY_BYTES;
-        self.history.weight() + self.merged.weight() + self.plain.weight() + self.receipts.weight() + entries
+        let requests = self.receipts.weight() + self.repeats.weight();
+        self.history.weight() + self.merged.weight() + self.plain.weight() + requests + entries
     }
 
     /// `None` if the change does not follow the applied ones.

@@ -151,6 +151,14 @@ impl Item {
         }
     }
 
+    fn nodes(&self) -> usize {
+        match &self.content {
+            Content::Scalar(_) | Content::Incremented { .. } => 0,
+            Content::Object(object) => object.nodes(),
+            Content::Array(array) => array.elements.iter().map(|element| 1 + element.item.nodes()).sum(),
+        }
+    }
+
     fn bytes(&self) -> usize {
         const VALUE_BYTES: usize = 8;
         match &self.content {
@@ -205,6 +213,11 @@ impl Item {
 impl Object {
     pub(super) fn value(&self) -> Map<String, Value> {
         self.fields.iter().map(|(key, item)| (key.to_string(), item.value())).collect()
+    }
+
+    /// The count that [`JSON_NODES_MAX`](crate::documents::JSON_NODES_MAX) limits.
+    pub(super) fn nodes(&self) -> usize {
+        self.fields.values().map(|item| 1 + item.nodes()).sum()
     }
 
     /// The size that [`DOCUMENT_BYTES_MAX`](crate::documents::DOCUMENT_BYTES_MAX) limits.

@@ -186,8 +186,18 @@ impl Log {
             let kind = if kept.deletes { ChangeKind::Delete } else { ChangeKind::Edit };
             let (hash, seq, last_op) = (kept.hash, kept.seq, kept.last_op);
             let (deps_start, deps_len) = (0, 0);
-            let entry =
-                Entry { hash, seq, last_op, deps_start, deps_len, author, kind, contends: true, quarantined: None };
+            let entry = Entry {
+                hash,
+                seq,
+                last_op,
+                deps_start,
+                deps_len,
+                author,
+                kind,
+                effect: Default::default(),
+                contends: true,
+                quarantined: None,
+            };
             log.add(entry, deps);
         }
         log.landmarks.clone_from(&cut.landmarks);

@@ -194,7 +194,14 @@ impl StoredDocument {
         let own = changes.filter(|(change, header)| is_own(header) && is_unsent(change));
         let latest: Vec<_> = own.rev().take(unsent.changes as usize).map(|(_, header)| header).collect();
         let (first, late) = (latest.last()?, latest.iter().map(|header| header.hash).collect());
-        let changes = LateChanges { genesis: &self.id, stored: &stored, verified, late: &late, is_own: &is_own };
+        let changes = LateChanges {
+            genesis: &self.id,
+            stored: &stored,
+            verified,
+            late: &late,
+            is_own: &is_own,
+            faults: Faults::NONE,
+        };
         let segments = catch_unwind(AssertUnwindSafe(|| changes.segments::<D>(&first.hash))).ok()??;
         Additions::of(first, &segments)
     }
@@ -275,8 +282,9 @@ impl StoredDocument {
         mut log: Log,
         changes: &[(Bytes, ChangeHeader)],
     ) -> Result<(), Rejection> {
-        let applied = stored.changes.iter().filter(|change| log.quarantined(change.order as usize).is_none());
-        let mut chunks = Chunks::of(applied, self.record.as_ref().map_or(0, |record| record.verified));
+        let held: Vec<_> = stored.changes.iter().filter(|it| log.quarantined(it.order as usize).is_none()).collect();
+        let (applied, verified) = (|| held.iter().copied(), self.record.as_ref().map_or(0, |record| record.verified));
+        let mut chunks = Chunks::of(applied(), verified);
         for (chunk, header) in changes {
             let is_late = stored.base.as_ref().is_some_and(|base| base.fit(&log, header) != Fit::Follows);
             match judge(&log, header) {
@@ -292,10 +300,16 @@ impl StoredDocument {
         if log.heads().len() > HEADS_MAX {
             return Err(Rejection::Limit);
         }
-        let mut trial = chunks.apply_to::<D>(content_at(&self.id, snapshot.or(stored.base_snapshot()))?)?;
+        let start = || content_at::<D>(&self.id, snapshot.or(stored.base_snapshot()));
+        let mut trial = chunks.apply_to::<D>(start()?)?;
+        // Merges can pass the limit. Such a document may still change, as long as it does not grow.
+        let is_too_large = |nodes_after| {
+            let before = || Chunks::of(applied(), verified).apply_to::<D>(start().ok()?).ok();
+            nodes_after > NODES_MAX && before().is_none_or(|mut before| nodes_after > nodes(&before.document.value()))
+        };
         match trial.refused.iter().find(|(hash, _)| changes.iter().any(|(_, header)| header.hash == *hash)) {
             Some((_, why)) => Err((*why).into()),
-            None if nodes(&trial.document.value()) > NODES_MAX => Err(Rejection::Limit),
+            None if is_too_large(nodes(&trial.document.value())) => Err(Rejection::Limit),
             None => Ok(()),
         }
     }

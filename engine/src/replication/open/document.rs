@@ -127,6 +127,10 @@ impl<D: Document> Open<D> {
         if let State::Ready(document) = &mut self.state { Some(document) } else { None }
     }
 
+    pub(super) fn named_content(&mut self) -> Option<(&DocumentId, &mut D)> {
+        if let State::Ready(document) = &mut self.state { Some((&self.id, document)) } else { None }
+    }
+
     pub(super) const fn awaits_rows(&self) -> bool {
         matches!(self.state, State::Loading(_) | State::Rewriting)
     }

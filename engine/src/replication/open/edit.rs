@@ -12,8 +12,8 @@ use crate::api::{DocumentView, EditError, Edited, Etag, EtagMatch, Event, Precon
 use crate::documents::gate::{Judgement, judge};
 use crate::documents::lineage::ReplayRecord;
 use crate::documents::{
-    Authored, ChangeHeader, ChangeKind, Document, Edit, EditRefused, Editor, IdempotencyKey, Lifetime, Lineage,
-    Quarantine, Signature, Ttl,
+    Authored, ChangeHeader, ChangeKind, Document, DocumentId, Edit, EditRefused, Editor, IdempotencyKey, Lifetime,
+    Lineage, Quarantine, Signature, Ttl,
 };
 use crate::faults::planted;
 use crate::identity::ChangeHash;
@@ -48,6 +48,11 @@ pub(crate) enum Renewal {
 }
 
 impl Renewal {
+    /// Whether the edit says nothing about the deadline.
+    pub(crate) const fn is_silent(self) -> bool {
+        matches!(self, Self::Requested(Ttl::Keep | Ttl::IfNew(_), _))
+    }
+
     /// The lifetime to record, and whether it is worth a change by itself.
     pub(crate) fn resolve(self, record: Option<&DocumentRecord>, uptime_ms: u64) -> (Option<Lifetime>, bool) {
         let record = record.filter(|record| !record.deleted);
@@ -118,10 +123,11 @@ impl<D: Document> Documents<D> {
         key: &DocKey,
         edit: &Edit,
         precondition: &Precondition,
+        recreates: bool,
     ) -> Result<(), EditError> {
         let before = self.cache.get(key).and_then(|open| open.record.clone());
         planted!(store.faults(), PreconditionOnIndex, let before = store.index().record(key));
-        may_edit(before.as_ref(), edit, precondition)
+        may_edit(before.as_ref(), edit, precondition, recreates)
     }
 
     /// Edits the content. Each returned change must then pass [`Documents::check_own`] and be appended. The caller sets
@@ -182,6 +188,14 @@ impl<D: Document> Documents<D> {
         catch_unwind(AssertUnwindSafe(|| exists.then(|| document.value()))).ok()
     }
 
+    /// `None` unless the document exists and its content is ready.
+    pub(crate) fn live_content(&mut self, key: &DocKey) -> Option<(&DocumentId, &mut D)> {
+        self.cache
+            .get_mut(key)
+            .filter(|open| open.record.as_ref().is_some_and(|record| !record.deleted))?
+            .named_content()
+    }
+
     /// `None` if the content is unusable.
     pub(crate) fn lineage(&mut self, key: &DocKey) -> Option<Lineage> {
         let document = self.content(key)?;
@@ -238,6 +252,7 @@ impl<D: Document> Documents<D> {
         let log = open.log.as_mut().expect("the gate has judged the change on the log");
         let order = log.len();
         let demoted = log.push(header, quarantine);
+        log.note_effect(D::deadline_effect(&chunk));
         let quarantine = log.quarantined(order);
         let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         let quarantined = number(demoted.len()) + u32::from(quarantine.is_some());
@@ -268,6 +283,7 @@ impl<D: Document> Documents<D> {
             quarantined: before.map_or(0, |record| record.quarantined) + quarantined,
             base: before.map(|record| record.base).unwrap_or_default(),
             terms: Terms::of(log, before.and_then(|record| record.terms.as_deref()), term.as_slice()),
+            expired: log.is_expired(),
         };
         store.extend(open.outdated_snapshots.drain(..));
         if D::COMPACTS && !authored && log.start() == record.base.changes as usize {
@@ -346,7 +362,12 @@ fn push_early(store: &mut Store, record: &DocumentRecord, chunk: Option<Bytes>) 
     }
 }
 
-fn may_edit(state: Option<&DocumentRecord>, edit: &Edit, precondition: &Precondition) -> Result<(), EditError> {
+fn may_edit(
+    state: Option<&DocumentRecord>,
+    edit: &Edit,
+    precondition: &Precondition,
+    recreates: bool,
+) -> Result<(), EditError> {
     let current = state.filter(|record| !record.deleted).map(|record| etag(&record.heads));
     let matches = |wanted: &EtagMatch| match (wanted, &current) {
         (_, None) => false,
@@ -360,6 +381,7 @@ fn may_edit(state: Option<&DocumentRecord>, edit: &Edit, precondition: &Precondi
     }
     match (edit, state) {
         (Edit::Put(_), _) => Ok(()),
+        (Edit::MergePatch(_) | Edit::Increment { .. }, _) if recreates => Ok(()),
         (_, Some(record)) if record.deleted => Err(EditError::Gone),
         (Edit::Delete | Edit::JsonPatch(_), None) => Err(EditError::NotFound),
         (Edit::Delete | Edit::JsonPatch(_) | Edit::MergePatch(_) | Edit::Increment { .. }, _) => Ok(()),

@@ -15,7 +15,6 @@ use crate::replication::store::meta::meta_removal;
 use crate::replication::store::outbox::LoadPurpose;
 use crate::replication::store::records::{DocKey, Snapshot, StoredChange, change_write, changes_from, changes_of};
 use crate::replication::store::stored::{Chunks, Stored};
-use crate::replication::store::terms::Terms;
 use crate::sometimes;
 use crate::stats::Stats;
 
@@ -247,9 +246,7 @@ impl<D: Document> Documents<D> {
         }
         open.unapplied.retain(|(order, _)| !affected.contains(order));
         record.quarantined += u32::try_from(affected.len()).unwrap_or(u32::MAX);
-        record.deleted = log.is_deleted();
-        record.revived = log.is_revived();
-        record.terms = Terms::of(log, record.terms.as_deref(), &[]);
+        record.follow_live_heads(log);
         let (record, document) = (record.clone(), open.id.clone());
         stats.quarantined += affected.len() as u64;
         store.write(change_write(&key, u32::try_from(order).unwrap_or(u32::MAX), Some(why), chunk));

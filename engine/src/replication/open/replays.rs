@@ -5,7 +5,7 @@
 
 use super::Documents;
 use super::queue::Waiter;
-use crate::documents::{Actor, Document};
+use crate::documents::{Actor, Document, Scope};
 use crate::replication::store::records::DocKey;
 
 #[derive(Debug)]
@@ -32,6 +32,22 @@ impl<D: Document> Documents<D> {
             self.push_waiter(key, &open.id.clone(), Waiter::Replays);
         }
         is_due
+    }
+
+    /// Queues a look at the content of a deleted document that may record replays. Only a trim causes late changes.
+    pub(crate) fn want_replays_of_tombstone(&mut self, key: DocKey) {
+        let record = self.cache.get(&key).and_then(|open| open.record.as_ref());
+        if let Some(changes) = record.filter(|it| it.deleted && it.base.changes > 0).map(|it| it.changes as usize) {
+            self.want_replays(key, changes);
+        }
+    }
+
+    /// The replayed actors that have no change in the log. `None` unless the document is deleted.
+    pub(crate) fn replayed_of_tombstone(&self, key: &DocKey) -> Option<(Scope, Vec<Actor>)> {
+        let open = self.cache.get(key).filter(|open| open.record.as_ref().is_some_and(|record| record.deleted))?;
+        let (log, replays) = open.log.as_ref().zip(open.replays.as_deref())?;
+        let unknown = replays.until.iter().filter(|(actor, _)| log.greatest_seq(actor) == 0);
+        Some((open.id.scope().clone(), unknown.map(|(actor, _)| actor.clone()).collect()))
     }
 
     /// Serves [`Waiter::Replays`].

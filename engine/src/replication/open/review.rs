@@ -15,7 +15,6 @@ use crate::replication::store::Store;
 use crate::replication::store::batch::Completion;
 use crate::replication::store::records::{DocKey, StoredChange};
 use crate::replication::store::stored::{extend_log, log_at};
-use crate::replication::store::terms::Terms;
 use crate::sometimes;
 
 impl<D: Document> Documents<D> {
@@ -69,7 +68,7 @@ impl<D: Document> Documents<D> {
                 found.into_iter().filter_map(|index| mark_dropped(index, stored)).collect()
             }
         };
-        let Some(log) = extend_log(start, stored, headers, faults) else { return };
+        let Some(log) = extend_log::<D>(start, stored, headers, faults) else { return };
         let is_tried = |index: &usize| {
             let is_named = headers.get(*index).is_some_and(|header| match *review {
                 Review::Release(selected) => selected.is_none_or(|selected| selected == header.hash),
@@ -91,9 +90,7 @@ impl<D: Document> Documents<D> {
             |(index, change): &(usize, &StoredChange)| log.quarantined(trimmed + index).is_some() && !change.dropped;
         let counted = stored.iter().enumerate().filter(counts).count();
         record.quarantined = u32::try_from(counted).unwrap_or(u32::MAX);
-        record.deleted = log.is_deleted();
-        record.revived = log.is_revived();
-        record.terms = Terms::of(&log, record.terms.as_deref(), &[]);
+        record.follow_live_heads(&log);
         planted!(faults, DropForgets if matches!(review, Review::Drop(_)), record.heads = log.live_heads());
         let record = record.clone();
         open.log = Some(log);

@@ -123,7 +123,7 @@ impl HistoryPage {
         // Inherited quarantine is derived from the log.
         let log = if first == 0 || base.is_some() {
             let start = log_at(&genesis, base.as_ref().map(|base| &base.snapshot));
-            Some(extend_log(start, &stored, &headers, self.faults).ok_or(ReadError::Unreadable)?)
+            Some(extend_log::<D>(start, &stored, &headers, self.faults).ok_or(ReadError::Unreadable)?)
         } else {
             None
         };

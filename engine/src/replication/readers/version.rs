@@ -74,7 +74,8 @@ impl Version {
             return Err(ReadError::VersionTooLong);
         }
         let start = self.snapshot.as_ref().or(stored.base_snapshot());
-        let then = extend_log(log_at(&root, start), &changes, &headers, self.faults).ok_or(ReadError::Unreadable)?;
+        let then =
+            extend_log::<D>(log_at(&root, start), &changes, &headers, self.faults).ok_or(ReadError::Unreadable)?;
         let chunks = Chunks::of(changes.iter(), self.record.verified);
         let trial = content_at::<D>(&self.genesis, start).and_then(|document| chunks.apply_to(document));
         let mut trial = trial.map_err(|_| ReadError::Unreadable)?;

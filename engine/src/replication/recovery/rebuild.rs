@@ -17,7 +17,7 @@ use super::Context;
 use super::replay::{LateChanges, show_losers};
 use super::unplaced::{Authors, Edits};
 use crate::api::LoadId;
-use crate::documents::{Actor, ChangeHeader, ChangeKind, Document, DocumentId, Judgement, Log, judge};
+use crate::documents::{Actor, ChangeHeader, ChangeKind, DeadlineEffect, Document, DocumentId, Judgement, Log, judge};
 use crate::faults::Faults;
 use crate::identity::{ChangeHash, NodeId};
 use crate::replication::open::queue::Cause;
@@ -40,6 +40,7 @@ pub(crate) struct Rebuild {
     cause: Cause,
     /// The start of any term that the record does not know.
     uptime_ms: u64,
+    faults: Faults,
 }
 
 #[derive(Debug)]
@@ -87,7 +88,7 @@ impl Rebuild {
         let intact = self.admit::<D>(root, base.as_ref(), &changes, &headers, &BTreeSet::new());
         let from_snapshot = |snapshot: &Snapshot| {
             let first = changes.partition_point(|change| change.order < snapshot.cut.changes());
-            let log = extend_log(
+            let log = extend_log::<D>(
                 log_at(root, Some(snapshot)),
                 changes.get(first..)?,
                 headers.get(first..)?,
@@ -120,7 +121,9 @@ impl Rebuild {
         // List the edits as their authors saw them. A concurrent change that arrived later may hide their values.
         let seen = with_ancestors(late.clone(), &old.headers);
         let mut document = self.content::<D>(&old, |hash| !can_merge || seen.contains(hash))?;
-        let mut value = (!log.is_deleted()).then(|| document.value());
+        // No client has asked for an expiry, so it is not the edit to list.
+        let is_shown = !log.is_deleted() || can_merge && log.is_expired();
+        let mut value = is_shown.then(|| document.value());
         let own = left_out().filter(|header| is_own(header)).filter_map(|header| header.actor.node());
         let own = own.map(|node| node.to_string()).collect();
         let earlier = || {
@@ -130,10 +133,20 @@ impl Rebuild {
         let losers = value.as_mut().map(|value| show_losers(value, &document.conflicts(), &own, earlier));
         let modified = left_out().next_back().map_or(new.modified, |header| header.wall);
         let mut edits = Edits::new(value, modified);
-        let last_edit = new.left_out.iter().rfind(|(_, header)| header.ops > 0);
-        edits.ttl_ms = last_edit.and_then(|(chunk, _)| D::lifetime(chunk)).map(|lifetime| lifetime.full_ms);
+        let written = || new.left_out.iter().filter(|(_, header)| header.ops > 0).map(|(chunk, _)| chunk);
+        edits.ttl_ms = written().next_back().and_then(D::lifetime).map(|lifetime| lifetime.full_ms);
+        edits.keeps_deadline = written().all(|chunk| D::deadline_effect(chunk) == DeadlineEffect::Keeps);
+        let begun = left_out().filter(|header| header.seq == 1 && is_own(header));
+        edits.late_actors = begun.filter_map(|header| number_of(&header.actor)).collect();
         let verified = self.record.as_ref().map_or(0, |record| record.verified);
-        let changes = LateChanges { genesis: &self.genesis, stored: &old, verified, late: &late, is_own: &is_own };
+        let changes = LateChanges {
+            genesis: &self.genesis,
+            stored: &old,
+            verified,
+            late: &late,
+            is_own: &is_own,
+            faults: self.faults,
+        };
         if base.is_none() {
             let recreates = |header: &&ChangeHeader| {
                 let is_first_edit = header.seq == 1 && header.kind == ChangeKind::Edit;
@@ -200,6 +213,7 @@ impl Rebuild {
             let order = u32::try_from(log.len()).unwrap_or(u32::MAX);
             writes.push(change_write(&self.key, order, quarantine, &change.chunk));
             log.push(header, quarantine);
+            log.note_effect(D::deadline_effect(&change.chunk));
             modified = header.wall;
             terms.extend(D::lifetime(&change.chunk).map(|lifetime| Term::new(header.hash, lifetime, self.uptime_ms)));
         }
@@ -245,6 +259,7 @@ impl Rebuilt {
             quarantined: number((log.start()..log.len()).filter_map(|index| log.quarantined(index)).count()),
             base: *base,
             terms: self.terms.clone(),
+            expired: log.is_expired(),
         };
         cx.open.stage(cx.store, key, record);
     }
@@ -279,6 +294,7 @@ impl Rebuilds {
             rows,
             cause,
             uptime_ms: cx.retained.uptime_ms(now),
+            faults: cx.store.faults(),
         })
     }
 

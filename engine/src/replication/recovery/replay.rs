@@ -9,7 +9,8 @@
 //!    The rest stays listed, with the [`losers`] of conflicts between late changes.
 //!
 //! The new change records which late changes it replays, and that record survives trimming. A disk that is restored
-//! again therefore adds nothing.
+//! again therefore adds nothing, and a causal token that names a late change stops waiting. If nothing else is written,
+//! an empty change carries the record.
 //!
 //! A server replays only its own increments, so each counts once. If it has late changes of its own, it also replays the
 //! edits of other late servers that are their [`foundations`].
@@ -21,6 +22,7 @@ mod losers;
 mod plan;
 mod segments;
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use serde_json::{Map, Value};
@@ -28,10 +30,14 @@ use serde_json::{Map, Value};
 pub use self::additions::Additions;
 pub(super) use self::losers::show_losers;
 use self::plan::{Permit, Plan, WHOLE};
-pub(crate) use self::segments::{LateChanges, Segment};
-use crate::documents::{Edit, Editor, Lineage};
+use self::segments::KeyedIncrement;
+pub(crate) use self::segments::{Details, LateChanges, Segment};
+use crate::documents::lineage::{ReplayRecord, Replayed};
+use crate::documents::{Edit, Editor, IdempotencyKey, Lineage, Ttl};
 use crate::faults::{Faults, planted};
 use crate::replication::open::edit::{Attribution, Renewal};
+
+pub(super) const KEEP: Renewal = Renewal::Requested(Ttl::Keep, None);
 
 /// The document into which a replay writes. The replica provides it, because an edit involves all its parts.
 pub(crate) trait Target {
@@ -50,8 +56,8 @@ pub(crate) struct Replay<'a> {
     pub(super) may_write: bool,
     /// Lets the first segment create a document that does not exist.
     pub(super) may_create: bool,
-    /// That of the last late edit.
-    pub(super) ttl_ms: Option<u64>,
+    /// What the late edits did to the deadline.
+    pub(super) renewal: Renewal,
     pub(super) faults: Faults,
 }
 
@@ -101,10 +107,33 @@ impl Replay<'_> {
             if outcome.is_whole_conflict() {
                 break;
             }
-            outcome.has_written |= !plan.edits.is_empty();
-            may_create = plan.edits.last() == Some(&Edit::Delete) || may_create && plan.edits.is_empty();
+            outcome.has_written |= plan.writes();
+            may_create = plan.edits.last() == Some(&Edit::Delete) || may_create && !plan.writes();
+        }
+        planted!(self.faults, ReplayUnrecorded, return outcome);
+        if may_write {
+            self.record_rest(target, !outcome.conflicts.is_empty());
         }
         outcome
+    }
+
+    /// Records this server's late changes that needed no edit, or were only listed.
+    fn record_rest(&self, target: &mut impl Target, has_conflicts: bool) {
+        let Some((Some(_), lineage)) = target.read() else { return };
+        let (mut record, mut latest) = (ReplayRecord::default(), None);
+        for segment in self.segments.iter().filter(|segment| segment.is_own) {
+            for (actor, &(_, last)) in &segment.changes {
+                if lineage.replayed.get(actor).is_none_or(|replayed| replayed.increments < last) {
+                    let conflicts = if has_conflicts { last } else { 0 };
+                    record.changes.push((*actor, Replayed { fields: last, increments: last, conflicts }));
+                    latest = Some(segment);
+                }
+            }
+        }
+        let Some(Segment { wall, editor, .. }) = latest else { return };
+        let editor = editor.as_deref().and_then(Editor::new).filter(|editor| !editor.is_expiry());
+        let by = Attribution { wall: *wall, editor: editor.as_ref(), key: None, replays: Some(&record), renewal: KEEP };
+        target.write(&Edit::MergePatch(Map::new().into()), by);
     }
 
     /// `None` if an edit is refused. Planning again is safe, because each increment has an idempotency key.
@@ -124,19 +153,30 @@ impl Replay<'_> {
     /// Returns false if an edit is refused.
     fn write_plan(&self, target: &mut impl Target, segment: &Segment, plan: &Plan, has_conflicts: bool) -> bool {
         let editor = segment.editor.as_deref().and_then(Editor::new);
-        let renewal = Renewal::AtLeast(self.ttl_ms);
+        let renewal = if segment.details.has_expired { KEEP } else { self.renewal };
         let by = Attribution { wall: segment.wall, editor: editor.as_ref(), key: None, replays: None, renewal };
-        if plan.edits.is_empty() && plan.may_renew {
+        if !plan.writes() && plan.may_renew {
             // This makes a change only if it postpones the deadline.
             return target.write(&Edit::MergePatch(Map::new().into()), by);
         }
         let record = segment.record(&plan.conflicts, has_conflicts);
-        // A delete has no room for the record.
-        let last = plan.edits.iter().rposition(|edit| *edit != Edit::Delete);
-        plan.edits.iter().enumerate().all(|(index, edit)| {
+        // The keys go with the elements that their requests have inserted, so that a concurrent retry is noticed.
+        let keys =
+            ReplayRecord { keys: segment.joint_keys().filter(|_| segment.is_own).collect(), ..ReplayRecord::default() };
+        let edits = plan.edits.iter().map(|edit| match edit {
             // Two copies of one disk may replay at the same time.
-            let once = if let Edit::Increment { pointer, .. } = edit { Some(segment.key(pointer)) } else { None };
-            let replays = (Some(index) == last).then_some(&record);
+            Edit::Increment { pointer, .. } => (Cow::Borrowed(edit), Some(segment.key(pointer))),
+            Edit::Put(_) | Edit::MergePatch(_) | Edit::JsonPatch(_) | Edit::Delete => (Cow::Borrowed(edit), None),
+        });
+        let keyed = plan.keyed.iter().cloned().map(|KeyedIncrement { request: (key, edit), pointer, by }| {
+            (Cow::Owned(Edit::Increment { pointer, by }), Some(IdempotencyKey::recorded(key, edit)))
+        });
+        let edits: Vec<(Cow<'_, Edit>, _)> = edits.chain(keyed).collect();
+        // A delete has no room for the record.
+        let last = edits.iter().rposition(|(edit, _)| **edit != Edit::Delete);
+        edits.iter().enumerate().all(|(index, (edit, once))| {
+            let has_keys = matches!(**edit, Edit::Put(_)) && !keys.keys.is_empty();
+            let (once, replays) = (*once, if Some(index) == last { Some(&record) } else { has_keys.then_some(&keys) });
             planted!(self.faults, ReplayUnrecorded, let once = None);
             planted!(self.faults, ReplayUnrecorded, let replays = None);
             target.write(edit, Attribution { key: once, replays, ..by })

@@ -12,9 +12,10 @@ use serde_json::Value;
 
 use super::Context;
 use super::holds::Holds;
-use super::replay::{Outcome, Replay, Segment, Target};
+use super::replay::{Details, KEEP, Outcome, Replay, Segment, Target};
 use crate::documents::{Document, DocumentId, exact};
 use crate::faults::{Faults, planted};
+use crate::replication::open::edit::Renewal;
 use crate::replication::open::queue::Waiter;
 use crate::replication::store::Store;
 use crate::replication::store::batch::Completion;
@@ -45,9 +46,15 @@ pub(super) struct Edits {
     /// `None` if the edits cannot be replayed. Stored after the entry, where earlier releases do not look.
     #[serde(skip)]
     segments: Option<Vec<Segment>>,
-    /// The time to live of the last edit. Stored last.
+    /// The time to live of the last edit. Stored after the segments, like the following fields.
     #[serde(skip)]
     pub(super) ttl_ms: Option<u64>,
+    /// No edit said anything about the deadline.
+    #[serde(skip)]
+    pub(super) keeps_deadline: bool,
+    /// This node's actors of which the cluster has no change.
+    #[serde(skip)]
+    pub(super) late_actors: Vec<u128>,
 }
 
 /// Only an author repeats edits. Stored: only append variants.
@@ -71,6 +78,8 @@ impl Edits {
             modified,
             segments: None,
             ttl_ms: None,
+            keeps_deadline: false,
+            late_actors: Vec::new(),
         }
     }
 
@@ -104,16 +113,22 @@ impl Entry {
         let Ok((mut entry, rest)) = decode::<(Self, _)>(Table::Meta, row) else { return decode(Table::Meta, row) };
         (entry.edits.segments, entry.own_fields) = rest;
         entry.edits.ttl_ms = decode::<(Self, Rest, _)>(Table::Meta, row).ok().and_then(|(_, _, ttl_ms)| ttl_ms);
+        type Last = (bool, Vec<u128>, Vec<Details>);
+        if let Ok((.., (keeps_deadline, actors, details))) = decode::<(Self, Rest, Option<u64>, Last)>(Table::Meta, row)
+        {
+            (entry.edits.keeps_deadline, entry.edits.late_actors) = (keeps_deadline, actors);
+            entry.edits.segments.iter_mut().flatten().zip(details).for_each(|(segment, it)| segment.details = it);
+        }
         Ok(entry)
     }
 
     /// `None` removes the row.
     fn write(number: u64, entry: Option<&Self>) -> Write {
-        meta_write(
-            UNPLACED,
-            &number.to_be_bytes(),
-            entry.map(|entry| (entry, (&entry.edits.segments, &entry.own_fields), entry.edits.ttl_ms)).as_ref(),
-        )
+        let row = entry.map(|entry @ Self { edits, own_fields, .. }| {
+            let details: Vec<&Details> = edits.segments.iter().flatten().map(|segment| &segment.details).collect();
+            (entry, (&edits.segments, own_fields), edits.ttl_ms, (edits.keeps_deadline, &edits.late_actors, details))
+        });
+        meta_write(UNPLACED, &number.to_be_bytes(), row.as_ref())
     }
 
     fn awaits_own_replay(&self) -> bool {
@@ -168,7 +183,9 @@ impl Placement {
     pub(crate) fn replay(&self, target: &mut impl Target) -> Outcome {
         let Self { may_write, may_create, faults, .. } = *self;
         let Some(segments) = &self.entry.edits.segments else { return Outcome::whole_conflict() };
-        Replay { segments, may_write, may_create, ttl_ms: self.entry.edits.ttl_ms, faults }.run(target)
+        let Edits { keeps_deadline, ttl_ms, .. } = self.entry.edits;
+        let renewal = if keeps_deadline { KEEP } else { Renewal::AtLeast(ttl_ms) };
+        Replay { segments, may_write, may_create, renewal, faults }.run(target)
     }
 }
 
@@ -355,6 +372,12 @@ impl UnplacedEdits {
                 self.save(cx.store, number, Some(entry).filter(|entry| !entry.fields.is_empty()));
             }
         } else if let Some(present) = cx.open.value(&key) {
+            // A deleted document cannot record what became of the changes, and causal tokens would wait for them.
+            let is_over = present.is_none();
+            planted!(cx.store.faults(), ReplaysForgotten, let is_over = false);
+            if is_over {
+                cx.retained.purge_new_actors(cx.store, entry.document.scope(), entry.edits.late_actors.iter().copied());
+            }
             let is_equal = outcome.is_whole_conflict() && parsed(entry.edits.value.as_ref()) == present;
             let is_done = is_equal || is_settled && entry.fields.is_empty();
             self.save(cx.store, number, (!is_done).then(|| entry.after_replay(outcome, present.is_some())));
@@ -372,6 +395,7 @@ impl UnplacedEdits {
             awaits_author: entry.own_fields.as_ref().is_some_and(|own| *own != entry.fields),
             modified: entry.edits.modified,
             ttl: entry.edits.ttl_ms.map(Duration::from_millis),
+            keeps_deadline: entry.edits.keeps_deadline,
         };
         entries.take(limit).map(shown).collect()
     }

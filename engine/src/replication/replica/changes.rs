@@ -17,6 +17,8 @@ use crate::replication::open::edit::{Attribution, Renewal};
 use crate::replication::open::queue::{Incoming, Task};
 use crate::replication::recovery::late;
 use crate::replication::recovery::replay::Target;
+use crate::replication::retention::actors::number_of;
+use crate::replication::store::author::is_system;
 use crate::replication::store::base::is_part;
 use crate::replication::store::batch::{Completion, Origin};
 use crate::replication::store::outbox::{DurableEdit, Ticket};
@@ -68,7 +70,7 @@ impl<D: Document> Replica<D> {
         &mut self,
         key: DocKey,
         id: EditId,
-        (request, EditOptions { editor: by, key: once, ttl }): (EditRequest, EditOptions),
+        (request, EditOptions { editor: by, key: once, ttl, recreates, reports_total }): (EditRequest, EditOptions),
         (wall, clock, now): (Wall, Option<Wall>, Instant),
         stats: &mut Stats,
     ) {
@@ -91,7 +93,7 @@ impl<D: Document> Replica<D> {
         };
         let made =
             self.open.first_attempt(&self.store, &key, &edit, (by.editor, once)).transpose().unwrap_or_else(|| {
-                self.open.check_edit(&self.store, &key, &edit, &precondition)?;
+                self.open.check_edit(&self.store, &key, &edit, &precondition, recreates)?;
                 let source = ValueSource::Content { is_recent: self.store.is_recent(&key, now, RECENT) };
                 self.make_edit((key, &name), &edit, by, source, now, stats)
             });
@@ -102,6 +104,11 @@ impl<D: Document> Replica<D> {
         }
         match made {
             Ok(edited) => {
+                if let (Edit::Increment { pointer, .. }, true) = (&edit, reports_total) {
+                    let value = self.open.value(&key).flatten();
+                    self.totals
+                        .extend(value.and_then(|value| value.pointer(pointer)?.as_i64()).map(|total| (id, total)));
+                }
                 let edited = Edited { replicated: replicas == 0, ..edited };
                 self.open.answer_when_durable(
                     &mut self.store,
@@ -116,7 +123,11 @@ impl<D: Document> Replica<D> {
         }
     }
 
-    fn make_edit(
+    pub(crate) fn take_total(&mut self, id: EditId) -> Option<i64> {
+        self.totals.remove(&id)
+    }
+
+    pub(super) fn make_edit(
         &mut self,
         (key, name): (DocKey, &DocumentId),
         edit: &Edit,
@@ -132,7 +143,12 @@ impl<D: Document> Replica<D> {
         let record = self.open.get(&key).and_then(|open| open.record());
         let (lifetime, renews) = renewal.resolve(record, self.retained.uptime_ms(now));
         let editor = author.editor_of(name, editor);
-        let by = Signature { actor: &actor, wall, editor, key: once, replays, lifetime, renews };
+        let (faults, is_system) = (self.store.faults(), is_system(name.collection()));
+        let faults = if is_system { faults.with_nodes_max(None) } else { faults };
+        let keeps_deadline = self.marks_kept_deadlines && renewal.is_silent() && !is_system;
+        planted!(faults, PatchRemovesDeadline, let keeps_deadline = false);
+        let by =
+            Signature { actor: &actor, wall, editor, key: once, replays, lifetime, renews, keeps_deadline, faults };
         let (mut edited, changes) = self.open.edit(&key, by, edit, stats)?;
         let mut changes = changes.into_iter().peekable();
         while let Some(Authored { chunk, header }) = changes.next() {
@@ -154,6 +170,15 @@ impl<D: Document> Replica<D> {
         recovery.unplaced.end_placing(&mut cx, key, placement, &outcome);
     }
 
+    /// The record of a replay ends with its document. The purge of its actors outlasts that, so a causal token that
+    /// names one of their changes is still answered.
+    pub(super) fn purge_replayed(&mut self, key: DocKey) {
+        planted!(self.store.faults(), ReplaysForgotten, return);
+        if let Some((scope, actors)) = self.open.replayed_of_tombstone(&key) {
+            self.retained.purge_new_actors(&mut self.store, &scope, actors.iter().filter_map(number_of));
+        }
+    }
+
     fn append(
         &mut self,
         key: DocKey,
@@ -169,6 +194,9 @@ impl<D: Document> Replica<D> {
             self.retained.on_renewed(now);
         }
         self.retained.on_appended(key, header);
+        if header.kind == ChangeKind::Delete {
+            self.open.want_replays_of_tombstone(key);
+        }
         // A healed document must be unhidden before its record is durable, or the change feed would skip it.
         let (recovery, mut cx) = self.recovery();
         recovery.healing.on_appended(&mut cx, key, &header.hash);

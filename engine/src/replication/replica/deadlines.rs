@@ -1,11 +1,12 @@
 //! What the engine's expiry protocol may ask of a replica.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::Replica;
-use crate::api::Etag;
+use crate::api::{Etag, Summary};
 use crate::documents::{Document, DocumentId, Scope};
+use crate::faults::planted;
 use crate::time::{Instant, Wall};
 
 impl<D: Document> Replica<D> {
@@ -54,6 +55,19 @@ impl<D: Document> Replica<D> {
         let by_clock = index.deadlines().by_clock(tag).take_while(|(ends, _)| Some(*ends) <= clock);
         let keys = by_uptime.map(|(_, key)| key).chain(by_clock.map(|(_, key)| key));
         keys.filter_map(|key| index.summary(&key)).take(limit).map(|summary| (summary.id, summary.etag)).collect()
+    }
+
+    pub(crate) fn has_expired(&self, summary: &Summary) -> bool {
+        self.store.has_expired(summary)
+    }
+
+    pub(crate) const fn mark_kept_deadlines(&mut self, marks: bool) {
+        self.marks_kept_deadlines = marks;
+    }
+
+    pub(crate) fn keep_history_of(&mut self, patterns: BTreeSet<String>) {
+        planted!(self.store.faults(), LeafHistoryTrimmed, return);
+        self.retained.keep_history_of(patterns);
     }
 
     pub(crate) fn on_clock_jumped(&mut self, now: Instant) {

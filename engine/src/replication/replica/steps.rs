@@ -82,13 +82,18 @@ impl<D: Document> Replica<D> {
         match waiter {
             _ if is_refused => self.fail_waiter(&waiter, &EditError::StorageFailed, &ReviewError::StorageFailed),
             Waiter::Edit { id, request, options, wall, clock } => {
+                self.correct(key, now, stats);
                 self.perform_edit(key, id, (*request, options), (wall, clock, now), stats);
             }
-            Waiter::Read { id, conflicts } => self.open.read(&mut self.store, key, id, conflicts, stats),
+            Waiter::Read { id, conflicts } => {
+                self.correct(key, now, stats);
+                self.open.read(&mut self.store, key, id, conflicts, stats);
+            }
             Waiter::Review { id, review, tried, .. } => self.open.end_review(&mut self.store, key, id, review, &tried),
             Waiter::Place(number) => self.place(key, number, now, stats),
             Waiter::Replays => {
                 self.open.note_replays(&key);
+                self.purge_replayed(key);
                 self.judge_awaited(key);
             }
             Waiter::Scrub => {

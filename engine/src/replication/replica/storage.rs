@@ -48,14 +48,19 @@ impl<D: Document> Replica<D> {
         let (mut authored, mut edits) = (Vec::new(), Vec::new());
         // Resume documents only after the index has caught up.
         let mut woken = Vec::new();
-        for done in self.store.on_persisted(batch) {
+        let mut completions = self.store.on_persisted(batch).into_iter().peekable();
+        while let Some(done) = completions.next() {
             let (recovery, mut cx) = self.recovery();
             match done {
                 Completion::Node => self.start(now, stats),
                 Completion::Update { key, record, authored: chunk, origin } => {
                     *if chunk.is_some() { &mut stats.changes_authored } else { &mut stats.changes_received } += 1;
                     authored.extend(chunk.map(|chunk| (record.id.clone(), chunk)));
-                    cx.store.on_updated(key, *record, origin, now);
+                    // An expiry has two changes, and is one event.
+                    let expires = |next: &Completion| matches!(next, Completion::Update { key: of, record, .. } if *of == key && record.expired);
+                    let is_reported =
+                        record.deadline().is_none_or(|it| it.ttl_ms > 0) || !completions.peek().is_some_and(expires);
+                    cx.store.on_updated(key, *record, (origin, is_reported), now);
                     woken.extend(cx.open.on_updated(cx.store, &key).then_some(key));
                 }
                 Completion::Edit(edit) => edits.push(edit),

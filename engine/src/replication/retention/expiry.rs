@@ -1,6 +1,6 @@
 //! Finds stable tombstones and changes past their retention. Each round starts an incremental sweep.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::{Bound, RangeInclusive};
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,17 +38,23 @@ struct Kept {
 }
 
 impl Kept {
-    fn of(record: &DocumentRecord, retention: &Retention) -> Self {
+    fn of(record: &DocumentRecord, retention: &Retention, kept_whole: &BTreeSet<String>) -> Self {
         let age = retention.of(record.id.collection());
         // Anyone who may write a document can give it a deadline, so an operator's own choice comes first.
         let is_chosen = age == Duration::MAX || retention.collections.contains_key(record.id.collection());
         match record.deadline().map(|deadline| Duration::from_millis(deadline.ttl_ms).max(RENEWED_AGE_MIN)) {
-            Some(ttl) if ttl < age && !is_chosen => {
+            Some(ttl) if ttl < age && !is_chosen && !is_named(kept_whole, record.id.collection()) => {
                 Self { age: ttl, versions: retention.versions.min(RENEWED_VERSIONS), slack: RENEWED_VERSIONS }
             }
             Some(_) | None => Self { age, versions: retention.versions, slack: 0 },
         }
     }
+}
+
+/// A pattern is a name, or a prefix followed by `*`.
+fn is_named(patterns: &BTreeSet<String>, collection: &str) -> bool {
+    let has_prefix = |end| collection.get(..end).is_some_and(|prefix| patterns.contains(&format!("{prefix}*")));
+    !patterns.is_empty() && (patterns.contains(collection) || (0..=collection.len()).any(has_prefix))
 }
 
 /// A document's change count at earlier index positions.
@@ -96,6 +102,10 @@ pub(super) struct Sweep {
 }
 
 impl<D: Document> Retained<D> {
+    pub(crate) fn keep_history_of(&mut self, patterns: BTreeSet<String>) {
+        self.kept_whole = patterns;
+    }
+
     pub(super) fn plan_sweep(&mut self, store: &Store, scope: &Scope) {
         let Self { retention: Some(retention), timeline, scopes, .. } = self else { return };
         let Some(state) = scopes.get_mut(scope) else { return };
@@ -152,11 +162,11 @@ impl<D: Document> Retained<D> {
     }
 
     fn mark_changed(&mut self, store: &mut Store) {
-        let Self { retention: Some(retention), timeline, marks, marked, .. } = self else { return };
+        let Self { retention: Some(retention), timeline, marks, marked, kept_whole, .. } = self else { return };
         let (mut changed, mut writes) = (store.index().updated_after(*marked), Vec::new());
         for (key, record) in changed.by_ref().take(ENTRIES_PER_STEP) {
             *marked = record.sequence;
-            let kept = Kept::of(&record, retention);
+            let kept = Kept::of(&record, retention, kept_whole);
             // A replaced log gets a new position and is marked then.
             if record.changes - record.base.changes <= kept.versions || store.is_replacing(&key) {
                 continue;
@@ -172,7 +182,7 @@ impl<D: Document> Retained<D> {
     }
 
     fn find_expired_changes(&mut self, store: &Store, scope: &Scope) -> Option<(DocKey, Task)> {
-        let Self { retention: Some(retention), timeline, marks, scopes, .. } = self else {
+        let Self { retention: Some(retention), timeline, marks, scopes, kept_whole, .. } = self else {
             return None;
         };
         let state = scopes.get_mut(scope)?;
@@ -182,7 +192,7 @@ impl<D: Document> Retained<D> {
             state.sweep.long = next.map(|(key, _)| Bound::Excluded(*key));
             let (key, marks) = next?;
             let Some(record) = store.index().record(key).filter(|record| record.id.scope() == scope) else { continue };
-            let kept = Kept::of(&record, retention);
+            let kept = Kept::of(&record, retention, kept_whole);
             let position = state.rounds.stable().min(timeline.older_than(kept.age));
             let latest = record.changes.saturating_sub(kept.versions.max(1));
             let target = marks.changes_at(position, &record).min(latest);

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::Retained;
-use super::actors::number_of;
+use super::actors::{PurgedActors, number_of};
 use crate::documents::{Actor, ChangeHeader, Document, Scope};
 use crate::faults::planted;
 use crate::identity::{ChangeHash, NodeId};
@@ -70,6 +70,20 @@ impl<D: Document> Retained<D> {
         self.purged_documents += 1;
     }
 
+    /// Also forgets those that are purged already.
+    pub(crate) fn stop_purging_actors(&mut self) {
+        self.purges_actors = false;
+        self.scopes.values_mut().for_each(|state| state.purged = PurgedActors::default());
+    }
+
+    /// Like [`Retained::purge_actors`], but announces only news.
+    pub(crate) fn purge_new_actors(&mut self, store: &mut Store, scope: &Scope, actors: impl Iterator<Item = u128>) {
+        let news: Vec<u128> = actors.filter(|actor| self.is_number_purged(scope, *actor) == Some(false)).collect();
+        if !news.is_empty() {
+            self.purge_actors(store, scope, news, None);
+        }
+    }
+
     /// Also announces them to all peers.
     pub(crate) fn purge_actors(
         &mut self,
@@ -92,7 +106,7 @@ impl<D: Document> Retained<D> {
         ranges: &[ActorRange],
         documents: &[DocKey],
     ) -> Vec<ActorRange> {
-        let Some(state) = self.scopes.get_mut(scope) else { return Vec::new() };
+        let Some(state) = self.scopes.get_mut(scope).filter(|_| self.purges_actors) else { return Vec::new() };
         let news = ranges.iter().copied().filter(|range| state.purged.insert(*range)).collect();
         let room = ANNOUNCED_MAX.saturating_sub(self.announced.len());
         self.announced.extend(documents.iter().filter(|key| store.index().contains(key)).take(room));

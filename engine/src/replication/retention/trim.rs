@@ -83,7 +83,8 @@ impl<D: Document> Trimmer<D> {
         };
         let (changes, headers) = read_from::<D>(rows, u32::try_from(log.len()).ok()?)?;
         let (end, _) = self.pages.pop_front()?;
-        let mut log = extend_log(log, &changes, &headers, Faults::default()).filter(|log| log.len() == end as usize)?;
+        let mut log =
+            extend_log::<D>(log, &changes, &headers, Faults::default()).filter(|log| log.len() == end as usize)?;
         let later_op = self.pages.iter().map(|(_, op)| *op).min().unwrap_or(u64::MAX);
         let (limit, limit_op) = log.below_op(later_op, self.target as usize);
         let cut = log.cut(log.len() - limit);

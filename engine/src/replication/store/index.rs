@@ -354,7 +354,7 @@ impl Index {
             id: self.records().id(entry),
             etag: etag(self.records().heads(entry)),
             deleted: entry.deleted,
-            revived: entry.revived,
+            revived: entry.is_revived(),
             sequence: entry.sequence,
             modified: entry.modified,
             changes: entry.changes,

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::base::Rank;
 use super::terms::{Deadline, Terms};
-use crate::documents::{CHANGE_BYTES_MAX, Cut, Document, DocumentId, Quarantine, Scope};
+use crate::documents::{CHANGE_BYTES_MAX, Cut, Document, DocumentId, Log, Quarantine, Scope};
 use crate::identity::{ChangeHash, ClusterId, words};
 use crate::membership::{Record, Status};
 use crate::storage::{Query, Table, Write};
@@ -130,6 +130,9 @@ pub(crate) struct DocumentRecord {
     /// Stored behind the base, and only if a head has a lifetime. Earlier releases do not look there.
     #[serde(skip)]
     pub(crate) terms: Option<Box<Terms>>,
+    /// Only deadlines have deleted the document. Stored in place of the terms.
+    #[serde(skip)]
+    pub(crate) expired: bool,
 }
 
 impl DocumentRecord {
@@ -142,9 +145,16 @@ impl DocumentRecord {
         self.terms.as_ref()?.deadline()
     }
 
+    /// Call when a quarantine has changed the live heads.
+    pub(crate) fn follow_live_heads(&mut self, log: &Log) {
+        (self.deleted, self.revived, self.expired) = (log.is_deleted(), log.is_revived(), log.is_expired());
+        self.terms = Terms::of(log, self.terms.as_deref(), &[]);
+    }
+
     pub(crate) fn write(&self, key: &DocKey) -> Write {
         let value = match &self.terms {
             Some(terms) => encode(&(self, self.base, terms)),
+            None if self.expired => encode(&(self, self.base, Terms::EXPIRED)),
             None if self.base.changes > 0 => encode(&(self, self.base)),
             None => encode(self),
         };
@@ -160,6 +170,7 @@ impl DocumentRecord {
             record.base = base;
             if !rest.is_empty() {
                 record.terms = Some(postcard::from_bytes(rest).map_err(|_| corrupt())?);
+                record.expired = record.terms.take_if(|terms| **terms == Terms::EXPIRED).is_some();
             }
         }
         let key = DocKey::from_slice(key).ok_or(Corrupt::Record(Table::Documents))?;

@@ -28,7 +28,7 @@ impl Stored {
         let (base, rows) = Base::split(rows, genesis);
         let snapshot = snapshot.or(base.as_ref().map(|base| &base.snapshot));
         let (changes, headers) = read_from::<D>(rows, snapshot.map_or(0, |snapshot| snapshot.cut.changes()))?;
-        let log = extend_log(log_at(genesis, snapshot), &changes, &headers, faults);
+        let log = extend_log::<D>(log_at(genesis, snapshot), &changes, &headers, faults);
         Some(Self { base, changes, headers, log })
     }
 
@@ -57,7 +57,7 @@ pub(crate) fn log_at(genesis: &ChangeHash, snapshot: Option<&Snapshot>) -> Log {
 }
 
 /// `None` on a duplicate or missing dependency.
-pub(crate) fn extend_log(
+pub(crate) fn extend_log<D: Document>(
     mut log: Log,
     stored: &[StoredChange],
     headers: &[ChangeHeader],
@@ -69,6 +69,7 @@ pub(crate) fn extend_log(
             return None;
         }
         log.push(header, change.quarantine);
+        log.note_effect(D::deadline_effect(&change.chunk));
     }
     Some(log)
 }

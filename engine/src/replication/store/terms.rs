@@ -19,11 +19,11 @@ pub(crate) struct Term {
     ends_ms: Option<i64>,
 }
 
-/// The terms of a document's live heads. Never empty.
+/// The terms of a document's live heads. Never empty, except for [`Terms::EXPIRED`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Terms {
     terms: Vec<Term>,
-    /// False while an edit without a lifetime is a head too.
+    /// False while a concurrent edit has removed the deadline.
     is_running: bool,
 }
 
@@ -48,21 +48,34 @@ impl Term {
 }
 
 impl Terms {
+    /// How a stored record says that its tombstone is an expiry.
+    pub(crate) const EXPIRED: Self = Self { terms: Vec::new(), is_running: false };
+
     /// Selects the terms of the live heads of `log`, from `known` or else from `new`.
     ///
     /// A change that keeps a deadline continues the running term. A term of its own would add the change's travel time.
+    ///
+    /// An expiry counts as a term that has ended, if only edits that never saw the deadline have revived the document.
     pub(crate) fn of(log: &Log, known: Option<&Self>, new: &[Term]) -> Option<Box<Self>> {
-        if known.is_none() && new.is_empty() {
+        if known.is_none() && new.is_empty() && !log.is_revived() {
             return None;
         }
-        let edits: Vec<ChangeHash> = log.live_heads().into_iter().filter(|head| !log.is_delete(head)).collect();
+        let (deletes, edits): (Vec<ChangeHash>, Vec<_>) =
+            log.live_heads().into_iter().partition(|it| log.is_delete(it));
         let candidates = || known.into_iter().flat_map(|known| &known.terms).chain(new);
         let term_of = |head: &ChangeHash| {
             let own = candidates().find(|term| term.change == *head)?;
             candidates().find(|term| term.origin == own.origin).map(|first| Term { change: *head, ..*first })
         };
-        let terms: Vec<Term> = edits.iter().filter_map(term_of).collect();
-        (!terms.is_empty()).then(|| Box::new(Self { is_running: terms.len() == edits.len(), terms }))
+        let mut terms: Vec<Term> = edits.iter().filter_map(term_of).collect();
+        let others: Vec<ChangeHash> = edits.into_iter().filter(|head| term_of(head).is_none()).collect();
+        if terms.is_empty() && !others.is_empty() {
+            let expiries = deletes.into_iter().filter(|head| log.is_expiry(head));
+            terms.extend(expiries.map(|head| Term::new(head, Lifetime::ENDED, 0)));
+        }
+        let timed: Vec<ChangeHash> = terms.iter().map(|term| term.change).collect();
+        let is_running = || others.is_empty() || !log.removes_deadline(&timed, &others);
+        (!terms.is_empty()).then(|| Box::new(Self { is_running: is_running(), terms }))
     }
 
     /// `None` if the document does not expire.

@@ -24,6 +24,7 @@ use crate::audit::{AuditEntry, AuditLog};
 use crate::clock::{Clock, NEVER_MS, offsets};
 use crate::defects::{Defects, planted};
 use crate::elapsed::Elapsed;
+use crate::leaves::roster::synced_collections;
 use crate::records::store::RecordStore;
 
 const ROUND: Duration = Duration::from_secs(5);
@@ -96,6 +97,8 @@ impl Maintenance {
         let query = |engine: &ServerEngine, now| (has_lowest_id(engine), offsets(engine, now));
         let (has_lowest_id, offsets) = self.store.handle().query(query).await?;
         self.clock.compare(&offsets);
+        let synced = synced_collections(&self.store);
+        self.store.handle().look(move |engine, _| engine.keep_history_of(synced)).await?;
         expiry.advance_ages().await?;
         if round == 0 || round % COUNT_ROUNDS == COUNT_ROUND {
             self.elapsed.advance(expiry.encode_ages().await?).await?;

@@ -16,6 +16,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::selection::Selection;
 use crate::accounts::{AccountError, Accounts, Caller, Permission, Refusal};
 use crate::clock::Clock;
 use crate::records;
@@ -30,6 +31,8 @@ pub(crate) const KINDS: &[Kind] =
 pub(super) const LEAVES_A_USER_MAX: usize = 64;
 /// Entries of one node id.
 const COPIES_MAX: usize = 4;
+/// The field with the patterns of the leaf's [`Selection`].
+const COLLECTIONS: &str = "collections";
 const SPACES_MAX: usize = 64;
 const TEXT_CHARS_MAX: usize = 80;
 
@@ -123,13 +126,20 @@ pub(super) struct Listing {
     session: String,
     /// `None` for a leaf of release 4847fd2.
     run: Option<String>,
+    collections: Arc<Selection>,
     slot: AtomicUsize,
 }
 
 impl Listing {
-    pub(super) fn new(accounts: &Accounts, leaf: Leaf, session: String, run: Option<&str>) -> Self {
+    pub(super) fn new(
+        accounts: &Accounts,
+        leaf: Leaf,
+        session: String,
+        run: Option<&str>,
+        collections: Arc<Selection>,
+    ) -> Self {
         let (store, clock) = (accounts.store().clone(), accounts.clock().clone());
-        Self { store, clock, leaf, session, run: run.map(clean), slot: AtomicUsize::new(0) }
+        Self { store, clock, leaf, session, run: run.map(clean), collections, slot: AtomicUsize::new(0) }
     }
 
     /// Returns whether the leaf or its token is new.
@@ -141,6 +151,7 @@ impl Listing {
         self.slot.store(own.map(|(slot, _)| *slot).or_else(free).unwrap_or(0), Ordering::Relaxed);
         let mut value = json!(Leaf { name, version, spaces, last_contact, ..self.leaf.clone() });
         (value["session"], value["run"]) = (json!(self.session), json!(self.run));
+        value[COLLECTIONS] = json!(self.collections.patterns());
         value["beside"] = others.iter().map(|(_, other)| other["session"].clone()).collect();
         let is_new = entries.iter().all(|(_, entry)| entry["token_id"] != self.leaf.token_id);
         for key in self.excess() {
@@ -205,6 +216,17 @@ impl Listing {
             .cloned()
             .collect()
     }
+}
+
+/// The patterns of the collections that leaves with a valid token sync.
+pub(crate) fn synced_collections(store: &RecordStore) -> BTreeSet<String> {
+    let directory = store.directory();
+    let may_return = |entry: &&Value| {
+        entry["token_id"].as_str().and_then(|id| directory.token(id)).is_some_and(|token| token.revoked_at.is_none())
+    };
+    let selections =
+        directory.documents(LEAVES).values().filter(may_return).filter_map(|it| it[COLLECTIONS].as_array());
+    selections.flatten().filter_map(Value::as_str).map(str::to_owned).collect()
 }
 
 pub(super) async fn list(accounts: &Accounts) -> Result<Vec<Leaf>, AccountError> {

@@ -180,6 +180,9 @@ pub enum Warning {
         /// Why the attempt failed.
         problem: Problem,
     },
+    /// The leaf is online, but has retried some documents for 90 s.
+    #[error("some documents cannot be synced")]
+    Behind,
 }
 
 impl Warning {
@@ -191,6 +194,7 @@ impl Warning {
             Self::Copied => "copied",
             Self::Restored => "restored",
             Self::Failover { .. } => "failover",
+            Self::Behind => "behind",
         }
     }
 
@@ -211,6 +215,7 @@ impl Warning {
                 "trust each server's certificate in [server.origin.tls], or ask an administrator to set `shared = true` in [server.tls]"
             }
             Self::Failover { .. } => "ask an administrator to check that server and its `url` in [server]",
+            Self::Behind => "check the free disk space, and ask an administrator for the problems in `knot status`",
         }
     }
 }

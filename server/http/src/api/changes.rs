@@ -6,7 +6,7 @@
 //!
 //! It also gets `reset` if its grants have changed what it [may see](view), while it reads or since its position.
 //!
-//! With conditions, a change of a document that does not match becomes a `leave`, if the reader [may hold it](result).
+//! With conditions or `conflicts=true`, a change of a document that does not match becomes a `leave`, if the reader [may hold it](result).
 //!
 //! The body is produced on demand, so a slow reader holds at most one chunk, one lookup of stored values
 //! and one document.
@@ -36,7 +36,7 @@ use knot_domain::accounts::{Access, KeySet, Permission};
 use knot_engine::documents::{COLLECTION_BYTES_MAX, DocumentId, NameError, Scope, is_label};
 use knot_engine::{ReadError, Summary};
 use knot_node::handle::{
-    ChangeStream, DocumentJson, FEED_EVENTS_MAX, Interrupt, Outbox, Position, Reader, Runs, Stopped,
+    ChangeStream, DocumentJson, FEED_EVENTS_MAX, Interrupt, Outbox, Position, Reader, Runs, ServerEngine, Stopped,
 };
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 
@@ -45,7 +45,7 @@ use self::view::{Tag, View};
 use super::error::{ApiError, RequestError};
 use super::list::{end_object, summary_id};
 use super::state::{Api, Shared};
-use super::{grants, guard, query};
+use super::{conflicts, grants, guard, query};
 use crate::search::Filter;
 
 pub(super) const PATH: &str = "/api/changes";
@@ -494,13 +494,15 @@ impl Feed {
     async fn push_change(&mut self, summary: &Summary, stored: Option<DocumentJson>) -> Result<(), End> {
         if self.is_asked(&summary.id) {
             let mut change = describe(summary, mem::take(&mut self.spare));
+            change.expired = self.changes.has_expired(summary);
             let needs_value = self.reads_values() && !summary.deleted;
             let mut document = stored.filter(|_| needs_value);
-            let must_read = needs_value && document.is_none();
+            let lacks_conflicts = |stored: &DocumentJson| self.query.conflicts && stored.may_conflict;
+            let must_read = needs_value && document.as_ref().is_none_or(lacks_conflicts);
             let api = must_read.then(|| self.api.clone());
             let permit = if let Some(api) = &api { Some(api.handle.value_permit().await?) } else { None };
             if must_read {
-                document = read_value(&self.api, summary, &mut change).await?;
+                document = read_value(&self.api, summary, self.query.conflicts, &mut change).await?;
             }
             // The value may be newer than the change.
             if let Some(newer) = document.as_ref().filter(|document| document.etag != summary.etag) {
@@ -522,14 +524,26 @@ impl Feed {
     }
 
     fn reads_values(&self) -> bool {
-        self.query.values || self.filter.is_some()
+        self.query.values || self.is_selective()
+    }
+
+    /// Whether documents can enter and leave the feed as they change.
+    const fn is_selective(&self) -> bool {
+        self.filter.is_some() || self.query.conflicts
     }
 
     /// `None` if the reader need not hear of the change.
-    fn event_for(&mut self, summary: &Summary, change: DocumentChange, json: Option<&[u8]>) -> Option<FeedEvent> {
-        let Some(filter) = &self.filter else { return Some(FeedEvent::Change(change)) };
+    fn event_for(&mut self, summary: &Summary, mut change: DocumentChange, json: Option<&[u8]>) -> Option<FeedEvent> {
+        if !self.is_selective() {
+            return Some(FeedEvent::Change(change));
+        }
         // A damaged document cannot be judged. It returns to the feed when it is healed.
-        if !change.deleted && filter.matches(&ExactValue::parse(json?).ok()?) {
+        let matches = |json: &[u8]| match &self.filter {
+            _ if self.query.conflicts && change.conflicts.is_empty() => Some(false),
+            Some(filter) => Some(filter.matches(&ExactValue::parse(json).ok()?)),
+            None => Some(true),
+        };
+        if !change.deleted && matches(json?)? {
             self.held.insert(&summary.id);
             return Some(FeedEvent::Change(change));
         }
@@ -538,12 +552,13 @@ impl Feed {
             self.silent = (self.silent.0 + 1, self.silent.1 + json.map_or(0, <[u8]>::len));
             return None;
         }
+        change.conflicts.clear();
         Some(if change.deleted { FeedEvent::Change(change) } else { FeedEvent::Leave(change) })
     }
 
     fn event_id(&self, sequence: u64) -> EventId {
         // A reader with conditions that resumes its snapshot needs no `leave` up to where that began.
-        let end = if self.filter.is_some() { self.began.max(self.feed_start) } else { self.feed_start };
+        let end = if self.is_selective() { self.began.max(self.feed_start) } else { self.feed_start };
         let within = Some(sequence).filter(|sequence| (1..end).contains(sequence));
         let position = self.runs.position(if within.is_some() { self.began } else { sequence });
         EventId { position, within, view: self.view.tag() }
@@ -589,16 +604,33 @@ fn describe(summary: &Summary, mut change: DocumentChange) -> DocumentChange {
     summary.id.collection().clone_into(&mut change.collection);
     summary.id.key().clone_into(&mut change.key);
     (change.sequence, change.deleted) = (summary.sequence, summary.deleted);
+    change.conflicts.clear();
     change
 }
 
 /// Marks `change` as a delete if the document is gone by now.
-async fn read_value(api: &Shared, summary: &Summary, change: &mut DocumentChange) -> Result<Option<DocumentJson>, End> {
-    match api.handle.read_json(summary.id.clone()).await? {
-        Ok(document) => return Ok(Some(document)),
+async fn read_value(
+    api: &Shared,
+    summary: &Summary,
+    with_conflicts: bool,
+    change: &mut DocumentChange,
+) -> Result<Option<DocumentJson>, End> {
+    let read = match api.handle.read_json(summary.id.clone()).await? {
+        Ok(document) if with_conflicts => conflicts::add(&api.handle, &summary.id, document).await?,
+        read => read.map(|document| (document, Vec::new())),
+    };
+    match read {
+        Ok((document, conflicts)) => {
+            change.conflicts = conflicts;
+            return Ok(Some(document));
+        }
         Err(ReadError::Gone { etag }) => {
-            change.etag = etag.to_string();
-            change.deleted = true;
+            let id = summary.id.clone();
+            let has_expired = move |engine: &ServerEngine, _| {
+                engine.summary(&id).is_some_and(|now| now.etag == etag && engine.has_expired(&now))
+            };
+            (change.etag, change.deleted) = (etag.to_string(), true);
+            change.expired = api.handle.query(has_expired).await?;
         }
         // Deleted and purged meanwhile.
         Err(ReadError::NotFound) => change.deleted = true,

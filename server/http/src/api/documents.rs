@@ -9,17 +9,18 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, he
 use axum::response::{IntoResponse, Response};
 use knot_api::changes::ChangesQuery;
 use knot_api::documents::{
-    ConflictSide, ConflictView, DocumentPage, EditQuery, FieldConflict, INCREMENT, Increment, JSON_PATCH, ListQuery,
-    MERGE_PATCH, PAGE_ROWS_MAX, REPLICAS_MAX, ReadQuery, WriteResult,
+    ConflictView, DocumentPage, EditQuery, INCREMENT, Increment, JSON_PATCH, ListQuery, MERGE_PATCH, PAGE_ROWS_MAX,
+    REPLICAS_MAX, ReadQuery, WriteResult,
 };
 use knot_domain::accounts::{Caller, Permission};
 use knot_domain::collections::parse_ttl;
-use knot_engine::documents::{CHANGE_DEPS_MAX, Conflict, DocumentId, Edit, Scope, Ttl};
+use knot_engine::documents::{CHANGE_DEPS_MAX, DocumentId, Edit, Scope, Ttl};
 use knot_engine::membership::{MEMBERS_MAX, Status};
-use knot_engine::{ChangeHash, EditRequest, Edited, Etag, Precondition, ReadError};
+use knot_engine::{ChangeHash, EditOptions, EditRequest, Edited, Etag, Precondition, ReadError};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde_json::{Map, Value};
 
+use super::conflicts::field_conflict;
 use super::error::{ApiError, RequestError};
 use super::leaves::ClusterWait;
 use super::limits::{LIMIT_MAX, REPLICAS_TIMEOUT_DEFAULT, REPLICAS_TIMEOUT_MAX};
@@ -157,32 +158,47 @@ async fn edit(
         idempotency::key(&parts.headers)?
     };
     let query: EditQuery = query::parse(&parts.uri)?;
-    if parts.method == Method::DELETE && query.ttl.is_some() {
-        return Err(RequestError::BadQuery("a delete takes no `ttl`".to_owned()).into());
-    }
-    let ttl = ttl(api, document.collection(), query.ttl.as_deref(), parts.method == Method::PUT).await?;
+    let mut options = EditOptions::default();
+    options.ttl = deadline(api, document.collection(), &parts.method, &query).await?;
     // A default may change between two attempts.
-    let key = key.map(|key| if query.ttl.is_some() { key.with_ttl(ttl) } else { key });
+    let names_ttl = query.ttl.is_some() || query.initial_ttl.is_some();
+    options.key = key.map(|key| if names_ttl { key.with_ttl(options.ttl) } else { key });
+    (options.recreates, options.reports_total) = (query.recreate, true);
     let (replicas, timeout) = durability(&query)?;
     let precondition = etag::precondition(&parts.headers)?;
     #[cfg(feature = "planted")]
     let precondition = plant_unchecked_condition(api, &parts.method, precondition);
     let edit = form(api, &parts.headers, body).await?;
+    if query.recreate && !matches!(edit, Edit::MergePatch(_) | Edit::Increment { .. }) {
+        return Err(RequestError::BadQuery("only a merge patch or an increment takes `recreate`".to_owned()).into());
+    }
     let mut request = EditRequest { document, edit, precondition, replicas, timeout };
     let Some(caller) = parts.extensions.get::<Caller>() else { return Err(ApiError::Unauthorized) };
     let wait = ClusterWait::take(api, std::slice::from_mut(&mut request));
-    let mut outcome = [api.documents.edit_with_ttl(caller, request, key, ttl).await?];
+    let (outcome, total) = api.documents.write(caller, request, options).await?;
+    let mut outcome = [outcome];
     if let Some(wait) = wait {
         wait.finish(&mut outcome).await;
     }
     let [outcome] = outcome;
-    Ok(edited(outcome?))
+    Ok(edited(outcome?, total))
 }
 
 #[cfg(feature = "planted")]
 fn plant_unchecked_condition(api: &Api, method: &Method, precondition: Precondition) -> Precondition {
     let is_planted = method == Method::PATCH && api.accounts.has(knot_node::hooks::Defect::ConditionUnchecked);
     if is_planted { Precondition::default() } else { precondition }
+}
+
+async fn deadline(api: &Api, collection: &str, method: &Method, query: &EditQuery) -> Result<Ttl, ApiError> {
+    let why = match (query.ttl.as_deref(), query.initial_ttl.as_deref().map(parse_ttl)) {
+        (Some(_), _) | (_, Some(_)) if method == Method::DELETE => "a delete takes no `ttl`".to_owned(),
+        (requested, None) => return ttl(api, collection, requested, method == Method::PUT).await,
+        (Some(_), Some(_)) => "`ttl` cannot be combined with `initial_ttl`".to_owned(),
+        (None, Some(Ok(initial))) => return Ok(initial.map_or(Ttl::Keep, Ttl::IfNew)),
+        (None, Some(Err(why))) => format!("`initial_ttl` is not valid: {why}"),
+    };
+    Err(RequestError::BadQuery(why).into())
 }
 
 /// What a write does to the deadline. `requested` is its parameter `ttl`.
@@ -218,9 +234,9 @@ pub(super) fn status(edited: &Edited) -> StatusCode {
     }
 }
 
-fn edited(edited: Edited) -> Response {
+fn edited(edited: Edited, total: Option<i64>) -> Response {
     let mut answer = WriteResult::default();
-    answer.etag = edited.etag.to_string();
+    (answer.etag, answer.total) = (edited.etag.to_string(), total);
     (answer.created, answer.changed, answer.held_by) = (edited.created, edited.changed, edited.held_by);
     (status(&edited), [(header::ETAG, etag::header(edited.etag))], axum::Json(answer)).into_response()
 }
@@ -271,10 +287,6 @@ async fn read(api: &Api, id: DocumentId, uri: &Uri, headers: &HeaderMap) -> Resu
         body.headers_mut().insert(EXPIRES_HEADER, seconds.into());
     }
     Ok(([(header::ETAG, etag::header(current))], body).into_response())
-}
-
-fn field_conflict(Conflict { pointer, values }: Conflict) -> FieldConflict {
-    FieldConflict::new(pointer, values.into_iter().map(|side| ConflictSide::new(side.node, side.value)).collect())
 }
 
 /// Resolves comma-separated change hashes or prefixes.

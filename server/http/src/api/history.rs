@@ -68,12 +68,13 @@ async fn page(api: &Api, id: DocumentId, limit: u32, before: u32) -> Result<Resp
 }
 
 fn recorded(accounts: &Accounts, change: HistoryEntry) -> RecordedChange {
+    let expired = change.is_expiry();
     let HistoryEntry { hash, deps, node, editor, actor, seq, time, kind, bytes, quarantine, dropped } = change;
-    let mut row = RecordedChange::default();
+    let (mut row, editor) = (RecordedChange::default(), editor.filter(|_| !expired));
     row.editor_name = editor.as_ref().map(|editor| accounts.editor_name(editor));
     (row.hash, row.deps, row.node, row.editor, row.actor) = (hash, deps, node, editor, actor);
     (row.seq, row.time, row.kind, row.bytes) = (seq, time, kind.to_owned(), bytes);
-    (row.quarantine, row.dropped) = (quarantine, dropped);
+    (row.quarantine, row.dropped, row.expired) = (quarantine, dropped, expired);
     row
 }
 

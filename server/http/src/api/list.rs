@@ -24,15 +24,15 @@ use futures_util::stream;
 use knot_api::ExactValue;
 use knot_api::documents::ListQuery;
 use knot_domain::accounts::{Access, KeySet};
+use knot_engine::ReadError;
 use knot_engine::documents::DocumentId;
-use knot_engine::{Etag, ReadError, Wall};
 use knot_node::handle::Handle;
 use serde::Serialize;
 use serde_json::Value;
 
 use self::scan::{Ranking, Scanned, scan};
 pub(super) use self::walk::summary_id;
-use self::walk::{KeyRange, Omitted, Visited, Walk};
+use self::walk::{Head, KeyRange, Omitted, Visited, Walk};
 use super::documents::ensure_held;
 use super::error::{ApiError, RequestError};
 use super::limits::LIMIT_MAX;
@@ -60,7 +60,7 @@ pub(crate) async fn list(
     ensure_held(&api, &scope).await?;
     api.leaf_role.ensure_fetched(&scope, &collection, false).await?;
     let (query, [conditions, keys]) = query::parse_repeating(&uri, ["where", "key"])?;
-    let ListQuery { prefix, after, limit, values, order, fields, count, .. } = query;
+    let ListQuery { prefix, after, limit, values, order, fields, count, conflicts, .. } = query;
     let limit = limit.unwrap_or(if keys.is_empty() { LIMIT_DEFAULT } else { LIMIT_MAX });
     if !(1..=LIMIT_MAX).contains(&limit) {
         return Err(RequestError::BadQuery(format!("limit must be 1 to {LIMIT_MAX}")).into());
@@ -68,7 +68,8 @@ pub(crate) async fn list(
     let (filter, projection) = (Filter::parse(&conditions)?, fields.as_deref().map(Projection::parse).transpose()?);
     let order = order.as_deref().map(SortOrder::parse).transpose()?;
     let readable = access.readable_keys(&collection).intersection(&KeySet::starting_with(&prefix));
-    let whole = KeyRange { scope, collection, prefix, keys: BTreeSet::new(), candidates: None };
+    let whole =
+        KeyRange { scope, collection, prefix, keys: BTreeSet::new(), candidates: None, has_conflicts: conflicts };
     let mut ranges = split(&whole, &readable, &keys);
     let index = match &filter {
         Some(filter) => plan::narrow(&api, &mut ranges, filter, count || order.is_some()).await?,
@@ -128,11 +129,12 @@ async fn by_key(
     let counted =
         if listing.with_count { scan_all(handle, &mut listing, &ranges, None).await? } else { Scanned::default() };
     let count = listing.with_count.then_some(counted.count);
-    let (names_max, budget) = match listing.filter {
-        Some(_) => (NAMES_AT_ONCE, PAGE_BUDGET),
-        None => (listing.limit, Budget { documents: listing.limit, ..PAGE_BUDGET }),
+    let (names_max, budget) = if listing.is_selective() {
+        (NAMES_AT_ONCE, PAGE_BUDGET)
+    } else {
+        (listing.limit, Budget { documents: listing.limit, ..PAGE_BUDGET })
     };
-    let with_values = listing.with_values || listing.filter.is_some();
+    let with_values = listing.with_values || listing.is_selective();
     let (walk, mut damaged) =
         Walk::begin(handle, (listing.range.clone(), after.clone()), names_max, with_values).await?;
     damaged.extend(counted.damaged);
@@ -214,6 +216,11 @@ struct Listing {
 }
 
 impl Listing {
+    /// Whether a document must be read to tell if it is listed.
+    fn is_selective(&self) -> bool {
+        self.filter.is_some() || self.range.has_conflicts
+    }
+
     fn parse_if_matching(&self, json: &[u8]) -> Result<Option<Value>, ApiError> {
         let value = ExactValue::parse(json).map_err(|_| ReadError::Unreadable)?;
         Ok(Some(value).filter(|value| self.filter.as_ref().is_none_or(|filter| filter.matches(value))))
@@ -236,7 +243,7 @@ struct Budget {
 impl Budget {
     fn spend(&mut self, visited: &Visited) {
         self.documents = self.documents.saturating_sub(1);
-        if let Visited::Live(_, _, Some(json)) = visited {
+        if let Visited::Live(_, Some(json)) = visited {
             self.bytes = self.bytes.saturating_sub(json.len());
         }
     }
@@ -309,14 +316,14 @@ impl Page {
         self.budget.spend(&visited);
         let Listing { filter, projection, .. } = &self.listing;
         match visited {
-            Visited::Live(etag, modified, Some(json)) if filter.is_some() || projection.is_some() => {
+            Visited::Live(head, Some(json)) if filter.is_some() || projection.is_some() => {
                 if let Some(value) = self.listing.parse_if_matching(&json)? {
-                    self.add(&id, etag, modified, self.listing.shown(json, value));
+                    self.add(&id, &head, self.listing.shown(json, value));
                 }
             }
-            Visited::Live(etag, modified, json) => self.add(&id, etag, modified, json),
+            Visited::Live(head, json) => self.add(&id, &head, json.filter(|_| self.listing.with_values)),
             Visited::Damaged => drop(self.damaged.keys.insert(id.key().to_owned())),
-            Visited::Gone => {}
+            Visited::Skipped => {}
         }
         self.last = Some(id);
         self.skip_finished_ranges().await
@@ -332,12 +339,12 @@ impl Page {
         Ok(())
     }
 
-    fn add(&mut self, id: &DocumentId, etag: Etag, modified: Wall, value: Option<Bytes>) {
+    fn add(&mut self, id: &DocumentId, head: &Head, value: Option<Bytes>) {
         if self.entries > 0 {
             self.json.push(b',');
         }
         let start = self.json.len();
-        write_entry(&mut self.json, id.key(), etag, modified, value.as_deref());
+        write_entry(&mut self.json, id.key(), head, value.as_deref());
         (self.entries, self.bytes) = (self.entries + 1, self.bytes + self.json.len() - start);
     }
 }
@@ -363,11 +370,15 @@ fn end_page(json: &mut Vec<u8>, next: Option<&str>, count: Option<usize>, damage
 }
 
 /// Writes a [`ListedDocument`](knot_api::documents::ListedDocument) without parsing its value.
-fn write_entry(json: &mut Vec<u8>, key: &str, etag: Etag, modified: Wall, value: Option<&[u8]>) {
+fn write_entry(json: &mut Vec<u8>, key: &str, Head { etag, modified, conflicts }: &Head, value: Option<&[u8]>) {
     json.extend_from_slice(b"{\"key\":");
     // Writing to memory cannot fail.
     let _ = serde_json::to_writer(&mut *json, key);
-    let _ = write!(json, r#","etag":"{etag}","modified":"{}""#, timestamp::rfc3339(modified));
+    let _ = write!(json, r#","etag":"{etag}","modified":"{}""#, timestamp::rfc3339(*modified));
+    if !conflicts.is_empty() {
+        json.extend_from_slice(b",\"conflicts\":");
+        let _ = serde_json::to_writer(&mut *json, conflicts);
+    }
     end_object(json, value);
 }
 
@@ -387,6 +398,8 @@ fn write(json: &mut Vec<u8>, value: &impl Serialize) -> Result<(), ApiError> {
 #[cfg(test)]
 mod tests {
     use knot_api::documents::ListedDocument;
+    use knot_api::documents::{ConflictSide, FieldConflict};
+    use knot_engine::{Etag, Wall};
     use serde_json::json;
 
     use super::*;
@@ -394,11 +407,14 @@ mod tests {
     #[test]
     fn an_entry_has_the_bytes_of_its_declared_type() {
         let (key, etag, modified) = ("a \"b\" \\ é", Etag([7; 16]), Wall(1_795_253_400_123));
-        for value in [None, Some(json!({"a": [1.5, "\n"]}))] {
+        let conflict = FieldConflict::new("/a".to_owned(), vec![ConflictSide::new("n".to_owned(), json!(1))]);
+        for (value, conflicts) in [(None, Vec::new()), (Some(json!({"a": [1.5, "\n"]})), vec![conflict])] {
             let mut written = Vec::new();
             let text = value.as_ref().map(ToString::to_string);
-            write_entry(&mut written, key, etag, modified, text.as_deref().map(str::as_bytes));
-            let typed = ListedDocument::new(key.to_owned(), etag.to_string(), timestamp::rfc3339(modified), value);
+            let head = Head { etag, modified, conflicts };
+            write_entry(&mut written, key, &head, text.as_deref().map(str::as_bytes));
+            let mut typed = ListedDocument::new(key.to_owned(), etag.to_string(), timestamp::rfc3339(modified), value);
+            typed.conflicts = head.conflicts;
             assert_eq!(written, serde_json::to_vec(&typed).unwrap());
         }
     }

@@ -80,6 +80,7 @@ impl PendingEdits {
     }
 
     pub(super) fn handle_outcome(&mut self, id: EditId, outcome: Outcome, engine: &mut ServerEngine, now: Instant) {
+        let total = engine.take_total(id);
         match self.waiters.remove(&id) {
             None => {}
             Some(Waiter::Command(answer)) => drop(answer.send(outcome)),
@@ -88,7 +89,7 @@ impl PendingEdits {
                     let is_covered = engine.cover(&mut token, &document, Some(edited.etag), now);
                     is_covered.then(|| IssuedToken { text: engine.seal_token(&token), is_empty: token.is_empty() })
                 });
-                let _ = answer.send(EditAnswer { outcome, token });
+                let _ = answer.send(EditAnswer { outcome, token, total });
             }
             Some(Waiter::InGroup { group, position }) => {
                 let open = self.groups.get_mut(&group).expect("a group stays open until its last outcome");

@@ -26,6 +26,8 @@ pub struct ChangeStream {
     live: Receiver<Summary>,
     wanted: Option<Wanted>,
     shortcut: Shortcut,
+    /// The sequence numbers of the expiries in the last page, ascending.
+    expiries: Vec<u64>,
 }
 
 /// How a [narrowed](ChangeStream::narrow) stream catches up.
@@ -52,7 +54,7 @@ pub struct ChangePage {
 
 impl ChangeStream {
     pub(super) fn new(handle: Handle, cursor: u64, live: Receiver<Summary>) -> Self {
-        Self { handle, cursor, live, wanted: None, shortcut: Shortcut::Closed }
+        Self { handle, cursor, live, wanted: None, shortcut: Shortcut::Closed, expiries: Vec::new() }
     }
 
     /// Everything up to this sequence number has been returned, superseded or purged.
@@ -81,14 +83,22 @@ impl ChangeStream {
         }
         self.live = self.live.resubscribe();
         let cursor = self.cursor;
-        let read = move |engine: &ServerEngine, _| {
+        let read = move |engine: &ServerEngine| {
             let (changes, feed_start) = (engine.changes_since(cursor, limit), engine.feed_start());
             let (has_more, may_miss_deletes) = (changes.len() == limit, cursor < feed_start);
             ChangePage { changes, has_more, latest: engine.sequence(), feed_start, may_miss_deletes }
         };
-        let page = self.handle.query(read).await?;
+        let page;
+        (page, self.expiries) = with_expiries(&self.handle, read).await?;
         self.cursor = page.changes.last().filter(|_| page.has_more).map_or(page.latest, |last| last.sequence);
         Ok(page)
+    }
+
+    /// Whether an update of the last page, or a live update, is a delete that a deadline has caused.
+    #[must_use]
+    pub fn has_expired(&self, summary: &Summary) -> bool {
+        summary.deleted
+            && (self.expiries.binary_search(&summary.sequence).is_ok() || self.handle.was_expiry(summary.sequence))
     }
 
     /// Waits for the next live update. Cancel safe.
@@ -128,12 +138,13 @@ impl ChangeStream {
         let Shortcut::Taken(Selection { sequences, until }) = &mut self.shortcut else { return Ok(None) };
         let (cursor, due): (u64, Vec<u64>) = (self.cursor, sequences.iter().take(limit).copied().collect());
         let (count, last) = (due.len(), due.last().copied());
-        let read = move |engine: &ServerEngine, _| {
+        let read = move |engine: &ServerEngine| {
             let (changes, feed_start) = (Selection::updates(engine, &due), engine.feed_start());
             let may_miss_deletes = cursor < feed_start;
             ChangePage { changes, has_more: true, latest: engine.sequence(), feed_start, may_miss_deletes }
         };
-        let page = self.handle.query(read).await?;
+        let page;
+        (page, self.expiries) = with_expiries(&self.handle, read).await?;
         sequences.drain(..count);
         if sequences.is_empty() {
             (self.cursor, self.shortcut) = (*until, Shortcut::Closed);
@@ -148,6 +159,18 @@ impl ChangeStream {
         self.cursor = self.cursor.max(summary.sequence);
         is_new
     }
+}
+
+async fn with_expiries(
+    handle: &Handle,
+    read: impl FnOnce(&ServerEngine) -> ChangePage + Send + 'static,
+) -> Result<(ChangePage, Vec<u64>), Stopped> {
+    let query = move |engine: &ServerEngine, _| {
+        let page = read(engine);
+        let expiries = page.changes.iter().filter(|it| engine.has_expired(it)).map(|it| it.sequence).collect();
+        (page, expiries)
+    };
+    handle.query(query).await
 }
 
 impl Handle {

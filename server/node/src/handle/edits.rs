@@ -21,6 +21,8 @@ pub(crate) struct EditAnswer {
     pub(crate) outcome: Result<Edited, EditError>,
     /// `None` also if the edit failed, or if the token needs a log that is not in memory.
     pub(crate) token: Option<IssuedToken>,
+    /// See [`EditOptions::reports_total`].
+    pub(crate) total: Option<i64>,
 }
 
 impl Handle {
@@ -43,7 +45,7 @@ impl Handle {
         request: EditRequest,
         options: EditOptions,
     ) -> Result<Result<Edited, EditError>, Stopped> {
-        self.submit(request, options, None).await
+        Ok(self.submit(request, options, None).await?.0)
     }
 
     /// Like [`Handle::edit_with`], for a request that makes one edit.
@@ -55,6 +57,16 @@ impl Handle {
         request: EditRequest,
         options: EditOptions,
     ) -> Result<Result<Edited, EditError>, Stopped> {
+        Ok(self.edit_for_request(request, options).await?.0)
+    }
+
+    /// Like [`Handle::edit_and_cover`], and also returns the total of an increment that asks for it.
+    #[doc(hidden)]
+    pub async fn edit_for_request(
+        &self,
+        request: EditRequest,
+        options: EditOptions,
+    ) -> Result<(Result<Edited, EditError>, Option<i64>), Stopped> {
         self.submit(request, options, CausalContext::before_first_edit()).await
     }
 
@@ -63,16 +75,16 @@ impl Handle {
         request: EditRequest,
         options: EditOptions,
         received: Option<CausalToken>,
-    ) -> Result<Result<Edited, EditError>, Stopped> {
+    ) -> Result<(Result<Edited, EditError>, Option<i64>), Stopped> {
         // A handle without a driver has only commands, and its user keeps no deadlines.
         if self.queues.is_none() && options.key.is_none() {
-            return self.edit_by(options.editor, request).await;
+            return Ok((self.edit_by(options.editor, request).await?, None));
         }
         let (document, (answer, answered)) = (request.document.clone(), oneshot::channel());
         let edit = SingleEdit { request, options, token: received.clone(), answer };
         self.queues.as_ref().ok_or(Stopped)?.edits.send(edit).await.map_err(|_| Stopped)?;
-        let EditAnswer { outcome, token } = answered.await.map_err(|_| Stopped)?;
+        let EditAnswer { outcome, token, total } = answered.await.map_err(|_| Stopped)?;
         CausalContext::record_covered_edit(&document, &outcome, received.zip(token));
-        Ok(outcome)
+        Ok((outcome, total))
     }
 }

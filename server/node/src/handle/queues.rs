@@ -2,10 +2,10 @@
 //!
 //! [`Command`](super::Command) is public and cannot grow, so newer kinds of requests have channels of their own.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 
-use knot_engine::Summary;
+use knot_engine::{RecentExpiries, Summary};
 use tokio::sync::{broadcast, mpsc};
 
 use super::{COMMANDS_MAX, ChangeStream, EditGroup, Handle, SingleEdit};
@@ -22,6 +22,7 @@ pub(super) struct Queues {
     pub(super) edits: mpsc::Sender<SingleEdit>,
     pub(super) groups: mpsc::Sender<EditGroup>,
     system_feed: broadcast::Sender<Summary>,
+    expiries: Arc<Mutex<RecentExpiries>>,
     handled: Arc<AtomicU64>,
 }
 
@@ -31,6 +32,7 @@ pub(crate) struct DriverQueues {
     pub(crate) edits: mpsc::Receiver<SingleEdit>,
     pub(crate) groups: mpsc::Receiver<EditGroup>,
     system_feed: broadcast::Sender<Summary>,
+    expiries: Arc<Mutex<RecentExpiries>>,
     skipped: usize,
     handled: Arc<AtomicU64>,
 }
@@ -49,20 +51,39 @@ impl Handle {
         self.queues.as_ref().map_or(0, |queues| queues.handled.load(Ordering::Relaxed))
     }
 
+    /// Whether a recent live update was an expiry.
+    pub(super) fn was_expiry(&self, sequence: u64) -> bool {
+        let expiries =
+            self.queues.as_ref().map(|queues| queues.expiries.lock().unwrap_or_else(PoisonError::into_inner));
+        expiries.is_some_and(|expiries| expiries.contains(sequence))
+    }
+
     /// Call it before cloning the handle.
     pub(crate) fn open_queues(&mut self) -> DriverQueues {
         let (edits, waiting_edits) = mpsc::channel(COMMANDS_MAX);
         let (groups, waiting_groups) = mpsc::channel(COMMANDS_MAX);
         let (system_feed, handled) = (broadcast::Sender::new(SYSTEM_EVENTS_MAX), Arc::<AtomicU64>::default());
-        let queues = Queues { edits, groups, system_feed: system_feed.clone(), handled: handled.clone() };
+        let expiries = Arc::<Mutex<RecentExpiries>>::default();
+        let queues = Queues {
+            edits,
+            groups,
+            system_feed: system_feed.clone(),
+            expiries: expiries.clone(),
+            handled: handled.clone(),
+        };
         self.queues = Some(Arc::new(queues));
-        DriverQueues { edits: waiting_edits, groups: waiting_groups, system_feed, skipped: 0, handled }
+        DriverQueues { edits: waiting_edits, groups: waiting_groups, system_feed, expiries, skipped: 0, handled }
     }
 }
 
 impl DriverQueues {
     pub(crate) fn count_request(&self) {
         self.handled.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Call before the update is sent.
+    pub(crate) fn handle_expiry(&self, summary: &Summary) {
+        self.expiries.lock().unwrap_or_else(PoisonError::into_inner).push(summary.sequence);
     }
 
     pub(crate) fn handle_update(&mut self, summary: &Summary) {

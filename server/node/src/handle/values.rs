@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use knot_engine::documents::DocumentId;
-use knot_engine::{Etag, ReadError, StoredValue, ValueLocator, Wall};
+use knot_engine::{Etag, ReadError, StoredValue, Summary, ValueLocator, Wall};
 
 use super::backfill::Loaded;
 use super::{Handle, ServerEngine, Stopped};
@@ -35,11 +35,13 @@ pub struct DocumentJson {
     pub json: Bytes,
     /// False if the document certainly has no deadline.
     pub may_expire: bool,
+    /// False if the document certainly has no conflicts.
+    pub may_conflict: bool,
 }
 
 impl From<StoredValue> for DocumentJson {
-    fn from(StoredValue { etag, modified, json, expires, .. }: StoredValue) -> Self {
-        Self { etag, modified, json, may_expire: expires }
+    fn from(StoredValue { etag, modified, json, expires, is_conflict_free, .. }: StoredValue) -> Self {
+        Self { etag, modified, json, may_expire: expires, may_conflict: !is_conflict_free }
     }
 }
 
@@ -146,8 +148,9 @@ impl Handle {
         }
         Ok(self.read(id, false).await?.and_then(|view| {
             let json = serde_json::to_vec(&view.value).map_err(|_| ReadError::Unreadable)?.into();
-            self.note_loaded(view.summary.id);
-            Ok(DocumentJson { etag: view.summary.etag, modified: view.summary.modified, json, may_expire: true })
+            let Summary { id, etag, modified, changes, .. } = view.summary;
+            self.note_loaded(id);
+            Ok(DocumentJson { etag, modified, json, may_expire: true, may_conflict: changes > 1 })
         }))
     }
 

@@ -34,7 +34,7 @@ impl Additions {
     pub(crate) fn of(first: &ChangeHeader, segments: &[Segment]) -> Option<Self> {
         let ((amounts, elements), first) = (Default::default(), (first.actor.0.to_vec(), first.seq));
         let mut collector = Collector { additions: Self { amounts, elements, first }, written: BTreeSet::new() };
-        for segment in segments {
+        for segment in segments.iter().filter(|segment| !segment.is_void()) {
             let parse = |json: &Option<String>| exact::object(json.as_ref()?);
             collector.object(segment, WHOLE, &parse(&segment.before).unwrap_or_default(), &parse(&segment.after)?);
         }

@@ -46,6 +46,9 @@ fn overlaps(pointers: &BTreeSet<String>, at: &str) -> bool {
 
 /// The outermost values that a segment creates, changes or removes.
 fn touched(segment: &Segment) -> BTreeSet<String> {
+    if segment.is_void() {
+        return BTreeSet::new();
+    }
     let parse = |json: &Option<String>| exact::object(json.as_ref()?);
     let Some((before, after)) = parse(&segment.before).zip(parse(&segment.after)) else {
         return BTreeSet::from([WHOLE.to_owned()]);

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | sets or removes a field | has not changed there; an array is one value |
 //! | adds to a counter | still has that counter, whatever its value |
-//! | deletes the document | has not changed |
+//! | deletes the document | has not changed, and had no deadline |
 //!
 //! In each case the document and the objects around the field must be those that the segment edited, not later ones.
 
@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use serde_json::{Map, Value};
 
 use super::difference::{Counter, Place, fingerprint};
-use super::segments::Segment;
+use super::segments::{KeyedIncrement, Segment};
 use crate::documents::lineage::Replayed;
 use crate::documents::{Edit, Lineage, exact, pointer_push};
 
@@ -34,6 +34,8 @@ pub(super) struct Permit {
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     pub(super) edits: Vec<Edit>,
+    /// They follow the `edits`.
+    pub(super) keyed: Vec<KeyedIncrement>,
     /// The segment's fields are replayed into a document that exists, so its deadline counts even without `edits`.
     pub(super) may_renew: bool,
     /// Fields that have the segment's value afterwards, so that earlier conflicts there are void.
@@ -69,7 +71,7 @@ impl Plan {
         } else {
             treatment(segment, lineage, permit.may_write && segment.is_own, |replayed| replayed.increments)
         };
-        if [fields, increments] == [Treatment::Skip; 2] {
+        if [fields, increments] == [Treatment::Skip; 2] || segment.is_void() {
             return Self::default();
         }
         let is_present = |ours| lineage.creations.iter().any(|theirs| theirs.may_be_same_creation(ours));
@@ -79,7 +81,8 @@ impl Plan {
         let plan = match (before, after, present) {
             (_, None, None) => Some(Self::default()),
             (before, None, present) => {
-                (is_same && fields == Treatment::Replay && merge.is_unchanged(WHOLE, before.as_ref(), present.as_ref()))
+                let may_delete = is_same && fields == Treatment::Replay && !segment.details.deletes_renewable;
+                (may_delete && merge.is_unchanged(WHOLE, before.as_ref(), present.as_ref()))
                     .then(|| Self { edits: vec![Edit::MergePatch(Map::new().into()), Edit::Delete], ..Self::default() })
             }
             (None, Some(Value::Object(after)), None) if permit.may_create && fields == Treatment::Replay => {
@@ -88,9 +91,10 @@ impl Plan {
             (before, Some(Value::Object(after)), Some(Value::Object(present))) if is_same => {
                 let plan =
                     merge.run(before.as_ref().and_then(Value::as_object).unwrap_or(&Map::new()), &after, present);
-                Some(Self { may_renew: fields == Treatment::Replay, ..plan })
+                Some(Self { may_renew: fields == Treatment::Replay && !segment.details.has_expired, ..plan })
             }
-            (_, Some(_), _) => None,
+            // The edited document has ended on both sides.
+            (_, Some(_), _) => segment.details.has_expired.then(Self::default),
         };
         let mut plan = plan
             .filter(|plan| plan.edits.len() <= EDITS_MAX)
@@ -101,6 +105,10 @@ impl Plan {
         }
         plan
     }
+
+    pub(super) const fn writes(&self) -> bool {
+        !self.edits.is_empty() || !self.keyed.is_empty()
+    }
 }
 
 /// `done` selects the last sequence number that earlier replays have covered.
@@ -110,7 +118,7 @@ fn treatment(segment: &Segment, lineage: &Lineage, may_write: bool, done: fn(&Re
         spans.map(|(actor, (first, last))| (*first, *last, lineage.replayed.get(actor).copied().unwrap_or_default()))
     };
     // The client has retried one of the requests on another server.
-    let is_retried = segment.recorded.keys.iter().any(|(key, _)| lineage.keys.contains_key(key));
+    let is_retried = segment.joint_keys().any(|(key, _)| lineage.keys.contains_key(&key));
     if progress().all(|(first, last, replayed)| last <= done(&replayed) && replayed.conflicts < first) {
         Treatment::Skip
     } else if may_write && !is_retried && progress().all(|(first, _, replayed)| done(&replayed) < first) {
@@ -219,11 +227,20 @@ impl Merge<'_> {
         let by = || after?.as_i64()?.checked_sub(before.map_or(Some(0), Value::as_i64)?);
         match (self.increments, by().filter(|_| is_same)) {
             (Treatment::Skip, _) => {}
-            (Treatment::Replay, Some(by)) => self.plan.edits.push(Edit::Increment { pointer, by }),
+            (Treatment::Replay, Some(by)) => self.add(pointer, by),
             (Treatment::Compare, _) if after == present => self.plan.settled.push(pointer),
             (Treatment::Compare, _) if !self.segment.is_own => self.plan.awaited.push(pointer),
             (Treatment::Replay | Treatment::Compare, _) => self.plan.conflicts.push(pointer),
         }
+    }
+
+    /// Leaves out the increments that a client has retried on another server.
+    fn add(&mut self, pointer: String, total: i64) {
+        let keyed = || self.segment.details.increments.iter().filter(|increment| increment.pointer == pointer);
+        let by = keyed().fold(total, |rest, increment| rest.wrapping_sub(increment.by));
+        let is_needed = by != 0 || keyed().next().is_none();
+        self.plan.keyed.extend(keyed().filter(|it| !self.present.keys.contains_key(&it.request.0)).cloned());
+        self.plan.edits.extend(is_needed.then_some(Edit::Increment { pointer, by }));
     }
 }
 

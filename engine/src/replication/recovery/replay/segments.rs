@@ -7,10 +7,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::difference::{Counter, Difference, Place};
-use crate::documents::lineage::{ActorBytes, Birth, EditHash, KeyHash, ReplayRecord, Replayed};
+use crate::documents::lineage::{ActorBytes, Birth, EditHash, Incremented, KeyHash, ReplayRecord, Replayed};
 use crate::documents::{
-    Actor, CHANGE_BYTES_MAX, ChangeHeader, ChangeKind, Document, DocumentId, IdempotencyKey, Lineage,
+    Actor, CHANGE_BYTES_MAX, ChangeHeader, ChangeKind, DeadlineEffect, Document, DocumentId, IdempotencyKey, Lineage,
 };
+use crate::faults::{Faults, planted};
 use crate::identity::ChangeHash;
 use crate::replication::retention::actors::number_of;
 use crate::replication::store::records::StoredChange;
@@ -23,6 +24,8 @@ const SEGMENTS_MAX: usize = 64;
 const SEGMENT_CHANGES_BYTES_MAX: usize = CHANGE_BYTES_MAX / 2;
 /// They take the place of clients' idempotency keys. Beyond it, a second restore lists every field that differs.
 const CONFLICTS_RECORDED_MAX: usize = 8;
+/// The latest of a segment. Each takes an edit of its own, and the others are replayed as one amount.
+const KEYED_INCREMENTS_MAX: usize = 128;
 /// Of all values together. Beyond it, nothing is replayed.
 const BYTES_MAX: usize = 16 << 20;
 
@@ -45,6 +48,26 @@ pub(crate) struct Segment {
     pub(super) counters: BTreeMap<String, Counter>,
     /// The idempotency keys of the changes, and what they recorded if they are replays themselves.
     pub(super) recorded: ReplayRecord,
+    /// Stored apart, where earlier releases do not look.
+    #[serde(skip)]
+    pub(crate) details: Details,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Details {
+    /// Each is replayed under its own key, so that it counts once beside a concurrent retry.
+    pub(super) increments: Vec<KeyedIncrement>,
+    /// The edited document has expired on this server afterwards.
+    pub(super) has_expired: bool,
+    /// A client has deleted a document with a deadline. The cluster may have renewed it, and values do not show that.
+    pub(super) deletes_renewable: bool,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct KeyedIncrement {
+    pub(super) request: (KeyHash, EditHash),
+    pub(super) pointer: String,
+    pub(super) by: i64,
 }
 
 /// A log that holds late changes.
@@ -54,6 +77,7 @@ pub(crate) struct LateChanges<'a> {
     pub(crate) verified: u32,
     pub(crate) late: &'a BTreeSet<ChangeHash>,
     pub(crate) is_own: &'a dyn Fn(&ChangeHeader) -> bool,
+    pub(crate) faults: Faults,
 }
 
 /// A change that is not in quarantine.
@@ -88,6 +112,17 @@ impl Segment {
         record
     }
 
+    /// The keys of the requests that a replay does not repeat one by one.
+    pub(super) fn joint_keys(&self) -> impl Iterator<Item = (KeyHash, EditHash)> {
+        let is_joint = |request: &(KeyHash, EditHash)| self.details.increments.iter().all(|it| it.request != *request);
+        self.recorded.keys.iter().copied().filter(is_joint)
+    }
+
+    /// Whether the segment leaves nothing to replay: it is an expiry, or what it created was deleted or has expired.
+    pub(super) fn is_void(&self) -> bool {
+        self.before.is_none() && self.after.is_none() || self.details.has_expired && self.creations.is_empty()
+    }
+
     /// Whether an earlier replay has listed this field. `None` if the document does not remember.
     pub(super) fn was_listed(&self, field: &str, present: &Lineage) -> Option<bool> {
         let is_recorded = |field| present.keys.contains_key(&self.listing_key(field));
@@ -102,7 +137,7 @@ impl Segment {
 
     /// The number of the actor that began on this server by creating the document. The cluster has none of its changes.
     pub(crate) fn creator(&self) -> Option<u128> {
-        let is_creation = self.is_own && self.before.is_none() && self.changes.len() == 1;
+        let is_creation = self.is_own && self.before.is_none() && !self.is_void() && self.changes.len() == 1;
         let (actor, _) = self.changes.first_key_value().filter(|(_, (first, _))| is_creation && *first == 1)?;
         number_of(&Actor(actor.to_vec().into()))
     }
@@ -132,18 +167,24 @@ impl LateChanges<'_> {
         let chunks =
             |range: Range<usize>| Some(Chunks::of(entries.get(range)?.iter().map(|entry| entry.change), self.verified));
         let mut document = chunks(0..first)?.build::<D>(self.genesis, self.stored.base_snapshot()).ok()?.document;
-        let (mut segments, mut applied, initial) = (Vec::new(), first, document.lineage());
+        let (mut segments, mut applied, initial) = (Vec::<Segment>::new(), first, document.lineage());
         for range in self.ranges::<D>(&entries, first, changes_bytes_max) {
             let changes = entries.get(range.clone())?;
             document = chunks(applied..range.start)?.apply_to(document).ok()?.document;
             let before = Reading::of(&mut document, changes.first()?.exists[0]);
             document = chunks(range.clone())?.apply_to(document).ok()?.document;
             let after = Reading::of(&mut document, changes.last()?.exists[1]);
-            // Renewals change no value, so a replayed expiry would not see them, and would delete a live document.
-            let is_expiry = after.value.is_none() && has_expired::<D>(entries.get(..range.end)?);
-            if (before.value.is_some() || after.value.is_some()) && !is_expiry {
-                segments.push(self.segment::<D>(changes, &initial, before, after)?);
+            let is_delete = after.value.is_none();
+            let mut segment = self.segment::<D>(changes, &initial, before, after)?;
+            let had_deadline = is_delete && had_deadline::<D>(entries.get(..range.end)?);
+            segment.details.deletes_renewable = had_deadline && !segment.creations.is_empty();
+            planted!(self.faults, ExpiryInferred if had_deadline, segment.before = None);
+            if D::deadline_effect(&changes.first()?.change.chunk) == DeadlineEffect::Expires && changes.len() <= 2 {
+                (segment.before, segment.after) = (None, None);
+                let edits = segments.iter_mut().rev().take_while(|earlier| is_delete && earlier.after.is_some());
+                edits.for_each(|earlier| earlier.details.has_expired = true);
             }
+            segments.push(segment);
             (segments.iter().map(Segment::bytes).sum::<usize>() <= BYTES_MAX).then_some(())?;
             applied = range.end;
         }
@@ -218,7 +259,10 @@ impl LateChanges<'_> {
             keys: keys.map(|(key, edit)| (*key, *edit)).collect(),
         };
         let creations = was.creations.iter().copied().filter(is_shared).collect();
+        let mut increments = keyed_increments(is, &recorded);
+        planted!(self.faults, ReplayUnkeyed, increments.clear());
         let Difference { before, after, places, counters } = Difference::of(before, after, initial, &late_change);
+        increments.retain(|it| counters.get(&it.pointer).is_some_and(|counter| *counter != Counter::Set));
         Some(Segment {
             changes,
             is_own: entries.iter().all(|entry| self.is_late(entry) && (self.is_own)(entry.header)),
@@ -230,6 +274,7 @@ impl LateChanges<'_> {
             places,
             counters,
             recorded,
+            details: Details { increments, ..Details::default() },
         })
     }
 
@@ -249,11 +294,27 @@ impl LateChanges<'_> {
     }
 }
 
-/// Whether the last entry deletes a version that had a lifetime, and names no editor.
-fn has_expired<D: Document>(entries: &[Entry<'_>]) -> bool {
-    let Some((last, earlier)) = entries.split_last() else { return false };
-    let is_parent = |entry: &&Entry<'_>| last.header.deps.contains(&entry.header.hash);
-    earlier.iter().filter(is_parent).any(|parent| D::lifetime(&parent.change.chunk).is_some())
+/// Whether the last entry deletes a version that had a lifetime.
+fn had_deadline<D: Document>(entries: &[Entry<'_>]) -> bool {
+    // The change that names the editor of a delete is empty too.
+    let delete = entries.iter().rev().take(2).take_while(|entry| entry.header.ops == 0);
+    let parents: Vec<&ChangeHash> = delete.flat_map(|entry| &entry.header.deps).collect();
+    entries.iter().any(|entry| parents.contains(&&entry.header.hash) && D::lifetime(&entry.change.chunk).is_some())
+}
+
+/// The latest increments among the `recorded` requests, in order.
+fn keyed_increments(lineage: &Lineage, recorded: &ReplayRecord) -> Vec<KeyedIncrement> {
+    let counters = lineage.values.iter().filter(|(_, value)| value.is_counter);
+    let pointers: BTreeMap<&Birth, &String> =
+        counters.flat_map(|(pointer, value)| value.births.iter().map(move |birth| (birth, pointer))).collect();
+    let increment = |request: &(KeyHash, EditHash)| {
+        let Incremented { operation, counter, by } = *lineage.increments.get(&request.0)?;
+        Some((operation, KeyedIncrement { request: *request, pointer: String::clone(pointers.get(&counter)?), by }))
+    };
+    let mut increments: Vec<_> = recorded.keys.iter().filter_map(increment).collect();
+    increments.sort_by_key(|(operation, _)| *operation);
+    let older = increments.len().saturating_sub(KEYED_INCREMENTS_MAX);
+    increments.into_iter().skip(older).map(|(_, increment)| increment).collect()
 }
 
 impl Reading {

@@ -28,9 +28,20 @@ pub(super) struct Entry {
     pub(super) changes: u32,
     pub(super) verified: u32,
     pub(super) deleted: bool,
-    pub(super) revived: bool,
+    /// A live document was revived, or a deleted one has expired.
+    pub(super) has_cause: bool,
     pub(super) has_one_head: bool,
     pub(super) has_base: bool,
+}
+
+impl Entry {
+    pub(super) const fn is_revived(&self) -> bool {
+        self.has_cause && !self.deleted
+    }
+
+    pub(super) const fn is_expired(&self) -> bool {
+        self.has_cause && self.deleted
+    }
 }
 
 const _: () = assert!(size_of::<Entry>() <= 112, "every document pays for each byte");

@@ -48,7 +48,7 @@ impl Records {
             changes: 0,
             verified: 0,
             deleted: false,
-            revived: false,
+            has_cause: false,
             has_one_head: true,
             has_base: false,
         };
@@ -70,9 +70,10 @@ impl Records {
             quarantined,
             base,
             ref terms,
+            expired,
         } = *record;
         let entry = &mut self.entries[number];
-        (entry.deleted, entry.revived, entry.sequence) = (deleted, revived, sequence);
+        (entry.deleted, entry.has_cause, entry.sequence) = (deleted, if deleted { expired } else { revived }, sequence);
         (entry.modified, entry.changes, entry.verified) = (Wall(modified), changes, verified);
         entry.has_one_head = heads.len() == 1;
         if let [head] = heads[..] {
@@ -124,7 +125,8 @@ impl Records {
             id: self.id(entry),
             heads: self.heads(entry).to_vec(),
             deleted: entry.deleted,
-            revived: entry.revived,
+            revived: entry.is_revived(),
+            expired: entry.is_expired(),
             sequence: entry.sequence,
             modified: entry.modified.0,
             changes: entry.changes,

@@ -63,11 +63,13 @@ impl Run {
     fn record(&mut self, id: DocumentId) -> DocumentRecord {
         self.sequence += 1 + self.random.below(3);
         let heads = [0, 1, 1, 1, 1, 2, 3][self.random.index(7)];
+        let (deleted, has_cause) = (self.random.index(3) == 0, self.random.index(2) == 0);
         DocumentRecord {
             id,
             heads: (0..heads).map(|_| ChangeHash(self.random.bytes())).collect(),
-            deleted: self.random.index(3) == 0,
-            revived: self.random.index(2) == 0,
+            deleted,
+            revived: has_cause && !deleted,
+            expired: has_cause && deleted,
             sequence: self.sequence,
             modified: self.random.below(1 << 50).cast_signed(),
             changes: [8, 9][self.random.index(2)],

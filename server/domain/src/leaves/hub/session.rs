@@ -184,8 +184,9 @@ impl Services {
             });
         }
         let session = format!("{}.{}", me.boot, self.accounts.store().fresh_id());
-        let listing = Listing::new(&self.accounts, leaf, session, greeting.map(|greeting| greeting.run.as_str()));
-        let by = Requester { access: access.documents, readable, node, selection: Arc::new(hello.collections) };
+        let (run, selection) = (greeting.map(|greeting| greeting.run.as_str()), Arc::new(hello.collections));
+        let listing = Listing::new(&self.accounts, leaf, session, run, selection.clone());
+        let by = Requester { access: access.documents, readable, node, selection };
         let session = HubSession { hub: self, by, from, listing, budget, rights: watch::Sender::new(rights), welcome };
         if is_member {
             session.audit_refusal("claimed the identity of a member").await;

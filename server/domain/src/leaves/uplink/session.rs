@@ -138,6 +138,10 @@ impl<'a> UplinkSession<'a> {
         if self.connection.is_grant_new {
             self.apply_grant().await?;
         }
+        if self.ping_at <= Instant::now() && self.backlog.retry_at.is_none() && self.store.status.borrow().waiting > 0 {
+            // A full disk may have refused the record of a confirmation. No event reports that.
+            self.edited = None;
+        }
         self.collect().await?;
         // Documents must not arrive under a grant that is not stored yet.
         let mut has_worked = self.connection.is_grant_new
@@ -167,6 +171,8 @@ impl<'a> UplinkSession<'a> {
             self.connection.patience = PATIENCE;
         }
         let is_idle = !is_busy && self.backlog.retry_at.is_none() && self.store.status.borrow().waiting == 0;
+        let is_behind = self.backlog.retry_at.is_some() && self.backlog.progress_at.elapsed() > STALLED_AFTER;
+        self.store.set_warning(Warning::Behind, is_behind);
         let is_synced = is_idle && self.on_idle().await?;
         if is_synced && probed_at.is_some() {
             self.store.observed().agreed_at = probed_at;

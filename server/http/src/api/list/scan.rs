@@ -67,7 +67,7 @@ pub(super) async fn scan(
     listing: &Listing,
     mut ranking: Option<&mut Ranking<'_>>,
 ) -> Result<Scanned, ApiError> {
-    let (range, with_values) = (listing.range.clone(), listing.filter.is_some() || ranking.is_some());
+    let (range, with_values) = (listing.range.clone(), listing.is_selective() || ranking.is_some());
     if !with_values && range.prefix.is_empty() && range.keys.is_empty() {
         let of = range.clone();
         let count = handle.query(move |engine, _| {
@@ -88,19 +88,19 @@ pub(super) async fn scan(
         }
         budget.spend(&visited);
         match visited {
-            Visited::Live(_, _, None) => scanned.count += 1,
-            Visited::Live(etag, modified, Some(json)) => {
+            Visited::Live(_, None) => scanned.count += 1,
+            Visited::Live(head, Some(json)) => {
                 let Some(value) = listing.parse_if_matching(&json)? else { continue };
                 scanned.count += 1;
                 let Some(ranking) = &mut ranking else { continue };
                 ranking.offer(ranking.order.key_of(id.key(), &value), || {
                     let mut entry = Vec::new();
-                    write_entry(&mut entry, id.key(), etag, modified, listing.shown(json, value).as_deref());
+                    write_entry(&mut entry, id.key(), &head, listing.shown(json, value).as_deref());
                     entry
                 });
             }
             Visited::Damaged => drop(scanned.damaged.keys.insert(id.key().to_owned())),
-            Visited::Gone => {}
+            Visited::Skipped => {}
         }
     }
     Ok(scanned)

@@ -7,11 +7,13 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use axum::body::Bytes;
+use knot_api::documents::FieldConflict;
 use knot_engine::documents::{DocumentId, Scope};
 use knot_engine::{Etag, ReadError, Summary, Wall};
 use knot_node::handle::{DocumentJson, Handle, ServerEngine, Stopped};
 use tokio::task::JoinSet;
 
+use crate::api::conflicts;
 use crate::api::error::ApiError;
 
 /// Damaged entries scanned per page.
@@ -32,16 +34,27 @@ pub(super) struct KeyRange {
     pub(super) keys: BTreeSet<String>,
     /// From an index: no other document matches the query.
     pub(super) candidates: Option<BTreeSet<String>>,
+    /// Only documents that have conflicts. The walk must read values.
+    pub(super) has_conflicts: bool,
 }
 
 /// What a walk finds under one key.
 #[derive(Debug)]
 pub(super) enum Visited {
     /// Without a value if the walk reads none.
-    Live(Etag, Wall, Option<Bytes>),
-    /// Deleted since the walk took its name.
-    Gone,
+    Live(Head, Option<Bytes>),
+    /// Deleted since the walk took its name, or without the conflicts that the range asks for.
+    Skipped,
     Damaged,
+}
+
+/// What an entry says beside the key and the value.
+#[derive(Debug)]
+pub(super) struct Head {
+    pub(super) etag: Etag,
+    pub(super) modified: Wall,
+    /// Empty unless the range asks for them.
+    pub(super) conflicts: Vec<FieldConflict>,
 }
 
 /// The documents that a list leaves out because of damage.
@@ -153,7 +166,8 @@ impl Walk {
             self.take_names(names);
         }
         let Some(&Summary { etag, modified, .. }) = self.left.front() else { return Ok(None) };
-        let visited = if self.with_values { self.read_first().await? } else { Visited::Live(etag, modified, None) };
+        let head = Head { etag, modified, conflicts: Vec::new() };
+        let visited = if self.with_values { self.read_first().await? } else { Visited::Live(head, None) };
         self.stored.pop_front();
         Ok(self.left.pop_front().map(|summary| (summary.id, visited)))
     }
@@ -175,9 +189,19 @@ impl Walk {
             Some(document) => Ok(document),
             None => self.load_first().await.inspect_err(|_| self.loaded.clear())?,
         };
+        let answer = match (answer, self.left.front()) {
+            (Ok(document), Some(summary)) if self.range.has_conflicts && document.may_conflict => {
+                let _permit = self.handle.value_permit().await?;
+                conflicts::add(&self.handle, &summary.id, document).await?
+            }
+            (answer, _) => answer.map(|document| (document, Vec::new())),
+        };
         match answer {
-            Ok(document) => Ok(Visited::Live(document.etag, document.modified, Some(document.json))),
-            Err(ReadError::NotFound | ReadError::Gone { .. }) => Ok(Visited::Gone),
+            Ok((_, conflicts)) if self.range.has_conflicts && conflicts.is_empty() => Ok(Visited::Skipped),
+            Ok((DocumentJson { etag, modified, json, .. }, conflicts)) => {
+                Ok(Visited::Live(Head { etag, modified, conflicts }, Some(json)))
+            }
+            Err(ReadError::NotFound | ReadError::Gone { .. }) => Ok(Visited::Skipped),
             Err(ReadError::Unreadable) => Ok(Visited::Damaged),
             Err(error) => {
                 self.loaded.clear();

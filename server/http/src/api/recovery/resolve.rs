@@ -83,18 +83,18 @@ async fn resolve(api: &Api, by: &Caller, entry: &Unplaced, resolution: Resolutio
             (ours, Some(current)) if !entry.fields.is_empty() => Some(overlay(current, ours, &entry.fields)),
             (ours, _) => Some(ours.clone()),
         };
-        rewrite(api, by, &entry.document, entry.ttl, wanted).await?;
+        rewrite(api, by, &entry.document, (entry.ttl, entry.keeps_deadline), wanted).await?;
     }
     dismiss(api, entry.number).await
 }
 
 /// Replaces a document with what `wanted` makes of its current value. `None` stands for no document. `ttl` is that
-/// of the edits which are applied.
+/// of the edits which are applied, and `keeps_deadline` means that they said nothing about it.
 pub(crate) async fn rewrite(
     api: &Api,
     by: &Caller,
     id: &DocumentId,
-    ttl: Option<Duration>,
+    (ttl, keeps_deadline): (Option<Duration>, bool),
     wanted: impl Fn(Option<Value>) -> Option<Value>,
 ) -> Result<(), ApiError> {
     // A raw write could revive a revoked token or a deleted user.
@@ -130,6 +130,7 @@ pub(crate) async fn rewrite(
             (Some(ttl), None) => Ttl::For(ttl),
             // As with concurrent writes, the later deadline counts, and no deadline is the latest of all.
             (Some(ttl), Some(_)) => left.filter(|left| *left < ttl).map_or(Ttl::Keep, |_| Ttl::For(ttl)),
+            (None, _) if keeps_deadline => Ttl::Keep,
             (None, _) => Ttl::Never,
         };
         match large::write(&api.handle, options, large::conditional(id, edit, etag)).await? {

@@ -165,9 +165,9 @@ impl Document {
         let is_kept = |hash: &String| start == 0 || earlier > start || shown.contains(hash);
         let line = |entry: HistoryEntry| Line {
             at: Moment::of(entry.time, now),
-            user: entry.editor.as_ref().map(|editor| api.accounts.editor_name(editor)),
+            user: entry.editor.as_ref().filter(|_| !entry.is_expiry()).map(|editor| api.accounts.editor_name(editor)),
             by: name(&entry.node),
-            kind: entry.kind,
+            kind: if entry.is_expiry() { "expiry" } else { entry.kind },
             bytes: entry.bytes,
             short: entry.hash.chars().take(SHORT).collect(),
             hash: entry.hash,

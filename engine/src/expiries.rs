@@ -1,0 +1,26 @@
+//! Remembers which updates of the change feed were expiries. [`Summary`](crate::Summary) is frozen, so it cannot say so.
+
+use std::collections::VecDeque;
+
+/// More than a reader of the feed may lag behind.
+const EXPIRIES_MAX: usize = 16_384;
+
+/// The sequence numbers of the latest expiries.
+#[derive(Debug, Default)]
+#[doc(hidden)]
+pub struct RecentExpiries(VecDeque<u64>);
+
+impl RecentExpiries {
+    /// Sequence numbers never fall.
+    pub fn push(&mut self, sequence: u64) {
+        if self.0.len() == EXPIRIES_MAX {
+            self.0.pop_front();
+        }
+        self.0.push_back(sequence);
+    }
+
+    #[must_use]
+    pub fn contains(&self, sequence: u64) -> bool {
+        self.0.binary_search(&sequence).is_ok()
+    }
+}

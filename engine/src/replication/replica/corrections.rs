@@ -1,0 +1,32 @@
+//! Removes what two attempts of one request have written twice, before a request sees it.
+
+use super::Replica;
+use super::values::ValueSource;
+use crate::documents::{Actor, Correction, Document, Ttl};
+use crate::faults::planted;
+use crate::replication::open::edit::{Attribution, Renewal};
+use crate::replication::store::records::DocKey;
+use crate::stats::Stats;
+use crate::time::Instant;
+
+impl<D: Document> Replica<D> {
+    /// The content must be ready.
+    pub(super) fn correct(&mut self, key: DocKey, now: Instant, stats: &mut Stats) {
+        planted!(self.store.faults(), RepeatsKept, return);
+        while let Some(Correction { edit, key: once, editor, wall }) = self.next_correction(&key) {
+            let Some(id) = self.open.get(&key).map(|open| open.id().clone()) else { return };
+            let (editor, renewal) = (editor.as_ref(), Renewal::Requested(Ttl::Keep, None));
+            let by = Attribution { wall, editor, key: Some(once), replays: None, renewal };
+            if self.make_edit((key, &id), &edit, by, ValueSource::Nowhere, now, stats).is_err() {
+                stats.dropped("correction refused");
+            }
+        }
+    }
+
+    fn next_correction(&mut self, key: &DocKey) -> Option<Correction> {
+        let may_write = !self.is_closed && !self.store.is_full() && !self.index().is_hidden(key);
+        let node = self.store.author.node();
+        let (id, document) = self.open.live_content(key).filter(|_| may_write)?;
+        document.correction(&|actor: &Actor| actor.node() == Some(node) || actor.is_of_leaf(node, id))
+    }
+}

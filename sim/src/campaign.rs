@@ -12,7 +12,8 @@ use serde::Serialize;
 
 use crate::checker::Account;
 use crate::jobs;
-use crate::level::{Level, NotRun, caught};
+use crate::level::{Level, NotRun};
+use crate::panics::caught;
 use crate::percentile::percentile;
 use crate::report::{Counts, Report};
 use crate::scenario::{DocumentKind, Profile, Scenario, Shape};

@@ -2,31 +2,23 @@
 
 mod account;
 mod arguments;
-#[cfg(feature = "l2")]
-mod away;
 mod diff;
-#[cfg(feature = "l2")]
-mod expiry;
 mod explain;
 mod failure;
-#[cfg(feature = "l2")]
-mod grants;
 mod junit;
-#[cfg(feature = "l2")]
-mod leaves;
 mod list;
 mod matrix;
 #[cfg(feature = "l2")]
 mod netcheck;
 mod output;
 mod plan;
+#[cfg(feature = "l2")]
+mod presets;
 mod progress;
 mod replay;
 mod run;
 mod scale;
 mod scenario;
-#[cfg(feature = "l2")]
-mod seeds;
 mod shrink;
 #[cfg(feature = "l2")]
 mod swarm;
@@ -150,20 +142,20 @@ enum Command {
     Swarm(swarm::SwarmArgs),
     /// Run a cluster with leaves under many seeds
     #[cfg(feature = "l2")]
-    #[command(after_help = leaves::EXAMPLES)]
-    Leaves(leaves::LeavesArgs),
+    #[command(after_help = presets::LEAVES_EXAMPLES)]
+    Leaves(presets::PresetArgs<crate::l2::leaves::Sabotage>),
     /// Check under many seeds that documents expire on time, and never while they are renewed
     #[cfg(feature = "l2")]
-    #[command(after_help = expiry::EXAMPLES)]
-    Expiry(expiry::ExpiryArgs),
+    #[command(after_help = presets::EXPIRY_EXAMPLES)]
+    Expiry(presets::PresetArgs<crate::l2::expiry::Sabotage>),
     /// Replace, restore and isolate servers and leaves under many seeds
     #[cfg(feature = "l2")]
-    #[command(after_help = away::EXAMPLES)]
-    Away(away::AwayArgs),
+    #[command(after_help = presets::AWAY_EXAMPLES)]
+    Away(presets::PresetArgs<crate::l2::away::Sabotage>),
     /// Check under many seeds that users and leaves get only the documents of their grants
     #[cfg(feature = "l2")]
-    #[command(after_help = grants::EXAMPLES)]
-    Grants(grants::GrantsArgs),
+    #[command(after_help = presets::GRANTS_EXAMPLES)]
+    Grants(presets::PresetArgs<crate::l2::grants::Sabotage>),
     /// Replay one run, optionally with a log, a state dump or an HTML page
     #[command(after_help = replay::EXAMPLES)]
     Replay(replay::ReplayArgs),
@@ -241,13 +233,13 @@ fn perform(command: Command) -> Result<Exit, CliError> {
         #[cfg(feature = "l2")]
         Command::Swarm(args) => swarm::perform(&args),
         #[cfg(feature = "l2")]
-        Command::Leaves(args) => leaves::perform(&args),
+        Command::Leaves(args) => presets::leaves(&args),
         #[cfg(feature = "l2")]
-        Command::Expiry(args) => expiry::perform(&args),
+        Command::Expiry(args) => presets::expiry(&args),
         #[cfg(feature = "l2")]
-        Command::Away(args) => away::perform(&args),
+        Command::Away(args) => presets::away(&args),
         #[cfg(feature = "l2")]
-        Command::Grants(args) => grants::perform(&args),
+        Command::Grants(args) => presets::grants(&args),
         Command::Replay(args) => replay::perform(&args),
         Command::Diff(args) => diff::perform(&args),
         Command::Shrink(args) => shrink::perform(&args),

@@ -4,7 +4,6 @@
 //! and a network tap.
 
 pub mod away;
-mod cluster;
 mod containers;
 mod disk;
 mod draw;
@@ -18,7 +17,7 @@ mod panics;
 mod play;
 mod server_log;
 mod simulation;
-pub(crate) mod swarm;
+pub mod swarm;
 mod watched;
 mod wires;
 

@@ -8,6 +8,8 @@ mod namespaces;
 mod packet;
 mod play;
 mod router;
+#[cfg(feature = "l2")]
+pub(crate) mod swarm;
 mod unready;
 
 use std::io;
@@ -18,10 +20,11 @@ use std::time::Duration;
 
 use knot_engine::Instant;
 use tokio::net::TcpStream;
+use tokio::sync::mpsc;
 
 use self::machine::Machine;
 use self::namespaces::{Namespaces, address};
-use self::play::Stage;
+use self::play::{Stage, Task};
 use self::router::{Router, Routes, SharedRoutes};
 use self::unready::At;
 pub use self::unready::Unready;
@@ -63,6 +66,36 @@ pub fn ready() -> Result<PathBuf, Unready> {
 pub fn run(scenario: Scenario, binary: &Path) -> Result<Report, Unready> {
     let missing = Level::Processes.cannot_play(&scenario);
     assert!(missing.is_empty(), "level 3 does not play {}", missing.join(", "));
+    let run =
+        Run { binaries: vec![binary.to_owned(); scenario.nodes.len()], settings: String::new(), leaves: Vec::new() };
+    let played = Arc::new(scenario.clone().expanded());
+    run_clients(
+        scenario,
+        &run,
+        |report| report,
+        |report| report,
+        |transport, findings, _| servers::clients(transport, played, findings, None),
+    )
+}
+
+/// What the machines of a run need beside the scenario.
+struct Run {
+    /// By node.
+    binaries: Vec<PathBuf>,
+    /// Lines for `[server]`.
+    settings: String,
+    /// They start once they are configured.
+    leaves: Vec<usize>,
+}
+
+/// `judge` completes the report, and `report_of` finds it again.
+fn run_clients<T, F: Future<Output = ()>>(
+    scenario: Scenario,
+    run: &Run,
+    judge: impl FnOnce(Report) -> T,
+    report_of: fn(&mut T) -> &mut Report,
+    clients: impl FnOnce(Namespaced, Shared<Findings>, mpsc::UnboundedSender<Task>) -> F + Send,
+) -> Result<T, Unready> {
     let scenario = Arc::new(scenario.expanded());
     let namespaces = Namespaces::new(scenario.nodes.len())?;
     let within = std::env::temp_dir();
@@ -72,43 +105,50 @@ pub fn run(scenario: Scenario, binary: &Path) -> Result<Report, Unready> {
         let run = scope.spawn(|| {
             namespaces.enter_as_client()?;
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().at("the runtime")?;
-            runtime.block_on(play_out(&scenario, binary, &namespaces, &folder))
+            runtime.block_on(play_out(&scenario, run, (&namespaces, &folder), clients))
         });
         let panicked = |panic: &_| Report::panicked(scenario.seed, scenario.nodes.len(), panic);
         run.join().unwrap_or_else(|panic| Ok(panicked(panic.as_ref())))
     });
-    match ran {
-        Ok(report) if report.violations.is_empty() => {
-            std::fs::remove_dir_all(&folder).at_path(&folder)?;
-            Ok(report)
-        }
-        Ok(report) => Ok(Report { left_behind: Some(folder), ..report }),
-        Err(why) => Err(Unready::BrokeOff { why: Box::new(why), folder }),
+    let mut judged = judge(ran.map_err(|why| Unready::BrokeOff { why: Box::new(why), folder: folder.clone() })?);
+    let report = report_of(&mut judged);
+    if report.violations.is_empty() {
+        std::fs::remove_dir_all(&folder).at_path(&folder)?;
+    } else {
+        report.left_behind = Some(folder);
     }
+    Ok(judged)
 }
 
-async fn play_out(
+async fn play_out<F: Future<Output = ()>>(
     scenario: &Arc<Scenario>,
-    binary: &Path,
-    namespaces: &Namespaces,
-    folder: &Path,
+    run: &Run,
+    (namespaces, folder): (&Namespaces, &Path),
+    clients: impl FnOnce(Namespaced, Shared<Findings>, mpsc::UnboundedSender<Task>) -> F,
 ) -> Result<Report, Unready> {
     let machines: Result<Vec<Machine>, Unready> = (0..scenario.nodes.len())
         .map(|node| {
             let home = folder.join(&scenario.nodes[node].name);
             let at = |node: usize| address(node).to_string();
-            let data = format!("data_dir = {:?}\n", machine::data_folder(&home).display().to_string());
+            let data = machine::data_setting(&home) + &run.settings;
             let config = servers::config(scenario, node, &format!("{}:{CLUSTER_PORT}", at(node)), at, &data);
-            Machine::new(binary, namespaces.name(node), home, &config)
+            Machine::new(&run.binaries[node], namespaces.name(node), home, &config)
         })
         .collect();
     let routes = SharedRoutes::new(Routes::new(scenario));
     let mut router = Router::start(namespaces.lines()?, &routes);
     let findings = Shared::new(Findings::default());
-    let clients = tokio::spawn(servers::clients(Namespaced(routes.clone()), scenario.clone(), findings.clone(), None));
-    let mut stage = Stage::new(scenario, machines?, routes.clone(), findings.clone());
+    let (orders, tasks) = mpsc::unbounded_channel();
+    let mut stage = Stage::new(scenario, machines?, routes.clone(), findings.clone(), &run.leaves);
+    let (is_done, done) = tokio::sync::oneshot::channel();
+    let clients = async {
+        clients(Namespaced(routes.clone()), findings.clone(), orders).await;
+        drop(is_done);
+        std::future::pending().await
+    };
     tokio::select! {
-        played = stage.play(clients) => played?,
+        played = stage.play(done, tasks) => played?,
+        () = clients => {}
         broken = router.broken() => return Err(broken),
     }
     let elapsed = routes.get().now().since(Instant::ZERO);

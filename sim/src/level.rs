@@ -1,13 +1,11 @@
 //! The three simulation levels.
 
-use std::panic::{AssertUnwindSafe, catch_unwind, set_hook, take_hook};
-use std::sync::Once;
-
-use knot_engine::{Faults, marks};
+use knot_engine::Faults;
 
 use crate::draw::Draw;
 #[cfg(all(feature = "l3", target_os = "linux"))]
 use crate::l3::Unready;
+use crate::panics::caught;
 use crate::report::Report;
 use crate::scenario::{Bounds, FaultKind, NodeSpec, Scenario, Shape};
 use crate::watch::Watch;
@@ -60,7 +58,7 @@ impl Level {
                 let is_twice = matches!(kind, FaultKind::Clone { .. });
                 !(matches!(kind, FaultKind::Pause { .. } | FaultKind::SlowCpu { .. }) || is_twice && scenario.tenants)
             }
-            Self::Processes => processes_play(kind),
+            Self::Processes => kind.suits_processes(),
         };
         let faults = scenario.faults.iter().map(|fault| &fault.kind);
         let mut missing: Vec<&str> = faults.filter(|kind| !is_played(kind)).map(FaultKind::name).collect();
@@ -69,6 +67,7 @@ impl Level {
         let knobs = [
             ("bounds", not_simulated && scenario.bounds != Bounds::default()),
             ("hasty", not_simulated && scenario.hasty),
+            ("more than 250 nodes", not_simulated && scenario.nodes.len() > 250),
             ("core", not_simulated && !scenario.core.is_empty()),
             ("clock_offset_s", not_simulated && any(|node| node.clock_offset_s != 0)),
             ("clock_drift_ppm", not_engines && any(|node| node.clock_drift_ppm != 0)),
@@ -215,64 +214,4 @@ fn whole_servers_join(scenario: &Scenario) -> bool {
         1 => !(scenario.administrators || scenario.tenants),
         _ => false,
     }
-}
-
-/// Level 3 cannot control the kernel, clock, disk or CPU.
-fn processes_play(kind: &FaultKind) -> bool {
-    match kind {
-        FaultKind::Partition { .. }
-        | FaultKind::DatagramsBlocked { .. }
-        | FaultKind::Gray { .. }
-        | FaultKind::Loss(_)
-        | FaultKind::Duplicate(_)
-        | FaultKind::Reorder(_)
-        | FaultKind::Corrupt(_)
-        | FaultKind::Lag { .. }
-        | FaultKind::Throttle { .. }
-        | FaultKind::Mtu { .. }
-        | FaultKind::Reset { .. }
-        | FaultKind::HalfOpen { .. }
-        | FaultKind::StreamsStall { .. }
-        | FaultKind::Restore { .. }
-        | FaultKind::DiskLost { .. }
-        | FaultKind::Evict { .. }
-        | FaultKind::Clone { .. }
-        | FaultKind::Pause { .. } => true,
-        FaultKind::Crash { moves, .. } | FaultKind::Stop { moves, .. } => !moves,
-        FaultKind::SlowReader { .. }
-        | FaultKind::CrashAtStorage { .. }
-        | FaultKind::SlowCpu { .. }
-        | FaultKind::Clock { .. }
-        | FaultKind::FsyncFails { .. }
-        | FaultKind::ReadFails { .. }
-        | FaultKind::DiskFull { .. }
-        | FaultKind::SlowDisk { .. }
-        | FaultKind::BitRot { .. }
-        | FaultKind::MisdirectedWrite { .. } => false,
-    }
-}
-
-/// Silences Automerge's panics on forged changes, which the engine catches. An uncaught one is still a violation.
-pub(crate) fn hush_automerge() {
-    static ONCE: Once = Once::new();
-    ONCE.call_once(|| {
-        let usual = take_hook();
-        set_hook(Box::new(move |info| {
-            if !info.location().is_some_and(|location| location.file().contains("/automerge-")) {
-                usual(info);
-            }
-        }));
-    });
-}
-
-/// Runs a scenario, converting a panic into a violation.
-pub(crate) fn caught(scenario: Scenario, run: impl FnOnce(Scenario) -> Report) -> Report {
-    let (seed, nodes) = (scenario.seed, scenario.nodes.len());
-    hush_automerge();
-    // Discard marks from this thread's previous run.
-    let _ = marks::take();
-    let report = catch_unwind(AssertUnwindSafe(|| run(scenario)));
-    let report = report.unwrap_or_else(|panic| Report::panicked(seed, nodes, panic.as_ref()));
-    let hits = marks::take();
-    Report { marks: hits.iter().map(|(mark, _)| mark).collect(), ..report }
 }

@@ -35,6 +35,7 @@ pub mod matrix;
 mod netcheck;
 mod network;
 mod node;
+mod panics;
 pub mod parts;
 mod percentile;
 pub mod recording;

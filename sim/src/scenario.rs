@@ -207,6 +207,9 @@ const JOINS_LATE_MS: u64 = 400;
 
 /// The version of the scenario format that this version writes.
 pub const FORMAT: u32 = 1;
+/// In a swarm, the machines of this zone are leaves.
+#[cfg(any(feature = "l2", feature = "l3"))]
+pub(crate) const LEAF_ZONE: &str = "leaf";
 
 fn current_format() -> u32 {
     FORMAT

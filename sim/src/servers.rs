@@ -29,15 +29,14 @@ pub(crate) use self::runtimes::Runtimes;
 pub(crate) use self::schedule::{Command, Schedule};
 #[cfg(feature = "l2")]
 pub(crate) use self::{
+    clients::operate,
     request::{Answer, Request, path},
-    retention::{force_leave_overdue, rows},
+    retention::rows,
 };
-use crate::scenario::{FaultKind, Scenario};
+use crate::scenario::{FaultKind, LEAF_ZONE, Scenario};
 
 pub(crate) const CLUSTER_PORT: u16 = 3_100;
-/// In a swarm, the machines of this zone are leaves.
-pub(crate) const LEAF_ZONE: &str = "leaf";
-const CLUSTER_KEY: &str = "0123456789abcdefghijklmnopqrstuv";
+pub(crate) const CLUSTER_KEY: &str = "0123456789abcdefghijklmnopqrstuv";
 /// The first key of a server that founded its own cluster. All servers accept it.
 const OTHER_KEY: &str = "vutsrqponmlkjihgfedcba9876543210";
 /// The number of seeds.
@@ -57,7 +56,7 @@ pub(crate) fn joined<T>(task: Result<T, JoinError>) -> T {
     task.unwrap_or_else(|error| resume_unwind(error.into_panic()))
 }
 
-/// A server's `knot.toml`. `hosts` resolves seeds, and `own` adds lines to `[server]`.
+/// A server's `knot.toml`. `hosts` resolves servers, and `own` adds lines to `[server]`.
 pub(crate) fn config(
     scenario: &Scenario,
     node: usize,
@@ -66,7 +65,7 @@ pub(crate) fn config(
     own: &str,
 ) -> String {
     let spec = &scenario.nodes[node];
-    let (name, zone) = (&spec.name, &spec.zone);
+    let (name, zone, host) = (&spec.name, &spec.zone, hosts(node));
     let is_member = |other: &usize| zone == LEAF_ZONE || scenario.nodes[*other].zone != LEAF_ZONE;
     let seeds = (0..scenario.nodes.len()).filter(is_member).take(PEERS).filter(|seed| *seed != node || spec.own_seed);
     // The cluster id derives from the founder's first key.
@@ -77,12 +76,22 @@ pub(crate) fn config(
     let keys: Vec<String> = keys.iter().map(|key| format!("'{key}'")).collect();
     let peers: Vec<String> = seeds.map(|seed| format!("'{}:{CLUSTER_PORT}'", hosts(seed))).collect();
     format!(
-        "[server]\nname = '{name}'\nzone = '{zone}'\nlisten = '0.0.0.0:{HTTP_PORT}'\nurl = 'http://{name}:{HTTP_PORT}'\n{own}\
+        "[server]\nname = '{name}'\nzone = '{zone}'\nlisten = '0.0.0.0:{HTTP_PORT}'\nurl = 'http://{host}:{HTTP_PORT}'\n{own}\
          [server.tls]\nuse_tls = false\n[server.accounts]\nargon2_memory_kib = 8\n\
          [server.cluster]\nadvertise_addr = '{address}'\nbind_addr = '0.0.0.0:{CLUSTER_PORT}'\n\
          keys = [{}]\npeers = [{}]\n",
         keys.join(", "),
         peers.join(", ")
+    )
+}
+
+/// A leaf's `knot.toml`, from its own host and that of its server.
+#[cfg(feature = "l2")]
+pub(crate) fn leaf_config([host, origin]: [&str; 2], token: &str, collections: &[String], own: &str) -> String {
+    format!(
+        "[server]\nlisten = '0.0.0.0:{HTTP_PORT}'\nurl = 'http://{host}:{HTTP_PORT}'\n{own}\
+         [server.tls]\nuse_tls = false\n[server.accounts]\nargon2_memory_kib = 8\n\
+         [server.origin]\nserver = 'http://{origin}:{HTTP_PORT}'\ntoken = '{token}'\ncollections = {collections:?}\n"
     )
 }
 

@@ -12,15 +12,19 @@
 //! | [`scenario`] | the input of a run, and its file | |
 //! | [`draw`] | turns a seed into a scenario | scenario |
 //! | [`history`] | what clients and operators have seen | scenario |
-//! | [`clients`] | sends the requests over HTTP, and judges nothing | scenario, history |
+//! | [`site`] | what a level provides: connections, machines, backups | history |
+//! | [`clients`] | carries out the steps over HTTP, and judges nothing | scenario, history, site |
 //! | [`checkers`] | one for each promise; they read only the history | scenario, history |
 //! | [`features`] | which features have met | scenario, history |
 //! | [`timeline`] | the log and the page | scenario, history |
+//! | [`outcome`] | joins these into a report | all but draw, site and clients |
 
 pub(crate) mod checkers;
 pub(crate) mod clients;
 pub(crate) mod draw;
 pub(crate) mod features;
 pub(crate) mod history;
+pub(crate) mod outcome;
 pub(crate) mod scenario;
+pub(crate) mod site;
 pub(crate) mod timeline;

@@ -14,7 +14,7 @@ use crate::library::{LIBRARY, about, named};
 use crate::report::Report;
 use crate::scenario::{DocumentKind, Length, NodeSpec, Profile, Scenario, Shape};
 #[cfg(feature = "l2")]
-use crate::swarm::{draw, scenario::Swarm};
+use crate::swarm::{outcome::Outcome, scenario::Swarm};
 
 #[derive(Clone, Copy, Debug, Args)]
 #[command(next_help_heading = "Scenario generation")]
@@ -122,11 +122,7 @@ impl RunOf {
         #[cfg(feature = "l2")]
         if self.swarm || seed_of(self.what.as_deref(), self.seed)?.is_none() {
             ShapeArgs::check_unused(&self.shape.shape())?;
-            let picked = self.pick_swarm_or_file(how)?;
-            if picked.is_swarm() && how.level == Level::Processes {
-                return Err(CliError::Usage("a swarm runs only at level 2; remove --level".to_owned()));
-            }
-            return Ok(picked);
+            return self.pick_swarm_or_file(how);
         }
         pick(self.what.as_deref(), self.seed, &self.shape.shape(), how)
     }
@@ -135,14 +131,14 @@ impl RunOf {
     #[cfg(feature = "l2")]
     fn pick_swarm_or_file(&self, how: RunOptions) -> Result<Selection, CliError> {
         if let Some(seed) = seed_of(self.what.as_deref(), self.seed)? {
-            return Ok(Selection::of_swarm_seed(seed, how.planted));
+            return Selection::of_swarm_seed(seed, how);
         }
         let what = self.what.as_deref().unwrap_or_default();
         let text = read_text(what)?;
         match Swarm::from_toml(&text).map_err(|source| CliError::BadScenario { what: what.to_owned(), source })? {
             Some(mut swarm) => {
                 swarm.stage.seed = self.seed.unwrap_or(swarm.stage.seed);
-                Ok(Selection::of_swarm(swarm, name_and_arguments(what, self.seed), how.planted))
+                Selection::of_swarm(swarm, name_and_arguments(what, self.seed), how)
             }
             None if self.swarm => Err(CliError::Usage(format!("{what} has no table [swarm]; remove --swarm"))),
             None => pick_text(what, &text, self.seed, how),
@@ -193,14 +189,41 @@ impl Selection {
     }
 
     #[cfg(feature = "l2")]
-    pub(super) fn of_swarm_seed(seed: u64, planted: Faults) -> Self {
-        Self::of_swarm(draw::swarm(seed), (format!("swarm seed {seed}"), format!("{seed} --swarm")), planted)
+    pub(super) fn of_swarm_seed(seed: u64, how: RunOptions) -> Result<Self, CliError> {
+        let swarm = super::swarm::draw(seed, how.level)?;
+        Self::of_swarm(swarm, (format!("swarm seed {seed}"), format!("{seed} --swarm")), how)
+    }
+
+    /// Writes the swarm's scenario file into the folder, and selects that.
+    #[cfg(feature = "l2")]
+    pub(super) fn saved(
+        swarm: Swarm,
+        (name, folder): (&str, &std::path::Path),
+        how: RunOptions,
+    ) -> Result<Self, CliError> {
+        let path = folder.join(name.replace(' ', "-")).with_extension("toml");
+        super::output::write_file(&path, &swarm.to_toml()?)?;
+        Self::of_swarm(swarm, (name.to_owned(), quoted(&path.to_string_lossy())), how)
     }
 
     #[cfg(feature = "l2")]
-    fn of_swarm(swarm: Swarm, names: (String, String), planted: Faults) -> Self {
-        let picked = Self::new(swarm.outline(), names, RunOptions { planted, level: Level::Servers });
-        Self { swarm: Some(swarm), ..picked }
+    fn of_swarm(swarm: Swarm, names: (String, String), how: RunOptions) -> Result<Self, CliError> {
+        let level = if how.level == Level::Processes { how.level } else { Level::Servers };
+        let missing = super::swarm::cannot_play(&swarm, level);
+        if !missing.is_empty() {
+            return Err(CliError::NotPlayed {
+                what: names.0,
+                why: NotRun::NotPlayed { level: level.number(), missing },
+            });
+        }
+        let picked = Self::new(swarm.outline(), names, RunOptions { level, ..how });
+        Ok(Self { swarm: Some(swarm), ..picked })
+    }
+
+    /// `None` unless it is a swarm.
+    #[cfg(feature = "l2")]
+    pub(super) fn run_swarm(&self, scenario: Scenario) -> Option<Result<Outcome, NotRun>> {
+        Some(super::swarm::run(&self.swarm.as_ref()?.cut_to(scenario), self.level, self.planted))
     }
 
     pub(super) fn is_swarm(&self) -> bool {
@@ -213,8 +236,8 @@ impl Selection {
     /// Runs the selected scenario, or a part of it.
     pub(super) fn run(&self, scenario: Scenario) -> Result<Report, NotRun> {
         #[cfg(feature = "l2")]
-        if let Some(swarm) = &self.swarm {
-            return Ok(crate::l2::swarm::run(&swarm.cut_to(scenario), self.planted).report);
+        if let Some(outcome) = self.run_swarm(scenario.clone()) {
+            return Ok(outcome?.report);
         }
         self.level.run(scenario, self.planted)
     }
@@ -243,7 +266,7 @@ impl Selection {
 
     /// What a file of this run needs on the command line. A swarm implies its level.
     pub(super) fn options(&self) -> String {
-        let level = if self.is_swarm() { Level::default() } else { self.level };
+        let level = if self.is_swarm() && self.level == Level::Servers { Level::default() } else { self.level };
         RunOptions { planted: self.planted, level }.options()
     }
 }

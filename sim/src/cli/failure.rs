@@ -56,7 +56,13 @@ pub(super) fn draw(picked: &Selection, report: &Report, plan: Option<&Plan>, pat
 pub(super) fn lines(picked: &Selection, report: &Report, page: Result<PathBuf, CliError>) -> String {
     let mut lines = vec![format!("{} FAILED", picked.name)];
     lines.extend(report.violations.iter().map(|violation| format!("  {violation}")));
-    lines.extend(picked.servers().map(|servers| format!("  {servers}")));
+    lines.push(hints(picked, report, page));
+    lines.join("\n")
+}
+
+/// How to look into a failure.
+pub(super) fn hints(picked: &Selection, report: &Report, page: Result<PathBuf, CliError>) -> String {
+    let mut lines: Vec<String> = picked.servers().map(|servers| format!("  {servers}")).into_iter().collect();
     match page {
         Ok(path) => lines.push(format!("  page:   {}", path.display())),
         Err(error) => lines.push(format!("  page:   {error}")),

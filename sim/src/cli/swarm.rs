@@ -10,23 +10,26 @@ use comfy_table::Cell;
 use knot_engine::Faults;
 use serde_json::json;
 
-use super::arguments::{Seeds, Selection, jobs, jobs_by_number, planted_by_name};
+use super::arguments::{LevelArgs, RunOptions, Seeds, Selection, jobs, jobs_by_number, planted_by_name};
 use super::junit::{Case, JunitFile};
 use super::output::{number, print, print_json, table, text_of};
 use super::{CliError, Exit, failure};
 use crate::analysis::page;
 use crate::campaign::FAILURES_MAX;
 use crate::jobs::{each, gathered, lock};
-use crate::l2::swarm::{Outcome, run};
+use crate::level::{Level, NotRun};
 use crate::swarm::checkers::{Cases, Promise};
-use crate::swarm::draw;
+use crate::swarm::draw::Preset;
 use crate::swarm::features::Pair;
+use crate::swarm::outcome::Outcome;
+use crate::swarm::scenario::Swarm;
 
 pub(super) const EXAMPLES: &str = "\
 EXAMPLES:
   knot-sim swarm --seeds 0..100
   knot-sim swarm --seeds 0..100 --pairs           also show which features have met how often
   knot-sim swarm --seeds 0..20 --plant held_on_send
+  knot-sim swarm --seeds 0..4 --level 3           on real processes; KNOT_EARLIER_BINARY adds an earlier release
   knot-sim replay 17 --swarm --log                the requests, faults and server logs of one seed
   knot-sim shrink 17 --swarm > small.toml
 
@@ -53,6 +56,8 @@ pub(super) struct SwarmArgs {
     /// Also print in how many runs each pair of features has met; --json always does
     #[arg(long)]
     pairs: bool,
+    #[command(flatten)]
+    level: LevelArgs,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -64,6 +69,8 @@ pub(super) struct SwarmArgs {
 #[derive(Default)]
 struct Totals {
     runs: u64,
+    /// Why a seed could not run.
+    error: Option<CliError>,
     failures: BTreeMap<u64, Case>,
     cases: BTreeMap<Promise, Cases>,
     pairs: BTreeMap<Pair, u64>,
@@ -72,11 +79,22 @@ struct Totals {
 pub(super) fn perform(args: &SwarmArgs) -> Result<Exit, CliError> {
     let junit = args.junit.as_deref().map(|path| JunitFile::create(path, "swarm")).transpose()?;
     let (planted, out) = (args.plant.unwrap_or_default(), args.out.clone().unwrap_or_else(page::default_folder));
-    let totals = Mutex::new(Totals::default());
-    each(args.seeds.0.clone(), jobs(args.jobs), |seed| {
-        let Outcome { mut report, cases, pairs } = run(&draw::swarm(seed), planted);
+    let (how, totals) = (RunOptions { planted, level: args.level.playable(planted)? }, Mutex::new(Totals::default()));
+    // Real processes run in real time, so they should not compete for processors.
+    let jobs = jobs(args.jobs.or((how.level == Level::Processes).then_some(1)));
+    each(args.seeds.0.clone(), jobs, |seed| {
+        let ran = Selection::of_swarm_seed(seed, how).and_then(|picked| {
+            let outcome = picked.run_swarm(picked.scenario.clone()).expect("a swarm was picked")?;
+            Ok((picked, outcome))
+        });
+        let (picked, Outcome { mut report, cases, pairs, .. }) = match ran {
+            Ok(ran) => ran,
+            Err(error) => {
+                lock(&totals).error = Some(error);
+                return ControlFlow::Break(());
+            }
+        };
         let failure = (!report.violations.is_empty()).then(|| {
-            let picked = Selection::of_swarm_seed(seed, planted);
             let page = failure::write_page(&picked, &report, &out);
             report.violations.truncate(VIOLATIONS_SHOWN_MAX);
             let lines = failure::lines(&picked, &report, page);
@@ -95,7 +113,8 @@ pub(super) fn perform(args: &SwarmArgs) -> Result<Exit, CliError> {
         pairs.into_iter().for_each(|pair| *totals.pairs.entry(pair).or_default() += 1);
         if totals.failures.len() >= FAILURES_MAX { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     });
-    let totals = gathered(totals);
+    let mut totals = gathered(totals);
+    totals.error.take().map_or(Ok(()), Err)?;
     let problems = totals.problems();
     if args.json {
         let pairs: Vec<_> = totals.pairs.iter().map(|((one, other), runs)| json!([one, other, runs])).collect();
@@ -121,6 +140,38 @@ pub(super) fn perform(args: &SwarmArgs) -> Result<Exit, CliError> {
         )?;
     }
     Ok(Exit::held(problems.is_empty()))
+}
+
+pub(super) fn draw(seed: u64, level: Level) -> Result<Swarm, NotRun> {
+    let swarm = Preset::Mixed.draw(seed);
+    #[cfg(all(feature = "l3", target_os = "linux"))]
+    if level == Level::Processes {
+        return Ok(swarm.fitted_to_processes(crate::l3::swarm::earlier_release()?));
+    }
+    if level.is_built() { Ok(swarm) } else { Err(NotRun::NotBuilt(level.number())) }
+}
+
+/// What the level does not support.
+pub(super) fn cannot_play(swarm: &Swarm, level: Level) -> Vec<&'static str> {
+    let (mut stage, is_real) = (swarm.stage.clone(), level == Level::Processes);
+    (stage.bounds.history_ms, stage.bounds.force_leave_after_ms) = (None, None);
+    let settings = [
+        ("earlier", !is_real && !swarm.settings.earlier.is_empty()),
+        ("nodes_max", is_real && swarm.settings.nodes_max.is_some()),
+        ("mistake", is_real && swarm.settings.mistake.is_some()),
+    ];
+    let settings = settings.into_iter().filter(|(_, is_used)| *is_used).map(|(name, _)| name);
+    level.cannot_play(&stage).into_iter().chain(settings).collect()
+}
+
+pub(super) fn run(swarm: &Swarm, level: Level, planted: Faults) -> Result<Outcome, NotRun> {
+    match level {
+        Level::Engines | Level::Servers => Ok(crate::l2::swarm::run(swarm, planted)),
+        #[cfg(all(feature = "l3", target_os = "linux"))]
+        Level::Processes => Ok(crate::l3::swarm::run(swarm, &crate::l3::ready()?)?),
+        #[cfg(not(all(feature = "l3", target_os = "linux")))]
+        Level::Processes => Err(NotRun::NotBuilt(level.number())),
+    }
 }
 
 impl Totals {

@@ -6,9 +6,6 @@ use std::sync::Weak;
 use bytes::Bytes;
 use knot_server::storage::{Storage, StorageError, Table, for_each_row};
 
-use crate::scenario::Scenario;
-use crate::servers::HTTP_PORT;
-
 #[derive(Default)]
 pub(super) struct Laptop {
     /// Replaces a member's `knot.toml`.
@@ -31,16 +28,6 @@ impl Laptop {
         }
         Some(rows)
     }
-}
-
-/// A leaf's `knot.toml`.
-pub(super) fn config(scenario: &Scenario, leaf: usize, origin: usize, token: &str, collections: &[&str]) -> String {
-    let (name, origin) = (&scenario.nodes[leaf].name, &scenario.nodes[origin].name);
-    format!(
-        "[server]\nlisten = '0.0.0.0:{HTTP_PORT}'\nurl = 'http://{name}:{HTTP_PORT}'\n\
-         [server.tls]\nuse_tls = false\n[server.accounts]\nargon2_memory_kib = 8\n\
-         [server.origin]\nserver = 'http://{origin}:{HTTP_PORT}'\ntoken = '{token}'\ncollections = {collections:?}\n"
-    )
 }
 
 impl fmt::Debug for Laptop {

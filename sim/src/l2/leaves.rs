@@ -1,27 +1,14 @@
-//! Three servers and the leaves of three users, all running the production server.
+//! A preset of the swarm: three servers, and the leaves of three users who lose and regain rights.
 //!
-//! Servers and leaves suffer faults, except that the servers have a calm period in the middle. It lets the run demand
-//! that history is trimmed while one leaf is away, and that every server knows of a withdrawn right.
+//! The servers have a calm period in the middle, in which they must trim history while one leaf is away.
 
-mod audit;
-mod canaries;
-pub(super) mod faults;
-mod rights;
-mod writes;
+use knot_engine::{Fault, Faults};
 
-use std::sync::Arc;
-
-use knot_engine::{Fault, Faults, Instant};
-
-use self::faults::LEAVES;
-pub use self::faults::scenario;
-use super::Planted;
-use super::simulation::Simulation;
-use crate::checker::Invariant;
-use crate::level::caught;
+use super::swarm::report_of_preset;
 use crate::report::Report;
 use crate::scenario::Scenario;
-use crate::shared::Shared;
+use crate::swarm::draw::Preset;
+use crate::swarm::scenario::Mistake;
 
 /// A mistake that a checker must find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -40,52 +27,26 @@ pub enum Sabotage {
     LeafIsMember,
 }
 
-type Cluster = super::cluster::Cluster<Sabotage>;
+/// The network and faults of a seed. Its last three nodes are the leaves.
+#[must_use]
+pub fn scenario(seed: u64) -> Scenario {
+    Preset::Leaves.draw(seed).played()
+}
 
-/// Runs one seed. In the report, `counts.refused` counts the entries of the leaves' lists of refused changes.
+/// Runs one seed. In the report, `counts.refused` counts the unplaced and refused edits.
 #[must_use]
 pub fn run(seed: u64, sabotage: Option<Sabotage>) -> Report {
-    caught(scenario(seed), |scenario| play(scenario, sabotage))
+    report_of_preset(Preset::Leaves.draw(seed), sabotage.map(Sabotage::planted).unwrap_or_default())
 }
 
-fn play(scenario: Scenario, sabotage: Option<Sabotage>) -> Report {
-    let faults =
-        if sabotage == Some(Sabotage::PurgeForgotten) { Fault::PurgeForgotten.into() } else { Faults::default() };
-    let mut simulation = Simulation::new(scenario, Planted { faults, defect: None });
-    let cluster = Arc::new(Cluster::new(&mut simulation, LEAVES, sabotage));
-    let totals = Shared::new(None);
-    let (shared, result) = (cluster.clone(), totals.clone());
-    let mut report = simulation.run(async move {
-        match Box::pin(clients(&shared)).await {
-            Ok(totals) => *result.get() = Some(totals),
-            Err(why) => shared.violation(Invariant::Answered, 0, why),
+impl Sabotage {
+    pub(crate) fn planted(self) -> (Faults, Option<Mistake>) {
+        match self {
+            Self::RightsKept => (Faults::default(), Some(Mistake::RightsKept)),
+            Self::RefusalsHidden => (Faults::default(), Some(Mistake::RefusalsHidden)),
+            Self::PurgeForgotten => (Fault::PurgeForgotten.into(), None),
+            Self::CollectionIgnored => (Faults::default(), Some(Mistake::CollectionIgnored)),
+            Self::LeafIsMember => (Faults::default(), Some(Mistake::LeafIsMember)),
         }
-    });
-    if let Some(audit::Totals { account, refused, settled_at }) = totals.get().take() {
-        let since_quiet = |at: Instant| at.as_micros() - cluster.scenario.quiet_at().as_micros();
-        (report.counts.acknowledged, report.counts.refused) = (account.acknowledged, refused);
-        (report.account, report.settled_us) = (account, settled_at.map(since_quiet));
     }
-    report
-}
-
-async fn clients(cluster: &Arc<Cluster>) -> Result<audit::Totals, String> {
-    let canaries = Shared::default();
-    let mut users = rights::set_up(cluster, &canaries).await?;
-    let work = async {
-        let (writes, changed, purged) = tokio::join!(
-            writes::write(cluster),
-            rights::change(cluster, &mut users, &canaries),
-            writes::expire(cluster),
-        );
-        changed?;
-        audit::audit(cluster, &users, &writes, &purged?).await
-    };
-    let totals = tokio::select! {
-        biased;
-        never = canaries::watch(cluster, &canaries) => match never {},
-        totals = work => totals,
-    };
-    canaries::search(cluster, &canaries).await;
-    totals
 }

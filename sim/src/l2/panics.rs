@@ -27,7 +27,7 @@ impl PanicWatch {
         static HOOKED: Once = Once::new();
         HOOKED.call_once(|| {
             // Concurrent installations would lose a hook.
-            crate::level::hush_automerge();
+            crate::panics::hush_automerge();
             let usual = take_hook();
             set_hook(Box::new(move |info| {
                 record(info);

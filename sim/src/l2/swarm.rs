@@ -1,79 +1,68 @@
-//! Runs a [swarm](crate::swarm) at level 2.
+//! The swarm at level 2, with your own workloads.
+//!
+//! A [`Workload`] sends HTTP requests to whole servers and leaves while they suffer faults, and checks the result once
+//! they are in sync. `docs/swarm.md` has an example.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod campaign;
+mod site;
+
 use std::sync::Arc;
 
-use knot_engine::{Faults, Instant};
+use knot_domain::GrantDefect;
+use knot_engine::Faults;
 
-use super::laptop::{self, Laptop};
-use super::simulation::{Simulation, Turmoil};
+pub use self::campaign::{Campaign, Failure};
+use self::site::Simulated;
+use super::simulation::Simulation;
 use super::{Planted, server_log};
-use crate::checker::Invariant;
-use crate::level::caught;
+use crate::panics::caught;
 use crate::report::Report;
-use crate::servers::{Transport, force_leave_overdue};
 use crate::shared::Shared;
-use crate::swarm::checkers::{self, Cases, Promise};
-use crate::swarm::clients::{self, Origin};
-use crate::swarm::features::{self, Pair};
+use crate::swarm::clients::{self, Program};
+pub use crate::swarm::clients::{Cluster, Response, Workload};
 use crate::swarm::history::History;
-use crate::swarm::scenario::Swarm;
-use crate::swarm::timeline;
-
-/// Their tokens exist by then.
-const LEAVES_START_MS: u64 = 3_500;
-
-#[derive(Debug)]
-pub(crate) struct Outcome {
-    pub(crate) report: Report,
-    pub(crate) cases: BTreeMap<Promise, Cases>,
-    pub(crate) pairs: BTreeSet<Pair>,
-}
+use crate::swarm::outcome::Outcome;
+use crate::swarm::scenario::{Mistake, Swarm};
 
 pub(crate) fn run(swarm: &Swarm, faults: Faults) -> Outcome {
-    let (swarm, history) = (Arc::new(swarm.clone()), Shared::new(History::default()));
-    let (mut report, lines) = server_log::collect(|| play(&swarm, &history, faults));
-    let history = history.get();
-    let verdicts = checkers::check(&swarm, &history, Instant::from_micros(report.simulated_us));
-    report.violations.extend(verdicts.violations);
-    report.settled_us =
-        history.settled().map(|end| end.at.as_micros().saturating_sub(swarm.stage.quiet_at().as_micros()));
-    for write in &history.writes {
-        *match write.acknowledged() {
-            Some(_) => &mut report.counts.acknowledged,
-            None if write.is_refused() => &mut report.counts.refused,
-            None => &mut report.counts.unknown,
-        } += 1;
-    }
-    timeline::add(&mut report.recording, &swarm, &history, lines);
-    Outcome { report, cases: verdicts.cases, pairs: features::pairs(&swarm, &history) }
+    run_with(swarm, faults, Vec::new())
 }
 
-fn play(swarm: &Arc<Swarm>, history: &Shared<History>, faults: Faults) -> Report {
-    let mut stage = swarm.stage.clone();
-    swarm.leaves().for_each(|leaf| stage.nodes[leaf].start_at_ms = LEAVES_START_MS);
-    caught(stage, |stage| {
-        let mut simulation = Simulation::new(stage, Planted { faults, defect: None });
-        let laptops: BTreeMap<usize, Shared<Laptop>> = swarm
-            .leaves()
-            .map(|leaf| (leaf, simulation.hosts[leaf].laptop.insert(Shared::default()).clone()))
-            .collect();
-        let (stage, findings) = (simulation.scenario.clone(), simulation.findings.clone());
-        let (swarm, history, transport) = (swarm.clone(), history.clone(), Turmoil(stage.clone()));
-        simulation.run(async move {
-            let connect = |leaf: usize, origin: &Origin| {
-                let config = laptop::config(&stage, leaf, origin.server, &origin.token, origin.collections);
-                laptops[&leaf].get().config = Some(config);
-            };
-            let ended = tokio::select! {
-                biased;
-                never = force_leave_overdue(transport.clone(), stage.clone(), findings.clone()) => match never {},
-                ended = Box::pin(clients::run(transport.clone(), swarm, history.clone(), connect)) => ended,
-            };
-            history.get().losses = findings.get().losses().to_vec();
-            if let Err(why) = ended {
-                findings.get().violation(Invariant::Progress, transport.now(), 0, format!("cannot set up: {why}"));
-            }
+/// What a preset reports. Its `counts.refused` counts the listed edits.
+pub(crate) fn report_of_preset(mut swarm: Swarm, (faults, mistake): (Faults, Option<Mistake>)) -> Report {
+    swarm.settings.mistake = mistake;
+    let Outcome { mut report, listed, notes, .. } = run(&swarm, faults);
+    report.counts.acknowledged += notes as u64;
+    report.counts.refused = listed as u64;
+    report
+}
+
+fn run_with(swarm: &Swarm, faults: Faults, programs: Vec<Box<dyn Program>>) -> Outcome {
+    let (swarm, history) = (Arc::new(swarm.clone()), Shared::new(History::default()));
+    let planted = Planted { faults: faults.with_nodes_max(swarm.settings.nodes_max), defect: None };
+    GrantDefect::choose(swarm.settings.mistake.and_then(grant_defect));
+    let (report, lines) = server_log::collect(|| {
+        caught(swarm.played(), |stage| {
+            let mut simulation = Simulation::new(stage, planted);
+            let (site, findings) = (Arc::new(Simulated::new(&mut simulation, &swarm)), simulation.findings.clone());
+            simulation.run(clients::run(site, swarm.clone(), (history.clone(), findings), programs))
         })
-    })
+    });
+    GrantDefect::choose(None);
+    let history = history.get();
+    Outcome::of(&swarm, &history, report, lines)
+}
+
+const fn grant_defect(mistake: Mistake) -> Option<GrantDefect> {
+    match mistake {
+        Mistake::UserIdIgnored => Some(GrantDefect::UserIdIgnored),
+        Mistake::TokenGrantsIgnored => Some(GrantDefect::TokenGrantsIgnored),
+        Mistake::AllAnnounced => Some(GrantDefect::AllAnnounced),
+        Mistake::LostDocumentsKept => Some(GrantDefect::LostDocumentsKept),
+        Mistake::RightsKept
+        | Mistake::RefusalsHidden
+        | Mistake::CollectionIgnored
+        | Mistake::LeafIsMember
+        | Mistake::LeafErases => None,
+    }
 }

@@ -132,22 +132,20 @@ impl Network {
         all
     }
 
-    /// Like [`Network::take_received`] without the overlap, for a check that depends on when the bytes were sent.
-    pub(super) fn take_newly_received(&mut self, node: usize) -> Vec<u8> {
-        self.received.remove(&node).into_iter().flat_map(BTreeMap::into_values).flatten().collect()
-    }
-
     pub(super) fn counts(&self) -> crate::network::Counts {
         self.links.counts
     }
 
     pub(super) fn address(&self, node: usize) -> SocketAddr {
-        let [moves, number] = [self.hosts[node].moves as usize, node].map(|part| u8::try_from(part % 256).unwrap_or(0));
-        SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, moves, 0, number)), CLUSTER_PORT)
+        let [moves, high, low] =
+            [self.hosts[node].moves as usize, node / 256, node].map(|part| u8::try_from(part % 256).unwrap_or(0));
+        SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, moves, high, low)), CLUSTER_PORT)
     }
 
     fn at(&self, address: SocketAddr) -> Option<usize> {
-        (0..self.hosts.len()).find(|node| self.address(*node).ip() == address.ip())
+        let IpAddr::V4(ip) = address.ip() else { return None };
+        let [_, _, high, low] = ip.octets().map(usize::from);
+        Some(high * 256 + low).filter(|node| *node < self.hosts.len() && self.address(*node).ip() == address.ip())
     }
 
     /// Gives a server a new address.

@@ -1,5 +1,8 @@
 //! One server process with its folder and namespace.
 
+#[cfg(feature = "l2")]
+mod operations;
+
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
@@ -210,7 +213,11 @@ fn has_left(status: ExitStatus) -> bool {
     status.success() || status.signal().is_some_and(|signal| signals.contains(&signal))
 }
 
-pub(super) fn data_folder(folder: &Path) -> PathBuf {
+pub(super) fn data_setting(folder: &Path) -> String {
+    format!("data_dir = {:?}\n", data_folder(folder).display().to_string())
+}
+
+fn data_folder(folder: &Path) -> PathBuf {
     folder.join(DATA)
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use knot_engine::Instant;
-use tokio::task::JoinHandle;
+use tokio::sync::{mpsc, oneshot};
 
 use super::POLL_INTERVAL;
 use super::machine::{Ended, Machine};
@@ -12,9 +12,17 @@ use super::router::SharedRoutes;
 use super::unready::Unready;
 use crate::checker::Invariant;
 use crate::scenario::{FaultKind, RESTART_AFTER, Scenario};
-use crate::servers::{Command, Findings, Schedule, joined};
+use crate::servers::{Command, Findings, Schedule};
 use crate::shared::Shared;
+#[cfg(feature = "l2")]
+use crate::swarm::site::Order;
 use crate::watch::{End, Observed};
+
+/// An operator's order, and where to report whether it has succeeded.
+#[cfg(feature = "l2")]
+pub(super) type Task = (Order, oneshot::Sender<bool>);
+#[cfg(not(feature = "l2"))]
+pub(super) type Task = std::convert::Infallible;
 
 #[derive(Debug)]
 pub(super) struct Stage {
@@ -32,16 +40,21 @@ impl Stage {
         machines: Vec<Machine>,
         routes: SharedRoutes,
         findings: Shared<Findings>,
+        leaves: &[usize],
     ) -> Self {
         let mut schedule = Schedule::new(scenario, &findings);
-        for (node, spec) in scenario.nodes.iter().enumerate() {
+        for (node, spec) in scenario.nodes.iter().enumerate().filter(|(node, _)| !leaves.contains(node)) {
             schedule.release_at(Instant::ZERO + Duration::from_millis(spec.start_at_ms), node);
         }
         Self { scenario: scenario.clone(), machines, routes, schedule, findings, crashes: 0 }
     }
 
-    /// Runs until the clients finish, and propagates their panics.
-    pub(super) async fn play(&mut self, mut clients: JoinHandle<()>) -> Result<(), Unready> {
+    /// Runs until the clients drop the sender of `done`.
+    pub(super) async fn play(
+        &mut self,
+        mut done: oneshot::Receiver<()>,
+        mut tasks: mpsc::UnboundedReceiver<Task>,
+    ) -> Result<(), Unready> {
         loop {
             while let Some(command) = self.schedule.poll_command(self.now()) {
                 self.execute(command).await?;
@@ -55,10 +68,8 @@ impl Stage {
             }
             let next = self.schedule.poll_timeout().map_or(POLL_INTERVAL, |at| at.since(self.now()));
             tokio::select! {
-                ended = &mut clients => {
-                    joined(ended);
-                    return Ok(());
-                }
+                _ = &mut done => return Ok(()),
+                Some(task) = tasks.recv() => self.carry_out(task).await?,
                 () = tokio::time::sleep(next.min(POLL_INTERVAL)) => {}
             }
         }
@@ -125,6 +136,32 @@ impl Stage {
             // Level 3 rejects scenarios with a core.
             Command::Heal => {}
         }
+        Ok(())
+    }
+
+    #[cfg(not(feature = "l2"))]
+    async fn carry_out(&mut self, task: Task) -> Result<(), Unready> {
+        match task {}
+    }
+
+    #[cfg(feature = "l2")]
+    async fn carry_out(&mut self, (order, done): Task) -> Result<(), Unready> {
+        let mut has_succeeded = true;
+        match order {
+            Order::Machine(command) => self.execute(command).await?,
+            Order::Connect { leaf, origin, token, collections } => {
+                let [own, origin] = [leaf, origin].map(|node| super::address(node).to_string());
+                let config = |data: &str| crate::servers::leaf_config([&own, &origin], &token, &collections, data);
+                if self.machines[leaf].configure_leaf(config)? {
+                    self.release(leaf)?;
+                }
+            }
+            Order::Rename { node, cluster } => self.machines[node].rename_cluster(&cluster)?,
+            Order::BackUp(node, _) => has_succeeded = self.machines[node].write_backup(super::address(node)).await?,
+            Order::Restore { node, new_cluster } => self.machines[node].restore_backup(new_cluster.is_some()).await?,
+        }
+        // The clients may have ended.
+        let _ = done.send(has_succeeded);
         Ok(())
     }
 

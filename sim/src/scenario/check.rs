@@ -9,7 +9,7 @@ use super::{
     Target,
 };
 
-const NODES_MAX: usize = 64;
+pub(super) const NODES_MAX: usize = 1_000;
 /// How long after `quiet_at_ms` an operation may start.
 const LATE_MAX_MS: u64 = 1_000;
 const LENGTH_MAX_MS: u64 = 7 * 24 * 60 * 60 * 1_000;

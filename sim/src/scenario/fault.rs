@@ -312,6 +312,41 @@ impl Fault {
 }
 
 impl FaultKind {
+    /// Level 3 cannot control the kernel, clock, disk or CPU.
+    pub(crate) const fn suits_processes(&self) -> bool {
+        match self {
+            Self::Partition { .. }
+            | Self::DatagramsBlocked { .. }
+            | Self::Gray { .. }
+            | Self::Loss(_)
+            | Self::Duplicate(_)
+            | Self::Reorder(_)
+            | Self::Corrupt(_)
+            | Self::Lag { .. }
+            | Self::Throttle { .. }
+            | Self::Mtu { .. }
+            | Self::Reset { .. }
+            | Self::HalfOpen { .. }
+            | Self::StreamsStall { .. }
+            | Self::Restore { .. }
+            | Self::DiskLost { .. }
+            | Self::Evict { .. }
+            | Self::Clone { .. }
+            | Self::Pause { .. } => true,
+            Self::Crash { moves, .. } | Self::Stop { moves, .. } => !*moves,
+            Self::SlowReader { .. }
+            | Self::CrashAtStorage { .. }
+            | Self::SlowCpu { .. }
+            | Self::Clock { .. }
+            | Self::FsyncFails { .. }
+            | Self::ReadFails { .. }
+            | Self::DiskFull { .. }
+            | Self::SlowDisk { .. }
+            | Self::BitRot { .. }
+            | Self::MisdirectedWrite { .. } => false,
+        }
+    }
+
     /// The server that the fault leaves with corrupt data.
     pub(crate) const fn damages(&self) -> Option<usize> {
         if let Self::BitRot { node, .. } | Self::MisdirectedWrite { node } = self { Some(*node) } else { None }

@@ -1,5 +1,6 @@
 //! Scenarios as TOML.
 
+use super::check::NODES_MAX;
 use super::{Fault, Scenario};
 
 /// Why a scenario file was refused.
@@ -19,7 +20,8 @@ impl Scenario {
     /// # Errors
     /// Syntax errors name the line; validation errors name the entry.
     pub fn from_toml(text: &str) -> Result<Self, ScenarioError> {
-        let mut scenario: Self = toml::from_str(text).map_err(Box::new)?;
+        let expanded = with_groups_expanded(text).map_err(ScenarioError::Invalid)?;
+        let mut scenario: Self = toml::from_str(expanded.as_deref().unwrap_or(text)).map_err(Box::new)?;
         check_keys(text, &scenario.faults).map_err(ScenarioError::Invalid)?;
         scenario.operations.sort_by_key(|operation| operation.at_us);
         scenario.check().map_err(ScenarioError::Invalid)?;
@@ -33,6 +35,33 @@ impl Scenario {
     pub fn to_toml(&self) -> Result<String, toml::ser::Error> {
         toml::to_string(self)
     }
+}
+
+/// Replaces a node that has a `count` with that many, whose names end with their numbers. `None` if there is none, so
+/// that errors keep their lines.
+fn with_groups_expanded(text: &str) -> Result<Option<String>, String> {
+    let mut file: toml::Table = text.parse().unwrap_or_default();
+    let Some(toml::Value::Array(nodes)) = file.get_mut("nodes") else { return Ok(None) };
+    if nodes.iter().all(|node| node.get("count").is_none()) {
+        return Ok(None);
+    }
+    for (index, mut node) in std::mem::take(nodes).into_iter().enumerate() {
+        let Some(count) = node.as_table_mut().and_then(|node| node.remove("count")) else {
+            nodes.push(node);
+            continue;
+        };
+        let count = count.as_integer().and_then(|count| usize::try_from(count).ok());
+        let room = NODES_MAX.saturating_sub(nodes.len());
+        let (Some(count), Some(name)) = (count.filter(|count| (1..=room).contains(count)), node.get("name")) else {
+            return Err(format!("[[nodes]] number {index}: count needs a name, and is 1 to {NODES_MAX} in all"));
+        };
+        for number in 0..count {
+            let mut one = node.clone();
+            one["name"] = name.as_str().map_or_else(|| name.clone(), |name| format!("{name}{number}").into());
+            nodes.push(one);
+        }
+    }
+    Ok(Some(file.to_string()))
 }
 
 /// Rejects unknown fault keys, which serde cannot do for a flattened enum.

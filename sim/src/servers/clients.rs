@@ -1,6 +1,7 @@
 //! Runs the workload over HTTP, waits for convergence and reads the final state.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -83,10 +84,6 @@ impl Findings {
         &self.losses
     }
 
-    pub(crate) fn has_violations(&self) -> bool {
-        !self.violations.is_empty()
-    }
-
     pub(crate) fn lose(&mut self, loss: Loss) {
         self.losses.push(loss);
     }
@@ -114,19 +111,30 @@ pub(crate) async fn clients<R: Transport>(
     for node in (0..scenario.nodes.len()).filter(|node| !living.contains(node)) {
         findings.get().lose(Loss { node, since: Instant::ZERO, until: Instant::from_micros(u64::MAX) });
     }
-    let operator = Operator::new(&transport, &scenario, &findings);
-    let watcher = FenceMonitor::new(&transport, &scenario, &findings);
     let inspector = Inspector::new(&transport, &scenario, &findings);
     let accuracy = accuracy::watch(transport.clone(), scenario.clone(), findings.clone());
-    let force_leaves = retention::force_leave_overdue(transport.clone(), scenario.clone(), findings.clone());
     tokio::select! {
         biased;
-        never = operator.work() => match never {},
-        never = watcher.work() => match never {},
+        never = operate(transport.clone(), scenario.clone(), findings.clone()) => match never {},
         never = inspector.work() => match never {},
         never = accuracy => match never {},
-        never = force_leaves => match never {},
         () = run_workload(transport, scenario, findings, runtimes) => {}
+    }
+}
+
+/// Does what faults need from an operator: evictions, the restarts of fenced servers, and force-leaves.
+pub(crate) async fn operate<R: Transport>(
+    transport: R,
+    scenario: Arc<Scenario>,
+    findings: Shared<Findings>,
+) -> Infallible {
+    let operator = Operator::new(&transport, &scenario, &findings);
+    let watcher = FenceMonitor::new(&transport, &scenario, &findings);
+    tokio::select! {
+        biased;
+        never = operator.work() => never,
+        never = watcher.work() => never,
+        never = retention::force_leave_overdue(transport, scenario, findings) => never,
     }
 }
 
@@ -390,7 +398,7 @@ mod tests {
     use super::*;
 
     fn answer(status: u16, etag: Option<&str>, body: Value) -> Answer {
-        Answer { status, etag: etag.map(str::to_owned), body, causal: None }
+        Answer { status, etag: etag.map(str::to_owned), body, head: String::new() }
     }
 
     #[test]

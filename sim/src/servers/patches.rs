@@ -289,8 +289,12 @@ mod tests {
     fn status_header_and_body_must_agree() {
         let etag = Etag([0xab; 16]);
         let body = json!({ "etag": etag.to_string(), "created": true, "changed": true, "held_by": 0 });
-        let answer =
-            |status, tag: Etag| Answer { status, etag: Some(format!("\"{tag}\"")), body: body.clone(), causal: None };
+        let answer = |status, tag: Etag| Answer {
+            status,
+            etag: Some(format!("\"{tag}\"")),
+            body: body.clone(),
+            head: String::new(),
+        };
         assert!(engine_result(&answer(201, etag)).unwrap().unwrap().is_ok());
         assert!(engine_result(&answer(202, etag)).unwrap().unwrap().is_ok());
         assert!(engine_result(&answer(200, etag)).is_err(), "it was created");

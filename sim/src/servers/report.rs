@@ -215,7 +215,8 @@ mod tests {
     fn broken(statuses: [u16; 2], value: &Value, losses: &[Loss]) -> (Vec<Invariant>, u64) {
         let scenario = Scenario::from_toml(TWO_WRITES).unwrap();
         let asked = [at_s(1), at_s(5)];
-        let reply = |place: usize| Answer { status: statuses[place], etag: None, body: Value::Null, causal: None };
+        let reply =
+            |place: usize| Answer { status: statuses[place], etag: None, body: Value::Null, head: String::new() };
         let seen = Seen { value: Some(value.clone()), ..Seen::default() };
         let findings = Findings {
             answers: (0..2).map(|place| (place, (asked[place], Some((asked[place], reply(place)))))).collect(),

@@ -20,10 +20,16 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct Answer {
     pub(crate) status: u16,
     pub(crate) etag: Option<String>,
-    #[cfg_attr(not(feature = "l2"), expect(dead_code, reason = "only the swarm sends causal tokens"))]
-    pub(crate) causal: Option<String>,
+    pub(super) head: String,
     /// A string if the body is not valid JSON.
     pub(crate) body: Value,
+}
+
+impl Answer {
+    pub(crate) fn header(&self, wanted: &str) -> Option<&str> {
+        let mut headers = self.head.lines().filter_map(|line| line.split_once(':'));
+        headers.find_map(|(name, value)| name.eq_ignore_ascii_case(wanted).then(|| value.trim()))
+    }
 }
 
 #[derive(Clone, Debug, Default)]
@@ -126,17 +132,12 @@ impl Request {
         self.send(transport, node).await?.read_to_string(&mut reply).await?;
         let (head, body) = reply.split_once("\r\n\r\n").ok_or(io::ErrorKind::InvalidData)?;
         let status = head.split(' ').nth(1).and_then(|status| status.parse().ok()).ok_or(io::ErrorKind::InvalidData)?;
-        let header = |wanted: &str| {
-            let value = |line: &str| {
-                let (name, value) = line.split_once(':')?;
-                name.eq_ignore_ascii_case(wanted).then(|| value.trim().to_owned())
-            };
-            head.lines().find_map(value)
-        };
-        let is_chunked = header("transfer-encoding").is_some_and(|encoding| encoding.eq_ignore_ascii_case("chunked"));
+        let answer = Answer { status, etag: None, head: head.to_owned(), body: Value::Null };
+        let is_chunked =
+            answer.header("transfer-encoding").is_some_and(|encoding| encoding.eq_ignore_ascii_case("chunked"));
         let body = if is_chunked { dechunk(body).ok_or(io::ErrorKind::InvalidData)? } else { body.to_owned() };
         let body = serde_json::from_str(&body).unwrap_or(Value::String(body));
-        Ok(Answer { status, etag: header("etag"), causal: header("knot-causal"), body })
+        Ok(Answer { etag: answer.header("etag").map(str::to_owned), body, ..answer })
     }
 }
 

@@ -31,7 +31,7 @@ pub(super) struct Expired {
 }
 
 /// While faults last, force-leaves the unreachable members that hold trimming back on the first running server.
-pub(crate) async fn force_leave_overdue<R: Transport>(
+pub(super) async fn force_leave_overdue<R: Transport>(
     transport: R,
     scenario: Arc<Scenario>,
     findings: Shared<Findings>,

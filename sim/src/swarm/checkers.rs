@@ -7,10 +7,13 @@ mod deletes;
 mod expiry;
 mod feeds;
 mod kept;
+mod merging;
 mod once;
 mod queries;
 mod reads;
 mod replicas;
+mod rights;
+mod status;
 
 use std::collections::BTreeMap;
 
@@ -31,14 +34,27 @@ pub(crate) enum Promise {
     Kept,
     Once,
     Deleted,
+    Removed,
+    OneValue,
+    Conflicts,
+    Limits,
     HeldBy,
     OwnWrites,
     TokenShows,
     TokenArrives,
     NeverEarly,
     ExpiresInTime,
+    DeadlineKept,
+    Totals,
     Queries,
     Feeds,
+    Expiries,
+    Readers,
+    Writers,
+    Granted,
+    Status,
+    Trimmed,
+    Own,
 }
 
 /// How the cases of one promise have ended.
@@ -62,7 +78,13 @@ pub(crate) fn check(swarm: &Swarm, history: &History, ended: Instant) -> Verdict
         Some(Err((node, why))) => verdicts.breach(Promise::InSync, ended, *node, why),
         None => {}
     }
-    let checkers: [fn(&Swarm, &History, &mut Verdicts); 8] = [
+    for (name, verdict) in &history.own {
+        match verdict {
+            Ok(()) => verdicts.hold(Promise::Own),
+            Err(why) => verdicts.breach(Promise::Own, ended, 0, &format!("{name}: {why}")),
+        }
+    }
+    let checkers: [fn(&Swarm, &History, &mut Verdicts); 11] = [
         kept::check,
         once::check,
         deletes::check,
@@ -71,6 +93,9 @@ pub(crate) fn check(swarm: &Swarm, history: &History, ended: Instant) -> Verdict
         expiry::check,
         queries::check,
         feeds::check,
+        merging::check,
+        rights::check,
+        status::check,
     ];
     checkers.iter().for_each(|check| check(swarm, history, &mut verdicts));
     verdicts
@@ -83,6 +108,10 @@ impl Promise {
             Self::Kept => ("kept or listed", Invariant::AcknowledgedKept),
             Self::Once => ("at most once", Invariant::NoPhantom),
             Self::Deleted => ("stays deleted", Invariant::DeletedStaysDeleted),
+            Self::Removed => ("stays removed", Invariant::EditedAsAsked),
+            Self::OneValue => ("one value", Invariant::ReplayEqual),
+            Self::Conflicts => ("conflicts", Invariant::ViewsAgree),
+            Self::Limits => ("limits", Invariant::EditedAsAsked),
             Self::HeldBy => ("held by", Invariant::DurableBeforeAcknowledged),
             Self::OwnWrites => ("own writes", Invariant::ReadsOwnWrites),
             Self::TokenShows => ("token shows", Invariant::CausalReads),
@@ -91,6 +120,15 @@ impl Promise {
             Self::ExpiresInTime => ("expires in time", Invariant::SpreadInTime),
             Self::Queries => ("queries", Invariant::ViewsAgree),
             Self::Feeds => ("feeds", Invariant::FeedComplete),
+            Self::DeadlineKept => ("deadline kept", Invariant::EditedAsAsked),
+            Self::Totals => ("totals", Invariant::EditedAsAsked),
+            Self::Expiries => ("expiries", Invariant::FeedComplete),
+            Self::Readers => ("readers", Invariant::ScopeEntitlement),
+            Self::Writers => ("writers", Invariant::NoPhantom),
+            Self::Granted => ("granted", Invariant::Convergence),
+            Self::Status => ("status", Invariant::ViewsAgree),
+            Self::Trimmed => ("trimmed", Invariant::HistoryBounded),
+            Self::Own => ("own workload", Invariant::EditedAsAsked),
         }
     }
 }

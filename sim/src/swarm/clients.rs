@@ -1,9 +1,14 @@
-//! Sends a scenario's requests over HTTP, and records the responses in the history.
+//! Carries out a scenario's steps over HTTP, and records the responses in the history.
 
 mod audit;
 mod feed;
+mod operator;
+mod own;
 mod reads;
+mod rights;
+mod secrets;
 mod set_up;
+mod status;
 mod writes;
 
 use std::collections::BTreeSet;
@@ -16,62 +21,101 @@ use serde_json::Value;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-pub(crate) use self::set_up::Origin;
+use self::operator::Operator;
+pub(crate) use self::own::Program;
+pub use self::own::{Cluster, Response, Workload};
+use self::set_up::User;
 use super::history::{History, View};
-use super::scenario::{Step, Swarm, Verb};
-use crate::servers::{Answer, Request, Transport, joined, rows};
+use super::scenario::{Credential, SET_UP_MS, Step, Swarm, Verb};
+use super::site::{Link, Site};
+use crate::checker::Invariant;
+use crate::servers::{self, Answer, Findings, Request, joined, rows};
 use crate::shared::Shared;
 
 const VIEW_INTERVAL: Duration = Duration::from_millis(400);
+const TRIES: u32 = 30;
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What every request needs.
 #[derive(Clone)]
-struct Client<R> {
-    transport: R,
+struct Client {
+    site: Link,
     swarm: Arc<Swarm>,
     history: Shared<History>,
-    /// The user's API token.
-    user_token: Arc<str>,
+    /// Has the losses that faults have caused so far.
+    findings: Shared<Findings>,
+    users: Shared<Vec<User>>,
 }
 
-/// Prepares the cluster, sends the requests, and reads the final state. `connect` configures a leaf before its start.
-pub(crate) async fn run<R: Transport>(
-    transport: R,
+/// Prepares the cluster, carries out the steps, and reads the final state.
+pub(crate) async fn run(
+    site: Arc<dyn Site>,
     swarm: Arc<Swarm>,
-    history: Shared<History>,
-    connect: impl Fn(usize, &Origin),
-) -> Result<(), String> {
-    swarm.check()?;
-    let mut client = Client { transport, swarm, history, user_token: "".into() };
-    client.user_token = set_up::set_up(&client, connect).await?.into();
-    tokio::select! {
+    (history, findings): (Shared<History>, Shared<Findings>),
+    programs: Vec<Box<dyn Program>>,
+) {
+    let client = Client { site: Link(site), swarm, history, findings, users: Shared::default() };
+    let stage = Arc::new(client.swarm.played().expanded());
+    let ended = tokio::select! {
         biased;
-        never = watch_members(&client) => match never {},
-        () = send_all(&client) => {}
+        never = servers::operate(client.site.clone(), stage, client.findings.clone()) => match never {},
+        ended = Box::pin(play(&client, &programs)) => ended,
+    };
+    client.history.get().losses = client.findings.get().losses().to_vec();
+    if let Err(why) = ended {
+        client.findings.get().violation(Invariant::Progress, client.now(), 0, format!("cannot set up: {why}"));
     }
-    let end = audit::audit(&client).await;
-    client.history.get().end = Some(end);
+}
+
+async fn play(client: &Client, programs: &[Box<dyn Program>]) -> Result<(), String> {
+    client.swarm.check()?;
+    set_up::set_up(client).await?;
+    client.sleep_until_ms(SET_UP_MS).await;
+    let work = async {
+        let (_, mut verdicts) = tokio::select! {
+            biased;
+            never = watch_members(client) => match never {},
+            done = async { tokio::join!(biased; send_all(client), own::run_all(client, programs)) } => done,
+        };
+        let end = audit::audit(client).await;
+        if end.is_ok() {
+            own::check_all(client, programs, &mut verdicts).await;
+        }
+        (end, verdicts)
+    };
+    let (end, verdicts) = tokio::select! {
+        biased;
+        never = secrets::watch_leaves(client) => match never {},
+        done = work => done,
+    };
+    let history = &mut *client.history.get();
+    (history.end, history.own) = (Some(end), verdicts);
     Ok(())
 }
 
-async fn send_all<R: Transport>(client: &Client<R>) {
-    let (mut requests, followed) = (JoinSet::new(), Shared::new(BTreeSet::new()));
-    for (id, step) in client.swarm.workload.requests.iter().cloned().enumerate() {
+#[expect(clippy::wildcard_enum_match_arm, reason = "the rest are the operator's")]
+async fn send_all(client: &Client) {
+    let (mut requests, followed, operator) = (JoinSet::new(), Shared::new(BTreeSet::new()), Operator::default());
+    for (id, step) in client.swarm.steps.iter().cloned().enumerate() {
         client.sleep_until_ms(step.at_ms).await;
-        let (client, followed) = (client.clone(), followed.clone());
+        let (client, followed, operator) = (client.clone(), followed.clone(), operator.clone());
         requests.spawn(async move {
             match step.action {
                 Verb::Read => reads::read(&client, id, step).await,
                 Verb::Query => drop(reads::query(&client, step).await),
-                // Each collection has one reader.
-                Verb::Follow if followed.get().insert(step.collection.clone()) => {
-                    feed::follow(&client, step.node, &step.collection).await;
-                    followed.get().remove(&step.collection);
+                // Each view of a collection has one reader.
+                Verb::Follow if followed.get().insert((step.collection.clone(), step.view)) => {
+                    feed::follow(&client, step.node, &step.collection, step.view).await;
+                    followed.get().remove(&(step.collection, step.view));
                 }
                 Verb::Follow => {}
-                Verb::Set | Verb::Bulk | Verb::Increment | Verb::Append | Verb::Create | Verb::Delete | Verb::Renew => {
-                    writes::write(&client, id, step).await;
-                }
+                Verb::Status => drop(status::compare(&client, step).await),
+                Verb::History => drop(status::count_trimmed(&client, step).await),
+                Verb::Note | Verb::Brief => secrets::write(&client, &step).await,
+                Verb::Peek => secrets::peek(&client, &step).await,
+                verb if verb.changes_rights() => rights::change(&client, &step).await,
+                verb if verb.is_write() => drop(writes::write(&client, id, step).await),
+                _ => operator.act(&client, step).await,
             }
         });
     }
@@ -82,8 +126,8 @@ async fn send_all<R: Transport>(client: &Client<R>) {
 }
 
 /// The promises of expiry depend on which members each server counts as live.
-async fn watch_members<R: Transport>(client: &Client<R>) -> Infallible {
-    let has_leases = client.swarm.workload.requests.iter().any(|step| step.action == Verb::Renew);
+async fn watch_members(client: &Client) -> Infallible {
+    let has_leases = client.swarm.has_step(Verb::is_renewal);
     let mut watchers = JoinSet::<Infallible>::new();
     for (node, client) in client.swarm.servers().filter(|_| has_leases).map(|node| (node, client.clone())) {
         watchers.spawn(async move {
@@ -106,9 +150,9 @@ async fn watch_members<R: Transport>(client: &Client<R>) -> Infallible {
     }
 }
 
-impl<R: Transport> Client<R> {
+impl Client {
     fn now(&self) -> Instant {
-        self.transport.now()
+        self.site.0.now()
     }
 
     async fn sleep_until_ms(&self, at_ms: u64) {
@@ -117,7 +161,7 @@ impl<R: Transport> Client<R> {
 
     /// Boxed, because every future that asks would otherwise hold and compile a copy.
     async fn ask(&self, node: usize, request: &Request) -> Result<Answer, String> {
-        Box::pin(request.ask(&self.transport, node)).await.map_err(|error| error.to_string())
+        Box::pin(request.ask(&self.site, node)).await.map_err(|error| error.to_string())
     }
 
     /// The body of a successful response.
@@ -146,13 +190,35 @@ impl<R: Transport> Client<R> {
         Err(format!("the page {next} repeats"))
     }
 
+    /// Repeats a request for a few seconds. The server may still be starting.
+    async fn insist(&self, node: usize, request: &Request) -> Result<Value, String> {
+        for _ in 1..TRIES {
+            if let Ok(body) = self.send(node, request).await {
+                return Ok(body);
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+        self.send(node, request).await.map_err(|why| format!("n{node} answers {request:?} with {why}"))
+    }
+
+    fn user(&self, user: usize) -> User {
+        self.users.get()[user].clone()
+    }
+
+    fn with_credential(&self, step: &Step, request: Request) -> Request {
+        match step.by {
+            _ if self.swarm.is_leaf(step.node) => request,
+            Credential::Admin => request,
+            Credential::Token => request.by(&self.user(step.user).token),
+            Credential::Session => request.by(&self.user(step.user).session),
+        }
+    }
+
     /// Adds the step's credential and causal token. Returns the write that the token comes from.
     fn with_options(&self, step: &Step, mut request: Request) -> (Request, Option<usize>) {
         // Tokens of either kind do not pass between a leaf and its cluster.
         let issuer = |node: usize| self.swarm.is_leaf(node).then_some(node);
-        if step.user && issuer(step.node).is_none() {
-            request = request.by(&self.user_token);
-        }
+        request = self.with_credential(step, request);
         let history = self.history.get();
         let source = history.writes.iter().enumerate().rev().find_map(|(index, write)| {
             let fits = step.after == Some(write.step.mark) && issuer(write.step.node) == issuer(step.node);

@@ -2,6 +2,7 @@
 //! server.
 
 pub(crate) mod marks;
+pub(crate) mod secrets;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +10,9 @@ use knot_engine::Instant;
 use serde_json::Value;
 
 use self::marks::Marks;
-use super::scenario::{Step, Verb};
+pub(crate) use self::secrets::Place;
+use self::secrets::{RightsChange, Secret, Setting, Sighting};
+use super::scenario::{self, Step, Verb};
 use crate::scenario::Target;
 use crate::servers::Loss;
 
@@ -22,7 +25,18 @@ pub(crate) struct History {
     /// In order for each collection.
     pub(crate) feeds: Vec<FeedSession>,
     pub(crate) views: Vec<View>,
+    pub(crate) claims: Vec<Claim>,
+    /// The steps `history`, with the number of trimmed changes.
+    pub(crate) trimmed: Vec<(Step, Instant, u64)>,
+    pub(crate) secrets: BTreeMap<u32, Secret>,
+    pub(crate) sightings: Vec<Sighting>,
+    /// In the order of sending.
+    pub(crate) rights: Vec<RightsChange>,
+    /// What the operator has done.
+    pub(crate) operations: Vec<(Step, Instant)>,
     pub(crate) losses: Vec<Loss>,
+    /// The verdict of each of a program's own workloads.
+    pub(crate) own: Vec<(&'static str, Result<(), String>)>,
     /// `None` if the run ended early. An error names a machine that is not in sync, and why.
     pub(crate) end: Option<Result<End, (usize, String)>>,
 }
@@ -36,8 +50,10 @@ pub(crate) struct Write {
     pub(crate) sent: Instant,
     /// If the request had a causal token: the index of the write that returned it.
     pub(crate) token_of: Option<usize>,
-    /// For a delete, the marks of the state that it deletes.
+    /// The marks that it deletes, removes or overwrites.
     pub(crate) seen: BTreeSet<u32>,
+    /// For a `put`.
+    pub(crate) body: Option<Value>,
     pub(crate) reply: Option<Reply>,
     /// If the reply counts other servers: what each of them showed right afterwards.
     pub(crate) witnesses: Vec<Look>,
@@ -47,7 +63,9 @@ pub(crate) struct Write {
 pub(crate) struct Reply {
     pub(crate) at: Instant,
     pub(crate) status: u16,
+    pub(crate) created: bool,
     pub(crate) changed: bool,
+    pub(crate) total: Option<u64>,
     pub(crate) held_by: usize,
     pub(crate) token: Option<String>,
     pub(crate) error: String,
@@ -66,6 +84,7 @@ pub(crate) struct Read {
 #[derive(Debug)]
 pub(crate) struct Look {
     pub(crate) node: usize,
+    pub(crate) is_on_leaf: bool,
     pub(crate) sent: Instant,
     pub(crate) answered: Instant,
     /// The error of a failed GET is its status and message.
@@ -81,7 +100,9 @@ pub(crate) struct State {
     pub(crate) etag: String,
     pub(crate) value: Value,
     pub(crate) marks: Marks,
+    pub(crate) conflicts: Value,
     pub(crate) in_conflicts: BTreeSet<u32>,
+    pub(crate) expires_in_s: Option<u64>,
 }
 
 /// An unplaced edit of a server, or a refused change of a leaf.
@@ -106,10 +127,20 @@ pub(crate) struct Query {
     pub(crate) rows: Vec<Value>,
 }
 
-/// One connection to the feed. It resumes from the last id of the collection's earlier sessions.
+/// A machine has said that it and a peer held the same data at some time.
+#[derive(Debug)]
+pub(crate) struct Claim {
+    pub(crate) step: Step,
+    pub(crate) agreed: Instant,
+    /// Of the step's document on the peer, afterwards.
+    pub(crate) look: Look,
+}
+
+/// One connection to the feed. It resumes from the last id of the earlier sessions with its collection and view.
 #[derive(Debug)]
 pub(crate) struct FeedSession {
     pub(crate) collection: String,
+    pub(crate) view: scenario::View,
     pub(crate) node: usize,
     pub(crate) at: Instant,
     pub(crate) events: Vec<FeedEvent>,
@@ -138,6 +169,10 @@ pub(crate) struct End {
     /// Without deleted and expired documents.
     pub(crate) documents: BTreeMap<Target, State>,
     pub(crate) listed: Vec<Listed>,
+    /// The boards that a list with `conflicts=true` returns, with their conflicts. `None` if a release lacks that.
+    pub(crate) conflicted: Option<BTreeMap<String, Value>>,
+    /// The secrets of the notes that the cluster holds.
+    pub(crate) notes: BTreeSet<u32>,
     /// Reads with the causal tokens of a sample of the writes.
     pub(crate) token_reads: Vec<(usize, Look)>,
 }
@@ -160,7 +195,7 @@ impl History {
         self.writes.iter().filter(move |write| write.step.has_same_document(step))
     }
 
-    /// Whether a delete that may have been applied had seen the edit.
+    /// Whether a write that may have been applied deletes, removes or overwrites the edit.
     pub(crate) fn is_deleted(&self, step: &Step) -> bool {
         self.writes_to(step).any(|write| !write.is_refused() && write.seen.contains(&step.mark))
     }
@@ -171,11 +206,51 @@ impl History {
         self.losses.iter().any(|loss| loss.node == write.step.node && loss.since <= stored && write.sent <= loss.until)
     }
 
-    /// Whether faults can have taken the write from its machine, and from as many others as the reply counted.
+    /// Whether faults can have taken the write from its machine, from as many others as the reply counted, and from
+    /// each server that has shown it.
     pub(crate) fn may_be_lost(&self, write: &Write) -> bool {
         let later = self.losses.iter().filter(|loss| loss.node != write.step.node && write.sent <= loss.until);
         let others: BTreeSet<usize> = later.map(|loss| loss.node).collect();
-        self.has_author_lost(write) && write.reply.as_ref().is_none_or(|reply| reply.held_by <= others.len())
+        let has_lost = |look: &Look| {
+            self.losses.iter().any(|loss| loss.node == look.node && (loss.since..=loss.until).contains(&look.answered))
+        };
+        self.has_author_lost(write)
+            && write.reply.as_ref().is_none_or(|reply| reply.held_by <= others.len())
+            && self.showing(&write.step).filter(|look| !look.is_on_leaf).all(has_lost)
+    }
+
+    /// Whether the write's machine has lost a disk since, and with it an entry that may have listed the write.
+    pub(crate) fn may_have_lost_list(&self, write: &Write) -> bool {
+        self.losses.iter().any(|loss| loss.node == write.step.node && write.sent <= loss.until)
+    }
+
+    /// Whether an earlier attempt of the edit was sent, and this one may have changed something too.
+    pub(crate) fn is_retry(&self, write: &Write) -> bool {
+        write.acknowledged().is_none_or(|reply| reply.changed)
+            && self.writes_to(&write.step).any(|first| first.step.mark == write.step.mark && first.id < write.id)
+    }
+
+    /// The reads that have shown an edit.
+    pub(crate) fn showing<'a>(&'a self, step: &'a Step) -> impl Iterator<Item = &'a Look> {
+        let reads = self.reads.iter().filter(move |read| read.step.has_same_document(step)).map(|read| &read.look);
+        reads.filter(move |look| look.state.as_ref().is_ok_and(|state| state.shows(step.mark)))
+    }
+
+    /// Whether the operator has done this at or after that time.
+    pub(crate) fn has_operation(&self, verbs: &[Verb], from: Instant) -> bool {
+        self.operations.iter().any(|(step, at)| verbs.contains(&step.action) && from <= *at)
+    }
+
+    /// The latest setting of this kind that was sent for the user.
+    pub(crate) fn last_setting(&self, user: usize, kind: &Setting) -> Option<&Setting> {
+        let changes = self.rights.iter().rev().filter(|change| change.user == user);
+        changes.map(|change| &change.setting).find(|setting| setting.is_same_kind(kind))
+    }
+
+    /// Whether a leaf of the user may have refused its own edits or removed documents, for lack of a right.
+    pub(crate) fn has_restricted(&self, user: usize) -> bool {
+        let restricts = |it: &Setting| matches!(it, Setting::Active(false) | Setting::Permissions { edits: false, .. });
+        self.rights.iter().any(|change| change.user == user && restricts(&change.setting))
     }
 
     /// Whether the machine's disk was replaced or damaged in this interval.
@@ -204,6 +279,10 @@ impl State {
         self.marks.contains_key(&mark) || self.in_conflicts.contains(&mark)
     }
 
+    pub(crate) fn has_conflicts(&self) -> bool {
+        self.conflicts.as_array().is_some_and(|conflicts| !conflicts.is_empty())
+    }
+
     pub(crate) fn all_marks(&self) -> BTreeSet<u32> {
         self.marks.keys().chain(&self.in_conflicts).copied().collect()
     }
@@ -216,13 +295,21 @@ impl Listed {
         } else {
             marks::of(&self.value).contains_key(&step.mark)
         };
-        is_edit && self.document == step.target().id().to_string()
+        is_edit && self.is_of(step)
+    }
+
+    pub(crate) fn is_of(&self, step: &Step) -> bool {
+        self.document == step.target().id().to_string()
     }
 }
 
 impl End {
     pub(crate) fn shows(&self, step: &Step) -> bool {
         self.documents.get(&step.target()).is_some_and(|state| state.shows(step.mark))
+    }
+
+    pub(crate) fn lists_document(&self, step: &Step) -> bool {
+        self.listed.iter().any(|entry| entry.is_of(step))
     }
 
     pub(crate) fn lists(&self, step: &Step) -> bool {

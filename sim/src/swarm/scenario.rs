@@ -1,166 +1,88 @@
-//! A swarm's input: an ordinary scenario for machines and faults, and a table `[swarm]` with the requests.
+//! A swarm's input: an ordinary scenario for machines and faults, and a table `[swarm]` with the steps.
 //!
-//! Every request stands alone, so a shrunk scenario can lack any of them.
+//! Every step stands alone, so a shrunk scenario can lack any of them.
 
-use std::collections::BTreeMap;
+mod check;
+mod step;
 
-use knot_engine::documents::DocumentId;
 use serde::{Deserialize, Serialize};
 
-use crate::level::Level;
-use crate::scenario::{Action, FaultKind, Operation, Scenario, ScenarioError, Target, is_default};
-use crate::servers::LEAF_ZONE;
+pub(crate) use self::step::{Credential, Grant, Right, Step, Verb, View};
+use crate::scenario::{Fault, FaultKind, LEAF_ZONE, Operation, Scenario, ScenarioError, Target, is_default};
 
-/// The user, the tokens and the ledgers exist by then, and the leaves are in sync.
+/// The users, the tokens and the ledgers exist by then, and the leaves are in sync.
 pub(crate) const SET_UP_MS: u64 = 7_000;
+/// Their tokens exist by then.
+const LEAVES_START_MS: u64 = 3_500;
 
-/// Documents that only grow.
+/// Documents that only grow. They exist from the start, unless their key begins with [`NEW_LEDGER`].
 pub(crate) const LEDGERS: &str = "ledgers";
+pub(crate) const NEW_LEDGER: &str = "new";
 /// Documents that are created, edited, deleted and created again.
 pub(crate) const JOBS: &str = "jobs";
+/// Documents that several machines create at once, and whose arrays and titles they then edit.
+pub(crate) const BOARDS: &str = "boards";
 /// Documents that are renewed for a while, and then expire.
 pub(crate) const LEASES: &str = "leases";
-pub(crate) const COLLECTIONS: [&str; 3] = [LEDGERS, JOBS, LEASES];
+pub(crate) const COLLECTIONS: [&str; 4] = [LEDGERS, JOBS, BOARDS, LEASES];
+/// Documents that are written once, and that rights and grants protect.
+pub(crate) const NOTES: [&str; 3] = ["todos", "app.a", "app.b"];
 
-/// The time to live of a ledger or a job must outlast the run.
+/// A time to live that outlasts the run.
 pub(crate) const LONG_TTL_S: u64 = 3_600;
-/// A lease must expire while the cluster settles.
-const LEASE_TTL_MAX_S: u64 = 30;
-/// A digit of a counter has room for three attempts.
-const ATTEMPTS_MAX: usize = 3;
-const REQUESTS_MAX: usize = 100_000;
+/// A shorter one must end while the cluster settles.
+pub(crate) const LEASE_TTL_MAX_S: u64 = 30;
+/// The marks of notes stay below those of the setup's secrets.
+pub(crate) const MARK_MAX: u32 = 999_999;
 const TABLE: &str = "swarm";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Swarm {
     /// Has no operations and no clients.
     pub(crate) stage: Scenario,
-    pub(crate) workload: Workload,
+    pub(crate) settings: Settings,
+    /// In time order.
+    pub(crate) steps: Vec<Step>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub(crate) struct Workload {
+pub(crate) struct Settings {
     /// Declares an index on the array of the ledgers.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) indexed: bool,
-    /// In time order.
-    pub(crate) requests: Vec<Step>,
+    /// Beside user 0. The leaves belong to the users in turn.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) other_users: usize,
+    /// The users have grants instead of permissions.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) grants: bool,
+    /// Lowers the limit on a document's fields and elements.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) nodes_max: Option<u16>,
+    /// The names of the servers that run an earlier release, at level 3.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) earlier: Vec<String>,
+    /// The collections of a program's own workloads.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) collections: Vec<String>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) mistake: Option<Mistake>,
 }
 
-/// One request.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct Step {
-    pub(crate) at_ms: u64,
-    pub(crate) node: usize,
-    pub(crate) action: Verb,
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub(crate) zone: Option<String>,
-    pub(crate) collection: String,
-    /// A feed ignores it.
-    pub(crate) key: String,
-    /// Identifies an edit within its document. Writes with one mark are attempts of one edit.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub(crate) mark: u32,
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub(crate) w: usize,
-    /// Sends an idempotency key.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub(crate) keyed: bool,
-    /// Sends the causal token of this mark's latest acknowledged attempt, if that is valid on the machine.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub(crate) after: Option<u32>,
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub(crate) ttl_s: Option<u64>,
-    /// Sends `If-Match: *`.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub(crate) conditional: bool,
-    /// Sends the user's API token instead of the admin token. A leaf always writes as that user.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub(crate) user: bool,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// A planted mistake outside the engine. The `Sabotage` of each preset describes them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Verb {
-    /// A merge patch of a new field.
-    Set,
-    /// The same as a bulk write.
-    Bulk,
-    Increment,
-    /// A JSON Patch that adds to the array.
-    Append,
-    /// A PUT with `If-None-Match: *`.
-    Create,
-    /// Reads the document, and deletes that state.
-    Delete,
-    /// A PUT with a time to live.
-    Renew,
-    #[default]
-    Read,
-    /// Looks for the document by the last element of its array.
-    Query,
-    /// Resumes the collection's feed for a moment.
-    Follow,
-}
-
-impl Verb {
-    pub(crate) const fn name(self) -> &'static str {
-        match self {
-            Self::Set => "set",
-            Self::Bulk => "bulk",
-            Self::Increment => "increment",
-            Self::Append => "append",
-            Self::Create => "create",
-            Self::Delete => "delete",
-            Self::Renew => "renew",
-            Self::Read => "read",
-            Self::Query => "query",
-            Self::Follow => "follow",
-        }
-    }
-
-    pub(crate) const fn is_write(self) -> bool {
-        !matches!(self, Self::Read | Self::Query | Self::Follow)
-    }
-
-    /// Whether a value shows the mark of such a write.
-    pub(crate) const fn leaves_mark(self) -> bool {
-        matches!(self, Self::Set | Self::Bulk | Self::Increment | Self::Append | Self::Create)
-    }
-
-    /// Servers ignore the key of any other write.
-    pub(crate) const fn takes_key(self) -> bool {
-        matches!(self, Self::Set | Self::Increment | Self::Append | Self::Create)
-    }
-
-    const fn collections(self) -> &'static [&'static str] {
-        match self {
-            Self::Set => &[LEDGERS, JOBS],
-            Self::Bulk | Self::Increment | Self::Append | Self::Query => &[LEDGERS],
-            Self::Create | Self::Delete => &[JOBS],
-            Self::Renew => &[LEASES],
-            Self::Read | Self::Follow => &COLLECTIONS,
-        }
-    }
-}
-
-impl Step {
-    pub(crate) fn target(&self) -> Target {
-        Target { zone: self.zone.clone(), collection: self.collection.clone(), key: self.key.clone() }
-    }
-
-    pub(crate) fn has_same_document(&self, other: &Self) -> bool {
-        (&self.key, &self.collection, &self.zone) == (&other.key, &other.collection, &other.zone)
-    }
-
-    /// What the shrinker and the page know of a request.
-    pub(crate) fn operation(&self, id: usize) -> Operation {
-        let id = u32::try_from(id).expect("the number of requests is limited");
-        let at_us = self.at_ms.saturating_mul(1_000);
-        Operation { id, at_us, node: self.node, action: Action::Own, replicas: self.w, target: self.target() }
-    }
+pub(crate) enum Mistake {
+    RightsKept,
+    RefusalsHidden,
+    CollectionIgnored,
+    LeafIsMember,
+    LeafErases,
+    UserIdIgnored,
+    TokenGrantsIgnored,
+    AllAnnounced,
+    LostDocumentsKept,
 }
 
 impl Swarm {
@@ -168,45 +90,58 @@ impl Swarm {
     pub(crate) fn from_toml(text: &str) -> Result<Option<Self>, ScenarioError> {
         #[derive(Deserialize)]
         struct File {
-            swarm: Option<Workload>,
+            swarm: Option<Table>,
             #[serde(flatten)]
             stage: toml::Table,
         }
-        let File { swarm: Some(mut workload), stage } = toml::from_str(text).map_err(Box::new)? else {
+        #[derive(Deserialize)]
+        struct Table {
+            #[serde(default)]
+            requests: Vec<Step>,
+            #[serde(flatten)]
+            settings: toml::Table,
+        }
+        let File { swarm: Some(Table { requests: mut steps, settings }), stage } =
+            toml::from_str(text).map_err(Box::new)?
+        else {
             return Ok(None);
         };
-        workload.requests.sort_by_key(|step| step.at_ms);
-        let swarm = Self { stage: Scenario::from_toml(&stage.to_string())?, workload };
+        steps.sort_by_key(|step| step.at_ms);
+        let (stage, settings) = (Scenario::from_toml(&stage.to_string())?, settings.try_into().map_err(Box::new)?);
+        let swarm = Self { stage, settings, steps };
         swarm.check().map_err(ScenarioError::Invalid)?;
         Ok(Some(swarm))
     }
 
-    /// Gives each request one line.
+    /// Gives each step one line.
     pub(crate) fn to_toml(&self) -> Result<String, toml::ser::Error> {
-        let mut text =
-            format!("{}\n[{TABLE}]\nindexed = {}\nrequests = [\n", self.stage.to_toml()?, self.workload.indexed);
-        for step in &self.workload.requests {
+        let (stage, settings) = (self.stage.to_toml()?, toml::to_string(&self.settings)?);
+        let mut text = format!("{stage}\n[{TABLE}]\n{settings}requests = [\n");
+        for step in &self.steps {
             let fields = toml::to_string(step)?;
             text.push_str(&format!("  {{ {} }},\n", fields.lines().collect::<Vec<_>>().join(", ")));
         }
         Ok(text + "]\n")
     }
 
-    /// The stage with one operation for each request.
+    /// The stage with one operation for each step.
     pub(crate) fn outline(&self) -> Scenario {
-        let operations = self.workload.requests.iter().enumerate().map(|(id, step)| step.operation(id)).collect();
+        let operations = self.steps.iter().enumerate().map(|(id, step)| step.operation(id)).collect();
         Scenario { operations, ..self.stage.clone() }
     }
 
     /// Follows the cuts that were made in an [outline](Self::outline).
     pub(crate) fn cut_to(&self, mut outline: Scenario) -> Self {
-        let step = |Operation { id, node, replicas, .. }| Step {
-            node,
-            w: replicas,
-            ..self.workload.requests[id as usize].clone()
-        };
-        let requests = std::mem::take(&mut outline.operations).into_iter().map(step).collect();
-        Self { stage: outline, workload: Workload { requests, indexed: self.workload.indexed } }
+        let step = |Operation { id, node, replicas, .. }| Step { node, w: replicas, ..self.steps[id as usize].clone() };
+        let steps = std::mem::take(&mut outline.operations).into_iter().map(step).collect();
+        Self { stage: outline, settings: self.settings.clone(), steps }
+    }
+
+    /// The stage as a level plays it.
+    pub(crate) fn played(&self) -> Scenario {
+        let mut stage = self.stage.clone();
+        self.leaves().for_each(|leaf| stage.nodes[leaf].start_at_ms = LEAVES_START_MS);
+        stage
     }
 
     pub(crate) fn is_leaf(&self, node: usize) -> bool {
@@ -230,99 +165,44 @@ impl Swarm {
         self.servers().filter(|node| target.is_held_in(&self.stage.nodes[*node].zone)).collect()
     }
 
-    /// Refuses what the checkers cannot judge.
-    pub(crate) fn check(&self) -> Result<(), String> {
-        self.check_stage()?;
-        if self.workload.requests.len() > REQUESTS_MAX {
-            return Err(format!("[{TABLE}]: there are more than {REQUESTS_MAX} requests"));
-        }
-        let mut edits: BTreeMap<(Target, u32), Vec<&Step>> = BTreeMap::new();
-        for step in &self.workload.requests {
-            let within = |why: String| format!("[{TABLE}]: the request at {} ms: {why}", step.at_ms);
-            self.check_step(step).map_err(within)?;
-            if step.action.is_write() {
-                let attempts = edits.entry((step.target(), step.mark)).or_default();
-                attempts.iter().try_for_each(|earlier| self.check_retry(earlier, step)).map_err(within)?;
-                attempts.push(step);
-                if attempts.len() > ATTEMPTS_MAX {
-                    return Err(within(format!("an edit has at most {ATTEMPTS_MAX} attempts")));
-                }
-            }
-        }
-        Ok(())
+    pub(crate) fn users(&self) -> std::ops::RangeInclusive<usize> {
+        0..=self.settings.other_users
     }
 
-    fn check_stage(&self) -> Result<(), String> {
-        let Scenario { nodes, faults, .. } = &self.stage;
-        let has_fault = |is_so: fn(&FaultKind) -> bool| faults.iter().any(|fault| is_so(&fault.kind));
-        let mut unsupported = Level::Servers.cannot_play(&self.stage);
-        let knobs = [
-            ("clients", !self.stage.clients.is_empty()),
-            ("operations", !self.stage.operations.is_empty()),
-            ("administrators", self.stage.administrators),
-            ("tenants", self.stage.tenants),
-            ("core", !self.stage.core.is_empty()),
-            ("start_at_ms", nodes.iter().any(|node| node.start_at_ms > 0)),
-            ("own_cluster", nodes.iter().any(|node| node.own_cluster)),
-            ("clone", has_fault(|kind| matches!(kind, FaultKind::Clone { .. }))),
-            ("evict", has_fault(|kind| matches!(kind, FaultKind::Evict { .. }))),
-            ("faults without an end", faults.iter().any(|fault| fault.for_ms.is_none())),
-        ];
-        unsupported.extend(knobs.into_iter().filter(|(_, is_used)| *is_used).map(|(name, _)| name));
-        if !unsupported.is_empty() {
-            return Err(format!("a swarm does not support: {}", unsupported.join(", ")));
-        }
-        if faults.iter().any(|fault| fault.at_ms < SET_UP_MS) {
-            return Err(format!("the faults of a swarm begin at {SET_UP_MS} ms or later"));
-        }
-        let is_wiped = |node: usize| {
-            faults.iter().any(|fault| fault.kind == FaultKind::DiskLost { node } || fault.kind.damages() == Some(node))
-        };
-        if self.servers().all(is_wiped) {
-            return Err("a swarm needs a server whose disk is neither lost nor damaged".to_owned());
-        }
-        Ok(())
+    /// The user of a leaf. `None` for a server.
+    pub(crate) fn owner(&self, node: usize) -> Option<usize> {
+        self.leaves().position(|leaf| leaf == node).map(|place| place % (self.settings.other_users + 1))
     }
 
-    fn check_step(&self, step: &Step) -> Result<(), String> {
-        let (verb, target) = (step.action, step.target());
-        DocumentId::new(target.scope(), &target.collection, &target.key).map_err(|error| error.to_string())?;
-        let Some(node) = self.stage.nodes.get(step.node) else { return Err(format!("there is no node {}", step.node)) };
-        let is_ttl_right = match step.ttl_s {
-            Some(ttl_s) if verb == Verb::Renew => (1..=LEASE_TTL_MAX_S).contains(&ttl_s),
-            Some(ttl_s) => verb.leaves_mark() && ttl_s == LONG_TTL_S,
-            None => verb != Verb::Renew,
-        };
-        if !(SET_UP_MS..=self.stage.quiet_at_ms).contains(&step.at_ms) {
-            Err(format!("at_ms must be from {SET_UP_MS} to quiet_at_ms"))
-        } else if !verb.collections().contains(&step.collection.as_str()) {
-            Err(format!("{} applies only to {}", verb.name(), verb.collections().join(", ")))
-        } else if step.zone.is_some() && (step.collection != LEDGERS || self.is_leaf(step.node)) {
-            Err("only the ledgers of servers can belong to a zone".to_owned())
-        } else if !target.is_held_in(&node.zone) {
-            Err(format!("{} is not in the document's zone", node.name))
-        } else if step.keyed && !verb.takes_key() {
-            Err(format!("{} takes no idempotency key", verb.name()))
-        } else if !is_ttl_right {
-            Err(format!("ttl_s is 1 to {LEASE_TTL_MAX_S} for renew, and optionally {LONG_TTL_S} for other edits"))
-        } else {
-            Ok(())
-        }
+    /// The user in whose name a step acts. `None` for the administrator.
+    pub(crate) fn user_of(&self, step: &Step) -> Option<usize> {
+        self.owner(step.node).or((step.by != Credential::Admin).then_some(step.user))
     }
 
-    fn check_retry(&self, earlier: &Step, step: &Step) -> Result<(), String> {
-        let edit = |step: &Step| (step.action, step.ttl_s, step.user || self.is_leaf(step.node));
-        if earlier.keyed && step.keyed && edit(earlier) == edit(step) {
-            return Ok(());
-        }
-        Err(format!("the writes with mark {} must be keyed, and have the same action, ttl_s and user", step.mark))
+    /// Whether the fault concerns only leaves.
+    pub(crate) fn spares_servers(&self, fault: &Fault) -> bool {
+        let nodes = if let FaultKind::Partition { left, .. } = &fault.kind { left.clone() } else { fault.kind.nodes() };
+        !nodes.is_empty() && nodes.into_iter().all(|node| self.is_leaf(node))
+    }
+
+    pub(crate) fn has_step(&self, is_so: impl Fn(Verb) -> bool) -> bool {
+        self.steps.iter().any(|step| is_so(step.action))
+    }
+
+    pub(crate) fn has_mistake(&self, mistake: Mistake) -> bool {
+        self.settings.mistake == Some(mistake)
+    }
+
+    /// Whether the cluster can drop history during the run.
+    pub(crate) const fn trims(&self) -> bool {
+        self.stage.bounds.history_ms.is_some()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::swarm::draw;
+    use crate::swarm::draw::Preset;
 
     const SMALL: &str = "
         quiet_at_ms = 9000
@@ -330,12 +210,12 @@ mod tests {
         [swarm]
         requests = [
           { at_ms = 7000, node = 1, action = 'increment', collection = 'ledgers', key = 'k', mark = 1, keyed = true },
-          { at_ms = 8000, node = 0, action = 'increment', collection = 'ledgers', key = 'k', mark = 1, keyed = true, user = true },
+          { at_ms = 8000, node = 0, action = 'increment', collection = 'ledgers', key = 'k', mark = 1, keyed = true, by = 'token' },
         ]";
 
     #[test]
     fn drawn_scenarios_are_valid_and_round_trip() {
-        for swarm in (0..30).map(draw::swarm) {
+        for swarm in (0..30).flat_map(|seed| Preset::ALL.map(|preset| preset.draw(seed))) {
             assert_eq!(Swarm::from_toml(&swarm.to_toml().unwrap()).unwrap().as_ref(), Some(&swarm));
             assert_eq!(swarm.cut_to(swarm.outline()), swarm);
         }
@@ -346,10 +226,10 @@ mod tests {
         assert!(Swarm::from_toml(SMALL).unwrap().is_some());
         let lost = "faults = [{ at_ms = 7000, for_ms = 9, kind = 'disk_lost', node = 0 }]\n[swarm]";
         for (from, to, expected) in [
-            (", user = true", "", "at 8000 ms: the writes with mark 1 must be keyed"),
+            (", by = 'token'", "", "at 8000 ms: the writes with mark 1 must be keyed"),
             ("node = 1", "node = 2", "there is no node 2"),
             ("at_ms = 7000", "at_ms = 10", "at_ms must be from 7000"),
-            ("'ledgers'", "'jobs'", "increment applies only to ledgers"),
+            ("'ledgers'", "'jobs'", "increment applies only to ledgers, boards"),
             ("key = 'k'", "key = 'k', zone = 'gb'", "only the ledgers of servers"),
             ("key = 'k'", "key = 'k', ttl_s = 2", "ttl_s is"),
             ("key = 'k'", "key = 'k', ttl = 2", "unknown field `ttl`"),

@@ -2,8 +2,8 @@
 
 use knot_engine::Instant;
 
-use super::history::{History, Listed, Look, Write};
-use super::scenario::{Step, Swarm};
+use super::history::{Claim, History, Listed, Look, Write};
+use super::scenario::{Credential, Step, Swarm};
 use crate::recording::Recording;
 use crate::scenario::{Action, Operation, words};
 use crate::watch::{Answer, Observed, Observer};
@@ -22,7 +22,8 @@ pub(crate) fn add(recording: &mut Recording, swarm: &Swarm, history: &History, m
     for write in &history.writes {
         let request = request(&write.step, write.token_of.is_some());
         let seen = if write.seen.is_empty() { String::new() } else { format!(" seeing {:?}", write.seen) };
-        lines.push((write.sent, format!("{request}{seen}: {}", outcome(write))));
+        let body = write.body.as_ref().map(|body| format!(" {body}")).unwrap_or_default();
+        lines.push((write.sent, format!("{request}{seen}{body}: {}", outcome(write))));
         lines.extend(
             write
                 .witnesses
@@ -40,6 +41,23 @@ pub(crate) fn add(recording: &mut Recording, swarm: &Swarm, history: &History, m
         let found = query.rows.iter().map(|row| row["key"].to_string()).collect::<Vec<_>>().join(" ");
         lines.push((query.at, format!("{} for {}: {found}", request(&query.step, false), query.element)));
     }
+    lines.extend(history.operations.iter().map(|(step, at)| (*at, format!("n{} {}", step.node, step.action.name()))));
+    for change in &history.rights {
+        let known = change.known.map(|at| format!(", on all servers at {at}")).unwrap_or_default();
+        lines.push((change.sent, format!("user {} gets {:?}{known}", change.user, change.setting)));
+    }
+    for (number, secret) in history.secrets.iter().filter(|(_, secret)| secret.since > Instant::ZERO) {
+        lines.push((secret.since, format!("{:?} writes secret {number} for {:?}", secret.author, secret.audience)));
+    }
+    for seen in history.sightings.iter().filter(|seen| !seen.secrets.is_empty()) {
+        lines.push((
+            seen.during.1,
+            format!("n{} {:?} of {:?} has {:?}", seen.node, seen.place, seen.holder, seen.secrets),
+        ));
+    }
+    for Claim { step, agreed, look } in &history.claims {
+        lines.push((look.answered, format!("n{} agreed at {agreed} with n{}: {}", step.node, look.node, shown(look))));
+    }
     for session in &history.feeds {
         lines.push((session.at, format!("n{} follow {}", session.node, session.collection)));
         let events =
@@ -48,7 +66,9 @@ pub(crate) fn add(recording: &mut Recording, swarm: &Swarm, history: &History, m
     }
     if let Some(end) = history.settled() {
         lines.extend(
-            end.documents.iter().map(|(it, state)| (end.at, format!("all have {} as {}", it.id(), state.value))),
+            end.documents
+                .iter()
+                .map(|(it, state)| (end.at, format!("all have {} as {} {}", it.id(), state.value, state.conflicts))),
         );
         lines.extend(
             end.listed
@@ -91,7 +111,7 @@ fn request(step: &Step, has_token: bool) -> String {
         step.keyed.then(|| "keyed".to_owned()),
         step.after.filter(|_| has_token).map(|mark| format!("after={mark}")),
         step.ttl_s.map(|ttl_s| format!("ttl={ttl_s}s")),
-        step.user.then(|| "user".to_owned()),
+        (step.by != Credential::Admin).then(|| format!("user {}", step.user)),
     ];
     format!("n{} {} {}", step.node, step.action.name(), options.into_iter().flatten().collect::<Vec<_>>().join(" "))
 }

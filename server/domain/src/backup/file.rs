@@ -81,7 +81,14 @@ impl Backup {
             })
             .await?;
         let snapshot = handle.with_storage(|storage| storage.snapshot()).await??;
-        Ok(Self { manifest, snapshot })
+        Ok(Self::of(manifest, snapshot))
+    }
+
+    /// For the simulator, which has the store but no accounts.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn of(manifest: Manifest, snapshot: Box<dyn StoreSnapshot>) -> Self {
+        Self { manifest, snapshot }
     }
 
     /// Blocks until done.

@@ -14,9 +14,10 @@ pub(super) fn check(_: &Swarm, history: &History, verdicts: &mut Verdicts) {
         };
         if left.is_empty() || !left.is_subset(&delete.seen) {
             verdicts.hold(Promise::Deleted);
-        } else if end.lists(&delete.step) {
+        } else if end.lists_document(&delete.step) {
             verdicts.excuse(Promise::Deleted, LISTED);
-        } else if history.may_be_lost(delete) {
+        } else if history.may_be_lost(delete) || history.has_operation(&[Verb::RestoreCluster], delete.sent) {
+            // A leaf keeps no tombstone that the old cluster has purged, so it cannot repeat its delete.
             verdicts.excuse(Promise::Deleted, LOST_DISK);
         } else if left.iter().any(is_retried) {
             verdicts.excuse(Promise::Deleted, "a retry can be a write that the delete did not see");

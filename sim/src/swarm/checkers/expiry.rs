@@ -1,4 +1,5 @@
 //! A lease does not expire while live servers renew it in time. Without a fault, it is gone 2 s after its deadline.
+//! No patch removes a deadline.
 //!
 //! For example, a lease of 3 s is renewed by requests that are sent at 10 s and 12 s, and answered 0.1 s later. It is
 //! *covered* until 15 s, and no server may show it as deleted before then.
@@ -7,10 +8,10 @@ use std::time::Duration;
 
 use knot_engine::Instant;
 
-use super::{Promise, Verdicts};
+use super::{LISTED, LOST_DISK, Promise, Verdicts, name};
 use crate::scenario::FaultKind;
-use crate::swarm::history::{History, Read, View, Write};
-use crate::swarm::scenario::{LEASES, Swarm};
+use crate::swarm::history::{End, History, Read, View, Write};
+use crate::swarm::scenario::{LEASES, LEDGERS, Swarm};
 
 const DELETED_WITHIN: Duration = Duration::from_secs(2);
 /// The members' views are sampled, so they count for this long before and after.
@@ -18,11 +19,45 @@ const VIEW_MARGIN: Duration = Duration::from_secs(1);
 
 pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
     for read in history.reads.iter().filter(|read| read.step.collection == LEASES) {
-        let renewals =
-            history.writes_to(&read.step).filter(|write| !write.is_refused() && write.sent <= read.look.answered);
-        let renewals: Vec<&Write> = renewals.collect();
+        let writes = history.writes_to(&read.step).filter(|it| !it.is_refused() && it.sent <= read.look.answered);
+        let (renewals, patches): (Vec<&Write>, Vec<_>) = writes.partition(|write| write.step.action.is_renewal());
         check_not_early(swarm, history, read, &renewals, verdicts);
-        check_not_late(swarm, read, &renewals, verdicts);
+        // A patch keeps the deadline as its own machine counts it.
+        if patches.is_empty() {
+            check_not_late(swarm, read, &renewals, verdicts);
+        }
+    }
+    // Earlier releases let a patch remove a deadline.
+    if let Some(end) = history.settled().filter(|_| swarm.settings.earlier.is_empty()) {
+        check_kept(swarm, history, end, verdicts);
+    }
+}
+
+/// Only the setup puts a ledger or a lease without a deadline.
+fn check_kept(swarm: &Swarm, history: &History, end: &End, verdicts: &mut Verdicts) {
+    let timed =
+        history.writes.iter().filter(|it| it.step.ttl_s.is_some() && [LEDGERS, LEASES].contains(&&*it.step.collection));
+    for write in timed.filter(|write| write.acknowledged().is_some_and(|reply| reply.changed)) {
+        let step = &write.step;
+        let creates = |other: &Write| {
+            other.step.ttl_s.is_none() && other.acknowledged().map_or(!other.is_refused(), |it| it.created)
+        };
+        if end.documents.get(&step.target()).is_none_or(|state| state.expires_in_s.is_some()) {
+            verdicts.hold(Promise::DeadlineKept);
+        } else if end.lists_document(step) {
+            verdicts.excuse(Promise::DeadlineKept, LISTED);
+        } else if history.has_author_lost(write) {
+            verdicts.excuse(Promise::DeadlineKept, LOST_DISK);
+        } else if swarm.trims() && step.collection == LEASES && history.writes_to(step).any(creates) {
+            verdicts.excuse(Promise::DeadlineKept, "a patch can have followed the purge");
+        } else {
+            verdicts.breach(
+                Promise::DeadlineKept,
+                end.at,
+                step.node,
+                &format!("the deadline of {} is gone", name(write)),
+            );
+        }
     }
 }
 

@@ -1,12 +1,20 @@
 //! An edit counts at most once, however often it was retried or replayed. A refused edit does not count.
 
-use super::{Promise, Verdicts, name};
-use crate::swarm::history::History;
+use super::{LISTED, LOST_DISK, Promise, Verdicts, name};
+use crate::swarm::history::{History, Write};
 use crate::swarm::scenario::Swarm;
 
 pub(super) fn check(_: &Swarm, history: &History, verdicts: &mut Verdicts) {
     let Some(end) = history.settled() else { return };
     let edits = history.edits();
+    let retried_puts = |of: &Write| {
+        let of_document =
+            edits.range((of.step.target(), 0)..=(of.step.target(), u32::MAX)).map(|(_, attempts)| attempts);
+        of_document
+            .filter(|it| it.iter().any(|write| write.body.is_some() && history.is_retry(write)))
+            .flatten()
+            .copied()
+    };
     for (target, state) in &end.documents {
         for (&mark, &times) in &state.marks {
             let attempts = edits.get(&(target.clone(), mark)).map_or(&[][..], Vec::as_slice);
@@ -14,6 +22,15 @@ pub(super) fn check(_: &Swarm, history: &History, verdicts: &mut Verdicts) {
                 [] => (0, format!("{} shows mark {mark}, which no client wrote", target.id())),
                 [first, ..] if attempts.iter().all(|write| write.is_refused()) => {
                     (first.step.node, format!("{} was refused, and is visible", name(first)))
+                }
+                // Only the first attempt tells which elements of a PUT's body are no new ones.
+                [first, ..] if times > 1 && retried_puts(first).any(|put| history.has_author_lost(put)) => {
+                    verdicts.excuse(Promise::Once, LOST_DISK);
+                    continue;
+                }
+                [first, ..] if times > 1 && retried_puts(first).next().is_some() && end.lists_document(&first.step) => {
+                    verdicts.excuse(Promise::Once, LISTED);
+                    continue;
                 }
                 [first, ..] if times > 1 => {
                     (first.step.node, format!("{} counts {times} times after {} attempts", name(first), attempts.len()))

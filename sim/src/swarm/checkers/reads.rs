@@ -4,28 +4,38 @@
 //! Only ledgers keep every edit, so only their reads are judged.
 
 use super::{LISTED, LOST_DISK, Promise, Verdicts, name};
-use crate::swarm::history::{History, Look, Write};
-use crate::swarm::scenario::{LEDGERS, Swarm};
+use crate::swarm::history::{History, Look, Write, marks};
+use crate::swarm::scenario::{LEDGERS, Swarm, Verb};
 
-pub(super) fn check(_: &Swarm, history: &History, verdicts: &mut Verdicts) {
+pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
     for read in history.reads.iter().filter(|read| read.step.collection == LEDGERS) {
         let is_earlier = |write: &&Write| {
             write.step.node == read.look.node
                 && write.acknowledged().is_some_and(|reply| reply.changed && reply.at < read.look.sent)
         };
         for write in history.writes_to(&read.step).filter(is_earlier) {
-            check_shown(history, Promise::OwnWrites, write, &read.look, verdicts);
+            check_shown(swarm, history, Promise::OwnWrites, write, &read.look, verdicts);
         }
         if let Some(index) = read.token_of {
-            check_shown(history, Promise::TokenShows, &history.writes[index], &read.look, verdicts);
+            check_shown(swarm, history, Promise::TokenShows, &history.writes[index], &read.look, verdicts);
         }
+    }
+    for write in history.writes.iter().filter(|write| matches!(write.step.action, Verb::Increment | Verb::Count)) {
+        check_total(swarm, write, verdicts);
     }
     for (index, look) in history.settled().iter().flat_map(|end| &end.token_reads) {
         check_arrived(history, &history.writes[*index], look, verdicts);
     }
 }
 
-fn check_shown(history: &History, promise: Promise, write: &Write, look: &Look, verdicts: &mut Verdicts) {
+pub(super) fn check_shown(
+    swarm: &Swarm,
+    history: &History,
+    promise: Promise,
+    write: &Write,
+    look: &Look,
+    verdicts: &mut Verdicts,
+) {
     let (Ok(state), step) = (&look.state, &write.step) else { return };
     let is_listed = look.listed.iter().flatten().any(|entry| !entry.is_pending && entry.has(step));
     let end = history.settled();
@@ -38,8 +48,26 @@ fn check_shown(history: &History, promise: Promise, write: &Write, look: &Look, 
     {
         // The list may have gone with a later loss.
         verdicts.excuse(promise, LOST_DISK);
+    } else if swarm.owner(look.node).is_some_and(|user| history.has_restricted(user)) {
+        verdicts.excuse(promise, "the leaf's user has lost a right");
     } else {
         verdicts.breach(promise, look.answered, look.node, &format!("a read lacks {}", name(write)));
+    }
+}
+
+/// An increment returns a total that has its digit, and a rate limit never fails because its last window has ended.
+fn check_total(swarm: &Swarm, write: &Write, verdicts: &mut Verdicts) {
+    let (Some(reply), step) = (write.reply.as_ref().filter(|_| swarm.settings.earlier.is_empty()), &write.step) else {
+        return;
+    };
+    let (pointer, _) = marks::increment(step.mark);
+    let is_counted =
+        reply.total.is_some_and(|total| marks::in_field(&pointer[1..], &total.into()).contains(&step.mark));
+    if reply.status == 410 && step.action == Verb::Count || reply.changed && !is_counted {
+        let what = format!("{} gets {} with the total {:?}", name(write), reply.status, reply.total);
+        verdicts.breach(Promise::Totals, reply.at, step.node, &what);
+    } else if reply.changed {
+        verdicts.hold(Promise::Totals);
     }
 }
 
@@ -53,10 +81,7 @@ fn check_arrived(history: &History, write: &Write, look: &Look, verdicts: &mut V
     }
     if covered.iter().any(|write| history.has_author_lost(write)) {
         verdicts.excuse(Promise::TokenArrives, LOST_DISK);
-    } else if history
-        .settled()
-        .is_some_and(|end| end.listed.iter().any(|it| it.document == write.step.target().id().to_string()))
-    {
+    } else if history.settled().is_some_and(|end| end.lists_document(&write.step)) {
         verdicts.excuse(Promise::TokenArrives, LISTED);
     } else {
         verdicts.breach(

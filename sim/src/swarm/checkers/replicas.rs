@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::{LOST_DISK, Promise, Verdicts, name};
 use crate::servers::Loss;
 use crate::swarm::history::{History, Look};
-use crate::swarm::scenario::Swarm;
+use crate::swarm::scenario::{LEASES, Swarm};
 
 pub(super) fn check(_: &Swarm, history: &History, verdicts: &mut Verdicts) {
     for write in &history.writes {
@@ -14,7 +14,9 @@ pub(super) fn check(_: &Swarm, history: &History, verdicts: &mut Verdicts) {
         if reply.status != 202 && reply.held_by < step.w {
             breach(format!("{} meets w={} with held_by {}", name(write), step.w, reply.held_by));
         }
-        if write.witnesses.is_empty() {
+        // A lease can expire, and a renewal can replace its fields. So can the retry of a PUT.
+        let is_put = history.writes_to(step).any(|other| other.body.is_some() && history.is_retry(other));
+        if write.witnesses.is_empty() || step.collection == LEASES || is_put {
             continue;
         }
         let holds = |look: &Look| {

@@ -3,13 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use knot_engine::Instant;
+use serde_json::Value;
 use tokio::task::JoinSet;
 
-use super::{Client, collection_path, feed, reads, text};
+use super::{Client, collection_path, feed, operator, reads, rights, secrets, text};
 use crate::scenario::Target;
-use crate::servers::{Transport, joined};
+use crate::servers::joined;
+use crate::swarm::history::secrets::Setting;
 use crate::swarm::history::{End, Look};
-use crate::swarm::scenario::{COLLECTIONS, LEASES, LEDGERS};
+use crate::swarm::scenario::{BOARDS, COLLECTIONS, LEASE_TTL_MAX_S, LEASES, LEDGERS, NOTES, Verb, View};
 
 /// Covers a leaf's longest backoff, and its wait before it concludes that the cluster has lost changes.
 const SETTLES_WITHIN: Duration = Duration::from_secs(150);
@@ -22,13 +25,13 @@ const TOKEN_SAMPLE: usize = 3;
 type Gap = (usize, String);
 type Etags = BTreeMap<Target, String>;
 
-pub(super) async fn audit<R: Transport>(client: &Client<R>) -> Result<End, Gap> {
-    let (deadline, mut previous) = (client.now() + SETTLES_WITHIN, None);
+pub(super) async fn audit(client: &Client) -> Result<End, Gap> {
+    let (deadline, mut previous, mut since) = (client.now() + SETTLES_WITHIN, None, client.now());
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         // A replay can still follow the first agreement.
-        let gap = match agreed(client).await {
-            Ok(etags) if previous.as_ref() == Some(&etags) => match read_end(client, &etags).await {
+        let gap = match prepare(client, &mut since).await.and(agreed(client, since).await) {
+            Ok(etags) if previous.as_ref() == Some(&etags) => match read_end(client, &etags, since).await {
                 Ok(end) => return Ok(end),
                 Err(gap) => gap,
             },
@@ -47,32 +50,69 @@ pub(super) async fn audit<R: Transport>(client: &Client<R>) -> Result<End, Gap> 
     }
 }
 
-async fn agreed<R: Transport>(client: &Client<R>) -> Result<Etags, Gap> {
-    let mut agreed: BTreeMap<Option<String>, (usize, Etags)> = BTreeMap::new();
+/// Does what the manual leaves to the operator. `since` is when that was last needed.
+async fn prepare(client: &Client, since: &mut Instant) -> Result<(), Gap> {
+    let has_acted = operator::tidy_up(client).await | rights::repeat_lost(client).await;
+    if has_acted {
+        *since = client.now();
+        return Err((0, "the operator keeps repeating its work".to_owned()));
+    }
+    Ok(())
+}
+
+async fn agreed(client: &Client, since: Instant) -> Result<Etags, Gap> {
+    let mut agreed: BTreeMap<(Option<String>, &str), (usize, Etags)> = BTreeMap::new();
     for node in client.swarm.machines() {
         let on_node = |why| (node, why);
-        is_idle(client, node).await.map_err(on_node)?;
+        is_idle(client, node, since).await.map_err(on_node)?;
+        if !may_read(client, node) {
+            continue;
+        }
         let own_zone = (!client.swarm.is_leaf(node)).then(|| Some(client.swarm.stage.nodes[node].zone.clone()));
-        for zone in [None].into_iter().chain(own_zone) {
-            let held = etags(client, node, zone.as_deref()).await.map_err(on_node)?;
-            let (first, known) = agreed.entry(zone).or_insert_with(|| (node, held.clone()));
+        let own = client.swarm.settings.collections.iter().map(String::as_str);
+        let mut parts = vec![(None, COLLECTIONS.into_iter().chain(own).collect::<Vec<_>>())];
+        parts.extend(own_zone.map(|zone| (zone, vec![LEDGERS])));
+        // Grants decide which notes a leaf holds.
+        let has_notes = !client.swarm.is_leaf(node) && client.swarm.has_step(|verb| verb == Verb::Note);
+        parts.extend(has_notes.then(|| (None, NOTES.to_vec())));
+        for (zone, collections) in parts {
+            let held = etags(client, node, zone.as_deref(), &collections).await.map_err(on_node)?;
+            let (first, known) = agreed.entry((zone, collections[0])).or_insert_with(|| (node, held.clone()));
             if let Some(target) = held.keys().chain(known.keys()).find(|it| held.get(*it) != known.get(*it)) {
                 let (name, here, there) = (target.id(), held.get(target), known.get(target));
                 return Err((node, format!("{name} has the etag {here:?}, and {there:?} on n{first}")));
             }
         }
     }
-    let etags: Etags = agreed.into_values().flat_map(|(_, etags)| etags).collect();
-    match etags.keys().find(|target| target.collection == LEASES) {
-        Some(lease) => Err((0, format!("{} does not expire", lease.id()))),
-        None => Ok(etags),
-    }
+    Ok(agreed.into_values().flat_map(|(_, etags)| etags).collect())
 }
 
-async fn is_idle<R: Transport>(client: &Client<R>, node: usize) -> Result<(), String> {
+/// Whether the machine's user is active, and has a right to read.
+fn final_rights(client: &Client, node: usize) -> (bool, bool) {
+    let (Some(user), history) = (client.swarm.owner(node), client.history.get()) else { return (true, true) };
+    let is_last = |setting: Setting| history.last_setting(user, &setting) == Some(&setting);
+    (!is_last(Setting::Active(false)), !is_last(Setting::Permissions { reads: false, edits: false }))
+}
+
+fn may_read(client: &Client, node: usize) -> bool {
+    final_rights(client, node) == (true, true)
+}
+
+async fn is_idle(client: &Client, node: usize, since: Instant) -> Result<(), String> {
     if client.swarm.is_leaf(node) {
         let status = client.get(node, "/api/leaf").await?;
-        return if status["synced"] == true { Ok(()) } else { Err(format!("the leaf's status is {status}")) };
+        // A leaf may not have noticed yet that its connection is dead.
+        let is_recent = |ago_ms| Duration::from_millis(ago_ms) + POLL_INTERVAL < client.now().since(since);
+        let is_recent =
+            !client.swarm.has_step(Verb::concerns_secrets) || status["agreed_ms_ago"].as_u64().is_some_and(is_recent);
+        let is_done = match final_rights(client, node) {
+            (true, true) => status["synced"] == true && is_recent,
+            (true, false) => {
+                status["waiting"] == 0 && status["problem"]["code"] == "unreadable" && status["connected"] == true
+            }
+            (false, _) => status["state"] == "signed_out",
+        };
+        return if is_done { Ok(()) } else { Err(format!("the leaf's status is {status}")) };
     }
     let entries = client.pages(node, "/api/cluster/unplaced?").await?;
     entries
@@ -81,9 +121,9 @@ async fn is_idle<R: Transport>(client: &Client<R>, node: usize) -> Result<(), St
         .map_or(Ok(()), |it| Err(format!("{it} awaits its replay")))
 }
 
-async fn etags<R: Transport>(client: &Client<R>, node: usize, zone: Option<&str>) -> Result<Etags, String> {
+async fn etags(client: &Client, node: usize, zone: Option<&str>, collections: &[&str]) -> Result<Etags, String> {
     let mut etags = Etags::new();
-    for collection in COLLECTIONS.into_iter().filter(|collection| zone.is_none() || *collection == LEDGERS) {
+    for &collection in collections {
         for row in client.pages(node, &format!("{}?values=false", collection_path(zone, collection))).await? {
             let (zone, collection) = (zone.map(str::to_owned), collection.to_owned());
             etags.insert(Target { zone, collection, key: text(&row["key"]) }, text(&row["etag"]));
@@ -92,32 +132,51 @@ async fn etags<R: Transport>(client: &Client<R>, node: usize, zone: Option<&str>
     Ok(etags)
 }
 
-/// Fails if the machines leave their agreement meanwhile.
-async fn read_end<R: Transport>(client: &Client<R>, etags: &Etags) -> Result<End, Gap> {
+/// Fails if a lease is still running, or if the machines leave their agreement meanwhile.
+async fn read_end(client: &Client, etags: &Etags, since: Instant) -> Result<End, Gap> {
     let (at, mut documents, mut listed) = (client.now(), BTreeMap::new(), Vec::new());
-    for target in etags.keys() {
+    for target in etags.keys().filter(|target| COLLECTIONS.contains(&target.collection.as_str())) {
         let node = client.swarm.holders(target)[0];
         let state = reads::state(client, node, &reads::request_for(target)).await;
-        documents.insert(target.clone(), state.map_err(|why| (node, format!("{}: {why}", target.id())))?);
+        let state = state.map_err(|why| (node, format!("{}: {why}", target.id())))?;
+        if target.collection == LEASES && state.expires_in_s.is_some_and(|left_s| left_s <= LEASE_TTL_MAX_S) {
+            return Err((node, format!("{} does not expire", target.id())));
+        }
+        documents.insert(target.clone(), state);
     }
     for node in client.swarm.machines() {
         listed.extend(reads::listed(client, node, None).await.map_err(|why| (node, why))?);
     }
     finish_feeds(client).await?;
     let token_reads = read_with_tokens(client).await;
-    if agreed(client).await? != *etags {
+    let conflicted = conflicted(client).await?;
+    let sightings = secrets::search_at_end(client).await?;
+    if agreed(client, since).await? != *etags {
         return Err((0, "the documents keep changing".to_owned()));
     }
-    Ok(End { at, documents, listed, token_reads })
+    client.history.get().sightings.extend(sightings);
+    let notes = etags.keys().filter(|target| NOTES.contains(&target.collection.as_str()));
+    let notes = notes.flat_map(|note| secrets::in_key(&note.key)).collect();
+    Ok(End { at, documents, listed, conflicted, notes, token_reads })
 }
 
-/// Each reader stays with its last machine.
-async fn finish_feeds<R: Transport>(client: &Client<R>) -> Result<(), Gap> {
-    let readers: BTreeMap<String, usize> =
-        client.history.get().feeds.iter().map(|session| (session.collection.clone(), session.node)).collect();
-    'readers: for (collection, node) in readers {
+async fn conflicted(client: &Client) -> Result<Option<BTreeMap<String, Value>>, Gap> {
+    let (Some(node), true) = (client.swarm.servers().next(), client.swarm.settings.earlier.is_empty()) else {
+        return Ok(None);
+    };
+    let rows = client.pages(node, &format!("/api/documents/{BOARDS}?conflicts=true&limit=2")).await;
+    let rows = rows.map_err(|why| (node, why))?.into_iter();
+    Ok(Some(rows.map(|mut row| (text(&row["key"]), row["conflicts"].take())).collect()))
+}
+
+/// Each reader stays with its last machine, if that may still read.
+async fn finish_feeds(client: &Client) -> Result<(), Gap> {
+    let readers: BTreeMap<(String, View), usize> =
+        client.history.get().feeds.iter().map(|it| ((it.collection.clone(), it.view), it.node)).collect();
+    'readers: for ((collection, view), node) in readers {
+        let node = Some(node).filter(|node| may_read(client, *node)).or(client.swarm.servers().next()).unwrap_or(node);
         for _ in 0..FEED_TRIES {
-            if feed::follow(client, node, &collection).await {
+            if feed::follow(client, node, &collection, view).await {
                 continue 'readers;
             }
         }
@@ -127,7 +186,7 @@ async fn finish_feeds<R: Transport>(client: &Client<R>) -> Result<(), Gap> {
 }
 
 /// Tries a sample, and the last write of each server to each document. The servers take turns.
-async fn read_with_tokens<R: Transport>(client: &Client<R>) -> Vec<(usize, Look)> {
+async fn read_with_tokens(client: &Client) -> Vec<(usize, Look)> {
     let (mut requests, mut tried) = (JoinSet::new(), BTreeSet::new());
     for (index, write) in client.history.get().writes.iter().enumerate().rev() {
         let Some(token) = write.acknowledged().and_then(|reply| reply.token.as_ref()) else { continue };

@@ -3,25 +3,31 @@
 use std::time::Duration;
 
 use super::Client;
-use crate::servers::{Request, Transport};
+use crate::servers::Request;
 use crate::swarm::history::{FeedEvent, FeedSession};
+use crate::swarm::scenario::View;
 
-const FOLLOWS_FOR: Duration = Duration::from_millis(1_500);
+pub(super) const FOLLOWS_FOR: Duration = Duration::from_millis(1_500);
 
 /// Returns whether the reader has reached the end of the snapshot.
-pub(super) async fn follow<R: Transport>(client: &Client<R>, node: usize, collection: &str) -> bool {
-    let mut request = Request::get(&format!("/api/changes?collection={collection}"));
+pub(super) async fn follow(client: &Client, node: usize, collection: &str, view: View) -> bool {
+    let selection = match view {
+        View::Matching => "&values=true&where=m2.eq.true",
+        View::Conflicts => "&conflicts=true",
+        View::All | View::Feed | View::One => "",
+    };
+    let mut request = Request::get(&format!("/api/changes?collection={collection}{selection}"));
     {
         let history = client.history.get();
-        let sessions = history.feeds.iter().filter(|session| session.collection == collection);
+        let sessions = history.feeds.iter().filter(|session| session.collection == collection && session.view == view);
         if let Some(id) = sessions.flat_map(|session| &session.events).rev().find_map(|event| event.id.as_ref()) {
             request = request.with("last-event-id", id);
         }
     }
     let at = client.now();
-    let events = parse(&request.listen(&client.transport, node, FOLLOWS_FOR).await.unwrap_or_default());
+    let events = parse(&request.listen(&client.site, node, FOLLOWS_FOR).await.unwrap_or_default());
     let is_complete = events.iter().any(|event| event.name == "snapshot-end");
-    client.history.get().feeds.push(FeedSession { collection: collection.to_owned(), node, at, events });
+    client.history.get().feeds.push(FeedSession { collection: collection.to_owned(), view, node, at, events });
     is_complete
 }
 

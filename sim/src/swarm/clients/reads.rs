@@ -4,12 +4,12 @@ use serde_json::Value;
 
 use super::{Client, collection_path, text};
 use crate::scenario::Target;
-use crate::servers::{Answer, Request, Transport, path, rows};
+use crate::servers::{Answer, Request, path, rows};
 use crate::swarm::history::marks::{self, LIST};
 use crate::swarm::history::{Listed, Look, Query, Read, State};
-use crate::swarm::scenario::Step;
+use crate::swarm::scenario::{Mistake, Step};
 
-pub(super) async fn read<R: Transport>(client: &Client<R>, id: usize, step: Step) {
+pub(super) async fn read(client: &Client, id: usize, step: Step) {
     let target = step.target();
     let (request, token_of) = client.with_options(&step, request_for(&target));
     let look = look(client, step.node, &target, &request).await;
@@ -17,7 +17,7 @@ pub(super) async fn read<R: Transport>(client: &Client<R>, id: usize, step: Step
 }
 
 /// `None` if a request fails, or the array is empty.
-pub(super) async fn query<R: Transport>(client: &Client<R>, step: Step) -> Option<()> {
+pub(super) async fn query(client: &Client, step: Step) -> Option<()> {
     let request = request_for(&step.target());
     let before = state(client, step.node, &request).await.ok()?;
     let element = rows(&before.value[LIST]).last()?.as_u64()?;
@@ -32,39 +32,40 @@ pub(super) fn request_for(target: &Target) -> Request {
     Request::get(&format!("{}?conflicts=true", path(target)))
 }
 
-pub(super) async fn look<R: Transport>(client: &Client<R>, node: usize, target: &Target, request: &Request) -> Look {
+pub(super) async fn look(client: &Client, node: usize, target: &Target, request: &Request) -> Look {
     let sent = client.now();
     let (state, answered) = (state(client, node, request).await, client.now());
     let listed = listed(client, node, Some(target)).await.ok();
-    Look { node, sent, answered, state, listed }
+    Look { node, is_on_leaf: client.swarm.is_leaf(node), sent, answered, state, listed }
 }
 
-pub(super) async fn state<R: Transport>(client: &Client<R>, node: usize, request: &Request) -> Result<State, String> {
-    let Answer { status, etag, mut body, .. } = client.ask(node, request).await?;
+pub(super) async fn state(client: &Client, node: usize, request: &Request) -> Result<State, String> {
+    let answer = client.ask(node, request).await?;
+    let expires_in_s = answer.header("knot-expires-in").and_then(|seconds| seconds.parse().ok());
+    let Answer { status, etag, mut body, .. } = answer;
     let etag = etag.unwrap_or_default().trim_matches('"').to_owned();
     match status {
         200 if body["value"].is_object() => {
             let in_conflicts = rows(&body["conflicts"]).flat_map(marks_in_conflict).collect();
-            let value = body["value"].take();
-            Ok(State { status, etag, marks: marks::of(&value), value, in_conflicts })
+            let (value, conflicts) = (body["value"].take(), body["conflicts"].take());
+            Ok(State { status, etag, marks: marks::of(&value), value, conflicts, in_conflicts, expires_in_s })
         }
         404 | 410 => Ok(State { status, etag, ..State::default() }),
         _ => Err(format!("{status} {}", body["error"])),
     }
 }
 
-fn marks_in_conflict(conflict: &Value) -> Vec<u32> {
+pub(super) fn marks_in_conflict(conflict: &Value) -> Vec<u32> {
     let field = conflict["pointer"].as_str().and_then(|pointer| pointer.split('/').nth(1)).unwrap_or_default();
     rows(&conflict["values"]).flat_map(|rival| marks::in_field(field, &rival["value"])).collect()
 }
 
 /// The entries of one document, or of all.
-pub(super) async fn listed<R: Transport>(
-    client: &Client<R>,
-    node: usize,
-    target: Option<&Target>,
-) -> Result<Vec<Listed>, String> {
+pub(super) async fn listed(client: &Client, node: usize, target: Option<&Target>) -> Result<Vec<Listed>, String> {
     let is_leaf = client.swarm.is_leaf(node);
+    if is_leaf && client.swarm.has_mistake(Mistake::RefusalsHidden) {
+        return Ok(Vec::new());
+    }
     let list = if is_leaf { "/api/leaf/refused" } else { "/api/cluster/unplaced" };
     let mut listed = Vec::new();
     for mut entry in client.pages(node, &format!("{list}?")).await? {

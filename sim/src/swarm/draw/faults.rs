@@ -1,8 +1,8 @@
 //! Draws the faults. They know nothing of the requests.
 
-use super::super::scenario::{SET_UP_MS, Swarm};
 use crate::draw::Draw;
 use crate::scenario::{Fault, FaultKind, Packets};
+use crate::swarm::scenario::{SET_UP_MS, Swarm};
 
 const FAULTS_MAX: u64 = 5;
 const BRIEF_MS: (u64, u64) = (200, 2_000);
@@ -29,12 +29,11 @@ pub(super) fn faults(swarm: &Swarm) -> Vec<Fault> {
         }
         faults.push(fault);
     }
-    faults.sort_by_key(|fault| fault.at_ms);
     faults
 }
 
 fn kind(draw: &mut Draw, swarm: &Swarm, node: usize) -> FaultKind {
-    match draw.index(24) {
+    match draw.index(27) {
         0..4 => isolation(swarm, node),
         4 | 5 => split(draw, swarm),
         6..10 => FaultKind::Restore { node, down_ms: DOWN_MS },
@@ -51,11 +50,34 @@ fn kind(draw: &mut Draw, swarm: &Swarm, node: usize) -> FaultKind {
         20 => FaultKind::DiskFull { node },
         21 => FaultKind::SlowDisk { node, commit_ms: draw.between(50, 400) },
         22 => FaultKind::FsyncFails { node, power: draw.chance(500) },
-        _ => FaultKind::BitRot { node, bits: *draw.pick(&[1, 4, 64]) },
+        23 => FaultKind::BitRot { node, bits: *draw.pick(&[1, 4, 64]) },
+        _ => rare_kind(draw, swarm, node),
     }
 }
 
-fn isolation(swarm: &Swarm, node: usize) -> FaultKind {
+fn rare_kind(draw: &mut Draw, swarm: &Swarm, node: usize) -> FaultKind {
+    let (left, right) = (vec![node], swarm.machines().filter(|other| *other != node).collect::<Vec<_>>());
+    let (other, has_leaves) = (*draw.pick(&right), swarm.leaves().next().is_some());
+    let is_neighbour = swarm.stage.nodes[node].zone == swarm.stage.nodes[other].zone;
+    match draw.index(14) {
+        0 => FaultKind::DatagramsBlocked { left, right },
+        1 => FaultKind::Gray { left, right, one_way: draw.chance(500), extra_ms: 200, loss_per_mille: 300 },
+        2 => FaultKind::Duplicate(Packets::everywhere(200)),
+        3 => FaultKind::Reorder(Packets::everywhere(200)),
+        4 => FaultKind::Corrupt(Packets::everywhere(50)),
+        5 => FaultKind::Throttle { node, bytes_per_s: 20_000, queue_bytes: 20_000 },
+        6 => FaultKind::Mtu { node, bytes: 600 },
+        7 => FaultKind::SlowReader { node, bytes_per_s: 5_000 },
+        8 => FaultKind::ReadFails { node },
+        9 => FaultKind::MisdirectedWrite { node },
+        10 => FaultKind::Crash { node, power: true, moves: true },
+        11 if !has_leaves => FaultKind::Evict { node, by: other },
+        12 if !has_leaves && is_neighbour => FaultKind::Clone { node, to: other },
+        _ => FaultKind::Partition { left, right, one_way: true },
+    }
+}
+
+pub(super) fn isolation(swarm: &Swarm, node: usize) -> FaultKind {
     let right = swarm.machines().filter(|other| *other != node).collect();
     FaultKind::Partition { left: vec![node], right, one_way: false }
 }
@@ -70,9 +92,14 @@ fn split(draw: &mut Draw, swarm: &Swarm) -> FaultKind {
 /// A machine has one copy of its disk at a time. At most one disk is lost or damaged, because several new servers can
 /// found a cluster of their own.
 fn are_incompatible(one: &Fault, other: &Fault) -> bool {
-    let wipes = |fault: &Fault| fault.takes_disk_away() && !matches!(fault.kind, FaultKind::Restore { .. });
+    let wipes = |fault: &Fault| {
+        fault.kind.damages().is_some() || fault.takes_disk_away() && !matches!(fault.kind, FaultKind::Restore { .. })
+    };
     let outlasts =
         |one: &Fault, other: &Fault| one.ends_at_ms().is_some_and(|ends_ms| other.at_ms <= ends_ms + DOWN_MS);
     let shares_disk = one.takes_disk_away() && other.takes_disk_away() && one.kind.nodes() == other.kind.nodes();
-    wipes(one) && wipes(other) || shares_disk && outlasts(one, other) && outlasts(other, one)
+    wipes(one) && wipes(other)
+        || one.contends_with(other)
+        || other.contends_with(one)
+        || shares_disk && outlasts(one, other) && outlasts(other, one)
 }

@@ -3,6 +3,7 @@
 //! | The edit with mark 29 | leaves |
 //! |---|---|
 //! | sets a field, or creates the document | `"m29": true` |
+//! | sets the title | `"title": 29` |
 //! | appends | `29` in the array `list` |
 //! | increments | 4^5 in the counter `n1`, so that one base-4 digit says how often the edit counts |
 
@@ -11,6 +12,7 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 pub(crate) const LIST: &str = "list";
+pub(crate) const TITLE: &str = "title";
 /// The base-4 digits of one counter. They stay below 2^53.
 const DIGITS: u32 = 24;
 
@@ -39,7 +41,7 @@ pub(crate) fn of(document: &Value) -> Marks {
 /// Repeats a mark as often as the field shows it. The value of `list` may also be one element.
 pub(crate) fn in_field(name: &str, value: &Value) -> Vec<u32> {
     let number = |prefix| name.strip_prefix(prefix).and_then(|number| number.parse::<u32>().ok());
-    if name == LIST {
+    if name == LIST || name == TITLE {
         let elements = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
         elements.iter().filter_map(|element| u32::try_from(element.as_u64()?).ok()).collect()
     } else if let Some((counter, total)) = number('n').zip(value.as_u64()) {

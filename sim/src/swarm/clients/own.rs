@@ -1,0 +1,191 @@
+//! A program's own workloads.
+
+use std::fmt;
+use std::pin::Pin;
+use std::task::Poll;
+use std::time::Duration;
+
+use knot_engine::Instant;
+use serde_json::Value;
+
+use super::Client;
+use crate::draw::Draw;
+use crate::servers::{Answer, Request};
+use crate::shared::Shared;
+
+/// Clients and their checker. Each run has a value of its own, which can remember what the clients did.
+pub trait Workload: 'static {
+    /// Names the workload in a failure.
+    const NAME: &'static str;
+    /// The global collections that it writes. Leaves sync them, and the run waits until all machines agree on them.
+    const COLLECTIONS: &'static [&'static str];
+
+    /// Sends requests while the faults last. It must return soon after [`Cluster::is_quiet`].
+    fn run(&self, cluster: &Cluster) -> impl Future<Output = Result<(), String>>;
+
+    /// Runs once all machines are in sync. An error, here or in [`Workload::run`], fails the seed.
+    fn check(&self, cluster: &Cluster) -> impl Future<Output = Result<(), String>>;
+}
+
+/// The machines of one run, which have the numbers from 0 on. Take all time and randomness from here, or a seed does not
+/// repeat.
+pub struct Cluster {
+    client: Client,
+    draw: Shared<Draw>,
+}
+
+/// A machine's response.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Response {
+    /// The HTTP status.
+    pub status: u16,
+    /// A string if the body is not JSON.
+    pub body: Value,
+    answer: Answer,
+}
+
+type Verdict<'a> = Pin<Box<dyn Future<Output = Result<(), String>> + 'a>>;
+
+/// A [`Workload`] without its type.
+pub(crate) trait Program {
+    fn name(&self) -> &'static str;
+    fn run<'a>(&'a self, cluster: &'a Cluster) -> Verdict<'a>;
+    fn check<'a>(&'a self, cluster: &'a Cluster) -> Verdict<'a>;
+}
+
+impl<W: Workload> Program for W {
+    fn name(&self) -> &'static str {
+        W::NAME
+    }
+
+    fn run<'a>(&'a self, cluster: &'a Cluster) -> Verdict<'a> {
+        Box::pin(Workload::run(self, cluster))
+    }
+
+    fn check<'a>(&'a self, cluster: &'a Cluster) -> Verdict<'a> {
+        Box::pin(Workload::check(self, cluster))
+    }
+}
+
+impl Cluster {
+    /// The number of servers and leaves.
+    #[must_use]
+    pub fn machines(&self) -> usize {
+        self.client.swarm.machines().end
+    }
+
+    /// Whether the machine is a leaf.
+    #[must_use]
+    pub fn is_leaf(&self, machine: usize) -> bool {
+        self.client.swarm.leaves().any(|leaf| leaf == machine)
+    }
+
+    /// The simulated time since the start.
+    #[must_use]
+    pub fn now(&self) -> Duration {
+        self.client.now().since(Instant::ZERO)
+    }
+
+    /// Whether the faults have ended.
+    #[must_use]
+    pub fn is_quiet(&self) -> bool {
+        self.client.now() >= self.client.swarm.stage.quiet_at()
+    }
+
+    /// A number below `count`, which must not be 0. It depends only on the seed.
+    #[must_use]
+    pub fn random(&self, count: usize) -> usize {
+        self.draw.get().index(count)
+    }
+
+    /// Waits in simulated time.
+    pub async fn sleep(&self, duration: Duration) {
+        tokio::time::sleep(duration).await;
+    }
+
+    /// Whether a fault has taken from the machine what it stored at this time.
+    #[must_use]
+    pub fn has_lost(&self, machine: usize, stored_at: Duration) -> bool {
+        let (findings, at) = (self.client.findings.get(), Instant::ZERO + stored_at);
+        findings.losses().iter().any(|loss| loss.node == machine && (loss.since..=loss.until).contains(&at))
+    }
+
+    /// Sends a request with the admin token, unless `headers` has `authorization`. A body of null is left out.
+    ///
+    /// # Errors
+    /// If no whole response arrives within 10 s. A write may then have been applied.
+    pub async fn send(
+        &self,
+        machine: usize,
+        (method, path): (&'static str, &str),
+        headers: &[(&str, &str)],
+        body: &Value,
+    ) -> Result<Response, String> {
+        if machine >= self.machines() {
+            return Err(format!("there is no machine {machine}"));
+        }
+        let request = if body.is_null() { Request::empty(method, path) } else { Request::json(method, path, body) };
+        let request = headers.iter().fold(request, |request, (name, value)| match value.strip_prefix("Bearer ") {
+            Some(token) if name.eq_ignore_ascii_case("authorization") => request.by(token),
+            Some(_) | None => request.with(name, value),
+        });
+        let mut answer = self.client.ask(machine, &request).await?;
+        Ok(Response { status: answer.status, body: answer.body.take(), answer })
+    }
+
+    /// The body of a successful GET.
+    ///
+    /// # Errors
+    /// If there is no response, or it has another status.
+    pub async fn get(&self, machine: usize, path: &str) -> Result<Value, String> {
+        match self.send(machine, ("GET", path), &[], &Value::Null).await? {
+            Response { status: 200, body, .. } => Ok(body),
+            Response { status, body, .. } => Err(format!("{path}: {status} {body}")),
+        }
+    }
+
+    fn new(client: &Client, stream: &str) -> Self {
+        Self { client: client.clone(), draw: Shared::new(Draw::new(client.swarm.stage.seed, stream)) }
+    }
+}
+
+impl fmt::Debug for Cluster {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Cluster").field("machines", &self.machines()).finish_non_exhaustive()
+    }
+}
+
+impl Response {
+    /// The value of a header, such as `knot-causal`.
+    #[must_use]
+    pub fn header(&self, name: &str) -> Option<&str> {
+        self.answer.header(name)
+    }
+}
+
+/// Runs the programs side by side.
+pub(super) async fn run_all(client: &Client, programs: &[Box<dyn Program>]) -> Vec<(&'static str, Result<(), String>)> {
+    let clusters: Vec<Cluster> = programs.iter().map(|program| Cluster::new(client, program.name())).collect();
+    let mut running: Vec<_> =
+        programs.iter().zip(&clusters).map(|(it, cluster)| (it.name(), it.run(cluster))).collect();
+    let mut verdicts = Vec::new();
+    std::future::poll_fn(|cx| {
+        running.retain_mut(|(name, run)| {
+            run.as_mut().poll(cx).map(|verdict| verdicts.push((*name, verdict))).is_pending()
+        });
+        if running.is_empty() { Poll::Ready(()) } else { Poll::Pending }
+    })
+    .await;
+    verdicts
+}
+
+pub(super) async fn check_all(
+    client: &Client,
+    programs: &[Box<dyn Program>],
+    verdicts: &mut Vec<(&'static str, Result<(), String>)>,
+) {
+    for program in programs {
+        verdicts.push((program.name(), program.check(&Cluster::new(client, "checks")).await));
+    }
+}

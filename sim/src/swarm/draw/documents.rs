@@ -1,0 +1,65 @@
+//! The workloads of ledgers, jobs, boards and feeds.
+
+use super::requests::{Requests, global};
+use crate::scenario::Target;
+use crate::swarm::scenario::{BOARDS, COLLECTIONS, JOBS, LEDGERS, Step, Verb, View};
+
+pub(super) fn add_ledgers(requests: &mut Requests<'_>) {
+    let (draw, stage) = (&mut requests.draw, &requests.swarm.stage);
+    let mut verbs = vec![Verb::Set, Verb::Bulk, Verb::Increment, Verb::Append];
+    draw.shuffle(&mut verbs);
+    verbs.truncate(1 + draw.index(verbs.len()));
+    verbs.extend(verbs.contains(&Verb::Append).then_some(Verb::Query));
+    verbs.extend([Verb::Read].repeat(verbs.len().div_ceil(2)));
+    let mut targets: Vec<Target> = (0..=draw.index(3)).map(|key| global(LEDGERS, key)).collect();
+    // A zone may have only one server, and then nothing can heal its damaged documents.
+    let is_damaged = stage.faults.iter().any(|fault| fault.kind.damages().is_some());
+    if !is_damaged && draw.chance(400) {
+        targets.push(Target { zone: Some(stage.nodes[0].zone.clone()), ..global(LEDGERS, 0) });
+    }
+    let (times, looks) = (requests.times(150), requests.times(2_500));
+    requests.add_mix(&verbs, &targets, times);
+    requests.add_mix(&[Verb::Status], &targets[..1], looks);
+}
+
+pub(super) fn add_jobs(requests: &mut Requests<'_>) {
+    let mut verbs = vec![Verb::Create, Verb::Delete];
+    verbs.extend(requests.draw.chance(600).then_some(Verb::Set));
+    let targets: Vec<Target> = (0..*requests.draw.pick(&[2, 8, 24])).map(|key| global(JOBS, key)).collect();
+    let times = requests.times(250);
+    requests.add_mix(&verbs, &targets, times);
+}
+
+/// Each board is busy for a few seconds. Some machines create it at once, and may not have heard of each other.
+pub(super) fn add_boards(requests: &mut Requests<'_>) {
+    let mut verbs = vec![Verb::Put, Verb::Remove, Verb::Move, Verb::Title, Verb::Increment];
+    requests.draw.shuffle(&mut verbs);
+    verbs.truncate(2 + requests.draw.index(verbs.len() - 1));
+    verbs.extend([Verb::Append, Verb::Append, Verb::Read]);
+    for (key, at_ms) in requests.times(4_000).into_iter().enumerate() {
+        let (targets, lasts_ms) = ([global(BOARDS, key)], *requests.draw.pick(&[1_000, 4_000, 9_000]));
+        let creations = vec![at_ms; 1 + requests.draw.index(3)];
+        requests.add_mix(&[Verb::Create], &targets, creations);
+        let times = requests.times_in(at_ms + 30..at_ms + lasts_ms, lasts_ms / 14);
+        requests.add_mix(&verbs, &targets, times);
+    }
+}
+
+/// One reader for each collection in use. It mostly stays with its machine, because a switch resets the feed.
+pub(super) fn add_feeds(requests: &mut Requests<'_>) {
+    for collection in COLLECTIONS.into_iter().filter(|it| requests.has_used(it)).collect::<Vec<_>>() {
+        let target = global(collection, 0);
+        let selective = if collection == BOARDS { View::Conflicts } else { View::Matching };
+        let (mut node, view) = (requests.machine(&target), *requests.draw.pick(&[View::All, View::All, selective]));
+        for at_ms in requests.times(3_000) {
+            if requests.draw.chance(100) {
+                node = requests.machine(&target);
+            }
+            requests.add_plain(Step {
+                collection: collection.to_owned(),
+                view,
+                ..Step::new(at_ms, node, Verb::Follow)
+            });
+        }
+    }
+}

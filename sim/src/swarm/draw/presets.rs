@@ -1,0 +1,197 @@
+//! Campaigns that dwell on one feature, and run for longer. Their request options are drawn as in any other.
+
+use std::ops::Range;
+
+use super::absences::{self, Absence, Episode};
+use super::faults::isolation;
+use super::requests::{Requests, global};
+use super::{SMALL_MESH, accounts, documents, leases, machines, shorten_retention};
+use crate::draw::Draw;
+use crate::scenario::{Fault, FaultKind, LEAF_ZONE, LinkSpec, Target};
+use crate::swarm::scenario::{
+    JOBS, LEASE_TTL_MAX_S, LEASES, LEDGERS, LONG_TTL_S, NEW_LEDGER, SET_UP_MS, Step, Swarm, Verb,
+};
+
+const SERVERS: usize = 3;
+/// The servers have recovered from their faults, so they trim while the first leaf is offline.
+const CALM_MS: Range<u64> = 24_000..45_000;
+const ABSENCES: usize = 3;
+/// Between two absences.
+const RECOVERY_MS: u64 = 9_000;
+/// Longer than a document with a deadline keeps its history.
+const LEAF_OFFLINE_MS: u64 = 85_000;
+
+/// Three users with a leaf each, who lose and regain rights.
+pub(super) fn leaves(seed: u64) -> Swarm {
+    let mut swarm = with_leaves(seed);
+    let mut requests = Requests::new(&swarm);
+    documents::add_ledgers(&mut requests);
+    documents::add_jobs(&mut requests);
+    accounts::add_notes(&mut requests);
+    let later_ms = requests.draw.between(CALM_MS.start + 8_000, swarm.stage.quiet_at_ms);
+    accounts::add_changes_at(&mut requests, &[CALM_MS.start + 4_000, later_ms]);
+    for server in swarm.servers() {
+        requests.add_plain(Step::new(CALM_MS.end - 1_000, server, Verb::History).on(&global(LEDGERS, 0)));
+    }
+    swarm.steps = requests.finish();
+    swarm
+}
+
+/// The same machines and faults, with grants that change twice.
+pub(super) fn grants(seed: u64) -> Swarm {
+    let mut swarm = with_leaves(seed);
+    swarm.settings.grants = true;
+    let mut requests = Requests::new(&swarm);
+    accounts::add_notes(&mut requests);
+    accounts::add_changes_at(&mut requests, &[CALM_MS.start + 4_000, CALM_MS.start + 12_000]);
+    swarm.steps = requests.finish();
+    swarm
+}
+
+/// Three servers and two leaves, with one absence after another. An absent machine writes more than all others, so
+/// that its history is the longest.
+pub(super) fn away(seed: u64) -> Swarm {
+    let mut swarm = machines(seed, (SERVERS, 2), &["gb"], 0);
+    shorten_retention(&mut swarm, &mut Draw::new(seed, "retention"));
+    let (mut at_ms, mut episodes) = (SET_UP_MS + 4_000, Vec::new());
+    for absence in absences(seed) {
+        let episode = absences::add(&mut swarm, &absence, at_ms);
+        at_ms = episode.ends_ms + RECOVERY_MS;
+        episodes.push(episode);
+    }
+    swarm.stage.quiet_at_ms = at_ms - RECOVERY_MS / 2;
+    let mut requests = Requests::new(&swarm);
+    let (ledgers, jobs) = ([global(LEDGERS, 0)], (0..12).map(|key| global(JOBS, key)).collect::<Vec<_>>());
+    let (times, job_times) = (requests.times(250), requests.times(400));
+    requests.add_mix(&[Verb::Increment, Verb::Increment, Verb::Set, Verb::Read, Verb::Read], &ledgers, times);
+    requests.add_mix(&[Verb::Create, Verb::Create, Verb::Delete, Verb::Read], &jobs, job_times);
+    for (number, Episode { away: (absent, period_ms), returned, .. }) in episodes.into_iter().enumerate() {
+        let fresh = [Target { key: format!("{NEW_LEDGER}{number}"), ..global(LEDGERS, 0) }];
+        let times = requests.times_in(period_ms.clone(), 400);
+        requests.add_mix(&[Verb::Increment], &fresh, times);
+        for node in absent {
+            for at_ms in requests.times_in(period_ms.start..period_ms.end + 3_000, 100) {
+                let verb = if at_ms < period_ms.end { Verb::Increment } else { Verb::Read };
+                requests.add(Step::new(at_ms, node, verb).on(&ledgers[0]));
+            }
+            for at_ms in requests.times_in(period_ms.clone(), 600) {
+                let job = requests.draw.pick(&jobs);
+                requests.add(Step::new(at_ms, node, Verb::Create).on(job));
+            }
+        }
+        for period_ms in returned {
+            let times = requests.times_in(period_ms.start + 2_000..period_ms.start + 4_000, 50);
+            requests.add_mix(&[Verb::Delete], &jobs, times);
+        }
+    }
+    let steps = requests.finish();
+    swarm.steps.extend(steps);
+    swarm
+}
+
+/// The absences of a seed, in order.
+#[must_use]
+pub fn absences(seed: u64) -> Vec<Absence> {
+    let draw = &mut Draw::new(seed, "absences");
+    (0..ABSENCES).map(|_| absences::absence(draw, SERVERS, SERVERS + 2)).collect()
+}
+
+/// Leases, while one server after another has a fault. Some seeds have more servers than a mesh, and some an offline
+/// leaf.
+pub(super) fn expiry(seed: u64) -> Swarm {
+    let draw = &mut Draw::new(seed, "expiry");
+    let (servers, leaves) = *draw.pick(&[(SERVERS, 0), (SERVERS, 0), (SERVERS, 1), (2 * SMALL_MESH, 0)]);
+    let quiet_at_ms = if leaves > 0 { LEAF_OFFLINE_MS + 15_000 } else { 65_000 };
+    let mut swarm = machines(seed, (servers, leaves), &["gb", "gb", "us"], quiet_at_ms);
+    swarm.stage.bounds.full_mesh = SMALL_MESH;
+    for at_ms in [15_000, 42_000] {
+        let node = draw.index(servers);
+        let kind = match draw.index(6) {
+            _ if servers > SMALL_MESH => FaultKind::StreamsStall { node },
+            0 | 1 => isolation(&swarm, node),
+            2 => FaultKind::Clock { node, offset_s: *draw.pick(&[40, 3_600, -3_600, 31_536_000]) },
+            3 => FaultKind::Restore { node, down_ms: 1_000 },
+            4 => FaultKind::Crash { node, power: true, moves: false },
+            _ => FaultKind::StreamsStall { node },
+        };
+        swarm.stage.faults.push(Fault::new(at_ms, Some(draw.between(5_000, 15_000)), kind));
+    }
+    let offline = swarm.leaves().map(|leaf| Fault::new(15_000, Some(LEAF_OFFLINE_MS), isolation(&swarm, leaf)));
+    swarm.stage.faults.extend(offline.collect::<Vec<_>>());
+    let mut requests = Requests::new(&swarm);
+    leases::add_leases(&mut requests);
+    for leaf in swarm.leaves() {
+        let lease = Target { key: "shared".to_owned(), ..global(LEASES, 0) };
+        let step = |at_ms, node, verb, ttl_s| Step { ttl_s, ..Step::new(at_ms, node, verb).on(&lease) };
+        for at_ms in (SET_UP_MS..quiet_at_ms).step_by(500) {
+            let server = requests.server();
+            requests.add(step(at_ms, server, Verb::Extend, Some(LEASE_TTL_MAX_S)));
+        }
+        requests.add(step(quiet_at_ms, 0, Verb::Extend, Some(LONG_TTL_S)));
+        [0, 1, leaf].into_iter().for_each(|node| requests.add(step(20_000, node, Verb::Title, None)));
+    }
+    swarm.steps = requests.finish();
+    swarm
+}
+
+fn with_leaves(seed: u64) -> Swarm {
+    let (mut swarm, draw) = (machines(seed, (SERVERS, 3), &["gb", "gb", "us"], 55_000), &mut Draw::new(seed, "leaves"));
+    swarm.settings.other_users = 2;
+    if seed % 4 != 3 {
+        shorten_retention(&mut swarm, draw);
+    }
+    if draw.chance(300) {
+        let link = |zone| LinkSpec { loss_per_mille: 20, ..LinkSpec::new(LEAF_ZONE, zone, 150_000) };
+        swarm.stage.network.links = ["gb", "us"].map(link).into();
+    }
+    let (mut faults, end_ms) = (Vec::new(), swarm.stage.quiet_at_ms);
+    for (period_ms, may_restore) in [(SET_UP_MS..CALM_MS.start, true), (CALM_MS.end..end_ms, false)] {
+        let node = draw.index(SERVERS);
+        let kind = match draw.index(3 + usize::from(may_restore)) {
+            0 => FaultKind::Crash { node, power: draw.chance(500), moves: false },
+            1 => FaultKind::Stop { node, moves: false },
+            2 => isolation(&swarm, node),
+            _ => FaultKind::Restore { node, down_ms: 200 },
+        };
+        faults.push(within(draw, period_ms, kind));
+    }
+    let leaves_at_ms = draw.between(SET_UP_MS, CALM_MS.start);
+    faults.push(Fault::new(leaves_at_ms, Some(CALM_MS.end - leaves_at_ms), isolation(&swarm, SERVERS)));
+    for node in swarm.leaves() {
+        let mut at_ms = SET_UP_MS + draw.between(0, 8_000);
+        while at_ms < end_ms {
+            let for_ms = draw.between(200, 6_000).min(end_ms - at_ms);
+            faults.extend(leaf_fault(draw, &swarm, node).into_iter().map(|kind| Fault::new(at_ms, Some(for_ms), kind)));
+            at_ms += for_ms + draw.between(1_000, 14_000);
+        }
+        if draw.chance(300) {
+            faults.push(within(draw, SET_UP_MS..end_ms, FaultKind::Restore { node, down_ms: 200 }));
+        }
+        if draw.chance(300) {
+            // Only a failover lets this leaf converge.
+            let kind = FaultKind::Partition { left: vec![node], right: vec![node % SERVERS], one_way: false };
+            faults.push(Fault::new(draw.between(SET_UP_MS, end_ms), None, kind));
+        }
+    }
+    swarm.stage.faults = faults;
+    swarm
+}
+
+fn leaf_fault(draw: &mut Draw, swarm: &Swarm, node: usize) -> Vec<FaultKind> {
+    match draw.index(8) {
+        0 | 1 => vec![isolation(swarm, node)],
+        // Sleep: connections die silently, and the wall clock jumps ahead at the end. turmoil cannot stop timers.
+        2 => vec![isolation(swarm, node), FaultKind::HalfOpen { node }, FaultKind::Clock { node, offset_s: -3_600 }],
+        3 => vec![FaultKind::Reset { node }],
+        4 => vec![FaultKind::Crash { node, power: true, moves: true }],
+        5 => vec![FaultKind::CrashAtStorage { node, operation: draw.between(1, 20), power: draw.chance(500) }],
+        6 => vec![FaultKind::DiskFull { node }],
+        _ => vec![FaultKind::Stop { node, moves: false }],
+    }
+}
+
+fn within(draw: &mut Draw, period_ms: Range<u64>, kind: FaultKind) -> Fault {
+    let middle_ms = period_ms.start.midpoint(period_ms.end);
+    let at_ms = draw.between(period_ms.start, middle_ms);
+    Fault::new(at_ms, Some(draw.between(middle_ms, period_ms.end) - at_ms), kind)
+}

@@ -1,0 +1,65 @@
+//! Fits a drawn scenario to real processes, and to an earlier release among them.
+
+use std::collections::BTreeSet;
+
+use crate::draw::Draw;
+use crate::scenario::{Bounds, FaultKind};
+use crate::swarm::scenario::{Credential, LEDGERS, Settings, Step, Swarm, Verb, View};
+
+/// What an earlier release lacks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Release {
+    /// Version 0.1.0 has no expiry, keys, tokens, queries or grants. It merges by other rules, and may have no leaves.
+    First,
+    /// Later ones lack `recreate` and `conflicts`, and have faults where late edits meet other features.
+    Second,
+}
+
+impl Swarm {
+    /// Removes what level 3 cannot control. With a `release`, some servers run that one.
+    pub(crate) fn fitted_to_processes(mut self, release: Option<Release>) -> Self {
+        let (Bounds { history_ms, force_leave_after_ms, .. }, stage) = (self.stage.bounds.clone(), &mut self.stage);
+        (stage.bounds, stage.hasty) = (Bounds { history_ms, force_leave_after_ms, ..Bounds::default() }, false);
+        for fault in &mut stage.faults {
+            if let FaultKind::Crash { moves, .. } | FaultKind::Stop { moves, .. } = &mut fault.kind {
+                *moves = false;
+            }
+        }
+        stage.faults.retain(|fault| fault.kind.suits_processes());
+        self.settings.nodes_max = None;
+        self.steps.retain(|step| step.action != Verb::History);
+        if let Some(release) = release {
+            self.mix_with(release);
+        }
+        self
+    }
+
+    fn mix_with(&mut self, release: Release) {
+        let (mut servers, draw) = (self.servers().collect::<Vec<_>>(), &mut Draw::new(self.stage.seed, "releases"));
+        draw.shuffle(&mut servers);
+        servers.truncate(1 + draw.index(servers.len() - 1));
+        self.settings.earlier = servers.into_iter().map(|node| self.stage.nodes[node].name.clone()).collect();
+        // An earlier release blocks trimming, or replays late edits with its own faults.
+        self.stage.bounds = Bounds::default();
+        self.steps.retain(|step| {
+            !matches!(step.action, Verb::Extend | Verb::Count | Verb::Put) && step.view != View::Conflicts
+        });
+        if release == Release::Second {
+            return;
+        }
+        let servers = self.servers().count();
+        self.stage.nodes.truncate(servers);
+        self.stage.faults.retain(|fault| fault.kind.nodes().iter().all(|node| *node < servers));
+        self.settings = Settings { earlier: std::mem::take(&mut self.settings.earlier), ..Settings::default() };
+        let mut marks = BTreeSet::new();
+        self.steps.retain(|step| {
+            let is_plain =
+                matches!(step.action, Verb::Set | Verb::Increment | Verb::Append | Verb::Read | Verb::Follow);
+            let is_first = !step.action.is_write() || marks.insert((step.target(), step.mark));
+            is_plain && is_first && step.node < servers && step.collection == LEDGERS && step.view == View::All
+        });
+        for step in &mut self.steps {
+            *step = Step { keyed: false, after: None, ttl_s: None, by: Credential::Admin, user: 0, ..step.clone() };
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! Secrets, the rights that guard them, and where they were seen. A secret is the text `mark{number}z`.
+
+use std::collections::BTreeSet;
+
+use knot_engine::Instant;
+
+use crate::swarm::scenario::{Grant, MARK_MAX};
+
+/// Stands for any password hash.
+pub(crate) const PASSWORD_HASH: u32 = MARK_MAX + 1;
+
+#[derive(Debug)]
+pub(crate) struct Secret {
+    pub(crate) audience: Audience,
+    /// When its write was sent.
+    pub(crate) since: Instant,
+    pub(crate) answered: Option<Instant>,
+    /// `None` for the administrator.
+    pub(crate) author: Option<Holder>,
+}
+
+/// Who may see a secret.
+#[derive(Debug)]
+pub(crate) enum Audience {
+    /// Those that may read this note. Its key names users by their numbers.
+    Readers {
+        collection: String,
+        key: String,
+    },
+    /// The user, while it is in its group.
+    Team(usize),
+    User(usize),
+    Nobody,
+}
+
+/// A credential of the user with this number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Holder {
+    Session(usize),
+    Token(usize),
+    Leaf { user: usize, node: usize },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Place {
+    Response,
+    /// The lists of all notes, at the end.
+    Lists,
+    /// What a leaf's routes show of its directory and its cache.
+    Memory,
+    /// The bytes that a leaf has received, or committed, since the last search.
+    Received,
+    Committed,
+    /// All rows of a leaf's store, at the end.
+    Disk,
+}
+
+#[derive(Debug)]
+pub(crate) struct Sighting {
+    pub(crate) holder: Holder,
+    pub(crate) node: usize,
+    pub(crate) place: Place,
+    /// The secrets left their server in this interval.
+    pub(crate) during: (Instant, Instant),
+    pub(crate) secrets: BTreeSet<u32>,
+}
+
+/// One request that changes a user's rights.
+#[derive(Debug)]
+pub(crate) struct RightsChange {
+    pub(crate) user: usize,
+    pub(crate) setting: Setting,
+    pub(crate) sent: Instant,
+    /// `None` while the request is on its way.
+    pub(crate) ended: Option<Instant>,
+    /// When all servers had shown it.
+    pub(crate) known: Option<Instant>,
+}
+
+/// Each replaces the previous one of its kind.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Setting {
+    RoleGrants(Vec<Grant>),
+    TokenGrants(Vec<Grant>),
+    Permissions { reads: bool, edits: bool },
+    InGroup(bool),
+    Active(bool),
+}
+
+impl Holder {
+    pub(crate) const fn user(self) -> usize {
+        let (Self::Session(user) | Self::Token(user) | Self::Leaf { user, .. }) = self;
+        user
+    }
+}
+
+impl Setting {
+    pub(crate) fn is_same_kind(&self, other: &Self) -> bool {
+        std::mem::discriminant(self) == std::mem::discriminant(other)
+    }
+}
+
+pub(crate) fn text(number: u32) -> String {
+    format!("mark{number}z")
+}
+
+pub(crate) fn find(bytes: &[u8]) -> BTreeSet<u32> {
+    let text = String::from_utf8_lossy(bytes);
+    let marks = text.split("mark").skip(1).filter_map(|rest| rest.split_once('z')?.0.parse().ok());
+    marks.chain(text.contains("$argon2").then_some(PASSWORD_HASH)).collect()
+}

@@ -1,0 +1,294 @@
+//! One request of a client, or one action of an operator.
+
+use serde::{Deserialize, Serialize};
+
+use super::{BOARDS, COLLECTIONS, JOBS, LEASES, LEDGERS, NOTES};
+use crate::scenario::{Action, Operation, Target, is_default};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Step {
+    pub(crate) at_ms: u64,
+    pub(crate) node: usize,
+    pub(crate) action: Verb,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) zone: Option<String>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) collection: String,
+    /// In a note's key, `u1:` stands for the id of user 1 and a colon.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) key: String,
+    /// Identifies an edit within its document, or a secret within the run. Writes with one mark are attempts of one edit.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) mark: u32,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) w: usize,
+    /// Sends an idempotency key.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) keyed: bool,
+    /// Sends the causal token of this mark's latest acknowledged attempt, if that is valid on the machine.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) after: Option<u32>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) ttl_s: Option<u64>,
+    /// Sends `If-Match: *`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) conditional: bool,
+    /// A leaf always acts as its own user.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) by: Credential,
+    /// The owner of the credential, or the user whose rights change.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) user: usize,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) view: View,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) right: Option<Right>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) grants: Vec<Grant>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Verb {
+    /// A merge patch of a new field.
+    Set,
+    /// The same as a bulk write.
+    Bulk,
+    Increment,
+    /// A JSON Patch that adds to the array.
+    Append,
+    /// A PUT with `If-None-Match: *`.
+    Create,
+    /// Reads the document, and deletes that state.
+    Delete,
+    /// Reads the document, and puts it back with one more element. A retry sends the same body, without a condition.
+    Put,
+    /// Reads the array, and removes one element.
+    Remove,
+    /// Reads the array, and moves one element to its start.
+    Move,
+    /// Reads the field `title`, and overwrites it.
+    Title,
+    /// A PUT with a time to live.
+    Renew,
+    /// A merge patch with a time to live, which also starts an expired lease again.
+    Extend,
+    /// An increment that starts an expired lease again, as a rate limit does.
+    Count,
+    #[default]
+    Read,
+    /// Looks for the document by the last element of its array.
+    Query,
+    /// Resumes the collection's feed for a moment.
+    Follow,
+    /// Asks a machine when it last agreed with its peers, and then reads the document there.
+    Status,
+    /// Asks how much of the document's history is trimmed.
+    History,
+    /// Writes a secret into a new document.
+    Note,
+    /// Writes a secret into the template of the user's group.
+    Brief,
+    /// Tries to read notes.
+    Peek,
+    /// Replaces the grants of the user's role.
+    Grant,
+    /// Replaces the grants of the user's tokens.
+    GrantTokens,
+    Withdraw,
+    Return,
+    /// Writes a backup file.
+    BackUp,
+    /// Replaces the server with an empty one, and force-leaves the old member.
+    Replace,
+    /// The same, from the latest backup file.
+    RestoreServer,
+    /// Replaces all servers with a new cluster. This one starts from the latest backup file.
+    RestoreCluster,
+    CopyDisk,
+    /// Starts the machine from the latest copy of its disk.
+    RestoreDisk,
+    ForceLeave,
+    /// Gives the leaf a new token, and restarts it.
+    Reconnect,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Credential {
+    #[default]
+    Admin,
+    Token,
+    Session,
+}
+
+/// Which documents a reader asks for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum View {
+    #[default]
+    All,
+    /// Those that match a condition, with their values, as a mirror holds them.
+    Matching,
+    Conflicts,
+    /// For a peek: the feed instead of a list.
+    Feed,
+    /// For a peek: the note with the step's key.
+    One,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Right {
+    Group,
+    Edit,
+    /// Editing too.
+    Read,
+    /// All rights: the user is deactivated.
+    Account,
+}
+
+/// Written as `read PATTERN PREFIX` or `write PATTERN PREFIX`. The prefix may be missing.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub(crate) struct Grant {
+    pub(crate) writes: bool,
+    pub(crate) pattern: String,
+    pub(crate) prefix: String,
+}
+
+impl Verb {
+    pub(crate) const fn name(self) -> &'static str {
+        self.describe().0
+    }
+
+    /// The collections that it applies to. None if it names no document.
+    pub(crate) const fn collections(self) -> &'static [&'static str] {
+        self.describe().1
+    }
+
+    /// Whether it edits a document of the [`COLLECTIONS`].
+    pub(crate) const fn is_write(self) -> bool {
+        self.leaves_mark() || matches!(self, Self::Delete | Self::Remove | Self::Move) || self.is_renewal()
+    }
+
+    /// Whether a value shows the mark of such a write.
+    pub(crate) const fn leaves_mark(self) -> bool {
+        self.takes_key() || matches!(self, Self::Bulk | Self::Title)
+    }
+
+    pub(crate) const fn takes_key(self) -> bool {
+        matches!(self, Self::Set | Self::Increment | Self::Append | Self::Create | Self::Put | Self::Count)
+    }
+
+    pub(crate) const fn takes_condition(self) -> bool {
+        matches!(self, Self::Set | Self::Increment | Self::Append)
+    }
+
+    pub(crate) const fn is_renewal(self) -> bool {
+        matches!(self, Self::Renew | Self::Extend)
+    }
+
+    /// Whether it writes or guards a secret.
+    pub(crate) const fn concerns_secrets(self) -> bool {
+        matches!(self, Self::Note | Self::Brief | Self::Peek) || self.changes_rights()
+    }
+
+    pub(crate) const fn changes_rights(self) -> bool {
+        matches!(self, Self::Grant | Self::GrantTokens | Self::Withdraw | Self::Return)
+    }
+
+    const fn describe(self) -> (&'static str, &'static [&'static str]) {
+        match self {
+            Self::Set => ("set", &COLLECTIONS),
+            Self::Bulk => ("bulk", &[LEDGERS]),
+            Self::Increment => ("increment", &[LEDGERS, BOARDS, LEASES]),
+            Self::Append => ("append", &[LEDGERS, BOARDS]),
+            Self::Create => ("create", &[JOBS, BOARDS]),
+            Self::Delete => ("delete", &[JOBS]),
+            Self::Put => ("put", &[BOARDS]),
+            Self::Remove => ("remove", &[BOARDS]),
+            Self::Move => ("move", &[BOARDS]),
+            Self::Title => ("title", &[BOARDS, LEASES]),
+            Self::Renew => ("renew", &[LEASES]),
+            Self::Extend => ("extend", &[LEASES]),
+            Self::Count => ("count", &[LEASES]),
+            Self::Read => ("read", &COLLECTIONS),
+            Self::Query => ("query", &[LEDGERS]),
+            Self::Follow => ("follow", &COLLECTIONS),
+            Self::Status => ("status", &[LEDGERS]),
+            Self::History => ("history", &[LEDGERS]),
+            Self::Note => ("note", &NOTES),
+            Self::Peek => ("peek", &NOTES),
+            Self::Brief => ("brief", &[]),
+            Self::Grant => ("grant", &[]),
+            Self::GrantTokens => ("grant_tokens", &[]),
+            Self::Withdraw => ("withdraw", &[]),
+            Self::Return => ("return", &[]),
+            Self::BackUp => ("back_up", &[]),
+            Self::Replace => ("replace", &[]),
+            Self::RestoreServer => ("restore_server", &[]),
+            Self::RestoreCluster => ("restore_cluster", &[]),
+            Self::CopyDisk => ("copy_disk", &[]),
+            Self::RestoreDisk => ("restore_disk", &[]),
+            Self::ForceLeave => ("force_leave", &[]),
+            Self::Reconnect => ("reconnect", &[]),
+        }
+    }
+}
+
+impl Step {
+    /// A step that names no document.
+    pub(crate) fn new(at_ms: u64, node: usize, action: Verb) -> Self {
+        Self { at_ms, node, action, ..Self::default() }
+    }
+
+    pub(crate) fn on(self, target: &Target) -> Self {
+        let Target { zone, collection, key } = target.clone();
+        Self { zone, collection, key, ..self }
+    }
+
+    /// A step that names no document has a stand-in, for the shrinker and the page.
+    pub(crate) fn target(&self) -> Target {
+        let or = |name: &str, other: &str| if name.is_empty() { other } else { name }.to_owned();
+        let (collection, key) = (or(&self.collection, "operator"), or(&self.key, self.action.name()));
+        Target { zone: self.zone.clone(), collection, key }
+    }
+
+    pub(crate) fn has_same_document(&self, other: &Self) -> bool {
+        (&self.key, &self.collection, &self.zone) == (&other.key, &other.collection, &other.zone)
+    }
+
+    /// What the shrinker and the page know of a step.
+    pub(crate) fn operation(&self, id: usize) -> Operation {
+        let id = u32::try_from(id).expect("the number of requests is limited");
+        let at_us = self.at_ms.saturating_mul(1_000);
+        Operation { id, at_us, node: self.node, action: Action::Own, replicas: self.w, target: self.target() }
+    }
+}
+
+impl Grant {
+    pub(crate) const fn access(&self) -> &'static str {
+        if self.writes { "write" } else { "read" }
+    }
+}
+
+impl TryFrom<String> for Grant {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        match text.split_whitespace().collect::<Vec<_>>()[..] {
+            [access @ ("read" | "write"), pattern, ref prefix @ ..] if prefix.len() <= 1 => {
+                Ok(Self { writes: access == "write", pattern: pattern.to_owned(), prefix: prefix.concat() })
+            }
+            _ => Err(format!("{text:?} is not a grant such as \"read todos team:\"")),
+        }
+    }
+}
+
+impl From<Grant> for String {
+    fn from(grant: Grant) -> Self {
+        format!("{} {} {}", grant.access(), grant.pattern, grant.prefix).trim_end().to_owned()
+    }
+}

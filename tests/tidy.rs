@@ -159,6 +159,43 @@ fn the_parts_of_the_replica_import_in_one_direction() {
 }
 
 #[test]
+fn the_modules_of_the_simulator_import_in_one_direction() {
+    const LAYERS: [&str; 5] = [
+        "draw scenario library",
+        "histogram percentile jobs shared later wire disk network workload edits ledger tap hostile node state watch \
+         trace spread checker costs parts recording report panics",
+        "world servers swarm l2 l3 netcheck level campaign recorder shrink matrix",
+        "analysis application",
+        "cli main lib",
+    ];
+    const SWARM: &str = "scenario draw history site clients checkers features timeline outcome";
+    let modules = LAYERS.join(" ");
+    for (folder, path, order) in [("sim/src", "crate::", &*modules), ("sim/src/swarm", "crate::swarm::", SWARM)] {
+        let order: Vec<&str> = order.split(' ').collect();
+        check(|source, complaints| {
+            let Some(inside) = source.path.strip_prefix(folder).ok().filter(|_| source.is("rs")) else { return };
+            let (depth, first) = (inside.components().count(), inside.iter().next().unwrap().to_string_lossy());
+            let Some(own) = order.iter().position(|module| *module == first.trim_end_matches(".rs")) else {
+                return complaints.push("1: belongs to no layer".to_owned());
+            };
+            // A `pub use` keeps a released name in its place.
+            let code = source.code().take_while(|(_, line)| *line != "mod tests {");
+            for (number, line) in code.filter(|(_, line)| !line.starts_with("pub use crate::")) {
+                for (at, path) in [path, &"super::".repeat(depth)].into_iter().flat_map(|path| line.match_indices(path))
+                {
+                    let rest = &line[at + path.len()..];
+                    let names = rest.split(|c: char| !c.is_alphanumeric());
+                    let mut modules = names.take(if rest.starts_with('{') { usize::MAX } else { 1 });
+                    if modules.any(|name| order[own + 1..].contains(&name)) {
+                        complaints.push(format!("{number}: {} may not use {path}{rest}", order[own]));
+                    }
+                }
+            }
+        });
+    }
+}
+
+#[test]
 fn linux_only_calls_stay_in_the_os_modules() {
     const LINUX_ONLY: [&str; 7] =
         ["cfg(target_os", "cfg!(target_os", "os::linux", "\"/proc/", "\"/sys/", "set_tcp_user_timeout", "fadvise"];

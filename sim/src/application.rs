@@ -13,9 +13,10 @@ use std::time::Duration;
 use knot_engine::documents::{DocumentId, Edit};
 use serde_json::Value;
 
-pub(crate) use self::bound::{Application, Bound};
+pub(crate) use self::bound::Bound;
 pub use self::rehearsal::{Rehearsal, SEED_VARIABLE, rehearse};
 use crate::draw::Draw;
+pub use crate::workload::custom::Outcome;
 
 /// An application that keeps its data in documents.
 pub trait Workload {
@@ -93,21 +94,6 @@ impl Draws {
     pub fn pick<'a, T>(&mut self, items: &'a [T]) -> &'a T {
         self.0.pick(items)
     }
-}
-
-/// The result of a command, as its client sees it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
-    /// The edit must survive.
-    Acknowledged,
-    /// There was nothing to do.
-    Nothing,
-    /// The edit must not be visible.
-    Refused,
-    /// The server crashed or the only copy was lost; the edit may have been applied.
-    Unknown,
-    /// The server was down.
-    NotAsked,
 }
 
 /// A command after the run.

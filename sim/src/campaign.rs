@@ -17,7 +17,7 @@ use crate::panics::caught;
 use crate::percentile::percentile;
 use crate::report::{Counts, Report};
 use crate::scenario::{DocumentKind, Profile, Scenario, Shape};
-use crate::trace::Sink;
+use crate::watch::Sink;
 use crate::watch::Watch;
 use crate::world::play;
 

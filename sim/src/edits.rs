@@ -7,17 +7,8 @@ use knot_testkit::edits::{draw, predict};
 use knot_testkit::laws::board;
 
 use crate::draw::Draw;
-use crate::scenario::{Bounds, DocumentKind, Operation, Scenario};
+use crate::scenario::{BOARDS, Bounds, DocumentKind, LARGE, Operation, Scenario};
 use crate::workload;
-
-/// The collection for these edits. Elsewhere, each write has its own field and is never overwritten.
-pub(crate) const LISTS: &str = "lists";
-
-/// The collection in which an operation's id selects its edit.
-pub(crate) const BOARDS: &str = "boards";
-
-/// Key prefix of documents that are edited near the size limits.
-pub(crate) const LARGE: &str = "large";
 
 /// Slower links take too long for the largest changes.
 const ROOMY_BYTES_PER_S: u64 = 10_000_000;

@@ -20,7 +20,7 @@ pub(crate) use knot_testkit::rules;
 
 pub(crate) use self::names::is_name;
 use crate::draw::Draw;
-use crate::edits::{BOARDS, LISTS};
+use crate::scenario::{BOARDS, LISTS};
 use crate::scenario::{DocumentKind, Target, ZONE_MARK};
 use crate::tap::ReadHeader;
 

@@ -26,9 +26,9 @@ pub use knot_server::simulated::Defect;
 
 pub(crate) use self::draw::generate;
 use self::simulation::{Simulation, Turmoil};
-use crate::level::Level;
 use crate::report::Report;
 use crate::scenario::Scenario;
+use crate::scenario::level::Level;
 use crate::servers;
 
 /// Bugs to plant in every server.

@@ -28,9 +28,9 @@ use self::play::{Stage, Task};
 use self::router::{Router, Routes, SharedRoutes};
 use self::unready::At;
 pub use self::unready::Unready;
-use crate::level::Level;
 use crate::report::Report;
 use crate::scenario::Scenario;
+use crate::scenario::level::Level;
 use crate::servers::{self, CLUSTER_PORT, Findings, HTTP_PORT, Transport};
 use crate::shared::Shared;
 

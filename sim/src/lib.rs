@@ -7,6 +7,8 @@
 //! - [`application`] tests your own application.
 //! - [`analysis`] turns runs into pages and measurements.
 //!
+//! Imports go one way: scenario, models, runners, reports, CLI. `tests/tidy.rs` has the order of the modules.
+//!
 //! All protocol logic is in the engine. Runs are deterministic: nothing depends on real time, threads or hash order.
 
 #![deny(missing_docs)]
@@ -38,6 +40,7 @@ mod node;
 mod panics;
 pub mod parts;
 mod percentile;
+mod recorder;
 pub mod recording;
 pub mod report;
 pub mod scenario;
@@ -62,5 +65,5 @@ use knot_testkit::draw;
 pub use self::analysis::{explanation, page, plan, scale};
 pub use self::draw::seed_bytes;
 pub use self::network::{CONNECT_TIMEOUT, RETRANSMIT, STREAM_TIMEOUT};
-pub use self::trace::Sink;
+pub use self::watch::Sink;
 pub use self::workload::REPLICAS_TIMEOUT;

@@ -11,16 +11,11 @@ use knot_engine::{
     Recovered, Seed, SessionId, Table, Wall,
 };
 
-use crate::checker::Tally;
 use crate::disk::{Disk, Folder, Image};
 use crate::draw::Draw;
 use crate::network::{own_address, seed_address};
-use crate::scenario::{Bounds, NodeSpec, Scenario, Target};
+use crate::scenario::{Bounds, NodeSpec, SEEDS, Scenario, Target};
 use crate::workload;
-use crate::world::Carried;
-
-/// The first servers act as seeds.
-pub(crate) const SEEDS: usize = 3;
 
 /// The cluster key: it seals datagrams and authenticates streams that other servers relay.
 pub(crate) const CLUSTER_KEY: &str = "0123456789abcdefghijklmnopqrstuv";
@@ -107,6 +102,24 @@ impl ValueUse {
             _ => Self::WithChanges,
         }
     }
+}
+
+/// A version that a client has seen.
+#[derive(Clone, Debug)]
+pub(crate) struct Carried {
+    pub(crate) target: Target,
+    pub(crate) heads: Vec<ChangeHash>,
+    /// The heads and their ancestors.
+    pub(crate) past: BTreeSet<String>,
+}
+
+/// What the simulator has seen an engine do, to compare with the engine's own counters.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Tally {
+    pub(crate) edits: u64,
+    pub(crate) reads: u64,
+    pub(crate) batches: u64,
+    pub(crate) repairs: u64,
 }
 
 /// The purpose of a pending read.
@@ -221,8 +234,6 @@ pub(crate) struct Node<D: Document> {
     pub(crate) duplicate_ended: Option<Instant>,
     /// The original folder, key and clean flag while it runs a copy.
     own: Option<(Folder, NodeKey, bool)>,
-    /// The last observer to see it fail or leave.
-    pub(crate) seen_gone_by: Option<usize>,
     starts: u32,
     clean: bool,
     keys: Draw,
@@ -260,7 +271,6 @@ impl<D: Document> Node<D> {
             duplicate: None,
             duplicate_ended: None,
             own: None,
-            seen_gone_by: None,
             starts: 0,
             clean: true,
             draw: Draw::new(seed, &format!("process {index}")),

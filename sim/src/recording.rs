@@ -2,24 +2,19 @@
 
 mod messages;
 
-use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
-use std::rc::Rc;
 
 use knot_engine::documents::Scope;
 use knot_engine::membership::Status;
-use knot_engine::{Faults, Instant, ScopeStatus};
+use knot_engine::{Instant, ScopeStatus};
 
 use self::messages::Messages;
-use crate::campaign::run_watched;
-use crate::checker::Invariant;
-use crate::report::Report;
-use crate::scenario::{Operation, Scenario};
+pub use crate::recorder::record;
+use crate::scenario::Operation;
 use crate::spread::Spread;
 use crate::state::NodeState;
-use crate::trace::Sink;
-use crate::watch::{Answer, End, Kind, Observed, Observer, Watch};
+use crate::watch::{Answer, End, Kind, Observed, Observer};
 
 /// Only the last log lines are kept.
 const LINES_MAX: usize = 400;
@@ -95,36 +90,6 @@ impl fmt::Debug for Recording {
     }
 }
 
-/// Like [`run_watched`], but fills [`Report::recording`]. `until` stops the run early.
-#[must_use]
-pub fn record(
-    scenario: Scenario,
-    planted: Faults,
-    until: Option<Instant>,
-    log: Option<Sink>,
-    every_event: bool,
-) -> Report {
-    let watch = Watch { log, every_event, observer: None, until };
-    record_with(watch, |watch| run_watched(scenario, planted, watch))
-}
-
-pub(crate) fn record_with(mut watch: Watch, run: impl FnOnce(Watch) -> Report) -> Report {
-    let recording = Rc::new(RefCell::new(Recording::default()));
-    let lines = Rc::clone(&recording);
-    let mut log = watch.log.take();
-    let gather: Sink = Box::new(move |line| {
-        if let Some(log) = &mut log {
-            log(line);
-        }
-        lines.borrow_mut().add_line(line);
-    });
-    let observer: Box<dyn Observer> = Box::new(Rc::clone(&recording));
-    let report = run(Watch { log: Some(gather), observer: Some(observer), ..watch });
-    let mut recording = Rc::unwrap_or_clone(recording).into_inner();
-    let report = recording.with_panic_time(report);
-    Report { recording, ..report }
-}
-
 impl Observer for Recording {
     fn observe(&mut self, now: Instant, what: Observed) {
         self.last = now;
@@ -180,14 +145,10 @@ impl Observer for Recording {
 }
 
 impl Recording {
-    /// A panic report has no time; uses the last observed one.
-    fn with_panic_time(&mut self, mut report: Report) -> Report {
-        if report.violations.iter().any(|violation| violation.invariant == Invariant::NoPanic) {
-            report.simulated_us = self.last.as_micros();
-            report.violations.iter_mut().for_each(|violation| violation.at_us = self.last.as_micros());
-            self.finish(self.last, Vec::new());
-        }
-        report
+    /// Ends a run that has panicked. Returns the time of its last event.
+    pub(crate) fn break_off(&mut self) -> Instant {
+        self.finish(self.last, Vec::new());
+        self.last
     }
 
     /// The final state of each server.
@@ -211,7 +172,7 @@ impl Recording {
         self.under_way.entry(end).or_default().push_back(number);
     }
 
-    fn add_line(&mut self, line: &str) {
+    pub(crate) fn add_line(&mut self, line: &str) {
         if self.lines.len() == LINES_MAX {
             self.lines.pop_front();
         }

@@ -6,10 +6,13 @@ mod bounds;
 mod check;
 mod client;
 mod disk_faults;
+pub(crate) mod envelope;
 mod fault;
 mod file;
 mod generate;
+pub(crate) mod level;
 mod network;
+pub(crate) mod operations;
 mod plots;
 mod promises;
 pub(crate) mod words;
@@ -21,6 +24,7 @@ use serde::{Deserialize, Serialize};
 pub use self::bounds::Bounds;
 pub use self::client::ClientSpec;
 pub(crate) use self::disk_faults::DiskFaults;
+pub(crate) use self::envelope::SEEDS;
 pub(crate) use self::fault::RESTART_AFTER;
 pub use self::fault::{Fault, FaultKind, Packets};
 pub use self::file::ScenarioError;
@@ -304,9 +308,22 @@ impl Target {
 
 /// The suffix of grow-only collections.
 pub const GROWING: &str = "notes";
+/// The collection for these edits. Elsewhere, each write has its own field and is never overwritten.
+pub(crate) const LISTS: &str = "lists";
+
+/// The collection in which an operation's id selects its edit.
+pub(crate) const BOARDS: &str = "boards";
+
+/// Key prefix of documents that are edited near the size limits.
+pub(crate) const LARGE: &str = "large";
+
 /// The prefix of zone-scoped collections, followed by the zone and a dot. Checkers scan frames for it to detect leaks.
 // No other name or value may contain it.
 pub const ZONE_MARK: &str = "only-in-";
+
+pub(crate) fn zone_mark(zone: &str) -> String {
+    format!("{ZONE_MARK}{zone}.")
+}
 
 /// What a client does. Written values encode the operation's id, so that checkers can trace them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

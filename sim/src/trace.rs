@@ -4,12 +4,9 @@ use std::fmt;
 
 use knot_engine::Instant;
 
-use crate::watch::{Observed, Observer, Watch};
+use crate::watch::{Observed, Observer, Sink, Watch};
 
 const BUFFER_BYTES: usize = 8_192;
-
-/// Receives log lines.
-pub type Sink = Box<dyn FnMut(&str)>;
 
 pub(crate) struct Trace {
     hasher: blake3::Hasher,

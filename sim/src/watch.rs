@@ -15,7 +15,9 @@ pub use self::kind::{DATAGRAM_OVERHEAD_BYTES, Kind};
 use crate::ledger::Outcome;
 use crate::scenario::Operation;
 use crate::state::NodeState;
-use crate::trace::Sink;
+
+/// Receives log lines.
+pub type Sink = Box<dyn FnMut(&str)>;
 
 /// How to follow a run. The default observes nothing and runs to the end.
 #[derive(Default)]

@@ -3,40 +3,20 @@
 //! Each write encodes its id in the value and the change's timestamp, so that checkers can find it in reads and
 //! histories.
 
-pub(crate) mod boards;
+pub(crate) mod custom;
 
-use std::ops::Range;
 use std::time::Duration;
 
 use knot_engine::documents::Edit;
 use knot_engine::{EditRequest, EtagMatch, Precondition, Wall};
 use serde_json::{Value, json};
 
-use crate::draw::Draw;
-use crate::edits::{LARGE, LISTS};
-use crate::scenario::{Action, DocumentKind, GROWING, NodeSpec, Operation, Target, ZONE_MARK, zones};
+use crate::scenario::{Action, Operation, zone_mark};
 
 /// The Unix timestamp of write 0.
 pub(crate) const WALL_ORIGIN_MS: i64 = 1_800_000_000_000;
 /// How long a client waits for peers to hold its write.
 pub const REPLICAS_TIMEOUT: Duration = Duration::from_secs(2);
-/// Leaves time for the servers to join.
-pub(crate) const BEGIN_MS: u64 = 800;
-/// Documents in a small bulk load.
-const BULK_MIN: u64 = 200;
-const BULK_MAX: u64 = 500;
-
-/// The share of seeds with rare requests.
-const SPARSE_PER_MILLE: u64 = 120;
-const SPARSE_US: u64 = 1_500_000;
-
-/// Ordinary requests per group of patches.
-const PATCH_ONE_IN: u64 = 24;
-/// How often a new document for patches appears.
-const PATCHED_AGE_US: u64 = 1_500_000;
-/// The share of patches on maximum-size documents.
-const PATCHED_LARGE_PER_MILLE: u64 = 8;
-
 /// Clock offsets are rounded to this step, leaving the low bits for the write id.
 // Must be at least `OPERATIONS_MAX`, or write ids wrap around.
 const WALL_STEP_MS: i64 = 1 << 20;
@@ -97,203 +77,4 @@ fn put_value(id: u32, own: Value, mark: Option<String>) -> Value {
         value["mark"] = mark.into();
     }
     value
-}
-
-fn zone_mark(zone: &str) -> String {
-    format!("{ZONE_MARK}{zone}.")
-}
-
-/// The size of a bulk load.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Bulk {
-    /// A few hundred documents.
-    Small,
-    /// Occasionally this many, so that a repair must split a range again.
-    Now(u64),
-    /// This many, at the start.
-    First(u64),
-}
-
-#[must_use]
-pub(crate) fn generate(
-    seed: u64,
-    document: DocumentKind,
-    nodes: &[NodeSpec],
-    time_ms: Range<u64>,
-    bulk: Option<Bulk>,
-) -> Vec<Operation> {
-    let draw = Draw::new(seed, "workload");
-    let sparse = Draw::new(seed, "sparse").chance(SPARSE_PER_MILLE);
-    let mut generator = Generator { draw, document, nodes, zones: zones(nodes), sparse, operations: Vec::new() };
-    let (begin_us, until_us) = (time_ms.start * 1_000, time_ms.end * 1_000);
-    let gap_us = generator.steady(begin_us, until_us);
-    let loads = generator.draw.chance(250);
-    if let Some(bulk) = bulk.filter(|bulk| loads || matches!(bulk, Bulk::First(_))) {
-        generator.bulk(begin_us, until_us, bulk);
-    }
-    if !sparse {
-        generator.patches(Draw::new(seed, "patches"), begin_us, until_us, PATCH_ONE_IN * gap_us);
-    }
-    let mut operations = generator.operations;
-    operations.sort_by_key(|operation| operation.at_us);
-    if document == DocumentKind::Automerge && !sparse {
-        boards::add(seed, nodes.len(), time_ms, &mut operations);
-    }
-    operations
-}
-
-struct Generator<'a> {
-    draw: Draw,
-    document: DocumentKind,
-    nodes: &'a [NodeSpec],
-    zones: Vec<&'a str>,
-    /// Lets the cluster go idle between writes, to expose lost wakeups.
-    sparse: bool,
-    operations: Vec<Operation>,
-}
-
-impl Generator<'_> {
-    /// Returns the mean interval.
-    fn steady(&mut self, begin_us: u64, until_us: u64) -> u64 {
-        let busy_us = *self.draw.pick(&[20_000, 60_000, 150_000]);
-        let gap_us = if self.sparse { SPARSE_US } else { busy_us };
-        let keys = 2 + self.draw.index(5);
-        let mut at_us = begin_us;
-        while at_us < until_us {
-            let target = self.target(keys, at_us);
-            match self.draw.between(0, 10) {
-                // Concurrent writes to one document.
-                0 => self.burst(at_us, &target),
-                _ => self.one(at_us, target),
-            }
-            at_us += self.draw.between(1_000, 2 * gap_us);
-        }
-        gap_us
-    }
-
-    fn one(&mut self, at_us: u64, target: Target) {
-        let node = self.server_of(&target);
-        let action = self.action(&target);
-        self.push(at_us, node, target, action);
-    }
-
-    fn burst(&mut self, at_us: u64, target: &Target) {
-        for _ in 0..self.draw.between(2, 5) {
-            let node = self.server_of(target);
-            let action = self.action(target);
-            let at_us = at_us + self.draw.between(0, 3_000);
-            self.push(at_us, node, target.clone(), action);
-        }
-    }
-
-    fn bulk(&mut self, begin_us: u64, until_us: u64, bulk: Bulk) {
-        let drawn = self.draw.index(self.nodes.len());
-        let at_us = self.draw.between(begin_us, until_us.max(begin_us + 1));
-        let few = self.draw.between(BULK_MIN, BULK_MAX);
-        let (node, mut at_us, count, gap_us) = match bulk {
-            Bulk::First(many) => (0, begin_us, many, 400),
-            Bulk::Now(many) if self.draw.chance(60) => (drawn, at_us, many, 400),
-            Bulk::Now(_) | Bulk::Small => (drawn, at_us, few, 2_000),
-        };
-        for index in 0..count {
-            let target = Target { zone: None, collection: "bulk".to_owned(), key: format!("b{index}") };
-            self.push(at_us, node, target, Action::Put);
-            at_us += self.draw.between(10, gap_us);
-        }
-    }
-
-    /// Read-modify-write clients, often concurrent.
-    fn patches(&mut self, mut draw: Draw, begin_us: u64, until_us: u64, every_us: u64) {
-        std::mem::swap(&mut self.draw, &mut draw);
-        let mut at_us = begin_us + self.draw.between(0, every_us);
-        while at_us < until_us {
-            let target = self.patched(at_us);
-            let count = *self.draw.pick(&[1, 1, 1, 2, 2, 3]);
-            for _ in 0..count {
-                let node = self.server_of(&target);
-                let at_us = at_us + self.draw.between(0, 3_000);
-                self.push(at_us, node, target.clone(), Action::Patch);
-            }
-            at_us += self.draw.between(1_000, 2 * every_us);
-        }
-        std::mem::swap(&mut self.draw, &mut draw);
-    }
-
-    /// Uses few documents, so that edits collide.
-    fn patched(&mut self, at_us: u64) -> Target {
-        let zone = self.draw.chance(250).then(|| *self.draw.pick(&self.zones));
-        let age = at_us / PATCHED_AGE_US;
-        let key = match self.draw.between(0, 1_000) {
-            0..PATCHED_LARGE_PER_MILLE => format!("{LARGE}{age}"),
-            PATCHED_LARGE_PER_MILLE..500 => format!("l{age}"),
-            _ => "l".to_owned(),
-        };
-        let collection = zone.map_or_else(|| LISTS.to_owned(), |zone| format!("{}{LISTS}", zone_mark(zone)));
-        Target { zone: zone.map(str::to_owned), collection, key }
-    }
-
-    fn push(&mut self, at_us: u64, node: usize, target: Target, action: Action) {
-        let id = u32::try_from(self.operations.len()).unwrap_or(u32::MAX);
-        let waits = action != Action::Read && self.draw.chance(150);
-        let replicas = if waits { 1 + self.draw.index(2) } else { 0 };
-        self.operations.push(Operation { id, at_us, node, target, action, replicas });
-    }
-
-    fn target(&mut self, keys: usize, at_us: u64) -> Target {
-        let zone = self.draw.chance(350).then(|| *self.draw.pick(&self.zones));
-        let kind = if self.draw.chance(500) { GROWING } else { "users" };
-        // Rotate keys, so that documents are created throughout the run.
-        let age = at_us / 4_000_000;
-        let key = if self.draw.chance(400) {
-            format!("k{age}-{}", self.draw.index(keys))
-        } else {
-            format!("k{}", self.draw.index(keys))
-        };
-        Target {
-            zone: zone.map(str::to_owned),
-            collection: match zone {
-                Some(zone) => format!("{}{kind}", zone_mark(zone)),
-                None => kind.to_owned(),
-            },
-            key,
-        }
-    }
-
-    /// Usually a replica; occasionally a server that must refuse.
-    fn server_of(&mut self, target: &Target) -> usize {
-        let holders: Vec<usize> =
-            (0..self.nodes.len()).filter(|&index| target.is_held_in(&self.nodes[index].zone)).collect();
-        if holders.is_empty() || self.draw.chance(20) {
-            self.draw.index(self.nodes.len())
-        } else {
-            *self.draw.pick(&holders)
-        }
-    }
-
-    fn action(&mut self, target: &Target) -> Action {
-        let drawn = self.draw.between(0, 100);
-        if target.only_grows() {
-            return self.growing_action(drawn);
-        }
-        match drawn {
-            0..30 => Action::Put,
-            30..50 => Action::Merge,
-            50..60 => Action::Create,
-            60..88 => Action::Delete,
-            _ => Action::Read,
-        }
-    }
-
-    /// Only Automerge merges below the top level.
-    fn growing_action(&self, drawn: u64) -> Action {
-        let merges_deeply = self.document == DocumentKind::Automerge;
-        match drawn {
-            0..35 if merges_deeply => Action::CreateNested,
-            0..35 => Action::Create,
-            35..75 if merges_deeply => Action::Nest,
-            35..75 => Action::Merge,
-            75..90 => Action::Increment,
-            _ => Action::Read,
-        }
-    }
 }

@@ -4,19 +4,18 @@
 
 use std::time::Duration;
 
+use knot_engine::Engine;
 use knot_engine::documents::ModelDocument;
 use knot_engine::membership::Status;
-use knot_engine::{Engine, Faults};
 use serde::Serialize;
 
-use crate::checker::Sent;
+use crate::checker::idle::Sent;
 use crate::draw::Draw;
 use crate::scenario::{
     Action, Bounds, DiskSpec, DocumentKind, FORMAT, LinkSpec, NetworkSpec, NodeSpec, Operation, Promises, Scenario,
     Target,
 };
-use crate::watch::Watch;
-use crate::world::World;
+use crate::world::Manual;
 
 /// Larger clusters start with complete member tables instead of joining.
 pub const JOIN_MAX: usize = 1_000;
@@ -81,7 +80,7 @@ pub struct Row {
 #[must_use]
 pub fn measure(nodes: usize, zones: usize, seed: u64, meter: &dyn Meter) -> Row {
     let zones = zones.clamp(1, nodes.max(1));
-    let mut run = Run { world: World::new(scenario(nodes, zones, seed), Faults::default(), Watch::default()) };
+    let mut run = Run { world: Manual::new(scenario(nodes, zones, seed)) };
     let meets = nodes <= JOIN_MAX;
     let join_all_ms = if meets {
         run.until(|run| run.all_know_all(nodes - 1))
@@ -135,7 +134,7 @@ pub fn measure(nodes: usize, zones: usize, seed: u64, meter: &dyn Meter) -> Row 
 }
 
 struct Run {
-    world: World<ModelDocument>,
+    world: Manual<ModelDocument>,
 }
 
 impl Run {

@@ -10,16 +10,7 @@ use serde_json::Value;
 use super::{Cluster, Done, Draws, Finished, Outcome, Planned, Server, Workload};
 use crate::draw::Draw;
 use crate::scenario::{Action, Operation, Scenario, Target};
-
-pub(crate) trait Application {
-    fn edit(&self, id: u32, document: Option<&Value>) -> Option<Edit>;
-
-    fn check(
-        &self,
-        outcomes: &dyn Fn(u32) -> Outcome,
-        documents: BTreeMap<usize, BTreeMap<DocumentId, Value>>,
-    ) -> Result<(), String>;
-}
+use crate::workload::custom::Application;
 
 /// A workload and the commands of one run.
 pub(crate) struct Bound<W: Workload> {

@@ -12,7 +12,7 @@ use knot_engine::Faults;
 use super::{Bound, Workload};
 use crate::analysis::page::{Page, default_folder, file_name};
 use crate::level::Level;
-use crate::recording::record_with;
+use crate::recorder::record_with;
 use crate::report::Report;
 use crate::scenario::{DocumentKind, Length, Profile, Scenario, Shape};
 use crate::shrink::{REPLAYS_MAX, Shrunk, shrink_with};

@@ -10,8 +10,8 @@ use std::time::Duration;
 use knot_engine::Instant;
 use serde::Serialize;
 
-use super::{Checkers, Seen};
-use crate::disk::{Batch, Image};
+use super::convergence::Seen;
+use super::{Context, Facts, promised};
 use crate::histogram::Histogram;
 use crate::ledger::{Outcome, Write};
 use crate::scenario::{Action, Target};
@@ -53,85 +53,81 @@ impl Account {
     }
 }
 
+/// Follows each acknowledged write through the reads and the disks.
 #[derive(Debug, Default)]
-pub(super) struct Reads {
+pub(crate) struct Accounting {
     /// Whether the latest read contained each write.
-    pub(super) last: BTreeMap<u32, bool>,
+    last: BTreeMap<u32, bool>,
     /// When the latest read that lacked each write started.
     lacked: BTreeMap<u32, Instant>,
     spread: Spread,
     everywhere: Histogram,
 }
 
-impl Checkers {
+impl Accounting {
     /// Records a client's read of a grow-only document.
-    pub(crate) fn count_read(&mut self, target: &Target, shown: &BTreeSet<u32>, asked: Instant) {
+    pub(crate) fn count_read(&mut self, facts: &Facts, target: &Target, shown: &BTreeSet<u32>, asked: Instant) {
         let before = |write: &&Write| {
             write.operation.action != Action::Increment && acknowledged_at(write).is_some_and(|at| at <= asked)
         };
-        for write in self.ledger.writes_to(target).filter(before) {
+        for write in facts.ledger.writes_to(target).filter(before) {
             let id = write.operation.id;
             if shown.contains(&id) {
-                self.reads.last.insert(id, true);
+                self.last.insert(id, true);
             } else {
                 // Another server may have it; only the final reads prove a loss.
-                self.reads.last.remove(&id);
-                self.reads.lacked.insert(id, asked);
+                self.last.remove(&id);
+                self.lacked.insert(id, asked);
             }
         }
     }
 
-    pub(super) fn count_last_reads(&mut self, target: &Target, replicas: &[(usize, Seen)], now: Instant) {
+    pub(super) fn count_last_reads(&mut self, cx: &mut Context<'_>, target: &Target, replicas: &[(usize, Seen)]) {
         if replicas.is_empty() {
             return;
         }
         let nodes: Vec<usize> = replicas.iter().map(|(node, _)| *node).collect();
         let mut slowest = None;
-        for write in self.ledger.writes_to(target) {
+        for write in cx.facts.ledger.writes_to(target) {
             let (id, Some(at)) = (write.operation.id, acknowledged_at(write)) else { continue };
-            self.reads.last.insert(id, replicas.iter().all(|(_, seen)| seen.history.contains(&id)));
-            if let Some(took_us) = self.reads.spread.took_us_since(at, id, &nodes, nodes.len()) {
-                self.reads.everywhere.add(took_us);
+            self.last.insert(id, replicas.iter().all(|(_, seen)| seen.history.contains(&id)));
+            if let Some(took_us) = self.spread.took_us_since(at, id, &nodes, nodes.len()) {
+                self.everywhere.add(took_us);
                 slowest = slowest.max(Some((took_us, id)));
             }
         }
         if let Some((took_us, id)) = slowest {
-            let (node, write) = (nodes[0], self.describe(id));
-            let (within_ms, took) = (self.promises.everywhere_within_ms, Duration::from_micros(took_us));
-            self.check_promised(node, within_ms, took, now, || format!("{write} reached all replicas"));
+            let (node, write) = (nodes[0], cx.facts.describe(id));
+            let (within_ms, took) = (cx.facts.promises.everywhere_within_ms, Duration::from_micros(took_us));
+            promised::check_promised(cx, node, within_ms, took, || format!("{write} reached all replicas"));
         }
     }
 
-    pub(crate) fn on_durable(&mut self, node: usize, batches: &[Batch], now: Instant) {
-        let held = self.tap.on_durable(node, batches);
-        self.hold(node, &held, now);
+    /// Records whether the final state has each write.
+    pub(super) fn note_kept(&mut self, kept: Vec<(u32, bool)>) {
+        self.last.extend(kept);
     }
 
-    /// The unsynced tail has become durable.
-    pub(crate) fn on_tail_written(&mut self, node: usize, durable: &Image, now: Instant) {
-        let held = self.tap.on_tail_written(node, durable);
-        self.hold(node, &held, now);
-    }
-
-    fn hold(&mut self, node: usize, changes: &[ChangeNo], now: Instant) {
-        for write in changes.iter().filter_map(|&number| self.tap.change(number).write) {
-            self.reads.spread.hold(write, node, now);
+    /// The changes have become durable on this server.
+    pub(crate) fn hold(&mut self, cx: &mut Context<'_>, node: usize, changes: &[ChangeNo]) {
+        for write in changes.iter().filter_map(|&number| cx.facts.tap.change(number).write) {
+            self.spread.hold(write, node, cx.now);
         }
     }
 
-    pub(crate) fn account(&self, can_tell: impl Fn(&Write) -> bool) -> Account {
-        let mut account = Account { everywhere: self.reads.everywhere.clone(), ..Account::default() };
-        for write in self.ledger.writes().filter(|write| can_tell(write)) {
+    pub(crate) fn account(&self, facts: &Facts, can_tell: impl Fn(&Write) -> bool) -> Account {
+        let mut account = Account { everywhere: self.everywhere.clone(), ..Account::default() };
+        for write in facts.ledger.writes().filter(|write| can_tell(write)) {
             let (id, Some(at)) = (write.operation.id, acknowledged_at(write)) else { continue };
             account.acknowledged += 1;
-            let last = self.reads.last.get(&id);
+            let last = self.last.get(&id);
             *match last {
                 _ if write.excused => &mut account.excused,
                 Some(true) => &mut account.kept,
                 Some(false) => &mut account.lost,
                 None => &mut account.never_read,
             } += 1;
-            if let Some(lacked) = self.reads.lacked.get(&id).filter(|_| last == Some(&true)) {
+            if let Some(lacked) = self.lacked.get(&id).filter(|_| last == Some(&true)) {
                 account.stale += 1;
                 let after = lacked.as_micros() - at.as_micros();
                 account.stalest_us = account.stalest_us.max(after);

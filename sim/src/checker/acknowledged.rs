@@ -3,148 +3,140 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use knot_engine::Instant;
 use serde_json::Value;
 
+use super::account::Accounting;
+use super::convergence::Seen;
+use super::edited::{Edits, Shown};
 use super::phantom::written_fields;
-use super::{Checkers, Invariant, Seen, Shown};
+use super::{Context, Facts, Invariant, convergence, deleted, phantom};
 use crate::ledger::{Outcome, Write};
 use crate::scenario::{Action, Target};
-use crate::tap::ChangeNo;
 use crate::workload::increment_of;
 
-impl Checkers {
-    /// Checks the final state of every replica.
-    pub(crate) fn audit(&mut self, seen: &BTreeMap<Target, Vec<(usize, Seen)>>, now: Instant) {
-        let existing: Vec<BTreeSet<Target>> = (0..self.zones.len()).map(|node| self.existing(node)).collect();
-        for (target, replicas) in seen {
-            self.count_last_reads(target, replicas, now);
-            let Some((first, one)) = replicas.first() else {
-                continue;
-            };
-            for (node, other) in replicas {
-                let exists = existing[*node].contains(target);
-                self.check_deleted(*node, target, other, exists, now);
-                self.check_phantoms(*node, target, other, now);
-                self.check_kept(*node, target, other, now);
-                self.check_seen(*node, target, other, now);
-                self.check_equal(target, (*first, one), (*node, other), now);
+/// Checks the final state of every replica.
+pub(crate) fn audit(
+    cx: &mut Context<'_>,
+    edits: &mut Edits,
+    accounting: &mut Accounting,
+    seen: &BTreeMap<Target, Vec<(usize, Seen)>>,
+) {
+    let existing: Vec<BTreeSet<Target>> =
+        (0..cx.facts.zones.len()).map(|node| deleted::existing(cx.facts, node)).collect();
+    for (target, replicas) in seen {
+        accounting.count_last_reads(cx, target, replicas);
+        let Some((first, one)) = replicas.first() else {
+            continue;
+        };
+        for (node, other) in replicas {
+            let exists = existing[*node].contains(target);
+            deleted::check_deleted(cx, *node, target, other, exists);
+            phantom::check_phantoms(cx, *node, target, other);
+            check_kept(cx, *node, target, other);
+            check_seen(cx, edits, *node, target, other);
+            convergence::check_equal(cx, target, (*first, one), (*node, other));
+        }
+    }
+}
+
+pub(super) fn check_seen(cx: &mut Context<'_>, edits: &mut Edits, node: usize, target: &Target, seen: &Seen) {
+    let Some(etag) = seen.etag else { return };
+    let shown =
+        Shown { etag, value: seen.value.as_ref(), revived: Some(seen.revived), conflicts: Some(&seen.conflicts) };
+    edits.check_state(cx, node, target, if seen.value.is_some() { shown } else { Shown::deleted(etag) });
+}
+
+/// The black-box audit: replicas are equal, and grow-only documents show all acknowledged writes.
+pub(crate) fn audit_shown(cx: &mut Context<'_>, edits: &mut Edits, seen: &BTreeMap<Target, Vec<(usize, Seen)>>) {
+    for (target, replicas) in seen {
+        let Some((first, one)) = replicas.first() else {
+            continue;
+        };
+        let kept: BTreeSet<u32> = cx
+            .facts
+            .ledger
+            .writes_to(target)
+            .filter(|write| must_be_kept(write))
+            .map(|write| write.operation.id)
+            .collect();
+        for (node, other) in replicas {
+            phantom::check_phantoms(cx, *node, target, other);
+            check_seen(cx, edits, *node, target, other);
+            if target.only_grows() {
+                check_shown(cx, *node, other, &kept);
+                let asked = cx.facts.ledger.writes_to(target).filter(|write| write.may_show_in(target));
+                let count = asked.map(incremented).sum();
+                check_count(cx, *node, target, other, 0..=count);
             }
+            convergence::check_equal(cx, target, (*first, one), (*node, other));
         }
     }
+}
 
-    pub(super) fn check_seen(&mut self, node: usize, target: &Target, seen: &Seen, now: Instant) {
-        let Some(etag) = seen.etag else { return };
-        let shown =
-            Shown { etag, value: seen.value.as_ref(), revived: Some(seen.revived), conflicts: Some(&seen.conflicts) };
-        self.check_state(node, target, if seen.value.is_some() { shown } else { Shown::deleted(etag) }, now);
+fn check_shown(cx: &mut Context<'_>, node: usize, seen: &Seen, kept: &BTreeSet<u32>) {
+    let value = seen.value.as_ref().unwrap_or(&Value::Null);
+    let fields: BTreeSet<u32> = written_fields(value).into_iter().collect();
+    let is_field = |id: &u32| cx.facts.ledger.get(*id).is_some_and(|write| write.operation.action != Action::Increment);
+    let hidden = kept.iter().copied().filter(is_field).find(|id| !fields.contains(id));
+    if let Some(id) = hidden {
+        let write = cx.facts.describe(id);
+        let why = why_lost(cx.facts, id);
+        cx.report(Invariant::AcknowledgedKept, node, || format!("{write} is not shown here{why}"));
     }
+}
 
-    /// The black-box audit: replicas are equal, and grow-only documents show all acknowledged writes.
-    #[cfg(any(feature = "l2", feature = "l3"))]
-    pub(crate) fn audit_shown(&mut self, seen: &BTreeMap<Target, Vec<(usize, Seen)>>, now: Instant) {
-        for (target, replicas) in seen {
-            let Some((first, one)) = replicas.first() else {
-                continue;
-            };
-            let kept: BTreeSet<u32> = self
-                .ledger
-                .writes_to(target)
-                .filter(|write| must_be_kept(write))
-                .map(|write| write.operation.id)
-                .collect();
-            for (node, other) in replicas {
-                self.check_phantoms(*node, target, other, now);
-                self.check_seen(*node, target, other, now);
-                if target.only_grows() {
-                    self.check_shown(*node, other, &kept, now);
-                    let asked = self.ledger.writes_to(target).filter(|write| write.may_show_in(target));
-                    let count = asked.map(incremented).sum();
-                    self.check_count(*node, target, other, 0..=count, now);
-                }
-                self.check_equal(target, (*first, one), (*node, other), now);
-            }
-        }
+fn check_kept(cx: &mut Context<'_>, node: usize, target: &Target, seen: &Seen) {
+    let history: BTreeSet<u32> = seen.history.iter().copied().collect();
+    let lost =
+        cx.facts.ledger.writes_to(target).find(|write| must_be_kept(write) && !history.contains(&write.operation.id));
+    if let Some(lost) = lost {
+        let (write, why) = (cx.facts.describe(lost.operation.id), why_lost(cx.facts, lost.operation.id));
+        cx.report(Invariant::AcknowledgedKept, node, || format!("{write} is not in the history here{why}"));
     }
-
-    #[cfg(any(feature = "l2", feature = "l3"))]
-    fn check_shown(&mut self, node: usize, seen: &Seen, kept: &BTreeSet<u32>, now: Instant) {
-        let value = seen.value.as_ref().unwrap_or(&Value::Null);
-        let fields: BTreeSet<u32> = written_fields(value).into_iter().collect();
-        let is_field = |id: &u32| self.ledger.get(*id).is_some_and(|write| write.operation.action != Action::Increment);
-        let hidden = kept.iter().copied().filter(is_field).find(|id| !fields.contains(id));
-        if let Some(id) = hidden {
-            let write = self.describe(id);
-            let why = self.why_lost(id);
-            self.report(Invariant::AcknowledgedKept, now, node, || format!("{write} is not shown here{why}"));
-        }
+    if target.only_grows() && cx.facts.values_are_own {
+        check_grown(cx, node, target, seen, &history);
     }
+}
 
-    fn check_kept(&mut self, node: usize, target: &Target, seen: &Seen, now: Instant) {
-        let history: BTreeSet<u32> = seen.history.iter().copied().collect();
-        let lost =
-            self.ledger.writes_to(target).find(|write| must_be_kept(write) && !history.contains(&write.operation.id));
-        if let Some(lost) = lost {
-            let (write, why) = (self.describe(lost.operation.id), self.why_lost(lost.operation.id));
-            self.report(Invariant::AcknowledgedKept, now, node, || format!("{write} is not in the history here{why}"));
+fn why_lost(facts: &Facts, id: u32) -> &'static str {
+    if facts.ledger.get(id).is_some_and(|write| write.only_disk_lost) {
+        "; its only copy may have been on a lost disk (set loss_allowed = true to accept that)"
+    } else {
+        ""
+    }
+}
+
+/// A grow-only document shows every write in its history.
+fn check_grown(cx: &mut Context<'_>, node: usize, target: &Target, seen: &Seen, history: &BTreeSet<u32>) {
+    let value = seen.value.as_ref().unwrap_or(&Value::Null);
+    let fields: BTreeSet<u32> = written_fields(value).into_iter().collect();
+    let mut count = 0;
+    let mut hidden = None;
+    for write in cx.facts.ledger.writes_to(target) {
+        let id = write.operation.id;
+        if !history.contains(&id) {
+            continue;
         }
-        if target.only_grows() && self.values_are_own {
-            self.check_grown(node, target, seen, &history, now);
+        count += incremented(write);
+        if write.operation.action != Action::Increment && !fields.contains(&id) {
+            hidden.get_or_insert(id);
         }
     }
-
-    fn why_lost(&self, id: u32) -> &'static str {
-        if self.ledger.get(id).is_some_and(|write| write.only_disk_lost) {
-            "; its only copy may have been on a lost disk (set loss_allowed = true to accept that)"
-        } else {
-            ""
-        }
+    if let Some(id) = hidden {
+        let write = cx.facts.describe(id);
+        cx.report(Invariant::AcknowledgedKept, node, || format!("{write} is in the history and not in the value"));
     }
+    let least = if cx.facts.counters_add_up { count } else { 0 };
+    check_count(cx, node, target, seen, least..=count);
+}
 
-    /// A grow-only document shows every write in its history.
-    fn check_grown(&mut self, node: usize, target: &Target, seen: &Seen, history: &BTreeSet<u32>, now: Instant) {
-        let value = seen.value.as_ref().unwrap_or(&Value::Null);
-        let fields: BTreeSet<u32> = written_fields(value).into_iter().collect();
-        let mut count = 0;
-        let mut hidden = None;
-        for write in self.ledger.writes_to(target) {
-            let id = write.operation.id;
-            if !history.contains(&id) {
-                continue;
-            }
-            count += incremented(write);
-            if write.operation.action != Action::Increment && !fields.contains(&id) {
-                hidden.get_or_insert(id);
-            }
-        }
-        if let Some(id) = hidden {
-            let write = self.describe(id);
-            self.report(Invariant::AcknowledgedKept, now, node, || {
-                format!("{write} is in the history and not in the value")
-            });
-        }
-        let least = if self.counters_add_up { count } else { 0 };
-        self.check_count(node, target, seen, least..=count, now);
-    }
-
-    fn check_count(&mut self, node: usize, target: &Target, seen: &Seen, sum: RangeInclusive<i64>, now: Instant) {
-        let value = seen.value.as_ref().unwrap_or(&Value::Null);
-        let shown = value.get("count").map_or(Some(0), Value::as_i64);
-        if shown.is_none_or(|shown| !sum.contains(&shown)) {
-            self.report(Invariant::NoPhantom, now, node, || {
-                format!("{} counts {shown:?} where its increments add up to {sum:?}", target.id())
-            });
-        }
-    }
-
-    /// Marks the writes that existed only on a lost or restored disk.
-    pub(crate) fn lose_disk(&mut self, lost: impl IntoIterator<Item = ChangeNo>, others: &[usize]) {
-        for number in lost {
-            let elsewhere = others.iter().any(|&other| self.tap.nodes[other].durable.contains(&number));
-            if !elsewhere && let Some(id) = self.tap.change(number).write {
-                self.ledger.lose_disk_of(id);
-            }
-        }
+fn check_count(cx: &mut Context<'_>, node: usize, target: &Target, seen: &Seen, sum: RangeInclusive<i64>) {
+    let value = seen.value.as_ref().unwrap_or(&Value::Null);
+    let shown = value.get("count").map_or(Some(0), Value::as_i64);
+    if shown.is_none_or(|shown| !sum.contains(&shown)) {
+        cx.report(Invariant::NoPhantom, node, || {
+            format!("{} counts {shown:?} where its increments add up to {sum:?}", target.id())
+        });
     }
 }
 

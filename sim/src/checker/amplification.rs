@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use knot_engine::Instant;
-
-use super::{Checkers, Invariant};
+use super::{Context, Facts, Invariant};
 
 /// Overhead per delivered change: envelope, acknowledgement and root announcements. Ten-minute runs of 3 to 30 servers
 /// measured up to 93.
@@ -42,42 +40,38 @@ pub(crate) struct TrafficUse {
     pub(crate) largest_bytes: u64,
 }
 
-impl Checkers {
-    pub(crate) fn check_amplification(&mut self, spent: TrafficUse, now: Instant) {
-        let TrafficUse { frame_bytes, needed_bytes, needed, rests, repairs, largest_bytes } = spent;
-        let servers = self.tap.nodes.len() as u64;
-        let pairs = servers * (servers - 1);
-        let repairs_most = REPAIRS_AT_MEETING * pairs + needed / DELIVERIES_PER_REPAIR;
-        if repairs > repairs_most {
-            self.report(Invariant::Amplification, now, 0, || {
-                format!("{repairs} repairs for {needed} delivered changes; the budget is {repairs_most}")
-            });
-        }
-        let most = needed_bytes
-            + ENVELOPE_BYTES_MAX * needed
-            + (MEETING_BYTES_MAX + ROOTS_BYTES * rests) * pairs
-            + (COMPARISON_BYTES + largest_bytes) * repairs;
-        if frame_bytes > most {
-            self.report(Invariant::Amplification, now, 0, || {
-                format!(
-                    "{frame_bytes} bytes were sent for {needed} changes of {needed_bytes} bytes; the budget is {most}"
-                )
-            });
-        }
+pub(crate) fn check_amplification(cx: &mut Context<'_>, spent: TrafficUse) {
+    let TrafficUse { frame_bytes, needed_bytes, needed, rests, repairs, largest_bytes } = spent;
+    let servers = cx.facts.tap.nodes.len() as u64;
+    let pairs = servers * (servers - 1);
+    let repairs_most = REPAIRS_AT_MEETING * pairs + needed / DELIVERIES_PER_REPAIR;
+    if repairs > repairs_most {
+        cx.report(Invariant::Amplification, 0, || {
+            format!("{repairs} repairs for {needed} delivered changes; the budget is {repairs_most}")
+        });
     }
+    let most = needed_bytes
+        + ENVELOPE_BYTES_MAX * needed
+        + (MEETING_BYTES_MAX + ROOTS_BYTES * rests) * pairs
+        + (COMPARISON_BYTES + largest_bytes) * repairs;
+    if frame_bytes > most {
+        cx.report(Invariant::Amplification, 0, || {
+            format!("{frame_bytes} bytes were sent for {needed} changes of {needed_bytes} bytes; the budget is {most}")
+        });
+    }
+}
 
-    pub(crate) fn needed(&self) -> TrafficUse {
-        let mut spending = TrafficUse::default();
-        for (node, held) in self.tap.nodes.iter().enumerate() {
-            for &number in &held.durable {
-                let change = self.tap.change(number);
-                if change.author.and_then(|id| self.node_of(id)) != Some(node) {
-                    spending.needed += 1;
-                    spending.needed_bytes += change.bytes.len() as u64;
-                    spending.largest_bytes = spending.largest_bytes.max(change.bytes.len() as u64);
-                }
+pub(crate) fn needed(facts: &Facts) -> TrafficUse {
+    let mut spending = TrafficUse::default();
+    for (node, held) in facts.tap.nodes.iter().enumerate() {
+        for &number in &held.durable {
+            let change = facts.tap.change(number);
+            if change.author.and_then(|id| facts.machines.node_of(id)) != Some(node) {
+                spending.needed += 1;
+                spending.needed_bytes += change.bytes.len() as u64;
+                spending.largest_bytes = spending.largest_bytes.max(change.bytes.len() as u64);
             }
         }
-        spending
     }
+    spending
 }

@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use knot_engine::Instant;
 use knot_engine::membership::{ClockOffset, Member};
 
-use super::{Checkers, Invariant};
+use super::{Context, Invariant};
 
 /// Readings are truncated to milliseconds.
 const ROUNDING: Duration = Duration::from_millis(1);
@@ -18,23 +17,14 @@ pub(crate) struct Clocks {
     pub(crate) drift: Duration,
 }
 
-impl Checkers {
-    /// Neither clock may have been set since the estimate.
-    pub(crate) fn check_clocks(
-        &mut self,
-        node: usize,
-        member: &Member,
-        seen: ClockOffset,
-        shown: Clocks,
-        now: Instant,
-    ) {
-        let difference = Duration::from_millis(seen.ahead_ms.abs_diff(shown.ahead_ms));
-        if difference > seen.within + shown.drift + ROUNDING {
-            self.report(Invariant::ClocksCompared, now, node, || {
-                let (name, within) = (&member.record.name, seen.within);
-                let (estimate, is) = (seen.ahead_ms, shown.ahead_ms);
-                format!("estimates the clock offset of {name} as {estimate} ms within {within:?}; it is {is} ms")
-            });
-        }
+/// Neither clock may have been set since the estimate.
+pub(crate) fn check_clocks(cx: &mut Context<'_>, node: usize, member: &Member, seen: ClockOffset, shown: Clocks) {
+    let difference = Duration::from_millis(seen.ahead_ms.abs_diff(shown.ahead_ms));
+    if difference > seen.within + shown.drift + ROUNDING {
+        cx.report(Invariant::ClocksCompared, node, || {
+            let (name, within) = (&member.record.name, seen.within);
+            let (estimate, is) = (seen.ahead_ms, shown.ahead_ms);
+            format!("estimates the clock offset of {name} as {estimate} ms within {within:?}; it is {is} ms")
+        });
     }
 }

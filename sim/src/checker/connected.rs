@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use knot_engine::Instant;
-
-use super::{Checkers, Invariant};
+use super::{Context, Invariant};
 use crate::network::CONNECT_TIMEOUT;
 
 /// Time for a restarted server to reconnect on a healthy network: a commit, one attempt per peer and a lost packet or
@@ -17,36 +15,25 @@ pub const RECONNECT_WITHIN: Duration = Duration::from_secs(3);
 /// Time to find a relay: a connect timeout, the longest backoff, another attempt and one unresponsive relay.
 const RELAYED_WITHIN: Duration = Duration::from_secs(25);
 
-impl Checkers {
-    pub(crate) fn check_relayed(&mut self, node: usize, other: usize, lacking: Duration, now: Instant) {
-        if lacking >= RELAYED_WITHIN {
-            self.report(Invariant::Connected, now, node, || {
-                format!("no stream to n{other} for {lacking:?} although a relay is available")
-            });
-        }
+pub(crate) fn check_relayed(cx: &mut Context<'_>, node: usize, other: usize, lacking: Duration) {
+    if lacking >= RELAYED_WITHIN {
+        cx.report(Invariant::Connected, node, || {
+            format!("no stream to n{other} for {lacking:?} although a relay is available")
+        });
     }
+}
 
-    /// A relayed stream must become direct within two attempts.
-    pub(crate) fn check_direct(
-        &mut self,
-        node: usize,
-        other: usize,
-        retry: Duration,
-        healthy_for: Duration,
-        now: Instant,
-    ) {
-        if healthy_for >= (retry + CONNECT_TIMEOUT) * 2 {
-            self.report(Invariant::Connected, now, node, || {
-                format!("still uses a relay to n{other} {healthy_for:?} after the direct path recovered")
-            });
-        }
+/// A relayed stream must become direct within two attempts.
+pub(crate) fn check_direct(cx: &mut Context<'_>, node: usize, other: usize, retry: Duration, healthy_for: Duration) {
+    if healthy_for >= (retry + CONNECT_TIMEOUT) * 2 {
+        cx.report(Invariant::Connected, node, || {
+            format!("still uses a relay to n{other} {healthy_for:?} after the direct path recovered")
+        });
     }
+}
 
-    pub(crate) fn check_reconnected(&mut self, node: usize, other: usize, waited: Duration, now: Instant) {
-        if waited >= RECONNECT_WITHIN {
-            self.report(Invariant::Connected, now, node, || {
-                format!("no stream to reachable n{other} {waited:?} after a restart")
-            });
-        }
+pub(crate) fn check_reconnected(cx: &mut Context<'_>, node: usize, other: usize, waited: Duration) {
+    if waited >= RECONNECT_WITHIN {
+        cx.report(Invariant::Connected, node, || format!("no stream to reachable n{other} {waited:?} after a restart"));
     }
 }

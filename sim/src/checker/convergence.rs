@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use knot_engine::documents::{Conflict, Scope};
 use knot_engine::membership::{Member, Status};
-use knot_engine::{ChangeHash, Etag, Instant, ScopeStatus};
+use knot_engine::{ChangeHash, Etag, ScopeStatus};
 use serde_json::Value;
 
-use super::{Checkers, Invariant};
+use super::{Context, Facts, Invariant};
 use crate::scenario::Target;
 
 /// The retry interval for isolated and failed members.
@@ -54,99 +54,94 @@ pub(crate) struct Seen {
     pub(crate) revived: bool,
 }
 
-impl Checkers {
-    /// The first error in a server's membership view. `live` is sorted by index.
-    pub(crate) fn view_gap(
-        &self,
-        node: usize,
-        members: &[Member],
-        live: &[Replica],
-    ) -> Option<(Invariant, usize, String)> {
-        let gap = |detail: String| Some((Invariant::MembershipComplete, node, detail));
-        let mut seen: Vec<Option<&Member>> = vec![None; self.node_ids.len()];
-        for member in members {
-            if let Some(node) = self.former_ids.get(&member.record.node) {
-                if member.status <= Status::Suspect {
-                    return gap(format!("the machine that was n{node} is gone and is not seen as failed"));
-                }
-            } else if let Some(place) = self.node_of(member.record.node).and_then(|node| seen.get_mut(node)) {
-                *place = Some(member);
+/// The first error in a server's membership view. `live` is sorted by index.
+pub(crate) fn view_gap(
+    facts: &Facts,
+    node: usize,
+    members: &[Member],
+    live: &[Replica],
+) -> Option<(Invariant, usize, String)> {
+    let gap = |detail: String| Some((Invariant::MembershipComplete, node, detail));
+    let mut seen: Vec<Option<&Member>> = vec![None; facts.zones.len()];
+    for member in members {
+        if let Some(node) = facts.machines.former(member.record.node) {
+            if member.status <= Status::Suspect {
+                return gap(format!("the machine that was n{node} is gone and is not seen as failed"));
             }
-        }
-        let mut live = live.iter().peekable();
-        for (node, seen) in seen.into_iter().enumerate().filter(|(node, _)| !self.outside.contains(node)) {
-            match (live.next_if(|other| other.node == node), seen) {
-                (Some(_), None) => return gap(format!("n{node} is running but unknown")),
-                (Some(other), Some(member)) => {
-                    if member.status != Status::Alive {
-                        return gap(format!("n{node} is running but seen as {:?}", member.status));
-                    }
-                    if member.record.boot != other.me.record.boot
-                        || member.record.addresses != other.me.record.addresses
-                    {
-                        let (has, actual) = (member.record.incarnation, other.me.record.incarnation);
-                        return gap(format!("n{node} has a stale record (incarnation {has}, actually {actual})"));
-                    }
-                }
-                (None, Some(member)) if member.status <= Status::Suspect => {
-                    return gap(format!("n{node} is dead and is seen as {:?}", member.status));
-                }
-                (None, _) => {}
-            }
-        }
-        None
-    }
-
-    /// A server that has neither repaired nor stored for [`REST`] must be up to date.
-    pub(crate) fn check_rest(&mut self, node: usize, running: &[usize], now: Instant) {
-        // A server never receives the changes that its peers have dropped.
-        if self.trimmed.is_some() {
-            return;
-        }
-        let zone = self.zones[node].as_str();
-        let may_have = |id: u32| {
-            let write = self.ledger.get(id);
-            write.is_some_and(|write| write.operation.target.is_held_in(zone) && now.since(write.asked) >= REST)
-        };
-        let held = &self.tap.nodes[node].durable;
-        let lacks = |other: usize| {
-            let mut changes =
-                self.tap.nodes[other].durable.difference(held).filter_map(|&no| self.tap.change(no).write);
-            changes.find(|id| may_have(*id)).map(|id| (other, id))
-        };
-        if let Some((other, id)) = running.iter().find_map(|&other| lacks(other)) {
-            let write = self.describe(id);
-            self.report(Invariant::Convergence, now, node, || {
-                format!("it lacks {write}, which n{other} has, and has not repaired for {REST:?}")
-            });
+        } else if let Some(place) = facts.machines.node_of(member.record.node).and_then(|node| seen.get_mut(node)) {
+            *place = Some(member);
         }
     }
+    let mut live = live.iter().peekable();
+    for (node, seen) in seen.into_iter().enumerate().filter(|(node, _)| !facts.outside.contains(node)) {
+        match (live.next_if(|other| other.node == node), seen) {
+            (Some(_), None) => return gap(format!("n{node} is running but unknown")),
+            (Some(other), Some(member)) => {
+                if member.status != Status::Alive {
+                    return gap(format!("n{node} is running but seen as {:?}", member.status));
+                }
+                if member.record.boot != other.me.record.boot || member.record.addresses != other.me.record.addresses {
+                    let (has, actual) = (member.record.incarnation, other.me.record.incarnation);
+                    return gap(format!("n{node} has a stale record (incarnation {has}, actually {actual})"));
+                }
+            }
+            (None, Some(member)) if member.status <= Status::Suspect => {
+                return gap(format!("n{node} is dead and is seen as {:?}", member.status));
+            }
+            (None, _) => {}
+        }
+    }
+    None
+}
 
-    pub(super) fn check_equal(
-        &mut self,
-        target: &Target,
-        (first, one): (usize, &Seen),
-        (node, other): (usize, &Seen),
-        now: Instant,
-    ) {
-        if one.conflicts != other.conflicts || one.revived != other.revived {
-            self.report(Invariant::Convergence, now, node, || {
-                let shown = |seen: &Seen| format!("{:?}, revived: {}", seen.conflicts, seen.revived);
-                format!("conflicts of {} are {} here and {} on n{first}", target.id(), shown(other), shown(one))
-            });
-        }
-        if one.etag != other.etag || one.value != other.value {
-            self.report(Invariant::Convergence, now, node, || {
-                format!(
-                    "{} is {:?} {:?} here and {:?} {:?} on n{first}",
-                    target.id(),
-                    other.etag,
-                    other.value,
-                    one.etag,
-                    one.value
-                )
-            });
-        }
+/// A server that has neither repaired nor stored for [`REST`] must be up to date.
+pub(crate) fn check_rest(cx: &mut Context<'_>, node: usize, running: &[usize]) {
+    // A server never receives the changes that its peers have dropped.
+    if cx.facts.trimmed.is_some() {
+        return;
+    }
+    let zone = cx.facts.zones[node].as_str();
+    let may_have = |id: u32| {
+        let write = cx.facts.ledger.get(id);
+        write.is_some_and(|write| write.operation.target.is_held_in(zone) && cx.now.since(write.asked) >= REST)
+    };
+    let held = &cx.facts.tap.nodes[node].durable;
+    let lacks = |other: usize| {
+        let mut changes =
+            cx.facts.tap.nodes[other].durable.difference(held).filter_map(|&no| cx.facts.tap.change(no).write);
+        changes.find(|id| may_have(*id)).map(|id| (other, id))
+    };
+    if let Some((other, id)) = running.iter().find_map(|&other| lacks(other)) {
+        let write = cx.facts.describe(id);
+        cx.report(Invariant::Convergence, node, || {
+            format!("it lacks {write}, which n{other} has, and has not repaired for {REST:?}")
+        });
+    }
+}
+
+pub(super) fn check_equal(
+    cx: &mut Context<'_>,
+    target: &Target,
+    (first, one): (usize, &Seen),
+    (node, other): (usize, &Seen),
+) {
+    if one.conflicts != other.conflicts || one.revived != other.revived {
+        cx.report(Invariant::Convergence, node, || {
+            let shown = |seen: &Seen| format!("{:?}, revived: {}", seen.conflicts, seen.revived);
+            format!("conflicts of {} are {} here and {} on n{first}", target.id(), shown(other), shown(one))
+        });
+    }
+    if one.etag != other.etag || one.value != other.value {
+        cx.report(Invariant::Convergence, node, || {
+            format!(
+                "{} is {:?} {:?} here and {:?} {:?} on n{first}",
+                target.id(),
+                other.etag,
+                other.value,
+                one.etag,
+                one.value
+            )
+        });
     }
 }
 

@@ -6,39 +6,27 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use knot_engine::documents::{Conflict, Edit};
-use knot_engine::{ChangeHash, DocumentView, EditError, Edited, Etag, EtagMatch, Instant, Stats};
+use knot_engine::{ChangeHash, DocumentView, EditError, Edited, Etag, EtagMatch};
 use serde_json::{Map, Value};
 
-use super::histories::Told;
-use super::{Checkers, Invariant};
+use super::laws::Laws;
+use super::{Context, Facts, Invariant, etag_of};
 use crate::edits::merged::Pair;
 use crate::edits::{Base, Drawn, Expected};
 use crate::scenario::{DocumentKind, Target};
 
-/// See docs/protocol.md.
-const ETAG_CONTEXT: &str = "knot 2026 etag";
-const EPOCH: u32 = 0;
-/// The engine's drop reasons for caught panics.
-const PANICS: [&str; 2] = ["edit panicked", "read panicked"];
 /// Values in reports are truncated to this many characters.
 const SHOWN_MAX: usize = 600;
 
 #[derive(Debug, Default)]
-pub(super) struct Edits {
+pub(crate) struct Edits {
     targets: BTreeSet<Target>,
     asked: BTreeMap<u32, PendingEdit>,
     states: BTreeMap<Etag, State>,
     children: BTreeMap<Etag, Vec<Child>>,
     /// Merges of two concurrent edits of a model document that no read has verified yet.
     pairs: BTreeMap<Etag, Pair>,
-    pub(super) histories: Told,
-}
-
-/// A change's position in the graph.
-#[derive(Clone, Debug)]
-pub(crate) struct Past {
-    pub(crate) deps: Vec<ChangeHash>,
-    pub(crate) is_delete: bool,
+    pub(crate) laws: Laws,
 }
 
 #[derive(Debug)]
@@ -89,156 +77,6 @@ impl<'a> Shown<'a> {
     }
 }
 
-impl Checkers {
-    pub(crate) fn ask_edit(&mut self, id: u32, base: Base, drawn: Drawn, document: DocumentKind) {
-        if document == DocumentKind::Automerge {
-            self.laws.on_asked(id, &drawn);
-        }
-        self.edits.asked.insert(id, PendingEdit { base, drawn, document });
-    }
-
-    /// Changes that gave the same value as one that `is_present` selects. Replaying them changes nothing.
-    pub(super) fn twins_of(&self, is_present: impl Fn(&ChangeHash) -> bool) -> Vec<&ChangeHash> {
-        let edits = self.edits.children.values().flatten().filter(|child| child.value.is_some() && !child.counts);
-        let (present, absent): (Vec<&Child>, Vec<&Child>) = edits.partition(|child| is_present(&child.change));
-        let twins = absent.into_iter().filter(|child| present.iter().any(|other| other.value == child.value));
-        twins.map(|child| &child.change).collect()
-    }
-
-    /// Whether a change left its document without fields.
-    pub(super) fn is_empty_after(&self, change: ChangeHash) -> bool {
-        let value = self.edits.states.get(&etag_of(&[change])).and_then(|state| state.value.as_ref());
-        value.and_then(Value::as_object).is_some_and(Map::is_empty)
-    }
-
-    /// The target of a pending checked edit.
-    pub(crate) fn edits(&self, id: u32) -> Option<Target> {
-        self.edits.asked.contains_key(&id).then(|| self.ledger.get(id).map(|write| write.operation.target.clone()))?
-    }
-
-    pub(crate) fn check_edit(&mut self, node: usize, id: u32, answer: &Result<Edited, EditError>, now: Instant) {
-        let Some(asked) = self.edits.asked.remove(&id) else { return };
-        if let Ok(edited) = answer {
-            self.laws.on_answer(id, *edited);
-        }
-        let checked = match answer {
-            Ok(edited) if edited.changed => self.check_applied(id, &asked, edited),
-            Ok(edited) => asked.check_unchanged(edited),
-            Err(error) => asked.check_refused(error),
-        };
-        if let Err((invariant, why)) = checked {
-            let write = self.describe(id);
-            let edit = short(&asked.drawn.edit);
-            self.report(invariant, now, node, || format!("{write}, {edit}: {why}"));
-        }
-    }
-
-    fn check_applied(&mut self, id: u32, asked: &PendingEdit, edited: &Edited) -> Result<(), (Invariant, String)> {
-        // Another checker reports a missing change.
-        let Some((hash, change)) = self.change_of(id, Some(edited)) else { return Ok(()) };
-        let heads = self.heads_of(&change.deps);
-        let parent = etag_of(&heads);
-        let existed = heads.iter().any(|head| self.past(head).is_some_and(|past| !past.is_delete));
-        let precondition = &asked.drawn.precondition;
-        let held = match (&precondition.if_match, &precondition.if_none_match) {
-            (Some(EtagMatch::OneOf(etags)), _) => existed && etags.contains(&parent),
-            (_, Some(_)) => !existed,
-            (Some(EtagMatch::Any) | None, None) => true,
-        };
-        if !held {
-            let why = format!("applied to state {parent} (exists: {existed}) despite {precondition:?}");
-            return Err((Invariant::PreconditionHeld, why));
-        }
-        let wrong = |why: String| Err((Invariant::EditedAsAsked, why));
-        if edited.etag != etag_of(&[hash]) || edited.created == existed {
-            return wrong(format!("the answer is {edited:?} for {hash}; the document existed: {existed}"));
-        }
-        let base = match &asked.base {
-            Base::Present(etag, value) => Some((*etag, value.clone())),
-            Base::Nothing if heads.iter().all(|head| self.genesis.contains(head)) => {
-                Some((parent, Value::Object(Map::new())))
-            }
-            Base::Nothing | Base::Deleted(_) => None,
-        };
-        let value = match &asked.drawn.expected {
-            Expected::Value(value) => Some(value.clone()),
-            Expected::Deleted => None,
-            Expected::Refused(refusal) => return wrong(format!("applied, but expected a refusal: {refusal:?}")),
-            Expected::Stale => return Ok(()),
-        };
-        // A patch of an Automerge document may resolve a conflict, or remove and add equal values.
-        let may_record = asked.document == DocumentKind::Automerge && !matches!(asked.drawn.edit, Edit::Put(_));
-        if !may_record && matches!((&asked.base, &value), (Base::Present(_, base), Some(value)) if base == value) {
-            return wrong("a no-op edit created a change".to_owned());
-        }
-        let state = State { value: value.clone(), revived: value.is_some().then_some(false), conflicts: None };
-        self.edits.states.insert(edited.etag, state);
-        if let Some((parent, base)) = base {
-            let counts = matches!(asked.drawn.edit, Edit::Increment { .. });
-            self.edits.add_child(parent, &base, Child { change: hash, value, counts }, asked.document);
-        }
-        Ok(())
-    }
-
-    pub(super) fn change_of(&self, id: u32, edited: Option<&Edited>) -> Option<(ChangeHash, Past)> {
-        let tapped = self.tap.number_of_write(id).map(|number| self.tap.change(number).hash);
-        let hash = tapped.or_else(|| self.edits.histories.change_at(edited?.etag))?;
-        Some((hash, self.past(&hash)?))
-    }
-
-    pub(super) fn past(&self, hash: &ChangeHash) -> Option<Past> {
-        let tapped = self.tap.number_of(hash).map(|number| {
-            let change = self.tap.change(number);
-            Past { deps: change.deps.clone(), is_delete: change.is_delete }
-        });
-        tapped.or_else(|| self.edits.histories.past(hash))
-    }
-
-    /// Filters out dependencies that were not heads: a change also depends on its author's previous change.
-    pub(super) fn heads_of(&self, deps: &[ChangeHash]) -> Vec<ChangeHash> {
-        let parents = |hash: &ChangeHash| self.past(hash).map(|past| past.deps).unwrap_or_default();
-        let mut heads = deps.to_vec();
-        if deps.len() > 1 {
-            let mut seen = BTreeSet::new();
-            let mut open: Vec<ChangeHash> = deps.iter().flat_map(parents).collect();
-            while let Some(hash) = open.pop() {
-                if seen.insert(hash) {
-                    open.extend(parents(&hash));
-                }
-            }
-            heads.retain(|head| !seen.contains(head));
-        }
-        heads.sort_unstable();
-        heads
-    }
-
-    /// Compares a read with the known state for its etag.
-    pub(crate) fn check_state(&mut self, node: usize, target: &Target, shown: Shown<'_>, now: Instant) {
-        if !self.edits.targets.contains(target) {
-            return;
-        }
-        self.laws.on_read(node, target, shown);
-        if let Err(why) = self.edits.check_read(shown) {
-            let value = shown.value.map(short);
-            self.report(Invariant::EditedAsAsked, now, node, || {
-                format!("{} at {} shows {value:?}: {why}", target.id(), shown.etag)
-            });
-        }
-    }
-
-    pub(crate) fn watch_edits(&mut self, target: &Target) {
-        self.edits.targets.insert(target.clone());
-    }
-
-    pub(crate) fn check_panics(&mut self, node: usize, stats: &Stats, now: Instant) {
-        for what in PANICS {
-            if stats.drops.get(what).is_some_and(|count| *count > 0) {
-                self.report(Invariant::NoPanic, now, node, || format!("caught a panic: {what}"));
-            }
-        }
-    }
-}
-
 impl Edits {
     /// Records an edit of `parent` and predicts its merges with its siblings.
     fn add_child(&mut self, parent: Etag, base: &Value, child: Child, document: DocumentKind) {
@@ -262,7 +100,7 @@ impl Edits {
         siblings.push(child);
     }
 
-    fn check_read(&mut self, shown: Shown<'_>) -> Result<(), String> {
+    fn compare(&mut self, shown: Shown<'_>) -> Result<(), String> {
         if let (Some(value), Some(conflicts)) = (shown.value, shown.conflicts) {
             conflicts.iter().try_for_each(|conflict| check_conflict(value, conflict))?;
             if let Some(pair) = self.pairs.remove(&shown.etag) {
@@ -291,6 +129,126 @@ impl Edits {
             }
         }
         Ok(())
+    }
+
+    pub(crate) fn ask_edit(&mut self, id: u32, base: Base, drawn: Drawn, document: DocumentKind) {
+        if document == DocumentKind::Automerge {
+            self.laws.on_asked(id, &drawn);
+        }
+        self.asked.insert(id, PendingEdit { base, drawn, document });
+    }
+
+    /// Changes that gave the same value as one that `is_present` selects. Replaying them changes nothing.
+    pub(super) fn twins_of(&self, is_present: impl Fn(&ChangeHash) -> bool) -> Vec<&ChangeHash> {
+        let edits = self.children.values().flatten().filter(|child| child.value.is_some() && !child.counts);
+        let (present, absent): (Vec<&Child>, Vec<&Child>) = edits.partition(|child| is_present(&child.change));
+        let twins = absent.into_iter().filter(|child| present.iter().any(|other| other.value == child.value));
+        twins.map(|child| &child.change).collect()
+    }
+
+    /// Whether a change left its document without fields.
+    pub(super) fn is_empty_after(&self, change: ChangeHash) -> bool {
+        let value = self.states.get(&etag_of(&[change])).and_then(|state| state.value.as_ref());
+        value.and_then(Value::as_object).is_some_and(Map::is_empty)
+    }
+
+    /// The target of a pending checked edit.
+    pub(crate) fn target_of(&self, facts: &Facts, id: u32) -> Option<Target> {
+        self.asked.contains_key(&id).then(|| facts.ledger.get(id).map(|write| write.operation.target.clone()))?
+    }
+
+    pub(crate) fn check_edit(
+        &mut self,
+        cx: &mut Context<'_>,
+        node: usize,
+        id: u32,
+        answer: &Result<Edited, EditError>,
+    ) {
+        let Some(asked) = self.asked.remove(&id) else { return };
+        if let Ok(edited) = answer {
+            self.laws.on_answer(id, *edited);
+        }
+        let checked = match answer {
+            Ok(edited) if edited.changed => self.check_applied(cx.facts, id, &asked, edited),
+            Ok(edited) => asked.check_unchanged(edited),
+            Err(error) => asked.check_refused(error),
+        };
+        if let Err((invariant, why)) = checked {
+            let write = cx.facts.describe(id);
+            let edit = short(&asked.drawn.edit);
+            cx.report(invariant, node, || format!("{write}, {edit}: {why}"));
+        }
+    }
+
+    fn check_applied(
+        &mut self,
+        facts: &Facts,
+        id: u32,
+        asked: &PendingEdit,
+        edited: &Edited,
+    ) -> Result<(), (Invariant, String)> {
+        // Another checker reports a missing change.
+        let Some((hash, change)) = facts.change_of(id, Some(edited)) else { return Ok(()) };
+        let heads = facts.heads_of(&change.deps);
+        let parent = etag_of(&heads);
+        let existed = heads.iter().any(|head| facts.past(head).is_some_and(|past| !past.is_delete));
+        let precondition = &asked.drawn.precondition;
+        let held = match (&precondition.if_match, &precondition.if_none_match) {
+            (Some(EtagMatch::OneOf(etags)), _) => existed && etags.contains(&parent),
+            (_, Some(_)) => !existed,
+            (Some(EtagMatch::Any) | None, None) => true,
+        };
+        if !held {
+            let why = format!("applied to state {parent} (exists: {existed}) despite {precondition:?}");
+            return Err((Invariant::PreconditionHeld, why));
+        }
+        let wrong = |why: String| Err((Invariant::EditedAsAsked, why));
+        if edited.etag != etag_of(&[hash]) || edited.created == existed {
+            return wrong(format!("the answer is {edited:?} for {hash}; the document existed: {existed}"));
+        }
+        let base = match &asked.base {
+            Base::Present(etag, value) => Some((*etag, value.clone())),
+            Base::Nothing if heads.iter().all(|head| facts.genesis.contains(head)) => {
+                Some((parent, Value::Object(Map::new())))
+            }
+            Base::Nothing | Base::Deleted(_) => None,
+        };
+        let value = match &asked.drawn.expected {
+            Expected::Value(value) => Some(value.clone()),
+            Expected::Deleted => None,
+            Expected::Refused(refusal) => return wrong(format!("applied, but expected a refusal: {refusal:?}")),
+            Expected::Stale => return Ok(()),
+        };
+        // A patch of an Automerge document may resolve a conflict, or remove and add equal values.
+        let may_record = asked.document == DocumentKind::Automerge && !matches!(asked.drawn.edit, Edit::Put(_));
+        if !may_record && matches!((&asked.base, &value), (Base::Present(_, base), Some(value)) if base == value) {
+            return wrong("a no-op edit created a change".to_owned());
+        }
+        let state = State { value: value.clone(), revived: value.is_some().then_some(false), conflicts: None };
+        self.states.insert(edited.etag, state);
+        if let Some((parent, base)) = base {
+            let counts = matches!(asked.drawn.edit, Edit::Increment { .. });
+            self.add_child(parent, &base, Child { change: hash, value, counts }, asked.document);
+        }
+        Ok(())
+    }
+
+    /// Compares a read with the known state for its etag.
+    pub(crate) fn check_state(&mut self, cx: &mut Context<'_>, node: usize, target: &Target, shown: Shown<'_>) {
+        if !self.targets.contains(target) {
+            return;
+        }
+        self.laws.on_read(node, target, shown);
+        if let Err(why) = self.compare(shown) {
+            let value = shown.value.map(short);
+            cx.report(Invariant::EditedAsAsked, node, || {
+                format!("{} at {} shows {value:?}: {why}", target.id(), shown.etag)
+            });
+        }
+    }
+
+    pub(crate) fn watch_edits(&mut self, target: &Target) {
+        self.targets.insert(target.clone());
     }
 }
 
@@ -355,18 +313,6 @@ fn check_conflict(value: &Value, conflict: &Conflict) -> Result<(), String> {
     } else {
         Err(format!("it shows {} where there is {}", short(shown), short(conflict)))
     }
-}
-
-/// `heads` must be sorted.
-pub(crate) fn etag_of(heads: &[ChangeHash]) -> Etag {
-    let mut hasher = blake3::Hasher::new_derive_key(ETAG_CONTEXT);
-    hasher.update(&EPOCH.to_le_bytes());
-    for head in heads {
-        hasher.update(&head.0);
-    }
-    let mut etag = Etag([0; 16]);
-    etag.0.copy_from_slice(&hasher.finalize().as_bytes()[..16]);
-    etag
 }
 
 fn short(value: &(impl std::fmt::Debug + ?Sized)) -> String {

@@ -1,13 +1,7 @@
 //! A server that knows of an eviction sends the evicted member only the eviction notice.
 
-use knot_engine::Instant;
+use super::{Context, Invariant};
 
-use super::{Checkers, Invariant};
-
-impl Checkers {
-    pub(crate) fn report_sent_to_evicted(&mut self, node: usize, to: usize, what: &str, now: Instant) {
-        self.report(Invariant::ShutOut, now, node, || {
-            format!("it sends {what} to n{to}, which it knows to be evicted")
-        });
-    }
+pub(crate) fn report_sent_to_evicted(cx: &mut Context<'_>, node: usize, to: usize, what: &str) {
+    cx.report(Invariant::ShutOut, node, || format!("it sends {what} to n{to}, which it knows to be evicted"));
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use knot_engine::Instant;
 
-use super::{Checkers, Invariant};
+use super::{Context, Invariant};
 
 /// How often a process must see its duplicate outbid its incarnation before it believes the duplicate is alive.
 const RISES: u32 = 4;
@@ -15,37 +15,27 @@ const RECONNECT: Duration = Duration::from_secs(5 + 1);
 /// How long duplicates may coexist in an otherwise healthy cluster.
 pub const FENCED_WITHIN: Duration = RECONNECT.saturating_mul(RISES);
 
-impl Checkers {
-    pub(crate) fn report_lone(&mut self, node: usize, now: Instant) {
-        self.report(Invariant::NotFenced, now, node, || "it is the only process of its server".to_owned());
-    }
+pub(crate) fn report_lone(cx: &mut Context<'_>, node: usize) {
+    cx.report(Invariant::NotFenced, node, || "it is the only process of its server".to_owned());
+}
 
-    pub(crate) fn report_both_fenced(&mut self, [node, duplicate]: [usize; 2], now: Instant) {
-        self.report(Invariant::OneStepsBack, now, node, || format!("n{duplicate}, its duplicate, is already fenced"));
-    }
+pub(crate) fn report_both_fenced(cx: &mut Context<'_>, [node, duplicate]: [usize; 2]) {
+    cx.report(Invariant::OneStepsBack, node, || format!("n{duplicate}, its duplicate, is already fenced"));
+}
 
-    pub(crate) fn check_doubles(
-        &mut self,
-        [node, duplicate]: [usize; 2],
-        fenced: usize,
-        healthy_for: Duration,
-        now: Instant,
-    ) {
-        if fenced != 1 && healthy_for >= FENCED_WITHIN {
-            self.report(Invariant::OneStepsBack, now, node, || {
-                format!("n{duplicate} is the same server; after {healthy_for:?} {fenced} of the two are fenced")
-            });
-        }
+pub(crate) fn check_doubles(cx: &mut Context<'_>, [node, duplicate]: [usize; 2], fenced: usize, healthy_for: Duration) {
+    if fenced != 1 && healthy_for >= FENCED_WITHIN {
+        cx.report(Invariant::OneStepsBack, node, || {
+            format!("n{duplicate} is the same server; after {healthy_for:?} {fenced} of the two are fenced")
+        });
     }
+}
 
-    /// An acknowledged write must have been submitted before the fencing.
-    pub(crate) fn check_not_fenced(&mut self, node: usize, id: u32, fenced: Option<Instant>, now: Instant) {
-        let is_late = |fenced: Instant| self.ledger.get(id).is_some_and(|write| write.asked > fenced);
-        if let Some(fenced) = fenced.filter(|fenced| is_late(*fenced)) {
-            let write = self.describe(id);
-            self.report(Invariant::FencedTakesNone, now, node, || {
-                format!("was fenced at {fenced} but acknowledges {write}")
-            });
-        }
+/// An acknowledged write must have been submitted before the fencing.
+pub(crate) fn check_not_fenced(cx: &mut Context<'_>, node: usize, id: u32, fenced: Option<Instant>) {
+    let is_late = |fenced: Instant| cx.facts.ledger.get(id).is_some_and(|write| write.asked > fenced);
+    if let Some(fenced) = fenced.filter(|fenced| is_late(*fenced)) {
+        let write = cx.facts.describe(id);
+        cx.report(Invariant::FencedTakesNone, node, || format!("was fenced at {fenced} but acknowledges {write}"));
     }
 }

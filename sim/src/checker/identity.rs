@@ -3,28 +3,27 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use knot_engine::Instant;
 
-use super::{Checkers, Invariant};
+use super::{Context, Invariant};
 use crate::tap::ChangeNo;
 
 #[derive(Debug, Default)]
-pub(super) struct Identity {
+pub(crate) struct Identity {
     named: BTreeMap<(Bytes, u64), ChangeNo>,
 }
 
-impl Checkers {
-    pub(super) fn check_identity(&mut self, node: usize, number: ChangeNo, now: Instant) {
-        let change = self.tap.change(number);
+impl Identity {
+    pub(super) fn check_identity(&mut self, cx: &mut Context<'_>, node: usize, number: ChangeNo) {
+        let change = cx.facts.tap.change(number);
         if change.is_forged {
             return;
         }
         let key = (change.actor.clone(), change.seq);
-        let first = *self.identity.named.entry(key).or_insert(number);
+        let first = *self.named.entry(key).or_insert(number);
         if first != number {
-            let (one, other) = (self.tap.change(first).hash, change.hash);
+            let (one, other) = (cx.facts.tap.change(first).hash, change.hash);
             let seq = change.seq;
-            self.report(Invariant::ActorSeqUnique, now, node, || format!("seq {seq} names both {one} and {other}"));
+            cx.report(Invariant::ActorSeqUnique, node, || format!("seq {seq} names both {one} and {other}"));
         }
     }
 }

@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use knot_engine::Instant;
-
-use super::{Checkers, Invariant};
+use super::{Context, Invariant};
 
 /// The wait between settling and measuring.
 pub const IDLE_AFTER: Duration = Duration::from_secs(10);
@@ -40,28 +38,25 @@ impl Sent {
     }
 }
 
-impl Checkers {
-    pub(crate) fn check_idle(
-        &mut self,
-        node: usize,
-        sent: Sent,
-        lasting: Duration,
-        (some_failed, active): (bool, usize),
-        now: Instant,
-    ) {
-        let seconds = lasting.as_secs();
-        let (datagrams, frames) = (sent.datagram_bytes / seconds, sent.frame_bytes / seconds);
-        let datagrams_max = IDLE_DATAGRAM_BYTES_MAX + if some_failed { KNOCKS_BYTES_MAX } else { 0 };
-        if active > 1 && datagrams < IDLE_DATAGRAM_BYTES_MIN {
-            self.report(Invariant::HeardInTime, now, node, || {
-                format!("sends {datagrams} B/s of datagrams, too little for probing")
-            });
-        }
-        if datagrams > datagrams_max || frames > IDLE_FRAME_BYTES_MAX || sent.repairs > 0 {
-            let repairs = sent.repairs;
-            self.report(Invariant::Idle, now, node, || {
-                format!("sends {datagrams} B/s of datagrams and {frames} B/s of frames, and began {repairs} repairs")
-            });
-        }
+pub(crate) fn check_idle(
+    cx: &mut Context<'_>,
+    node: usize,
+    sent: Sent,
+    lasting: Duration,
+    (some_failed, active): (bool, usize),
+) {
+    let seconds = lasting.as_secs();
+    let (datagrams, frames) = (sent.datagram_bytes / seconds, sent.frame_bytes / seconds);
+    let datagrams_max = IDLE_DATAGRAM_BYTES_MAX + if some_failed { KNOCKS_BYTES_MAX } else { 0 };
+    if active > 1 && datagrams < IDLE_DATAGRAM_BYTES_MIN {
+        cx.report(Invariant::HeardInTime, node, || {
+            format!("sends {datagrams} B/s of datagrams, too little for probing")
+        });
+    }
+    if datagrams > datagrams_max || frames > IDLE_FRAME_BYTES_MAX || sent.repairs > 0 {
+        let repairs = sent.repairs;
+        cx.report(Invariant::Idle, node, || {
+            format!("sends {datagrams} B/s of datagrams and {frames} B/s of frames, and began {repairs} repairs")
+        });
     }
 }

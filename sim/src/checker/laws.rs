@@ -7,17 +7,17 @@
 use std::collections::BTreeMap;
 
 use knot_engine::documents::Edit;
-use knot_engine::{ChangeHash, Edited, Etag, EtagMatch, Instant};
+use knot_engine::{ChangeHash, Edited, Etag, EtagMatch};
 use knot_testkit::laws::{Model, Reading, Rejection};
 
-use super::edited::etag_of;
-use super::{Checkers, Invariant, Shown};
+use super::edited::Shown;
+use super::{Context, Facts, Invariant, etag_of};
 use crate::edits::Drawn;
 use crate::scenario::Target;
 use crate::workload;
 
 #[derive(Debug, Default)]
-pub(super) struct Laws {
+pub(crate) struct Laws {
     asked: BTreeMap<u32, Drawn>,
     answers: BTreeMap<u32, Edited>,
     /// The first read of each state, and its server. Another checker compares later reads with it.
@@ -57,26 +57,24 @@ impl Laws {
             self.reads.entry(target.clone()).or_default().entry(shown.etag).or_insert_with(|| (node, reading()));
         }
     }
-}
 
-impl Checkers {
     pub(crate) fn tell_of_heads(&mut self, heads: &[ChangeHash]) {
-        self.laws.heads.insert(etag_of(heads), heads.to_vec());
+        self.heads.insert(etag_of(heads), heads.to_vec());
     }
 
     /// Returns a line for the log about each document.
-    pub(crate) fn audit_laws(&mut self, now: Instant) -> Vec<String> {
+    pub(crate) fn audit_laws(&mut self, cx: &mut Context<'_>) -> Vec<String> {
         let mut lines = Vec::new();
-        for (target, reads) in std::mem::take(&mut self.laws.reads) {
-            if !self.ledger.writes_to(&target).any(|write| self.laws.asked.contains_key(&write.operation.id)) {
+        for (target, reads) in std::mem::take(&mut self.reads) {
+            if !cx.facts.ledger.writes_to(&target).any(|write| self.asked.contains_key(&write.operation.id)) {
                 continue;
             }
-            let known = reads.keys().filter_map(|etag| Some((*etag, self.laws.heads.get(etag)?.clone())));
+            let known = reads.keys().filter_map(|etag| Some((*etag, self.heads.get(etag)?.clone())));
             let mut replay = Replay { open: known.collect(), ..Replay::default() };
-            let result = self.replay_laws(&target, &reads, &mut replay);
+            let result = self.replay_laws(cx.facts, &target, &reads, &mut replay);
             if let Err(Rejection::Wrong(why)) = &result {
                 let detail = || format!("{} breaks the laws of merging: {why}", target.id());
-                self.report(Invariant::EditedAsAsked, now, replay.node, detail);
+                cx.report(Invariant::EditedAsAsked, replay.node, detail);
             }
             let judged = replay.judged.len();
             let end = match result {
@@ -91,14 +89,15 @@ impl Checkers {
 
     fn replay_laws(
         &self,
+        facts: &Facts,
         target: &Target,
         reads: &BTreeMap<Etag, (usize, Reading)>,
         replay: &mut Replay,
     ) -> Result<(), Rejection> {
-        let mut writes: Vec<_> = self.ledger.writes_to(target).filter(|write| write.may_show_in(target)).collect();
+        let mut writes: Vec<_> = facts.ledger.writes_to(target).filter(|write| write.may_show_in(target)).collect();
         writes.sort_by_key(|write| write.asked);
         for operation in writes.into_iter().map(|write| &write.operation) {
-            let (drawn, answer) = (self.laws.asked.get(&operation.id), self.laws.answers.get(&operation.id));
+            let (drawn, answer) = (self.asked.get(&operation.id), self.answers.get(&operation.id));
             let edit = drawn.map(|drawn| drawn.edit.clone());
             let Some(edit) = edit.or_else(|| Some(workload::request(operation)?.edit)) else { continue };
             replay.node = operation.node;
@@ -108,33 +107,33 @@ impl Checkers {
                 }
                 continue;
             }
-            let Some((hash, change)) = self.change_of(operation.id, answer) else { continue };
-            let mut parents = self.heads_of(&change.deps);
-            parents.retain(|head| !self.genesis.contains(head));
+            let Some((hash, change)) = facts.change_of(operation.id, answer) else { continue };
+            let mut parents = facts.heads_of(&change.deps);
+            parents.retain(|head| !facts.genesis.contains(head));
             if let Some(Some(EtagMatch::OneOf(etags))) = drawn.map(|drawn| &drawn.precondition.if_match)
                 && !etags.contains(&etag_of(&parents))
             {
                 continue;
             }
             let (absent, read) = (Reading::default(), reads.get(&etag_of(&parents)));
-            let is_absent = parents.iter().all(|head| self.past(head).is_some_and(|past| past.is_delete));
+            let is_absent = parents.iter().all(|head| facts.past(head).is_some_and(|past| past.is_delete));
             if let Some(before) = read.map(|(_, reading)| reading).or(is_absent.then_some(&absent)) {
                 replay.write(hash, &parents, (before, &edit))?;
             }
             if replay.writes.contains_key(&hash) {
-                replay.open.extend(self.likely_states(replay, hash).map(|heads| (etag_of(&heads), heads)));
+                replay.open.extend(likely_states(facts, replay, hash).map(|heads| (etag_of(&heads), heads)));
                 replay.judge(reads)?;
             }
         }
         Ok(())
     }
+}
 
-    /// The states that a new change forms alone, with one other change, and with all others.
-    fn likely_states(&self, replay: &Replay, hash: ChangeHash) -> impl Iterator<Item = Vec<ChangeHash>> + use<> {
-        let all: Vec<ChangeHash> = replay.writes.keys().copied().collect();
-        let heads = self.heads_of(&all);
-        all.into_iter().map(move |other| vec![hash.min(other), hash.max(other)]).chain([vec![hash], heads])
-    }
+/// The states that a new change forms alone, with one other change, and with all others.
+fn likely_states(facts: &Facts, replay: &Replay, hash: ChangeHash) -> impl Iterator<Item = Vec<ChangeHash>> + use<> {
+    let all: Vec<ChangeHash> = replay.writes.keys().copied().collect();
+    let heads = facts.heads_of(&all);
+    all.into_iter().map(move |other| vec![hash.min(other), hash.max(other)]).chain([vec![hash], heads])
 }
 
 impl Replay {

@@ -2,15 +2,12 @@
 
 use std::time::Duration;
 
-use knot_engine::Instant;
 use knot_engine::membership::Status;
 
-use super::{Checkers, Invariant};
+use super::{Context, Invariant};
 
 /// Fault-free time after which a failure declaration is an error: enough for a suspicion and its refutation.
 pub const ACCURACY_GRACE: Duration = Duration::from_secs(6);
-/// The highest datagram loss, per thousand, that counts as healthy.
-pub const LOSS_ENVELOPE: u64 = 20;
 /// The longest process pause that membership must tolerate. Applies to single pauses at least [`ACCURACY_GRACE`] apart,
 /// and not to `hasty` scenarios.
 pub const PAUSE_ENVELOPE: Duration = Duration::from_secs(2);
@@ -29,16 +26,14 @@ pub(crate) struct Observation {
     pub(crate) is_echo: bool,
 }
 
-impl Checkers {
-    pub(crate) fn check_accuracy(&mut self, seen: &Observation, now: Instant) {
-        let lasted = |time: Option<Duration>| time.is_some_and(|time| time >= ACCURACY_GRACE);
-        let gone = matches!(seen.to, Status::Failed | Status::Left);
-        if gone && !seen.is_echo && lasted(seen.calm_for) && lasted(seen.up_for) {
-            let (subject, to) = (seen.subject, seen.to);
-            let calm = seen.calm_for.unwrap_or_default();
-            self.report(Invariant::MembershipAccurate, now, seen.observer, || {
-                format!("n{subject} is declared {to:?} although healthy, after {calm:?} without faults")
-            });
-        }
+pub(crate) fn check_accuracy(cx: &mut Context<'_>, seen: &Observation) {
+    let lasted = |time: Option<Duration>| time.is_some_and(|time| time >= ACCURACY_GRACE);
+    let gone = matches!(seen.to, Status::Failed | Status::Left);
+    if gone && !seen.is_echo && lasted(seen.calm_for) && lasted(seen.up_for) {
+        let (subject, to) = (seen.subject, seen.to);
+        let calm = seen.calm_for.unwrap_or_default();
+        cx.report(Invariant::MembershipAccurate, seen.observer, || {
+            format!("n{subject} is declared {to:?} although healthy, after {calm:?} without faults")
+        });
     }
 }

@@ -1,49 +1,45 @@
 //! Every value traces to an attempted write.
 
-use knot_engine::Instant;
 use serde_json::Value;
 
-use super::{Checkers, Invariant, Seen};
+use super::convergence::Seen;
+use super::{Context, Invariant};
 use crate::scenario::Target;
 use crate::tap::ChangeNo;
 
-impl Checkers {
-    pub(super) fn check_traces(&mut self, node: usize, number: ChangeNo, now: Instant) {
-        let change = self.tap.change(number);
-        let known = change.is_forged || change.write.is_some_and(|id| self.ledger.get(id).is_some());
-        if !known {
-            let hash = change.hash;
-            self.report(Invariant::NoPhantom, now, node, || format!("no client requested {hash}"));
+pub(super) fn check_traces(cx: &mut Context<'_>, node: usize, number: ChangeNo) {
+    let change = cx.facts.tap.change(number);
+    let known = change.is_forged || change.write.is_some_and(|id| cx.facts.ledger.get(id).is_some());
+    if !known {
+        let hash = change.hash;
+        cx.report(Invariant::NoPhantom, node, || format!("no client requested {hash}"));
+    }
+}
+
+pub(super) fn check_phantoms(cx: &mut Context<'_>, node: usize, target: &Target, seen: &Seen) {
+    for &id in &seen.history {
+        if cx.facts.ledger.get(id).is_none_or(|write| !write.may_show_in(target)) {
+            let write = cx.facts.describe(id);
+            cx.report(Invariant::NoPhantom, node, || format!("the history of {} holds {write}", target.id()));
         }
     }
-
-    pub(super) fn check_phantoms(&mut self, node: usize, target: &Target, seen: &Seen, now: Instant) {
-        for &id in &seen.history {
-            if self.ledger.get(id).is_none_or(|write| !write.may_show_in(target)) {
-                let write = self.describe(id);
-                self.report(Invariant::NoPhantom, now, node, || {
-                    format!("the history of {} holds {write}", target.id())
-                });
-            }
-        }
-        if let Some(value) = &seen.value {
-            self.check_fields(node, target, value, now);
-        }
+    if let Some(value) = &seen.value {
+        check_fields(cx, node, target, value);
     }
+}
 
-    /// Every field must come from a write to this document that was not refused.
-    pub(crate) fn check_fields(&mut self, node: usize, target: &Target, value: &Value, now: Instant) {
-        if !self.values_are_own {
-            return;
-        }
-        for id in written_fields(value) {
-            let write = self.ledger.get(id);
-            if write.is_none_or(|write| !write.may_show_in(target)) {
-                let write = self.describe(id);
-                self.report(Invariant::NoPhantom, now, node, || {
-                    format!("{} shows {write}, which was not written to it", target.id())
-                });
-            }
+/// Every field must come from a write to this document that was not refused.
+pub(crate) fn check_fields(cx: &mut Context<'_>, node: usize, target: &Target, value: &Value) {
+    if !cx.facts.values_are_own {
+        return;
+    }
+    for id in written_fields(value) {
+        let write = cx.facts.ledger.get(id);
+        if write.is_none_or(|write| !write.may_show_in(target)) {
+            let write = cx.facts.describe(id);
+            cx.report(Invariant::NoPhantom, node, || {
+                format!("{} shows {write}, which was not written to it", target.id())
+            });
         }
     }
 }

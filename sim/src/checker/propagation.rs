@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
+use knot_engine::NodeId;
 use knot_engine::membership::{Config, Status};
-use knot_engine::{Instant, NodeId};
 
-use super::{Checkers, Invariant};
+use super::{Context, Invariant};
 
 /// Allowance for local work, such as a commit.
 const LOCAL_WORK: Duration = Duration::from_millis(300);
@@ -113,44 +113,40 @@ impl fmt::Display for Due {
     }
 }
 
-impl Checkers {
-    pub(crate) fn check_views(&mut self, views: &[(usize, u64)], quiet: Duration, now: Instant) {
-        let Some(((first, view), others)) = views.split_first() else { return };
-        if let Some((node, other)) = others.iter().find(|(_, other)| other != view) {
-            self.report(Invariant::KnownInTime, now, *node, || {
-                format!("after {quiet:?} without faults its view is {other:x}, but n{first} has {view:x}")
-            });
-        }
-    }
-
-    /// Membership events must agree with the member list.
-    pub(crate) fn check_told(
-        &mut self,
-        node: usize,
-        reported: &BTreeMap<NodeId, Status>,
-        members: impl Iterator<Item = (NodeId, Status)>,
-        now: Instant,
-    ) {
-        for (member, status) in members {
-            if reported.get(&member) != Some(&status) {
-                self.report(Invariant::ViewsAgree, now, node, || {
-                    format!("it shows {member} as {status:?}, but its last event said {:?}", reported.get(&member))
-                });
-                return;
-            }
-        }
-    }
-
-    pub(crate) fn report_unknown(
-        &mut self,
-        (node, subject): (usize, usize),
-        due: Due,
-        knows: &str,
-        quiet: Duration,
-        now: Instant,
-    ) {
-        self.report(Invariant::KnownInTime, now, node, || {
-            format!("n{subject} {due}, but after {quiet:?} without faults it is seen as {knows}")
+pub(crate) fn check_views(cx: &mut Context<'_>, views: &[(usize, u64)], quiet: Duration) {
+    let Some(((first, view), others)) = views.split_first() else { return };
+    if let Some((node, other)) = others.iter().find(|(_, other)| other != view) {
+        cx.report(Invariant::KnownInTime, *node, || {
+            format!("after {quiet:?} without faults its view is {other:x}, but n{first} has {view:x}")
         });
     }
+}
+
+/// Membership events must agree with the member list.
+pub(crate) fn check_told(
+    cx: &mut Context<'_>,
+    node: usize,
+    reported: &BTreeMap<NodeId, Status>,
+    members: impl Iterator<Item = (NodeId, Status)>,
+) {
+    for (member, status) in members {
+        if reported.get(&member) != Some(&status) {
+            cx.report(Invariant::ViewsAgree, node, || {
+                format!("it shows {member} as {status:?}, but its last event said {:?}", reported.get(&member))
+            });
+            return;
+        }
+    }
+}
+
+pub(crate) fn report_unknown(
+    cx: &mut Context<'_>,
+    (node, subject): (usize, usize),
+    due: Due,
+    knows: &str,
+    quiet: Duration,
+) {
+    cx.report(Invariant::KnownInTime, node, || {
+        format!("n{subject} {due}, but after {quiet:?} without faults it is seen as {knows}")
+    });
 }

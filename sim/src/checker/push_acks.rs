@@ -3,29 +3,28 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use knot_engine::Instant;
 use knot_engine::wire::Frame;
 
-use super::{Checkers, Invariant};
+use super::{Context, Invariant};
 
 /// The changes of unacknowledged pushes, by sender, receiver and sequence number.
 #[derive(Debug, Default)]
-pub(super) struct PendingPushes(BTreeMap<(usize, usize, u64), Vec<Bytes>>);
+pub(crate) struct PendingPushes(BTreeMap<(usize, usize, u64), Vec<Bytes>>);
 
-impl Checkers {
-    pub(crate) fn check_held(&mut self, (from, to): (usize, usize), frame: &Bytes, now: Instant) {
+impl PendingPushes {
+    pub(crate) fn check_held(&mut self, cx: &mut Context<'_>, (from, to): (usize, usize), frame: &Bytes) {
         match Frame::decode(frame) {
             Ok(Some(Frame::Push { seq, ack: true, changes } | Frame::Relay { seq, ack: true, changes, .. })) => {
                 let changes = changes.into_iter().flat_map(|document| document.changes).collect();
-                self.asked.0.insert((from, to, seq), changes);
+                self.0.insert((from, to, seq), changes);
             }
             Ok(Some(Frame::Held { seq })) => {
-                let changes = self.asked.0.remove(&(to, from, seq)).unwrap_or_default();
-                let durable = &self.tap.nodes[from].durable;
-                let numbers = changes.iter().filter_map(|bytes| self.tap.number_of_bytes(bytes));
+                let changes = self.0.remove(&(to, from, seq)).unwrap_or_default();
+                let durable = &cx.facts.tap.nodes[from].durable;
+                let numbers = changes.iter().filter_map(|bytes| cx.facts.tap.number_of_bytes(bytes));
                 let early = numbers.filter(|number| !durable.contains(number)).count();
                 if early > 0 {
-                    self.report(Invariant::DurableBeforeAcknowledged, now, from, || {
+                    cx.report(Invariant::DurableBeforeAcknowledged, from, || {
                         format!("acknowledges to n{to} {early} changes that are not durable here")
                     });
                 }

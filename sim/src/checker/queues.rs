@@ -1,9 +1,9 @@
 //! Every queue stays under its named limit.
 
+use knot_engine::Queue;
 use knot_engine::session::FRAME_BYTES_MAX;
-use knot_engine::{Instant, Queue};
 
-use super::{Checkers, Invariant};
+use super::{Context, Invariant};
 
 /// The last admitted item may take a queue past its limit.
 const OVERSHOOT_BYTES: usize = 64 << 10;
@@ -34,46 +34,40 @@ pub(crate) fn is_emptied(name: &str) -> bool {
     MUST_DRAIN.contains(&name)
 }
 
-impl Checkers {
-    /// A stream drops oversized frames.
-    pub(crate) fn check_length(&mut self, node: usize, frame: &[u8], now: Instant) {
-        if frame.len() > FRAME_BYTES_MAX {
-            self.report(Invariant::QueuesBounded, now, node, || {
-                format!("it sends a frame of {} bytes; the limit is {FRAME_BYTES_MAX}", frame.len())
-            });
-        }
-    }
-
-    pub(crate) fn report_over_admission(&mut self, node: usize, id: u32, now: Instant) {
-        let write = self.describe(id);
-        self.report(Invariant::QueuesBounded, now, node, || {
-            format!("{write} was accepted although {PERSIST} was full")
+/// A stream drops oversized frames.
+pub(crate) fn check_length(cx: &mut Context<'_>, node: usize, frame: &[u8]) {
+    if frame.len() > FRAME_BYTES_MAX {
+        cx.report(Invariant::QueuesBounded, node, || {
+            format!("it sends a frame of {} bytes; the limit is {FRAME_BYTES_MAX}", frame.len())
         });
     }
+}
 
-    /// `least` is each queue's minimum depth over several samples after settling.
-    pub(crate) fn check_emptied(&mut self, node: usize, least: &[Queue], now: Instant) {
-        for queue in least.iter().filter(|queue| is_emptied(queue.name) && queue.depth > 0) {
-            self.report(Invariant::QueuesBounded, now, node, || {
-                format!("{} holds {} while idle", queue.name, queue.depth)
-            });
-        }
+pub(crate) fn report_over_admission(cx: &mut Context<'_>, node: usize, id: u32) {
+    let write = cx.facts.describe(id);
+    cx.report(Invariant::QueuesBounded, node, || format!("{write} was accepted although {PERSIST} was full"));
+}
+
+/// `least` is each queue's minimum depth over several samples after settling.
+pub(crate) fn check_emptied(cx: &mut Context<'_>, node: usize, least: &[Queue]) {
+    for queue in least.iter().filter(|queue| is_emptied(queue.name) && queue.depth > 0) {
+        cx.report(Invariant::QueuesBounded, node, || format!("{} holds {} while idle", queue.name, queue.depth));
     }
+}
 
-    /// The caches of an idle server are within their limits, or hold a single document.
-    pub(crate) fn check_caches(&mut self, node: usize, caches: &[Queue], documents: usize, now: Instant) {
-        for cache in caches.iter().filter(|cache| cache.depth > cache.limit && documents > 1) {
-            self.report(Invariant::QueuesBounded, now, node, || {
-                format!("{} keeps {} of at most {} while idle", cache.name, cache.depth, cache.limit)
-            });
-        }
+/// The caches of an idle server are within their limits, or hold a single document.
+pub(crate) fn check_caches(cx: &mut Context<'_>, node: usize, caches: &[Queue], documents: usize) {
+    for cache in caches.iter().filter(|cache| cache.depth > cache.limit && documents > 1) {
+        cx.report(Invariant::QueuesBounded, node, || {
+            format!("{} keeps {} of at most {} while idle", cache.name, cache.depth, cache.limit)
+        });
     }
+}
 
-    pub(crate) fn check_queues(&mut self, node: usize, queues: &[Queue], now: Instant) {
-        for queue in queues.iter().filter(|queue| queue.depth > queue_max(queue.name, queue.limit)) {
-            self.report(Invariant::QueuesBounded, now, node, || {
-                format!("{} holds {} of at most {}", queue.name, queue.depth, queue.limit)
-            });
-        }
+pub(crate) fn check_queues(cx: &mut Context<'_>, node: usize, queues: &[Queue]) {
+    for queue in queues.iter().filter(|queue| queue.depth > queue_max(queue.name, queue.limit)) {
+        cx.report(Invariant::QueuesBounded, node, || {
+            format!("{} holds {} of at most {}", queue.name, queue.depth, queue.limit)
+        });
     }
 }

@@ -1,28 +1,24 @@
 //! The member table is persisted.
 
-use knot_engine::Instant;
 use knot_engine::membership::{Member, Status};
 
-use super::{Checkers, Invariant};
+use super::{Context, Invariant};
 
-impl Checkers {
-    /// Compares `members` with an engine restarted from the disk. Flagged members never answered this process, so the
-    /// disk may keep their earlier status.
-    pub(crate) fn check_saved_members(
-        &mut self,
-        node: usize,
-        members: &[(Member, bool)],
-        recalled: impl Fn(&Member) -> Option<Member>,
-        now: Instant,
-    ) {
-        for (member, given_up) in members {
-            let recalled = recalled(member);
-            if recalled.as_ref().is_none_or(|recalled| !is_recalled(member, recalled, *given_up)) {
-                self.report(Invariant::MembersRemembered, now, node, || {
-                    format!("it knows {member:?}, and its disk says {recalled:?}")
-                });
-                return;
-            }
+/// Compares `members` with an engine restarted from the disk. Flagged members never answered this process, so the
+/// disk may keep their earlier status.
+pub(crate) fn check_saved_members(
+    cx: &mut Context<'_>,
+    node: usize,
+    members: &[(Member, bool)],
+    recalled: impl Fn(&Member) -> Option<Member>,
+) {
+    for (member, given_up) in members {
+        let recalled = recalled(member);
+        if recalled.as_ref().is_none_or(|recalled| !is_recalled(member, recalled, *given_up)) {
+            cx.report(Invariant::MembersRemembered, node, || {
+                format!("it knows {member:?}, and its disk says {recalled:?}")
+            });
+            return;
         }
     }
 }

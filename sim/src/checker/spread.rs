@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use knot_engine::{Edited, Instant};
+use knot_engine::Edited;
 
-use super::{Checkers, Invariant, Timing};
+use super::propagation::Timing;
+use super::{Context, Invariant};
 use crate::tap::ChangeNo;
 
 /// Allowance for other requests.
@@ -25,33 +26,31 @@ pub(crate) fn spread_within(timing: &Timing, commit: Duration, full_mesh: bool) 
     (timing.round_trip * STEP_ROUND_TRIPS + commit * COMMITS) * steps + LOCAL_WORK + missed
 }
 
-impl Checkers {
-    pub(crate) fn check_spread(&mut self, node: usize, number: ChangeNo, ago: Duration, now: Instant) {
-        if !self.tap.nodes[node].durable.contains(&number) {
-            let write = self.tap.change(number).write.map(|id| self.describe(id));
-            self.report(Invariant::SpreadInTime, now, node, || {
-                format!("still lacks {write:?} after {ago:?} in a healthy cluster")
-            });
-        }
+pub(crate) fn check_spread(cx: &mut Context<'_>, node: usize, number: ChangeNo, ago: Duration) {
+    if !cx.facts.tap.nodes[node].durable.contains(&number) {
+        let write = cx.facts.tap.change(number).write.map(|id| cx.facts.describe(id));
+        cx.report(Invariant::SpreadInTime, node, || {
+            format!("still lacks {write:?} after {ago:?} in a healthy cluster")
+        });
     }
+}
 
-    /// A no-op edit must count the peers that are in sync.
-    pub(crate) fn check_unchanged(&mut self, node: usize, edited: &Edited, now: Instant) {
-        if edited.changed || !edited.replicated || edited.held_by == 0 {
-            self.report(Invariant::SpreadInTime, now, node, || {
-                format!("a no-op edit of a replicated document returned {edited:?}")
-            });
-        }
+/// A no-op edit must count the peers that are in sync.
+pub(crate) fn check_unchanged(cx: &mut Context<'_>, node: usize, edited: &Edited) {
+    if edited.changed || !edited.replicated || edited.held_by == 0 {
+        cx.report(Invariant::SpreadInTime, node, || {
+            format!("a no-op edit of a replicated document returned {edited:?}")
+        });
     }
+}
 
-    /// A write that waits for replicas must succeed if enough `peers` are available.
-    pub(crate) fn check_replicated(&mut self, node: usize, id: u32, edited: &Edited, peers: usize, now: Instant) {
-        let asked = self.ledger.get(id).map_or(0, |write| write.operation.replicas);
-        if asked > 0 && peers >= asked && !edited.replicated {
-            let write = self.describe(id);
-            self.report(Invariant::SpreadInTime, now, node, || {
-                format!("{write} waited for {asked} peers; {peers} are available but {} confirmed", edited.held_by)
-            });
-        }
+/// A write that waits for replicas must succeed if enough `peers` are available.
+pub(crate) fn check_replicated(cx: &mut Context<'_>, node: usize, id: u32, edited: &Edited, peers: usize) {
+    let asked = cx.facts.ledger.get(id).map_or(0, |write| write.operation.replicas);
+    if asked > 0 && peers >= asked && !edited.replicated {
+        let write = cx.facts.describe(id);
+        cx.report(Invariant::SpreadInTime, node, || {
+            format!("{write} waited for {asked} peers; {peers} are available but {} confirmed", edited.held_by)
+        });
     }
 }

@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use knot_engine::documents::{Document, DocumentId};
-use knot_engine::{ChangeHash, Instant, Table};
+use knot_engine::{ChangeHash, Table};
 
-use super::{Checkers, Invariant};
+use super::{Context, Facts, Invariant};
 use crate::disk::{Batch, Image};
 use crate::hostile::rules::{Changes, condemned};
 use crate::hostile::{Content, Hostile};
@@ -24,69 +24,65 @@ const STRIDE: u32 = 64;
 /// A record begins with its format, id, heads, deleted and revived flags, sequence number, time and number of changes.
 type RecordStart = (u8, DocumentId, Vec<ChangeHash>, bool, bool, u64, i64, u32);
 
-impl Checkers {
-    /// Checks the documents whose records or values `batches` have written to `disk`.
-    pub(crate) fn check_values<D: Document>(
-        &mut self,
-        (node, disk): (usize, &Image),
-        batches: &[Batch],
-        hostile: &Hostile,
-        now: Instant,
-    ) {
-        let places = batches.iter().flat_map(|batch| &batch.writes).filter_map(|write| match write.table {
-            Table::Documents => Some(&write.key[..]),
-            Table::Meta => write.key.strip_prefix(PREFIX),
-            Table::Changes => None,
+/// Checks the documents whose records or values `batches` have written to `disk`.
+pub(crate) fn check_values<D: Document>(
+    cx: &mut Context<'_>,
+    (node, disk): (usize, &Image),
+    batches: &[Batch],
+    hostile: &Hostile,
+) {
+    let places = batches.iter().flat_map(|batch| &batch.writes).filter_map(|write| match write.table {
+        Table::Documents => Some(&write.key[..]),
+        Table::Meta => write.key.strip_prefix(PREFIX),
+        Table::Changes => None,
+    });
+    for place in places.collect::<BTreeSet<_>>() {
+        if let Err(why) = check_value::<D>(cx.facts, disk, place, hostile) {
+            cx.report(Invariant::ReplayEqual, node, || why);
+        }
+    }
+}
+
+fn check_value<D: Document>(facts: &Facts, disk: &Image, place: &[u8], hostile: &Hostile) -> Result<(), String> {
+    let Some(row) = disk.get(&(Table::Meta, [PREFIX, place].concat().into())) else { return Ok(()) };
+    let stored = String::from_utf8_lossy(&row[HEADER_BYTES..]);
+    let record = disk.get(&(Table::Documents, Bytes::copy_from_slice(place)));
+    let record = record.and_then(|record| postcard::from_bytes::<RecordStart>(record).ok());
+    let (_, id, heads, .., count) = record.ok_or_else(|| format!("the stored value {stored} has no record"))?;
+    if count > ALWAYS_CHECKED_MAX && !count.is_multiple_of(STRIDE) {
+        return Ok(());
+    }
+    let expected = value_at::<D>(facts, &id, &heads, (disk, place), hostile);
+    if expected.as_deref() == Some(&stored) {
+        return Ok(());
+    }
+    Err(format!("the stored value of {id} is {stored}, but its changes give {expected:?}"))
+}
+
+/// `None` if the document is deleted, or its changes do not apply.
+fn value_at<D: Document>(
+    facts: &Facts,
+    id: &DocumentId,
+    heads: &[ChangeHash],
+    (disk, place): (&Image, &[u8]),
+    hostile: &Hostile,
+) -> Option<String> {
+    let mut live: Vec<_> = facts.ancestry(heads).into_iter().map(|number| facts.tap.change(number)).collect();
+    if live.iter().any(|change| change.is_forged) {
+        let headers = live.iter().filter_map(|change| facts.tap.header(&change.bytes));
+        let changes: Changes = headers.map(|header| (header.hash, header)).collect();
+        // An earlier release may have quarantined more than the rules do.
+        let rows = disk.range((Table::Changes, Bytes::copy_from_slice(place))..);
+        let marked = rows.take_while(|((_, key), _)| key.starts_with(place)).filter(|(_, row)| row[1] != 0);
+        let marked: BTreeSet<_> = marked.filter_map(|(_, row)| Some(facts.tap.header(&row.slice(2..))?.hash)).collect();
+        let condemned = condemned(&changes, |hash| {
+            marked.contains(hash) || hostile.forged(hash).is_some_and(|it| matches!(it.content, Content::Into(..)))
         });
-        for place in places.collect::<BTreeSet<_>>() {
-            if let Err(why) = self.check_value::<D>(disk, place, hostile) {
-                self.report(Invariant::ReplayEqual, now, node, || why);
-            }
-        }
+        live.retain(|change| !condemned.contains_key(&change.hash));
     }
-
-    fn check_value<D: Document>(&self, disk: &Image, place: &[u8], hostile: &Hostile) -> Result<(), String> {
-        let Some(row) = disk.get(&(Table::Meta, [PREFIX, place].concat().into())) else { return Ok(()) };
-        let stored = String::from_utf8_lossy(&row[HEADER_BYTES..]);
-        let record = disk.get(&(Table::Documents, Bytes::copy_from_slice(place)));
-        let record = record.and_then(|record| postcard::from_bytes::<RecordStart>(record).ok());
-        let (_, id, heads, .., count) = record.ok_or_else(|| format!("the stored value {stored} has no record"))?;
-        if count > ALWAYS_CHECKED_MAX && !count.is_multiple_of(STRIDE) {
-            return Ok(());
-        }
-        let expected = self.value_at::<D>(&id, &heads, (disk, place), hostile);
-        if expected.as_deref() == Some(&stored) {
-            return Ok(());
-        }
-        Err(format!("the stored value of {id} is {stored}, but its changes give {expected:?}"))
-    }
-
-    /// `None` if the document is deleted, or its changes do not apply.
-    fn value_at<D: Document>(
-        &self,
-        id: &DocumentId,
-        heads: &[ChangeHash],
-        (disk, place): (&Image, &[u8]),
-        hostile: &Hostile,
-    ) -> Option<String> {
-        let mut live: Vec<_> = self.ancestry(heads).into_iter().map(|number| self.tap.change(number)).collect();
-        if live.iter().any(|change| change.is_forged) {
-            let headers = live.iter().filter_map(|change| self.tap.header(&change.bytes));
-            let changes: Changes = headers.map(|header| (header.hash, header)).collect();
-            // An earlier release may have quarantined more than the rules do.
-            let rows = disk.range((Table::Changes, Bytes::copy_from_slice(place))..);
-            let marked = rows.take_while(|((_, key), _)| key.starts_with(place)).filter(|(_, row)| row[1] != 0);
-            let marked: BTreeSet<_> =
-                marked.filter_map(|(_, row)| Some(self.tap.header(&row.slice(2..))?.hash)).collect();
-            let condemned = condemned(&changes, |hash| {
-                marked.contains(hash) || hostile.forged(hash).is_some_and(|it| matches!(it.content, Content::Into(..)))
-            });
-            live.retain(|change| !condemned.contains_key(&change.hash));
-        }
-        let parents: BTreeSet<&ChangeHash> = live.iter().flat_map(|change| &change.deps).collect();
-        live.iter().any(|change| !change.is_delete && !parents.contains(&change.hash)).then_some(())?;
-        let mut document = D::new(id);
-        document.apply(&live.iter().map(|change| change.bytes.clone()).collect::<Vec<_>>()).ok()?;
-        Some(document.value().to_string())
-    }
+    let parents: BTreeSet<&ChangeHash> = live.iter().flat_map(|change| &change.deps).collect();
+    live.iter().any(|change| !change.is_delete && !parents.contains(&change.hash)).then_some(())?;
+    let mut document = D::new(id);
+    document.apply(&live.iter().map(|change| change.bytes.clone()).collect::<Vec<_>>()).ok()?;
+    Some(document.value().to_string())
 }

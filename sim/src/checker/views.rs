@@ -3,103 +3,96 @@
 use std::collections::BTreeSet;
 
 use knot_engine::membership::{Member, Status};
-use knot_engine::{ClusterId, Instant, Queue};
+use knot_engine::{ClusterId, Queue};
 
-use super::{Checkers, Invariant};
+use super::{Context, Invariant};
 
 const PAGE: usize = 3;
 /// Streams stay open, and an orphan's dependencies may never arrive.
 const NEVER_EMPTY: [&str; 3] = ["sessions", "orphans", "orphan_bytes"];
 
-impl Checkers {
-    /// Checks the full, paged and prefix listings.
-    pub(crate) fn check_list(
-        &mut self,
-        (node, collection): (usize, &str),
-        keys: &BTreeSet<&str>,
-        list: impl Fn(&str, Option<&str>, usize) -> Vec<String>,
-        now: Instant,
-    ) {
-        let expected: Vec<&str> = keys.iter().copied().collect();
-        let mut paged: Vec<String> = Vec::new();
-        loop {
-            let page = list("", paged.last().map(String::as_str), PAGE);
-            let is_last = page.len() < PAGE;
-            paged.extend(page);
-            if is_last || paged.len() > expected.len() {
-                break;
-            }
-        }
-        let prefix = expected.last().map(|key| &key[..key.len().min(2)]).unwrap_or_default();
-        let with_prefix: Vec<&str> = expected.iter().copied().filter(|key| key.starts_with(prefix)).collect();
-        for (what, listed, expected) in [
-            ("at once", list("", None, usize::MAX), &expected),
-            ("in pages", paged, &expected),
-            (prefix, list(prefix, None, usize::MAX), &with_prefix),
-        ] {
-            if listed != *expected {
-                self.report(Invariant::ViewsAgree, now, node, || {
-                    format!("{collection} is listed as {listed:?} ({what}), and has {expected:?}")
-                });
-            }
+/// Checks the full, paged and prefix listings.
+pub(crate) fn check_list(
+    cx: &mut Context<'_>,
+    (node, collection): (usize, &str),
+    keys: &BTreeSet<&str>,
+    list: impl Fn(&str, Option<&str>, usize) -> Vec<String>,
+) {
+    let expected: Vec<&str> = keys.iter().copied().collect();
+    let mut paged: Vec<String> = Vec::new();
+    loop {
+        let page = list("", paged.last().map(String::as_str), PAGE);
+        let is_last = page.len() < PAGE;
+        paged.extend(page);
+        if is_last || paged.len() > expected.len() {
+            break;
         }
     }
-
-    /// Empty collections must not be listed.
-    pub(crate) fn check_collection(
-        &mut self,
-        (node, collection): (usize, &str),
-        shown: usize,
-        counted: Option<usize>,
-        now: Instant,
-    ) {
-        if counted.unwrap_or(0) != shown || counted == Some(0) {
-            self.report(Invariant::ViewsAgree, now, node, || {
-                format!("{collection} has {shown} documents, but reports {counted:?}")
+    let prefix = expected.last().map(|key| &key[..key.len().min(2)]).unwrap_or_default();
+    let with_prefix: Vec<&str> = expected.iter().copied().filter(|key| key.starts_with(prefix)).collect();
+    for (what, listed, expected) in [
+        ("at once", list("", None, usize::MAX), &expected),
+        ("in pages", paged, &expected),
+        (prefix, list(prefix, None, usize::MAX), &with_prefix),
+    ] {
+        if listed != *expected {
+            cx.report(Invariant::ViewsAgree, node, || {
+                format!("{collection} is listed as {listed:?} ({what}), and has {expected:?}")
             });
         }
     }
+}
 
-    pub(crate) fn check_clusters(&mut self, clusters: &[(usize, ClusterId)], now: Instant) {
-        let Some(((first, cluster), others)) = clusters.split_first() else { return };
-        if let Some((node, other)) = others.iter().find(|(_, other)| other != cluster) {
-            self.report(Invariant::ViewsAgree, now, *node, || {
-                format!("belongs to cluster {other:?}, but n{first} to {cluster:?}")
-            });
-        }
-    }
-
-    pub(crate) fn report_out_of_step(&mut self, node: usize, behind: Option<usize>, now: Instant) {
-        self.report(Invariant::ViewsAgree, now, node, || match behind {
-            Some(other) => format!("does not see n{other} as in sync"),
-            None => "does not see all peers as in sync".to_owned(),
+/// Empty collections must not be listed.
+pub(crate) fn check_collection(
+    cx: &mut Context<'_>,
+    (node, collection): (usize, &str),
+    shown: usize,
+    counted: Option<usize>,
+) {
+    if counted.unwrap_or(0) != shown || counted == Some(0) {
+        cx.report(Invariant::ViewsAgree, node, || {
+            format!("{collection} has {shown} documents, but reports {counted:?}")
         });
     }
+}
 
-    /// Equal member tables must have equal hashes.
-    pub(crate) fn check_beliefs(&mut self, beliefs: &[(usize, Vec<Member>, u64)], now: Instant) {
-        let Some(((first, members, hash), others)) = beliefs.split_first() else { return };
-        for (node, other, other_hash) in others {
-            let same =
-                members.len() == other.len() && members.iter().zip(other).all(|(one, other)| is_same(one, other));
-            if same && (hash != other_hash || *hash == 0) {
-                self.report(Invariant::ViewsAgree, now, *node, || {
-                    format!("has the same member table as n{first}, but their hashes are {other_hash:x} and {hash:x}")
-                });
-            }
-        }
+pub(crate) fn check_clusters(cx: &mut Context<'_>, clusters: &[(usize, ClusterId)]) {
+    let Some(((first, cluster), others)) = clusters.split_first() else { return };
+    if let Some((node, other)) = others.iter().find(|(_, other)| other != cluster) {
+        cx.report(Invariant::ViewsAgree, *node, || {
+            format!("belongs to cluster {other:?}, but n{first} to {cluster:?}")
+        });
     }
+}
 
-    /// An idle server has empty queues and knows that its data is replicated.
-    pub(crate) fn check_at_rest(&mut self, node: usize, queues: &[Queue], held_elsewhere: bool, now: Instant) {
-        for queue in queues.iter().filter(|queue| queue.depth > 0 && !NEVER_EMPTY.contains(&queue.name)) {
-            self.report(Invariant::ViewsAgree, now, node, || {
-                format!("is idle, but {} holds {}", queue.name, queue.depth)
+pub(crate) fn report_out_of_step(cx: &mut Context<'_>, node: usize, behind: Option<usize>) {
+    cx.report(Invariant::ViewsAgree, node, || match behind {
+        Some(other) => format!("does not see n{other} as in sync"),
+        None => "does not see all peers as in sync".to_owned(),
+    });
+}
+
+/// Equal member tables must have equal hashes.
+pub(crate) fn check_beliefs(cx: &mut Context<'_>, beliefs: &[(usize, Vec<Member>, u64)]) {
+    let Some(((first, members, hash), others)) = beliefs.split_first() else { return };
+    for (node, other, other_hash) in others {
+        let same = members.len() == other.len() && members.iter().zip(other).all(|(one, other)| is_same(one, other));
+        if same && (hash != other_hash || *hash == 0) {
+            cx.report(Invariant::ViewsAgree, *node, || {
+                format!("has the same member table as n{first}, but their hashes are {other_hash:x} and {hash:x}")
             });
         }
-        if !held_elsewhere {
-            self.report(Invariant::ViewsAgree, now, node, || "does not see its data as replicated".to_owned());
-        }
+    }
+}
+
+/// An idle server has empty queues and knows that its data is replicated.
+pub(crate) fn check_at_rest(cx: &mut Context<'_>, node: usize, queues: &[Queue], held_elsewhere: bool) {
+    for queue in queues.iter().filter(|queue| queue.depth > 0 && !NEVER_EMPTY.contains(&queue.name)) {
+        cx.report(Invariant::ViewsAgree, node, || format!("is idle, but {} holds {}", queue.name, queue.depth));
+    }
+    if !held_elsewhere {
+        cx.report(Invariant::ViewsAgree, node, || "does not see its data as replicated".to_owned());
     }
 }
 

@@ -1,7 +1,7 @@
 //! Scenario generation for level 2.
 
 use crate::draw::Draw;
-use crate::level::Level;
+use crate::scenario::level::Level;
 use crate::scenario::{Action, DocumentKind, Fault, FaultKind, Profile, Scenario, Shape};
 
 const DAMAGED_PER_MILLE: u64 = 400;

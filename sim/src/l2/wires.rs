@@ -13,7 +13,7 @@ use bytes::{Bytes, BytesMut};
 use knot_engine::membership::Closed;
 use knot_engine::{Instant, SessionEvent, SessionId};
 
-use crate::checker::leak_in;
+use crate::checker::content::leak_in;
 use crate::draw::Draw;
 use crate::network::{Delivery, Links, Plan, Process, Streams, arrivals};
 use crate::recording::{Fate, Message, Recording};

@@ -12,7 +12,7 @@ use tun_rs::AsyncDevice;
 use super::namespaces::place_of;
 use super::packet::{Carries, Flow, Packet, Segment};
 use super::unready::{At, Unready};
-use crate::checker::leak_in;
+use crate::checker::content::leak_in;
 use crate::network::{Delivery, Links, Plan};
 use crate::recording::{Fate, Message, Recording};
 use crate::scenario::{FaultKind, Scenario};

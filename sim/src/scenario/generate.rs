@@ -7,14 +7,14 @@ mod trimming;
 
 use serde::{Deserialize, Serialize};
 
+use super::envelope::LOSS_ENVELOPE;
+use super::operations::{self, Bulk};
 use super::plots::{self, Alone, Times};
 use super::{
     Bounds, DiskSpec, DocumentKind, FORMAT, Fault, FaultKind, LinkSpec, NetworkSpec, NodeSpec, Packets, Promises,
     Scenario, Spread,
 };
-use crate::checker::LOSS_ENVELOPE;
 use crate::draw::Draw;
-use crate::workload::{self, Bulk};
 
 /// Which kinds of faults a scenario has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
@@ -162,8 +162,8 @@ impl Scenario {
             Some(count) => Bulk::Now(count),
             None => Bulk::Small,
         });
-        let asked_ms = begin_ms.min(workload::BEGIN_MS)..quiet_at_ms;
-        let mut operations = workload::generate(seed, shape.document, &nodes, asked_ms, bulk);
+        let asked_ms = begin_ms.min(operations::BEGIN_MS)..quiet_at_ms;
+        let mut operations = operations::generate(seed, shape.document, &nodes, asked_ms, bulk);
         operations.retain(|operation| nodes[operation.node].takes_writes_at(operation.at_us));
         let mut scenario = Self {
             format: FORMAT,

@@ -2,7 +2,7 @@
 
 use super::{Action, Bounds, ClientSpec, Fault, FaultKind, NodeSpec};
 use crate::draw::Draw;
-use crate::node::SEEDS;
+use crate::scenario::SEEDS;
 
 /// The share of seeds with each plot.
 const DEGRADES_PER_MILLE: u64 = 200;

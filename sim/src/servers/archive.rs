@@ -5,7 +5,10 @@ use std::collections::BTreeMap;
 use knot_engine::documents::{AutomergeDocument, Document, DocumentId};
 use knot_engine::{ChangeHash, Instant, Table, Write};
 
-use crate::checker::{Checkers, Invariant, Seen, Shown, etag_of};
+use crate::checker::convergence::Seen;
+use crate::checker::edited::Shown;
+use crate::checker::trimmed::check_full_history;
+use crate::checker::{Invariant, Referee, etag_of};
 use crate::scenario::Target;
 use crate::tap::Tap;
 
@@ -43,20 +46,20 @@ impl Archive {
         }
     }
 
-    pub(super) fn check<'a>(self, served: impl Iterator<Item = Served<'a>>, checkers: &mut Checkers) {
-        let empty = std::mem::replace(&mut checkers.tap, self.tap);
+    pub(super) fn check<'a>(self, served: impl Iterator<Item = Served<'a>>, referee: &mut Referee) {
+        let empty = std::mem::replace(&mut referee.facts.tap, self.tap);
         let mut checked = BTreeMap::new();
         for Served { node, target, at, seen, has_conflicts } in served {
             let Some(etag) = seen.etag.filter(|etag| checked.insert(etag.0, seen) != Some(seen)) else { continue };
             let id = target.id();
             let Some(heads) = self.heads.get(&etag.0) else {
-                checkers.report(Invariant::ReplayEqual, at, node, || format!("no server stored {id} as {etag}"));
+                referee.at(at).report(Invariant::ReplayEqual, node, || format!("no server stored {id} as {etag}"));
                 continue;
             };
             let conflicts = (has_conflicts && seen.value.is_some()).then_some(&seen.conflicts[..]);
             let shown = Shown { etag, value: seen.value.as_ref(), revived: None, conflicts };
-            checkers.check_full_history::<AutomergeDocument>((node, &id), heads, shown, at);
+            check_full_history::<AutomergeDocument>(&mut referee.at(at), (node, &id), heads, shown);
         }
-        checkers.tap = empty;
+        referee.facts.tap = empty;
     }
 }

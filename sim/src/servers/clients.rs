@@ -22,7 +22,8 @@ use super::retention::{self, Expired};
 use super::runtimes::Runtimes;
 use super::tenants::Tenants;
 use super::{Transport, joined, living};
-use crate::checker::{Invariant, Seen, Violation, settle_bound};
+use crate::checker::convergence::Seen;
+use crate::checker::{Invariant, Violation, settle_bound};
 use crate::scenario::{Action, Scenario, Target};
 use crate::shared::Shared;
 

@@ -11,7 +11,8 @@ use serde_json::Value;
 use super::clients::scopes;
 use super::request::{Answer, Request, body};
 use super::{Findings, Transport, living};
-use crate::checker::{Invariant, is_emptied, queue_max};
+use crate::checker::Invariant;
+use crate::checker::queues::{is_emptied, queue_max};
 use crate::scenario::Scenario;
 use crate::shared::Shared;
 

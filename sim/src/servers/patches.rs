@@ -11,7 +11,9 @@ use super::archive::Served;
 use super::clients::{Findings, shown};
 use super::report::last_rollback;
 use super::request::{Answer, Request, path};
-use crate::checker::{Checkers, Invariant, Past, Seen, Shown};
+use crate::checker::convergence::Seen;
+use crate::checker::edited::{Edits, Shown};
+use crate::checker::{Facts, Invariant, Past, Referee};
 use crate::edits::{self, Base, Drawn};
 use crate::ledger::Outcome;
 use crate::scenario::{DocumentKind, Scenario, Target};
@@ -125,34 +127,34 @@ fn changes(history: &Value) -> Option<History> {
     history["data"].as_array()?.iter().map(change).collect()
 }
 
-pub(super) fn check(scenario: &Scenario, findings: &Findings, checkers: &mut Checkers) {
+pub(super) fn check(scenario: &Scenario, findings: &Findings, referee: &mut Referee, edits: &mut Edits) {
     for (index, patch) in &findings.patches {
         let Some((asked, reply)) = findings.answers.get(index) else { continue };
         let operation = &scenario.operations[*index];
         let (node, id) = (operation.node, operation.id);
-        checkers.watch_edits(&operation.target);
-        checkers.ask_edit(id, patch.base.clone(), patch.drawn.clone(), DocumentKind::Automerge);
+        edits.watch_edits(&operation.target);
+        edits.ask_edit(id, patch.base.clone(), patch.drawn.clone(), DocumentKind::Automerge);
         let Some((at, answer)) = reply else { continue };
         match engine_result(answer) {
             Ok(Some(reported)) => {
-                checkers.check_edit(node, id, &reported, *at);
+                edits.check_edit(&mut referee.at(*at), node, id, &reported);
                 if let (Ok(Edited { changed: true, .. }), Base::Present(etag, _)) = (reported, &patch.base) {
-                    check_gone(findings, checkers, (node, *etag), (*asked, *at));
+                    check_gone(findings, referee, (node, *etag), (*asked, *at));
                 }
             }
             Ok(None) => {}
-            Err(why) => checkers.report(Invariant::EditedAsAsked, *at, node, || why),
+            Err(why) => referee.at(*at).report(Invariant::EditedAsAsked, node, || why),
         }
     }
     for Observation { node, target, at, seen, .. } in &findings.observations {
         let Some(etag) = seen.etag else { continue };
         let value = seen.value.as_ref();
         let conflicts = value.is_some().then_some(&seen.conflicts[..]);
-        checkers.check_state(
+        edits.check_state(
+            &mut referee.at(*at),
             *node,
             target,
             Shown { etag, value, revived: value.map(|_| seen.revived), conflicts },
-            *at,
         );
     }
 }
@@ -160,7 +162,7 @@ pub(super) fn check(scenario: &Scenario, findings: &Findings, checkers: &mut Che
 /// After an edit, the server must not show its base state again, unless the disk was rolled back.
 fn check_gone(
     findings: &Findings,
-    checkers: &mut Checkers,
+    referee: &mut Referee,
     (node, etag): (usize, Etag),
     (asked, done): (Instant, Instant),
 ) {
@@ -171,16 +173,16 @@ fn check_gone(
         is_later && observation.seen.etag == Some(etag)
     });
     if let Some(Observation { target, at, .. }) = again {
-        checkers.report(Invariant::ReadsOwnWrites, *at, node, || {
+        referee.at(*at).report(Invariant::ReadsOwnWrites, node, || {
             format!("{} is at {etag} again, although it was edited by {done}", target.id())
         });
     }
 }
 
-/// Passes histories and acknowledged writes to the checkers.
-pub(super) fn tell(scenario: &Scenario, findings: &Findings, checkers: &mut Checkers) {
+/// Passes histories and acknowledged writes to the facts.
+pub(super) fn tell(scenario: &Scenario, findings: &Findings, facts: &mut Facts) {
     for (target, histories) in &findings.histories {
-        histories.iter().for_each(|(_, history)| checkers.tell_of_changes(target, history));
+        histories.iter().for_each(|(_, history)| facts.tell_of_changes(target, history));
     }
     for (index, (_, reply)) in &findings.answers {
         let operation = &scenario.operations[*index];
@@ -188,7 +190,7 @@ pub(super) fn tell(scenario: &Scenario, findings: &Findings, checkers: &mut Chec
             && let Outcome::Acknowledged { changed: true, .. } = outcome(*at, answer)
             && let Some(Ok(etag)) = answer.body["etag"].as_str().map(str::parse)
         {
-            checkers.tell_of_write(operation.id, etag);
+            facts.tell_of_write(operation.id, etag);
         }
     }
 }

@@ -8,8 +8,12 @@ use knot_engine::Instant;
 use super::clients::{Findings, Loss};
 use super::patches;
 use super::request::Answer;
-use crate::checker::{Checkers, Invariant, Seen, Trimmed, Violation, written_fields};
-use crate::ledger::{Outcome, Write};
+use crate::checker::account::Accounting;
+use crate::checker::convergence::Seen;
+use crate::checker::edited::Edits;
+use crate::checker::phantom::written_fields;
+use crate::checker::{self, Facts, Invariant, Machines, Referee, Violation};
+use crate::ledger::{Ledger, Outcome, Write};
 use crate::recording::Recording;
 use crate::report::{Counts, Report};
 use crate::scenario::{Action, Fault, Operation, Scenario};
@@ -22,17 +26,13 @@ pub(crate) fn report(
     (ended, elapsed): (Result<(), String>, Duration),
     mut recording: Recording,
 ) -> Report {
-    let zones: Vec<String> = scenario.nodes.iter().map(|node| node.zone.clone()).collect();
-    let tap = Tap::new(|_| None, zones.len());
-    let mut checkers = Checkers::new(tap, BTreeSet::new(), Vec::new(), zones);
-    checkers.violations.clone_from(&findings.violations);
-    checkers.ledger.loss_allowed = scenario.loss_allowed;
-    checkers.trimmed = Trimmed::of(scenario);
-    let end = Instant::ZERO + elapsed;
-    if let Some(trimmed) = &mut checkers.trimmed {
+    let facts = Facts::new(scenario, Tap::new(|_| None, scenario.nodes.len()), Machines::default());
+    let mut referee = Referee { facts, violations: findings.violations.clone() };
+    let (mut edits, mut accounting, end) = (Edits::default(), Accounting::default(), Instant::ZERO + elapsed);
+    if let Some(trimmed) = &mut referee.facts.trimmed {
         trimmed.has_outsider |= findings.force_leaves > 0;
     }
-    super::retention::check_full_histories(scenario, &mut findings, &mut checkers, end);
+    super::retention::check_full_histories(scenario, &mut findings, &mut referee, end);
     let began = |fault: &Fault| fault.begins_at_ms().count() as u64;
     let faults = scenario.faults.iter().map(began).sum::<u64>() + findings.force_leaves;
     let mut counts = Counts { faults, ..Counts::default() };
@@ -46,57 +46,62 @@ pub(crate) fn report(
             reads.extend(reply.iter().find(is_read).map(|reply| (operation, *asked, reply)));
             continue;
         }
-        checkers.ledger.ask(operation, *asked);
-        checkers.ledger.settle(operation.id, outcome(reply.as_ref(), &mut counts));
+        referee.facts.ledger.ask(operation, *asked);
+        referee.facts.ledger.settle(operation.id, outcome(reply.as_ref(), &mut counts));
     }
-    lose_disks(&findings.losses, &mut checkers);
-    patches::tell(scenario, &findings, &mut checkers);
-    patches::check(scenario, &findings, &mut checkers);
-    check_fenced(scenario, &findings, &mut checkers);
+    lose_disks(&findings.losses, &mut referee.facts.ledger);
+    patches::tell(scenario, &findings, &mut referee.facts);
+    patches::check(scenario, &findings, &mut referee, &mut edits);
+    check_fenced(scenario, &findings, &mut referee);
     for (operation, asked, &(at, ref answer)) in reads {
         let (node, target) = (operation.node, &operation.target);
-        checkers.check_fields(node, target, &answer.body, at);
+        let cx = &mut referee.at(at);
+        checker::phantom::check_fields(cx, node, target, &answer.body);
         if target.only_grows() {
             let shown = written_fields(&answer.body).into_iter().collect();
-            checkers.count_read(target, &shown, asked);
-            checkers.check_own_writes((node, last_rollback(&findings.losses, node, at)), target, &shown, asked, at);
+            accounting.count_read(cx.facts, target, &shown, asked);
+            let since = last_rollback(&findings.losses, node, at);
+            checker::reads::check_own_writes(cx, (node, since), target, &shown, asked);
         }
     }
     let settled_us = match (ended, findings.settled.clone()) {
         (Err(why), _) => {
-            checkers.report(Invariant::Progress, end, 0, || why);
+            referee.at(end).report(Invariant::Progress, 0, || why);
             None
         }
         (Ok(()), Some(Ok(settled))) => {
             let within_ms = scenario.promises.settled_within_ms;
-            checkers.check_promised(0, within_ms, settled, end, || "all were alike only".to_owned());
+            checker::promised::check_promised(&mut referee.at(end), 0, within_ms, settled, || {
+                "all were alike only".to_owned()
+            });
             Some(u64::try_from(settled.as_micros()).unwrap_or(u64::MAX))
         }
         (Ok(()), Some(Err(difference))) => {
-            checkers.report(Invariant::Convergence, end, 0, || difference);
+            referee.at(end).report(Invariant::Convergence, 0, || difference);
             None
         }
         (Ok(()), None) => None,
     };
     if let Some(expired) = &findings.expired {
         counts.add_expired(expired.changes, expired.tombstones);
-        super::retention::check_deleted(&findings, &mut checkers, end);
-        if checkers.has_outsider() {
-            expired.unplaced.iter().for_each(|id| checkers.ledger.excuse(*id));
+        super::retention::check_deleted(&findings, &mut referee, end);
+        if referee.facts.has_outsider() {
+            expired.unplaced.iter().for_each(|id| referee.facts.ledger.excuse(*id));
         }
     }
-    checkers.audit_shown(&findings.seen, end);
-    checkers.audit_laws(end);
+    let cx = &mut referee.at(end);
+    checker::acknowledged::audit_shown(cx, &mut edits, &findings.seen);
+    edits.laws.audit_laws(cx);
     for (target, histories) in &findings.histories {
-        histories.iter().for_each(|(node, history)| checkers.check_history(*node, target, history, end));
+        histories.iter().for_each(|(node, history)| checker::histories::check_history(cx, *node, target, history));
     }
     for (target, replicas) in findings.seen.iter().filter(|(target, _)| target.only_grows()) {
         let shown = |seen: &Seen| seen.value.iter().flat_map(written_fields).collect::<BTreeSet<u32>>();
         let by_all = replicas.iter().map(|(_, seen)| shown(seen)).reduce(|one, other| &one & &other);
-        checkers.count_read(target, &by_all.unwrap_or_default(), end);
+        accounting.count_read(cx.facts, target, &by_all.unwrap_or_default(), end);
     }
     if scenario.canary {
-        checkers.report(Invariant::Canary, end, 0, || "this run was to fail".to_owned());
+        referee.at(end).report(Invariant::Canary, 0, || "this run was to fail".to_owned());
     }
     Report {
         seed: scenario.seed,
@@ -105,9 +110,10 @@ pub(crate) fn report(
         simulated_us: end.as_micros(),
         settled_us,
         counts,
-        account: checkers
-            .account(|write| write.operation.target.only_grows() && write.operation.action != Action::Increment),
-        violations: checkers.violations,
+        account: accounting.account(&referee.facts, |write| {
+            write.operation.target.only_grows() && write.operation.action != Action::Increment
+        }),
+        violations: referee.violations,
         marks: Vec::new(),
         left_behind: None,
         recording,
@@ -130,14 +136,14 @@ fn record(scenario: &Scenario, findings: &Findings, end: Instant, recording: &mu
 }
 
 /// A fenced process must accept no new writes.
-fn check_fenced(scenario: &Scenario, findings: &Findings, checkers: &mut Checkers) {
+fn check_fenced(scenario: &Scenario, findings: &Findings, referee: &mut Referee) {
     for (index, (_, reply)) in &findings.answers {
         let Operation { node, id, .. } = scenario.operations[*index];
         let Some((at, answer)) = reply else { continue };
         let is_made = matches!(patches::outcome(*at, answer), Outcome::Acknowledged { changed: true, .. });
         let meanwhile = findings.fenced.iter().find(|fenced| fenced.node == node && *at <= fenced.until);
         if is_made && scenario.operations[*index].action != Action::Read {
-            checkers.check_not_fenced(node, id, meanwhile.map(|fenced| fenced.from), *at);
+            checker::fenced::check_not_fenced(&mut referee.at(*at), node, id, meanwhile.map(|fenced| fenced.from));
         }
     }
 }
@@ -159,15 +165,15 @@ pub(crate) fn report_leak(report: &mut Report, (node, canary): (usize, &str)) {
 }
 
 /// Excuses writes that may have existed only on a lost disk.
-fn lose_disks(losses: &[Loss], checkers: &mut Checkers) {
+fn lose_disks(losses: &[Loss], ledger: &mut Ledger) {
     for loss in losses {
         // A write in flight during a backup may be missing from it.
         let is_lost = |write: &&Write| {
             let answered = matches!(write.outcome, Outcome::Acknowledged { at, .. } if at >= loss.since);
             write.operation.node == loss.node && answered && write.asked <= loss.until
         };
-        let lost: Vec<u32> = checkers.ledger.writes().filter(is_lost).map(|write| write.operation.id).collect();
-        lost.into_iter().for_each(|id| checkers.ledger.lose_disk_of(id));
+        let lost: Vec<u32> = ledger.writes().filter(is_lost).map(|write| write.operation.id).collect();
+        lost.into_iter().for_each(|id| ledger.lose_disk_of(id));
     }
 }
 

@@ -13,7 +13,8 @@ use super::clients::shown;
 use super::patches::Observation;
 use super::request::{Request, body};
 use super::{Findings, Transport, living};
-use crate::checker::{Checkers, Invariant, written_fields};
+use crate::checker::phantom::written_fields;
+use crate::checker::{Invariant, Referee};
 use crate::ledger::{Outcome, Write};
 use crate::scenario::{Action, Scenario};
 use crate::shared::Shared;
@@ -86,9 +87,9 @@ pub(super) async fn expired<R: Transport>(transport: &R, scenario: &Scenario) ->
 }
 
 /// If one server took all writes of a document and the last was a delete, the document does not exist at the end.
-pub(super) fn check_deleted(findings: &Findings, checkers: &mut Checkers, end: Instant) {
+pub(super) fn check_deleted(findings: &Findings, referee: &mut Referee, end: Instant) {
     for (target, replicas) in &findings.seen {
-        let made = checkers.ledger.writes_to(target).filter(|write| write.may_show_in(target));
+        let made = referee.facts.ledger.writes_to(target).filter(|write| write.may_show_in(target));
         let mut writes: Vec<&Write> = made.collect();
         writes.sort_by_key(|write| write.asked);
         let Some(last) = writes.pop().filter(|last| last.operation.action == Action::Delete) else { continue };
@@ -100,18 +101,13 @@ pub(super) fn check_deleted(findings: &Findings, checkers: &mut Checkers, end: I
         let is_final =
             matches!(last.outcome, Outcome::Acknowledged { .. }) && is_disk_kept && writes.iter().all(is_seen);
         if is_final && let Some((node, _)) = replicas.iter().find(|(_, seen)| seen.value.is_some()) {
-            checkers.report(Invariant::DeletedStaysDeleted, end, *node, || format!("{} is back", target.id()));
+            referee.at(end).report(Invariant::DeletedStaysDeleted, *node, || format!("{} is back", target.id()));
         }
     }
 }
 
 /// Every read and every final state equals the result of all changes.
-pub(super) fn check_full_histories(
-    scenario: &Scenario,
-    findings: &mut Findings,
-    checkers: &mut Checkers,
-    end: Instant,
-) {
+pub(super) fn check_full_histories(scenario: &Scenario, findings: &mut Findings, referee: &mut Referee, end: Instant) {
     let Some(archive) = findings.archive.take() else { return };
     let reads = findings.answers.iter().filter_map(|(index, (_, reply))| {
         let operation = &scenario.operations[*index];
@@ -124,7 +120,7 @@ pub(super) fn check_full_histories(
     }
     let reads =
         reads.iter().map(|&(node, target, at, ref seen)| Served { node, target, at, seen, has_conflicts: false });
-    archive.check(findings.observations.iter().map(Observation::served).chain(reads), checkers);
+    archive.check(findings.observations.iter().map(Observation::served).chain(reads), referee);
 }
 
 pub(crate) fn rows(list: &Value) -> impl Iterator<Item = &Value> {

@@ -7,15 +7,16 @@ use bytes::{Buf, Bytes};
 use knot_engine::documents::Document;
 use knot_engine::membership::Closed;
 use knot_engine::seal::ClusterKey;
-use knot_engine::session::{self, Role, Session};
+use knot_engine::session::{Role, Session};
 use knot_engine::{
-    CIRCUIT_PIECE_BYTES, CIRCUIT_STEP_BYTES_MIN, CIRCUIT_WINDOW_BYTES, NodeId, SessionEvent, SessionId, Step,
+    CIRCUIT_PIECE_BYTES, CIRCUIT_STEP_BYTES_MIN, CIRCUIT_WINDOW_BYTES, NodeId, SessionEvent, SessionId, Step, session,
 };
 
-use super::World;
+use super::cluster::Cluster;
 use super::queue::SimEvent;
+use crate::checker::Facts;
 use crate::draw::Draw;
-use crate::network::Process;
+use crate::network::{Plan, Process};
 use crate::node::CLUSTER_KEY;
 
 #[derive(Debug)]
@@ -28,7 +29,7 @@ pub(super) struct Circuits {
 struct End {
     session: Session,
     far: Option<NodeId>,
-    /// Output waiting for pump_circuit-control credit.
+    /// Output waiting for flow-control credit.
     waiting: VecDeque<Bytes>,
     /// Remaining credit in bytes.
     credit: usize,
@@ -73,11 +74,15 @@ impl Circuits {
     pub(super) fn process_died(&mut self, process: Process) {
         self.ends.retain(|(of, _), _| *of != process);
     }
-}
 
-impl<D: Document> World<D> {
-    pub(super) fn open_circuit(&mut self, process: Process, session: SessionId, opens: bool) {
-        let node = &self.nodes[process.node];
+    pub(super) fn open_circuit<D: Document>(
+        &mut self,
+        cluster: &mut Cluster<D>,
+        process: Process,
+        session: SessionId,
+        opens: bool,
+    ) {
+        let node = &cluster.nodes[process.node];
         let Some(running) = &node.running else { return };
         let config = session::Config {
             keys: ClusterKey::new(CLUSTER_KEY).expect("a key of its length").into(),
@@ -87,60 +92,83 @@ impl<D: Document> World<D> {
             compression: true,
         };
         let role = if opens { Role::Initiator } else { Role::Responder };
-        let machine = Session::new(role, config, self.circuits.randoms.bytes());
+        let machine = Session::new(role, config, self.randoms.bytes());
         let end = End { session: machine, far: None, waiting: VecDeque::new(), credit: CIRCUIT_WINDOW_BYTES };
-        self.circuits.ends.insert((process, session), end);
-        self.pump_circuit(process, session);
+        self.ends.insert((process, session), end);
+        self.pump_circuit(cluster, process, session);
     }
 
-    pub(super) fn on_circuit(&mut self, process: Process, session: SessionId, step: Step) {
-        let Some(end) = self.circuits.ends.get_mut(&(process, session)) else { return };
+    pub(super) fn on_circuit<D: Document>(
+        &mut self,
+        cluster: &mut Cluster<D>,
+        process: Process,
+        session: SessionId,
+        step: Step,
+    ) {
+        let Some(end) = self.ends.get_mut(&(process, session)) else { return };
         match step {
             Step::Bytes(ref bytes) => {
                 if end.session.handle_bytes(bytes).is_err() {
-                    self.end_circuit(process, session, Closed::Local);
+                    self.end_circuit(cluster, process, session, Closed::Local);
                     return;
                 }
-                self.queue_circuit_event(process, session, SessionEvent::Circuit(step.room_of()));
+                queue_circuit_event(cluster, process, session, SessionEvent::Circuit(step.room_of()));
             }
             Step::Room(_) => end.credit += step.weight(),
             Step::End => {
-                self.end_circuit(process, session, Closed::Eof);
+                self.end_circuit(cluster, process, session, Closed::Eof);
                 return;
             }
             Step::Open => {}
         }
-        self.pump_circuit(process, session);
+        self.pump_circuit(cluster, process, session);
     }
 
-    pub(super) fn send_by_circuit(&mut self, process: Process, session: SessionId, frame: &[u8]) {
-        let Some(end) = self.circuits.ends.get_mut(&(process, session)) else { return };
+    fn send_by_circuit<D: Document>(
+        &mut self,
+        cluster: &mut Cluster<D>,
+        process: Process,
+        session: SessionId,
+        frame: &[u8],
+    ) {
+        let Some(end) = self.ends.get_mut(&(process, session)) else { return };
         if end.session.send_frame(frame).is_err() {
-            self.end_circuit(process, session, Closed::Local);
+            self.end_circuit(cluster, process, session, Closed::Local);
             return;
         }
-        self.pump_circuit(process, session);
-        let queued = self.circuits.ends.get(&(process, session)).map_or(0, End::queued);
-        self.queue_circuit_event(process, session, SessionEvent::Writable { queued });
+        self.pump_circuit(cluster, process, session);
+        let queued = self.ends.get(&(process, session)).map_or(0, End::queued);
+        queue_circuit_event(cluster, process, session, SessionEvent::Writable { queued });
     }
 
-    pub(super) fn close_circuit(&mut self, process: Process, session: SessionId) {
-        self.pump_circuit(process, session);
-        if self.circuits.ends.remove(&(process, session)).is_some() {
-            self.queue_circuit_event(process, session, SessionEvent::Circuit(Step::End));
+    pub(super) fn close_circuit<D: Document>(
+        &mut self,
+        cluster: &mut Cluster<D>,
+        process: Process,
+        session: SessionId,
+    ) {
+        self.pump_circuit(cluster, process, session);
+        if self.ends.remove(&(process, session)).is_some() {
+            queue_circuit_event(cluster, process, session, SessionEvent::Circuit(Step::End));
         }
     }
 
-    fn end_circuit(&mut self, process: Process, session: SessionId, why: Closed) {
-        self.circuits.ends.remove(&(process, session));
-        self.queue_circuit_event(process, session, SessionEvent::Closed(why));
-        self.queue_circuit_event(process, session, SessionEvent::Circuit(Step::End));
+    fn end_circuit<D: Document>(
+        &mut self,
+        cluster: &mut Cluster<D>,
+        process: Process,
+        session: SessionId,
+        why: Closed,
+    ) {
+        self.ends.remove(&(process, session));
+        queue_circuit_event(cluster, process, session, SessionEvent::Closed(why));
+        queue_circuit_event(cluster, process, session, SessionEvent::Circuit(Step::End));
     }
 
     /// Forwards the session's events and output.
-    fn pump_circuit(&mut self, process: Process, session: SessionId) {
+    fn pump_circuit<D: Document>(&mut self, cluster: &mut Cluster<D>, process: Process, session: SessionId) {
         let mut reports = Vec::new();
-        if let Some(end) = self.circuits.ends.get_mut(&(process, session)) {
+        if let Some(end) = self.ends.get_mut(&(process, session)) {
             while let Some(event) = end.session.poll_event() {
                 reports.push(match event {
                     session::SessionEvent::Established(peer) => {
@@ -158,20 +186,43 @@ impl<D: Document> World<D> {
                 reports.push(SessionEvent::Writable { queued: end.queued() });
             }
         }
-        reports.into_iter().for_each(|event| self.queue_circuit_event(process, session, event));
+        reports.into_iter().for_each(|event| queue_circuit_event(cluster, process, session, event));
     }
 
-    /// Queues an event until the engine's current outputs are drained.
-    fn queue_circuit_event(&mut self, process: Process, session: SessionId, event: SessionEvent) {
-        self.insert(self.now, SimEvent::Circuit(process, session, event));
-    }
-
-    /// Drops events of sessions that have closed meanwhile.
-    pub(super) fn on_circuit_event(&mut self, process: Process, session: SessionId, event: SessionEvent) {
-        let is_of_session =
-            matches!(event, SessionEvent::Opened(_) | SessionEvent::Frame(_) | SessionEvent::Writable { .. });
-        if !is_of_session || self.circuits.has(process, session) {
-            self.on_session(process, session, event);
+    /// Sends a frame without checking it.
+    pub(super) fn put<D: Document>(
+        &mut self,
+        cluster: &mut Cluster<D>,
+        (process, session): (Process, SessionId),
+        frame: Bytes,
+        plan: &mut Plan,
+    ) {
+        if self.has(process, session) {
+            self.send_by_circuit(cluster, process, session, &frame);
+        } else {
+            cluster.streams.send(&mut cluster.links, (process, session), frame, cluster.now, plan);
         }
     }
+
+    /// Covers direct and relayed streams.
+    pub(super) fn peer_of<D: Document>(
+        &self,
+        cluster: &Cluster<D>,
+        facts: &Facts,
+        process: Process,
+        session: SessionId,
+    ) -> Option<usize> {
+        let far = || facts.machines.present(self.far(process, session)?);
+        cluster.streams.peer_of(process, session).or_else(far)
+    }
+}
+
+/// Queues an event until the engine's current outputs are drained.
+fn queue_circuit_event<D: Document>(
+    cluster: &mut Cluster<D>,
+    process: Process,
+    session: SessionId,
+    event: SessionEvent,
+) {
+    cluster.insert(cluster.now, SimEvent::Circuit(process, session, event));
 }

@@ -3,39 +3,39 @@
 use knot_engine::documents::Document;
 use knot_engine::membership::Status;
 
-use super::World;
+use super::cluster::Cluster;
+use crate::checker;
+use crate::checker::Context;
 
-impl<D: Document> World<D> {
-    fn check_noticed(&mut self, observer: usize, subject: usize) {
-        let within_ms = self.scenario.promises.noticed_within_ms;
-        let (Some(died), Some(here)) = (self.propagation.died_at(subject), &self.nodes[observer].running) else {
-            return;
-        };
-        let took = self.now.since(died.max(here.since));
-        let name = &self.nodes[subject].spec.name;
-        self.checkers.check_promised(observer, within_ms, took, self.now, || {
-            format!("the crash of {name} was still undetected")
-        });
+fn check_noticed<D: Document>(cluster: &Cluster<D>, cx: &mut Context<'_>, observer: usize, subject: usize) {
+    let within_ms = cluster.scenario.promises.noticed_within_ms;
+    let (Some(died), Some(here)) = (cluster.timeline.died_at(subject), &cluster.nodes[observer].running) else {
+        return;
+    };
+    let took = cluster.now.since(died.max(here.since));
+    let name = &cluster.nodes[subject].spec.name;
+    checker::promised::check_promised(cx, observer, within_ms, took, || {
+        format!("the crash of {name} was still undetected")
+    });
+}
+
+pub(super) fn on_noticed<D: Document>(cluster: &Cluster<D>, cx: &mut Context<'_>, observer: usize, subject: usize) {
+    if cluster.scenario.promises.noticed_within_ms.is_some() && cluster.nodes[subject].running.is_none() {
+        check_noticed(cluster, cx, observer, subject);
     }
+}
 
-    pub(super) fn on_noticed(&mut self, observer: usize, subject: usize) {
-        if self.scenario.promises.noticed_within_ms.is_some() && self.nodes[subject].running.is_none() {
-            self.check_noticed(observer, subject);
-        }
+/// Before a restart, checks the observers that never detected the crash.
+pub(super) fn check_undetected_crash<D: Document>(cluster: &Cluster<D>, cx: &mut Context<'_>, subject: usize) {
+    if cluster.scenario.promises.noticed_within_ms.is_none() {
+        return;
     }
-
-    /// Before a restart, checks the observers that never detected the crash.
-    pub(super) fn check_undetected_crash(&mut self, subject: usize) {
-        if self.scenario.promises.noticed_within_ms.is_none() {
-            return;
-        }
-        let id = self.id_of(subject);
-        for observer in 0..self.nodes.len() {
-            let here = self.nodes[observer].running.as_ref();
-            let status = here.and_then(|here| here.engine.member(&id)).map(|member| member.status);
-            if matches!(status, Some(Status::Alive | Status::Suspect)) {
-                self.check_noticed(observer, subject);
-            }
+    let id = cluster.id_of(subject);
+    for observer in 0..cluster.nodes.len() {
+        let here = cluster.nodes[observer].running.as_ref();
+        let status = here.and_then(|here| here.engine.member(&id)).map(|member| member.status);
+        if matches!(status, Some(Status::Alive | Status::Suspect)) {
+            check_noticed(cluster, cx, observer, subject);
         }
     }
 }

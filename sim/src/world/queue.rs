@@ -7,9 +7,9 @@ use knot_engine::documents::Document;
 use knot_engine::{Instant, LoadId, Query, SessionEvent, SessionId, Verdict};
 use slab::Slab;
 
-use super::roaming::Carried;
 use super::spread::Spreading;
 use crate::network::{Delivery, Process};
+use crate::node::Carried;
 use crate::scenario::Target;
 use crate::tap::ChangeNo;
 

@@ -3,81 +3,64 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use knot_engine::documents::Document;
-use knot_engine::{ChangeHash, HistoryEntry, ReadError, ReadId, VersionView};
+use knot_engine::{ChangeHash, HistoryEntry, ReadError, VersionView};
 
-use super::{Process, World};
+use super::{World, audit};
 use crate::checker::Invariant;
+use crate::network::Process;
 use crate::node::ReadFor;
 use crate::scenario::Target;
 
 /// `None` for an excused failure.
 type Shown = Option<Result<VersionView, ReadError>>;
 
-impl<D: Document> World<D> {
-    pub(super) fn audit_versions(&mut self, target: &Target) {
-        let audit = std::mem::take(&mut self.audit);
-        let read = |node: &usize| audit.values.get(node).and_then(|answer| answer.as_ref().ok());
-        let histories = || audit.histories.iter().filter_map(|(node, history)| Some((*node, history, read(node)?)));
-        for (node, history, _) in histories() {
-            self.ask_version(node, target, heads(history));
-        }
-        let latest = self.await_versions();
-        for (node, _, view) in histories() {
-            let Some(Some(shown)) = latest.get(&node) else { continue };
-            if !shown.as_ref().is_ok_and(|shown| shown.value == view.value && !shown.deleted) {
-                self.checkers.report(Invariant::Convergence, self.now, node, || {
-                    format!("{} as of its latest changes is {shown:?}, and reads show {}", target.id(), view.value)
-                });
-            }
-        }
-        if let Some(hash) = common(histories().map(|(_, history, _)| history.as_slice())) {
-            for (node, ..) in histories() {
-                self.ask_version(node, target, vec![hash]);
-            }
-            let earlier = self.await_versions();
-            let mut shown = earlier.iter().filter_map(|(node, shown)| Some((node, shown.as_ref()?)));
-            if let Some((first, one)) = shown.next()
-                && let Some((node, other)) = shown.find(|(_, other)| *other != one)
-            {
-                self.checkers.report(Invariant::Convergence, self.now, *node, || {
-                    format!("{} as of {hash} is {other:?}, and on n{first} {one:?}", target.id())
-                });
-            }
-        }
-        self.audit = audit;
+pub(super) fn audit_versions<D: Document>(world: &mut World<D>, target: &Target) {
+    let audit = std::mem::take(&mut world.answers);
+    let read = |node: &usize| audit.values.get(node).and_then(|answer| answer.as_ref().ok());
+    let histories = || audit.histories.iter().filter_map(|(node, history)| Some((*node, history, read(node)?)));
+    for (node, history, _) in histories() {
+        ask_version(world, node, target, heads(history));
     }
+    let latest = await_versions(world);
+    for (node, _, view) in histories() {
+        let Some(Some(shown)) = latest.get(&node) else { continue };
+        if !shown.as_ref().is_ok_and(|shown| shown.value == view.value && !shown.deleted) {
+            world.referee.at(world.cluster.now).report(Invariant::Convergence, node, || {
+                format!("{} as of its latest changes is {shown:?}, and reads show {}", target.id(), view.value)
+            });
+        }
+    }
+    if let Some(hash) = common(histories().map(|(_, history, _)| history.as_slice())) {
+        for (node, ..) in histories() {
+            ask_version(world, node, target, vec![hash]);
+        }
+        let earlier = await_versions(world);
+        let mut shown = earlier.iter().filter_map(|(node, shown)| Some((node, shown.as_ref()?)));
+        if let Some((first, one)) = shown.next()
+            && let Some((node, other)) = shown.find(|(_, other)| *other != one)
+        {
+            world.referee.at(world.cluster.now).report(Invariant::Convergence, *node, || {
+                format!("{} as of {hash} is {other:?}, and on n{first} {one:?}", target.id())
+            });
+        }
+    }
+    world.answers = audit;
+}
 
-    fn ask_version(&mut self, node: usize, target: &Target, heads: Vec<ChangeHash>) {
-        let local = self.nodes[node].clock.read(self.now);
-        let Some(running) = &mut self.nodes[node].running else { return };
-        let version = running.engine.version(&target.id(), heads, local);
-        running.expect(version, ReadFor::AuditVersion);
-        self.audit.versions_asked += 1;
-        let process = Process { node, start: running.start };
-        self.drain(process);
-    }
+fn ask_version<D: Document>(world: &mut World<D>, node: usize, target: &Target, heads: Vec<ChangeHash>) {
+    let local = world.cluster.nodes[node].clock.read(world.cluster.now);
+    let Some(running) = &mut world.cluster.nodes[node].running else { return };
+    let version = running.engine.version(&target.id(), heads, local);
+    running.expect(version, ReadFor::AuditVersion);
+    world.answers.versions_asked += 1;
+    let process = Process { node, start: running.start };
+    world.drain(process);
+}
 
-    pub(super) fn on_version(&mut self, process: Process, read: ReadId, answer: Result<VersionView, ReadError>) {
-        let Some(running) = &mut self.nodes[process.node].running else { return };
-        let asked = running.reads.remove(&read);
-        if let Some(ReadFor::Carried(carried)) = asked {
-            self.on_carried_version(process, carried, &answer);
-        } else if let Some(ReadFor::AuditVersion) = asked {
-            let is_excused = match &answer {
-                Err(ReadError::Unreadable) => self.nodes[process.node].disk.reads_fail,
-                // This read may be the first trial of a forged change.
-                Err(ReadError::NotApplied(_)) => self.hostile.has_forged(),
-                Ok(_) | Err(_) => false,
-            };
-            self.audit.versions.insert(process.node, (!is_excused).then_some(answer));
-        }
-    }
-
-    fn await_versions(&mut self) -> BTreeMap<usize, Shown> {
-        self.await_answers(|audit| audit.versions.len() >= audit.versions_asked);
-        self.audit.versions_asked = 0;
-        std::mem::take(&mut self.audit.versions)
-    }
+fn await_versions<D: Document>(world: &mut World<D>) -> BTreeMap<usize, Shown> {
+    audit::await_answers(world, |audit| audit.versions.len() >= audit.versions_asked);
+    world.answers.versions_asked = 0;
+    std::mem::take(&mut world.answers.versions)
 }
 
 /// Ignores quarantined changes.

@@ -2,9 +2,9 @@
 
 use super::{Class, FAULTS_BEGIN_MS, Faults, Length, Profile, Shape};
 use crate::draw::Draw;
-use crate::edits::BOARDS;
+use crate::scenario::BOARDS;
+use crate::scenario::operations::{BEGIN_MS, boards};
 use crate::scenario::{Action, ClientSpec, DocumentKind, Fault, FaultKind, Scenario};
-use crate::workload::{BEGIN_MS, boards};
 
 /// Rounds advance only while all members are reachable, so faults are rarer than in other profiles.
 const GAPS_MS: ([u64; 3], u64) = ([2_000, 4_000, 6_000], 1_000);

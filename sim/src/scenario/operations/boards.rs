@@ -5,7 +5,7 @@ use std::ops::Range;
 use knot_testkit::laws::board::KINDS;
 
 use crate::draw::Draw;
-use crate::edits::BOARDS;
+use crate::scenario::BOARDS;
 use crate::scenario::{Action, Operation, Target};
 
 /// The model is slow, so each board gets few edits.

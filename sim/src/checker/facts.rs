@@ -1,0 +1,198 @@
+//! What is true of a run, whatever the servers say. The runner records it, and the checkers only read it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use knot_engine::documents::{AutomergeDocument, Document};
+use knot_engine::{ChangeHash, Edited, Etag};
+
+use super::machines::Machines;
+use super::retention::Trimmed;
+use crate::hostile::Hostile;
+use crate::ledger::Ledger;
+use crate::scenario::{Promises, Scenario, Target};
+use crate::tap::{ChangeNo, Tap};
+
+/// See docs/protocol.md.
+const ETAG_CONTEXT: &str = "knot 2026 etag";
+const EPOCH: u32 = 0;
+
+#[derive(Debug)]
+pub(crate) struct Facts {
+    /// The changes on each disk.
+    pub(crate) tap: Tap,
+    /// The clients' writes.
+    pub(crate) ledger: Ledger,
+    pub(crate) machines: Machines,
+    /// Servers outside the healed core, exempt from liveness checks.
+    pub(crate) outside: BTreeSet<usize>,
+    /// Whether values come from the built-in workload, where each field identifies its write.
+    pub(crate) values_are_own: bool,
+    /// Whether concurrently created counters add up. Those of model documents do not.
+    pub(crate) counters_add_up: bool,
+    /// None unless the run has a retention.
+    pub(crate) trimmed: Option<Trimmed>,
+    pub(super) zones: Vec<String>,
+    pub(super) promises: Promises,
+    pub(super) genesis: BTreeSet<ChangeHash>,
+    told: Told,
+}
+
+/// The change graph as history responses show it, at levels 2 and 3. Level 1 uses the tap instead.
+///
+/// The etag in an edit's answer identifies its change, which is the only head of that state.
+#[derive(Debug, Default)]
+struct Told {
+    pasts: BTreeMap<ChangeHash, Past>,
+    changes: BTreeMap<Etag, ChangeHash>,
+    /// Acknowledged writes by etag.
+    writes: BTreeMap<Etag, u32>,
+}
+
+/// A change's position in the graph.
+#[derive(Clone, Debug)]
+pub(crate) struct Past {
+    pub(crate) deps: Vec<ChangeHash>,
+    pub(crate) is_delete: bool,
+}
+
+impl Facts {
+    pub(crate) fn new(scenario: &Scenario, tap: Tap, machines: Machines) -> Self {
+        let mut ledger = Ledger::default();
+        ledger.loss_allowed = scenario.loss_allowed;
+        Self {
+            tap,
+            ledger,
+            machines,
+            outside: BTreeSet::new(),
+            values_are_own: true,
+            counters_add_up: false,
+            trimmed: Trimmed::of(scenario),
+            zones: scenario.nodes.iter().map(|node| node.zone.clone()).collect(),
+            promises: scenario.promises.clone(),
+            genesis: BTreeSet::new(),
+            told: Told::default(),
+        }
+    }
+
+    /// Allows the changes of a document.
+    pub(crate) fn expect_document(&mut self, genesis: ChangeHash) {
+        self.genesis.insert(genesis);
+    }
+
+    /// The acknowledged write that made a change of a history.
+    pub(super) fn write_of(&self, change: ChangeHash) -> Option<u32> {
+        self.told.writes.get(&etag_of(&[change])).copied()
+    }
+
+    pub(super) fn describe(&self, id: u32) -> String {
+        match self.ledger.get(id) {
+            Some(write) => {
+                let operation = &write.operation;
+                let target = operation.target.id();
+                format!(
+                    "w{id} ({:?} {target} on n{} asked at {}, {:?})",
+                    operation.action, operation.node, write.asked, write.outcome
+                )
+            }
+            None => format!("w{id} (never asked for)"),
+        }
+    }
+
+    /// Marks the writes that existed only on a lost or restored disk.
+    pub(crate) fn lose_disk(&mut self, lost: impl IntoIterator<Item = ChangeNo>, others: &[usize]) {
+        for number in lost {
+            let elsewhere = others.iter().any(|&other| self.tap.nodes[other].durable.contains(&number));
+            if !elsewhere && let Some(id) = self.tap.change(number).write {
+                self.ledger.lose_disk_of(id);
+            }
+        }
+    }
+
+    pub(crate) fn on_forged(&mut self, hostile: &Hostile) {
+        self.genesis.extend(hostile.genesis());
+        self.tap.on_forged(hostile.hashes());
+    }
+
+    pub(crate) fn has_outsider(&self) -> bool {
+        self.trimmed.as_ref().is_some_and(|trimmed| trimmed.has_outsider)
+    }
+
+    pub(crate) fn tell_of_write(&mut self, id: u32, etag: Etag) {
+        self.told.writes.insert(etag, id);
+    }
+
+    /// Records a history. Histories omit the genesis change.
+    pub(crate) fn tell_of_changes(&mut self, target: &Target, changes: &[(ChangeHash, Past)]) {
+        let genesis = AutomergeDocument::genesis_hash(&target.id());
+        self.expect_document(genesis);
+        for (hash, past) in changes {
+            let mut past = past.clone();
+            if past.deps.is_empty() {
+                past.deps.push(genesis);
+            }
+            self.told.pasts.insert(*hash, past);
+            self.told.changes.insert(etag_of(&[*hash]), *hash);
+        }
+    }
+
+    pub(super) fn change_of(&self, id: u32, edited: Option<&Edited>) -> Option<(ChangeHash, Past)> {
+        let tapped = self.tap.number_of_write(id).map(|number| self.tap.change(number).hash);
+        let hash = tapped.or_else(|| self.told.changes.get(&edited?.etag).copied())?;
+        Some((hash, self.past(&hash)?))
+    }
+
+    pub(super) fn past(&self, hash: &ChangeHash) -> Option<Past> {
+        let tapped = self.tap.number_of(hash).map(|number| {
+            let change = self.tap.change(number);
+            Past { deps: change.deps.clone(), is_delete: change.is_delete }
+        });
+        tapped.or_else(|| self.told.pasts.get(hash).cloned())
+    }
+
+    /// Filters out dependencies that were not heads: a change also depends on its author's previous change.
+    pub(super) fn heads_of(&self, deps: &[ChangeHash]) -> Vec<ChangeHash> {
+        let parents = |hash: &ChangeHash| self.past(hash).map(|past| past.deps).unwrap_or_default();
+        let mut heads = deps.to_vec();
+        if deps.len() > 1 {
+            let mut seen = BTreeSet::new();
+            let mut open: Vec<ChangeHash> = deps.iter().flat_map(parents).collect();
+            while let Some(hash) = open.pop() {
+                if seen.insert(hash) {
+                    open.extend(parents(&hash));
+                }
+            }
+            heads.retain(|head| !seen.contains(head));
+        }
+        heads.sort_unstable();
+        heads
+    }
+
+    /// These changes and their ancestors. Ascending numbers are a causal order.
+    pub(super) fn ancestry<'a>(&'a self, heads: impl IntoIterator<Item = &'a ChangeHash>) -> BTreeSet<ChangeNo> {
+        let (mut open, mut found): (Vec<_>, _) = (heads.into_iter().collect(), BTreeSet::new());
+        while let Some(hash) = open.pop() {
+            if let Some(number) = self.tap.number_of(hash).filter(|number| found.insert(*number)) {
+                open.extend(&self.tap.change(number).deps);
+            }
+        }
+        found
+    }
+
+    /// Whether each of the last `count` changes descends from all earlier ones. Concurrent changes can prevent a trim.
+    pub(crate) fn ends_in_chain(&self, heads: &[ChangeHash], count: usize) -> bool {
+        let mut latest = self.ancestry(heads).into_iter().enumerate().rev().take(count);
+        latest.all(|(earlier, number)| self.ancestry(&self.tap.change(number).deps).len() == earlier)
+    }
+}
+
+/// `heads` must be sorted.
+pub(crate) fn etag_of(heads: &[ChangeHash]) -> Etag {
+    let mut hasher = blake3::Hasher::new_derive_key(ETAG_CONTEXT);
+    hasher.update(&EPOCH.to_le_bytes());
+    for head in heads {
+        hasher.update(&head.0);
+    }
+    let mut etag = Etag([0; 16]);
+    etag.0.copy_from_slice(&hasher.finalize().as_bytes()[..16]);
+    etag
+}

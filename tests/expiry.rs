@@ -1,4 +1,4 @@
-//! Documents with a time to live, on real servers. The engine's tests and `knot-sim expiry` cover faults and clocks.
+//! Documents with a time to live, on real servers. The engine's tests and the swarm cover faults and clocks.
 
 use std::time::Duration;
 
@@ -10,6 +10,7 @@ use support::{Client, Reply, Server, Setup, wait_for};
 use crate::leaves::fixture::knot;
 
 const MERGE: &str = "application/merge-patch+json";
+const INCREMENT: &str = "application/vnd.knot.increment+json";
 const SETTINGS: &str = "/api/collections/services";
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -174,4 +175,46 @@ fn earlier_releases_replicate_documents_that_expire() {
         });
         assert_eq!(servers[1].client().get("/api/cluster/status").json()["quarantined"], json!([]));
     });
+}
+
+#[test]
+fn a_rate_limit_starts_again_after_its_window() {
+    let server = Server::start(Setup::new("n1", "au"));
+    let (client, one) = (server.client(), json!({"pointer": "/n", "by": 1}));
+    let count = |query: &str| client.patch(&path(&format!("ann?{query}")), INCREMENT, &one);
+    assert_eq!(count("initial_ttl=1h&recreate=true").expect(201).json()["total"], 1);
+    assert_eq!(count("initial_ttl=2h&recreate=true").expect(200).json()["total"], 2);
+    assert_eq!(minutes(&client, "ann"), Some(60));
+    count("ttl=1s").expect(200);
+    wait_until_answers([&server], &path("ann"), 410);
+    count("").expect(410);
+    assert_eq!(count("initial_ttl=2h&recreate=true").expect(201).json()["total"], 1);
+    assert_eq!(minutes(&client, "ann"), Some(120));
+
+    count("ttl=1h&initial_ttl=1h").expect_error(400, "cannot be combined");
+    count("initial_ttl=soon").expect_error(400, "`initial_ttl` is not valid");
+    client.put(&path("ann?recreate=true"), &json!({})).expect_error(400, "takes `recreate`");
+    client.delete(&path("ann")).expect(200);
+    knot(&server, "doc patch services/ann {\"up\":true} --recreate --initial-ttl 3h", 0);
+    assert_eq!((client.get(&path("ann")).json(), minutes(&client, "ann")), (json!({"up": true}), Some(180)));
+}
+
+#[test]
+fn the_feed_and_the_history_tell_an_expiry_from_a_delete() {
+    let mut server = Server::start(Setup::new("n1", "au"));
+    let client = server.client();
+    client.put(&path("deleted?ttl=1h"), &json!({})).expect(201);
+    client.delete(&path("deleted")).expect(200);
+    client.put(&path("expired?ttl=1s"), &json!({})).expect(201);
+    wait_until_answers([&server], &path("expired"), 410);
+    server.kill();
+    server.restart();
+    let (events, _) = client.changes("?collection=services&since=0", &[]).snapshot();
+    let flags: Vec<_> = events.iter().map(|event| (&event.data["key"], event.data.get("expired"))).collect();
+    assert_eq!(flags, [(&json!("deleted"), None), (&json!("expired"), Some(&json!(true)))]);
+    for (key, expiries) in [("deleted", 0), ("expired", 1)] {
+        let history = client.get(&path(&format!("{key}/history"))).expect(200).json();
+        let changes = history["data"].as_array().unwrap();
+        assert_eq!(changes.iter().filter(|change| change["expired"] == true).count(), expiries, "{history}");
+    }
 }

@@ -15,6 +15,7 @@ mod cli;
 mod client;
 mod cluster;
 mod collection_page;
+mod conflicts;
 mod demo;
 mod disk;
 mod drafts;

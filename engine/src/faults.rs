@@ -475,8 +475,8 @@ pub enum ExpiryFault {
 #[doc(hidden)]
 #[non_exhaustive]
 pub enum PromiseFault {
-    /// Takes each late delete of a document with a deadline for an expiry, and drops the edits before it.
-    ExpiryInferred,
+    /// Drops the late edits of a document that has then expired on their server.
+    ExpiredEditsDropped,
     /// Does not record an expiry as one.
     ExpiryUnmarked,
     /// Waits for seconds after a deadline.
@@ -497,12 +497,20 @@ pub enum PromiseFault {
     MergedFrozen,
     /// As a leaf, refuses the cluster's changes of an actor that it has purged by itself.
     LeafPurges,
+    /// Reports that it agrees with a peer while its own edits await their replay.
+    ReplayUnreported,
+    /// Stores every value as free of conflicts.
+    ConflictsUnlisted,
+    /// Refuses to start a deleted counter again.
+    RecreateIgnored,
+    /// Leaves deletes out when a reader resumes the feed.
+    DeletesUnfed,
 }
 
 impl PromiseFault {
     /// Every bug, with its command-line name.
     pub const NAMED: &[(&str, Self)] = &[
-        ("expiry_inferred", Self::ExpiryInferred),
+        ("expired_edits_dropped", Self::ExpiredEditsDropped),
         ("expiry_unmarked", Self::ExpiryUnmarked),
         ("expires_late", Self::ExpiresLate),
         ("neighbours_asked", Self::NeighboursAsked),
@@ -513,6 +521,10 @@ impl PromiseFault {
         ("replays_forgotten", Self::ReplaysForgotten),
         ("merged_frozen", Self::MergedFrozen),
         ("leaf_purges", Self::LeafPurges),
+        ("replay_unreported", Self::ReplayUnreported),
+        ("conflicts_unlisted", Self::ConflictsUnlisted),
+        ("recreate_ignored", Self::RecreateIgnored),
+        ("deletes_unfed", Self::DeletesUnfed),
     ];
 }
 

@@ -210,3 +210,21 @@ fn refused_changes_are_applied_and_dismissed_from_the_page() {
     }
     cluster.admin().get(&path("notes/x")).expect(404);
 }
+
+#[test]
+fn an_applied_patch_keeps_a_deadline_that_the_leaf_had_not_seen() {
+    let mut cluster = Cluster::start(1, "30d");
+    merge(&cluster.servers[0], "notes/a", &json!({"v": 1}));
+    let ann = cluster.user("ann");
+    let leaf = cluster.leaf(&ann);
+    refuse(&mut cluster, (&ann, &leaf), 1, || merge(&leaf, "notes/a", &json!({"w": 1})));
+    cluster.servers[0].client().put(&path("notes/a?ttl=1h"), &json!({"v": 2})).expect(200);
+    cluster.permit(&ann, READ_AND_EDIT);
+    wait_for_value(&[&leaf], "notes/a", &json!({"v": 2}));
+    support::wait_for("the leaf may edit again", support::cluster::SPREAD_TIMEOUT, || {
+        (leaf.client().put(&path("notes/probe"), &json!({})).status < 300).then_some(())
+    });
+    knot(&leaf, "leaf refused apply --all", 0);
+    wait_for_value(&[&cluster.servers[0]], "notes/a", &json!({"v": 2, "w": 1}));
+    assert!(cluster.servers[0].client().get(&path("notes/a")).header("knot-expires-in").is_some());
+}

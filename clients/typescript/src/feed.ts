@@ -20,6 +20,8 @@ export interface FeedQuery {
   prefix?: string;
   /** Conditions that must all hold. Build them with `field`. */
   where?: string | readonly string[];
+  /** Only documents that have conflicts. */
+  conflicts?: boolean;
   /** The {@link Feed.position} of an earlier feed with the same query, or `now` to skip the snapshot. */
   since?: string;
 }
@@ -151,7 +153,7 @@ export class Follower<T> {
     this.#request = {
       method: "GET",
       path: "/api/changes",
-      query: { collection, prefix: query.prefix, where: query.where, values: true },
+      query: { collection, prefix: query.prefix, where: query.where, conflicts: query.conflicts, values: true },
       // A server outside the zone would serve an empty feed, but answers a list with 421.
       prerequisite: zone === undefined ? undefined : `${path}?limit=1&values=false`,
       signal: this.#closed.signal,

@@ -366,8 +366,9 @@ impl AutomergeDocument {
 
     /// A delete cannot name its editor, or say that it is an expiry, so an empty change precedes it.
     fn delete(&mut self, by: Signature<'_>) -> Result<Vec<Authored>, EditRefused> {
-        let signature =
-            lifetime::message(by.editor.is_some_and(Editor::is_expiry).then_some(Lifetime::ENDED), false, by.editor);
+        let signature = by.editor.and_then(|editor| {
+            lifetime::message(editor.is_expiry().then_some(Lifetime::ENDED), by.keeps_deadline, Some(editor))
+        });
         let messages = signature.into_iter().chain([DELETE_MESSAGE.to_owned()]);
         let mut authored = Vec::new();
         for message in messages {

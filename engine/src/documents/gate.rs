@@ -77,6 +77,8 @@ struct Entry {
     author: u32,
     kind: ChangeKind,
     effect: DeadlineEffect,
+    /// The last position among it and its ancestors that has set or removed the deadline. Zero if none is known.
+    decision: u32,
     contends: bool,
     quarantined: Option<Quarantine>,
 }
@@ -149,6 +151,7 @@ impl Log {
             author,
             kind: header.kind,
             effect: DeadlineEffect::default(),
+            decision: 0,
             contends,
             quarantined,
         });

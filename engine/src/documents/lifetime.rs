@@ -89,7 +89,11 @@ pub(super) fn effect(message: &[u8]) -> DeadlineEffect {
         (Some(Lifetime::ENDED), rest) if Editor::of_message(rest).is_some_and(|editor| editor.is_expiry()) => {
             DeadlineEffect::Expires
         }
-        _ => DeadlineEffect::Sets,
+        (Some(Lifetime { ttl_ms, full_ms, keeps: None, .. }), _) if ttl_ms == full_ms => {
+            DeadlineEffect::Sets(full_ms.div_ceil(1_000).try_into().unwrap_or(u32::MAX))
+        }
+        (Some(_), _) => DeadlineEffect::Continues,
+        (None, _) => DeadlineEffect::Removes,
     }
 }
 

@@ -9,6 +9,7 @@ use super::retention::expected_members;
 use crate::api::{ExpiryStatus, InSync, ScopeStatus, Summary};
 use crate::circuit::CIRCUITS_MAX;
 use crate::documents::{Document, DocumentId, Scope};
+use crate::faults::planted;
 use crate::identity::{ClusterId, NodeId, PeerIdentity, SessionId};
 use crate::membership::{Departures, Member, Record, STRANGERS_MAX, Status};
 use crate::replication::Newcomer;
@@ -175,17 +176,21 @@ impl<D: Document> Engine<D> {
     }
 
     /// The latest time at which this server held exactly what `peer` has reported, taking the earliest of their shared
-    /// scopes. The peer has everything that this server had then.
+    /// scopes. The peer has everything that this server had then. Times at which edits awaited their replay do
+    /// not count.
     #[must_use]
     pub fn agreed_with(&self, peer: NodeId, now: Instant) -> Option<Instant> {
         let agreed_at = |scope| self.repair.agreed_at(peer, scope, self.replica.index().root(scope), now);
-        shared_scopes(&self.scopes, &self.membership, peer).map(agreed_at).min().flatten()
+        let agreed = shared_scopes(&self.scopes, &self.membership, peer).map(agreed_at).min().flatten();
+        agreed.filter(|at| !self.replica.has_awaited_replay_since(*at))
     }
 
     /// Documents changed or deleted after `sequence`, in sequence order.
     #[must_use]
     pub fn changes_since(&self, sequence: u64, limit: usize) -> Vec<Summary> {
-        self.replica.index().changes_since(sequence, limit)
+        let changes = self.replica.index().changes_since(sequence, limit);
+        planted!(self.faults, DeletesUnfed, return changes.into_iter().filter(|it| !it.deleted).collect());
+        changes
     }
 
     /// The sequence numbers above `sequence` at which [`Engine::changes_since`] may report a delete in a collection.

@@ -214,7 +214,7 @@ impl ArchivedDocument {
         let terms = Some(rows.iter().filter_map(term).collect::<Vec<_>>()).filter(|terms| !terms.is_empty())?;
         let root = AutomergeDocument::genesis_hash(self.id());
         let log = Stored::read::<AutomergeDocument>(&rows, None, &root, Faults::default())?.log?;
-        Some((Terms::of(&log, None, &terms), log.is_expired()))
+        Some((Terms::of(&log, None, &terms, Some(0)), log.is_expired()))
     }
 
     fn rows(&self, key: DocKey, from: u32) -> impl Iterator<Item = Row> {

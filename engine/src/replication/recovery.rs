@@ -41,6 +41,7 @@ use super::store::Store;
 use super::store::batch::Completion;
 use super::store::records::{Corrupt, DocKey};
 use crate::documents::{Document, DocumentId};
+use crate::faults::planted;
 use crate::retention::HistoryStatus;
 
 /// Each field owns its state. The methods here are those that involve several.
@@ -114,6 +115,10 @@ impl Recovery {
             Cause::Purged(..) => {
                 self.healing.end(cx, key);
                 cx.retained.purge_left_out(cx.store, key, &new.left_out);
+                // Causal tokens would wait for their changes for ever.
+                let ended = std::mem::take(&mut new.ended_actors);
+                planted!(cx.store.faults(), ReplaysForgotten, let ended = Vec::new());
+                cx.retained.purge_new_actors(cx.store, id.scope(), ended.into_iter());
             }
             Cause::Base(..) => {}
         }

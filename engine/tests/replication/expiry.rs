@@ -395,3 +395,82 @@ fn thousands_of_documents_expire_at_once() {
     cluster.run(7_000);
     assert!(cluster.nodes.iter().all(|node| node.engine.expiry_status(cluster.now).expiring == 0));
 }
+
+#[test]
+fn a_concurrent_edit_that_says_nothing_keeps_the_deadline() {
+    for is_new in [false, true] {
+        let mut cluster = cluster(2);
+        if !is_new {
+            register(&mut cluster, 0, Ttl::Never);
+        }
+        cluster.held = Some(Vec::new());
+        register(&mut cluster, 0, seconds(10));
+        write(&mut cluster, 1, &service(), Edit::MergePatch(json!({"up": true})), Ttl::Keep);
+        cluster.deliver_held();
+        cluster.deliver_held();
+        cluster.held = None;
+        cluster.restart(1);
+        assert_expires_in(&mut cluster, 10);
+        assert!(cluster.nodes.iter().all(|node| node.engine.has_expired(&node.engine.summary(&service()).unwrap())));
+    }
+}
+
+#[test]
+fn an_edit_that_never_saw_the_deadline_does_not_outlive_the_expiry() {
+    let mut cluster = cluster(3);
+    register(&mut cluster, 0, Ttl::Never);
+    cluster.partition(&[2]);
+    register(&mut cluster, 0, seconds(10));
+    write(&mut cluster, 2, &service(), Edit::MergePatch(json!({"up": true})), Ttl::Keep);
+    cluster.run(90_000);
+    assert!(!is_live(&cluster, 0));
+    cluster.converge();
+    cluster.run(5_000);
+    assert!((0..3).all(|node| !is_live(&cluster, node)));
+}
+
+#[test]
+fn a_concurrent_patch_gives_way_to_whatever_decides_the_deadline() {
+    let (put, delete) = (|ttl| (Edit::Put(body()), ttl), || (Edit::Delete, Ttl::Keep));
+    for (first, decisions, left_s) in [
+        (seconds(1_000), vec![put(seconds(10))], Some(10)),
+        (seconds(1_000), vec![put(seconds(10)), delete()], Some(10)),
+        (Ttl::Never, vec![put(seconds(10)), delete()], Some(10)),
+        (seconds(10), vec![delete()], Some(10)),
+        (seconds(10), vec![delete(), put(Ttl::Keep)], None),
+    ] {
+        let mut cluster = cluster(2);
+        register(&mut cluster, 0, first);
+        cluster.held = Some(Vec::new());
+        for (edit, ttl) in decisions {
+            write(&mut cluster, 0, &service(), edit, ttl);
+        }
+        write(&mut cluster, 1, &service(), Edit::MergePatch(json!({"up": true})), Ttl::Keep);
+        cluster.deliver_held();
+        cluster.deliver_held();
+        cluster.held = None;
+        match left_s {
+            Some(left_s) => assert_expires_in(&mut cluster, left_s),
+            None => assert_lives(&mut cluster, &[0, 1], 30_000),
+        }
+    }
+}
+
+#[test]
+fn edits_of_a_document_that_several_nodes_have_created_do_not_postpone_its_deadline() {
+    let mut cluster = cluster(3);
+    for round in 0..50 {
+        // Each edit takes 100 ms to reach the other nodes.
+        cluster.held = Some(Vec::new());
+        for node in 0..3 {
+            let increment = Edit::Increment { pointer: format!("/n{node}"), by: round + 1 };
+            write(&mut cluster, node, &service(), increment, Ttl::IfNew(Duration::from_secs(10)));
+        }
+        cluster.run(100);
+        while cluster.held.as_ref().is_some_and(|held| !held.is_empty()) {
+            cluster.deliver_held();
+        }
+    }
+    cluster.held = None;
+    assert_expires_in(&mut cluster, 5);
+}

@@ -178,5 +178,9 @@ export const documents: Scenarios = {
       ["kept"],
     );
     await fails("invalid", () => services.put("a", {}, { ttl: "soon" }));
+    const window = { initialTtl: "1h", recreate: true };
+    equal((await services.increment("put", "/n", 2, window)).total, 2);
+    equal((await services.increment("put", "/n", 3, window)).total, 5);
+    equal(await services.count({ conflicts: true }), 0);
   },
 };

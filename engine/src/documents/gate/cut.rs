@@ -195,6 +195,7 @@ impl Log {
                 author,
                 kind,
                 effect: Default::default(),
+                decision: 0,
                 contends: true,
                 quarantined: None,
             };

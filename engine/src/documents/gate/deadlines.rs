@@ -1,6 +1,6 @@
 //! What the changes of a log say about the document's deadline, where their lifetimes do not.
 
-use super::{Log, position_of};
+use super::{Entry, Log, position_of};
 use crate::documents::ChangeKind;
 use crate::identity::ChangeHash;
 
@@ -9,21 +9,49 @@ use crate::identity::ChangeHash;
 #[doc(hidden)]
 #[non_exhaustive]
 pub enum DeadlineEffect {
-    /// It replaces the deadline with its lifetime, or removes it if it has none.
+    /// It removes the deadline.
     #[default]
-    Sets,
+    Removes,
+    /// It replaces the deadline with this time to live, rounded up to seconds.
+    Sets(u32),
+    /// It repeats the deadline that its author knew.
+    Continues,
     /// It says nothing about the deadline, and its author knew of none.
     Keeps,
     /// It marks the delete that follows it as an expiry.
     Expires,
 }
 
+impl Entry {
+    /// Whether its author has chosen a deadline, or chosen to have none.
+    fn decides(&self) -> bool {
+        self.kind == ChangeKind::Edit && matches!(self.effect, DeadlineEffect::Removes | DeadlineEffect::Sets(_))
+    }
+}
+
 impl Log {
     /// Describes the change that was pushed last.
     pub(crate) fn note_effect(&mut self, effect: DeadlineEffect) {
+        let Some(position) = self.entries.len().checked_sub(1).map(position_of) else { return };
+        // Only a later change shows that a delete has ended a deadline: it may have created the document again.
+        let decision_of = |dep: &u32| {
+            self.entry(*dep).map_or(0, |entry| if entry.kind == ChangeKind::Delete { *dep } else { entry.decision })
+        };
+        let inherited = self.deps_at(position).iter().map(decision_of).max().unwrap_or(0);
         if let Some(entry) = self.entries.last_mut() {
             entry.effect = effect;
+            entry.decision = if entry.decides() { position } else { inherited };
         }
+    }
+
+    /// What `other` has done to the deadline that `head` has not seen, if `head` itself has only repeated an older
+    /// state. Both are heads. `None` is always safe, because the later of two deadlines then counts.
+    pub(crate) fn overruling(&self, head: &ChangeHash, other: &ChangeHash) -> Option<DeadlineEffect> {
+        let (own, theirs) = (self.entry(self.position(head)?)?, self.entry(self.position(other)?)?);
+        // An ancestor of `head` cannot be later than its decision.
+        let decision = self.entry(theirs.decision).filter(|_| !own.decides() && own.decision < theirs.decision)?;
+        let is_news = |entry: &Entry| entry.decides() || entry.kind == ChangeKind::Delete;
+        (!self.has_unseen(&[*head], &[*other], is_news, |_| true)).then_some(decision.effect)
     }
 
     /// Whether the change is the delete of an expiry.
@@ -38,17 +66,28 @@ impl Log {
 
     /// Whether the `others`, or ancestors that `timed` have not seen, remove the deadline. Both are heads.
     pub(crate) fn removes_deadline(&self, timed: &[ChangeHash], others: &[ChangeHash]) -> bool {
-        let (seen, mut next) = (self.ancestors(&self.positions(timed)), self.positions(others));
+        let is_edit = |entry: &Entry| entry.kind == ChangeKind::Edit;
+        self.has_unseen(others, timed, |entry| is_edit(entry) && entry.effect != DeadlineEffect::Keeps, is_edit)
+    }
+
+    /// Whether `heads`, or ancestors that `seen_by` have not seen, are wanted. The search passes only some entries.
+    fn has_unseen(
+        &self,
+        heads: &[ChangeHash],
+        seen_by: &[ChangeHash],
+        is_wanted: impl Fn(&Entry) -> bool,
+        passes: impl Fn(&Entry) -> bool,
+    ) -> bool {
+        let (seen, mut next) = (self.ancestors(&self.positions(seen_by)), self.positions(heads));
         let mut is_visited = vec![false; position_of(self.entries.len()) as usize];
         while let Some(position) = next.pop() {
             let Some(entry) = self.entry(position).filter(|_| !seen.has(position)) else { continue };
-            if entry.kind == ChangeKind::Delete || std::mem::replace(&mut is_visited[position as usize], true) {
-                continue;
-            }
-            if entry.effect != DeadlineEffect::Keeps {
+            if is_wanted(entry) {
                 return true;
             }
-            next.extend(self.deps_at(position));
+            if passes(entry) && !std::mem::replace(&mut is_visited[position as usize], true) {
+                next.extend(self.deps_at(position));
+            }
         }
         false
     }

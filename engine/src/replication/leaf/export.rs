@@ -10,8 +10,8 @@ use serde_json::Value;
 use super::Unsent;
 use crate::api::Etag;
 use crate::documents::{
-    Actor, CHANGE_DEPS_MAX, CHANGE_OPS_MAX, ChangeHeader, ChangeKind, Document, DocumentId, Editor, JSON_NODES_MAX,
-    Judgement, Log, Malformed, Quarantine, judge,
+    Actor, CHANGE_DEPS_MAX, CHANGE_OPS_MAX, ChangeHeader, ChangeKind, DeadlineEffect, Document, DocumentId, Editor,
+    JSON_NODES_MAX, Judgement, Log, Malformed, Quarantine, judge,
 };
 use crate::faults::Faults;
 use crate::identity::{ChangeHash, NodeId};
@@ -178,6 +178,15 @@ impl StoredDocument {
             |header: &ChangeHeader| header.seq == 1 && header.kind == ChangeKind::Edit && follows(&header.deps);
         let own = stored.headers.into_iter().filter(|header| header.actor.is_of_leaf(node, &self.id));
         own.filter(creates).map(|header| header.actor).next()
+    }
+
+    /// Whether none of a leaf's unsent changes says anything about the deadline.
+    #[doc(hidden)]
+    pub fn unsent_keeps_deadline<D: Document>(&self, scan: Scan<'_>, node: NodeId) -> bool {
+        let Some((unsent, (stored, _))) = self.unsent.as_ref().zip(self.whole_log::<D>(scan)) else { return false };
+        let changes = stored.changes.iter().zip(&stored.headers);
+        let own = changes.filter(|(_, header)| header.actor.is_of_leaf(node, &self.id));
+        own.rev().take(unsent.changes as usize).all(|(it, _)| D::deadline_effect(&it.chunk) == DeadlineEffect::Keeps)
     }
 
     /// What a leaf's unsent changes have added to counters and arrays.

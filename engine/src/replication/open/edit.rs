@@ -12,8 +12,8 @@ use crate::api::{DocumentView, EditError, Edited, Etag, EtagMatch, Event, Precon
 use crate::documents::gate::{Judgement, judge};
 use crate::documents::lineage::ReplayRecord;
 use crate::documents::{
-    Authored, ChangeHeader, ChangeKind, Document, DocumentId, Edit, EditRefused, Editor, IdempotencyKey, Lifetime,
-    Lineage, Quarantine, Signature, Ttl,
+    Authored, ChangeHeader, ChangeKind, DeadlineEffect, Document, DocumentId, Edit, EditRefused, Editor,
+    IdempotencyKey, Lifetime, Lineage, Quarantine, Signature, Ttl,
 };
 use crate::faults::planted;
 use crate::identity::ChangeHash;
@@ -59,7 +59,7 @@ impl Renewal {
         let kept = record.and_then(DocumentRecord::deadline).map(|deadline| Lifetime {
             ttl_ms: deadline.left_ms(uptime_ms),
             full_ms: deadline.ttl_ms,
-            keeps: deadline.origin,
+            keeps: Some(deadline.origin),
             ends: None,
         });
         let new = |ttl_ms: u64| Lifetime { ttl_ms, full_ms: ttl_ms, keeps: None, ends: None };
@@ -127,6 +127,7 @@ impl<D: Document> Documents<D> {
     ) -> Result<(), EditError> {
         let before = self.cache.get(key).and_then(|open| open.record.clone());
         planted!(store.faults(), PreconditionOnIndex, let before = store.index().record(key));
+        planted!(store.faults(), RecreateIgnored, let recreates = false);
         may_edit(before.as_ref(), edit, precondition, recreates)
     }
 
@@ -252,7 +253,8 @@ impl<D: Document> Documents<D> {
         let log = open.log.as_mut().expect("the gate has judged the change on the log");
         let order = log.len();
         let demoted = log.push(header, quarantine);
-        log.note_effect(D::deadline_effect(&chunk));
+        let effect = D::deadline_effect(&chunk);
+        log.note_effect(effect);
         let quarantine = log.quarantined(order);
         let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         let quarantined = number(demoted.len()) + u32::from(quarantine.is_some());
@@ -269,7 +271,8 @@ impl<D: Document> Documents<D> {
         sometimes!("heads joined", heads.len() < headed);
         sometimes!("deleted twice", deleted && heads.len() > 1);
         sometimes!("delete beside an edit", log.is_revived());
-        let term = D::lifetime(&chunk).map(|lifetime| Term::new(header.hash, lifetime, uptime_ms));
+        let running = before.and_then(DocumentRecord::deadline).filter(|_| effect == DeadlineEffect::Continues);
+        let term = D::lifetime(&chunk).map(|lifetime| Term::new(header.hash, lifetime, uptime_ms).within(running));
         let record = DocumentRecord {
             id: open.id.clone(),
             heads,
@@ -282,7 +285,7 @@ impl<D: Document> Documents<D> {
             verified: if authored { number(order + 1) } else { before.map_or(0, |record| record.verified) },
             quarantined: before.map_or(0, |record| record.quarantined) + quarantined,
             base: before.map(|record| record.base).unwrap_or_default(),
-            terms: Terms::of(log, before.and_then(|record| record.terms.as_deref()), term.as_slice()),
+            terms: Terms::of(log, before.and_then(|record| record.terms.as_deref()), term.as_slice(), Some(uptime_ms)),
             expired: log.is_expired(),
         };
         store.extend(open.outdated_snapshots.drain(..));

@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use super::Documents;
 use crate::documents::Document;
+use crate::faults::planted;
 use crate::replication::store::Store;
 use crate::replication::store::author::is_system;
 use crate::replication::store::records::{DocKey, DocumentRecord};
@@ -71,6 +72,7 @@ impl<D: Document> Documents<D> {
         (open.value_row != ValueRow::Current && open.unapplied.is_empty() && !open.is_awaited()).then_some(())?;
         let value = self.render(&key, stats)?;
         let open = self.cache.get_mut(&key)?;
+        planted!(store.faults(), ConflictsUnlisted, let value = Rendered { is_conflict_free: true, ..value });
         store.write(value.write(&key, open.record.as_ref()?));
         (open.value_row, open.value_bytes) = (ValueRow::Current, value.json.len());
         Some(value.json.len())
@@ -86,6 +88,7 @@ impl<D: Document> Documents<D> {
     ) {
         match (value, self.cache.get_mut(&key)) {
             (Some(value), Some(open)) => {
+                planted!(store.faults(), ConflictsUnlisted, let value = Rendered { is_conflict_free: true, ..value });
                 store.write(value.write(&key, record));
                 open.value_row = ValueRow::Current;
             }

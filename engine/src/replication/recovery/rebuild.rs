@@ -53,6 +53,8 @@ pub(crate) struct Rebuilt {
     pub(super) left_out: Vec<(Bytes, ChangeHeader)>,
     /// With the fields in which this node's edits had lost a conflict.
     pub(super) edits: Option<(Edits, Vec<String>)>,
+    /// This node's actors that have only edited a purged document. No replay records their changes.
+    pub(super) ended_actors: Vec<u128>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,15 +109,30 @@ impl Rebuild {
         let changes = self.record.as_ref().map_or(0, |record| record.changes as usize);
         let log = old.log.as_ref().filter(|log| log.len() == changes)?;
         let mut new = self.admit::<D>(root, base, &old.changes, &old.headers, purged);
+        let left_out = || new.left_out.iter().map(|(_, header)| header);
+        let is_own_actor =
+            |actor: &Actor| actor.node() == Some(self.node) || actor.is_of_leaf(self.node, &self.genesis);
+        let is_own = |header: &ChangeHeader| is_own_actor(&header.actor);
+        // Includes those whose changes this node has trimmed by itself.
+        let late_actors = || log.actors().filter(|actor| is_own_actor(actor) && new.log.greatest_seq(actor) == 0);
+        let recreates = |header: &&ChangeHeader| {
+            let is_first_edit = header.seq == 1 && header.kind == ChangeKind::Edit;
+            is_first_edit && !purged.contains(&header.actor) && header.deps.iter().all(|dep| log.is_delete(dep))
+        };
+        let recreation = left_out().rfind(recreates);
+        if base.is_none() {
+            let since = left_out().skip_while(|header| Some(header.hash) != recreation.map(|first| first.hash));
+            let continuing: BTreeSet<&Actor> = since.map(|header| &header.actor).collect();
+            new.ended_actors = late_actors().filter(|it| !continuing.contains(it)).filter_map(number_of).collect();
+        }
         let dropped_heads: Vec<_> = log.live_heads().into_iter().filter(|head| !new.log.includes(log, head)).collect();
         let only_deletes = dropped_heads.iter().all(|head| log.is_delete(head));
-        if dropped_heads.is_empty() || base.is_none() && only_deletes && (new.log.is_deleted() || !log.is_deleted()) {
+        // The cluster purges the actor of a late delete once the document is deleted there too.
+        let is_done = |head: &ChangeHash| log.author_of(head).is_some_and(|(actor, _)| purged.contains(actor));
+        let is_moot = new.log.is_deleted() || !log.is_deleted() || dropped_heads.iter().all(is_done);
+        if dropped_heads.is_empty() || base.is_none() && only_deletes && is_moot {
             return Some(new);
         }
-        let left_out = || new.left_out.iter().map(|(_, header)| header);
-        let is_own = |header: &ChangeHeader| {
-            header.actor.node() == Some(self.node) || header.actor.is_of_leaf(self.node, &self.genesis)
-        };
         let late: BTreeSet<ChangeHash> = left_out().map(|header| header.hash).collect();
         let can_merge = base.is_some() && old.base.as_ref().is_none_or(|own| own.snapshot.cut.is_within(&new.log));
         // List the edits as their authors saw them. A concurrent change that arrived later may hide their values.
@@ -136,8 +153,7 @@ impl Rebuild {
         let written = || new.left_out.iter().filter(|(_, header)| header.ops > 0).map(|(chunk, _)| chunk);
         edits.ttl_ms = written().next_back().and_then(D::lifetime).map(|lifetime| lifetime.full_ms);
         edits.keeps_deadline = written().all(|chunk| D::deadline_effect(chunk) == DeadlineEffect::Keeps);
-        let begun = left_out().filter(|header| header.seq == 1 && is_own(header));
-        edits.late_actors = begun.filter_map(|header| number_of(&header.actor)).collect();
+        edits.late_actors = late_actors().filter_map(number_of).collect();
         let verified = self.record.as_ref().map_or(0, |record| record.verified);
         let changes = LateChanges {
             genesis: &self.genesis,
@@ -148,11 +164,7 @@ impl Rebuild {
             faults: self.faults,
         };
         if base.is_none() {
-            let recreates = |header: &&ChangeHeader| {
-                let is_first_edit = header.seq == 1 && header.kind == ChangeKind::Edit;
-                is_first_edit && !purged.contains(&header.actor) && header.deps.iter().all(|dep| log.is_delete(dep))
-            };
-            if let Some(header) = left_out().rfind(recreates) {
+            if let Some(header) = recreation {
                 let authors = if is_own(header) { Authors::ThisNode } else { Authors::Peers };
                 edits.set_segments(changes.segments::<D>(&header.hash), authors);
                 edits.created_by = number_of(&header.actor);
@@ -217,7 +229,12 @@ impl Rebuild {
             modified = header.wall;
             terms.extend(D::lifetime(&change.chunk).map(|lifetime| Term::new(header.hash, lifetime, self.uptime_ms)));
         }
-        let terms = Terms::of(&log, self.record.as_ref().and_then(|record| record.terms.as_deref()), &terms);
+        let terms = Terms::of(
+            &log,
+            self.record.as_ref().and_then(|record| record.terms.as_deref()),
+            &terms,
+            Some(self.uptime_ms),
+        );
         Rebuilt {
             log,
             base: base.map(|base| base.rank).unwrap_or_default(),
@@ -226,6 +243,7 @@ impl Rebuild {
             terms,
             left_out,
             edits: None,
+            ended_actors: Vec::new(),
         }
     }
 }

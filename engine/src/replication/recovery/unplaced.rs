@@ -164,6 +164,8 @@ pub(crate) struct UnplacedEdits {
     entries: BTreeMap<u64, Entry>,
     /// The new states that await storage, in the order of their completions. `None` removes an entry.
     saving: VecDeque<Option<Entry>>,
+    /// When an entry last ceased to be pending.
+    replayed_at: Option<Instant>,
 }
 
 /// An entry between [`UnplacedEdits::begin_placing`] and [`UnplacedEdits::end_placing`].
@@ -250,7 +252,9 @@ impl UnplacedEdits {
     }
 
     pub(crate) fn on_saved(&mut self, cx: &mut Context<'_, impl Document>, number: u64, now: Instant) {
-        self.entries.remove(&number);
+        if self.entries.remove(&number).is_some_and(|entry| entry.reason == UnplacedReason::Pending) {
+            self.replayed_at = Some(now);
+        }
         let Some(entry) = self.saving.pop_front().expect("completions return in order") else { return };
         assert_eq!(entry.number, number, "completions return in order");
         if entry.awaits_own_replay() {
@@ -300,6 +304,11 @@ impl UnplacedEdits {
     pub(crate) fn pending(&self) -> impl Iterator<Item = (u64, &DocumentId)> {
         let pending = self.entries.values().filter(|entry| entry.reason == UnplacedReason::Pending);
         pending.map(|entry| (entry.number, &entry.document))
+    }
+
+    /// Whether an entry has been pending at this time or later.
+    pub(crate) fn was_pending_since(&self, at: Instant) -> bool {
+        self.replayed_at.is_some_and(|replayed_at| at <= replayed_at) || self.pending().next().is_some()
     }
 
     /// Queues a pending entry on its document.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::Replica;
 use crate::documents::{Actor, Document, DocumentId, Scope};
+use crate::faults::planted;
 use crate::identity::NodeId;
 use crate::replication::open::queue::{Task, Waiter};
 use crate::replication::retention::ScopeState;
@@ -236,6 +237,12 @@ impl<D: Document> Replica<D> {
 
     pub(crate) fn awaiting_replay(&self) -> impl Iterator<Item = &DocumentId> {
         self.recovery.unplaced.pending().map(|(_, document)| document)
+    }
+
+    /// Whether an edit has awaited its replay at this time or later. No root includes such an edit.
+    pub(crate) fn has_awaited_replay_since(&self, at: Instant) -> bool {
+        planted!(self.store.faults(), ReplayUnreported, return false);
+        self.recovery.unplaced.was_pending_since(at)
     }
 
     pub(crate) fn unplaced(&self, after: u64, limit: usize) -> Vec<Unplaced> {

@@ -148,7 +148,7 @@ impl DocumentRecord {
     /// Call when a quarantine has changed the live heads.
     pub(crate) fn follow_live_heads(&mut self, log: &Log) {
         (self.deleted, self.revived, self.expired) = (log.is_deleted(), log.is_revived(), log.is_expired());
-        self.terms = Terms::of(log, self.terms.as_deref(), &[]);
+        self.terms = Terms::of(log, self.terms.as_deref(), &[], None);
     }
 
     pub(crate) fn write(&self, key: &DocKey) -> Write {

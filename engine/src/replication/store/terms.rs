@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::documents::{Lifetime, Log};
+use crate::documents::{DeadlineEffect, Lifetime, Log};
 use crate::identity::ChangeHash;
 use crate::time::Wall;
 
@@ -36,14 +36,19 @@ pub(crate) struct Deadline {
     pub(crate) ends: Option<Wall>,
     /// The longest time to live that was requested.
     pub(crate) ttl_ms: u64,
-    /// The origin of all terms, unless they have several.
-    pub(crate) origin: Option<u64>,
+    /// The origin of the terms. The sum of several names the latest of their deadlines, whichever that is.
+    pub(crate) origin: u64,
 }
 
 impl Term {
     pub(crate) fn new(change: ChangeHash, Lifetime { ttl_ms, full_ms, keeps, ends }: Lifetime, uptime_ms: u64) -> Self {
         let origin = keeps.unwrap_or_else(|| u64::from_be_bytes(change.0.first_chunk().copied().unwrap_or_default()));
         Self { change, origin, started_ms: uptime_ms, ttl_ms, full_ms, ends_ms: ends.map(|ends| ends.0) }
+    }
+
+    /// For a change that only repeats a deadline: its travel time must not postpone the one that is running.
+    pub(crate) fn within(self, running: Option<Deadline>) -> Self {
+        Self { ttl_ms: running.map_or(self.ttl_ms, |it| it.left_ms(self.started_ms).min(self.ttl_ms)), ..self }
     }
 }
 
@@ -55,8 +60,10 @@ impl Terms {
     ///
     /// A change that keeps a deadline continues the running term. A term of its own would add the change's travel time.
     ///
-    /// An expiry counts as a term that has ended, if only edits that never saw the deadline have revived the document.
-    pub(crate) fn of(log: &Log, known: Option<&Self>, new: &[Term]) -> Option<Box<Self>> {
+    /// An edit that only keeps a deadline gives way to a concurrent change that has set or removed it. If such edits
+    /// revive a document, an expiry counts as a term that has ended, and a deadline that a client has deleted starts
+    /// again at `uptime_ms`.
+    pub(crate) fn of(log: &Log, known: Option<&Self>, new: &[Term], uptime_ms: Option<u64>) -> Option<Box<Self>> {
         if known.is_none() && new.is_empty() && !log.is_revived() {
             return None;
         }
@@ -67,11 +74,29 @@ impl Terms {
             let own = candidates().find(|term| term.change == *head)?;
             candidates().find(|term| term.origin == own.origin).map(|first| Term { change: *head, ..*first })
         };
-        let mut terms: Vec<Term> = edits.iter().filter_map(term_of).collect();
-        let others: Vec<ChangeHash> = edits.into_iter().filter(|head| term_of(head).is_none()).collect();
-        if terms.is_empty() && !others.is_empty() {
-            let expiries = deletes.into_iter().filter(|head| log.is_expiry(head));
-            terms.extend(expiries.map(|head| Term::new(head, Lifetime::ENDED, 0)));
+        // Earlier releases name the editor of a delete with a change that looks as if it removed the deadline.
+        let deleted_ttl_s = |head, delete| match log.overruling(head, delete)? {
+            DeadlineEffect::Sets(ttl_s) => Some(u64::from(ttl_s)),
+            DeadlineEffect::Removes | DeadlineEffect::Continues | DeadlineEffect::Keeps | DeadlineEffect::Expires => {
+                None
+            }
+        };
+        let stands = |head| {
+            edits.iter().all(|other| log.overruling(head, other).is_none())
+                && deletes.iter().all(|delete| deleted_ttl_s(head, delete).is_none())
+        };
+        let standing: Vec<ChangeHash> = edits.iter().filter(|head| stands(*head)).copied().collect();
+        let mut terms: Vec<Term> = standing.iter().filter_map(term_of).collect();
+        let others: Vec<ChangeHash> = standing.into_iter().filter(|head| term_of(head).is_none()).collect();
+        if terms.is_empty() && !edits.is_empty() {
+            terms.extend(deletes.iter().filter_map(|delete| {
+                if log.is_expiry(delete) {
+                    return Some(Term::new(*delete, Lifetime::ENDED, 0));
+                }
+                let ttl_ms = edits.iter().find_map(|head| deleted_ttl_s(head, delete))? * 1_000;
+                let lifetime = Lifetime { ttl_ms, full_ms: ttl_ms, keeps: None, ends: None };
+                term_of(delete).or_else(|| Some(Term::new(*delete, lifetime, uptime_ms?)))
+            }));
         }
         let timed: Vec<ChangeHash> = terms.iter().map(|term| term.change).collect();
         let is_running = || others.is_empty() || !log.removes_deadline(&timed, &others);
@@ -84,13 +109,13 @@ impl Terms {
             due_ms: term.started_ms.saturating_add(term.ttl_ms),
             ends: term.ends_ms.map(Wall),
             ttl_ms: term.full_ms,
-            origin: Some(term.origin),
+            origin: term.origin,
         };
         let later = |one: Deadline, two: Deadline| Deadline {
             due_ms: one.due_ms.max(two.due_ms),
             ends: one.ends.zip(two.ends).map(|(one, two)| one.max(two)),
             ttl_ms: one.ttl_ms.max(two.ttl_ms),
-            origin: one.origin.filter(|_| one.origin == two.origin),
+            origin: if one.origin == two.origin { one.origin } else { one.origin.wrapping_add(two.origin) },
         };
         self.terms.iter().map(single).reduce(later).filter(|_| self.is_running)
     }

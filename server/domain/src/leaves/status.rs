@@ -286,6 +286,9 @@ pub struct RefusedEdit {
     /// The time to live that the edits gave the document.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl: Option<Duration>,
+    /// No edit said anything about the deadline. Otherwise, edits without a `ttl` have removed it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_deadline: bool,
 }
 
 impl RefusedEdit {

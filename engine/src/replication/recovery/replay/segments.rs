@@ -178,11 +178,11 @@ impl LateChanges<'_> {
             let mut segment = self.segment::<D>(changes, &initial, before, after)?;
             let had_deadline = is_delete && had_deadline::<D>(entries.get(..range.end)?);
             segment.details.deletes_renewable = had_deadline && !segment.creations.is_empty();
-            planted!(self.faults, ExpiryInferred if had_deadline, segment.before = None);
             if D::deadline_effect(&changes.first()?.change.chunk) == DeadlineEffect::Expires && changes.len() <= 2 {
                 (segment.before, segment.after) = (None, None);
                 let edits = segments.iter_mut().rev().take_while(|earlier| is_delete && earlier.after.is_some());
                 edits.for_each(|earlier| earlier.details.has_expired = true);
+                planted!(self.faults, ExpiredEditsDropped, segments.retain(|it| !it.details.has_expired));
             }
             segments.push(segment);
             (segments.iter().map(Segment::bytes).sum::<usize>() <= BYTES_MAX).then_some(())?;

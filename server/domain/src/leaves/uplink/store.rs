@@ -443,7 +443,7 @@ impl Store {
                     matches!(reason, Reason::Deleted | Reason::NameReused) && self.may_have_expired(&stored).await?;
                 let edits = self.edits(&stored, is_whole || is_last_copy).await?;
                 let source = Source::Document { id: id.clone(), etag: etag.to_string() };
-                let listed = self.refuse(id, source, reason, edits, stored.ttl()).await?;
+                let listed = self.refuse(id, source, reason, edits, self.deadline_of(stored.clone()).await?).await?;
                 if !is_whole && self.inspect(|saved| saved.signed_out == Some(Problem::UserInactive)) {
                     resend::keep(self, listed.change.number, &stored).await?;
                 }
@@ -517,6 +517,13 @@ impl Store {
         self.handle().with_scan(move |scan: Scan<'_>| stored.may_have_expired::<AutomergeDocument>(scan)).await
     }
 
+    /// The document's time to live, and whether the unsent edits have said nothing about it.
+    async fn deadline_of(&self, stored: StoredDocument) -> Result<(Option<Duration>, bool), Stopped> {
+        let node = self.handle().node_id().await?;
+        let find = move |scan: Scan<'_>| (stored.ttl(), stored.unsent_keeps_deadline::<AutomergeDocument>(scan, node));
+        self.handle().with_scan(find).await
+    }
+
     async fn additions(&self, stored: StoredDocument) -> Result<Option<Additions>, Stopped> {
         let node = self.handle().node_id().await?;
         let find = move |scan: Scan<'_>| stored.unsent_additions::<AutomergeDocument>(scan, node);
@@ -542,7 +549,8 @@ impl Store {
                     continue;
                 }
             };
-            self.refuse(&entry.document, Source::Unplaced(after), why, unplaced_fields(&entry), entry.ttl).await?;
+            let deadline = (entry.ttl, entry.keeps_deadline);
+            self.refuse(&entry.document, Source::Unplaced(after), why, unplaced_fields(&entry), deadline).await?;
             self.handle().dismiss(after).await?;
         }
         Ok(pending)
@@ -554,7 +562,7 @@ impl Store {
         source: Source,
         reason: &Reason,
         edits: Option<Edits>,
-        ttl: Option<Duration>,
+        (ttl, keeps_deadline): (Option<Duration>, bool),
     ) -> Result<RefusedEdit, AccountError> {
         self.save(|saved| (saved.last_refused, saved.last_source) = (saved.last_refused + 1, Some(source))).await?;
         let (collection, key) = (id.collection().to_owned(), id.key().to_owned());
@@ -570,7 +578,7 @@ impl Store {
         };
         let certain_until = (*reason == Reason::ReceivedBefore).then_some(0);
         let awaits_author = *reason == Reason::OfAnotherAuthor;
-        let stored = RefusedEdit { change, nulls, additions, certain_until, awaits_author, ttl };
+        let stored = RefusedEdit { change, nulls, additions, certain_until, awaits_author, ttl, keeps_deadline };
         self.write(refused_key(stored.change.number), Some(json!(stored))).await?;
         tracing::warn!(document = id.to_string(), reason = stored.change.reason, "a change is listed as refused");
         self.update(|status| status.refused += 1);

@@ -117,7 +117,7 @@ async fn write(api: &Api, by: &Caller, entry: &RefusedEdit) -> Result<(), ApiErr
         additions.iter().for_each(|additions| additions::leave_out(&mut value, &current, additions));
         Some(value)
     };
-    rewrite(api, by, &id, (entry.ttl, false), wanted).await?;
+    rewrite(api, by, &id, (entry.ttl, entry.keeps_deadline), wanted).await?;
     let Some(additions) = additions else { return Ok(()) };
     uplink.begin_additions(change.number).await?;
     additions::write(api, by, &id, change, additions).await

@@ -317,6 +317,9 @@ pub(crate) const BOARDS: &str = "boards";
 /// Key prefix of documents that are edited near the size limits.
 pub(crate) const LARGE: &str = "large";
 
+/// Stands in for the collection of an action that names no document.
+pub(crate) const OPERATOR: &str = "operator";
+
 /// The prefix of zone-scoped collections, followed by the zone and a dot. Checkers scan frames for it to detect leaks.
 // No other name or value may contain it.
 pub const ZONE_MARK: &str = "only-in-";

@@ -13,7 +13,7 @@ use knot_engine::Faults;
 use crate::campaign::run_scenario;
 use crate::checker::{Invariant, Violation};
 use crate::report::Report;
-use crate::scenario::{Action, Bounds, DiskSpec, NetworkSpec, NodeSpec, Scenario, Target};
+use crate::scenario::{Action, Bounds, DiskSpec, NetworkSpec, NodeSpec, OPERATOR, Scenario, Target};
 
 /// The default run budget.
 pub const REPLAYS_MAX: usize = 200;
@@ -82,8 +82,7 @@ pub(crate) fn shrink_with<E>(
     let report = run(scenario.clone())?;
     let Some(violation) = report.violations.first().cloned() else { return Ok(None) };
     let best = Shrunk { scenario, violation, report, replays: 1 };
-    let invariant = best.violation.invariant;
-    let mut shrinker = Shrinker { invariant, best, run, not_run: None, replays_max, progress };
+    let mut shrinker = Shrinker { best, run, not_run: None, replays_max, progress };
     loop {
         let before = shrinker.best.scenario.clone();
         shrinker.truncate_at_violation();
@@ -99,8 +98,12 @@ pub(crate) fn shrink_with<E>(
     }
 }
 
+/// The invariant, and the promise that a swarm's violation begins with.
+fn kind(violation: &Violation) -> (Invariant, Option<&str>) {
+    (violation.invariant, violation.detail.strip_prefix('[').and_then(|rest| rest.split(']').next()))
+}
+
 struct Shrinker<'a, E> {
-    invariant: Invariant,
     best: Shrunk,
     run: &'a dyn Fn(Scenario) -> Result<Report, E>,
     /// An error that ends the search.
@@ -129,7 +132,8 @@ impl<E> Shrinker<'_, E> {
                 return false;
             }
         };
-        let found = report.violations.first().cloned().filter(|violation| violation.invariant == self.invariant);
+        let found =
+            report.violations.first().cloned().filter(|violation| kind(violation) == kind(&self.best.violation));
         let fails = found.is_some();
         if let Some(violation) = found {
             self.best.violation = violation;
@@ -169,12 +173,13 @@ impl<E> Shrinker<'_, E> {
         for operation in &self.best.scenario.operations {
             *counts.entry(operation.target.clone()).or_default() += 1;
         }
-        let mut targets: Vec<(Target, usize)> = counts.into_iter().collect();
+        let is_general = |target: &Target| target.collection == OPERATOR;
+        let mut targets: Vec<(Target, usize)> = counts.into_iter().filter(|(it, _)| !is_general(it)).collect();
         let detail = self.best.violation.detail.clone();
         let is_named = |target: &Target| detail.contains(&target.id().to_string());
         targets.sort_by_key(|(target, count)| Reverse((is_named(target), *count)));
         for (target, _) in targets.into_iter().take(TARGETS_TRIED) {
-            if self.attempt(|scenario| scenario.operations.retain(|operation| operation.target == target)) {
+            if self.attempt(|scenario| scenario.operations.retain(|it| it.target == target || is_general(&it.target))) {
                 break;
             }
         }

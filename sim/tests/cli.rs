@@ -274,9 +274,22 @@ fn junit_lists_failed_seeds_and_keeps_names_as_text() {
 fn a_campaign_with_leaves_writes_junit_too() {
     let folder = folder("junit-leaves");
     let report = folder.join("junit.xml");
-    printed(&["leaves", "--seeds", "0..1", "--plant", "collection_ignored", "--junit", path(&report)], 1);
-    let replay = "replay: knot-sim leaves --seeds 0..1 --plant collection_ignored";
-    assert_holds(&report, &[r#"name="leaves" tests="1" failures="1""#, replay]);
+    printed(
+        &[
+            "leaves",
+            "--seeds",
+            "0..1",
+            "--plant",
+            "collection_ignored",
+            "--junit",
+            path(&report),
+            "--out",
+            path(&folder),
+        ],
+        1,
+    );
+    let replay = format!("replay: knot-sim replay {}", path(&folder.join("leaves-seed-0.toml")));
+    assert_holds(&report, &[r#"name="leaves" tests="1" failures="1""#, &replay, "[in sync] global/jobs/"]);
     std::fs::remove_dir_all(folder).expect("removed");
 }
 

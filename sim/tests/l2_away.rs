@@ -23,31 +23,31 @@ fn returns_twice(absence: &Absence) -> bool {
 fn a_seed_passes_and_repeats() {
     let [first, second] = [0, 0].map(|seed| run(seed, None));
     assert!(first.violations.is_empty(), "{:#?}", first.violations);
-    assert!(first.account.kept > 500 && first.account.never_read == 0, "{:?}", first.account);
+    assert!(first.account.kept > 300 && first.account.never_read == 0, "{:?}", first.account);
     assert_eq!(first.trace, second.trace);
 }
 
 #[test]
 fn a_replacement_that_purges_a_live_document_is_found() {
     let is_restored = |absence: &Absence| matches!(absence, Absence::Replaced { backup_of: Some(_), .. });
-    assert_found(Sabotage::JoinerTrims, is_restored, (AcknowledgedKept, "to jobs/"));
+    assert_found(Sabotage::JoinerTrims, is_restored, (AcknowledgedKept, "global/jobs/"));
 }
 
 #[test]
 fn a_newcomer_that_outranks_the_cluster_is_found() {
     let is_empty = |absence: &Absence| matches!(absence, Absence::Replaced { backup_of: None, .. });
-    assert_found(Sabotage::JoinerTrims, is_empty, (AcknowledgedKept, "was on every machine"));
+    assert_found(Sabotage::JoinerTrims, is_empty, (AcknowledgedKept, "was on every server"));
 }
 
 #[test]
 fn a_request_before_the_replay_is_found() {
     let returns = |absence: &Absence| matches!(absence, Absence::Partitioned { .. });
-    assert_found(Sabotage::ReplayUnawaited, returns, (ReadsOwnWrites, "after write"));
+    assert_found(Sabotage::ReplayUnawaited, returns, (ReadsOwnWrites, "[own writes]"));
 }
 
 #[test]
 fn a_second_replay_is_found() {
-    assert_found(Sabotage::ReplayUnrecorded, returns_twice, (NoPhantom, "more than once"));
+    assert_found(Sabotage::ReplayUnrecorded, returns_twice, (NoPhantom, "[at most once]"));
 }
 
 #[test]

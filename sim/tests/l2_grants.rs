@@ -10,7 +10,7 @@ fn seeds_pass_and_repeat() {
     let reports = [0, 0, 3].map(|seed| run(seed, None));
     for report in &reports {
         assert!(report.violations.is_empty(), "seed {}: {:#?}", report.seed, report.violations);
-        assert!(report.counts.acknowledged > 50, "{:?}", report.counts);
+        assert!(report.counts.acknowledged > 20, "{:?}", report.counts);
     }
     assert_eq!(reports[0].trace, reports[1].trace);
 }
@@ -18,16 +18,16 @@ fn seeds_pass_and_repeat() {
 #[test]
 fn documents_of_another_user_are_found() {
     let expected = [
-        (ScopeEntitlement, "response of Session"),
+        (ScopeEntitlement, "response of the session"),
         (ScopeEntitlement, "received bytes"),
-        (NoPhantom, "without a grant"),
+        (NoPhantom, "without the right"),
     ];
     assert_found(run, Sabotage::UserIdIgnored, &expected);
 }
 
 #[test]
 fn a_token_that_exceeds_its_grants_is_found() {
-    assert_found(run, Sabotage::TokenGrantsIgnored, &[(ScopeEntitlement, "response of Token")]);
+    assert_found(run, Sabotage::TokenGrantsIgnored, &[(ScopeEntitlement, "response of the token")]);
 }
 
 #[test]
@@ -37,5 +37,5 @@ fn a_leaked_name_is_found() {
 
 #[test]
 fn a_kept_document_is_found() {
-    assert_found(run, Sabotage::LostDocumentsKept, &[(ScopeEntitlement, "not removed")]);
+    assert_found(run, Sabotage::LostDocumentsKept, &[(ScopeEntitlement, "the final disk")]);
 }

@@ -1,8 +1,6 @@
 //! Leaves in simulation.
 
-use knot_sim::checker::Invariant::{
-    AcknowledgedKept, Convergence, DeletedStaysDeleted, HistoryBounded, NoPhantom, ScopeEntitlement,
-};
+use knot_sim::checker::Invariant::{AcknowledgedKept, Convergence, HistoryBounded, NoPhantom, ScopeEntitlement};
 use knot_sim::l2::leaves::{Sabotage, run};
 
 use crate::sabotage::assert_found;
@@ -21,7 +19,7 @@ fn seeds_pass_and_repeat() {
 
 #[test]
 fn forbidden_data_and_edits_are_found() {
-    let places = ["in the leaf's memory", "in the leaf's received bytes", "in the leaf's disk", "not removed"];
+    let places = ["the memory", "the received bytes", "the commits", "the final disk"];
     let mut expected = places.map(|place| (ScopeEntitlement, place)).to_vec();
     expected.push((NoPhantom, "without the right"));
     assert_found(run, Sabotage::RightsKept, &expected);
@@ -29,17 +27,17 @@ fn forbidden_data_and_edits_are_found() {
 
 #[test]
 fn lost_changes_are_found() {
-    assert_found(run, Sabotage::RefusalsHidden, &[(AcknowledgedKept, "neither kept nor listed")]);
+    assert_found(run, Sabotage::RefusalsHidden, &[(AcknowledgedKept, "neither visible nor listed")]);
 }
 
 #[test]
-fn a_resurrection_is_found() {
-    assert_found(run, Sabotage::PurgeForgotten, &[(DeletedStaysDeleted, "is back")]);
+fn a_leaf_that_keeps_a_purged_document_is_found() {
+    assert_found(run, Sabotage::PurgeForgotten, &[(Convergence, "the leaf's status")]);
 }
 
 #[test]
 fn a_diverging_leaf_is_found() {
-    assert_found(run, Sabotage::CollectionIgnored, &[(Convergence, "instead of")]);
+    assert_found(run, Sabotage::CollectionIgnored, &[(Convergence, "has the etag")]);
 }
 
 #[test]

@@ -125,6 +125,15 @@ fn a_server_that_runs_twice_loses_nothing() {
 }
 
 #[test]
+fn a_swarm_runs_on_real_processes() {
+    let Some(_machine) = machine() else { return };
+    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/corpus-swarm/backup-beside-a-leaf.toml");
+    let output = knot_sim(&["replay", file, "--level", "3", "--log"]).output().expect("knot-sim starts");
+    let log = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success() && log.contains("n1 restore_server"), "{output:?}");
+}
+
+#[test]
 fn a_failed_run_keeps_its_logs() {
     let Some(_machine) = machine() else { return };
     let nodes = ["a", "b"].map(|name| format!("[[nodes]]\nname = \"{name}\"\nzone = \"z\"\n"));

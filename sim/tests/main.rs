@@ -12,6 +12,8 @@ mod l2_expiry;
 mod l2_grants;
 #[cfg(feature = "l2")]
 mod l2_leaves;
+#[cfg(feature = "l2")]
+mod own_workload;
 mod page;
 mod planted;
 #[cfg(feature = "l2")]

@@ -2,21 +2,9 @@
 
 use std::path::Path;
 
-use crate::cli::{folder, json, knot_sim, path, printed, usage_error};
+use crate::cli::{folder, json, path, printed, usage_error};
 
 const CORPUS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/corpus-swarm");
-
-/// A promise, a bug that breaks it, and a seed that has found the bug. docs/swarm.md lists them too.
-const PLANTED: &[(&str, &str, u64)] = &[
-    ("in sync", "deleted_by_arrival", 8),
-    ("kept or listed", "unplaced_dropped", 4),
-    ("stays deleted", "purge_forgotten", 5),
-    ("held by", "held_on_send", 5),
-    ("own writes", "unplaced_dropped", 4),
-    ("token shows", "ack_before_persist", 2),
-    ("token arrives", "replay_unrecorded", 5),
-    ("queries", "stale_value", 1),
-];
 
 #[test]
 fn the_corpus_passes() {
@@ -25,7 +13,7 @@ fn the_corpus_passes() {
         let report = json(&["replay", path(&file), "--json"], 0);
         assert!(report["counts"]["acknowledged"].as_u64() > Some(0) && report["settled_us"].is_u64(), "{report}");
     });
-    assert!(ran.count() >= 4);
+    assert!(ran.count() >= 30);
 }
 
 #[test]
@@ -36,29 +24,32 @@ fn a_seed_and_its_file_give_one_trace() {
     assert!(usage_error(&["replay", "region-lost", "--swarm"]).contains("has no table [swarm]"));
 }
 
-/// A change to the server alters what a seed does, so the seeds after the recorded one may find the bug too.
+/// The manual's table names each promise with its bugs. The corpus has a file for each bug.
 #[test]
 fn the_checkers_find_planted_bugs() {
-    for (promise, bug, recorded) in PLANTED {
-        let breaks = |seed: u64, plant: &[&str]| {
-            let seed = seed.to_string();
-            let output = knot_sim(&[&["replay", &seed, "--swarm"], plant].concat());
-            String::from_utf8_lossy(&output.stdout).contains(&format!("[{promise}]"))
+    let (_, manual) = include_str!("../../docs/swarm.md").split_once("| Planted bugs |\n").expect("it has the table");
+    let rows = manual.lines().skip(1).take_while(|line| line.starts_with('|'));
+    let rows: Vec<Vec<&str>> = rows.map(|row| row.split('|').map(str::trim).collect()).collect();
+    assert!(rows.len() >= 24);
+    let mistaken = folder("swarm-mistakes").join("mistaken.toml");
+    for (promise, bug) in rows.iter().flat_map(|row| row[4].split(", ").map(|bug| (row[1], bug))) {
+        let name = bug.trim_matches(['`', '*']);
+        let file = Path::new(CORPUS).join(name.replace('_', "-")).with_extension("toml");
+        let output = if bug.ends_with('*') {
+            let text = std::fs::read_to_string(&file).expect("the corpus has the file");
+            let text = text.replace("[swarm]\n", &format!("[swarm]\nmistake = '{name}'\n"));
+            std::fs::write(&mistaken, text).expect("it is writable");
+            printed(&["replay", path(&mistaken)], 1)
+        } else {
+            printed(&["replay", path(&file), "--plant", name], 1)
         };
-        let found = (*recorded..recorded + 60).any(|seed| breaks(seed, &["--plant", bug]) && !breaks(seed, &[]));
-        assert!(found, "{bug} does not break \"{promise}\"");
+        assert!(output.contains(&format!("[{promise}]")), "{name} does not break \"{promise}\": {output}");
     }
 }
 
 #[test]
-fn an_early_expiry_is_found() {
-    let file = Path::new(CORPUS).join("renewed-beside-a-partition.toml");
-    assert!(printed(&["replay", path(&file), "--plant", "minority_expires"], 1).contains("[never early]"));
-}
-
-#[test]
 fn a_failure_has_a_page_a_log_and_a_smaller_scenario() {
-    let (out, late) = (folder("swarm-failure"), Path::new(CORPUS).join("w-of-a-listed-edit.toml"));
+    let (out, late) = (folder("swarm-failure"), Path::new(CORPUS).join("unplaced-dropped.toml"));
     let plant = ["--plant", "unplaced_dropped"];
     let shrunk = printed(&[&["shrink", path(&late), "--replays", "12"], &plant[..]].concat(), 0);
     let (file, page) = (out.join("small.toml"), out.join("small.html"));

@@ -1,6 +1,6 @@
 //! A preset of the swarm: leases, while one server after another has a fault.
 
-use knot_engine::{ExpiryFault, Faults};
+use knot_engine::{ExpiryFault, Faults, PromiseFault};
 
 use super::swarm::report_of_preset;
 use crate::report::Report;
@@ -19,6 +19,8 @@ pub enum Sabotage {
     OwnClockTrusted,
     /// A partitioned server deletes.
     MinorityExpires,
+    /// A server trims a lease early, although an offline leaf syncs it.
+    LeafHistoryTrimmed,
 }
 
 /// The machines and faults of a seed.
@@ -39,6 +41,7 @@ impl Sabotage {
             Self::ExpiryUnchecked => (ExpiryFault::ExpiryUnchecked.into(), None),
             Self::OwnClockTrusted => (ExpiryFault::OwnClockTrusted.into(), None),
             Self::MinorityExpires => (ExpiryFault::MinorityExpires.into(), None),
+            Self::LeafHistoryTrimmed => (PromiseFault::LeafHistoryTrimmed.into(), None),
         }
     }
 }

@@ -63,6 +63,7 @@ const fn grant_defect(mistake: Mistake) -> Option<GrantDefect> {
         | Mistake::RefusalsHidden
         | Mistake::CollectionIgnored
         | Mistake::LeafIsMember
+        | Mistake::NotesIgnored
         | Mistake::LeafErases => None,
     }
 }

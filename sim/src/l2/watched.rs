@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use knot_server::storage::{
-    JournaledStorage, Place, Query, RowVisitor, Scan, Storage, StorageError, Table, ValueLookup, Write,
+    JournaledStorage, Place, Query, RowVisitor, Scan, Storage, StorageError, StoreSnapshot, Table, ValueLookup, Write,
 };
 
 pub(super) struct WatchedStorage<F> {
@@ -23,6 +23,10 @@ impl<F: Fn(&[Write]) + Send + Sync + 'static> Storage for WatchedStorage<F> {
 
     fn for_each_document(&self, visit: RowVisitor<'_>) -> Result<(), StorageError> {
         self.storage.for_each_document(visit)
+    }
+
+    fn snapshot(&self) -> Result<Box<dyn StoreSnapshot>, StorageError> {
+        self.storage.snapshot()
     }
 
     fn close(&self) -> Result<(), StorageError> {

@@ -120,6 +120,17 @@ operations = [{ id = 1, at_us = 3500000, node = 0, action = "put", target = { co
     }
 
     #[test]
+    fn a_count_stands_for_up_to_a_thousand_nodes() {
+        let read = |count: i64| {
+            let nodes = format!("{{ name = 'a', zone = 'gb' }}, {{ name = 'b', zone = 'us', count = {count} }}");
+            Scenario::from_toml(&format!("quiet_at_ms = 9\nnodes = [{nodes}]"))
+        };
+        let nodes = read(999).unwrap().nodes;
+        assert_eq!((nodes.len(), &*nodes[999].name, &*nodes[999].zone), (1_000, "b998", "us"));
+        assert!([1_000, 0, -1].into_iter().all(|count| read(count).unwrap_err().to_string().contains("1 to 1000")));
+    }
+
+    #[test]
     fn clone_faults_are_validated() {
         let check = |clone: &str, more: &str| {
             let nodes = r#"[{ name = "a", zone = "gb" }, { name = "b", zone = "gb" }, { name = "c", zone = "us" }]"#;

@@ -100,6 +100,7 @@ pub(crate) struct State {
     pub(crate) etag: String,
     pub(crate) value: Value,
     pub(crate) marks: Marks,
+    /// Null if the read did not ask for them.
     pub(crate) conflicts: Value,
     pub(crate) in_conflicts: BTreeSet<u32>,
     pub(crate) expires_in_s: Option<u64>,
@@ -230,6 +231,15 @@ impl History {
             && self.writes_to(&write.step).any(|first| first.step.mark == write.step.mark && first.id < write.id)
     }
 
+    /// Whether several machines may each have created the array of a board.
+    pub(crate) fn has_rival_arrays(&self, step: &Step) -> bool {
+        let creates = |write: &&Write| {
+            let may_have_changed = write.acknowledged().map_or(!write.is_refused(), |reply| reply.changed);
+            may_have_changed && (write.step.action == Verb::Create || write.body.is_some() && self.is_retry(write))
+        };
+        self.writes_to(step).filter(creates).count() > 1
+    }
+
     /// The reads that have shown an edit.
     pub(crate) fn showing<'a>(&'a self, step: &'a Step) -> impl Iterator<Item = &'a Look> {
         let reads = self.reads.iter().filter(move |read| read.step.has_same_document(step)).map(|read| &read.look);
@@ -310,6 +320,11 @@ impl End {
 
     pub(crate) fn lists_document(&self, step: &Step) -> bool {
         self.listed.iter().any(|entry| entry.is_of(step))
+    }
+
+    /// Whether the write's own machine lists its document.
+    pub(crate) fn may_list(&self, write: &Write) -> bool {
+        self.listed.iter().any(|entry| entry.node == write.step.node && entry.is_of(&write.step))
     }
 
     pub(crate) fn lists(&self, step: &Step) -> bool {

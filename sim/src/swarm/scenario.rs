@@ -83,6 +83,8 @@ pub(crate) enum Mistake {
     TokenGrantsIgnored,
     AllAnnounced,
     LostDocumentsKept,
+    /// The leaves do not sync the notes of one collection.
+    NotesIgnored,
 }
 
 impl Swarm {

@@ -2,7 +2,7 @@
 
 use knot_engine::Instant;
 
-use super::history::{Claim, History, Listed, Look, Write};
+use super::history::{Claim, History, Listed, Look, Place, Write};
 use super::scenario::{Credential, Step, Swarm};
 use crate::recording::Recording;
 use crate::scenario::{Action, Operation, words};
@@ -47,12 +47,14 @@ pub(crate) fn add(recording: &mut Recording, swarm: &Swarm, history: &History, m
         lines.push((change.sent, format!("user {} gets {:?}{known}", change.user, change.setting)));
     }
     for (number, secret) in history.secrets.iter().filter(|(_, secret)| secret.since > Instant::ZERO) {
-        lines.push((secret.since, format!("{:?} writes secret {number} for {:?}", secret.author, secret.audience)));
+        let author = secret.author.map_or("the administrator".to_owned(), |author| author.to_string());
+        let status = secret.answered.map_or("no response".to_owned(), |(at, status)| format!("{status} at {at}"));
+        lines.push((secret.since, format!("{author} writes {}: {status}", secret.name(*number))));
     }
-    for seen in history.sightings.iter().filter(|seen| !seen.secrets.is_empty()) {
+    for seen in history.sightings.iter().filter(|seen| !seen.secrets.is_empty() || seen.place == Place::Response) {
         lines.push((
             seen.during.1,
-            format!("n{} {:?} of {:?} has {:?}", seen.node, seen.place, seen.holder, seen.secrets),
+            format!("n{} has the secrets {:?} in {} of {}", seen.node, seen.secrets, seen.place.name(), seen.holder),
         ));
     }
     for Claim { step, agreed, look } in &history.claims {
@@ -119,8 +121,9 @@ fn request(step: &Step, has_token: bool) -> String {
 fn outcome(write: &Write) -> String {
     match (&write.reply, write.acknowledged()) {
         (_, Some(reply)) => {
+            let total = reply.total.map(|total| format!(", total {total}")).unwrap_or_default();
             let unchanged = if reply.changed { "" } else { ", unchanged" };
-            format!("{} at {}, held by {}{unchanged}", reply.status, reply.at, reply.held_by)
+            format!("{} at {}, held by {}{unchanged}{total}", reply.status, reply.at, reply.held_by)
         }
         (Some(reply), None) => format!("{} at {}, {}", reply.status, reply.at, reply.error),
         (None, None) => "no response".to_owned(),

@@ -47,7 +47,9 @@ impl Simulated {
             "other_zones": [], "cluster": status["cluster"], "cluster_name": "", "key_ids": [],
         });
         let (snapshot, mut file) = (self.hosts[node].storage()?.snapshot().ok()?, Vec::new());
-        Backup::of(serde_json::from_value(manifest).ok()?, snapshot).write(&mut file, None).ok()?;
+        Backup::of(serde_json::from_value(manifest).expect("a status has these fields"), snapshot)
+            .write(&mut file, None)
+            .ok()?;
         *self.backup_file.get() = file;
         Some(())
     }
@@ -94,7 +96,9 @@ impl Site for Simulated {
                 }
                 Order::Rename { node, cluster } => self.hosts[node].rename_cluster(&cluster),
                 Order::BackUp(node, status) => return self.back_up(node, &status).is_some(),
-                Order::Restore { node, new_cluster } => return self.restore(node, new_cluster.as_deref()).is_some(),
+                Order::Restore { node, new_cluster } => {
+                    self.restore(node, new_cluster.as_deref()).expect("a backup that was written can be restored")
+                }
             }
             true
         })

@@ -1,7 +1,7 @@
 //! What an acknowledged delete saw stays deleted, unless a write that it did not see revives the document.
 
 use super::{LISTED, LOST_DISK, Promise, Verdicts, name};
-use crate::swarm::history::History;
+use crate::swarm::history::{History, Write};
 use crate::swarm::scenario::{Swarm, Verb};
 
 pub(super) fn check(_: &Swarm, history: &History, verdicts: &mut Verdicts) {
@@ -12,6 +12,8 @@ pub(super) fn check(_: &Swarm, history: &History, verdicts: &mut Verdicts) {
         let is_retried = |mark: &u32| {
             history.writes_to(&delete.step).filter(|it| it.step.mark == *mark && !it.is_refused()).count() > 1
         };
+        // After the purge, not even such a write brings it back.
+        let left = if was_purged(history, delete) { &left & &delete.seen } else { left };
         if left.is_empty() || !left.is_subset(&delete.seen) {
             verdicts.hold(Promise::Deleted);
         } else if end.lists_document(&delete.step) {
@@ -26,4 +28,14 @@ pub(super) fn check(_: &Swarm, history: &History, verdicts: &mut Verdicts) {
             verdicts.breach(Promise::Deleted, end.at, delete.step.node, &what);
         }
     }
+}
+
+/// Whether the delete's server has since forgotten the document, without losing its disk.
+fn was_purged(history: &History, delete: &Write) -> bool {
+    let (step, Some(reply)) = (&delete.step, &delete.reply) else { return false };
+    let mut looks = history.reads.iter().filter(|read| read.step.has_same_document(step)).map(|read| &read.look);
+    looks.any(|look| {
+        let is_later = look.node == step.node && !look.is_on_leaf && reply.at < look.sent;
+        is_later && look.state.as_ref().is_ok_and(|state| state.status == 404) && !history.may_have_lost_list(delete)
+    })
 }

@@ -22,9 +22,13 @@ pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
         let writes = history.writes_to(&read.step).filter(|it| !it.is_refused() && it.sent <= read.look.answered);
         let (renewals, patches): (Vec<&Write>, Vec<_>) = writes.partition(|write| write.step.action.is_renewal());
         check_not_early(swarm, history, read, &renewals, verdicts);
-        // A patch keeps the deadline as its own machine counts it.
-        if patches.is_empty() {
-            check_not_late(swarm, read, &renewals, verdicts);
+        // A patch can revive the lease for a moment, or create it again after the purge.
+        let is_early = |patch: &&Write| {
+            let is_before = |at| renewals.iter().all(|it| at < it.sent + ttl(it)) && !swarm.is_leaf(patch.step.node);
+            patch.acknowledged().is_some_and(|reply| is_before(reply.at)) && swarm.settings.earlier.is_empty()
+        };
+        if patches.iter().all(is_early) {
+            check_not_late(swarm, history, read, &renewals, verdicts);
         }
     }
     // Earlier releases let a patch remove a deadline.
@@ -50,6 +54,8 @@ fn check_kept(swarm: &Swarm, history: &History, end: &End, verdicts: &mut Verdic
             verdicts.excuse(Promise::DeadlineKept, LOST_DISK);
         } else if swarm.trims() && step.collection == LEASES && history.writes_to(step).any(creates) {
             verdicts.excuse(Promise::DeadlineKept, "a patch can have followed the purge");
+        } else if swarm.trims() && swarm.stage.faults.iter().any(|fault| fault.kind.nodes().contains(&step.node)) {
+            verdicts.excuse(Promise::DeadlineKept, "the edit can have been late");
         } else {
             verdicts.breach(
                 Promise::DeadlineKept,
@@ -119,7 +125,7 @@ fn takes_away(swarm: &Swarm, kind: &FaultKind, server: usize) -> bool {
     }
 }
 
-fn check_not_late(swarm: &Swarm, read: &Read, renewals: &[&Write], verdicts: &mut Verdicts) {
+fn check_not_late(swarm: &Swarm, history: &History, read: &Read, renewals: &[&Write], verdicts: &mut Verdicts) {
     let deadline = |write: &&Write| Some(write.reply.as_ref()?.at + ttl(write));
     let deadline = renewals.iter().map(deadline).collect::<Option<Vec<_>>>().and_then(|all| all.into_iter().max());
     let (Ok(state), Some(deadline), look) = (&read.look.state, deadline, &read.look) else { return };
@@ -130,7 +136,9 @@ fn check_not_late(swarm: &Swarm, read: &Read, renewals: &[&Write], verdicts: &mu
     }
     if !state.exists() {
         verdicts.hold(Promise::ExpiresInTime);
-    } else if swarm.stage.faults.iter().any(|fault| at_ms(fault.at_ms) <= look.answered) {
+    } else if swarm.stage.faults.iter().any(|fault| at_ms(fault.at_ms) <= look.answered)
+        || history.losses.iter().any(|loss| loss.until <= look.answered)
+    {
         verdicts.excuse(Promise::ExpiresInTime, "a fault had begun");
     } else {
         let what = format!("{} outlives its deadline of {deadline}", read.step.target().id());

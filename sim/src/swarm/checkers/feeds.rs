@@ -67,7 +67,9 @@ fn check_expiries(swarm: &Swarm, history: &History, session: &FeedSession, verdi
         } else if is_lease && may_drop {
             verdicts.excuse(Promise::Expiries, "the machine may have dropped the document");
         } else {
-            verdicts.breach(Promise::Expiries, session.at, session.node, &format!("the feed reports {}", event.data));
+            let what =
+                format!("the feed reports {} as {}", if is_lease { "an expiry" } else { "a delete" }, event.data);
+            verdicts.breach(Promise::Expiries, session.at, session.node, &what);
         }
     }
 }

@@ -4,7 +4,7 @@
 use super::{LOST_DISK, Promise, Verdicts, name};
 use crate::swarm::history::marks;
 use crate::swarm::history::{End, History, Write};
-use crate::swarm::scenario::{LEASES, LEDGERS, Step, Swarm, Verb};
+use crate::swarm::scenario::{JOBS, LEASES, LEDGERS, Step, Swarm, Verb};
 
 pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
     let Some(end) = history.settled() else { return };
@@ -49,7 +49,7 @@ fn must_outlive_expiry(history: &History, end: &End, write: &Write) -> bool {
 fn was_everywhere(swarm: &Swarm, history: &History, write: &Write) -> bool {
     let (step, stage) = (&write.step, &swarm.stage);
     let is_shown = |server: &usize| history.showing(step).any(|look| look.node == *server);
-    step.collection == LEDGERS
+    [LEDGERS, JOBS].contains(&step.collection.as_str())
         && step.zone.is_none()
         && (history.losses.is_empty()
             || stage.bounds.force_leave_after_ms.is_none() && stage.faults.iter().all(|it| !it.takes_disk_away()))

@@ -36,8 +36,11 @@ fn check_etags(history: &History, verdicts: &mut Verdicts) {
     let mut known: BTreeMap<&str, &State> = BTreeMap::new();
     for look in history.reads.iter().map(|read| &read.look).chain(history.writes.iter().flat_map(|it| &it.witnesses)) {
         let Some(state) = look.state.as_ref().ok().filter(|state| state.exists()) else { continue };
+        let has_other_conflicts = |other: &State| {
+            other.conflicts != state.conflicts && !other.conflicts.is_null() && !state.conflicts.is_null()
+        };
         match known.insert(&state.etag, state) {
-            Some(other) if (&other.value, &other.conflicts) != (&state.value, &state.conflicts) => {
+            Some(other) if other.value != state.value || has_other_conflicts(other) => {
                 let (one, other) = ((&state.value, &state.conflicts), (&other.value, &other.conflicts));
                 let what = format!("the etag {} reads as {one:?} and as {other:?}", state.etag);
                 verdicts.breach(Promise::OneValue, look.answered, look.node, &what);
@@ -63,9 +66,8 @@ fn check_removed(history: &History, end: &End, removal: &Write, verdicts: &mut V
         verdicts.excuse(Promise::Removed, LOST_DISK);
     } else if writes().any(puts_back) {
         verdicts.excuse(Promise::Removed, "a retried PUT had the element");
-    } else if is_retried && writes().any(|write| write.step.action == Verb::Create && write.step.mark.is_multiple_of(4))
-    {
-        verdicts.excuse(Promise::Removed, "a retry can have gone to a rival array");
+    } else if is_retried && history.has_rival_arrays(step) {
+        verdicts.excuse(Promise::Removed, "a retry can have gone to a concurrently created array");
     } else {
         verdicts.breach(Promise::Removed, end.at, step.node, &format!("{} is undone: {mark} is back", name(removal)));
     }

@@ -1,7 +1,7 @@
 //! An edit counts at most once, however often it was retried or replayed. A refused edit does not count.
 
 use super::{LISTED, LOST_DISK, Promise, Verdicts, name};
-use crate::swarm::history::{History, Write};
+use crate::swarm::history::{History, Write, marks};
 use crate::swarm::scenario::Swarm;
 
 pub(super) fn check(_: &Swarm, history: &History, verdicts: &mut Verdicts) {
@@ -32,6 +32,11 @@ pub(super) fn check(_: &Swarm, history: &History, verdicts: &mut Verdicts) {
                     verdicts.excuse(Promise::Once, LISTED);
                     continue;
                 }
+                // A server that lacks the array takes the whole body as new, and then the retry of the element too.
+                [_, _, ..] if times == 2 && state.has_conflicts() && is_put_again(history, attempts[0]) => {
+                    verdicts.excuse(Promise::Once, "a retried PUT had the element");
+                    continue;
+                }
                 [first, ..] if times > 1 => {
                     (first.step.node, format!("{} counts {times} times after {} attempts", name(first), attempts.len()))
                 }
@@ -43,4 +48,10 @@ pub(super) fn check(_: &Swarm, history: &History, verdicts: &mut Verdicts) {
             verdicts.breach(Promise::Once, end.at, node, &what);
         }
     }
+}
+
+/// Whether the retry of another edit has had this edit's mark in its body.
+fn is_put_again(history: &History, edit: &Write) -> bool {
+    let has_mark = |put: &Write| put.body.iter().any(|body| marks::of(body).contains_key(&edit.step.mark));
+    history.writes_to(&edit.step).any(|put| put.step.mark != edit.step.mark && history.is_retry(put) && has_mark(put))
 }

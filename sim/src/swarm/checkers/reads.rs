@@ -48,7 +48,11 @@ pub(super) fn check_shown(
     {
         // The list may have gone with a later loss.
         verdicts.excuse(promise, LOST_DISK);
-    } else if swarm.owner(look.node).is_some_and(|user| history.has_restricted(user)) {
+    } else if [look.node, step.node]
+        .into_iter()
+        .filter_map(|node| swarm.owner(node))
+        .any(|it| history.has_restricted(it))
+    {
         verdicts.excuse(promise, "the leaf's user has lost a right");
     } else {
         verdicts.breach(promise, look.answered, look.node, &format!("a read lacks {}", name(write)));
@@ -81,7 +85,7 @@ fn check_arrived(history: &History, write: &Write, look: &Look, verdicts: &mut V
     }
     if covered.iter().any(|write| history.has_author_lost(write)) {
         verdicts.excuse(Promise::TokenArrives, LOST_DISK);
-    } else if history.settled().is_some_and(|end| end.lists_document(&write.step)) {
+    } else if history.settled().is_some_and(|end| covered.iter().any(|write| end.may_list(write))) {
         verdicts.excuse(Promise::TokenArrives, LISTED);
     } else {
         verdicts.breach(

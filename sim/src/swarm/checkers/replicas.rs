@@ -7,7 +7,7 @@ use crate::servers::Loss;
 use crate::swarm::history::{History, Look};
 use crate::swarm::scenario::{LEASES, Swarm};
 
-pub(super) fn check(_: &Swarm, history: &History, verdicts: &mut Verdicts) {
+pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
     for write in &history.writes {
         let (Some(reply), step) = (write.acknowledged(), &write.step) else { continue };
         let mut breach = |what: String| verdicts.breach(Promise::HeldBy, reply.at, step.node, &what);
@@ -26,7 +26,10 @@ pub(super) fn check(_: &Swarm, history: &History, verdicts: &mut Verdicts) {
         let is_silent = |look: &Look| look.state.is_err() || look.listed.is_none();
         // A server and its replacement can both have held the edit.
         let until = write.witnesses.iter().map(|look| look.answered).max().unwrap_or(reply.at);
-        let is_meanwhile = |loss: &&Loss| loss.node != step.node && (write.sent..=until).contains(&loss.until);
+        // A leaf answers a retry with what the cluster has confirmed for the first attempt.
+        let first = history.writes_to(step).find(|it| it.step.mark == step.mark).filter(|_| swarm.is_leaf(step.node));
+        let since = first.unwrap_or(write).sent;
+        let is_meanwhile = |loss: &&Loss| loss.node != step.node && (since..=until).contains(&loss.until);
         let lost = history.losses.iter().filter(is_meanwhile).count();
         let count = |counts: &dyn Fn(&Look) -> bool| {
             write.witnesses.iter().filter(|look| counts(look)).map(|look| look.node).collect::<BTreeSet<_>>().len()

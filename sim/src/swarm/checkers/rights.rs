@@ -40,11 +40,11 @@ pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
     for (number, secret) in end.notes.iter().filter_map(|number| history.secrets.get_key_value(number)) {
         let Some(author) = secret.author else { continue };
         // A leaf sends its write at some later time.
-        let latest = secret.answered.filter(|_| !matches!(author, Holder::Leaf { .. })).unwrap_or(end.at);
+        let latest = secret.answered.filter(|_| !matches!(author, Holder::Leaf { .. })).map_or(end.at, |(at, _)| at);
         if oracle.allows(author, &secret.audience, true, When::Within(secret.since, latest)) {
             verdicts.hold(Promise::Writers);
         } else {
-            let what = format!("{author:?} has written {} without the right", name(*number, secret));
+            let what = format!("{author} has written {} without the right", secret.name(*number));
             verdicts.breach(Promise::Writers, end.at, 0, &what);
         }
     }
@@ -72,14 +72,12 @@ impl Oracle<'_> {
         // One is enough to replay, and a bug leaks hundreds.
         let mut seen = sighting.secrets.iter().filter_map(|number| self.history.secrets.get_key_value(number));
         let Some((number, secret)) = seen.find(is_forbidden) else { return verdicts.hold(Promise::Readers) };
-        let place = match place {
-            Place::Response | Place::Lists => format!("is in the response of {holder:?}"),
-            Place::Memory => "is in the leaf's memory".to_owned(),
-            Place::Received => "is in the leaf's received bytes".to_owned(),
-            Place::Committed => "is in the leaf's disk".to_owned(),
-            Place::Disk => "was not removed from the leaf's disk".to_owned(),
-        };
-        verdicts.breach(Promise::Readers, until, node, &format!("{} {place}", name(*number, secret)));
+        verdicts.breach(
+            Promise::Readers,
+            until,
+            node,
+            &format!("{} is in {} of {holder}", secret.name(*number), place.name()),
+        );
     }
 
     fn check_complete(&self, end: &End, sighting: &Sighting, verdicts: &mut Verdicts) {
@@ -88,7 +86,7 @@ impl Oracle<'_> {
         match absent.find(|(_, secret)| self.allows(sighting.holder, &secret.audience, false, When::AtLast)) {
             None => verdicts.hold(Promise::Granted),
             Some((number, secret)) => {
-                let what = format!("{:?} lacks {}", sighting.holder, name(*number, secret));
+                let what = format!("{} lacks {}", sighting.holder, secret.name(*number));
                 verdicts.breach(Promise::Granted, end.at, sighting.node, &what);
             }
         }
@@ -153,13 +151,4 @@ fn covers(grant: &Grant, collection: &str, key: &str) -> bool {
         None => collection == grant.pattern,
     };
     is_in_collection && key.starts_with(&grant.prefix)
-}
-
-fn name(number: u32, secret: &Secret) -> String {
-    match &secret.audience {
-        Audience::Readers { collection, key } => format!("{collection}/{key}"),
-        audience @ (Audience::Team(_) | Audience::User(_) | Audience::Nobody) => {
-            format!("{}, a secret of {audience:?},", secrets::text(number))
-        }
-    }
 }

@@ -10,7 +10,7 @@ use crate::swarm::scenario::Swarm;
 /// More than the retention and the rounds of stability take.
 const TRIMMED_WITHIN: Duration = Duration::from_secs(12);
 /// More than any run keeps.
-const VERSIONS: usize = 12;
+const VERSIONS: u64 = 12;
 
 pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
     for Claim { step, agreed, look } in &history.claims {
@@ -32,9 +32,9 @@ pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
         let calm_from_ms = step.at_ms.saturating_sub(u64::try_from(TRIMMED_WITHIN.as_millis()).unwrap_or_default());
         let mut faults = swarm.stage.faults.iter().filter(|fault| fault.at_ms <= step.at_ms);
         let is_calm = faults.all(|it| it.ends_at_ms().is_some_and(|ms| ms < calm_from_ms) || swarm.spares_servers(it));
-        if *trimmed > 0 {
+        if history.writes_to(step).filter(is_old).count() as u64 <= trimmed + VERSIONS {
             verdicts.hold(Promise::Trimmed);
-        } else if is_calm && history.writes_to(step).filter(is_old).count() > VERSIONS {
+        } else if is_calm {
             let what = format!("{} is not trimmed while a leaf is away", step.target().id());
             verdicts.breach(Promise::Trimmed, *at, step.node, &what);
         }

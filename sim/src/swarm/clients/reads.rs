@@ -7,11 +7,14 @@ use crate::scenario::Target;
 use crate::servers::{Answer, Request, path, rows};
 use crate::swarm::history::marks::{self, LIST};
 use crate::swarm::history::{Listed, Look, Query, Read, State};
-use crate::swarm::scenario::{Mistake, Step};
+use crate::swarm::scenario::{LEASES, LEDGERS, Mistake, Step};
 
 pub(super) async fn read(client: &Client, id: usize, step: Step) {
     let target = step.target();
-    let (request, token_of) = client.with_options(&step, request_for(&target));
+    // Only a read without conflicts uses the stored value. Boards and jobs can hide an edit in a conflict.
+    let is_plain = step.at_ms.is_multiple_of(2) && [LEDGERS, LEASES].contains(&step.collection.as_str());
+    let request = if is_plain { Request::get(&path(&target)) } else { request_for(&target) };
+    let (request, token_of) = client.with_options(&step, request);
     let look = look(client, step.node, &target, &request).await;
     client.history.get().reads.push(Read { id, step, token_of, look });
 }
@@ -49,6 +52,9 @@ pub(super) async fn state(client: &Client, node: usize, request: &Request) -> Re
             let in_conflicts = rows(&body["conflicts"]).flat_map(marks_in_conflict).collect();
             let (value, conflicts) = (body["value"].take(), body["conflicts"].take());
             Ok(State { status, etag, marks: marks::of(&value), value, conflicts, in_conflicts, expires_in_s })
+        }
+        200 if body.is_object() => {
+            Ok(State { status, etag, marks: marks::of(&body), value: body, expires_in_s, ..State::default() })
         }
         404 | 410 => Ok(State { status, etag, ..State::default() }),
         _ => Err(format!("{status} {}", body["error"])),

@@ -32,7 +32,7 @@ pub(super) async fn write(client: &Client, step: &Step) {
         (Audience::Team(step.user), None, Request::json("PUT", &path, &json!({ "description": text })))
     };
     client.history.get().secrets.insert(step.mark, Secret { audience, since: client.now(), answered: None, author });
-    let answered = client.ask(step.node, &request).await.ok().map(|_| client.now());
+    let answered = client.ask(step.node, &request).await.ok().map(|answer| (client.now(), answer.status));
     client.history.get().secrets.entry(step.mark).and_modify(|secret| secret.answered = answered);
 }
 

@@ -62,6 +62,7 @@ pub(super) async fn connect(client: &Client, leaf: usize) -> Result<(), String> 
     let built_in = COLLECTIONS.into_iter().chain(["todos", "app.*"]).map(str::to_owned);
     let mut collections: Vec<String> = built_in.chain(swarm.settings.collections.iter().cloned()).collect();
     collections.retain(|name| name != JOBS || is_first || !swarm.has_mistake(Mistake::CollectionIgnored));
+    collections.retain(|name| name != "todos" || !swarm.has_mistake(Mistake::NotesIgnored));
     if !(is_first && swarm.has_mistake(Mistake::LeafIsMember)) {
         client
             .site
@@ -130,7 +131,7 @@ fn secret(client: &Client, audience: Audience) -> String {
 }
 
 const fn of_set_up(audience: Audience) -> Secret {
-    Secret { audience, since: Instant::ZERO, answered: Some(Instant::ZERO), author: None }
+    Secret { audience, since: Instant::ZERO, answered: None, author: None }
 }
 
 async fn create(client: &Client, kind: &str, body: Value) -> Result<String, String> {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use knot_engine::Instant;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{Client, reads};
 use crate::servers::{path, rows};
@@ -13,16 +13,19 @@ use crate::swarm::scenario::Step;
 /// `None` if the machine does not answer.
 pub(super) async fn compare(client: &Client, step: Step) -> Option<()> {
     let (swarm, sent, target) = (&client.swarm, client.now(), step.target());
-    if swarm.is_leaf(step.node) {
-        return None;
-    }
-    let status = client.get(step.node, "/api/cluster/sync").await.ok()?;
+    let peers = if swarm.is_leaf(step.node) {
+        let status = client.get(step.node, "/api/leaf").await.ok().filter(|status| status["synced"] == true)?;
+        let name = status["server"].as_str()?.strip_prefix("http://")?.split(':').next();
+        json!([{ "name": name, "agreed_ms_ago": status["agreed_ms_ago"] }])
+    } else {
+        client.get(step.node, "/api/cluster/sync").await.ok()?["peers"].take()
+    };
     let claim = |peer: &Value| {
         let node = swarm.holders(&target).into_iter().find(|node| peer["name"] == swarm.stage.nodes[*node].name)?;
         let agreed = sent.since(Instant::ZERO).checked_sub(Duration::from_millis(peer["agreed_ms_ago"].as_u64()?))?;
         Some((node, Instant::ZERO + agreed))
     };
-    for (peer, agreed) in rows(&status["peers"]).filter_map(claim).collect::<Vec<_>>() {
+    for (peer, agreed) in rows(&peers).filter_map(claim).collect::<Vec<_>>() {
         let look = reads::look(client, peer, &target, &reads::request_for(&target)).await;
         client.history.get().claims.push(Claim { step: step.clone(), agreed, look });
     }

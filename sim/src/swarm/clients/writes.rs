@@ -83,15 +83,19 @@ fn blind(step: &Step) -> Option<Request> {
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "the rest need no read, or are no writes")]
 async fn informed(client: &Client, step: &Step) -> Option<Prepared> {
-    let first = client.history.get().writes_to(step).find(|it| it.step.mark == step.mark).map(|first| {
-        // The client has not heard the response to its first attempt.
-        first.acknowledged().and(first.body.clone())
-    });
-    if let Some(body) = first {
+    // A retry pretends that the client has not heard the response to its first attempt.
+    let first = || {
+        let history = client.history.get();
+        let first = history.writes_to(step).find(|it| it.step.mark == step.mark)?;
+        Some(first.acknowledged().and(first.body.clone()))
+    };
+    if let Some(body) = first() {
         return Some((Request::json("PUT", &url(step), body.as_ref()?), BTreeSet::new(), body));
     }
     let state =
         reads::state(client, step.node, &reads::request_for(&step.target())).await.ok().filter(State::exists)?;
+    // Another attempt has been sent meanwhile, perhaps with another body.
+    first().is_none().then_some(())?;
     let unchanged = |request: Request| request.with("if-match", &format!("\"{}\"", state.etag));
     let elements = state.value[LIST].as_array().map_or(&[][..], Vec::as_slice);
     let chosen = (step.mark as usize).checked_rem(elements.len()).map(|at| (format!("/{LIST}/{at}"), &elements[at]));

@@ -52,6 +52,9 @@ pub(super) fn add_changes_at(requests: &mut Requests<'_>, times: &[u64]) {
                 requests.add_plain(change(Verb::Return, right));
             } else if lost.is_none() {
                 lost = [Right::Group, Right::Edit, Right::Read, Right::Account].get(draw.index(6)).copied();
+                lost.take_if(|right| {
+                    *right == Right::Account && requests.swarm.has_step(|it| it == Verb::RestoreCluster)
+                });
                 lost.into_iter().for_each(|right| requests.add_plain(change(Verb::Withdraw, right)));
             }
         }

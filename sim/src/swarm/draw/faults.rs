@@ -29,6 +29,15 @@ pub(super) fn faults(swarm: &Swarm) -> Vec<Fault> {
         }
         faults.push(fault);
     }
+    // Only beyond a full mesh can a live server be out of touch with another one.
+    if swarm.servers().count() > swarm.stage.bounds.full_mesh && draw.chance(600) {
+        let (for_ms, node) = (draw.between(LONG_MS.0, LONG_MS.1), draw.index(swarm.servers().count()));
+        faults.push(Fault::new(
+            draw.between(SET_UP_MS, end_ms - for_ms),
+            Some(for_ms),
+            FaultKind::StreamsStall { node },
+        ));
+    }
     faults
 }
 

@@ -2,7 +2,7 @@
 
 use super::requests::{Requests, global};
 use crate::scenario::Target;
-use crate::swarm::scenario::{LEASES, LONG_TTL_S, Step, Verb};
+use crate::swarm::scenario::{LEASES, LONG_TTL_S, SET_UP_MS, Step, Verb};
 
 /// Each lease has a key of its own, so a reader can tell an early expiry from an earlier one.
 pub(super) fn add_leases(requests: &mut Requests<'_>) {
@@ -10,10 +10,19 @@ pub(super) fn add_leases(requests: &mut Requests<'_>) {
         let lease = Lease { target: global(LEASES, key), begins_ms, ttl_s: requests.draw.between(2, 5) };
         match requests.draw.index(8) {
             0 => lease.add_rate_limit(requests),
-            1 => lease.add_lasting(requests),
+            1 => {
+                let home = requests.machine(&lease.target);
+                lease.add_lasting(requests, home);
+            }
             style => lease.add_registration(requests, style < 4),
         }
     }
+}
+
+/// A lease that this machine renews throughout the run.
+pub(super) fn add_lasting(requests: &mut Requests<'_>, home: usize) {
+    let target = Target { key: format!("of-{home}"), ..global(LEASES, 0) };
+    Lease { target, begins_ms: SET_UP_MS, ttl_s: 2 }.add_lasting(requests, home);
 }
 
 struct Lease {
@@ -42,14 +51,15 @@ impl Lease {
     }
 
     /// One machine keeps it alive beyond the run, while all others edit it.
-    fn add_lasting(&self, requests: &mut Requests<'_>) {
-        let (home, ends_ms) = (requests.machine(&self.target), requests.swarm.stage.quiet_at_ms);
+    fn add_lasting(&self, requests: &mut Requests<'_>, home: usize) {
+        let ends_ms = requests.swarm.stage.quiet_at_ms;
         for at_ms in (self.begins_ms..ends_ms).step_by(600) {
             requests.add(self.step(at_ms, home, Verb::Extend, self.ttl_s));
         }
         requests.add(self.step(ends_ms, home, Verb::Extend, LONG_TTL_S));
-        let times = requests.times_in(self.begins_ms + 500..ends_ms, 700);
-        requests.add_mix(&[Verb::Set, Verb::Increment, Verb::Title], std::slice::from_ref(&self.target), times);
+        let times = requests.times_in(self.begins_ms + 500..ends_ms, 400);
+        let verbs = [Verb::Set, Verb::Increment, Verb::Title, Verb::Read, Verb::Read, Verb::Read];
+        requests.add_mix(&verbs, std::slice::from_ref(&self.target), times);
     }
 
     fn add_rate_limit(&self, requests: &mut Requests<'_>) {

@@ -30,6 +30,17 @@ pub(super) fn leaves(seed: u64) -> Swarm {
     accounts::add_notes(&mut requests);
     let later_ms = requests.draw.between(CALM_MS.start + 8_000, swarm.stage.quiet_at_ms);
     accounts::add_changes_at(&mut requests, &[CALM_MS.start + 4_000, later_ms]);
+    // The offline leaf edits a job that the cluster deletes and purges meanwhile.
+    let job = Target { key: "purged".to_owned(), ..global(JOBS, 0) };
+    let steps = [
+        (SET_UP_MS, 0, Verb::Create),
+        (CALM_MS.start + 1_000, 0, Verb::Delete),
+        (CALM_MS.start + 2_000, SERVERS, Verb::Set),
+    ];
+    for (mark, (at_ms, node, verb)) in (1..).zip(steps) {
+        requests.add_plain(Step { mark, ..Step::new(at_ms, node, verb).on(&job) });
+    }
+    requests.add_plain(Step::new(CALM_MS.end - 1_000, 0, Verb::Read).on(&job));
     for server in swarm.servers() {
         requests.add_plain(Step::new(CALM_MS.end - 1_000, server, Verb::History).on(&global(LEDGERS, 0)));
     }
@@ -84,6 +95,19 @@ pub(super) fn away(seed: u64) -> Swarm {
             requests.add_mix(&[Verb::Delete], &jobs, times);
         }
     }
+    // Each backup holds the tombstone of a job that is alive again afterwards.
+    for (number, backup) in swarm.steps.iter().filter(|step| step.action == Verb::BackUp).enumerate() {
+        let job = global(JOBS, jobs.len() + number);
+        let writes = [
+            (backup.at_ms - 600, Verb::Create),
+            (backup.at_ms - 300, Verb::Delete),
+            (backup.at_ms + 200, Verb::Create),
+        ];
+        for (mark, (at_ms, verb)) in (1..).zip(writes) {
+            requests.add_plain(Step { mark, ..Step::new(at_ms, backup.node, verb).on(&job) });
+        }
+        swarm.servers().for_each(|node| requests.add_plain(Step::new(backup.at_ms + 800, node, Verb::Read).on(&job)));
+    }
     let steps = requests.finish();
     swarm.steps.extend(steps);
     swarm
@@ -120,6 +144,7 @@ pub(super) fn expiry(seed: u64) -> Swarm {
     swarm.stage.faults.extend(offline.collect::<Vec<_>>());
     let mut requests = Requests::new(&swarm);
     leases::add_leases(&mut requests);
+    [0, 1].into_iter().for_each(|home| leases::add_lasting(&mut requests, home));
     for leaf in swarm.leaves() {
         let lease = Target { key: "shared".to_owned(), ..global(LEASES, 0) };
         let step = |at_ms, node, verb, ttl_s| Step { ttl_s, ..Step::new(at_ms, node, verb).on(&lease) };

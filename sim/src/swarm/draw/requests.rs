@@ -81,8 +81,7 @@ impl<'a> Requests<'a> {
         step.keyed = verb.takes_key() && self.draw.chance(self.rates.key);
         let mut attempts = vec![step.clone()];
         for _ in 0..if step.keyed { self.draw.index(3) } else { 0 } {
-            let wait_ms = *self.draw.pick(&[20, 300, 3_000, 10_000]);
-            let at_ms = step.at_ms + self.draw.between(0, wait_ms);
+            let at_ms = self.retry_time(step.at_ms);
             attempts.push(Step { at_ms, node: self.machine(&target), ..step.clone() });
         }
         // A key belongs to one user.
@@ -91,6 +90,18 @@ impl<'a> Requests<'a> {
         attempts.retain(|attempt| swarm.owner(attempt.node).is_none_or(|owner| Some(owner) == user));
         let (by, user) = user.map_or((Credential::Admin, 0), |user| (Credential::Token, user));
         self.steps.extend(attempts.into_iter().map(|attempt| Step { by, user, ..attempt }));
+    }
+
+    /// Some clients retry as soon as a fault is over, while the servers catch up.
+    fn retry_time(&mut self, first_ms: u64) -> u64 {
+        let mut begun = self.swarm.stage.faults.iter().filter(|fault| fault.at_ms <= first_ms);
+        match begun.find_map(|fault| fault.ends_at_ms().filter(|ends_ms| first_ms < *ends_ms)) {
+            Some(ends_ms) if self.draw.chance(400) => ends_ms + self.draw.between(0, 2_500),
+            Some(_) | None => {
+                let wait_ms = *self.draw.pick(&[20, 300, 3_000, 10_000]);
+                first_ms + self.draw.between(0, wait_ms)
+            }
+        }
     }
 
     /// Adds a step without options.

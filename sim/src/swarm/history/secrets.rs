@@ -1,6 +1,7 @@
 //! Secrets, the rights that guard them, and where they were seen. A secret is the text `mark{number}z`.
 
 use std::collections::BTreeSet;
+use std::fmt;
 
 use knot_engine::Instant;
 
@@ -14,7 +15,8 @@ pub(crate) struct Secret {
     pub(crate) audience: Audience,
     /// When its write was sent.
     pub(crate) since: Instant,
-    pub(crate) answered: Option<Instant>,
+    /// With the status.
+    pub(crate) answered: Option<(Instant, u16)>,
     /// `None` for the administrator.
     pub(crate) author: Option<Holder>,
 }
@@ -91,6 +93,40 @@ impl Holder {
     pub(crate) const fn user(self) -> usize {
         let (Self::Session(user) | Self::Token(user) | Self::Leaf { user, .. }) = self;
         user
+    }
+}
+
+impl fmt::Display for Holder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Session(user) => write!(f, "the session of user {user}"),
+            Self::Token(user) => write!(f, "the token of user {user}"),
+            Self::Leaf { user, .. } => write!(f, "the leaf of user {user}"),
+        }
+    }
+}
+
+impl Place {
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Response => "a response",
+            Self::Lists => "the final lists",
+            Self::Memory => "the memory",
+            Self::Received => "the received bytes",
+            Self::Committed => "the commits",
+            Self::Disk => "the final disk",
+        }
+    }
+}
+
+impl Secret {
+    pub(crate) fn name(&self, number: u32) -> String {
+        match &self.audience {
+            Audience::Readers { collection, key } => format!("{collection}/{key}"),
+            Audience::Team(user) => format!("{} (for the group of user {user})", text(number)),
+            Audience::User(user) => format!("{} (for user {user})", text(number)),
+            Audience::Nobody => format!("{} (for no user)", text(number)),
+        }
     }
 }
 

@@ -145,6 +145,9 @@ impl Swarm {
             Err("withdraw and return need a right, and nothing else takes one".to_owned())
         } else if !self.settings.grants && matches!(verb, Verb::Grant | Verb::GrantTokens) {
             Err(format!("{name} needs grants = true"))
+        } else if step.right == Some(Right::Account) && self.has_step(|verb| verb == Verb::RestoreCluster) {
+            // A leaf keeps its data until a restored cluster has accepted it, and that needs an active user.
+            Err("the right `account` cannot be combined with restore_cluster".to_owned())
         } else if self.settings.grants && needs_permissions {
             Err(format!("this {name} cannot be combined with grants = true"))
         } else {

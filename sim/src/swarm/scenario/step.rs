@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{BOARDS, COLLECTIONS, JOBS, LEASES, LEDGERS, NOTES};
-use crate::scenario::{Action, Operation, Target, is_default};
+use crate::scenario::{Action, OPERATOR, Operation, Target, is_default};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -252,7 +252,7 @@ impl Step {
     /// A step that names no document has a stand-in, for the shrinker and the page.
     pub(crate) fn target(&self) -> Target {
         let or = |name: &str, other: &str| if name.is_empty() { other } else { name }.to_owned();
-        let (collection, key) = (or(&self.collection, "operator"), or(&self.key, self.action.name()));
+        let (collection, key) = (or(&self.collection, OPERATOR), or(&self.key, self.action.name()));
         Target { zone: self.zone.clone(), collection, key }
     }
 

@@ -39,37 +39,7 @@ pub(super) fn audit<D: Document>(world: &mut World<D>) {
         let before = world.cluster.sequences();
         let Some(all) = read_all(world) else { return };
         if world.cluster.sequences() == before && audit_forged(world, &all, &before) {
-            if world.referee.facts.trimmed.is_some() {
-                retention::audit_trimmed(
-                    &world.cluster,
-                    &mut world.referee.at(world.cluster.now),
-                    &mut world.clients.edits,
-                    &mut world.clients.accounting,
-                    &all,
-                );
-            } else {
-                checker::acknowledged::audit(
-                    &mut world.referee.at(world.cluster.now),
-                    &mut world.clients.edits,
-                    &mut world.clients.accounting,
-                    &all,
-                );
-            }
-            for line in world.clients.edits.laws.audit_laws(&mut world.referee.at(world.cluster.now)) {
-                world.cluster.trace.log(world.cluster.now, 0, || line);
-            }
-            audit_feeds(&world.cluster, &mut world.referee.at(world.cluster.now));
-            audit_lists(&world.cluster, &mut world.referee.at(world.cluster.now), &all);
-            audit_members(&world.cluster, &mut world.referee.at(world.cluster.now));
-            audit_clocks(&world.cluster, &mut world.referee.at(world.cluster.now));
-            world.clients.check_application(&mut world.referee.at(world.cluster.now), &all);
-            replay_logs(&world.cluster, &mut world.referee.at(world.cluster.now));
-            check_traffic(
-                &world.cluster,
-                &mut world.referee.at(world.cluster.now),
-                &mut world.checkers.pairs,
-                &world.hostile,
-            );
+            judge(world, &all);
             audit_saved_members(world);
             audit_queues(world);
             return;
@@ -78,6 +48,27 @@ pub(super) fn audit<D: Document>(world: &mut World<D>) {
             return;
         }
     }
+}
+
+/// The checks that take no simulated time.
+fn judge<D: Document>(world: &mut World<D>, all: &BTreeMap<Target, Vec<(usize, Seen)>>) {
+    let World { cluster, referee, clients, checkers, hostile, .. } = world;
+    let cx = &mut referee.at(cluster.now);
+    if cx.facts.trimmed.is_some() {
+        retention::audit_trimmed(cluster, cx, &mut clients.edits, &mut clients.accounting, all);
+    } else {
+        checker::acknowledged::audit(cx, &mut clients.edits, &mut clients.accounting, all);
+    }
+    for line in clients.edits.laws.audit_laws(cx) {
+        cluster.trace.log(cluster.now, 0, || line);
+    }
+    audit_feeds(cluster, cx);
+    audit_lists(cluster, cx, all);
+    audit_members(cluster, cx);
+    audit_clocks(cluster, cx);
+    clients.check_application(cx, all);
+    replay_logs(cluster, cx);
+    check_traffic(cluster, cx, &checkers.pairs, hostile);
 }
 
 fn read_all<D: Document>(world: &mut World<D>) -> Option<BTreeMap<Target, Vec<(usize, Seen)>>> {
@@ -308,7 +299,7 @@ fn members_of<D: Document>(cluster: &Cluster<D>, facts: &Facts, node: usize) -> 
 }
 
 /// Checks the traffic budget of a fault-free run.
-fn check_traffic<D: Document>(cluster: &Cluster<D>, cx: &mut Context<'_>, pairs: &mut Pairs, hostile: &Hostile) {
+fn check_traffic<D: Document>(cluster: &Cluster<D>, cx: &mut Context<'_>, pairs: &Pairs, hostile: &Hostile) {
     let usual = &cluster.scenario.network;
     let lossy = usual.loss_per_mille_most() > 0 || usual.links.iter().any(|link| link.bytes_per_s.is_some());
     if hostile.has_forged()

@@ -118,21 +118,22 @@ impl Clients {
     ) {
         let Some(running) = &mut cluster.nodes[process.node].running else { return };
         let (now, fenced) = (cluster.now, running.fenced);
+        let cx = &mut referee.at(now);
         if running.crowded.remove(&edit) && answer.as_ref().is_ok_and(|edited| edited.changed) {
-            checker::queues::report_over_admission(&mut referee.at(cluster.now), process.node, id);
+            checker::queues::report_over_admission(cx, process.node, id);
         }
         cluster.trace.log(now, process.node, || format!("answers w{id}: {answer:?}"));
         cluster.trace.add(now, process.node, "answer", &[u8::from(answer.is_ok())]);
-        if let Some(target) = self.edits.target_of(&referee.facts, id) {
-            self.edits.check_edit(&mut referee.at(cluster.now), process.node, id, &answer);
+        if let Some(target) = self.edits.target_of(cx.facts, id) {
+            self.edits.check_edit(cx, process.node, id, &answer);
             read_edited(cluster, process, target);
         }
         let outcome = match answer {
             Ok(edited) => {
-                checker::durability::check_acknowledged(&mut referee.at(cluster.now), process.node, id, &edited);
-                check_held_here(cluster, &mut referee.at(cluster.now), process.node, id);
-                checker::fenced::check_not_fenced(&mut referee.at(cluster.now), process.node, id, fenced);
-                spread::on_acknowledged(cluster, &mut referee.at(cluster.now), process.node, id, &edited);
+                checker::durability::check_acknowledged(cx, process.node, id, &edited);
+                check_held_here(cluster, cx, process.node, id);
+                checker::fenced::check_not_fenced(cx, process.node, id, fenced);
+                spread::on_acknowledged(cluster, cx, process.node, id, &edited);
                 let changed = edited.changed;
                 Outcome::Acknowledged { at: now, changed }
             }

@@ -73,9 +73,10 @@ impl<D: Document> World<D> {
             self.clients.accounting.hold(&mut self.referee.at(self.cluster.now), node, &held);
         }
         let held = self.referee.facts.tap.on_durable(node, &commit.durable);
-        self.clients.accounting.hold(&mut self.referee.at(self.cluster.now), node, &held);
+        let cx = &mut self.referee.at(self.cluster.now);
+        self.clients.accounting.hold(cx, node, &held);
         checker::values::check_values::<D>(
-            &mut self.referee.at(self.cluster.now),
+            cx,
             (node, self.cluster.nodes[node].disk.durable()),
             &commit.durable,
             &self.hostile,

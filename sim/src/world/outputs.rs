@@ -65,20 +65,10 @@ impl<D: Document> World<D> {
         let mut plan = self.cluster.plan();
         match output {
             Output::SendDatagram { to, bytes } => {
-                checker::content::check_datagram(
-                    &mut self.referee.at(self.cluster.now),
-                    node,
-                    &bytes,
-                    self.cluster.scenario.sealed,
-                );
+                let cx = &mut self.referee.at(self.cluster.now);
+                checker::content::check_datagram(cx, node, &bytes, self.cluster.scenario.sealed);
                 if let Some(to) = self.cluster.resolve(&to) {
-                    self.evictions.check_eviction(
-                        &self.cluster,
-                        &mut self.referee.at(self.cluster.now),
-                        node,
-                        to,
-                        None,
-                    );
+                    self.evictions.check_eviction(&self.cluster, cx, node, to, None);
                     let pair = (node, to);
                     self.cluster.links.send_datagram(pair, &bytes, now, &mut plan);
                     observe::observe_datagram(&mut self.cluster, pair, &bytes, &plan);
@@ -123,19 +113,14 @@ impl<D: Document> World<D> {
     }
 
     fn send_frame(&mut self, process: Process, session: SessionId, frame: Bytes, plan: &mut Plan) {
-        checker::durability::check_sent(&mut self.referee.at(self.cluster.now), process.node, &frame);
-        checker::queues::check_length(&mut self.referee.at(self.cluster.now), process.node, &frame);
-        if let Some(to) = self.circuits.peer_of(&self.cluster, &self.referee.facts, process, session) {
-            self.evictions.check_eviction(
-                &self.cluster,
-                &mut self.referee.at(self.cluster.now),
-                process.node,
-                to,
-                Some(&frame),
-            );
-            checker::entitlement::check_entitled(&mut self.referee.at(self.cluster.now), (process.node, to), &frame);
+        let cx = &mut self.referee.at(self.cluster.now);
+        checker::durability::check_sent(cx, process.node, &frame);
+        checker::queues::check_length(cx, process.node, &frame);
+        if let Some(to) = self.circuits.peer_of(&self.cluster, cx.facts, process, session) {
+            self.evictions.check_eviction(&self.cluster, cx, process.node, to, Some(&frame));
+            checker::entitlement::check_entitled(cx, (process.node, to), &frame);
             if self.waits_for_peers {
-                self.checkers.pushes.check_held(&mut self.referee.at(self.cluster.now), (process.node, to), &frame);
+                self.checkers.pushes.check_held(cx, (process.node, to), &frame);
             }
             observe::observe_frame(&mut self.cluster, (process, session), to, &frame);
         }
@@ -272,24 +257,11 @@ impl<D: Document> World<D> {
         if let (Ok(view), ValueUse::AfterReads) = (&answer, node.values) {
             running.engine.store_value(&view.summary.id, node.clock.read(self.cluster.now));
         }
+        let cx = &mut self.referee.at(self.cluster.now);
         match running.reads.remove(&read) {
             Some(ReadFor::Client(target, asked)) => {
-                self.clients.check_shown(
-                    &self.cluster,
-                    &mut self.referee.at(self.cluster.now),
-                    process,
-                    &target,
-                    &answer,
-                    false,
-                );
-                self.clients.on_client_read(
-                    &self.cluster,
-                    &mut self.referee.at(self.cluster.now),
-                    process.node,
-                    &target,
-                    &answer,
-                    asked,
-                );
+                self.clients.check_shown(&self.cluster, cx, process, &target, &answer, false);
+                self.clients.on_client_read(&self.cluster, cx, process.node, &target, &answer, asked);
             }
             Some(ReadFor::Application(operation)) => {
                 self.clients.on_application_read(&mut self.cluster, &mut self.referee, process, operation, &answer)
@@ -297,14 +269,9 @@ impl<D: Document> World<D> {
             Some(ReadFor::Patch(operation)) => {
                 self.clients.on_patch_read(&mut self.cluster, &mut self.referee, process, operation, &answer)
             }
-            Some(ReadFor::Edited(target)) => self.clients.check_shown(
-                &self.cluster,
-                &mut self.referee.at(self.cluster.now),
-                process,
-                &target,
-                &answer,
-                true,
-            ),
+            Some(ReadFor::Edited(target)) => {
+                self.clients.check_shown(&self.cluster, cx, process, &target, &answer, true)
+            }
             Some(ReadFor::AuditValue) => self.answers.on_value(process.node, answer),
             Some(
                 ReadFor::History(..)

@@ -489,7 +489,7 @@ pub enum PromiseFault {
     LeafHistoryTrimmed,
     /// Replays an increment without its idempotency key.
     ReplayUnkeyed,
-    /// Keeps the elements that two attempts of one request have inserted twice.
+    /// Keeps the elements that two attempts of one request have doubled or revived.
     RepeatsKept,
     /// Forgets at a purge which late changes were replayed.
     ReplaysForgotten,
@@ -545,6 +545,13 @@ impl Faults {
     #[must_use]
     pub const fn with_nodes_max(self, nodes_max: Option<u16>) -> Self {
         Self { nodes_max, ..self }
+    }
+
+    /// Adds the bugs of another set.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn union(self, other: Self) -> Self {
+        Self { bugs: std::array::from_fn(|word| self.bugs[word] | other.bugs[word]), ..self }
     }
 
     pub(crate) fn nodes_max(self) -> usize {

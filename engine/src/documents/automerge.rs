@@ -17,7 +17,7 @@
 //! | [`tree`], [`id_map`], [`state`] | hold and apply operations |
 //! | [`read`], [`view`] | choose winners, unite equal writes, list conflicts |
 //! | [`edit`], [`align`], [`retries`] | decide what a request means |
-//! | [`repeats`] | finds what two attempts of one request have inserted twice |
+//! | [`repeats`] | finds what two attempts of one request have doubled or revived |
 //! | [`write`](mod@write), [`note`], [`identity`] | record that decision |
 //! | [`source`], [`snapshot`] | replace old changes |
 //! | [`provenance`] | tells a replay which writes made each value |
@@ -192,15 +192,10 @@ impl Document for AutomergeDocument {
                 repeat.stamps().any(|stamp| header.seq == stamp.progress.seq && header.actor.0[..] == stamp.author)
             };
             let own = self.source.changes().iter().filter(is_attempt).find(|change| is_own(&change.header.actor));
-            if let Some(own) = own.filter(|_| !state.receipts.has_key(repeat.key()))
-                && let Some(edit) = repeat.removal(&read::document(state), &state.history)
+            if let Some(own) = own
+                && let Some((edit, key)) = repeat.removal(state)
             {
-                return Some(Correction {
-                    edit,
-                    key: repeat.key(),
-                    editor: Self::editor(&own.chunk),
-                    wall: own.header.wall,
-                });
+                return Some(Correction { edit, key, editor: Self::editor(&own.chunk), wall: own.header.wall });
             }
         }
         None

@@ -9,6 +9,7 @@ mod expiry;
 mod healing;
 mod history;
 mod range;
+mod repeats;
 mod retention;
 mod returning;
 mod review;

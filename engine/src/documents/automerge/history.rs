@@ -197,6 +197,13 @@ impl History {
         !self.authors.contains_key(&id.author) || self.progress(clock, &id.author).last_op >= id.counter
     }
 
+    /// Whether the change with the operation `by` has seen `id`. It searches all changes since the cut.
+    pub(super) fn has_seen(&self, by: Id, id: Id) -> bool {
+        let own = self.stamps.values().flatten().filter(|stamp| stamp.author == by.author);
+        let stamp = own.filter(|stamp| stamp.progress.last_op >= by.counter).min_by_key(|stamp| stamp.progress);
+        stamp.is_some_and(|stamp| self.sees(&stamp.clock, id))
+    }
+
     /// Whether `life` was created after a delete of `earlier`.
     pub(super) fn replaces(&self, life: &Life, earlier: &Life) -> bool {
         let is_recreation = life.root.counter > 0 && life.root > earlier.root;

@@ -1,43 +1,67 @@
-//! Finds the array elements that two attempts of one request have inserted twice.
+//! Makes two concurrent attempts of one request insert each array element once.
 //!
 //! A PUT inserts the elements that its server lacks. Suppose that server A holds `[a, b]`, server B only `[a]`, and both
-//! receive `[a, b, c]` with one idempotency key. A inserts `c`, and B inserts `b` and `c`. They merge to
-//! `[a, b, c, b, c]`. The same happens if a replay and a retry each append one element.
+//! receive `[a, b, c]` with one idempotency key. A inserts `c`, and B inserts `b` and `c`. Two things can go wrong:
+//!
+//! - The elements are *doubled*: the servers merge to `[a, b, c, b, c]`. The same happens if a replay and a retry each
+//!   append one element.
+//! - An element is *revived*: a client removes `c` on A, and B's `c` stays.
 //!
 //! The merge cannot drop such elements, because earlier releases would read other values from the same changes. So the
 //! author of either attempt removes them with a change of its own, before it serves the document again.
 //!
-//! An element is *surplus* only beside an equal one that stays. Both authors choose the same elements.
+//! This module finds the pairs of attempts, and [`search`] the elements.
+
+mod search;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use serde_json::{Value, json};
-
-use super::history::{History, Stamp};
+use super::history::Stamp;
 use super::note::{Note, Role};
 use super::op::Id;
-use super::view::{Array, Content, Element, Item, Object, Origin};
 use crate::documents::lineage::{EditHash, KeyHash};
-use crate::documents::{Edit, IdempotencyKey, pointer_push};
+
+type Request = (KeyHash, EditHash);
+
+/// What a correction records as the hash of its edit.
+const CORRECTION: EditHash = [0xff; size_of::<EditHash>()];
 
 /// The keyed changes since the snapshot. A change that is concurrent with a snapshot is applied to an earlier one, so
 /// two concurrent attempts are both here when they meet.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Repeats {
-    attempts: BTreeMap<(KeyHash, EditHash), Vec<Arc<Attempt>>>,
-    unchecked: Vec<Repeat>,
+    attempts: BTreeMap<Request, Vec<Arc<Attempt>>>,
+    pairs: Vec<(Request, [Arc<Attempt>; 2])>,
+    /// Their first operations. What a correction removes, no client has removed.
+    corrections: BTreeSet<Id>,
+    /// With the index of the pair.
+    unchecked: BTreeSet<(Surplus, usize)>,
 }
 
-/// Two concurrent attempts of one request. Where both have inserted an element, that of the first stays.
+/// Revived elements are removed first, because a doubled element needs an equal one that stays.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Surplus {
+    Revived,
+    Doubled,
+}
+
+/// Two concurrent attempts of one request, to be searched for one kind of surplus elements.
 #[derive(Clone, Debug)]
-pub(super) struct Repeat([Arc<Attempt>; 2]);
+pub(super) struct Repeat {
+    surplus: Surplus,
+    /// In the order of [`Attempt::rank`].
+    pair: [Arc<Attempt>; 2],
+    /// All attempts of the request.
+    attempts: Vec<Arc<Attempt>>,
+}
 
 #[derive(Debug)]
 struct Attempt {
     stamp: Arc<Stamp>,
     first: Id,
+    /// Its insertions into arrays that existed.
     inserted: BTreeSet<Id>,
     /// A client's difference inserted the elements, because its server lacked them.
     is_difference: bool,
@@ -57,114 +81,57 @@ impl Repeats {
         let attempt = Arc::new(Attempt { stamp: Arc::clone(stamp), first, inserted, is_difference });
         let mut rivals = BTreeMap::new();
         for request in requests {
+            if request.1 == CORRECTION {
+                self.corrections.insert(first);
+                continue;
+            }
             let attempts = self.attempts.entry(request).or_default();
             let concurrent = attempts.iter().filter(|other| !seen(other.first));
-            rivals.extend(concurrent.map(|other| (other.first, Arc::clone(other))));
+            rivals.extend(concurrent.map(|other| (other.first, (request, Arc::clone(other)))));
             attempts.push(Arc::clone(&attempt));
         }
-        for other in rivals.into_values().filter(|other| !(other.inserted.is_empty() && attempt.inserted.is_empty())) {
+        for (request, other) in rivals.into_values() {
             let mut pair = [other, Arc::clone(&attempt)];
-            pair.sort_by_key(|attempt| (attempt.inserted.len(), Reverse(attempt.first)));
-            self.unchecked.push(Repeat(pair));
+            pair.sort_by_key(|attempt| attempt.rank());
+            self.unchecked.insert((Surplus::Revived, self.pairs.len()));
+            if pair.iter().any(|attempt| !attempt.inserted.is_empty()) {
+                self.unchecked.insert((Surplus::Doubled, self.pairs.len()));
+            }
+            self.pairs.push((request, pair));
         }
     }
 
+    /// Call for each change that removes or replaces a value. It can arrive after the attempt that it has not seen.
+    pub(super) fn note_removal(&mut self, seen: &impl Fn(Id) -> bool) {
+        let missed = self.pairs.iter().enumerate().filter(|(_, (_, pair))| pair.iter().any(|it| !seen(it.first)));
+        self.unchecked.extend(missed.map(|(index, _)| (Surplus::Revived, index)));
+    }
+
     pub(super) fn pop_unchecked(&mut self) -> Option<Repeat> {
-        self.unchecked.pop()
+        let (surplus, index) = self.unchecked.pop_first()?;
+        let (request, pair) = self.pairs.get(index)?;
+        Some(Repeat { surplus, pair: pair.clone(), attempts: self.attempts.get(request)?.clone() })
     }
 
     pub(super) fn weight(&self) -> usize {
         const ATTEMPT_BYTES: usize = 200;
-        self.attempts.len() * ATTEMPT_BYTES
+        (self.attempts.len() + self.pairs.len() + self.corrections.len()) * ATTEMPT_BYTES
     }
 }
 
 impl Repeat {
     pub(super) fn stamps(&self) -> impl Iterator<Item = &Stamp> {
-        self.0.iter().map(|attempt| &*attempt.stamp)
-    }
-
-    /// Names the removal, so that it happens once.
-    pub(super) fn key(&self) -> IdempotencyKey {
-        let [kept, other] = &self.0;
-        IdempotencyKey::shared(&postcard::to_stdvec(&(kept.first, other.first)).expect("ids have a fixed size"))
-    }
-
-    /// `None` if nothing is surplus.
-    pub(super) fn removal(&self, root: &Object, history: &History) -> Option<Edit> {
-        let mut search = Search { repeat: self, history, pointer: String::new(), found: Vec::new() };
-        search.object(root);
-        // From the end, so that no removal shifts a later one.
-        let operations = search.found.iter().rev().map(|pointer| json!({ "op": "remove", "path": pointer }));
-        (!search.found.is_empty()).then(|| Edit::JsonPatch(operations.collect()))
+        self.pair.iter().map(|attempt| &*attempt.stamp)
     }
 }
 
-struct Search<'a> {
-    repeat: &'a Repeat,
-    history: &'a History,
-    pointer: String,
-    /// In document order.
-    found: Vec<String>,
-}
-
-impl Search<'_> {
-    fn object(&mut self, object: &Object) {
-        object.fields.iter().for_each(|(key, item)| self.below(key, Some(item)));
+impl Attempt {
+    /// Of a doubled element, that of the attempt with the lowest rank stays.
+    fn rank(&self) -> (usize, Reverse<Id>) {
+        (self.inserted.len(), Reverse(self.first))
     }
 
-    /// Without an item, the place is surplus.
-    fn below(&mut self, token: &str, item: Option<&Item>) {
-        let parent = self.pointer.len();
-        pointer_push(&mut self.pointer, token);
-        match item.map(|item| &item.content) {
-            None => self.found.push(self.pointer.clone()),
-            Some(Content::Object(object)) => self.object(object),
-            Some(Content::Array(array)) => {
-                let surplus = self.surplus(array);
-                for (index, element) in array.elements.iter().enumerate() {
-                    self.below(&index.to_string(), Some(&element.item).filter(|_| !surplus.contains(&index)));
-                }
-            }
-            Some(Content::Scalar(_) | Content::Incremented { .. }) => {}
-        }
-        self.pointer.truncate(parent);
+    fn wrote(&self, id: Id) -> bool {
+        id.author == self.first.author && (self.first.counter..=self.stamp.progress.last_op).contains(&id.counter)
     }
-
-    fn surplus(&self, array: &Array) -> BTreeSet<usize> {
-        let [kept, other] = &self.repeat.0;
-        let mut surplus = BTreeSet::new();
-        for (attempt, rival, yields) in [(other, kept, true), (kept, other, false)] {
-            let is_own = |element: &Element| insertions(element).iter().all(|id| attempt.inserted.contains(id));
-            if !array.elements.iter().any(is_own) {
-                continue;
-            }
-            let stands_in = |id: &Id| {
-                let lacked = attempt.is_difference && rival.is_difference && self.history.sees(&rival.stamp.clock, *id);
-                if rival.inserted.contains(id) { yields } else { lacked }
-            };
-            let mut equals: BTreeMap<String, usize> = BTreeMap::new();
-            for (_, element) in array.elements.iter().enumerate().filter(|(index, _)| !surplus.contains(index)) {
-                let ids = insertions(element);
-                if ids.iter().any(stands_in) && !ids.iter().any(|id| self.history.sees(&attempt.stamp.clock, *id)) {
-                    *equals.entry(text(element)).or_default() += 1;
-                }
-            }
-            for (index, element) in array.elements.iter().enumerate().filter(|(_, element)| is_own(element)) {
-                if let Some(left) = equals.get_mut(&text(element)).filter(|left| **left > 0) {
-                    *left -= 1;
-                    surplus.insert(index);
-                }
-            }
-        }
-        surplus
-    }
-}
-
-fn insertions(element: &Element) -> &[Id] {
-    if let Origin::Stored(seat) = &element.origin { &seat.insertions } else { &[] }
-}
-
-fn text(element: &Element) -> String {
-    Value::to_string(&element.item.value())
 }

@@ -110,6 +110,9 @@ impl State {
         if let Some(note) = note.as_ref().filter(|_| merging.increment.is_none()) {
             repeats.note(note, &stamp, first, &seen);
         }
+        if ops.iter().any(|op| !op.preds.is_empty()) || note.as_ref().is_some_and(|it| !it.overwrites.is_empty()) {
+            repeats.note_removal(&seen);
+        }
         if let Some(record) = note.as_ref().and_then(|note| note.replays.as_ref()) {
             record.changes.iter().for_each(|(author, progress)| replayed.entry(*author).or_default().merge(*progress));
             record.keys.iter().for_each(|(key, edit)| receipts.remember(*key, *edit));
@@ -299,7 +302,7 @@ impl<S: Fn(Id) -> bool> Merging<'_, S> {
 
     fn shape(&mut self, id: Id) -> Digest {
         let Some(node) = self.tree.node(id) else { return Digest::default() };
-        if let Some(shape) = node.shape.or_else(|| (!node.atom.is_container()).then(|| Digest::of_scalar(&node.atom))) {
+        if let Some(shape) = node.first_shape() {
             return shape;
         }
         let shape = if node.atom == Atom::Map {

@@ -148,6 +148,11 @@ impl Node {
         self.overwritten_by.is_empty()
     }
 
+    /// The shape of the value when it was written. `None` for a container that has none.
+    pub(super) fn first_shape(&self) -> Option<Digest> {
+        self.shape.or_else(|| (!self.atom.is_container()).then(|| Digest::of_scalar(&self.atom)))
+    }
+
     /// The value of an integer or counter, with its increments.
     pub(super) fn total(&self) -> Option<i64> {
         let (Atom::Integer(start) | Atom::Counter(start)) = self.atom else { return None };

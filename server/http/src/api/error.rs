@@ -428,8 +428,8 @@ fn gone() -> ErrorParts {
     parts(
         StatusCode::GONE,
         "the document is deleted",
-        "its history is readable until the retention period ends; PUT recreates the document, and so does a merge \
-         patch or an increment with `recreate=true`",
+        "its history is readable until the retention period ends, and tells whether it has expired; PUT recreates the \
+         document, and so does a merge patch or an increment with `recreate=true`",
     )
 }
 

@@ -70,8 +70,9 @@ pub(crate) fn options(shape: &Shape) -> String {
 }
 
 pub(crate) fn plant_option(planted: Faults) -> String {
-    let bug = named_bugs().find(|(_, bug)| *bug == planted);
-    bug.map(|(name, _)| format!(" --plant {name}")).unwrap_or_default()
+    let names: Vec<&str> =
+        named_bugs().filter(|(_, bug)| planted.union(*bug) == planted).map(|(name, _)| name).collect();
+    if names.is_empty() { String::new() } else { format!(" --plant {}", names.join(",")) }
 }
 
 /// Every bug that `--plant` takes.

@@ -391,8 +391,10 @@ impl FromStr for Moment {
     }
 }
 
-pub(super) fn planted_by_name(name: &str) -> Result<Faults, String> {
-    named_bugs().find(|(known, _)| *known == name).map(|(_, bug)| bug).ok_or_else(|| {
+/// Commas separate several bugs.
+pub(super) fn planted_by_name(names: &str) -> Result<Faults, String> {
+    let named = |name: &str| named_bugs().find(|(known, _)| *known == name).map(|(_, bug)| bug);
+    names.split(',').try_fold(Faults::default(), |bugs, name| Some(bugs.union(named(name)?))).ok_or_else(|| {
         let names: Vec<&str> = named_bugs().map(|(name, _)| name).collect();
         format!("unknown bug; expected one of {}", names.join(", "))
     })

@@ -47,7 +47,7 @@ pub(super) struct SwarmArgs {
     /// Parallel runs (default: number of CPUs)
     #[arg(long, value_name = "J", value_parser = jobs_by_number)]
     jobs: Option<usize>,
-    /// Plant the named bug
+    /// Plant the named bug, or several that commas separate
     #[arg(long, value_name = "BUG", value_parser = planted_by_name)]
     plant: Option<Faults>,
     /// Folder for failure pages [default: knot-sim-failures in the temporary directory]

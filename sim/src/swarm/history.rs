@@ -231,15 +231,6 @@ impl History {
             && self.writes_to(&write.step).any(|first| first.step.mark == write.step.mark && first.id < write.id)
     }
 
-    /// Whether several machines may each have created the array of a board.
-    pub(crate) fn has_rival_arrays(&self, step: &Step) -> bool {
-        let creates = |write: &&Write| {
-            let may_have_changed = write.acknowledged().map_or(!write.is_refused(), |reply| reply.changed);
-            may_have_changed && (write.step.action == Verb::Create || write.body.is_some() && self.is_retry(write))
-        };
-        self.writes_to(step).filter(creates).count() > 1
-    }
-
     /// The reads that have shown an edit.
     pub(crate) fn showing<'a>(&'a self, step: &'a Step) -> impl Iterator<Item = &'a Look> {
         let reads = self.reads.iter().filter(move |read| read.step.has_same_document(step)).map(|read| &read.look);

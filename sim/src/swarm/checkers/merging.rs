@@ -57,17 +57,19 @@ fn check_removed(history: &History, end: &End, removal: &Write, verdicts: &mut V
         return verdicts.hold(Promise::Removed);
     };
     let writes = || history.writes_to(step).filter(|write| !write.is_refused());
-    let puts_back =
-        |write: &Write| history.is_retry(write) && write.body.iter().any(|it| marks::of(it).contains_key(&mark));
-    let is_retried = writes().filter(|write| write.step.mark == mark).count() > 1;
+    // Only the first attempt tells which elements of a PUT's body are no new ones.
+    let puts_back = |write: &Write| {
+        let is_unmatched = |attempt: &Write| attempt.step.mark == write.step.mark && history.has_author_lost(attempt);
+        write.body.iter().any(|it| marks::of(it).contains_key(&mark))
+            && history.is_retry(write)
+            && (removal.step.action == Verb::Title || writes().any(is_unmatched))
+    };
     if end.lists_document(step) || history.may_have_lost_list(removal) {
         verdicts.excuse(Promise::Removed, LISTED);
     } else if history.has_author_lost(removal) {
         verdicts.excuse(Promise::Removed, LOST_DISK);
     } else if writes().any(puts_back) {
-        verdicts.excuse(Promise::Removed, "a retried PUT had the element");
-    } else if is_retried && history.has_rival_arrays(step) {
-        verdicts.excuse(Promise::Removed, "a retry can have gone to a concurrently created array");
+        verdicts.excuse(Promise::Removed, "a retried PUT has set the value");
     } else {
         verdicts.breach(Promise::Removed, end.at, step.node, &format!("{} is undone: {mark} is back", name(removal)));
     }

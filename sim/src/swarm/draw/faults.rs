@@ -9,6 +9,8 @@ const BRIEF_MS: (u64, u64) = (200, 2_000);
 /// Long enough for a force-leave, a trim and a purge.
 const LONG_MS: (u64, u64) = (5_000, 14_000);
 const DOWN_MS: u64 = 200;
+/// How long a machine can take to catch up after a fault.
+pub(super) const CATCH_UP_MS: u64 = 6_000;
 
 pub(super) fn faults(swarm: &Swarm) -> Vec<Fault> {
     let (draw, end_ms) = (&mut Draw::new(swarm.stage.seed, "swarm faults"), swarm.stage.quiet_at_ms);
@@ -26,6 +28,13 @@ pub(super) fn faults(swarm: &Swarm) -> Vec<Fault> {
             let ends_ms = at_ms + for_ms;
             let alone_ms = draw.between(1_000, 6_000).min(end_ms - ends_ms);
             faults.push(Fault::new(ends_ms, Some(alone_ms), isolation(swarm, node)));
+        }
+        // On a slow link, requests can meet a machine that is catching up.
+        if matches!(fault.kind, FaultKind::Partition { .. }) && draw.chance(400) {
+            let ends_ms = at_ms + for_ms;
+            let lag =
+                Fault::new(ends_ms, Some(CATCH_UP_MS.min(end_ms - ends_ms)), FaultKind::Lag { node, extra_ms: 300 });
+            faults.extend((!faults.iter().any(|earlier| are_incompatible(earlier, &lag))).then_some(lag));
         }
         faults.push(fault);
     }

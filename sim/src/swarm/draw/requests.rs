@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use super::faults::CATCH_UP_MS;
 use crate::draw::Draw;
 use crate::scenario::Target;
 use crate::swarm::scenario::{Credential, LEASES, LONG_TTL_S, SET_UP_MS, Step, Swarm, Verb};
@@ -96,7 +97,10 @@ impl<'a> Requests<'a> {
     fn retry_time(&mut self, first_ms: u64) -> u64 {
         let mut begun = self.swarm.stage.faults.iter().filter(|fault| fault.at_ms <= first_ms);
         match begun.find_map(|fault| fault.ends_at_ms().filter(|ends_ms| first_ms < *ends_ms)) {
-            Some(ends_ms) if self.draw.chance(400) => ends_ms + self.draw.between(0, 2_500),
+            Some(ends_ms) if self.draw.chance(400) => {
+                let wait_ms = *self.draw.pick(&[CATCH_UP_MS / 4, CATCH_UP_MS]);
+                ends_ms + self.draw.between(0, wait_ms)
+            }
             Some(_) | None => {
                 let wait_ms = *self.draw.pick(&[20, 300, 3_000, 10_000]);
                 first_ms + self.draw.between(0, wait_ms)

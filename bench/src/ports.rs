@@ -1,23 +1,21 @@
 //! Loopback addresses for servers and proxies.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
-use std::sync::{Mutex, PoisonError};
+use std::sync::atomic::{AtomicU32, Ordering};
 
-const ATTEMPTS_MAX: usize = 100;
+/// Below the ephemeral range, so that no outgoing connection takes a port before its server has bound it.
+const FIRST_PORT: u32 = 10_000;
+const PORTS: u32 = 10_000;
+/// Between the first ports of concurrent benchmarks.
+const SPACING: u32 = 389;
 
-/// An address that is free for TCP and UDP, and that no earlier call returned.
+/// An address that is free for TCP and UDP, and that no recent call returned.
 pub(crate) fn free_address() -> io::Result<SocketAddr> {
-    // The kernel may offer a port again until its server has bound it.
-    static TAKEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
-    for _ in 0..ATTEMPTS_MAX {
-        let address = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?;
-        if UdpSocket::bind(address).is_ok()
-            && TAKEN.lock().unwrap_or_else(PoisonError::into_inner).insert(address.port())
-        {
-            return Ok(address);
-        }
-    }
-    Err(io::Error::other("loopback has no free port"))
+    static NEXT: AtomicU32 = AtomicU32::new(0);
+    let first = std::process::id().wrapping_mul(SPACING);
+    let ports = (0..PORTS).map(|_| FIRST_PORT + first.wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed)) % PORTS);
+    let mut addresses = ports.filter_map(|port| Some(SocketAddr::from((Ipv4Addr::LOCALHOST, port.try_into().ok()?))));
+    let is_free = |address: &SocketAddr| TcpListener::bind(address).is_ok() && UdpSocket::bind(address).is_ok();
+    addresses.find(is_free).ok_or_else(|| io::Error::other("loopback has no free port"))
 }

@@ -470,10 +470,10 @@ pub trait Document: Sized + Send + std::fmt::Debug + 'static {
         DeadlineEffect::default()
     }
 
-    /// The next correction of a request that an actor of this node has attempted. Each is returned once.
+    /// The next correction of a request with an attempt whose actor `may_correct` accepts. Each is returned once.
     #[doc(hidden)]
-    fn correction(&mut self, is_own: &dyn Fn(&Actor) -> bool) -> Option<Correction> {
-        let _ = is_own;
+    fn correction(&mut self, may_correct: &dyn Fn(&Actor) -> bool) -> Option<Correction> {
+        let _ = may_correct;
         None
     }
 

@@ -184,18 +184,18 @@ impl Document for AutomergeDocument {
         chunk::message(bytes).map(lifetime::effect).unwrap_or_default()
     }
 
-    fn correction(&mut self, is_own: &dyn Fn(&Actor) -> bool) -> Option<Correction> {
+    fn correction(&mut self, may_correct: &dyn Fn(&Actor) -> bool) -> Option<Correction> {
         // The indexes in the view are not those that the rules of an earlier release show.
         let state = self.state.as_mut().filter(|_| self.joined.is_none())?;
         while let Some(repeat) = state.repeats.pop_unchecked() {
             let is_attempt = |Applied { header, .. }: &&Applied| {
                 repeat.stamps().any(|stamp| header.seq == stamp.progress.seq && header.actor.0[..] == stamp.author)
             };
-            let own = self.source.changes().iter().filter(is_attempt).find(|change| is_own(&change.header.actor));
-            if let Some(own) = own
+            let mut attempts = self.source.changes().iter().filter(is_attempt);
+            if let Some(attempt) = attempts.find(|change| may_correct(&change.header.actor))
                 && let Some((edit, key)) = repeat.removal(state)
             {
-                return Some(Correction { edit, key, editor: Self::editor(&own.chunk), wall: own.header.wall });
+                return Some(Correction { edit, key, editor: Self::editor(&attempt.chunk), wall: attempt.header.wall });
             }
         }
         None

@@ -67,6 +67,29 @@ fn a_retried_put_neither_doubles_nor_revives_an_element() {
 }
 
 #[test]
+fn an_element_that_an_attempt_has_replaced_counts_as_inserted() {
+    let put = Edit::Put(json!({"l": ["a", "b"]}));
+    for (first, (removed, expected)) in
+        [0, 1].into_iter().flat_map(|it| [(it, (false, &["a", "b"][..])), (it, (true, &["a"]))])
+    {
+        let mut cluster = apart(2, json!({"l": ["a"]}));
+        cluster.patch(1 - first, &board(), json!({"l": ["a", "x"]}));
+        (0..2).for_each(|node| attempt(&mut cluster, node, &put));
+        if removed {
+            remove(&mut cluster, first, 1);
+        }
+        assert_merges_to(cluster, expected);
+    }
+}
+
+#[test]
+fn an_element_that_both_attempts_have_replaced_stays() {
+    let mut cluster = apart(2, json!({"l": ["a", "x", "y"]}));
+    (0..2).for_each(|node| attempt(&mut cluster, node, &Edit::Put(json!({"l": ["a", "b", "b"]}))));
+    assert_merges_to(cluster, &["a", "b", "b"]);
+}
+
+#[test]
 fn of_two_equal_elements_one_stays() {
     let mut cluster = apart(2, json!({"l": []}));
     (0..2).for_each(|node| attempt(&mut cluster, node, &Edit::Put(json!({"l": ["b", "b"]}))));

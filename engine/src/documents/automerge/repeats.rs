@@ -7,8 +7,8 @@
 //!   append one element.
 //! - An element is *revived*: a client removes `c` on A, and B's `c` stays.
 //!
-//! The merge cannot drop such elements, because earlier releases would read other values from the same changes. So the
-//! author of either attempt removes them with a change of its own, before it serves the document again.
+//! The merge cannot drop such elements, because earlier releases would read other values from the same changes. So a
+//! server removes them with a change of its own, before it serves the document again.
 //!
 //! This module finds the pairs of attempts, and [`search`] the elements.
 
@@ -93,10 +93,7 @@ impl Repeats {
         for (request, other) in rivals.into_values() {
             let mut pair = [other, Arc::clone(&attempt)];
             pair.sort_by_key(|attempt| attempt.rank());
-            self.unchecked.insert((Surplus::Revived, self.pairs.len()));
-            if pair.iter().any(|attempt| !attempt.inserted.is_empty()) {
-                self.unchecked.insert((Surplus::Doubled, self.pairs.len()));
-            }
+            self.unchecked.extend([Surplus::Revived, Surplus::Doubled].map(|surplus| (surplus, self.pairs.len())));
             self.pairs.push((request, pair));
         }
     }

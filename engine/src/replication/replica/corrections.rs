@@ -25,8 +25,9 @@ impl<D: Document> Replica<D> {
 
     fn next_correction(&mut self, key: &DocKey) -> Option<Correction> {
         let may_write = !self.is_closed && !self.store.is_full() && !self.index().is_hidden(key);
-        let node = self.store.author.node();
+        let (node, is_leaf) = (self.store.author.node(), self.store.author.is_leaf());
         let (id, document) = self.open.live_content(key).filter(|_| may_write)?;
-        document.correction(&|actor: &Actor| actor.node() == Some(node) || actor.is_of_leaf(node, id))
+        // A leaf can write only in the name of its own user.
+        document.correction(&|actor: &Actor| !is_leaf || actor.is_of_leaf(node, id))
     }
 }

@@ -1,8 +1,10 @@
-//! Finds the elements that a repeated request has doubled or revived. The authors of both attempts choose the same ones.
+//! Finds the elements that a repeated request has doubled or revived. All replicas choose the same ones.
 //!
 //! An insertion *stands in* for an equal one of an attempt if the other attempt has made it, or had no need to make it
 //! because its server held the element. An element is doubled beside a stand-in that stays. It is revived if a client
 //! has removed a stand-in and could not see the element.
+//!
+//! A difference can also replace an element that its body lacks. The new value then counts as an insertion.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -101,24 +103,41 @@ impl Search<'_> {
 
     /// Whether only attempts other than the rival have inserted the element. It belongs to that of the lowest rank.
     fn is_own(&self, Sides { own, rival }: Sides<'_>, element: &Element) -> bool {
-        let has_inserted = |attempt: &Attempt, id: &Id| match self.repeat.surplus {
-            Surplus::Revived => attempt.wrote(*id),
-            Surplus::Doubled => attempt.inserted.contains(id),
+        let has_inserted = |attempt: &Attempt, id: &Id| {
+            self.has_added(attempt, *id)
+                || self.repeat.surplus == Surplus::Revived && attempt.wrote(*id) && !self.is_replacement(*id)
         };
         let may_share = |attempt: &Attempt| attempt.first != rival.first && attempt.rank() >= own.rank();
         let is_shared = |id: &Id| self.repeat.attempts.iter().any(|it| may_share(it) && has_inserted(it, id));
-        let ids = insertions(element);
-        ids.iter().any(|id| has_inserted(own, id)) && ids.iter().all(is_shared)
+        let ids = self.writes(element);
+        ids.iter().any(|id| has_inserted(own, id)) && ids.iter().all(is_shared) && !element.item.is_contested()
+    }
+
+    /// Whether the attempt has put this value into an array that existed.
+    fn has_added(&self, attempt: &Attempt, id: Id) -> bool {
+        attempt.inserted.contains(&id) || attempt.is_difference && attempt.wrote(id) && self.is_replacement(id)
+    }
+
+    /// The operations that have given an element its value.
+    fn writes(&self, element: &Element) -> Vec<Id> {
+        let Item { stored, rivals, .. } = &element.item;
+        let values: Vec<Id> =
+            stored.iter().chain(rivals.iter().flat_map(|rival| &rival.item.stored)).copied().collect();
+        if values.iter().any(|id| self.is_replacement(*id)) { values } else { insertions(element).to_vec() }
+    }
+
+    fn is_replacement(&self, value: Id) -> bool {
+        self.state.merged.position(value).is_none()
     }
 
     /// Counts the stand-ins that stay, by their shape.
     fn live_stand_ins(&self, sides: Sides<'_>, array: &Array, surplus: &BTreeSet<usize>) -> BTreeMap<Digest, isize> {
         let Sides { own, rival } = sides;
         let stands_in =
-            |id: &Id| if rival.inserted.contains(id) { rival.rank() < own.rank() } else { self.was_held(sides, *id) };
+            |id: &Id| if self.has_added(rival, *id) { rival.rank() < own.rank() } else { self.was_held(sides, *id) };
         let mut counts = BTreeMap::new();
         for (_, element) in array.elements.iter().enumerate().filter(|(index, _)| !surplus.contains(index)) {
-            let ids = insertions(element);
+            let ids = self.writes(element);
             if ids.iter().any(stands_in) && !ids.iter().any(|id| self.sees(own, *id)) {
                 *counts.entry(element.item.shape()).or_default() += 1;
             }
@@ -133,9 +152,10 @@ impl Search<'_> {
         let lists = item.stored.iter().chain(item.rivals.iter().flat_map(|rival| &rival.item.stored));
         let is_blind = |by: &Writer| !repeats.corrections.contains(&by.id) && !history.has_seen(by.id, own.first);
         let mut counts = BTreeMap::new();
-        for &id in lists.flat_map(|list| merged.positions(*list)) {
+        for id in lists.flat_map(|list| merged.children(*list)) {
             let Some(node) = merged.node(id).filter(|node| !node.is_live()) else { continue };
-            let stands_in = rival.wrote(id) || self.was_held(sides, id) && !self.sees(own, id);
+            let saw_removal = node.overwritten_by.iter().any(|by| self.sees(own, by.id) && !own.wrote(by.id));
+            let stands_in = rival.wrote(id) || self.was_held(sides, id) && (saw_removal || !self.sees(own, id));
             let was_live = !node.overwritten_by.iter().any(|by| self.sees(rival, by.id));
             let is_removed = stands_in && was_live && node.overwritten_by.iter().any(is_blind);
             if let Some(shape) = node.first_shape() {

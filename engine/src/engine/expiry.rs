@@ -411,7 +411,7 @@ impl Expirer {
     }
 }
 
-fn is_earlier(version: &str) -> bool {
+pub(super) fn is_earlier(version: &str) -> bool {
     EARLIER_VERSIONS.contains(&version)
 }
 

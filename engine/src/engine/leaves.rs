@@ -20,6 +20,21 @@ impl<D: Document> Engine<D> {
         self.replica.become_leaf(editor);
     }
 
+    /// On a server: whether an expected member runs a release that does not know changes which keep a deadline.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_earlier_member(&self) -> bool {
+        let me = self.me().record.node;
+        let mut peers = self.members().filter(|member| member.is_expected() && member.record.node != me);
+        peers.any(|member| super::expiry::is_earlier(&member.record.version))
+    }
+
+    /// On a leaf: takes its server's [`Engine::has_earlier_member`].
+    #[doc(hidden)]
+    pub const fn note_earlier_cluster(&mut self, is_earlier: bool) {
+        self.replica.note_earlier_cluster(is_earlier);
+    }
+
     /// The document's durable state, which can be read on another thread. It has no heads if the document is unknown.
     #[must_use]
     pub fn stored(&self, document: &DocumentId) -> StoredDocument {

@@ -229,10 +229,9 @@ impl Repair {
         self.peers.iter().filter(move |(_, scopes)| holds(scopes)).map(|(peer, _)| *peer)
     }
 
-    /// Counts peers whose root is a current or recent local root.
-    pub(super) fn behind(&self, scope: &Scope) -> usize {
-        let is_behind = |scopes: &&BTreeMap<Scope, PeerScope>| scopes.get(scope).is_some_and(|peer| peer.is_behind);
-        self.peers.values().filter(is_behind).count()
+    /// Whether the peer's root is a current or recent local root.
+    pub(super) fn is_behind(&self, peer: NodeId, scope: &Scope) -> bool {
+        self.peers.get(&peer).and_then(|scopes| scopes.get(scope)).is_some_and(|state| state.is_behind)
     }
 
     pub(super) fn catch_up(&self, peer: NodeId, scope: &Scope) -> CatchUp {

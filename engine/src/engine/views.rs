@@ -284,9 +284,23 @@ impl<D: Document> Engine<D> {
     }
 
     /// Whether every expected member's reported global state is present here. Can hold during writes.
+    ///
+    /// Beyond a full mesh only neighbours report. They stand for the other members while those are alive.
     #[must_use]
     pub fn lacks_nothing(&self) -> bool {
-        self.repair.behind(&Scope::Global) >= self.expected_peers()
+        let me = self.me().record.node;
+        self.membership.members().filter(|member| member.is_expected() && member.record.node != me).all(|member| {
+            let node = member.record.node;
+            self.repair.is_behind(node, &Scope::Global)
+                || member.status == Status::Alive && !self.membership.is_neighbour(&node)
+        })
+    }
+
+    /// Whether a late edit has awaited its replay at this time or later.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_awaited_replay_since(&self, at: Instant) -> bool {
+        self.replica.has_awaited_replay_since(at)
     }
 
     fn expected_peers(&self) -> usize {

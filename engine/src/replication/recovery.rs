@@ -20,6 +20,7 @@
 //!    too stays listed, until an operator applies or dismisses it.
 
 pub(crate) mod damage;
+mod dropped;
 mod holds;
 pub(crate) mod late;
 pub(crate) mod rebuild;
@@ -29,6 +30,7 @@ pub(crate) mod unplaced;
 
 use self::damage::Healing;
 pub(crate) use self::damage::RowCounts;
+use self::dropped::DroppedChanges;
 use self::late::Bases;
 use self::rebuild::{Rebuilds, Rebuilt};
 use self::scrub::Scrub;
@@ -36,12 +38,12 @@ use self::unplaced::UnplacedEdits;
 use super::open::Documents;
 use super::open::queue::Cause;
 use super::retention::Retained;
+use super::retention::actors::number_of;
 use super::retention::purge::Dropped;
 use super::store::Store;
 use super::store::batch::Completion;
 use super::store::records::{Corrupt, DocKey};
-use crate::documents::{Document, DocumentId};
-use crate::faults::planted;
+use crate::documents::{ChangeHeader, Document, DocumentId};
 use crate::retention::HistoryStatus;
 
 /// Each field owns its state. The methods here are those that involve several.
@@ -50,6 +52,7 @@ pub(crate) struct Recovery {
     pub(crate) bases: Bases,
     pub(crate) rebuilds: Rebuilds,
     pub(crate) unplaced: UnplacedEdits,
+    pub(crate) dropped: DroppedChanges,
     pub(crate) healing: Healing,
     pub(crate) scrub: Scrub,
 }
@@ -102,23 +105,22 @@ impl Recovery {
         mut new: Rebuilt,
     ) {
         // This run's actor may have changes that are not in the new log, and must not use their numbers again.
-        if !new.left_out.is_empty() || !matches!(cause, Cause::Base(..)) {
+        if !new.left_out.is_empty() || !new.late_actors.is_empty() || !matches!(cause, Cause::Base(..)) {
             cx.store.author.renew_actors();
         }
+        let is_own = |header: &&ChangeHeader| number_of(&header.actor).is_some_and(|it| new.late_actors.contains(&it));
+        new.left_out.iter().map(|(_, header)| header).filter(is_own).for_each(|header| self.dropped.add(header));
         cx.retained.clear(cx.store, cx.open, key);
         cx.store.extend(std::mem::take(&mut new.writes));
-        if let Some((edits, losers)) = new.edits.take() {
-            self.unplaced.add(cx, id.clone(), edits, losers);
+        match new.edits.take() {
+            Some((edits, losers)) => self.unplaced.add(cx, id.clone(), edits, losers),
+            None => cx.retained.end_actors(cx.store, id.scope(), new.late_actors.iter().copied()),
         }
         match cause {
             Cause::Damage(_) => self.healing.on_salvaged(cx, key, &id, &new),
             Cause::Purged(..) => {
                 self.healing.end(cx, key);
                 cx.retained.purge_left_out(cx.store, key, &new.left_out);
-                // Causal tokens would wait for their changes for ever.
-                let ended = std::mem::take(&mut new.ended_actors);
-                planted!(cx.store.faults(), ReplaysForgotten, let ended = Vec::new());
-                cx.retained.purge_new_actors(cx.store, id.scope(), ended.into_iter());
             }
             Cause::Base(..) => {}
         }

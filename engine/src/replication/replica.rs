@@ -62,6 +62,8 @@ pub(crate) struct Replica<D> {
     totals: BTreeMap<EditId, i64>,
     /// Changes say that they keep the deadline. Earlier releases would not show the editors of such changes.
     marks_kept_deadlines: bool,
+    /// On a leaf: its cluster may have a member of an earlier release.
+    is_cluster_earlier: bool,
     /// The jobs, each after the effects that were in the outbox before it.
     outgoing: VecDeque<Outgoing<D>>,
     /// The engine has left or is fenced.
@@ -88,6 +90,7 @@ impl<D: Document> Replica<D> {
             awaited: AwaitedDots::default(),
             totals: BTreeMap::new(),
             marks_kept_deadlines: false,
+            is_cluster_earlier: false,
             outgoing: VecDeque::new(),
             is_closed: false,
         };

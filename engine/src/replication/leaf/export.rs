@@ -15,7 +15,7 @@ use crate::documents::{
 };
 use crate::faults::Faults;
 use crate::identity::{ChangeHash, NodeId};
-use crate::replication::recovery::replay::{Additions, LateChanges};
+use crate::replication::recovery::replay::{Additions, LateChanges, show_losers};
 use crate::replication::store::base::{Fit, Rank};
 use crate::replication::store::index::etag;
 use crate::replication::store::records::{DocKey, DocumentRecord, Snapshot, StoredChange, changes_between};
@@ -213,6 +213,31 @@ impl StoredDocument {
         };
         let segments = catch_unwind(AssertUnwindSafe(|| changes.segments::<D>(&first.hash))).ok()??;
         Additions::of(first, &segments)
+    }
+
+    /// Puts a leaf's values that have lost a conflict into `value`, the document at `heads`. Skips those that had lost
+    /// at the `earlier` heads already.
+    #[doc(hidden)]
+    pub fn show_losers<D: Document>(
+        &self,
+        scan: Scan<'_>,
+        node: NodeId,
+        [earlier, heads]: [&[ChangeHash]; 2],
+        value: &mut Value,
+    ) {
+        let Some(record) = &self.record else { return };
+        let Some((stored, log)) = self.whole_log::<D>(scan) else { return };
+        let conflicts_at = |heads: &[ChangeHash]| {
+            let later = log.lacking(heads).filter(|_| !heads.is_empty())?;
+            let is_applied =
+                |order: u32| log.quarantined(order as usize).is_none() && later.binary_search(&order).is_err();
+            let changes = Chunks::of(stored.changes.iter().filter(|change| is_applied(change.order)), record.verified);
+            let mut document = changes.build::<D>(&self.id, stored.base_snapshot()).ok()?.document;
+            catch_unwind(AssertUnwindSafe(|| document.conflicts())).ok()
+        };
+        let own = log.actors().filter(|actor| actor.is_of_leaf(node, &self.id)).filter_map(Actor::node);
+        let (own, conflicts) = (own.map(|node| node.to_string()).collect(), conflicts_at(heads).unwrap_or_default());
+        show_losers(value, &conflicts, &own, || conflicts_at(earlier).unwrap_or_default());
     }
 
     /// The sequence number of the actor's latest change, trimmed or not. Zero if it has none.

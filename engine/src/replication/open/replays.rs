@@ -6,6 +6,7 @@
 use super::Documents;
 use super::queue::Waiter;
 use crate::documents::{Actor, Document, Scope};
+use crate::replication::store::batch::Origin;
 use crate::replication::store::records::DocKey;
 
 #[derive(Debug)]
@@ -34,12 +35,21 @@ impl<D: Document> Documents<D> {
         is_due
     }
 
-    /// Queues a look at the content of a deleted document that may record replays. Only a trim causes late changes.
-    pub(crate) fn want_replays_of_tombstone(&mut self, key: DocKey) {
+    /// Queues a look at the content of a deleted document that may record replays. An untrimmed one does so only if a
+    /// replay has created it, so the first server with the delete looks for all.
+    pub(crate) fn want_replays_of_tombstone(&mut self, key: DocKey, origin: Origin) {
         let record = self.cache.get(&key).and_then(|open| open.record.as_ref());
-        if let Some(changes) = record.filter(|it| it.deleted && it.base.changes > 0).map(|it| it.changes as usize) {
-            self.want_replays(key, changes);
+        let is_first = matches!(origin, Origin::Here | Origin::Leaf);
+        if let Some(changes) = record.filter(|it| it.deleted && (is_first || it.base.changes > 0)).map(|it| it.changes)
+        {
+            self.want_replays(key, changes as usize);
         }
+    }
+
+    /// What the content records. Nothing if it is not in memory, or if the document is deleted.
+    pub(crate) fn replayed_of_live(&mut self, key: &DocKey) -> Vec<(Actor, u64)> {
+        let open = self.cache.get_mut(key).filter(|open| open.record.as_ref().is_some_and(|record| !record.deleted));
+        open.and_then(|open| open.content_mut()).map(|document| document.replayed()).unwrap_or_default()
     }
 
     /// The replayed actors that have no change in the log. `None` unless the document is deleted.

@@ -53,8 +53,8 @@ pub(crate) struct Rebuilt {
     pub(super) left_out: Vec<(Bytes, ChangeHeader)>,
     /// With the fields in which this node's edits had lost a conflict.
     pub(super) edits: Option<(Edits, Vec<String>)>,
-    /// This node's actors that have only edited a purged document. No replay records their changes.
-    pub(super) ended_actors: Vec<u128>,
+    /// This node's actors that have lost changes, other than by damage.
+    pub(super) late_actors: Vec<u128>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -114,17 +114,8 @@ impl Rebuild {
             |actor: &Actor| actor.node() == Some(self.node) || actor.is_of_leaf(self.node, &self.genesis);
         let is_own = |header: &ChangeHeader| is_own_actor(&header.actor);
         // Includes those whose changes this node has trimmed by itself.
-        let late_actors = || log.actors().filter(|actor| is_own_actor(actor) && new.log.greatest_seq(actor) == 0);
-        let recreates = |header: &&ChangeHeader| {
-            let is_first_edit = header.seq == 1 && header.kind == ChangeKind::Edit;
-            is_first_edit && !purged.contains(&header.actor) && header.deps.iter().all(|dep| log.is_delete(dep))
-        };
-        let recreation = left_out().rfind(recreates);
-        if base.is_none() {
-            let since = left_out().skip_while(|header| Some(header.hash) != recreation.map(|first| first.hash));
-            let continuing: BTreeSet<&Actor> = since.map(|header| &header.actor).collect();
-            new.ended_actors = late_actors().filter(|it| !continuing.contains(it)).filter_map(number_of).collect();
-        }
+        let is_late = |actor: &&Actor| is_own_actor(actor) && new.log.greatest_seq(actor) < log.greatest_seq(actor);
+        new.late_actors = log.actors().filter(is_late).filter_map(number_of).collect();
         let dropped_heads: Vec<_> = log.live_heads().into_iter().filter(|head| !new.log.includes(log, head)).collect();
         let only_deletes = dropped_heads.iter().all(|head| log.is_delete(head));
         // The cluster purges the actor of a late delete once the document is deleted there too.
@@ -153,7 +144,7 @@ impl Rebuild {
         let written = || new.left_out.iter().filter(|(_, header)| header.ops > 0).map(|(chunk, _)| chunk);
         edits.ttl_ms = written().next_back().and_then(D::lifetime).map(|lifetime| lifetime.full_ms);
         edits.keeps_deadline = written().all(|chunk| D::deadline_effect(chunk) == DeadlineEffect::Keeps);
-        edits.late_actors = late_actors().filter_map(number_of).collect();
+        edits.late_actors.clone_from(&new.late_actors);
         let verified = self.record.as_ref().map_or(0, |record| record.verified);
         let changes = LateChanges {
             genesis: &self.genesis,
@@ -164,17 +155,23 @@ impl Rebuild {
             faults: self.faults,
         };
         if base.is_none() {
-            if let Some(header) = recreation {
-                let authors = if is_own(header) { Authors::ThisNode } else { Authors::Peers };
-                edits.set_segments(changes.segments::<D>(&header.hash), authors);
-                edits.created_by = number_of(&header.actor);
+            let recreates = |header: &ChangeHeader| {
+                let is_first_edit = header.seq == 1 && header.kind == ChangeKind::Edit;
+                is_first_edit && !purged.contains(&header.actor) && header.deps.iter().all(|dep| log.is_delete(dep))
+            };
+            // What the last recreation has seen was deleted. Concurrent edits were not.
+            let last = left_out().rfind(|header| recreates(header));
+            let deleted = last.map(|last| with_ancestors(last.deps.iter().copied().collect(), &old.headers));
+            let is_live = |header: &ChangeHeader| deleted.as_ref().is_some_and(|all| !all.contains(&header.hash));
+            let begins =
+                |header: &&ChangeHeader| is_live(header) && (recreates(header) || is_own(header) && header.ops > 0);
+            let since = || left_out().skip_while(|header| !begins(header));
+            if let Some(first) = since().next() {
+                edits.set_segments(changes.segments::<D>(&first.hash), Authors::of(since().map(is_own)));
+                edits.created_by = number_of(&first.actor).filter(|_| recreates(first));
             }
         } else if can_merge {
-            let authors = match left_out().filter(|header| is_own(header)).count() {
-                0 => Authors::Peers,
-                own if own < new.left_out.len() => Authors::Mixed,
-                _ => Authors::ThisNode,
-            };
+            let authors = Authors::of(left_out().map(is_own));
             let is_applied = |hash: &ChangeHash| log.index_of(hash).is_some_and(|at| log.quarantined(at).is_none());
             let first = left_out().map(|header| header.hash).find(is_applied);
             edits.set_segments(first.and_then(|first| changes.segments::<D>(&first)), authors);
@@ -243,7 +240,7 @@ impl Rebuild {
             terms,
             left_out,
             edits: None,
-            ended_actors: Vec::new(),
+            late_actors: Vec::new(),
         }
     }
 }

@@ -28,7 +28,7 @@ use std::collections::BTreeSet;
 use serde_json::{Map, Value};
 
 pub use self::additions::Additions;
-pub(super) use self::losers::show_losers;
+pub(crate) use self::losers::show_losers;
 use self::plan::{Permit, Plan, WHOLE};
 use self::segments::KeyedIncrement;
 pub(crate) use self::segments::{Details, LateChanges, Segment};

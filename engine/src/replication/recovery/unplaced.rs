@@ -17,6 +17,7 @@ use crate::documents::{Document, DocumentId, exact};
 use crate::faults::{Faults, planted};
 use crate::replication::open::edit::Renewal;
 use crate::replication::open::queue::Waiter;
+use crate::replication::retention::actors::number_of;
 use crate::replication::store::Store;
 use crate::replication::store::batch::Completion;
 use crate::replication::store::index::Index;
@@ -52,7 +53,7 @@ pub(super) struct Edits {
     /// No edit said anything about the deadline.
     #[serde(skip)]
     pub(super) keeps_deadline: bool,
-    /// This node's actors of which the cluster has no change.
+    /// This node's actors that have late changes.
     #[serde(skip)]
     pub(super) late_actors: Vec<u128>,
 }
@@ -64,6 +65,14 @@ pub(super) enum Authors {
     Peers,
     Mixed,
     ThisNode,
+}
+
+impl Authors {
+    /// Takes for each late change whether this node has made it.
+    pub(super) fn of(are_own: impl Iterator<Item = bool>) -> Self {
+        let authors = are_own.map(|is_own| if is_own { Self::ThisNode } else { Self::Peers });
+        authors.reduce(|all, next| if all == next { all } else { Self::Mixed }).unwrap_or_default()
+    }
 }
 
 impl Edits {
@@ -366,11 +375,14 @@ impl UnplacedEdits {
         if outcome.has_written {
             cx.store.outbox.notify(Notice::Repeated { document: document.clone() });
         }
-        // The record of a replay ends with the document. A restored disk must not create the document again after that.
+        // A restored disk must not create the document again. The record of a replay prevents that, and a delete purges
+        // the actors that it names. An earlier purge could reach a server before the replay, and release a causal token.
+        let recorded = cx.open.replayed_of_live(&key);
+        let is_recorded = |actor: &u128| recorded.iter().any(|(it, _)| number_of(it) == Some(*actor));
         let is_replayed = may_write && (outcome.has_written || outcome.conflicts.is_empty());
         planted!(cx.store.faults(), CreatorKept, let is_replayed = false);
         let creators = edits.segments.iter().flatten().filter_map(Segment::creator);
-        let creators: Vec<u128> = creators.chain(edits.created_by).collect();
+        let creators: Vec<u128> = creators.chain(edits.created_by).filter(|it| !is_recorded(it)).collect();
         if is_replayed && !creators.is_empty() {
             cx.retained.purge_actors(cx.store, document.scope(), creators, None);
         }
@@ -381,12 +393,9 @@ impl UnplacedEdits {
                 self.save(cx.store, number, Some(entry).filter(|entry| !entry.fields.is_empty()));
             }
         } else if let Some(present) = cx.open.value(&key) {
-            // A deleted document cannot record what became of the changes, and causal tokens would wait for them.
-            let is_over = present.is_none();
-            planted!(cx.store.faults(), ReplaysForgotten, let is_over = false);
-            if is_over {
-                cx.retained.purge_new_actors(cx.store, entry.document.scope(), entry.edits.late_actors.iter().copied());
-            }
+            let is_done = |actor: &u128| recorded.iter().any(|(it, last)| number_of(it) == Some(*actor) && *last > 0);
+            let unrecorded = entry.edits.late_actors.iter().copied().filter(|actor| !is_done(actor));
+            cx.retained.end_actors(cx.store, entry.document.scope(), unrecorded);
             let is_equal = outcome.is_whole_conflict() && parsed(entry.edits.value.as_ref()) == present;
             let is_done = is_equal || is_settled && entry.fields.is_empty();
             self.save(cx.store, number, (!is_done).then(|| entry.after_replay(outcome, present.is_some())));

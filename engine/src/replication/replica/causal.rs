@@ -8,7 +8,7 @@ use crate::causal::{CausalToken, CoveredState, DOTS_MAX, Dot, Tag, prefix};
 use crate::documents::{Actor, Document, DocumentId, Log, Scope};
 use crate::identity::ChangeHash;
 use crate::replication::open::queue::Task;
-use crate::replication::retention::actors::number_of;
+use crate::replication::retention::actors::{end_of, number_of};
 use crate::replication::store::index::etag;
 use crate::replication::store::records::{DocKey, SCOPE_TAG_BYTES};
 use crate::stats::Stats;
@@ -20,31 +20,62 @@ const SEARCHED_CHANGES_MAX: usize = 64;
 const AWAITED_MAX: usize = 16_384;
 
 /// The dots that tokens wait for. Each is judged as soon as its log has loaded, because a busy cache evicts the log
-/// before the token's next look. A verdict is the index position at which the document held the dot.
+/// before the token's next look.
 #[derive(Debug, Default)]
-pub(super) struct AwaitedDots(BTreeMap<(DocKey, [u8; 16], u64), Option<u64>>);
+pub(super) struct AwaitedDots {
+    /// With the index position at which the document held the dot.
+    sought: BTreeMap<(DocKey, [u8; 16], u64), Option<u64>>,
+    /// For tokens that are being issued: the dots of a document's heads, with its index position.
+    heads: BTreeMap<DocKey, Option<(u64, Vec<Dot>)>>,
+}
+
+enum Covered {
+    /// The document is absent or damaged.
+    Nothing,
+    NeedsLog,
+    State(Etag, Vec<Dot>),
+}
 
 impl AwaitedDots {
+    fn add_heads(&mut self, key: DocKey) {
+        if self.heads.len() >= AWAITED_MAX {
+            self.heads.clear();
+        }
+        self.heads.insert(key, None);
+    }
+
+    fn wants_heads(&self, key: DocKey) -> bool {
+        self.heads.get(&key).is_some_and(Option::is_none)
+    }
+
+    fn note_heads(&mut self, key: DocKey, position: u64, dots: Vec<Dot>) {
+        self.heads.insert(key, Some((position, dots)));
+    }
+
+    fn heads(&self, key: DocKey, position: u64) -> Option<Vec<Dot>> {
+        self.heads.get(&key)?.as_ref().filter(|(at, _)| *at == position).map(|(_, dots)| dots.clone())
+    }
+
     fn add(&mut self, key: DocKey, dots: &[Dot]) {
-        if self.0.len() >= AWAITED_MAX {
-            self.0.clear();
+        if self.sought.len() >= AWAITED_MAX {
+            self.sought.clear();
         }
         for dot in dots {
-            self.0.entry((key, dot.actor, dot.seq)).or_default();
+            self.sought.entry((key, dot.actor, dot.seq)).or_default();
         }
     }
 
     fn of(&self, key: DocKey) -> Vec<Dot> {
-        let dots = self.0.range((key, [0; 16], 0)..=(key, [u8::MAX; 16], u64::MAX));
+        let dots = self.sought.range((key, [0; 16], 0)..=(key, [u8::MAX; 16], u64::MAX));
         dots.map(|(&(_, actor, seq), _)| Dot { actor, seq }).collect()
     }
 
     fn note_held(&mut self, key: DocKey, dot: &Dot, position: u64) {
-        self.0.insert((key, dot.actor, dot.seq), Some(position));
+        self.sought.insert((key, dot.actor, dot.seq), Some(position));
     }
 
     fn was_held(&self, key: DocKey, dot: &Dot, position: u64) -> bool {
-        self.0.get(&(key, dot.actor, dot.seq)) == Some(&Some(position))
+        self.sought.get(&(key, dot.actor, dot.seq)) == Some(&Some(position))
     }
 }
 
@@ -59,16 +90,15 @@ impl<D: Document> Replica<D> {
         stats: &mut Stats,
     ) -> bool {
         let key = self.index().key(id);
-        let Some(record) = self.index().record(&key).filter(|_| !self.index().is_hidden(&key)) else { return true };
-        let Some(log) = self.cached_log(&key) else {
-            self.load_log(key, now, stats);
-            return false;
+        let (etag, dots) = match self.state_to_cover(key, edited) {
+            Covered::Nothing => return true,
+            Covered::State(etag, dots) => (etag, dots),
+            Covered::NeedsLog => {
+                self.awaited.add_heads(key);
+                self.load_log(key, now, stats);
+                return false;
+            }
         };
-        // One change takes less room than the heads that concurrent edits have added since.
-        let latest = (0..record.changes as usize).rev().take(SEARCHED_CHANGES_MAX);
-        let own = edited.and_then(|edited| latest.filter_map(|at| log.hash(at)).find(|hash| etag(&[**hash]) == edited));
-        let heads = own.map_or(record.heads.as_slice(), std::slice::from_ref);
-        let Some(dots) = dots_of(log, heads) else { return false };
         token.replace(CoveredState {
             zone: match id.scope() {
                 Scope::Global => None,
@@ -76,10 +106,28 @@ impl<D: Document> Replica<D> {
             },
             name: prefix(&key.0[SCOPE_TAG_BYTES..]),
             is_system: id.collection().starts_with("knot."),
-            etag: prefix(&etag(heads).0),
+            etag: prefix(&etag.0),
             dots,
         });
         true
+    }
+
+    fn state_to_cover(&self, key: DocKey, edited: Option<Etag>) -> Covered {
+        let (record, log) =
+            (self.index().record(&key).filter(|_| !self.index().is_hidden(&key)), self.cached_log(&key));
+        // One change takes less room than the heads that concurrent edits have added since.
+        let own = record.as_ref().zip(log).zip(edited).and_then(|((record, log), edited)| {
+            let latest = (0..record.changes as usize).rev().take(SEARCHED_CHANGES_MAX);
+            let hash = latest.filter_map(|at| log.hash(at)).find(|hash| etag(&[**hash]) == edited)?;
+            dots_of(log, &[*hash])
+        });
+        let dots = own.or_else(|| Some(vec![self.recovery.dropped.dot_of(edited?)?]));
+        if let Some((edited, dots)) = edited.zip(dots) {
+            return Covered::State(edited, dots);
+        }
+        let Some(record) = record else { return Covered::Nothing };
+        let dots = log.map_or_else(|| self.awaited.heads(key, record.sequence), |log| dots_of(log, &record.heads));
+        dots.map_or(Covered::NeedsLog, |dots| Covered::State(etag(&record.heads), dots))
     }
 
     /// Whether no read here can return an earlier state than `state`. False while a log loads.
@@ -119,6 +167,12 @@ impl<D: Document> Replica<D> {
 
     /// Call while the log is in memory. Returns the number of durable changes if a token still misses a dot.
     pub(super) fn judge_awaited(&mut self, key: DocKey) -> Option<usize> {
+        if self.awaited.wants_heads(key)
+            && let Some((record, log)) = self.index().record(&key).zip(self.cached_log(&key))
+            && let Some(heads) = dots_of(log, &record.heads)
+        {
+            self.awaited.note_heads(key, record.sequence, heads);
+        }
         let dots = self.awaited.of(key);
         let (record, mut misses) = (dots.first().and_then(|_| self.index().record(&key))?, false);
         for dot in dots {
@@ -147,7 +201,8 @@ impl<D: Document> Replica<D> {
     }
 
     fn is_dot_purged(&self, scope: &Scope, dot: &Dot) -> bool {
-        self.retained.is_number_purged(scope, u128::from_be_bytes(dot.actor)) == Some(true)
+        let actor = u128::from_be_bytes(dot.actor);
+        [actor, end_of(actor)].into_iter().any(|number| self.retained.is_number_purged(scope, number) == Some(true))
     }
 
     /// `None` also while the index does not describe the log's rows.

@@ -145,7 +145,7 @@ impl<D: Document> Replica<D> {
         let editor = author.editor_of(name, editor);
         let (faults, is_system) = (self.store.faults(), is_system(name.collection()));
         let faults = if is_system { faults.with_nodes_max(None) } else { faults };
-        let keeps_deadline = self.marks_kept_deadlines && renewal.is_silent() && !is_system;
+        let keeps_deadline = self.marks_kept_deadlines && !self.is_cluster_earlier && renewal.is_silent() && !is_system;
         planted!(faults, PatchRemovesDeadline, let keeps_deadline = false);
         let by =
             Signature { actor: &actor, wall, editor, key: once, replays, lifetime, renews, keeps_deadline, faults };
@@ -171,9 +171,10 @@ impl<D: Document> Replica<D> {
     }
 
     /// The record of a replay ends with its document. The purge of its actors outlasts that, so a causal token that
-    /// names one of their changes is still answered.
+    /// names one of their changes is still answered, and a restored disk does not create the document again.
     pub(super) fn purge_replayed(&mut self, key: DocKey) {
         planted!(self.store.faults(), ReplaysForgotten, return);
+        planted!(self.store.faults(), CreatorKept, return);
         if let Some((scope, actors)) = self.open.replayed_of_tombstone(&key) {
             self.retained.purge_new_actors(&mut self.store, &scope, actors.iter().filter_map(number_of));
         }
@@ -195,7 +196,7 @@ impl<D: Document> Replica<D> {
         }
         self.retained.on_appended(key, header);
         if header.kind == ChangeKind::Delete {
-            self.open.want_replays_of_tombstone(key);
+            self.open.want_replays_of_tombstone(key, origin);
         }
         // A healed document must be unhidden before its record is durable, or the change feed would skip it.
         let (recovery, mut cx) = self.recovery();

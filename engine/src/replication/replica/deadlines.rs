@@ -65,6 +65,10 @@ impl<D: Document> Replica<D> {
         self.marks_kept_deadlines = marks;
     }
 
+    pub(crate) const fn note_earlier_cluster(&mut self, is_earlier: bool) {
+        self.is_cluster_earlier = is_earlier;
+    }
+
     pub(crate) fn keep_history_of(&mut self, patterns: BTreeSet<String>) {
         planted!(self.store.faults(), LeafHistoryTrimmed, return);
         self.retained.keep_history_of(patterns);

@@ -21,6 +21,13 @@ pub(crate) fn number_of(actor: &Actor) -> Option<u128> {
     Some(u128::from(u64::from_be_bytes(*node)) << 64 | u128::from(u64::from_be_bytes(*suffix)))
 }
 
+/// A number that no actor has. Once it is purged, the changes of `actor` that the cluster lacks will never arrive.
+///
+/// Purging the actor itself would say so too, but would also remove every copy of its changes without listing them.
+pub(crate) const fn end_of(actor: u128) -> u128 {
+    actor ^ 1 << 63
+}
+
 #[derive(Debug)]
 pub(super) struct OwnActors {
     node: NodeId,
@@ -33,7 +40,7 @@ pub(super) struct OwnActors {
 impl OwnActors {
     pub(super) fn new(node: NodeId, boot: &Boot, scope: &Scope) -> Self {
         let material = [&boot.0[..], scope.to_string().as_bytes()].concat();
-        // Halved, so that counting up cannot overflow.
+        // Halved, so that counting up cannot overflow, and the upper half is left for `end_of`.
         let first = leading_u64(&blake3::derive_key("knot 2026 first actor", &material)) / 2;
         Self { node, first, next: first, generation: 0 }
     }

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::Retained;
-use super::actors::{PurgedActors, number_of};
+use super::actors::{PurgedActors, end_of, number_of};
 use crate::documents::{Actor, ChangeHeader, Document, Scope};
 use crate::faults::planted;
 use crate::identity::{ChangeHash, NodeId};
@@ -82,6 +82,15 @@ impl<D: Document> Retained<D> {
         if !news.is_empty() {
             self.purge_actors(store, scope, news, None);
         }
+    }
+
+    /// Stops causal tokens from waiting for late changes of this node whose replay no document records.
+    pub(crate) fn end_actors(&mut self, store: &mut Store, scope: &Scope, actors: impl Iterator<Item = u128>) {
+        planted!(store.faults(), ReplaysForgotten, return);
+        planted!(store.faults(), ReplayUnrecorded, return);
+        let ends: Vec<u128> =
+            actors.filter(|it| self.is_number_purged(scope, *it) == Some(false)).map(end_of).collect();
+        self.purge_new_actors(store, scope, ends.into_iter());
     }
 
     /// Also announces them to all peers.

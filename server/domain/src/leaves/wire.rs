@@ -100,6 +100,8 @@ pub(super) enum Addendum {
     CreationsPurged,
     /// After each later grant: the documents that the leaf may hold. It must remove all others.
     Readable(Coverage),
+    /// After a pong that is not [`Addendum::Copied`]: all members understand a change that says it keeps the deadline.
+    KeepsDeadlines,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

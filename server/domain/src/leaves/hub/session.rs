@@ -412,9 +412,11 @@ impl HubSession<'_> {
     }
 
     async fn pong(&self, progress: &mut Progress) -> Result<Response, Problem> {
+        let is_earlier = self.hub.accounts.handle().query(|engine, _| engine.has_earlier_member()).await?;
+        progress.addendum = (self.welcome.is_some() && !is_earlier).then_some(Addendum::KeepsDeadlines);
         if progress.is_listed {
             let (is_copied, is_outdated) = self.listing.review().await?;
-            progress.addendum = is_copied.then_some(Addendum::Copied);
+            progress.addendum = is_copied.then_some(Addendum::Copied).or(progress.addendum.take());
             progress.is_report_due |= is_outdated;
         }
         if progress.is_report_due && self.budget.take_listing() {

@@ -42,6 +42,8 @@ pub(super) struct Connection {
     pub(super) url: Option<String>,
     /// As of the last pong.
     pub(super) is_copied: bool,
+    /// As of the last pong. See [`Addendum::KeepsDeadlines`].
+    pub(super) keeps_deadlines: bool,
     /// See [`Addendum::Welcome`].
     pub(super) is_push_lost: bool,
     /// See [`Addendum::Welcome`]. Release 4847fd2 reports none.
@@ -91,6 +93,7 @@ impl Connection {
                     | Addendum::Copied
                     | Addendum::PushLost
                     | Addendum::CreationsPurged
+                    | Addendum::KeepsDeadlines
                     | Addendum::Readable(_),
                 )
                 | None => (None, None, false, Vec::new()),
@@ -108,6 +111,7 @@ impl Connection {
                 token_actor,
                 url,
                 is_copied: false,
+                keeps_deadlines: false,
                 is_push_lost,
                 runs,
             })
@@ -122,6 +126,7 @@ impl Connection {
     pub(super) async fn ping(&mut self, request: &Request) -> Result<Response, Ended> {
         let (response, addendum) = self.exchange(request).await?;
         self.is_copied = matches!(addendum, Some(Addendum::Copied));
+        self.keeps_deadlines = matches!(addendum, Some(Addendum::KeepsDeadlines));
         Ok(response)
     }
 

@@ -31,16 +31,22 @@ impl Receipt {
         let mut verdicts = store.verdicts.subscribe();
         // Under constant writes, something is always unsent. Each confirmation moves `before`, and pushes do not
         // overlap. So the push behind the third value began after the first value was seen, and included the write.
-        let mut seen = Vec::new();
+        // A replay writes the edit anew, so the count begins again.
+        let (mut seen, mut looked_at) = (Vec::new(), None);
         while store.selection().contains(id) {
             let wanted = id.clone();
             let query = move |engine: &ServerEngine, now| {
                 let before = engine.unsent().get(&wanted).map(|unsent| unsent.before.clone());
-                (before, engine.history_status(now).unplaced > 0)
+                let has_replayed = looked_at.is_some_and(|at| engine.has_awaited_replay_since(at));
+                (before, engine.history_status(now).unplaced > 0, has_replayed, now)
             };
-            let Ok((before, is_replaying)) = store.handle().query(query).await else { break };
+            let Ok((before, is_replaying, has_replayed, now)) = store.handle().query(query).await else { break };
             if store.inspect(|saved| saved.last_refused) != self.last_refused {
                 break;
+            }
+            looked_at = Some(now);
+            if has_replayed {
+                seen.clear();
             }
             match before {
                 _ if is_replaying => seen.clear(),

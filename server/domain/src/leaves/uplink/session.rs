@@ -325,6 +325,11 @@ impl<'a> UplinkSession<'a> {
         let now = self.store.clock.now();
         self.store.observed().last_contact = Some(now);
         self.store.set_warning(Warning::Copied, self.connection.is_copied);
+        let keeps_deadlines = self.connection.keeps_deadlines;
+        if !self.connection.is_copied && self.store.inspect(|saved| saved.keeps_deadlines) != keeps_deadlines {
+            self.store.save(|saved| saved.keeps_deadlines = keeps_deadlines).await.ok();
+            self.store.attribute_edits().await?;
+        }
         let interval = if self.connection.link.has_progress { PING_INTERVAL } else { HEARTBEAT };
         (self.leaves, self.ping_at) = (leaves, Instant::now() + interval);
         if let Some(servers) = servers {

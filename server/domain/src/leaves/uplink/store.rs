@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use knot_engine::documents::{Actor, AutomergeDocument, DocumentId, Editor};
 use knot_engine::transfer::{Additions, Scan, StoredDocument, Transfer};
-use knot_engine::{Boot, ClusterId, EditError, ReadError, Summary, Table, Unplaced, UnplacedReason, Write};
+use knot_engine::{Boot, ChangeHash, ClusterId, EditError, ReadError, Summary, Table, Unplaced, UnplacedReason, Write};
 use knot_node::handle::{Handle, ServerEngine, Stopped};
 use knot_node::storage::{Query, Storage, StorageError, for_each_row, read_meta};
 use serde::{Deserialize, Serialize};
@@ -70,6 +70,8 @@ pub(super) struct Saved {
     /// Runs of servers that were in the cluster when it held all that the leaf held. A restore from a copy of the data
     /// folder leaves no trace but a new run.
     pub(super) synced_runs: Vec<Boot>,
+    /// All members of the cluster understood a change that says it keeps the deadline.
+    pub(super) keeps_deadlines: bool,
     pub(super) token_actor: Option<Vec<u8>>,
     pub(super) last_push: Option<LastPush>,
     pub(super) last_refused: u64,
@@ -184,8 +186,12 @@ impl Store {
     }
 
     pub(super) async fn attribute_edits(&self) -> Result<(), Stopped> {
-        let editor = self.saved().user.as_deref().and_then(Editor::new);
-        self.handle().look(|engine, _| engine.become_leaf(editor)).await
+        let Saved { user, keeps_deadlines, .. } = self.saved();
+        let attribute = move |engine: &mut ServerEngine, _| {
+            engine.become_leaf(user.as_deref().and_then(Editor::new));
+            engine.note_earlier_cluster(!keeps_deadlines);
+        };
+        self.handle().look(attribute).await
     }
 
     pub(super) fn saved(&self) -> Saved {
@@ -504,12 +510,30 @@ impl Store {
             && let Ok(after) = version(vec![unsent.last]).await?
         {
             let before = version(unsent.before.clone()).await?.ok().filter(|before| !before.deleted);
-            let patch = || difference(before.as_ref().map(|before| &before.value), after.value.clone());
+            let value =
+                self.with_losers(stored.clone(), [unsent.before.clone(), vec![unsent.last]], after.value).await?;
+            let patch = || difference(before.as_ref().map(|before| &before.value), value.clone());
             let additions = self.additions(stored.clone()).await?;
-            return Ok((!after.deleted).then(|| Edits { additions, ..Edits::new(patch(), &after.value) }));
+            return Ok((!after.deleted).then(|| Edits { additions, ..Edits::new(patch(), &value) }));
         }
-        let value = self.records.read(stored.id.collection(), stored.id.key()).await?;
-        Ok(value.map(|value| Edits::new(value.clone(), &value)))
+        let Some(value) = self.records.read(stored.id.collection(), stored.id.key()).await? else { return Ok(None) };
+        let value = self.with_losers(stored.clone(), [Vec::new(), stored.heads().to_vec()], value).await?;
+        Ok(Some(Edits::new(value.clone(), &value)))
+    }
+
+    /// An edit can have lost against a pulled one. The entry is its last copy.
+    async fn with_losers(
+        &self,
+        stored: StoredDocument,
+        [earlier, heads]: [Vec<ChangeHash>; 2],
+        mut value: Value,
+    ) -> Result<Value, Stopped> {
+        let node = self.handle().node_id().await?;
+        let show = move |scan: Scan<'_>| {
+            stored.show_losers::<AutomergeDocument>(scan, node, [&earlier, &heads], &mut value);
+            value
+        };
+        self.handle().with_scan(show).await
     }
 
     async fn may_have_expired(&self, stored: &StoredDocument) -> Result<bool, Stopped> {

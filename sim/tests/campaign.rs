@@ -257,6 +257,6 @@ fn a_scenario_goes_to_a_file_and_back() {
     std::fs::write(&file, "quiet_at_ms = 1\nnodes = []\n").expect("written");
     let refused = knot_sim(&["run", "--scenario", path]);
     assert_eq!(refused.status.code(), Some(2), "{refused:?}");
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("2 to 64"), "{refused:?}");
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("2 to 1000"), "{refused:?}");
     std::fs::remove_dir_all(dir).expect("removed");
 }

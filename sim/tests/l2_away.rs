@@ -1,6 +1,6 @@
 //! Servers and leaves that were away, in simulation.
 
-use knot_sim::checker::Invariant::{self, AcknowledgedKept, DeletedStaysDeleted, NoPhantom, ReadsOwnWrites};
+use knot_sim::checker::Invariant::{self, AcknowledgedKept, Answered, NoPhantom, ReadsOwnWrites};
 use knot_sim::l2::away::{Absence, Sabotage, absences, run};
 
 use crate::sabotage::is_found;
@@ -51,8 +51,8 @@ fn a_second_replay_is_found() {
 }
 
 #[test]
-fn a_second_creation_is_found() {
-    assert_found(Sabotage::CreatorKept, returns_twice, (DeletedStaysDeleted, "is undone"));
+fn a_creator_that_is_never_purged_is_found() {
+    assert_found(Sabotage::CreatorKept, returns_twice, (Answered, "[token arrives]"));
 }
 
 #[test]

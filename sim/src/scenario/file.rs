@@ -20,11 +20,17 @@ impl Scenario {
     /// # Errors
     /// Syntax errors name the line; validation errors name the entry.
     pub fn from_toml(text: &str) -> Result<Self, ScenarioError> {
+        let scenario = Self::parse(text)?;
+        scenario.check().map_err(ScenarioError::Invalid)?;
+        Ok(scenario)
+    }
+
+    /// Checks only the keys.
+    pub(crate) fn parse(text: &str) -> Result<Self, ScenarioError> {
         let expanded = with_groups_expanded(text).map_err(ScenarioError::Invalid)?;
         let mut scenario: Self = toml::from_str(expanded.as_deref().unwrap_or(text)).map_err(Box::new)?;
         check_keys(text, &scenario.faults).map_err(ScenarioError::Invalid)?;
         scenario.operations.sort_by_key(|operation| operation.at_us);
-        scenario.check().map_err(ScenarioError::Invalid)?;
         Ok(scenario)
     }
 

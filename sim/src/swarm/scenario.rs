@@ -109,7 +109,7 @@ impl Swarm {
             return Ok(None);
         };
         steps.sort_by_key(|step| step.at_ms);
-        let (stage, settings) = (Scenario::from_toml(&stage.to_string())?, settings.try_into().map_err(Box::new)?);
+        let (stage, settings) = (Scenario::parse(&stage.to_string())?, settings.try_into().map_err(Box::new)?);
         let swarm = Self { stage, settings, steps };
         swarm.check().map_err(ScenarioError::Invalid)?;
         Ok(Some(swarm))

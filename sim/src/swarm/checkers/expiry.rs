@@ -50,6 +50,8 @@ fn check_kept(swarm: &Swarm, history: &History, end: &End, verdicts: &mut Verdic
             verdicts.hold(Promise::DeadlineKept);
         } else if end.lists_document(step) {
             verdicts.excuse(Promise::DeadlineKept, LISTED);
+        } else if step.collection == LEDGERS && write.acknowledged().is_some_and(|reply| reply.created) {
+            verdicts.excuse(Promise::DeadlineKept, "the setup's PUT without a deadline was concurrent");
         } else if history.has_author_lost(write) {
             verdicts.excuse(Promise::DeadlineKept, LOST_DISK);
         } else if swarm.trims() && step.collection == LEASES && history.writes_to(step).any(creates) {

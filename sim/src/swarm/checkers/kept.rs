@@ -23,6 +23,8 @@ pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
             verdicts.hold(Promise::Kept);
         } else if is_put_over(history, step) {
             verdicts.excuse(Promise::Kept, "a retried PUT lacked the edit");
+        } else if attempts.iter().all(|write| may_be_gone_from_leaf(swarm, history, write)) {
+            verdicts.excuse(Promise::Kept, LOST_DISK);
         } else if let Some(safe) = attempts.iter().find(|write| !history.may_be_lost(write)) {
             let fate = if end.lists(step) { "is listed without a cause" } else { "is neither visible nor listed" };
             verdicts.breach(Promise::Kept, end.at, safe.step.node, &format!("{} {fate}", name(safe)));
@@ -56,6 +58,12 @@ fn was_everywhere(swarm: &Swarm, history: &History, write: &Write) -> bool {
         && !history.has_operation(&[Verb::RestoreCluster], write.sent)
         && swarm.holders(&step.target()).iter().all(is_shown)
         && !history.may_be_lost(write)
+}
+
+/// A leaf removes its copy of a sent edit with its user's rights, and the servers can lose theirs afterwards.
+fn may_be_gone_from_leaf(swarm: &Swarm, history: &History, write: &Write) -> bool {
+    let has_lost = |server: usize| history.losses.iter().any(|loss| loss.node == server && write.sent <= loss.until);
+    swarm.owner(write.step.node).is_some_and(|user| history.has_restricted(user)) && swarm.servers().all(has_lost)
 }
 
 /// A PUT names the whole document, so its retry on a server that is ahead removes what the body lacks.

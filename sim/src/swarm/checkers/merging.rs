@@ -27,7 +27,7 @@ pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
     let Some(end) = history.settled() else { return };
     let removals = history.writes.iter().filter(|write| matches!(write.step.action, Verb::Remove | Verb::Title));
     for removal in removals.filter(|write| write.step.collection == BOARDS && write.acknowledged().is_some()) {
-        check_removed(history, end, removal, verdicts);
+        check_removed(swarm, history, end, removal, verdicts);
     }
     check_conflicted(end, verdicts);
 }
@@ -51,18 +51,18 @@ fn check_etags(history: &History, verdicts: &mut Verdicts) {
     }
 }
 
-fn check_removed(history: &History, end: &End, removal: &Write, verdicts: &mut Verdicts) {
+fn check_removed(swarm: &Swarm, history: &History, end: &End, removal: &Write, verdicts: &mut Verdicts) {
     let (step, state) = (&removal.step, end.documents.get(&removal.step.target()));
     let Some(&mark) = removal.seen.iter().find(|mark| state.is_some_and(|state| state.marks.contains_key(mark))) else {
         return verdicts.hold(Promise::Removed);
     };
     let writes = || history.writes_to(step).filter(|write| !write.is_refused());
-    // Only the first attempt tells which elements of a PUT's body are no new ones.
+    // Only the original change of the first attempt tells which elements of a PUT's body are no new ones.
     let puts_back = |write: &Write| {
         let is_unmatched = |attempt: &Write| attempt.step.mark == write.step.mark && history.has_author_lost(attempt);
         write.body.iter().any(|it| marks::of(it).contains_key(&mark))
             && history.is_retry(write)
-            && (removal.step.action == Verb::Title || writes().any(is_unmatched))
+            && (removal.step.action == Verb::Title || swarm.trims() || writes().any(is_unmatched))
     };
     if end.lists_document(step) || history.may_have_lost_list(removal) {
         verdicts.excuse(Promise::Removed, LISTED);

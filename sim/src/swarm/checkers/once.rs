@@ -2,7 +2,7 @@
 
 use super::{LISTED, LOST_DISK, Promise, Verdicts, name};
 use crate::swarm::history::{History, Write, marks};
-use crate::swarm::scenario::Swarm;
+use crate::swarm::scenario::{Swarm, Verb};
 
 pub(super) fn check(_: &Swarm, history: &History, verdicts: &mut Verdicts) {
     let Some(end) = history.settled() else { return };
@@ -35,6 +35,11 @@ pub(super) fn check(_: &Swarm, history: &History, verdicts: &mut Verdicts) {
                 // A server that lacks the array takes the whole body as new, and then the retry of the element too.
                 [_, _, ..] if times == 2 && state.has_conflicts() && is_put_again(history, attempts[0]) => {
                     verdicts.excuse(Promise::Once, "a retried PUT had the element");
+                    continue;
+                }
+                // The PUT has read a counter on one server, and set that number on another.
+                [first, ..] if times > 1 && first.step.action == Verb::Increment && is_put_again(history, first) => {
+                    verdicts.excuse(Promise::Once, "a retried PUT has set the total");
                     continue;
                 }
                 [first, ..] if times > 1 => {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{LOST_DISK, Promise, Verdicts, name};
+use super::{LISTED, LOST_DISK, Promise, Verdicts, name};
 use crate::servers::Loss;
 use crate::swarm::history::{History, Look};
 use crate::swarm::scenario::{LEASES, Swarm};
@@ -26,8 +26,9 @@ pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
         let is_silent = |look: &Look| look.state.is_err() || look.listed.is_none();
         // A server and its replacement can both have held the edit.
         let until = write.witnesses.iter().map(|look| look.answered).max().unwrap_or(reply.at);
-        // A leaf answers a retry with what the cluster has confirmed for the first attempt.
-        let first = history.writes_to(step).find(|it| it.step.mark == step.mark).filter(|_| swarm.is_leaf(step.node));
+        // A retry is answered with what servers have confirmed for the first attempt.
+        let is_retry = swarm.is_leaf(step.node) || !reply.changed;
+        let first = history.writes_to(step).find(|it| it.step.mark == step.mark).filter(|_| is_retry);
         let since = first.unwrap_or(write).sent;
         let is_meanwhile = |loss: &&Loss| loss.node != step.node && (since..=until).contains(&loss.until);
         let lost = history.losses.iter().filter(is_meanwhile).count();
@@ -36,6 +37,8 @@ pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
         };
         if count(&holds) >= reply.held_by || history.is_deleted(step) {
             verdicts.hold(Promise::HeldBy);
+        } else if !reply.changed && history.settled().is_some_and(|end| end.lists(step)) {
+            verdicts.excuse(Promise::HeldBy, LISTED);
         } else if count(&|look| holds(look) || is_silent(look)) >= reply.held_by {
             verdicts.excuse(Promise::HeldBy, "a server did not answer");
         } else if count(&|look| holds(look) || is_silent(look)) + lost >= reply.held_by {

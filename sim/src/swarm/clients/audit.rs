@@ -110,7 +110,11 @@ async fn is_idle(client: &Client, node: usize, since: Instant) -> Result<(), Str
             (true, false) => {
                 status["waiting"] == 0 && status["problem"]["code"] == "unreadable" && status["connected"] == true
             }
-            (false, _) => status["state"] == "signed_out",
+            // A leaf that has never signed in cannot sign out.
+            (false, _) => {
+                status["state"] == "signed_out"
+                    || status["problem"]["code"] == "user_inactive" && status["fetched"] == false
+            }
         };
         return if is_done { Ok(()) } else { Err(format!("the leaf's status is {status}")) };
     }

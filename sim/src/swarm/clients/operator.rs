@@ -115,7 +115,8 @@ pub(super) async fn tidy_up(client: &Client) -> bool {
     }
     for leaf in client.swarm.leaves() {
         let Ok(status) = client.get(leaf, "/api/leaf").await else { continue };
-        if rows(&status["warnings"]).any(|warning| warning["code"] == "restored") {
+        let is_lost = rows(&status["warnings"]).any(|warning| warning["code"] == "restored");
+        if is_lost || status["problem"]["code"] == "other_cluster" {
             has_acted |= reconnect(client, leaf).await.is_some();
         }
     }

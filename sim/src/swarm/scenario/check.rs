@@ -38,6 +38,12 @@ impl Swarm {
     }
 
     fn check_stage(&self) -> Result<(), String> {
+        // Which faults may last for ever is decided below.
+        let mut finite = self.stage.clone();
+        for fault in &mut finite.faults {
+            fault.for_ms.get_or_insert(finite.quiet_at_ms.saturating_sub(fault.at_ms));
+        }
+        finite.check()?;
         let (stage, has_leaves) = (&self.stage, self.leaves().next().is_some());
         let has_fault = |is_so: fn(&FaultKind) -> bool| stage.faults.iter().any(|fault| is_so(&fault.kind));
         let knobs = [

@@ -14,6 +14,8 @@ const PARTITION: Duration = Duration::from_secs(60);
 const ONE_WAY: Duration = Duration::from_secs(20);
 /// Too short for failure detection, but long enough for TCP to back off.
 const SHORT: Duration = Duration::from_secs(14);
+/// Includes the repair of some 6,000 edits, on a machine that other tests keep busy.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(15);
 const NOTICE_TIMEOUT: Duration = Duration::from_secs(45);
 const EDITS_TIMEOUT: Duration = Duration::from_secs(20);
 const CLUSTER_PORT: u16 = 3100;
@@ -88,7 +90,7 @@ fn all_sides_of_a_partition_take_writes_and_none_is_lost() {
         (0..3).for_each(|node| net.rejoin(node));
         let healed = Instant::now();
         let records = load.stop();
-        wait_until_equal(&*servers, HEAL_TIMEOUT.saturating_sub(healed.elapsed()));
+        wait_until_equal(&*servers, CATCH_UP_TIMEOUT.saturating_sub(healed.elapsed()));
         let took = healed.elapsed();
         servers.iter().for_each(|server| load::check(&records, server));
         say(&format!(

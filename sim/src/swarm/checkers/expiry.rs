@@ -46,6 +46,9 @@ fn check_kept(swarm: &Swarm, history: &History, end: &End, verdicts: &mut Verdic
         let creates = |other: &Write| {
             other.step.ttl_s.is_none() && other.acknowledged().map_or(!other.is_refused(), |it| it.created)
         };
+        // A leaf is also cut off by the faults of its server.
+        let may_be_late =
+            swarm.stage.faults.iter().any(|it| swarm.is_leaf(step.node) || it.kind.nodes().contains(&step.node));
         if end.documents.get(&step.target()).is_none_or(|state| state.expires_in_s.is_some()) {
             verdicts.hold(Promise::DeadlineKept);
         } else if end.lists_document(step) {
@@ -56,7 +59,7 @@ fn check_kept(swarm: &Swarm, history: &History, end: &End, verdicts: &mut Verdic
             verdicts.excuse(Promise::DeadlineKept, LOST_DISK);
         } else if swarm.trims() && step.collection == LEASES && history.writes_to(step).any(creates) {
             verdicts.excuse(Promise::DeadlineKept, "a patch can have followed the purge");
-        } else if swarm.trims() && swarm.stage.faults.iter().any(|fault| fault.kind.nodes().contains(&step.node)) {
+        } else if swarm.trims() && may_be_late {
             verdicts.excuse(Promise::DeadlineKept, "the edit can have been late");
         } else {
             verdicts.breach(

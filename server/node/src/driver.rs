@@ -677,8 +677,8 @@ impl Driver {
             Event::Reviewed(id, answer) => reply(self.reviews.remove(&id), answer),
             Event::Changed(summary) => {
                 if self.engine.has_expired(&summary) {
- self.queues.handle_expiry(&summary);
-}
+                    self.queues.handle_expiry(&summary);
+                }
                 self.queues.handle_update(&summary);
                 let _ = self.feed.send(summary);
             }

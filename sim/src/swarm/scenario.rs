@@ -32,7 +32,7 @@ pub(crate) const NOTES: [&str; 3] = ["todos", "app.a", "app.b"];
 pub(crate) const LONG_TTL_S: u64 = 3_600;
 /// A shorter one must end while the cluster settles.
 pub(crate) const LEASE_TTL_MAX_S: u64 = 30;
-/// The marks of notes stay below those of the setup's secrets.
+/// The highest mark of a request. The secrets that the setup writes have higher marks.
 pub(crate) const MARK_MAX: u32 = 999_999;
 const TABLE: &str = "swarm";
 
@@ -176,7 +176,7 @@ impl Swarm {
         self.leaves().position(|leaf| leaf == node).map(|place| place % (self.settings.other_users + 1))
     }
 
-    /// The user in whose name a step acts. `None` for the administrator.
+    /// Index of the user who sends a step; on a leaf, its owner. `None` for the admin token on a server.
     pub(crate) fn user_of(&self, step: &Step) -> Option<usize> {
         self.owner(step.node).or((step.by != Credential::Admin).then_some(step.user))
     }

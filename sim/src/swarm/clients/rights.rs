@@ -56,7 +56,7 @@ pub(super) fn permissions(client: &Client, reads: bool, edits: bool) -> Value {
     documents.chain([UseSpaces, UseTokens]).map(|permission| permission.id()).collect()
 }
 
-/// These grants, and those that the other workloads need.
+/// `grants` as JSON, plus write access to the collections of the other workloads.
 pub(super) fn grants(client: &Client, grants: &[Grant]) -> Value {
     let others = COLLECTIONS.into_iter().chain(client.swarm.settings.collections.iter().map(String::as_str));
     let others = others.map(|name| json!({ "collection": name, "prefix": "", "access": "write" }));

@@ -68,7 +68,7 @@ fn blind(step: &Step) -> Option<Request> {
             patch(step, JSON_PATCH, &json!([{ "op": "add", "path": format!("/{LIST}/-"), "value": step.mark }]))
         }
         Verb::Create => {
-            // Equal arrays unite, and others conflict.
+            // Concurrently created arrays merge if they start equal, and conflict otherwise. This covers both.
             let board = match step.mark % 4 {
                 0 => json!({ LIST: [step.mark] }),
                 _ => json!({ LIST: [], marks::field(step.mark): true }),

@@ -7,7 +7,7 @@ use crate::swarm::scenario::{Credential, Grant, NOTES, Right, SET_UP_MS, Step, V
 const PATTERNS: [&str; 6] = ["todos", "todos", "app.a", "app.*", "app*", "*"];
 const PREFIXES: [&str; 6] = ["{user_id}:", "{user_id}:", "team:", "team:a", "pub", ""];
 
-/// Writers and readers ignore their rights, so many requests must fail.
+/// Draws writes and reads of notes without regard to permissions, so servers must refuse many of them.
 pub(super) fn add_notes(requests: &mut Requests<'_>) {
     let (users, mut written) = (requests.swarm.users().count(), Vec::new());
     for at_ms in requests.times(350) {

@@ -21,7 +21,7 @@ const RECOVERY_MS: u64 = 9_000;
 /// Longer than a document with a deadline keeps its history.
 const LEAF_OFFLINE_MS: u64 = 85_000;
 
-/// Three users with a leaf each, who lose and regain rights.
+/// The preset `leaves`: three users with one leaf each, whose permissions are withdrawn and restored.
 pub(super) fn leaves(seed: u64) -> Swarm {
     let mut swarm = with_leaves(seed);
     let mut requests = Requests::new(&swarm);

@@ -37,7 +37,7 @@ pub(crate) struct Step {
     /// A leaf always acts as its own user.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) by: Credential,
-    /// The owner of the credential, or the user whose rights change.
+    /// Index of the user who sends the request, or whose rights it changes.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) user: usize,
     #[serde(default, skip_serializing_if = "is_default")]

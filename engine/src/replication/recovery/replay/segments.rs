@@ -24,7 +24,7 @@ const SEGMENTS_MAX: usize = 64;
 const SEGMENT_CHANGES_BYTES_MAX: usize = CHANGE_BYTES_MAX / 2;
 /// They take the place of clients' idempotency keys. Beyond it, a second restore lists every field that differs.
 const CONFLICTS_RECORDED_MAX: usize = 8;
-/// The latest of a segment. Each takes an edit of its own, and the others are replayed as one amount.
+/// Keyed increments per segment that are replayed as separate edits. Older ones are summed into one increment.
 const KEYED_INCREMENTS_MAX: usize = 128;
 /// Of all values together. Beyond it, nothing is replayed.
 const BYTES_MAX: usize = 16 << 20;

@@ -244,6 +244,12 @@ fn server_recovers_from_descriptor_exhaustion() {
     flood.extend((0..100).filter_map(|_| connect(2, http)));
     let value = json!({"to": "the other"});
     servers[1].client().put("/api/documents/flood/other", &value).expect(201);
+    // The store opens files each second while it is written to.
+    for number in 0..25 {
+        flood.extend((0..10).filter_map(|_| connect(3 + number % 8, to)));
+        servers[1].client().put(&format!("/api/documents/flood/{number}"), &value).expect(201);
+        std::thread::sleep(Duration::from_millis(100));
+    }
     let member = statuses(&servers[1].client()).unwrap();
     assert_eq!(member["n0"], "alive", "the members' stream was open before");
     assert_eq!(servers[0].exit_status(), None);

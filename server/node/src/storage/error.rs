@@ -23,6 +23,9 @@ pub enum StorageError {
     /// The disk or quota is full. Nothing changed.
     #[error("no space left for the data")]
     Full,
+    /// The process lacks the descriptors or the memory to open a file. Nothing changed.
+    #[error("cannot open a data file: {0}")]
+    Exhausted(#[source] io::Error),
     /// A write or sync failed with unknown outcome.
     #[error("the disk failed: {0}")]
     Failed(#[source] io::Error),
@@ -117,7 +120,7 @@ impl StorageError {
     /// Whether the process must stop acknowledging, and exit.
     #[must_use]
     pub fn is_fatal(&self) -> bool {
-        !matches!(self, Self::Full)
+        !matches!(self, Self::Full | Self::Exhausted(_))
     }
 }
 
@@ -139,6 +142,12 @@ pub(super) fn is_no_space(error: &io::Error) -> bool {
 
 pub(super) fn full_or_failed(error: io::Error) -> StorageError {
     if is_no_space(&error) { StorageError::Full } else { StorageError::Failed(error) }
+}
+
+/// For the calls that need a descriptor: opening or creating a file, and listing a folder.
+pub(super) fn unopened(error: io::Error) -> StorageError {
+    let is_exhausted = matches!(Errno::from_io_error(&error), Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM));
+    if is_exhausted { StorageError::Exhausted(error) } else { full_or_failed(error) }
 }
 
 pub(super) fn copy(error: &io::Error) -> io::Error {

@@ -61,6 +61,7 @@ use super::store::{Place, RowVisitor, Scan, Storage, StoreSnapshot, ValueLookup}
 use crate::hooks::Defect;
 
 const SNAPSHOTS_MAX: usize = 4;
+const DESCRIPTOR_PAUSE: Duration = Duration::from_millis(20);
 /// A larger entry takes too long for a caller that must not block, even from the page cache.
 const UNBLOCKING_BYTES_MAX: u32 = 64 << 10;
 
@@ -75,6 +76,8 @@ pub(super) struct Tuning {
     step_bytes: usize,
     /// The garbage that even the smallest store tolerates under load.
     garbage_bytes: u64,
+    /// How often a commit pauses for a descriptor before it is refused.
+    descriptor_pauses: u32,
     /// If set, each commit advances the clock of the maintenance by this much, and runs one of its steps.
     commit_takes: Option<Duration>,
     defect: Option<Defect>,
@@ -86,6 +89,7 @@ impl Tuning {
         zeros_bytes: 256 << 10,
         step_bytes: 256 << 10,
         garbage_bytes: 4 << 20,
+        descriptor_pauses: 250,
         commit_takes: None,
         defect: None,
     };
@@ -97,6 +101,7 @@ impl Tuning {
             zeros_bytes: 4 << 10,
             step_bytes: 8 << 10,
             garbage_bytes: 8 << 10,
+            descriptor_pauses: 0,
             commit_takes: Some(Duration::from_millis(250)),
             defect,
         }
@@ -193,6 +198,21 @@ impl SegmentStore {
         self.log.checkpoint()
     }
 
+    /// A commit that starts a segment needs descriptors. Without them it waits, and is then refused as on a full disk.
+    fn commit_patiently(&self, batches: &[&[Write]]) -> Result<(), StorageError> {
+        let mut pauses = 0..self.log.tuning.descriptor_pauses;
+        loop {
+            match self.log.commit(batches, Packing::Later) {
+                Err(StorageError::Exhausted(_)) if pauses.next().is_some() => std::thread::sleep(DESCRIPTOR_PAUSE),
+                Err(error @ StorageError::Exhausted(_)) => {
+                    tracing::warn!(%error, "writes are refused until connections close or the limit is raised");
+                    return Err(StorageError::Full);
+                }
+                outcome => return outcome,
+            }
+        }
+    }
+
     /// `None` if the read would block.
     fn read_entry(&self, (segment, run): &(Arc<segment::Segment>, Run), may_block: bool) -> Option<Vec<(u32, Bytes)>> {
         let bytes = if may_block {
@@ -207,7 +227,7 @@ impl SegmentStore {
 
 impl Storage for SegmentStore {
     fn commit(&self, batches: &[&[Write]]) -> Result<(), StorageError> {
-        self.log.commit(batches, Packing::Later)?;
+        self.commit_patiently(batches)?;
         if let Some(commit_takes) = self.log.tuning.commit_takes {
             lock(&self.schedule).step(&self.log, commit_takes * (self.commits.fetch_add(1, Ordering::Relaxed) + 1));
         }

@@ -14,7 +14,8 @@ use crate::os;
 
 /// The folder that holds a store's segments. A simulator implements it to cut the power or to fill the disk.
 ///
-/// The store treats `ENOSPC` and `EDQUOT` as a full disk, unless a sync reports them. Every other error is fatal.
+/// The store treats `ENOSPC` and `EDQUOT` as a full disk, unless a sync reports them. It tries `list`, `open` and
+/// `create` again later after `EMFILE`, `ENFILE` and `ENOMEM`. Every other error is fatal.
 pub trait SegmentFolder: Debug + Send + Sync {
     /// The names of all files, in any order.
     fn list(&self) -> io::Result<Vec<String>>;

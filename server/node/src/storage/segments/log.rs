@@ -23,7 +23,7 @@ use super::rows::Group;
 use super::segment::{Segment, SegmentId};
 use super::{Tuning, lock};
 use crate::hooks::planted;
-use crate::storage::error::{StorageError, full_or_failed};
+use crate::storage::error::{StorageError, full_or_failed, unopened};
 use crate::storage::names::{NODE_KEY, TRIMMED_KEY};
 use crate::storage::store::{Scan, salvaged_mark};
 
@@ -277,7 +277,7 @@ impl Log {
 
     /// The caller adds it to the manifest and the index.
     pub(super) fn create_segment(&self, id: SegmentId, salt: u64) -> Result<Arc<Segment>, StorageError> {
-        let data = self.folder.create(&id.data_name()).map_err(full_or_failed)?;
+        let data = self.folder.create(&id.data_name()).map_err(unopened)?;
         self.folder.sync().map_err(StorageError::Failed)?;
         Ok(Segment::new(id, self.next_number.fetch_add(1, Ordering::Relaxed), salt, data))
     }
@@ -361,7 +361,7 @@ impl Log {
             let (listed, generation) = (manifest.contents.segments.clone(), manifest.contents.generation);
             drop(manifest);
             let is_leftover = |id: SegmentId| id.generation <= generation && !listed.contains_key(&id);
-            let mut names = self.folder.list().map_err(StorageError::Failed)?;
+            let mut names = self.folder.list().map_err(unopened)?;
             names.retain(|name| SegmentId::of_file(name).is_some_and(is_leftover));
             names.sort();
             names.iter().try_for_each(|name| self.folder.remove(name)).map_err(full_or_failed)?;

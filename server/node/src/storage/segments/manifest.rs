@@ -12,7 +12,7 @@ use bytes::Bytes;
 use super::files::SegmentFolder;
 use super::frame::{Window, frame_of, put_bytes, put_number, take_bytes, take_number};
 use super::segment::SegmentId;
-use crate::storage::error::{StorageError, full_or_failed};
+use crate::storage::error::{StorageError, full_or_failed, unopened};
 use crate::storage::names::FORMAT_VERSION;
 
 pub(in crate::storage) const COPY_NAMES: [&str; 2] = ["manifest-a", "manifest-b"];
@@ -72,10 +72,10 @@ impl Manifest {
         let frame = frame_of(0, 0, &encode(self.saves, &self.contents));
         for _ in COPY_NAMES {
             let name = COPY_NAMES[self.next_copy];
-            let file = match self.folder.open(name).map_err(StorageError::Failed)? {
+            let file = match self.folder.open(name).map_err(unopened)? {
                 Some(file) => file,
                 None => {
-                    let file = self.folder.create(name).map_err(full_or_failed)?;
+                    let file = self.folder.create(name).map_err(unopened)?;
                     self.folder.sync().map(|()| file).map_err(StorageError::Failed)?
                 }
             };
@@ -100,7 +100,7 @@ impl Manifest {
 }
 
 fn read_copy(folder: &dyn SegmentFolder, name: &str) -> Result<Option<(u64, Contents)>, StorageError> {
-    let Some(file) = folder.open(name).map_err(StorageError::Failed)? else { return Ok(None) };
+    let Some(file) = folder.open(name).map_err(unopened)? else { return Ok(None) };
     let mut window = Window::new(&*file, 0, u32::MAX)?;
     let Some((mut payload, _)) = window.frame(0)? else { return Ok(None) };
     match take_number(&mut payload) {

@@ -1,4 +1,4 @@
-//! A folder in memory, for tests. It can lose power, fill up and fail a sync.
+//! A folder in memory, for tests. It can lose power, fill up, fail a sync and lack descriptors.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -26,6 +26,8 @@ pub(super) struct Volume {
     pub(super) room: Option<usize>,
     /// Syncs that succeed before one fails and leaves its data only cached.
     pub(super) sync_fuse: Option<usize>,
+    /// Calls that get a descriptor before there are none.
+    pub(super) descriptors: Option<usize>,
     pub(super) syncs: usize,
     pub(super) reads: usize,
     pub(super) written_bytes: usize,
@@ -110,6 +112,10 @@ impl MemoryFolder {
         if is_used_up(&mut volume.fuse) { Err(Errno::IO.into()) } else { Ok(volume) }
     }
 
+    fn take_descriptor(&self) -> io::Result<()> {
+        if is_used_up(&mut self.volume().descriptors) { Err(Errno::MFILE.into()) } else { Ok(()) }
+    }
+
     fn file(&self, number: usize) -> Arc<dyn SegmentFile> {
         Arc::new(MemoryFile { folder: self.clone(), number })
     }
@@ -117,14 +123,17 @@ impl MemoryFolder {
 
 impl SegmentFolder for MemoryFolder {
     fn list(&self) -> io::Result<Vec<String>> {
+        self.take_descriptor()?;
         Ok(self.volume().names.keys().cloned().collect())
     }
 
     fn open(&self, name: &str) -> io::Result<Option<Arc<dyn SegmentFile>>> {
+        self.take_descriptor()?;
         Ok(self.volume().names.get(name).map(|number| self.file(*number)))
     }
 
     fn create(&self, name: &str) -> io::Result<Arc<dyn SegmentFile>> {
+        self.take_descriptor()?;
         let mut volume = self.change()?;
         if is_used_up(&mut volume.room) {
             return Err(Errno::NOSPC.into());

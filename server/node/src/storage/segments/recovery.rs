@@ -22,7 +22,7 @@ use super::index::{Extent, Index, Run};
 use super::manifest::Manifest;
 use super::read::RowReader;
 use super::segment::{Segment, SegmentId};
-use crate::storage::error::StorageError;
+use crate::storage::error::{StorageError, unopened};
 
 /// A store as its files hold it.
 #[derive(Debug)]
@@ -60,7 +60,7 @@ impl Replayed {
         replayed.refuse_newer_segments()?;
         let (mut suspects, mut empty_files) = (BTreeSet::new(), BTreeSet::new());
         for (number, (id, end)) in (0..).zip(segments) {
-            let data = replayed.folder.open(&id.data_name()).map_err(StorageError::Failed)?;
+            let data = replayed.folder.open(&id.data_name()).map_err(unopened)?;
             let is_missing = data.is_none();
             let salt = replayed.manifest.contents.salt;
             let segment = Segment::new(id, number, salt, data.unwrap_or_else(|| Arc::new(AbsentFile)));
@@ -93,9 +93,9 @@ impl Replayed {
 
     /// A manifest from an older copy of the folder would have the newer commits deleted as leftovers.
     fn refuse_newer_segments(&self) -> Result<(), StorageError> {
-        for name in self.folder.list().map_err(StorageError::Failed)? {
+        for name in self.folder.list().map_err(unopened)? {
             if SegmentId::of_file(&name).is_some_and(|id| id.generation > self.manifest.contents.generation)
-                && let Some(file) = self.folder.open(&name).map_err(StorageError::Failed)?
+                && let Some(file) = self.folder.open(&name).map_err(unopened)?
                 && file.size_bytes().map_err(StorageError::Failed)? > 0
             {
                 return Err(StorageError::Corrupt(format!(

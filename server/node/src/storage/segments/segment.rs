@@ -19,7 +19,7 @@ use super::files::{SegmentFile, SegmentFolder};
 use super::frame::{HEADER_BYTES, NewFrame, Window, frame_of, hash, narrow, put_number, seed_at, take_number};
 use super::index::Extent;
 use super::lock;
-use crate::storage::error::{StorageError, full_or_failed};
+use crate::storage::error::{StorageError, full_or_failed, unopened};
 
 /// A frame of the keys file ends once its heads reach this size.
 const HEADS_BYTES: usize = 256 << 10;
@@ -135,7 +135,7 @@ impl Segment {
         mut visit: impl FnMut(Heads) -> Result<(), StorageError>,
     ) -> Result<Listed, StorageError> {
         let mut listed = Listed::default();
-        let Some(keys) = folder.open(&self.id.keys_name()).map_err(StorageError::Failed)? else { return Ok(listed) };
+        let Some(keys) = folder.open(&self.id.keys_name()).map_err(unopened)? else { return Ok(listed) };
         let mut window = Window::new(&*keys, !self.seed, u32::MAX)?;
         while let Some((payload, keys_end)) = window.frame(listed.keys_end)?
             && let Some((range, heads)) = decode_heads(payload)
@@ -155,12 +155,12 @@ impl Segment {
             return Ok(());
         }
         let name = self.id.keys_name();
-        let existing = if listed.keys_end > 0 { folder.open(&name).map_err(StorageError::Failed)? } else { None };
+        let existing = if listed.keys_end > 0 { folder.open(&name).map_err(unopened)? } else { None };
         let keys = match existing {
             Some(keys) => keys,
             None => {
                 listed = Listed::default();
-                let keys = folder.create(&name).map_err(full_or_failed)?;
+                let keys = folder.create(&name).map_err(unopened)?;
                 self.set_listed(listed);
                 folder.sync().map(|()| keys).map_err(StorageError::Failed)?
             }

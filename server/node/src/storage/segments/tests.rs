@@ -228,6 +228,37 @@ fn crashes_full_disks_and_failed_syncs_keep_acknowledged_commits_and_drop_refuse
     assert!(refusals > 100 && failures > 100, "{refusals} and {failures}");
 }
 
+#[test]
+fn a_lack_of_descriptors_refuses_commits_and_ends_nothing() {
+    let (mut random, folder, mut model, mut refusals) = (random(0), MemoryFolder::default(), Model::new(), 0);
+    let mut store = open(&folder).unwrap();
+    for round in 0..600 {
+        // The shortage begins at any call of a commit, a checkpoint, a scrub or a compaction.
+        folder.volume().descriptors = Some(below(&mut random, 12));
+        for _ in 0..8 {
+            let writes = some_writes(&mut random);
+            match store.commit(&[&writes]) {
+                Ok(()) => apply(&mut model, &writes),
+                Err(StorageError::Full) => refusals += 1,
+                Err(error) => panic!("round {round}: {error}"),
+            }
+        }
+        assert!(store.erase_removed().err().is_none_or(|error| !error.is_fatal()), "round {round}");
+        assert!(contents(&store) == model, "round {round}");
+        if round % 10 == 0 {
+            assert!(contents(&open(&folder.after_power_cut(&mut random)).unwrap()) == model, "round {round}");
+        }
+        if round % 50 == 0 {
+            store.close().unwrap();
+            folder.volume().descriptors = None;
+            store = open(&folder).unwrap();
+        }
+    }
+    folder.volume().descriptors = None;
+    store.erase_removed().unwrap();
+    assert!(refusals > 50 && contents(&open(&folder.after_kill()).unwrap()) == model, "{refusals}");
+}
+
 fn damage_somewhere(bytes: &mut Vec<u8>, random: &mut Random) {
     let (at, from) = (below(random, bytes.len()), below(random, bytes.len()));
     let (page, length) = (at - at % 512, bytes.len());

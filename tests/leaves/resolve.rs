@@ -5,6 +5,7 @@ use support::{Reply, Server};
 
 use super::fixture::{
     Cluster, PASSWORD, User, create, increment, knot, merge, path, wait_for_code, wait_for_status, wait_for_value,
+    wait_until,
 };
 use super::refused;
 
@@ -84,6 +85,29 @@ fn an_applied_change_keeps_its_time_to_live_unless_a_later_deadline_exists() {
         reply.header("knot-expires-in").map(|seconds| seconds.parse::<u64>().unwrap().div_ceil(3_600))
     });
     assert_eq!(hours_left, [Some(2), Some(2), Some(3), None, None]);
+}
+
+#[test]
+fn a_damaged_document_is_listed_as_far_as_it_is_intact() {
+    let mut cluster = Cluster::start(1, "30d");
+    let ann = cluster.user("ann");
+    let mut leaf = cluster.leaf(&ann);
+    cluster.cut();
+    merge(&leaf, "notes/a", &json!({"intact": 1}));
+    merge(&leaf, "notes/a", &json!({"text": "to be damaged"}));
+    assert!(leaf.stop().success());
+    support::erase(&leaf.data_dir(), "to be damaged");
+    cluster.permit(&ann, &[]);
+    leaf.restart();
+    wait_for_code(&leaf, "notes/a", 503);
+    wait_until("the log is rebuilt", || leaf.client().get("/api/cluster/damaged").json()["data"][0]["state"] == "lost");
+    cluster.connect(0);
+    post(&leaf, "/api/leaf/retry").expect(200);
+    wait_for_status(&leaf, "refused", 1);
+    assert_eq!(refused(&leaf), json!({"a": {"intact": 1}}));
+    assert!(knot(&leaf, "leaf refused", 0).contains("damaged"));
+    cluster.permit(&ann, READ_AND_EDIT);
+    wait_for_status(&leaf, "synced", true);
 }
 
 #[test]

@@ -126,13 +126,16 @@ impl StoredDocument {
 
     /// Whether the document was created again after a delete that its creator had seen. `None` if it cannot be read.
     pub fn is_recreated<D: Document>(&self, scan: Scan<'_>) -> Option<bool> {
-        let verified = self.record.as_ref()?.verified;
-        let (snapshot, stored, log) = self.logs::<D>(scan).next()?;
-        let applied = stored.changes.iter().filter(|change| log.quarantined(change.order as usize).is_none());
-        let snapshot = snapshot.as_ref().or(stored.base_snapshot());
-        let mut document = Chunks::of(applied, verified).build::<D>(&self.id, snapshot).ok()?.document;
+        let mut document = self.content::<D>(scan)?;
         let lineage = catch_unwind(AssertUnwindSafe(|| document.lineage())).ok()?;
         Some(lineage.creations.iter().any(|birth| birth.counter != 0))
+    }
+
+    /// The value of the stored log, even if the engine hides the document as damaged. `None` if it cannot be read.
+    #[doc(hidden)]
+    pub fn intact_value<D: Document>(&self, scan: Scan<'_>) -> Option<Value> {
+        let mut document = self.content::<D>(scan)?;
+        catch_unwind(AssertUnwindSafe(|| document.value())).ok()
     }
 
     /// Whether some retained change has given the document a deadline, so that the cluster may have deleted it by itself.
@@ -346,6 +349,14 @@ impl StoredDocument {
             None if is_too_large(nodes(&trial.document.value())) => Err(Rejection::Limit),
             None => Ok(()),
         }
+    }
+
+    fn content<D: Document>(&self, scan: Scan<'_>) -> Option<D> {
+        let verified = self.record.as_ref()?.verified;
+        let (snapshot, stored, log) = self.logs::<D>(scan).next()?;
+        let applied = stored.changes.iter().filter(|change| log.quarantined(change.order as usize).is_none());
+        let snapshot = snapshot.as_ref().or(stored.base_snapshot());
+        Some(Chunks::of(applied, verified).build::<D>(&self.id, snapshot).ok()?.document)
     }
 
     /// Lazily reads the log after the latest snapshot, then the whole log.

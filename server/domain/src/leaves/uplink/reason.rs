@@ -25,6 +25,8 @@ pub(super) enum Reason {
     OfAnotherAuthor,
     #[error("the document was written before this server became a leaf")]
     BeforeLeaf,
+    #[error("this leaf's disk has damaged the document, so its edits may be incomplete, and {0}")]
+    Damaged(Box<Self>),
     #[error("the user may not read this collection")]
     Unreadable,
     #[error("the grants do not include this document")]

@@ -45,11 +45,11 @@ impl Receipt {
                 break;
             }
             looked_at = Some(now);
-            if has_replayed {
+            if has_replayed || is_replaying {
                 seen.clear();
             }
             match before {
-                _ if is_replaying => seen.clear(),
+                _ if is_replaying => {}
                 None => return true,
                 Some(before) if seen.contains(&before) => {}
                 Some(_) if seen.len() == 2 => return true,

@@ -447,9 +447,14 @@ impl Store {
                 // Nobody has chosen to delete a document that has expired, and this is its last copy.
                 let is_last_copy =
                     matches!(reason, Reason::Deleted | Reason::NameReused) && self.may_have_expired(&stored).await?;
-                let edits = self.edits(&stored, is_whole || is_last_copy).await?;
+                let (edits, reason) = match self.edits(&stored, is_whole || is_last_copy).await {
+                    Err(AccountError::Read(ReadError::Unreadable)) => {
+                        (self.intact_edits(stored.clone()).await?, Reason::Damaged(Box::new(reason.clone())))
+                    }
+                    edits => (edits?, reason.clone()),
+                };
                 let source = Source::Document { id: id.clone(), etag: etag.to_string() };
-                let listed = self.refuse(id, source, reason, edits, self.deadline_of(stored.clone()).await?).await?;
+                let listed = self.refuse(id, source, &reason, edits, self.deadline_of(stored.clone()).await?).await?;
                 if !is_whole && self.inspect(|saved| saved.signed_out == Some(Problem::UserInactive)) {
                     resend::keep(self, listed.change.number, &stored).await?;
                 }
@@ -519,6 +524,15 @@ impl Store {
         let Some(value) = self.records.read(stored.id.collection(), stored.id.key()).await? else { return Ok(None) };
         let value = self.with_losers(stored.clone(), [Vec::new(), stored.heads().to_vec()], value).await?;
         Ok(Some(Edits::new(value.clone(), &value)))
+    }
+
+    /// The engine does not serve a damaged document, so this lists all that its log still holds.
+    async fn intact_edits(&self, stored: StoredDocument) -> Result<Option<Edits>, Stopped> {
+        let read = move |scan: Scan<'_>| {
+            let value = || stored.intact_value::<AutomergeDocument>(scan).unwrap_or_else(|| json!({}));
+            stored.is_live().then(value).map(|value| Edits::new(value.clone(), &value))
+        };
+        self.handle().with_scan(read).await
     }
 
     /// An edit can have lost against a pulled one. The entry is its last copy.

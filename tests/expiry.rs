@@ -102,6 +102,7 @@ fn an_idempotency_key_covers_the_time_to_live() {
     let headers = [("idempotency-key", "one"), ("content-type", "application/json")];
     let put = |rest| server.client().request("PUT", &path(rest), &headers, Some(b"{}")).status;
     assert_eq!(["a?ttl=1h", "a?ttl=60m", "a?ttl=2h", "a?ttl=never", "a"].map(put), [201, 200, 422, 422, 422]);
+    assert_eq!(put("a?initial_ttl=1h"), 422);
 }
 
 #[test]

@@ -86,7 +86,9 @@ impl IdempotencyKey {
     #[must_use]
     pub fn with_ttl(self, ttl: Ttl) -> Self {
         let ttl_ms = match ttl {
-            Ttl::For(ttl) | Ttl::IfNew(ttl) => u64::try_from(ttl.as_millis()).ok(),
+            Ttl::For(ttl) => u64::try_from(ttl.as_millis()).ok(),
+            // The highest bit tells it from the same `Ttl::For`.
+            Ttl::IfNew(ttl) => u64::try_from(ttl.as_millis()).ok().map(|ms| ms | 1 << 63),
             Ttl::Never | Ttl::Forever => Some(u64::MAX),
             Ttl::Keep => None,
         };

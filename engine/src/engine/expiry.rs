@@ -24,7 +24,7 @@ use super::repair::{self, Repair};
 use super::retention::expected_members;
 use crate::api::{EditError, EditId, EditOptions, EditRequest, Edited, Etag, EtagMatch, ExpiryStatus, Precondition};
 use crate::documents::{Document, DocumentId, Edit, Editor, Scope};
-use crate::faults::planted;
+use crate::faults::{Faults, planted};
 use crate::identity::NodeId;
 use crate::membership::{Membership, Status};
 use crate::replication::Replica;
@@ -285,9 +285,7 @@ impl Expirer {
     }
 
     fn review_versions(&mut self, cx: &mut Context<'_, impl Document>, now: Instant) {
-        let members = expected_members(cx.membership, cx.faults, &Scope::Global);
-        let mut records = members.iter().filter_map(|node| cx.membership.record(node));
-        cx.replica.mark_kept_deadlines(!records.any(|record| is_earlier(&record.version)));
+        cx.replica.mark_kept_deadlines(!has_earlier_member(cx.membership));
         self.versions_at = Some(now);
     }
 
@@ -411,7 +409,12 @@ impl Expirer {
     }
 }
 
-pub(super) fn is_earlier(version: &str) -> bool {
+pub(super) fn has_earlier_member(membership: &Membership) -> bool {
+    let members = expected_members(membership, Faults::default(), &Scope::Global);
+    members.iter().filter_map(|node| membership.record(node)).any(|record| is_earlier(&record.version))
+}
+
+fn is_earlier(version: &str) -> bool {
     EARLIER_VERSIONS.contains(&version)
 }
 

@@ -24,9 +24,7 @@ impl<D: Document> Engine<D> {
     #[doc(hidden)]
     #[must_use]
     pub fn has_earlier_member(&self) -> bool {
-        let me = self.me().record.node;
-        let mut peers = self.members().filter(|member| member.is_expected() && member.record.node != me);
-        peers.any(|member| super::expiry::is_earlier(&member.record.version))
+        super::expiry::has_earlier_member(&self.membership)
     }
 
     /// On a leaf: takes its server's [`Engine::has_earlier_member`].

@@ -118,7 +118,7 @@ async fn is_idle(client: &Client, node: usize, since: Instant) -> Result<(), Str
         };
         return if is_done { Ok(()) } else { Err(format!("the leaf's status is {status}")) };
     }
-    let entries = client.pages(node, "/api/cluster/unplaced?").await?;
+    let entries = reads::unplaced(client, node).await?;
     entries
         .iter()
         .find(|entry| entry["reason"] == "pending")

@@ -72,9 +72,9 @@ pub(super) async fn listed(client: &Client, node: usize, target: Option<&Target>
     if is_leaf && client.swarm.has_mistake(Mistake::RefusalsHidden) {
         return Ok(Vec::new());
     }
-    let list = if is_leaf { "/api/leaf/refused" } else { "/api/cluster/unplaced" };
+    let entries = if is_leaf { client.pages(node, "/api/leaf/refused?").await } else { unplaced(client, node).await };
     let mut listed = Vec::new();
-    for mut entry in client.pages(node, &format!("{list}?")).await? {
+    for mut entry in entries? {
         let document = if is_leaf {
             format!("global/{}/{}", text(&entry["collection"]), text(&entry["key"]))
         } else {
@@ -84,9 +84,18 @@ pub(super) async fn listed(client: &Client, node: usize, target: Option<&Target>
             continue;
         }
         if !is_leaf {
-            entry = client.get(node, &format!("{list}/{}", entry["number"])).await?;
+            entry = client.get(node, &format!("/api/cluster/unplaced/{}", entry["number"])).await?;
         }
         listed.push(Listed { node, document, is_pending: entry["reason"] == "pending", value: entry["value"].take() });
     }
     Ok(listed)
+}
+
+/// The first release trims nothing, so it has no such list.
+pub(super) async fn unplaced(client: &Client, server: usize) -> Result<Vec<Value>, String> {
+    let is_earlier = client.swarm.settings.earlier.contains(&client.swarm.stage.nodes[server].name);
+    match client.pages(server, "/api/cluster/unplaced?").await {
+        Err(why) if is_earlier && why.contains(": 404 ") => Ok(Vec::new()),
+        entries => entries,
+    }
 }

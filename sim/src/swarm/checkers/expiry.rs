@@ -46,6 +46,7 @@ fn check_kept(swarm: &Swarm, history: &History, end: &End, verdicts: &mut Verdic
         let creates = |other: &Write| {
             other.step.ttl_s.is_none() && other.acknowledged().map_or(!other.is_refused(), |it| it.created)
         };
+        let has_created = |it: &Write| it.sent <= write.sent && it.acknowledged().is_some_and(|reply| reply.created);
         // A leaf is also cut off by the faults of its server.
         let may_be_late =
             swarm.stage.faults.iter().any(|it| swarm.is_leaf(step.node) || it.kind.nodes().contains(&step.node));
@@ -53,7 +54,7 @@ fn check_kept(swarm: &Swarm, history: &History, end: &End, verdicts: &mut Verdic
             verdicts.hold(Promise::DeadlineKept);
         } else if end.lists_document(step) {
             verdicts.excuse(Promise::DeadlineKept, LISTED);
-        } else if step.collection == LEDGERS && write.acknowledged().is_some_and(|reply| reply.created) {
+        } else if step.collection == LEDGERS && history.writes_to(step).any(has_created) {
             verdicts.excuse(Promise::DeadlineKept, "the setup's PUT without a deadline was concurrent");
         } else if history.has_author_lost(write) {
             verdicts.excuse(Promise::DeadlineKept, LOST_DISK);

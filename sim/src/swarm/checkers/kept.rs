@@ -23,7 +23,10 @@ pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
             verdicts.hold(Promise::Kept);
         } else if is_put_over(history, step) {
             verdicts.excuse(Promise::Kept, "a retried PUT lacked the edit");
-        } else if attempts.iter().all(|write| may_be_gone_from_leaf(swarm, history, write)) {
+        } else if attempts
+            .iter()
+            .all(|write| may_be_gone_from_leaf(swarm, history, write) || was_only_held_by_leaf(swarm, history, write))
+        {
             verdicts.excuse(Promise::Kept, LOST_DISK);
         } else if let Some(safe) = attempts.iter().find(|write| !history.may_be_lost(write)) {
             let fate = if end.lists(step) { "is listed without a cause" } else { "is neither visible nor listed" };
@@ -60,10 +63,21 @@ fn was_everywhere(swarm: &Swarm, history: &History, write: &Write) -> bool {
         && !history.may_be_lost(write)
 }
 
-/// A leaf removes its copy of a sent edit with its user's rights, and the servers can lose theirs afterwards.
+/// A leaf removes its copy of a sent edit with its user's rights, and the only servers that had it can lose theirs.
 fn may_be_gone_from_leaf(swarm: &Swarm, history: &History, write: &Write) -> bool {
     let has_lost = |server: usize| history.losses.iter().any(|loss| loss.node == server && write.sent <= loss.until);
-    swarm.owner(write.step.node).is_some_and(|user| history.has_restricted(user)) && swarm.servers().all(has_lost)
+    swarm.owner(write.step.node).is_some_and(|user| history.has_restricted(user))
+        && swarm.servers().any(has_lost)
+        && history.showing(&write.step).all(|look| look.is_on_leaf || has_lost(look.node))
+}
+
+/// A leaf lists only its own edits of a deleted document. One that it has merely held, when a retry came, is its author's.
+fn was_only_held_by_leaf(swarm: &Swarm, history: &History, retry: &Write) -> bool {
+    let others = || history.writes_to(&retry.step).filter(|it| it.step.node != retry.step.node && !it.is_refused());
+    swarm.is_leaf(retry.step.node)
+        && retry.acknowledged().is_some_and(|reply| !reply.changed)
+        && others().any(|write| write.step.mark == retry.step.mark && history.may_be_lost(write))
+        && others().any(|write| write.step.action == Verb::Delete)
 }
 
 /// A PUT names the whole document, so its retry on a server that is ahead removes what the body lacks.

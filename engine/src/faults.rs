@@ -495,8 +495,6 @@ pub enum PromiseFault {
     ReplaysForgotten,
     /// Refuses every edit of a document that has merged past a limit.
     MergedFrozen,
-    /// As a leaf, refuses the cluster's changes of an actor that it has purged by itself.
-    LeafPurges,
     /// Reports that it agrees with a peer while its own edits await their replay.
     ReplayUnreported,
     /// Stores every value as free of conflicts.
@@ -520,7 +518,6 @@ impl PromiseFault {
         ("repeats_kept", Self::RepeatsKept),
         ("replays_forgotten", Self::ReplaysForgotten),
         ("merged_frozen", Self::MergedFrozen),
-        ("leaf_purges", Self::LeafPurges),
         ("replay_unreported", Self::ReplayUnreported),
         ("conflicts_unlisted", Self::ConflictsUnlisted),
         ("recreate_ignored", Self::RecreateIgnored),

@@ -43,7 +43,7 @@ use super::store::{Author, Store};
 use crate::api::EditId;
 use crate::config::Limits;
 use crate::documents::{Document, DocumentId, Editor, Log};
-use crate::faults::{Faults, planted};
+use crate::faults::Faults;
 use crate::identity::ChangeHash;
 use crate::retention::Notice;
 use crate::stats::Queue;
@@ -120,8 +120,6 @@ impl<D: Document> Replica<D> {
 
     pub(crate) fn become_leaf(&mut self, editor: Option<Editor>) {
         self.store.author.become_leaf(editor);
-        planted!(self.store.faults(), LeafPurges, return);
-        self.retained.stop_purging_actors();
     }
 
     pub(crate) fn compact_after(&mut self, changes: usize, kept: usize) {

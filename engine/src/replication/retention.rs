@@ -64,8 +64,6 @@ pub(crate) struct Retained<D> {
     renewed_at: Option<Instant>,
     /// Patterns of the collections whose history a deadline does not shorten.
     kept_whole: BTreeSet<String>,
-    /// False on a leaf, which takes whatever its cluster holds. A restore can bring back an actor there.
-    purges_actors: bool,
     /// See [`JUMPED`]. [`u64::MAX`] for the rest of a run in which a clock has jumped.
     jumped_ms: Option<u64>,
     trimmed_changes: u64,
@@ -153,7 +151,6 @@ impl StoredRetained {
             last_report: self.last_report.max(last_report.unwrap_or(0)),
             renewed_at: None,
             kept_whole: BTreeSet::new(),
-            purges_actors: true,
             jumped_ms: self.jumped_ms,
             trimmed_changes: 0,
             purged_documents: 0,

@@ -2,7 +2,7 @@
 //!
 //! The retention is so short that the cluster trims and purges during each.
 
-use knot_engine::{Faults, PromiseFault, ReturnFault};
+use knot_engine::{Faults, ReturnFault};
 
 use super::swarm::report_of_preset;
 use crate::report::Report;
@@ -26,8 +26,6 @@ pub enum Sabotage {
     CreatorKept,
     /// A leaf erases its data when a restored cluster has lost its token.
     LeafErases,
-    /// A leaf refuses changes of an actor that it has purged by itself.
-    LeafPurges,
 }
 
 /// Runs one seed. In the report, `counts.refused` counts the unplaced and refused edits.
@@ -44,7 +42,6 @@ impl Sabotage {
             Self::ReplayUnrecorded => (ReturnFault::ReplayUnrecorded.into(), None),
             Self::CreatorKept => (ReturnFault::CreatorKept.into(), None),
             Self::LeafErases => (Faults::default(), Some(Mistake::LeafErases)),
-            Self::LeafPurges => (PromiseFault::LeafPurges.into(), None),
         }
     }
 }

@@ -37,8 +37,10 @@ pub(crate) enum Waiter {
     },
     /// Merges the unplaced edit of this number.
     Place(u64),
-    /// Notes which changes were [replayed](super::replays), for a causal token.
+    /// Notes which changes were [replayed](super::replays), for a causal token or after a delete.
     Replays,
+    /// Looks up the replayed actors for a [`Task::Purge`] at this index position.
+    Purge(u64),
     Scrub,
 }
 
@@ -60,6 +62,8 @@ pub(crate) enum Task {
     /// Purges the tombstone if it is still at this index position.
     Purge {
         sequence: u64,
+        /// `None` until the content has been looked at.
+        replayed: Option<Vec<Actor>>,
     },
     StartTrim {
         target: u32,

@@ -5,7 +5,7 @@
 
 use super::Documents;
 use super::queue::Waiter;
-use crate::documents::{Actor, Document, Scope};
+use crate::documents::{Actor, Document};
 use crate::replication::store::batch::Origin;
 use crate::replication::store::records::DocKey;
 
@@ -48,16 +48,17 @@ impl<D: Document> Documents<D> {
 
     /// What the content records. Nothing if it is not in memory, or if the document is deleted.
     pub(crate) fn replayed_of_live(&mut self, key: &DocKey) -> Vec<(Actor, u64)> {
-        let open = self.cache.get_mut(key).filter(|open| open.record.as_ref().is_some_and(|record| !record.deleted));
-        open.and_then(|open| open.content_mut()).map(|document| document.replayed()).unwrap_or_default()
+        self.live_content(key).map(|(_, document)| document.replayed()).unwrap_or_default()
     }
 
-    /// The replayed actors that have no change in the log. `None` unless the document is deleted.
-    pub(crate) fn replayed_of_tombstone(&self, key: &DocKey) -> Option<(Scope, Vec<Actor>)> {
-        let open = self.cache.get(key).filter(|open| open.record.as_ref().is_some_and(|record| record.deleted))?;
-        let (log, replays) = open.log.as_ref().zip(open.replays.as_deref())?;
+    /// The replayed actors that have no change in the log. Nothing unless the document is deleted.
+    pub(crate) fn replayed_of_tombstone(&self, key: &DocKey) -> Vec<Actor> {
+        let open = self.cache.get(key).filter(|open| open.record.as_ref().is_some_and(|record| record.deleted));
+        let Some((log, replays)) = open.and_then(|open| open.log.as_ref().zip(open.replays.as_deref())) else {
+            return Vec::new();
+        };
         let unknown = replays.until.iter().filter(|(actor, _)| log.greatest_seq(actor) == 0);
-        Some((open.id.scope().clone(), unknown.map(|(actor, _)| actor.clone()).collect()))
+        unknown.map(|(actor, _)| actor.clone()).collect()
     }
 
     /// Serves [`Waiter::Replays`].

@@ -17,7 +17,6 @@ use crate::replication::open::edit::{Attribution, Renewal};
 use crate::replication::open::queue::{Incoming, Task};
 use crate::replication::recovery::late;
 use crate::replication::recovery::replay::Target;
-use crate::replication::retention::actors::number_of;
 use crate::replication::store::author::is_system;
 use crate::replication::store::base::is_part;
 use crate::replication::store::batch::{Completion, Origin};
@@ -168,16 +167,6 @@ impl<D: Document> Replica<D> {
         let outcome = placement.replay(&mut Replayed { replica: self, key, id: placement.document(), now, stats });
         let (recovery, mut cx) = self.recovery();
         recovery.unplaced.end_placing(&mut cx, key, placement, &outcome);
-    }
-
-    /// The record of a replay ends with its document. The purge of its actors outlasts that, so a causal token that
-    /// names one of their changes is still answered, and a restored disk does not create the document again.
-    pub(super) fn purge_replayed(&mut self, key: DocKey) {
-        planted!(self.store.faults(), ReplaysForgotten, return);
-        planted!(self.store.faults(), CreatorKept, return);
-        if let Some((scope, actors)) = self.open.replayed_of_tombstone(&key) {
-            self.retained.purge_new_actors(&mut self.store, &scope, actors.iter().filter_map(number_of));
-        }
     }
 
     fn append(

@@ -76,7 +76,7 @@ impl<D: Document> Replica<D> {
         let is_refused = match waiter {
             // After a storage failure, memory may hold changes that will never be durable.
             Waiter::Edit { .. } | Waiter::Review { .. } => is_failed,
-            Waiter::Read { .. } | Waiter::Place(_) | Waiter::Replays => is_failed || is_hidden,
+            Waiter::Read { .. } | Waiter::Place(_) | Waiter::Replays | Waiter::Purge(_) => is_failed || is_hidden,
             Waiter::Scrub => false,
         };
         match waiter {
@@ -93,8 +93,13 @@ impl<D: Document> Replica<D> {
             Waiter::Place(number) => self.place(key, number, now, stats),
             Waiter::Replays => {
                 self.open.note_replays(&key);
-                self.purge_replayed(key);
+                self.retained.flag_replays(&mut self.store, &self.open, key);
                 self.judge_awaited(key);
+            }
+            Waiter::Purge(sequence) => {
+                self.open.note_replays(&key);
+                let replayed = Some(self.open.replayed_of_tombstone(&key));
+                self.open.append_task(&key, Task::Purge { sequence, replayed });
             }
             Waiter::Scrub => {
                 let (recovery, mut cx) = self.recovery();
@@ -162,7 +167,9 @@ impl<D: Document> Replica<D> {
                     self.open.want_replays(key, durable);
                 }
             }
-            Task::Purge { sequence } => cx.retained.purge_tombstone(cx.store, cx.open, key, sequence),
+            Task::Purge { sequence, replayed } => {
+                cx.retained.purge_tombstone(cx.store, cx.open, (key, sequence), replayed);
+            }
             Task::StartTrim { target } => cx.retained.start_trim(cx.store, key, target),
             Task::CommitTrim => cx.retained.commit_trim(cx.store, cx.open, key),
             Task::Rebuild(cause) => recovery.rebuilds.start(cx, key, cause),
@@ -211,7 +218,7 @@ impl<D: Document> Replica<D> {
             Waiter::Read { id, .. } => cx.store.outbox.event(Event::Read(id, Err(ReadError::Unreadable))),
             Waiter::Review { id, .. } => cx.store.outbox.event(Event::Reviewed(id, Err(review.clone()))),
             Waiter::Place(number) => recovery.unplaced.retry(&mut cx, number),
-            Waiter::Replays => {}
+            Waiter::Replays | Waiter::Purge(_) => {}
             Waiter::Scrub => recovery.scrub.skip(),
         }
     }

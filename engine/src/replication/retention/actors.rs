@@ -28,6 +28,11 @@ pub(crate) const fn end_of(actor: u128) -> u128 {
     actor ^ 1 << 63
 }
 
+/// Another number that no actor has. Once it is purged, the document of `actor` is known to record replays.
+pub(crate) const fn flag_of(actor: u128) -> u128 {
+    actor ^ u64::MAX as u128
+}
+
 #[derive(Debug)]
 pub(super) struct OwnActors {
     node: NodeId,

@@ -157,7 +157,7 @@ impl<D: Document> Retained<D> {
             if let Some((last, _)) = found.last() {
                 state.sweep.tombstones.push_back((collection, last + 1..=*positions.end()));
             }
-            tasks.extend(found.into_iter().map(|(sequence, key)| (key, Task::Purge { sequence })));
+            tasks.extend(found.into_iter().map(|(sequence, key)| (key, Task::Purge { sequence, replayed: None })));
         }
     }
 

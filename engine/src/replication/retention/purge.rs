@@ -1,17 +1,23 @@
 //! Removes expired tombstones and prevents resurrection.
 //!
 //! Changes by [purged actors](super::actors) are never admitted. A node that holds one drops it and its descendants.
+//!
+//! A purge includes the actors whose changes the document has replayed. Then a causal token that names one of them is
+//! still answered, and a restored disk does not create the document again. They must not be purged earlier, or a node
+//! that lacks the replay would answer that token. Only the content names them, so a delete *flags* the few documents
+//! whose purge has to load it.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
 use super::Retained;
-use super::actors::{PurgedActors, end_of, number_of};
+use super::actors::{end_of, flag_of, number_of};
 use crate::documents::{Actor, ChangeHeader, Document, Scope};
 use crate::faults::planted;
 use crate::identity::{ChangeHash, NodeId};
 use crate::replication::open::Documents;
+use crate::replication::open::queue::Waiter;
 use crate::replication::store::Store;
 use crate::replication::store::batch::Completion;
 use crate::replication::store::meta::{PURGED, meta_write};
@@ -47,17 +53,38 @@ impl<D: Document> Retained<D> {
         log.actors().any(|actor| state.purged.contains(actor))
     }
 
+    /// Call after a look at the content.
+    pub(crate) fn flag_replays(&mut self, store: &mut Store, open: &Documents<D>, key: DocKey) {
+        planted!(store.faults(), ReplaysForgotten, return);
+        planted!(store.faults(), CreatorKept, return);
+        let Some((log, id)) = open.get(&key).and_then(|open| Some((open.log()?, open.id()))) else { return };
+        if !open.replayed_of_tombstone(&key).is_empty() {
+            self.purge_new_actors(store, id.scope(), log.actors().filter_map(number_of).min().map(flag_of).into_iter());
+        }
+    }
+
     /// Does nothing unless the tombstone is still at the index position `sequence`.
-    pub(crate) fn purge_tombstone(&mut self, store: &mut Store, open: &mut Documents<D>, key: DocKey, sequence: u64) {
+    pub(crate) fn purge_tombstone(
+        &mut self,
+        store: &mut Store,
+        open: &mut Documents<D>,
+        (key, sequence): (DocKey, u64),
+        replayed: Option<Vec<Actor>>,
+    ) {
         let Some((log, record)) = open.get(&key).and_then(|open| open.log().zip(open.record())) else { return };
         // The actor of a change in quarantine may be forged, and belong to another document.
         let is_clean = log.heads() == log.live_heads() && !store.index().is_hidden(&key);
         if record.sequence != sequence || !record.deleted || !is_clean {
             return;
         }
-        let (scope, actors) = (record.id.scope().clone(), log.actors().filter_map(number_of).collect());
+        let (id, mut actors) = (record.id.clone(), log.actors().filter_map(number_of).collect::<Vec<_>>());
+        let is_flagged = |actor: &u128| self.is_number_purged(id.scope(), flag_of(*actor)) == Some(true);
+        if replayed.is_none() && actors.iter().any(is_flagged) {
+            return open.push_waiter(key, &id, Waiter::Purge(sequence));
+        }
+        actors.extend(replayed.iter().flatten().filter_map(number_of));
         planted!(store.faults(), PurgeForgotten, return self.remove_purged(store, open, key));
-        self.purge_actors(store, &scope, actors, Some(key));
+        self.purge_actors(store, id.scope(), actors, Some(key));
         self.remove_purged(store, open, key);
     }
 
@@ -70,14 +97,8 @@ impl<D: Document> Retained<D> {
         self.purged_documents += 1;
     }
 
-    /// Also forgets those that are purged already.
-    pub(crate) fn stop_purging_actors(&mut self) {
-        self.purges_actors = false;
-        self.scopes.values_mut().for_each(|state| state.purged = PurgedActors::default());
-    }
-
     /// Like [`Retained::purge_actors`], but announces only news.
-    pub(crate) fn purge_new_actors(&mut self, store: &mut Store, scope: &Scope, actors: impl Iterator<Item = u128>) {
+    fn purge_new_actors(&mut self, store: &mut Store, scope: &Scope, actors: impl Iterator<Item = u128>) {
         let news: Vec<u128> = actors.filter(|actor| self.is_number_purged(scope, *actor) == Some(false)).collect();
         if !news.is_empty() {
             self.purge_actors(store, scope, news, None);
@@ -115,7 +136,7 @@ impl<D: Document> Retained<D> {
         ranges: &[ActorRange],
         documents: &[DocKey],
     ) -> Vec<ActorRange> {
-        let Some(state) = self.scopes.get_mut(scope).filter(|_| self.purges_actors) else { return Vec::new() };
+        let Some(state) = self.scopes.get_mut(scope) else { return Vec::new() };
         let news = ranges.iter().copied().filter(|range| state.purged.insert(*range)).collect();
         let room = ANNOUNCED_MAX.saturating_sub(self.announced.len());
         self.announced.extend(documents.iter().filter(|key| store.index().contains(key)).take(room));

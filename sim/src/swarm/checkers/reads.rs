@@ -1,11 +1,11 @@
 //! A read shows the earlier writes of its own machine, and the write of its causal token. Once the cluster is in sync,
 //! no server waits for a token any more.
 //!
-//! Only ledgers keep every edit, so only their reads are judged.
+//! Only ledgers keep every edit, so their reads are judged. So are those of a job that exists and was created once.
 
 use super::{LISTED, LOST_DISK, Promise, Verdicts, name};
 use crate::swarm::history::{History, Look, Write, marks};
-use crate::swarm::scenario::{LEDGERS, Swarm, Verb};
+use crate::swarm::scenario::{JOBS, LEDGERS, Swarm, Verb};
 
 pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
     for read in history.reads.iter().filter(|read| read.step.collection == LEDGERS) {
@@ -18,6 +18,15 @@ pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
         }
         if let Some(index) = read.token_of {
             check_shown(swarm, history, Promise::TokenShows, &history.writes[index], &read.look, verdicts);
+        }
+    }
+    for read in history.reads.iter().filter(|read| read.step.collection == JOBS) {
+        let mut creations = history.writes_to(&read.step).filter(|write| write.step.action == Verb::Create);
+        let is_first_life =
+            read.look.state.as_ref().is_ok_and(|state| state.status == 200) && creations.nth(1).is_none();
+        let shown = read.token_of.map(|index| &history.writes[index]);
+        if let Some(write) = shown.filter(|write| is_first_life && write.step.action == Verb::Set) {
+            check_shown(swarm, history, Promise::TokenShows, write, &read.look, verdicts);
         }
     }
     for write in history.writes.iter().filter(|write| matches!(write.step.action, Verb::Increment | Verb::Count)) {

@@ -123,6 +123,28 @@ fn a_leaf_that_has_lost_changes_for_good_serves_the_version_of_its_cluster() {
 }
 
 #[test]
+fn damage_to_the_state_of_a_leaf_strands_no_edit() {
+    let mut cluster = Cluster::start(1, "30d");
+    let mut leaf = cluster.leaf(&cluster.user("ann"));
+    cluster.cut();
+    merge(&leaf, "notes/a", &json!({"unsent": 1}));
+    assert!(leaf.stop().success());
+    let files = fs::read_dir(leaf.data_dir().join("segments")).unwrap().map(|entry| entry.unwrap().path());
+    let mut hits = 0;
+    for file in files.filter(|file| file.extension().is_some_and(|extension| extension == "data")) {
+        let mut bytes = fs::read(&file).unwrap();
+        if let Some(at) = bytes.windows(10).rposition(|window| window == b"leaf/state") {
+            (bytes[at + 40], hits) = (!bytes[at + 40], hits + 1);
+            fs::write(&file, bytes).unwrap();
+        }
+    }
+    assert!(hits > 0);
+    cluster.connect(0);
+    leaf.restart();
+    wait_for_value(&[&cluster.servers[0]], "notes/a", &json!({"unsent": 1}));
+}
+
+#[test]
 fn a_leaf_holds_only_what_its_user_may_read() {
     let mut cluster = Cluster::start(1, "30d");
     let (admin, ann) = (cluster.admin(), cluster.user("ann"));

@@ -37,7 +37,8 @@ pub use self::folder::Folder;
 pub use self::journaled::JournaledStorage;
 pub(crate) use self::names::SALVAGED_KEY;
 pub use self::names::{
-    ACCEPT_LOSS_NAME, FILE_NAME, FORMAT_VERSION, JOURNAL_NAME, NODE_KEY, RETIRED_NAME, SEGMENTS_NAME, SERVER_FILE,
+    ACCEPT_LOSS_NAME, FILE_NAME, FORMAT_VERSION, JOURNAL_NAME, LEAF_STATE_KEY, NODE_KEY, RETIRED_NAME, SEGMENTS_NAME,
+    SERVER_FILE,
 };
 pub use self::restore::restore;
 pub use self::secrets::{

@@ -11,7 +11,7 @@ use knot_domain::leaves::MIRRORED;
 use knot_engine::documents::{Scope, ZONE_BYTES_MAX, is_label};
 use knot_node::handle::Handle;
 use knot_node::storage::{
-    NODE_KEY, SERVER_FILE, Storage, StorageError, Table, Write, for_each_row, read_meta, write_private,
+    LEAF_STATE_KEY, NODE_KEY, SERVER_FILE, Storage, StorageError, Table, Write, for_each_row, read_meta, write_private,
 };
 use serde::{Deserialize, Serialize};
 
@@ -23,8 +23,6 @@ const EARLIER_ZONES_MAX: usize = 16;
 const ZONE_PREFIX: [u8; 2] = [1, 1];
 /// The same for a global document. The length-prefixed collection follows.
 const GLOBAL_PREFIX: [u8; 2] = [1, 0];
-/// The uplink writes this row before it stores cluster data.
-const LEAF_STATE: &[u8] = b"leaf/state";
 
 /// The contents of [`SERVER_FILE`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -207,7 +205,7 @@ impl ServerRecord {
 
 /// A leaf would delete a server's own accounts, and a member would replicate a leaf's stale copies.
 pub(crate) fn role_conflict(config: &Config, storage: &dyn Storage) -> Result<Option<&'static str>, StorageError> {
-    match (read_meta(storage, LEAF_STATE)?.is_some(), &config.origin) {
+    match (read_meta(storage, LEAF_STATE_KEY)?.is_some(), &config.origin) {
         (true, None) => Ok(Some("the data folder belongs to a leaf: restore [server.origin]")),
         (false, Some(_)) => {
             let mut has_own = false;

@@ -21,6 +21,9 @@ pub const SERVER_FILE: &str = "server.toml";
 
 /// Meta row with the cluster id, digest secret and start count.
 pub const NODE_KEY: &[u8] = b"node";
+/// Meta row with a leaf's link to its cluster. The uplink writes it before it stores cluster data.
+#[doc(hidden)]
+pub const LEAF_STATE_KEY: &[u8] = b"leaf/state";
 /// Meta row that exists once history was trimmed.
 pub(super) const TRIMMED_KEY: &[u8] = b"trimmed";
 /// Meta row set when records are lost, until the engine has checked for incomplete documents.

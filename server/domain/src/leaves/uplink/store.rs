@@ -11,7 +11,7 @@ use knot_engine::documents::{Actor, AutomergeDocument, DocumentId, Editor};
 use knot_engine::transfer::{Additions, Scan, StoredDocument, Transfer};
 use knot_engine::{Boot, ChangeHash, ClusterId, EditError, ReadError, Summary, Table, Unplaced, UnplacedReason, Write};
 use knot_node::handle::{Handle, ServerEngine, Stopped};
-use knot_node::storage::{Query, Storage, StorageError, for_each_row, read_meta};
+use knot_node::storage::{LEAF_STATE_KEY, Query, Storage, StorageError, for_each_row, read_meta};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use tokio::sync::{Notify, watch};
@@ -28,7 +28,6 @@ use crate::leaves::wire::{BATCH_MAX, Creation, LastPush, WINDOW_BYTES};
 use crate::records::difference;
 use crate::records::store::RecordStore;
 
-const STATE: &[u8] = b"leaf/state";
 /// Present while the files may hold removed rows.
 const ERASE: &[u8] = b"leaf/erase";
 const REFUSED: &[u8] = b"leaf/refused/";
@@ -158,7 +157,7 @@ impl Store {
                 (count, last) = (count + 1, key.last_chunk().copied().map_or(0, u64::from_be_bytes));
                 Ok::<_, StorageError>(())
             })?;
-            Ok((read_meta(storage, STATE)?, read_meta(storage, ERASE)?, count, last))
+            Ok((read_meta(storage, LEAF_STATE_KEY)?, read_meta(storage, ERASE)?, count, last))
         };
         let (state, erase, refused, last) = self.handle().with_storage(read).await?.map_err(failed)?;
         let state = state.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
@@ -265,7 +264,7 @@ impl Store {
         let mut saved = self.saved();
         change(&mut saved);
         if saved != self.saved() {
-            self.write(STATE.into(), Some(json!(saved))).await?;
+            self.write(LEAF_STATE_KEY.into(), Some(json!(saved))).await?;
             *self.saved.lock().unwrap_or_else(PoisonError::into_inner) = saved;
         }
         Ok(())

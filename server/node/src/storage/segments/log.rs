@@ -24,11 +24,11 @@ use super::segment::{Segment, SegmentId};
 use super::{Tuning, lock};
 use crate::hooks::planted;
 use crate::storage::error::{StorageError, full_or_failed, unopened};
-use crate::storage::names::{NODE_KEY, TRIMMED_KEY};
+use crate::storage::names::{LEAF_STATE_KEY, NODE_KEY, TRIMMED_KEY};
 use crate::storage::store::{Scan, salvaged_mark};
 
 /// Rows of [`Table::Meta`] that no peer can supply. The manifest has a copy of each.
-const SPARED: [&[u8]; 2] = [NODE_KEY, TRIMMED_KEY];
+const SPARED: [&[u8]; 3] = [NODE_KEY, TRIMMED_KEY, LEAF_STATE_KEY];
 /// Keeps offsets within 32 bits. The engine's limit on pending writes is far lower.
 const COMMIT_BYTES_MAX: usize = 1 << 30;
 /// About what an entry adds for each write.

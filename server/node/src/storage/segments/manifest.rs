@@ -80,6 +80,10 @@ impl Manifest {
                 }
             };
             file.write(0, &frame).map_err(full_or_failed)?;
+            // An earlier copy of a leaf's state can name documents that the leaf must erase.
+            if file.size_bytes().map_err(StorageError::Failed)? > frame.len() as u64 {
+                file.truncate(frame.len() as u64).map_err(full_or_failed)?;
+            }
             file.sync().map_err(StorageError::Failed)?;
             self.next_copy = 1 - self.next_copy;
         }

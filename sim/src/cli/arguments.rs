@@ -61,7 +61,7 @@ impl ShapeArgs {
 #[derive(Clone, Copy, Debug, Args)]
 pub(super) struct LevelArgs {
     /// 1: engines only; 2: whole servers, some hundred times slower; 3: real processes in network namespaces, in real
-    /// time
+    /// time. A swarm needs servers, and takes 1 for 2
     #[arg(long, value_enum, default_value_t, value_name = "N", hide_possible_values = true)]
     level: Level,
 }

@@ -234,6 +234,7 @@ mod tests {
             ("'ledgers'", "'jobs'", "increment applies only to ledgers, boards"),
             ("key = 'k'", "key = 'k', zone = 'gb'", "only the ledgers of servers"),
             ("key = 'k'", "key = 'k', ttl_s = 2", "ttl_s is"),
+            ("key = 'k'", "key = ''", "increment needs a key"),
             ("key = 'k'", "key = 'k', ttl = 2", "unknown field `ttl`"),
             ("[swarm]", "tenants = true\n[swarm]", "does not support: tenants"),
             ("[swarm]", lost, "neither lost nor damaged"),

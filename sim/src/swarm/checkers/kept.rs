@@ -23,12 +23,7 @@ pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
             verdicts.hold(Promise::Kept);
         } else if is_put_over(history, step) {
             verdicts.excuse(Promise::Kept, "a retried PUT lacked the edit");
-        } else if attempts
-            .iter()
-            .all(|write| may_be_gone_from_leaf(swarm, history, write) || was_only_held_by_leaf(swarm, history, write))
-        {
-            verdicts.excuse(Promise::Kept, LOST_DISK);
-        } else if let Some(safe) = attempts.iter().find(|write| !history.may_be_lost(write)) {
+        } else if let Some(safe) = attempts.iter().find(|write| is_safe(swarm, history, write)) {
             let fate = if end.lists(step) { "is listed without a cause" } else { "is neither visible nor listed" };
             verdicts.breach(Promise::Kept, end.at, safe.step.node, &format!("{} {fate}", name(safe)));
         } else {
@@ -63,6 +58,12 @@ fn was_everywhere(swarm: &Swarm, history: &History, write: &Write) -> bool {
         && !history.may_be_lost(write)
 }
 
+fn is_safe(swarm: &Swarm, history: &History, write: &Write) -> bool {
+    !history.may_be_lost(write)
+        && !may_be_gone_from_leaf(swarm, history, write)
+        && !was_only_held_by_leaf(swarm, history, write)
+}
+
 /// A leaf removes its copy of a sent edit with its user's rights, and the only servers that had it can lose theirs.
 fn may_be_gone_from_leaf(swarm: &Swarm, history: &History, write: &Write) -> bool {
     let has_lost = |server: usize| history.losses.iter().any(|loss| loss.node == server && write.sent <= loss.until);
@@ -71,13 +72,13 @@ fn may_be_gone_from_leaf(swarm: &Swarm, history: &History, write: &Write) -> boo
         && history.showing(&write.step).all(|look| look.is_on_leaf || has_lost(look.node))
 }
 
-/// A leaf lists only its own edits of a deleted document. One that it has merely held, when a retry came, is its author's.
+/// After a delete or a lost right, a leaf lists only its own edits. A retry that has changed nothing is none of them.
 fn was_only_held_by_leaf(swarm: &Swarm, history: &History, retry: &Write) -> bool {
     let others = || history.writes_to(&retry.step).filter(|it| it.step.node != retry.step.node && !it.is_refused());
-    swarm.is_leaf(retry.step.node)
-        && retry.acknowledged().is_some_and(|reply| !reply.changed)
+    let Some(user) = swarm.owner(retry.step.node) else { return false };
+    retry.acknowledged().is_some_and(|reply| !reply.changed)
         && others().any(|write| write.step.mark == retry.step.mark && history.may_be_lost(write))
-        && others().any(|write| write.step.action == Verb::Delete)
+        && (history.has_restricted(user) || others().any(|write| write.step.action == Verb::Delete))
 }
 
 /// A PUT names the whole document, so its retry on a server that is ahead removes what the body lacks.

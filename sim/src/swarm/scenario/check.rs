@@ -108,6 +108,8 @@ impl Swarm {
             Err(format!("{name} takes no collection and no key"))
         } else if !verb.collections().is_empty() && !verb.collections().contains(&step.collection.as_str()) {
             Err(format!("{name} applies only to {}", verb.collections().join(", ")))
+        } else if step.key.is_empty() && (verb.is_write() || verb == Verb::Read) {
+            Err(format!("{name} needs a key"))
         } else if !step.key.chars().all(|letter| letter.is_ascii_alphanumeric() || ":-_".contains(letter)) {
             Err("a key has only letters, digits, `:`, `-` and `_`".to_owned())
         } else if step.zone.is_some() && (step.collection != LEDGERS || self.is_leaf(step.node)) {

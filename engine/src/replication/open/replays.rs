@@ -46,9 +46,9 @@ impl<D: Document> Documents<D> {
         }
     }
 
-    /// What the content records. Nothing if it is not in memory, or if the document is deleted.
-    pub(crate) fn replayed_of_live(&mut self, key: &DocKey) -> Vec<(Actor, u64)> {
-        self.live_content(key).map(|(_, document)| document.replayed()).unwrap_or_default()
+    /// What the content records. Nothing if it is not in memory.
+    pub(crate) fn replayed_in_content(&mut self, key: &DocKey) -> Vec<(Actor, u64)> {
+        self.content(key).map(|document| document.replayed()).unwrap_or_default()
     }
 
     /// The replayed actors that have no change in the log. Nothing unless the document is deleted.

@@ -122,6 +122,14 @@ impl Replay<'_> {
         let Some((Some(_), lineage)) = target.read() else { return };
         let (mut record, mut latest) = (ReplayRecord::default(), None);
         for segment in self.segments.iter().filter(|segment| segment.is_own) {
+            // A replay can be late itself.
+            for (actor, earlier) in &segment.recorded.changes {
+                if lineage.replayed.get(actor).is_none_or(|replayed| replayed.increments < earlier.increments) {
+                    let conflicts = if has_conflicts { earlier.fields } else { earlier.conflicts };
+                    record.changes.push((*actor, Replayed { conflicts, ..*earlier }));
+                    latest = Some(segment);
+                }
+            }
             for (actor, &(_, last)) in &segment.changes {
                 if lineage.replayed.get(actor).is_none_or(|replayed| replayed.increments < last) {
                     let conflicts = if has_conflicts { last } else { 0 };

@@ -375,9 +375,9 @@ impl UnplacedEdits {
         if outcome.has_written {
             cx.store.outbox.notify(Notice::Repeated { document: document.clone() });
         }
-        // A restored disk must not create the document again. The record of a replay prevents that, and a delete purges
-        // the actors that it names. An earlier purge could reach a server before the replay, and release a causal token.
-        let recorded = cx.open.replayed_of_live(&key);
+        // A restored disk must not create the document again. The record of a replay prevents that, and the actors that it
+        // names are purged with the document. An earlier purge could overtake the replay, and release a causal token.
+        let recorded = cx.open.replayed_in_content(&key);
         let is_recorded = |actor: &u128| recorded.iter().any(|(it, _)| number_of(it) == Some(*actor));
         let is_replayed = may_write && (outcome.has_written || outcome.conflicts.is_empty());
         planted!(cx.store.faults(), CreatorKept, let is_replayed = false);
@@ -394,7 +394,8 @@ impl UnplacedEdits {
             }
         } else if let Some(present) = cx.open.value(&key) {
             let is_done = |actor: &u128| recorded.iter().any(|(it, last)| number_of(it) == Some(*actor) && *last > 0);
-            let unrecorded = entry.edits.late_actors.iter().copied().filter(|actor| !is_done(actor));
+            let earlier = entry.edits.segments.iter().flatten().flat_map(Segment::replayed_actors);
+            let unrecorded = entry.edits.late_actors.iter().copied().chain(earlier).filter(|actor| !is_done(actor));
             cx.retained.end_actors(cx.store, entry.document.scope(), unrecorded);
             let is_equal = outcome.is_whole_conflict() && parsed(entry.edits.value.as_ref()) == present;
             let is_done = is_equal || is_settled && entry.fields.is_empty();

@@ -142,6 +142,12 @@ impl Segment {
         number_of(&Actor(actor.to_vec().into()))
     }
 
+    /// The numbers of this server's actors whose changes the segment has replayed.
+    pub(crate) fn replayed_actors(&self) -> impl Iterator<Item = u128> {
+        let own = self.recorded.changes.iter().filter(|(_, replayed)| self.is_own && replayed.increments > 0);
+        own.filter_map(|(actor, _)| number_of(&Actor(actor.to_vec().into())))
+    }
+
     /// Names the replay of one counter's increments.
     pub(super) fn key(&self, pointer: &str) -> IdempotencyKey {
         IdempotencyKey::new(&postcard::to_stdvec(&(&self.changes, pointer)).expect("the map has a known length"))

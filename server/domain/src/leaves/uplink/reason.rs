@@ -19,7 +19,7 @@ pub(super) enum Reason {
     ChangesLost,
     #[error("the cluster no longer has the history of these edits")]
     HistoryGone,
-    #[error("the cluster has trimmed the history of these edits, and has other values in their fields")]
+    #[error("the cluster has trimmed the history of these edits, and may have changed their fields")]
     Conflict,
     #[error("the cluster lacked these edits of another server or leaf, which may have delivered them since")]
     OfAnotherAuthor,

@@ -167,6 +167,14 @@ impl Verdicts {
     }
 }
 
+/// A leaf removes its copy of a sent edit with its user's rights, and the only servers that had it can lose theirs.
+fn may_be_gone_from_leaf(swarm: &Swarm, history: &History, write: &Write) -> bool {
+    let has_lost = |server: usize| history.losses.iter().any(|loss| loss.node == server && write.sent <= loss.until);
+    swarm.owner(write.step.node).is_some_and(|user| history.has_restricted(user))
+        && swarm.servers().any(has_lost)
+        && history.showing(&write.step).all(|look| look.is_on_leaf || has_lost(look.node))
+}
+
 /// Names a write in a violation.
 fn name(write: &Write) -> String {
     let step = &write.step;

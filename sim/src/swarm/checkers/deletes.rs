@@ -1,10 +1,10 @@
 //! What an acknowledged delete saw stays deleted, unless a write that it did not see revives the document.
 
-use super::{LISTED, LOST_DISK, Promise, Verdicts, name};
+use super::{LISTED, LOST_DISK, Promise, Verdicts, may_be_gone_from_leaf, name};
 use crate::swarm::history::{History, Write};
 use crate::swarm::scenario::{Swarm, Verb};
 
-pub(super) fn check(_: &Swarm, history: &History, verdicts: &mut Verdicts) {
+pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
     let Some(end) = history.settled() else { return };
     let deletes = history.writes.iter().filter(|write| write.step.action == Verb::Delete);
     for delete in deletes.filter(|write| write.acknowledged().is_some()) {
@@ -18,7 +18,10 @@ pub(super) fn check(_: &Swarm, history: &History, verdicts: &mut Verdicts) {
             verdicts.hold(Promise::Deleted);
         } else if end.lists_document(&delete.step) {
             verdicts.excuse(Promise::Deleted, LISTED);
-        } else if history.may_be_lost(delete) || history.has_operation(&[Verb::RestoreCluster], delete.sent) {
+        } else if history.may_be_lost(delete)
+            || may_be_gone_from_leaf(swarm, history, delete)
+            || history.has_operation(&[Verb::RestoreCluster], delete.sent)
+        {
             // A leaf keeps no tombstone that the old cluster has purged, so it cannot repeat its delete.
             verdicts.excuse(Promise::Deleted, LOST_DISK);
         } else if left.iter().any(is_retried) {

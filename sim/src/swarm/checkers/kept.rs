@@ -1,7 +1,7 @@
 //! An acknowledged edit is visible, shown as a conflict, taken away by a client that saw it, or listed. An edit that
 //! every server has shown is not merely listed.
 
-use super::{LOST_DISK, Promise, Verdicts, name};
+use super::{LOST_DISK, Promise, Verdicts, may_be_gone_from_leaf, name};
 use crate::swarm::history::marks;
 use crate::swarm::history::{End, History, Write};
 use crate::swarm::scenario::{JOBS, LEASES, LEDGERS, Step, Swarm, Verb};
@@ -62,14 +62,6 @@ fn is_safe(swarm: &Swarm, history: &History, write: &Write) -> bool {
     !history.may_be_lost(write)
         && !may_be_gone_from_leaf(swarm, history, write)
         && !was_only_held_by_leaf(swarm, history, write)
-}
-
-/// A leaf removes its copy of a sent edit with its user's rights, and the only servers that had it can lose theirs.
-fn may_be_gone_from_leaf(swarm: &Swarm, history: &History, write: &Write) -> bool {
-    let has_lost = |server: usize| history.losses.iter().any(|loss| loss.node == server && write.sent <= loss.until);
-    swarm.owner(write.step.node).is_some_and(|user| history.has_restricted(user))
-        && swarm.servers().any(has_lost)
-        && history.showing(&write.step).all(|look| look.is_on_leaf || has_lost(look.node))
 }
 
 /// After a delete or a lost right, a leaf lists only its own edits. A retry that has changed nothing is none of them.

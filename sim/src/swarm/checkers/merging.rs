@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{LISTED, LOST_DISK, Promise, Verdicts, name};
+use super::{LISTED, LOST_DISK, Promise, Verdicts, may_be_gone_from_leaf, name};
 use crate::swarm::history::marks;
 use crate::swarm::history::{End, History, State, Write};
 use crate::swarm::scenario::{BOARDS, Swarm, Verb};
@@ -66,7 +66,7 @@ fn check_removed(swarm: &Swarm, history: &History, end: &End, removal: &Write, v
     };
     if end.lists_document(step) || history.may_have_lost_list(removal) {
         verdicts.excuse(Promise::Removed, LISTED);
-    } else if history.has_author_lost(removal) {
+    } else if history.has_author_lost(removal) || may_be_gone_from_leaf(swarm, history, removal) {
         verdicts.excuse(Promise::Removed, LOST_DISK);
     } else if writes().any(puts_back) {
         verdicts.excuse(Promise::Removed, "a retried PUT has set the value");

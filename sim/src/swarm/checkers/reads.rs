@@ -3,9 +3,15 @@
 //!
 //! Only ledgers keep every edit, so their reads are judged. So are those of a job that exists and was created once.
 
+use knot_engine::Instant;
+
 use super::{LISTED, LOST_DISK, Promise, Verdicts, name};
+use crate::scenario::{Fault, FaultKind};
 use crate::swarm::history::{History, Look, Write, marks};
-use crate::swarm::scenario::{JOBS, LEDGERS, Swarm, Verb};
+use crate::swarm::scenario::{JOBS, LEDGERS, Step, Swarm, Verb};
+
+/// A server takes this long to notice that its disk has room again.
+const BACKOFF_MS: u64 = 500;
 
 pub(super) fn check(swarm: &Swarm, history: &History, verdicts: &mut Verdicts) {
     for read in history.reads.iter().filter(|read| read.step.collection == LEDGERS) {
@@ -52,6 +58,8 @@ pub(super) fn check_shown(
         verdicts.hold(promise);
     } else if is_listed || end.is_none_or(|end| end.lists(step)) {
         verdicts.excuse(promise, LISTED);
+    } else if promise == Promise::OwnWrites && is_replay_refused(swarm, step, look) {
+        verdicts.excuse(promise, "a full disk has refused the edit's replay");
     } else if history.has_author_lost(write)
         || end.is_some_and(|end| history.has_lost_disk(step.node, look.answered, end.at))
     {
@@ -66,6 +74,16 @@ pub(super) fn check_shown(
     } else {
         verdicts.breach(promise, look.answered, look.node, &format!("a read lacks {}", name(write)));
     }
+}
+
+fn is_replay_refused(swarm: &Swarm, step: &Step, look: &Look) -> bool {
+    let at = |ms: u64| Instant::from_micros(ms * 1_000);
+    let is_full = |fault: &Fault| {
+        fault.kind == FaultKind::DiskFull { node: look.node }
+            && at(fault.at_ms) <= look.answered
+            && fault.ends_at_ms().is_none_or(|end_ms| look.sent <= at(end_ms + BACKOFF_MS))
+    };
+    look.listed.iter().flatten().any(|entry| entry.has(step)) && swarm.stage.faults.iter().any(is_full)
 }
 
 /// An increment returns a total that has its digit, and a rate limit never fails because its last window has ended.

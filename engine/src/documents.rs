@@ -512,6 +512,10 @@ pub trait Document: Sized + Send + std::fmt::Debug + 'static {
         Vec::new()
     }
 
+    /// Makes the lineage name the increments without a key that are applied from now on, and no earlier ones.
+    #[doc(hidden)]
+    fn watch_increments(&mut self) {}
+
     /// Approximate heap bytes, for the cache limit.
     fn weight(&self) -> usize;
 

@@ -233,6 +233,10 @@ impl Document for AutomergeDocument {
         replayed.map(|(author, replayed)| (Actor(author.to_vec().into()), replayed.increments)).collect()
     }
 
+    fn watch_increments(&mut self) {
+        self.open().1.unkeyed = Some(Vec::new());
+    }
+
     fn weight(&self) -> usize {
         // Texts are stored again in the state, and in the joined value.
         let copies = 1 + usize::from(self.state.is_some()) + usize::from(self.joined.is_some());

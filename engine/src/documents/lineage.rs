@@ -25,6 +25,8 @@ pub struct Lineage {
     pub(crate) keys: BTreeMap<KeyHash, EditHash>,
     /// The increments among those requests, as far as the document remembers them.
     pub(crate) increments: BTreeMap<KeyHash, Incremented>,
+    /// Those without a key since [`Document::watch_increments`](super::Document::watch_increments), by their changes.
+    pub(crate) unkeyed: BTreeMap<(ActorBytes, u64), Incremented>,
 }
 
 /// One increment of a counter.

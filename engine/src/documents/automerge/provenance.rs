@@ -24,6 +24,7 @@ pub(super) fn lineage(state: &State) -> Lineage {
         replayed: state.replayed.clone(),
         keys: state.receipts.keys().collect(),
         increments: state.receipts.increments().map(|(key, increment)| (key, incremented(increment))).collect(),
+        unkeyed: state.unkeyed.iter().flatten().map(|(seq, it)| ((it.id.author, *seq), incremented(*it))).collect(),
     }
 }
 

@@ -65,6 +65,8 @@ struct Attempt {
     inserted: BTreeSet<Id>,
     /// A client's difference inserted the elements, because its server lacked them.
     is_difference: bool,
+    /// Two replays can create an array with different elements. Two attempts of a client's request cannot.
+    is_replay: bool,
 }
 
 impl Repeats {
@@ -77,8 +79,9 @@ impl Repeats {
         }
         let insertions = note.roles.iter().filter(|(_, role)| matches!(role, Role::Follows(_) | Role::Identity(_)));
         let is_difference = note.replays.is_none() && note.roles.iter().all(|(_, it)| !matches!(it, Role::Identity(_)));
+        let is_replay = note.replays.is_some();
         let inserted = insertions.filter_map(|(index, _)| first.plus(*index)).collect();
-        let attempt = Arc::new(Attempt { stamp: Arc::clone(stamp), first, inserted, is_difference });
+        let attempt = Arc::new(Attempt { stamp: Arc::clone(stamp), first, inserted, is_difference, is_replay });
         let mut rivals = BTreeMap::new();
         for request in requests {
             if request.1 == CORRECTION {

@@ -30,6 +30,8 @@ pub(super) struct State {
     pub(super) receipts: Receipts,
     pub(super) repeats: Repeats,
     pub(super) replayed: BTreeMap<Author, Replayed>,
+    /// While they are wanted: the increments without a receipt, each with its change's sequence number. Never stored.
+    pub(super) unkeyed: Option<Vec<(u64, Increment)>>,
     /// The state began at a base of an earlier release, which drops notes. Later notes may name what it lacks.
     pub(super) may_lack_notes: bool,
 }
@@ -81,7 +83,7 @@ impl State {
         let mut plain = Tree::default();
         plain.add_root(Id::ROOT);
         let (merged, copies, receipts, repeats, replayed) = Default::default();
-        Self { history, merged, plain, copies, receipts, repeats, replayed, may_lack_notes: false }
+        Self { history, merged, plain, copies, receipts, repeats, replayed, unkeyed: None, may_lack_notes: false }
     }
 
     pub(super) fn apply(&mut self, header: &ChangeHeader, mut ops: Vec<Op>) -> Result<Rules, Invalid> {
@@ -91,7 +93,7 @@ impl State {
         let root = stamp.lives.last().map_or(Id::ROOT, |life| life.root);
         self.merged.add_root(root);
 
-        let Self { history, merged, plain, copies, receipts, repeats, replayed, may_lack_notes } = self;
+        let Self { history, merged, plain, copies, receipts, repeats, replayed, unkeyed, may_lack_notes } = self;
         let seen = |id: Id| history.sees(&stamp.clock, id);
         let count = ops.len();
         ops.retain(|op| op.references().all(|id| id < op.id && seen(id)) && apply_plain(plain, op).is_some());
@@ -121,6 +123,8 @@ impl State {
             for (repeated, original) in receipts.record(&receipt, merging.increment, &seen) {
                 merging.tree.repeat(repeated, original);
             }
+        } else if let Some(unkeyed) = unkeyed {
+            unkeyed.extend(merging.increment.map(|increment| (header.seq, increment)));
         }
         if is_valid && ops.len() == count { Ok(rules) } else { Err(Invalid::Operations(rules)) }
     }

@@ -111,7 +111,8 @@ impl Replay<'_> {
             may_create = plan.edits.last() == Some(&Edit::Delete) || may_create && !plan.writes();
         }
         planted!(self.faults, ReplayUnrecorded, return outcome);
-        if may_write {
+        // Recorded actors are purged with the document. A restored disk would then drop an edit that is only listed.
+        if may_write && (outcome.has_written || !outcome.is_whole_conflict()) {
             self.record_rest(target, !outcome.conflicts.is_empty());
         }
         outcome
@@ -169,8 +170,7 @@ impl Replay<'_> {
         }
         let record = segment.record(&plan.conflicts, has_conflicts);
         // The keys go with the elements that their requests have inserted, so that a concurrent retry is noticed.
-        let keys =
-            ReplayRecord { keys: segment.joint_keys().filter(|_| segment.is_own).collect(), ..ReplayRecord::default() };
+        let keys = segment.record_of_keys();
         let edits = plan.edits.iter().map(|edit| match edit {
             // Two copies of one disk may replay at the same time.
             Edit::Increment { pointer, .. } => (Cow::Borrowed(edit), Some(segment.key(pointer))),

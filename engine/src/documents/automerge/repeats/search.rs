@@ -15,7 +15,7 @@ use crate::documents::automerge::identity::Digest;
 use crate::documents::automerge::op::Id;
 use crate::documents::automerge::read;
 use crate::documents::automerge::state::State;
-use crate::documents::automerge::tree::Writer;
+use crate::documents::automerge::tree::{Tag, Writer};
 use crate::documents::automerge::view::{Array, Content, Element, Item, Object, Origin};
 use crate::documents::{Edit, IdempotencyKey, pointer_push};
 
@@ -113,9 +113,10 @@ impl Search<'_> {
         ids.iter().any(|id| has_inserted(own, id)) && ids.iter().all(is_shared) && !element.item.is_contested()
     }
 
-    /// Whether the attempt has put this value into an array that existed.
+    /// Whether the attempt has put this value into an array that existed, or that a replay has created.
     fn has_added(&self, attempt: &Attempt, id: Id) -> bool {
-        attempt.inserted.contains(&id) || attempt.is_difference && attempt.wrote(id) && self.is_replacement(id)
+        let counts = || if self.is_replacement(id) { attempt.is_difference } else { attempt.is_replay };
+        attempt.inserted.contains(&id) || attempt.wrote(id) && counts()
     }
 
     /// The operations that have given an element its value.
@@ -151,11 +152,17 @@ impl Search<'_> {
         let (Sides { own, rival }, State { merged, history, repeats, .. }) = (sides, self.state);
         let lists = item.stored.iter().chain(item.rivals.iter().flat_map(|rival| &rival.item.stored));
         let is_blind = |by: &Writer| !repeats.corrections.contains(&by.id) && !history.has_seen(by.id, own.first);
+        let ids: Vec<Id> = lists.flat_map(|list| merged.children(*list)).collect();
+        // An element that the rival held can have another insertion, by a retry of its own request.
+        let identity = |id: Id| merged.position(id).filter(|it| it.tag != Tag::None).map(|it| it.identity);
+        let held: BTreeSet<Digest> =
+            ids.iter().filter(|id| self.was_held(sides, **id)).filter_map(|id| identity(*id)).collect();
+        let was_held = |id: Id| self.was_held(sides, id) || identity(id).is_some_and(|it| held.contains(&it));
         let mut counts = BTreeMap::new();
-        for id in lists.flat_map(|list| merged.children(*list)) {
+        for id in ids {
             let Some(node) = merged.node(id).filter(|node| !node.is_live()) else { continue };
             let saw_removal = node.overwritten_by.iter().any(|by| self.sees(own, by.id) && !own.wrote(by.id));
-            let stands_in = rival.wrote(id) || self.was_held(sides, id) && (saw_removal || !self.sees(own, id));
+            let stands_in = rival.wrote(id) || was_held(id) && (saw_removal || !self.sees(own, id));
             let was_live = !node.overwritten_by.iter().any(|by| self.sees(rival, by.id));
             let is_removed = stands_in && was_live && node.overwritten_by.iter().any(is_blind);
             if let Some(shape) = node.first_shape() {

@@ -117,8 +117,9 @@ fn treatment(segment: &Segment, lineage: &Lineage, may_write: bool, done: fn(&Re
         let spans = segment.changes.iter();
         spans.map(|(actor, (first, last))| (*first, *last, lineage.replayed.get(actor).copied().unwrap_or_default()))
     };
-    // The client has retried one of the requests on another server.
-    let is_retried = segment.joint_keys().any(|(key, _)| lineage.keys.contains_key(&key));
+    // The client has retried one of the requests on another server, unless a replay has recorded the key.
+    let is_begun = progress().any(|(first, _, replayed)| first <= replayed.fields);
+    let is_retried = !is_begun && segment.joint_keys().any(|(key, _)| lineage.keys.contains_key(&key));
     if progress().all(|(first, last, replayed)| last <= done(&replayed) && replayed.conflicts < first) {
         Treatment::Skip
     } else if may_write && !is_retried && progress().all(|(first, _, replayed)| done(&replayed) < first) {

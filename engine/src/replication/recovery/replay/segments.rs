@@ -26,6 +26,9 @@ const SEGMENT_CHANGES_BYTES_MAX: usize = CHANGE_BYTES_MAX / 2;
 const CONFLICTS_RECORDED_MAX: usize = 8;
 /// Keyed increments per segment that are replayed as separate edits. Older ones are summed into one increment.
 const KEYED_INCREMENTS_MAX: usize = 128;
+/// This many of a segment's first changes, and of its first increments without a key, get a key. Two servers or two
+/// copies of a disk can end their segments at different changes, and share nothing else.
+const UNKEYED_MAX: usize = 64;
 /// Of all values together. Beyond it, nothing is replayed.
 const BYTES_MAX: usize = 16 << 20;
 
@@ -55,7 +58,7 @@ pub(crate) struct Segment {
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Details {
-    /// Each is replayed under its own key, so that it counts once beside a concurrent retry.
+    /// Each is replayed under its own key, so that it counts once beside a concurrent retry or replay.
     pub(super) increments: Vec<KeyedIncrement>,
     /// The edited document has expired on this server afterwards.
     pub(super) has_expired: bool,
@@ -95,14 +98,15 @@ pub(super) struct Reading {
 }
 
 impl Segment {
-    /// What a replay of this segment records in its change. Another server's keys are left to that server, which would
-    /// take them for retries. `conflicts` are this segment's, and `has_conflicts` includes those of earlier ones.
+    /// What a replay of this segment records in its change. Another server's increments are left to that server, with
+    /// their keys. `conflicts` are this segment's, and `has_conflicts` includes those of earlier ones.
     pub(super) fn record(&self, conflicts: &[String], has_conflicts: bool) -> ReplayRecord {
         let progress = |(actor, (_, last)): (&ActorBytes, &(u64, u64))| {
             let until = |is_done: bool| if is_done { *last } else { 0 };
             (*actor, Replayed { fields: *last, increments: until(self.is_own), conflicts: until(has_conflicts) })
         };
-        let mut record = if self.is_own { self.recorded.clone() } else { ReplayRecord::default() };
+        let mut record = if self.is_own { self.recorded.clone() } else { self.record_of_keys() };
+        record.keys.extend(self.change_keys().filter(|_| self.is_own));
         record.changes.extend(self.changes.iter().map(progress));
         if self.is_own && conflicts.len() <= CONFLICTS_RECORDED_MAX {
             // The document forgets keys from the oldest on, so the first of these vouches for the others.
@@ -116,6 +120,18 @@ impl Segment {
     pub(super) fn joint_keys(&self) -> impl Iterator<Item = (KeyHash, EditHash)> {
         let is_joint = |request: &(KeyHash, EditHash)| self.details.increments.iter().all(|it| it.request != *request);
         self.recorded.keys.iter().copied().filter(is_joint)
+    }
+
+    pub(super) fn record_of_keys(&self) -> ReplayRecord {
+        ReplayRecord { keys: self.joint_keys().chain(self.change_keys()).collect(), ..ReplayRecord::default() }
+    }
+
+    /// Makes concurrent replays of one change attempts of one request, so that their array elements count once. Each
+    /// server can have split the changes into other segments.
+    fn change_keys(&self) -> impl Iterator<Item = (KeyHash, EditHash)> {
+        let may_hold_array = self.after.as_ref().is_some_and(|json| json.contains('['));
+        let changes = self.changes.iter().flat_map(|(actor, (first, last))| (*first..=*last).map(|seq| (*actor, seq)));
+        changes.take(if may_hold_array { UNKEYED_MAX } else { 0 }).map(|it| request_of("knot 2026 late change", &it))
     }
 
     /// Whether the segment leaves nothing to replay: it is an expiry, or what it created was deleted or has expired.
@@ -178,6 +194,7 @@ impl LateChanges<'_> {
             let changes = entries.get(range.clone())?;
             document = chunks(applied..range.start)?.apply_to(document).ok()?.document;
             let before = Reading::of(&mut document, changes.first()?.exists[0]);
+            document.watch_increments();
             document = chunks(range.clone())?.apply_to(document).ok()?.document;
             let after = Reading::of(&mut document, changes.last()?.exists[1]);
             let is_delete = after.value.is_none();
@@ -265,7 +282,7 @@ impl LateChanges<'_> {
             keys: keys.map(|(key, edit)| (*key, *edit)).collect(),
         };
         let creations = was.creations.iter().copied().filter(is_shared).collect();
-        let mut increments = keyed_increments(is, &recorded);
+        let mut increments = single_increments(is, &recorded);
         planted!(self.faults, ReplayUnkeyed, increments.clear());
         let Difference { before, after, places, counters } = Difference::of(before, after, initial, &late_change);
         increments.retain(|it| counters.get(&it.pointer).is_some_and(|counter| *counter != Counter::Set));
@@ -308,19 +325,29 @@ fn had_deadline<D: Document>(entries: &[Entry<'_>]) -> bool {
     entries.iter().any(|entry| parents.contains(&&entry.header.hash) && D::lifetime(&entry.change.chunk).is_some())
 }
 
-/// The latest increments among the `recorded` requests, in order.
-fn keyed_increments(lineage: &Lineage, recorded: &ReplayRecord) -> Vec<KeyedIncrement> {
+/// The latest increments among the `recorded` requests, and the first ones without a key, in order.
+fn single_increments(lineage: &Lineage, recorded: &ReplayRecord) -> Vec<KeyedIncrement> {
     let counters = lineage.values.iter().filter(|(_, value)| value.is_counter);
     let pointers: BTreeMap<&Birth, &String> =
         counters.flat_map(|(pointer, value)| value.births.iter().map(move |birth| (birth, pointer))).collect();
-    let increment = |request: &(KeyHash, EditHash)| {
-        let Incremented { operation, counter, by } = *lineage.increments.get(&request.0)?;
-        Some((operation, KeyedIncrement { request: *request, pointer: String::clone(pointers.get(&counter)?), by }))
+    let increment = |request, Incremented { operation, counter, by }: &Incremented| {
+        Some((*operation, KeyedIncrement { request, pointer: String::clone(pointers.get(counter)?), by: *by }))
     };
-    let mut increments: Vec<_> = recorded.keys.iter().filter_map(increment).collect();
+    let keyed = recorded.keys.iter().filter_map(|request| increment(*request, lineage.increments.get(&request.0)?));
+    let mut increments: Vec<_> = keyed.collect();
     increments.sort_by_key(|(operation, _)| *operation);
-    let older = increments.len().saturating_sub(KEYED_INCREMENTS_MAX);
-    increments.into_iter().skip(older).map(|(_, increment)| increment).collect()
+    increments.drain(..increments.len().saturating_sub(KEYED_INCREMENTS_MAX));
+    let unkeyed =
+        lineage.unkeyed.iter().filter_map(|(change, it)| increment(request_of("knot 2026 late increment", change), it));
+    increments.extend(unkeyed.take(UNKEYED_MAX));
+    increments.sort_by_key(|(operation, _)| *operation);
+    increments.into_iter().map(|(_, increment)| increment).collect()
+}
+
+/// Stands in for the key of a late change that may have none.
+fn request_of(context: &str, (actor, seq): &(ActorBytes, u64)) -> (KeyHash, EditHash) {
+    let key = blake3::derive_key(context, &[&actor[..], &seq.to_be_bytes()].concat());
+    (key.first_chunk().copied().unwrap_or_default(), EditHash::default())
 }
 
 impl Reading {

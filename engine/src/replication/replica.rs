@@ -58,7 +58,7 @@ pub(crate) struct Replica<D> {
     recovery: Recovery,
     leaf: Leaf,
     awaited: AwaitedDots,
-    /// The totals of increments whose drivers have yet to take them.
+    /// The counter value after each increment, kept until the driver fetches it.
     totals: BTreeMap<EditId, i64>,
     /// Changes say that they keep the deadline. Earlier releases would not show the editors of such changes.
     marks_kept_deadlines: bool,

@@ -62,7 +62,7 @@ pub(crate) struct Retained<D> {
     last_report: u64,
     /// When a document that expires was last written again.
     renewed_at: Option<Instant>,
-    /// Patterns of the collections whose history a deadline does not shorten.
+    /// Collection patterns that keep the full retention, even for documents with a TTL.
     kept_whole: BTreeSet<String>,
     /// See [`JUMPED`]. [`u64::MAX`] for the rest of a run in which a clock has jumped.
     jumped_ms: Option<u64>,

@@ -13,7 +13,7 @@ use crate::stats::Stats;
 use crate::time::Instant;
 
 impl<D: Document> Replica<D> {
-    /// Call after anything that may let the document go on.
+    /// Processes the document's queues. Call after queueing work, and after a load, write or job has finished.
     pub(super) fn advance(&mut self, key: DocKey, now: Instant, stats: &mut Stats) {
         while self.step(key, now, stats) {}
         if let Some(update) = self.open.compact(&mut self.store, key) {
@@ -108,7 +108,7 @@ impl<D: Document> Replica<D> {
         }
     }
 
-    /// Damage and purged actors count as tasks that come before all others.
+    /// Whether a task is ready, or the log needs salvage or has purged actors. The last two run before any task.
     pub(super) fn is_maintenance_due(&self, key: &DocKey) -> bool {
         self.open.is_task_ready(key)
             || self.recovery.healing.needs_salvage(key)

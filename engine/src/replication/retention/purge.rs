@@ -27,7 +27,7 @@ use crate::replication::store::records::{DocKey, scope_tag};
 /// Repair finds purged documents beyond this limit.
 const ANNOUNCED_MAX: usize = 65_536;
 
-/// What has become of a document that holds changes of purged actors.
+/// The result of removing a document whose log has purged actors.
 #[derive(Debug)]
 #[must_use]
 pub(crate) enum Dropped {

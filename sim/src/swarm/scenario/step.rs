@@ -37,7 +37,7 @@ pub(crate) struct Step {
     /// A leaf always acts as its own user.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) by: Credential,
-    /// Index of the user who sends the request, or whose rights it changes.
+    /// Index of the test user: the sender, or for `grant`, `grant_tokens`, `withdraw` and `return` the target.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) user: usize,
     #[serde(default, skip_serializing_if = "is_default")]

@@ -158,7 +158,7 @@ impl Segment {
         number_of(&Actor(actor.to_vec().into()))
     }
 
-    /// The numbers of this server's actors whose changes the segment has replayed.
+    /// If the segment is itself a replay by this server: the actor numbers of the original late changes.
     pub(crate) fn replayed_actors(&self) -> impl Iterator<Item = u128> {
         let own = self.recorded.changes.iter().filter(|(_, replayed)| self.is_own && replayed.increments > 0);
         own.filter_map(|(actor, _)| number_of(&Actor(actor.to_vec().into())))

@@ -26,7 +26,7 @@ pub trait SegmentFolder: Debug + Send + Sync {
     /// Creates a file, or empties it if it exists.
     fn create(&self, name: &str) -> io::Result<Arc<dyn SegmentFile>>;
 
-    /// Whoever has the file open can still read it.
+    /// Unlinks the file. Open handles stay readable.
     fn remove(&self, name: &str) -> io::Result<()>;
 
     /// Makes all creations and removals durable.

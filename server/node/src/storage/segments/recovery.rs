@@ -32,12 +32,12 @@ pub(in crate::storage) struct Replayed {
     pub(super) index: Index,
     /// Still in the index.
     pub(super) lost: Vec<Run>,
-    /// The segments whose last frames may exist only in the page cache.
+    /// Segments whose last frames may never have been fsynced.
     pub(super) unsynced: Vec<Arc<Segment>>,
     pub(in crate::storage) losses: Losses,
 }
 
-/// What is missing or damaged, apart from single rows.
+/// Lost files and commits. Single damaged rows are not included.
 #[derive(Debug, Default)]
 pub(in crate::storage) struct Losses {
     /// A data file that is missing or empty, and was needed.
@@ -75,7 +75,7 @@ impl Replayed {
         Ok(replayed)
     }
 
-    /// The first problem that an operator should hear of.
+    /// An error message that names the most serious loss. `None` if the store is intact.
     pub(in crate::storage) fn damage(&self) -> Option<String> {
         let Losses { latest_commits, earlier_commits, .. } = &self.losses;
         let commits =

@@ -23,6 +23,8 @@ use serde::Serialize;
 use super::history::{History, Write};
 use super::scenario::Swarm;
 use crate::checker::{Invariant, Violation};
+use crate::scenario::{Fault, FaultKind};
+use crate::servers::Loss;
 
 const LOST_DISK: &str = "a disk was lost";
 const LISTED: &str = "the edit is listed";
@@ -168,10 +170,21 @@ impl Verdicts {
 }
 
 /// A leaf removes its copy of a sent edit with its user's rights, and the only servers that had it can lose theirs.
+/// An edit that the leaf had no chance to send to such a server has no excuse.
 fn may_be_gone_from_leaf(swarm: &Swarm, history: &History, write: &Write) -> bool {
     let has_lost = |server: usize| history.losses.iter().any(|loss| loss.node == server && write.sent <= loss.until);
+    let blocks = |fault: &Fault, loss: &Loss| {
+        let FaultKind::Partition { left, right, .. } = &fault.kind else { return false };
+        left.contains(&write.step.node)
+            && right.contains(&loss.node)
+            && fault.at_ms * 1_000 <= write.sent.as_micros()
+            && fault.ends_at_ms().is_none_or(|ends_ms| loss.until.as_micros() <= ends_ms * 1_000)
+    };
+    let may_have_had = |loss: &Loss| {
+        !swarm.is_leaf(loss.node) && write.sent <= loss.until && !swarm.stage.faults.iter().any(|it| blocks(it, loss))
+    };
     swarm.owner(write.step.node).is_some_and(|user| history.has_restricted(user))
-        && swarm.servers().any(has_lost)
+        && history.losses.iter().any(may_have_had)
         && history.showing(&write.step).all(|look| look.is_on_leaf || has_lost(look.node))
 }
 

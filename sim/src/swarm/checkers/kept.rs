@@ -62,6 +62,16 @@ fn is_safe(swarm: &Swarm, history: &History, write: &Write) -> bool {
     !history.may_be_lost(write)
         && !may_be_gone_from_leaf(swarm, history, write)
         && !was_only_held_by_leaf(swarm, history, write)
+        && !was_only_listed(swarm, history, write)
+}
+
+/// A retry changes nothing if its first attempt is late and listed. That list can go with the first attempt's disk.
+fn was_only_listed(swarm: &Swarm, history: &History, retry: &Write) -> bool {
+    let is_lost_attempt =
+        |first: &Write| first.step.mark == retry.step.mark && first.id < retry.id && history.may_be_lost(first);
+    swarm.trims()
+        && retry.acknowledged().is_some_and(|reply| !reply.changed)
+        && history.writes_to(&retry.step).any(is_lost_attempt)
 }
 
 /// After a delete or a lost right, a leaf lists only its own edits. A retry that has changed nothing is none of them.

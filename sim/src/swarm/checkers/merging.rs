@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::{LISTED, LOST_DISK, Promise, Verdicts, may_be_gone_from_leaf, name};
+use crate::scenario::FaultKind;
 use crate::swarm::history::marks;
 use crate::swarm::history::{End, History, State, Write};
 use crate::swarm::scenario::{BOARDS, Swarm, Verb};
@@ -57,12 +58,19 @@ fn check_removed(swarm: &Swarm, history: &History, end: &End, removal: &Write, v
         return verdicts.hold(Promise::Removed);
     };
     let writes = || history.writes_to(step).filter(|write| !write.is_refused());
-    // Only the original change of the first attempt tells which elements of a PUT's body are no new ones.
+    // Only the original change of the first attempt tells which elements of a PUT's body are no new ones, and only the
+    // clocks tell which attempt was the first. An element with a conflict is left to the user.
+    let has_wrong_clock = swarm.stage.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Clock { .. }));
+    let is_contested = state.is_some_and(|state| state.in_conflicts.contains(&mark));
     let puts_back = |write: &Write| {
         let is_unmatched = |attempt: &Write| attempt.step.mark == write.step.mark && history.has_author_lost(attempt);
         write.body.iter().any(|it| marks::of(it).contains_key(&mark))
             && history.is_retry(write)
-            && (removal.step.action == Verb::Title || swarm.trims() || writes().any(is_unmatched))
+            && (removal.step.action == Verb::Title
+                || is_contested
+                || has_wrong_clock
+                || swarm.trims()
+                || writes().any(is_unmatched))
     };
     if end.lists_document(step) || history.may_have_lost_list(removal) {
         verdicts.excuse(Promise::Removed, LISTED);

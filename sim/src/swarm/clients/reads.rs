@@ -94,8 +94,8 @@ pub(super) async fn listed(client: &Client, node: usize, target: Option<&Target>
 /// The first release trims nothing, so it has no such list.
 pub(super) async fn unplaced(client: &Client, server: usize) -> Result<Vec<Value>, String> {
     let is_earlier = client.swarm.settings.earlier.contains(&client.swarm.stage.nodes[server].name);
-    match client.pages(server, "/api/cluster/unplaced?").await {
-        Err(why) if is_earlier && why.contains(": 404 ") => Ok(Vec::new()),
-        entries => entries,
+    if is_earlier && client.ask(server, &Request::get("/api/cluster/unplaced")).await?.status == 404 {
+        return Ok(Vec::new());
     }
+    client.pages(server, "/api/cluster/unplaced?").await
 }

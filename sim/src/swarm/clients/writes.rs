@@ -112,9 +112,14 @@ async fn informed(client: &Client, step: &Step) -> Option<Prepared> {
             (unchanged(Request::json("PUT", &url(step), &body)), BTreeSet::new(), Some(body))
         }
         Verb::Remove => {
-            let (path, element) = chosen?;
-            let operations =
-                json!([{ "op": "test", "path": path, "value": element }, { "op": "remove", "path": path }]);
+            // While a first attempt has yet to arrive, the element can be there twice.
+            let (_, element) = chosen?;
+            let paths =
+                (0..elements.len()).rev().filter(|at| elements[*at] == *element).map(|at| format!("/{LIST}/{at}"));
+            let remove = |path| {
+                [json!({ "op": "test", "path": path, "value": element }), json!({ "op": "remove", "path": path })]
+            };
+            let operations = paths.flat_map(remove).collect();
             (patch(step, JSON_PATCH, &operations), marks::in_field(LIST, element).into_iter().collect(), None)
         }
         Verb::Move => {

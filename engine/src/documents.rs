@@ -179,6 +179,11 @@ impl Actor {
         self.salt().is_some_and(|salt| *self == Self::of_leaf(node, document, salt))
     }
 
+    /// Whether this server or leaf has written the actor's changes of the document.
+    pub(crate) fn is_of(&self, node: NodeId, document: &DocumentId) -> bool {
+        self.node() == Some(node) || self.is_of_leaf(node, document)
+    }
+
     pub(crate) fn salt(&self) -> Option<u64> {
         self.node()?.0.last_chunk().copied().map(u64::from_be_bytes)
     }
@@ -361,13 +366,14 @@ pub struct ConflictValue {
     pub node: String,
 }
 
-/// An edit that removes what two attempts of one request have written twice, in the name of that request.
+/// An edit that removes what two attempts of one request have written twice, or repeats a delete that such an edit has
+/// undone. It is made in the name of that request.
 #[derive(Debug)]
 #[doc(hidden)]
 #[non_exhaustive]
 pub struct Correction {
     pub(crate) edit: Edit,
-    pub(crate) key: IdempotencyKey,
+    pub(crate) key: Option<IdempotencyKey>,
     pub(crate) editor: Option<Editor>,
     pub(crate) wall: Wall,
 }

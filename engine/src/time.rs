@@ -47,6 +47,6 @@ impl fmt::Display for Instant {
     }
 }
 
-/// Unix milliseconds, for display only.
+/// Unix milliseconds. They are shown to people, and never decide which write wins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Wall(pub i64);

@@ -18,6 +18,7 @@
 //! | [`read`], [`view`] | choose winners, unite equal writes, list conflicts |
 //! | [`edit`], [`align`], [`retries`] | decide what a request means |
 //! | [`repeats`] | finds what two attempts of one request have doubled or revived |
+//! | [`revivals`] | finds a delete that only corrections or the records of replays have undone |
 //! | [`write`](mod@write), [`note`], [`identity`] | record that decision |
 //! | [`source`], [`snapshot`] | replace old changes |
 //! | [`provenance`] | tells a replay which writes made each value |
@@ -41,6 +42,7 @@ mod provenance;
 mod read;
 mod repeats;
 mod retries;
+mod revivals;
 mod snapshot;
 mod source;
 mod state;
@@ -187,6 +189,11 @@ impl Document for AutomergeDocument {
     fn correction(&mut self, may_correct: &dyn Fn(&Actor) -> bool) -> Option<Correction> {
         // The indexes in the view are not those that the rules of an earlier release show.
         let state = self.state.as_mut().filter(|_| self.joined.is_none())?;
+        let delete = state.revivals.take_undone(&state.history);
+        if let Some(again) = delete.and_then(|delete| revivals::repetition(&delete, self.source.changes(), may_correct))
+        {
+            return Some(again);
+        }
         while let Some(repeat) = state.repeats.pop_unchecked() {
             let is_attempt = |Applied { header, .. }: &&Applied| {
                 repeat.stamps().any(|stamp| header.seq == stamp.progress.seq && header.actor.0[..] == stamp.author)
@@ -195,7 +202,8 @@ impl Document for AutomergeDocument {
             if let Some(attempt) = attempts.find(|change| may_correct(&change.header.actor))
                 && let Some((edit, key)) = repeat.removal(state)
             {
-                return Some(Correction { edit, key, editor: Self::editor(&attempt.chunk), wall: attempt.header.wall });
+                let (editor, wall) = (Self::editor(&attempt.chunk), attempt.header.wall);
+                return Some(Correction { edit, key: Some(key), editor, wall });
             }
         }
         None

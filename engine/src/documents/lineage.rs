@@ -20,10 +20,14 @@ pub struct Lineage {
     pub(crate) creations: Vec<Birth>,
     /// By JSON pointer, the whole document included. Within arrays, only the counters.
     pub(crate) values: BTreeMap<String, Provenance>,
+    /// The sequence number of each actor's last change, even if it is trimmed.
+    pub(crate) merged: BTreeMap<ActorBytes, u64>,
     pub(crate) replayed: BTreeMap<ActorBytes, Replayed>,
     /// The idempotency keys that the document remembers.
     pub(crate) keys: BTreeMap<KeyHash, EditHash>,
-    /// The increments among those requests, as far as the document remembers them.
+    /// The requests since the snapshot that have inserted an array element which is now removed, with their changes.
+    pub(crate) undone: BTreeMap<KeyHash, (ActorBytes, u64)>,
+    /// The increments among the requests, as far as the document remembers them.
     pub(crate) increments: BTreeMap<KeyHash, Incremented>,
     /// Those without a key since [`Document::watch_increments`](super::Document::watch_increments), by their changes.
     pub(crate) unkeyed: BTreeMap<(ActorBytes, u64), Incremented>,
@@ -74,6 +78,20 @@ pub(crate) struct Replayed {
     pub(crate) increments: u64,
     /// The last change that may have been listed instead.
     pub(crate) conflicts: u64,
+}
+
+impl Lineage {
+    /// How far the document reflects an actor's changes. After two partitions have each trimmed, it can have merged
+    /// changes that were late on the other side.
+    pub(crate) fn progress(&self, actor: &ActorBytes) -> Replayed {
+        let (mut progress, merged) = (self.replayed.get(actor).copied().unwrap_or_default(), self.last_merged(actor));
+        progress.merge(Replayed { fields: merged, increments: merged, conflicts: 0 });
+        progress
+    }
+
+    pub(crate) fn last_merged(&self, actor: &ActorBytes) -> u64 {
+        self.merged.get(actor).copied().unwrap_or_default()
+    }
 }
 
 impl Birth {

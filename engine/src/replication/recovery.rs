@@ -120,7 +120,7 @@ impl Recovery {
             Cause::Damage(_) => self.healing.on_salvaged(cx, key, &id, &new),
             Cause::Purged(..) => {
                 self.healing.end(cx, key);
-                cx.retained.purge_left_out(cx.store, key, &new.left_out);
+                cx.retained.purge_left_out(cx.store, key, &new.left_out, &new.lost_replays);
             }
             Cause::Base(..) => {}
         }

@@ -415,6 +415,70 @@ fn a_retry_after_the_replay_counts_once() {
 }
 
 #[test]
+fn the_correction_of_a_retry_does_not_undo_a_delete() {
+    let (mut cluster, list) = (Cluster::new(2), named("list"));
+    cluster.patch(0, &list, json!({"items": []}));
+    cluster.partition(&[1]);
+    cluster.edit(0, &list, Edit::JsonPatch(json!([{"op": "add", "path": "/items/-", "value": "a"}]))).unwrap();
+    for node in 0..2 {
+        let request = EditRequest::new(list.clone(), Edit::Put(json!({"items": ["a", "b"]})));
+        cluster.nodes[node].engine.edit_once(request, None, IdempotencyKey::new(b"k"), Wall(1), cluster.now);
+    }
+    cluster.converge();
+    cluster.partition(&[1]);
+    assert_eq!(cluster.read(1, &list), Ok(json!({"items": ["a", "b"]})));
+    cluster.edit(0, &list, Edit::Delete).unwrap();
+    cluster.converge();
+    for node in 0..2 {
+        assert!(cluster.nodes[node].engine.summary(&list).is_none_or(|summary| summary.deleted));
+    }
+}
+
+#[test]
+fn late_increments_that_add_up_to_nothing_count_beside_a_retry() {
+    let (mut cluster, ann) = (Cluster::new(2), named("ann"));
+    add(&mut cluster, 0, &ann, "/n", 10);
+    cluster.partition(&[1]);
+    (0..2).for_each(|node| add_once(&mut cluster, node, &ann));
+    add(&mut cluster, 1, &ann, "/n", -1);
+    leave_behind(&mut cluster, &[1], &ann);
+    cluster.converge();
+    cluster.assert_all_read(&ann, &Ok(json!({"n": 10, "count": 49})));
+    assert_eq!(listed(&cluster), []);
+}
+
+#[test]
+fn a_late_removal_of_a_retried_element_is_replayed_or_listed() {
+    let append = |cluster: &mut Cluster, node: usize, id: &DocumentId, job: u32| {
+        let request =
+            EditRequest::new(id.clone(), Edit::JsonPatch(json!([{"op": "add", "path": "/jobs/-", "value": job}])));
+        cluster.nodes[node].engine.edit_once(
+            request,
+            None,
+            IdempotencyKey::new(&job.to_be_bytes()),
+            Wall(1),
+            cluster.now,
+        );
+        cluster.run(0);
+    };
+    // More removals than a replay can keep apart make the whole document a conflict.
+    for (jobs, left, entries) in [(1, json!([]), 0), (100, json!([0]), 1)] {
+        let (mut cluster, queue) = (Cluster::new(2), named("queue"));
+        cluster.patch(0, &queue, json!({"jobs": []}));
+        cluster.partition(&[1]);
+        for job in 0..jobs {
+            append(&mut cluster, 1, &queue, job);
+            cluster.edit(1, &queue, Edit::JsonPatch(json!([{"op": "remove", "path": "/jobs/0"}]))).unwrap();
+        }
+        append(&mut cluster, 0, &queue, 0);
+        leave_behind(&mut cluster, &[1], &queue);
+        cluster.converge();
+        cluster.assert_all_read(&queue, &Ok(json!({"jobs": left, "count": 49})));
+        assert_eq!(listed(&cluster), vec![(1, Vec::new()); entries]);
+    }
+}
+
+#[test]
 fn a_second_restore_does_not_create_a_purged_document_again() {
     let (mut cluster, ann) = (Cluster::new(2), named("ann"));
     cluster.partition(&[1]);

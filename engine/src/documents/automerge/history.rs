@@ -133,6 +133,11 @@ impl History {
         self.last_op
     }
 
+    /// The sequence number of each author's last change.
+    pub(super) fn last_changes(&self) -> impl Iterator<Item = (Author, u64)> {
+        self.authors.keys().map(|author| (*author, self.latest(author).seq))
+    }
+
     /// The greatest operation counter of these changes and their ancestors.
     pub(super) fn last_op_of(&self, deps: &[ChangeHash]) -> u32 {
         deps.iter().filter_map(|dep| self.stamp(dep)).map(|stamp| stamp.progress.last_op).max().unwrap_or(0)
@@ -202,6 +207,13 @@ impl History {
         let own = self.stamps.values().flatten().filter(|stamp| stamp.author == by.author);
         let stamp = own.filter(|stamp| stamp.progress.last_op >= by.counter).min_by_key(|stamp| stamp.progress);
         stamp.is_some_and(|stamp| self.sees(&stamp.clock, id))
+    }
+
+    /// The changes since the cut that none of these has seen.
+    pub(super) fn unseen_by<'a>(&'a self, these: &'a [Arc<Stamp>]) -> impl Iterator<Item = &'a Stamp> {
+        let has_seen = |one: &Stamp, other: &Stamp| self.progress(&one.clock, &other.author).seq >= other.progress.seq;
+        let stamps = self.stamps.values().flatten().map(|stamp| &**stamp);
+        stamps.filter(move |stamp| !these.iter().any(|one| has_seen(one, stamp)))
     }
 
     /// Whether `life` was created after a delete of `earlier`.

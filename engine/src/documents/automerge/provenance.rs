@@ -21,8 +21,10 @@ pub(super) fn lineage(state: &State) -> Lineage {
     Lineage {
         creations: shown.map(|life| birth(&life.root)).collect(),
         values: walk.values,
+        merged: state.history.last_changes().collect(),
         replayed: state.replayed.clone(),
         keys: state.receipts.keys().collect(),
+        undone: state.repeats.undone(&state.merged).collect(),
         increments: state.receipts.increments().map(|(key, increment)| (key, incremented(increment))).collect(),
         unkeyed: state.unkeyed.iter().flatten().map(|(seq, it)| ((it.id.author, *seq), incremented(*it))).collect(),
     }

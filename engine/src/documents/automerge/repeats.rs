@@ -20,8 +20,10 @@ use std::sync::Arc;
 
 use super::history::Stamp;
 use super::note::{Note, Role};
-use super::op::Id;
+use super::op::{Author, Id};
+use super::tree::Tree;
 use crate::documents::lineage::{EditHash, KeyHash};
+use crate::time::Wall;
 
 type Request = (KeyHash, EditHash);
 
@@ -33,45 +35,35 @@ const CORRECTION: EditHash = [0xff; size_of::<EditHash>()];
 #[derive(Clone, Debug, Default)]
 pub(super) struct Repeats {
     attempts: BTreeMap<Request, Vec<Arc<Attempt>>>,
-    pairs: Vec<(Request, [Arc<Attempt>; 2])>,
+    /// By their first operations, with the earliest time among them and their concurrent attempts.
+    by_operation: BTreeMap<(Author, u32), (Arc<Attempt>, Wall)>,
+    pairs: Vec<[Arc<Attempt>; 2]>,
     /// Their first operations. What a correction removes, no client has removed.
     corrections: BTreeSet<Id>,
-    /// With the index of the pair.
-    unchecked: BTreeSet<(Surplus, usize)>,
+    /// Indexes of pairs.
+    unchecked: BTreeSet<usize>,
 }
 
-/// Revived elements are removed first, because a doubled element needs an equal one that stays.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Surplus {
-    Revived,
-    Doubled,
-}
-
-/// Two concurrent attempts of one request, to be searched for one kind of surplus elements.
+/// Two concurrent attempts of one request, to be searched for surplus elements.
 #[derive(Clone, Debug)]
 pub(super) struct Repeat {
-    surplus: Surplus,
-    /// In the order of [`Attempt::rank`].
     pair: [Arc<Attempt>; 2],
-    /// All attempts of the request.
-    attempts: Vec<Arc<Attempt>>,
 }
 
 #[derive(Debug)]
 struct Attempt {
     stamp: Arc<Stamp>,
     first: Id,
+    wall: Wall,
     /// Its insertions into arrays that existed.
-    inserted: BTreeSet<Id>,
+    inserted: Vec<Id>,
     /// A client's difference inserted the elements, because its server lacked them.
     is_difference: bool,
-    /// Two replays can create an array with different elements. Two attempts of a client's request cannot.
-    is_replay: bool,
 }
 
 impl Repeats {
     /// Call for each change with a note. `first` is its first operation.
-    pub(super) fn note(&mut self, note: &Note, stamp: &Arc<Stamp>, first: Id, seen: &impl Fn(Id) -> bool) {
+    pub(super) fn note(&mut self, note: &Note, stamp: &Arc<Stamp>, first: Id, wall: Wall, seen: &impl Fn(Id) -> bool) {
         let replayed = note.replays.iter().flat_map(|record| &record.keys).copied();
         let mut requests = note.receipt.map(|receipt| receipt.hashes()).into_iter().chain(replayed).peekable();
         if requests.peek().is_none() {
@@ -79,9 +71,8 @@ impl Repeats {
         }
         let insertions = note.roles.iter().filter(|(_, role)| matches!(role, Role::Follows(_) | Role::Identity(_)));
         let is_difference = note.replays.is_none() && note.roles.iter().all(|(_, it)| !matches!(it, Role::Identity(_)));
-        let is_replay = note.replays.is_some();
         let inserted = insertions.filter_map(|(index, _)| first.plus(*index)).collect();
-        let attempt = Arc::new(Attempt { stamp: Arc::clone(stamp), first, inserted, is_difference, is_replay });
+        let attempt = Arc::new(Attempt { stamp: Arc::clone(stamp), first, wall, inserted, is_difference });
         let mut rivals = BTreeMap::new();
         for request in requests {
             if request.1 == CORRECTION {
@@ -90,32 +81,56 @@ impl Repeats {
             }
             let attempts = self.attempts.entry(request).or_default();
             let concurrent = attempts.iter().filter(|other| !seen(other.first));
-            rivals.extend(concurrent.map(|other| (other.first, (request, Arc::clone(other)))));
+            rivals.extend(concurrent.map(|other| (other.first, Arc::clone(other))));
             attempts.push(Arc::clone(&attempt));
         }
-        for (request, other) in rivals.into_values() {
-            let mut pair = [other, Arc::clone(&attempt)];
-            pair.sort_by_key(|attempt| attempt.rank());
-            self.unchecked.extend([Surplus::Revived, Surplus::Doubled].map(|surplus| (surplus, self.pairs.len())));
-            self.pairs.push((request, pair));
+        let mut earliest = wall;
+        for other in rivals.into_values() {
+            if let Some((_, theirs)) = self.by_operation.get_mut(&(other.first.author, other.first.counter)) {
+                *theirs = wall.min(*theirs);
+                earliest = earliest.min(*theirs);
+            }
+            self.unchecked.insert(self.pairs.len());
+            self.pairs.push([other, Arc::clone(&attempt)]);
         }
+        self.by_operation.insert((first.author, first.counter), (attempt, earliest));
     }
 
     /// Call for each change that removes or replaces a value. It can arrive after the attempt that it has not seen.
     pub(super) fn note_removal(&mut self, seen: &impl Fn(Id) -> bool) {
-        let missed = self.pairs.iter().enumerate().filter(|(_, (_, pair))| pair.iter().any(|it| !seen(it.first)));
-        self.unchecked.extend(missed.map(|(index, _)| (Surplus::Revived, index)));
+        let missed = self.pairs.iter().enumerate().filter(|(_, pair)| pair.iter().any(|it| !seen(it.first)));
+        self.unchecked.extend(missed.map(|(index, _)| index));
+    }
+
+    /// Takes the first operation of a change.
+    pub(super) fn is_correction(&self, first: Id) -> bool {
+        self.corrections.contains(&first)
     }
 
     pub(super) fn pop_unchecked(&mut self) -> Option<Repeat> {
-        let (surplus, index) = self.unchecked.pop_first()?;
-        let (request, pair) = self.pairs.get(index)?;
-        Some(Repeat { surplus, pair: pair.clone(), attempts: self.attempts.get(request)?.clone() })
+        Some(Repeat { pair: self.pairs.get(self.unchecked.pop_first()?)?.clone() })
+    }
+
+    /// The requests that have inserted an element which is now removed, each with its author and sequence number.
+    pub(super) fn undone(&self, tree: &Tree) -> impl Iterator<Item = (KeyHash, (Author, u64))> {
+        let is_removed = |id: &Id| tree.node(*id).is_some_and(|node| !node.is_live());
+        self.attempts.iter().flat_map(move |((key, _), attempts)| {
+            let undone = attempts.iter().filter(move |attempt| attempt.inserted.iter().any(is_removed));
+            undone.map(|attempt| (*key, (attempt.stamp.author, attempt.stamp.progress.seq)))
+        })
+    }
+
+    /// Of doubled values, the lowest stays. Only a difference can copy another request's value, and that request came
+    /// earlier. Within one request, the attempt that lacked least keeps the order of the array best.
+    fn precedence(&self, value: Id) -> Option<(Option<Wall>, usize, Reverse<Id>)> {
+        let (_, (attempt, earliest)) = self.by_operation.range(..=(value.author, value.counter)).next_back()?;
+        let copied_at = attempt.is_difference.then_some(*earliest);
+        attempt.wrote(value).then_some((copied_at, attempt.inserted.len(), Reverse(attempt.first)))
     }
 
     pub(super) fn weight(&self) -> usize {
-        const ATTEMPT_BYTES: usize = 200;
-        (self.attempts.len() + self.pairs.len() + self.corrections.len()) * ATTEMPT_BYTES
+        const ATTEMPT_BYTES: usize = 140;
+        (self.attempts.len() + self.by_operation.len() + self.pairs.len() + self.corrections.len()) * ATTEMPT_BYTES
     }
 }
 
@@ -126,11 +141,6 @@ impl Repeat {
 }
 
 impl Attempt {
-    /// Of a doubled element, that of the attempt with the lowest rank stays.
-    fn rank(&self) -> (usize, Reverse<Id>) {
-        (self.inserted.len(), Reverse(self.first))
-    }
-
     fn wrote(&self, id: Id) -> bool {
         id.author == self.first.author && (self.first.counter..=self.stamp.progress.last_op).contains(&id.counter)
     }

@@ -16,6 +16,7 @@ use super::note::{Note, Role};
 use super::op::{Action, Atom, Author, Id, Op, Place, Target, author};
 use super::repeats::Repeats;
 use super::retries::{Increment, Receipts};
+use super::revivals::Revivals;
 use super::tree::{Node, Position, Tree, Writer};
 use crate::documents::lineage::Replayed;
 use crate::documents::{ACTOR_BYTES, ChangeHeader, ChangeKind, OPERATION_COUNTER_MAX};
@@ -29,6 +30,7 @@ pub(super) struct State {
     pub(super) copies: Copies,
     pub(super) receipts: Receipts,
     pub(super) repeats: Repeats,
+    pub(super) revivals: Revivals,
     pub(super) replayed: BTreeMap<Author, Replayed>,
     /// While they are wanted: the increments without a receipt, each with its change's sequence number. Never stored.
     pub(super) unkeyed: Option<Vec<(u64, Increment)>>,
@@ -82,8 +84,19 @@ impl State {
     pub(super) fn new(history: History) -> Self {
         let mut plain = Tree::default();
         plain.add_root(Id::ROOT);
-        let (merged, copies, receipts, repeats, replayed) = Default::default();
-        Self { history, merged, plain, copies, receipts, repeats, replayed, unkeyed: None, may_lack_notes: false }
+        let (merged, copies, receipts, repeats, revivals, replayed) = Default::default();
+        Self {
+            history,
+            merged,
+            plain,
+            copies,
+            receipts,
+            repeats,
+            revivals,
+            replayed,
+            unkeyed: None,
+            may_lack_notes: false,
+        }
     }
 
     pub(super) fn apply(&mut self, header: &ChangeHeader, mut ops: Vec<Op>) -> Result<Rules, Invalid> {
@@ -93,7 +106,8 @@ impl State {
         let root = stamp.lives.last().map_or(Id::ROOT, |life| life.root);
         self.merged.add_root(root);
 
-        let Self { history, merged, plain, copies, receipts, repeats, replayed, unkeyed, may_lack_notes } = self;
+        let Self { history, merged, plain, copies, receipts, repeats, revivals, replayed, unkeyed, may_lack_notes } =
+            self;
         let seen = |id: Id| history.sees(&stamp.clock, id);
         let count = ops.len();
         ops.retain(|op| op.references().all(|id| id < op.id && seen(id)) && apply_plain(plain, op).is_some());
@@ -110,11 +124,13 @@ impl State {
         };
         // Concurrent increments count once by their receipts.
         if let Some(note) = note.as_ref().filter(|_| merging.increment.is_none()) {
-            repeats.note(note, &stamp, first, &seen);
+            repeats.note(note, &stamp, first, header.wall, &seen);
         }
         if ops.iter().any(|op| !op.preds.is_empty()) || note.as_ref().is_some_and(|it| !it.overwrites.is_empty()) {
             repeats.note_removal(&seen);
         }
+        let is_bare_record = ops.is_empty() && note.as_ref().is_some_and(|note| note.replays.is_some());
+        revivals.note(&stamp, is_bare_record || note.is_some() && repeats.is_correction(first));
         if let Some(record) = note.as_ref().and_then(|note| note.replays.as_ref()) {
             record.changes.iter().for_each(|(author, progress)| replayed.entry(*author).or_default().merge(*progress));
             record.keys.iter().for_each(|(key, edit)| receipts.remember(*key, *edit));
@@ -141,7 +157,7 @@ impl State {
     pub(super) fn weight(&self) -> usize {
         const ENTRY_BYTES: usize = 120;
         let entries = (self.copies.values.len() + self.copies.positions.len() + self.replayed.len()) * ENTRY_BYTES;
-        let requests = self.receipts.weight() + self.repeats.weight();
+        let requests = self.receipts.weight() + self.repeats.weight() + self.revivals.weight();
         self.history.weight() + self.merged.weight() + self.plain.weight() + requests + entries
     }
 

@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use super::Documents;
 use super::document::State;
+use super::queue::Waiter;
 use crate::api::{DocumentView, EditError, Edited, Etag, EtagMatch, Event, Precondition, ReadError, ReadId};
 use crate::documents::gate::{Judgement, judge};
 use crate::documents::lineage::ReplayRecord;
@@ -195,6 +196,14 @@ impl<D: Document> Documents<D> {
             .get_mut(key)
             .filter(|open| open.record.as_ref().is_some_and(|record| !record.deleted))?
             .named_content()
+    }
+
+    /// Call after a delete. Lists and feeds read no content, so a correction cannot wait for the next request.
+    pub(crate) fn want_correction_if_revived(&mut self, key: DocKey) {
+        let record = self.cache.get(&key).and_then(|open| open.record.as_ref());
+        if let Some(id) = record.filter(|record| !record.deleted).map(|record| record.id.clone()) {
+            self.push_waiter(key, &id, Waiter::Correct);
+        }
     }
 
     /// `None` if the content is unusable.

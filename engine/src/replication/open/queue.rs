@@ -39,6 +39,8 @@ pub(crate) enum Waiter {
     Place(u64),
     /// Notes which changes were [replayed](super::replays), for a causal token or after a delete.
     Replays,
+    /// Writes the corrections that are due, without a request.
+    Correct,
     /// Looks up the replayed actors for a [`Task::Purge`] at this index position.
     Purge(u64),
     Scrub,

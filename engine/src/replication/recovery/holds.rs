@@ -79,7 +79,14 @@ impl Holds {
             // A full disk refuses the replay, and must not refuse reads.
             Some(Waiter::Read { .. }) if cx.store.is_full() => return false,
             Some(Waiter::Edit { .. } | Waiter::Read { .. }) => {}
-            Some(Waiter::Review { .. } | Waiter::Place(_) | Waiter::Replays | Waiter::Purge(_) | Waiter::Scrub)
+            Some(
+                Waiter::Review { .. }
+                | Waiter::Place(_)
+                | Waiter::Replays
+                | Waiter::Correct
+                | Waiter::Purge(_)
+                | Waiter::Scrub,
+            )
             | None => return false,
         }
         if now < hold.until {

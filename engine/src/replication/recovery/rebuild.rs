@@ -53,8 +53,10 @@ pub(crate) struct Rebuilt {
     pub(super) left_out: Vec<(Bytes, ChangeHeader)>,
     /// With the fields in which this node's edits had lost a conflict.
     pub(super) edits: Option<(Edits, Vec<String>)>,
-    /// This node's actors that have lost changes, other than by damage.
+    /// This node's actors that have lost changes or the record of their replay, other than by damage.
     pub(super) late_actors: Vec<u128>,
+    /// The actors that only the record of a replay has named, and that the new log no longer records.
+    pub(super) lost_replays: Vec<Actor>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,22 +112,28 @@ impl Rebuild {
         let log = old.log.as_ref().filter(|log| log.len() == changes)?;
         let mut new = self.admit::<D>(root, base, &old.changes, &old.headers, purged);
         let left_out = || new.left_out.iter().map(|(_, header)| header);
-        let is_own_actor =
-            |actor: &Actor| actor.node() == Some(self.node) || actor.is_of_leaf(self.node, &self.genesis);
+        let is_own_actor = |actor: &Actor| actor.is_of(self.node, &self.genesis);
         let is_own = |header: &ChangeHeader| is_own_actor(&header.actor);
         // Includes those whose changes this node has trimmed by itself.
         let is_late = |actor: &&Actor| is_own_actor(actor) && new.log.greatest_seq(actor) < log.greatest_seq(actor);
         new.late_actors = log.actors().filter(is_late).filter_map(number_of).collect();
         let dropped_heads: Vec<_> = log.live_heads().into_iter().filter(|head| !new.log.includes(log, head)).collect();
+        if dropped_heads.is_empty() {
+            return Some(new);
+        }
+        let late: BTreeSet<ChangeHash> = left_out().map(|header| header.hash).collect();
+        let keeps_base = old.base.as_ref().is_none_or(|own| own.snapshot.cut.is_within(&new.log));
+        let lost_replays = self.lost_replays::<D>(&old, keeps_base.then_some(&late));
+        new.late_actors.extend(lost_replays.iter().filter(|actor| is_own_actor(actor)).filter_map(number_of));
+        new.lost_replays = lost_replays.into_iter().filter(|actor| log.greatest_seq(actor) == 0).collect();
         let only_deletes = dropped_heads.iter().all(|head| log.is_delete(head));
         // The cluster purges the actor of a late delete once the document is deleted there too.
         let is_done = |head: &ChangeHash| log.author_of(head).is_some_and(|(actor, _)| purged.contains(actor));
         let is_moot = new.log.is_deleted() || !log.is_deleted() || dropped_heads.iter().all(is_done);
-        if dropped_heads.is_empty() || base.is_none() && only_deletes && is_moot {
+        if base.is_none() && only_deletes && is_moot {
             return Some(new);
         }
-        let late: BTreeSet<ChangeHash> = left_out().map(|header| header.hash).collect();
-        let can_merge = base.is_some() && old.base.as_ref().is_none_or(|own| own.snapshot.cut.is_within(&new.log));
+        let can_merge = base.is_some() && keeps_base;
         // List the edits as their authors saw them. A concurrent change that arrived later may hide their values.
         let seen = with_ancestors(late.clone(), &old.headers);
         let mut document = self.content::<D>(&old, |hash| !can_merge || seen.contains(hash))?;
@@ -181,6 +189,15 @@ impl Rebuild {
         }
         new.edits = Some((edits, losers.unwrap_or_default()));
         Some(new)
+    }
+
+    /// The actors whose replay the `late` changes record. Without them, the whole log is lost.
+    fn lost_replays<D: Document>(&self, old: &Stored, late: Option<&BTreeSet<ChangeHash>>) -> Vec<Actor> {
+        let replayed = |content: Option<D>| content.map(|document| document.replayed()).unwrap_or_default();
+        let all = replayed(self.content(old, |_| true));
+        let kept =
+            replayed(late.filter(|_| !all.is_empty()).and_then(|late| self.content(old, |it| !late.contains(it))));
+        all.into_iter().filter(|replay| !kept.contains(replay)).map(|(actor, _)| actor).collect()
     }
 
     fn content<D: Document>(&self, stored: &Stored, is_applied: impl Fn(&ChangeHash) -> bool) -> Option<D> {
@@ -241,6 +258,7 @@ impl Rebuild {
             left_out,
             edits: None,
             late_actors: Vec::new(),
+            lost_replays: Vec::new(),
         }
     }
 }

@@ -32,7 +32,7 @@ pub(crate) use self::losers::show_losers;
 use self::plan::{Permit, Plan, WHOLE};
 use self::segments::KeyedIncrement;
 pub(crate) use self::segments::{Details, LateChanges, Segment};
-use crate::documents::lineage::{ReplayRecord, Replayed};
+use crate::documents::lineage::{ActorBytes, ReplayRecord, Replayed};
 use crate::documents::{Edit, Editor, IdempotencyKey, Lineage, Ttl};
 use crate::faults::{Faults, planted};
 use crate::replication::open::edit::{Attribution, Renewal};
@@ -111,8 +111,7 @@ impl Replay<'_> {
             may_create = plan.edits.last() == Some(&Edit::Delete) || may_create && !plan.writes();
         }
         planted!(self.faults, ReplayUnrecorded, return outcome);
-        // Recorded actors are purged with the document. A restored disk would then drop an edit that is only listed.
-        if may_write && (outcome.has_written || !outcome.is_whole_conflict()) {
+        if may_write {
             self.record_rest(target, !outcome.conflicts.is_empty());
         }
         outcome
@@ -123,20 +122,15 @@ impl Replay<'_> {
         let Some((Some(_), lineage)) = target.read() else { return };
         let (mut record, mut latest) = (ReplayRecord::default(), None);
         for segment in self.segments.iter().filter(|segment| segment.is_own) {
-            // A replay can be late itself.
-            for (actor, earlier) in &segment.recorded.changes {
-                if lineage.replayed.get(actor).is_none_or(|replayed| replayed.increments < earlier.increments) {
-                    let conflicts = if has_conflicts { earlier.fields } else { earlier.conflicts };
-                    record.changes.push((*actor, Replayed { conflicts, ..*earlier }));
-                    latest = Some(segment);
-                }
-            }
-            for (actor, &(_, last)) in &segment.changes {
-                if lineage.replayed.get(actor).is_none_or(|replayed| replayed.increments < last) {
-                    let conflicts = if has_conflicts { last } else { 0 };
-                    record.changes.push((*actor, Replayed { fields: last, increments: last, conflicts }));
-                    latest = Some(segment);
-                }
+            let is_missing = |(actor, done): &(ActorBytes, Replayed)| {
+                lineage.replayed.get(actor).is_none_or(|replayed| replayed.increments < done.increments)
+            };
+            let missing: Vec<_> = segment.progress(has_conflicts).filter(is_missing).collect();
+            if !missing.is_empty() {
+                record.changes.extend(missing);
+                // A retry may still carry out a request that is only listed.
+                record.keys.extend(segment.joint_keys().filter(|_| !has_conflicts));
+                latest = Some(segment);
             }
         }
         let Some(Segment { wall, editor, .. }) = latest else { return };

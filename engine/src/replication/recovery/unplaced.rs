@@ -53,7 +53,7 @@ pub(super) struct Edits {
     /// No edit said anything about the deadline.
     #[serde(skip)]
     pub(super) keeps_deadline: bool,
-    /// This node's actors that have late changes.
+    /// This node's actors that have late changes, or whose replay is late.
     #[serde(skip)]
     pub(super) late_actors: Vec<u128>,
 }
@@ -394,12 +394,18 @@ impl UnplacedEdits {
             }
         } else if let Some(present) = cx.open.value(&key) {
             let is_done = |actor: &u128| recorded.iter().any(|(it, last)| number_of(it) == Some(*actor) && *last > 0);
-            let earlier = entry.edits.segments.iter().flatten().flat_map(Segment::replayed_actors);
-            let unrecorded = entry.edits.late_actors.iter().copied().chain(earlier).filter(|actor| !is_done(actor));
+            let unrecorded = entry.edits.late_actors.iter().copied().filter(|actor| !is_done(actor));
             cx.retained.end_actors(cx.store, entry.document.scope(), unrecorded);
             let is_equal = outcome.is_whole_conflict() && parsed(entry.edits.value.as_ref()) == present;
             let is_done = is_equal || is_settled && entry.fields.is_empty();
-            self.save(cx.store, number, (!is_done).then(|| entry.after_replay(outcome, present.is_some())));
+            // A leaf cannot end its own actors, and a deleted document cannot record their replay.
+            let segments = entry.edits.segments.as_deref().filter(|_| present.is_none()).unwrap_or_default();
+            let (scope, void) = (entry.document.scope().clone(), Segment::actors_unless_creating(segments));
+            let left = (!is_done).then(|| entry.after_replay(outcome, present.is_some()));
+            if left.as_ref().is_none_or(|entry| entry.reason != UnplacedReason::Pending) {
+                cx.retained.end_actors(cx.store, &scope, void.into_iter());
+            }
+            self.save(cx.store, number, left);
         }
     }
 

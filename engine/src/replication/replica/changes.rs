@@ -186,6 +186,7 @@ impl<D: Document> Replica<D> {
         self.retained.on_appended(key, header);
         if header.kind == ChangeKind::Delete {
             self.open.want_replays_of_tombstone(key, origin);
+            self.open.want_correction_if_revived(key);
         }
         // A healed document must be unhidden before its record is durable, or the change feed would skip it.
         let (recovery, mut cx) = self.recovery();

@@ -1,4 +1,4 @@
-//! Removes what two attempts of one request have written twice, before a request sees it.
+//! Writes a document's [corrections](Correction) before a request sees it.
 
 use super::Replica;
 use super::values::ValueSource;
@@ -16,7 +16,7 @@ impl<D: Document> Replica<D> {
         while let Some(Correction { edit, key: once, editor, wall }) = self.next_correction(&key) {
             let Some(id) = self.open.get(&key).map(|open| open.id().clone()) else { return };
             let (editor, renewal) = (editor.as_ref(), Renewal::Requested(Ttl::Keep, None));
-            let by = Attribution { wall, editor, key: Some(once), replays: None, renewal };
+            let by = Attribution { wall, editor, key: once, replays: None, renewal };
             if self.make_edit((key, &id), &edit, by, ValueSource::Nowhere, now, stats).is_err() {
                 stats.dropped("correction refused");
             }

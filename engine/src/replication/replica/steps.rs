@@ -76,7 +76,9 @@ impl<D: Document> Replica<D> {
         let is_refused = match waiter {
             // After a storage failure, memory may hold changes that will never be durable.
             Waiter::Edit { .. } | Waiter::Review { .. } => is_failed,
-            Waiter::Read { .. } | Waiter::Place(_) | Waiter::Replays | Waiter::Purge(_) => is_failed || is_hidden,
+            Waiter::Read { .. } | Waiter::Place(_) | Waiter::Replays | Waiter::Correct | Waiter::Purge(_) => {
+                is_failed || is_hidden
+            }
             Waiter::Scrub => false,
         };
         match waiter {
@@ -96,6 +98,7 @@ impl<D: Document> Replica<D> {
                 self.retained.flag_replays(&mut self.store, &self.open, key);
                 self.judge_awaited(key);
             }
+            Waiter::Correct => self.correct(key, now, stats),
             Waiter::Purge(sequence) => {
                 self.open.note_replays(&key);
                 let replayed = Some(self.open.replayed_of_tombstone(&key));
@@ -218,7 +221,7 @@ impl<D: Document> Replica<D> {
             Waiter::Read { id, .. } => cx.store.outbox.event(Event::Read(id, Err(ReadError::Unreadable))),
             Waiter::Review { id, .. } => cx.store.outbox.event(Event::Reviewed(id, Err(review.clone()))),
             Waiter::Place(number) => recovery.unplaced.retry(&mut cx, number),
-            Waiter::Replays | Waiter::Purge(_) => {}
+            Waiter::Replays | Waiter::Correct | Waiter::Purge(_) => {}
             Waiter::Scrub => recovery.scrub.skip(),
         }
     }

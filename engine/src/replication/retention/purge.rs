@@ -6,6 +6,9 @@
 //! still answered, and a restored disk does not create the document again. They must not be purged earlier, or a node
 //! that lacks the replay would answer that token. Only the content names them, so a delete *flags* the few documents
 //! whose purge has to load it.
+//!
+//! The cluster has never held the changes of such an actor, so it purges the actor's [end](end_of) too. That tells a
+//! restored disk to list them: the replay may have covered only some.
 
 use std::collections::BTreeSet;
 
@@ -82,7 +85,7 @@ impl<D: Document> Retained<D> {
         if replayed.is_none() && actors.iter().any(is_flagged) {
             return open.push_waiter(key, &id, Waiter::Purge(sequence));
         }
-        actors.extend(replayed.iter().flatten().filter_map(number_of));
+        actors.extend(with_ends(&replayed.unwrap_or_default()));
         planted!(store.faults(), PurgeForgotten, return self.remove_purged(store, open, key));
         self.purge_actors(store, id.scope(), actors, Some(key));
         self.remove_purged(store, open, key);
@@ -105,7 +108,7 @@ impl<D: Document> Retained<D> {
         }
     }
 
-    /// Stops causal tokens from waiting for late changes of this node whose replay no document records.
+    /// Stops causal tokens from waiting for late changes whose replay no document records.
     pub(crate) fn end_actors(&mut self, store: &mut Store, scope: &Scope, actors: impl Iterator<Item = u128>) {
         planted!(store.faults(), ReplaysForgotten, return);
         planted!(store.faults(), ReplayUnrecorded, return);
@@ -198,7 +201,10 @@ impl<D: Document> Retained<D> {
         // A purge names only actors that it has seen, so it has seen their first changes.
         let is_first = |head: &ChangeHash| log.author_of(head).is_some_and(|(_, seq)| seq == 1);
         let is_seen = state.rounds.is_confirmed(record.sequence) || is_inherited || record.heads.iter().all(is_first);
-        let has_no_news = record.deleted || is_seen || store.index().is_hidden(&key);
+        let has_ended = |actor: &Actor| number_of(actor).map(end_of).is_some_and(|end| state.purged.covers((end, end)));
+        let is_own = |actor: &Actor| actor.is_of(store.author.node(), &store.genesis(&record.id));
+        let is_late = log.actors().any(|actor| has_ended(actor) && is_own(actor));
+        let has_no_news = record.deleted || is_seen && !is_late || store.index().is_hidden(&key);
         if !(are_actors_known && has_no_news) {
             return Some(Dropped::HasNews(
                 log.actors().filter(|actor| state.purged.contains(actor)).cloned().collect(),
@@ -209,11 +215,17 @@ impl<D: Document> Retained<D> {
     }
 
     /// If the document is deleted, purges actors that began on its dropped history. Otherwise one could repeat a
-    /// recreation that the delete no longer covers.
-    pub(crate) fn purge_left_out(&mut self, store: &mut Store, key: DocKey, left_out: &[(Bytes, ChangeHeader)]) {
+    /// recreation that the delete no longer covers. The actors that this history has `replayed` go with it.
+    pub(crate) fn purge_left_out(
+        &mut self,
+        store: &mut Store,
+        key: DocKey,
+        left_out: &[(Bytes, ChangeHeader)],
+        replayed: &[Actor],
+    ) {
         if let Some(record) = store.index().record(&key).filter(|record| record.deleted && record.quarantined == 0) {
             let first = left_out.iter().filter(|(_, header)| header.seq == 1);
-            let actors = first.filter_map(|(_, header)| number_of(&header.actor)).collect();
+            let actors = first.filter_map(|(_, header)| number_of(&header.actor)).chain(with_ends(replayed)).collect();
             self.purge_actors(store, record.id.scope(), actors, Some(key));
         }
     }
@@ -234,4 +246,8 @@ impl<D: Document> Retained<D> {
             state.actors.note_used(actor);
         }
     }
+}
+
+fn with_ends(actors: &[Actor]) -> impl Iterator<Item = u128> {
+    actors.iter().filter_map(number_of).flat_map(|actor| [actor, end_of(actor)])
 }

@@ -1,22 +1,26 @@
-//! Finds the elements that a repeated request has doubled or revived. All replicas choose the same ones.
+//! Finds the elements that retries have doubled or revived.
 //!
-//! An insertion *stands in* for an equal one of an attempt if the other attempt has made it, or had no need to make it
-//! because its server held the element. An element is doubled beside a stand-in that stays. It is revived if a client
-//! has removed a stand-in and could not see the element.
+//! Two equal values of an array are *one value* if two attempts of a request have each added one, or if one attempt has
+//! added it only because its server lacked the one that the other server held. That relation is transitive: the retries
+//! of several requests can each copy a value, or a copy. For each such class of values:
 //!
-//! A difference can also replace an element that its body lacks. The new value then counts as an insertion.
+//! - A value is revived if a client has removed another one and could not see it.
+//! - Of the rest, the first stays and the others are doubled. The order is the same on every replica, so replicas that
+//!   know different requests do not remove each other's choice.
+//!
+//! An element goes if all its values are revived or doubled, and it has no conflict.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::json;
 
-use super::{Attempt, CORRECTION, Repeat, Surplus};
+use super::{Attempt, CORRECTION, Repeat};
 use crate::documents::automerge::identity::Digest;
 use crate::documents::automerge::op::Id;
 use crate::documents::automerge::read;
 use crate::documents::automerge::state::State;
-use crate::documents::automerge::tree::{Tag, Writer};
-use crate::documents::automerge::view::{Array, Content, Element, Item, Object, Origin};
+use crate::documents::automerge::tree::Node;
+use crate::documents::automerge::view::{Array, Content, Element, Item, Object};
 use crate::documents::{Edit, IdempotencyKey, pointer_push};
 
 impl Repeat {
@@ -24,9 +28,7 @@ impl Repeat {
     pub(in crate::documents::automerge) fn removal(&self, state: &State) -> Option<(Edit, IdempotencyKey)> {
         let mut search = Search { repeat: self, state, pointer: String::new(), found: Vec::new() };
         search.object(&read::document(state));
-        // Further elements can be revived later, but a second search for doubled ones would count a stand-in twice.
-        let revived = search.found.first().filter(|_| self.surplus == Surplus::Revived).map(|(_, id)| id);
-        let name = (self.pair[0].first, self.pair[1].first, revived);
+        let name: Vec<&Vec<Id>> = search.found.iter().map(|(_, values)| values).collect();
         let name = postcard::to_stdvec(&name).expect("ids have a fixed size");
         let key =
             IdempotencyKey::recorded(*blake3::derive_key("knot 2026 correction", &name).first_chunk()?, CORRECTION);
@@ -40,15 +42,8 @@ struct Search<'a> {
     repeat: &'a Repeat,
     state: &'a State,
     pointer: String,
-    /// The pointers of the surplus elements in document order, each with an insertion.
-    found: Vec<(String, Id)>,
-}
-
-/// An attempt whose elements may be surplus, and the other one.
-#[derive(Clone, Copy)]
-struct Sides<'a> {
-    own: &'a Attempt,
-    rival: &'a Attempt,
+    /// The pointers of the surplus elements in document order, each with its values.
+    found: Vec<(String, Vec<Id>)>,
 }
 
 impl Search<'_> {
@@ -62,9 +57,10 @@ impl Search<'_> {
             Content::Array(array) => {
                 let surplus = self.surplus(item, array);
                 for (index, element) in array.elements.iter().enumerate() {
-                    self.below(&index.to_string(), |search| match insertions(element).first() {
-                        Some(id) if surplus.contains(&index) => search.found.push((search.pointer.clone(), *id)),
-                        Some(_) | None => search.item(&element.item),
+                    let is_surplus = shown(element).all(|id| surplus.contains(&id)) && !element.item.is_contested();
+                    self.below(&index.to_string(), |search| match is_surplus {
+                        true => search.found.push((search.pointer.clone(), shown(element).collect())),
+                        false => search.item(&element.item),
                     });
                 }
             }
@@ -79,109 +75,94 @@ impl Search<'_> {
         self.pointer.truncate(parent);
     }
 
-    /// The indexes of the surplus elements of an item's array.
-    fn surplus(&self, item: &Item, array: &Array) -> BTreeSet<usize> {
-        let [kept, other] = &self.repeat.pair;
-        let mut surplus = BTreeSet::new();
-        for sides in [Sides { own: other, rival: kept }, Sides { own: kept, rival: other }] {
-            let own = array.elements.iter().enumerate().filter(|(_, element)| self.is_own(sides, element));
-            let own: Vec<(usize, Digest)> = own.map(|(index, element)| (index, element.item.shape())).collect();
-            let mut counts = match self.repeat.surplus {
-                _ if own.is_empty() => continue,
-                Surplus::Revived => self.removed_stand_ins(sides, item),
-                Surplus::Doubled => self.live_stand_ins(sides, array, &surplus),
-            };
-            for (index, shape) in own {
-                if let Some(left) = counts.get_mut(&shape).filter(|left| **left > 0) {
-                    *left -= 1;
-                    surplus.insert(index);
+    /// The revived and doubled values of an item's array, among those that equal one that the request has added.
+    fn surplus(&self, item: &Item, array: &Array) -> BTreeSet<Id> {
+        let merged = &self.state.merged;
+        // Each attempt can have gone to another array of those that were created concurrently.
+        let lists = item.stored.iter().chain(item.rivals.iter().flat_map(|rival| &rival.item.stored));
+        let values: BTreeSet<Id> = lists.flat_map(|list| merged.children(*list)).collect();
+        let is_added = |id: &Id| self.repeat.pair.iter().any(|attempt| self.has_added(attempt, *id));
+        if !values.iter().any(is_added) {
+            return BTreeSet::new();
+        }
+        let mut shapes: BTreeMap<Id, Digest> = BTreeMap::new();
+        for element in &array.elements {
+            let shape = element.item.shape();
+            shapes.extend(shown(element).map(|id| (id, shape)));
+        }
+        let mut equals: BTreeMap<Digest, Vec<Id>> = BTreeMap::new();
+        for id in values {
+            if let Some(shape) = shapes.get(&id).copied().or_else(|| merged.node(id)?.first_shape()) {
+                equals.entry(shape).or_default().push(id);
+            }
+        }
+        let classes = equals.values().filter(|equal| equal.iter().any(is_added)).flat_map(|equal| self.classes(equal));
+        classes.flat_map(|class| self.surplus_of(&class, &|id| shapes.contains_key(&id))).collect()
+    }
+
+    fn surplus_of(&self, class: &[Id], is_shown: &impl Fn(Id) -> bool) -> Vec<Id> {
+        let State { merged, history, repeats, .. } = self.state;
+        let removals = class.iter().filter_map(|id| merged.node(*id)).flat_map(|node| &node.overwritten_by);
+        let removals: Vec<Id> = removals.map(|by| by.id).filter(|by| !repeats.is_correction(*by)).collect();
+        let is_revived = |id: Id| removals.iter().any(|by| !history.has_seen(*by, id));
+        let shown = class.iter().copied().filter(|id| is_shown(*id));
+        let kept = shown.clone().filter(|id| !is_revived(*id)).min_by_key(|id| (repeats.precedence(*id), *id));
+        shown.filter(|id| Some(*id) != kept).collect()
+    }
+
+    /// Sorts equal values into the classes of those that are one value. Leaves out the classes with a single value.
+    fn classes(&self, equal: &[Id]) -> Vec<Vec<Id>> {
+        let mut links: BTreeMap<Id, Vec<Id>> = BTreeMap::new();
+        for (one, other) in self.state.repeats.pairs.iter().flat_map(|[one, other]| self.matches(one, other, equal)) {
+            links.entry(one).or_default().push(other);
+            links.entry(other).or_default().push(one);
+        }
+        let mut classes = Vec::new();
+        while let Some((first, mut next)) = links.pop_first() {
+            let mut class = vec![first];
+            while let Some(id) = next.pop() {
+                if let Some(further) = links.remove(&id) {
+                    class.push(id);
+                    next.extend(further);
                 }
             }
+            classes.push(class);
         }
-        surplus
+        classes
     }
 
-    /// Whether only attempts other than the rival have inserted the element. It belongs to that of the lowest rank.
-    fn is_own(&self, Sides { own, rival }: Sides<'_>, element: &Element) -> bool {
-        let has_inserted = |attempt: &Attempt, id: &Id| {
-            self.has_added(attempt, *id)
-                || self.repeat.surplus == Surplus::Revived && attempt.wrote(*id) && !self.is_replacement(*id)
-        };
-        let may_share = |attempt: &Attempt| attempt.first != rival.first && attempt.rank() >= own.rank();
-        let is_shared = |id: &Id| self.repeat.attempts.iter().any(|it| may_share(it) && has_inserted(it, id));
-        let ids = self.writes(element);
-        ids.iter().any(|id| has_inserted(own, id)) && ids.iter().all(is_shared) && !element.item.is_contested()
+    /// Pairs the equal values that two attempts have added. The rest of one are copies of what the other one held.
+    fn matches(&self, one: &Attempt, other: &Attempt, equal: &[Id]) -> Vec<(Id, Id)> {
+        let added = |attempt| equal.iter().copied().filter(|id| self.has_added(attempt, *id)).collect::<Vec<_>>();
+        let mut sides = [(one, added(one)), (other, added(other))];
+        sides.sort_by_key(|(_, added)| added.len());
+        let [(holder, originals), (copier, copies)] = sides;
+        let held = equal.iter().copied().filter(|id| self.was_copied(*id, holder, copier));
+        copies.into_iter().zip(originals.into_iter().chain(held)).collect()
     }
 
-    /// Whether the attempt has put this value into an array that existed, or that a replay has created.
+    /// Whether the attempt has put this value into the array. A difference can do so by replacing an element.
     fn has_added(&self, attempt: &Attempt, id: Id) -> bool {
-        let counts = || if self.is_replacement(id) { attempt.is_difference } else { attempt.is_replay };
-        attempt.inserted.contains(&id) || attempt.wrote(id) && counts()
+        attempt.wrote(id) && (attempt.is_difference || self.state.merged.position(id).is_some())
     }
 
-    /// The operations that have given an element its value.
-    fn writes(&self, element: &Element) -> Vec<Id> {
-        let Item { stored, rivals, .. } = &element.item;
-        let values: Vec<Id> =
-            stored.iter().chain(rivals.iter().flat_map(|rival| &rival.item.stored)).copied().collect();
-        if values.iter().any(|id| self.is_replacement(*id)) { values } else { insertions(element).to_vec() }
-    }
-
-    fn is_replacement(&self, value: Id) -> bool {
-        self.state.merged.position(value).is_none()
-    }
-
-    /// Counts the stand-ins that stay, by their shape.
-    fn live_stand_ins(&self, sides: Sides<'_>, array: &Array, surplus: &BTreeSet<usize>) -> BTreeMap<Digest, isize> {
-        let Sides { own, rival } = sides;
-        let stands_in =
-            |id: &Id| if self.has_added(rival, *id) { rival.rank() < own.rank() } else { self.was_held(sides, *id) };
-        let mut counts = BTreeMap::new();
-        for (_, element) in array.elements.iter().enumerate().filter(|(index, _)| !surplus.contains(index)) {
-            let ids = self.writes(element);
-            if ids.iter().any(stands_in) && !ids.iter().any(|id| self.sees(own, *id)) {
-                *counts.entry(element.item.shape()).or_default() += 1;
-            }
-        }
-        counts
-    }
-
-    /// Counts the removed stand-ins by their shape, less the attempt's own insertions that are removed already. Each
-    /// attempt can have gone to another array of those that were created concurrently.
-    fn removed_stand_ins(&self, sides: Sides<'_>, item: &Item) -> BTreeMap<Digest, isize> {
-        let (Sides { own, rival }, State { merged, history, repeats, .. }) = (sides, self.state);
-        let lists = item.stored.iter().chain(item.rivals.iter().flat_map(|rival| &rival.item.stored));
-        let is_blind = |by: &Writer| !repeats.corrections.contains(&by.id) && !history.has_seen(by.id, own.first);
-        let ids: Vec<Id> = lists.flat_map(|list| merged.children(*list)).collect();
-        // An element that the rival held can have another insertion, by a retry of its own request.
-        let identity = |id: Id| merged.position(id).filter(|it| it.tag != Tag::None).map(|it| it.identity);
-        let held: BTreeSet<Digest> =
-            ids.iter().filter(|id| self.was_held(sides, **id)).filter_map(|id| identity(*id)).collect();
-        let was_held = |id: Id| self.was_held(sides, id) || identity(id).is_some_and(|it| held.contains(&it));
-        let mut counts = BTreeMap::new();
-        for id in ids {
-            let Some(node) = merged.node(id).filter(|node| !node.is_live()) else { continue };
-            let saw_removal = node.overwritten_by.iter().any(|by| self.sees(own, by.id) && !own.wrote(by.id));
-            let stands_in = rival.wrote(id) || was_held(id) && (saw_removal || !self.sees(own, id));
-            let was_live = !node.overwritten_by.iter().any(|by| self.sees(rival, by.id));
-            let is_removed = stands_in && was_live && node.overwritten_by.iter().any(is_blind);
-            if let Some(shape) = node.first_shape() {
-                *counts.entry(shape).or_default() += isize::from(is_removed) - isize::from(own.wrote(id));
-            }
-        }
-        counts
-    }
-
-    /// Whether the rival's server held an insertion, so that its difference did not need to repeat it.
-    fn was_held(&self, Sides { own, rival }: Sides<'_>, id: Id) -> bool {
-        own.is_difference && rival.is_difference && self.sees(rival, id)
-    }
-
-    fn sees(&self, attempt: &Attempt, id: Id) -> bool {
-        self.state.history.sees(&attempt.stamp.clock, id)
+    /// Whether the holder's server had this value, so that only the copier's difference had to add it.
+    fn was_copied(&self, id: Id, holder: &Attempt, copier: &Attempt) -> bool {
+        let sees = |attempt: &Attempt, id: Id| self.state.history.sees(&attempt.stamp.clock, id);
+        let is_gone = |attempt: &Attempt| {
+            let is_removed = |node: &Node| node.overwritten_by.iter().any(|by| sees(attempt, by.id));
+            self.state.merged.node(id).is_none_or(is_removed)
+        };
+        // If the first attempt has seen the removal, its client means to add the value again.
+        let is_lacking = !sees(copier, id) || is_gone(copier) && holder.wall <= copier.wall;
+        let is_held = sees(holder, id) && !holder.wrote(id) && !is_gone(holder);
+        holder.is_difference && copier.is_difference && is_held && is_lacking
     }
 }
 
-fn insertions(element: &Element) -> &[Id] {
-    if let Origin::Stored(seat) = &element.origin { &seat.insertions } else { &[] }
+/// The live values that an element shows. Concurrent insertions or writes can be equal.
+fn shown(element: &Element) -> impl Iterator<Item = Id> {
+    let Item { stored, rivals, .. } = &element.item;
+    let equal = rivals.iter().filter(|rival| rival.was_equal && rival.removed_by.is_none());
+    stored.iter().chain(equal.flat_map(|rival| &rival.item.stored)).copied()
 }

@@ -3,7 +3,7 @@
 //! Values alone would mislead. An element that was removed and added again reads the same, and so do two arrays to
 //! which two servers have each appended `"milk"`. So the difference also notes which writes had made each value.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -51,16 +51,23 @@ struct Comparison<'a> {
     initial: &'a Lineage,
     was: &'a Lineage,
     is: &'a Lineage,
+    incremented: &'a BTreeSet<String>,
     late_change: LateChange<'a>,
     places: BTreeMap<String, Place>,
     counters: BTreeMap<String, Counter>,
 }
 
 impl Difference {
-    /// `initial` describes the document before the first segment.
-    pub(super) fn of(before: Reading, after: Reading, initial: &Lineage, late_change: LateChange<'_>) -> Self {
+    /// `initial` describes the document before the first segment. The counters in `incremented` count as changed even
+    /// if their increments add up to nothing, because a retry elsewhere can have made one of them.
+    pub(super) fn of(
+        [before, after]: [Reading; 2],
+        initial: &Lineage,
+        incremented: &BTreeSet<String>,
+        late_change: LateChange<'_>,
+    ) -> Self {
         let (was, is, (places, counters)) = (&before.lineage, &after.lineage, Default::default());
-        let mut comparison = Comparison { initial, was, is, late_change, places, counters };
+        let mut comparison = Comparison { initial, was, is, incremented, late_change, places, counters };
         let (mut before, mut after) = (before.value, after.value);
         match (before.as_mut().and_then(Value::as_object_mut), after.as_mut().and_then(Value::as_object_mut)) {
             (old, Some(new)) => comparison.object(WHOLE, old.unwrap_or(&mut Map::new()), new),
@@ -92,8 +99,9 @@ impl Comparison<'_> {
     fn field(&mut self, at: &str, old: Option<&mut Value>, new: &mut Value) -> bool {
         let (was, is) = (self.was.values.get(at), self.is.values.get(at));
         let is_same = was.zip(is).is_none_or(|(was, is)| was.has_any(&is.births));
+        let is_untouched = || fingerprint(self.was, at) == fingerprint(self.is, at) && !holds(self.incremented, at);
         match (old, new) {
-            (Some(old), new) if old == new && fingerprint(self.was, at) == fingerprint(self.is, at) => return false,
+            (Some(old), new) if old == new && is_untouched() => return false,
             (Some(Value::Object(old)), Value::Object(new)) if is_same => {
                 self.places.insert(at.to_owned(), Place::Entered(was.map(|was| self.shared(was)).unwrap_or_default()));
                 self.object(at, old, new);
@@ -138,4 +146,10 @@ impl Comparison<'_> {
 
 pub(super) fn fingerprint(lineage: &Lineage, at: &str) -> Option<Fingerprint> {
     lineage.values.get(at).map(|value| value.fingerprint)
+}
+
+/// Whether one of the pointers is `at` or lies inside it.
+pub(super) fn holds(pointers: &BTreeSet<String>, at: &str) -> bool {
+    let inside = format!("{at}/");
+    pointers.contains(at) || pointers.range(inside.clone()..).next().is_some_and(|next| next.starts_with(&inside))
 }

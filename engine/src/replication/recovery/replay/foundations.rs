@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value};
 
-use super::difference::{Counter, Place};
+use super::difference::{Counter, Place, holds};
 use super::plan::WHOLE;
 use super::segments::Segment;
 use crate::documents::{exact, pointer_push};
@@ -38,10 +38,7 @@ pub(super) fn needed(segments: &[Segment]) -> Vec<bool> {
 
 /// Whether one of the pointers is `at`, lies inside it, or encloses it.
 fn overlaps(pointers: &BTreeSet<String>, at: &str) -> bool {
-    let inside = format!("{at}/");
-    pointers.contains(at)
-        || pointers.range(inside.clone()..).next().is_some_and(|next| next.starts_with(&inside))
-        || at.match_indices('/').any(|(end, _)| pointers.contains(&at[..end]))
+    holds(pointers, at) || at.match_indices('/').any(|(end, _)| pointers.contains(&at[..end]))
 }
 
 /// The outermost values that a segment creates, changes or removes.

@@ -14,7 +14,7 @@ use serde_json::{Map, Value};
 
 use super::difference::{Counter, Place, fingerprint};
 use super::segments::{KeyedIncrement, Segment};
-use crate::documents::lineage::Replayed;
+use crate::documents::lineage::{KeyHash, Replayed};
 use crate::documents::{Edit, Lineage, exact, pointer_push};
 
 /// The pointer to the whole document.
@@ -96,8 +96,11 @@ impl Plan {
             // The edited document has ended on both sides.
             (_, Some(_), _) => segment.details.has_expired.then(Self::default),
         };
+        // A retry has added an element whose removal the segment does not show.
+        let is_undone = |(key, _): &(KeyHash, _)| lineage.keys.contains_key(key);
+        let hides_removal = fields == Treatment::Compare && segment.details.undone.iter().any(is_undone);
         let mut plan = plan
-            .filter(|plan| plan.edits.len() <= EDITS_MAX)
+            .filter(|plan| plan.edits.len() <= EDITS_MAX && !hides_removal)
             .unwrap_or_else(|| Self { conflicts: vec![WHOLE.to_owned()], ..Self::default() });
         // After a second restore, the fields that were replayed the first time may have changed since.
         if plan.conflicts != [WHOLE] {
@@ -115,14 +118,17 @@ impl Plan {
 fn treatment(segment: &Segment, lineage: &Lineage, may_write: bool, done: fn(&Replayed) -> u64) -> Treatment {
     let progress = || {
         let spans = segment.changes.iter();
-        spans.map(|(actor, (first, last))| (*first, *last, lineage.replayed.get(actor).copied().unwrap_or_default()))
+        spans.map(|(actor, (first, last))| (*first, *last, lineage.progress(actor)))
     };
     // The client has retried one of the requests on another server, unless a replay has recorded the key.
     let is_begun = progress().any(|(first, _, replayed)| first <= replayed.fields);
     let is_retried = !is_begun && segment.joint_keys().any(|(key, _)| lineage.keys.contains_key(&key));
+    // The segment is a replay, and the document has merged some of its originals.
+    let is_merged = segment.details.originals.iter().any(|(actor, last)| lineage.last_merged(actor) > *last);
+    let may_write = may_write && !is_retried && !is_merged;
     if progress().all(|(first, last, replayed)| last <= done(&replayed) && replayed.conflicts < first) {
         Treatment::Skip
-    } else if may_write && !is_retried && progress().all(|(first, _, replayed)| done(&replayed) < first) {
+    } else if may_write && progress().all(|(first, _, replayed)| done(&replayed) < first) {
         Treatment::Replay
     } else {
         Treatment::Compare

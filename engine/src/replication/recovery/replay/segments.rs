@@ -64,6 +64,10 @@ pub(crate) struct Details {
     pub(super) has_expired: bool,
     /// A client has deleted a document with a deadline. The cluster may have renewed it, and values do not show that.
     pub(super) deletes_renewable: bool,
+    /// If the changes are replays: the actors of their originals, each with its last change that was not late.
+    pub(super) originals: Vec<(ActorBytes, u64)>,
+    /// The requests with an array element that a later change of the segment removes, and their changes.
+    pub(super) undone: Vec<(KeyHash, (ActorBytes, u64))>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -91,6 +95,13 @@ struct Entry<'a> {
     exists: [bool; 2],
 }
 
+/// Where a segment ends although its actor and editor go on.
+struct Cuts {
+    /// Of its changes together.
+    bytes_max: usize,
+    after: BTreeSet<(ActorBytes, u64)>,
+}
+
 /// The document between two segments.
 pub(super) struct Reading {
     pub(super) value: Option<Value>,
@@ -101,19 +112,28 @@ impl Segment {
     /// What a replay of this segment records in its change. Another server's increments are left to that server, with
     /// their keys. `conflicts` are this segment's, and `has_conflicts` includes those of earlier ones.
     pub(super) fn record(&self, conflicts: &[String], has_conflicts: bool) -> ReplayRecord {
-        let progress = |(actor, (_, last)): (&ActorBytes, &(u64, u64))| {
-            let until = |is_done: bool| if is_done { *last } else { 0 };
-            (*actor, Replayed { fields: *last, increments: until(self.is_own), conflicts: until(has_conflicts) })
-        };
-        let mut record = if self.is_own { self.recorded.clone() } else { self.record_of_keys() };
-        record.keys.extend(self.change_keys().filter(|_| self.is_own));
-        record.changes.extend(self.changes.iter().map(progress));
+        let keys = if self.is_own { self.recorded.keys.clone() } else { self.joint_keys().collect() };
+        let mut record = ReplayRecord { changes: self.progress(has_conflicts).collect(), keys };
+        record.keys.extend(self.change_keys());
         if self.is_own && conflicts.len() <= CONFLICTS_RECORDED_MAX {
             // The document forgets keys from the oldest on, so the first of these vouches for the others.
             let listed = [None].into_iter().chain(conflicts.iter().map(|field| Some(field.as_str())));
             record.keys.extend(listed.map(|field| (self.listing_key(field), EditHash::default())));
         }
         record
+    }
+
+    /// How far a replay of the segment covers each actor. If this server's changes are replays, it covers their
+    /// originals too.
+    pub(super) fn progress(&self, has_conflicts: bool) -> impl Iterator<Item = (ActorBytes, Replayed)> {
+        let originals = self.recorded.changes.iter().copied().filter(|_| self.is_own);
+        let increments = |last: u64| if self.is_own { last } else { 0 };
+        let own = self.changes.iter().map(move |(actor, &(_, last))| {
+            (*actor, Replayed { fields: last, increments: increments(last), conflicts: 0 })
+        });
+        originals.chain(own).map(move |(actor, done)| {
+            (actor, Replayed { conflicts: if has_conflicts { done.fields } else { done.conflicts }, ..done })
+        })
     }
 
     /// The keys of the requests that a replay does not repeat one by one.
@@ -158,10 +178,11 @@ impl Segment {
         number_of(&Actor(actor.to_vec().into()))
     }
 
-    /// If the segment is itself a replay by this server: the actor numbers of the original late changes.
-    pub(crate) fn replayed_actors(&self) -> impl Iterator<Item = u128> {
-        let own = self.recorded.changes.iter().filter(|(_, replayed)| self.is_own && replayed.increments > 0);
-        own.filter_map(|(actor, _)| number_of(&Actor(actor.to_vec().into())))
+    /// The numbers of the segments' actors. None if a segment creates the document, because its author may still do so.
+    pub(crate) fn actors_unless_creating(segments: &[Self]) -> Vec<u128> {
+        let creates = segments.iter().any(|segment| segment.before.is_none() && !segment.is_void());
+        let actors = segments.iter().filter(|_| !creates).flat_map(|segment| segment.changes.keys());
+        actors.filter_map(|actor| number_of(&Actor(actor.to_vec().into()))).collect()
     }
 
     /// Names the replay of one counter's increments.
@@ -179,18 +200,26 @@ impl LateChanges<'_> {
     ///
     /// The log is in order of arrival. So the state before one of this server's changes is the state that it edited.
     pub(crate) fn segments<D: Document>(&self, first: &ChangeHash) -> Option<Vec<Segment>> {
+        let split = |cuts: Cuts| Some((self.split::<D>(first, &cuts)?, cuts));
         // Each segment that edits an array stores all of it, so short segments can need more room than long ones.
-        self.split::<D>(first, SEGMENT_CHANGES_BYTES_MAX).or_else(|| self.split::<D>(first, usize::MAX))
+        let (segments, mut cuts) = [SEGMENT_CHANGES_BYTES_MAX, usize::MAX]
+            .into_iter()
+            .find_map(|bytes_max| split(Cuts { bytes_max, after: BTreeSet::new() }))?;
+        // An element that is added and removed leaves no difference, but a retry elsewhere can have added it too.
+        let undone = segments.iter().flat_map(|segment| &segment.details.undone).map(|(_, change)| *change);
+        cuts.after.extend(undone.rev().take((SEGMENTS_MAX - 1).saturating_sub(segments.len())));
+        let finer = Some(cuts).filter(|cuts| !cuts.after.is_empty()).and_then(split);
+        Some(finer.map_or(segments, |(finer, _)| finer))
     }
 
-    fn split<D: Document>(&self, first: &ChangeHash, changes_bytes_max: usize) -> Option<Vec<Segment>> {
+    fn split<D: Document>(&self, first: &ChangeHash, cuts: &Cuts) -> Option<Vec<Segment>> {
         let entries = self.entries::<D>();
         let first = entries.iter().position(|entry| entry.header.hash == *first)?;
         let chunks =
             |range: Range<usize>| Some(Chunks::of(entries.get(range)?.iter().map(|entry| entry.change), self.verified));
         let mut document = chunks(0..first)?.build::<D>(self.genesis, self.stored.base_snapshot()).ok()?.document;
         let (mut segments, mut applied, initial) = (Vec::<Segment>::new(), first, document.lineage());
-        for range in self.ranges::<D>(&entries, first, changes_bytes_max) {
+        for range in self.ranges::<D>(&entries, first, cuts) {
             let changes = entries.get(range.clone())?;
             document = chunks(applied..range.start)?.apply_to(document).ok()?.document;
             let before = Reading::of(&mut document, changes.first()?.exists[0]);
@@ -229,20 +258,22 @@ impl LateChanges<'_> {
     }
 
     /// Splits the late entries from `first` on. A delete ends its segment.
-    fn ranges<D: Document>(&self, entries: &[Entry<'_>], first: usize, bytes_max: usize) -> Vec<Range<usize>> {
+    fn ranges<D: Document>(&self, entries: &[Entry<'_>], first: usize, cuts: &Cuts) -> Vec<Range<usize>> {
         let continues = |earlier: &Entry<'_>, next: &Entry<'_>| {
             let has_same_editor = match next.header.kind {
                 // An empty change before a delete names its editor.
                 ChangeKind::Delete => earlier.header.ops == 0 || D::editor(&earlier.change.chunk).is_none(),
                 ChangeKind::Edit => D::editor(&earlier.change.chunk) == D::editor(&next.change.chunk),
             };
-            earlier.header.kind == ChangeKind::Edit && earlier.header.actor == next.header.actor && has_same_editor
+            let ChangeHeader { kind, actor, seq, .. } = earlier.header;
+            let is_cut = actor.0[..].try_into().is_ok_and(|actor| cuts.after.contains(&(actor, *seq)));
+            *kind == ChangeKind::Edit && *actor == next.header.actor && has_same_editor && !is_cut
         };
         let (mut ranges, mut bytes): (Vec<Range<usize>>, usize) = (Vec::new(), 0);
         for (at, entry) in entries.iter().enumerate().skip(first).filter(|(_, entry)| self.is_late(entry)) {
             let is_full = ranges.len() == SEGMENTS_MAX;
             bytes += entry.change.chunk.len();
-            let has_room = bytes <= bytes_max || entry.header.kind == ChangeKind::Delete;
+            let has_room = bytes <= cuts.bytes_max || entry.header.kind == ChangeKind::Delete;
             let follows = |last: &Range<usize>| {
                 has_room && last.end == at && entries.get(at - 1).is_some_and(|earlier| continues(earlier, entry))
             };
@@ -284,7 +315,16 @@ impl LateChanges<'_> {
         let creations = was.creations.iter().copied().filter(is_shared).collect();
         let mut increments = single_increments(is, &recorded);
         planted!(self.faults, ReplayUnkeyed, increments.clear());
-        let Difference { before, after, places, counters } = Difference::of(before, after, initial, &late_change);
+        let originals = recorded.changes.iter().map(|(actor, _)| (*actor, was.last_merged(actor))).collect();
+        let is_inside = |(actor, seq): &(ActorBytes, u64)| {
+            changes.get(actor).is_some_and(|(first, last)| (first..last).contains(&seq))
+        };
+        let mut undone: Vec<_> =
+            is.undone.iter().map(|(key, it)| (*key, *it)).filter(|(_, it)| is_inside(it)).collect();
+        undone.sort_by_key(|(_, change)| *change);
+        let incremented = increments.iter().map(|increment| increment.pointer.clone()).collect();
+        let Difference { before, after, places, counters } =
+            Difference::of([before, after], initial, &incremented, &late_change);
         increments.retain(|it| counters.get(&it.pointer).is_some_and(|counter| *counter != Counter::Set));
         Some(Segment {
             changes,
@@ -297,7 +337,7 @@ impl LateChanges<'_> {
             places,
             counters,
             recorded,
-            details: Details { increments, ..Details::default() },
+            details: Details { increments, originals, undone, ..Details::default() },
         })
     }
 

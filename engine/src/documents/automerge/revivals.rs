@@ -1,0 +1,60 @@
+//! Finds a delete that only the engine's own changes have undone.
+//!
+//! Any change that a delete has not seen revives the document, and earlier releases rely on that. But a
+//! [correction](super::repeats), or the bare record of a replay, adds nothing that a client has written. If only such
+//! changes keep the document alive, a server deletes it again.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::AutomergeDocument;
+use super::history::{History, Stamp};
+use super::op::Author;
+use super::source::Applied;
+use crate::documents::{Actor, Correction, Document, Edit, Editor};
+
+/// Covers the changes since the snapshot, which include all that are concurrent with a head.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Revivals {
+    /// The changes that must not revive the document, by author and sequence number.
+    silent: BTreeSet<(Author, u64)>,
+    is_unchecked: bool,
+}
+
+impl Revivals {
+    /// Call for each change.
+    pub(super) fn note(&mut self, stamp: &Stamp, is_silent: bool) {
+        if is_silent {
+            self.silent.insert((stamp.author, stamp.progress.seq));
+        }
+        self.is_unchecked |= (is_silent || stamp.is_delete) && !self.silent.is_empty();
+    }
+
+    /// A delete that has to be repeated. It is returned once. The document must not be deleted.
+    pub(super) fn take_undone(&mut self, history: &History) -> Option<Arc<Stamp>> {
+        std::mem::take(&mut self.is_unchecked).then_some(())?;
+        let deletes: Vec<Arc<Stamp>> = history.head_stamps().into_iter().filter(|head| head.is_delete).collect();
+        let is_silent = |stamp: &Stamp| self.silent.contains(&(stamp.author, stamp.progress.seq));
+        let is_undone = history.unseen_by(&deletes).all(is_silent);
+        deletes.into_iter().next().filter(|_| is_undone)
+    }
+
+    pub(super) fn weight(&self) -> usize {
+        self.silent.len() * size_of::<(Author, u64)>()
+    }
+}
+
+/// Repeats one of the `changes`, a delete, in the name of its editor. An expired document expires again by itself.
+pub(super) fn repetition(
+    delete: &Stamp,
+    changes: &[Applied],
+    may_correct: &dyn Fn(&Actor) -> bool,
+) -> Option<Correction> {
+    let find = |seq: u64| changes.iter().find(|it| it.header.seq == seq && it.header.actor.0[..] == delete.author);
+    let header = &find(delete.progress.seq)?.header;
+    // An empty change before a delete names its editor.
+    let named = find(header.seq - 1).filter(|change| change.header.ops == 0);
+    let editor = named.and_then(|change| AutomergeDocument::editor(&change.chunk));
+    let is_due = may_correct(&header.actor) && !editor.as_ref().is_some_and(Editor::is_expiry);
+    is_due.then_some(Correction { edit: Edit::Delete, key: None, editor, wall: header.wall })
+}

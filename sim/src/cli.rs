@@ -156,6 +156,10 @@ enum Command {
     #[cfg(feature = "l2")]
     #[command(after_help = presets::GRANTS_EXAMPLES)]
     Grants(presets::PresetArgs<crate::l2::grants::Sabotage>),
+    /// Retry the edits of many small documents across partitions, under many seeds
+    #[cfg(feature = "l2")]
+    #[command(after_help = presets::RETRIES_EXAMPLES)]
+    Retries(presets::PresetArgs<presets::RetryBug>),
     /// Replay one run, optionally with a log, a state dump or an HTML page
     #[command(after_help = replay::EXAMPLES)]
     Replay(replay::ReplayArgs),
@@ -240,6 +244,8 @@ fn perform(command: Command) -> Result<Exit, CliError> {
         Command::Away(args) => presets::away(&args),
         #[cfg(feature = "l2")]
         Command::Grants(args) => presets::grants(&args),
+        #[cfg(feature = "l2")]
+        Command::Retries(args) => presets::retries(&args),
         Command::Replay(args) => replay::perform(&args),
         Command::Diff(args) => diff::perform(&args),
         Command::Shrink(args) => shrink::perform(&args),

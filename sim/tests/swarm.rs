@@ -17,6 +17,14 @@ fn the_corpus_passes() {
 }
 
 #[test]
+fn the_preset_retries_finds_repeated_elements() {
+    let out = folder("swarm-retries");
+    let planted = printed(&["retries", "--seeds", "0..1", "--plant", "repeats_kept", "--out", path(&out)], 1);
+    assert!(planted.contains("[at most once]") || planted.contains("[stays removed]"), "{planted}");
+    assert!(printed(&["retries", "--seeds", "0..2"], 0).contains("2 runs, 0 failed"));
+}
+
+#[test]
 fn a_seed_and_its_file_give_one_trace() {
     let file = folder("swarm-file").join("0.toml");
     std::fs::write(&file, printed(&["scenario", "0", "--swarm"], 0)).expect("it is writable");

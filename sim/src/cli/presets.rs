@@ -1,4 +1,4 @@
-//! The swarm's presets `leaves`, `away`, `grants` and `expiry`. They print one line for each seed.
+//! The swarm's presets `leaves`, `away`, `grants`, `expiry` and `retries`. They print one line for each seed.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Mutex;
 
 use clap::{Args, ValueEnum};
-use knot_engine::Faults;
+use knot_engine::{Faults, PromiseFault};
 use serde_json::{Value, json};
 
 use super::arguments::{RunOptions, Seeds, Selection, jobs, jobs_by_number};
@@ -39,6 +39,10 @@ pub(super) const EXPIRY_EXAMPLES: &str = "\
 EXAMPLES:
   knot-sim expiry --seeds 0..100
   knot-sim expiry --seeds 0..5 --plant minority_expires";
+pub(super) const RETRIES_EXAMPLES: &str = "\
+EXAMPLES:
+  knot-sim retries --seeds 0..100
+  knot-sim retries --seeds 0..5 --plant repeats_kept";
 
 const VIOLATIONS_SHOWN_MAX: usize = 8;
 
@@ -64,6 +68,15 @@ pub(super) struct PresetArgs<S: ValueEnum + Send + Sync + 'static> {
     junit: Option<PathBuf>,
 }
 
+#[derive(Clone, Copy, Debug, ValueEnum)]
+#[value(rename_all = "snake_case")]
+pub(super) enum RetryBug {
+    /// A server keeps the array elements that a retry has repeated.
+    RepeatsKept,
+    /// A replay forgets the idempotency keys of increments.
+    ReplayUnkeyed,
+}
+
 pub(super) fn leaves(args: &PresetArgs<leaves::Sabotage>) -> Result<Exit, CliError> {
     perform(("leaves", Preset::Leaves), args, leaves::Sabotage::planted, |seed| json!(leaves::scenario(seed).faults))
 }
@@ -78,6 +91,14 @@ pub(super) fn grants(args: &PresetArgs<grants::Sabotage>) -> Result<Exit, CliErr
 
 pub(super) fn expiry(args: &PresetArgs<expiry::Sabotage>) -> Result<Exit, CliError> {
     perform(("expiry", Preset::Expiry), args, expiry::Sabotage::planted, |seed| json!(expiry::scenario(seed).faults))
+}
+
+pub(super) fn retries(args: &PresetArgs<RetryBug>) -> Result<Exit, CliError> {
+    let planted = |bug| match bug {
+        RetryBug::RepeatsKept => (PromiseFault::RepeatsKept.into(), None),
+        RetryBug::ReplayUnkeyed => (PromiseFault::ReplayUnkeyed.into(), None),
+    };
+    perform(("retries", Preset::Retries), args, planted, |seed| json!(Preset::Retries.draw(seed).played().faults))
 }
 
 fn perform<S: ValueEnum + Copy + Send + Sync>(

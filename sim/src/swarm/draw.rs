@@ -29,11 +29,13 @@ pub(crate) enum Preset {
     Grants,
     Away,
     Expiry,
+    Retries,
 }
 
 impl Preset {
     #[cfg(test)]
-    pub(crate) const ALL: [Self; 5] = [Self::Mixed, Self::Leaves, Self::Grants, Self::Away, Self::Expiry];
+    pub(crate) const ALL: [Self; 6] =
+        [Self::Mixed, Self::Leaves, Self::Grants, Self::Away, Self::Expiry, Self::Retries];
 
     pub(crate) fn draw(self, seed: u64) -> Swarm {
         let mut swarm = match self {
@@ -42,6 +44,7 @@ impl Preset {
             Self::Grants => presets::grants(seed),
             Self::Away => presets::away(seed),
             Self::Expiry => presets::expiry(seed),
+            Self::Retries => presets::retries(seed),
         };
         swarm.steps.retain(|step| step.at_ms <= swarm.stage.quiet_at_ms);
         swarm.steps.sort_by_key(|step| step.at_ms);

@@ -2,7 +2,7 @@
 
 use super::requests::{Requests, global};
 use crate::scenario::Target;
-use crate::swarm::scenario::{BOARDS, COLLECTIONS, JOBS, LEDGERS, Step, Verb, View};
+use crate::swarm::scenario::{BOARDS, COLLECTIONS, JOBS, LEDGERS, SET_UP_MS, Step, Verb, View};
 
 pub(super) fn add_ledgers(requests: &mut Requests<'_>) {
     let (draw, stage) = (&mut requests.draw, &requests.swarm.stage);
@@ -41,6 +41,26 @@ pub(super) fn add_boards(requests: &mut Requests<'_>) {
         let creations = vec![at_ms; 1 + requests.draw.index(3)];
         requests.add_mix(&[Verb::Create], &targets, creations);
         let times = requests.times_in(at_ms + 30..at_ms + lasts_ms, lasts_ms / 14);
+        requests.add_mix(&verbs, &targets, times);
+    }
+}
+
+/// Boards and jobs with so few edits that later ones rarely cover up a mistake.
+pub(super) fn add_brief_histories(requests: &mut Requests<'_>, has_jobs: bool) {
+    const DOCUMENTS: usize = 40;
+    let period_ms = (SET_UP_MS + 1_500, requests.swarm.stage.quiet_at_ms);
+    for key in 0..DOCUMENTS {
+        let (collection, verbs) = if has_jobs && requests.draw.chance(300) {
+            (JOBS, vec![Verb::Create, Verb::Delete, Verb::Set])
+        } else {
+            let rare = *requests.draw.pick(&[Verb::Move, Verb::Title, Verb::Increment, Verb::Read]);
+            (BOARDS, [[Verb::Append, Verb::Put, Verb::Remove].repeat(2), vec![rare]].concat())
+        };
+        let targets = [global(collection, key)];
+        requests.add_mix(&[Verb::Create], &targets, vec![SET_UP_MS + 10 * key as u64]);
+        let edits = 0..requests.draw.between(3, 11);
+        let mut times: Vec<u64> = edits.map(|_| requests.draw.between(period_ms.0, period_ms.1)).collect();
+        times.sort_unstable();
         requests.add_mix(&verbs, &targets, times);
     }
 }

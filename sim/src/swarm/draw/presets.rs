@@ -1,4 +1,4 @@
-//! Campaigns that dwell on one feature, and run for longer. Their request options are drawn as in any other.
+//! Campaigns that dwell on one feature. Their request options are drawn as in any other.
 
 use std::ops::Range;
 
@@ -156,6 +156,35 @@ pub(super) fn expiry(seed: u64) -> Swarm {
         [0, 1, leaf].into_iter().for_each(|node| requests.add(step(20_000, node, Verb::Title, None)));
     }
     swarm.steps = requests.finish();
+    swarm
+}
+
+/// Many documents with a few edits each, most of them keyed, across one or two partitions. In odd seeds the first
+/// partition outlasts the retention.
+pub(super) fn retries(seed: u64) -> Swarm {
+    let draw = &mut Draw::new(seed, "retries");
+    let mut swarm = machines(seed, (*draw.pick(&[2, 3, 3]), *draw.pick(&[0, 0, 1])), &["gb"], 0);
+    let (at_ms, is_late, machine) = (SET_UP_MS + 2_000, seed % 2 == 1, draw.index(swarm.machines().end));
+    let for_ms = if is_late { draw.between(7_000, 10_000) } else { 3_000 };
+    let mut ends_ms = at_ms + for_ms;
+    if is_late {
+        shorten_retention(&mut swarm, draw);
+        swarm.stage.bounds.force_leave_after_ms = Some(1_000);
+        let absence = Absence::Partitioned { machine, for_ms, restores: draw.index(2) };
+        ends_ms = absences::add(&mut swarm, &absence, at_ms).ends_ms;
+    } else {
+        swarm.stage.faults.push(Fault::new(at_ms, Some(for_ms), isolation(&swarm, machine)));
+    }
+    if draw.chance(600) {
+        let (at_ms, other) = (at_ms + draw.between(200, for_ms), draw.index(swarm.machines().end));
+        swarm.stage.faults.push(Fault::new(at_ms, Some(for_ms), isolation(&swarm, other)));
+        ends_ms = ends_ms.max(at_ms + for_ms);
+    }
+    swarm.stage.quiet_at_ms = ends_ms + 2_500;
+    let mut requests = Requests::new(&swarm).with_many_keys();
+    documents::add_brief_histories(&mut requests, is_late);
+    let steps = requests.finish();
+    swarm.steps.extend(steps);
     swarm
 }
 

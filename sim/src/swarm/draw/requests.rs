@@ -39,6 +39,11 @@ impl<'a> Requests<'a> {
         Self { swarm, draw, rates, marks: BTreeMap::new(), last_secret: 0, steps: Vec::new() }
     }
 
+    pub(super) const fn with_many_keys(mut self) -> Self {
+        self.rates.key = 700;
+        self
+    }
+
     pub(super) fn finish(self) -> Vec<Step> {
         self.steps
     }

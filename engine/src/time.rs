@@ -47,6 +47,7 @@ impl fmt::Display for Instant {
     }
 }
 
-/// Unix milliseconds. They are shown to people, and never decide which write wins.
+/// Unix milliseconds. They are shown to people, and never decide which of two conflicting writes wins. They do order
+/// the copies of an array element that retried PUTs have made.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Wall(pub i64);

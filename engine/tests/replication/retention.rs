@@ -262,6 +262,25 @@ fn two_sides_that_retired_each_other_converge_and_list_what_they_give_up() {
 }
 
 #[test]
+fn two_sides_that_retired_each_other_list_equal_totals_but_not_equal_fields() {
+    let (mut cluster, [counter, plain]) = (Cluster::new(2), ["counter", "plain"].map(named));
+    cluster.partition(&[1]);
+    for node in [0, 1] {
+        cluster.force_leave(node, 1 - node);
+        cluster.count_to(node, &plain, 40);
+        for _ in 0..40 {
+            cluster.edit(node, &counter, Edit::Increment { pointer: "/visits".into(), by: 1 }).unwrap();
+        }
+    }
+    cluster.run(EXPIRY_MS);
+    cluster.converge();
+    cluster.run(60_000);
+    cluster.assert_all_read(&counter, &Ok(json!({"visits": 40})));
+    let listed = [unplaced(&cluster, 0), unplaced(&cluster, 1)].concat();
+    assert_eq!(listed, [(UnplacedReason::Conflict, Some(json!({"visits": 40})), vec![])]);
+}
+
+#[test]
 fn a_replayed_increment_keeps_the_counter() {
     let (mut cluster, ann) = (Cluster::new(3), named("ann"));
     let increment = |by| Edit::Increment { pointer: "/visits".into(), by };

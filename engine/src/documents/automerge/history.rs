@@ -154,8 +154,7 @@ impl History {
     pub(super) fn parents(&self, deps: &[ChangeHash]) -> Option<Vec<Arc<Stamp>>> {
         deps.iter().all(|dep| self.contains(dep)).then_some(())?;
         let stamps: Vec<&Arc<Stamp>> = deps.iter().filter_map(|dep| self.stamp(dep)).collect();
-        let has_seen = |one: &Stamp, other: &Stamp| self.progress(&one.clock, &other.author).seq >= other.progress.seq;
-        let is_parent = |stamp: &Stamp| !stamps.iter().any(|other| has_seen(other, stamp) && !has_seen(stamp, other));
+        let is_parent = |it: &Stamp| !stamps.iter().any(|other| self.covers(other, it) && !self.covers(it, other));
         let parents: Vec<_> = stamps.iter().filter(|stamp| is_parent(stamp)).map(|stamp| Arc::clone(stamp)).collect();
         (!parents.is_empty()).then_some(parents)
     }
@@ -211,9 +210,13 @@ impl History {
 
     /// The changes since the cut that none of these has seen.
     pub(super) fn unseen_by<'a>(&'a self, these: &'a [Arc<Stamp>]) -> impl Iterator<Item = &'a Stamp> {
-        let has_seen = |one: &Stamp, other: &Stamp| self.progress(&one.clock, &other.author).seq >= other.progress.seq;
         let stamps = self.stamps.values().flatten().map(|stamp| &**stamp);
-        stamps.filter(move |stamp| !these.iter().any(|one| has_seen(one, stamp)))
+        stamps.filter(move |stamp| !these.iter().any(|one| self.covers(one, stamp)))
+    }
+
+    /// Whether `other` is the same change as `one`, or an ancestor of it.
+    fn covers(&self, one: &Stamp, other: &Stamp) -> bool {
+        self.progress(&one.clock, &other.author).seq >= other.progress.seq
     }
 
     /// Whether `life` was created after a delete of `earlier`.

@@ -35,7 +35,7 @@ const CORRECTION: EditHash = [0xff; size_of::<EditHash>()];
 #[derive(Clone, Debug, Default)]
 pub(super) struct Repeats {
     attempts: BTreeMap<Request, Vec<Arc<Attempt>>>,
-    /// By their first operations, with the earliest time among them and their concurrent attempts.
+    /// The attempts by their first operation. The time is when the first of the concurrent attempts was made.
     by_operation: BTreeMap<(Author, u32), (Arc<Attempt>, Wall)>,
     pairs: Vec<[Arc<Attempt>; 2]>,
     /// Their first operations. What a correction removes, no client has removed.
@@ -120,8 +120,9 @@ impl Repeats {
         })
     }
 
-    /// Of doubled values, the lowest stays. Only a difference can copy another request's value, and that request came
-    /// earlier. Within one request, the attempt that lacked least keeps the order of the array best.
+    /// Orders doubled values; the lowest stays. An original comes before its copies: a PUT may have copied the value,
+    /// and a later PUT more likely than an earlier one. Between attempts of one request, the one that inserted fewer
+    /// elements comes first, because its server held more of the array.
     fn precedence(&self, value: Id) -> Option<(Option<Wall>, usize, Reverse<Id>)> {
         let (_, (attempt, earliest)) = self.by_operation.range(..=(value.author, value.counter)).next_back()?;
         let copied_at = attempt.is_difference.then_some(*earliest);

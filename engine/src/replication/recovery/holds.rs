@@ -62,7 +62,7 @@ impl Holds {
         self.awaited.first().map(|(until, _)| *until)
     }
 
-    /// A document whose requests have waited long enough.
+    /// A document whose hold has ended while requests wait for it.
     pub(crate) fn pop_ended(&mut self, now: Instant) -> Option<DocKey> {
         self.poll_timeout().filter(|until| *until <= now)?;
         self.awaited.pop_first().map(|(_, key)| key)

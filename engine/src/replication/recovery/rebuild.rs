@@ -14,7 +14,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use bytes::Bytes;
 
 use super::Context;
-use super::replay::{LateChanges, show_losers};
+use super::replay::{LateChanges, WHOLE, may_hide_edits, show_losers};
 use super::unplaced::{Authors, Edits};
 use crate::api::LoadId;
 use crate::documents::{Actor, ChangeHeader, ChangeKind, DeadlineEffect, Document, DocumentId, Judgement, Log, judge};
@@ -51,7 +51,7 @@ pub(crate) struct Rebuilt {
     modified: Wall,
     terms: Option<Box<Terms>>,
     pub(super) left_out: Vec<(Bytes, ChangeHeader)>,
-    /// With the fields in which this node's edits had lost a conflict.
+    /// With the fields to list whatever the replay finds, such as those in which this node had lost a conflict.
     pub(super) edits: Option<(Edits, Vec<String>)>,
     /// This node's actors that have lost changes or the record of their replay, other than by damage.
     pub(super) late_actors: Vec<u128>,
@@ -114,7 +114,7 @@ impl Rebuild {
         let left_out = || new.left_out.iter().map(|(_, header)| header);
         let is_own_actor = |actor: &Actor| actor.is_of(self.node, &self.genesis);
         let is_own = |header: &ChangeHeader| is_own_actor(&header.actor);
-        // Includes those whose changes this node has trimmed by itself.
+        // An actor is also late if the dropped changes are inside this node's own base.
         let is_late = |actor: &&Actor| is_own_actor(actor) && new.log.greatest_seq(actor) < log.greatest_seq(actor);
         new.late_actors = log.actors().filter(is_late).filter_map(number_of).collect();
         let dropped_heads: Vec<_> = log.live_heads().into_iter().filter(|head| !new.log.includes(log, head)).collect();
@@ -147,6 +147,11 @@ impl Rebuild {
             document.map(|mut document| document.conflicts()).unwrap_or_default()
         };
         let losers = value.as_mut().map(|value| show_losers(value, &document.conflicts(), &own, earlier));
+        let mut fields = losers.unwrap_or_default();
+        // Two partitions that each add 1 to a counter end with equal values, and only one increment is kept.
+        if base.is_some() && !keeps_base && value.as_ref().is_some_and(|it| may_hide_edits(it, &document.lineage())) {
+            fields.push(WHOLE.to_owned());
+        }
         let modified = left_out().next_back().map_or(new.modified, |header| header.wall);
         let mut edits = Edits::new(value, modified);
         let written = || new.left_out.iter().filter(|(_, header)| header.ops > 0).map(|(chunk, _)| chunk);
@@ -187,11 +192,11 @@ impl Rebuild {
             edits.created_by = creation.and_then(|header| number_of(&header.actor));
             edits.actors = log.actors().filter_map(number_of).collect();
         }
-        new.edits = Some((edits, losers.unwrap_or_default()));
+        new.edits = Some((edits, fields));
         Some(new)
     }
 
-    /// The actors whose replay the `late` changes record. Without them, the whole log is lost.
+    /// The actors whose replays are recorded only in the `late` changes. `None` means that all changes are dropped.
     fn lost_replays<D: Document>(&self, old: &Stored, late: Option<&BTreeSet<ChangeHash>>) -> Vec<Actor> {
         let replayed = |content: Option<D>| content.map(|document| document.replayed()).unwrap_or_default();
         let all = replayed(self.content(old, |_| true));
@@ -298,7 +303,7 @@ impl Rebuilt {
     }
 }
 
-/// The causes of the rebuilds whose rows are loading.
+/// The rebuilds that wait for their rows, each with its cause.
 #[derive(Debug, Default)]
 pub(crate) struct Rebuilds(BTreeMap<LoadId, Cause>);
 

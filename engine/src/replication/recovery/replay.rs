@@ -29,7 +29,8 @@ use serde_json::{Map, Value};
 
 pub use self::additions::Additions;
 pub(crate) use self::losers::show_losers;
-use self::plan::{Permit, Plan, WHOLE};
+use self::plan::{Permit, Plan};
+pub(super) use self::plan::{WHOLE, may_hide_edits};
 use self::segments::KeyedIncrement;
 pub(crate) use self::segments::{Details, LateChanges, Segment};
 use crate::documents::lineage::{ActorBytes, ReplayRecord, Replayed};
@@ -61,7 +62,7 @@ pub(crate) struct Replay<'a> {
     pub(super) faults: Faults,
 }
 
-/// What a replay has done. Fields are JSON pointers, and the empty one is the whole document.
+/// What a replay has done. Fields are JSON pointers; the empty pointer names the whole document.
 #[derive(Debug, Default)]
 pub(crate) struct Outcome {
     pub(super) has_written: bool,

@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::Context;
 use super::holds::Holds;
-use super::replay::{Details, KEEP, Outcome, Replay, Segment, Target};
+use super::replay::{Details, KEEP, Outcome, Replay, Segment, Target, WHOLE};
 use crate::documents::{Document, DocumentId, exact};
 use crate::faults::{Faults, planted};
 use crate::replication::open::edit::Renewal;
@@ -53,7 +53,7 @@ pub(super) struct Edits {
     /// No edit said anything about the deadline.
     #[serde(skip)]
     pub(super) keeps_deadline: bool,
-    /// This node's actors that have late changes, or whose replay is late.
+    /// This node's actors whose changes were dropped, or the record of whose replay was.
     #[serde(skip)]
     pub(super) late_actors: Vec<u128>,
 }
@@ -142,6 +142,12 @@ impl Entry {
 
     fn awaits_own_replay(&self) -> bool {
         self.reason == UnplacedReason::Pending && self.edits.authors != Authors::Peers && self.edits.segments.is_some()
+    }
+
+    /// Whether the document can lack these edits although it has their value.
+    fn may_hide_edits(&self) -> bool {
+        let mut segments = self.edits.segments.iter().flatten();
+        self.fields.iter().any(|field| field == WHOLE) || segments.any(|it| it.is_own && it.has_increments())
     }
 
     /// What is left of a pending entry. It is listed once no other server's replay is worth waiting for.
@@ -397,7 +403,7 @@ impl UnplacedEdits {
             let unrecorded = entry.edits.late_actors.iter().copied().filter(|actor| !is_done(actor));
             cx.retained.end_actors(cx.store, entry.document.scope(), unrecorded);
             let is_equal = outcome.is_whole_conflict() && parsed(entry.edits.value.as_ref()) == present;
-            let is_done = is_equal || is_settled && entry.fields.is_empty();
+            let is_done = is_equal && !entry.may_hide_edits() || is_settled && entry.fields.is_empty();
             // A leaf cannot end its own actors, and a deleted document cannot record their replay.
             let segments = entry.edits.segments.as_deref().filter(|_| present.is_none()).unwrap_or_default();
             let (scope, void) = (entry.document.scope().clone(), Segment::actors_unless_creating(segments));
@@ -416,7 +422,7 @@ impl UnplacedEdits {
             document: entry.document.clone(),
             reason: entry.reason,
             value: parsed(entry.edits.value.as_ref()),
-            fields: entry.fields.clone(),
+            fields: entry.fields.iter().filter(|field| *field != WHOLE).cloned().collect(),
             awaits_author: entry.own_fields.as_ref().is_some_and(|own| *own != entry.fields),
             modified: entry.edits.modified,
             ttl: entry.edits.ttl_ms.map(Duration::from_millis),

@@ -30,7 +30,7 @@ use crate::replication::store::records::{DocKey, scope_tag};
 /// Repair finds purged documents beyond this limit.
 const ANNOUNCED_MAX: usize = 65_536;
 
-/// The result of removing a document whose log has purged actors.
+/// What became of a document that has changes of purged actors.
 #[derive(Debug)]
 #[must_use]
 pub(crate) enum Dropped {

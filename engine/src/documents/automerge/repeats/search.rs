@@ -75,7 +75,7 @@ impl Search<'_> {
         self.pointer.truncate(parent);
     }
 
-    /// The revived and doubled values of an item's array, among those that equal one that the request has added.
+    /// The revived and doubled values of an array. Considers only values that equal one which the request has added.
     fn surplus(&self, item: &Item, array: &Array) -> BTreeSet<Id> {
         let merged = &self.state.merged;
         // Each attempt can have gone to another array of those that were created concurrently.

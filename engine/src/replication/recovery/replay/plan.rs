@@ -18,7 +18,7 @@ use crate::documents::lineage::{KeyHash, Replayed};
 use crate::documents::{Edit, Lineage, exact, pointer_push};
 
 /// The pointer to the whole document.
-pub(super) const WHOLE: &str = "";
+pub(crate) const WHOLE: &str = "";
 /// Each counter takes an edit of its own, and all run on the engine's task.
 const EDITS_MAX: usize = 256;
 
@@ -66,10 +66,10 @@ struct Merge<'a> {
 impl Plan {
     pub(super) fn new(segment: &Segment, present: Option<Value>, lineage: &Lineage, permit: Permit) -> Self {
         let fields = treatment(segment, lineage, permit.may_write && permit.may_set, |replayed| replayed.fields);
-        let increments = if segment.counters.values().all(|counter| *counter == Counter::Set) {
-            Treatment::Skip
-        } else {
+        let increments = if segment.has_increments() {
             treatment(segment, lineage, permit.may_write && segment.is_own, |replayed| replayed.increments)
+        } else {
+            Treatment::Skip
         };
         if [fields, increments] == [Treatment::Skip; 2] || segment.is_void() {
             return Self::default();
@@ -249,6 +249,11 @@ impl Merge<'_> {
         self.plan.keyed.extend(keyed().filter(|it| !self.present.keys.contains_key(&it.request.0)).cloned());
         self.plan.edits.extend(is_needed.then_some(Edit::Increment { pointer, by }));
     }
+}
+
+/// Whether other requests could have led to an equal value without doing the work of this document's requests.
+pub(crate) fn may_hide_edits(value: &Value, lineage: &Lineage) -> bool {
+    holds_array(value) || lineage.values.values().any(|it| it.is_counter) || !lineage.keys.is_empty()
 }
 
 fn holds_array(value: &Value) -> bool {

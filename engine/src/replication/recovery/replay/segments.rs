@@ -1,4 +1,4 @@
-//! Reduces late changes to what they did to the value.
+//! Splits late changes into segments, and stores the document's value before and after each.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -109,8 +109,8 @@ pub(super) struct Reading {
 }
 
 impl Segment {
-    /// What a replay of this segment records in its change. Another server's increments are left to that server, with
-    /// their keys. `conflicts` are this segment's, and `has_conflicts` includes those of earlier ones.
+    /// What a replay of this segment records in its change. It leaves out the keys of another server's increments,
+    /// because that server replays them. `conflicts` are this segment's; `has_conflicts` also covers earlier segments.
     pub(super) fn record(&self, conflicts: &[String], has_conflicts: bool) -> ReplayRecord {
         let keys = if self.is_own { self.recorded.keys.clone() } else { self.joint_keys().collect() };
         let mut record = ReplayRecord { changes: self.progress(has_conflicts).collect(), keys };
@@ -154,6 +154,10 @@ impl Segment {
         changes.take(if may_hold_array { UNKEYED_MAX } else { 0 }).map(|it| request_of("knot 2026 late change", &it))
     }
 
+    pub(crate) fn has_increments(&self) -> bool {
+        self.counters.values().any(|counter| *counter != Counter::Set)
+    }
+
     /// Whether the segment leaves nothing to replay: it is an expiry, or what it created was deleted or has expired.
     pub(super) fn is_void(&self) -> bool {
         self.before.is_none() && self.after.is_none() || self.details.has_expired && self.creations.is_empty()
@@ -175,14 +179,14 @@ impl Segment {
     pub(crate) fn creator(&self) -> Option<u128> {
         let is_creation = self.is_own && self.before.is_none() && !self.is_void() && self.changes.len() == 1;
         let (actor, _) = self.changes.first_key_value().filter(|(_, (first, _))| is_creation && *first == 1)?;
-        number_of(&Actor(actor.to_vec().into()))
+        actor_number(actor)
     }
 
     /// The numbers of the segments' actors. None if a segment creates the document, because its author may still do so.
     pub(crate) fn actors_unless_creating(segments: &[Self]) -> Vec<u128> {
         let creates = segments.iter().any(|segment| segment.before.is_none() && !segment.is_void());
         let actors = segments.iter().filter(|_| !creates).flat_map(|segment| segment.changes.keys());
-        actors.filter_map(|actor| number_of(&Actor(actor.to_vec().into()))).collect()
+        actors.filter_map(actor_number).collect()
     }
 
     /// Names the replay of one counter's increments.
@@ -355,6 +359,10 @@ impl LateChanges<'_> {
     fn is_late(&self, entry: &Entry<'_>) -> bool {
         self.late.contains(&entry.header.hash)
     }
+}
+
+fn actor_number(actor: &ActorBytes) -> Option<u128> {
+    number_of(&Actor(actor.to_vec().into()))
 }
 
 /// Whether the last entry deletes a version that had a lifetime.

@@ -20,7 +20,7 @@
 //!    too stays listed, until an operator applies or dismisses it.
 
 pub(crate) mod damage;
-mod dropped;
+pub(crate) mod dropped;
 mod holds;
 pub(crate) mod late;
 pub(crate) mod rebuild;
@@ -38,12 +38,11 @@ use self::unplaced::UnplacedEdits;
 use super::open::Documents;
 use super::open::queue::Cause;
 use super::retention::Retained;
-use super::retention::actors::number_of;
 use super::retention::purge::Dropped;
 use super::store::Store;
 use super::store::batch::Completion;
 use super::store::records::{Corrupt, DocKey};
-use crate::documents::{ChangeHeader, Document, DocumentId};
+use crate::documents::{Document, DocumentId};
 use crate::retention::HistoryStatus;
 
 /// Each field owns its state. The methods here are those that involve several.
@@ -108,8 +107,10 @@ impl Recovery {
         if !new.left_out.is_empty() || !new.late_actors.is_empty() || !matches!(cause, Cause::Base(..)) {
             cx.store.author.renew_actors();
         }
-        let is_own = |header: &&ChangeHeader| number_of(&header.actor).is_some_and(|it| new.late_actors.contains(&it));
-        new.left_out.iter().map(|(_, header)| header).filter(is_own).for_each(|header| self.dropped.add(header));
+        if let Some((etag, dots)) = new.old_state.take() {
+            new.left_out.iter().for_each(|(_, header)| self.dropped.add(header));
+            self.dropped.add_state(etag, dots);
+        }
         cx.retained.clear(cx.store, cx.open, key);
         cx.store.extend(std::mem::take(&mut new.writes));
         match new.edits.take() {

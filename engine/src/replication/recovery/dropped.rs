@@ -1,31 +1,47 @@
-//! Remembers this node's latest late changes, because a request can wait for `w` while its change is dropped. Its causal
-//! token must still name that change.
+//! Remembers the latest changes that rebuilds have dropped, because a request can wait for `w` meanwhile. Its causal token
+//! must still name its own change or, if it was a retry, the changes that its server had merged.
 
 use std::collections::VecDeque;
 
 use crate::api::Etag;
-use crate::causal::Dot;
-use crate::documents::ChangeHeader;
+use crate::causal::{DOTS_MAX, Dot};
+use crate::documents::{ChangeHeader, Log};
+use crate::identity::ChangeHash;
 use crate::replication::retention::actors::number_of;
 use crate::replication::store::index::etag;
 
 /// Only requests that outlast a rebuild need an entry.
 const REMEMBERED_MAX: usize = 4_096;
 
-/// Each change has the etag that its edit returned. The latest is last.
+/// Each state with the etag that an edit has returned for it. The latest is last.
 #[derive(Debug, Default)]
-pub(crate) struct DroppedChanges(VecDeque<(Etag, Dot)>);
+pub(crate) struct DroppedChanges(VecDeque<(Etag, Vec<Dot>)>);
 
 impl DroppedChanges {
     pub(super) fn add(&mut self, header: &ChangeHeader) {
-        let dot = number_of(&header.actor).map(|actor| Dot { actor: actor.to_be_bytes(), seq: header.seq });
-        self.0.extend(dot.map(|dot| (etag(&[header.hash]), dot)));
+        if let Some(actor) = number_of(&header.actor) {
+            self.add_state(etag(&[header.hash]), vec![Dot { actor: actor.to_be_bytes(), seq: header.seq }]);
+        }
+    }
+
+    pub(super) fn add_state(&mut self, etag: Etag, dots: Vec<Dot>) {
+        self.0.push_back((etag, dots));
         if self.0.len() > REMEMBERED_MAX {
             self.0.pop_front();
         }
     }
 
-    pub(crate) fn dot_of(&self, edited: Etag) -> Option<Dot> {
-        self.0.iter().find(|(etag, _)| *etag == edited).map(|(_, dot)| *dot)
+    pub(crate) fn dots_of(&self, edited: Etag) -> Option<Vec<Dot>> {
+        self.0.iter().find(|(etag, _)| *etag == edited).map(|(_, dots)| dots.clone())
     }
+}
+
+/// `None` if the log lacks a head. Omits malformed actors, whose changes are in quarantine.
+pub(crate) fn dots_of(log: &Log, heads: &[ChangeHash]) -> Option<Vec<Dot>> {
+    let mut dots = Vec::new();
+    for head in heads.iter().filter(|head| *head != log.genesis()).take(DOTS_MAX) {
+        let (actor, seq) = log.author_of(head)?;
+        dots.extend(number_of(actor).map(|number| Dot { actor: number.to_be_bytes(), seq }));
+    }
+    Some(dots)
 }

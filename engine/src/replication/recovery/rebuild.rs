@@ -14,15 +14,18 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use bytes::Bytes;
 
 use super::Context;
+use super::dropped::dots_of;
 use super::replay::{LateChanges, WHOLE, may_hide_edits, show_losers};
 use super::unplaced::{Authors, Edits};
-use crate::api::LoadId;
+use crate::api::{Etag, LoadId};
+use crate::causal::Dot;
 use crate::documents::{Actor, ChangeHeader, ChangeKind, DeadlineEffect, Document, DocumentId, Judgement, Log, judge};
 use crate::faults::Faults;
 use crate::identity::{ChangeHash, NodeId};
 use crate::replication::open::queue::Cause;
 use crate::replication::retention::actors::number_of;
 use crate::replication::store::base::{Base, Fit, Rank};
+use crate::replication::store::index::etag;
 use crate::replication::store::outbox::LoadPurpose;
 use crate::replication::store::records::{DocKey, DocumentRecord, Snapshot, StoredChange, change_write, changes_of};
 use crate::replication::store::stored::{Chunks, Stored, content_at, extend_log, log_at};
@@ -57,6 +60,8 @@ pub(crate) struct Rebuilt {
     pub(super) late_actors: Vec<u128>,
     /// The actors that only the record of a replay has named, and that the new log no longer records.
     pub(super) lost_replays: Vec<Actor>,
+    /// The heads of the old log, if it has lost one other than by damage.
+    pub(super) old_state: Option<(Etag, Vec<Dot>)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -121,6 +126,7 @@ impl Rebuild {
         if dropped_heads.is_empty() {
             return Some(new);
         }
+        new.old_state = dots_of(log, &log.heads()).map(|dots| (etag(&log.heads()), dots));
         let late: BTreeSet<ChangeHash> = left_out().map(|header| header.hash).collect();
         let keeps_base = old.base.as_ref().is_none_or(|own| own.snapshot.cut.is_within(&new.log));
         let lost_replays = self.lost_replays::<D>(&old, keeps_base.then_some(&late));
@@ -264,6 +270,7 @@ impl Rebuild {
             edits: None,
             late_actors: Vec::new(),
             lost_replays: Vec::new(),
+            old_state: None,
         }
     }
 }

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use super::Replica;
 use crate::api::Etag;
-use crate::causal::{CausalToken, CoveredState, DOTS_MAX, Dot, Tag, prefix};
+use crate::causal::{CausalToken, CoveredState, Dot, Tag, prefix};
 use crate::documents::{Actor, Document, DocumentId, Log, Scope};
-use crate::identity::ChangeHash;
 use crate::replication::open::queue::Task;
+use crate::replication::recovery::dropped::dots_of;
 use crate::replication::retention::actors::{end_of, number_of};
 use crate::replication::store::index::etag;
 use crate::replication::store::records::{DocKey, SCOPE_TAG_BYTES};
@@ -121,7 +121,7 @@ impl<D: Document> Replica<D> {
             let hash = latest.filter_map(|at| log.hash(at)).find(|hash| etag(&[**hash]) == edited)?;
             dots_of(log, &[*hash])
         });
-        let dots = own.or_else(|| Some(vec![self.recovery.dropped.dot_of(edited?)?]));
+        let dots = own.or_else(|| self.recovery.dropped.dots_of(edited?));
         if let Some((edited, dots)) = edited.zip(dots) {
             return Covered::State(edited, dots);
         }
@@ -216,16 +216,6 @@ impl<D: Document> Replica<D> {
             self.maintain(key, Task::Check, now, stats);
         }
     }
-}
-
-/// `None` if the log lacks a head. Omits malformed actors, whose changes are in quarantine.
-fn dots_of(log: &Log, heads: &[ChangeHash]) -> Option<Vec<Dot>> {
-    let mut dots = Vec::new();
-    for head in heads.iter().filter(|head| *head != log.genesis()).take(DOTS_MAX) {
-        let (actor, seq) = log.author_of(head)?;
-        dots.extend(number_of(actor).map(|number| Dot { actor: number.to_be_bytes(), seq }));
-    }
-    Some(dots)
 }
 
 /// Not keyed, so that a node recognises its zone before it has adopted the cluster's secret.

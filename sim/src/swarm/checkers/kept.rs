@@ -67,11 +67,10 @@ fn is_safe(swarm: &Swarm, history: &History, write: &Write) -> bool {
 
 /// A retry changes nothing if its first attempt is late and listed. That list can go with the first attempt's disk.
 fn was_only_listed(swarm: &Swarm, history: &History, retry: &Write) -> bool {
-    let is_lost_attempt =
-        |first: &Write| first.step.mark == retry.step.mark && first.id < retry.id && history.may_be_lost(first);
-    swarm.trims()
-        && retry.acknowledged().is_some_and(|reply| !reply.changed)
-        && history.writes_to(&retry.step).any(is_lost_attempt)
+    let Some(reply) = retry.acknowledged().filter(|reply| !reply.changed) else { return false };
+    // A request that waits for a token can be overtaken by its own retry.
+    let is_other = |first: &Write| first.step.mark == retry.step.mark && first.id != retry.id && first.sent < reply.at;
+    swarm.trims() && history.writes_to(&retry.step).any(|first| is_other(first) && history.may_be_lost(first))
 }
 
 /// After a delete or a lost right, a leaf lists only its own edits. A retry that has changed nothing is none of them.

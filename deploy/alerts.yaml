@@ -10,6 +10,43 @@ groups:
         expr: knot_disk_full > 0
         labels: {severity: critical}
         annotations: {summary: "{{ $labels.instance }} rejects writes; free disk space"}
+      - alert: KnotDiskFilling
+        expr: knot_store_free_bytes - knot_store_reserve_bytes < knot_store_live_bytes / 4
+        for: 15m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} has little disk space left; run knot status"}
+      - alert: KnotCompactionFailing
+        expr: increase(knot_store_compaction_failures_total[10m]) > 1
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} cannot compact its data; read its log"}
+      - alert: KnotConversionFailing
+        expr: increase(knot_store_conversion_failures_total[10m]) > 1
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} cannot convert its data; read its log"}
+      - alert: KnotGarbageGrowing
+        expr: knot_store_garbage_bytes > 2 * knot_store_live_bytes + 1e8
+        for: 1h
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} keeps much garbage; run knot store compact"}
+      - alert: KnotSlowDisk
+        expr: histogram_quantile(0.9, rate(knot_store_sync_duration_seconds_bucket[10m])) > 2
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $labels.instance }} waits seconds for its disk"}
+      - alert: KnotBackupOverdue
+        expr: time() - (knot_last_backup_timestamp_seconds > 0) > 2 * 86400
+        labels: {severity: warning}
+        annotations: {summary: "the zone of {{ $labels.instance }} has had no backup for two days; run knot status"}
+      - alert: KnotClockOffset
+        expr: knot_clock_offset_seconds > 60
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "the clock of {{ $labels.instance }} differs from a member's; run knot status"}
+      - alert: KnotVersionsDiffer
+        expr: count(count by (version) (knot_build_info)) > 1
+        for: 1d
+        labels: {severity: info}
+        annotations: {summary: "the servers run different versions; finish the upgrade"}
       - alert: KnotDamagedDocuments
         expr: knot_damaged_documents > 0
         for: 1m

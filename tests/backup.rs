@@ -1,5 +1,7 @@
 //! Backups, restores, the state file and the coordinator.
 
+mod store;
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};

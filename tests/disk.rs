@@ -191,6 +191,35 @@ fn a_full_disk_refuses_writes_and_recovers_by_itself() {
 }
 
 #[test]
+fn a_disk_that_documents_have_filled_takes_deletes_and_then_writes() {
+    let Some((mut server, _disk)) = on_small_disk("deletes on a full disk") else { return };
+    assert!(server.stop().success());
+    server.configure(|setup| setup.variables.push(("KNOT_HISTORY", "1s".to_owned())));
+    server.restart();
+    let (client, path) = (server.client(), |n: u64| format!("/api/documents/notes/{n}"));
+    let put = |n: u64| {
+        let text: String =
+            (0..4_000).map(|at| (n << 16 | at).wrapping_mul(0x9e37_79b9_7f4a_7c15).to_string()).collect();
+        client.put(&path(n), &json!({"text": text})).status
+    };
+    let refused = (0..WRITES_MAX as u64).find(|n| put(*n) != 201).expect("the disk fills up");
+    assert!(refused > 50, "{refused}");
+    // The engine pauses all writes for a moment after a refusal.
+    wait_for("a delete is taken", ROOM_TIMEOUT, || (client.delete(&path(0)).status < 300).then_some(()));
+    for n in 1..refused / 2 {
+        wait_for("each delete is taken", ROOM_TIMEOUT, || (client.delete(&path(n)).status < 300).then_some(()));
+    }
+    let mut next = refused;
+    wait_for("the space returns", 4 * ROOM_TIMEOUT, || {
+        next += u64::from(put(next) == 201);
+        (next > refused + refused / 4).then_some(())
+    });
+    assert_eq!(client.get("/api/store").expect(200).json()["failed_compactions"], 0);
+    client.get(&path(refused - 1)).expect(200);
+    server.kill();
+}
+
+#[test]
 fn a_deleted_document_stays_readable_while_a_full_disk_cannot_purge_it() {
     let mut server = Server::prepare(Setup::new("n1", "au"));
     let disk = match Disk::mount(&server.data_dir()) {

@@ -95,10 +95,11 @@ fn damaged_data_is_kept_beside_the_new() {
     server.restart();
     assert_eq!(fs::read(server.data_dir().join("segments.damaged-1/manifest-a")).unwrap(), vec![7; 1 << 16]);
     assert!(support::is_on_disk(&server.data_dir().join("segments.damaged-1"), "still"));
+    server.client().get("/api/documents/users/ann").expect(200);
 }
 
 #[test]
-fn damage_to_the_latest_commits_costs_the_writes_after_it_and_no_others() {
+fn damage_to_one_of_the_latest_commits_costs_no_other_write() {
     let mut server = stopped();
     server.restart();
     let write = |server: &Server, key: &str| {
@@ -121,6 +122,7 @@ fn damage_to_the_latest_commits_costs_the_writes_after_it_and_no_others() {
         server.client().get("/api/documents/users/ann").expect(200);
         server.client().get("/api/documents/late/w2").expect(200);
         server.client().get("/api/documents/late/w3").expect(404);
+        server.client().get("/api/documents/late/w5").expect(200);
         server.kill();
         server.restart();
     }

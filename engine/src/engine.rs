@@ -148,7 +148,8 @@ impl<D: Document> Engine<D> {
         let boot = Boot(random.bytes16());
         let node = config.node_key.node_id();
         sometimes!("start after a crash", recovered.unclean);
-        sometimes!("start with members", !recovered.members.is_empty());
+        let (has_no_list, members) = (recovered.members.is_none(), recovered.members.take().unwrap_or_default());
+        sometimes!("start with members", !members.is_empty());
         let mut record = recovered.node.take().unwrap_or_else(|| first_record(&config));
         let starts = record.starts.saturating_add(1);
         planted!(faults, IncarnationNotRaised, let starts = record.starts.max(1));
@@ -165,7 +166,7 @@ impl<D: Document> Engine<D> {
         };
         let mut membership =
             Membership::new(config.membership.clone(), me, Random::new(&seed, "membership"), faults, now);
-        membership.restore(std::mem::take(&mut recovered.members), now);
+        membership.restore(members, now);
         let author = Author::new(node, boot, config.zone.clone());
         let rewrite_tail = recovered.unclean;
         planted!(faults, DirtyTailTrusted, let rewrite_tail = false);
@@ -186,7 +187,7 @@ impl<D: Document> Engine<D> {
             repair: Repair::new(node, Random::new(&seed, "repairs")),
             retainer: Retainer::default(),
             expirer: Expirer::default(),
-            joining: Joining::default(),
+            joining: Joining::new(has_no_list),
             returning: Returning::new(now),
             push: Push::new(faults),
             broadcast_tree: BroadcastTree::default(),
@@ -524,7 +525,7 @@ impl<D: Document> Engine<D> {
         self.run_expiry(expiry::InEvent::TrustClocks(retention.expire_by_clock), now);
         self.run_retention(retention::InEvent::Enable(retention), now);
         if self.replica.begin_first_sync(!self.is_last_member()) {
-            self.joining.begin_first_sync(self.replica.is_fetching(), now);
+            self.joining.begin_first_sync(&self.replica, now);
         }
     }
 
@@ -540,6 +541,12 @@ impl<D: Document> Engine<D> {
         let is_found = self.replica.dismiss(number, now, &mut self.stats);
         self.settle(now);
         is_found
+    }
+
+    /// While only the store's reserve is left, the engine refuses all edits and changes that are not deletes.
+    #[doc(hidden)]
+    pub const fn set_short_of_space(&mut self, is_short: bool) {
+        self.replica.set_short_of_space(is_short);
     }
 
     /// Restores a corrupt record from memory or from peers.

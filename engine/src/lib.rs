@@ -51,7 +51,7 @@ pub use self::faults::{Area, ExpiryFault, Fault, Faults, PromiseFault, ReturnFau
 pub use self::identity::*;
 pub use self::random::{Random, Seed};
 pub use self::replication::{Corrupt, Job, Recovered, StoredValue, Sum, ValueLocator, Verdict, archive};
-pub use self::retention::{Damaged, HistoryStatus, Notice, Retention, Unplaced, UnplacedReason};
+pub use self::retention::{DamageKind, Damaged, HistoryStatus, Notice, Retention, Unplaced, UnplacedReason};
 pub use self::stats::{Queue, Stats, Traffic};
 pub use self::storage::{Query, Table, Write};
 pub use self::time::{Instant, Wall};

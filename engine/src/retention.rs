@@ -121,6 +121,20 @@ pub struct Damaged {
     pub lost: bool,
     /// Includes dependent changes.
     pub changes: u32,
+    /// What is known of the damage.
+    pub kind: DamageKind,
+}
+
+/// Why a [`Damaged`] entry exists.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum DamageKind {
+    /// Records of the document do not verify, or are missing.
+    Damaged,
+    /// The document's records are intact, but a lost commit may have changed or deleted it.
+    Doubtful,
+    /// The entry stands for the documents of one scope that only lost commits held. Their number is unknown.
+    LostCommits,
 }
 
 /// A log message for operators.

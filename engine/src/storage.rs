@@ -5,6 +5,11 @@ use bytes::Bytes;
 /// In [`Table::Meta`], a document's stored value has this prefix, followed by its key in [`Table::Documents`].
 pub const VALUE_PREFIX: &[u8] = b"value/";
 
+/// A store sets this row of [`Table::Meta`] if it has lost commits, and does not know what they wrote. The value is the
+/// greatest sequence number among the records that they may have replaced, as eight big-endian bytes.
+#[doc(hidden)]
+pub const LOST_COMMITS_KEY: &[u8] = b"lost";
+
 /// One of three separate key spaces, each ordered by bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Table {

@@ -1,5 +1,7 @@
 //! Backup files on disk, and their schedule.
 
+mod command;
+
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, Read};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
@@ -23,6 +25,10 @@ const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(30);
 const PASSPHRASE_BYTES_MAX: usize = 4_096;
 const EXTENSION: &str = ".backup";
 const PARTIAL: &str = ".partial";
+/// An empty file with this suffix says that the command has yet to take the backup.
+const UNSENT: &str = ".unsent";
+/// A command may take the interval between backups, and at least this long.
+const COMMAND_LIMIT_MIN: Duration = Duration::from_secs(600);
 
 /// Writes one backup per zone in each interval since the Unix epoch.
 pub(crate) struct ScheduledBackup {
@@ -44,13 +50,25 @@ impl Task for ScheduledBackup {
     }
 
     fn run(&self, last: Option<Run>) -> BoxedFuture<'_, Result<Option<String>, String>> {
-        let explain = |error| format!("cannot back up to {}: {error}", self.config.dir.display());
-        Box::pin(async move { self.run_if_due(last).await.map_err(explain) })
+        Box::pin(async move {
+            let explain = |error| format!("cannot back up to {}: {error}", self.config.dir.display());
+            let Some((file, outcome)) = self.write_if_due(last).await.map_err(explain)? else { return Ok(None) };
+            let (Some(line), unsent) = (&self.config.command, with_suffix(&file, UNSENT)) else { return Ok(outcome) };
+            if !unsent.exists() {
+                return Ok(outcome);
+            }
+            let sent = command::pipe(&file, line, self.config.interval.max(COMMAND_LIMIT_MIN)).await;
+            sent.map_err(|error| format!("{} has not left this machine: {error}", file.display()))?;
+            fs::remove_file(unsent).map_err(explain)?;
+            let written = outcome.unwrap_or_else(|| format!("wrote {} earlier", file.display()));
+            Ok(Some(format!("{written}; the command has taken it")))
+        })
     }
 }
 
 impl ScheduledBackup {
-    async fn run_if_due(&self, last: Option<Run>) -> io::Result<Option<String>> {
+    /// Returns this interval's file, and a summary unless an earlier attempt has written it.
+    async fn write_if_due(&self, last: Option<Run>) -> io::Result<Option<(PathBuf, Option<String>)>> {
         let now = self.accounts.now();
         let interval_ms = i64::try_from(self.config.interval.as_millis()).unwrap_or(i64::MAX);
         let due = now - now.rem_euclid(interval_ms);
@@ -68,7 +86,7 @@ impl ScheduledBackup {
         let prefix = self.accounts.handle().query(prefix).await.map_err(io::Error::other)?;
         let series = Series { config: self.config.clone(), prefix };
         let backup = Backup::begin(&self.accounts).await.map_err(io::Error::other)?;
-        spawn_blocking(move || series.add(backup, due, now)).await?
+        spawn_blocking(move || series.add(backup, due, now)).await?.map(Some)
     }
 }
 
@@ -79,25 +97,32 @@ struct Series {
 }
 
 impl Series {
-    fn add(&self, backup: Backup, due_ms: i64, now_ms: i64) -> io::Result<Option<String>> {
-        let BackupConfig { dir, keep, passphrase_file, .. } = &self.config;
+    fn add(&self, backup: Backup, due_ms: i64, now_ms: i64) -> io::Result<(PathBuf, Option<String>)> {
+        let BackupConfig { dir, keep, passphrase_file, command, .. } = &self.config;
         DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
         let (earlier, path) = (self.list(EXTENSION)?, self.path(now_ms));
         // A full data disk can prevent recording a run.
-        if earlier.iter().any(|file| (&self.path(due_ms)..=&path).contains(&file)) {
-            return Ok(None);
+        if let Some(file) = earlier.iter().rfind(|file| (&self.path(due_ms)..=&path).contains(file)) {
+            return Ok((file.clone(), None));
         }
         self.list(&format!("{EXTENSION}{PARTIAL}"))?.iter().try_for_each(|partial| remove_leftover(partial))?;
         let passphrase = passphrase_file.as_deref().map(read_passphrase).transpose()?;
         let mut output = PartialFile::create(&path)?;
         let contents = backup.write(&mut output.file, encryption(passphrase)?).map_err(io::Error::other)?;
+        self.list(&format!("{EXTENSION}{UNSENT}"))?.iter().try_for_each(fs::remove_file)?;
+        if command.is_some() {
+            File::create(with_suffix(&path, UNSENT))?;
+        }
         output.finish()?;
         let outcome = format!("wrote {} documents to {}", contents.documents, path.display());
         if contents.damaged > 0 {
-            return Ok(Some(format!("{outcome}; left out {} damaged, so older files are kept", contents.damaged)));
+            return Ok((
+                path,
+                Some(format!("{outcome}; left out {} damaged, so older files are kept", contents.damaged)),
+            ));
         }
         earlier.iter().rev().skip(*keep as usize - 1).try_for_each(fs::remove_file)?;
-        Ok(Some(outcome))
+        Ok((path, Some(outcome)))
     }
 
     fn path(&self, at_ms: i64) -> PathBuf {
@@ -134,8 +159,7 @@ impl PartialFile {
             return Err(io::Error::other("it is not a regular file; name a file, or - for standard output"));
         }
         let path = std::path::absolute(path)?;
-        let mut partial = path.clone();
-        partial.as_mut_os_string().push(PARTIAL);
+        let partial = with_suffix(&path, PARTIAL);
         remove_leftover(&partial)?;
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&partial)?;
         // Some network file systems have no locks.
@@ -155,6 +179,12 @@ impl Drop for PartialFile {
     fn drop(&mut self) {
         let _ = fs::remove_file(&self.partial);
     }
+}
+
+fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
+    let mut path = path.to_owned();
+    path.as_mut_os_string().push(suffix);
+    path
 }
 
 fn remove_leftover(partial: &Path) -> io::Result<()> {

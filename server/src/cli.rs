@@ -34,6 +34,7 @@ pub mod server;
 mod sessions;
 mod space;
 mod status;
+mod store;
 mod template;
 mod token;
 mod typed;
@@ -127,6 +128,9 @@ enum Command {
     /// Get or replace all data as one JSON file
     #[command(subcommand, after_help = backup::state::EXAMPLES)]
     State(backup::state::StateCommand),
+    /// Check, salvage and compact a server's data files
+    #[command(subcommand, after_help = store::EXAMPLES)]
+    Store(store::StoreCommand),
     /// Manage the cluster
     #[command(after_help = cluster::EXAMPLES)]
     Cluster {
@@ -247,6 +251,7 @@ fn run(command: Command) -> Result<(), CliError> {
         Command::Render(args) => block_on(render::run(&args)),
         Command::Backup(command) => backup::run(command),
         Command::State(command) => backup::state::run(command),
+        Command::Store(command) => store::run(command),
         Command::Cluster { command } => block_on(cluster::run(command)),
         Command::Status { client } => {
             if block_on(status::run(&client))? {

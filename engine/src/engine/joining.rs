@@ -8,6 +8,8 @@
 //! - It has met most of the servers that its seeds name. This is how a new cluster begins. A replacement knows that the
 //!   cluster exists already, so it must meet them all.
 //!
+//! A server whose list of members is lost to damage has left round 0 long ago, and waits for its seeds all the same.
+//!
 //! Its [`Phase`] tells clients whether it may still lack what its peers hold:
 //!
 //! ```text
@@ -43,6 +45,8 @@ pub(super) struct Joining {
     phase: Phase,
     /// The index position at the end of [`Phase::Fetching`].
     fetched: u64,
+    /// The store has no list of members. Once the first sync has begun, this also says that it once had one.
+    has_lost_members: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,8 +68,13 @@ enum Phase {
 }
 
 impl Joining {
-    pub(super) fn begin_first_sync(&mut self, was_fetching: bool, now: Instant) {
-        self.phase = if was_fetching { Phase::Fetching } else { Phase::Dialing { until: now + DIALING_MAX } };
+    pub(super) fn new(has_no_members: bool) -> Self {
+        Self { has_lost_members: has_no_members, ..Self::default() }
+    }
+
+    pub(super) fn begin_first_sync(&mut self, replica: &Replica<impl Document>, now: Instant) {
+        self.has_lost_members &= replica.is_established();
+        self.phase = if replica.is_fetching() { Phase::Fetching } else { Phase::Dialing { until: now + DIALING_MAX } };
     }
 
     pub(super) fn set_seeds(&mut self, seeds: &[Address]) {
@@ -84,10 +93,14 @@ impl Joining {
     }
 
     pub(super) fn is_joining(&self, membership: &Membership, replica: &Replica<impl Document>) -> bool {
-        let Some(seeds) = self.seeds.as_ref().filter(|_| !replica.is_established()) else { return false };
+        let Some(seeds) = self.seeds.as_ref().filter(|_| !self.is_established(replica)) else { return false };
         // The first server of a cluster often has no seeds, and its replacement waits to be dialed.
         let awaits_call = seeds.is_empty() && replica.newcomer() == Some(Newcomer::Replacement);
         awaits_call || !self.has_met_seeds(membership, replica.newcomer())
+    }
+
+    fn is_established(&self, replica: &Replica<impl Document>) -> bool {
+        replica.is_established() && (!self.has_lost_members || self.phase == Phase::Done)
     }
 
     pub(super) fn unmet_seeds(&self, membership: &Membership) -> Vec<Address> {
@@ -158,7 +171,7 @@ impl Joining {
         }
         let has_synced = || has(CatchUp::Done) && is_complete();
         let has_joined = || has_synced() && self.has_met_seeds(cx.membership, cx.replica.newcomer());
-        if self.phase == Phase::Waiting && (cx.replica.is_established() && !is_unclear || has_joined()) {
+        if self.phase == Phase::Waiting && (self.is_established(cx.replica) && !is_unclear || has_joined()) {
             self.phase = Phase::Done;
             // A node that restarts without members takes itself for a new one.
             cx.replica.save_members(&cx.membership.persistent());

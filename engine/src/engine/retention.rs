@@ -216,7 +216,7 @@ impl Retainer {
             cx.replica.sweep(now, cx.stats);
         }
         if is_due(&mut self.sync_at) && !cx.has_left {
-            self.sync(cx, repair, now);
+            self.sync(cx, repair, is_joining, now);
         }
     }
 
@@ -357,7 +357,7 @@ impl Retainer {
     }
 
     /// Starts due full syncs and reports completed ones to the replica.
-    fn sync(&mut self, cx: &mut Context<'_, impl Document>, repair: &mut Repair, now: Instant) {
+    fn sync(&mut self, cx: &mut Context<'_, impl Document>, repair: &mut Repair, is_joining: bool, now: Instant) {
         let may_place = !cx.replica.salvage_all(now, cx.stats) && self.place_after <= now;
         for scope in cx.scopes.clone() {
             let wanted = syncs_wanted(cx, &scope).unwrap_or(0);
@@ -371,7 +371,9 @@ impl Retainer {
                     self.sync_at = Some(now + SYNC_RETRY);
                 }
             }
-            if wanted > 0 && may_place && self.is_synced(cx, repair, &scope, wanted) {
+            // A node that has not met its cluster cannot tell that no peer has its damaged documents.
+            let is_unsure = is_joining && cx.holders(&scope).is_empty() && cx.replica.is_healing();
+            if wanted > 0 && may_place && !is_unsure && self.is_synced(cx, repair, &scope, wanted) {
                 self.place_after = now + PLACE_INTERVAL;
                 cx.replica.on_synced(&scope, wanted, now, cx.stats);
             }

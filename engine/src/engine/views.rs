@@ -373,7 +373,14 @@ impl<D: Document> Engine<D> {
         self.replica.is_failed()
     }
 
-    /// Whether the last write found the disk full.
+    /// Whether the store has lost commits, and no peer has confirmed the global documents since.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_doubting(&self) -> bool {
+        self.replica.is_doubting()
+    }
+
+    /// Whether the last write found the disk full, or only the store's reserve is left.
     #[must_use]
     pub fn is_disk_full(&self) -> bool {
         self.replica.is_full()

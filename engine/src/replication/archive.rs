@@ -10,7 +10,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::recovery::damage::Damage;
+use super::recovery::damage::{Damage, is_lost_commits};
 use super::retention::first_sync::Newcomer;
 use super::store::base::Rank;
 use super::store::meta::{DAMAGED, NEWCOMER, PURGED, TRIMMED, UNPLACED};
@@ -66,13 +66,39 @@ pub fn export<E>(
     scan: &dyn Fn(&Query) -> Result<Vec<Row>, E>,
     visit: &mut dyn FnMut(ArchiveEntry) -> Result<(), E>,
 ) -> Result<(), E> {
+    salvage(scan, None, &mut |found| match found {
+        Salvaged::Certain(entry) => visit(entry),
+        Salvaged::Doubtful(document) => visit(ArchiveEntry::Damaged(Some(document.record.id))),
+        Salvaged::LostCommits => visit(ArchiveEntry::Damaged(None)),
+    })
+}
+
+/// What [`salvage`] finds in a store.
+#[doc(hidden)]
+#[derive(Debug)]
+pub enum Salvaged {
+    Certain(ArchiveEntry),
+    /// It is intact, but a lost commit may have changed or deleted it.
+    Doubtful(Box<ArchivedDocument>),
+    /// The store has a report of lost commits.
+    LostCommits,
+}
+
+/// Like [`export`], but also passes on doubtful documents. Those are the ones that the store reports as such, and all
+/// with a sequence number up to `doubted_until`.
+#[doc(hidden)]
+pub fn salvage<E>(
+    scan: &dyn Fn(&Query) -> Result<Vec<Row>, E>,
+    doubted_until: Option<u64>,
+    found: &mut dyn FnMut(Salvaged) -> Result<(), E>,
+) -> Result<(), E> {
     let meta = |prefix| Cursor::new(scan, Table::Meta, prefix);
     if let Some(Ok(NodeRecord { cluster, secret, .. })) = meta(NODE).seek(&[])?.map(|row| decode(Table::Meta, &row.1)) {
-        visit(ArchiveEntry::Cluster(ClusterIdentity { id: cluster, secret }))?;
+        found(Salvaged::Certain(ArchiveEntry::Cluster(ClusterIdentity { id: cluster, secret })))?;
     }
     for mut rows in [TRIMMED, PURGED, UNPLACED].map(meta) {
         while let Some((key, value)) = rows.next_if(|_| true)? {
-            visit(ArchiveEntry::Meta(key, value))?;
+            found(Salvaged::Certain(ArchiveEntry::Meta(key, value)))?;
         }
     }
     let [mut records, mut changes] = [Table::Documents, Table::Changes].map(|table| Cursor::new(scan, table, &[]));
@@ -87,22 +113,33 @@ pub fn export<E>(
             rows.push(row);
         }
         let report = damages.next_if(|row| row.starts_with(&key.0))?;
-        let report = report.map(|(_, value)| decode::<Damage>(Table::Meta, &value).unwrap_or_default());
+        if is_lost_commits(&key) {
+            found(Salvaged::LostCommits)?;
+            continue;
+        }
+        let report = report.map(|(_, value)| Damage::read(&value).unwrap_or_default());
         let is_hidden = report.as_ref().is_some_and(|report| !report.is_readable);
+        let is_doubtful = report.as_ref().is_some_and(Damage::is_only_doubtful);
         let Some(Ok((_, record))) = record.as_ref().map(|(key, value)| DocumentRecord::read(key, value)) else {
             if is_hidden || record.is_some() || !rows.is_empty() {
-                visit(ArchiveEntry::Damaged(report.and_then(|report| report.document)))?;
+                found(Salvaged::Certain(ArchiveEntry::Damaged(report.and_then(|report| report.document))))?;
             }
             continue;
         };
         let expected = (record.base.rows().start..record.changes).map(|order| change_key(&key, order));
-        if is_hidden || !expected.eq(rows.iter().map(|(key, _)| &key[..])) {
-            visit(ArchiveEntry::Damaged(Some(record.id)))?;
+        if is_hidden && !is_doubtful || !expected.eq(rows.iter().map(|(key, _)| &key[..])) {
+            found(Salvaged::Certain(ArchiveEntry::Damaged(Some(record.id))))?;
             continue;
         }
         let snapshot = Snapshot::read(&key, snapshots.seek(&key.0)?.as_slice()).filter(|found| found.fits(&record));
         let log = rows.into_iter().map(|(_, value)| value).collect();
-        visit(ArchiveEntry::Document(Box::new(ArchivedDocument { base: record.base, record, snapshot, log })))?;
+        let is_doubtful = is_doubtful || Some(record.sequence) <= doubted_until;
+        let document = Box::new(ArchivedDocument { base: record.base, record, snapshot, log });
+        found(if is_doubtful {
+            Salvaged::Doubtful(document)
+        } else {
+            Salvaged::Certain(ArchiveEntry::Document(document))
+        })?;
     }
     Ok(())
 }

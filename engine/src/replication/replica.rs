@@ -118,6 +118,10 @@ impl<D: Document> Replica<D> {
         self.open.forget_all(self.store.limits(), self.store.faults());
     }
 
+    pub(crate) const fn set_short_of_space(&mut self, is_short: bool) {
+        self.store.set_short(is_short);
+    }
+
     pub(crate) fn become_leaf(&mut self, editor: Option<Editor>) {
         self.store.author.become_leaf(editor);
     }

@@ -55,6 +55,8 @@ pub(crate) struct Store {
     batches: Batches,
     phase: Phase,
     disk: Disk,
+    /// Only the store's reserve is left. It is for deletes, trimming and purges.
+    is_short: bool,
     /// The last index position that was given out. The index reaches it when the batches are durable.
     sequence: u64,
     removed: Removed,
@@ -113,6 +115,7 @@ impl Store {
             batches: Batches::new(),
             phase: Phase::Starting,
             disk: Disk::Working,
+            is_short: false,
             sequence,
             removed: Removed { sequence: removed, is_saved: true },
             replacing: BTreeSet::new(),
@@ -165,9 +168,17 @@ impl Store {
         self.disk == Disk::Failed
     }
 
-    /// The disk has refused the last batch.
+    /// The disk has refused the last batch, or takes only writes that free space.
     pub(crate) const fn is_full(&self) -> bool {
-        matches!(self.disk, Disk::Full { .. })
+        matches!(self.disk, Disk::Full { .. }) || self.is_short
+    }
+
+    pub(crate) const fn is_short(&self) -> bool {
+        self.is_short
+    }
+
+    pub(crate) const fn set_short(&mut self, is_short: bool) {
+        self.is_short = is_short;
     }
 
     /// The disk is full, and it is too early for another attempt.
@@ -212,7 +223,7 @@ impl Store {
 
     pub(crate) fn on_persisted(&mut self, batch: BatchId) -> Vec<Completion> {
         sometimes!("disk has room again", self.is_full());
-        if self.is_full() {
+        if matches!(self.disk, Disk::Full { .. }) {
             self.disk = Disk::Working;
         }
         planted!(self.faults, NextBatchCounted, let batch = BatchId(batch.0 + 1));

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use knot_engine::documents::{Edit, Scope};
+use knot_engine::storage::LOST_COMMITS_KEY;
 use knot_engine::{EditError, ReadError, Table};
 use knot_testkit::id;
 use serde_json::json;
@@ -89,4 +90,44 @@ fn a_server_alone_keeps_the_content_if_only_early_history_is_lost() {
     cluster.restart(0);
     assert_eq!(cluster.read(0, &ann), Ok(json!({"count": 99})));
     assert!(cluster.nodes[0].engine.history_start(&ann) > 3);
+}
+
+#[test]
+fn a_server_that_has_lost_its_members_too_waits_for_its_seeds() {
+    let (mut cluster, ann) = (Cluster::keeping(2, Duration::MAX), id(Scope::Global, "ann"));
+    cluster.count_to(1, &ann, 5);
+    cluster.run(8_000);
+    cluster.partition(&[1]);
+    let disk = &mut cluster.nodes[1].disk;
+    disk.remove(&(Table::Meta, Bytes::from_static(b"members"))).unwrap();
+    let first_change = disk.keys().find(|(table, _)| *table == Table::Changes).cloned().unwrap();
+    disk.remove(&first_change);
+    cluster.restart(1);
+    cluster.run(8_000);
+    assert!(cluster.nodes[1].engine.is_joining());
+    assert!(matches!(&cluster.nodes[1].engine.damaged(0, 10)[..], [entry] if !entry.lost));
+    cluster.converge();
+    cluster.assert_all_read(&ann, &Ok(json!({"count": 4})));
+}
+
+#[test]
+fn more_doubtful_documents_than_one_sync_concludes_are_hidden_until_a_peer_has_confirmed_them() {
+    let (mut cluster, ann) = (Cluster::keeping(2, Duration::MAX), id(Scope::Global, "ann"));
+    (0..8_300).for_each(|key| cluster.patch(0, &id(Scope::Global, &key.to_string()), json!({"n": key})));
+    cluster.patch(0, &ann, json!({"is_admin": true}));
+    let mut disk = cluster.nodes[0].disk.clone();
+    cluster.patch(0, &ann, json!({"is_admin": false}));
+    cluster.converge();
+    cluster.partition(&[0]);
+    disk.insert((Table::Meta, Bytes::from_static(LOST_COMMITS_KEY)), Bytes::from(u64::MAX.to_be_bytes().to_vec()));
+    cluster.start(0, disk);
+    for _ in 0..2 {
+        cluster.run(3_000);
+        assert!(cluster.nodes[0].engine.is_doubting() && cluster.read(0, &ann) == Err(ReadError::Unreadable));
+        cluster.restart(0);
+    }
+    cluster.converge();
+    cluster.run_until(20_000, |cluster| cluster.nodes[0].engine.damaged(0, 1).is_empty());
+    cluster.assert_all_read(&ann, &Ok(json!({"is_admin": false})));
+    assert_eq!(cluster.nodes[0].engine.changes_since(0, 10_000).len(), 8_301);
 }

@@ -73,6 +73,7 @@ pub mod roles;
 mod secret;
 pub mod spaces;
 pub mod status;
+pub mod store;
 mod success;
 pub mod templates;
 pub mod tokens;

@@ -64,6 +64,9 @@ pub struct DamagedEntry {
     pub state: String,
     /// Damaged changes, including their dependents.
     pub changes: u32,
+    /// `damaged`; `doubtful` if the document is intact, but a lost commit may have changed it; or `lost_commits` for the
+    /// unknown documents that only such commits held. Releases before 0.1.2 omit it.
+    pub kind: String,
 }
 
 /// The response to applying or dismissing one entry, which has left the list.

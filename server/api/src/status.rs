@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::{MemberStatus, MissingMember};
 use crate::evolution::present;
 use crate::leaves::LeafStatus;
+use crate::store::StoreStatus;
 
 /// The response of `GET /livez` and `GET /readyz`. A server that is not ready responds with an error.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -120,6 +121,9 @@ pub struct ServerStatus {
     /// Why the server cannot control the spaces that it last saw running. Absent if it can, or if there are none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub runtime_problem: Option<String>,
+    /// The server's files. Releases before 0.1.2 omit it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub store: Option<StoreStatus>,
 }
 
 /// The documents of one scope on one server.
@@ -206,6 +210,9 @@ pub struct TaskInfo {
     pub configured: bool,
     /// The last run that did something or failed.
     pub last: Option<TaskRun>,
+    /// When the last run began that did its work. Absent if none is recorded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_success: Option<String>,
 }
 
 /// One run of a scheduled task.

@@ -6,7 +6,7 @@ mod frames;
 mod selection;
 
 pub use self::error::BackupError;
-pub use self::file::{Backup, BackupReader, Contents, Manifest};
+pub use self::file::{Backup, BackupReader, BackupWriter, Contents, Manifest};
 pub use self::frames::Encryption;
 pub use self::selection::{is_global, is_operational};
 

@@ -42,6 +42,7 @@ mod roles;
 mod spaces;
 pub(crate) mod state;
 mod status;
+mod store;
 mod sync;
 mod templates;
 mod timeline;
@@ -97,6 +98,7 @@ fn operations() -> Vec<Operation> {
     operations.extend(netcheck::operations());
     operations.extend(recovery::operations());
     operations.extend(backup::operations());
+    operations.extend(store::operations());
     operations.extend(audit::operations());
     operations
 }

@@ -1,17 +1,21 @@
 //! Prometheus metrics. No state is global, so one process can run many servers.
 
+mod store;
+
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use axum::http::{Method, StatusCode};
 use knot_engine::ExpiryStatus;
+use knot_engine::membership::Status;
 use knot_node::handle::ServerEngine;
 use knot_node::os::resident_bytes;
+use knot_node::storage::StoreStats;
 use prometheus_client::encoding::{EncodeLabelSet, text};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
-use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::{Registry, Unit};
 
@@ -175,6 +179,12 @@ pub struct EngineSample {
     trimming: Trimming,
     expiry: ExpiryStatus,
     index_bytes: usize,
+    store: Option<StoreStats>,
+    /// Unix time.
+    last_backup_ms: Option<i64>,
+    /// The greatest difference from the clock of a live member.
+    clock_offset: Duration,
+    version: String,
 }
 
 impl EngineSample {
@@ -194,6 +204,8 @@ impl EngineSample {
         for member in engine.departures().missing() {
             *missing.entry(if member.stopped { "stopped" } else { "failed" }).or_insert(0) += 1;
         }
+        let alive = engine.members().filter(|member| member.status == Status::Alive);
+        let offset_ms = alive.filter_map(|member| Some(member.clock?.ahead_ms.unsigned_abs())).max();
         Self {
             traffic: sent.chain(received).collect(),
             drops: stats.drops.iter().map(|(reason, count)| (*reason, *count)).collect(),
@@ -223,6 +235,10 @@ impl EngineSample {
             trimming: Trimming::default(),
             expiry: ExpiryStatus::default(),
             index_bytes: 0,
+            store: None,
+            last_backup_ms: None,
+            clock_offset: Duration::from_millis(offset_ms.unwrap_or(0)),
+            version: engine.me().record.version.clone(),
         }
     }
 
@@ -241,6 +257,14 @@ impl EngineSample {
 
     pub(crate) fn with_expiry(self, expiry: ExpiryStatus) -> Self {
         Self { expiry, ..self }
+    }
+
+    pub(crate) fn with_store(self, store: Option<StoreStats>) -> Self {
+        Self { store, ..self }
+    }
+
+    pub(crate) fn with_last_backup(self, last_backup_ms: Option<i64>) -> Self {
+        Self { last_backup_ms, ..self }
     }
 
     pub(crate) fn with_index_bytes(self, index_bytes: usize) -> Self {
@@ -289,6 +313,13 @@ impl EngineSample {
         gauge(registry, "expiring_documents", "Documents that have a deadline", wide(expiring));
         counter(registry, "expired_documents", "Documents that this server deleted at their deadline", expired);
         gauge(registry, "expiry_overdue_seconds", "How long ago the first deadline passed", overdue.as_secs());
+        let backup_s = self.last_backup_ms.and_then(|ms| u64::try_from(ms / 1_000).ok()).unwrap_or(0);
+        gauge(registry, "last_backup_timestamp_seconds", "Start of the zone's last scheduled backup, or 0", backup_s);
+        let help = "Greatest difference from the clock of a live member";
+        registry.register("clock_offset_seconds", help, ConstGauge::new(self.clock_offset.as_secs_f64()));
+        let commit = crate::build::commit().unwrap_or("unknown").to_owned();
+        set(&gauges(registry, "build_info", "Always 1"), [("version", self.version), ("commit", commit)], 1);
+        self.store.iter().for_each(|stats| store::register(registry, stats));
         register_leaves(registry, &self.leaf_role);
         register_trimming(registry, self.trimming);
     }

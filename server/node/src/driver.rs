@@ -325,6 +325,7 @@ impl Driver {
             self.streams.keep_tunnels(&mut self.engine, now);
             self.engine.scrub(now);
             self.report_damage(now);
+            self.engine.set_short_of_space(self.resources.storage.is_short_of_space());
             // An idle server has no commit that would report it.
             if self.resources.storage.has_failed() {
                 self.stop = Some(Stop::StorageFailed);
@@ -392,6 +393,7 @@ impl Driver {
                     self.damage.keep_mark();
                 }
                 self.report_damage(now);
+                self.engine.set_short_of_space(self.resources.storage.is_short_of_space());
                 self.engine.handle_storage(event, now);
             }
             Input::Verdict(verdict) => self.engine.handle_verdict(*verdict, now),

@@ -16,10 +16,12 @@ mod journaled;
 mod layout;
 mod migration;
 mod names;
+mod offline;
 mod pack;
 mod restore;
 mod secrets;
 mod segments;
+mod stats;
 mod store;
 #[cfg(test)]
 mod testing;
@@ -32,7 +34,7 @@ pub use knot_engine::storage::{Query, Table, Write};
 pub use self::check::{FolderState, check_folder, check_writable, inspect_folder};
 pub use self::deferred::DeferredStart;
 pub use self::downgrade::{DowngradeError, downgrade, downgrade_to};
-pub use self::error::{LostFile, StorageError};
+pub use self::error::{LossCount, LostFile, StorageError};
 pub use self::folder::Folder;
 pub use self::journaled::JournaledStorage;
 pub(crate) use self::names::SALVAGED_KEY;
@@ -40,12 +42,14 @@ pub use self::names::{
     ACCEPT_LOSS_NAME, FILE_NAME, FORMAT_VERSION, JOURNAL_NAME, LEAF_STATE_KEY, NODE_KEY, RETIRED_NAME, SEGMENTS_NAME,
     SERVER_FILE,
 };
+pub use self::offline::OfflineStore;
 pub use self::restore::restore;
 pub use self::secrets::{
     ADMIN_TOKEN_FILE, NODE_KEY_FILE, SecretError, admin_token, node_key, read_admin_token, report_readers,
     write_private, write_whole,
 };
 pub use self::segments::{SegmentFile, SegmentFolder};
+pub use self::stats::{StoreStats, SyncTimes};
 pub(crate) use self::store::salvaged_mark;
 pub use self::store::{Place, RowVisitor, Scan, Storage, StoreSnapshot, ValueLookup, for_each_row, read_meta};
 pub use self::tree::{CACHE_BYTES, RedbStorage, salvage};

@@ -1,7 +1,7 @@
 //! `knot backup`.
 
 mod access;
-mod files;
+pub(super) mod files;
 mod preview;
 mod remote;
 mod restore;

@@ -60,7 +60,7 @@ pub(super) async fn run(args: &ServerArgs) -> Result<(), CliError> {
         match folder {
             Ok(state) => describe(&config.data_dir, state),
             Err(error @ StartError::Storage(StorageError::Corrupt(_))) if config.cluster.is_some() => Outcome::Failed(
-                format!("{error}; this server would start without the damaged data, and fetch it from its peers"),
+                format!("{error}; unless all documents are lost, this server would start without the damaged data, and fetch it from its peers"),
             ),
             Err(error) => failed(error),
         },

@@ -1,7 +1,9 @@
 //! `knot status`: a verdict, details and a suggested command.
 
+use indicatif::DecimalBytes;
 use knot_api::cluster::{MemberInfo, MemberList, MemberStatus, StallCause};
 use knot_api::status::{AwaitedServer, ServerStatus, TaskInfo, TrimmingStatus};
+use knot_api::store::StoreStatus;
 use serde_json::{Value, json};
 
 use super::client::{Client, ClientArgs};
@@ -87,6 +89,11 @@ fn details(status: &ServerStatus, members: &MemberList) -> Vec<[String; 2]> {
     for scope in &status.scopes {
         add(&scope.scope, &format!("{} documents, {} deleted", scope.documents, scope.deleted));
     }
+    status.store.iter().flat_map(store_details).for_each(|(label, value)| add(label, &value));
+    let alive = members.data.iter().filter(|member| member.status == MemberStatus::Alive);
+    if let Some(ms) = alive.filter_map(|member| Some(member.clock_ahead_ms?.unsigned_abs())).max() {
+        add("clock offset", &format!("at most {ms} ms"));
+    }
     for member in &members.data {
         let rtt = member.rtt_ms.map_or_else(String::new, |ms| format!(", {ms:.1} ms"));
         let state = if member.status == MemberStatus::Left { status_label(member) } else { member.status.to_string() };
@@ -96,6 +103,10 @@ fn details(status: &ServerStatus, members: &MemberList) -> Vec<[String; 2]> {
         add("coordinator", &or_dash(coordinator.as_ref().and_then(|coordinator| coordinator.server.as_deref())));
         for task in coordinator.iter().flat_map(|coordinator| &coordinator.tasks) {
             add(&format!("task {}", task.name), &last_run(task));
+            if let Some(at) = task.last_success.as_ref().filter(|_| task.last.as_ref().is_some_and(|last| last.failed))
+            {
+                add("its last success", at);
+            }
         }
     }
     if let Some(history) = &status.history {
@@ -111,12 +122,37 @@ fn details(status: &ServerStatus, members: &MemberList) -> Vec<[String; 2]> {
     rows
 }
 
+fn store_details(store: &StoreStatus) -> Vec<(&'static str, String)> {
+    if store.converting {
+        return vec![(
+            "store",
+            format!("converting to the current format; {} attempts failed", store.failed_conversions),
+        )];
+    }
+    let [live, garbage, reserve] = [store.live_bytes, store.garbage_bytes, store.reserve_bytes].map(DecimalBytes);
+    let free = store
+        .free_bytes
+        .map_or_else(String::new, |bytes| format!("{} free, {reserve} of it reserved; ", DecimalBytes(bytes)));
+    let running = if store.compaction.is_some() { ", one running" } else { "" };
+    vec![
+        ("store", format!("{live} live, {garbage} garbage, {} segments", store.segments)),
+        ("disk", format!("{free}a sync takes {:.1} ms, at most {:.1} ms", store.sync_mean_ms, store.sync_max_ms)),
+        ("compactions", format!("{} finished, {} failed{running}", store.compactions, store.failed_compactions)),
+    ]
+}
+
 /// Most severe first.
 fn findings(status: &ServerStatus, members: &MemberList) -> Vec<StatusFinding> {
     let mut findings = Vec::new();
     let mut find = |message: &str, next: &str| findings.push(StatusFinding::new(message, next));
     if status.disk_full {
         find("the disk is full: this server rejects writes", "df -h; writes resume when space is freed");
+    }
+    if status.store.as_ref().is_some_and(|store| store.converting && store.failed_conversions > 0) {
+        find(
+            "the data cannot be converted to the current format",
+            "read the server's log; it usually lacks disk space",
+        );
     }
     if status.fenced {
         find(

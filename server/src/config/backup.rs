@@ -25,6 +25,8 @@ pub struct BackupConfig {
     pub keep: u32,
     /// The file that holds the passphrase. Without it, backups are not encrypted.
     pub passphrase_file: Option<PathBuf>,
+    /// The shell command that receives each backup on its standard input, to take it off the machine.
+    pub command: Option<String>,
 }
 
 pub(super) fn read(
@@ -33,7 +35,8 @@ pub(super) fn read(
     passphrase_file: Option<PathBuf>,
 ) -> Result<Option<BackupConfig>, ConfigError> {
     let Some(dir) = dir else {
-        let others = ["server.backup.interval", "server.backup.keep", "server.backup.passphrase_file"];
+        let others =
+            ["server.backup.interval", "server.backup.keep", "server.backup.passphrase_file", "server.backup.command"];
         let given = others.into_iter().find(|path| settings.get(path).is_some());
         return given.map_or(Ok(None), |path| Err(settings.incomplete(path, "requires `dir`")));
     };
@@ -42,7 +45,16 @@ pub(super) fn read(
     }
     let interval = settings.get("server.backup.interval").map_or(Ok(INTERVAL), |raw| raw.check(interval))?;
     let keep = settings.get("server.backup.keep").map_or(Ok(KEEP), |raw| raw.number(1..=KEEP_MAX))?;
-    Ok(Some(BackupConfig { dir, interval, keep, passphrase_file }))
+    let command = settings.get("server.backup.command").map(|raw| raw.check(command)).transpose()?;
+    Ok(Some(BackupConfig { dir, interval, keep, passphrase_file, command }))
+}
+
+fn command(text: &str) -> Result<String, String> {
+    if text.trim().is_empty() {
+        Err("it is empty: name a command, or remove the key".to_owned())
+    } else {
+        Ok(text.to_owned())
+    }
 }
 
 fn interval(text: &str) -> Result<Duration, String> {

@@ -92,6 +92,7 @@ pub const SETTINGS: &[Setting] = settings![
     "server.tls.shared" "KNOT_TLS_SHARED" Flag "use one certificate for the cluster (false)",
     "server.cors_origins" "KNOT_CORS_ORIGINS" List "origins whose scripts may call the API with a bearer token (none)",
     "server.expire_by_clock" "KNOT_EXPIRE_BY_CLOCK" Flag "let a time to live also run while servers are down, by their wall clocks (false)",
+    "server.backup.command" "KNOT_BACKUP_COMMAND" Text "shell command that receives each scheduled backup on its standard input (none)",
 ];
 
 #[derive(Clone, Debug)]

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use knot_engine::{Instant, NodeKey, Wall, Write, membership};
+use knot_engine::storage::LOST_COMMITS_KEY;
+use knot_engine::{Instant, NodeKey, Table, Wall, Write, membership};
 use knot_server::config::{Config, Trust};
 use knot_server::simulated::{self, Simulated};
 use knot_server::spaces::Containers;
@@ -25,7 +26,7 @@ use crate::draw::Draw;
 use crate::later::Later;
 use crate::network::Process;
 use crate::node::hasty;
-use crate::scenario::{FaultKind, RESTART_AFTER, Scenario};
+use crate::scenario::{FaultKind, LEAF_ZONE, RESTART_AFTER, Scenario};
 use crate::servers::{Findings, Loss, Runtimes, TOKEN, config};
 use crate::shared::Shared;
 use crate::watch::End;
@@ -208,7 +209,12 @@ impl Host {
         let storage = match open(false) {
             Err(StorageError::Corrupt(why)) => {
                 self.note_damage(&why);
-                open(true)?
+                let storage = open(true)?;
+                // A leaf starts only with its operator's consent, which accepts the doubtful documents.
+                if self.scenario.nodes[self.node].zone == LEAF_ZONE {
+                    storage.commit(&[&[Write { table: Table::Meta, key: LOST_COMMITS_KEY.into(), value: None }]])?;
+                }
+                storage
             }
             opened => opened?,
         };

@@ -4,10 +4,16 @@
 //! 2. Its root now differs, so repair fetches the rest.
 //! 3. The document is healed once its former heads return. Otherwise the node reports a loss.
 //!
-//! After a loss, a node serves its peers' version, and a leaf its cluster's. Without peers, the document stays unreadable until it is replaced or
-//! deleted, or the report is dismissed.
+//! After a loss, a node serves its peers' version, and a leaf its cluster's. Without peers, the document stays
+//! unreadable until it is replaced or deleted, or the report is dismissed.
+//!
+//! A store can also lose commits without knowing what they wrote. Each document from before them is then *doubtful*: it
+//! looks intact, but a lost commit may have changed or deleted it. It gets a report too, and each scope gets one more
+//! for the documents that only the lost commits held. A full sync with a peer ends these reports. Without a peer, they
+//! stay until an operator dismisses them.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Bound;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -18,16 +24,19 @@ use crate::documents::{Document, DocumentId, Scope};
 use crate::identity::ChangeHash;
 use crate::replication::open::queue::{Cause, Incoming, Task};
 use crate::replication::store::Store;
+use crate::replication::store::author::is_system;
 use crate::replication::store::batch::{Completion, Origin};
 use crate::replication::store::index::Index;
-use crate::replication::store::meta::{DAMAGED, document_in, meta_write};
+use crate::replication::store::meta::{DAMAGED, document_in, meta_removal, meta_write};
 use crate::replication::store::outbox::LoadPurpose;
-use crate::replication::store::records::{Corrupt, DocKey, Snapshot, decode};
-use crate::retention::{Damaged, Notice};
-use crate::storage::Table;
+use crate::replication::store::records::{Corrupt, DOC_KEY_BYTES, DocKey, SCOPE_TAG_BYTES, Snapshot, decode};
+use crate::retention::{DamageKind, Damaged, Notice};
+use crate::storage::{LOST_COMMITS_KEY, Table, Write};
 
 /// The latest detached changes are kept, since peers are least likely to have them.
 const DETACHED_BYTES_MAX: usize = 8 << 20;
+/// Doubtful documents that one full sync concludes. Each is opened, and its record is written again.
+const DOUBTS_AT_ONCE_MAX: usize = 8_192;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Damage {
@@ -45,6 +54,26 @@ pub(crate) struct Damage {
     /// A leaf has no peers, but has just pulled its cluster's version.
     #[serde(skip)]
     is_pulled: bool,
+    /// Lost commits may have changed the document. Stored after the report, where earlier releases do not look.
+    #[serde(skip)]
+    is_doubtful: bool,
+}
+
+impl Damage {
+    pub(crate) fn read(row: &[u8]) -> Result<Self, Corrupt> {
+        let with_doubt = decode(Table::Meta, row).map(|(damage, is_doubtful)| Self { is_doubtful, ..damage });
+        with_doubt.or_else(|_| decode(Table::Meta, row))
+    }
+
+    /// `None` removes the row.
+    fn write(key: &DocKey, damage: Option<&Self>) -> Write {
+        meta_write(DAMAGED, &key.0, damage.map(|damage| (damage, damage.is_doubtful)).as_ref())
+    }
+
+    /// None of the document's rows is known to be damaged.
+    pub(crate) const fn is_only_doubtful(&self) -> bool {
+        self.is_doubtful && self.changes == 0
+    }
 }
 
 /// Row count and end index per document in a salvaged store.
@@ -53,29 +82,48 @@ pub(crate) type RowCounts = BTreeMap<DocKey, (u32, u32)>;
 #[derive(Debug, Default)]
 pub(crate) struct Healing {
     damaged: BTreeMap<DocKey, Damage>,
+    /// The keys of `damaged` by the numbers of their reports.
+    numbers: BTreeMap<u64, DocKey>,
     /// The new states that await storage, in the order of their completions. `None` ends a report.
     saving: VecDeque<Option<Damage>>,
     healed: u64,
     /// The documents whose reports the store has lost, until [`Healing::recall`].
     lost_reports: Vec<DocKey>,
+    /// The store has lost commits, and the records up to this sequence number are older. Until [`Healing::recall`].
+    doubted_until: Option<u64>,
 }
 
 impl Healing {
     /// Ignores unrelated keys. A store leaves an empty row in place of a damaged report.
     pub(crate) fn recover(&mut self, key: &[u8], value: &[u8]) -> Result<(), Corrupt> {
+        if key == LOST_COMMITS_KEY {
+            self.doubted_until = Some(value.try_into().map_or(u64::MAX, u64::from_be_bytes));
+        }
         let Some(document) = document_in(key, DAMAGED) else { return Ok(()) };
         if value.is_empty() {
             self.lost_reports.push(document);
         } else {
-            self.damaged.insert(document, decode(Table::Meta, value)?);
+            self.insert(document, Damage::read(value)?);
         }
         Ok(())
+    }
+
+    fn insert(&mut self, key: DocKey, damage: Damage) {
+        self.remove(&key);
+        self.numbers.insert(damage.number, key);
+        self.damaged.insert(key, damage);
+    }
+
+    fn remove(&mut self, key: &DocKey) -> Option<Damage> {
+        self.damaged.remove(key).inspect(|damage| {
+            self.numbers.remove(&damage.number);
+        })
     }
 
     /// Restores a damaged row from memory. Ignores unrelated keys.
     pub(crate) fn rewrite(&self, store: &mut Store, key: &[u8]) {
         if let Some(document) = document_in(key, DAMAGED) {
-            store.write(meta_write(key, &[], self.damaged.get(&document)));
+            store.write(Damage::write(&document, self.damaged.get(&document)));
         }
     }
 
@@ -88,10 +136,10 @@ impl Healing {
     }
 
     pub(crate) fn last_number(&self) -> Option<u64> {
-        self.damaged.values().map(|damage| damage.number).max()
+        self.numbers.keys().next_back().copied()
     }
 
-    /// Hides previously damaged and incomplete documents.
+    /// Hides previously damaged, incomplete and doubtful documents.
     pub(crate) fn recall(&mut self, cx: &mut Context<'_, impl Document>, rows: Option<RowCounts>) {
         for key in std::mem::take(&mut self.lost_reports) {
             self.renew_report(cx, key, rows.as_ref().and_then(|rows| rows.get(&key)).map_or(0, |(_, end)| *end));
@@ -99,7 +147,39 @@ impl Healing {
         for (key, damage) in &self.damaged {
             cx.store.set_hidden(*key, !damage.is_readable);
         }
-        let Some(mut rows) = rows else { return };
+        if let Some(rows) = rows {
+            self.note_incomplete(cx, rows);
+        }
+        if let Some(sequence) = self.doubted_until.take() {
+            self.note_lost_commits(cx, sequence);
+        }
+    }
+
+    fn note_lost_commits(&mut self, cx: &mut Context<'_, impl Document>, doubted_until: u64) {
+        let index = cx.store.index();
+        let older = index.updated_after(0).filter(|(_, record)| record.sequence <= doubted_until).map(|(key, _)| key);
+        // Without its record, a document does not tell whether its last changes are lost.
+        let without_record = self.damaged.keys().filter(|key| !index.contains(key)).copied();
+        let scopes = cx.store.author.scopes().map(|scope| lost_commits_of(index, &scope));
+        for key in older.chain(without_record).chain(scopes).collect::<Vec<_>>() {
+            let known = self.damaged.get(&key).cloned();
+            let mut damage = known.unwrap_or_else(|| Damage {
+                number: cx.retained.next_report_number(),
+                document: cx.store.index().id(&key),
+                is_salvaged: true,
+                ..Damage::default()
+            });
+            (damage.is_doubtful, damage.is_lost, damage.is_readable) = (true, false, false);
+            cx.store.write(Damage::write(&key, Some(&damage)));
+            self.insert(key, damage);
+            cx.store.set_hidden(key, true);
+            cx.open.remove_value(cx.store, key);
+        }
+        cx.store.write(meta_removal(LOST_COMMITS_KEY, &[]));
+        cx.retained.on_data_lost();
+    }
+
+    fn note_incomplete(&mut self, cx: &mut Context<'_, impl Document>, mut rows: RowCounts) {
         let mut incomplete = Vec::new();
         for (key, record) in cx.store.index().updated_after(0) {
             if rows.remove(&key) != Some((record.changes - record.base.rows().start, record.changes)) {
@@ -122,8 +202,8 @@ impl Healing {
             is_salvaged: record.is_some(),
             ..Damage::default()
         };
-        cx.store.write(meta_write(DAMAGED, &key.0, Some(&damage)));
-        self.damaged.insert(key, damage);
+        cx.store.write(Damage::write(&key, Some(&damage)));
+        self.insert(key, damage);
         cx.retained.want_all_syncs();
     }
 
@@ -147,15 +227,14 @@ impl Healing {
             return;
         }
         let mut damage = self
-            .damaged
             .remove(&key)
             .unwrap_or_else(|| Damage { number: cx.retained.next_report_number(), ..Damage::default() });
         damage.document = cx.store.index().id(&key).or(damage.document);
         (damage.changes, damage.missing) = (damage.changes.max(changes), changes);
         (damage.is_salvaged, damage.is_lost, damage.is_readable, damage.is_pulled) = (false, false, false, false);
         cx.store.outbox.notify(Notice::Damaged { document: damage.document.clone() });
-        cx.store.write(meta_write(DAMAGED, &key.0, Some(&damage)));
-        self.damaged.insert(key, damage);
+        cx.store.write(Damage::write(&key, Some(&damage)));
+        self.insert(key, damage);
         cx.store.set_hidden(key, true);
         cx.open.remove_value(cx.store, key);
         cx.retained.on_data_lost();
@@ -169,13 +248,18 @@ impl Healing {
         self.damaged.values().any(|damage| !damage.is_lost)
     }
 
+    /// Whether lost commits have left the global documents in doubt, and a peer has yet to resolve that.
+    pub(crate) fn is_doubting(&self, index: &Index) -> bool {
+        self.damaged.get(&lost_commits_of(index, &Scope::Global)).is_some_and(|damage| !damage.is_lost)
+    }
+
     pub(crate) fn is_lost(&self, key: &DocKey) -> bool {
         self.damaged.get(key).is_some_and(|damage| damage.is_lost)
     }
 
     /// The stored documents that wait for their rebuild.
     pub(crate) fn unsalvaged(&self, index: &Index) -> Vec<DocKey> {
-        self.damaged.keys().filter(|key| self.needs_salvage(key) && index.contains(key)).copied().collect()
+        self.damaged.iter().filter(|(key, it)| !it.is_salvaged && index.contains(key)).map(|(key, _)| *key).collect()
     }
 
     pub(crate) fn on_salvaged(
@@ -195,7 +279,7 @@ impl Healing {
                 let changes = u32::try_from(new.log.start()).unwrap_or(u32::MAX);
                 cx.store.outbox.notify(Notice::HistoryLost { document: id.clone(), changes });
             }
-            if damage.heads.is_empty() {
+            if damage.heads.is_empty() && !damage.is_doubtful {
                 self.save(cx, key, None);
                 return;
             }
@@ -217,7 +301,7 @@ impl Healing {
         let log = cx.open.log(&key);
         let mut damage = damage.clone();
         damage.heads.retain(|head| !log.is_some_and(|log| log.contains(head)));
-        self.save(cx, key, Some(damage).filter(|damage| !damage.heads.is_empty()));
+        self.save(cx, key, Some(damage).filter(|damage| !damage.heads.is_empty() || damage.is_doubtful));
     }
 
     pub(crate) fn end(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey) {
@@ -226,12 +310,19 @@ impl Healing {
         }
     }
 
-    /// The reports to [conclude](Healing::conclude) after a full sync of the scope.
-    pub(crate) fn reports_of(&self, index: &Index, scope: &Scope) -> Vec<(DocKey, Damage)> {
-        // Documents of a zone that this node has left go with the present zone's.
+    /// The reports to [conclude](Healing::conclude) after a full sync of the scope, and whether more are waiting.
+    pub(crate) fn reports_of(&self, index: &Index, scope: &Scope) -> (Vec<(DocKey, Damage)>, bool) {
+        let of_scope = || self.of_scope(index, *scope == Scope::Global);
+        // A doubt that no peer could resolve stays. A peer that joins later has only this node's version.
+        let mut doubts = of_scope().filter(|(_, damage)| damage.is_doubtful && !damage.is_lost);
+        let due = of_scope().filter(|(_, damage)| !damage.is_doubtful).chain(doubts.by_ref().take(DOUBTS_AT_ONCE_MAX));
+        (due.map(|(key, damage)| (*key, damage.clone())).collect(), doubts.next().is_some())
+    }
+
+    /// Documents of a zone that this node has left go with the present zone's.
+    fn of_scope(&self, index: &Index, is_global: bool) -> impl Iterator<Item = (&DocKey, &Damage)> {
         let global = index.key_prefix(&Scope::Global, &[]);
-        let due = self.damaged.iter().filter(|(key, _)| key.0.starts_with(&global) == (*scope == Scope::Global));
-        due.map(|(key, damage)| (*key, damage.clone())).collect()
+        self.damaged.iter().filter(move |(key, _)| key.0.starts_with(&global) == is_global)
     }
 
     /// Concludes a leaf's report again, now that the leaf has all that its cluster has. Returns whether the document
@@ -256,6 +347,7 @@ impl Healing {
                 return true;
             }
             _ if damage.is_lost || cx.open.get(&key).is_some() => {}
+            _ if is_lost_commits(&key) && has_peers_for(cx, &key) => self.save(cx, key, None),
             _ => self.save(cx, key, Some(Damage { is_lost: true, ..damage })),
         }
         false
@@ -266,11 +358,12 @@ impl Healing {
         let damage = self.damaged.get(&key).filter(|damage| damage.is_salvaged && !damage.is_lost);
         let Some(mut damage) = damage.cloned() else { return };
         let changes = cx.store.index().record(&key).map_or(0, |record| record.changes);
-        let is_whole = damage.heads.is_empty() && changes >= damage.changes;
-        damage.missing = damage.changes.saturating_sub(changes).max(1);
-        damage.is_lost = true;
         damage.is_readable =
             damage.is_pulled || damage.document.as_ref().is_some_and(|id| !is_alone_in(cx, id.scope()));
+        damage.is_doubtful &= !damage.is_readable;
+        let is_whole = damage.heads.is_empty() && changes >= damage.changes && !damage.is_doubtful;
+        damage.missing = damage.changes.saturating_sub(changes).max((!damage.is_only_doubtful()).into());
+        damage.is_lost = true;
         self.save(cx, key, Some(damage).filter(|_| !is_whole));
         // The change feed skipped the document while it was hidden.
         cx.open.rewrite_record(cx.store, key);
@@ -278,7 +371,7 @@ impl Healing {
 
     /// Takes effect once durable.
     fn save(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey, damage: Option<Damage>) {
-        cx.store.write(meta_write(DAMAGED, &key.0, damage.as_ref()));
+        cx.store.write(Damage::write(&key, damage.as_ref()));
         if damage.as_ref().is_some_and(|damage| !damage.is_readable) {
             cx.open.remove_value(cx.store, key);
         }
@@ -300,50 +393,83 @@ impl Healing {
 
     pub(crate) fn on_saved(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey) {
         let damage = self.saving.pop_front().expect("completions return in order");
-        let Some(before) = self.damaged.remove(&key) else { return };
+        let Some(before) = self.remove(&key) else { return };
         cx.store.set_hidden(key, damage.as_ref().is_some_and(|damage| !damage.is_readable));
         let Some(damage) = damage else {
-            if let Some(document) = before.document.filter(|_| !before.is_lost) {
+            let was_damaged = !before.is_lost && !before.is_only_doubtful();
+            if let Some(document) = before.document.filter(|_| was_damaged) {
                 self.healed += 1;
                 cx.store.outbox.notify(Notice::Healed { document });
             }
             return;
         };
-        if damage.is_lost && !before.is_lost {
+        if damage.is_lost && !before.is_lost && !damage.is_only_doubtful() {
             cx.store.outbox.notify(Notice::Lost { document: damage.document.clone(), changes: damage.missing });
         }
         if let Some(document) = damage.document.as_ref().filter(|_| !before.is_salvaged) {
             let [global, zone] = cx.store.author.scopes();
             cx.retained.want_sync(if *document.scope() == global { &global } else { &zone });
         }
-        self.damaged.insert(key, damage);
+        self.insert(key, damage);
     }
 
     pub(crate) fn list(&self, after: u64, limit: usize) -> Vec<Damaged> {
-        let mut later: Vec<&Damage> = self.damaged.values().filter(|damage| damage.number > after).collect();
-        later.sort_unstable_by_key(|damage| damage.number);
-        let shown = |damage: &Damage| Damaged {
-            number: damage.number,
-            document: damage.document.clone(),
-            lost: damage.is_lost,
-            changes: damage.missing,
+        let shown = |(_, key): (&u64, &DocKey)| {
+            let damage = self.damaged.get(key)?;
+            let kind = match damage.is_only_doubtful() {
+                true if is_lost_commits(key) => DamageKind::LostCommits,
+                true => DamageKind::Doubtful,
+                false => DamageKind::Damaged,
+            };
+            let (number, document) = (damage.number, damage.document.clone());
+            Some(Damaged { number, document, lost: damage.is_lost, changes: damage.missing, kind })
         };
-        later.into_iter().take(limit).map(shown).collect()
+        self.numbers.range((Bound::Excluded(after), Bound::Unbounded)).filter_map(shown).take(limit).collect()
     }
 
-    /// Removes a report and unhides its document, whose record must then be rewritten.
-    pub(crate) fn dismiss(&mut self, cx: &mut Context<'_, impl Document>, number: u64) -> Option<DocKey> {
-        let found = self.damaged.iter().find(|(_, damage)| damage.number == number);
-        let (key, changes) = found.map(|(key, damage)| (*key, damage.changes))?;
+    /// Removes a report, and unhides its document. The report of lost commits takes those of the doubtful documents
+    /// with it, except in system collections: a revoked token must not return unseen.
+    ///
+    /// Returns the documents, whose records must then be rewritten.
+    pub(crate) fn dismiss(&mut self, cx: &mut Context<'_, impl Document>, number: u64) -> Option<Vec<DocKey>> {
+        let (index, key) = (cx.store.index(), *self.numbers.get(&number)?);
+        let mut keys = vec![key];
+        if is_lost_commits(&key) {
+            let is_plain = |id: &DocumentId| !is_system(id.collection());
+            let reports = self.of_scope(index, key == lost_commits_of(index, &Scope::Global));
+            let accepted =
+                reports.filter(|(_, it)| it.is_only_doubtful() && it.document.as_ref().is_some_and(is_plain));
+            keys.extend(accepted.map(|(key, _)| *key));
+        }
+        keys.iter().for_each(|key| self.dismiss_report(cx, *key));
+        Some(keys)
+    }
+
+    fn dismiss_report(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey) {
+        let changes = self.damaged.get(&key).map_or(0, |damage| damage.changes);
         if self.needs_salvage(&key) && !cx.store.index().contains(&key) && cx.open.get(&key).is_none() {
             cx.store.remove_rows(&key, 0..changes);
             cx.store.extend(cx.open.compaction().removals(key, usize::MAX));
         }
         self.save(cx, key, None);
-        self.damaged.remove(&key);
+        self.remove(&key);
         cx.store.set_hidden(key, false);
-        Some(key)
     }
+}
+
+/// The key of the report that stands for a scope's lost commits. It sorts behind the scope's documents.
+fn lost_commits_of(index: &Index, scope: &Scope) -> DocKey {
+    let key = index.key_prefix(scope, &[u8::MAX; DOC_KEY_BYTES - SCOPE_TAG_BYTES]);
+    DocKey::from_slice(&key).expect("a tag and a name make a key")
+}
+
+pub(crate) fn is_lost_commits(key: &DocKey) -> bool {
+    key.0.iter().skip(SCOPE_TAG_BYTES).all(|byte| *byte == u8::MAX)
+}
+
+fn has_peers_for(cx: &Context<'_, impl Document>, lost_commits: &DocKey) -> bool {
+    let is_held = |scope: &Scope| lost_commits_of(cx.store.index(), scope) == *lost_commits && !is_alone_in(cx, scope);
+    cx.store.author.scopes().iter().any(is_held)
 }
 
 /// Starts the rebuild of a damaged log. Without peers, the snapshot is loaded first: it may replace damaged changes.

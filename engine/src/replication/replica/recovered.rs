@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use crate::documents::DocumentId;
+use crate::identity::ClusterId;
 use crate::replication::leaf::Leaf;
 use crate::replication::recovery::{Recovery, RowCounts};
 use crate::replication::retention::StoredRetained;
@@ -18,7 +19,8 @@ use crate::storage::{Table, VALUE_PREFIX};
 pub struct Recovered {
     pub(crate) unclean: bool,
     pub(crate) node: Option<NodeRecord>,
-    pub(crate) members: Vec<KnownMember>,
+    /// `None` without the row.
+    pub(crate) members: Option<Vec<KnownMember>>,
     pub(super) documents: Records,
     pub(super) removed: Option<u64>,
     pub(super) retained: StoredRetained,
@@ -32,6 +34,22 @@ impl Recovered {
     #[must_use]
     pub fn document_id(key: &[u8], value: &[u8]) -> Option<DocumentId> {
         DocumentRecord::read(key, value).ok().map(|(_, record)| record.id)
+    }
+
+    /// What such a row says about its document: its sequence number, whether it is deleted, and how many rows it has in
+    /// [`Table::Changes`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn document_state(key: &[u8], value: &[u8]) -> Option<(u64, bool, u32)> {
+        let (_, record) = DocumentRecord::read(key, value).ok()?;
+        Some((record.sequence, record.deleted, record.changes.saturating_sub(record.base.rows().start)))
+    }
+
+    /// The cluster that the node's record names.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn cluster(&self) -> Option<ClusterId> {
+        self.node.as_ref().map(|node| node.cluster)
     }
 
     /// `unclean` means that the previous run did not close storage, so its last writes may be unsynced.
@@ -67,7 +85,7 @@ impl Recovered {
     pub fn push(&mut self, table: Table, key: &[u8], value: &[u8]) -> Result<(), Corrupt> {
         match (table, key) {
             (Table::Meta, NODE) => self.node = Some(decode(table, value)?),
-            (Table::Meta, MEMBERS) => self.members = decode(table, value)?,
+            (Table::Meta, MEMBERS) => self.members = Some(decode(table, value)?),
             (Table::Meta, TRIMMED) => self.removed = Some(decode(table, value)?),
             (Table::Meta, _) => {
                 self.retained.recover(key, value)?;

@@ -2,9 +2,11 @@
 
 use std::ops::Range;
 
+use bytes::Bytes;
+
 use super::Replica;
 use crate::api::{EditError, EditId, EditOptions, EditRequest, Event, ReadError, ReadId, Review, ReviewError};
-use crate::documents::{Document, DocumentId};
+use crate::documents::{Document, DocumentId, Edit};
 use crate::faults::planted;
 use crate::identity::{ChangeHash, NodeId, SessionId};
 use crate::replication::leaf::Transfer;
@@ -44,7 +46,7 @@ impl<D: Document> Replica<D> {
         if self.store.is_failed() {
             return Err(EditError::StorageFailed);
         }
-        if self.store.is_backing_off(now) {
+        if self.store.is_backing_off(now) || self.store.is_short() && request.edit != Edit::Delete {
             sometimes!("edit refused while full");
             return Err(EditError::DiskFull);
         }
@@ -110,7 +112,7 @@ impl<D: Document> Replica<D> {
             Err(ReadError::NotHeldHere) => Some(ReviewError::NotHeldHere),
             Err(_) => Some(ReviewError::Busy),
             Ok(()) if self.store.is_failed() => Some(ReviewError::StorageFailed),
-            Ok(()) if self.store.is_backing_off(now) => Some(ReviewError::DiskFull),
+            Ok(()) if self.store.is_backing_off(now) || self.store.is_short() => Some(ReviewError::DiskFull),
             Ok(()) => (!self.index().contains(&key)).then_some(ReviewError::NotFound),
         };
         if let Some(error) = refused {
@@ -149,10 +151,13 @@ impl<D: Document> Replica<D> {
             let named = document.check().is_ok();
             planted!(self.store.faults(), NameUnchecked, let named = true);
             let entitled = named && held;
+            // A delete has no operations, and neither has the change that names its editor.
+            let is_delete = |chunk: &Bytes| D::header(chunk).is_ok_and(|header| header.ops == 0);
             let room = self.open.incoming_bytes() < self.store.limits().incoming_bytes
                 && !self.store.is_crowded()
                 && !self.store.is_failed()
-                && !self.store.is_backing_off(now);
+                && !self.store.is_backing_off(now)
+                && (!self.store.is_short() || changes.iter().all(is_delete));
             if !entitled || !room {
                 sometimes!("changes without room", entitled);
                 stats.dropped(if entitled { "changes without room" } else { "changes not held here" });

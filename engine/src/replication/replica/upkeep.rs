@@ -148,6 +148,10 @@ impl<D: Document> Replica<D> {
         self.recovery.healing.is_healing()
     }
 
+    pub(crate) fn is_doubting(&self) -> bool {
+        self.recovery.healing.is_doubting(self.store.index())
+    }
+
     /// Returns whether any rebuild was queued.
     pub(crate) fn salvage_all(&mut self, now: Instant, stats: &mut Stats) -> bool {
         let keys = self.recovery.healing.unsalvaged(self.store.index());
@@ -158,7 +162,11 @@ impl<D: Document> Replica<D> {
     /// The [wanted](ScopeState::sync_wanted) full sync is complete, so whatever the peers hold is here.
     pub(crate) fn on_synced(&mut self, scope: &Scope, wanted: u64, now: Instant, stats: &mut Stats) {
         self.retained.on_synced(scope, wanted);
-        for (key, damage) in self.recovery.healing.reports_of(self.store.index(), scope) {
+        let (reports, has_more) = self.recovery.healing.reports_of(self.store.index(), scope);
+        if has_more {
+            self.retained.want_sync(scope);
+        }
+        for (key, damage) in reports {
             let (recovery, mut cx) = self.recovery();
             if recovery.healing.conclude(&mut cx, key, damage) {
                 self.advance(key, now, stats);
@@ -264,8 +272,8 @@ impl<D: Document> Replica<D> {
         if recovery.unplaced.dismiss(cx.store, number) {
             return true;
         }
-        let Some(key) = recovery.healing.dismiss(&mut cx, number) else { return false };
-        self.maintain(key, Task::RewriteRecord, now, stats);
+        let Some(keys) = recovery.healing.dismiss(&mut cx, number) else { return false };
+        keys.into_iter().for_each(|key| self.maintain(key, Task::RewriteRecord, now, stats));
         true
     }
 }

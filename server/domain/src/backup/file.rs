@@ -40,7 +40,7 @@ pub struct Manifest {
     pub other_zones: BTreeSet<String>,
     /// The cluster's id.
     pub cluster: String,
-    /// The cluster's configured name.
+    /// The cluster's configured name. Empty if `knot store salvage` wrote the backup.
     pub cluster_name: String,
     /// The ids of the server's cluster keys; the keys themselves are not included.
     pub key_ids: Vec<String>,
@@ -93,24 +93,54 @@ impl Backup {
 
     /// Blocks until done.
     pub fn write(self, to: &mut dyn Write, encryption: Option<Encryption>) -> Result<Contents, BackupError> {
+        let mut writer = BackupWriter::new(to, &self.manifest, encryption)?;
+        archive::export(&|query| Ok(self.snapshot.scan(query)?.entries), &mut |entry| writer.push(&entry))?;
+        writer.finish()
+    }
+}
+
+/// Writes a backup entry by entry.
+#[doc(hidden)]
+pub struct BackupWriter<'a> {
+    frames: FrameWriter<'a>,
+    contents: Contents,
+    block: Vec<u8>,
+}
+
+impl<'a> BackupWriter<'a> {
+    pub fn new(
+        to: &'a mut dyn Write,
+        manifest: &Manifest,
+        encryption: Option<Encryption>,
+    ) -> Result<Self, BackupError> {
         let mut frames = FrameWriter::new(to, encryption)?;
-        frames.write(json_frame(MANIFEST, &self.manifest))?;
-        let (mut contents, mut block) = (Contents::default(), Vec::new());
-        archive::export(&|query| Ok(self.snapshot.scan(query)?.entries), &mut |entry| {
-            contents.count(&entry);
-            entry.encode(&mut block);
-            if let (ArchiveEntry::Document(document), true) = (&entry, block.len() > BLOCK_BYTES_MAX) {
-                return Err(BackupError::TooLarge(document.id().to_string()));
-            }
-            if block.len() >= BLOCK_BYTES {
-                frames.write(block_frame(&block)?)?;
-                block.clear();
-            }
-            Ok(())
-        })?;
-        frames.write(block_frame(&block)?)?;
-        frames.write(json_frame(END, &contents))?;
-        Ok(contents)
+        frames.write(json_frame(MANIFEST, manifest))?;
+        Ok(Self { frames, contents: Contents::default(), block: Vec::new() })
+    }
+
+    pub fn push(&mut self, entry: &ArchiveEntry) -> Result<(), BackupError> {
+        self.contents.count(entry);
+        entry.encode(&mut self.block);
+        if let (ArchiveEntry::Document(document), true) = (entry, self.block.len() > BLOCK_BYTES_MAX) {
+            return Err(BackupError::TooLarge(document.id().to_string()));
+        }
+        if self.block.len() >= BLOCK_BYTES {
+            self.frames.write(block_frame(&self.block)?)?;
+            self.block.clear();
+        }
+        Ok(())
+    }
+
+    pub fn finish(mut self) -> Result<Contents, BackupError> {
+        self.frames.write(block_frame(&self.block)?)?;
+        self.frames.write(json_frame(END, &self.contents))?;
+        Ok(self.contents)
+    }
+}
+
+impl fmt::Debug for BackupWriter<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("BackupWriter").field("contents", &self.contents).finish_non_exhaustive()
     }
 }
 
@@ -202,6 +232,23 @@ impl fmt::Debug for BackupReader<'_> {
 }
 
 impl Manifest {
+    /// A folder of segments does not know the names of its server and its cluster, nor the keys.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_salvage(created_ms: i64, zone: String, cluster: String) -> Self {
+        Self {
+            created_ms,
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            server: "a salvaged folder".to_owned(),
+            zone,
+            other_zones: BTreeSet::new(),
+            cluster,
+            cluster_name: String::new(),
+            key_ids: Vec::new(),
+            is_partial: false,
+        }
+    }
+
     fn of(engine: &ServerEngine, created_ms: i64, is_partial: bool) -> Self {
         let me = &engine.me().record;
         let zones = engine.members().filter(|member| member.is_expected()).map(|member| member.record.zone.clone());

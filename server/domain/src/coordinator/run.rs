@@ -23,6 +23,17 @@ pub struct Run {
     pub failed: bool,
     /// The task's summary, or its error.
     pub outcome: String,
+    /// If this run has failed: the start of the last one that has not.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub succeeded_at: Option<i64>,
+}
+
+impl Run {
+    /// The start of the last run that has not failed.
+    #[must_use]
+    pub fn last_success(&self) -> Option<i64> {
+        if self.failed { self.succeeded_at } else { Some(self.at) }
+    }
 }
 
 impl TypedRecord for Run {

@@ -103,6 +103,7 @@ impl Schedule {
         let Some(server) = self.own_name_if_chosen().await? else { return Ok(POLL_INTERVAL) };
         let last: Option<Run> = self.store.load(&self.key).await?;
         let had_failed = last.as_ref().is_some_and(|last| last.failed);
+        let last_success = last.as_ref().and_then(Run::last_success);
         let (at, interval) = (self.clock.now(), self.task.interval());
         let (failed, outcome) = match self.task.run(last).await {
             Ok(None) if !had_failed => return Ok(interval),
@@ -114,7 +115,8 @@ impl Schedule {
         } else {
             tracing::info!(task = self.key, "{outcome}");
         }
-        self.store.merge(TASKS, &self.key, json!(Run { at, server, failed, outcome })).await?;
+        let succeeded_at = last_success.filter(|_| failed);
+        self.store.merge(TASKS, &self.key, json!(Run { at, server, failed, outcome, succeeded_at })).await?;
         Ok(if failed { interval.min(RETRY_INTERVAL_MAX) } else { interval })
     }
 

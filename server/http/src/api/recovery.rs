@@ -13,7 +13,7 @@ use knot_api::recovery::{
 };
 use knot_domain::accounts::{Access, Caller, SESSIONS, TOKENS, Token};
 use knot_engine::documents::{DocumentId, Edit, Scope};
-use knot_engine::{Damaged, EditRequest, Unplaced, UnplacedReason};
+use knot_engine::{DamageKind, Damaged, EditRequest, Unplaced, UnplacedReason};
 
 pub(crate) use self::resolve::{Resolution, apply_unplaced, count_entry, resolve_all, rewrite};
 use self::resolve::{delete_all, post_apply, post_apply_all};
@@ -93,6 +93,12 @@ pub(crate) async fn damaged(api: &Api, after: u64) -> Result<EntryPage<DamagedEn
             document: entry.document.map(|id| id.to_string()),
             state: if entry.lost { "lost" } else { "healing" }.to_owned(),
             changes: entry.changes,
+            kind: match entry.kind {
+                DamageKind::Doubtful => "doubtful",
+                DamageKind::LostCommits => "lost_commits",
+                DamageKind::Damaged | _ => "damaged",
+            }
+            .to_owned(),
         })
     };
     let entries = api.handle.damaged(after, PAGE + 1).await?;

@@ -11,6 +11,7 @@ use knot_api::status::{
     AwaitedServer, CertificateInfo, CoordinatorStatus, HealthSummary, JoiningStatus, Pong, ProbeStatus,
     QuarantinedDocument, QueueDepth, ReloadOutcome, ScopeSummary, ServerStatus, TaskInfo, TaskRun, TrimmingStatus,
 };
+use knot_domain::backup;
 use knot_domain::coordinator::{Coordination, Run, TaskStatus};
 use knot_engine::{ScopeStatus, Wall};
 use knot_node::handle::ServerEngine;
@@ -24,7 +25,7 @@ use super::operation::{Needs, Operation, get};
 use super::query::{self, NoQuery};
 use super::reload::Reloaded;
 use super::state::{Api, Shared};
-use super::{cluster, leaves, timestamp};
+use super::{cluster, leaves, store, timestamp};
 use crate::metrics::EngineSample;
 use crate::trimming::{Awaited, Joining, Trimming};
 
@@ -102,10 +103,13 @@ async fn ensure_ready(api: &Api) -> Result<(), ApiError> {
 /// A joining server would answer 404 and 401 for what its peers hold.
 async fn ensure_synced(api: &Api) -> Result<(), ApiError> {
     const SYNCING: ApiError = ApiError::NotReady("the server is fetching the cluster's data for the first time");
-    match api.handle.query(|engine, now| engine.first_sync(now)).await? {
-        None => Err(SYNCING),
-        Some(0) => Ok(()),
-        Some(sequence) => Ok(tokio::time::timeout(READY_TIMEOUT, api.accounts.caught_up_to(sequence))
+    match api.handle.query(|engine, now| (engine.is_doubting(), engine.first_sync(now))).await? {
+        (true, _) => {
+            Err(ApiError::NotReady("the server has lost commits, and is checking its documents with its peers"))
+        }
+        (_, None) => Err(SYNCING),
+        (_, Some(0)) => Ok(()),
+        (_, Some(sequence)) => Ok(tokio::time::timeout(READY_TIMEOUT, api.accounts.caught_up_to(sequence))
             .await
             .map_err(|_| SYNCING)??),
     }
@@ -123,6 +127,7 @@ pub(super) async fn status(State(api): State<Shared>, uri: Uri) -> Result<Respon
         status.coordinator = Some(api.accounts.coordination().await.ok().map(coordinator));
     }
     status.history = Some(trimming(api.trimming().await?));
+    status.store = store::status_of(&api);
     status.runtime_problem = api.spaces.runtime_problem();
     status.tls = api.certificate.as_deref().map(certificate);
     // This route sorts its fields by name, at every depth.
@@ -145,7 +150,9 @@ fn coordinator(coordination: Coordination) -> CoordinatorStatus {
         build!(TaskRun { at: timestamp::rfc3339(Wall(at)), server, failed, outcome })
     };
     let task = |(name, task): (String, TaskStatus)| {
-        build!(TaskInfo { name, server: task.server, configured: task.is_configured, last: task.last.map(run) })
+        let last_success = task.last.as_ref().and_then(Run::last_success).map(|at| timestamp::rfc3339(Wall(at)));
+        let (server, configured, last) = (task.server, task.is_configured, task.last.map(run));
+        build!(TaskInfo { name, server, configured, last, last_success })
     };
     build!(CoordinatorStatus {
         server: coordination.server,
@@ -226,7 +233,10 @@ fn describe(engine: &ServerEngine) -> ServerStatus {
 pub(super) async fn metrics(State(api): State<Shared>) -> Result<Response, ApiError> {
     let sample =
         api.handle.query(|engine, now| EngineSample::of(engine).with_expiry(engine.expiry_status(now))).await?;
-    let sample = sample.with_trimming(api.trimming().await?).with_index_bytes(api.indexes.bytes());
+    let mut sample = sample
+        .with_store(api.handle.store_stats())
+        .with_trimming(api.trimming().await?)
+        .with_index_bytes(api.indexes.bytes());
     let expires_s = api.certificate.as_ref().and_then(|certificate| certificate.identity().expires_s);
     api.metrics.set_conflicts(api.handle.conflicts().count(|_, _| true));
     api.metrics.set_stalled_members(api.handle.links().stalls().len());
@@ -234,6 +244,8 @@ pub(super) async fn metrics(State(api): State<Shared>) -> Result<Response, ApiEr
     if let Ok(coordination) = api.accounts.coordination().await {
         api.metrics.set_failing_tasks(coordination.tasks.values().filter(|task| task.is_failing()).count());
         api.metrics.set_zones_without_backup(coordination.zones_without_backup.len());
+        let backups = coordination.tasks.get(&format!("{}/{}", backup::TASK, api.zone));
+        sample = sample.with_last_backup(backups.and_then(|task| task.last.as_ref()?.last_success()));
     }
     let text =
         api.metrics.encode(sample.with_leaves(&api.leaf_role).with_stored_reads(api.handle.stored_reads()), expires_s);

@@ -14,7 +14,7 @@ use knot_engine::{Etag, ReadError, StoredValue, Summary, ValueLocator, Wall};
 
 use super::backfill::Loaded;
 use super::{Handle, ServerEngine, Stopped};
-use crate::storage::{Storage, ValueLookup};
+use crate::storage::{Storage, StoreStats, ValueLookup};
 
 /// Documents per call of [`Handle::stored_json`].
 const LOOKUPS_MAX: usize = 512;
@@ -48,26 +48,20 @@ impl From<StoredValue> for DocumentJson {
 /// What the handles of a node share with its driver.
 #[derive(Debug, Default)]
 pub(super) struct StoredValues {
-    source: OnceLock<ValueSource>,
+    /// Weak, because a handle may outlive its node and must not keep the files open. It is only read.
+    storage: OnceLock<AssertUnwindSafe<Weak<dyn Storage>>>,
+    locator: OnceLock<ValueLocator>,
     /// Values up to this sequence number may be served. Zero allows none.
     sequence: AtomicU64,
     served: AtomicU64,
     pub(super) loaded: Loaded,
 }
 
-#[derive(Debug)]
-struct ValueSource {
-    /// Weak, because a handle may outlive its node and must not keep the files open. It is only read.
-    storage: AssertUnwindSafe<Weak<dyn Storage>>,
-    locator: ValueLocator,
-}
-
 impl StoredValues {
     /// `None` while no value may be served.
     fn open(&self) -> Option<(Arc<dyn Storage>, &ValueLocator, u64)> {
         let sequence = Some(self.sequence.load(Ordering::Acquire)).filter(|sequence| *sequence > 0)?;
-        let ValueSource { storage, locator } = self.source.get()?;
-        Some((storage.upgrade()?, locator, sequence))
+        Some((self.storage.get()?.upgrade()?, self.locator.get()?, sequence))
     }
 
     pub(super) fn is_open(&self) -> bool {
@@ -115,6 +109,7 @@ impl ValueGate {
     /// Call before the engine's outputs are performed, so that an acknowledged write can be read from the store.
     pub(crate) fn publish(&mut self, engine: &mut ServerEngine) {
         if !self.is_kept {
+            self.values.storage.get_or_init(|| AssertUnwindSafe(Arc::downgrade(&self.storage)));
             // A store that is migrating keeps values only afterwards.
             if !self.storage.keeps_values() {
                 return;
@@ -126,10 +121,7 @@ impl ValueGate {
         if sequence == self.values.sequence.load(Ordering::Relaxed) {
             return;
         }
-        self.values.source.get_or_init(|| ValueSource {
-            storage: AssertUnwindSafe(Arc::downgrade(&self.storage)),
-            locator: engine.value_locator(),
-        });
+        self.values.locator.get_or_init(|| engine.value_locator());
         self.values.sequence.store(sequence, Ordering::Release);
     }
 }
@@ -163,6 +155,13 @@ impl Handle {
         let found = self.look_up_values(ids).await?;
         self.stored_values.served.fetch_add(found.iter().flatten().count() as u64, Ordering::Relaxed);
         Ok(found.into_iter().map(|value| value.map(DocumentJson::from)).collect())
+    }
+
+    /// `None` if the store has no figures, or is not open.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn store_stats(&self) -> Option<StoreStats> {
+        self.stored_values.storage.get()?.upgrade()?.stats()
     }
 
     /// The number of documents that were read from stored values since the start.

@@ -10,7 +10,7 @@ use super::error::StorageError;
 use super::folder::{
     CLEAN, LOCK_BYTES_MAX, LOCK_NAME, folder_unavailable, refuse_unfinished_restore, unavailable, was_used,
 };
-use super::layout::{Found, lost_data, replay};
+use super::layout::{Found, lost_commits, lost_data, replay};
 use super::names::{ACCEPT_LOSS_NAME, FILE_NAME, JOURNAL_NAME, SEGMENTS_NAME};
 use super::segments::{SegmentStore, Tuning};
 use super::store::Storage;
@@ -113,8 +113,12 @@ fn check_data(
         Found::Segments { name, .. } => {
             let replayed = replay(data_dir, name, false)?;
             if let Some(damage) = replayed.damage() {
-                let has_lost_commits = replayed.losses.earlier_commits.or(replayed.losses.latest_commits).is_some();
-                return Err(if has_lost_commits { StorageError::Corrupt } else { StorageError::Salvageable }(damage));
+                let is_open_ended = replayed.losses.is_open_ended();
+                return Err(if is_open_ended {
+                    lost_commits(&replayed, &damage)
+                } else {
+                    StorageError::Salvageable(damage)
+                });
             }
             inspect(&SegmentStore::new(replayed, Tuning::REAL))?;
         }

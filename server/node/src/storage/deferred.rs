@@ -9,6 +9,7 @@ use bytes::Bytes;
 use knot_engine::storage::{Query, Table, Write};
 
 use super::error::StorageError;
+use super::stats::StoreStats;
 use super::store::{Place, RowVisitor, Scan, Storage, StoreSnapshot, ValueLookup};
 
 /// A store that keeps startup writes in memory while the disk is full.
@@ -98,6 +99,18 @@ impl<S: Storage> Storage for DeferredStart<S> {
 
     fn has_spare_room(&self) -> bool {
         self.inner.has_spare_room()
+    }
+
+    fn is_short_of_space(&self) -> bool {
+        self.inner.is_short_of_space()
+    }
+
+    fn stats(&self) -> Option<StoreStats> {
+        self.inner.stats()
+    }
+
+    fn request_compaction(&self) -> bool {
+        self.inner.request_compaction()
     }
 
     fn has_value(&self, place: &Place) -> bool {

@@ -91,7 +91,46 @@ pub enum LostFile {
         generation: u32,
         /// The second one.
         part: u32,
+        /// What a start without it would cost.
+        count: LossCount,
     },
+    /// Both copies of the manifest, while the segments can be read.
+    #[non_exhaustive]
+    Manifest {
+        /// What a start without it would cost.
+        count: LossCount,
+    },
+}
+
+/// The documents of a damaged store, system records included. It displays as a sentence for an operator.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LossCount {
+    /// Live documents whose records all verify.
+    pub kept: u64,
+    /// Those among them that a lost write may have changed or deleted.
+    pub doubtful: u64,
+    /// Documents that lack some of their records.
+    pub damaged: u64,
+    /// More documents may be lost, of which nothing is left.
+    pub is_open_ended: bool,
+}
+
+impl std::fmt::Display for LossCount {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "a start keeps {} documents, and gives up {} damaged ones", self.kept, self.damaged)?;
+        if self.is_open_ended {
+            write!(f, " and any that only the lost writes held")?;
+        }
+        if self.doubtful > 0 {
+            write!(
+                f,
+                "; of those kept, {} are doubtful: a lost write may have changed or deleted them",
+                self.doubtful
+            )?;
+        }
+        Ok(())
+    }
 }
 
 fn incomplete(data_dir: &Path, lost: LostFile) -> String {
@@ -100,14 +139,19 @@ fn incomplete(data_dir: &Path, lost: LostFile) -> String {
         LostFile::Data { empty: false } => (FILE_NAME.to_owned(), "is missing", NO_DATA),
         LostFile::Journal => (JOURNAL_NAME.to_owned(), "is missing or empty", "start without the latest writes"),
         LostFile::Segments => (SEGMENTS_NAME.to_owned(), "is missing or has no manifest", NO_DATA),
-        LostFile::Segment { generation, part } => (
+        LostFile::Manifest { .. } => (SEGMENTS_NAME.to_owned(), "has no manifest", "start with the segments it has"),
+        LostFile::Segment { generation, part, .. } => (
             format!("{SEGMENTS_NAME}/{}", SegmentId { generation, part }.data_name()),
             "is missing or empty",
             "start without what it held (a cluster member recovers that from its peers)",
         ),
     };
+    let cost = match lost {
+        LostFile::Segment { count, .. } | LostFile::Manifest { count } => format!("{count}; "),
+        LostFile::Data { .. } | LostFile::Journal | LostFile::Segments => String::new(),
+    };
     format!(
-        "{} {state}, although a server has run in this folder; restore the data folder from one backup, or \
+        "{} {state}, although a server has run in this folder; {cost}restore the data folder from one backup, or \
          {without}: run `touch {}` and start again",
         data_dir.join(name).display(),
         data_dir.join(ACCEPT_LOSS_NAME).display(),

@@ -162,7 +162,8 @@ impl Folder {
         }
     }
 
-    fn aside(&self, name: &str) -> io::Result<PathBuf> {
+    /// An unused name for a damaged file or folder.
+    pub(super) fn aside(&self, name: &str) -> io::Result<PathBuf> {
         let mut names = (1..=DAMAGED_COPIES_MAX).map(|number| self.path.join(format!("{name}.damaged-{number}")));
         let full = || io::Error::other(format!("{DAMAGED_COPIES_MAX} damaged copies already exist; remove some"));
         names.find(|aside| !aside.exists()).ok_or_else(full)

@@ -18,6 +18,7 @@ use super::layout::{Found, open_segments};
 use super::migration::{Migration, Switch, lock};
 use super::names::FORMAT_VERSION;
 use super::segments::{SegmentFolder, SegmentStore};
+use super::stats::StoreStats;
 use super::store::{Place, RowVisitor, Scan, Storage, StoreSnapshot, ValueLookup};
 use super::tree::{TreeFiles, TreeStore};
 use crate::hooks::Defect;
@@ -54,7 +55,8 @@ impl JournaledStorage {
         Self::open_for(folder, false)
     }
 
-    /// A cluster member replaces damaged files without consent, since its peers have the data.
+    /// A cluster member needs no consent to start without lost commits. It hides what they leave in doubt, and reports
+    /// what its peers cannot supply.
     pub fn open_for(folder: &Arc<Folder>, is_clustered: bool) -> Result<Self, StorageError> {
         let found = Found::in_folder(folder.path())?;
         if found != Found::Tree {
@@ -183,6 +185,20 @@ impl Storage for JournaledStorage {
         /// Two segments: one for a compaction, and one for commits.
         const RESERVE_BYTES: u64 = 64 << 20;
         self.folder.as_ref().is_none_or(|folder| folder.has_free(RESERVE_BYTES))
+    }
+
+    fn is_short_of_space(&self) -> bool {
+        self.switch.current().is_short_of_space()
+    }
+
+    fn stats(&self) -> Option<StoreStats> {
+        let stats =
+            self.switch.current().stats().unwrap_or(StoreStats { is_converting: true, ..StoreStats::default() });
+        Some(StoreStats { failed_conversions: self.switch.failures(), ..stats })
+    }
+
+    fn request_compaction(&self) -> bool {
+        self.switch.current().request_compaction()
     }
 
     fn has_value(&self, place: &Place) -> bool {

@@ -64,40 +64,45 @@ pub(super) fn lost_data(data_dir: &Path) -> StorageError {
 pub(super) fn replay(data_dir: &Path, name: &str, accepts_loss: bool) -> Result<Replayed, StorageError> {
     let (path, incomplete) =
         (data_dir.join(name), |lost| StorageError::Incomplete { data_dir: data_dir.to_owned(), lost });
-    if !accepts_loss && COPY_NAMES.iter().all(|copy| length(&path.join(copy)).is_none_or(|bytes| bytes == 0)) {
-        // The folder may only be unreadable.
-        fs::read_dir(&path).map_err(|error| unavailable(&path, error))?;
-        return Err(incomplete(LostFile::Segments));
-    }
-    let replayed = Replayed::read(Directory::open(&path).map_err(|error| unavailable(&path, error))?);
-    let replayed = match replayed {
+    let has_manifest = COPY_NAMES.iter().any(|copy| length(&path.join(copy)).is_some_and(|bytes| bytes > 0));
+    let replayed = match Replayed::read(Directory::open(&path).map_err(|error| unavailable(&path, error))?) {
         Err(StorageError::Failed(error)) if error.kind() == io::ErrorKind::PermissionDenied => {
             return Err(unavailable(&path, error));
         }
+        Err(StorageError::Corrupt(_)) if !accepts_loss && !has_manifest => return Err(incomplete(LostFile::Segments)),
         replayed => replayed?,
     };
-    match replayed.losses.file.filter(|_| !accepts_loss) {
-        Some(SegmentId { generation, part }) => Err(incomplete(LostFile::Segment { generation, part })),
+    replayed.ensure_identity()?;
+    match replayed.losses.file {
+        _ if accepts_loss => Ok(replayed),
+        _ if !has_manifest => Err(incomplete(LostFile::Manifest { count: replayed.count()? })),
+        Some(SegmentId { generation, part }) => {
+            Err(incomplete(LostFile::Segment { generation, part, count: replayed.count()? }))
+        }
         None => Ok(replayed),
     }
 }
 
+/// The error for a store that has lost commits. It says what an operator's consent would cost.
+pub(super) fn lost_commits(replayed: &Replayed, damage: &str) -> StorageError {
+    replayed.count().map_or_else(|error| error, |count| StorageError::Corrupt(format!("{damage}; {count}")))
+}
+
 /// Opens or creates a store of format 4. If damage has cost more than single rows, only a cluster member goes on without
-/// the operator's consent, because its peers have the data.
+/// the operator's consent. Only that consent gives up a whole store.
 pub(super) fn open_segments(
     folder: &Arc<Folder>,
     found: Found,
     is_clustered: bool,
 ) -> Result<SegmentStore, StorageError> {
     folder.begin().map_err(StorageError::Failed)?;
-    let may_lose = is_clustered || folder.accepts_loss();
     let opened = match found {
-        Found::Segments { name, has_marker } => open_existing(folder, name, has_marker, may_lose),
+        Found::Segments { name, has_marker } => open_existing(folder, name, has_marker, is_clustered),
         Found::Nothing { has_marker } => create(folder, has_marker),
         Found::Tree => unreachable!("the caller opens that itself"),
     };
     let store = match opened {
-        Err(StorageError::Corrupt(why)) if may_lose => {
+        Err(StorageError::Corrupt(why)) if folder.accepts_loss() => {
             tracing::warn!(
                 "the stored data is damaged ({why}): starting with no data; a cluster member recovers it from its peers"
             );
@@ -134,23 +139,26 @@ fn open_existing(
     folder: &Arc<Folder>,
     name: &str,
     has_marker: bool,
-    may_lose: bool,
+    is_clustered: bool,
 ) -> Result<SegmentStore, StorageError> {
     if name == NEW_SEGMENTS_NAME {
         rename(folder, NEW_SEGMENTS_NAME, SEGMENTS_NAME)?;
     }
-    let replayed = replay(folder.path(), SEGMENTS_NAME, folder.accepts_loss())?;
-    if let Some(damage) = replayed.damage() {
-        let losses = &replayed.losses;
-        if losses.earlier_commits.is_some() || (losses.latest_commits.is_some() && !may_lose) {
-            return Err(StorageError::Corrupt(damage));
-        }
-        if let Some(segment) = losses.latest_commits {
-            tracing::warn!("the stored data is damaged ({damage}): starting without the writes after the damage");
-            folder.keep_damaged(&folder.path().join(SEGMENTS_NAME).join(segment.data_name()));
-        } else {
+    let mut replayed = replay(folder.path(), SEGMENTS_NAME, folder.accepts_loss())?;
+    match replayed.damage() {
+        None => {}
+        Some(damage) if !replayed.losses.is_open_ended() => {
             tracing::warn!(records = replayed.lost_rows(), "the stored data is damaged ({damage}): salvaging the rest");
         }
+        Some(damage) if is_clustered || folder.accepts_loss() => {
+            tracing::warn!("the stored data is damaged ({damage}): {}", replayed.count()?);
+            keep_damaged_segments(folder, &replayed);
+            // Without peers, the consent has accepted the doubtful documents.
+            if is_clustered {
+                replayed.mark_doubtful()?;
+            }
+        }
+        Some(damage) => return Err(lost_commits(&replayed, &damage)),
     }
     let files = TreeFiles::of(folder.clone());
     if has_marker {
@@ -163,6 +171,32 @@ fn open_existing(
         }
     }
     Ok(SegmentStore::new(replayed, Tuning::REAL))
+}
+
+/// Keeps the manifests and the segments with gaps as they are now. Without a manifest, that can be any segment.
+fn keep_damaged_segments(folder: &Folder, replayed: &Replayed) {
+    let is_kept = |name: &str| {
+        let has_gap = |id| replayed.losses.manifest.is_some() || replayed.losses.gaps.contains(&id);
+        COPY_NAMES.contains(&name) || SegmentId::of_file(name).is_some_and(has_gap)
+    };
+    let keep = || {
+        let aside = folder.aside(SEGMENTS_NAME)?;
+        DirBuilder::new().mode(0o700).create(&aside)?;
+        for file in fs::read_dir(folder.path().join(SEGMENTS_NAME))? {
+            let (from, name) = file.map(|file| (file.path(), file.file_name()))?;
+            // The store writes its other files in place.
+            match name.to_str().filter(|name| is_kept(name)) {
+                Some(name) if from.extension().is_some_and(|it| it == "data") => fs::hard_link(from, aside.join(name))?,
+                Some(name) => drop(fs::copy(from, aside.join(name))?),
+                None => {}
+            }
+        }
+        io::Result::Ok(aside)
+    };
+    match keep() {
+        Ok(aside) => tracing::warn!(to = %aside.display(), "kept the damaged files under another name"),
+        Err(error) => tracing::warn!(%error, "cannot keep the damaged files"),
+    }
 }
 
 /// Makes the complete `knot.redb.new` the folder's data. The store must be closed.

@@ -5,6 +5,7 @@
 //! switches. Until then the old files are complete, so a kill or a full disk only means starting over.
 
 use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Instant;
 
@@ -28,6 +29,8 @@ pub(super) struct Switch {
     /// Held during each commit. `None` unless a copy is under way.
     repeats: Mutex<Option<Repeats>>,
     damage: Mutex<SeenDamage>,
+    /// Attempts of the migration that have failed.
+    failures: AtomicU64,
 }
 
 #[derive(Default)]
@@ -46,7 +49,12 @@ struct SeenDamage {
 
 impl Switch {
     pub(super) fn new(store: Arc<dyn Storage>) -> Arc<Self> {
-        Arc::new(Self { current: RwLock::new(store), repeats: Mutex::default(), damage: Mutex::default() })
+        let (current, failures) = (RwLock::new(store), AtomicU64::new(0));
+        Arc::new(Self { current, repeats: Mutex::default(), damage: Mutex::default(), failures })
+    }
+
+    pub(super) fn failures(&self) -> u64 {
+        self.failures.load(Ordering::Relaxed)
     }
 
     pub(super) fn current(&self) -> Arc<dyn Storage> {
@@ -104,7 +112,10 @@ impl Migration {
             Some(copy) if copy.next.iter().all(Option::is_none) => self.finish(copy).map(|()| None),
             Some(mut copy) => self.copy_page(&mut copy).map(|()| Some(copy)),
         };
-        self.copy = outcome.inspect_err(|_| *lock(&self.switch.repeats) = None)?;
+        self.copy = outcome.inspect_err(|_| {
+            *lock(&self.switch.repeats) = None;
+            self.switch.failures.fetch_add(1, Ordering::Relaxed);
+        })?;
         Ok(self.copy.is_some())
     }
 

@@ -8,10 +8,10 @@
 //! |---|---|
 //! | [`files`] | the interface to the file system |
 //! | [`frame`], [`rows`], [`entry`] | the encoding of a commit |
-//! | [`segment`], [`manifest`] | the files, and the copies that let the store tell what damage has cost |
+//! | [`segment`], [`manifest`], [`salt`] | the files, and the copies that let the store tell what damage has cost |
 //! | [`sorted`], [`index`], [`read`] | finding and reading rows |
 //! | [`recovery`], [`loss`] | the start, and what replaces damaged rows |
-//! | [`log`], [`health`] | the open store: commits and checkpoints |
+//! | [`log`], [`health`], [`space`] | the open store: commits, checkpoints and the reserve |
 //! | [`compaction`], [`scrub`], [`maintenance`] | the background work |
 
 mod compaction;
@@ -29,9 +29,11 @@ mod memory;
 mod read;
 mod recovery;
 mod rows;
+mod salt;
 mod scrub;
 mod segment;
 mod sorted;
+mod space;
 #[cfg(test)]
 mod tests;
 
@@ -50,13 +52,14 @@ pub(super) use self::files::Directory;
 pub use self::files::{SegmentFile, SegmentFolder};
 use self::index::{Index, Run};
 use self::log::{Log, Packing};
-use self::maintenance::{NextStep, Schedule};
+use self::maintenance::{Compactions, NextStep, Schedule};
 pub(super) use self::manifest::COPY_NAMES;
 use self::manifest::Manifest;
 pub(super) use self::recovery::Replayed;
 use self::rows::{FIRST_CHANGE, Group, RECORD, VALUE};
 pub(super) use self::segment::SegmentId;
 use super::error::StorageError;
+use super::stats::StoreStats;
 use super::store::{Place, RowVisitor, Scan, Storage, StoreSnapshot, ValueLookup};
 use crate::hooks::Defect;
 
@@ -68,8 +71,9 @@ const UNBLOCKING_BYTES_MAX: u32 = 64 << 10;
 /// The sizes that the simulator and tests scale down.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Tuning {
-    /// A segment ends with the frame that reaches this size.
+    /// A segment ends with the frame that reaches its size. That grows with the store, up to this.
     segment_bytes: u32,
+    segment_bytes_min: u32,
     /// How far the writer fills a file with zeros ahead of small commits.
     zeros_bytes: u32,
     /// One step of a compaction or a scrub.
@@ -86,6 +90,7 @@ pub(super) struct Tuning {
 impl Tuning {
     pub(super) const REAL: Self = Self {
         segment_bytes: 32 << 20,
+        segment_bytes_min: 2 << 20,
         zeros_bytes: 256 << 10,
         step_bytes: 256 << 10,
         garbage_bytes: 4 << 20,
@@ -98,6 +103,7 @@ impl Tuning {
     const fn simulated(defect: Option<Defect>) -> Self {
         Self {
             segment_bytes: 16 << 10,
+            segment_bytes_min: 16 << 10,
             zeros_bytes: 4 << 10,
             step_bytes: 8 << 10,
             garbage_bytes: 8 << 10,
@@ -113,6 +119,8 @@ pub(super) struct SegmentStore {
     log: Arc<Log>,
     /// Locked before anything in `log`.
     schedule: Arc<Mutex<Schedule>>,
+    compactions: Arc<Mutex<Compactions>>,
+    opened: Instant,
     maintainer: Mutex<Option<(mpsc::Sender<()>, JoinHandle<()>)>>,
     /// Counts only if commits drive the maintenance.
     commits: AtomicU32,
@@ -133,7 +141,7 @@ impl SegmentStore {
         defect: Option<Defect>,
     ) -> Result<Self, StorageError> {
         let is_unused = || Ok(folder.list()?.iter().all(|name| SegmentId::of_file(name).is_none()));
-        let replayed = match Replayed::read(folder.clone()) {
+        let mut replayed = match Replayed::read(folder.clone()) {
             // A real folder gets its name only once it has a manifest.
             Err(StorageError::Corrupt(_)) if is_unused().map_err(StorageError::Failed)? => {
                 Self::create(folder.clone())?;
@@ -141,9 +149,12 @@ impl SegmentStore {
             }
             replayed => replayed?,
         };
-        if let Some(damage) = replayed.damage().filter(|_| !accepts_damage || replayed.losses.earlier_commits.is_some())
-        {
-            return Err(StorageError::Corrupt(damage));
+        if let Some(damage) = replayed.damage() {
+            if !accepts_damage {
+                return Err(StorageError::Corrupt(damage));
+            }
+            replayed.ensure_identity()?;
+            replayed.mark_doubtful()?;
         }
         let store = Self::new(replayed, Tuning::simulated(defect));
         store.finish_recovery().map(|()| store)
@@ -151,9 +162,16 @@ impl SegmentStore {
 
     /// Accepts whatever is lost. It writes nothing yet.
     pub(super) fn new(replayed: Replayed, tuning: Tuning) -> Self {
-        let schedule = Arc::new(Mutex::new(Schedule::new(!replayed.lost.is_empty())));
-        let log = Arc::new(Log::new(replayed, tuning));
-        Self { log, schedule, maintainer: Mutex::default(), commits: AtomicU32::new(0), snapshots: Mutex::default() }
+        let schedule = Schedule::new(!replayed.lost.is_empty() || !replayed.losses.gaps.is_empty());
+        Self {
+            log: Arc::new(Log::new(replayed, tuning)),
+            compactions: schedule.compactions.clone(),
+            schedule: Arc::new(Mutex::new(schedule)),
+            opened: Instant::now(),
+            maintainer: Mutex::default(),
+            commits: AtomicU32::new(0),
+            snapshots: Mutex::default(),
+        }
     }
 
     /// Makes the recovered data durable, unless the disk is full. Then reads work, and each commit tries again.
@@ -172,8 +190,9 @@ impl SegmentStore {
 
     pub(super) fn start_maintenance(&self) -> Result<(), StorageError> {
         let (log, schedule, (stop, stopped)) = (self.log.clone(), self.schedule.clone(), mpsc::channel());
+        let opened = self.opened;
         let thread = std::thread::Builder::new().name("maintenance".to_owned()).spawn(move || {
-            if catch_unwind(AssertUnwindSafe(|| maintain(&log, &schedule, &stopped))).is_err() {
+            if catch_unwind(AssertUnwindSafe(|| maintain(&log, &schedule, opened, &stopped))).is_err() {
                 let error = io::Error::other("the maintenance thread panicked, which is a bug in knot");
                 tracing::error!("{error}");
                 let _: Result<(), _> = log.health.guard(|| Err(StorageError::Failed(error)));
@@ -213,6 +232,28 @@ impl SegmentStore {
         }
     }
 
+    /// The clock of the maintenance.
+    fn now(&self) -> Duration {
+        let commits = self.commits.load(Ordering::Relaxed);
+        self.log.tuning.commit_takes.map_or_else(|| self.opened.elapsed(), |commit_takes| commit_takes * commits)
+    }
+
+    /// Keeps the files near twice the live data, however fast commits arrive. While there is much garbage, a compaction
+    /// must read two bytes for each that they write.
+    fn keep_pace(&self, written_bytes: u64) {
+        if !self.log.space().has_much_garbage(&self.log.tuning) {
+            return;
+        }
+        let mut compactions = lock(&self.compactions);
+        compactions.debt_bytes += 2 * written_bytes;
+        let is_behind = compactions.debt_bytes > self.log.tuning.garbage_bytes;
+        drop(compactions);
+        if is_behind {
+            let mut schedule = lock(&self.schedule);
+            schedule.repay_debt(&self.log, self.now());
+        }
+    }
+
     /// `None` if the read would block.
     fn read_entry(&self, (segment, run): &(Arc<segment::Segment>, Run), may_block: bool) -> Option<Vec<(u32, Bytes)>> {
         let bytes = if may_block {
@@ -227,9 +268,13 @@ impl SegmentStore {
 
 impl Storage for SegmentStore {
     fn commit(&self, batches: &[&[Write]]) -> Result<(), StorageError> {
+        let before = self.log.committed_bytes();
         self.commit_patiently(batches)?;
-        if let Some(commit_takes) = self.log.tuning.commit_takes {
-            lock(&self.schedule).step(&self.log, commit_takes * (self.commits.fetch_add(1, Ordering::Relaxed) + 1));
+        self.keep_pace(self.log.committed_bytes() - before);
+        if self.log.tuning.commit_takes.is_some() {
+            let mut schedule = lock(&self.schedule);
+            self.commits.fetch_add(1, Ordering::Relaxed);
+            schedule.step(&self.log, self.now());
         }
         Ok(())
     }
@@ -240,7 +285,7 @@ impl Storage for SegmentStore {
 
     fn for_each_document(&self, visit: RowVisitor<'_>) -> Result<(), StorageError> {
         let index = self.log.index().clone();
-        self.log.read(&index, |reader| reader.for_each_record(visit))
+        self.log.read(&index, |reader| reader.for_each_record(|_| true, visit))
     }
 
     fn close(&self) -> Result<(), StorageError> {
@@ -256,6 +301,34 @@ impl Storage for SegmentStore {
     fn size_bytes(&self) -> u64 {
         let segments = self.log.segments();
         segments.iter().map(|segment| u64::from(segment.end()) + u64::from(segment.listed().keys_end)).sum()
+    }
+
+    fn is_short_of_space(&self) -> bool {
+        self.log.reserve.is_short()
+    }
+
+    fn stats(&self) -> Option<StoreStats> {
+        let (space, compactions) = (self.log.space(), *lock(&self.compactions));
+        let (remaining_bytes, total_bytes) = compactions.progress.unwrap_or_default();
+        let segments = self.log.index().usage().count();
+        Some(StoreStats {
+            live_bytes: space.live_bytes,
+            garbage_bytes: space.garbage_bytes,
+            segments,
+            free_bytes: compactions.free_bytes,
+            reserve_bytes: space.reserve_bytes(),
+            compactions: compactions.finished,
+            failed_compactions: compactions.failed,
+            compacting: (compactions.is_requested || compactions.progress.is_some())
+                .then_some((total_bytes - remaining_bytes, total_bytes)),
+            syncs: *lock(&self.log.syncs),
+            ..StoreStats::default()
+        })
+    }
+
+    fn request_compaction(&self) -> bool {
+        lock(&self.compactions).is_requested = true;
+        true
     }
 
     fn damage(&self) -> Option<StorageError> {
@@ -330,8 +403,8 @@ impl StoreSnapshot for IndexSnapshot {
     }
 }
 
-fn maintain(log: &Log, schedule: &Mutex<Schedule>, stopped: &mpsc::Receiver<()>) {
-    let (opened, mut pause) = (Instant::now(), Duration::ZERO);
+fn maintain(log: &Log, schedule: &Mutex<Schedule>, opened: Instant, stopped: &mpsc::Receiver<()>) {
+    let mut pause = Duration::ZERO;
     while stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) && log.health.check().is_ok() {
         let mut schedule = lock(schedule);
         let begun = Instant::now();

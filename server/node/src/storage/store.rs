@@ -7,6 +7,7 @@ use knot_engine::storage::{Query, Table, Write};
 
 use super::error::StorageError;
 use super::names::SALVAGED_KEY;
+use super::stats::StoreStats;
 
 const SCAN_BYTES: usize = 4 << 20;
 
@@ -89,6 +90,25 @@ pub trait Storage: Send + Sync + 'static {
     /// False if the disk is nearly full. Values that no edit brings along are then not stored.
     fn has_spare_room(&self) -> bool {
         true
+    }
+
+    /// Whether the store has refused a commit to protect its reserve. Until that ends, it must receive only deletes,
+    /// trims, purges and small records. Never blocks on the disk.
+    #[doc(hidden)]
+    fn is_short_of_space(&self) -> bool {
+        false
+    }
+
+    /// Never blocks on the disk.
+    #[doc(hidden)]
+    fn stats(&self) -> Option<StoreStats> {
+        None
+    }
+
+    /// Has a compaction begin within a second, or after the running one. Returns false if the store has none.
+    #[doc(hidden)]
+    fn request_compaction(&self) -> bool {
+        false
     }
 
     /// Whether the document at `place` has a stored value. Never blocks on the disk.

@@ -184,7 +184,7 @@ fn even_a_cluster_member_needs_consent_for_a_lost_file_and_needs_it_once() {
         assert!(matches!(open(), Err(StorageError::Incomplete { .. })), "{lost:?}");
         fs::write(dir.path().join(ACCEPT_LOSS_NAME), "").unwrap();
         for _ in 0..2 {
-            assert_eq!(read_meta(&open().unwrap(), b"a").unwrap(), None);
+            assert_eq!(read_meta(&open().unwrap(), b"a").unwrap().is_some(), !lost.contains(&data), "{lost:?}");
         }
     }
 }

@@ -51,7 +51,7 @@ impl Source {
     }
 }
 
-pub(super) fn is_standard(path: &Path) -> bool {
+pub(in crate::cli) fn is_standard(path: &Path) -> bool {
     path == Path::new("-")
 }
 
@@ -66,7 +66,7 @@ pub(super) fn read_from(path: &Path) -> Result<Box<dyn Read>, CliError> {
     Ok(Box::new(io::stdin().lock()))
 }
 
-pub(super) fn write_to(
+pub(in crate::cli) fn write_to(
     path: &Path,
     write: impl FnOnce(&mut dyn Write) -> Result<(), CliError>,
 ) -> Result<(), CliError> {
@@ -118,6 +118,6 @@ pub(super) fn warn_of_other_zones(what: &str, manifest: &Manifest, remedy: &str)
 }
 
 /// Unlike `CliError::Io`, fails on a broken pipe too.
-pub(super) fn failure(error: impl Display) -> CliError {
+pub(in crate::cli) fn failure(error: impl Display) -> CliError {
     CliError::NotSo(printable(&error.to_string()))
 }

@@ -134,7 +134,7 @@ fn fill_folder(mut args: RestoreArgs) -> Result<(), CliError> {
     let mut first = backup.next_entry().map_err(failure)?;
     let Some(ArchiveEntry::Cluster(old)) = first else { return Err(failure("the backup names no cluster")) };
     let cluster = match (&config.cluster, args.same_cluster) {
-        (Some(cluster), true) if cluster.name != manifest.cluster_name => {
+        (Some(cluster), true) if cluster.name != manifest.cluster_name && !manifest.cluster_name.is_empty() => {
             return Err(usage(&format!(
                 "the backup belongs to cluster `{}`, not `{}`",
                 manifest.cluster_name, cluster.name

@@ -153,13 +153,19 @@ pub(super) async fn unplaced(command: UnplacedCommand) -> Result<(), CliError> {
 pub(super) async fn damaged(command: DamagedCommand) -> Result<(), CliError> {
     match command {
         DamagedCommand::List(client) => {
-            list("damaged", ["NUMBER", "DOCUMENT", "STATE", "CHANGES"], damaged_row, &client).await
+            list("damaged", ["NUMBER", "DOCUMENT", "STATE", "CHANGES", "KIND"], damaged_row, &client).await
         }
         DamagedCommand::Dismiss(args) => {
             let mut selection = args.into_selection()?;
             let client = Client::for_one_server(&selection.client)?;
             if std::mem::take(&mut selection.all) {
-                let entries = all_entries::<DamagedEntry>(&client, "damaged").await?;
+                let mut entries = all_entries::<DamagedEntry>(&client, "damaged").await?;
+                // Each of these takes the entries of its doubtful documents with it.
+                selection.numbers = entries.iter().filter(|it| it.kind == "lost_commits").map(|it| it.number).collect();
+                if !selection.numbers.is_empty() {
+                    selection.dismiss(&client, EntryList::Damaged).await?;
+                    entries = all_entries(&client, "damaged").await?;
+                }
                 selection.numbers = entries.iter().map(|entry| entry.number).collect();
             }
             selection.dismiss(&client, EntryList::Damaged).await
@@ -209,8 +215,10 @@ fn unplaced_row(entry: &UnplacedEntry) -> [String; 5] {
         .map(|cell| printable(cell))
 }
 
-fn damaged_row(entry: &DamagedEntry) -> [String; 4] {
-    [entry.number.to_string(), or_dash(entry.document.as_deref()), printable(&entry.state), entry.changes.to_string()]
+fn damaged_row(entry: &DamagedEntry) -> [String; 5] {
+    let kind = if entry.kind.is_empty() { "damaged".to_owned() } else { printable(&entry.kind).replace('_', " ") };
+    let (number, document) = (entry.number.to_string(), or_dash(entry.document.as_deref()));
+    [number, document, printable(&entry.state), entry.changes.to_string(), kind]
 }
 
 async fn show(number: u64, args: &ClientArgs) -> Result<(), CliError> {

@@ -11,10 +11,10 @@
 //!
 //! A commit therefore overrides a copy on replay, so the pass needs no lock that a commit waits for, apart from short
 //! updates of the index. A removal concerns only older segments, and those are gone first, so it need not be copied. A
-//! pass can end at any point, and needs about one segment of free space.
+//! pass can end at any point, and needs one segment of free space, which the [reserve](super::space) keeps.
 //!
 //! With a row, the pass also copies the rows beside it from the other old segments. That gathers a document in one entry,
-//! and lets it pack long histories.
+//! and lets it pack long histories. It frees nothing until those segments are deleted too, so it stops near a full disk.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
@@ -22,11 +22,12 @@ use std::sync::Arc;
 
 use super::entry::{ENTRY_BYTES, Entry, pack_changes, put_entries};
 use super::frame::{NewFrame, narrow};
-use super::index::Run;
+use super::index::{Index, Run, Usage};
 use super::log::Log;
 use super::read::gaps;
 use super::rows::{Group, block_of};
 use super::segment::{Segment, SegmentId};
+use super::space::Space;
 use crate::storage::error::{StorageError, full_or_failed};
 
 /// How many entries move in the index before readers and commits get a turn.
@@ -45,6 +46,27 @@ pub(super) struct Pass {
     /// Neither in the index nor in the manifest until it is complete.
     output: Option<Arc<Segment>>,
     next_id: SegmentId,
+    /// The most that copying `batch` can write, without what it gathers.
+    batch_bytes: u64,
+    read_bytes: u64,
+}
+
+/// How many segments fewer a pass would leave, if it only merged small ones.
+pub(super) fn mergeable_segments(index: &Index, space: &Space) -> usize {
+    let mut segments: Vec<&Usage> = index.usage().collect();
+    segments.sort_by_key(|usage| usage.segment.id);
+    let mut filled = None;
+    let joins_batch = |usage: &&&Usage| {
+        let joined = filled.map(|bytes: u64| bytes + weight(usage)).filter(|bytes| *bytes <= space.segment_bytes);
+        filled = Some(joined.unwrap_or_else(|| weight(usage)));
+        joined.is_some()
+    };
+    segments.iter().filter(joins_batch).count()
+}
+
+/// What a segment adds to an output. Garbage counts a little, so that a batch frees its space soon.
+fn weight(usage: &Usage) -> u64 {
+    usage.live_bytes.max(u64::from(usage.segment.end()) / 8)
 }
 
 impl Pass {
@@ -59,15 +81,28 @@ impl Pass {
             batch: Vec::new(),
             blocks: Vec::new(),
             output: None,
+            batch_bytes: 0,
+            read_bytes: 0,
         })
+    }
+
+    pub(super) const fn read_bytes(&self) -> u64 {
+        self.read_bytes
+    }
+
+    /// The size of the old segments that are left.
+    pub(super) fn remaining_bytes(&self) -> u64 {
+        self.batch.iter().chain(&self.waiting).map(|segment| u64::from(segment.end())).sum()
     }
 
     /// Does a small part of the work. Returns false once all is done. After an error, drop the pass.
     pub(super) fn step(&mut self, log: &Log) -> Result<bool, StorageError> {
+        // An output that is only a little too large stays whole. Otherwise each batch would leave a small segment.
+        let output_bytes_max = log.space().segment_bytes * 3 / 2;
         log.health.guard(|| {
             if self.batch.is_empty() {
                 self.take_batch(log);
-            } else if self.output.as_ref().is_some_and(|output| output.end() >= log.tuning.segment_bytes) {
+            } else if self.output.as_ref().is_some_and(|output| u64::from(output.end()) >= output_bytes_max) {
                 self.publish(log)?;
             } else if self.blocks.is_empty() {
                 self.publish(log)?;
@@ -79,13 +114,18 @@ impl Pass {
         })
     }
 
-    /// Takes as many segments as fill one output.
+    /// Takes as many segments as fill one output, and as the disk has room to copy.
     fn take_batch(&mut self, log: &Log) {
-        let (index, mut bytes) = (log.index().clone(), 0);
+        let index = log.index().clone();
+        let (space, free_bytes) = (Space::of(&index, &log.tuning), log.folder.free_bytes().unwrap_or(u64::MAX));
+        let (mut live_bytes, mut data_bytes) = (0, 0);
         while let Some(next) = self.waiting.pop_front_if(|next| {
-            bytes += index.usage_of(next.number).live_bytes.max(u64::from(next.end()) / 8);
-            self.batch.is_empty() || bytes <= log.tuning.segment_bytes.into()
+            live_bytes += weight(index.usage_of(next.number));
+            data_bytes += u64::from(next.end());
+            let fits = space.copy_bytes(data_bytes) <= space.compaction_bytes().max(free_bytes / 2);
+            self.batch.is_empty() || live_bytes <= space.segment_bytes && fits
         }) {
+            self.batch_bytes = space.copy_bytes(data_bytes);
             self.batch.push(next);
         }
         let numbers: BTreeSet<u32> = self.batch.iter().map(|segment| segment.number).collect();
@@ -117,14 +157,18 @@ impl Pass {
             }
         };
         let (mut frame, mut damaged, mut read_bytes) = (output.next_frame(log.tuning.step_bytes), Vec::new(), 0);
+        let needed_bytes = 2 * (self.batch_bytes + log.space().reserve_bytes());
+        let gathers = log.folder.free_bytes().is_none_or(|free_bytes| free_bytes > needed_bytes);
         while read_bytes < log.tuning.step_bytes
             && let Some((group, rows)) = self.blocks.pop()
         {
-            read_bytes += self.copy_block(log, (&group, &rows), &mut frame, &mut damaged)?;
+            read_bytes += self.copy_block(log, (&group, &rows), gathers, &mut frame, &mut damaged)?;
         }
+        self.read_bytes += read_bytes as u64;
         log.discard(&damaged)?;
         if frame.payload_bytes() > 0 {
             let frame = frame.finish();
+            log.reserve.borrow(frame.len() as u64);
             output.data.write(output.end().into(), &frame).map_err(full_or_failed)?;
             // One large sync at the end would hold up the sync of a commit.
             output.data.sync().map_err(StorageError::Failed)?;
@@ -138,14 +182,15 @@ impl Pass {
         &self,
         log: &Log,
         (group, rows): (&Group, &Range<u32>),
+        gathers: bool,
         frame: &mut NewFrame,
         damaged: &mut Vec<Run>,
     ) -> Result<usize, StorageError> {
         let is_due = |run: &Run| {
             let number = run.extent.segment;
             // A large row has an entry to itself anyway, so it waits for its own segment's turn.
-            let is_small = run.extent.bytes as usize <= 2 * ENTRY_BYTES;
-            self.inputs.contains(&number) && (is_small || self.batch.iter().any(|segment| segment.number == number))
+            let is_gathered = gathers && run.extent.bytes as usize <= 2 * ENTRY_BYTES;
+            self.inputs.contains(&number) && (is_gathered || self.batch.iter().any(|segment| segment.number == number))
         };
         let index = log.index();
         let with_segment = |run: Run| (index.segment(run.extent.segment).clone(), run);

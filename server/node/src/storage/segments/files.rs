@@ -31,6 +31,11 @@ pub trait SegmentFolder: Debug + Send + Sync {
 
     /// Makes all creations and removals durable.
     fn sync(&self) -> io::Result<()>;
+
+    /// How much more the files can grow. Without an answer, the store keeps no reserve for compaction and deletes.
+    fn free_bytes(&self) -> Option<u64> {
+        None
+    }
 }
 
 /// A file of a [`SegmentFolder`].
@@ -60,15 +65,21 @@ pub trait SegmentFile: Debug + Send + Sync {
 #[derive(Debug)]
 pub(in crate::storage) struct Directory {
     descriptor: File,
+    access: OFlags,
 }
 
 impl Directory {
     pub(in crate::storage) fn open(path: &Path) -> io::Result<Arc<Self>> {
-        Ok(Arc::new(Self { descriptor: File::open(path)? }))
+        Ok(Arc::new(Self { descriptor: File::open(path)?, access: OFlags::RDWR }))
+    }
+
+    /// Its files refuse writes.
+    pub(in crate::storage) fn open_to_read(path: &Path) -> io::Result<Arc<Self>> {
+        Ok(Arc::new(Self { descriptor: File::open(path)?, access: OFlags::RDONLY }))
     }
 
     fn open_at(&self, name: &str, flags: OFlags) -> Result<File, Errno> {
-        let flags = flags | OFlags::RDWR | OFlags::CLOEXEC;
+        let flags = flags | self.access | OFlags::CLOEXEC;
         rustix::fs::openat(&self.descriptor, name, flags, Mode::RUSR | Mode::WUSR).map(File::from)
     }
 }
@@ -105,6 +116,13 @@ impl SegmentFolder for Directory {
 
     fn sync(&self) -> io::Result<()> {
         self.descriptor.sync_all()
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
+        // Some file systems report no size at all.
+        let disk = rustix::fs::fstatvfs(&self.descriptor).ok().filter(|disk| disk.f_blocks > 0)?;
+        let blocks = if rustix::process::geteuid().is_root() { disk.f_bfree } else { disk.f_bavail };
+        Some(blocks.saturating_mul(disk.f_frsize))
     }
 }
 

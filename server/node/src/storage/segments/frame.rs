@@ -136,8 +136,8 @@ impl<'a> Window<'a> {
         Ok(is_whole.then(|| (payload, offset + narrow(frame.len()))))
     }
 
-    /// Whether any frame begins behind `offset`.
-    pub(super) fn has_frame_after(&mut self, mut offset: u32) -> Result<bool, StorageError> {
+    /// The offset of the first frame that begins behind `offset`.
+    pub(super) fn frame_after(&mut self, mut offset: u32) -> Result<Option<u32>, StorageError> {
         const ZEROS: [u8; 512] = [0; 512];
         while offset < self.limit {
             offset += 1;
@@ -146,10 +146,10 @@ impl<'a> Window<'a> {
                 offset += narrow(ZEROS.len() - 3);
             }
             if self.frame(offset)?.is_some() {
-                return Ok(true);
+                return Ok(Some(offset));
             }
         }
-        Ok(false)
+        Ok(None)
     }
 }
 

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::time::Instant;
 
 use bytes::Bytes;
 use knot_engine::storage::{Query, Table, Write};
@@ -15,17 +16,19 @@ use super::files::SegmentFolder;
 use super::frame::{HEADER_BYTES, narrow, payload_of};
 use super::health::Health;
 use super::index::{Index, Run};
-use super::loss::{damaged_records, replacements};
+use super::loss::{after_lost_commits, damaged_records, replacements};
 use super::manifest::Manifest;
 use super::read::RowReader;
 use super::recovery::Replayed;
 use super::rows::Group;
 use super::segment::{Segment, SegmentId};
+use super::space::{Reserve, Space};
 use super::{Tuning, lock};
 use crate::hooks::planted;
 use crate::storage::error::{StorageError, full_or_failed, unopened};
 use crate::storage::names::{LEAF_STATE_KEY, NODE_KEY, TRIMMED_KEY};
-use crate::storage::store::{Scan, salvaged_mark};
+use crate::storage::stats::SyncTimes;
+use crate::storage::store::Scan;
 
 /// Rows of [`Table::Meta`] that no peer can supply. The manifest has a copy of each.
 const SPARED: [&[u8]; 3] = [NODE_KEY, TRIMMED_KEY, LEAF_STATE_KEY];
@@ -52,6 +55,8 @@ pub(super) struct Log {
     pub(super) folder: Arc<dyn SegmentFolder>,
     pub(super) tuning: Tuning,
     pub(super) health: Health,
+    pub(super) reserve: Reserve,
+    pub(super) syncs: Mutex<SyncTimes>,
     writer: Mutex<Writer>,
     manifest: Mutex<Manifest>,
     index: RwLock<Index>,
@@ -81,7 +86,9 @@ impl Log {
     pub(super) fn new(replayed: Replayed, tuning: Tuning) -> Self {
         let Replayed { folder, manifest, mut index, lost, unsynced, .. } = replayed;
         let mut owed = replacements(&lost, &index, &manifest.contents.spares);
-        owed.extend(manifest.contents.has_lost_commits.then(|| cell_of(&salvaged_mark(true))));
+        if manifest.contents.has_lost_commits {
+            owed.extend(after_lost_commits(&manifest.contents, &index));
+        }
         for (group, cell) in &owed {
             index.remove(group, &cell.rows());
             if let Cell::Plain(row, value) = cell {
@@ -92,6 +99,8 @@ impl Log {
             folder,
             tuning,
             health: Health::default(),
+            reserve: Reserve::default(),
+            syncs: Mutex::default(),
             writer: Mutex::new(Writer { unsynced, owed, ..Writer::default() }),
             next_number: AtomicU32::new(narrow(manifest.contents.segments.len())),
             manifest: Mutex::new(manifest),
@@ -111,6 +120,10 @@ impl Log {
     /// Call [`Log::settle`] before saving it.
     pub(super) fn manifest(&self) -> MutexGuard<'_, Manifest> {
         lock(&self.manifest)
+    }
+
+    pub(super) fn space(&self) -> Space {
+        Space::of(&self.index(), &self.tuning)
     }
 
     /// All that commits have written since the store was opened.
@@ -139,6 +152,12 @@ impl Log {
         let cells: Vec<_> = batches.iter().flat_map(|batch| batch.iter()).map(cell_of).collect();
         let mut writer = lock(&self.writer);
         let committed = self.health.guard(|| {
+            if !cells.is_empty()
+                && let Some(free_bytes) = self.folder.free_bytes()
+                && !self.reserve.admits(&self.space(), free_bytes, size_of_commit(&cells) as u64)
+            {
+                return Err(StorageError::Full);
+            }
             if writer.is_full && !cells.is_empty() {
                 self.find_room(&mut writer)?;
             }
@@ -200,7 +219,7 @@ impl Log {
         if cells.is_empty() {
             return Ok(());
         }
-        let bytes: usize = cells.iter().map(|(_, cell)| cell.bytes().len() + WRITE_OVERHEAD_BYTES).sum();
+        let bytes = size_of_commit(&cells);
         if bytes > COMMIT_BYTES_MAX {
             return Err(StorageError::Failed(io::Error::other(format!("a commit of {bytes} bytes is too large"))));
         }
@@ -222,7 +241,8 @@ impl Log {
         drop(index);
         self.committed_bytes.fetch_add(frame.len() as u64, Ordering::Relaxed);
         if !std::mem::take(&mut writer.owed).is_empty() {
-            self.manifest().contents.has_lost_commits = false;
+            let contents = &mut self.manifest().contents;
+            (contents.has_lost_commits, contents.doubted_until) = (false, None);
         }
         Ok(())
     }
@@ -237,7 +257,11 @@ impl Log {
         }
         segment.data.write(segment.end().into(), frame).map_err(full_or_failed)?;
         planted!(self.tuning.defect, JournalUnsynced, return Ok(()));
-        segment.data.sync().map_err(StorageError::Failed)
+        // A simulation reads no clock.
+        let begun = self.tuning.commit_takes.is_none().then(Instant::now);
+        segment.data.sync().map_err(StorageError::Failed)?;
+        lock(&self.syncs).add(begun.map(|begun| begun.elapsed()).unwrap_or_default());
+        Ok(())
     }
 
     fn write_zeros(&self, writer: &mut Writer, segment: &Segment, start: u32) -> Result<(), StorageError> {
@@ -252,7 +276,7 @@ impl Log {
 
     /// Starts a segment if there is none, or if it has reached its size.
     fn active_segment(&self, writer: &mut Writer) -> Result<Arc<Segment>, StorageError> {
-        if writer.active.as_ref().is_some_and(|active| active.end() >= self.tuning.segment_bytes) {
+        if writer.active.as_ref().is_some_and(|active| u64::from(active.end()) >= self.space().segment_bytes) {
             self.end_segment(writer);
         }
         if let Some(active) = writer.active.as_ref().filter(|_| writer.is_listed) {
@@ -323,7 +347,11 @@ impl Log {
             self.copy_to_spare(Bytes::from_static(key))?;
         }
         let listed = self.health.guard(|| {
-            self.manifest().save()?;
+            let mut manifest = self.manifest();
+            let newest = due.iter().rfind(|(_, segment)| segment.id.is_written_by_commits());
+            manifest.contents.reached = manifest.contents.reached.max(newest.map(|(end, segment)| (segment.id, *end)));
+            manifest.save()?;
+            drop(manifest);
             due.iter().try_for_each(|(end, segment)| segment.list(&*self.folder, *end))
         });
         if matches!(listed, Err(StorageError::Corrupt(_))) {
@@ -365,6 +393,7 @@ impl Log {
             names.retain(|name| SegmentId::of_file(name).is_some_and(is_leftover));
             names.sort();
             names.iter().try_for_each(|name| self.folder.remove(name)).map_err(full_or_failed)?;
+            self.reserve.return_borrowed();
             if names.is_empty() { Ok(()) } else { self.folder.sync().map_err(StorageError::Failed) }
         })
     }
@@ -384,6 +413,10 @@ impl Log {
 pub(super) fn cell_of(write: &Write) -> (Group, Cell) {
     let (group, row) = Group::of(write.table, &write.key);
     (group, write.value.clone().map_or(Cell::Removed(row..row + 1), |value| Cell::Plain(row, value)))
+}
+
+fn size_of_commit(cells: &[(Group, Cell)]) -> usize {
+    cells.iter().map(|(_, cell)| cell.bytes().len() + WRITE_OVERHEAD_BYTES).sum()
 }
 
 /// Sorts by group and row, and keeps the last write to each. Every cell has one row.

@@ -8,11 +8,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use knot_engine::storage::Table;
+use knot_engine::storage::{LOST_COMMITS_KEY, Table};
 
 use super::entry::Cell;
 use super::index::{Index, Run};
 use super::log::cell_of;
+use super::manifest::Contents;
 use super::read::RowReader;
 use super::rows::{FIRST_CHANGE, Group, RECORD, VALUE, rows_in};
 use crate::storage::error::StorageError;
@@ -63,6 +64,19 @@ pub(super) fn replacements(lost: &[Run], index: &Index, spares: &BTreeMap<Bytes,
     let cell = |row: u32, value: Option<Bytes>| value.map_or(Cell::Removed(row..row + 1), |it| Cell::Plain(row, it));
     let cells = rows.into_iter().map(|((group, row), value)| (group.clone(), cell(row, value)));
     cells.chain(is_salvaged.then(|| cell_of(&salvaged_mark(true)))).collect()
+}
+
+/// The rows that record lost commits, and the spares of rows that those commits may have replaced.
+pub(super) fn after_lost_commits(contents: &Contents, index: &Index) -> Vec<(Group, Cell)> {
+    let meta = |key: &Bytes| Group::Single(Table::Meta, key.clone());
+    let is_outdated = |key: &Bytes| {
+        let position = |run: Run| (index.segment(run.extent.segment).id, run.extent.offset);
+        index.runs(&meta(key), &(RECORD..RECORD + 1)).next().is_none_or(|run| Some(position(run)) < contents.reached)
+    };
+    let spares = contents.spares.iter().filter(|(key, _)| is_outdated(key)).map(|(key, it)| (meta(key), it.clone()));
+    let doubt = contents.doubted_until.map(|until| Bytes::copy_from_slice(&until.to_be_bytes()));
+    let rows = spares.chain(doubt.map(|value| (meta(&Bytes::from_static(LOST_COMMITS_KEY)), value)));
+    rows.map(|(group, value)| (group, Cell::Plain(RECORD, value))).chain([cell_of(&salvaged_mark(true))]).collect()
 }
 
 fn with_lost_record(lost: &[Run]) -> BTreeSet<&Group> {

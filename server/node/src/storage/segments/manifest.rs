@@ -17,6 +17,10 @@ use crate::storage::names::FORMAT_VERSION;
 
 pub(in crate::storage) const COPY_NAMES: [&str; 2] = ["manifest-a", "manifest-b"];
 
+/// Stored among the spares, where release 51b150e7 keeps them without using them.
+const REACHED_KEY: &[u8] = b"manifest/reached";
+const DOUBTED_KEY: &[u8] = b"manifest/doubted";
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Contents {
     /// Seeds every checksum outside the manifest.
@@ -29,6 +33,11 @@ pub(super) struct Contents {
     pub(super) spares: BTreeMap<Bytes, Bytes>,
     /// Commits were discarded, and the row that says so is not durable yet.
     pub(super) has_lost_commits: bool,
+    /// With `has_lost_commits`: the greatest sequence number among the records that the engine must doubt.
+    pub(super) doubted_until: Option<u64>,
+    /// The segment and offset that the commits had reached at the last checkpoint, when the spares were copied. Without
+    /// it, a segment that still takes commits could lose its end unnoticed.
+    pub(super) reached: Option<(SegmentId, u32)>,
 }
 
 #[derive(Debug)]
@@ -46,21 +55,26 @@ pub(super) struct Manifest {
 impl Manifest {
     pub(super) fn create(folder: Arc<dyn SegmentFolder>) -> Result<(), StorageError> {
         let salt = getrandom::u64().map_err(|error| StorageError::Failed(io::Error::other(error.to_string())))?;
-        Self { folder, contents: Contents { salt, ..Contents::default() }, saved: None, saves: 0, next_copy: 0 }.save()
+        Self::unsaved(folder, Contents { salt, ..Contents::default() }).save()
     }
 
-    pub(super) fn read(folder: Arc<dyn SegmentFolder>) -> Result<Self, StorageError> {
+    pub(super) const fn unsaved(folder: Arc<dyn SegmentFolder>, contents: Contents) -> Self {
+        Self { folder, contents, saved: None, saves: 0, next_copy: 0 }
+    }
+
+    /// `None` if neither copy verifies.
+    pub(super) fn read(folder: Arc<dyn SegmentFolder>) -> Result<Option<Self>, StorageError> {
         let copies = [read_copy(&*folder, COPY_NAMES[0])?, read_copy(&*folder, COPY_NAMES[1])?];
         let damaged = COPY_NAMES.into_iter().zip(&copies).find(|(_, copy)| copy.is_none()).map(|(name, _)| name);
         let intact = copies.into_iter().enumerate().filter_map(|(number, copy)| Some((number, copy?)));
         let Some((number, (saves, contents))) = intact.max_by_key(|(_, (saves, _))| *saves) else {
-            return Err(StorageError::Corrupt("neither copy of the manifest verifies".to_owned()));
+            return Ok(None);
         };
         if let Some(name) = damaged {
             tracing::warn!("{name} is missing or does not verify: using the other copy");
         }
         // After a failed sync, what was just read may exist only in the page cache.
-        Ok(Self { folder, contents, saved: None, saves, next_copy: 1 - number })
+        Ok(Some(Self { folder, contents, saved: None, saves, next_copy: 1 - number }))
     }
 
     /// Does nothing if both copies are current.
@@ -114,7 +128,7 @@ fn read_copy(folder: &dyn SegmentFolder, name: &str) -> Result<Option<(u64, Cont
 }
 
 fn encode(saves: u64, contents: &Contents) -> Vec<u8> {
-    let Contents { salt, generation, segments, spares, has_lost_commits } = contents;
+    let Contents { salt, generation, segments, spares, has_lost_commits, doubted_until, reached } = contents;
     let mut out = Vec::new();
     put_number(&mut out, FORMAT_VERSION.into());
     out.extend(salt.to_le_bytes());
@@ -126,7 +140,10 @@ fn encode(saves: u64, contents: &Contents) -> Vec<u8> {
             put_number(&mut out, number.into());
         }
     }
-    for (key, value) in spares {
+    let reached = reached.map(|(id, end)| [id.generation, end].map(u32::to_le_bytes).concat());
+    let own = [(REACHED_KEY, reached), (DOUBTED_KEY, doubted_until.map(|sequence| sequence.to_le_bytes().to_vec()))];
+    let own = own.iter().filter_map(|(key, value)| Some((*key, value.as_deref()?)));
+    for (key, value) in spares.iter().map(|(key, value)| (&key[..], &value[..])).chain(own) {
         put_bytes(&mut out, key);
         put_bytes(&mut out, value);
     }
@@ -144,7 +161,14 @@ fn decode(mut rest: &[u8]) -> Option<(u64, Contents)> {
     }
     while !rest.is_empty() {
         let (key, value) = (take_bytes(&mut rest)?, take_bytes(&mut rest)?);
-        contents.spares.insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
+        if key == REACHED_KEY {
+            let [generation, end] = <[[u8; 4]; 2]>::try_from(value.as_chunks::<4>().0).ok()?.map(u32::from_le_bytes);
+            contents.reached = Some((SegmentId { generation, part: 0 }, end));
+        } else if key == DOUBTED_KEY {
+            contents.doubted_until = Some(u64::from_le_bytes(value.try_into().ok()?)).filter(|_| has_lost_commits);
+        } else {
+            contents.spares.insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
+        }
     }
     Some((saves, contents))
 }

@@ -24,6 +24,8 @@ pub(super) struct Volume {
     pub(super) fuse: Option<usize>,
     /// Changes that succeed before the disk is full.
     pub(super) room: Option<usize>,
+    /// The size of the disk. Files without a name take no space.
+    pub(super) capacity_bytes: Option<usize>,
     /// Syncs that succeed before one fails and leaves its data only cached.
     pub(super) sync_fuse: Option<usize>,
     /// Calls that get a descriptor before there are none.
@@ -50,6 +52,13 @@ fn is_used_up(left: &mut Option<usize>) -> bool {
     let is_used_up = *left == Some(0);
     *left = left.map(|left| left.saturating_sub(1));
     is_used_up
+}
+
+impl Volume {
+    fn free_bytes(&self) -> Option<usize> {
+        let used_bytes = || self.names.values().map(|file| self.files[*file].cached.len()).sum();
+        self.capacity_bytes.map(|capacity| capacity.saturating_sub(used_bytes()))
+    }
 }
 
 impl MemoryFolder {
@@ -154,6 +163,10 @@ impl SegmentFolder for MemoryFolder {
         volume.durable_names = volume.names.clone();
         Ok(())
     }
+
+    fn free_bytes(&self) -> Option<u64> {
+        self.volume().free_bytes().map(|bytes| bytes as u64)
+    }
 }
 
 #[derive(Debug)]
@@ -177,6 +190,10 @@ impl SegmentFile for MemoryFile {
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         let (mut volume, offset) = (self.folder.change()?, usize::try_from(offset).unwrap());
+        let growth = (offset + data.len()).saturating_sub(volume.files[self.number].cached.len());
+        if volume.free_bytes().is_some_and(|free_bytes| free_bytes < growth) {
+            return Err(Errno::NOSPC.into());
+        }
         let is_full = is_used_up(&mut volume.room);
         // Space can end anywhere, even within an overwrite.
         let data = if is_full { &data[..data.len() - 1 - offset % data.len()] } else { data };

@@ -96,11 +96,15 @@ impl<'a> RowReader<'a> {
         Ok(rows)
     }
 
-    /// Visits all of [`Table::Documents`] in the order of the files.
-    pub(super) fn for_each_record(&mut self, visit: RowVisitor<'_>) -> Result<(), StorageError> {
+    /// Visits the rows of [`Table::Documents`] whose extent `is_wanted`, in the order of the files.
+    pub(super) fn for_each_record(
+        &mut self,
+        is_wanted: impl Fn(&Extent) -> bool + Copy,
+        visit: RowVisitor<'_>,
+    ) -> Result<(), StorageError> {
         let index = self.index;
         let has_record = |run: &Run| matches!(run.group, Group::Document(_)) && run.rows.contains(&RECORD);
-        let mut extents: Vec<Extent> = index.runs_where(|_| true).filter(has_record).map(|run| run.extent).collect();
+        let mut extents: Vec<Extent> = index.runs_where(is_wanted).filter(has_record).map(|run| run.extent).collect();
         extents.sort_unstable();
         let mut unreadable = Vec::new();
         for extents in extents.chunk_by(|one, next| one.segment == next.segment) {
@@ -121,7 +125,11 @@ impl<'a> RowReader<'a> {
             self.damaged.extend(runs.filter(has_record).map(|run| run.part(&rows_in(Table::Documents))));
         }
         let is_document = |run: &Run| matches!(run.group, Group::Single(Table::Documents, _));
-        for run in index.singles_from(Table::Documents, &Bytes::new()).take_while(is_document) {
+        for run in index
+            .singles_from(Table::Documents, &Bytes::new())
+            .take_while(is_document)
+            .filter(|run| is_wanted(&run.extent))
+        {
             if self.read(&run)?.iter().any(|(row, record)| visit(&run.group.key(*row).1, record).is_break()) {
                 break;
             }

@@ -8,17 +8,18 @@
 //! start | end | LZ4((gap to the previous entry | head)*)
 //! ```
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use super::entry::{Head, for_each_head};
 use super::files::{SegmentFile, SegmentFolder};
 use super::frame::{HEADER_BYTES, NewFrame, Window, frame_of, hash, narrow, put_number, seed_at, take_number};
 use super::index::Extent;
-use super::lock;
+use super::{lock, salt};
 use crate::storage::error::{StorageError, full_or_failed, unopened};
 
 /// A frame of the keys file ends once its heads reach this size.
@@ -49,7 +50,7 @@ impl SegmentId {
     }
 
     /// The segment to which a file belongs.
-    pub(super) fn of_file(name: &str) -> Option<Self> {
+    pub(in crate::storage) fn of_file(name: &str) -> Option<Self> {
         let (generation, part) = name.split_once('.')?.0.split_once('-')?;
         let id = Self { generation: generation.parse().ok()?, part: part.parse().ok()? };
         (name == id.data_name() || name == id.keys_name()).then_some(id)
@@ -70,22 +71,56 @@ pub(super) struct Listed {
     pub(super) keys_end: u32,
 }
 
+/// The payload of a frame of the keys file.
+#[derive(Debug)]
+pub(super) struct Listing {
+    /// It lists the data file up to this offset.
+    pub(super) data_end: u32,
+    payload: Vec<u8>,
+}
+
+/// By the offset at which each begins in the data file.
+pub(super) type Listings = BTreeMap<u32, Listing>;
+
+impl Listing {
+    fn new(range: &Range<u32>, heads: &[u8]) -> Self {
+        let mut payload = Vec::new();
+        put_number(&mut payload, range.start.into());
+        put_number(&mut payload, range.end.into());
+        payload.extend(lz4_flex::compress_prepend_size(heads));
+        Self { data_end: range.end, payload }
+    }
+
+    /// Says that a part of the data file holds nothing.
+    pub(super) fn empty(range: &Range<u32>) -> Self {
+        Self::new(range, &[])
+    }
+
+    pub(super) fn heads(&self) -> Heads {
+        decode_heads(&self.payload).map(|(_, heads)| heads).unwrap_or_default()
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Segment {
     pub(super) id: SegmentId,
     /// Names the segment in the index, until the store closes.
     pub(super) number: u32,
     pub(super) data: Arc<dyn SegmentFile>,
+    salt: u64,
     seed: u64,
     /// The end of the last frame.
     end: AtomicU32,
     listed: Mutex<Listed>,
+    /// Recovery has replayed these in place of the data file's frames, which may be damaged.
+    substitutes: OnceLock<Listings>,
 }
 
 impl Segment {
     pub(super) fn new(id: SegmentId, number: u32, salt: u64, data: Arc<dyn SegmentFile>) -> Arc<Self> {
         let seed = hash(salt, [id.generation, id.part].map(u32::to_le_bytes).as_flattened());
-        Arc::new(Self { id, number, data, seed, end: AtomicU32::new(0), listed: Mutex::default() })
+        let (end, listed) = (AtomicU32::new(0), Mutex::default());
+        Arc::new(Self { id, number, data, salt, seed, end, listed, substitutes: OnceLock::new() })
     }
 
     pub(super) fn end(&self) -> u32 {
@@ -104,13 +139,31 @@ impl Segment {
         *lock(&self.listed) = listed;
     }
 
+    /// Call at most once, before the keys file is extended.
+    pub(super) fn set_substitutes(&self, listings: Listings) {
+        self.substitutes.get_or_init(|| listings);
+    }
+
+    /// Whether the first frame of either file verifies.
+    pub(super) fn begins_to_verify(&self, folder: &dyn SegmentFolder) -> Result<bool, StorageError> {
+        if self.window(u32::MAX)?.frame(0)?.is_some() {
+            return Ok(true);
+        }
+        let Some(keys) = folder.open(&self.id.keys_name()).map_err(unopened)? else { return Ok(false) };
+        Ok(Window::new(&*keys, !self.seed, u32::MAX)?.frame(0)?.is_some())
+    }
+
     pub(super) const fn entry_seed(&self, offset: u32) -> u64 {
         seed_at(self.seed, offset)
     }
 
     /// The frame that follows the last one.
     pub(super) fn next_frame(&self, capacity_bytes: usize) -> NewFrame {
-        NewFrame::at(self.seed, self.end(), capacity_bytes)
+        let mut frame = NewFrame::at(self.seed, self.end(), capacity_bytes);
+        if self.end() == 0 {
+            salt::put_copy(&mut frame, self.salt);
+        }
+        frame
     }
 
     pub(super) fn window(&self, limit: u32) -> Result<Window<'_>, StorageError> {
@@ -148,6 +201,27 @@ impl Segment {
         Ok(listed)
     }
 
+    /// The intact frames of the keys file behind `offset`, where [`Segment::read_keys`] has stopped.
+    pub(super) fn listings_after(
+        &self,
+        folder: &dyn SegmentFolder,
+        mut offset: u32,
+        limit: u32,
+    ) -> Result<Listings, StorageError> {
+        let mut listings = Listings::new();
+        let Some(keys) = folder.open(&self.id.keys_name()).map_err(unopened)? else { return Ok(listings) };
+        let mut window = Window::new(&*keys, !self.seed, u32::MAX)?;
+        while let Some(start) = window.frame_after(offset)?
+            && let Some((payload, end)) = window.frame(start)?
+        {
+            if let Some((range, _)) = decode_heads(payload).filter(|(range, _)| range.end <= limit) {
+                listings.insert(range.start, Listing { data_end: range.end, payload: payload.to_vec() });
+            }
+            offset = end - 1;
+        }
+        Ok(listings)
+    }
+
     /// Extends the keys file up to `end`, which must be durable.
     pub(super) fn list(&self, folder: &dyn SegmentFolder, end: u32) -> Result<(), StorageError> {
         let mut listed = self.listed();
@@ -167,8 +241,13 @@ impl Segment {
         };
         let mut window = self.window(end)?;
         while listed.data_end < end {
-            let (payload, data_end) = self.encode_heads(&mut window, listed.data_end..end)?;
-            let frame = frame_of(!self.seed, listed.keys_end, &payload);
+            let (start, encoded) = (listed.data_end, &mut None);
+            let Listing { data_end, ref payload } =
+                *match self.substitutes.get().and_then(|all| all.range(start..).next()) {
+                    Some((at, substitute)) if *at == start => substitute,
+                    next => &*encoded.insert(self.encode_heads(&mut window, start..next.map_or(end, |(at, _)| *at))?),
+                };
+            let frame = frame_of(!self.seed, listed.keys_end, payload);
             keys.write(listed.keys_end.into(), &frame).map_err(full_or_failed)?;
             listed = Listed { data_end, keys_end: listed.keys_end + narrow(frame.len()) };
         }
@@ -177,13 +256,16 @@ impl Segment {
         Ok(())
     }
 
-    /// Lists the first frames of `range`, and returns where they end.
-    fn encode_heads(&self, window: &mut Window<'_>, range: Range<u32>) -> Result<(Vec<u8>, u32), StorageError> {
+    /// Lists the first frames of `range`.
+    fn encode_heads(&self, window: &mut Window<'_>, range: Range<u32>) -> Result<Listing, StorageError> {
         let (mut heads, mut offset, mut entry_end) = (Vec::new(), range.start, range.start);
         while offset < range.end && heads.len() < HEADS_BYTES {
             let damaged = || StorageError::Corrupt(format!("a commit in {} does not verify", self.id.data_name()));
             let (payload, next) = window.frame(offset)?.ok_or_else(damaged)?;
             let list = |at: u32, head: Head, bytes: &[u8]| {
+                if salt::is_copy(&head.group) {
+                    return;
+                }
                 let start = offset + narrow(HEADER_BYTES) + at;
                 put_number(&mut heads, (start - entry_end).into());
                 heads.extend_from_slice(bytes);
@@ -192,11 +274,7 @@ impl Segment {
             for_each_head(payload, list).then_some(()).ok_or_else(damaged)?;
             offset = next;
         }
-        let mut payload = Vec::new();
-        put_number(&mut payload, range.start.into());
-        put_number(&mut payload, offset.into());
-        payload.extend(lz4_flex::compress_prepend_size(&heads));
-        Ok((payload, offset))
+        Ok(Listing::new(&(range.start..offset), &heads))
     }
 }
 

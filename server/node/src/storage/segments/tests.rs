@@ -4,6 +4,11 @@
 //! 2. After any crash it holds every acknowledged commit, no refused one, and all or nothing of one that failed.
 //! 3. Damage to one file removes rows and says so. It never brings back an older row, and a document without its
 //!    record still shows where its changes ended.
+//!
+//! [`losses`] has the laws for damage to several files, and [`space`] those of compaction and a full disk.
+
+mod losses;
+mod space;
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -327,7 +332,7 @@ fn meta_keys(store: &SegmentStore) -> String {
 }
 
 #[test]
-fn damage_before_a_checkpoint_costs_the_later_commits_and_is_not_taken_for_a_torn_write() {
+fn damage_before_a_checkpoint_costs_that_commit_and_is_not_taken_for_a_torn_write() {
     let folder = MemoryFolder::default();
     let store = open_idle(&folder);
     for key in ["a", "b", "c"] {
@@ -339,7 +344,7 @@ fn damage_before_a_checkpoint_costs_the_later_commits_and_is_not_taken_for_a_tor
     flip(&damaged, b"this is b");
     assert!(matches!(open(&damaged), Err(StorageError::Corrupt(_))));
     drop(SegmentStore::simulated(Arc::new(damaged.clone()), true, None).unwrap());
-    assert_eq!(meta_keys(&open(&damaged).unwrap()), "a driver/salvaged");
+    assert_eq!(meta_keys(&open(&damaged).unwrap()), "a c driver/salvaged lost");
     assert!(
         matches!(flip(&folder, b"this is b"), name if store.log.checkpoint().unwrap_err().to_string().contains(&name))
     );
@@ -356,20 +361,6 @@ fn a_last_commit_that_a_checkpoint_has_found_damaged_is_not_taken_for_a_torn_wri
     flip(&folder, b"the latest");
     assert!(matches!(store.log.checkpoint(), Err(StorageError::Corrupt(_))));
     assert!(matches!(open(&folder.after_kill()), Err(StorageError::Corrupt(_))));
-}
-
-#[test]
-fn a_store_whose_older_commits_are_lost_without_a_trace_is_refused() {
-    let folder = MemoryFolder::default();
-    for value in ["the oldest", "the newest", "elsewhere"] {
-        let store = open(&folder).unwrap();
-        store.commit(&[&[put(Table::Meta, &value[..3], value)]]).unwrap();
-        store.close().unwrap();
-    }
-    let name = flip(&folder, b"the newest");
-    folder.remove(&name.replace("data", "keys")).unwrap();
-    let opened = SegmentStore::simulated(Arc::new(folder), true, None);
-    assert!(matches!(opened, Err(StorageError::Corrupt(why)) if why.contains(&name)));
 }
 
 #[test]

@@ -88,14 +88,13 @@ impl TreeFiles {
         let mut options = OpenOptions::new();
         let opened = options.read(true).write(true).create(true).truncate(true).mode(0o600).open(&new_path);
         let file = opened.map_err(|error| no_space_or(error, |error| unavailable(&new_path, error)))?;
-        // If root runs `knot downgrade`, the server's user must still own the data.
+        // If root restores or downgrades, the server's user must still own the data.
         if rustix::process::geteuid().is_root()
-            && let Ok(present) = fs::metadata(self.folder.path().join(FILE_NAME))
+            && let Ok(owner) =
+                fs::metadata(self.folder.path().join(FILE_NAME)).or_else(|_| fs::metadata(self.folder.path()))
         {
-            let owned = std::os::unix::fs::fchown(&file, Some(present.uid()), Some(present.gid()));
-            owned.unwrap_or_else(
-                |error| tracing::warn!(%error, "cannot give the new data file the owner of the old one"),
-            );
+            let owned = std::os::unix::fs::fchown(&file, Some(owner.uid()), Some(owner.gid()));
+            owned.unwrap_or_else(|error| tracing::warn!(%error, "cannot give the new data file its owner"));
         }
         Ok(Arc::new(DataFile::new(file, self.steps.clone())))
     }

@@ -11,7 +11,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use knot_engine::storage::{Query, Table, Write};
+use knot_engine::storage::{LOST_COMMITS_KEY, Query, Table, Write};
 use redb::{ReadableDatabase, StorageBackend};
 
 use super::backend::Watched;
@@ -114,6 +114,15 @@ impl TreeStore {
                 );
                 files.folder.set_aside(&[FILE_NAME])?;
                 files.create_data_file()?;
+                if !files.folder.accepts_loss() {
+                    // The engine then reports the loss of each scope that no peer holds.
+                    let value = Some(Bytes::from_static(&[0; size_of::<u64>()]));
+                    RedbStorage::open_in(files)?.commit(&[&[Write {
+                        table: Table::Meta,
+                        key: LOST_COMMITS_KEY.into(),
+                        value,
+                    }]])?;
+                }
             }
             Err(error) => return Err(error),
         }

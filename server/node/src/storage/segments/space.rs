@@ -1,0 +1,106 @@
+//! How much of the disk a store takes, and the reserve that lets it empty a full one.
+//!
+//! ```text
+//! | segments | free for all commits | for deletes | for compaction |
+//! ```
+//!
+//! The first commit that does not fit into its part is refused, and the store is then *short*. Its engine now writes only
+//! deletes, trims and purges, and those may use the next part. No commit may use the last part: it is as large as the
+//! largest segment, so a compaction can always copy one segment and then delete it.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use super::Tuning;
+use super::index::{Index, Usage};
+
+/// Beyond their smallest size, segments have this share of the store. That keeps the reserve of a small store small.
+const SEGMENT_SHARE: u64 = 8;
+
+/// The space that the segments take.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Space {
+    pub(super) live_bytes: u64,
+    pub(super) garbage_bytes: u64,
+    /// The size at which a new segment ends.
+    pub(super) segment_bytes: u64,
+    largest_bytes: u64,
+}
+
+impl Space {
+    pub(super) fn of(index: &Index, tuning: &Tuning) -> Self {
+        let mut space = Self::default();
+        for Usage { segment, live_bytes, .. } in index.usage() {
+            space.live_bytes += live_bytes;
+            space.garbage_bytes += u64::from(segment.end()).saturating_sub(*live_bytes);
+            space.largest_bytes = space.largest_bytes.max(segment.end().into());
+        }
+        let share = (space.live_bytes + space.garbage_bytes) / SEGMENT_SHARE;
+        Self { segment_bytes: share.clamp(tuning.segment_bytes_min.into(), tuning.segment_bytes.into()), ..space }
+    }
+
+    /// What a compaction may need to copy segments of this size: their rows, a keys file and a longer manifest.
+    pub(super) const fn copy_bytes(&self, data_bytes: u64) -> u64 {
+        data_bytes + data_bytes / 4 + self.segment_bytes / 8
+    }
+
+    pub(super) const fn compaction_bytes(&self) -> u64 {
+        self.copy_bytes(self.largest_bytes)
+    }
+
+    const fn deletes_bytes(&self) -> u64 {
+        self.segment_bytes / 4
+    }
+
+    pub(super) const fn reserve_bytes(&self) -> u64 {
+        self.compaction_bytes() + self.deletes_bytes()
+    }
+
+    /// Under load, a compaction waits for this. It then writes at most two bytes for each that it frees.
+    pub(super) const fn has_much_garbage(&self, tuning: &Tuning) -> bool {
+        self.garbage_bytes > self.live_bytes / 2 + tuning.garbage_bytes
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Reserve {
+    is_short: AtomicBool,
+    /// What a compaction has copied from segments that it has yet to delete.
+    borrowed_bytes: AtomicU64,
+}
+
+impl Reserve {
+    pub(super) fn is_short(&self) -> bool {
+        self.is_short.load(Ordering::Relaxed)
+    }
+
+    /// Whether a commit of this size may be written.
+    pub(super) fn admits(&self, space: &Space, free_bytes: u64, commit_bytes: u64) -> bool {
+        let kept_bytes = if self.is_short() { space.compaction_bytes() } else { space.reserve_bytes() };
+        let fits = self.usable(space, free_bytes) >= kept_bytes + commit_bytes;
+        self.is_short.fetch_or(!fits, Ordering::Relaxed);
+        fits
+    }
+
+    /// Ends a shortage once there is room for more than a few commits. Returns whether it has.
+    pub(super) fn recover(&self, space: &Space, free_bytes: u64) -> bool {
+        self.spare_bytes(space, free_bytes) >= space.deletes_bytes() && self.is_short.swap(false, Ordering::Relaxed)
+    }
+
+    /// What all commits may still use.
+    pub(super) fn spare_bytes(&self, space: &Space, free_bytes: u64) -> u64 {
+        self.usable(space, free_bytes).saturating_sub(space.reserve_bytes())
+    }
+
+    pub(super) fn borrow(&self, bytes: u64) {
+        self.borrowed_bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    pub(super) fn return_borrowed(&self) {
+        self.borrowed_bytes.store(0, Ordering::Relaxed);
+    }
+
+    /// A compaction's use of its own part takes nothing from commits.
+    fn usable(&self, space: &Space, free_bytes: u64) -> u64 {
+        free_bytes.saturating_add(self.borrowed_bytes.load(Ordering::Relaxed).min(space.compaction_bytes()))
+    }
+}

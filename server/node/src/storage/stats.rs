@@ -1,0 +1,49 @@
+//! What a store tells operators about itself.
+
+use std::time::Duration;
+
+/// The figures of an open store. Counts begin when it is opened.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default)]
+pub struct StoreStats {
+    /// An estimate of what a compaction would keep.
+    pub live_bytes: u64,
+    pub garbage_bytes: u64,
+    pub segments: usize,
+    /// On the disk, if it tells.
+    pub free_bytes: Option<u64>,
+    /// The part of the free space that is kept for compaction and deletes.
+    pub reserve_bytes: u64,
+    pub compactions: u64,
+    pub failed_compactions: u64,
+    /// While one runs or is requested: the size of the segments that it has finished, and of all.
+    pub compacting: Option<(u64, u64)>,
+    /// The data has an earlier format, and the other figures are zero.
+    pub is_converting: bool,
+    pub failed_conversions: u64,
+    pub syncs: SyncTimes,
+}
+
+/// How long the syncs of commits have taken.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default)]
+pub struct SyncTimes {
+    /// The syncs up to each of [`SyncTimes::BOUNDS_US`] and above the bound before it, and then the slower ones.
+    pub counts: [u64; Self::BOUNDS_US.len() + 1],
+    pub total: Duration,
+    pub longest: Duration,
+}
+
+impl SyncTimes {
+    pub const BOUNDS_US: [u32; 10] = [250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 100_000, 500_000, 2_500_000];
+
+    #[must_use]
+    pub fn count(&self) -> u64 {
+        self.counts.iter().sum()
+    }
+
+    pub(super) fn add(&mut self, took: Duration) {
+        self.counts[Self::BOUNDS_US.partition_point(|bound| u128::from(*bound) < took.as_micros())] += 1;
+        (self.total, self.longest) = (self.total + took, self.longest.max(took));
+    }
+}

@@ -1,0 +1,81 @@
+//! Pipes a finished backup to the operator's command.
+
+use std::fs::File;
+use std::io;
+use std::path::Path;
+use std::process::{ExitStatus, Stdio};
+use std::time::Duration;
+
+use rustix::process::{Pid, Signal, kill_process_group};
+use tokio::io::AsyncReadExt;
+use tokio::process::{ChildStderr, Command};
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+/// Holds the backup's file name. The name has no `KNOT_` in front, which `knot` would take for an unknown setting.
+const NAME_VARIABLE: &str = "BACKUP_NAME";
+/// Of the end of the command's standard error.
+const MESSAGE_BYTES_MAX: usize = 300;
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum PipeError {
+    #[error("cannot run the command: {0}")]
+    Io(#[from] io::Error),
+    #[error("the command failed ({0}): {1}")]
+    Failed(ExitStatus, String),
+    #[error("the command has not read the whole backup: {0}")]
+    Unread(io::Error),
+    #[error("the command did not end within {0:?}")]
+    TimedOut(Duration),
+}
+
+/// Ends all processes of the command, also when the server stops. None of them may take a part for the whole.
+struct Group(Pid);
+
+impl Drop for Group {
+    fn drop(&mut self) {
+        let _ = kill_process_group(self.0, Signal::KILL);
+    }
+}
+
+pub(super) async fn pipe(backup: &Path, line: &str, limit: Duration) -> Result<(), PipeError> {
+    let (mut file, (reader, mut writer)) = (File::open(backup)?, io::pipe()?);
+    let mut child = Command::new("/bin/sh")
+        .args(["-c", line])
+        .env(NAME_VARIABLE, backup.file_name().unwrap_or_default())
+        .stdin(reader)
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .process_group(0)
+        .spawn()?;
+    let pid = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)).expect("a new child has an id");
+    let (group, stderr) = (Group(pid), child.stderr.take().expect("it is piped"));
+    let copy = spawn_blocking(move || {
+        io::copy(&mut file, &mut writer).inspect_err(|error| {
+            // The end of the input would look like the end of the backup.
+            if error.kind() != io::ErrorKind::BrokenPipe {
+                let _ = kill_process_group(pid, Signal::KILL);
+            }
+        })
+    });
+    let wait = async move {
+        let status = child.wait().await;
+        drop(group);
+        status
+    };
+    let ended = timeout(limit, async { tokio::join!(wait, last_words(stderr), copy) }).await;
+    let (status, message, copied) = ended.map_err(|_| PipeError::TimedOut(limit))?;
+    match (status?, copied.map_err(io::Error::other)?) {
+        (_, Err(error)) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),
+        (status, _) if !status.success() => Err(PipeError::Failed(status, message)),
+        (_, copied) => copied.map(drop).map_err(PipeError::Unread),
+    }
+}
+
+async fn last_words(mut stderr: ChildStderr) -> String {
+    let mut bytes = Vec::with_capacity(4 << 10);
+    while stderr.read_buf(&mut bytes).await.is_ok_and(|read| read > 0) {
+        bytes.drain(..bytes.len().saturating_sub(MESSAGE_BYTES_MAX));
+    }
+    String::from_utf8_lossy(&bytes).split_whitespace().collect::<Vec<_>>().join(" ")
+}

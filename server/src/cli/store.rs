@@ -1,0 +1,163 @@
+//! `knot store`.
+
+mod survey;
+
+use std::io::{self, IsTerminal, Write};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use hyper::Method;
+use indicatif::{DecimalBytes, ProgressBar, ProgressStyle};
+use knot_api::store::StoreStatus;
+use knot_domain::accounts::OWN_COLLECTIONS;
+use knot_domain::backup::BackupWriter;
+use knot_engine::archive::ArchiveEntry;
+use knot_engine::documents::{DocumentId, Scope};
+use serde_json::{Value, json};
+
+use self::survey::{Folder, Survey};
+use super::backup::files::{failure, is_standard, write_to};
+use super::client::{Ask, Client, ClientArgs};
+use super::error::CliError;
+use super::output::print;
+use super::typed::{get, receive};
+use crate::backups::{encryption, read_passphrase};
+
+pub(super) const EXAMPLES: &str = "EXAMPLES:
+  knot store check knot-data
+  knot store salvage knot-data --backup rescued.backup
+  knot store salvage knot-data/segments.damaged-1 --export rescued.jsonl
+  knot store compact
+`check` and `salvage` never change the folder. They exit with 1 if anything is doubtful or lost.";
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+#[derive(Debug, Subcommand)]
+pub(super) enum StoreCommand {
+    /// Say which documents in a folder are intact, doubtful and lost
+    #[command(after_help = EXAMPLES)]
+    Check {
+        /// A stopped server's data folder, a copy of one, or a folder of segments
+        folder: PathBuf,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Write what is left in a folder to a backup or an export
+    #[command(after_help = EXAMPLES)]
+    Salvage(SalvageArgs),
+    /// Have a running server return the space of its garbage, and wait for that
+    #[command(after_help = EXAMPLES)]
+    Compact(ClientArgs),
+}
+
+#[derive(Debug, Args)]
+pub(super) struct SalvageArgs {
+    /// A stopped server's data folder, a copy of one, or a folder of segments
+    folder: PathBuf,
+    /// Write a backup, with history and accounts; - for standard output
+    #[arg(long, value_name = "FILE", required_unless_present = "export", conflicts_with = "export")]
+    backup: Option<PathBuf>,
+    /// Write JSON Lines, as `knot doc export --all` does; - for standard output
+    #[arg(long, value_name = "FILE")]
+    export: Option<PathBuf>,
+    /// Leave out the documents that a lost write may have changed or deleted
+    #[arg(long)]
+    skip_doubtful: bool,
+    /// Encrypt the backup with this passphrase
+    #[arg(long, value_name = "FILE", conflicts_with = "export")]
+    passphrase_file: Option<PathBuf>,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+pub(super) fn run(command: StoreCommand) -> Result<(), CliError> {
+    match command {
+        StoreCommand::Check { folder, json } => {
+            let survey = Folder::open(&folder)?.survey(false, &mut |_, _| Ok(()))?;
+            print(survey.report(json))?;
+            verdict(&survey)
+        }
+        StoreCommand::Salvage(args) => salvage(&args),
+        StoreCommand::Compact(client) => super::block_on(compact(&client)),
+    }
+}
+
+fn salvage(args: &SalvageArgs) -> Result<(), CliError> {
+    let Some(file) = args.backup.as_deref().or(args.export.as_deref()) else { unreachable!("clap requires one") };
+    let folder = Folder::open(&args.folder)?;
+    check_output(file, &folder, args.backup.is_some())?;
+    let passphrase = args.passphrase_file.as_deref().map(read_passphrase).transpose().map_err(failure)?;
+    let mut survey = Survey::default();
+    write_to(file, |to| {
+        if args.backup.is_some() {
+            let encryption = encryption(passphrase).map_err(failure)?;
+            let mut backup = BackupWriter::new(to, &folder.manifest()?, encryption).map_err(failure)?;
+            survey = folder.survey(args.skip_doubtful, &mut |entry, _| backup.push(entry).map_err(failure))?;
+            return backup.finish().map(drop).map_err(failure);
+        }
+        let mut to = io::BufWriter::new(to);
+        survey = folder.survey(args.skip_doubtful, &mut |entry, value| match (entry, value) {
+            (ArchiveEntry::Document(document), Some(value)) => export(&mut to, document.id(), value).map_err(failure),
+            _ => Ok(()),
+        })?;
+        to.flush().map_err(failure)
+    })?;
+    if is_standard(file) {
+        eprintln!("{}", survey.report(args.json));
+    } else {
+        print(survey.report(args.json))?;
+    }
+    verdict(&survey)
+}
+
+/// The output may be the only rescue of an earlier attempt, and the input must not change.
+fn check_output(file: &Path, folder: &Folder, is_binary: bool) -> Result<(), CliError> {
+    let parent = std::path::absolute(file).ok().and_then(|file| file.parent()?.canonicalize().ok());
+    let problem = if is_standard(file) {
+        (is_binary && io::stdout().is_terminal()).then_some("is a terminal, and a backup is binary; name a file")
+    } else if parent.is_some() && parent == folder.path().canonicalize().ok() {
+        Some("is among the segments; choose another folder")
+    } else {
+        file.exists().then_some("exists; choose another name")
+    };
+    problem.map_or(Ok(()), |problem| Err(CliError::Usage(format!("{} {problem}", file.display()))))
+}
+
+fn export(to: &mut impl Write, id: &DocumentId, value: &Value) -> io::Result<()> {
+    if id.collection().starts_with(OWN_COLLECTIONS) {
+        return Ok(());
+    }
+    let zone = if let Scope::Zone(zone) = id.scope() { format!("\"zone\":{},", json!(&**zone)) } else { String::new() };
+    writeln!(to, "{{{zone}\"collection\":{},\"key\":{},\"value\":{value}}}", json!(id.collection()), json!(id.key()))
+}
+
+fn verdict(survey: &Survey) -> Result<(), CliError> {
+    if survey.is_whole() { Ok(()) } else { Err(CliError::Unwell) }
+}
+
+async fn compact(args: &ClientArgs) -> Result<(), CliError> {
+    let client = Client::for_one_server(args)?;
+    let before = receive::<StoreStatus>(&client, Ask::new(Method::POST, "/api/store/compact".to_owned())).await?;
+    let style = ProgressStyle::with_template("{wide_bar} {decimal_bytes} of {decimal_total_bytes} in {elapsed}");
+    let bar = ProgressBar::no_length().with_style(style.map_err(failure)?);
+    let after = loop {
+        let status = get::<StoreStatus>(&client, "/api/store").await?;
+        let Some(progress) = &status.compaction else { break status };
+        bar.set_length(progress.total_bytes);
+        bar.set_position(progress.done_bytes);
+        // Under load, the next compaction begins at once. One that was already running is not the requested one.
+        if status.compactions > before.compactions + u64::from(before.compaction.is_some()) {
+            break status;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    };
+    bar.finish_and_clear();
+    if after.compactions <= before.compactions || after.failed_compactions > before.failed_compactions {
+        return Err(failure("the compaction did not finish; the server's log says why"));
+    }
+    let [from, to] = [&before, &after].map(|status| DecimalBytes(status.live_bytes + status.garbage_bytes));
+    after.print_or(args, format_args!("compacted {from} to {to}"))
+}

@@ -1,0 +1,157 @@
+//! Sorts the documents in a folder of segments into intact, doubtful and lost ones.
+
+use std::fmt::Write;
+use std::fs;
+use std::ops::ControlFlow;
+use std::path::Path;
+use std::time::UNIX_EPOCH;
+
+use knot_domain::backup::Manifest;
+use knot_engine::archive::{self, ArchiveEntry, Salvaged};
+use knot_engine::documents::{AutomergeDocument, DocumentId, Scope};
+use knot_engine::{Query, Recovered, Table};
+use knot_node::storage::{NODE_KEY, OfflineStore, StorageError, read_meta};
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use crate::cli::backup::files::failure;
+use crate::cli::error::CliError;
+use crate::cli::output::printable;
+
+/// For each of doubtful and lost.
+const NAMES_MAX: usize = 1_000;
+const NAMES_SHOWN: usize = 10;
+
+/// Receives each entry for a backup, and the value if it is a live document.
+type Visitor<'a> = &'a mut dyn FnMut(&ArchiveEntry, Option<&Value>) -> Result<(), CliError>;
+
+pub(super) struct Folder(OfflineStore);
+
+/// Documents include system records. Tombstones count only if they are lost.
+#[derive(Debug, Default, Serialize)]
+pub(super) struct Survey {
+    intact: u64,
+    doubtful: u64,
+    lost: u64,
+    /// Commits are lost, so more documents may be.
+    more_may_be_lost: bool,
+    doubtful_names: Vec<String>,
+    lost_names: Vec<String>,
+    problems: Vec<String>,
+}
+
+impl Folder {
+    pub(super) fn open(path: &Path) -> Result<Self, CliError> {
+        OfflineStore::open(path).map(Self).map_err(|error| {
+            if let StorageError::Corrupt(why) = error {
+                // The error's own text advises a start without the data.
+                failure(why)
+            } else if matches!(error, StorageError::Locked { .. }) {
+                failure(format!("{error}; stop it, or run `knot backup create`"))
+            } else {
+                failure(error)
+            }
+        })
+    }
+
+    /// The folder that holds the segments.
+    pub(super) fn path(&self) -> &Path {
+        &self.0.path
+    }
+
+    /// The backup has the time of the newest file, and the zone of the documents.
+    pub(super) fn manifest(&self) -> Result<Manifest, CliError> {
+        let (storage, mut zone) = (self.0.storage(), "unknown".to_owned());
+        let mut find_zone = |key: &[u8], value: &[u8]| {
+            let id = Recovered::document_id(key, value);
+            let Some(Scope::Zone(name)) = id.as_ref().map(DocumentId::scope) else { return ControlFlow::Continue(()) };
+            zone = name.to_string();
+            ControlFlow::Break(())
+        };
+        storage.for_each_document(&mut find_zone).map_err(failure)?;
+        let mut recovered = Recovered::new(false);
+        if let Some(node) = read_meta(storage, NODE_KEY).map_err(failure)? {
+            recovered.push(Table::Meta, NODE_KEY, &node).map_err(failure)?;
+        }
+        let files = fs::read_dir(self.path()).map_err(failure)?.flatten();
+        let newest =
+            files.filter_map(|file| file.metadata().ok()?.modified().ok()?.duration_since(UNIX_EPOCH).ok()).max();
+        let created_ms = newest.and_then(|since| since.as_millis().try_into().ok()).unwrap_or(0);
+        Ok(Manifest::of_salvage(created_ms, zone, recovered.cluster().map(|id| id.to_string()).unwrap_or_default()))
+    }
+
+    /// Rebuilds each document from its changes.
+    pub(super) fn survey(&self, skips_doubtful: bool, visit: Visitor<'_>) -> Result<Survey, CliError> {
+        let Self(store) = self;
+        let more_may_be_lost = store.doubted_until.is_some();
+        let mut survey = Survey { more_may_be_lost, problems: store.problems.clone(), ..Survey::default() };
+        let snapshot = store.storage().snapshot().map_err(failure)?;
+        let scan = |query: &Query| snapshot.scan(query).map(|scan| scan.entries).map_err(failure);
+        archive::salvage(&scan, store.doubted_until, &mut |found| {
+            let (entry, is_doubtful) = match found {
+                Salvaged::Certain(entry) => (entry, false),
+                Salvaged::Doubtful(document) => (ArchiveEntry::Document(document), true),
+                Salvaged::LostCommits => {
+                    survey.more_may_be_lost = true;
+                    return Ok(());
+                }
+            };
+            let (entry, value) = rebuilt(entry);
+            survey.count(&entry, is_doubtful);
+            let is_skipped = is_doubtful && skips_doubtful && matches!(entry, ArchiveEntry::Document(_));
+            if is_skipped { Ok(()) } else { visit(&entry, value.as_ref()) }
+        })?;
+        Ok(survey)
+    }
+}
+
+/// Rows that verify one by one can still be left from different versions of a document's log.
+fn rebuilt(entry: ArchiveEntry) -> (ArchiveEntry, Option<Value>) {
+    let ArchiveEntry::Document(document) = &entry else { return (entry, None) };
+    match (!document.is_deleted()).then(|| document.value::<AutomergeDocument>()) {
+        Some(None) => (ArchiveEntry::Damaged(Some(document.id().clone())), None),
+        value => (entry, value.flatten()),
+    }
+}
+
+impl Survey {
+    fn count(&mut self, entry: &ArchiveEntry, is_doubtful: bool) {
+        let name =
+            |names: &mut Vec<String>, id: &DocumentId| names.extend((names.len() < NAMES_MAX).then(|| id.to_string()));
+        if let ArchiveEntry::Damaged(id) = entry {
+            self.lost += 1;
+            id.iter().for_each(|id| name(&mut self.lost_names, id));
+        } else if let ArchiveEntry::Document(document) = entry
+            && !document.is_deleted()
+        {
+            *if is_doubtful { &mut self.doubtful } else { &mut self.intact } += 1;
+            if is_doubtful {
+                name(&mut self.doubtful_names, document.id());
+            }
+        }
+    }
+
+    pub(super) fn is_whole(&self) -> bool {
+        self.doubtful == 0 && self.lost == 0 && !self.more_may_be_lost && self.problems.is_empty()
+    }
+
+    pub(super) fn report(&self, as_json: bool) -> String {
+        if as_json {
+            return json!(self).to_string();
+        }
+        let mut text =
+            format!("{} documents are intact, {} doubtful and {} lost", self.intact, self.doubtful, self.lost);
+        if self.more_may_be_lost {
+            text.push_str("\nwrites are lost: they may have changed the doubtful documents, and created others");
+        }
+        let lists = [("problem", &self.problems), ("doubtful", &self.doubtful_names), ("lost", &self.lost_names)];
+        for (label, lines) in lists {
+            // Writing to a string cannot fail.
+            let _ = lines.iter().take(NAMES_SHOWN).try_for_each(|line| write!(text, "\n{label}: {}", printable(line)));
+            if lines.len() > NAMES_SHOWN {
+                let _ = write!(text, "\n{label}: more, which --json lists");
+            }
+        }
+        text
+    }
+}

@@ -53,7 +53,7 @@ pub(super) struct Edits {
     /// No edit said anything about the deadline.
     #[serde(skip)]
     pub(super) keeps_deadline: bool,
-    /// This node's actors whose changes were dropped, or the record of whose replay was.
+    /// This node's actors that have lost changes, or the record of a replay.
     #[serde(skip)]
     pub(super) late_actors: Vec<u128>,
 }

@@ -11,7 +11,7 @@ use super::segments::{COPY_NAMES, Directory, Replayed, SegmentId, SegmentStore, 
 use super::store::Storage;
 use super::tree::stored_format;
 
-/// The intact rows of a store, and what is known of the others.
+/// The intact rows of a store, and its losses.
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct OfflineStore {

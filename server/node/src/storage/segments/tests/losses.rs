@@ -41,6 +41,15 @@ fn damage_files(folder: &MemoryFolder, random: &mut Random) -> BTreeSet<String> 
     damaged
 }
 
+/// An unfinished compaction can have moved the file's rows into a pack, where the test cannot see them.
+fn may_be_hit(name: &str, damaged: &BTreeSet<String>) -> bool {
+    let is_its_output = |output: &String| {
+        let (generation, part) = output.split_once('-').unwrap();
+        part.ends_with(".data") && part != "0000.data" && name <= format!("{generation}-0000.data").as_str()
+    };
+    damaged.contains(name) || damaged.iter().any(is_its_output)
+}
+
 /// Each readable row, and whether it is doubtful.
 fn rows_of(replayed: &Replayed) -> Vec<((Table, Bytes), Bytes, bool)> {
     let (mut reader, mut rows) = (read::RowReader::new(&replayed.index), Vec::new());
@@ -80,7 +89,7 @@ fn damage_to_any_files_costs_only_their_rows_and_leaves_no_older_row_undoubted()
                 outdated += usize::from(!is_current);
             }
             for (key, holders) in &places {
-                let is_untouched = !holders.is_empty() && holders.iter().all(|name| !damaged.contains(*name));
+                let is_untouched = !holders.is_empty() && holders.iter().all(|name| !may_be_hit(name, &damaged));
                 assert!(current.contains(key) || !is_untouched, "{what}: {key:?} is lost");
             }
             let is_same = current.len() == model.len() && rows.len() == model.len();

@@ -115,7 +115,9 @@ fn assert_stays_accepted(folder: &MemoryFolder, random: &mut Random, what: &str)
     assert!(contents(&open(&folder.after_power_cut(random)).expect(what)) == found, "{what}");
     cut.volume().fuse = Some(below(random, 25));
     drop(accept(&cut));
-    assert_eq!(is_marked(&contents(&accept(&cut.after_power_cut(random)).expect(what))), is_marked(&found), "{what}");
+    // The cut can add a doubt: it may tear a damaged keys file whose later frames had stood in for damaged data.
+    let after_cut = contents(&accept(&cut.after_power_cut(random)).expect(what));
+    assert!(is_marked(&after_cut) || !is_marked(&found), "{what}: the doubt is forgotten");
 }
 
 #[test]

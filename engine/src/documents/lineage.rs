@@ -1,6 +1,7 @@
 //! What a replay must know about a document besides its value.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -27,6 +28,9 @@ pub struct Lineage {
     pub(crate) keys: BTreeMap<KeyHash, EditHash>,
     /// The requests since the snapshot that have inserted an array element which is now removed, with their changes.
     pub(crate) undone: BTreeMap<KeyHash, (ActorBytes, u64)>,
+    /// The fields and arrays that each request since the snapshot has written or removed, as JSON pointers. It is
+    /// empty before [`Document::watch_increments`](super::Document::watch_increments).
+    pub(crate) written: BTreeMap<KeyHash, BTreeSet<Arc<str>>>,
     /// The increments among the requests, as far as the document remembers them.
     pub(crate) increments: BTreeMap<KeyHash, Incremented>,
     /// Those without a key since [`Document::watch_increments`](super::Document::watch_increments), by their changes.

@@ -415,6 +415,31 @@ fn a_retry_after_the_replay_counts_once() {
 }
 
 #[test]
+fn a_retry_carries_out_a_listed_request_and_not_a_replayed_one_of_the_same_run() {
+    let (mut cluster, ann) = (Cluster::new(2), named("ann"));
+    let once = |cluster: &mut Cluster, node: usize, operation: &Value| {
+        let request = EditRequest::new(ann.clone(), Edit::JsonPatch(json!([operation])));
+        let key = IdempotencyKey::new(operation.to_string().as_bytes());
+        cluster.nodes[node].engine.edit_once(request, None, key, Wall(1), cluster.now);
+        cluster.run(0);
+    };
+    let append = |path: &str, value: Value| json!({"op": "add", "path": format!("{path}/-"), "value": value});
+    cluster.patch(0, &ann, json!({"a": {"orders": [], "notes": []}, "f": 0}));
+    cluster.partition(&[1]);
+    let late =
+        [append("/a/orders", json!({"n": 1})), append("/a/notes", json!(1)), json!({"op": "remove", "path": "/f"})];
+    late.iter().for_each(|operation| once(&mut cluster, 1, operation));
+    once(&mut cluster, 0, &append("/a/orders", json!(0)));
+    cluster.patch(0, &ann, json!({"f": 1}));
+    leave_behind(&mut cluster, &[1], &ann);
+    cluster.converge();
+    assert_eq!(listed(&cluster), [(1, vec!["/a/orders".to_owned(), "/f".to_owned()])]);
+    late.iter().for_each(|operation| once(&mut cluster, 0, operation));
+    cluster.converge();
+    cluster.assert_all_read(&ann, &Ok(json!({"a": {"orders": [0, {"n": 1}], "notes": [1]}, "count": 49})));
+}
+
+#[test]
 fn the_correction_of_a_retry_does_not_undo_a_delete() {
     let (mut cluster, list) = (Cluster::new(2), named("list"));
     cluster.patch(0, &list, json!({"items": []}));

@@ -1,6 +1,7 @@
 //! Describes which writes made each value of a document.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use super::op::{Atom, Id};
 use super::read;
@@ -18,6 +19,11 @@ pub(super) fn lineage(state: &State) -> Lineage {
     walk.item(&Item::of(Content::Object(read::document(state))), false);
     let incremented =
         |Increment { id, counter, by }| Incremented { operation: id.counter, counter: birth(&counter), by };
+    // Only the split of late changes watches a document, and only it needs these.
+    let mut writes = Vec::new();
+    if state.unkeyed.is_some() {
+        lives.iter().for_each(|life| collect_writes(&state.merged, life.root, &"".into(), &mut writes));
+    }
     Lineage {
         creations: shown.map(|life| birth(&life.root)).collect(),
         values: walk.values,
@@ -25,9 +31,34 @@ pub(super) fn lineage(state: &State) -> Lineage {
         replayed: state.replayed.clone(),
         keys: state.receipts.keys().collect(),
         undone: state.repeats.undone(&state.merged).collect(),
+        written: state.repeats.by_request(writes),
         increments: state.receipts.increments().map(|(key, increment)| (key, incremented(increment))).collect(),
         unkeyed: state.unkeyed.iter().flatten().map(|(seq, it)| ((it.id.author, *seq), incremented(*it))).collect(),
     }
+}
+
+/// Adds each operation that has written or removed a value inside `container`, with the pointer of its field. All that
+/// is inside an array has the array's pointer.
+fn collect_writes(tree: &Tree, container: Id, pointer: &Arc<str>, writes: &mut Vec<(Id, Arc<str>)>) {
+    for (field, ids) in tree.fields(container) {
+        let mut inner = pointer.to_string();
+        pointer_push(&mut inner, field);
+        let (inner, mut values): (Arc<str>, _) = (inner.into(), Vec::new());
+        for id in ids {
+            collect_writes(tree, *id, &inner, writes);
+            note_write(tree, *id, &inner, writes);
+            values.extend(tree.children(*id).filter(|_| tree.fields(*id).next().is_none()));
+        }
+        while let Some(id) = values.pop() {
+            note_write(tree, id, &inner, writes);
+            values.extend(tree.children(id));
+        }
+    }
+}
+
+fn note_write(tree: &Tree, value: Id, pointer: &Arc<str>, writes: &mut Vec<(Id, Arc<str>)>) {
+    let removals = tree.node(value).into_iter().flat_map(|node| &node.overwritten_by).map(|by| by.id);
+    writes.extend(removals.chain([value]).map(|id| (id, Arc::clone(pointer))));
 }
 
 struct Walk<'a> {

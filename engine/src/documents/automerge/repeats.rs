@@ -120,13 +120,37 @@ impl Repeats {
         })
     }
 
+    /// Groups the items by the key of the request that has made their operation.
+    pub(super) fn by_request<T: Ord>(&self, operations: Vec<(Id, T)>) -> BTreeMap<KeyHash, BTreeSet<T>> {
+        let mut by_attempt: BTreeMap<Id, BTreeSet<T>> = BTreeMap::new();
+        for (id, item) in operations {
+            if let Some((attempt, _)) = self.attempt_of(id) {
+                by_attempt.entry(attempt.first).or_default().insert(item);
+            }
+        }
+        let mut keys: BTreeMap<Id, Vec<KeyHash>> = BTreeMap::new();
+        for ((key, _), attempts) in &self.attempts {
+            attempts.iter().for_each(|attempt| keys.entry(attempt.first).or_default().push(*key));
+        }
+        // A replay carries several keys, and does not say which of them has written what.
+        let single = |(first, items)| match keys.get(&first)?[..] {
+            [key] => Some((key, items)),
+            _ => None,
+        };
+        by_attempt.into_iter().filter_map(single).collect()
+    }
+
+    fn attempt_of(&self, operation: Id) -> Option<&(Arc<Attempt>, Wall)> {
+        let (_, found) = self.by_operation.range(..=(operation.author, operation.counter)).next_back()?;
+        found.0.wrote(operation).then_some(found)
+    }
+
     /// Orders doubled values; the lowest stays. An original comes before its copies: a PUT may have copied the value,
     /// and a later PUT more likely than an earlier one. Between attempts of one request, the one that inserted fewer
     /// elements comes first, because its server held more of the array.
     fn precedence(&self, value: Id) -> Option<(Option<Wall>, usize, Reverse<Id>)> {
-        let (_, (attempt, earliest)) = self.by_operation.range(..=(value.author, value.counter)).next_back()?;
-        let copied_at = attempt.is_difference.then_some(*earliest);
-        attempt.wrote(value).then_some((copied_at, attempt.inserted.len(), Reverse(attempt.first)))
+        let (attempt, earliest) = self.attempt_of(value)?;
+        Some((attempt.is_difference.then_some(*earliest), attempt.inserted.len(), Reverse(attempt.first)))
     }
 
     pub(super) fn weight(&self) -> usize {

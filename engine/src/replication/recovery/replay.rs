@@ -165,7 +165,7 @@ impl Replay<'_> {
         }
         let record = segment.record(&plan.conflicts, has_conflicts);
         // The keys go with the elements that their requests have inserted, so that a concurrent retry is noticed.
-        let keys = segment.record_of_keys();
+        let keys = segment.record_of_keys(&plan.conflicts);
         let edits = plan.edits.iter().map(|edit| match edit {
             // Two copies of one disk may replay at the same time.
             Edit::Increment { pointer, .. } => (Cow::Borrowed(edit), Some(segment.key(pointer))),

@@ -29,6 +29,8 @@ const KEYED_INCREMENTS_MAX: usize = 128;
 /// This many of a segment's first changes, and of its first increments without a key, get a key. Two servers or two
 /// copies of a disk can end their segments at different changes, and share nothing else.
 const UNKEYED_MAX: usize = 64;
+/// A request that has written more fields keeps its key in a replay, even if all of them are only listed.
+const WRITTEN_MAX: usize = 16;
 /// Of all values together. Beyond it, nothing is replayed.
 const BYTES_MAX: usize = 16 << 20;
 
@@ -68,6 +70,8 @@ pub(crate) struct Details {
     pub(super) originals: Vec<(ActorBytes, u64)>,
     /// The requests with an array element that a later change of the segment removes, and their changes.
     pub(super) undone: Vec<(KeyHash, (ActorBytes, u64))>,
+    /// The fields that each request has written, as JSON pointers.
+    pub(super) written: BTreeMap<KeyHash, Vec<String>>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -112,7 +116,8 @@ impl Segment {
     /// What a replay of this segment records in its change. It leaves out the keys of another server's increments,
     /// because that server replays them. `conflicts` are this segment's; `has_conflicts` also covers earlier segments.
     pub(super) fn record(&self, conflicts: &[String], has_conflicts: bool) -> ReplayRecord {
-        let keys = if self.is_own { self.recorded.keys.clone() } else { self.joint_keys().collect() };
+        let mut keys = if self.is_own { self.recorded.keys.clone() } else { self.joint_keys().collect() };
+        keys.retain(|(key, _)| !self.is_only_listed(key, conflicts));
         let mut record = ReplayRecord { changes: self.progress(has_conflicts).collect(), keys };
         record.keys.extend(self.change_keys());
         if self.is_own && conflicts.len() <= CONFLICTS_RECORDED_MAX {
@@ -142,8 +147,21 @@ impl Segment {
         self.recorded.keys.iter().copied().filter(is_joint)
     }
 
-    pub(super) fn record_of_keys(&self) -> ReplayRecord {
-        ReplayRecord { keys: self.joint_keys().chain(self.change_keys()).collect(), ..ReplayRecord::default() }
+    pub(super) fn record_of_keys(&self, conflicts: &[String]) -> ReplayRecord {
+        let replayed = self.joint_keys().filter(|(key, _)| !self.is_only_listed(key, conflicts));
+        ReplayRecord { keys: replayed.chain(self.change_keys()).collect(), ..ReplayRecord::default() }
+    }
+
+    /// Whether all that the request has written is in conflict. Only this server then has it, so its key is not recorded:
+    /// a retry must carry it out, or `w` would count servers that hold nothing of it.
+    fn is_only_listed(&self, key: &KeyHash, conflicts: &[String]) -> bool {
+        let is_within = |field: &str, conflict: &str| {
+            field.strip_prefix(conflict).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+        };
+        let is_listed = |field: &String| conflicts.iter().any(|conflict| is_within(field, conflict));
+        let Details { written, increments, .. } = &self.details;
+        written.get(key).is_some_and(|fields| fields.iter().all(is_listed))
+            || increments.iter().any(|increment| increment.request.0 == *key && is_listed(&increment.pointer))
     }
 
     /// Makes concurrent replays of one change attempts of one request, so that their array elements count once. Each
@@ -326,6 +344,11 @@ impl LateChanges<'_> {
         let mut undone: Vec<_> =
             is.undone.iter().map(|(key, it)| (*key, *it)).filter(|(_, it)| is_inside(it)).collect();
         undone.sort_by_key(|(_, change)| *change);
+        let fields_of = |(key, _): &(KeyHash, EditHash)| {
+            let fields = is.written.get(key).filter(|fields| fields.len() <= WRITTEN_MAX)?;
+            Some((*key, fields.iter().map(ToString::to_string).collect()))
+        };
+        let written = recorded.keys.iter().filter_map(fields_of).collect();
         let incremented = increments.iter().map(|increment| increment.pointer.clone()).collect();
         let Difference { before, after, places, counters } =
             Difference::of([before, after], initial, &incremented, &late_change);
@@ -341,7 +364,7 @@ impl LateChanges<'_> {
             places,
             counters,
             recorded,
-            details: Details { increments, originals, undone, ..Details::default() },
+            details: Details { increments, originals, undone, written, ..Details::default() },
         })
     }
 

@@ -204,6 +204,15 @@ fn a_disk_that_documents_have_filled_takes_deletes_and_then_writes() {
     };
     let refused = (0..WRITES_MAX as u64).find(|n| put(*n) != 201).expect("the disk fills up");
     assert!(refused > 50, "{refused}");
+    for is_killed in [false, true, true, true, false] {
+        if is_killed {
+            server.kill()
+        } else {
+            assert!(server.stop().success())
+        }
+        server.restart();
+        client.get(&path(0)).expect(200);
+    }
     // The engine pauses all writes for a moment after a refusal.
     wait_for("a delete is taken", ROOM_TIMEOUT, || (client.delete(&path(0)).status < 300).then_some(()));
     for n in 1..refused / 2 {

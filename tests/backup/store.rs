@@ -157,6 +157,17 @@ fn a_backup_counts_once_its_command_has_taken_it() {
 }
 
 #[test]
+fn a_command_that_reads_only_a_part_has_not_taken_the_backup() {
+    let (shell, mut setup) = (Shell::new(), Setup::new("n1", "au"));
+    let command = "sleep 1; dd bs=1 count=10";
+    setup.extra = format!("[server.backup]\ndir = {:?}\ncommand = {command:?}\n", shell.path("backups"));
+    let server = Server::start(setup);
+    let last = || Some(status(&server)["coordinator"]["tasks"][0]["last"].take()).filter(|last| !last.is_null());
+    let last = wait_for("the command has run", TIMEOUT, last);
+    assert!(last["failed"] == true && last.to_string().contains("has not read the whole backup"), "{last}");
+}
+
+#[test]
 fn a_restore_by_root_leaves_all_files_to_the_owner_of_the_folder() {
     let (shell, server) = (Shell::new(), Server::start(Setup::new("n1", "au")));
     shell.ok(&server, "backup create b");

@@ -1,7 +1,7 @@
 //! Pipes a finished backup to the operator's command.
 
 use std::fs::File;
-use std::io;
+use std::io::{self, PipeReader, Read};
 use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
@@ -23,8 +23,8 @@ pub(super) enum PipeError {
     Io(#[from] io::Error),
     #[error("the command failed ({0}): {1}")]
     Failed(ExitStatus, String),
-    #[error("the command has not read the whole backup: {0}")]
-    Unread(io::Error),
+    #[error("the command has not read the whole backup")]
+    Unread,
     #[error("the command did not end within {0:?}")]
     TimedOut(Duration),
 }
@@ -43,7 +43,7 @@ pub(super) async fn pipe(backup: &Path, line: &str, limit: Duration) -> Result<(
     let mut child = Command::new("/bin/sh")
         .args(["-c", line])
         .env(NAME_VARIABLE, backup.file_name().unwrap_or_default())
-        .stdin(reader)
+        .stdin(reader.try_clone()?)
         .stdout(Stdio::null())
         .stderr(Stdio::piped())
         .process_group(0)
@@ -61,15 +61,21 @@ pub(super) async fn pipe(backup: &Path, line: &str, limit: Duration) -> Result<(
     let wait = async move {
         let status = child.wait().await;
         drop(group);
-        status
+        (status, spawn_blocking(|| has_unread(reader)).await)
     };
     let ended = timeout(limit, async { tokio::join!(wait, last_words(stderr), copy) }).await;
-    let (status, message, copied) = ended.map_err(|_| PipeError::TimedOut(limit))?;
+    let ((status, has_unread), message, copied) = ended.map_err(|_| PipeError::TimedOut(limit))?;
     match (status?, copied.map_err(io::Error::other)?) {
         (_, Err(error)) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),
         (status, _) if !status.success() => Err(PipeError::Failed(status, message)),
-        (_, copied) => copied.map(drop).map_err(PipeError::Unread),
+        (_, Ok(_)) if !has_unread.map_err(io::Error::other)?? => Ok(()),
+        _ => Err(PipeError::Unread),
     }
+}
+
+/// A small backup fits into the pipe, so writing it proves nothing.
+fn has_unread(mut pipe: PipeReader) -> io::Result<bool> {
+    Ok(pipe.read(&mut [0])? > 0)
 }
 
 async fn last_words(mut stderr: ChildStderr) -> String {

@@ -177,7 +177,11 @@ impl SegmentStore {
     /// Makes the recovered data durable, unless the disk is full. Then reads work, and each commit tries again.
     pub(super) fn finish_recovery(&self) -> Result<(), StorageError> {
         // The checkpoint may need the space of the leftovers.
-        match self.log.remove_leftovers().and_then(|()| self.log.checkpoint()) {
+        let recovered = self.log.remove_leftovers().and_then(|()| self.log.checkpoint());
+        if let Some(free_bytes) = self.log.folder.free_bytes() {
+            self.log.reserve.begin(&self.log.space(), free_bytes);
+        }
+        match recovered {
             Err(StorageError::Full) => {
                 tracing::warn!(
                     "no room on disk: the data is open for reading, and writes are refused until space is freed"

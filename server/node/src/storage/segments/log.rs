@@ -42,6 +42,8 @@ const SMALL_COMMIT_BYTES: usize = 2 << 10;
 /// Larger writes would be cached in larger folios, which Linux then walks on each commit.
 const ZEROS: [u8; 4 << 10] = [0; 4 << 10];
 const REWRITE_BYTES: usize = 256 << 10;
+/// A server stops if only some of the records of its start are stored. Up to this size, they may use the reserve.
+const START_BYTES: u64 = 16 << 10;
 
 /// Whether a commit compresses long stretches of changes. That takes far longer than writing them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -152,10 +154,7 @@ impl Log {
         let cells: Vec<_> = batches.iter().flat_map(|batch| batch.iter()).map(cell_of).collect();
         let mut writer = lock(&self.writer);
         let committed = self.health.guard(|| {
-            if !cells.is_empty()
-                && let Some(free_bytes) = self.folder.free_bytes()
-                && !self.reserve.admits(&self.space(), free_bytes, size_of_commit(&cells) as u64)
-            {
+            if !self.may_take(&writer, &cells) {
                 return Err(StorageError::Full);
             }
             if writer.is_full && !cells.is_empty() {
@@ -165,6 +164,18 @@ impl Log {
         });
         writer.is_full |= matches!(committed, Err(StorageError::Full));
         committed
+    }
+
+    /// Whether the [reserve](super::space) allows the commit.
+    fn may_take(&self, writer: &Writer, cells: &[(Group, Cell)]) -> bool {
+        let bytes = size_of_commit(cells) as u64;
+        let is_start = || {
+            self.committed_bytes() + bytes <= START_BYTES && cells.iter().all(|(it, _)| matches!(it, Group::Single(..)))
+        };
+        let zeros_bytes = writer.active.as_ref().map_or(0, |active| writer.zeros_end.saturating_sub(active.end()));
+        let fits =
+            |free_bytes: u64| self.reserve.admits(&self.space(), free_bytes.saturating_add(zeros_bytes.into()), bytes);
+        cells.is_empty() || is_start() || self.folder.free_bytes().is_none_or(fits)
     }
 
     /// A full disk often has room for a small commit in the file's last page. If the store took that one, the server
@@ -207,6 +218,10 @@ impl Log {
     fn append(&self, writer: &mut Writer, cells: Vec<(Group, Cell)>, packing: Packing) -> Result<(), StorageError> {
         while let Some(segment) = writer.unsynced.last() {
             rewrite_tail(segment)?;
+            // A damaged file stays as it is. Any other has only zeros or a torn frame behind its end.
+            if !self.manifest().contents.has_lost_commits {
+                let _ = segment.data.truncate(segment.end().into());
+            }
             writer.unsynced.pop();
         }
         let mut cells = last_writes(writer.owed.clone(), cells);

@@ -55,6 +55,8 @@ pub(in crate::storage) struct Replayed {
 pub(in crate::storage) struct Losses {
     /// A data file that is missing or empty, and was needed.
     pub(in crate::storage) file: Option<SegmentId>,
+    /// All data files that are missing or empty.
+    empty_files: BTreeSet<SegmentId>,
     /// What is wrong with the manifest, if it was rebuilt from the names of the files.
     pub(in crate::storage) manifest: Option<String>,
     /// The segments that have a gap.
@@ -83,7 +85,7 @@ impl Replayed {
         if segments.values().any(Option::is_none) && replayed.losses.manifest.is_none() {
             tracing::info!("the last run did not end cleanly: recovering its latest commits");
         }
-        let (mut suspects, mut empty_files) = (BTreeSet::new(), BTreeSet::new());
+        let mut suspects = BTreeSet::new();
         for (number, (id, end)) in (0..).zip(segments) {
             let data = replayed.folder.open(&id.data_name()).map_err(unopened)?;
             let is_missing = data.is_none();
@@ -92,7 +94,7 @@ impl Replayed {
             let gap = replayed.replay(&segment, end, &mut suspects)?;
             let gap = Some(segment.end()).filter(|_| is_missing && end.is_none()).or(gap);
             if segment.window(u32::MAX)?.limit() == 0 {
-                empty_files.insert(number);
+                replayed.losses.empty_files.insert(id);
                 replayed.losses.file = replayed.losses.file.or(gap.map(|_| id));
             }
             if let Some(offset) = gap {
@@ -101,7 +103,7 @@ impl Replayed {
             replayed.manifest.contents.segments.insert(id, Some(segment.end()));
         }
         replayed.manifest.contents.has_lost_commits |= replayed.losses.is_open_ended();
-        replayed.find_lost_rows(&suspects, &empty_files)?;
+        replayed.find_lost_rows(&suspects)?;
         Ok(replayed)
     }
 
@@ -112,7 +114,10 @@ impl Replayed {
 
     /// One message for each file whose damage has cost something, the most serious first.
     pub(in crate::storage) fn problems(&self) -> Vec<String> {
-        let commits = self.losses.gaps.iter().map(|id| format!("commits in {} do not verify", id.data_name()));
+        let commits = self.losses.gaps.iter().map(|id| match self.losses.empty_files.contains(id) {
+            true => format!("{} is missing or empty", id.data_name()),
+            false => format!("commits in {} do not verify", id.data_name()),
+        });
         let with_rows: BTreeSet<_> = self.lost.iter().map(|run| self.index.segment(run.extent.segment).id).collect();
         let rows = with_rows.iter().map(|id| format!("records in {} do not verify", id.data_name()));
         self.losses.manifest.clone().into_iter().chain(commits).chain(rows).collect()
@@ -242,7 +247,7 @@ impl Replayed {
     }
 
     /// Damage to a row that a later entry has replaced costs nothing.
-    fn find_lost_rows(&mut self, suspects: &BTreeSet<Extent>, empty_files: &BTreeSet<u32>) -> Result<(), StorageError> {
+    fn find_lost_rows(&mut self, suspects: &BTreeSet<Extent>) -> Result<(), StorageError> {
         if suspects.is_empty() {
             return Ok(());
         }
@@ -251,8 +256,8 @@ impl Replayed {
             reader.read(&run)?;
         }
         self.lost = reader.damaged;
-        let in_empty_file = self.lost.iter().map(|run| run.extent.segment).find(|number| empty_files.contains(number));
-        self.losses.file = self.losses.file.or(in_empty_file.map(|number| self.index.segment(number).id));
+        let mut segments = self.lost.iter().map(|run| self.index.segment(run.extent.segment).id);
+        self.losses.file = self.losses.file.or(segments.find(|id| self.losses.empty_files.contains(id)));
         Ok(())
     }
 }

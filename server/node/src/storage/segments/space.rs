@@ -73,6 +73,11 @@ impl Reserve {
         self.is_short.load(Ordering::Relaxed)
     }
 
+    /// A store that opens without spare room is short at once, so that its first deletes are not refused.
+    pub(super) fn begin(&self, space: &Space, free_bytes: u64) {
+        self.is_short.store(self.spare_bytes(space, free_bytes) == 0, Ordering::Relaxed);
+    }
+
     /// Whether a commit of this size may be written.
     pub(super) fn admits(&self, space: &Space, free_bytes: u64, commit_bytes: u64) -> bool {
         let kept_bytes = if self.is_short() { space.compaction_bytes() } else { space.reserve_bytes() };

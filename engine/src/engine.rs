@@ -148,7 +148,8 @@ impl<D: Document> Engine<D> {
         let boot = Boot(random.bytes16());
         let node = config.node_key.node_id();
         sometimes!("start after a crash", recovered.unclean);
-        let (has_no_list, members) = (recovered.members.is_none(), recovered.members.take().unwrap_or_default());
+        let has_no_list = recovered.members.is_none() && recovered.rows.is_some();
+        let members = recovered.members.take().unwrap_or_default();
         sometimes!("start with members", !members.is_empty());
         let mut record = recovered.node.take().unwrap_or_else(|| first_record(&config));
         let starts = record.starts.saturating_add(1);
@@ -524,8 +525,10 @@ impl<D: Document> Engine<D> {
     pub fn retain(&mut self, retention: Retention, now: Instant) {
         self.run_expiry(expiry::InEvent::TrustClocks(retention.expire_by_clock), now);
         self.run_retention(retention::InEvent::Enable(retention), now);
-        if self.replica.begin_first_sync(!self.is_last_member()) {
-            self.joining.begin_first_sync(&self.replica, now);
+        let knows_members = !self.is_last_member();
+        let has_lost_members = self.joining.suspect_loss(knows_members, &self.replica);
+        if self.replica.begin_first_sync(has_lost_members || !knows_members && !self.replica.is_established()) {
+            self.joining.begin_first_sync(self.replica.is_fetching(), now);
         }
     }
 

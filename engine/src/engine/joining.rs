@@ -45,7 +45,7 @@ pub(super) struct Joining {
     phase: Phase,
     /// The index position at the end of [`Phase::Fetching`].
     fetched: u64,
-    /// The store has no list of members. Once the first sync has begun, this also says that it once had one.
+    /// The node has had a list of members, which damage may have taken.
     has_lost_members: bool,
 }
 
@@ -72,9 +72,16 @@ impl Joining {
         Self { has_lost_members: has_no_members, ..Self::default() }
     }
 
-    pub(super) fn begin_first_sync(&mut self, replica: &Replica<impl Document>, now: Instant) {
+    /// Call once, at the start. Returns whether damage may be the reason why the node knows no members.
+    pub(super) fn suspect_loss(&mut self, knows_members: bool, replica: &Replica<impl Document>) -> bool {
+        // Lost commits can uncover the empty list of the node's first start.
+        self.has_lost_members = (self.has_lost_members || replica.is_doubting()) && !knows_members;
         self.has_lost_members &= replica.is_established();
-        self.phase = if replica.is_fetching() { Phase::Fetching } else { Phase::Dialing { until: now + DIALING_MAX } };
+        self.has_lost_members
+    }
+
+    pub(super) fn begin_first_sync(&mut self, was_fetching: bool, now: Instant) {
+        self.phase = if was_fetching { Phase::Fetching } else { Phase::Dialing { until: now + DIALING_MAX } };
     }
 
     pub(super) fn set_seeds(&mut self, seeds: &[Address]) {

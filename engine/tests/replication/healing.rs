@@ -94,9 +94,10 @@ fn a_server_alone_keeps_the_content_if_only_early_history_is_lost() {
 
 #[test]
 fn a_server_that_has_lost_its_members_too_waits_for_its_seeds() {
-    let (mut cluster, ann) = (Cluster::keeping(2, Duration::MAX), id(Scope::Global, "ann"));
-    cluster.count_to(1, &ann, 5);
+    let (mut cluster, ann) = (Cluster::new(2), id(Scope::Global, "ann"));
+    cluster.count_to(1, &ann, 30);
     cluster.run(8_000);
+    assert!(cluster.nodes[1].engine.history_start(&ann) > 0, "the server has left round 0");
     cluster.partition(&[1]);
     let disk = &mut cluster.nodes[1].disk;
     disk.remove(&(Table::Meta, Bytes::from_static(b"members"))).unwrap();
@@ -107,7 +108,7 @@ fn a_server_that_has_lost_its_members_too_waits_for_its_seeds() {
     assert!(cluster.nodes[1].engine.is_joining());
     assert!(matches!(&cluster.nodes[1].engine.damaged(0, 10)[..], [entry] if !entry.lost));
     cluster.converge();
-    cluster.assert_all_read(&ann, &Ok(json!({"count": 4})));
+    cluster.assert_all_read(&ann, &Ok(json!({"count": 29})));
 }
 
 #[test]

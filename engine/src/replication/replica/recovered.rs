@@ -26,7 +26,8 @@ pub struct Recovered {
     pub(super) retained: StoredRetained,
     pub(super) recovery: Recovery,
     pub(super) leaf: Leaf,
-    pub(super) rows: Option<RowCounts>,
+    /// Only for a salvaged store.
+    pub(crate) rows: Option<RowCounts>,
 }
 
 impl Recovered {

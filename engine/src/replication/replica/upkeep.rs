@@ -41,8 +41,7 @@ impl<D: Document> Replica<D> {
     }
 
     /// Returns whether the first sync is still to come.
-    pub(crate) fn begin_first_sync(&mut self, knows_members: bool) -> bool {
-        let is_new = !knows_members && !self.is_established();
+    pub(crate) fn begin_first_sync(&mut self, is_new: bool) -> bool {
         self.retained.first_sync.begin(&mut self.store, is_new)
     }
 

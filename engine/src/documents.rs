@@ -343,6 +343,9 @@ pub enum EditRefused {
     /// The document has recorded the [`IdempotencyKey`] for another edit.
     #[error("the idempotency key was used for a different edit of this document")]
     KeyReused,
+    /// The first attempt with the [`IdempotencyKey`] was late, and may be partly replayed and partly unplaced.
+    #[error("the first attempt with this idempotency key was late, and a part of it may be an unplaced edit")]
+    PartlyReplayed,
     /// The edit would grow the document beyond [`DOCUMENT_BYTES_MAX`].
     #[error("the document would grow beyond {} MiB", DOCUMENT_BYTES_MAX >> 20)]
     DocumentTooLarge,
@@ -453,7 +456,7 @@ pub trait Document: Sized + Send + std::fmt::Debug + 'static {
     /// Whether a change has recorded `key` for this edit and editor.
     ///
     /// # Errors
-    /// If the key was recorded for a different edit.
+    /// If the key was recorded for a different edit, or for a part of this one.
     fn has_applied(&self, edit: &Edit, editor: Option<&Editor>, key: IdempotencyKey) -> Result<bool, EditRefused> {
         let _ = (edit, editor, key);
         Ok(false)

@@ -84,6 +84,11 @@ pub(crate) struct Replayed {
     pub(crate) conflicts: u64,
 }
 
+/// A replay records this beside the key of a request if it may have listed a part of that request.
+pub(crate) fn partly_replayed(key: &KeyHash) -> KeyHash {
+    blake3::derive_key("knot 2026 partly replayed", key).first_chunk().copied().unwrap_or_default()
+}
+
 impl Lineage {
     /// How far the document reflects an actor's changes. After two partitions have each trimmed, it can have merged
     /// changes that were late on the other side.

@@ -1,7 +1,7 @@
 //! Servers that were away: newcomers, replacements, and the replay of late changes.
 
 use knot_engine::archive::{self, ArchiveEntry};
-use knot_engine::documents::{AutomergeDocument, DocumentId, Edit, Editor, IdempotencyKey, Scope};
+use knot_engine::documents::{AutomergeDocument, DocumentId, Edit, EditRefused, Editor, IdempotencyKey, Scope};
 use knot_engine::{EditRequest, Engine, Event, Faults, Limits, ReadError, Recovered, Table, UnplacedReason, Wall};
 use knot_testkit::disk::{apply, scan};
 use knot_testkit::draw::Draw;
@@ -437,6 +437,31 @@ fn a_retry_carries_out_a_listed_request_and_not_a_replayed_one_of_the_same_run()
     late.iter().for_each(|operation| once(&mut cluster, 0, operation));
     cluster.converge();
     cluster.assert_all_read(&ann, &Ok(json!({"a": {"orders": [0, {"n": 1}], "notes": [1]}, "count": 49})));
+}
+
+#[test]
+fn no_retry_succeeds_while_a_part_of_its_request_is_only_listed() {
+    let append = |path: &str| json!({"op": "add", "path": format!("{path}/-"), "value": 9});
+    let moves = json!([{"op": "move", "from": "/orders/0", "path": "/orders/1"}]);
+    let many = (0..17).map(|field| json!({"op": "add", "path": format!("/wide/{field}"), "value": 1})).collect();
+    for patch in [json!([append("/orders"), append("/notes")]), moves, many] {
+        let (mut cluster, ann) = (Cluster::new(2), named("ann"));
+        let send = |cluster: &mut Cluster, node: usize| {
+            let request = EditRequest::new(ann.clone(), Edit::JsonPatch(patch.clone()));
+            cluster.nodes[node].events.clear();
+            cluster.nodes[node].engine.edit_once(request, None, IdempotencyKey::new(b"key"), Wall(1), cluster.now);
+            cluster.answer(node, |event| if let Event::Edited(_, answer) = event { Some(answer) } else { None })
+        };
+        cluster.patch(0, &ann, json!({"orders": [1, 2], "notes": [], "wide": {}}));
+        cluster.partition(&[1]);
+        send(&mut cluster, 1).unwrap();
+        cluster.patch(1, &ann, json!({"replayed": true}));
+        cluster.edit(0, &ann, Edit::JsonPatch(json!([append("/orders"), {"op": "remove", "path": "/wide"}]))).unwrap();
+        leave_behind(&mut cluster, &[1], &ann);
+        cluster.converge();
+        assert_eq!(listed(&cluster).len(), 1);
+        assert_eq!(send(&mut cluster, 0), Err(EditRefused::PartlyReplayed.into()), "{patch}");
+    }
 }
 
 #[test]

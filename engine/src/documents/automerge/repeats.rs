@@ -122,6 +122,9 @@ impl Repeats {
 
     /// Groups the items by the key of the request that has made their operation.
     pub(super) fn by_request<T: Ord>(&self, operations: Vec<(Id, T)>) -> BTreeMap<KeyHash, BTreeSet<T>> {
+        if operations.is_empty() {
+            return BTreeMap::new();
+        }
         let mut by_attempt: BTreeMap<Id, BTreeSet<T>> = BTreeMap::new();
         for (id, item) in operations {
             if let Some((attempt, _)) = self.attempt_of(id) {

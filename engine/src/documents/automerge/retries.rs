@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::identity::Digest;
 use super::op::Id;
-use crate::documents::lineage::{EditHash, KeyHash};
+use crate::documents::lineage::{EditHash, KeyHash, partly_replayed};
 use crate::documents::{Edit, EditRefused, Editor, IDEMPOTENCY_KEYS_KEPT, IdempotencyKey};
 
 /// Hashes of a request's key and of its edit.
@@ -78,8 +78,11 @@ impl Receipts {
     pub(super) fn contains(&self, receipt: &Receipt) -> Result<bool, EditRefused> {
         match self.attempts.get(&receipt.key) {
             None => Ok(false),
-            Some(attempts) if attempts.iter().any(|attempt| attempt.edit == receipt.edit) => Ok(true),
-            Some(_) => Err(EditRefused::KeyReused),
+            Some(attempts) if attempts.iter().all(|attempt| attempt.edit != receipt.edit) => {
+                Err(EditRefused::KeyReused)
+            }
+            Some(_) if self.attempts.contains_key(&partly_replayed(&receipt.key)) => Err(EditRefused::PartlyReplayed),
+            Some(_) => Ok(true),
         }
     }
 

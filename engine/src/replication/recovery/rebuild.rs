@@ -126,7 +126,8 @@ impl Rebuild {
         if dropped_heads.is_empty() {
             return Some(new);
         }
-        new.old_state = dots_of(log, &log.heads()).map(|dots| (etag(&log.heads()), dots));
+        let heads = log.heads();
+        new.old_state = dots_of(log, &heads).map(|dots| (etag(&heads), dots));
         let late: BTreeSet<ChangeHash> = left_out().map(|header| header.hash).collect();
         let keeps_base = old.base.as_ref().is_none_or(|own| own.snapshot.cut.is_within(&new.log));
         let lost_replays = self.lost_replays::<D>(&old, keeps_base.then_some(&late));

@@ -163,9 +163,9 @@ impl Replay<'_> {
             // This makes a change only if it postpones the deadline.
             return target.write(&Edit::MergePatch(Map::new().into()), by);
         }
-        let record = segment.record(&plan.conflicts, has_conflicts);
+        let record = segment.record(plan, has_conflicts);
         // The keys go with the elements that their requests have inserted, so that a concurrent retry is noticed.
-        let keys = segment.record_of_keys(&plan.conflicts);
+        let keys = segment.record_of_keys(plan);
         let edits = plan.edits.iter().map(|edit| match edit {
             // Two copies of one disk may replay at the same time.
             Edit::Increment { pointer, .. } => (Cow::Borrowed(edit), Some(segment.key(pointer))),

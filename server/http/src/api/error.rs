@@ -557,6 +557,10 @@ fn edit_refused(refused: &EditRefused) -> ErrorParts {
         EditRefused::KeyReused => {
             (StatusCode::UNPROCESSABLE_ENTITY, "the document is unchanged; use a new key for each edit".into())
         }
+        EditRefused::PartlyReplayed => (
+            StatusCode::CONFLICT,
+            "the document is unchanged; read it, and write what it lacks with a new key".into(),
+        ),
         EditRefused::Number(_) => {
             (StatusCode::BAD_REQUEST, "write it as a string, or keep it within 64 bits or a double".into())
         }

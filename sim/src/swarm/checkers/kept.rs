@@ -62,15 +62,6 @@ fn is_safe(swarm: &Swarm, history: &History, write: &Write) -> bool {
     !history.may_be_lost(write)
         && !may_be_gone_from_leaf(swarm, history, write)
         && !was_only_held_by_leaf(swarm, history, write)
-        && !was_only_listed(swarm, history, write)
-}
-
-/// A retry changes nothing if its first attempt is late and listed. That list can go with the first attempt's disk.
-fn was_only_listed(swarm: &Swarm, history: &History, retry: &Write) -> bool {
-    let Some(reply) = retry.acknowledged().filter(|reply| !reply.changed) else { return false };
-    // A request that waits for a token can be overtaken by its own retry.
-    let is_other = |first: &Write| first.step.mark == retry.step.mark && first.id != retry.id && first.sent < reply.at;
-    swarm.trims() && history.writes_to(&retry.step).any(|first| is_other(first) && history.may_be_lost(first))
 }
 
 /// After a delete or a lost right, a leaf lists only its own edits. A retry that has changed nothing is none of them.

@@ -7,7 +7,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::difference::{Counter, Difference, Place};
-use crate::documents::lineage::{ActorBytes, Birth, EditHash, Incremented, KeyHash, ReplayRecord, Replayed};
+use super::plan::Plan;
+use crate::documents::lineage::{
+    ActorBytes, Birth, EditHash, Incremented, KeyHash, ReplayRecord, Replayed, partly_replayed,
+};
 use crate::documents::{
     Actor, CHANGE_BYTES_MAX, ChangeHeader, ChangeKind, DeadlineEffect, Document, DocumentId, IdempotencyKey, Lineage,
 };
@@ -29,7 +32,7 @@ const KEYED_INCREMENTS_MAX: usize = 128;
 /// This many of a segment's first changes, and of its first increments without a key, get a key. Two servers or two
 /// copies of a disk can end their segments at different changes, and share nothing else.
 const UNKEYED_MAX: usize = 64;
-/// A request that has written more fields keeps its key in a replay, even if all of them are only listed.
+/// Of a request that has written more fields, a replay does not know whether it has listed some.
 const WRITTEN_MAX: usize = 16;
 /// Of all values together. Beyond it, nothing is replayed.
 const BYTES_MAX: usize = 16 << 20;
@@ -81,6 +84,16 @@ pub(super) struct KeyedIncrement {
     pub(super) by: i64,
 }
 
+/// How much of a request a replay has left out.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Unplaced {
+    Nothing,
+    /// Also if that is unknown. A retry can neither repeat the request nor count as a copy of it, so it is refused.
+    Part,
+    /// Only this server has the request, so its key is not recorded, and a retry carries it out.
+    All,
+}
+
 /// A log that holds late changes.
 pub(crate) struct LateChanges<'a> {
     pub(crate) genesis: &'a DocumentId,
@@ -114,12 +127,12 @@ pub(super) struct Reading {
 
 impl Segment {
     /// What a replay of this segment records in its change. It leaves out the keys of another server's increments,
-    /// because that server replays them. `conflicts` are this segment's; `has_conflicts` also covers earlier segments.
-    pub(super) fn record(&self, conflicts: &[String], has_conflicts: bool) -> ReplayRecord {
-        let mut keys = if self.is_own { self.recorded.keys.clone() } else { self.joint_keys().collect() };
-        keys.retain(|(key, _)| !self.is_only_listed(key, conflicts));
-        let mut record = ReplayRecord { changes: self.progress(has_conflicts).collect(), keys };
-        record.keys.extend(self.change_keys());
+    /// because that server replays them. `has_conflicts` also covers earlier segments.
+    pub(super) fn record(&self, plan: &Plan, has_conflicts: bool) -> ReplayRecord {
+        let keys = if self.is_own { self.recorded.keys.clone() } else { self.joint_keys().collect() };
+        let mut record = self.record_of(keys, plan);
+        record.changes.extend(self.progress(has_conflicts));
+        let conflicts = &plan.conflicts;
         if self.is_own && conflicts.len() <= CONFLICTS_RECORDED_MAX {
             // The document forgets keys from the oldest on, so the first of these vouches for the others.
             let listed = [None].into_iter().chain(conflicts.iter().map(|field| Some(field.as_str())));
@@ -147,21 +160,42 @@ impl Segment {
         self.recorded.keys.iter().copied().filter(is_joint)
     }
 
-    pub(super) fn record_of_keys(&self, conflicts: &[String]) -> ReplayRecord {
-        let replayed = self.joint_keys().filter(|(key, _)| !self.is_only_listed(key, conflicts));
-        ReplayRecord { keys: replayed.chain(self.change_keys()).collect(), ..ReplayRecord::default() }
+    pub(super) fn record_of_keys(&self, plan: &Plan) -> ReplayRecord {
+        self.record_of(self.joint_keys().collect(), plan)
     }
 
-    /// Whether all that the request has written is in conflict. Only this server then has it, so its key is not recorded:
-    /// a retry must carry it out, or `w` would count servers that hold nothing of it.
-    fn is_only_listed(&self, key: &KeyHash, conflicts: &[String]) -> bool {
-        let is_within = |field: &str, conflict: &str| {
-            field.strip_prefix(conflict).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    fn record_of(&self, requests: Vec<(KeyHash, EditHash)>, plan: &Plan) -> ReplayRecord {
+        let mut keys = Vec::new();
+        for request in requests {
+            match self.unplaced(&request, plan) {
+                Unplaced::Nothing => keys.push(request),
+                Unplaced::Part => keys.extend([request, (partly_replayed(&request.0), EditHash::default())]),
+                Unplaced::All => {}
+            }
+        }
+        keys.extend(self.change_keys());
+        ReplayRecord { keys, ..ReplayRecord::default() }
+    }
+
+    fn unplaced(&self, request: &(KeyHash, EditHash), plan: &Plan) -> Unplaced {
+        let left_out = || plan.conflicts.iter().chain(&plan.awaited);
+        // The keys that an earlier replay has derived belong to no client.
+        if left_out().next().is_none() || request.1 == EditHash::default() {
+            return Unplaced::Nothing;
+        }
+        let is_within = |field: &str, outer: &str| {
+            field.strip_prefix(outer).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
         };
-        let is_listed = |field: &String| conflicts.iter().any(|conflict| is_within(field, conflict));
         let Details { written, increments, .. } = &self.details;
-        written.get(key).is_some_and(|fields| fields.iter().all(is_listed))
-            || increments.iter().any(|increment| increment.request.0 == *key && is_listed(&increment.pointer))
+        let counter = increments.iter().find(|it| it.request == *request).map(|it| std::slice::from_ref(&it.pointer));
+        let Some(fields) = counter.or_else(|| written.get(&request.0).map(Vec::as_slice)) else {
+            return Unplaced::Part;
+        };
+        match fields.iter().filter(|field| left_out().any(|outer| is_within(field, outer))).count() {
+            0 => Unplaced::Nothing,
+            count if count < fields.len() => Unplaced::Part,
+            _ => Unplaced::All,
+        }
     }
 
     /// Makes concurrent replays of one change attempts of one request, so that their array elements count once. Each

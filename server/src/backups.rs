@@ -27,6 +27,8 @@ const EXTENSION: &str = ".backup";
 const PARTIAL: &str = ".partial";
 /// An empty file with this suffix says that the command has yet to take the backup.
 const UNSENT: &str = ".unsent";
+/// An empty file with this suffix says that the backup lacks damaged documents.
+const INCOMPLETE: &str = ".incomplete";
 /// A command may take the interval between backups, and at least this long.
 const COMMAND_LIMIT_MIN: Duration = Duration::from_secs(600);
 
@@ -51,22 +53,33 @@ impl Task for ScheduledBackup {
 
     fn run(&self, last: Option<Run>) -> BoxedFuture<'_, Result<Option<String>, String>> {
         Box::pin(async move {
-            let explain = |error| format!("cannot back up to {}: {error}", self.config.dir.display());
-            let Some((file, outcome)) = self.write_if_due(last).await.map_err(explain)? else { return Ok(None) };
-            let (Some(line), unsent) = (&self.config.command, with_suffix(&file, UNSENT)) else { return Ok(outcome) };
-            if !unsent.exists() {
-                return Ok(outcome);
+            let written = self.write_if_due(last).await.map_err(|error| self.explain(&error))?;
+            let Some((file, outcome)) = written else { return Ok(None) };
+            let outcome = self.send(&file, outcome).await?;
+            if with_suffix(&file, INCOMPLETE).exists() {
+                return Err(format!("{} lacks damaged documents, so older files are kept", file.display()));
             }
-            let sent = command::pipe(&file, line, self.config.interval.max(COMMAND_LIMIT_MIN)).await;
-            sent.map_err(|error| format!("{} has not left this machine: {error}", file.display()))?;
-            fs::remove_file(unsent).map_err(explain)?;
-            let written = outcome.unwrap_or_else(|| format!("wrote {} earlier", file.display()));
-            Ok(Some(format!("{written}; the command has taken it")))
+            Ok(outcome)
         })
     }
 }
 
 impl ScheduledBackup {
+    fn explain(&self, error: &io::Error) -> String {
+        format!("cannot back up to {}: {error}", self.config.dir.display())
+    }
+
+    /// Passes the file to the command, unless that has taken it already. Adds to the summary.
+    async fn send(&self, file: &Path, outcome: Option<String>) -> Result<Option<String>, String> {
+        let unsent = with_suffix(file, UNSENT);
+        let Some(line) = self.config.command.as_ref().filter(|_| unsent.exists()) else { return Ok(outcome) };
+        let sent = command::pipe(file, line, self.config.interval.max(COMMAND_LIMIT_MIN)).await;
+        sent.map_err(|error| format!("{} has not left this machine: {error}", file.display()))?;
+        fs::remove_file(unsent).map_err(|error| self.explain(&error))?;
+        let written = outcome.unwrap_or_else(|| format!("wrote {} earlier", file.display()));
+        Ok(Some(format!("{written}; the command has taken it")))
+    }
+
     /// Returns this interval's file, and a summary unless an earlier attempt has written it.
     async fn write_if_due(&self, last: Option<Run>) -> io::Result<Option<(PathBuf, Option<String>)>> {
         let now = self.accounts.now();
@@ -79,12 +92,13 @@ impl ScheduledBackup {
         if self.accounts.handle().is_catching_up().await.map_err(io::Error::other)? {
             return Err(io::Error::other("this server has not synced with the other servers yet"));
         }
-        let prefix = |engine: &ServerEngine, _| {
+        let config = self.config.clone();
+        let series = |engine: &ServerEngine, _| {
             let cluster = engine.cluster().to_string();
-            format!("knot-{cluster:.8}-{}-", engine.me().record.zone)
+            let prefix = format!("knot-{cluster:.8}-{}-", engine.me().record.zone);
+            Series { config, prefix, has_damage: !engine.damaged(0, 1).is_empty() }
         };
-        let prefix = self.accounts.handle().query(prefix).await.map_err(io::Error::other)?;
-        let series = Series { config: self.config.clone(), prefix };
+        let series = self.accounts.handle().query(series).await.map_err(io::Error::other)?;
         let backup = Backup::begin(&self.accounts).await.map_err(io::Error::other)?;
         spawn_blocking(move || series.add(backup, due, now)).await?.map(Some)
     }
@@ -94,34 +108,37 @@ impl ScheduledBackup {
 struct Series {
     config: BackupConfig,
     prefix: String,
+    /// The server has a damage report, so another attempt would be incomplete too.
+    has_damage: bool,
 }
 
 impl Series {
     fn add(&self, backup: Backup, due_ms: i64, now_ms: i64) -> io::Result<(PathBuf, Option<String>)> {
         let BackupConfig { dir, keep, passphrase_file, command, .. } = &self.config;
         DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-        let (earlier, path) = (self.list(EXTENSION)?, self.path(now_ms));
+        let (mut earlier, path) = (self.list(EXTENSION)?, self.path(now_ms));
         // A full data disk can prevent recording a run.
-        if let Some(file) = earlier.iter().rfind(|file| (&self.path(due_ms)..=&path).contains(file)) {
+        let current = earlier.iter().rposition(|file| (&self.path(due_ms)..=&path).contains(&file));
+        let current = current.map(|index| earlier.remove(index));
+        if let Some(file) = current.as_ref().filter(|file| self.has_damage || !with_suffix(file, INCOMPLETE).exists()) {
             return Ok((file.clone(), None));
         }
         self.list(&format!("{EXTENSION}{PARTIAL}"))?.iter().try_for_each(|partial| remove_leftover(partial))?;
         let passphrase = passphrase_file.as_deref().map(read_passphrase).transpose()?;
         let mut output = PartialFile::create(&path)?;
         let contents = backup.write(&mut output.file, encryption(passphrase)?).map_err(io::Error::other)?;
-        self.list(&format!("{EXTENSION}{UNSENT}"))?.iter().try_for_each(fs::remove_file)?;
-        if command.is_some() {
-            File::create(with_suffix(&path, UNSENT))?;
+        for (mark, applies) in [(UNSENT, command.is_some()), (INCOMPLETE, contents.damaged > 0)] {
+            self.list(&format!("{EXTENSION}{mark}"))?.iter().try_for_each(fs::remove_file)?;
+            if applies {
+                File::create(with_suffix(&path, mark))?;
+            }
         }
         output.finish()?;
-        let outcome = format!("wrote {} documents to {}", contents.documents, path.display());
-        if contents.damaged > 0 {
-            return Ok((
-                path,
-                Some(format!("{outcome}; left out {} damaged, so older files are kept", contents.damaged)),
-            ));
+        current.filter(|replaced| *replaced != path).map(fs::remove_file).transpose()?;
+        if contents.damaged == 0 {
+            earlier.iter().rev().skip(*keep as usize - 1).try_for_each(fs::remove_file)?;
         }
-        earlier.iter().rev().skip(*keep as usize - 1).try_for_each(fs::remove_file)?;
+        let outcome = format!("wrote {} documents to {}", contents.documents, path.display());
         Ok((path, Some(outcome)))
     }
 

@@ -66,10 +66,15 @@ fn peers_heal_lost_commits_and_a_zone_without_peers_reports_them_until_they_are_
         entries.iter().all(|it| it["state"] == "lost").then(|| assert!(list.to_string().contains("lost_commits")))
     });
     server.stop();
+    server
+        .configure(|it| it.extra = format!("[server.backup]\ndir = {:?}\ninterval = \"4s\"\n", shell.path("backups")));
     server.restart();
     assert_eq!(read(&server, ZONE), [503, 503, 503, 404, 200]);
     shell.fails(&server, "status", 1, "damaged documents");
     shell.fails(&server, "backup create b", 1, "are missing");
+    wait_for("the scheduled backup fails", TIMEOUT, || {
+        status(&server)["coordinator"].to_string().contains("lacks damaged documents").then_some(())
+    });
     shell.ok(&server, "cluster damaged dismiss --all --yes");
     wait_for("the rest is served", TIMEOUT, || (read(&server, ZONE) == [200, 200, 200, 404, 200]).then_some(()));
     wait_for("the cluster is healthy", TIMEOUT, || shell.run(&server, "status").status.success().then_some(()));
@@ -94,6 +99,7 @@ fn a_lost_segment_is_counted_salvaged_and_given_up_alone() {
     let names = found["doubtful_names"].as_array().unwrap().iter().filter(|name| name.to_string().contains("orders"));
     assert!(names.count() == 3 && found["more_may_be_lost"] == true && found["lost"] == 0, "{found}");
     assert_eq!(survey(&format!("salvage {data} --backup b")), found);
+    shell.fails(&server, "backup verify b", 1, "are missing");
     survey(&format!("salvage {data} --export e --skip-doubtful"));
     let third = json!({"zone": "au", "collection": "orders", "key": "third", "value": {"run": 2}});
     assert_eq!(serde_json::from_slice::<Value>(&fs::read(shell.path("e")).unwrap()).unwrap(), third);
@@ -144,7 +150,8 @@ fn a_backup_counts_once_its_command_has_taken_it() {
     assert!(wait_for("the backup fails", TIMEOUT, || has_failed(true))["last_success"].is_null());
     shell.fails(&server, "status", 1, "has not left this machine: the command failed");
     fs::create_dir(&remote).unwrap();
-    wait_for("the backup succeeds", TIMEOUT, || has_failed(false));
+    // The first backup may be older than the document.
+    wait_for("two backups succeed", TIMEOUT, || has_failed(false).filter(|_| files(&remote).len() > 1));
     assert!(!server.client().get("/metrics").text().contains("knot_last_backup_timestamp_seconds 0\n"));
     fs::rename(&remote, shell.path("moved")).unwrap();
     assert!(wait_for("a later one fails", TIMEOUT, || has_failed(true))["last_success"].is_string());

@@ -242,7 +242,8 @@ fn ensure_confirmed(yes: bool) -> Result<(), CliError> {
 
 async fn resolve_one(did: &str, number: u64, ask: Ask, client: &Client, args: &ClientArgs) -> Result<(), CliError> {
     let answer = receive::<ResolvedEntry>(client, ask).await?;
-    answer.print_or(args, format_args!("{did} {number}: {}", or_dash(answer.document.as_deref())))
+    let document = answer.document.as_deref().map(|name| format!(": {}", printable(name))).unwrap_or_default();
+    answer.print_or(args, format_args!("{did} {number}{document}"))
 }
 
 async fn resolve_all(did: &str, ask: Ask, client: &Client, args: &ClientArgs) -> Result<(), CliError> {

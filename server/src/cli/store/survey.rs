@@ -101,6 +101,9 @@ impl Folder {
             let is_skipped = is_doubtful && skips_doubtful && matches!(entry, ArchiveEntry::Document(_));
             if is_skipped { Ok(()) } else { visit(&entry, value.as_ref()) }
         })?;
+        if survey.more_may_be_lost {
+            visit(&ArchiveEntry::Damaged(None), None)?;
+        }
         Ok(survey)
     }
 }

@@ -38,6 +38,7 @@ pub use self::recovery::replay::Additions;
 pub use self::replica::job::{Job, Verdict};
 pub use self::replica::recovered::Recovered;
 pub(crate) use self::replica::{Outgoing, Replica};
+pub(crate) use self::retention::Synced;
 pub(crate) use self::retention::actors::{BUCKETS, RANGES_MAX};
 pub(crate) use self::retention::first_sync::Newcomer;
 pub(crate) use self::retention::rounds::Report;

@@ -13,11 +13,11 @@ use crate::documents::{Document, DocumentId, Scope};
 use crate::faults::{Faults, planted};
 use crate::identity::{NodeId, SessionId};
 use crate::membership::{Membership, Status};
-use crate::replication::{ActorRange, DocKey, RANGES_MAX, Report};
+use crate::replication::{ActorRange, DocKey, RANGES_MAX, Report, Synced};
 use crate::retention::Retention;
 use crate::time::Instant;
 use crate::wire::history::HistoryMessage;
-use crate::wire::{Frame, Root};
+use crate::wire::{Frame, Root, Wanted};
 
 const SWEEP_STEP: Duration = Duration::from_millis(5);
 /// Doubles after each failed full sync.
@@ -32,6 +32,8 @@ const REPORTS_PER_ROUND: u32 = 8;
 ///
 /// That release would trim the notes away, so it gets no rounds, and nobody trims until it is upgraded.
 const KEEPS_NOTES: (NodeId, u64) = (NodeId([0; 16]), 0);
+/// The entry before it, if the sender has yet to fetch the scope for the first time. Earlier releases ignore it.
+const IS_NEW: (NodeId, u64) = (NodeId([u8::MAX; 16]), 0);
 
 pub(super) enum InEvent {
     Enable(Retention),
@@ -100,6 +102,8 @@ struct Peer {
     report: Report,
     /// Its reports carry [`KEEPS_NOTES`].
     keeps_notes: bool,
+    /// It began this session without a copy of the scope.
+    is_new: bool,
     /// The scope's `syncs_wanted` when the last complete sync began.
     synced: u64,
     failures: u32,
@@ -178,6 +182,23 @@ impl Retainer {
     /// Whether a peer's copy of the data counts when this node retires.
     pub(super) fn relies_on(&self, peer: NodeId) -> bool {
         self.handover.relies_on(peer) || !self.is_current_release(peer)
+    }
+
+    /// Whether to ignore a request. A doubt does not replicate, so a new server would serve doubtful documents.
+    pub(super) fn withholds(&self, cx: &Context<'_, impl Document>, peer: NodeId, wanted: &Wanted) -> bool {
+        let is_withheld = |scope: &Scope| cx.replica.has_doubts(scope) && self.is_new(peer, scope);
+        match wanted {
+            Wanted::Range { scope, .. } => is_withheld(scope),
+            Wanted::Documents { documents, .. } => {
+                cx.scopes.iter().any(|scope| is_withheld(scope) && documents.iter().any(|(id, _)| id.scope() == scope))
+            }
+        }
+    }
+
+    /// The report of a zone follows the global one. Release 4524b05 sends neither.
+    fn is_new(&self, peer: NodeId, scope: &Scope) -> bool {
+        let reports = || self.peers.contains_key(&(Scope::Global, peer));
+        self.peers.get(&(scope.clone(), peer)).map_or_else(reports, |peer| peer.is_new)
     }
 
     /// Earlier releases take no part in a handover.
@@ -265,6 +286,10 @@ impl Retainer {
             HistoryMessage::Progress { root, mut report, purged } => {
                 let keeps_notes = report.pop_if(|last| *last == KEEPS_NOTES).is_some();
                 let known = self.peers.entry((scope.clone(), peer)).or_default();
+                known.is_new |= report.pop_if(|last| *last == IS_NEW).is_some();
+                if !known.is_new {
+                    cx.replica.on_witness(&scope);
+                }
                 if !std::mem::replace(&mut known.keeps_notes, keeps_notes) && keeps_notes {
                     self.send_progress(cx, &scope, &[from]);
                 }
@@ -375,7 +400,8 @@ impl Retainer {
             let is_unsure = is_joining && cx.holders(&scope).is_empty() && cx.replica.is_healing();
             if wanted > 0 && may_place && !is_unsure && self.is_synced(cx, repair, &scope, wanted) {
                 self.place_after = now + PLACE_INTERVAL;
-                cx.replica.on_synced(&scope, wanted, now, cx.stats);
+                let has_witness = cx.holders(&scope).iter().any(|(peer, _)| !self.is_new(*peer, &scope));
+                cx.replica.on_synced(&scope, Synced { wanted, has_witness }, now, cx.stats);
             }
         }
     }
@@ -420,7 +446,9 @@ impl Retainer {
         let (root, purged) = (cx.replica.index().root(scope), state.purged().digest());
         let keeps_notes = |node: NodeId| self.peers.get(&(scope.clone(), node)).is_some_and(|peer| peer.keeps_notes);
         let (current, others): (Vec<_>, Vec<_>) = peers.iter().partition(|(node, _)| keeps_notes(*node));
+        let is_new = cx.replica.is_unfetched(scope) && !state.rounds().has_begun();
         for (peers, mut report) in [(current, rounds), (others, Report::new())] {
+            report.extend(is_new.then_some(IS_NEW));
             report.push(KEEPS_NOTES);
             send_history(cx, &peers, scope, &HistoryMessage::Progress { root, report, purged });
         }

@@ -146,6 +146,9 @@ impl<D: Document> Engine<D> {
                 let body = repair::Request::Compare { scope, prefix, sums };
                 self.run_repair(repair::InEvent::Request { peer, session, request, body }, now);
             }
+            Frame::Want { wanted, .. } if self.retainer.withholds(&context!(self), peer, &wanted) => {
+                self.stats.dropped("request of a new server for doubtful documents");
+            }
             Frame::Want { request, wanted } => {
                 let body = repair::Request::Want(wanted);
                 self.run_repair(repair::InEvent::Request { peer, session, request, body }, now);

@@ -79,8 +79,17 @@ pub(crate) struct ScopeState {
     uncompared: BTreeSet<NodeId>,
     /// Rises when unplaced edits or damage need a full sync.
     syncs_wanted: u64,
-    syncs_done: u64,
+    synced: Synced,
     sweep: Sweep,
+}
+
+/// A completed full sync with all connected peers.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Synced {
+    /// The [wanted sync](ScopeState::sync_wanted) when it began.
+    pub(crate) wanted: u64,
+    /// One of the peers had its own copy of the scope, and can thus confirm doubtful documents.
+    pub(crate) has_witness: bool,
 }
 
 /// The rows of this part, as read at a start.
@@ -133,7 +142,7 @@ impl StoredRetained {
                 actors: OwnActors::new(author.node(), author.boot(), &scope),
                 uncompared: BTreeSet::new(),
                 syncs_wanted: last_report.is_some().into(),
-                syncs_done: 0,
+                synced: Synced::default(),
                 sweep: Sweep::default(),
             };
             (scope, state)
@@ -174,7 +183,11 @@ impl ScopeState {
 
     /// The number of the full sync that the replica waits for.
     pub(crate) fn sync_wanted(&self) -> Option<u64> {
-        (self.syncs_done < self.syncs_wanted).then_some(self.syncs_wanted)
+        (self.synced.wanted < self.syncs_wanted).then_some(self.syncs_wanted)
+    }
+
+    pub(crate) const fn has_witness(&self) -> bool {
+        self.synced.has_witness
     }
 }
 
@@ -299,10 +312,9 @@ impl<D: Document> Retained<D> {
         self.scopes.values_mut().for_each(|state| state.syncs_wanted += 1);
     }
 
-    /// `wanted` was the [wanted sync](ScopeState::sync_wanted) when the sync began.
-    pub(crate) fn on_synced(&mut self, scope: &Scope, wanted: u64) {
+    pub(crate) fn on_synced(&mut self, scope: &Scope, synced: Synced) {
         if let Some(state) = self.scopes.get_mut(scope) {
-            state.syncs_done = wanted;
+            state.synced = synced;
         }
     }
 

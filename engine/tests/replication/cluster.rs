@@ -31,6 +31,8 @@ pub(super) struct Cluster {
     pub(super) now: Instant,
     pub(super) retention: Retention,
     pub(super) limits: Limits,
+    /// These nodes start in another zone than "au".
+    pub(super) abroad: BTreeSet<usize>,
     /// These nodes reach each other and no other node.
     partitioned: BTreeSet<usize>,
     streams: BTreeMap<(usize, SessionId), (usize, SessionId)>,
@@ -54,6 +56,7 @@ impl Cluster {
             now: Instant::ZERO,
             retention,
             limits,
+            abroad: BTreeSet::new(),
             partitioned,
             streams,
             numbers: 0,
@@ -71,7 +74,8 @@ impl Cluster {
 
     /// Like [`Cluster::start`], and calls `watch` after each step until the engines come to rest.
     pub(super) fn start_watching(&mut self, node: usize, disk: Disk, watch: &mut dyn FnMut(&Self)) {
-        let config = node::config(number(node), "au", self.limits.clone());
+        let zone = if self.abroad.contains(&node) { "gb" } else { "au" };
+        let config = node::config(number(node), zone, self.limits.clone());
         let mut recovered = Recovered::new(true);
         recovered.salvaged();
         disk.iter().for_each(|((table, key), value)| recovered.push(*table, key, value).unwrap());

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use knot_engine::documents::{Edit, Scope};
 use knot_engine::storage::LOST_COMMITS_KEY;
 use knot_engine::{EditError, ReadError, Table};
-use knot_testkit::id;
+use knot_testkit::{Disk, id};
 use serde_json::json;
 
 use super::cluster::Cluster;
@@ -16,6 +16,11 @@ fn lose(cluster: &mut Cluster, table: Table, row: usize) -> Bytes {
     let key = cluster.nodes[0].disk.keys().filter(|(of, _)| *of == table).nth(row).unwrap().clone();
     cluster.nodes[0].disk.remove(&key);
     key.1
+}
+
+fn with_lost_commits(mut disk: Disk) -> Disk {
+    disk.insert((Table::Meta, Bytes::from_static(LOST_COMMITS_KEY)), Bytes::from(u64::MAX.to_be_bytes().to_vec()));
+    disk
 }
 
 #[test]
@@ -116,12 +121,11 @@ fn more_doubtful_documents_than_one_sync_concludes_are_hidden_until_a_peer_has_c
     let (mut cluster, ann) = (Cluster::keeping(2, Duration::MAX), id(Scope::Global, "ann"));
     (0..8_300).for_each(|key| cluster.patch(0, &id(Scope::Global, &key.to_string()), json!({"n": key})));
     cluster.patch(0, &ann, json!({"is_admin": true}));
-    let mut disk = cluster.nodes[0].disk.clone();
+    let disk = cluster.nodes[0].disk.clone();
     cluster.patch(0, &ann, json!({"is_admin": false}));
     cluster.converge();
     cluster.partition(&[0]);
-    disk.insert((Table::Meta, Bytes::from_static(LOST_COMMITS_KEY)), Bytes::from(u64::MAX.to_be_bytes().to_vec()));
-    cluster.start(0, disk);
+    cluster.start(0, with_lost_commits(disk));
     for _ in 0..2 {
         cluster.run(3_000);
         assert!(cluster.nodes[0].engine.is_doubting() && cluster.read(0, &ann) == Err(ReadError::Unreadable));
@@ -131,4 +135,68 @@ fn more_doubtful_documents_than_one_sync_concludes_are_hidden_until_a_peer_has_c
     cluster.run_until(20_000, |cluster| cluster.nodes[0].engine.damaged(0, 1).is_empty());
     cluster.assert_all_read(&ann, &Ok(json!({"is_admin": false})));
     assert_eq!(cluster.nodes[0].engine.changes_since(0, 10_000).len(), 8_301);
+}
+
+#[test]
+fn a_force_left_peer_that_returns_resolves_the_doubts_of_a_server_that_was_alone() {
+    let (mut cluster, ann) = (Cluster::new(2), id(Scope::Global, "ann"));
+    cluster.patch(0, &ann, json!({"n": 1}));
+    cluster.converge();
+    cluster.partition(&[0]);
+    cluster.run(20_000);
+    cluster.force_leave(0, 1);
+    cluster.run(5_000);
+    cluster.start(0, with_lost_commits(cluster.nodes[0].disk.clone()));
+    cluster.run(10_000);
+    assert!(cluster.nodes[0].engine.is_doubting() && cluster.read(0, &ann) == Err(ReadError::Unreadable));
+    cluster.converge();
+    assert_eq!(cluster.nodes[0].engine.damaged(0, 10), []);
+    cluster.assert_all_read(&ann, &Ok(json!({"n": 1})));
+}
+
+#[test]
+fn a_new_server_neither_copies_nor_confirms_doubtful_documents() {
+    let scopes = [Scope::Global, Scope::Zone("au".into())];
+    for (scope, history) in scopes.iter().flat_map(|scope| [(scope, Duration::from_secs(2)), (scope, Duration::MAX)]) {
+        let (mut cluster, ann) = (Cluster::keeping(1, history), id(scope.clone(), "ann"));
+        cluster.patch(0, &ann, json!({"is_admin": true}));
+        cluster.start(0, with_lost_commits(cluster.nodes[0].disk.clone()));
+        cluster.start(1, Disk::new());
+        for restarted in [0, 1] {
+            cluster.heal();
+            cluster.run(30_000);
+            assert_eq!(
+                [0, 1].map(|node| cluster.read(node, &ann)),
+                [ReadError::Unreadable, ReadError::NotFound].map(Err)
+            );
+            assert_eq!(cluster.nodes[1].engine.first_sync(cluster.now), None, "the new server is not ready");
+            cluster.restart(restarted);
+        }
+        for report in cluster.nodes[0].engine.damaged(0, 10) {
+            assert!(report.lost, "an operator can dismiss {report:?}");
+            cluster.nodes[0].engine.dismiss(report.number, cluster.now);
+        }
+        cluster.converge();
+        cluster.assert_all_read(&ann, &Ok(json!({"is_admin": true})));
+    }
+}
+
+#[test]
+fn a_server_that_joined_while_its_zone_was_down_does_not_confirm_the_zone() {
+    let (mut cluster, ann) = (Cluster::keeping(1, Duration::MAX), id(Scope::Zone("au".into()), "ann"));
+    cluster.abroad.insert(1);
+    cluster.start(1, Disk::new());
+    cluster.patch(0, &ann, json!({"is_admin": true}));
+    cluster.run(5_000);
+    cluster.partition(&[0]);
+    cluster.run(20_000);
+    cluster.start(2, Disk::new());
+    cluster.run(20_000);
+    assert!(cluster.nodes[2].engine.first_sync(cluster.now).is_some());
+    cluster.restart(2);
+    cluster.start(0, with_lost_commits(cluster.nodes[0].disk.clone()));
+    cluster.heal();
+    cluster.run(30_000);
+    assert!(!cluster.nodes[0].engine.is_doubting(), "the global documents are confirmed");
+    assert_eq!([0, 2].map(|node| cluster.read(node, &ann)), [ReadError::Unreadable, ReadError::NotFound].map(Err));
 }

@@ -9,10 +9,10 @@
 //!
 //! A store can also lose commits without knowing what they wrote. Each document from before them is then *doubtful*: it
 //! looks intact, but a lost commit may have changed or deleted it. It gets a report too, and each scope gets one more
-//! for the documents that only the lost commits held. A full sync with a peer ends these reports. Without a peer, they
-//! stay until an operator dismisses them.
+//! for the documents that only the lost commits held. A full sync with a *witness* ends these reports: a
+//! peer that has its own copy of the scope. Otherwise they stay until one connects, or an operator dismisses them.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 
 use bytes::Bytes;
@@ -84,6 +84,8 @@ pub(crate) struct Healing {
     damaged: BTreeMap<DocKey, Damage>,
     /// The keys of `damaged` by the numbers of their reports.
     numbers: BTreeMap<u64, DocKey>,
+    /// Those of doubtful reports.
+    doubtful: BTreeSet<DocKey>,
     /// The new states that await storage, in the order of their completions. `None` ends a report.
     saving: VecDeque<Option<Damage>>,
     healed: u64,
@@ -111,12 +113,14 @@ impl Healing {
     fn insert(&mut self, key: DocKey, damage: Damage) {
         self.remove(&key);
         self.numbers.insert(damage.number, key);
+        self.doubtful.extend(damage.is_doubtful.then_some(key));
         self.damaged.insert(key, damage);
     }
 
     fn remove(&mut self, key: &DocKey) -> Option<Damage> {
         self.damaged.remove(key).inspect(|damage| {
             self.numbers.remove(&damage.number);
+            self.doubtful.remove(key);
         })
     }
 
@@ -250,7 +254,18 @@ impl Healing {
 
     /// Whether lost commits have left the global documents in doubt, and a peer has yet to resolve that.
     pub(crate) fn is_doubting(&self, index: &Index) -> bool {
-        self.damaged.get(&lost_commits_of(index, &Scope::Global)).is_some_and(|damage| !damage.is_lost)
+        self.damaged.contains_key(&lost_commits_of(index, &Scope::Global))
+    }
+
+    pub(crate) fn has_doubts(&self, index: &Index, scope: &Scope) -> bool {
+        let (Some(first), Some(last)) = (self.doubtful.first(), self.doubtful.last()) else { return false };
+        let global = index.key_prefix(&Scope::Global, &[]);
+        let is_global = |key: &DocKey| key.0.starts_with(&global);
+        if *scope == Scope::Global {
+            self.doubtful.range(..=lost_commits_of(index, scope)).next_back().is_some_and(is_global)
+        } else {
+            !is_global(first) || !is_global(last)
+        }
     }
 
     pub(crate) fn is_lost(&self, key: &DocKey) -> bool {
@@ -311,10 +326,9 @@ impl Healing {
     }
 
     /// The reports to [conclude](Healing::conclude) after a full sync of the scope, and whether more are waiting.
-    pub(crate) fn reports_of(&self, index: &Index, scope: &Scope) -> (Vec<(DocKey, Damage)>, bool) {
+    pub(crate) fn reports_of(&self, index: &Index, scope: &Scope, has_witness: bool) -> (Vec<(DocKey, Damage)>, bool) {
         let of_scope = || self.of_scope(index, *scope == Scope::Global);
-        // A doubt that no peer could resolve stays. A peer that joins later has only this node's version.
-        let mut doubts = of_scope().filter(|(_, damage)| damage.is_doubtful && !damage.is_lost);
+        let mut doubts = of_scope().filter(|(_, damage)| damage.is_doubtful && (has_witness || !damage.is_lost));
         let due = of_scope().filter(|(_, damage)| !damage.is_doubtful).chain(doubts.by_ref().take(DOUBTS_AT_ONCE_MAX));
         (due.map(|(key, damage)| (*key, damage.clone())).collect(), doubts.next().is_some())
     }
@@ -338,6 +352,7 @@ impl Healing {
 
     /// Retries the detached changes, and then reports the rest as lost. Returns whether the document has work queued.
     pub(crate) fn conclude(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey, damage: Damage) -> bool {
+        let is_confirmed = damage.is_doubtful && has_witness(cx, &key);
         match &damage.document {
             Some(id) if damage.is_salvaged => {
                 let (from, origin) = (Some(cx.store.author.node()), Origin::Repair);
@@ -346,20 +361,23 @@ impl Healing {
                 cx.open.append_task(&key, Task::EndHealing);
                 return true;
             }
-            _ if damage.is_lost || cx.open.get(&key).is_some() => {}
-            _ if is_lost_commits(&key) && has_peers_for(cx, &key) => self.save(cx, key, None),
-            _ => self.save(cx, key, Some(Damage { is_lost: true, ..damage })),
+            _ if damage.is_lost && !is_confirmed || cx.open.get(&key).is_some() => {}
+            _ if is_lost_commits(&key) && is_confirmed => self.save(cx, key, None),
+            _ => {
+                let is_doubtful = damage.is_doubtful && !is_confirmed;
+                self.save(cx, key, Some(Damage { is_lost: true, is_doubtful, ..damage }));
+            }
         }
         false
     }
 
     pub(crate) fn end_healing(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey) {
         cx.open.drop_orphans(cx.store, &key);
-        let damage = self.damaged.get(&key).filter(|damage| damage.is_salvaged && !damage.is_lost);
-        let Some(mut damage) = damage.cloned() else { return };
+        let is_open = |damage: &&Damage| damage.is_salvaged && (!damage.is_lost || damage.is_doubtful);
+        let Some(mut damage) = self.damaged.get(&key).filter(is_open).cloned() else { return };
         let changes = cx.store.index().record(&key).map_or(0, |record| record.changes);
-        damage.is_readable =
-            damage.is_pulled || damage.document.as_ref().is_some_and(|id| !is_alone_in(cx, id.scope()));
+        let has_peers = damage.document.as_ref().is_some_and(|id| !is_alone_in(cx, id.scope()));
+        damage.is_readable = damage.is_pulled || if damage.is_doubtful { has_witness(cx, &key) } else { has_peers };
         damage.is_doubtful &= !damage.is_readable;
         let is_whole = damage.heads.is_empty() && changes >= damage.changes && !damage.is_doubtful;
         damage.missing = damage.changes.saturating_sub(changes).max((!damage.is_only_doubtful()).into());
@@ -427,8 +445,8 @@ impl Healing {
         self.numbers.range((Bound::Excluded(after), Bound::Unbounded)).filter_map(shown).take(limit).collect()
     }
 
-    /// Removes a report, and unhides its document. The report of lost commits takes those of the doubtful documents
-    /// with it, except in system collections: a revoked token must not return unseen.
+    /// Removes a report, and unhides its document. Dismissing lost commits also dismisses the scope's doubtful
+    /// documents. System records are exempt, because a lost commit may have revoked a token.
     ///
     /// Returns the documents, whose records must then be rewritten.
     pub(crate) fn dismiss(&mut self, cx: &mut Context<'_, impl Document>, number: u64) -> Option<Vec<DocKey>> {
@@ -467,9 +485,11 @@ pub(crate) fn is_lost_commits(key: &DocKey) -> bool {
     key.0.iter().skip(SCOPE_TAG_BYTES).all(|byte| *byte == u8::MAX)
 }
 
-fn has_peers_for(cx: &Context<'_, impl Document>, lost_commits: &DocKey) -> bool {
-    let is_held = |scope: &Scope| lost_commits_of(cx.store.index(), scope) == *lost_commits && !is_alone_in(cx, scope);
-    cx.store.author.scopes().iter().any(is_held)
+/// Of the last full sync. A zone that this node has left has none.
+fn has_witness(cx: &Context<'_, impl Document>, key: &DocKey) -> bool {
+    let is_its = |scope: &&Scope| key.0.starts_with(&cx.store.index().key_prefix(scope, &[]));
+    let scopes = cx.store.author.scopes();
+    scopes.iter().find(is_its).and_then(|scope| cx.retained.scope(scope)).is_some_and(|state| state.has_witness())
 }
 
 /// Starts the rebuild of a damaged log. Without peers, the snapshot is loaded first: it may replace damaged changes.

@@ -8,9 +8,9 @@ use crate::documents::{Actor, Document, DocumentId, Scope};
 use crate::faults::planted;
 use crate::identity::NodeId;
 use crate::replication::open::queue::{Task, Waiter};
-use crate::replication::retention::ScopeState;
 use crate::replication::retention::first_sync::Newcomer;
 use crate::replication::retention::rounds::Report;
+use crate::replication::retention::{ScopeState, Synced};
 use crate::replication::store::outbox::ActorRange;
 use crate::replication::store::records::DocKey;
 use crate::retention::{Damaged, HistoryStatus, Retention, Unplaced};
@@ -53,7 +53,13 @@ impl<D: Document> Replica<D> {
         self.retained.first_sync.set_fetching(&mut self.store, is_fetching);
     }
 
-    pub(crate) fn end_first_sync(&mut self) {
+    /// Whether this node has yet to fetch the scope for the first time.
+    pub(crate) fn is_unfetched(&self, scope: &Scope) -> bool {
+        self.newcomer().is_some() || *scope != Scope::Global && self.retained.first_sync.lacks_zone()
+    }
+
+    pub(crate) fn end_first_sync(&mut self, lacks_zone: bool) {
+        self.retained.first_sync.set_lacks_zone(&mut self.store, lacks_zone);
         self.retained.first_sync.end(&mut self.store);
     }
 
@@ -64,6 +70,9 @@ impl<D: Document> Replica<D> {
     /// This node must hold everything that the peer held when it sent `report`.
     pub(crate) fn collect(&mut self, scope: &Scope, report: &Report, now: Instant) {
         self.retained.collect(&self.store, scope, report, now);
+        if *scope != Scope::Global {
+            self.retained.first_sync.set_lacks_zone(&mut self.store, false);
+        }
     }
 
     pub(crate) fn advance_rounds(&mut self, is_joining: bool, now: Instant) {
@@ -151,6 +160,18 @@ impl<D: Document> Replica<D> {
         self.recovery.healing.is_doubting(self.store.index())
     }
 
+    pub(crate) fn has_doubts(&self, scope: &Scope) -> bool {
+        self.recovery.healing.has_doubts(self.store.index(), scope)
+    }
+
+    /// A peer with its own copy of the scope has reported. It can resolve the doubts that earlier syncs have left.
+    pub(crate) fn on_witness(&mut self, scope: &Scope) {
+        let is_idle = |state: &ScopeState| state.sync_wanted().is_none() && !state.has_witness();
+        if self.has_doubts(scope) && self.retained.scope(scope).is_some_and(is_idle) {
+            self.retained.want_sync(scope);
+        }
+    }
+
     /// Returns whether any rebuild was queued.
     pub(crate) fn salvage_all(&mut self, now: Instant, stats: &mut Stats) -> bool {
         let keys = self.recovery.healing.unsalvaged(self.store.index());
@@ -159,9 +180,9 @@ impl<D: Document> Replica<D> {
     }
 
     /// The [wanted](ScopeState::sync_wanted) full sync is complete, so whatever the peers hold is here.
-    pub(crate) fn on_synced(&mut self, scope: &Scope, wanted: u64, now: Instant, stats: &mut Stats) {
-        self.retained.on_synced(scope, wanted);
-        let (reports, has_more) = self.recovery.healing.reports_of(self.store.index(), scope);
+    pub(crate) fn on_synced(&mut self, scope: &Scope, synced: Synced, now: Instant, stats: &mut Stats) {
+        self.retained.on_synced(scope, synced);
+        let (reports, has_more) = self.recovery.healing.reports_of(self.store.index(), scope, synced.has_witness);
         if has_more {
             self.retained.want_sync(scope);
         }

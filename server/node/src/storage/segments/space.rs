@@ -5,8 +5,8 @@
 //! ```
 //!
 //! The first commit that does not fit into its part is refused, and the store is then *short*. Its engine now writes only
-//! deletes, trims and purges, and those may use the next part. No commit may use the last part: it is as large as the
-//! largest segment, so a compaction can always copy one segment and then delete it.
+//! deletes, trims and purges, and those may use the next part. Only the few records of a start may use the last part. It
+//! is as large as the largest segment, so a compaction can always copy one segment and then delete it.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -104,7 +104,7 @@ impl Reserve {
         self.borrowed_bytes.store(0, Ordering::Relaxed);
     }
 
-    /// A compaction's use of its own part takes nothing from commits.
+    /// Counts what a running compaction has copied as free, because it comes out of the compaction's own part.
     fn usable(&self, space: &Space, free_bytes: u64) -> u64 {
         free_bytes.saturating_add(self.borrowed_bytes.load(Ordering::Relaxed).min(space.compaction_bytes()))
     }

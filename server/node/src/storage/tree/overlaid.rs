@@ -101,12 +101,16 @@ impl TreeStore {
 
     /// Applies the journal's intact prefix, then replaces the unrecoverable files.
     fn replace_damaged(files: &TreeFiles, why: &str) -> Result<(), StorageError> {
+        // The engine then hides all documents until a peer confirms them, and reports each scope that no peer holds.
+        let value = Some(Bytes::from_static(&[u8::MAX; size_of::<u64>()]));
+        let doubt = Write { table: Table::Meta, key: LOST_COMMITS_KEY.into(), value };
+        let doubt = Some(doubt).filter(|_| !files.folder.accepts_loss());
         match RedbStorage::open_in(files) {
             Ok(tree) => {
                 tracing::warn!("{JOURNAL_NAME} is damaged ({why}): starting without the writes after the damage");
                 let FileState { journal_key, applied, .. } = tree.state()?;
                 let intact = salvage(&tree.journal_file(files)?, &journal_key, applied)?;
-                tree.commit(&[&intact, &[salvaged_mark(true)]])?;
+                tree.commit(&[&intact, &[salvaged_mark(true)], doubt.as_slice()])?;
             }
             Err(StorageError::Corrupt(_)) => {
                 tracing::warn!(
@@ -114,14 +118,8 @@ impl TreeStore {
                 );
                 files.folder.set_aside(&[FILE_NAME])?;
                 files.create_data_file()?;
-                if !files.folder.accepts_loss() {
-                    // The engine then reports the loss of each scope that no peer holds.
-                    let value = Some(Bytes::from_static(&[0; size_of::<u64>()]));
-                    RedbStorage::open_in(files)?.commit(&[&[Write {
-                        table: Table::Meta,
-                        key: LOST_COMMITS_KEY.into(),
-                        value,
-                    }]])?;
+                if let Some(doubt) = doubt {
+                    RedbStorage::open_in(files)?.commit(&[&[doubt]])?;
                 }
             }
             Err(error) => return Err(error),

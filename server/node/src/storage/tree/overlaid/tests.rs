@@ -314,6 +314,20 @@ fn a_journal_that_was_cut_short_is_refused_if_it_held_anything() {
     assert!(error.contains("cut short"), "{error}");
 }
 
+#[test]
+fn a_cluster_member_that_replaces_a_damaged_file_records_the_loss() {
+    for name in [JOURNAL_NAME, crate::storage::FILE_NAME] {
+        let dir = tempfile::tempdir().expect("a folder");
+        open(dir.path()).expect("created").commit(&[&[put(Table::Meta, "a", "1")]]).expect("committed");
+        let bytes = fs::read(dir.path().join(name)).expect("readable");
+        let damaged = if name == JOURNAL_NAME { bytes[..bytes.len() - 1].to_vec() } else { vec![7; bytes.len()] };
+        fs::write(dir.path().join(name), damaged).expect("damaged");
+        let files = TreeFiles::of(Arc::new(Folder::claim(dir.path()).expect("free")));
+        let rows = contents(&TreeStore::open_for(&files, true).expect("replaced"), usize::MAX).expect("readable");
+        assert!(rows.keys().any(|(_, key)| key[..] == *LOST_COMMITS_KEY), "{name}");
+    }
+}
+
 fn inject_faults(disks: &Disks, random: &mut Random) {
     for disk in [&disks.tree, &disks.journal] {
         let fuse = |random: &mut Random, below: u64| usize::try_from(random.below(below)).expect("small");

@@ -14,5 +14,7 @@ pub mod metrics;
 mod pointer;
 mod search;
 pub mod serve;
+#[doc(hidden)]
+pub mod three_way;
 mod trimming;
 pub mod web;

@@ -2,7 +2,6 @@
 
 mod collection;
 mod document;
-mod merge;
 mod save;
 mod settings;
 mod versions;

@@ -12,13 +12,13 @@ use knot_engine::{DocumentView, HistoryEntry, NodeId, ReadError, Summary};
 use knot_node::handle::ServerEngine;
 use serde_json::{Value, json};
 
-use super::merge::{Dispute as Disputed, Merged, merge, whole};
 use super::save::{Refused, changed, edit, save, version};
 use super::{ensure_readable, scope_of, versions, watching};
 use crate::api::error::ApiError;
 use crate::api::grants;
 use crate::api::path::encode;
 use crate::api::state::Shared;
+use crate::three_way::{Dispute as Disputed, Merged, merge, whole};
 use crate::web::form::Fields;
 use crate::web::merge::CHOICE;
 use crate::web::moment::Moment;

@@ -6,11 +6,11 @@ use knot_engine::documents::{DocumentId, Edit};
 use knot_engine::{EditError, EditRequest, Etag, EtagMatch, Precondition, ReadError};
 use serde_json::Value;
 
-use super::merge::{merge, put};
 use crate::api::documents::heads;
 use crate::api::error::ApiError;
 use crate::api::state::Shared;
 use crate::json;
+use crate::three_way::{merge, put};
 use crate::web::form::Fields;
 use crate::web::merge::CHOICE;
 use crate::web::page::{Problem, sentence};

@@ -1,5 +1,5 @@
-//! Three-way merge of editor input with a concurrent save. Fields that both sides changed differently are disputes for
-//! the user to resolve.
+//! Three-way merge of JSON values, for the editor's input and for `knot doc revert`. Fields that both sides changed
+//! differently are disputes for the caller to resolve.
 
 use std::collections::BTreeMap;
 
@@ -11,23 +11,30 @@ use crate::pointer::{escape, unescape};
 /// Beyond this, the whole document is one dispute.
 const DISPUTES_MAX: usize = 100;
 
+/// A place that both sides have changed differently.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Dispute {
+#[non_exhaustive]
+pub struct Dispute {
     /// RFC 6901; empty for the whole document.
-    pub(super) pointer: String,
+    pub pointer: String,
     /// `None` if removed.
-    pub(super) mine: Option<Value>,
-    pub(super) theirs: Option<Value>,
+    pub mine: Option<Value>,
+    /// `None` if removed.
+    pub theirs: Option<Value>,
 }
 
+/// The result of [`merge`].
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Merged {
-    /// Disputed fields have the user's value.
-    pub(super) value: Value,
-    pub(super) disputes: Vec<Dispute>,
+#[non_exhaustive]
+pub struct Merged {
+    /// Disputed fields have the value of `mine`.
+    pub value: Value,
+    /// Empty if the merge is clean.
+    pub disputes: Vec<Dispute>,
 }
 
-pub(super) fn merge(base: &Value, mine: &Value, theirs: &Value) -> Merged {
+/// Combines what `mine` and `theirs` have changed in `base`.
+pub fn merge(base: &Value, mine: &Value, theirs: &Value) -> Merged {
     let mut disputes = Vec::new();
     let value = merge_at("", [Some(base), Some(mine), Some(theirs)], &mut disputes);
     if disputes.len() > DISPUTES_MAX {
@@ -37,7 +44,7 @@ pub(super) fn merge(base: &Value, mine: &Value, theirs: &Value) -> Merged {
 }
 
 /// Disputes the whole document. Used when the base is unknown.
-pub(super) fn whole(mine: &Value, theirs: &Value) -> Merged {
+pub(crate) fn whole(mine: &Value, theirs: &Value) -> Merged {
     let dispute = Dispute { pointer: String::new(), mine: Some(mine.clone()), theirs: Some(theirs.clone()) };
     Merged { value: mine.clone(), disputes: if mine == theirs { Vec::new() } else { vec![dispute] } }
 }
@@ -151,7 +158,7 @@ fn changed(base: &[Value], side: &[Value]) -> (usize, usize) {
 }
 
 /// Sets or removes the value at `pointer`. Returns false for an invalid path.
-pub(super) fn put(document: &mut Value, pointer: &str, value: Option<&Value>) -> bool {
+pub(crate) fn put(document: &mut Value, pointer: &str, value: Option<&Value>) -> bool {
     let Some((above, name)) = pointer.rsplit_once('/') else {
         *document = value.cloned().unwrap_or_default();
         return value.is_some();

@@ -61,6 +61,12 @@ export async function drafts() {
   await page.getByRole("button", { name: "Save" }).click();
   await page.getByText("Document saved").waitFor();
 
+  // The history has what the first draft said.
+  await page.getByRole("group", { name: "History" }).getByRole("button", { name: "Restore" }).last().click();
+  await page.getByText("Version restored").waitFor();
+  const restored = await (await api(0, "GET", "/api/documents/drafts/one")).text();
+  check(restored === JSON.stringify(JSON.parse(TEXT)), `the restored version is ${restored}`);
+
   // Secrets are not kept.
   await page.goto(`${urls[0]}/variables/new`);
   await page.getByLabel("Name").fill("token");

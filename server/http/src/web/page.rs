@@ -65,6 +65,7 @@ const FLASH_MESSAGES: &[(&str, &str)] = &[
     ("entry-dismissed", "Entry dismissed."),
     ("document-saved", "Document saved."),
     ("document-merged", "Document saved and merged with a concurrent change to other fields."),
+    ("document-restored", "Version restored as a new change."),
     ("document-deleted", "Document deleted."),
     ("nothing-changed", "Their version was kept. Your changes were discarded."),
 ];

@@ -12,7 +12,7 @@ use knot_engine::{DocumentView, HistoryEntry, NodeId, ReadError, Summary};
 use knot_node::handle::ServerEngine;
 use serde_json::{Value, json};
 
-use super::save::{Refused, changed, edit, save, version};
+use super::save::{Refused, changed, edit, restore, save, version};
 use super::{ensure_readable, scope_of, versions, watching};
 use crate::api::error::ApiError;
 use crate::api::grants;
@@ -219,6 +219,11 @@ impl Document {
         Self { draft: pretty(&value), choices, is_open: true, ..self }
     }
 
+    /// A delete and a quarantined change have no value, and the current version needs no restore.
+    fn may_restore(&self, line: &Line) -> bool {
+        self.may_edit && line.kind == "edit" && line.quarantine.is_none() && line.hash != self.base
+    }
+
     fn is_stale(&self) -> bool {
         self.opened != self.etag
     }
@@ -280,6 +285,7 @@ pub(super) async fn change(
         _ if fields.is_resumed() => Err(Refused::from(Problem::resumed())),
         "delete" => edit(&api, by, &id, Edit::Delete, fields.get("etag")).await.map(|_| "document-deleted"),
         "pick" => pick(&api, by, &id, &fields).await.map(|()| "document-saved"),
+        "restore" => restore(&api, by, &id, &fields).await.map(|()| "document-restored"),
         _ => save(&api, by, &id, &fields).await,
     };
     let refused = match changed {

@@ -1,4 +1,4 @@
-//! Saves editor input, merging concurrent changes.
+//! Saves editor input, merging concurrent changes, and restores earlier versions.
 
 use axum::http::StatusCode;
 use knot_domain::accounts::Caller;
@@ -86,6 +86,24 @@ pub(super) async fn save(api: &Shared, by: &Caller, id: &DocumentId, fields: &Fi
         }
     }
     Err(Refused { problem: changed(), merging: Some((typed, base)) })
+}
+
+/// Writes an earlier version as a new change, unless the document has changed since the page opened.
+pub(super) async fn restore(api: &Shared, by: &Caller, id: &DocumentId, fields: &Fields) -> Result<(), Refused> {
+    let heads = heads(api, id, fields.get("version")).await?;
+    let version = api.handle.version(id.clone(), heads).await??;
+    if version.deleted {
+        return Err(ApiError::VersionDeleted.into());
+    }
+    let shown = fields.get("etag");
+    match api.handle.read(id.clone(), false).await? {
+        Ok(_) => edit(api, by, id, Edit::Put(version.value), shown).await.map(drop),
+        Err(ReadError::Gone { etag }) if shown.parse() == Ok(etag) => {
+            create_again(api, by, id, version.value, (etag, shown)).await.map(drop)
+        }
+        Err(ReadError::Gone { .. }) => Err(changed().into()),
+        Err(error) => Err(error.into()),
+    }
 }
 
 /// Recreates a document only if the editor opened after the deletion.

@@ -204,6 +204,12 @@ fn a_trimmed_history_says_where_it_begins_and_a_collection_may_keep_everything()
     assert_eq!(client.get(&format!("{HOT}?at={}", hash(&rows[0]))).json(), json!({"n": start}));
     client.get(&format!("{HOT}?at={first}")).expect_error(404, "retention");
     assert_has(&knot(server, "doc history things/hot").1, "the history begins here");
+    let (code, text) = knot(server, "doc revert things --to 1h");
+    assert_eq!((code, client.get(HOT).etag()), (1, etag), "{text}");
+    assert_has(&text, "hot: its history no longer reaches that far");
+    assert_has(&text, "have been purged are not seen");
+    let oldest = knot_http::api::rfc3339(knot_engine::Wall(rows[0]["time"].as_i64().unwrap()));
+    assert_has(&knot(server, &format!("doc revert things --to {oldest} --dry-run")).1, "changed   hot  /n");
     create_administrator(server);
     let edge = page(&log_in(server), &format!("/documents/global/things/hot?before={}", start + 2));
     assert_has(&edge, "The history begins here");

@@ -47,6 +47,7 @@ mod recording;
 mod render;
 mod responses;
 mod retries;
+mod revert;
 mod runtime;
 mod spaces;
 mod start;

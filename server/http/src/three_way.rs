@@ -78,7 +78,7 @@ fn merge_objects(pointer: &str, sides: [&Map<String, Value>; 3], disputes: &mut 
     let [_, mine, theirs] = sides;
     let names = mine.keys().chain(theirs.keys().filter(|name| !mine.contains_key(*name)));
     let field = |name: &String| {
-        let here = format!("{pointer}/{}", escape(name));
+        let here = below(pointer, name);
         Some((name.clone(), merge_at(&here, sides.map(|side| side.get(name)), disputes)?))
     };
     names.filter_map(field).collect::<Map<_, _>>().into()
@@ -117,7 +117,7 @@ fn merge_arrays(pointer: &str, sides: [&Vec<Value>; 3], disputes: &mut Vec<Dispu
 }
 
 fn merge_by_index(pointer: &str, sides: [&Vec<Value>; 3], disputes: &mut Vec<Dispute>) -> Option<Value> {
-    let names = sides.map(|side| side.iter().map(name).collect::<Vec<_>>());
+    let names = sides.map(|side| side.iter().map(element_name).collect::<Vec<_>>());
     let counts = names.each_ref().map(|names| {
         let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
         names.iter().for_each(|name| *counts.entry(name).or_default() += 1);
@@ -145,8 +145,13 @@ fn merge_by_index(pointer: &str, sides: [&Vec<Value>; 3], disputes: &mut Vec<Dis
 }
 
 /// An object's identifier, or else the element's text.
-fn name(element: &Value) -> String {
+pub fn element_name(element: &Value) -> String {
     element_identifier(element).map_or_else(|| element.to_string(), |(field, id)| format!("{field} {id}"))
+}
+
+/// The pointer of a field of the object at `pointer`.
+pub fn below(pointer: &str, name: &str) -> String {
+    format!("{pointer}/{}", escape(name))
 }
 
 /// The range of `base` from the first difference to the last.

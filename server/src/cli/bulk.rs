@@ -7,6 +7,7 @@ pub(super) mod delete;
 mod export;
 mod grouping;
 mod import;
+mod revert;
 mod settings;
 
 use clap::Subcommand;
@@ -26,6 +27,9 @@ pub(super) enum BulkCommand {
     /// Print documents as JSON Lines
     #[command(after_help = export::EXAMPLES)]
     Export(export::ExportArgs),
+    /// Undo the writes since a time, by writing the earlier values as new changes
+    #[command(after_help = revert::EXAMPLES)]
+    Revert(revert::RevertArgs),
     /// List collections with counts and sizes
     #[command(after_help = "EXAMPLES:\n  knot doc collections")]
     Collections(ClientArgs),
@@ -38,6 +42,7 @@ pub(super) async fn run(command: BulkCommand) -> Result<(), CliError> {
     match command {
         BulkCommand::Import(args) => import::run(&args).await,
         BulkCommand::Export(args) => export::run(&args).await,
+        BulkCommand::Revert(args) => revert::run(&args).await,
         BulkCommand::Collections(args) => collections(&args).await,
         BulkCommand::Settings(args) => settings::run(&args).await,
     }

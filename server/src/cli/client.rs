@@ -312,6 +312,13 @@ enum Credential {
     Anonymous,
 }
 
+#[derive(Clone, Copy, Debug)]
+enum Connections {
+    /// A command's runtime stands still while it waits for input, and would miss that an idle connection has closed.
+    OnePerRequest,
+    Reused,
+}
+
 /// What the CLI knows about the credentials of one server.
 #[derive(Debug)]
 struct Target {
@@ -333,7 +340,7 @@ impl Target {
     }
 }
 
-/// Opens one connection per request.
+/// Opens one connection per request, unless a command asks for reuse.
 ///
 /// Of several servers, it uses the first ready one until that fails. It never repeats a write that may have been applied.
 /// Each request carries the causal token of the latest write, so that no server answers from an earlier state.
@@ -353,7 +360,7 @@ impl RefUnwindSafe for Client {}
 impl Client {
     /// `url` may list several servers, separated by commas.
     pub fn new(url: &str, token: Option<&str>, trusted: Vec<PathBuf>) -> Result<Self, ClientError> {
-        let client = Self::over(Endpoint::parse_list(url)?, trusted)?;
+        let client = Self::over(Endpoint::parse_list(url)?, trusted, Connections::OnePerRequest)?;
         match token {
             Some(token) => client.with_token(token),
             None => Ok(client),
@@ -361,11 +368,14 @@ impl Client {
     }
 
     /// A client without credentials.
-    fn over(endpoints: Vec<Endpoint>, trusted: Vec<PathBuf>) -> Result<Self, ClientError> {
+    fn over(endpoints: Vec<Endpoint>, trusted: Vec<PathBuf>, connections: Connections) -> Result<Self, ClientError> {
         let targets = endpoints.iter().map(|endpoint| Target::new(endpoint.server.clone(), false, None)).collect();
         let builder = knot_client::Client::builder().servers(endpoints.iter().map(|endpoint| &endpoint.url));
-        // A command's runtime stands still while it waits for input, and would miss that an idle connection has closed.
-        let builder = builder.without_connection_reuse().routing(LocalRouting { endpoints, trusted });
+        let builder = match connections {
+            Connections::OnePerRequest => builder.without_connection_reuse(),
+            Connections::Reused => builder,
+        };
+        let builder = builder.routing(LocalRouting { endpoints, trusted });
         let inner = builder.on_failover(warn_of_failover).build().map_err(translate)?;
         Ok(Self { inner, targets, config_error: None, causal: Arc::default() })
     }
@@ -378,23 +388,28 @@ impl Client {
 
     /// Builds a client from flags, environment and local configuration.
     pub fn from_args(args: &ClientArgs) -> Result<Self, ClientError> {
-        Self::of(args, Credential::Login)
+        Self::of(args, Credential::Login, Connections::OnePerRequest)
+    }
+
+    /// Reuses its connections. For a command that sends many requests and never waits for input.
+    pub(super) fn for_many_requests(args: &ClientArgs) -> Result<Self, ClientError> {
+        Self::of(args, Credential::Login, Connections::Reused)
     }
 
     /// Uses the admin token and ignores saved sessions.
     pub(super) fn with_admin_token(args: &ClientArgs) -> Result<Self, ClientError> {
-        Self::of(args, Credential::Machine)
+        Self::of(args, Credential::Machine, Connections::OnePerRequest)
     }
 
     pub(super) fn anonymous(args: &ClientArgs) -> Result<Self, ClientError> {
-        Self::of(args, Credential::Anonymous)
+        Self::of(args, Credential::Anonymous, Connections::OnePerRequest)
     }
 
-    fn of(args: &ClientArgs, credential: Credential) -> Result<Self, ClientError> {
+    fn of(args: &ClientArgs, credential: Credential, connections: Connections) -> Result<Self, ClientError> {
         let args = &args.given();
         let local = Local::of(args)?;
         let LocalRouting { endpoints, trusted } = args.routing(&local)?;
-        let (mut inner, mut targets) = (Self::over(endpoints.clone(), trusted)?.inner, Vec::new());
+        let (mut inner, mut targets) = (Self::over(endpoints.clone(), trusted, connections)?.inner, Vec::new());
         for endpoint in &endpoints {
             let ours = may_have_our_token(args, endpoint);
             let own = || if ours { read_admin_token(&local.data_dir) } else { Ok(None) };

@@ -1,0 +1,296 @@
+//! What a revert prints: a line for each document that it wrote or could not revert, and what it could not know.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use knot_api::cluster::MemberList;
+use knot_api::status::ServerStatus;
+use knot_engine::Wall;
+use knot_http::api::rfc3339;
+use serde_json::{Value, json};
+
+use super::RevertArgs;
+use super::candidates::Selection;
+use crate::cli::bulk::collection::Collection;
+use crate::cli::client::Client;
+use crate::cli::error::CliError;
+use crate::cli::output::{print, printable};
+use crate::cli::typed::get;
+
+/// Fields, users or servers in one line.
+const NAMED_MAX: usize = 8;
+/// A smaller offset of a clock is not worth a remark.
+const OFFSET_MS_MIN: u64 = 1_000;
+const INCOMPLETE: &str = "this server may lack documents, because it has not caught up or has damaged data";
+
+/// What became of one document.
+#[derive(Default)]
+pub(super) struct Outcome {
+    pub(super) key: String,
+    /// `None` if the document stays as it is.
+    pub(super) action: Option<Action>,
+    /// The pointers that [`Action::Changed`] has written.
+    pub(super) fields: Vec<String>,
+    /// The pointers at which another user has replaced a value of the user of `--by`.
+    pub(super) kept: BTreeSet<String>,
+    pub(super) problem: Option<Problem>,
+    /// The ids of the servers whose clocks have timed its changes.
+    pub(super) nodes: BTreeSet<String>,
+    /// The authors of the changes after the time.
+    pub(super) authors: BTreeSet<String>,
+    /// The user of `--by` is among them.
+    pub(super) has_user: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Action {
+    Changed,
+    Restored,
+    Deleted,
+    /// The document has expired, and stays deleted.
+    Expired,
+}
+
+/// Why a document was not reverted, or only in part.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Problem {
+    #[error("its history no longer reaches that far, and begins at {begins}")]
+    Trimmed { begins: String },
+    #[error("it was purged during the revert")]
+    Purged,
+    #[error("a clock was wrong: a change of {second} builds on one of {first}; choose a time outside this range")]
+    Clocks { first: String, second: String },
+    #[error("it was written during the revert; check that write, and run the command again to undo it too")]
+    Raced,
+    #[error("another user has built on the changes to {}, so these stay", places(.0))]
+    Entangled(BTreeSet<String>),
+    #[error("the conflict at {0} may hold another user's value; resolve it first")]
+    Conflict(String),
+    #[error("{0}")]
+    TooLong(String),
+    #[error("the write would exceed the size of a request; restore the version on the document's page")]
+    TooLarge,
+    #[error("it is damaged on this server; use another server")]
+    Damaged,
+    #[error("{0}")]
+    Refused(String),
+}
+
+pub(super) struct Report<'a> {
+    args: &'a RevertArgs,
+    selection: &'a Selection,
+    counts: BTreeMap<Action, usize>,
+    failed: usize,
+    /// Only for `--json`.
+    rows: Vec<Value>,
+    nodes: BTreeSet<String>,
+    authors: BTreeSet<String>,
+    has_user: bool,
+}
+
+/// A server whose clock has timed changes.
+struct Clock {
+    id: String,
+    name: Option<String>,
+    /// Compared with the server that the command uses, now.
+    ahead_ms: Option<i64>,
+}
+
+impl<'a> Report<'a> {
+    /// Fails if the collection has no documents, as after a typing error.
+    pub(super) fn begin(
+        collection: &Collection,
+        args: &'a RevertArgs,
+        selection: &'a Selection,
+    ) -> Result<Self, CliError> {
+        let prefix = args.prefix.as_ref().map(|prefix| format!(" with the prefix {prefix:?}")).unwrap_or_default();
+        if selection.documents == 0 && selection.damaged.is_empty() && !selection.is_incomplete {
+            let why = format!("{collection} has no documents{prefix}, nor deleted ones that are not yet purged");
+            return Err(CliError::Absent(why));
+        }
+        let by = args.by.as_ref().map(|user| format!(" by {}", printable(user))).unwrap_or_default();
+        eprintln!("changes to {collection}{prefix}{by} after {}:", rfc3339(Wall(args.to_ms)));
+        let mut report = Self {
+            args,
+            selection,
+            counts: BTreeMap::new(),
+            failed: 0,
+            rows: Vec::new(),
+            nodes: BTreeSet::new(),
+            authors: BTreeSet::new(),
+            has_user: false,
+        };
+        for key in &selection.damaged {
+            report.add(Outcome { key: key.clone(), problem: Some(Problem::Damaged), ..Outcome::default() })?;
+        }
+        Ok(report)
+    }
+
+    pub(super) fn add(&mut self, outcome: Outcome) -> Result<(), CliError> {
+        let Outcome { key, action, fields, kept, problem, nodes, authors, has_user } = outcome;
+        self.nodes.extend(nodes);
+        self.authors.extend(authors);
+        self.has_user |= has_user;
+        self.failed += usize::from(problem.is_some());
+        if let Some(action) = action {
+            *self.counts.entry(action).or_default() += 1;
+        }
+        if self.args.client.json {
+            if action.is_some() || problem.is_some() || !kept.is_empty() {
+                let (reason, error) = problem.map(|problem| (problem.reason(), problem.to_string())).unzip();
+                let action = action.map(Action::word);
+                self.rows.push(json!({
+                    "key": key, "action": action, "fields": fields, "kept": kept, "reason": reason, "error": error,
+                }));
+            }
+            return Ok(());
+        }
+        if let Some(action) = action {
+            let fields = if fields.is_empty() { String::new() } else { format!("  {}", listed(fields)) };
+            print(printable(&format!("{:<9} {key}{fields}", action.word())))?;
+        }
+        if !kept.is_empty() {
+            print(printable(&format!("{:<9} {key}  {}", "kept", listed(kept))))?;
+        }
+        problem.map_or(Ok(()), |problem| print(printable(&format!("{:<9} {key}: {problem}", "failed"))))
+    }
+
+    /// `error` has ended the revert early.
+    pub(super) async fn finish(self, client: &Client, error: Option<CliError>) -> Result<(), CliError> {
+        let clocks = clocks(client, &self.nodes, error.is_none()).await;
+        self.print_totals(&clocks, error.is_none())?;
+        if let Some(error) = error {
+            eprintln!("the revert stopped early, and its last writes may have been applied: run it again to finish");
+            return Err(error);
+        }
+        self.print_notes(&clocks);
+        match &self.args.by {
+            _ if self.failed > 0 => Err(CliError::NotSo(format!("documents that cannot be reverted: {}", self.failed))),
+            _ if self.selection.is_incomplete => Err(CliError::NotSo(format!("{INCOMPLETE}: see `knot status`"))),
+            Some(user) if !self.has_user => {
+                let others = if self.authors.is_empty() { "none".to_owned() } else { listed(self.authors) };
+                Err(CliError::Absent(printable(&format!("{user} has no changes after that time; authors: {others}"))))
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    fn print_totals(&self, clocks: &[Clock], has_finished: bool) -> Result<(), CliError> {
+        let [changed, restored, deleted, expired] =
+            [Action::Changed, Action::Restored, Action::Deleted, Action::Expired].map(|action| self.count(action));
+        let (failed, dry_run) = (self.failed, self.args.dry_run);
+        if !self.args.client.json {
+            let remark = if dry_run { " (dry run: nothing was written)" } else { "" };
+            return print(format_args!(
+                "{changed} changed, {restored} restored, {deleted} deleted, {failed} failed{remark}"
+            ));
+        }
+        let clock = |Clock { id, name, ahead_ms }: &Clock| json!({"id": id, "name": name, "ahead_ms": ahead_ms});
+        print(json!({
+            "to": rfc3339(Wall(self.args.to_ms)),
+            "dry_run": dry_run,
+            "documents": self.selection.documents,
+            "examined": self.selection.candidates.len(),
+            "incomplete": self.selection.is_incomplete || !has_finished,
+            "changed": changed,
+            "restored": restored,
+            "deleted": deleted,
+            "expired": expired,
+            "failed": failed,
+            "data": self.rows,
+            "clocks": clocks.iter().map(clock).collect::<Vec<_>>(),
+        }))
+    }
+
+    fn print_notes(&self, clocks: &[Clock]) {
+        if !clocks.is_empty() {
+            let names = printable(&listed(clocks.iter().map(Clock::label)));
+            eprintln!("note: times are by the clocks of the servers that accepted the writes: {names}");
+        }
+        eprintln!("note: deleted documents that have been purged are not seen; only a backup has them");
+        if self.count(Action::Expired) > 0 {
+            eprintln!("note: expired documents stay deleted; --include-expired restores them");
+        }
+        let (examined, documents) = (self.selection.candidates.len(), self.selection.documents);
+        if examined < documents {
+            eprintln!("note: read the histories of {examined} of {documents} documents; --thorough reads all");
+        }
+    }
+
+    fn count(&self, action: Action) -> usize {
+        self.counts.get(&action).copied().unwrap_or(0)
+    }
+}
+
+impl Action {
+    fn word(self) -> &'static str {
+        match self {
+            Self::Changed => "changed",
+            Self::Restored => "restored",
+            Self::Deleted => "deleted",
+            Self::Expired => "expired",
+        }
+    }
+}
+
+impl Problem {
+    /// For scripts.
+    fn reason(&self) -> &'static str {
+        match self {
+            Self::Trimmed { .. } => "trimmed",
+            Self::Purged => "purged",
+            Self::Clocks { .. } => "clocks",
+            Self::Raced => "raced",
+            Self::Entangled(_) => "entangled",
+            Self::Conflict(_) => "conflict",
+            Self::TooLong(_) | Self::TooLarge => "limit",
+            Self::Damaged => "damaged",
+            Self::Refused(_) => "refused",
+        }
+    }
+}
+
+impl Clock {
+    fn label(&self) -> String {
+        let name = self.name.clone().unwrap_or_else(|| self.id.chars().take(12).collect());
+        match self.ahead_ms.filter(|ahead_ms| ahead_ms.unsigned_abs() >= OFFSET_MS_MIN) {
+            Some(ahead_ms) if ahead_ms > 0 => format!("{name} (now {} s ahead)", ahead_ms / 1_000),
+            Some(ahead_ms) => format!("{name} (now {} s behind)", ahead_ms / -1_000),
+            None => name,
+        }
+    }
+}
+
+/// The clocks that are furthest off come first. A leaf has no name, and no server has one if the caller may not view
+/// the cluster.
+async fn clocks(client: &Client, nodes: &BTreeSet<String>, may_ask: bool) -> Vec<Clock> {
+    let mut known = BTreeMap::new();
+    if may_ask && let Ok(own) = get::<ServerStatus>(client, "/api/cluster/status").await {
+        known.insert(own.id.clone(), (Some(own.name.clone()), None));
+        if let Ok(members) = get::<MemberList>(client, "/api/cluster").await {
+            known.extend(
+                members.data.iter().map(|member| (member.id.clone(), (member.name.clone(), member.clock_ahead_ms))),
+            );
+        }
+    }
+    let clock = |id: &String| {
+        let (name, ahead_ms) = known.remove(id).unwrap_or_default();
+        Clock { id: id.clone(), name, ahead_ms }
+    };
+    let mut clocks: Vec<Clock> = nodes.iter().map(clock).collect();
+    let offset = |clock: &Clock| clock.ahead_ms.unwrap_or(0).unsigned_abs() / OFFSET_MS_MIN;
+    clocks.sort_by(|one, other| offset(other).cmp(&offset(one)).then_with(|| one.name.cmp(&other.name)));
+    clocks
+}
+
+fn places(pointers: &BTreeSet<String>) -> String {
+    listed(pointers.iter().map(|pointer| if pointer.is_empty() { "the document".to_owned() } else { pointer.clone() }))
+}
+
+fn listed(names: impl IntoIterator<Item = String>) -> String {
+    let mut names = names.into_iter();
+    let named = names.by_ref().take(NAMED_MAX).collect::<Vec<_>>().join(", ");
+    match names.count() {
+        0 => named,
+        more => format!("{named} and {more} more"),
+    }
+}

@@ -1,0 +1,124 @@
+//! Repeats kept changes on a reverted value, and expresses the result as a patch.
+//!
+//! The history has values, not operations. So a kept change is the difference between the versions before and after it,
+//! and a three-way merge carries that difference over:
+//!
+//! ```text
+//!  reverted   {"plan": "pro",  "tags": ["a"]}
+//!  before     {"plan": "free", "tags": ["a", "spam"]}
+//!  after      {"plan": "free", "tags": ["a", "spam", "b"]}
+//!  result     {"plan": "pro",  "tags": ["a", "b"]}
+//! ```
+//!
+//! The write of an earlier revert ends at the reverted value, so repeating it changes nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use knot_api::documents::{JSON_PATCH, MERGE_PATCH};
+use knot_http::three_way::{Dispute, Merged, below, element_name, merge};
+use serde_json::{Map, Value, json};
+
+/// A document without the undone changes.
+#[derive(Default)]
+pub(super) struct Reverted {
+    /// `None` if the document does not exist.
+    pub(super) value: Option<Value>,
+    /// The pointers at which a kept change has replaced the value of an undone one.
+    pub(super) replaced: BTreeSet<String>,
+    /// The pointers at which a kept change has built on an undone one. They have the kept change's value.
+    pub(super) entangled: BTreeSet<String>,
+}
+
+impl Reverted {
+    /// Repeats the change that turned `before` into `after`.
+    pub(super) fn keep(&mut self, before: Option<&Value>, after: Option<&Value>) {
+        let reverted = self.value.as_ref();
+        self.value = match (before, after, reverted) {
+            _ if before == after || reverted == after => return,
+            (Some(before), Some(after), Some(reverted)) => {
+                let Merged { mut value, disputes, .. } = merge(before, after, reverted);
+                for dispute in disputes {
+                    let pointers = if may_build_on(&dispute) { &mut self.entangled } else { &mut self.replaced };
+                    pointers.insert(dispute.pointer);
+                }
+                reject_repeats("", &mut value, [after, reverted], &mut self.entangled);
+                Some(value)
+            }
+            // An edit of a document whose creation is undone, or a creation in place of one whose delete is undone.
+            (Some(_), Some(after), None) | (None, Some(after), Some(_)) => {
+                self.entangled.insert(String::new());
+                Some(after.clone())
+            }
+            (None, Some(_), None) | (_, None, _) => after.cloned(),
+        };
+    }
+}
+
+/// The media type and body of a patch from one document to another. Unlike a PUT, a patch keeps the deadline, and
+/// works for a document that is larger than a request.
+pub(super) fn patch(from: &Value, to: &Value) -> (&'static str, Value) {
+    // A merge patch keeps the identity of array elements, so concurrent edits of them still merge.
+    merge_patch(from, to).map(|patch| (MERGE_PATCH, patch)).unwrap_or_else(|| {
+        let mut operations = Vec::new();
+        json_patch("", from, to, &mut operations);
+        (JSON_PATCH, operations.into())
+    })
+}
+
+/// Whether the kept value may still contain an undone change. An integer can be a counter. Any other scalar, and a
+/// removal, have replaced what was there.
+fn may_build_on(dispute: &Dispute) -> bool {
+    dispute.mine.as_ref().is_some_and(|kept| kept.is_i64() || kept.is_array() || kept.is_object())
+}
+
+/// If a kept change has put back an element that an undone one had removed, the merge has it twice. It can also have
+/// been meant as a second one, so such an array gets the kept value.
+fn reject_repeats(pointer: &str, merged: &mut Value, [kept, reverted]: [&Value; 2], entangled: &mut BTreeSet<String>) {
+    if merged == kept || merged == reverted {
+        return;
+    }
+    let [in_merged, in_kept, in_reverted] = [&*merged, kept, reverted].map(count_elements);
+    if in_merged.iter().any(|(name, count)| Some(count) > in_kept.get(name).max(in_reverted.get(name))) {
+        *merged = kept.clone();
+        entangled.insert(pointer.to_owned());
+    } else if let Value::Object(fields) = merged {
+        for (name, field) in fields {
+            reject_repeats(&below(pointer, name), field, [&kept[name], &reverted[name]], entangled);
+        }
+    } else if let Some(elements) = merged.as_array_mut().filter(|_| in_merged == in_kept && in_kept == in_reverted) {
+        for (at, element) in elements.iter_mut().enumerate() {
+            reject_repeats(&format!("{pointer}/{at}"), element, [&kept[at], &reverted[at]], entangled);
+        }
+    }
+}
+
+/// How often an array has each identifier, or each value that has none.
+fn count_elements(array: &Value) -> BTreeMap<String, usize> {
+    let mut counts = BTreeMap::new();
+    for element in array.as_array().into_iter().flatten() {
+        *counts.entry(element_name(element)).or_default() += 1;
+    }
+    counts
+}
+
+/// `None` if a field becomes null, which a merge patch cannot say.
+fn merge_patch(from: &Value, to: &Value) -> Option<Value> {
+    let Value::Object(fields) = to else { return (!to.is_null()).then(|| to.clone()) };
+    let removed = from.as_object().into_iter().flat_map(Map::keys).filter(|name| !fields.contains_key(*name));
+    let mut patch: Map<String, Value> = removed.map(|name| (name.clone(), Value::Null)).collect();
+    for (name, field) in fields.iter().filter(|(name, field)| from.get(name) != Some(field)) {
+        patch.insert(name.clone(), merge_patch(&from[name], field)?);
+    }
+    Some(patch.into())
+}
+
+fn json_patch(pointer: &str, from: &Value, to: &Value, operations: &mut Vec<Value>) {
+    let (Value::Object(old), Value::Object(new)) = (from, to) else {
+        return operations.push(json!({"op": "add", "path": pointer, "value": to}));
+    };
+    let removed = old.keys().filter(|name| !new.contains_key(*name));
+    operations.extend(removed.map(|name| json!({"op": "remove", "path": below(pointer, name)})));
+    for (name, field) in new.iter().filter(|(name, field)| old.get(*name) != Some(field)) {
+        json_patch(&below(pointer, name), &from[name], field, operations);
+    }
+}

@@ -144,7 +144,7 @@ fn a_revert_stays_within_its_prefix_zone_and_grants() {
 }
 
 #[test]
-fn cost_follows_the_documents_that_have_changed() {
+fn a_revert_finds_two_bad_writes_among_more_documents_than_one_page_holds() {
     let server = start();
     let admin = server.client();
     let lines: String = (0..1_500).map(|at| json!({"key": format!("k{at}"), "value": {}}).to_string() + "\n").collect();
@@ -153,9 +153,7 @@ fn cost_follows_the_documents_that_have_changed() {
     let time = now();
     admin.put(&path("k1"), &json!({"bad": true})).expect(200);
     admin.delete(&path("k2")).expect(200);
-    for (flag, examined) in [("--thorough --dry-run", 1_500), ("--prefix k", 1_002)] {
-        let report = revert(&server, &format!("c --to {time} {flag}"), 0);
-        assert_eq!((&report["documents"], &report["examined"]), (&json!(1_500), &json!(examined)));
-        assert_eq!(column(&report, "action"), json!({"k1": "changed", "k2": "restored"}));
-    }
+    let report = revert(&server, &format!("c --to {time}"), 0);
+    assert_eq!(report["documents"], 1_500);
+    assert_eq!(column(&report, "action"), json!({"k1": "changed", "k2": "restored"}));
 }

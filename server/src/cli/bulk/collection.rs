@@ -35,8 +35,6 @@ pub(super) struct Written {
 pub(super) struct RawDocument<'a> {
     #[serde(borrow)]
     pub(super) key: Cow<'a, str>,
-    #[serde(borrow, default)]
-    pub(super) modified: Cow<'a, str>,
     #[serde(borrow)]
     pub(super) value: Option<&'a RawValue>,
 }

@@ -82,7 +82,7 @@ pub(super) async fn run(args: &ExportArgs) -> Result<(), CliError> {
 /// One line for each document, without the last line break. Servers send compact JSON, so values are copied.
 fn lines(source: &str, page: &[RawDocument<'_>]) -> String {
     let mut text = String::new();
-    for RawDocument { key, value, .. } in page {
+    for RawDocument { key, value } in page {
         let key = serde_json::to_string(key).unwrap_or_default();
         text.extend(["{", source, ",\"key\":", &key, ",\"value\":", value.map_or("null", RawValue::get), "}\n"]);
     }

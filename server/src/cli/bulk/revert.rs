@@ -3,7 +3,7 @@
 //! `docs/history.md` states the laws. The command uses only the routes of any client, so it needs no rights of its own
 //! and adds no kind of replicated data:
 //!
-//! 1. [`candidates`] notes each document's ETag, and selects the documents that may have changed.
+//! 1. [`candidates`] lists the documents, and notes each one's ETag.
 //! 2. [`history`] splits a document's changes into those to undo and those to keep.
 //! 3. [`values`] computes the value that the document has without the former.
 //! 4. [`document`] writes that value, if the document still has the ETag of step 1.
@@ -60,9 +60,6 @@ pub(in crate::cli) struct RevertArgs {
     /// Also restore documents that have expired
     #[arg(long)]
     include_expired: bool,
-    /// Read the history of every document, not only of those that seem to have changed
-    #[arg(long)]
-    thorough: bool,
     /// Show what would change without writing
     #[arg(long)]
     dry_run: bool,

@@ -103,7 +103,7 @@ impl<'a> Report<'a> {
         selection: &'a Selection,
     ) -> Result<Self, CliError> {
         let prefix = args.prefix.as_ref().map(|prefix| format!(" with the prefix {prefix:?}")).unwrap_or_default();
-        if selection.documents == 0 && selection.damaged.is_empty() && !selection.is_incomplete {
+        if selection.candidates.is_empty() && selection.damaged.is_empty() && !selection.is_incomplete {
             let why = format!("{collection} has no documents{prefix}, nor deleted ones that are not yet purged");
             return Err(CliError::Absent(why));
         }
@@ -188,8 +188,7 @@ impl<'a> Report<'a> {
         print(json!({
             "to": rfc3339(Wall(self.args.to_ms)),
             "dry_run": dry_run,
-            "documents": self.selection.documents,
-            "examined": self.selection.candidates.len(),
+            "documents": self.selection.candidates.len() + self.selection.damaged.len(),
             "incomplete": self.selection.is_incomplete || !has_finished,
             "changed": changed,
             "restored": restored,
@@ -209,10 +208,6 @@ impl<'a> Report<'a> {
         eprintln!("note: deleted documents that have been purged are not seen; only a backup has them");
         if self.count(Action::Expired) > 0 {
             eprintln!("note: expired documents stay deleted; --include-expired restores them");
-        }
-        let (examined, documents) = (self.selection.candidates.len(), self.selection.documents);
-        if examined < documents {
-            eprintln!("note: read the histories of {examined} of {documents} documents; --thorough reads all");
         }
     }
 

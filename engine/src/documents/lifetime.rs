@@ -85,14 +85,15 @@ pub(super) fn effect(message: &[u8]) -> DeadlineEffect {
     if after_keep(message).is_some() {
         return DeadlineEffect::Keeps;
     }
+    let seconds = |ms: u64| ms.div_ceil(1_000).try_into().unwrap_or(u32::MAX);
     match split(message) {
         (Some(Lifetime::ENDED), rest) if Editor::of_message(rest).is_some_and(|editor| editor.is_expiry()) => {
             DeadlineEffect::Expires
         }
         (Some(Lifetime { ttl_ms, full_ms, keeps: None, .. }), _) if ttl_ms == full_ms => {
-            DeadlineEffect::Sets(full_ms.div_ceil(1_000).try_into().unwrap_or(u32::MAX))
+            DeadlineEffect::Sets(seconds(full_ms))
         }
-        (Some(_), _) => DeadlineEffect::Continues,
+        (Some(Lifetime { ttl_ms, .. }), _) => DeadlineEffect::Continues(seconds(ttl_ms)),
         (None, _) => DeadlineEffect::Removes,
     }
 }

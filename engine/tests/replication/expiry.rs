@@ -474,3 +474,28 @@ fn edits_of_a_document_that_several_nodes_have_created_do_not_postpone_its_deadl
     cluster.held = None;
     assert_expires_in(&mut cluster, 5);
 }
+
+#[test]
+fn a_patch_that_has_given_way_keeps_the_deadline_when_it_revives_the_document() {
+    let mut cluster = cluster(3);
+    let patch = |cluster: &mut Cluster, node: usize, field: &str| {
+        write(cluster, node, &service(), Edit::MergePatch(json!({field: true})), Ttl::Keep);
+    };
+    register(&mut cluster, 0, seconds(600));
+    cluster.partition(&[1]);
+    cluster.partition(&[2]);
+    patch(&mut cluster, 2, "gives way");
+    patch(&mut cluster, 1, "revives");
+    write(&mut cluster, 0, &service(), Edit::Delete, Ttl::Keep);
+    cluster.run(10_000);
+    patch(&mut cluster, 0, "has seen the delete");
+    cluster.partition(&[0]);
+    cluster.run(20_000);
+    assert!(cluster.read(1, &service()).is_ok_and(|value| value["gives way"] == true));
+    write(&mut cluster, 0, &service(), Edit::Delete, Ttl::Keep);
+    cluster.converge();
+    patch(&mut cluster, 1, "last");
+    assert_lives(&mut cluster, &[0, 1, 2], 480_000);
+    cluster.run(120_000);
+    assert!((0..3).all(|node| !is_live(&cluster, node)));
+}

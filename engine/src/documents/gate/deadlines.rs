@@ -14,8 +14,8 @@ pub enum DeadlineEffect {
     Removes,
     /// It replaces the deadline with this time to live, rounded up to seconds.
     Sets(u32),
-    /// It repeats the deadline that its author knew.
-    Continues,
+    /// It repeats the deadline that its author knew, with the time that was left, rounded up to seconds.
+    Continues(u32),
     /// It says nothing about the deadline, and its author knew of none.
     Keeps,
     /// It marks the delete that follows it as an expiry.
@@ -52,6 +52,12 @@ impl Log {
         let decision = self.entry(theirs.decision).filter(|_| !own.decides() && own.decision < theirs.decision)?;
         let is_news = |entry: &Entry| entry.decides() || entry.kind == ChangeKind::Delete;
         (!self.has_unseen(&[*head], &[*other], is_news, |_| true)).then_some(decision.effect)
+    }
+
+    /// The seconds that were left of the deadline which the change has repeated.
+    pub(crate) fn continued_s(&self, hash: &ChangeHash) -> Option<u32> {
+        let DeadlineEffect::Continues(left_s) = self.entry(self.position(hash)?)?.effect else { return None };
+        Some(left_s)
     }
 
     /// Whether the change is the delete of an expiry.

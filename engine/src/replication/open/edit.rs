@@ -280,7 +280,8 @@ impl<D: Document> Documents<D> {
         sometimes!("heads joined", heads.len() < headed);
         sometimes!("deleted twice", deleted && heads.len() > 1);
         sometimes!("delete beside an edit", log.is_revived());
-        let running = before.and_then(DocumentRecord::deadline).filter(|_| effect == DeadlineEffect::Continues);
+        let running =
+            before.and_then(DocumentRecord::deadline).filter(|_| matches!(effect, DeadlineEffect::Continues(_)));
         let term = D::lifetime(&chunk).map(|lifetime| Term::new(header.hash, lifetime, uptime_ms).within(running));
         let record = DocumentRecord {
             id: open.id.clone(),

@@ -63,6 +63,8 @@ impl Terms {
     /// An edit that only keeps a deadline gives way to a concurrent change that has set or removed it. If such edits
     /// revive a document, an expiry counts as a term that has ended, and a deadline that a client has deleted starts
     /// again at `uptime_ms`.
+    ///
+    /// An edit that has given way loses its term. It stands again if its rival is deleted, and still removes no deadline.
     pub(crate) fn of(log: &Log, known: Option<&Self>, new: &[Term], uptime_ms: Option<u64>) -> Option<Box<Self>> {
         if known.is_none() && new.is_empty() && !log.is_revived() {
             return None;
@@ -77,9 +79,10 @@ impl Terms {
         // Earlier releases name the editor of a delete with a change that looks as if it removed the deadline.
         let deleted_ttl_s = |head, delete| match log.overruling(head, delete)? {
             DeadlineEffect::Sets(ttl_s) => Some(u64::from(ttl_s)),
-            DeadlineEffect::Removes | DeadlineEffect::Continues | DeadlineEffect::Keeps | DeadlineEffect::Expires => {
-                None
-            }
+            DeadlineEffect::Removes
+            | DeadlineEffect::Continues(_)
+            | DeadlineEffect::Keeps
+            | DeadlineEffect::Expires => None,
         };
         let stands = |head| {
             edits.iter().all(|other| log.overruling(head, other).is_none())
@@ -87,16 +90,23 @@ impl Terms {
         };
         let standing: Vec<ChangeHash> = edits.iter().filter(|head| stands(*head)).copied().collect();
         let mut terms: Vec<Term> = standing.iter().filter_map(term_of).collect();
-        let others: Vec<ChangeHash> = standing.into_iter().filter(|head| term_of(head).is_none()).collect();
+        let (lapsed, others): (Vec<ChangeHash>, Vec<_>) =
+            standing.into_iter().filter(|head| term_of(head).is_none()).partition(|it| log.continued_s(it).is_some());
+        let restarted = |change: &ChangeHash, ttl_s: u64| {
+            let lifetime = Lifetime { ttl_ms: ttl_s * 1_000, full_ms: ttl_s * 1_000, keeps: None, ends: None };
+            Some(Term::new(*change, lifetime, uptime_ms?))
+        };
         if terms.is_empty() && !edits.is_empty() {
             terms.extend(deletes.iter().filter_map(|delete| {
                 if log.is_expiry(delete) {
                     return Some(Term::new(*delete, Lifetime::ENDED, 0));
                 }
-                let ttl_ms = edits.iter().find_map(|head| deleted_ttl_s(head, delete))? * 1_000;
-                let lifetime = Lifetime { ttl_ms, full_ms: ttl_ms, keeps: None, ends: None };
-                term_of(delete).or_else(|| Some(Term::new(*delete, lifetime, uptime_ms?)))
+                let ttl_s = edits.iter().find_map(|head| deleted_ttl_s(head, delete))?;
+                term_of(delete).or_else(|| restarted(delete, ttl_s))
             }));
+        }
+        if terms.is_empty() {
+            terms.extend(lapsed.iter().filter_map(|head| restarted(head, log.continued_s(head)?.into())));
         }
         let timed: Vec<ChangeHash> = terms.iter().map(|term| term.change).collect();
         let is_running = || others.is_empty() || !log.removes_deadline(&timed, &others);

@@ -56,6 +56,8 @@ fn peers_heal_lost_commits_and_a_zone_without_peers_reports_them_until_they_are_
     server.client().get("/readyz").expect_error(503, "lost commits");
     assert_eq!(read(&server, GLOBAL), [503, 503, 503, 404, 200]);
 
+    let schedule = format!("[server.backup]\ndir = {:?}\ninterval = \"4s\"\n", shell.path("backups"));
+    peer.configure(|setup| setup.extra.clone_from(&schedule));
     peer.restart();
     server.wait_until_ready();
     wait_for("the peer heals its part", TIMEOUT, || (read(&server, GLOBAL) == [200, 200, 410, 200, 200]).then_some(()));
@@ -66,8 +68,7 @@ fn peers_heal_lost_commits_and_a_zone_without_peers_reports_them_until_they_are_
         entries.iter().all(|it| it["state"] == "lost").then(|| assert!(list.to_string().contains("lost_commits")))
     });
     server.stop();
-    server
-        .configure(|it| it.extra = format!("[server.backup]\ndir = {:?}\ninterval = \"4s\"\n", shell.path("backups")));
+    server.configure(|setup| setup.extra.clone_from(&schedule));
     server.restart();
     assert_eq!(read(&server, ZONE), [503, 503, 503, 404, 200]);
     shell.fails(&server, "status", 1, "damaged documents");

@@ -97,7 +97,9 @@ def running(command: list[str], folder: Path, env: dict[str, str]) -> Iterator[s
             process.kill()
 
 
-def start_knot(stack: contextlib.ExitStack, binary: str, count: int, runtimes: Sequence[str] = ()) -> list[Server]:
+def start_knot(
+    stack: contextlib.ExitStack, binary: str, count: int, runtimes: Sequence[str] = (), settings: str = ""
+) -> list[Server]:
     peers, servers = [f"127.0.0.1:{free_port()}" for _ in range(count)], []
     for number, address in enumerate(peers):
         folder, port = Path(stack.enter_context(tempfile.TemporaryDirectory())), free_port()
@@ -105,7 +107,7 @@ def start_knot(stack: contextlib.ExitStack, binary: str, count: int, runtimes: S
         (folder / "data/admin.token").touch(0o600)
         (folder / "data/admin.token").write_text(TOKEN)
         config = f"[server]\nlisten = '127.0.0.1:{port}'\nname = 'n{number}'\nzone = 'au'\ndata_dir = '{folder}/data'\n"
-        config += f"[server.spaces]\nruntime = '{runtimes[number] if runtimes else 'none'}'\n"
+        config += f"{settings}\n[server.spaces]\nruntime = '{runtimes[number] if runtimes else 'none'}'\n"
         if count > 1:
             config += f"[server.cluster]\nkey = 'x7Kp2mQ9vL4nR8sT1wY6zB3cF5hJ0dGa'\npeers = {peers}\n"
             config += f"bind_addr = '{address}'\nadvertise_addr = '{address}'\n"

@@ -182,7 +182,7 @@ impl Joining {
             self.phase = Phase::Done;
             // A node that restarts without members takes itself for a new one.
             cx.replica.save_members(&cx.membership.persistent());
-            cx.replica.end_first_sync(states[1].is_empty());
+            cx.replica.end_first_sync();
         }
     }
 }

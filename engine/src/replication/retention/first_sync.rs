@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::replication::store::Store;
-use crate::replication::store::meta::{FETCHING, LACKS_ZONE, NEWCOMER, meta_removal, meta_write};
+use crate::replication::store::meta::{FETCHING, NEWCOMER, meta_removal, meta_write};
 use crate::replication::store::records::{Corrupt, decode};
 use crate::storage::Table;
 
@@ -20,8 +20,6 @@ pub(crate) struct FirstSync {
     newcomer: Option<Newcomer>,
     /// The node has met a peer with other data, and has not fetched all of it.
     is_fetching: bool,
-    /// The first sync does not wait for the zone's failed servers.
-    lacks_zone: bool,
 }
 
 impl FirstSync {
@@ -29,7 +27,6 @@ impl FirstSync {
     pub(super) fn recover(&mut self, key: &[u8], value: &[u8]) -> Result<(), Corrupt> {
         match key {
             NEWCOMER => self.newcomer = Some(decode(Table::Meta, value)?),
-            LACKS_ZONE => self.lacks_zone = decode(Table::Meta, value)?,
             FETCHING => self.is_fetching = decode(Table::Meta, value)?,
             _ => {}
         }
@@ -40,7 +37,6 @@ impl FirstSync {
     pub(super) fn rewrite(&mut self, store: &mut Store, key: &[u8]) {
         match key {
             NEWCOMER => drop(store.write(meta_write(key, &[], self.newcomer.as_ref()))),
-            LACKS_ZONE => self.save_lacks_zone(store),
             FETCHING => self.set_fetching(store, self.is_fetching),
             _ => {}
         }
@@ -68,20 +64,6 @@ impl FirstSync {
         if !store.is_failed() {
             store.write(meta_write(FETCHING, &[], is_fetching.then_some(&true)));
         }
-    }
-
-    pub(crate) const fn lacks_zone(&self) -> bool {
-        self.lacks_zone
-    }
-
-    pub(crate) fn set_lacks_zone(&mut self, store: &mut Store, lacks_zone: bool) {
-        if std::mem::replace(&mut self.lacks_zone, lacks_zone) != lacks_zone && !store.is_failed() {
-            self.save_lacks_zone(store);
-        }
-    }
-
-    fn save_lacks_zone(&self, store: &mut Store) {
-        store.write(meta_write(LACKS_ZONE, &[], self.lacks_zone.then_some(&true)));
     }
 
     pub(crate) fn end(&mut self, store: &mut Store) {

@@ -78,6 +78,7 @@ impl<'a> Reverter<'a> {
             outcome.nodes.insert(change.node.clone());
             if change.time > *to_ms {
                 outcome.authors.extend(author(change).map(str::to_owned));
+                outcome.lacks_name |= !change.expired && change.editor.is_some() && change.editor_name.is_none();
                 outcome.has_user |= by.as_ref().is_some_and(|user| is_by(change, user));
             }
         }

@@ -37,6 +37,8 @@ pub(super) struct Outcome {
     pub(super) nodes: BTreeSet<String>,
     /// The authors of the changes after the time.
     pub(super) authors: BTreeSet<String>,
+    /// The server knows only the id of one of them, as a leaf does of all other users.
+    pub(super) lacks_name: bool,
     /// The user of `--by` is among them.
     pub(super) has_user: bool,
 }
@@ -84,6 +86,7 @@ pub(super) struct Report<'a> {
     rows: Vec<Value>,
     nodes: BTreeSet<String>,
     authors: BTreeSet<String>,
+    lacks_name: bool,
     has_user: bool,
 }
 
@@ -117,6 +120,7 @@ impl<'a> Report<'a> {
             rows: Vec::new(),
             nodes: BTreeSet::new(),
             authors: BTreeSet::new(),
+            lacks_name: false,
             has_user: false,
         };
         for key in &selection.damaged {
@@ -126,9 +130,10 @@ impl<'a> Report<'a> {
     }
 
     pub(super) fn add(&mut self, outcome: Outcome) -> Result<(), CliError> {
-        let Outcome { key, action, fields, kept, problem, nodes, authors, has_user } = outcome;
+        let Outcome { key, action, fields, kept, problem, nodes, authors, lacks_name, has_user } = outcome;
         self.nodes.extend(nodes);
         self.authors.extend(authors);
+        self.lacks_name |= lacks_name;
         self.has_user |= has_user;
         self.failed += usize::from(problem.is_some());
         if let Some(action) = action {
@@ -166,6 +171,11 @@ impl<'a> Report<'a> {
         match &self.args.by {
             _ if self.failed > 0 => Err(CliError::NotSo(format!("documents that cannot be reverted: {}", self.failed))),
             _ if self.selection.is_incomplete => Err(CliError::NotSo(format!("{INCOMPLETE}: see `knot status`"))),
+            Some(user) if !self.has_user && self.lacks_name => Err(CliError::Absent(printable(&format!(
+                "cannot tell whether {user} has changes, because this server knows only the ids of some authors; \
+                 pass an id, or use a cluster server; authors: {}",
+                listed(self.authors)
+            )))),
             Some(user) if !self.has_user => {
                 let others = if self.authors.is_empty() { "none".to_owned() } else { listed(self.authors) };
                 Err(CliError::Absent(printable(&format!("{user} has no changes after that time; authors: {others}"))))
@@ -202,10 +212,21 @@ impl<'a> Report<'a> {
 
     fn print_notes(&self, clocks: &[Clock]) {
         if !clocks.is_empty() {
-            let names = printable(&listed(clocks.iter().map(Clock::label)));
+            // A leaf has another id in each document.
+            let named: Vec<String> = clocks.iter().filter(|clock| clock.name.is_some()).map(Clock::label).collect();
+            let names = printable(&match named.len() {
+                0 => listed(clocks.iter().map(Clock::label)),
+                count if count < clocks.len() => {
+                    format!("{}, and leaves or servers without a known name", listed(named))
+                }
+                _ => listed(named),
+            });
             eprintln!("note: times are by the clocks of the servers that accepted the writes: {names}");
         }
         eprintln!("note: deleted documents that have been purged are not seen; only a backup has them");
+        if self.count(Action::Restored) > 0 {
+            eprintln!("note: a restored document has no deadline, unless its collection has a default");
+        }
         if self.count(Action::Expired) > 0 {
             eprintln!("note: expired documents stay deleted; --include-expired restores them");
         }

@@ -75,7 +75,7 @@ impl Joining {
     /// Call once, at the start. Returns whether damage may be the reason why the node knows no members.
     pub(super) fn suspect_loss(&mut self, knows_members: bool, replica: &Replica<impl Document>) -> bool {
         // Lost commits can uncover the empty list of the node's first start.
-        self.has_lost_members = (self.has_lost_members || replica.is_doubting()) && !knows_members;
+        self.has_lost_members = (self.has_lost_members || replica.has_lost_commits(&Scope::Global)) && !knows_members;
         self.has_lost_members &= replica.is_established();
         self.has_lost_members
     }

@@ -13,7 +13,7 @@ use crate::documents::{Document, DocumentId, Scope};
 use crate::faults::{Faults, planted};
 use crate::identity::{NodeId, SessionId};
 use crate::membership::{Membership, Status};
-use crate::replication::{ActorRange, DocKey, RANGES_MAX, Report, Synced};
+use crate::replication::{ActorRange, DocKey, RANGES_MAX, Replica, Report, Synced};
 use crate::retention::Retention;
 use crate::time::Instant;
 use crate::wire::history::HistoryMessage;
@@ -32,8 +32,10 @@ const REPORTS_PER_ROUND: u32 = 8;
 ///
 /// That release would trim the notes away, so it gets no rounds, and nobody trims until it is upgraded.
 const KEEPS_NOTES: (NodeId, u64) = (NodeId([0; 16]), 0);
-/// The entry before it, if the sender has yet to fetch the scope for the first time. Earlier releases ignore it.
-const IS_NEW: (NodeId, u64) = (NodeId([u8::MAX; 16]), 0);
+/// A report entry: the sender has never fetched the receiver's data of this scope. Earlier releases ignore it.
+const IS_STRANGER: (NodeId, u64) = (NodeId([0xff; 16]), 0);
+/// Likewise: the sender has doubtful documents in this scope.
+const HAS_DOUBTS: (NodeId, u64) = (NodeId([0xfe; 16]), 0);
 
 pub(super) enum InEvent {
     Enable(Retention),
@@ -88,6 +90,8 @@ pub(super) struct Retainer {
     /// A key without a peer addresses all peers.
     announcements: BTreeMap<(Option<NodeId>, Scope), Announcement>,
     handover: Handover,
+    /// For each scope, whether this node had doubtful documents after the last event.
+    had_doubts: [bool; 2],
 }
 
 #[derive(Debug, Default)]
@@ -102,8 +106,9 @@ struct Peer {
     report: Report,
     /// Its reports carry [`KEEPS_NOTES`].
     keeps_notes: bool,
-    /// It began this session without a copy of the scope.
-    is_new: bool,
+    /// Its latest report carries [`IS_STRANGER`], and [`HAS_DOUBTS`].
+    is_stranger: bool,
+    has_doubts: bool,
     /// The scope's `syncs_wanted` when the last complete sync began.
     synced: u64,
     failures: u32,
@@ -158,6 +163,10 @@ impl Retainer {
                 Some(false) => {}
             }
         }
+        let has_doubts = cx.scopes.each_ref().map(|scope| cx.replica.has_doubts(scope));
+        if std::mem::replace(&mut self.had_doubts, has_doubts) != has_doubts {
+            self.report_at = Some(now);
+        }
         if self.sweep_at.is_none() && cx.replica.is_sweeping() {
             self.sweep_at = Some(now + SWEEP_STEP);
         }
@@ -184,9 +193,9 @@ impl Retainer {
         self.handover.relies_on(peer) || !self.is_current_release(peer)
     }
 
-    /// Whether to ignore a request. A doubt does not replicate, so a new server would serve doubtful documents.
+    /// Whether to ignore a request. A doubt does not replicate, so a stranger would serve doubtful documents.
     pub(super) fn withholds(&self, cx: &Context<'_, impl Document>, peer: NodeId, wanted: &Wanted) -> bool {
-        let is_withheld = |scope: &Scope| cx.replica.has_doubts(scope) && self.is_new(peer, scope);
+        let is_withheld = |scope: &Scope| cx.replica.has_doubts(scope) && self.is_stranger(peer, scope);
         match wanted {
             Wanted::Range { scope, .. } => is_withheld(scope),
             Wanted::Documents { documents, .. } => {
@@ -195,10 +204,25 @@ impl Retainer {
         }
     }
 
+    /// Whether a peer [withholds](Self::withholds) a scope that this node has fetched from no other server either.
+    pub(super) fn is_kept_waiting(
+        &self,
+        replica: &Replica<impl Document>,
+        is_connected: impl Fn(NodeId) -> bool,
+    ) -> bool {
+        let has_no_source = |scope| replica.scope_state(scope).is_some_and(|state| state.sources().is_empty());
+        self.peers.iter().any(|((scope, node), peer)| peer.has_doubts && is_connected(*node) && has_no_source(scope))
+    }
+
     /// The report of a zone follows the global one. Release 4524b05 sends neither.
-    fn is_new(&self, peer: NodeId, scope: &Scope) -> bool {
+    fn is_stranger(&self, peer: NodeId, scope: &Scope) -> bool {
         let reports = || self.peers.contains_key(&(Scope::Global, peer));
-        self.peers.get(&(scope.clone(), peer)).map_or_else(reports, |peer| peer.is_new)
+        self.peers.get(&(scope.clone(), peer)).map_or_else(reports, |peer| peer.is_stranger)
+    }
+
+    /// Whether the peer can confirm this node's doubtful documents.
+    fn is_witness(&self, peer: NodeId, scope: &Scope) -> bool {
+        !self.is_stranger(peer, scope) && self.peers.get(&(scope.clone(), peer)).is_none_or(|peer| !peer.has_doubts)
     }
 
     /// Earlier releases take no part in a handover.
@@ -286,12 +310,13 @@ impl Retainer {
             HistoryMessage::Progress { root, mut report, purged } => {
                 let keeps_notes = report.pop_if(|last| *last == KEEPS_NOTES).is_some();
                 let known = self.peers.entry((scope.clone(), peer)).or_default();
-                known.is_new |= report.pop_if(|last| *last == IS_NEW).is_some();
-                if !known.is_new {
-                    cx.replica.on_witness(&scope);
-                }
+                known.is_stranger = report.pop_if(|last| *last == IS_STRANGER).is_some();
+                known.has_doubts = report.pop_if(|last| *last == HAS_DOUBTS).is_some();
                 if !std::mem::replace(&mut known.keeps_notes, keeps_notes) && keeps_notes {
                     self.send_progress(cx, &scope, &[from]);
+                }
+                if self.is_witness(peer, &scope) {
+                    cx.replica.on_witness(&scope);
                 }
                 if cx.replica.scope_state(&scope).is_some_and(|state| ![0, state.purged().digest()].contains(&purged)) {
                     want_purged(cx, from, &scope, None);
@@ -400,7 +425,7 @@ impl Retainer {
             let is_unsure = is_joining && cx.holders(&scope).is_empty() && cx.replica.is_healing();
             if wanted > 0 && may_place && !is_unsure && self.is_synced(cx, repair, &scope, wanted) {
                 self.place_after = now + PLACE_INTERVAL;
-                let has_witness = cx.holders(&scope).iter().any(|(peer, _)| !self.is_new(*peer, &scope));
+                let has_witness = cx.holders(&scope).iter().any(|(peer, _)| self.is_witness(*peer, &scope));
                 cx.replica.on_synced(&scope, Synced { wanted, has_witness }, now, cx.stats);
             }
         }
@@ -442,13 +467,18 @@ impl Retainer {
 
     fn send_progress(&self, cx: &mut Context<'_, impl Document>, scope: &Scope, peers: &[(NodeId, SessionId)]) {
         let Some(state) = cx.replica.scope_state(scope) else { return };
-        let rounds = if cx.replica.is_healing() { Report::new() } else { state.rounds().report(cx.node) };
+        let has_doubts = cx.replica.has_doubts(scope);
+        // Without rounds, no peer counts this node as a source.
+        let rounds = if cx.replica.is_healing() || has_doubts { Report::new() } else { state.rounds().report(cx.node) };
         let (root, purged) = (cx.replica.index().root(scope), state.purged().digest());
-        let keeps_notes = |node: NodeId| self.peers.get(&(scope.clone(), node)).is_some_and(|peer| peer.keeps_notes);
-        let (current, others): (Vec<_>, Vec<_>) = peers.iter().partition(|(node, _)| keeps_notes(*node));
-        let is_new = cx.replica.is_unfetched(scope) && !state.rounds().has_begun();
-        for (peers, mut report) in [(current, rounds), (others, Report::new())] {
-            report.extend(is_new.then_some(IS_NEW));
+        let mut groups: BTreeMap<[bool; 2], Vec<_>> = BTreeMap::new();
+        for (node, session) in peers.iter().copied() {
+            let keeps_notes = self.peers.get(&(scope.clone(), node)).is_some_and(|peer| peer.keeps_notes);
+            groups.entry([keeps_notes, !state.sources().contains(&node)]).or_default().push((node, session));
+        }
+        for ([keeps_notes, is_stranger], peers) in groups.into_iter().rev() {
+            let mut report = if keeps_notes { rounds.clone() } else { Report::new() };
+            report.extend(has_doubts.then_some(HAS_DOUBTS).into_iter().chain(is_stranger.then_some(IS_STRANGER)));
             report.push(KEEPS_NOTES);
             send_history(cx, &peers, scope, &HistoryMessage::Progress { root, report, purged });
         }

@@ -147,7 +147,7 @@ impl<D: Document> Engine<D> {
                 self.run_repair(repair::InEvent::Request { peer, session, request, body }, now);
             }
             Frame::Want { wanted, .. } if self.retainer.withholds(&context!(self), peer, &wanted) => {
-                self.stats.dropped("request of a new server for doubtful documents");
+                self.stats.dropped("request of a stranger for doubtful documents");
             }
             Frame::Want { request, wanted } => {
                 let body = repair::Request::Want(wanted);

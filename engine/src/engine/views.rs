@@ -253,7 +253,8 @@ impl<D: Document> Engine<D> {
     /// then miss documents. Never `None` without [`Engine::retain`].
     #[must_use]
     pub fn first_sync(&self, now: Instant) -> Option<u64> {
-        self.joining.first_sync(now)
+        let is_connected = |peer| self.sessions.of(peer).is_some();
+        self.joining.first_sync(now).filter(|_| !self.retainer.is_kept_waiting(&self.replica, is_connected))
     }
 
     /// Whether this node knows that its cluster may hold data which it lacks: its [first sync](Engine::first_sync) is
@@ -377,7 +378,7 @@ impl<D: Document> Engine<D> {
     #[doc(hidden)]
     #[must_use]
     pub fn is_doubting(&self) -> bool {
-        self.replica.is_doubting()
+        self.replica.has_doubts(&Scope::Global)
     }
 
     /// Whether the last write found the disk full, or only the store's reserve is left.

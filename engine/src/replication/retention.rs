@@ -28,7 +28,7 @@ use self::timeline::Timeline;
 use self::trim::Trim;
 use super::open::Documents;
 use super::store::Store;
-use super::store::meta::{HISTORY, JUMPED, MARKS, PURGED, document_in, meta_removal, meta_write};
+use super::store::meta::{HISTORY, JUMPED, MARKS, PURGED, SOURCES, document_in, meta_removal, meta_write};
 use super::store::outbox::ActorRange;
 use super::store::records::{Corrupt, DocKey, decode};
 use crate::documents::{Document, Scope};
@@ -37,6 +37,8 @@ use crate::retention::{HistoryStatus, Retention};
 use crate::storage::Table;
 use crate::time::Instant;
 
+/// A force-left server can return, so it stays a source until there are this many.
+const RETIRED_SOURCES_MAX: usize = 256;
 /// The longest round while documents are being renewed. A renewal is a change, and must be trimmed soon.
 const RENEWING_ROUND: Duration = Duration::from_secs(10);
 /// Rounds stay short this long after a renewal.
@@ -80,6 +82,8 @@ pub(crate) struct ScopeState {
     /// Rises when unplaced edits or damage need a full sync.
     syncs_wanted: u64,
     synced: Synced,
+    /// The servers whose data this node has fetched at some time. It can confirm only their doubtful documents.
+    sources: BTreeSet<NodeId>,
     sweep: Sweep,
 }
 
@@ -88,7 +92,7 @@ pub(crate) struct ScopeState {
 pub(crate) struct Synced {
     /// The [wanted sync](ScopeState::sync_wanted) when it began.
     pub(crate) wanted: u64,
-    /// One of the peers had its own copy of the scope, and can thus confirm doubtful documents.
+    /// One of the peers had fetched this node's data earlier, and had no doubts of its own.
     pub(crate) has_witness: bool,
 }
 
@@ -98,6 +102,7 @@ pub(crate) struct StoredRetained {
     first_sync: FirstSync,
     timeline: Timeline,
     rounds: BTreeMap<Scope, Rounds>,
+    sources: BTreeMap<Scope, BTreeSet<NodeId>>,
     purged: BTreeMap<Scope, PurgedActors>,
     marks: BTreeMap<DocKey, Marks>,
     last_report: u64,
@@ -109,6 +114,8 @@ impl StoredRetained {
     pub(crate) fn recover(&mut self, key: &[u8], value: &[u8]) -> Result<(), Corrupt> {
         if key == HISTORY {
             (self.timeline, self.rounds, self.last_report) = decode(Table::Meta, value)?;
+        } else if key == SOURCES {
+            self.sources = decode(Table::Meta, value)?;
         } else if key == JUMPED {
             self.jumped_ms = Some(decode(Table::Meta, value)?);
         } else if key.starts_with(PURGED) {
@@ -136,8 +143,12 @@ impl StoredRetained {
         let state = |scope: Scope| {
             let mut purged = self.purged.remove(&scope).unwrap_or_default();
             purged.take_unsaved();
+            let rounds = self.rounds.remove(&scope).unwrap_or_default();
+            // Earlier releases store no sources. A completed round has fetched from every member.
+            let members = || if rounds.has_begun() { rounds.members().clone() } else { BTreeSet::new() };
             let state = ScopeState {
-                rounds: self.rounds.remove(&scope).unwrap_or_default(),
+                sources: self.sources.remove(&scope).unwrap_or_else(members),
+                rounds,
                 purged,
                 actors: OwnActors::new(author.node(), author.boot(), &scope),
                 uncompared: BTreeSet::new(),
@@ -184,6 +195,10 @@ impl ScopeState {
     /// The number of the full sync that the replica waits for.
     pub(crate) fn sync_wanted(&self) -> Option<u64> {
         (self.synced.wanted < self.syncs_wanted).then_some(self.syncs_wanted)
+    }
+
+    pub(crate) const fn sources(&self) -> &BTreeSet<NodeId> {
+        &self.sources
     }
 
     pub(crate) const fn has_witness(&self) -> bool {
@@ -236,9 +251,23 @@ impl<D: Document> Retained<D> {
         }
     }
 
-    pub(crate) fn collect(&mut self, store: &Store, scope: &Scope, report: &Report, now: Instant) {
-        if let Some(state) = self.scopes.get_mut(scope) {
-            state.rounds.collect(report, store.author.node(), self.timeline.clock_ms(now));
+    pub(crate) fn collect(&mut self, store: &mut Store, scope: &Scope, report: &Report, now: Instant) {
+        let Some(ScopeState { rounds, sources, .. }) = self.scopes.get_mut(scope) else { return };
+        rounds.collect(report, store.author.node(), self.timeline.clock_ms(now));
+        if rounds.fetched().all(|node| sources.contains(&node)) {
+            return;
+        }
+        if sources.len() >= rounds.members().len() + RETIRED_SOURCES_MAX {
+            sources.retain(|node| rounds.members().contains(node));
+        }
+        sources.extend(rounds.fetched());
+        self.save_sources(store);
+    }
+
+    fn save_sources(&self, store: &mut Store) {
+        let sources: BTreeMap<_, _> = self.scopes.iter().map(|(scope, state)| (scope, &state.sources)).collect();
+        if !store.is_failed() {
+            store.write(meta_write(SOURCES, &[], Some(&sources)));
         }
     }
 
@@ -266,11 +295,12 @@ impl<D: Document> Retained<D> {
         let rounds: BTreeMap<_, _> = self.scopes.iter().map(|(scope, state)| (scope, &state.rounds)).collect();
         store.write(meta_write(HISTORY, &[], Some(&(&self.timeline, rounds, self.last_report))));
         store.extend(self.jumped_ms.map(|jumped_ms| meta_write(JUMPED, &[], Some(&jumped_ms))));
+        self.save_sources(store);
     }
 
     /// Restores a damaged row from memory. Ignores unrelated keys.
     pub(crate) fn rewrite(&mut self, store: &mut Store, key: &[u8], now: Instant) {
-        if key == HISTORY || key == JUMPED {
+        if [HISTORY, JUMPED, SOURCES].contains(&key) {
             self.save_history(store, now);
         } else if let Some(first) = key.strip_prefix(PURGED).and_then(<[u8]>::last_chunk) {
             self.scopes.values_mut().for_each(|state| state.purged.save_again([u128::from_be_bytes(*first)]));

@@ -10,6 +10,7 @@ use knot_testkit::{Disk, id};
 use serde_json::json;
 
 use super::cluster::Cluster;
+use super::returning::replacement_from;
 
 /// Removes a row from the disk of node 0, and returns its key.
 fn lose(cluster: &mut Cluster, table: Table, row: usize) -> Bytes {
@@ -199,4 +200,55 @@ fn a_server_that_joined_while_its_zone_was_down_does_not_confirm_the_zone() {
     cluster.run(30_000);
     assert!(!cluster.nodes[0].engine.is_doubting(), "the global documents are confirmed");
     assert_eq!([0, 2].map(|node| cluster.read(node, &ann)), [ReadError::Unreadable, ReadError::NotFound].map(Err));
+    assert!(cluster.nodes[2].engine.is_catching_up(cluster.now));
+}
+
+#[test]
+fn servers_that_founded_a_cluster_meanwhile_do_not_confirm_doubtful_documents() {
+    for history in [Duration::from_secs(2), Duration::MAX] {
+        let (mut cluster, ann) = (Cluster::keeping(1, history), id(Scope::Global, "ann"));
+        cluster.patch(0, &ann, json!({"is_admin": true}));
+        cluster.partition(&[0]);
+        (1..3).for_each(|node| cluster.start(node, Disk::new()));
+        cluster.partition(&[0]);
+        cluster.run(20_000);
+        cluster.start(0, with_lost_commits(cluster.nodes[0].disk.clone()));
+        cluster.heal();
+        cluster.run(30_000);
+        let expected = [ReadError::Unreadable, ReadError::NotFound, ReadError::NotFound].map(Err);
+        assert_eq!([0, 1, 2].map(|node| cluster.read(node, &ann)), expected);
+    }
+}
+
+#[test]
+fn a_server_that_was_restored_with_the_same_documents_does_not_confirm_them() {
+    let (mut cluster, ann) = (Cluster::keeping(1, Duration::from_secs(2)), id(Scope::Global, "ann"));
+    cluster.patch(0, &ann, json!({"is_admin": true}));
+    let disk = cluster.nodes[0].disk.clone();
+    cluster.start(0, with_lost_commits(disk.clone()));
+    cluster.start(1, replacement_from(&disk));
+    for _ in 0..2 {
+        cluster.heal();
+        cluster.run(30_000);
+        assert_eq!(cluster.read(0, &ann), Err(ReadError::Unreadable));
+        assert!(cluster.nodes[1].engine.is_catching_up(cluster.now));
+        cluster.restart(1);
+    }
+}
+
+#[test]
+fn two_servers_with_doubts_confirm_nothing_until_an_operator_has_dismissed_those_of_one() {
+    let (mut cluster, ann) = (Cluster::keeping(2, Duration::MAX), id(Scope::Global, "ann"));
+    cluster.patch(0, &ann, json!({"is_admin": true}));
+    cluster.converge();
+    cluster.partition(&[0]);
+    (0..2).for_each(|node| cluster.start(node, with_lost_commits(cluster.nodes[node].disk.clone())));
+    cluster.converge();
+    cluster.assert_all_read(&ann, &Err(ReadError::Unreadable));
+    for report in cluster.nodes[0].engine.damaged(0, 10) {
+        cluster.nodes[0].engine.dismiss(report.number, cluster.now);
+    }
+    cluster.run(10_000);
+    cluster.assert_all_read(&ann, &Ok(json!({"is_admin": true})));
+    assert_eq!(cluster.nodes[1].engine.damaged(0, 10), []);
 }

@@ -10,7 +10,8 @@
 //! A store can also lose commits without knowing what they wrote. Each document from before them is then *doubtful*: it
 //! looks intact, but a lost commit may have changed or deleted it. It gets a report too, and each scope gets one more
 //! for the documents that only the lost commits held. A full sync with a *witness* ends these reports: a
-//! peer that has its own copy of the scope. Otherwise they stay until one connects, or an operator dismisses them.
+//! peer that fetched this node's data before, and has no doubts itself. Otherwise they stay until a witness connects, or
+//! an operator dismisses them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -84,7 +85,7 @@ pub(crate) struct Healing {
     damaged: BTreeMap<DocKey, Damage>,
     /// The keys of `damaged` by the numbers of their reports.
     numbers: BTreeMap<u64, DocKey>,
-    /// Those of doubtful reports.
+    /// Those of doubtful documents.
     doubtful: BTreeSet<DocKey>,
     /// The new states that await storage, in the order of their completions. `None` ends a report.
     saving: VecDeque<Option<Damage>>,
@@ -113,7 +114,7 @@ impl Healing {
     fn insert(&mut self, key: DocKey, damage: Damage) {
         self.remove(&key);
         self.numbers.insert(damage.number, key);
-        self.doubtful.extend(damage.is_doubtful.then_some(key));
+        self.doubtful.extend(Some(key).filter(|key| damage.is_doubtful && !is_lost_commits(key)));
         self.damaged.insert(key, damage);
     }
 
@@ -252,11 +253,11 @@ impl Healing {
         self.damaged.values().any(|damage| !damage.is_lost)
     }
 
-    /// Whether lost commits have left the global documents in doubt, and a peer has yet to resolve that.
-    pub(crate) fn is_doubting(&self, index: &Index) -> bool {
-        self.damaged.contains_key(&lost_commits_of(index, &Scope::Global))
+    pub(crate) fn has_lost_commits(&self, index: &Index, scope: &Scope) -> bool {
+        self.damaged.contains_key(&lost_commits_of(index, scope))
     }
 
+    /// Whether the scope has doubtful documents.
     pub(crate) fn has_doubts(&self, index: &Index, scope: &Scope) -> bool {
         let (Some(first), Some(last)) = (self.doubtful.first(), self.doubtful.last()) else { return false };
         let global = index.key_prefix(&Scope::Global, &[]);

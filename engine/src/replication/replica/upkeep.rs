@@ -53,13 +53,7 @@ impl<D: Document> Replica<D> {
         self.retained.first_sync.set_fetching(&mut self.store, is_fetching);
     }
 
-    /// Whether this node has yet to fetch the scope for the first time.
-    pub(crate) fn is_unfetched(&self, scope: &Scope) -> bool {
-        self.newcomer().is_some() || *scope != Scope::Global && self.retained.first_sync.lacks_zone()
-    }
-
-    pub(crate) fn end_first_sync(&mut self, lacks_zone: bool) {
-        self.retained.first_sync.set_lacks_zone(&mut self.store, lacks_zone);
+    pub(crate) fn end_first_sync(&mut self) {
         self.retained.first_sync.end(&mut self.store);
     }
 
@@ -69,10 +63,7 @@ impl<D: Document> Replica<D> {
 
     /// This node must hold everything that the peer held when it sent `report`.
     pub(crate) fn collect(&mut self, scope: &Scope, report: &Report, now: Instant) {
-        self.retained.collect(&self.store, scope, report, now);
-        if *scope != Scope::Global {
-            self.retained.first_sync.set_lacks_zone(&mut self.store, false);
-        }
+        self.retained.collect(&mut self.store, scope, report, now);
     }
 
     pub(crate) fn advance_rounds(&mut self, is_joining: bool, now: Instant) {
@@ -156,18 +147,18 @@ impl<D: Document> Replica<D> {
         self.recovery.healing.is_healing()
     }
 
-    pub(crate) fn is_doubting(&self) -> bool {
-        self.recovery.healing.is_doubting(self.store.index())
+    pub(crate) fn has_lost_commits(&self, scope: &Scope) -> bool {
+        self.recovery.healing.has_lost_commits(self.store.index(), scope)
     }
 
     pub(crate) fn has_doubts(&self, scope: &Scope) -> bool {
         self.recovery.healing.has_doubts(self.store.index(), scope)
     }
 
-    /// A peer with its own copy of the scope has reported. It can resolve the doubts that earlier syncs have left.
+    /// A [witness](Synced::has_witness) has reported. It can resolve the doubts that earlier syncs have left.
     pub(crate) fn on_witness(&mut self, scope: &Scope) {
         let is_idle = |state: &ScopeState| state.sync_wanted().is_none() && !state.has_witness();
-        if self.has_doubts(scope) && self.retained.scope(scope).is_some_and(is_idle) {
+        if (self.has_doubts(scope) || self.has_lost_commits(scope)) && self.retained.scope(scope).is_some_and(is_idle) {
             self.retained.want_sync(scope);
         }
     }

@@ -66,6 +66,15 @@ impl Rounds {
         self.round > 0 || self.collected.values().any(|round| *round > 0)
     }
 
+    pub(super) const fn members(&self) -> &BTreeSet<NodeId> {
+        &self.members
+    }
+
+    /// The members whose data this node has fetched in this run.
+    pub(super) fn fetched(&self) -> impl Iterator<Item = NodeId> {
+        self.collected.keys().copied()
+    }
+
     pub(crate) fn is_alone(&self) -> bool {
         self.members.is_empty()
     }

@@ -13,8 +13,8 @@ pub(crate) const TRIMMED: &[u8] = b"trimmed";
 pub(crate) const NEWCOMER: &[u8] = b"newcomer";
 /// Exists while the first sync fetches what a peer holds.
 pub(crate) const FETCHING: &[u8] = b"fetching";
-/// Exists if the first sync has ended without a peer in the zone, until the node has synced with one.
-pub(crate) const LACKS_ZONE: &[u8] = b"lacks-zone";
+/// For each scope, the servers whose data this node has fetched at some time.
+pub(crate) const SOURCES: &[u8] = b"sources";
 /// The uptime up to which stored changes may have ends from before a jump of a clock. Exists after the first jump.
 pub(crate) const JUMPED: &[u8] = b"jumped";
 pub(crate) const PURGED: &[u8] = b"purged/";

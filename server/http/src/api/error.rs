@@ -559,7 +559,7 @@ fn edit_refused(refused: &EditRefused) -> ErrorParts {
         }
         EditRefused::PartlyReplayed => (
             StatusCode::CONFLICT,
-            "the document is unchanged; read it, and write what it lacks with a new key".into(),
+            "do not repeat it with a new key; `knot cluster unplaced list` on the first server shows what is missing".into(),
         ),
         EditRefused::Number(_) => {
             (StatusCode::BAD_REQUEST, "write it as a string, or keep it within 64 bits or a double".into())

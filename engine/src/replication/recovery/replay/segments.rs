@@ -186,11 +186,7 @@ impl Segment {
         let is_within = |field: &str, outer: &str| {
             field.strip_prefix(outer).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
         };
-        let Details { written, increments, .. } = &self.details;
-        let counter = increments.iter().find(|it| it.request == *request).map(|it| std::slice::from_ref(&it.pointer));
-        let Some(fields) = counter.or_else(|| written.get(&request.0).map(Vec::as_slice)) else {
-            return Unplaced::Part;
-        };
+        let Some(fields) = self.details.written.get(&request.0) else { return Unplaced::Part };
         match fields.iter().filter(|field| left_out().any(|outer| is_within(field, outer))).count() {
             0 => Unplaced::Nothing,
             count if count < fields.len() => Unplaced::Part,
@@ -369,7 +365,9 @@ impl LateChanges<'_> {
             keys: keys.map(|(key, edit)| (*key, *edit)).collect(),
         };
         let creations = was.creations.iter().copied().filter(is_shared).collect();
-        let mut increments = single_increments(is, &recorded);
+        let [keyed, unkeyed] = increments_of(is, &recorded);
+        let counters_by_key: Vec<_> = keyed.iter().map(|(_, it)| (it.request.0, vec![it.pointer.clone()])).collect();
+        let mut increments = single_increments(keyed, unkeyed);
         planted!(self.faults, ReplayUnkeyed, increments.clear());
         let originals = recorded.changes.iter().map(|(actor, _)| (*actor, was.last_merged(actor))).collect();
         let is_inside = |(actor, seq): &(ActorBytes, u64)| {
@@ -382,7 +380,7 @@ impl LateChanges<'_> {
             let fields = is.written.get(key).filter(|fields| fields.len() <= WRITTEN_MAX)?;
             Some((*key, fields.iter().map(ToString::to_string).collect()))
         };
-        let written = recorded.keys.iter().filter_map(fields_of).collect();
+        let written = recorded.keys.iter().filter_map(fields_of).chain(counters_by_key).collect();
         let incremented = increments.iter().map(|increment| increment.pointer.clone()).collect();
         let Difference { before, after, places, counters } =
             Difference::of([before, after], initial, &incremented, &late_change);
@@ -430,8 +428,11 @@ fn had_deadline<D: Document>(entries: &[Entry<'_>]) -> bool {
     entries.iter().any(|entry| parents.contains(&&entry.header.hash) && D::lifetime(&entry.change.chunk).is_some())
 }
 
-/// The latest increments among the `recorded` requests, and the first ones without a key, in order.
-fn single_increments(lineage: &Lineage, recorded: &ReplayRecord) -> Vec<KeyedIncrement> {
+/// Each with the counter of its operation, which orders them.
+type Increments = Vec<(u32, KeyedIncrement)>;
+
+/// The increments among the `recorded` requests, and the first ones without a key.
+fn increments_of(lineage: &Lineage, recorded: &ReplayRecord) -> [Increments; 2] {
     let counters = lineage.values.iter().filter(|(_, value)| value.is_counter);
     let pointers: BTreeMap<&Birth, &String> =
         counters.flat_map(|(pointer, value)| value.births.iter().map(move |birth| (birth, pointer))).collect();
@@ -439,12 +440,16 @@ fn single_increments(lineage: &Lineage, recorded: &ReplayRecord) -> Vec<KeyedInc
         Some((*operation, KeyedIncrement { request, pointer: String::clone(pointers.get(counter)?), by: *by }))
     };
     let keyed = recorded.keys.iter().filter_map(|request| increment(*request, lineage.increments.get(&request.0)?));
-    let mut increments: Vec<_> = keyed.collect();
-    increments.sort_by_key(|(operation, _)| *operation);
-    increments.drain(..increments.len().saturating_sub(KEYED_INCREMENTS_MAX));
     let unkeyed =
         lineage.unkeyed.iter().filter_map(|(change, it)| increment(request_of("knot 2026 late increment", change), it));
-    increments.extend(unkeyed.take(UNKEYED_MAX));
+    [keyed.collect(), unkeyed.take(UNKEYED_MAX).collect()]
+}
+
+/// The latest keyed increments and the unkeyed ones, in order.
+fn single_increments(mut increments: Increments, unkeyed: Increments) -> Vec<KeyedIncrement> {
+    increments.sort_by_key(|(operation, _)| *operation);
+    increments.drain(..increments.len().saturating_sub(KEYED_INCREMENTS_MAX));
+    increments.extend(unkeyed);
     increments.sort_by_key(|(operation, _)| *operation);
     increments.into_iter().map(|(_, increment)| increment).collect()
 }

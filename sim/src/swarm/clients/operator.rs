@@ -116,7 +116,7 @@ pub(super) async fn tidy_up(client: &Client) -> bool {
     for leaf in client.swarm.leaves() {
         let Ok(status) = client.get(leaf, "/api/leaf").await else { continue };
         let is_lost = rows(&status["warnings"]).any(|warning| warning["code"] == "restored");
-        if is_lost || status["problem"]["code"] == "other_cluster" {
+        if is_lost || matches!(status["problem"]["code"].as_str(), Some("other_cluster" | "token_unknown")) {
             has_acted |= reconnect(client, leaf).await.is_some();
         }
     }

@@ -11,7 +11,7 @@ use knot_engine::Instant;
 use super::{LISTED, LOST_DISK, Promise, Verdicts, name};
 use crate::scenario::FaultKind;
 use crate::swarm::history::{End, History, Read, View, Write};
-use crate::swarm::scenario::{LEASES, LEDGERS, Swarm};
+use crate::swarm::scenario::{LEASES, LEDGERS, Swarm, Verb};
 
 const DELETED_WITHIN: Duration = Duration::from_secs(2);
 /// The members' views are sampled, so they count for this long before and after.
@@ -46,7 +46,12 @@ fn check_kept(swarm: &Swarm, history: &History, end: &End, verdicts: &mut Verdic
         let creates = |other: &Write| {
             other.step.ttl_s.is_none() && other.acknowledged().map_or(!other.is_refused(), |it| it.created)
         };
-        let has_created = |it: &Write| it.sent <= write.sent && it.acknowledged().is_some_and(|reply| reply.created);
+        // A bulk record with status 202 does not say whether an emptied server has created the document.
+        let may_hide_creation = |it: &Write| it.step.action == Verb::Bulk && !history.losses.is_empty();
+        let has_created = |it: &Write| {
+            let reply = it.acknowledged().filter(|_| it.sent <= write.sent);
+            reply.is_some_and(|reply| reply.created || reply.status == 202 && may_hide_creation(it))
+        };
         // A leaf is also cut off by the faults of its server.
         let may_be_late =
             swarm.stage.faults.iter().any(|it| swarm.is_leaf(step.node) || it.kind.nodes().contains(&step.node));

@@ -89,8 +89,10 @@ impl ScheduledBackup {
             return Ok(None);
         }
         // A partial backup would take the place of a complete one.
-        if self.accounts.handle().is_catching_up().await.map_err(io::Error::other)? {
-            return Err(io::Error::other("this server has not synced with the other servers yet"));
+        if self.accounts.handle().query(ServerEngine::is_partial).await.map_err(io::Error::other)? {
+            return Err(io::Error::other(
+                "this server has not synced with the other servers of its cluster and its zone yet",
+            ));
         }
         let config = self.config.clone();
         let series = |engine: &ServerEngine, _| {

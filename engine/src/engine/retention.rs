@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::context::Context;
 use super::handover::Handover;
-use super::repair::{self, FullSync, Repair};
+use super::repair::{self, CatchUp, FullSync, Repair};
 use crate::documents::{Document, DocumentId, Scope};
 use crate::faults::{Faults, planted};
 use crate::identity::{NodeId, SessionId};
@@ -225,6 +225,28 @@ impl Retainer {
         !self.is_stranger(peer, scope) && self.peers.get(&(scope.clone(), peer)).is_none_or(|peer| !peer.has_doubts)
     }
 
+    fn has_witness(&self, cx: &Context<'_, impl Document>, scope: &Scope) -> bool {
+        // A node that has lost its id with its data is a stranger to all. The peers of its first sync hold what is left.
+        let is_first_run = cx.membership.me().record.incarnation.starts == 1;
+        let is_starting_over = is_first_run && cx.replica.is_healing() && !cx.replica.has_doubts(scope);
+        cx.holders(scope).iter().any(|(peer, _)| is_starting_over || self.is_witness(*peer, scope))
+    }
+
+    /// Whether the zone has members, and this node has never fetched what they hold.
+    pub(super) fn lacks_zone(
+        &self,
+        membership: &Membership,
+        replica: &Replica<impl Document>,
+        repair: &Repair,
+    ) -> bool {
+        let zone = Scope::Zone(membership.me().record.zone.as_str().into());
+        let Some(state) = replica.scope_state(&zone).filter(|state| !state.rounds().has_begun()) else { return false };
+        let members = expected_members(membership, Faults::NONE, &zone);
+        // An earlier release reports no rounds, so it never becomes a source.
+        let vouches = |node: &NodeId| !self.is_current_release(*node) && repair.catch_up(*node, &zone) == CatchUp::Done;
+        self.round.is_some() && !members.is_subset(state.sources()) && !members.iter().any(vouches)
+    }
+
     /// Earlier releases take no part in a handover.
     fn is_current_release(&self, peer: NodeId) -> bool {
         self.peers.get(&(Scope::Global, peer)).is_some_and(|peer| peer.keeps_notes)
@@ -425,7 +447,7 @@ impl Retainer {
             let is_unsure = is_joining && cx.holders(&scope).is_empty() && cx.replica.is_healing();
             if wanted > 0 && may_place && !is_unsure && self.is_synced(cx, repair, &scope, wanted) {
                 self.place_after = now + PLACE_INTERVAL;
-                let has_witness = cx.holders(&scope).iter().any(|(peer, _)| self.is_witness(*peer, &scope));
+                let has_witness = self.has_witness(cx, &scope);
                 cx.replica.on_synced(&scope, Synced { wanted, has_witness }, now, cx.stats);
             }
         }
@@ -469,7 +491,8 @@ impl Retainer {
         let Some(state) = cx.replica.scope_state(scope) else { return };
         let has_doubts = cx.replica.has_doubts(scope);
         // Without rounds, no peer counts this node as a source.
-        let rounds = if cx.replica.is_healing() || has_doubts { Report::new() } else { state.rounds().report(cx.node) };
+        let has_losses = cx.replica.is_healing() || has_doubts || cx.replica.has_lost_commits(scope);
+        let rounds = if has_losses { Report::new() } else { state.rounds().report(cx.node) };
         let (root, purged) = (cx.replica.index().root(scope), state.purged().digest());
         let mut groups: BTreeMap<[bool; 2], Vec<_>> = BTreeMap::new();
         for (node, session) in peers.iter().copied() {

@@ -264,6 +264,14 @@ impl<D: Document> Engine<D> {
         self.first_sync(now).is_none() || self.replica.newcomer() == Some(Newcomer::Replacement) && self.is_joining()
     }
 
+    /// Whether a backup may lack documents that the cluster holds. Beyond [catching up](Engine::is_catching_up), that is
+    /// so if this node has joined while the other servers of its zone were down, until it has synced with one of them.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_partial(&self, now: Instant) -> bool {
+        self.is_catching_up(now) || self.retainer.lacks_zone(&self.membership, &self.replica, &self.repair)
+    }
+
     /// True after a restart until this node has synced with a majority, or has waited a minute for one.
     #[must_use]
     pub const fn is_returning(&self) -> bool {
@@ -374,7 +382,7 @@ impl<D: Document> Engine<D> {
         self.replica.is_failed()
     }
 
-    /// Whether the store has lost commits, and no peer has confirmed the global documents since.
+    /// Whether global documents are doubtful, because lost commits may have changed them.
     #[doc(hidden)]
     #[must_use]
     pub fn is_doubting(&self) -> bool {

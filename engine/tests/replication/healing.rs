@@ -204,6 +204,58 @@ fn a_server_that_joined_while_its_zone_was_down_does_not_confirm_the_zone() {
 }
 
 #[test]
+fn a_server_that_joined_while_its_zone_was_down_is_partial_until_it_has_fetched_the_zone() {
+    let (mut cluster, ann) = (Cluster::new(1), id(Scope::Zone("au".into()), "ann"));
+    cluster.abroad.insert(1);
+    cluster.start(1, Disk::new());
+    cluster.patch(0, &ann, json!({"n": 1}));
+    cluster.run(5_000);
+    let partial =
+        |cluster: &Cluster| cluster.nodes.iter().map(|it| it.engine.is_partial(cluster.now)).collect::<Vec<_>>();
+    cluster.partition(&[0]);
+    cluster.run(20_000);
+    (2..4).for_each(|node| cluster.start(node, Disk::new()));
+    for _ in 0..2 {
+        cluster.run(20_000);
+        assert_eq!(partial(&cluster), [false, false, true, true]);
+        assert!(!cluster.nodes[2].engine.is_catching_up(cluster.now), "it serves leaves");
+        cluster.restart(2);
+    }
+    cluster.heal();
+    cluster.run(30_000);
+    cluster.partition(&[2]);
+    cluster.restart(2);
+    cluster.run(20_000);
+    assert_eq!(partial(&cluster), [false; 4]);
+    assert_eq!(cluster.read(2, &ann), Ok(json!({"n": 1})));
+}
+
+#[test]
+fn a_new_server_does_not_end_the_report_of_lost_commits() {
+    let mut cluster = Cluster::new(1);
+    cluster.start(0, with_lost_commits(cluster.nodes[0].disk.clone()));
+    cluster.start(1, Disk::new());
+    for restarted in [0, 1] {
+        cluster.converge();
+        assert_eq!(cluster.nodes[0].engine.damaged(0, 10).len(), 2, "one for each scope");
+        cluster.restart(restarted);
+    }
+}
+
+#[test]
+fn a_server_that_has_lost_its_id_too_is_healed_by_the_peers_of_its_first_sync() {
+    let (mut cluster, ann) = (Cluster::new(1), id(Scope::Global, "ann"));
+    cluster.patch(0, &ann, json!({"n": 1}));
+    cluster.abroad.extend([1, 2]);
+    cluster.start(1, with_lost_commits(Disk::new()));
+    cluster.run(20_000);
+    assert_eq!(cluster.read(1, &ann), Ok(json!({"n": 1})));
+    cluster.start(2, Disk::new());
+    cluster.run(20_000);
+    assert_eq!(cluster.nodes[1].engine.damaged(0, 10).len(), 1, "no peer has held its zone");
+}
+
+#[test]
 fn servers_that_founded_a_cluster_meanwhile_do_not_confirm_doubtful_documents() {
     for history in [Duration::from_secs(2), Duration::MAX] {
         let (mut cluster, ann) = (Cluster::keeping(1, history), id(Scope::Global, "ann"));

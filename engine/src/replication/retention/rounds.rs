@@ -62,7 +62,7 @@ impl Rounds {
     }
 
     /// Whether this node, or a member that it has synced with, has left round 0.
-    pub(super) fn has_begun(&self) -> bool {
+    pub(crate) fn has_begun(&self) -> bool {
         self.round > 0 || self.collected.values().any(|round| *round > 0)
     }
 

@@ -44,7 +44,7 @@ pub struct Manifest {
     pub cluster_name: String,
     /// The ids of the server's cluster keys; the keys themselves are not included.
     pub key_ids: Vec<String>,
-    /// The server had not finished its first sync, so the cluster may hold more.
+    /// The server had not synced with its cluster or its zone, so the cluster may hold more.
     #[serde(default)]
     pub is_partial: bool,
 }
@@ -77,7 +77,7 @@ impl Backup {
         let manifest = handle
             .query(move |engine, at| {
                 let is_empty_joiner = engine.is_joining() && engine.sequence() == 0;
-                Manifest::of(engine, now, is_empty_joiner || engine.is_catching_up(at))
+                Manifest::of(engine, now, is_empty_joiner || engine.is_partial(at))
             })
             .await?;
         let snapshot = handle.with_storage(|storage| storage.snapshot()).await??;

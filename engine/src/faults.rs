@@ -530,18 +530,26 @@ impl PromiseFault {
 pub struct Faults {
     bugs: [u64; WORDS],
     nodes_max: Option<u16>,
+    slice_increments: Option<u8>,
 }
 
 const WORDS: usize = 3;
 
 impl Faults {
-    pub(crate) const NONE: Self = Self { bugs: [0; WORDS], nodes_max: None };
+    pub(crate) const NONE: Self = Self { bugs: [0; WORDS], nodes_max: None, slice_increments: None };
 
     /// Lowers [`JSON_NODES_MAX`] for edits, so that small documents reach it. It needs the feature `planted` too.
     #[doc(hidden)]
     #[must_use]
     pub const fn with_nodes_max(self, nodes_max: Option<u16>) -> Self {
         Self { nodes_max, ..self }
+    }
+
+    /// Likewise lowers the number of increments after which a replay pauses.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn with_slice_increments(self, slice_increments: Option<u8>) -> Self {
+        Self { slice_increments, ..self }
     }
 
     /// Adds the bugs of another set.
@@ -553,6 +561,10 @@ impl Faults {
 
     pub(crate) fn nodes_max(self) -> usize {
         self.nodes_max.filter(|_| cfg!(feature = "planted")).map_or(JSON_NODES_MAX, usize::from)
+    }
+
+    pub(crate) fn slice_increments(self) -> Option<usize> {
+        self.slice_increments.filter(|_| cfg!(feature = "planted")).map(usize::from)
     }
 
     /// Whether the bug is in the set. It takes effect only with the feature `planted`.
@@ -568,7 +580,7 @@ impl Faults {
     const fn only(bit: usize) -> Self {
         let mut bugs = [0; WORDS];
         bugs[bit / 64] = 1 << (bit % 64);
-        Self { bugs, nodes_max: None }
+        Self { bugs, ..Self::NONE }
     }
 }
 

@@ -14,6 +14,9 @@ pub(crate) type EditHash = [u8; 4];
 /// Equal only for values that the same writes have made. Trimming does not change it.
 pub(crate) type Fingerprint = [u8; 8];
 
+/// The edit of a late increment that had no key, and that a replay has given one.
+pub(crate) const UNKEYED_INCREMENT: EditHash = [0, 0, 0, 1];
+
 /// Where a document and its values come from, and which changes were replayed on it. The default knows nothing.
 #[derive(Clone, Debug, Default)]
 pub struct Lineage {
@@ -33,15 +36,14 @@ pub struct Lineage {
     pub(crate) written: BTreeMap<KeyHash, BTreeSet<Arc<str>>>,
     /// The increments among the requests, as far as the document remembers them.
     pub(crate) increments: BTreeMap<KeyHash, Incremented>,
-    /// Those without a key since [`Document::watch_increments`](super::Document::watch_increments), by their changes.
-    pub(crate) unkeyed: BTreeMap<(ActorBytes, u64), Incremented>,
+    /// Those without a key since [`Document::watch_increments`](super::Document::watch_increments).
+    pub(crate) unkeyed: Vec<Incremented>,
 }
 
 /// One increment of a counter.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Incremented {
-    /// Orders the increments of one author.
-    pub(crate) operation: u32,
+    pub(crate) operation: Birth,
     pub(crate) counter: Birth,
     pub(crate) by: i64,
 }
@@ -93,13 +95,10 @@ impl Lineage {
     /// How far the document reflects an actor's changes. After two partitions have each trimmed, it can have merged
     /// changes that were late on the other side.
     pub(crate) fn progress(&self, actor: &ActorBytes) -> Replayed {
-        let (mut progress, merged) = (self.replayed.get(actor).copied().unwrap_or_default(), self.last_merged(actor));
+        let mut progress = self.replayed.get(actor).copied().unwrap_or_default();
+        let merged = self.merged.get(actor).copied().unwrap_or_default();
         progress.merge(Replayed { fields: merged, increments: merged, conflicts: 0 });
         progress
-    }
-
-    pub(crate) fn last_merged(&self, actor: &ActorBytes) -> u64 {
-        self.merged.get(actor).copied().unwrap_or_default()
     }
 }
 

@@ -129,9 +129,18 @@ impl Cluster {
 
     /// Stops early if `is_done` holds between two timeouts.
     pub(super) fn run_until(&mut self, milliseconds: u64, is_done: impl Fn(&Self) -> bool) {
+        self.run_steps(milliseconds, is_done, &mut |_| {});
+    }
+
+    /// Calls `watch` after each step.
+    pub(super) fn run_watching(&mut self, milliseconds: u64, watch: &mut dyn FnMut(&Self)) {
+        self.run_steps(milliseconds, |_| false, watch);
+    }
+
+    fn run_steps(&mut self, milliseconds: u64, is_done: impl Fn(&Self) -> bool, watch: &mut dyn FnMut(&Self)) {
         let end = self.now + Duration::from_millis(milliseconds);
         for _ in 0..STEPS_MAX {
-            self.settle();
+            self.settle_watching(watch);
             if is_done(self) {
                 return;
             }

@@ -10,6 +10,7 @@ mod healing;
 mod history;
 mod range;
 mod repeats;
+mod replays;
 mod retention;
 mod returning;
 mod review;

@@ -158,6 +158,7 @@ pub(super) fn cannot_play(swarm: &Swarm, level: Level) -> Vec<&'static str> {
     let settings = [
         ("earlier", !is_real && !swarm.settings.earlier.is_empty()),
         ("nodes_max", is_real && swarm.settings.nodes_max.is_some()),
+        ("slice_increments", is_real && swarm.settings.slice_increments.is_some()),
         ("mistake", is_real && swarm.settings.mistake.is_some()),
     ];
     let settings = settings.into_iter().filter(|(_, is_used)| *is_used).map(|(name, _)| name);

@@ -39,7 +39,8 @@ pub(crate) fn report_of_preset(mut swarm: Swarm, (faults, mistake): (Faults, Opt
 
 fn run_with(swarm: &Swarm, faults: Faults, programs: Vec<Box<dyn Program>>) -> Outcome {
     let (swarm, history) = (Arc::new(swarm.clone()), Shared::new(History::default()));
-    let planted = Planted { faults: faults.with_nodes_max(swarm.settings.nodes_max), defect: None };
+    let faults = faults.with_nodes_max(swarm.settings.nodes_max).with_slice_increments(swarm.settings.slice_increments);
+    let planted = Planted { faults, defect: None };
     GrantDefect::choose(swarm.settings.mistake.and_then(grant_defect));
     let (report, lines) = server_log::collect(|| {
         caught(swarm.played(), |stage| {

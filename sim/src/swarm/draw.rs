@@ -46,6 +46,7 @@ impl Preset {
             Self::Expiry => presets::expiry(seed),
             Self::Retries => presets::retries(seed),
         };
+        swarm.settings.slice_increments = Draw::new(seed, "swarm slices").chance(500).then_some(1);
         swarm.steps.retain(|step| step.at_ms <= swarm.stage.quiet_at_ms);
         swarm.steps.sort_by_key(|step| step.at_ms);
         swarm.stage.faults.sort_by_key(|fault| fault.at_ms);

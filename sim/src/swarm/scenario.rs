@@ -60,6 +60,9 @@ pub(crate) struct Settings {
     /// Lowers the limit on a document's fields and elements.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) nodes_max: Option<u16>,
+    /// Lowers the number of increments after which a replay pauses.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) slice_increments: Option<u8>,
     /// The names of the servers that run an earlier release, at level 3.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) earlier: Vec<String>,

@@ -18,7 +18,7 @@ pub(super) fn lineage(state: &State) -> Lineage {
     let mut walk = Walk { tree: &state.merged, pointer: String::new(), values: BTreeMap::new() };
     walk.item(&Item::of(Content::Object(read::document(state))), false);
     let incremented =
-        |Increment { id, counter, by }| Incremented { operation: id.counter, counter: birth(&counter), by };
+        |Increment { id, counter, by }| Incremented { operation: birth(&id), counter: birth(&counter), by };
     // Only the split of late changes watches a document, and only it needs these.
     let mut writes = Vec::new();
     if state.unkeyed.is_some() {
@@ -33,7 +33,7 @@ pub(super) fn lineage(state: &State) -> Lineage {
         undone: state.repeats.undone(&state.merged).collect(),
         written: state.repeats.by_request(writes),
         increments: state.receipts.increments().map(|(key, increment)| (key, incremented(increment))).collect(),
-        unkeyed: state.unkeyed.iter().flatten().map(|(seq, it)| ((it.id.author, *seq), incremented(*it))).collect(),
+        unkeyed: state.unkeyed.iter().flatten().copied().map(incremented).collect(),
     }
 }
 

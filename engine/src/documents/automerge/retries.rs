@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::identity::Digest;
 use super::op::Id;
-use crate::documents::lineage::{EditHash, KeyHash, partly_replayed};
+use crate::documents::lineage::{EditHash, KeyHash, UNKEYED_INCREMENT, partly_replayed};
 use crate::documents::{Edit, EditRefused, Editor, IDEMPOTENCY_KEYS_KEPT, IdempotencyKey};
 
 /// Hashes of a request's key and of its edit.
@@ -74,6 +74,12 @@ impl Receipt {
     }
 }
 
+impl Attempt {
+    fn is_unkeyed(&self) -> bool {
+        self.edit == UNKEYED_INCREMENT
+    }
+}
+
 impl Receipts {
     pub(super) fn contains(&self, receipt: &Receipt) -> Result<bool, EditRefused> {
         match self.attempts.get(&receipt.key) {
@@ -127,14 +133,22 @@ impl Receipts {
 
     /// Forgets old keys. An increment stays until all later changes have seen it, or the sum would depend on snapshots.
     pub(super) fn prune(&mut self, is_settled: &impl Fn(Id) -> bool) {
-        let oldest = self.recorded.saturating_sub(IDEMPOTENCY_KEYS_KEPT as u64);
+        // A long replay must not push out the keys of clients.
+        let [requested, unkeyed] = [false, true].map(|is_unkeyed| self.last_forgotten(is_unkeyed));
         self.attempts.retain(|_, attempts| {
             attempts.retain_mut(|attempt| {
                 attempt.increment.take_if(|increment| is_settled(increment.id));
-                attempt.number > oldest || attempt.increment.is_some()
+                attempt.number > if attempt.is_unkeyed() { unkeyed } else { requested } || attempt.increment.is_some()
             });
             !attempts.is_empty()
         });
+    }
+
+    /// The number of the latest attempt of this kind that is too old to keep.
+    fn last_forgotten(&self, is_unkeyed: bool) -> u64 {
+        let attempts = self.attempts.values().flatten().filter(|attempt| attempt.is_unkeyed() == is_unkeyed);
+        let mut numbers: Vec<u64> = attempts.map(|attempt| attempt.number).collect();
+        numbers.len().checked_sub(IDEMPOTENCY_KEYS_KEPT + 1).map_or(0, |index| *numbers.select_nth_unstable(index).1)
     }
 
     pub(super) fn weight(&self) -> usize {

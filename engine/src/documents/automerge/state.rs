@@ -32,8 +32,8 @@ pub(super) struct State {
     pub(super) repeats: Repeats,
     pub(super) revivals: Revivals,
     pub(super) replayed: BTreeMap<Author, Replayed>,
-    /// While they are wanted: the increments without a receipt, each with its change's sequence number. Never stored.
-    pub(super) unkeyed: Option<Vec<(u64, Increment)>>,
+    /// While they are wanted: the increments without a receipt. Never stored.
+    pub(super) unkeyed: Option<Vec<Increment>>,
     /// The state began at a base of an earlier release, which drops notes. Later notes may name what it lacks.
     pub(super) may_lack_notes: bool,
 }
@@ -140,7 +140,7 @@ impl State {
                 merging.tree.repeat(repeated, original);
             }
         } else if let Some(unkeyed) = unkeyed {
-            unkeyed.extend(merging.increment.map(|increment| (header.seq, increment)));
+            unkeyed.extend(merging.increment);
         }
         if is_valid && ops.len() == count { Ok(rules) } else { Err(Invalid::Operations(rules)) }
     }

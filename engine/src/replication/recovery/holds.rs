@@ -5,6 +5,7 @@
 //!
 //! The replay normally follows a full sync. That can take long, or never end in a partition. So after [`WAIT_MAX`] a
 //! request makes the server replay on what it holds. The result merges with the rest like any concurrent write.
+//! Once a replay has begun, requests wait until its last [slice](super::replay).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -31,17 +32,20 @@ pub(crate) struct Holds {
 struct Hold {
     until: Instant,
     entries: BTreeSet<u64>,
+    /// One of the `entries`, if a slice of its replay awaits storage.
+    paused: Option<u64>,
 }
 
 impl Holds {
     pub(super) fn add(&mut self, document: &DocumentId, entry: u64, now: Instant) {
-        let new = Hold { until: now + WAIT_MAX, entries: BTreeSet::new() };
+        let new = Hold { until: now + WAIT_MAX, entries: BTreeSet::new(), paused: None };
         self.documents.entry(document.clone()).or_insert(new).entries.insert(entry);
     }
 
     pub(super) fn remove(&mut self, document: &DocumentId, entry: u64) {
         let Some(hold) = self.documents.get_mut(document) else { return };
         hold.entries.remove(&entry);
+        hold.paused.take_if(|paused| *paused == entry);
         if hold.entries.is_empty() {
             self.documents.remove(document);
         }
@@ -51,6 +55,12 @@ impl Holds {
     pub(super) fn expire(&mut self, document: &DocumentId) {
         if let Some(hold) = self.documents.get_mut(document) {
             hold.until = Instant::ZERO;
+        }
+    }
+
+    pub(super) fn set_paused(&mut self, document: &DocumentId, entry: Option<u64>) {
+        if let Some(hold) = self.documents.get_mut(document) {
+            hold.paused = entry;
         }
     }
 
@@ -76,6 +86,7 @@ impl Holds {
         let may_replay = |_: &&Hold| !cx.store.is_failed() && !cx.store.index().is_hidden(&key);
         let Some(hold) = self.documents.get(open.id()).filter(may_replay) else { return false };
         match open.first_waiter() {
+            Some(_) if hold.paused.is_some() => return true,
             // A full disk refuses the replay, and must not refuse reads.
             Some(Waiter::Read { .. }) if cx.store.is_full() => return false,
             Some(Waiter::Edit { .. } | Waiter::Read { .. }) => {}

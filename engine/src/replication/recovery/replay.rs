@@ -12,8 +12,8 @@
 //! again therefore adds nothing, and a causal token that names a late change stops waiting. If nothing else is written,
 //! an empty change carries the record.
 //!
-//! A server replays only its own increments, so each counts once. If it has late changes of its own, it also replays the
-//! edits of other late servers that are their [`foundations`].
+//! A server replays only its own increments, in [`slices`], so each counts once. If it has late changes of its own, it
+//! also replays the edits of other late servers that are their [`foundations`].
 
 mod additions;
 mod difference;
@@ -21,18 +21,22 @@ mod foundations;
 mod losers;
 mod plan;
 mod segments;
+mod slices;
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 pub use self::additions::Additions;
 pub(crate) use self::losers::show_losers;
 use self::plan::{Permit, Plan};
 pub(super) use self::plan::{WHOLE, may_hide_edits};
-use self::segments::KeyedIncrement;
+use self::segments::LateIncrement;
 pub(crate) use self::segments::{Details, LateChanges, Segment};
+pub(super) use self::slices::Pause;
+use self::slices::SLICE_INCREMENTS;
 use crate::documents::lineage::{ActorBytes, ReplayRecord, Replayed};
 use crate::documents::{Edit, Editor, IdempotencyKey, Lineage, Ttl};
 use crate::faults::{Faults, planted};
@@ -53,6 +57,7 @@ pub(crate) trait Target {
 #[derive(Debug)]
 pub(crate) struct Replay<'a> {
     pub(super) segments: &'a [Segment],
+    pub(super) pause: Option<&'a Pause>,
     /// Without it, the replay only compares.
     pub(super) may_write: bool,
     /// Lets the first segment create a document that does not exist.
@@ -62,8 +67,15 @@ pub(crate) struct Replay<'a> {
     pub(super) faults: Faults,
 }
 
+/// How far one [`Replay::run`] has come.
+#[derive(Debug)]
+pub(crate) enum Progress {
+    Paused(Pause),
+    Done(Outcome),
+}
+
 /// What a replay has done. Fields are JSON pointers; the empty pointer names the whole document.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Outcome {
     pub(super) has_written: bool,
     pub(super) conflicts: BTreeSet<String>,
@@ -82,16 +94,21 @@ impl Outcome {
 }
 
 impl Replay<'_> {
-    pub(crate) fn run(&self, target: &mut impl Target) -> Outcome {
-        let Self { segments, may_write, mut may_create, .. } = *self;
-        let mut outcome = Outcome::default();
-        for (segment, is_needed) in segments.iter().zip(foundations::needed(segments)) {
-            let permit = Permit { may_write: may_write && is_needed, may_create, may_set: true };
+    pub(crate) fn run(&self, target: &mut impl Target) -> Progress {
+        let Self { segments, pause, may_write, mut may_create, .. } = *self;
+        let (first, mut outcome) = pause.map(|pause| (pause.segment, pause.outcome.clone())).unwrap_or_default();
+        let mut room = self.faults.slice_increments().unwrap_or(SLICE_INCREMENTS);
+        for (index, (segment, is_needed)) in segments.iter().zip(foundations::needed(segments)).enumerate().skip(first)
+        {
+            let permit = Permit { may_write: may_write && is_needed, may_create, may_set: true, room: room.max(1) };
             let has_conflicts = !outcome.conflicts.is_empty();
-            // If the fields do not fit into a change or into the document, they are listed one by one.
-            let plan = [permit, Permit { may_set: false, ..permit }]
-                .into_iter()
-                .find_map(|permit| self.replay_segment(target, segment, permit, has_conflicts));
+            let plan = match pause.filter(|_| index == first) {
+                Some(pause) => self.resume_segment(target, segment, pause, permit),
+                // If the fields do not fit into a change or into the document, they are listed one by one.
+                None => [permit, Permit { may_set: false, ..permit }]
+                    .into_iter()
+                    .find_map(|permit| self.replay_segment(target, segment, permit, has_conflicts)),
+            };
             let Some(mut plan) = plan else {
                 outcome.conflicts.insert(WHOLE.to_owned());
                 break;
@@ -109,13 +126,18 @@ impl Replay<'_> {
                 break;
             }
             outcome.has_written |= plan.writes();
+            if let Some(next) = plan.slice.next {
+                let Some((_, written)) = target.read() else { return Progress::Done(Outcome::whole_conflict()) };
+                return Progress::Paused(Pause::after(index, plan, next, &written, outcome));
+            }
             may_create = plan.edits.last() == Some(&Edit::Delete) || may_create && !plan.writes();
+            room = room.saturating_sub(plan.slice.increments.len());
         }
-        planted!(self.faults, ReplayUnrecorded, return outcome);
+        planted!(self.faults, ReplayUnrecorded, return Progress::Done(outcome));
         if may_write {
             self.record_rest(target, !outcome.conflicts.is_empty());
         }
-        outcome
+        Progress::Done(outcome)
     }
 
     /// Records this server's late changes that needed no edit, or were only listed.
@@ -154,6 +176,21 @@ impl Replay<'_> {
         self.write_plan(target, segment, &plan, has_conflicts).then_some(plan)
     }
 
+    /// `None` if the document has ended during the pause, or an edit is refused.
+    fn resume_segment(
+        &self,
+        target: &mut impl Target,
+        segment: &Segment,
+        pause: &Pause,
+        permit: Permit,
+    ) -> Option<Plan> {
+        let (_, lineage) =
+            target.read().filter(|(present, lineage)| present.is_some() && segment.has_edited(lineage))?;
+        let plan = permit.may_write.then(|| pause.resume(segment, &lineage, permit.room))?;
+        let has_conflicts = !pause.outcome.conflicts.is_empty() || !plan.conflicts.is_empty();
+        self.write_plan(target, segment, &plan, has_conflicts).then_some(plan)
+    }
+
     /// Returns false if an edit is refused.
     fn write_plan(&self, target: &mut impl Target, segment: &Segment, plan: &Plan, has_conflicts: bool) -> bool {
         let editor = segment.editor.as_deref().and_then(Editor::new);
@@ -165,21 +202,23 @@ impl Replay<'_> {
         }
         let record = segment.record(plan, has_conflicts);
         // The keys go with the elements that their requests have inserted, so that a concurrent retry is noticed.
-        let keys = segment.record_of_keys(plan);
+        let keys = matches!(plan.edits.first(), Some(Edit::Put(_))).then(|| segment.record_of_keys(plan));
+        let keys = keys.filter(|keys| !keys.keys.is_empty());
         let edits = plan.edits.iter().map(|edit| match edit {
             // Two copies of one disk may replay at the same time.
             Edit::Increment { pointer, .. } => (Cow::Borrowed(edit), Some(segment.key(pointer))),
             Edit::Put(_) | Edit::MergePatch(_) | Edit::JsonPatch(_) | Edit::Delete => (Cow::Borrowed(edit), None),
         });
-        let keyed = plan.keyed.iter().cloned().map(|KeyedIncrement { request: (key, edit), pointer, by }| {
-            (Cow::Owned(Edit::Increment { pointer, by }), Some(IdempotencyKey::recorded(key, edit)))
-        });
+        let keyed =
+            plan.slice.increments.iter().cloned().map(|LateIncrement { request: (key, edit), pointer, by, .. }| {
+                (Cow::Owned(Edit::Increment { pointer, by }), Some(IdempotencyKey::recorded(key, edit)))
+            });
         let edits: Vec<(Cow<'_, Edit>, _)> = edits.chain(keyed).collect();
         // A delete has no room for the record.
         let last = edits.iter().rposition(|(edit, _)| **edit != Edit::Delete);
         edits.iter().enumerate().all(|(index, (edit, once))| {
-            let has_keys = matches!(**edit, Edit::Put(_)) && !keys.keys.is_empty();
-            let (once, replays) = (*once, if Some(index) == last { Some(&record) } else { has_keys.then_some(&keys) });
+            let keys = keys.as_ref().filter(|_| index == 0);
+            let (once, replays) = (*once, if Some(index) == last { Some(&record) } else { keys });
             planted!(self.faults, ReplayUnrecorded, let once = None);
             planted!(self.faults, ReplayUnrecorded, let replays = None);
             target.write(edit, Attribution { key: once, replays, ..by })

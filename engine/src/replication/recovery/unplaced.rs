@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -12,7 +13,7 @@ use serde_json::Value;
 
 use super::Context;
 use super::holds::Holds;
-use super::replay::{Details, KEEP, Outcome, Replay, Segment, Target, WHOLE};
+use super::replay::{Details, KEEP, Outcome, Pause, Progress, Replay, Segment, Target, WHOLE};
 use crate::documents::{Document, DocumentId, exact};
 use crate::faults::{Faults, planted};
 use crate::replication::open::edit::Renewal;
@@ -21,7 +22,7 @@ use crate::replication::retention::actors::number_of;
 use crate::replication::store::Store;
 use crate::replication::store::batch::Completion;
 use crate::replication::store::index::Index;
-use crate::replication::store::meta::{UNPLACED, meta_write};
+use crate::replication::store::meta::{PAUSED, UNPLACED, meta_removal, meta_write};
 use crate::replication::store::outbox::Effect;
 use crate::replication::store::records::{Corrupt, DocKey, decode};
 use crate::retention::{Notice, Unplaced, UnplacedReason};
@@ -46,7 +47,7 @@ pub(super) struct Edits {
     modified: Wall,
     /// `None` if the edits cannot be replayed. Stored after the entry, where earlier releases do not look.
     #[serde(skip)]
-    segments: Option<Vec<Segment>>,
+    segments: Option<Arc<Vec<Segment>>>,
     /// The time to live of the last edit. Stored after the segments, like the following fields.
     #[serde(skip)]
     pub(super) ttl_ms: Option<u64>,
@@ -93,7 +94,11 @@ impl Edits {
     }
 
     pub(super) fn set_segments(&mut self, segments: Option<Vec<Segment>>, authors: Authors) {
-        (self.segments, self.authors) = (segments, authors);
+        (self.segments, self.authors) = (segments.map(Arc::new), authors);
+    }
+
+    fn segments(&self) -> &[Segment] {
+        self.segments.as_deref().map_or(&[], Vec::as_slice)
     }
 }
 
@@ -119,22 +124,24 @@ struct Entry {
 impl Entry {
     fn read(row: &[u8]) -> Result<Self, Corrupt> {
         type Rest = (Option<Vec<Segment>>, Option<Vec<String>>);
-        let Ok((mut entry, rest)) = decode::<(Self, _)>(Table::Meta, row) else { return decode(Table::Meta, row) };
-        (entry.edits.segments, entry.own_fields) = rest;
+        let Ok((mut entry, (mut segments, own_fields))) = decode::<(Self, Rest)>(Table::Meta, row) else {
+            return decode(Table::Meta, row);
+        };
         entry.edits.ttl_ms = decode::<(Self, Rest, _)>(Table::Meta, row).ok().and_then(|(_, _, ttl_ms)| ttl_ms);
         type Last = (bool, Vec<u128>, Vec<Details>);
         if let Ok((.., (keeps_deadline, actors, details))) = decode::<(Self, Rest, Option<u64>, Last)>(Table::Meta, row)
         {
             (entry.edits.keeps_deadline, entry.edits.late_actors) = (keeps_deadline, actors);
-            entry.edits.segments.iter_mut().flatten().zip(details).for_each(|(segment, it)| segment.details = it);
+            segments.iter_mut().flatten().zip(details).for_each(|(segment, it)| segment.details = it);
         }
+        (entry.edits.segments, entry.own_fields) = (segments.map(Arc::new), own_fields);
         Ok(entry)
     }
 
     /// `None` removes the row.
     fn write(number: u64, entry: Option<&Self>) -> Write {
         let row = entry.map(|entry @ Self { edits, own_fields, .. }| {
-            let details: Vec<&Details> = edits.segments.iter().flatten().map(|segment| &segment.details).collect();
+            let details: Vec<&Details> = edits.segments().iter().map(|segment| &segment.details).collect();
             (entry, (&edits.segments, own_fields), edits.ttl_ms, (edits.keeps_deadline, &edits.late_actors, details))
         });
         meta_write(UNPLACED, &number.to_be_bytes(), row.as_ref())
@@ -146,7 +153,7 @@ impl Entry {
 
     /// Whether the document can lack these edits although it has their value.
     fn may_hide_edits(&self) -> bool {
-        let mut segments = self.edits.segments.iter().flatten();
+        let mut segments = self.edits.segments().iter();
         self.fields.iter().any(|field| field == WHOLE) || segments.any(|it| it.is_own && it.has_increments())
     }
 
@@ -158,7 +165,9 @@ impl Entry {
         if is_author {
             self.fields.extend(outcome.conflicts.iter().cloned());
         }
-        self.edits.segments.iter_mut().for_each(|segments| segments.retain(|segment| !segment.is_own));
+        if let Some(segments) = &mut self.edits.segments {
+            *segments = Arc::new(segments.iter().filter(|segment| !segment.is_own).cloned().collect());
+        }
         if self.checks_left == 0 {
             self.reason = if document_exists { UnplacedReason::Conflict } else { UnplacedReason::Deleted };
             self.own_fields = (!is_final && self.edits.segments.is_some()).then(|| self.fields.clone());
@@ -179,6 +188,10 @@ pub(crate) struct UnplacedEdits {
     entries: BTreeMap<u64, Entry>,
     /// The new states that await storage, in the order of their completions. `None` removes an entry.
     saving: VecDeque<Option<Entry>>,
+    /// Where the replays of entries continue, as far as that is durable.
+    pauses: BTreeMap<u64, Pause>,
+    /// The pauses that await storage, in the order of their completions.
+    pausing: VecDeque<Pause>,
     /// When an entry last ceased to be pending.
     replayed_at: Option<Instant>,
 }
@@ -187,6 +200,7 @@ pub(crate) struct UnplacedEdits {
 #[derive(Debug)]
 pub(crate) struct Placement {
     entry: Entry,
+    pause: Option<Pause>,
     may_write: bool,
     may_create: bool,
     faults: Faults,
@@ -197,12 +211,12 @@ impl Placement {
         &self.entry.document
     }
 
-    pub(crate) fn replay(&self, target: &mut impl Target) -> Outcome {
+    pub(crate) fn replay(&self, target: &mut impl Target) -> Progress {
         let Self { may_write, may_create, faults, .. } = *self;
-        let Some(segments) = &self.entry.edits.segments else { return Outcome::whole_conflict() };
+        let Some(segments) = &self.entry.edits.segments else { return Progress::Done(Outcome::whole_conflict()) };
         let Edits { keeps_deadline, ttl_ms, .. } = self.entry.edits;
         let renewal = if keeps_deadline { KEEP } else { Renewal::AtLeast(ttl_ms) };
-        Replay { segments, may_write, may_create, renewal, faults }.run(target)
+        Replay { segments, pause: self.pause.as_ref(), may_write, may_create, renewal, faults }.run(target)
     }
 }
 
@@ -212,15 +226,18 @@ impl UnplacedEdits {
         if key.starts_with(UNPLACED) {
             let entry = Entry::read(value)?;
             self.entries.insert(entry.number, entry);
+        } else if let Some(number) = number_in(key, PAUSED) {
+            self.pauses.insert(number, decode(Table::Meta, value)?);
         }
         Ok(())
     }
 
     /// Restores a damaged row from memory. Ignores unrelated keys.
     pub(super) fn rewrite(&self, store: &mut Store, key: &[u8]) {
-        if let Some(number) = key.strip_prefix(UNPLACED).and_then(<[u8]>::last_chunk) {
-            let number = u64::from_be_bytes(*number);
+        if let Some(number) = number_in(key, UNPLACED) {
             store.write(Entry::write(number, self.entries.get(&number)));
+        } else if let Some(number) = number_in(key, PAUSED) {
+            store.write(meta_write(key, &[], self.pauses.get(&number)));
         }
     }
 
@@ -262,11 +279,15 @@ impl UnplacedEdits {
             known.is_outdated = true;
         }
         store.write(Entry::write(number, entry.as_ref()));
+        if self.pauses.contains_key(&number) || !self.pausing.is_empty() {
+            store.write(meta_removal(PAUSED, &number.to_be_bytes()));
+        }
         store.then(Completion::Unplaced { number });
         self.saving.push_back(entry);
     }
 
     pub(crate) fn on_saved(&mut self, cx: &mut Context<'_, impl Document>, number: u64, now: Instant) {
+        self.pauses.remove(&number);
         if self.entries.remove(&number).is_some_and(|entry| entry.reason == UnplacedReason::Pending) {
             self.replayed_at = Some(now);
         }
@@ -366,7 +387,42 @@ impl UnplacedEdits {
         let is_obsolete = edits.actors.iter().chain(&edits.created_by).any(is_purged);
         let may_write = edits.authors != Authors::Peers && !is_obsolete;
         let may_create = edits.created_by.is_some() && cx.open.get(&key).is_some_and(|open| open.record().is_none());
-        Some(Placement { entry, may_write, may_create, faults: cx.store.faults() })
+        // An earlier release ends a replay without removing its pause.
+        let pause = self.pauses.get(&number).filter(|_| entry.awaits_own_replay()).cloned();
+        let may_create = may_create && pause.is_none();
+        Some(Placement { entry, pause, may_write, may_create, faults: cx.store.faults() })
+    }
+
+    /// Holds all requests for the document until the slice is durable.
+    pub(crate) fn pause(&mut self, store: &mut Store, key: DocKey, placement: &Placement, pause: Pause) {
+        let Entry { number, ref document, .. } = placement.entry;
+        self.holds.add(document, number, Instant::ZERO);
+        self.holds.expire(document);
+        self.holds.set_paused(document, Some(number));
+        store.write(meta_write(PAUSED, &number.to_be_bytes(), Some(&pause)));
+        store.then(Completion::Slice { key, number });
+        self.pausing.push_back(pause);
+    }
+
+    /// Queues the next slice before all requests for the document.
+    pub(crate) fn on_slice_saved(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey, number: u64) {
+        let pause = self.pausing.pop_front().expect("completions return in order");
+        let Some(Entry { document, .. }) = self.entries.get(&number) else { return };
+        self.pauses.insert(number, pause);
+        self.holds.set_paused(document, None);
+        if cx.open.get(&key).is_some() {
+            cx.open.push_first_waiter(&key, Waiter::Place(number));
+        } else {
+            cx.open.push_waiter(key, document, Waiter::Place(number));
+        }
+    }
+
+    pub(crate) fn on_slice_refused(&mut self, cx: &mut Context<'_, impl Document>, number: u64) {
+        self.pausing.pop_front();
+        if let Some(entry) = self.entries.get(&number) {
+            self.holds.set_paused(&entry.document, None);
+        }
+        self.retry(cx, number);
     }
 
     /// Removes the entry, lists what is left of it, or keeps it for another attempt.
@@ -387,7 +443,7 @@ impl UnplacedEdits {
         let is_recorded = |actor: &u128| recorded.iter().any(|(it, _)| number_of(it) == Some(*actor));
         let is_replayed = may_write && (outcome.has_written || outcome.conflicts.is_empty());
         planted!(cx.store.faults(), CreatorKept, let is_replayed = false);
-        let creators = edits.segments.iter().flatten().filter_map(Segment::creator);
+        let creators = edits.segments().iter().filter_map(Segment::creator);
         let creators: Vec<u128> = creators.chain(edits.created_by).filter(|it| !is_recorded(it)).collect();
         if is_replayed && !creators.is_empty() {
             cx.retained.purge_actors(cx.store, document.scope(), creators, None);
@@ -405,7 +461,7 @@ impl UnplacedEdits {
             let is_equal = outcome.is_whole_conflict() && parsed(entry.edits.value.as_ref()) == present;
             let is_done = is_equal && !entry.may_hide_edits() || is_settled && entry.fields.is_empty();
             // A leaf cannot end its own actors, and a deleted document cannot record their replay.
-            let segments = entry.edits.segments.as_deref().filter(|_| present.is_none()).unwrap_or_default();
+            let segments = if present.is_none() { entry.edits.segments() } else { &[] };
             let (scope, void) = (entry.document.scope().clone(), Segment::actors_unless_creating(segments));
             let left = (!is_done).then(|| entry.after_replay(outcome, present.is_some()));
             if left.as_ref().is_none_or(|entry| entry.reason != UnplacedReason::Pending) {
@@ -430,6 +486,10 @@ impl UnplacedEdits {
         };
         entries.take(limit).map(shown).collect()
     }
+}
+
+fn number_in(key: &[u8], prefix: &[u8]) -> Option<u64> {
+    key.strip_prefix(prefix)?.last_chunk().copied().map(u64::from_be_bytes)
 }
 
 fn parsed(json: Option<&String>) -> Option<Value> {

@@ -16,7 +16,7 @@ use crate::replication::open::admit::Admission;
 use crate::replication::open::edit::{Attribution, Renewal};
 use crate::replication::open::queue::{Incoming, Task};
 use crate::replication::recovery::late;
-use crate::replication::recovery::replay::Target;
+use crate::replication::recovery::replay::{Progress, Target};
 use crate::replication::store::author::is_system;
 use crate::replication::store::base::is_part;
 use crate::replication::store::batch::{Completion, Origin};
@@ -164,9 +164,12 @@ impl<D: Document> Replica<D> {
     pub(super) fn place(&mut self, key: DocKey, number: u64, now: Instant, stats: &mut Stats) {
         let (recovery, cx) = self.recovery();
         let Some(placement) = recovery.unplaced.begin_placing(&cx, key, number) else { return };
-        let outcome = placement.replay(&mut Replayed { replica: self, key, id: placement.document(), now, stats });
+        let progress = placement.replay(&mut Replayed { replica: self, key, id: placement.document(), now, stats });
         let (recovery, mut cx) = self.recovery();
-        recovery.unplaced.end_placing(&mut cx, key, placement, &outcome);
+        match progress {
+            Progress::Paused(pause) => recovery.unplaced.pause(cx.store, key, &placement, pause),
+            Progress::Done(outcome) => recovery.unplaced.end_placing(&mut cx, key, placement, &outcome),
+        }
     }
 
     fn append(

@@ -82,6 +82,10 @@ impl<D: Document> Replica<D> {
                 Completion::Purged { .. } => {}
                 Completion::Unsent => self.leaf.on_saved(),
                 Completion::Unplaced { number } => recovery.unplaced.on_saved(&mut cx, number, now),
+                Completion::Slice { key, number } => {
+                    recovery.unplaced.on_slice_saved(&mut cx, key, number);
+                    woken.push(key);
+                }
                 Completion::Damage { key } => recovery.healing.on_saved(&mut cx, key),
             }
         }
@@ -160,6 +164,7 @@ impl<D: Document> Replica<D> {
                 Completion::Trimmed { .. } => cx.retained.abandon_trim(),
                 Completion::Purged { scope, firsts } => cx.retained.save_again(&scope, firsts),
                 Completion::Unplaced { number } => recovery.unplaced.on_refused(&mut cx, number),
+                Completion::Slice { number, .. } => recovery.unplaced.on_slice_refused(&mut cx, number),
                 Completion::Damage { .. } => recovery.healing.on_refused(&mut cx),
                 Completion::Edit(edit) => cx.store.outbox.event(Event::Edited(edit.id, Err(error.clone()))),
                 Completion::Absent { id, .. } => cx.store.outbox.event(Event::Edited(id, Err(error.clone()))),

@@ -68,6 +68,11 @@ pub(crate) enum Completion {
     Unplaced {
         number: u64,
     },
+    /// A slice of an unplaced edit's replay.
+    Slice {
+        key: DocKey,
+        number: u64,
+    },
     Damage {
         key: DocKey,
     },

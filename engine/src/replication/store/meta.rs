@@ -20,6 +20,8 @@ pub(crate) const JUMPED: &[u8] = b"jumped";
 pub(crate) const PURGED: &[u8] = b"purged/";
 pub(crate) const MARKS: &[u8] = b"marks/";
 pub(crate) const UNPLACED: &[u8] = b"unplaced/";
+/// Where the replay of an unplaced edit continues.
+pub(crate) const PAUSED: &[u8] = b"paused/";
 pub(crate) const DAMAGED: &[u8] = b"damaged/";
 pub(crate) const UNSENT: &[u8] = b"unsent/";
 

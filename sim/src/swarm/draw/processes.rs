@@ -26,7 +26,7 @@ impl Swarm {
             }
         }
         stage.faults.retain(|fault| fault.kind.suits_processes());
-        self.settings.nodes_max = None;
+        (self.settings.nodes_max, self.settings.slice_increments) = (None, None);
         self.steps.retain(|step| step.action != Verb::History);
         if let Some(release) = release {
             self.mix_with(release);

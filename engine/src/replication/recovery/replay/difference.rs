@@ -14,7 +14,7 @@ use crate::documents::lineage::{ActorBytes, Birth, Fingerprint, Provenance};
 use crate::documents::{Lineage, pointer_push};
 
 /// Finds the actor and sequence number of the change that holds an operation, if that change is late.
-type LateChange<'a> = &'a dyn Fn(&Birth) -> Option<(ActorBytes, u64)>;
+pub(super) type LateChange<'a> = &'a dyn Fn(&Birth) -> Option<(ActorBytes, u64)>;
 
 /// See the fields of [`Segment`](super::Segment).
 pub(super) struct Difference {

@@ -8,18 +8,19 @@
 //!
 //! In each case the document and the objects around the field must be those that the segment edited, not later ones.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value};
 
 use super::difference::{Counter, Place, fingerprint};
-use super::segments::{KeyedIncrement, Segment};
+use super::segments::Segment;
+use super::slices::Slice;
 use crate::documents::lineage::{KeyHash, Replayed};
 use crate::documents::{Edit, Lineage, exact, pointer_push};
 
 /// The pointer to the whole document.
 pub(crate) const WHOLE: &str = "";
-/// Each counter takes an edit of its own, and all run on the engine's task.
+/// Beside the slice. A counter that a segment sets takes an edit of its own, and all run on the engine's task.
 const EDITS_MAX: usize = 256;
 
 #[derive(Clone, Copy, Debug)]
@@ -28,14 +29,18 @@ pub(super) struct Permit {
     pub(super) may_create: bool,
     /// Without it, fields are only compared, and only increments are written.
     pub(super) may_set: bool,
+    /// How many increments to write before a pause.
+    pub(super) room: usize,
 }
 
 /// Fields are JSON pointers.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     pub(super) edits: Vec<Edit>,
-    /// They follow the `edits`.
-    pub(super) keyed: Vec<KeyedIncrement>,
+    /// The counters whose increments are replayed one by one.
+    pub(super) counters: BTreeSet<String>,
+    /// It follows the `edits`.
+    pub(super) slice: Slice,
     /// The segment's fields are replayed into a document that exists, so its deadline counts even without `edits`.
     pub(super) may_renew: bool,
     /// Fields that have the segment's value afterwards, so that earlier conflicts there are void.
@@ -59,6 +64,8 @@ struct Merge<'a> {
     present: &'a Lineage,
     fields: Treatment,
     increments: Treatment,
+    /// Of the segment's single increments, by counter.
+    sums: BTreeMap<&'a str, i64>,
     has_set: bool,
     plan: Plan,
 }
@@ -74,10 +81,10 @@ impl Plan {
         if [fields, increments] == [Treatment::Skip; 2] || segment.is_void() {
             return Self::default();
         }
-        let is_present = |ours| lineage.creations.iter().any(|theirs| theirs.may_be_same_creation(ours));
-        let is_same = segment.creations.is_empty() || segment.creations.iter().any(is_present);
+        let (is_same, sums) = (segment.has_edited(lineage), segment.sums());
         let [before, after] = [&segment.before, &segment.after].map(|json| exact::value(json.as_ref()?));
-        let merge = Merge { segment, present: lineage, fields, increments, has_set: false, plan: Self::default() };
+        let merge =
+            Merge { segment, present: lineage, fields, increments, sums, has_set: false, plan: Self::default() };
         let plan = match (before, after, present) {
             (_, None, None) => Some(Self::default()),
             (before, None, present) => {
@@ -106,11 +113,12 @@ impl Plan {
         if plan.conflicts != [WHOLE] {
             plan.conflicts.retain(|field| segment.was_listed(field, lineage) != Some(false));
         }
+        plan.slice = Slice::of(segment, &plan.counters, lineage, 0, permit.room);
         plan
     }
 
     pub(super) const fn writes(&self) -> bool {
-        !self.edits.is_empty() || !self.keyed.is_empty()
+        !self.edits.is_empty() || !self.slice.increments.is_empty()
     }
 }
 
@@ -123,8 +131,8 @@ fn treatment(segment: &Segment, lineage: &Lineage, may_write: bool, done: fn(&Re
     // The client has retried one of the requests on another server, unless a replay has recorded the key.
     let is_begun = progress().any(|(first, _, replayed)| first <= replayed.fields);
     let is_retried = !is_begun && segment.joint_keys().any(|(key, _)| lineage.keys.contains_key(&key));
-    // The segment is a replay, and the document has merged some of its originals.
-    let is_merged = segment.details.originals.iter().any(|(actor, last)| lineage.last_merged(actor) > *last);
+    // The segment is a replay, and the document has merged or replayed some of its originals.
+    let is_merged = segment.details.originals.iter().any(|(actor, last)| lineage.progress(actor).increments > *last);
     let may_write = may_write && !is_retried && !is_merged;
     if progress().all(|(first, last, replayed)| last <= done(&replayed) && replayed.conflicts < first) {
         Treatment::Skip
@@ -241,13 +249,12 @@ impl Merge<'_> {
         }
     }
 
-    /// Leaves out the increments that a client has retried on another server.
+    /// What the single increments do not explain, such as those of an earlier release, is added as one sum.
     fn add(&mut self, pointer: String, total: i64) {
-        let keyed = || self.segment.details.increments.iter().filter(|increment| increment.pointer == pointer);
-        let by = keyed().fold(total, |rest, increment| rest.wrapping_sub(increment.by));
-        let is_needed = by != 0 || keyed().next().is_none();
-        self.plan.keyed.extend(keyed().filter(|it| !self.present.keys.contains_key(&it.request.0)).cloned());
-        self.plan.edits.extend(is_needed.then_some(Edit::Increment { pointer, by }));
+        let singles = self.sums.get(pointer.as_str());
+        self.plan.counters.extend(singles.map(|_| pointer.clone()));
+        let by = total.wrapping_sub(singles.copied().unwrap_or(0));
+        self.plan.edits.extend((by != 0 || singles.is_none()).then_some(Edit::Increment { pointer, by }));
     }
 }
 

@@ -6,10 +6,10 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::difference::{Counter, Difference, Place};
+use super::difference::{Counter, Difference, LateChange, Place};
 use super::plan::Plan;
 use crate::documents::lineage::{
-    ActorBytes, Birth, EditHash, Incremented, KeyHash, ReplayRecord, Replayed, partly_replayed,
+    ActorBytes, Birth, EditHash, Incremented, KeyHash, ReplayRecord, Replayed, UNKEYED_INCREMENT, partly_replayed,
 };
 use crate::documents::{
     Actor, CHANGE_BYTES_MAX, ChangeHeader, ChangeKind, DeadlineEffect, Document, DocumentId, IdempotencyKey, Lineage,
@@ -27,15 +27,15 @@ const SEGMENTS_MAX: usize = 64;
 const SEGMENT_CHANGES_BYTES_MAX: usize = CHANGE_BYTES_MAX / 2;
 /// They take the place of clients' idempotency keys. Beyond it, a second restore lists every field that differs.
 const CONFLICTS_RECORDED_MAX: usize = 8;
-/// Keyed increments per segment that are replayed as separate edits. Older ones are summed into one increment.
-const KEYED_INCREMENTS_MAX: usize = 128;
-/// This many of a segment's first changes, and of its first increments without a key, get a key. Two servers or two
-/// copies of a disk can end their segments at different changes, and share nothing else.
-const UNKEYED_MAX: usize = 64;
+/// This many of a segment's first changes get a key. Two servers or two copies of a disk can end their segments at
+/// different changes, and share nothing else.
+const CHANGE_KEYS_MAX: usize = 64;
 /// Of a request that has written more fields, a replay does not know whether it has listed some.
 const WRITTEN_MAX: usize = 16;
 /// Of all values together. Beyond it, nothing is replayed.
 const BYTES_MAX: usize = 16 << 20;
+/// Likewise. Each takes about 50 bytes of the stored entry.
+const INCREMENTS_MAX: usize = 1_000_000;
 
 /// Consecutive late changes of one actor and one editor. Values are JSON text.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -63,13 +63,13 @@ pub(crate) struct Segment {
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Details {
-    /// Each is replayed under its own key, so that it counts once beside a concurrent retry or replay.
-    pub(super) increments: Vec<KeyedIncrement>,
+    /// In the order in which they were made.
+    pub(super) increments: Vec<LateIncrement>,
     /// The edited document has expired on this server afterwards.
     pub(super) has_expired: bool,
     /// A client has deleted a document with a deadline. The cluster may have renewed it, and values do not show that.
     pub(super) deletes_renewable: bool,
-    /// If the changes are replays: the actors of their originals, each with its last change that was not late.
+    /// If the changes are replays: the actors of their originals, each with its last change that was covered before.
     pub(super) originals: Vec<(ActorBytes, u64)>,
     /// The requests with an array element that a later change of the segment removes, and their changes.
     pub(super) undone: Vec<(KeyHash, (ActorBytes, u64))>,
@@ -78,15 +78,17 @@ pub(crate) struct Details {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct KeyedIncrement {
+pub(super) struct LateIncrement {
+    /// Derived from the `change`, if the client has sent no key.
     pub(super) request: (KeyHash, EditHash),
+    pub(super) change: (ActorBytes, u64),
     pub(super) pointer: String,
     pub(super) by: i64,
 }
 
 /// How much of a request a replay has left out.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Unplaced {
+enum LeftOut {
     Nothing,
     /// Also if that is unknown. A retry can neither repeat the request nor count as a copy of it, so it is refused.
     Part,
@@ -126,11 +128,18 @@ pub(super) struct Reading {
 }
 
 impl Segment {
-    /// What a replay of this segment records in its change. It leaves out the keys of another server's increments,
-    /// because that server replays them. `has_conflicts` also covers earlier segments.
+    /// What the last change of a plan records. `has_conflicts` also covers earlier segments.
     pub(super) fn record(&self, plan: &Plan, has_conflicts: bool) -> ReplayRecord {
-        let keys = if self.is_own { self.recorded.keys.clone() } else { self.joint_keys().collect() };
-        let mut record = self.record_of(keys, plan);
+        let mut record = ReplayRecord::default();
+        if !plan.slice.is_continued {
+            // An increment brings its own key, whether this server replays it or its author does.
+            let keys = self.keys_without(|it| !self.is_own || plan.counters.contains(&it.pointer));
+            record = self.record_of(keys.collect(), plan);
+        }
+        if plan.slice.next.is_some() {
+            record.changes.extend(self.progress_until(&plan.slice.increments, has_conflicts));
+            return record;
+        }
         record.changes.extend(self.progress(has_conflicts));
         let conflicts = &plan.conflicts;
         if self.is_own && conflicts.len() <= CONFLICTS_RECORDED_MAX {
@@ -139,6 +148,19 @@ impl Segment {
             record.keys.extend(listed.map(|field| (self.listing_key(field), EditHash::default())));
         }
         record
+    }
+
+    /// How far a replay covers each actor if it pauses after these increments.
+    fn progress_until(
+        &self,
+        slice: &[LateIncrement],
+        has_conflicts: bool,
+    ) -> impl Iterator<Item = (ActorBytes, Replayed)> {
+        let written: BTreeMap<ActorBytes, u64> = slice.iter().map(|increment| increment.change).collect();
+        self.changes.iter().map(move |(actor, &(_, fields))| {
+            let increments = written.get(actor).copied().unwrap_or(0);
+            (*actor, Replayed { fields, increments, conflicts: if has_conflicts { fields } else { 0 } })
+        })
     }
 
     /// How far a replay of the segment covers each actor. If this server's changes are replays, it covers their
@@ -156,8 +178,13 @@ impl Segment {
 
     /// The keys of the requests that a replay does not repeat one by one.
     pub(super) fn joint_keys(&self) -> impl Iterator<Item = (KeyHash, EditHash)> {
-        let is_joint = |request: &(KeyHash, EditHash)| self.details.increments.iter().all(|it| it.request != *request);
-        self.recorded.keys.iter().copied().filter(is_joint)
+        self.keys_without(|_| true)
+    }
+
+    fn keys_without(&self, is_left_out: impl Fn(&LateIncrement) -> bool) -> impl Iterator<Item = (KeyHash, EditHash)> {
+        let left_out = self.details.increments.iter().filter(|increment| is_left_out(increment));
+        let left_out: BTreeSet<_> = left_out.map(|increment| increment.request).collect();
+        self.recorded.keys.iter().copied().filter(move |request| !left_out.contains(request))
     }
 
     pub(super) fn record_of_keys(&self, plan: &Plan) -> ReplayRecord {
@@ -167,30 +194,30 @@ impl Segment {
     fn record_of(&self, requests: Vec<(KeyHash, EditHash)>, plan: &Plan) -> ReplayRecord {
         let mut keys = Vec::new();
         for request in requests {
-            match self.unplaced(&request, plan) {
-                Unplaced::Nothing => keys.push(request),
-                Unplaced::Part => keys.extend([request, (partly_replayed(&request.0), EditHash::default())]),
-                Unplaced::All => {}
+            match self.left_out(&request, plan) {
+                LeftOut::Nothing => keys.push(request),
+                LeftOut::Part => keys.extend([request, (partly_replayed(&request.0), EditHash::default())]),
+                LeftOut::All => {}
             }
         }
         keys.extend(self.change_keys());
         ReplayRecord { keys, ..ReplayRecord::default() }
     }
 
-    fn unplaced(&self, request: &(KeyHash, EditHash), plan: &Plan) -> Unplaced {
+    fn left_out(&self, request: &(KeyHash, EditHash), plan: &Plan) -> LeftOut {
         let left_out = || plan.conflicts.iter().chain(&plan.awaited);
         // The keys that an earlier replay has derived belong to no client.
         if left_out().next().is_none() || request.1 == EditHash::default() {
-            return Unplaced::Nothing;
+            return LeftOut::Nothing;
         }
         let is_within = |field: &str, outer: &str| {
             field.strip_prefix(outer).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
         };
-        let Some(fields) = self.details.written.get(&request.0) else { return Unplaced::Part };
+        let Some(fields) = self.details.written.get(&request.0) else { return LeftOut::Part };
         match fields.iter().filter(|field| left_out().any(|outer| is_within(field, outer))).count() {
-            0 => Unplaced::Nothing,
-            count if count < fields.len() => Unplaced::Part,
-            _ => Unplaced::All,
+            0 => LeftOut::Nothing,
+            count if count < fields.len() => LeftOut::Part,
+            _ => LeftOut::All,
         }
     }
 
@@ -199,11 +226,29 @@ impl Segment {
     fn change_keys(&self) -> impl Iterator<Item = (KeyHash, EditHash)> {
         let may_hold_array = self.after.as_ref().is_some_and(|json| json.contains('['));
         let changes = self.changes.iter().flat_map(|(actor, (first, last))| (*first..=*last).map(|seq| (*actor, seq)));
-        changes.take(if may_hold_array { UNKEYED_MAX } else { 0 }).map(|it| request_of("knot 2026 late change", &it))
+        changes
+            .take(if may_hold_array { CHANGE_KEYS_MAX } else { 0 })
+            .map(|it| (key_of("knot 2026 late change", &it), EditHash::default()))
     }
 
     pub(crate) fn has_increments(&self) -> bool {
         self.counters.values().any(|counter| *counter != Counter::Set)
+    }
+
+    /// Of the single increments, by counter.
+    pub(super) fn sums(&self) -> BTreeMap<&str, i64> {
+        let mut sums = BTreeMap::new();
+        for LateIncrement { pointer, by, .. } in &self.details.increments {
+            let sum: &mut i64 = sums.entry(pointer.as_str()).or_default();
+            *sum = sum.wrapping_add(*by);
+        }
+        sums
+    }
+
+    /// Whether this is the document that the segment edited, and not a later one of the same name.
+    pub(super) fn has_edited(&self, present: &Lineage) -> bool {
+        let is_present = |ours| present.creations.iter().any(|theirs| theirs.may_be_same_creation(ours));
+        self.creations.is_empty() || self.creations.iter().any(is_present)
     }
 
     /// Whether the segment leaves nothing to replay: it is an expiry, or what it created was deleted or has expired.
@@ -289,7 +334,9 @@ impl LateChanges<'_> {
                 planted!(self.faults, ExpiredEditsDropped, segments.retain(|it| !it.details.has_expired));
             }
             segments.push(segment);
-            (segments.iter().map(Segment::bytes).sum::<usize>() <= BYTES_MAX).then_some(())?;
+            let increments: usize = segments.iter().map(|segment| segment.details.increments.len()).sum();
+            (segments.iter().map(Segment::bytes).sum::<usize>() <= BYTES_MAX && increments <= INCREMENTS_MAX)
+                .then_some(())?;
             applied = range.end;
         }
         Some(segments)
@@ -365,11 +412,11 @@ impl LateChanges<'_> {
             keys: keys.map(|(key, edit)| (*key, *edit)).collect(),
         };
         let creations = was.creations.iter().copied().filter(is_shared).collect();
-        let [keyed, unkeyed] = increments_of(is, &recorded);
-        let counters_by_key: Vec<_> = keyed.iter().map(|(_, it)| (it.request.0, vec![it.pointer.clone()])).collect();
-        let mut increments = single_increments(keyed, unkeyed);
+        let mut increments = increments_of(is, &recorded, &late_change);
+        let requested = increments.iter().filter(|increment| is.keys.contains_key(&increment.request.0));
+        let counters_by_key: Vec<_> = requested.map(|it| (it.request.0, vec![it.pointer.clone()])).collect();
         planted!(self.faults, ReplayUnkeyed, increments.clear());
-        let originals = recorded.changes.iter().map(|(actor, _)| (*actor, was.last_merged(actor))).collect();
+        let originals = recorded.changes.iter().map(|(actor, _)| (*actor, was.progress(actor).increments)).collect();
         let is_inside = |(actor, seq): &(ActorBytes, u64)| {
             changes.get(actor).is_some_and(|(first, last)| (first..last).contains(&seq))
         };
@@ -428,36 +475,25 @@ fn had_deadline<D: Document>(entries: &[Entry<'_>]) -> bool {
     entries.iter().any(|entry| parents.contains(&&entry.header.hash) && D::lifetime(&entry.change.chunk).is_some())
 }
 
-/// Each with the counter of its operation, which orders them.
-type Increments = Vec<(u32, KeyedIncrement)>;
-
-/// The increments among the `recorded` requests, and the first ones without a key.
-fn increments_of(lineage: &Lineage, recorded: &ReplayRecord) -> [Increments; 2] {
+/// The increments among the `recorded` requests and those without a key, if their counters remain.
+fn increments_of(lineage: &Lineage, recorded: &ReplayRecord, late_change: LateChange<'_>) -> Vec<LateIncrement> {
     let counters = lineage.values.iter().filter(|(_, value)| value.is_counter);
     let pointers: BTreeMap<&Birth, &String> =
         counters.flat_map(|(pointer, value)| value.births.iter().map(move |birth| (birth, pointer))).collect();
-    let increment = |request, Incremented { operation, counter, by }: &Incremented| {
-        Some((*operation, KeyedIncrement { request, pointer: String::clone(pointers.get(counter)?), by: *by }))
+    let keyed = recorded.keys.iter().filter_map(|request| Some((Some(*request), lineage.increments.get(&request.0)?)));
+    let mut all: Vec<_> = keyed.chain(lineage.unkeyed.iter().map(|increment| (None, increment))).collect();
+    all.sort_by_key(|(_, increment)| increment.operation.counter);
+    let late = |(request, Incremented { operation, counter, by }): (Option<_>, &Incremented)| {
+        let (change, pointer) = (late_change(operation)?, String::clone(pointers.get(counter)?));
+        let request = request.unwrap_or_else(|| (key_of("knot 2026 late increment", &change), UNKEYED_INCREMENT));
+        Some(LateIncrement { request, change, pointer, by: *by })
     };
-    let keyed = recorded.keys.iter().filter_map(|request| increment(*request, lineage.increments.get(&request.0)?));
-    let unkeyed =
-        lineage.unkeyed.iter().filter_map(|(change, it)| increment(request_of("knot 2026 late increment", change), it));
-    [keyed.collect(), unkeyed.take(UNKEYED_MAX).collect()]
-}
-
-/// The latest keyed increments and the unkeyed ones, in order.
-fn single_increments(mut increments: Increments, unkeyed: Increments) -> Vec<KeyedIncrement> {
-    increments.sort_by_key(|(operation, _)| *operation);
-    increments.drain(..increments.len().saturating_sub(KEYED_INCREMENTS_MAX));
-    increments.extend(unkeyed);
-    increments.sort_by_key(|(operation, _)| *operation);
-    increments.into_iter().map(|(_, increment)| increment).collect()
+    all.into_iter().filter_map(late).collect()
 }
 
 /// Stands in for the key of a late change that may have none.
-fn request_of(context: &str, (actor, seq): &(ActorBytes, u64)) -> (KeyHash, EditHash) {
-    let key = blake3::derive_key(context, &[&actor[..], &seq.to_be_bytes()].concat());
-    (key.first_chunk().copied().unwrap_or_default(), EditHash::default())
+fn key_of(context: &str, (actor, seq): &(ActorBytes, u64)) -> KeyHash {
+    blake3::derive_key(context, &[&actor[..], &seq.to_be_bytes()].concat()).first_chunk().copied().unwrap_or_default()
 }
 
 impl Reading {

@@ -1,0 +1,142 @@
+//! Late increments count once, however many there are and whatever interrupts their replay.
+
+use knot_engine::documents::{DocumentId, Edit, IDEMPOTENCY_KEYS_KEPT, IdempotencyKey, Scope};
+use knot_engine::{EditRequest, Event, Table, Wall};
+use knot_testkit::{Disk, id};
+use serde_json::json;
+
+use super::cluster::Cluster;
+
+const LATE: usize = 2;
+
+fn page() -> DocumentId {
+    id(Scope::Global, "page")
+}
+
+/// Adds 1 for each number. With `is_keyed`, the number is the idempotency key.
+fn count(cluster: &mut Cluster, node: usize, numbers: std::ops::Range<usize>, is_keyed: bool) {
+    for number in numbers {
+        let request = EditRequest::new(page(), Edit::Increment { pointer: "/visits".into(), by: 1 });
+        let engine = &mut cluster.nodes[node].engine;
+        if is_keyed {
+            engine.edit_once(request, None, IdempotencyKey::new(&number.to_le_bytes()), Wall(1), cluster.now);
+        } else {
+            engine.edit(request, Wall(1), cluster.now);
+        }
+        cluster.answer(node, |event| if let Event::Edited(_, answer) = event { Some(answer) } else { None }).unwrap();
+    }
+}
+
+/// The others have force-left node [`LATE`], and have trimmed the page.
+fn with_late_node() -> Cluster {
+    let mut cluster = Cluster::new(3);
+    cluster.patch(0, &page(), json!({"visits": 0}));
+    cluster.run(1_000);
+    cluster.partition(&[LATE]);
+    cluster.run(60_000);
+    cluster.force_leave(0, LATE);
+    cluster.count_to(0, &page(), 50);
+    cluster.run(8_000);
+    cluster
+}
+
+/// Starts [`LATE`] on this disk, and lets it meet only `peer`.
+fn meet(cluster: &mut Cluster, disk: Disk, peer: usize) {
+    cluster.partition(&[peer, LATE]);
+    cluster.start(LATE, disk);
+    cluster.run(5_000);
+}
+
+/// The disk of [`LATE`] at each pause of its replay.
+fn paused_disks(cluster: &mut Cluster) -> Vec<Disk> {
+    let mut disks: Vec<Disk> = Vec::new();
+    let pause = |disk: &Disk| {
+        disk.iter()
+            .find(|((table, key), _)| *table == Table::Meta && key.starts_with(b"paused/"))
+            .map(|it| it.1.clone())
+    };
+    cluster.partition(&[]);
+    cluster.start(LATE, cluster.nodes[LATE].disk.clone());
+    cluster.run_until(5_000, |cluster| !cluster.nodes[LATE].engine.unplaced(0, 1).is_empty());
+    // The replay reaches no peer.
+    cluster.partition(&[LATE]);
+    cluster.nodes[LATE].engine.read(&page(), false, cluster.now);
+    cluster.run_watching(5_000, &mut |cluster| {
+        let disk = &cluster.nodes[LATE].disk;
+        if pause(disk).is_some() && pause(disk) != disks.last().and_then(pause) {
+            disks.push(disk.clone());
+        }
+    });
+    disks
+}
+
+#[track_caller]
+fn assert_visits(mut cluster: Cluster, visits: usize) {
+    cluster.converge();
+    cluster.assert_all_read(&page(), &Ok(json!({"visits": visits, "count": 49})));
+    assert_eq!(cluster.nodes[LATE].engine.unplaced(0, 10), []);
+}
+
+#[test]
+fn two_copies_of_a_disk_replay_their_common_increments_once() {
+    for is_keyed in [false, true] {
+        let mut cluster = with_late_node();
+        count(&mut cluster, LATE, 0..400, is_keyed);
+        let older = cluster.nodes[LATE].disk.clone();
+        count(&mut cluster, LATE, 400..700, is_keyed);
+        let newer = cluster.nodes[LATE].disk.clone();
+        meet(&mut cluster, newer, 0);
+        meet(&mut cluster, older, 1);
+        assert_eq!([0, 1].map(|node| cluster.read(node, &page()).unwrap()["visits"].clone()), [700, 400]);
+        assert_visits(cluster, 700);
+    }
+}
+
+#[test]
+fn any_late_increment_counts_once_beside_its_retry() {
+    let mut cluster = with_late_node();
+    count(&mut cluster, LATE, 0..600, true);
+    count(&mut cluster, 0, 0..2, true);
+    let disk = cluster.nodes[LATE].disk.clone();
+    meet(&mut cluster, disk, 0);
+    count(&mut cluster, 1, 2..5, true);
+    count(&mut cluster, 0, 5..9, true);
+    assert_visits(cluster, 600);
+}
+
+#[test]
+fn a_long_replay_leaves_the_keys_of_clients() {
+    let (mut cluster, late) = (with_late_node(), IDEMPOTENCY_KEYS_KEPT + 100);
+    count(&mut cluster, 0, 0..1, true);
+    count(&mut cluster, LATE, 0..late, false);
+    cluster.converge();
+    cluster.restart(0);
+    count(&mut cluster, 0, 0..1, true);
+    assert_visits(cluster, late + 1);
+}
+
+#[test]
+fn a_replay_continues_after_a_crash_and_before_any_read() {
+    for crash in 0..2 {
+        let mut cluster = with_late_node();
+        count(&mut cluster, LATE, 0..600, false);
+        let disks = paused_disks(&mut cluster);
+        assert_eq!(disks.len(), 2);
+        cluster.start(LATE, disks[crash].clone());
+        assert_eq!(cluster.read(LATE, &page()).unwrap()["visits"], 600);
+        assert_visits(cluster, 600);
+    }
+}
+
+#[test]
+fn a_counter_that_is_set_during_a_pause_is_listed() {
+    let mut cluster = with_late_node();
+    count(&mut cluster, LATE, 0..600, false);
+    let disks = paused_disks(&mut cluster);
+    cluster.patch(0, &page(), json!({"visits": "many"}));
+    cluster.partition(&[]);
+    cluster.start(LATE, disks[0].clone());
+    cluster.converge();
+    let listed: Vec<_> = cluster.nodes[LATE].engine.unplaced(0, 10).into_iter().map(|entry| entry.fields).collect();
+    assert_eq!(listed, [["/visits"]]);
+}

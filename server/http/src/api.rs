@@ -46,7 +46,6 @@ mod store;
 mod sync;
 mod templates;
 mod timeline;
-pub(crate) mod timestamp;
 mod users;
 
 use std::collections::BTreeSet;
@@ -57,6 +56,8 @@ use axum::Router;
 use axum::extract::State;
 use axum::middleware::from_fn_with_state;
 use axum::response::IntoResponse;
+pub use knot_formats::size::check_document;
+pub use knot_formats::timestamp::rfc3339;
 use knot_node::websocket;
 use serde_json::Value;
 
@@ -65,7 +66,6 @@ pub use self::cors::allow_origins;
 use self::error::{ApiError, RequestError};
 pub(crate) use self::guard::Peer;
 use self::guard::admit;
-pub use self::large::check_document;
 pub use self::limits::{
     BODY_BYTES_MAX, BODY_TIMEOUT, DOCUMENT_TEXT_BYTES_MAX, HEADER_BYTES_MAX, HEADERS_MAX, HEARTBEAT, Limits,
     REPLICAS_TIMEOUT_DEFAULT, REPLICAS_TIMEOUT_MAX, URI_BYTES_MAX,
@@ -74,7 +74,6 @@ use self::operation::{Needs, Operation, get};
 pub use self::reload::{Reload, Reloaded};
 pub use self::state::ApiState;
 use self::state::{Api, Shared};
-pub use self::timestamp::rfc3339;
 pub use crate::indexes::Indexes;
 pub use crate::leaf_role::LeafRole;
 use crate::web;

@@ -6,13 +6,13 @@ use knot_api::audit::{AuditLogEntry, AuditPage, AuditQuery};
 use knot_api::build;
 use knot_domain::accounts::{AuditEntry, AuditFilter, Permission};
 use knot_engine::Wall;
+use knot_formats::timestamp;
 
 use super::error::{ApiError, RequestError};
 use super::limits::LIMIT_MAX;
 use super::operation::{Needs, Operation, get};
 use super::query;
 use super::state::Shared;
-use super::timestamp;
 
 const LIMIT_DEFAULT: usize = 100;
 /// Entries per read.

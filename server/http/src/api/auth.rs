@@ -13,13 +13,14 @@ use knot_domain::accounts::{
     TokenChange,
 };
 use knot_engine::Wall;
+use knot_formats::timestamp;
 
 use super::error::{ApiError, RequestError};
 use super::guard::{self, Peer, SESSION_COOKIE};
 use super::operation::{Needs, Operation, get, post, put};
 use super::state::{Api, Shared};
 use super::users::SUCCESS;
-use super::{body, grants, operation, timestamp};
+use super::{body, grants, operation};
 
 pub(super) fn operations() -> Vec<Operation> {
     const TOKENS: Needs = Needs::OneOf(&[Permission::UseTokens]);

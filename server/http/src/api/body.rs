@@ -6,6 +6,7 @@ use bytes::BytesMut;
 use http_body_util::BodyExt;
 use knot_engine::EditError;
 use knot_engine::documents::EditRefused;
+use knot_formats::json;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::sync::OwnedSemaphorePermit;
@@ -14,7 +15,6 @@ use super::error::{ApiError, RequestError};
 use super::large;
 use super::limits::{BODY_BYTES_MAX, DOCUMENT_TEXT_BYTES_MAX};
 use super::state::Api;
-use crate::json;
 
 /// How much of an oversized body to drain. A client that is still sending when the connection closes never sees the
 /// error.
@@ -50,7 +50,7 @@ pub(super) async fn large_form<T: DeserializeOwned>(
     }
     let permit = large::upload_permit(api).await?;
     let bytes = read_up_to(announced, api, headers, body).await?;
-    if large::has_too_many_values(&bytes) {
+    if knot_formats::size::has_too_many_values(&bytes) {
         return Err(EditError::from(EditRefused::TooManyNodes).into());
     }
     let form =

@@ -19,6 +19,7 @@ use knot_api::bulk::{BulkQuery, JSON_LINES};
 use knot_domain::accounts::Access;
 use knot_engine::documents::{Edit, Ttl};
 use knot_engine::{EditOptions, EditRequest};
+use knot_formats::import::{Counts, Parser, Record};
 use knot_node::handle::{CausalContext, GROUP_BYTES, GROUP_EDITS, GroupOutcomes};
 use serde_json::{Map, Value};
 use tokio::sync::{Notify, mpsc};
@@ -33,7 +34,6 @@ use super::leaves::ClusterWait;
 use super::operation::{self as op, Needs, Operation};
 use super::state::{Shared, stopped};
 use super::{body, documents, grants, guard, large, query};
-use crate::import::{Counts, Parser, Record};
 
 /// Unanswered groups per request.
 const GROUPS_MAX: usize = 128;

@@ -17,6 +17,7 @@ use knot_api::quarantine::ReviewRequest;
 use knot_domain::accounts::Permission;
 use knot_engine::membership::{ForceLeaveError, Member, Missing, Status};
 use knot_engine::{Instant, NodeId, Wall};
+use knot_formats::timestamp;
 use knot_node::handle::ServerEngine;
 use knot_node::links::{Link, LinkProblem, Pipe, Stall, settled_addresses, shared_addresses};
 use knot_node::transitions::Retirement;
@@ -28,7 +29,7 @@ use super::member_status::{EVICTED, STATUSES, status_name};
 use super::operation::{self as op, Needs, Operation, get, post};
 use super::query::{self, NoQuery};
 use super::state::Shared;
-use super::{body, eviction, quarantine, recovery, status, timeline, timestamp};
+use super::{body, eviction, quarantine, recovery, status, timeline};
 
 pub(super) const TAG: &str = "Cluster";
 /// Must exceed the server's own retirement deadline.

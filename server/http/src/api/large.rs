@@ -13,15 +13,15 @@ mod plan;
 
 use std::collections::BTreeMap;
 
-use knot_engine::documents::{DocumentId, Edit, EditRefused, IDEMPOTENCY_KEYS_KEPT, IdempotencyKey, JSON_NODES_MAX};
+use knot_engine::documents::{DocumentId, Edit, EditRefused, IDEMPOTENCY_KEYS_KEPT, IdempotencyKey};
 use knot_engine::{
     DocumentView, EditError, EditOptions, EditRequest, Edited, Etag, EtagMatch, HistoryEntry, Precondition, ReadError,
 };
+use knot_formats::size::check_document;
 use knot_node::handle::{Handle, ServerEngine, Stopped};
 use serde_json::{Map, Value, json};
 use tokio::sync::OwnedSemaphorePermit;
 
-pub use self::plan::check_document;
 use self::plan::{Plan, fits_one_step};
 use super::error::ApiError;
 use super::state::Api;
@@ -152,32 +152,6 @@ pub(super) fn fields_of(value: &mut Value) -> &mut Map<String, Value> {
 pub(super) async fn upload_permit(api: &Api) -> Result<OwnedSemaphorePermit, ApiError> {
     let permit = tokio::time::timeout(api.limits.body_timeout, api.large_uploads.clone().acquire_owned()).await;
     permit.ok().and_then(Result::ok).ok_or(ApiError::NotReady("too many large documents are being uploaded"))
-}
-
-/// Whether a JSON text clearly has more values than a document may. Parsing takes 32 bytes for each `0,`.
-pub(crate) fn has_too_many_values(text: &[u8]) -> bool {
-    /// For the fields that name the document.
-    const ENVELOPE_VALUES: usize = 64;
-    let Ok(text) = knot_node::text::decode(text) else { return false };
-    let (mut rest, mut values) = (text.as_bytes(), 0);
-    while let Some((byte, after)) = rest.split_first() {
-        rest = after;
-        match byte {
-            b',' | b'[' | b'{' => values += 1,
-            b'"' => {
-                while let Some(at) = memchr::memchr2(b'"', b'\\', rest) {
-                    let is_end = rest[at] == b'"';
-                    rest = rest.get(at + if is_end { 1 } else { 2 }..).unwrap_or_default();
-                    if is_end {
-                        break;
-                    }
-                }
-            }
-            _ => {}
-        }
-    }
-    // An empty object or array counts twice.
-    values > 2 * JSON_NODES_MAX + ENVELOPE_VALUES
 }
 
 /// Checks the request against the stored document. Returns that document, and the valid value to give it.

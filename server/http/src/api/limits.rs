@@ -2,12 +2,8 @@
 
 use std::time::Duration;
 
-use knot_engine::documents::DOCUMENT_BYTES_MAX;
+pub use knot_formats::size::{BODY_BYTES_MAX, DOCUMENT_TEXT_BYTES_MAX};
 
-/// Maximum request body size.
-pub const BODY_BYTES_MAX: usize = 1 << 20;
-/// Maximum JSON text of one document in a restore or an import. An escape takes six bytes for one.
-pub const DOCUMENT_TEXT_BYTES_MAX: usize = 6 * DOCUMENT_BYTES_MAX + (4 << 20);
 /// Requests that may hold up to [`DOCUMENT_TEXT_BYTES_MAX`] at once.
 pub(super) const LARGE_UPLOADS_MAX: usize = 2;
 /// Maximum path and query size. Percent-encoding can triple a 512-byte key.

@@ -26,6 +26,7 @@ use knot_api::documents::ListQuery;
 use knot_domain::accounts::{Access, KeySet};
 use knot_engine::ReadError;
 use knot_engine::documents::DocumentId;
+use knot_formats::timestamp;
 use knot_node::handle::Handle;
 use serde::Serialize;
 use serde_json::Value;
@@ -37,7 +38,7 @@ use super::documents::ensure_held;
 use super::error::{ApiError, RequestError};
 use super::limits::LIMIT_MAX;
 use super::state::Shared;
-use super::{path, query, timestamp};
+use super::{path, query};
 use crate::search::{Filter, Projection, SortOrder};
 
 /// Names the field whose index a list has used.

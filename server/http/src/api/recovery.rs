@@ -14,6 +14,7 @@ use knot_api::recovery::{
 use knot_domain::accounts::{Access, Caller, SESSIONS, TOKENS, Token};
 use knot_engine::documents::{DocumentId, Edit, Scope};
 use knot_engine::{DamageKind, Damaged, EditRequest, Unplaced, UnplacedReason};
+use knot_formats::timestamp::rfc3339;
 
 pub(crate) use self::resolve::{Resolution, apply_unplaced, count_entry, resolve_all, rewrite};
 use self::resolve::{delete_all, post_apply, post_apply_all};
@@ -23,7 +24,6 @@ use super::grants;
 use super::operation::{Operation, delete, get, post};
 use super::query::{self, NoQuery};
 use super::state::{Api, Shared};
-use super::timestamp::rfc3339;
 
 const PAGE: usize = 100;
 

@@ -14,6 +14,7 @@ use knot_api::status::{
 use knot_domain::backup;
 use knot_domain::coordinator::{Coordination, Run, TaskStatus};
 use knot_engine::{ScopeStatus, Wall};
+use knot_formats::timestamp;
 use knot_node::handle::ServerEngine;
 use knot_node::tls::{Certificate, Identity};
 use serde_json::{Value, json};
@@ -25,7 +26,7 @@ use super::operation::{Needs, Operation, get};
 use super::query::{self, NoQuery};
 use super::reload::Reloaded;
 use super::state::{Api, Shared};
-use super::{cluster, leaves, store, timestamp};
+use super::{cluster, leaves, store};
 use crate::metrics::EngineSample;
 use crate::trimming::{Awaited, Joining, Trimming};
 

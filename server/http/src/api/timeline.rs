@@ -7,14 +7,15 @@ use knot_api::build;
 use knot_api::cluster::{StatusChange, TimelineQuery, Witness};
 use knot_engine::NodeId;
 use knot_engine::membership::{Accusation, Evidence};
+use knot_formats::timestamp;
 use knot_node::transitions::Transition;
 
 use super::cluster::{MemberSelector, find};
 use super::error::{ApiError, MemberError, RequestError};
+use super::list;
 use super::member_status::status_name;
 use super::query;
 use super::state::Shared;
-use super::{list, timestamp};
 
 /// Streams a `MemberTimeline`.
 pub(super) async fn timeline(State(api): State<Shared>, uri: Uri) -> Result<Response, ApiError> {

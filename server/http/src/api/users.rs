@@ -11,13 +11,14 @@ use knot_api::grants::GrantInfo;
 use knot_api::users::{UserCreated, UserInfo, UserList, UserPermissions, UserRequest, UsersQuery, WhoAmI};
 use knot_api::{Success, build};
 use knot_domain::accounts::{Caller, Directory, NewUser, Permission, Refusal, User, UserChange};
+use knot_formats::timestamp;
 
 use super::auth::secret_of;
 use super::error::{ApiError, RequestError};
 use super::operation::{Needs, Operation, get, post, put};
 use super::query::{self, NoQuery};
 use super::state::Shared;
-use super::{body, grants, list, operation, timestamp};
+use super::{body, grants, list, operation};
 
 const TAG: &str = "Users";
 

@@ -2,12 +2,12 @@
 
 use std::fmt;
 
+use knot_formats::json;
 use serde::de::IgnoredAny;
 use serde_json::Value;
 
 use super::filter::OPERATORS;
 use super::scalar::Scalar;
-use crate::json;
 
 /// These would make a habit from another language, such as `due desc` or `age>3`, pass for the name of a field.
 const NOT_IN_NAMES: &str = "\"()[]=<>!*";

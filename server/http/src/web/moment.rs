@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use knot_engine::Wall;
-
-use crate::api::timestamp::rfc3339;
+use knot_formats::timestamp::rfc3339;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Moment {

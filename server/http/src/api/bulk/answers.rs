@@ -14,12 +14,12 @@ use futures_util::stream;
 use knot_api::bulk::{BulkQuery, BulkSummary, JSON_LINES, RecordResult};
 use knot_engine::documents::DocumentId;
 use knot_engine::{EditError, Edited};
+use knot_formats::import::{Counts, Problem};
 use knot_node::handle::GroupOutcomes;
 use serde::Serialize;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use crate::api::error::{ApiError, RequestError};
-use crate::import::{Counts, Problem};
 
 pub(super) struct Group {
     pub(super) lines: Vec<Line>,

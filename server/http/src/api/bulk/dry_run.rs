@@ -111,7 +111,7 @@ fn apply(request: &EditRequest, before: &State, continues: bool) -> Result<Edite
     let changed = if is_large || held.is_some_and(large::is_large) {
         let after = outcome(&request.edit, before);
         let changed = after.as_ref() != held;
-        after.filter(|_| changed).as_ref().map(large::check_document).transpose()?;
+        after.filter(|_| changed).as_ref().map(knot_formats::size::check_document).transpose()?;
         changed
     } else {
         let (mut scratch, actor) = (AutomergeDocument::new(&request.document), Actor(vec![0; 24].into()));

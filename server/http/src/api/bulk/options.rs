@@ -7,11 +7,11 @@ use knot_api::bulk::{BulkMode, BulkQuery, DecimalSeparator};
 use knot_api::documents::EditQuery;
 use knot_engine::documents::{DocumentId, Edit, Scope};
 use knot_engine::{EditRequest, EtagMatch, Precondition};
+use knot_formats::import::{Decimal, Entry, Format, Options, Problem};
 
 use crate::api::documents::durability;
 use crate::api::error::{ApiError, RequestError};
 use crate::api::path;
-use crate::import::{Decimal, Entry, Format, Options, Problem};
 
 pub(super) fn parsing(query: &BulkQuery, headers: &HeaderMap) -> Result<Options, RequestError> {
     if query.key.is_some() && query.generate_keys {

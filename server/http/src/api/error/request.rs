@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use axum::http::StatusCode;
+use knot_formats::import::Problem;
+use knot_formats::json::JsonError;
 
 use super::{ApiError, ErrorParts, PATCH_TYPES, parts};
 use crate::api::limits::{HEADER_BYTES_MAX, HEADERS_MAX, URI_BYTES_MAX};
-use crate::import::Problem;
-use crate::json::JsonError;
 use crate::search::SyntaxError;
 
 #[derive(Clone, Debug, PartialEq)]

@@ -10,38 +10,15 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use knot_engine::documents::{
-    CHANGE_BYTES_MAX, DOCUMENT_BYTES_MAX, EditRefused, JSON_DEPTH_MAX, JSON_NODES_MAX, element_identifier,
-};
+use knot_engine::documents::{CHANGE_BYTES_MAX, DOCUMENT_BYTES_MAX, element_identifier};
+use knot_formats::pointer::{escape, unescape};
+use knot_formats::size::Size;
 use serde_json::{Map, Value, json};
-
-use crate::pointer::{escape, unescape};
 
 /// The estimated size of a step's change. Only a single string exceeds it.
 const STEP_BYTES_MAX: usize = CHANGE_BYTES_MAX / 2;
-/// What a change spends on a field or element besides its content, at most.
-const NODE_BYTES: usize = 64;
 /// The pointers of one step. They repeat long field names, which the change does not.
 const POINTERS_BYTES_MAX: usize = DOCUMENT_BYTES_MAX;
-/// What [`DOCUMENT_BYTES_MAX`] counts for a scalar other than a string.
-const SCALAR_BYTES: usize = 8;
-
-/// Checks that a restore or an import can write this value.
-///
-/// # Errors
-/// If it is no object or exceeds a limit of documents, or if one string exceeds a change.
-pub fn check_document(value: &Value) -> Result<(), EditRefused> {
-    let size = Size::of(value);
-    match value {
-        Value::Object(_) if size.depth > JSON_DEPTH_MAX => Err(EditRefused::TooDeep),
-        Value::Object(_) if size.nodes > JSON_NODES_MAX => Err(EditRefused::TooManyNodes),
-        Value::Object(_) if size.bytes > DOCUMENT_BYTES_MAX => Err(EditRefused::DocumentTooLarge),
-        Value::Object(_) if size.indivisible_bytes > CHANGE_BYTES_MAX => Err(EditRefused::TooLarge),
-        Value::Object(_) => Ok(()),
-        Value::Array(_) => Err(EditRefused::NotAnObject("an array")),
-        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => Err(EditRefused::NotAnObject("a scalar")),
-    }
-}
 
 pub(super) fn fits_one_step(value: &Value) -> bool {
     Size::of(value).change_bytes() <= STEP_BYTES_MAX
@@ -72,15 +49,6 @@ struct Place {
     token: String,
 }
 
-#[derive(Clone, Copy, Default)]
-struct Size {
-    bytes: usize,
-    nodes: usize,
-    depth: usize,
-    /// The largest scalar, with the name of its field.
-    indivisible_bytes: usize,
-}
-
 impl<'a> Plan<'a> {
     /// Both values are objects.
     pub(super) fn new(held: &Value, target: &'a Value) -> Self {
@@ -98,7 +66,7 @@ impl<'a> Plan<'a> {
 
     /// If `held` is what some but not all steps of a [creation](Plan::creation) write: their number, and the others.
     pub(super) fn resume(held: &Value, target: &'a Value) -> Option<(u32, Self)> {
-        let held_nodes = Size::of(held).nodes;
+        let held_nodes = Size::of(held).nodes();
         let (mut built, mut nodes, mut steps) = (json!({}), 0, 0);
         let mut plan = Self::new(&json!({}), target);
         while nodes < held_nodes && !plan.is_done() {
@@ -147,7 +115,7 @@ impl<'a> Plan<'a> {
                 Action::AddEmpty(value) => value,
                 Action::Remove => unreachable!("a creation removes nothing"),
             };
-            nodes += 1 + Size::of(&value).nodes;
+            nodes += 1 + Size::of(&value).nodes();
             match built.pointer_mut(&pointer[..pointer.len() - place.token.len() - 1]) {
                 Some(Value::Object(fields)) => drop(fields.insert(unescape(&place.token), value)),
                 Some(Value::Array(elements)) => elements.push(value),
@@ -246,37 +214,5 @@ impl Place {
 
     fn pointer(&self) -> String {
         self.parent.as_ref().map_or_else(String::new, |parent| parent.pointer() + "/" + &self.token)
-    }
-}
-
-impl Size {
-    fn of(value: &Value) -> Self {
-        let scalar = |bytes| Self { bytes, indivisible_bytes: bytes, ..Self::default() };
-        let empty = Self { depth: 1, ..Self::default() };
-        match value {
-            Value::Null | Value::Bool(_) | Value::Number(_) => scalar(SCALAR_BYTES),
-            Value::String(text) => scalar(text.len()),
-            Value::Array(elements) => elements.iter().fold(empty, |size, element| size.with("", element)),
-            Value::Object(fields) => fields.iter().fold(empty, |size, (name, field)| size.with(name, field)),
-        }
-    }
-
-    fn with(self, name: &str, child: &Value) -> Self {
-        let child = Self::of(child);
-        let named_bytes = name.len() + if child.depth == 0 { child.bytes } else { 0 };
-        Self {
-            bytes: self.bytes + name.len() + child.bytes,
-            nodes: self.nodes + 1 + child.nodes,
-            depth: self.depth.max(child.depth + 1),
-            indivisible_bytes: self.indivisible_bytes.max(child.indivisible_bytes).max(named_bytes),
-        }
-    }
-
-    fn change_bytes(self) -> usize {
-        self.bytes + (self.nodes + 1) * NODE_BYTES
-    }
-
-    fn is_within(self, other: Self) -> bool {
-        self.bytes <= other.bytes && self.nodes <= other.nodes
     }
 }

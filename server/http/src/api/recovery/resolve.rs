@@ -10,6 +10,7 @@ use knot_api::recovery::{ResolvedEntries, ResolvedEntry, SkippedEntry};
 use knot_domain::accounts::{Caller, OWN_COLLECTIONS};
 use knot_engine::documents::{DocumentId, Edit, Ttl};
 use knot_engine::{EditError, EditOptions, ReadError, Unplaced, UnplacedReason};
+use knot_formats::pointer::unescape;
 use serde_json::Value;
 
 use super::{PAGE, audit, dismiss, find_unplaced};
@@ -19,7 +20,6 @@ use crate::api::grants;
 use crate::api::large::{self, fields_of};
 use crate::api::query::{self, NoQuery};
 use crate::api::state::{Api, Shared};
-use crate::pointer::unescape;
 
 /// Reads of a document that other writers keep changing.
 const ATTEMPTS_MAX: usize = 8;

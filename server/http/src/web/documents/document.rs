@@ -9,6 +9,7 @@ use axum::response::{IntoResponse, Redirect, Response};
 use knot_domain::accounts::{Access, Caller};
 use knot_engine::documents::{Conflict, DocumentId, Edit};
 use knot_engine::{DocumentView, HistoryEntry, NodeId, ReadError, Summary};
+use knot_formats::three_way::{Dispute as Disputed, Merged, merge, whole};
 use knot_node::handle::ServerEngine;
 use serde_json::{Value, json};
 
@@ -18,7 +19,6 @@ use crate::api::error::ApiError;
 use crate::api::grants;
 use crate::api::path::encode;
 use crate::api::state::Shared;
-use crate::three_way::{Dispute as Disputed, Merged, merge, whole};
 use crate::web::form::Fields;
 use crate::web::merge::CHOICE;
 use crate::web::moment::Moment;

@@ -4,13 +4,13 @@ use axum::http::StatusCode;
 use knot_domain::accounts::Caller;
 use knot_engine::documents::{DocumentId, Edit};
 use knot_engine::{EditError, EditRequest, Etag, EtagMatch, Precondition, ReadError};
+use knot_formats::json;
+use knot_formats::three_way::{merge, put};
 use serde_json::Value;
 
 use crate::api::documents::heads;
 use crate::api::error::ApiError;
 use crate::api::state::Shared;
-use crate::json;
-use crate::three_way::{merge, put};
 use crate::web::form::Fields;
 use crate::web::merge::CHOICE;
 use crate::web::page::{Problem, sentence};

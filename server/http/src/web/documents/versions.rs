@@ -4,6 +4,7 @@ use askama::Template;
 use axum::response::Response;
 use knot_domain::accounts::Access;
 use knot_engine::documents::DocumentId;
+use knot_formats::differences::{Difference, Differences};
 use serde_json::{Value, json};
 
 use super::document::{DocumentPath, pretty};
@@ -12,7 +13,6 @@ use crate::api::documents::heads;
 use crate::api::error::ApiError;
 use crate::api::path::encode;
 use crate::api::state::Shared;
-use crate::differences::{Difference, Differences};
 use crate::web::page::{PageError, Shell, show};
 
 struct Row {

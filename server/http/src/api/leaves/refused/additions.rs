@@ -8,11 +8,11 @@ use knot_domain::leaves::RefusedChange;
 use knot_engine::documents::{Actor, AutomergeDocument, CHANGE_BYTES_MAX, DocumentId, Edit, IdempotencyKey};
 use knot_engine::transfer::{Additions, Scan};
 use knot_engine::{EditError, EditRequest};
+use knot_formats::pointer::unescape;
 use serde_json::{Value, json};
 
 use crate::api::error::ApiError;
 use crate::api::state::Api;
-use crate::pointer::unescape;
 
 /// Of the elements in one change, as JSON. A change spends more on small values than JSON does.
 const APPEND_BYTES_MAX: usize = CHANGE_BYTES_MAX / 32;

@@ -1,9 +1,11 @@
 //! Escapes field names in JSON pointers (RFC 6901).
 
-pub(crate) fn escape(name: &str) -> String {
+/// The token that names this field.
+pub fn escape(name: &str) -> String {
     name.replace('~', "~0").replace('/', "~1")
 }
 
-pub(crate) fn unescape(token: &str) -> String {
+/// The field that this token names.
+pub fn unescape(token: &str) -> String {
     token.replace("~1", "/").replace("~0", "~")
 }

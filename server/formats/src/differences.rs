@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::pointer::escape;
 
-pub(crate) const DIFFERENCES_MAX: usize = 500;
+const DIFFERENCES_MAX: usize = 500;
 
 /// What happened to the value at one pointer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

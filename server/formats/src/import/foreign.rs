@@ -7,8 +7,8 @@ use data_encoding::BASE64;
 use serde_json::{Map, Value};
 
 use super::input::Problem;
-use crate::api::large::has_too_many_values;
 use crate::json;
+use crate::size::has_too_many_values;
 
 /// The fields that can precede the list of records.
 const HEAD_FIELDS: [&str; 6] = ["total_rows", "offset", "update_seq", "header", "count", "more"];

@@ -24,7 +24,7 @@ use self::entries::{Container, Entries};
 pub use self::input::Problem;
 use self::input::{Input, Item, RECORD_BYTES_MAX};
 use self::values::Values;
-use crate::api::DOCUMENT_TEXT_BYTES_MAX;
+use crate::size::DOCUMENT_TEXT_BYTES_MAX;
 
 /// The syntax of an import's input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -167,7 +167,8 @@ impl Parser {
     }
 
     /// Whether the unparsed input exceeds an ordinary record.
-    pub(crate) fn holds_large_record(&self) -> bool {
+    #[doc(hidden)]
+    pub fn holds_large_record(&self) -> bool {
         self.input.rest().len() > RECORD_BYTES_MAX
     }
 

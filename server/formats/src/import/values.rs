@@ -11,8 +11,8 @@ use serde_json::Value;
 use super::entries::Container;
 use super::foreign::{Head, Origin};
 use super::input::{Input, Item, Problem, RECORD_BYTES_MAX, is_line_end};
-use crate::api::large::has_too_many_values;
 use crate::json;
+use crate::size::has_too_many_values;
 
 /// Decides the layout, unless the first line does.
 const SAMPLE_BYTES: usize = 64 << 10;

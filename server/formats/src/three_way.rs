@@ -13,7 +13,6 @@ const DISPUTES_MAX: usize = 100;
 
 /// A place that both sides have changed differently.
 #[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
 pub struct Dispute {
     /// RFC 6901; empty for the whole document.
     pub pointer: String,
@@ -25,7 +24,6 @@ pub struct Dispute {
 
 /// The result of [`merge`].
 #[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
 pub struct Merged {
     /// Disputed fields have the value of `mine`.
     pub value: Value,
@@ -44,7 +42,7 @@ pub fn merge(base: &Value, mine: &Value, theirs: &Value) -> Merged {
 }
 
 /// Disputes the whole document. Used when the base is unknown.
-pub(crate) fn whole(mine: &Value, theirs: &Value) -> Merged {
+pub fn whole(mine: &Value, theirs: &Value) -> Merged {
     let dispute = Dispute { pointer: String::new(), mine: Some(mine.clone()), theirs: Some(theirs.clone()) };
     Merged { value: mine.clone(), disputes: if mine == theirs { Vec::new() } else { vec![dispute] } }
 }
@@ -163,7 +161,7 @@ fn changed(base: &[Value], side: &[Value]) -> (usize, usize) {
 }
 
 /// Sets or removes the value at `pointer`. Returns false for an invalid path.
-pub(crate) fn put(document: &mut Value, pointer: &str, value: Option<&Value>) -> bool {
+pub fn put(document: &mut Value, pointer: &str, value: Option<&Value>) -> bool {
     let Some((above, name)) = pointer.rsplit_once('/') else {
         *document = value.cloned().unwrap_or_default();
         return value.is_some();

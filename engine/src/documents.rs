@@ -27,6 +27,8 @@ pub use self::editor::Editor;
 pub use self::gate::{Cut, DeadlineEffect, Judgement, Log, OPERATION_COUNTER_MAX, judge};
 pub use self::id::{COLLECTION_BYTES_MAX, DocumentId, KEY_BYTES_MAX, NameError, Scope, ZONE_BYTES_MAX, is_label};
 pub use self::json::element_identifier;
+#[doc(hidden)]
+pub use self::json::merge as apply_merge_patch;
 pub(crate) use self::json::{pointer_push, pointer_tokens};
 pub use self::lifetime::{Lifetime, Ttl};
 pub use self::lineage::Lineage;

@@ -127,7 +127,9 @@ pub(super) fn merged(mut target: Value, patch: &Value) -> Value {
     target
 }
 
-fn merge(target: &mut Value, patch: &Value) {
+/// RFC 7396. The patch's depth must already be checked.
+#[doc(hidden)]
+pub fn merge(target: &mut Value, patch: &Value) {
     let Value::Object(fields) = patch else {
         *target = patch.clone();
         return;

@@ -1,28 +1,64 @@
-//! Writes the documents of applications on behalf of a caller.
+//! The documents of applications: writes, lists, queries, indexes, the feed and listed edits. It knows no HTTP.
+//!
+//! Programs can use [`DocumentWriter`] and [`Indexes`]. The other modules serve knot's own API and pages:
+//!
+//! | Module | Job |
+//! |---|---|
+//! | `write` | the one path of every write: rights, default deadlines and audit |
+//! | `large`, `dry_run` | values that exceed one change; predictions of a bulk write |
+//! | `holdings` | which documents this server or leaf can answer for |
+//! | `list`, `feed` | pages of a collection; the stream of changes |
+//! | `search`, `indexes` | the query language; what narrows a query |
+//! | `listed` | edits that an operator must apply or dismiss |
+
+mod compat;
+#[doc(hidden)]
+pub mod conflicts;
+#[doc(hidden)]
+pub mod dry_run;
+#[doc(hidden)]
+pub mod error;
+#[doc(hidden)]
+pub mod feed;
+#[doc(hidden)]
+pub mod holdings;
+mod indexes;
+#[doc(hidden)]
+pub mod large;
+#[doc(hidden)]
+pub mod list;
+#[doc(hidden)]
+pub mod listed;
+#[doc(hidden)]
+pub mod search;
+#[doc(hidden)]
+pub mod write;
 
 use std::sync::Arc;
 
-use knot_engine::documents::{DocumentId, Edit, IdempotencyKey, Scope, Ttl};
-use knot_engine::{EditError, EditOptions, EditRequest, Edited};
-use knot_node::handle::{Handle, Stopped};
+use knot_engine::documents::Ttl;
+use knot_node::handle::Stopped;
 
-use crate::accounts::caller::Caller;
+use self::holdings::Holdings;
+pub use self::indexes::Indexes;
+#[doc(hidden)]
+pub use self::indexes::{IndexState, IndexStatus};
 use crate::audit::AuditLog;
 use crate::collections::Collections;
 use crate::records::store::RecordStore;
 
-/// Names the caller in each change, and audits the edits that people make. It checks no permissions: see
-/// [`Caller::may_edit`]. Clones are cheap.
+/// Names the caller in each change, and audits the edits that people make. Clones are cheap.
 #[derive(Clone, Debug)]
 pub struct DocumentWriter {
-    handle: Handle,
+    holdings: Holdings,
     audit: AuditLog,
     collections: Collections,
 }
 
 impl DocumentWriter {
     pub(crate) fn new(store: &Arc<RecordStore>, audit: &AuditLog) -> Self {
-        Self { handle: store.handle().clone(), audit: audit.clone(), collections: Collections::new(store, audit) }
+        let holdings = Holdings::new(store.handle().clone(), store.zone());
+        Self { holdings, audit: audit.clone(), collections: Collections::new(store, audit) }
     }
 
     /// The settings of the collections.
@@ -41,73 +77,16 @@ impl DocumentWriter {
             (None, false) => Ttl::Keep,
         })
     }
-
-    /// Audits deletes and session edits. Edits by API tokens can be thousands a minute, so they appear only in the
-    /// document's history. An existing document keeps its deadline.
-    pub async fn edit_as(&self, by: &Caller, request: EditRequest) -> Result<Result<Edited, EditError>, Stopped> {
-        self.edit_once_as(by, request, None).await
-    }
-
-    /// Like [`DocumentWriter::edit_as`]. With a key, a repeated request changes nothing and is not audited again.
-    pub async fn edit_once_as(
-        &self,
-        by: &Caller,
-        request: EditRequest,
-        key: Option<IdempotencyKey>,
-    ) -> Result<Result<Edited, EditError>, Stopped> {
-        let ttl = self.default_ttl(request.document.collection(), false).await?;
-        self.edit_with_ttl(by, request, key, ttl).await
-    }
-
-    /// Like [`DocumentWriter::edit_once_as`], and sets the document's deadline.
-    pub async fn edit_with_ttl(
-        &self,
-        by: &Caller,
-        request: EditRequest,
-        key: Option<IdempotencyKey>,
-        ttl: Ttl,
-    ) -> Result<Result<Edited, EditError>, Stopped> {
-        let mut options = EditOptions::default();
-        (options.key, options.ttl) = (key, ttl);
-        Ok(self.write(by, request, options).await?.0)
-    }
-
-    /// Takes all options but the editor. Also returns the total of an increment that asks for it.
-    #[doc(hidden)]
-    pub async fn write(
-        &self,
-        by: &Caller,
-        request: EditRequest,
-        mut options: EditOptions,
-    ) -> Result<(Result<Edited, EditError>, Option<i64>), Stopped> {
-        let (id, is_delete) = (request.document.clone(), request.edit == Edit::Delete);
-        options.editor = by.editor();
-        let (edited, total) = self.handle.edit_for_request(request, options).await?;
-        let has_changed = edited.as_ref().is_ok_and(|edited| edited.changed);
-        if has_changed && (by.session().is_some() || (is_delete && by.user().is_some())) {
-            self.audit_edit(by, &id, is_delete).await;
-        }
-        Ok((edited, total))
-    }
-
-    pub(crate) async fn audit_edit(&self, by: &Caller, id: &DocumentId, is_delete: bool) {
-        let (event, did) = if is_delete { ("document.delete", "deleted") } else { ("document.change", "changed") };
-        let (zone, within) = match id.scope() {
-            Scope::Global => (String::new(), String::new()),
-            Scope::Zone(zone) => (zone.to_string(), format!(" of zone {zone}")),
-        };
-        let details = format!("{did} the document {}/{}{within}", id.collection(), id.key());
-        let about = [("collection", id.collection()), ("key", id.key()), ("zone", &zone)];
-        self.audit.record(by, event, details, &about).await;
-    }
 }
 
 #[cfg(test)]
 mod tests {
+    use knot_engine::EditRequest;
+    use knot_engine::documents::{DocumentId, Edit, Scope};
     use serde_json::json;
 
     use super::*;
-    use crate::accounts::{AuditFilter, Who};
+    use crate::accounts::{AuditFilter, Caller, Who};
     use crate::fixture::Fixture;
 
     #[tokio::test]
@@ -125,7 +104,7 @@ mod tests {
         ] {
             let id = DocumentId::new(Scope::Global, "things", by.actor().0).unwrap();
             for edit in [Edit::Put(json!({"a": 1})), Edit::Put(json!({"a": 1})), Edit::Delete] {
-                writer.edit_as(&by, EditRequest::new(id.clone(), edit)).await.unwrap().unwrap();
+                writer.edit_with_ttl(&by, EditRequest::new(id.clone(), edit), None, Ttl::Keep).await.unwrap().unwrap();
             }
             let filter = AuditFilter { actor: Some(by.actor().0.to_owned()), ..AuditFilter::default() };
             let (entries, _) = fixture.audit().search(&filter, 10).await.unwrap();

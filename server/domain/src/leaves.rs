@@ -13,6 +13,7 @@ pub(crate) mod roster;
 mod selection;
 mod status;
 mod uplink;
+mod upstream;
 #[doc(hidden)]
 pub mod wire;
 
@@ -23,6 +24,8 @@ pub use self::roster::{LEAVES, Leaf, LeafSpace, Report};
 pub use self::selection::{MIRRORED, Selection, SelectionError, ZONE};
 pub use self::status::{Login, LoginError, Problem, RefusedChange, RefusedEdit, Status, Warning};
 pub use self::uplink::{Dial, Origin, Receipt, Uplink, check, hold};
+#[doc(hidden)]
+pub use self::upstream::RefusedEdits;
 
 /// The WebSocket route. The token travels in the first message.
 pub const PATH: &str = "/api/leaves/stream";

@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use knot_domain::accounts::Refusal;
-use knot_domain::leaves::{Hub, Selection, Uplink};
-use knot_engine::documents::{DocumentId, Scope};
+use knot_domain::leaves::{Hub, RefusedEdits, Selection, Uplink};
 
 /// The part that this server plays in the leaf protocol.
 #[derive(Clone, Debug, Default)]
@@ -33,24 +32,8 @@ impl LeafRole {
         if let Self::Leaf { uplink, .. } = self { Ok(uplink) } else { Err(Refusal::NotALeaf) }
     }
 
-    /// Call before any access to a collection on behalf of a client.
-    pub(crate) async fn ensure_fetched(&self, scope: &Scope, collection: &str, is_write: bool) -> Result<(), Refusal> {
-        match self.uplink() {
-            Ok(uplink) if *scope == Scope::Global => uplink.ensure_fetched(collection, is_write).await,
-            _ => Ok(()),
-        }
-    }
-
-    /// Like [`LeafRole::ensure_fetched`], for a read of all collections.
-    pub(crate) async fn ensure_all_fetched(&self) -> Result<(), Refusal> {
-        let Ok(uplink) = self.uplink() else { return Ok(()) };
-        uplink.ensure_all_fetched().await
-    }
-
-    /// Like [`LeafRole::ensure_fetched`], for one document.
-    pub(crate) async fn ensure_document(&self, id: &DocumentId, is_write: bool) -> Result<(), Refusal> {
-        let Ok(uplink) = self.uplink() else { return Ok(()) };
-        self.ensure_fetched(id.scope(), id.collection(), is_write).await?;
-        uplink.ensure_replaced(id).await
+    pub(crate) fn refused(&self) -> Result<RefusedEdits<'_>, Refusal> {
+        let Self::Leaf { uplink, collections } = self else { return Err(Refusal::NotALeaf) };
+        Ok(RefusedEdits { uplink, collections })
     }
 }

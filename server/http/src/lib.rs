@@ -5,10 +5,8 @@
 pub mod api;
 pub mod build;
 mod handler;
-mod indexes;
 mod leaf_role;
 pub mod metrics;
-mod search;
 pub mod serve;
 mod trimming;
 pub mod web;

@@ -216,6 +216,8 @@ impl Accounts {
     }
 
     /// See [`DocumentWriter::edit_as`].
+    #[deprecated(note = "use `DocumentWriter::edit_with_ttl`")]
+    #[expect(deprecated, reason = "both are released variants of one call")]
     pub async fn edit_as(&self, by: &Caller, request: EditRequest) -> Result<Result<Edited, EditError>, Stopped> {
         self.documents.edit_as(by, request).await
     }

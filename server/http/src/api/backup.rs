@@ -8,23 +8,25 @@ use axum::extract::State;
 use axum::http::{HeaderMap, Uri, header};
 use axum::response::{IntoResponse, Response};
 use knot_api::backup::{RestoreOutcome, RestoreRequest, SavedDocument};
-use knot_domain::accounts::{AccountError, Caller, OWN_COLLECTIONS, Permission, Refusal, Restored};
+use knot_domain::accounts::{Caller, OWN_COLLECTIONS, Permission, Refusal, Restored};
 use knot_domain::backup::{Backup, BackupError};
 use knot_domain::collections::parse_ttl;
+use knot_domain::documents::error::DocumentError;
+use knot_domain::documents::write::{Deadline, Mode, WriteOptions};
 use knot_engine::documents::{DocumentId, Edit, Scope, Ttl};
-use knot_engine::{EditOptions, EditRequest};
+use knot_engine::{EditError, EditRequest};
 use knot_node::handle::CausalContext;
 use knot_node::storage::StorageError;
 use serde_json::Value;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
+use super::body;
 use super::cluster::{MANAGE, TAG};
 use super::error::ApiError;
 use super::operation::{Operation, post};
 use super::query::{self, NoQuery};
 use super::state::{Api, Shared};
-use super::{body, large};
 
 /// Documents per request.
 pub const RESTORES_MAX: usize = 1_000;
@@ -105,15 +107,15 @@ async fn restore_value(
     id: DocumentId,
     value: Option<Value>,
     ttl: Ttl,
-) -> Result<Restored, AccountError> {
-    match value {
-        Some(value) if !id.collection().starts_with(OWN_COLLECTIONS) => {
-            let mut options = EditOptions::by(by.editor());
-            options.ttl = ttl;
-            let edited = large::write(&api.handle, options, EditRequest::new(id, Edit::Put(value))).await??;
-            Ok(if edited.changed { Restored::Changed } else { Restored::Unchanged })
-        }
-        value => api.accounts.restore_value(by, id, value).await,
+) -> Result<Restored, DocumentError> {
+    if id.collection().starts_with(OWN_COLLECTIONS) {
+        return Ok(api.accounts.restore_value(by, id, value).await?);
+    }
+    let options = WriteOptions { mode: Mode::AnySize, deadline: Deadline::Given(ttl), ..WriteOptions::default() };
+    let request = EditRequest::new(id, value.map_or(Edit::Delete, Edit::Put));
+    match api.documents.write(&api.access(by), request, options).await {
+        Err(DocumentError::Edit(EditError::NotFound | EditError::Gone)) => Ok(Restored::Unchanged),
+        written => Ok(if written?.edited.changed { Restored::Changed } else { Restored::Unchanged }),
     }
 }
 

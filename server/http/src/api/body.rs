@@ -12,7 +12,6 @@ use serde_json::Value;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::error::{ApiError, RequestError};
-use super::large;
 use super::limits::{BODY_BYTES_MAX, DOCUMENT_TEXT_BYTES_MAX};
 use super::state::Api;
 
@@ -48,7 +47,7 @@ pub(super) async fn large_form<T: DeserializeOwned>(
     if announced > DOCUMENT_TEXT_BYTES_MAX {
         return Err(RequestError::BodyTooLong(DOCUMENT_TEXT_BYTES_MAX).into());
     }
-    let permit = large::upload_permit(api).await?;
+    let permit = upload_permit(api).await?;
     let bytes = read_up_to(announced, api, headers, body).await?;
     if knot_formats::size::has_too_many_values(&bytes) {
         return Err(EditError::from(EditRefused::TooManyNodes).into());
@@ -136,4 +135,10 @@ async fn discard(mut body: Body, mut length: usize) {
             Some(Err(_)) | None => return,
         }
     }
+}
+
+/// Waits for the right to hold the JSON text of one large document in memory.
+pub(super) async fn upload_permit(api: &Api) -> Result<OwnedSemaphorePermit, ApiError> {
+    let permit = tokio::time::timeout(api.limits.body_timeout, api.large_uploads.clone().acquire_owned()).await;
+    permit.ok().and_then(Result::ok).ok_or(ApiError::NotReady("too many large documents are being uploaded"))
 }

@@ -1,7 +1,6 @@
 //! Bulk writes. One loop parses the body and submits groups of edits, while another answers them in order.
 
 mod answers;
-mod dry_run;
 mod options;
 
 use std::sync::Arc;
@@ -12,28 +11,25 @@ use axum::body::{Body, Bytes};
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, Method};
 use axum::response::Response;
-use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
 use http_body_util::BodyExt;
 use knot_api::bulk::{BulkQuery, JSON_LINES};
 use knot_domain::accounts::Access;
-use knot_engine::documents::{Edit, Ttl};
-use knot_engine::{EditOptions, EditRequest};
-use knot_formats::import::{Counts, Parser, Record};
-use knot_node::handle::{CausalContext, GROUP_BYTES, GROUP_EDITS, GroupOutcomes};
+use knot_domain::documents::dry_run::DryRun;
+use knot_domain::documents::large;
+use knot_domain::documents::write::{Deadline, Mode, WriteOptions};
+use knot_engine::documents::Edit;
+use knot_formats::import::{Parser, Record};
+use knot_node::handle::{CausalContext, GROUP_BYTES, GROUP_EDITS};
 use serde_json::{Map, Value};
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, timeout};
 
 use self::answers::{Answers, Group, Line};
-use self::dry_run::DryRun;
 use self::options::Target;
-use super::documents::ensure_held;
 use super::error::{ApiError, RequestError};
-use super::leaves::ClusterWait;
 use super::operation::{self as op, Needs, Operation};
 use super::state::{Shared, stopped};
-use super::{body, documents, grants, guard, large, query};
+use super::{body, documents, grants, guard, query};
 
 /// Unanswered groups per request.
 const GROUPS_MAX: usize = 128;
@@ -60,16 +56,15 @@ async fn write(
     let (parts, body) = request.into_parts();
     let query: BulkQuery = query::parse(&parts.uri)?;
     let target = Target::new(parts.uri.path(), &query)?;
-    ensure_held(&api, &target.scope).await?;
-    api.leaf_role.ensure_fetched(&target.scope, &target.collection, true).await?;
-    let ttl = documents::ttl(&api, &target.collection, query.ttl.as_deref(), target.replaces()).await?;
+    api.documents.holdings().ensure_collection(&target.scope, &target.collection, true).await?;
+    let deadline = documents::ttl(query.ttl.as_deref(), target.replaces())?;
     body::ensure_plain(&parts.headers)?;
     let parser = Parser::new(options::parsing(&query, &parts.headers)?).with_large_documents();
     let respond = Arc::new(Notify::new());
     let (answers, response) = Answers::new(&query, api.bulk_answers.clone(), respond.clone());
     let (headers, authorized_at) = (parts.headers, Instant::now());
     let upload =
-        Upload { api, access, headers, authorized_at, target, ttl, parser, dry_run: DryRun::default(), respond };
+        Upload { api, access, headers, authorized_at, target, deadline, parser, dry_run: DryRun::default(), respond };
     tokio::spawn(CausalContext::current().scope(upload.run(body, answers)));
     response.await
 }
@@ -80,7 +75,7 @@ struct Upload {
     headers: HeaderMap,
     authorized_at: Instant,
     target: Target,
-    ttl: Ttl,
+    deadline: Deadline,
     parser: Parser,
     dry_run: DryRun,
     /// Starts the response.
@@ -91,7 +86,9 @@ impl Upload {
     async fn run(mut self, mut body: Body, mut answers: Answers) {
         let (groups, submitted) = mpsc::channel(GROUPS_MAX);
         let (read, answered) = tokio::join!(self.read(&mut body, groups), answers.write_all(submitted));
-        self.audit(answers.counts()).await;
+        if let Target { scope, collection, is_dry_run: false, .. } = &self.target {
+            self.api.documents.audit_bulk(self.access.caller(), scope, collection, answers.counts()).await;
+        }
         let token = self.api.handle.issue_token(&CausalContext::current()).await.ok();
         let warnings: Vec<String> = self.parser.take_warnings().into_iter().chain(self.dry_run.warning()).collect();
         answers.finish(answered.and(read), warnings, token.map(|token| token.text));
@@ -113,7 +110,7 @@ impl Upload {
             if !self.parser.holds_large_record() {
                 permit = None;
             } else if permit.is_none() {
-                permit = Some(large::upload_permit(&self.api).await?);
+                permit = Some(body::upload_permit(&self.api).await?);
             }
             loop {
                 let mut records = Vec::new();
@@ -179,63 +176,17 @@ impl Upload {
 
     async fn submit(&mut self, records: Vec<Record>) -> Result<Group, ApiError> {
         let bytes = records.iter().map(|record| record.bytes).sum();
-        let ends_large = records.last().is_some_and(is_large);
         let (mut lines, mut edits) = (Vec::with_capacity(records.len()), Vec::with_capacity(records.len()));
         for Record { line, entry, .. } in records {
             let request = entry.and_then(|entry| self.target.request(entry));
             let is_delete = request.as_ref().is_ok_and(|request| request.edit == Edit::Delete);
             let document = request.as_ref().map(|request| request.document.clone()).map_err(Clone::clone);
-            let is_forbidden = document.as_ref().is_ok_and(|id| !self.access.may_edit(id));
-            lines.push(Line { number: line, document, is_delete, is_forbidden });
-            edits.extend(request.ok().filter(|_| !is_forbidden));
+            lines.push(Line { number: line, document, is_delete });
+            edits.extend(request.ok());
         }
-        // A leaf may lose the collection during a long upload.
-        for edit in &edits {
-            self.api.leaf_role.ensure_document(&edit.document, true).await?;
-        }
-        let outcomes = if self.target.is_dry_run {
-            std::future::ready(self.dry_run.predict(&self.api.handle, edits, self.ttl).await).boxed()
-        } else {
-            let wait = ClusterWait::take(&self.api, &mut edits);
-            let large = edits.pop_if(|_| ends_large && lines.last().is_some_and(Line::has_edit));
-            let outcomes = self.edit(edits, large, bytes).await?;
-            match wait {
-                Some(wait) => Box::pin(async move {
-                    let mut outcomes = outcomes.await?;
-                    wait.finish(&mut outcomes).await;
-                    Ok(outcomes)
-                }),
-                None => outcomes,
-            }
-        };
-        Ok(Group { lines, outcomes })
-    }
-
-    /// Finishes the `large` edit before it returns, so that a later record of the same document follows all its steps.
-    async fn edit(
-        &self,
-        edits: Vec<EditRequest>,
-        large: Option<EditRequest>,
-        bytes: usize,
-    ) -> Result<BoxFuture<'static, GroupOutcomes>, ApiError> {
-        let (handle, mut options) = (&self.api.handle, EditOptions::by(self.access.caller().editor()));
-        options.ttl = self.ttl;
-        let outcomes = handle.edit_group(options.clone(), edits, bytes).await?;
-        let Some(request) = large else { return Ok(outcomes) };
-        let mut outcomes = outcomes.await?;
-        CausalContext::depend_on(&request.document);
-        outcomes.push(large::write(handle, options, request).await?);
-        Ok(std::future::ready(Ok(outcomes)).boxed())
-    }
-
-    /// Follows the rule for single edits, with one entry per request.
-    async fn audit(&self, Counts { created, changed, deleted, .. }: Counts) {
-        let (by, Target { scope, collection, is_dry_run, .. }) = (self.access.caller(), &self.target);
-        if !is_dry_run && (by.session().is_some() && created + changed > 0 || by.user().is_some() && deleted > 0) {
-            let details =
-                format!("created {created}, changed {changed} and deleted {deleted} documents in {scope}/{collection}");
-            self.api.accounts.note_about(by, "document.bulk", details, [("collection", collection)]).await;
-        }
+        let mode = if self.target.is_dry_run { Mode::DryRun(&mut self.dry_run) } else { Mode::Bulk { bytes } };
+        let options = WriteOptions { mode, deadline: self.deadline, ..WriteOptions::default() };
+        Ok(Group { lines, outcomes: self.api.documents.write_all(&self.access, edits, options).await? })
     }
 }
 

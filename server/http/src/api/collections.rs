@@ -11,6 +11,9 @@ use knot_api::documents::{
 };
 use knot_domain::accounts::{Access, AccountError, Caller, OWN_COLLECTIONS, Permission, Refusal};
 use knot_domain::collections::{CollectionSettings, parse_ttl};
+use knot_domain::documents::IndexStatus;
+use knot_domain::documents::list::collections;
+use knot_domain::documents::search::IndexedField;
 use knot_domain::durations::duration_text;
 use knot_engine::documents::Scope;
 
@@ -18,9 +21,7 @@ use super::error::ApiError;
 use super::operation::{self as op, Needs, Operation};
 use super::query::NoQuery;
 use super::state::{Api, Shared};
-use super::{body, grants, path, query};
-use crate::indexes::IndexStatus;
-use crate::search::IndexedField;
+use super::{body, path, query};
 
 const SIZES_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -92,11 +93,11 @@ async fn list(
     uri: Uri,
 ) -> Result<Json<CollectionList>, ApiError> {
     let CollectionsQuery { sizes, .. } = query::parse(&uri)?;
-    api.leaf_role.ensure_all_fetched().await?;
+    api.documents.holdings().ensure_all().await?;
     let sizes = if sizes == Some(false) { None } else { Some(api.handle.collection_sizes(SIZES_TIMEOUT).await?) };
     let mut list = CollectionList::default();
     for (scope, zone) in [(Scope::Global, None), (Scope::Zone(api.zone.clone()), Some(api.zone.to_string()))] {
-        for found in grants::collections(&api.handle, &access, &scope).await? {
+        for found in collections(&api.handle, &access, &scope).await? {
             if !found.name.starts_with(OWN_COLLECTIONS) {
                 let mut row = CollectionRow::default();
                 row.bytes =

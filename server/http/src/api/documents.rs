@@ -12,17 +12,18 @@ use knot_api::documents::{
     ConflictView, DocumentPage, EditQuery, INCREMENT, Increment, JSON_PATCH, ListQuery, MERGE_PATCH, PAGE_ROWS_MAX,
     REPLICAS_MAX, ReadQuery, WriteResult,
 };
-use knot_domain::accounts::{Caller, Permission};
+use knot_domain::accounts::{Access, Permission};
 use knot_domain::collections::parse_ttl;
-use knot_engine::documents::{CHANGE_DEPS_MAX, DocumentId, Edit, Scope, Ttl};
-use knot_engine::membership::{MEMBERS_MAX, Status};
-use knot_engine::{ChangeHash, EditOptions, EditRequest, Edited, Etag, Precondition, ReadError};
+use knot_domain::documents::conflicts::field_conflict;
+use knot_domain::documents::large::matches;
+use knot_domain::documents::write::{Deadline, Mode, WriteOptions, Written};
+use knot_engine::documents::{CHANGE_DEPS_MAX, DocumentId, Edit, Ttl};
+use knot_engine::membership::MEMBERS_MAX;
+use knot_engine::{ChangeHash, EditRequest, Edited, Etag, Precondition, ReadError};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde_json::{Map, Value};
 
-use super::conflicts::field_conflict;
 use super::error::{ApiError, RequestError};
-use super::leaves::ClusterWait;
 use super::limits::{LIMIT_MAX, REPLICAS_TIMEOUT_DEFAULT, REPLICAS_TIMEOUT_MAX};
 use super::operation::{self as op, Needs, Operation};
 use super::path::{Resource, ensure_addressable, resource};
@@ -149,8 +150,8 @@ async fn edit(
     let Resource::Document(document) = resource(parts.uri.path())? else {
         return Err(ApiError::HistoryIsReadOnly);
     };
-    ensure_held(api, document.scope()).await?;
-    api.leaf_role.ensure_document(&document, true).await?;
+    // Spares the client the upload of its body.
+    api.documents.holdings().ensure_scope(document.scope()).await?;
     let key = if parts.method == Method::DELETE {
         None
     } else {
@@ -158,12 +159,9 @@ async fn edit(
         idempotency::key(&parts.headers)?
     };
     let query: EditQuery = query::parse(&parts.uri)?;
-    let mut options = EditOptions::default();
-    options.ttl = deadline(api, document.collection(), &parts.method, &query).await?;
+    let deadline = deadline(&parts.method, &query)?;
     // A default may change between two attempts.
-    let names_ttl = query.ttl.is_some() || query.initial_ttl.is_some();
-    options.key = key.map(|key| if names_ttl { key.with_ttl(options.ttl) } else { key });
-    (options.recreates, options.reports_total) = (query.recreate, true);
+    let key = key.map(|key| if let Deadline::Given(ttl) = deadline { key.with_ttl(ttl) } else { key });
     let (replicas, timeout) = durability(&query)?;
     let precondition = etag::precondition(&parts.headers)?;
     #[cfg(feature = "planted")]
@@ -172,16 +170,10 @@ async fn edit(
     if query.recreate && !matches!(edit, Edit::MergePatch(_) | Edit::Increment { .. }) {
         return Err(RequestError::BadQuery("only a merge patch or an increment takes `recreate`".to_owned()).into());
     }
-    let mut request = EditRequest { document, edit, precondition, replicas, timeout };
-    let Some(caller) = parts.extensions.get::<Caller>() else { return Err(ApiError::Unauthorized) };
-    let wait = ClusterWait::take(api, std::slice::from_mut(&mut request));
-    let (outcome, total) = api.documents.write(caller, request, options).await?;
-    let mut outcome = [outcome];
-    if let Some(wait) = wait {
-        wait.finish(&mut outcome).await;
-    }
-    let [outcome] = outcome;
-    Ok(edited(outcome?, total))
+    let request = EditRequest { document, edit, precondition, replicas, timeout };
+    let Some(access) = parts.extensions.get::<Access>() else { return Err(ApiError::Unauthorized) };
+    let options = WriteOptions { mode: Mode::Single, deadline, key, recreates: query.recreate };
+    Ok(edited(api.documents.write(access, request, options).await?))
 }
 
 #[cfg(feature = "planted")]
@@ -190,22 +182,22 @@ fn plant_unchecked_condition(api: &Api, method: &Method, precondition: Precondit
     if is_planted { Precondition::default() } else { precondition }
 }
 
-async fn deadline(api: &Api, collection: &str, method: &Method, query: &EditQuery) -> Result<Ttl, ApiError> {
+fn deadline(method: &Method, query: &EditQuery) -> Result<Deadline, ApiError> {
     let why = match (query.ttl.as_deref(), query.initial_ttl.as_deref().map(parse_ttl)) {
         (Some(_), _) | (_, Some(_)) if method == Method::DELETE => "a delete takes no `ttl`".to_owned(),
-        (requested, None) => return ttl(api, collection, requested, method == Method::PUT).await,
+        (requested, None) => return ttl(requested, method == Method::PUT),
         (Some(_), Some(_)) => "`ttl` cannot be combined with `initial_ttl`".to_owned(),
-        (None, Some(Ok(initial))) => return Ok(initial.map_or(Ttl::Keep, Ttl::IfNew)),
+        (None, Some(Ok(initial))) => return Ok(Deadline::Given(initial.map_or(Ttl::Keep, Ttl::IfNew))),
         (None, Some(Err(why))) => format!("`initial_ttl` is not valid: {why}"),
     };
     Err(RequestError::BadQuery(why).into())
 }
 
 /// What a write does to the deadline. `requested` is its parameter `ttl`.
-pub(super) async fn ttl(api: &Api, collection: &str, requested: Option<&str>, replaces: bool) -> Result<Ttl, ApiError> {
+pub(super) fn ttl(requested: Option<&str>, replaces: bool) -> Result<Deadline, ApiError> {
     match requested.map(parse_ttl) {
-        None => Ok(api.documents.default_ttl(collection, replaces).await?),
-        Some(Ok(ttl)) => Ok(ttl.map_or(Ttl::Forever, Ttl::For)),
+        None => Ok(if replaces { Deadline::Replaced } else { Deadline::Kept }),
+        Some(Ok(ttl)) => Ok(Deadline::Given(ttl.map_or(Ttl::Forever, Ttl::For))),
         Some(Err(why)) => Err(RequestError::BadQuery(format!("`ttl` is not valid: {why}")).into()),
     }
 }
@@ -234,7 +226,7 @@ pub(super) fn status(edited: &Edited) -> StatusCode {
     }
 }
 
-fn edited(edited: Edited, total: Option<i64>) -> Response {
+fn edited(Written { edited, total }: Written) -> Response {
     let mut answer = WriteResult::default();
     (answer.etag, answer.total) = (edited.etag.to_string(), total);
     (answer.created, answer.changed, answer.held_by) = (edited.created, edited.changed, edited.held_by);
@@ -243,8 +235,7 @@ fn edited(edited: Edited, total: Option<i64>) -> Response {
 
 async fn read(api: &Api, id: DocumentId, uri: &Uri, headers: &HeaderMap) -> Result<Response, ApiError> {
     let ReadQuery { conflicts, at, .. } = query::parse(uri)?;
-    ensure_held(api, id.scope()).await?;
-    api.leaf_role.ensure_document(&id, false).await?;
+    api.documents.holdings().ensure_document(&id, false).await?;
     if let Some(at) = at {
         if conflicts {
             return Err(RequestError::BadQuery("`conflicts` cannot be combined with `at`".to_owned()).into());
@@ -323,36 +314,14 @@ async fn current_etag(api: &Api, id: &DocumentId) -> Result<Option<Etag>, ApiErr
 
 /// `If-Match` takes precedence over `If-None-Match`.
 fn ensure_matches(condition: &Precondition, current: Etag) -> Result<(), ApiError> {
-    let is_other = condition.if_match.as_ref().is_some_and(|tags| !etag::matches(tags, current));
+    let is_other = condition.if_match.as_ref().is_some_and(|tags| !matches(tags, current));
     if is_other { Err(ApiError::PreconditionFailed(current)) } else { Ok(()) }
 }
 
 fn not_modified(condition: &Precondition, current: Etag) -> Option<Response> {
     let tags = condition.if_none_match.as_ref()?;
-    let same = etag::matches(tags, current);
+    let same = matches(tags, current);
     same.then(|| (StatusCode::NOT_MODIFIED, [(header::ETAG, etag::header(current))]).into_response())
-}
-
-/// Rejects another zone's scope, listing that zone's servers.
-pub(crate) async fn ensure_held(api: &Api, scope: &Scope) -> Result<(), ApiError> {
-    if scope.is_held_in(&api.zone) {
-        return Ok(());
-    }
-    let Scope::Zone(zone) = scope else { return Ok(()) };
-    let zone = zone.to_string();
-    let inside = zone.clone();
-    let urls = api
-        .handle
-        .query(move |engine, _| {
-            engine
-                .members()
-                .filter(|member| member.status == Status::Alive && member.record.zone == inside)
-                .map(|member| member.record.url.clone())
-                .filter(|url| !url.is_empty())
-                .collect()
-        })
-        .await?;
-    Err(ApiError::Misdirected { zone, urls })
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

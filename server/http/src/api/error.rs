@@ -11,6 +11,7 @@ use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use knot_api::error::{AuthFailure, ErrorBody};
 use knot_domain::accounts::{AccountError, Permission, Refusal};
+use knot_domain::documents::error::DocumentError;
 use knot_engine::documents::{EditRefused, JSON_DEPTH_MAX, JSON_NODES_MAX, NameError};
 use knot_engine::{EditError, Etag, ReadError, ReviewError};
 use knot_node::handle::{CausalError, Stopped};
@@ -137,6 +138,30 @@ impl From<AccountError> for ApiError {
             AccountError::Read(error) => Self::Read(error),
             AccountError::Elsewhere { zone, urls } => Self::Misdirected { zone, urls },
             AccountError::Stopped => Self::Stopping,
+        }
+    }
+}
+
+impl From<DocumentError> for ApiError {
+    fn from(error: DocumentError) -> Self {
+        match error {
+            DocumentError::Forbidden => Self::Forbidden(Needs::Collection),
+            DocumentError::NotGranted => Self::NotGranted,
+            DocumentError::Reserved => Self::ReservedCollection,
+            DocumentError::Elsewhere { zone, urls } => Self::Misdirected { zone, urls },
+            DocumentError::Refused(refusal) => Self::Refused(refusal),
+            DocumentError::Name(error) => Self::Name(error),
+            DocumentError::Edit(error) => Self::Edit(error),
+            DocumentError::Read(error) => Self::Read(error),
+            DocumentError::Syntax(error) => error.into(),
+            DocumentError::InvalidQuery(why) => RequestError::BadQuery(why).into(),
+            DocumentError::ScanTooLarge { documents, bytes } => RequestError::ScanTooLarge { documents, bytes }.into(),
+            DocumentError::NoEntry => Self::NoEntry,
+            DocumentError::EntryInProgress => Self::EntryInProgress,
+            DocumentError::AwaitsAuthor => Self::AwaitsAuthor,
+            DocumentError::NotSelected => Self::NotSelected,
+            DocumentError::PartlyStored => Self::PartlyStored,
+            DocumentError::Stopped => Self::Stopping,
         }
     }
 }

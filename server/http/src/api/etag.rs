@@ -23,13 +23,6 @@ pub(super) fn precondition(headers: &HeaderMap) -> Result<Precondition, ApiError
     })
 }
 
-pub(super) fn matches(tags: &EtagMatch, etag: Etag) -> bool {
-    match tags {
-        EtagMatch::Any => true,
-        EtagMatch::OneOf(tags) => tags.contains(&etag),
-    }
-}
-
 fn list(headers: &HeaderMap, header: &HeaderName, name: &'static str) -> Result<Option<EtagMatch>, ApiError> {
     let mut found = None;
     for value in headers.get_all(header) {

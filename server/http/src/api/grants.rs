@@ -6,9 +6,8 @@
 use axum::http::{Method, Uri};
 use knot_api::build;
 use knot_api::grants::{GrantInfo, GrantRequest};
-use knot_domain::accounts::{Access, Grant, Grants, KeySet, Refusal};
-use knot_engine::documents::Scope;
-use knot_node::handle::{Handle, ServerEngine, Stopped};
+use knot_domain::accounts::{Access, Grant, Grants, Refusal};
+use knot_domain::documents::error::DocumentError;
 
 use super::changes;
 use super::error::ApiError;
@@ -25,8 +24,6 @@ const FILTERING: [(Method, &str); 6] = [
     (Method::GET, "/api/zones/{zone}/documents/{collection}"),
     (Method::POST, "/api/zones/{zone}/documents/{collection}"),
 ];
-/// Names per call into the engine.
-const COUNTED_AT_ONCE: usize = 2_048;
 
 /// Whether grants can open this route.
 pub(super) fn apply_to(operation: &Operation) -> bool {
@@ -66,50 +63,7 @@ pub(super) fn check(access: &Access, operation: &Operation, uri: &Uri, refused: 
 
 /// The error for a document that the caller may not use.
 pub(crate) fn refusal(access: &Access) -> ApiError {
-    if access.has_grants() { ApiError::NotGranted } else { ApiError::Forbidden(Needs::Collection) }
-}
-
-/// A collection as one caller sees it.
-#[derive(Debug)]
-pub(crate) struct VisibleCollection {
-    pub(crate) name: String,
-    /// The number of readable documents.
-    pub(crate) documents: usize,
-    /// Whether the caller may read all keys, and may therefore know the collection's size.
-    pub(crate) is_whole: bool,
-}
-
-/// The collections of a scope that have a readable document, by name.
-pub(crate) async fn collections(
-    handle: &Handle,
-    access: &Access,
-    scope: &Scope,
-) -> Result<Vec<VisibleCollection>, Stopped> {
-    let mut visible = Vec::new();
-    for (name, total) in handle.collections(scope.clone()).await? {
-        let keys = access.readable_keys(&name);
-        let documents = if keys.is_all() { total } else { count(handle, scope, &name, &keys).await? };
-        if documents > 0 {
-            visible.push(VisibleCollection { name: name.to_string(), documents, is_whole: keys.is_all() });
-        }
-    }
-    Ok(visible)
-}
-
-async fn count(handle: &Handle, scope: &Scope, collection: &str, keys: &KeySet) -> Result<usize, Stopped> {
-    let mut count = 0;
-    for prefix in keys.prefixes() {
-        let mut after = Some(String::new());
-        while let Some(from) = after.take() {
-            let (scope, collection, prefix) = (scope.clone(), collection.to_owned(), prefix.clone());
-            let list =
-                move |engine: &ServerEngine, _| engine.list(&scope, &collection, &prefix, Some(&from), COUNTED_AT_ONCE);
-            let names = handle.query(list).await?;
-            count += names.len();
-            after = names.get(COUNTED_AT_ONCE - 1).map(|last| last.id.key().to_owned());
-        }
-    }
-    Ok(count)
+    DocumentError::denied(access).into()
 }
 
 /// `None` if the request has no field `grants`.

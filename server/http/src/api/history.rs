@@ -14,7 +14,6 @@ use knot_engine::{HistoryEntry, ReadError};
 use knot_node::handle::Handle;
 use serde_json::json;
 
-use super::documents::ensure_held;
 use super::error::{ApiError, RequestError};
 use super::limits::LIMIT_MAX;
 use super::query;
@@ -30,8 +29,7 @@ pub(super) async fn get(api: &Api, id: DocumentId, uri: &Uri) -> Result<Response
     if limit.is_some_and(|limit| !(1..=limit_max).contains(&limit)) {
         return Err(RequestError::BadQuery(format!("limit must be 1 to {limit_max}")).into());
     }
-    ensure_held(api, id.scope()).await?;
-    api.leaf_role.ensure_document(&id, false).await?;
+    api.documents.holdings().ensure_document(&id, false).await?;
     let kept = kept(api, &id).await?;
     if limit.is_some() || before.is_some() {
         return page(api, id, limit.unwrap_or(LIMIT_DEFAULT), before.unwrap_or(kept.end).min(kept.end)).await;

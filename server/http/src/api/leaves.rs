@@ -13,20 +13,17 @@ use knot_api::leaves::{LeafList, LeafProblem, LeafStatus, RefusedPage, RefusedQu
 use knot_api::recovery::{ResolvedEntries, ResolvedEntry};
 use knot_api::{Success, build};
 use knot_domain::accounts::{Caller, Permission, Refusal};
-use knot_domain::leaves::{Leaf, Receipt, RefusedChange, Selection, Status, Uplink};
-use knot_engine::documents::DocumentId;
-use knot_engine::{EditError, EditRequest, Edited, Wall};
+use knot_domain::leaves::{Leaf, RefusedChange, Selection, Status, Uplink};
+use knot_engine::Wall;
 use knot_formats::timestamp::rfc3339;
 use knot_node::websocket;
 use serde_json::json;
-use tokio::sync::watch;
-use tokio::time::Instant;
 
 pub(crate) use self::refused::{apply_refused, resolve_all_refused};
 use self::refused::{delete_all, post_apply, post_apply_all};
 use super::error::ApiError;
 use super::operation::{Needs, Operation, delete, get, post};
-use super::state::{Api, Shared, stopped};
+use super::state::{Api, Shared};
 use super::users::SUCCESS;
 use super::{guard, query};
 use crate::leaf_role::LeafRole;
@@ -98,41 +95,6 @@ pub(crate) fn describe(api: &Api, uplink: &Uplink, collections: &Selection, stat
         problem: problems.next(),
         warnings: problems.collect(),
     })
-}
-
-/// The wait for `w` on a leaf, which has no peers: the cluster counts as one other server.
-pub(super) struct ClusterWait {
-    receipt: Receipt,
-    documents: Vec<DocumentId>,
-    replicas: usize,
-    deadline: Instant,
-    stopping: watch::Receiver<bool>,
-}
-
-impl ClusterWait {
-    /// Takes the wait over from requests with equal `w` and `timeout`. `None` if the engine does all the waiting.
-    pub(super) fn take(api: &Api, requests: &mut [EditRequest]) -> Option<Self> {
-        let uplink = api.leaf_role.uplink().ok()?;
-        let &EditRequest { replicas, timeout, .. } = requests.first().filter(|request| request.replicas > 0)?;
-        requests.iter_mut().for_each(|request| request.replicas = 0);
-        let documents = requests.iter().map(|request| request.document.clone()).collect();
-        let (deadline, stopping) = (Instant::now() + timeout, api.stopping.clone());
-        Some(Self { receipt: uplink.receipt(), documents, replicas, deadline, stopping })
-    }
-
-    /// Takes one outcome for each request.
-    pub(super) async fn finish(mut self, outcomes: &mut [Result<Edited, EditError>]) {
-        for (id, outcome) in self.documents.iter().zip(outcomes) {
-            let Ok(edited) = outcome else { continue };
-            let is_held = tokio::select! {
-                biased;
-                is_held = self.receipt.confirmed(id, self.deadline) => is_held,
-                () = stopped(&mut self.stopping) => false,
-            };
-            edited.held_by = usize::from(is_held);
-            edited.replicated = edited.held_by >= self.replicas;
-        }
-    }
 }
 
 pub(crate) async fn refused_page(api: &Api, after: u64) -> Result<RefusedPage<RefusedChange>, ApiError> {

@@ -12,12 +12,13 @@ use knot_api::recovery::{
     DamagedEntry, EntriesQuery, EntryPage, ResolvedEntries, ResolvedEntry, UnplacedEntry, UnplacedValue,
 };
 use knot_domain::accounts::{Access, Caller, SESSIONS, TOKENS, Token};
+use knot_domain::documents::listed::Resolution;
 use knot_engine::documents::{DocumentId, Edit, Scope};
 use knot_engine::{DamageKind, Damaged, EditRequest, Unplaced, UnplacedReason};
 use knot_formats::timestamp::rfc3339;
 
-pub(crate) use self::resolve::{Resolution, apply_unplaced, count_entry, resolve_all, rewrite};
 use self::resolve::{delete_all, post_apply, post_apply_all};
+pub(crate) use self::resolve::{describe_resolved, resolve_all, resolve_unplaced};
 use super::cluster::{MANAGE, TAG, VIEW};
 use super::error::ApiError;
 use super::grants;
@@ -114,15 +115,6 @@ pub(crate) async fn unplaced_value(api: &Api, by: &Caller, number: &str) -> Resu
     Ok(build!(UnplacedValue { entry: describe(&entry, &access), value: entry.value }))
 }
 
-pub(crate) async fn dismiss_unplaced(api: &Api, by: &Caller, number: &str) -> Result<ResolvedEntry, ApiError> {
-    let Unplaced { number, document, reason, .. } = find_unplaced(api, number).await?;
-    if reason == UnplacedReason::Pending {
-        return Err(ApiError::EntryInProgress);
-    }
-    dismiss(api, number).await?;
-    Ok(audit(api, by, ("unplaced.dismiss", "dismissed an unplaced edit"), number, Some(document)).await)
-}
-
 pub(crate) async fn dismiss_damaged(api: &Api, by: &Caller, number: &str) -> Result<ResolvedEntry, ApiError> {
     let number = parse(number)?;
     let entry = api.handle.query(move |engine, _| engine.damaged(number - 1, 1).pop()).await?;
@@ -197,7 +189,7 @@ async fn delete_unplaced(
     Extension(by): Extension<Caller>,
     uri: Uri,
 ) -> Result<Json<ResolvedEntry>, ApiError> {
-    dismiss_unplaced(&api, &by, number_in(&uri)?).await.map(Json)
+    resolve_unplaced(&api, &by, number_in(&uri)?, Resolution::Dismiss).await.map(Json)
 }
 
 async fn delete_damaged(

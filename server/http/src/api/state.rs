@@ -6,7 +6,7 @@ use std::sync::Arc;
 use axum::http::HeaderValue;
 use ipnet::IpNet;
 use knot_domain::accounts::{Access, Accounts, Caller};
-use knot_domain::documents::DocumentWriter;
+use knot_domain::documents::{DocumentWriter, Indexes};
 use knot_domain::spaces::Spaces;
 use knot_engine::Wall;
 use knot_node::handle::{Handle, Stopped};
@@ -17,7 +17,6 @@ use tokio::time::Instant;
 
 use super::limits::{BULK_ANSWER_BYTES_MAX, LARGE_UPLOADS_MAX, Limits};
 use super::reload::Reload;
-use crate::indexes::Indexes;
 use crate::leaf_role::LeafRole;
 use crate::metrics::Metrics;
 use crate::trimming::Trimming;
@@ -84,7 +83,10 @@ impl Api {
     pub(super) fn new(state: ApiState, openapi: Value, leaf_role: LeafRole, indexes: Indexes) -> Self {
         let bulk_answers = Arc::new(Semaphore::new(BULK_ANSWER_BYTES_MAX));
         let large_uploads = Arc::new(Semaphore::new(LARGE_UPLOADS_MAX));
-        let (token, documents) = (blake3::hash(state.token.as_bytes()), state.accounts.documents().clone());
+        let (token, mut documents) = (blake3::hash(state.token.as_bytes()), state.accounts.documents().clone());
+        if let Ok(uplink) = leaf_role.uplink() {
+            documents = documents.on_leaf(uplink.clone(), state.stopping.clone());
+        }
         let run_id = super::causal::run_id(&token, &state.name, (state.wall)());
         Self { token, run_id, documents, openapi, leaf_role, indexes, bulk_answers, large_uploads, state }
     }

@@ -15,6 +15,9 @@ use axum::extract::State;
 use axum::http::{HeaderMap, Uri};
 use axum::response::{IntoResponse, Redirect, Response};
 use knot_domain::accounts::{Access, OWN_COLLECTIONS, Permission};
+use knot_domain::documents::error::DocumentError;
+use knot_domain::documents::list::{self, VisibleCollection};
+use knot_domain::documents::write::WriteOptions;
 use knot_engine::documents::{COLLECTION_BYTES_MAX, DocumentId, Edit, Scope, is_label};
 use knot_engine::{EditRequest, EtagMatch, Precondition};
 
@@ -24,7 +27,7 @@ use super::form::Fields;
 use super::page::{PageError, Problem, Shell, show, show_as};
 use super::route::{Page, get, page};
 use crate::api::error::ApiError;
-use crate::api::grants::{self, VisibleCollection};
+use crate::api::grants;
 use crate::api::operation::Needs;
 use crate::api::path::encode;
 use crate::api::state::Shared;
@@ -89,8 +92,8 @@ async fn collections(
     Extension(shell): Extension<Shell>,
     Extension(access): Extension<Access>,
 ) -> Result<Response, PageError> {
-    let global = grants::collections(&api.handle, &access, &Scope::Global).await?;
-    let zone = grants::collections(&api.handle, &access, &scope_of(&api, "zone")?).await?;
+    let global = list::collections(&api.handle, &access, &Scope::Global).await?;
+    let zone = list::collections(&api.handle, &access, &scope_of(&api, "zone")?).await?;
     let sizes = api.handle.collection_sizes(SIZES_TIMEOUT).await?;
     let size = |at: &str, name: &str| sizes.bytes(&scope_of(&api, at).ok()?, name).map(format_bytes);
     let conflicts = |at: &str, name: &str| {
@@ -208,13 +211,12 @@ async fn put_new(api: &Shared, access: &Access, form: &DocumentForm) -> Result<(
         return Err(refuse(grants::refusal(access)));
     }
     let id = DocumentId::new(scope, &form.collection, &form.key).map_err(|error| refuse(error.into()))?;
-    api.leaf_role.ensure_document(&id, true).await.map_err(|error| refuse(error.into()))?;
     let value = save::parse(&form.text)?;
     let precondition = Precondition { if_none_match: Some(EtagMatch::Any), ..Precondition::default() };
     let request = EditRequest { precondition, ..EditRequest::new(id, Edit::Put(value)) };
-    match api.documents.edit_as(access.caller(), request).await.map_err(|error| refuse(error.into()))? {
+    match api.documents.write(access, request, WriteOptions::default()).await {
         Ok(_) => Ok(()),
-        Err(knot_engine::EditError::Precondition { .. }) => Err(Problem::new(
+        Err(DocumentError::Edit(knot_engine::EditError::Precondition { .. })) => Err(Problem::new(
             "A document with this key already exists.",
             "Choose another key, or edit the existing document.",
         )),

@@ -7,6 +7,7 @@ use axum::http::Uri;
 use axum::response::{Redirect, Response};
 use knot_api::leaves::{LeafStatus, RefusedPage};
 use knot_domain::accounts::{Caller, Permission, Refusal};
+use knot_domain::documents::listed::Resolution;
 use knot_domain::leaves::{Leaf, RefusedChange};
 
 use super::form::Fields;
@@ -16,7 +17,6 @@ use super::page::{LOGIN, PageError, Shell, sentence, show};
 use super::route::{Page, get, page, post};
 use crate::api::error::ApiError;
 use crate::api::leaves::{apply_refused, dismiss_refused, refused_page, resolve_all_refused, status_of, visible};
-use crate::api::recovery::Resolution;
 use crate::api::state::{Api, Shared};
 
 /// Rows on Cluster Info and the profile.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use knot_engine::documents::{Actor, AutomergeDocument, CHANGE_DEPS_MAX, Document, DocumentId, Scope};
+use knot_engine::documents::{Actor, AutomergeDocument, CHANGE_DEPS_MAX, DocumentId, Scope};
 use knot_engine::membership::Status;
 use knot_engine::transfer::{Export, Holding, Rejection, Scan, StoredDocument, Transfer};
 use knot_engine::{ChangeHash, Etag, NodeId};
@@ -16,6 +16,7 @@ use tokio::time::Instant;
 
 use crate::accounts::{Access, Caller, Coverage, TOKENS};
 use crate::documents::DocumentWriter;
+use crate::documents::write::check_right;
 use crate::leaves::selection::{Selection, Share};
 use crate::leaves::wire::{Creation, LastPush, Pull, Pulled, Pushed, Response, WINDOW_BYTES, bytes_of};
 
@@ -71,7 +72,7 @@ impl Requester {
     }
 
     fn may_edit(&self, id: &DocumentId) -> bool {
-        self.may_read(id) && self.access.may_edit(id)
+        self.may_read(id) && check_right(&self.access, id).is_ok()
     }
 }
 
@@ -199,21 +200,8 @@ impl Documents {
         changes: Vec<Bytes>,
         verdict: Pushed,
     ) -> Result<Pushed, Stopped> {
-        let (handle, id) = (&self.handle, before.id.clone());
-        if !matches!(verdict, Pushed::Stored(1..)) {
-            return Ok(verdict);
-        }
-        // The history cannot name the user for these, so the audit log does.
-        let is_anonymous = changes.iter().any(|change| AutomergeDocument::editor(change).is_none());
-        if !handle.transfer(id.clone(), Transfer::FromLeaf(changes)).await? {
-            return Ok(Pushed::Retry);
-        }
-        let after = handle.summary(id).await?;
-        if let Some(after) = after.filter(|after| (after.deleted || is_anonymous) && Some(after.etag) != before.etag())
-        {
-            self.writer.audit_edit(by, &before.id, after.deleted).await;
-        }
-        Ok(verdict)
+        let must_retry = matches!(verdict, Pushed::Stored(1..)) && !self.writer.accept(by, &before, changes).await?;
+        Ok(if must_retry { Pushed::Retry } else { verdict })
     }
 
     /// Maps items on a storage thread, until `work` returns `None` or the slice ends.

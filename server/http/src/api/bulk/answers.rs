@@ -9,13 +9,13 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
-use futures_util::future::BoxFuture;
 use futures_util::stream;
 use knot_api::bulk::{BulkQuery, BulkSummary, JSON_LINES, RecordResult};
+use knot_domain::documents::error::DocumentError;
+use knot_domain::documents::write::{Outcomes, Written};
 use knot_engine::documents::DocumentId;
 use knot_engine::{EditError, Edited};
 use knot_formats::import::{Counts, Problem};
-use knot_node::handle::GroupOutcomes;
 use serde::Serialize;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
@@ -23,22 +23,14 @@ use crate::api::error::{ApiError, RequestError};
 
 pub(super) struct Group {
     pub(super) lines: Vec<Line>,
-    /// One for each line that has an edit.
-    pub(super) outcomes: BoxFuture<'static, GroupOutcomes>,
+    /// One for each line that names a document.
+    pub(super) outcomes: Outcomes,
 }
 
 pub(super) struct Line {
     pub(super) number: u64,
     pub(super) document: Result<DocumentId, Problem>,
     pub(super) is_delete: bool,
-    /// The document is outside the caller's grants.
-    pub(super) is_forbidden: bool,
-}
-
-impl Line {
-    pub(super) fn has_edit(&self) -> bool {
-        self.document.is_ok() && !self.is_forbidden
-    }
 }
 
 pub(super) struct Answers {
@@ -139,15 +131,14 @@ impl Answers {
     }
 
     /// Leaves out the key, which only a written line needs.
-    fn answer(&mut self, line: &Line, outcomes: &mut impl Iterator<Item = Result<Edited, EditError>>) -> RecordResult {
+    fn answer(
+        &mut self,
+        line: &Line,
+        outcomes: &mut impl Iterator<Item = Result<Written, DocumentError>>,
+    ) -> RecordResult {
         let (counts, mut answer) = (&mut self.counts, RecordResult::default());
         (answer.line, answer.index, answer.status) = (line.number, counts.total(), 200);
-        let outcome = |_| {
-            if line.is_forbidden {
-                return Err(ApiError::NotGranted);
-            }
-            outcomes.next().expect("each edit has an outcome").map_err(ApiError::Edit)
-        };
+        let outcome = |_| outcomes.next().expect("each edit has an outcome").map_err(ApiError::from);
         match line.document.as_ref().map(outcome) {
             Err(Problem { error, hint }) => {
                 (answer.status, answer.error, answer.hint) = (400, Some(error.to_string()), Some(hint.to_string()));
@@ -162,7 +153,7 @@ impl Answers {
                 let (status, error, hint) = error.parts();
                 (answer.status, answer.error, answer.hint) = (status.as_u16(), Some(error.into()), Some(hint.into()));
             }
-            Ok(Ok(edited)) => {
+            Ok(Ok(Written { edited, .. })) => {
                 match edited {
                     Edited { changed: false, .. } => counts.unchanged += 1,
                     _ if line.is_delete => counts.deleted += 1,
@@ -190,8 +181,11 @@ impl Answers {
     }
 }
 
-fn affects_all(error: &EditError) -> bool {
-    matches!(error, EditError::DiskFull | EditError::Busy | EditError::StorageFailed | EditError::Left)
+fn affects_all(error: &DocumentError) -> bool {
+    matches!(
+        error,
+        DocumentError::Edit(EditError::DiskFull | EditError::Busy | EditError::StorageFailed | EditError::Left)
+    )
 }
 
 fn write_line(chunk: &mut Vec<u8>, line: &impl Serialize) {

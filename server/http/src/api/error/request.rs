@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use axum::http::StatusCode;
+use knot_domain::documents::search::SyntaxError;
 use knot_formats::import::Problem;
 use knot_formats::json::JsonError;
 
 use super::{ApiError, ErrorParts, PATCH_TYPES, parts};
 use crate::api::limits::{HEADER_BYTES_MAX, HEADERS_MAX, URI_BYTES_MAX};
-use crate::search::SyntaxError;
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum RequestError {

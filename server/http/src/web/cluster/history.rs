@@ -8,9 +8,10 @@ use axum::extract::{Path, State};
 use axum::response::{Redirect, Response};
 use knot_api::recovery::{DamagedEntry, EntryPage, UnplacedEntry, UnplacedValue};
 use knot_domain::accounts::Caller;
+use knot_domain::documents::listed::Resolution;
 
 use crate::api::error::ApiError;
-use crate::api::recovery::{self, Resolution};
+use crate::api::recovery;
 use crate::api::state::Shared;
 use crate::trimming::{Awaited, Trimming};
 use crate::web::moment::{Moment, format_duration};
@@ -68,7 +69,7 @@ pub(super) async fn dismiss_unplaced(
     Extension(by): Extension<Caller>,
     Path(number): Path<String>,
 ) -> Result<Redirect, PageError> {
-    recovery::dismiss_unplaced(&api, &by, &number).await?;
+    recovery::resolve_unplaced(&api, &by, &number, Resolution::Dismiss).await?;
     Ok(Redirect::to(DISMISSED))
 }
 
@@ -77,7 +78,7 @@ pub(super) async fn apply_unplaced(
     Extension(by): Extension<Caller>,
     Path(number): Path<String>,
 ) -> Result<Redirect, PageError> {
-    recovery::apply_unplaced(&api, &by, &number).await?;
+    recovery::resolve_unplaced(&api, &by, &number, Resolution::Apply).await?;
     Ok(Redirect::to("/cluster-info?done=unplaced-applied"))
 }
 

@@ -6,7 +6,7 @@ use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::{IntoResponse, Redirect, Response};
-use knot_domain::accounts::{Access, Caller};
+use knot_domain::accounts::Access;
 use knot_engine::documents::{Conflict, DocumentId, Edit};
 use knot_engine::{DocumentView, HistoryEntry, NodeId, ReadError, Summary};
 use knot_formats::three_way::{Dispute as Disputed, Merged, merge, whole};
@@ -150,7 +150,7 @@ impl Document {
     ) -> Result<Self, ApiError> {
         ensure_readable(access, &collection, &key)?;
         let id = DocumentId::new(scope_of(api, &scope)?, &collection, &key)?;
-        api.leaf_role.ensure_document(&id, false).await?;
+        api.documents.holdings().ensure_document(&id, false).await?;
         let Current { read, summary, history, earlier, start, base } = Current::of(api, &id, shown_before).await?;
         let names = api.handle.query(|engine, _| {
             engine.members().map(|member| (member.record.node, member.record.name.clone())).collect::<Vec<_>>()
@@ -279,7 +279,7 @@ pub(super) async fn change(
     if !access.writable().contains(&collection, &key) {
         return Err(grants::refusal(&access).into());
     }
-    let by = access.caller();
+    let by = &access;
     let id = DocumentId::new(scope_of(&api, &scope)?, &collection, &key).map_err(ApiError::from)?;
     let changed = match fields.get("action") {
         _ if fields.is_resumed() => Err(Refused::from(Problem::resumed())),
@@ -332,7 +332,7 @@ async fn decided(api: &Shared, id: &DocumentId, fields: &Fields) -> Vec<Choice> 
 }
 
 /// Resolves a conflict with the chosen value.
-async fn pick(api: &Shared, by: &Caller, id: &DocumentId, fields: &Fields) -> Result<(), Refused> {
+async fn pick(api: &Shared, by: &Access, id: &DocumentId, fields: &Fields) -> Result<(), Refused> {
     let view = api.handle.read(id.clone(), true).await??;
     let number = |name: &str| fields.get(name).parse::<usize>().ok();
     // The conflicts of removed elements share a pointer.

@@ -1,7 +1,9 @@
 //! Saves editor input, merging concurrent changes, and restores earlier versions.
 
 use axum::http::StatusCode;
-use knot_domain::accounts::Caller;
+use knot_domain::accounts::Access;
+use knot_domain::documents::error::DocumentError;
+use knot_domain::documents::write::WriteOptions;
 use knot_engine::documents::{DocumentId, Edit};
 use knot_engine::{EditError, EditRequest, Etag, EtagMatch, Precondition, ReadError};
 use knot_formats::json;
@@ -39,7 +41,7 @@ macro_rules! from_errors {
         })+
     };
 }
-from_errors!(EditError, ReadError, knot_node::handle::Stopped, ApiError);
+from_errors!(DocumentError, ReadError, knot_node::handle::Stopped, ApiError);
 
 pub(super) fn parse(text: &str) -> Result<Value, Problem> {
     json::parse(text).map_err(|error| {
@@ -49,7 +51,7 @@ pub(super) fn parse(text: &str) -> Result<Value, Problem> {
 }
 
 /// Returns the flash message key.
-pub(super) async fn save(api: &Shared, by: &Caller, id: &DocumentId, fields: &Fields) -> Result<&'static str, Refused> {
+pub(super) async fn save(api: &Shared, by: &Access, id: &DocumentId, fields: &Fields) -> Result<&'static str, Refused> {
     let mut typed = parse(fields.get("text"))?;
     let base = version(api, id, fields.get("base")).await;
     let theirs = fields.below(CHOICE).into_iter().filter(|(_, choice)| *choice == "theirs");
@@ -66,7 +68,7 @@ pub(super) async fn save(api: &Shared, by: &Caller, id: &DocumentId, fields: &Fi
     }
     match try_edit(api, by, id, Edit::Put(typed.clone()), fields.get("etag")).await {
         Ok(_) => return Ok("document-saved"),
-        Err(EditError::Precondition { .. }) => {}
+        Err(DocumentError::Edit(EditError::Precondition { .. })) => {}
         Err(error) => return Err(error.into()),
     }
     for _ in 0..MERGES_MAX {
@@ -81,7 +83,7 @@ pub(super) async fn save(api: &Shared, by: &Caller, id: &DocumentId, fields: &Fi
         };
         match try_edit(api, by, id, Edit::Put(merged.value), &now.summary.etag.to_string()).await {
             Ok(_) => return Ok("document-merged"),
-            Err(EditError::Precondition { .. }) => {}
+            Err(DocumentError::Edit(EditError::Precondition { .. })) => {}
             Err(error) => return Err(error.into()),
         }
     }
@@ -89,7 +91,7 @@ pub(super) async fn save(api: &Shared, by: &Caller, id: &DocumentId, fields: &Fi
 }
 
 /// Writes an earlier version as a new change, unless the document has changed since the page opened.
-pub(super) async fn restore(api: &Shared, by: &Caller, id: &DocumentId, fields: &Fields) -> Result<(), Refused> {
+pub(super) async fn restore(api: &Shared, by: &Access, id: &DocumentId, fields: &Fields) -> Result<(), Refused> {
     let heads = heads(api, id, fields.get("version")).await?;
     let version = api.handle.version(id.clone(), heads).await??;
     if version.deleted {
@@ -109,7 +111,7 @@ pub(super) async fn restore(api: &Shared, by: &Caller, id: &DocumentId, fields: 
 /// Recreates a document only if the editor opened after the deletion.
 async fn create_again(
     api: &Shared,
-    by: &Caller,
+    by: &Access,
     id: &DocumentId,
     typed: Value,
     (deleted, opened): (Etag, &str),
@@ -124,7 +126,7 @@ async fn create_again(
     }
     let precondition = Precondition { if_none_match: Some(EtagMatch::Any), ..Precondition::default() };
     let request = EditRequest { precondition, ..EditRequest::new(id.clone(), Edit::Put(typed)) };
-    api.documents.edit_as(by, request).await??;
+    api.documents.write(by, request, WriteOptions::default()).await?;
     Ok("document-saved")
 }
 
@@ -134,18 +136,17 @@ pub(super) async fn version(api: &Shared, id: &DocumentId, base: &str) -> Option
     (!view.deleted).then_some(view.value)
 }
 
-async fn try_edit(api: &Shared, by: &Caller, id: &DocumentId, edit: Edit, etag: &str) -> Result<Etag, EditError> {
+async fn try_edit(api: &Shared, by: &Access, id: &DocumentId, edit: Edit, etag: &str) -> Result<Etag, DocumentError> {
     let expected: Etag = etag.parse().map_err(|_| EditError::Precondition { current: None })?;
     let precondition = Precondition { if_match: Some(EtagMatch::OneOf(vec![expected])), ..Precondition::default() };
     let request = EditRequest { precondition, ..EditRequest::new(id.clone(), edit) };
-    let edited = api.documents.edit_as(by, request).await.map_err(|_| EditError::Left)?;
-    edited.map(|edited| edited.etag)
+    Ok(api.documents.write(by, request, WriteOptions::default()).await?.edited.etag)
 }
 
 /// Edits only if `etag` still matches.
-pub(super) async fn edit(api: &Shared, by: &Caller, id: &DocumentId, edit: Edit, etag: &str) -> Result<Etag, Refused> {
+pub(super) async fn edit(api: &Shared, by: &Access, id: &DocumentId, edit: Edit, etag: &str) -> Result<Etag, Refused> {
     match try_edit(api, by, id, edit, etag).await {
-        Err(EditError::Precondition { .. }) => Err(changed().into()),
+        Err(DocumentError::Edit(EditError::Precondition { .. })) => Err(changed().into()),
         outcome => Ok(outcome?),
     }
 }

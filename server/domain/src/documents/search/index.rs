@@ -33,7 +33,7 @@ const LONG_ARRAY: u8 = 10;
 
 /// A field that can be indexed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct IndexedField {
+pub struct IndexedField {
     name: String,
     path: FieldPath,
 }
@@ -70,7 +70,7 @@ struct Requirement {
 }
 
 impl IndexedField {
-    pub(crate) fn parse(text: &str) -> Result<Self, SyntaxError> {
+    pub fn parse(text: &str) -> Result<Self, SyntaxError> {
         let mut scanner = Scanner::new("indexes", text);
         let path = scanner.path(|_| false)?;
         scanner.end("give each field its own index")?;

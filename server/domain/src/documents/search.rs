@@ -21,7 +21,8 @@ mod syntax;
 mod tests;
 
 pub(crate) use self::filter::Filter;
-pub(crate) use self::index::{Candidates, Index, IndexedField};
+pub use self::index::IndexedField;
+pub(crate) use self::index::{Candidates, Index};
 pub(crate) use self::order::{SortKey, SortOrder};
 pub(crate) use self::projection::Projection;
-pub(crate) use self::syntax::SyntaxError;
+pub use self::syntax::SyntaxError;

@@ -3,11 +3,11 @@
 use std::cmp::Ordering;
 use std::mem;
 
-use knot_domain::nearest::nearest;
 use serde_json::Value;
 
 use super::scalar::Scalar;
 use super::syntax::{FieldPath, Scanner, SyntaxError};
+use crate::nearest::nearest;
 
 /// Bounds the work for one document.
 const CONDITIONS_MAX: usize = 16;

@@ -14,13 +14,13 @@ const NOT_IN_NAMES: &str = "\"()[]=<>!*";
 
 /// A mistake in a parameter.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct SyntaxError {
+pub struct SyntaxError {
     parameter: &'static str,
     text: String,
     /// Counts from 1.
     character: usize,
     problem: String,
-    pub(crate) hint: &'static str,
+    pub hint: &'static str,
 }
 
 impl fmt::Display for SyntaxError {

@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 
 use futures_util::{StreamExt, stream};
 use knot_api::ExactValue;
-use knot_engine::documents::{Actor, AutomergeDocument, Document, DocumentId, Edit, Ttl};
+use knot_engine::documents::{Actor, AutomergeDocument, Document, DocumentId, Edit, Ttl, apply_merge_patch};
 use knot_engine::{DocumentView, EditError, EditRequest, Edited, Etag, ReadError, Wall};
+use knot_formats::size::check_document;
 use knot_node::handle::{GroupOutcomes, Handle};
 use serde_json::Value;
 
-use crate::api::large;
+use super::large;
 
 const READS_MAX: usize = 16;
 const REMEMBERED_BYTES_MAX: usize = 32 << 20;
@@ -18,8 +19,8 @@ const ENTRY_BYTES: usize = 128;
 const NO_ETAG: Etag = Etag([0; 16]);
 
 /// The documents as the earlier records of a request would leave them.
-#[derive(Default)]
-pub(super) struct DryRun {
+#[derive(Debug, Default)]
+pub struct DryRun {
     /// JSON text, which is smaller than a tree. `None` is deleted.
     written: BTreeMap<DocumentId, Option<String>>,
     bytes: usize,
@@ -55,7 +56,7 @@ impl DryRun {
         Ok(outcomes)
     }
 
-    pub(super) fn warning(&self) -> Option<String> {
+    pub fn warning(&self) -> Option<String> {
         let mebibytes = REMEMBERED_BYTES_MAX >> 20;
         self.is_full.then(|| format!("the dry run remembers {mebibytes} MiB of documents: beyond that, it may miscount records that repeat a key"))
     }
@@ -107,11 +108,10 @@ fn apply(request: &EditRequest, before: &State, continues: bool) -> Result<Edite
     if request.precondition.if_none_match.is_some() && held.is_some() && !continues {
         return Err(EditError::Precondition { current: Some(NO_ETAG) });
     }
-    let is_large = matches!(&request.edit, Edit::Put(value) | Edit::MergePatch(value) if large::is_large(value));
-    let changed = if is_large || held.is_some_and(large::is_large) {
+    let changed = if large::is_large_edit(&request.edit) || held.is_some_and(large::is_large) {
         let after = outcome(&request.edit, before);
         let changed = after.as_ref() != held;
-        after.filter(|_| changed).as_ref().map(knot_formats::size::check_document).transpose()?;
+        after.filter(|_| changed).as_ref().map(check_document).transpose()?;
         changed
     } else {
         let (mut scratch, actor) = (AutomergeDocument::new(&request.document), Actor(vec![0; 24].into()));
@@ -129,7 +129,7 @@ fn outcome(edit: &Edit, before: &State) -> Option<Value> {
         Edit::Put(value) => Some(value.clone()),
         Edit::MergePatch(patch) => {
             let mut value = if let State::Live(value) = before { value.clone() } else { Value::Null };
-            large::merge(&mut value, patch);
+            apply_merge_patch(&mut value, patch);
             Some(value)
         }
         Edit::JsonPatch(_) | Edit::Increment { .. } | Edit::Delete => None,

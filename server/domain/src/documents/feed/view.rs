@@ -4,7 +4,8 @@
 //! documents, and under a narrower one it holds too many. Event ids therefore carry a tag of the view.
 
 use knot_api::changes::ChangesQuery;
-use knot_domain::accounts::{Access, Coverage};
+
+use crate::accounts::{Access, Coverage};
 
 /// A hash of a view. A view of everything that the query asks for has none.
 pub(super) type Tag = Option<u64>;

@@ -13,18 +13,15 @@ mod plan;
 
 use std::collections::BTreeMap;
 
-use knot_engine::documents::{DocumentId, Edit, EditRefused, IDEMPOTENCY_KEYS_KEPT, IdempotencyKey};
+use knot_engine::documents::{DocumentId, Edit, EditRefused, IDEMPOTENCY_KEYS_KEPT, IdempotencyKey, apply_merge_patch};
 use knot_engine::{
     DocumentView, EditError, EditOptions, EditRequest, Edited, Etag, EtagMatch, HistoryEntry, Precondition, ReadError,
 };
 use knot_formats::size::check_document;
 use knot_node::handle::{Handle, ServerEngine, Stopped};
-use serde_json::{Map, Value, json};
-use tokio::sync::OwnedSemaphorePermit;
+use serde_json::{Value, json};
 
 use self::plan::{Plan, fits_one_step};
-use super::error::ApiError;
-use super::state::Api;
 
 /// Plans for a document that other writers keep changing.
 const ATTEMPTS_MAX: usize = 8;
@@ -64,8 +61,12 @@ pub(super) async fn write(
 }
 
 /// Whether writing the value may take several changes.
-pub(super) fn is_large(value: &Value) -> bool {
+pub fn is_large(value: &Value) -> bool {
     !fits_one_step(value)
+}
+
+pub(super) fn is_large_edit(edit: &Edit) -> bool {
+    matches!(edit, Edit::Put(value) | Edit::MergePatch(value) if is_large(value))
 }
 
 /// Whether a request that spares existing documents continues the creation of the stored one.
@@ -127,33 +128,6 @@ fn creation_key(target: &Value, mut deletes: Vec<String>) -> IdempotencyKey {
     IdempotencyKey::shared(format!("{} {target}", deletes.join(",")).as_bytes())
 }
 
-/// RFC 7396.
-pub(super) fn merge(target: &mut Value, patch: &Value) {
-    let Value::Object(changes) = patch else { return patch.clone_into(target) };
-    let fields = fields_of(target);
-    for (name, change) in changes {
-        if change.is_null() {
-            fields.remove(name);
-        } else {
-            merge(fields.entry(name).or_insert(Value::Null), change);
-        }
-    }
-}
-
-/// Replaces any other value with an empty object first.
-pub(super) fn fields_of(value: &mut Value) -> &mut Map<String, Value> {
-    if !value.is_object() {
-        *value = Value::Object(Map::new());
-    }
-    value.as_object_mut().expect("it is an object")
-}
-
-/// Waits for the right to hold the JSON text of one large document in memory.
-pub(super) async fn upload_permit(api: &Api) -> Result<OwnedSemaphorePermit, ApiError> {
-    let permit = tokio::time::timeout(api.limits.body_timeout, api.large_uploads.clone().acquire_owned()).await;
-    permit.ok().and_then(Result::ok).ok_or(ApiError::NotReady("too many large documents are being uploaded"))
-}
-
 /// Checks the request against the stored document. Returns that document, and the valid value to give it.
 fn resolve(
     request: &EditRequest,
@@ -168,10 +142,10 @@ fn resolve(
         (Err(_), _) => return Err(EditError::Unreadable),
     };
     let (etag, held) = current.as_ref().map(|view| (view.summary.etag, &view.value)).unzip();
-    let matches = |wanted: &EtagMatch| etag.is_some_and(|etag| super::etag::matches(wanted, etag));
+    let holds = |wanted: &EtagMatch| etag.is_some_and(|etag| matches(wanted, etag));
     let Precondition { if_match, if_none_match } = &request.precondition;
-    if if_match.as_ref().is_some_and(|wanted| !matches(wanted))
-        || if_none_match.as_ref().is_some_and(matches) && !may_continue
+    if if_match.as_ref().is_some_and(|wanted| !holds(wanted))
+        || if_none_match.as_ref().is_some_and(holds) && !may_continue
     {
         return Err(EditError::Precondition { current: etag });
     }
@@ -179,7 +153,7 @@ fn resolve(
         Edit::Put(value) => value.clone(),
         Edit::MergePatch(patch) => {
             let mut target = held.cloned().unwrap_or_default();
-            merge(&mut target, patch);
+            apply_merge_patch(&mut target, patch);
             target
         }
         Edit::JsonPatch(_) | Edit::Increment { .. } | Edit::Delete => return Err(EditRefused::TooLarge.into()),
@@ -274,6 +248,14 @@ impl Steps<'_> {
                 outcome => return Ok(outcome),
             }
         }
+    }
+}
+
+/// Whether the etag of an existing document meets a condition.
+pub fn matches(tags: &EtagMatch, etag: Etag) -> bool {
+    match tags {
+        EtagMatch::Any => true,
+        EtagMatch::OneOf(tags) => tags.contains(&etag),
     }
 }
 

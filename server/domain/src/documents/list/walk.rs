@@ -6,15 +6,15 @@ use std::collections::{BTreeSet, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use axum::body::Bytes;
+use bytes::Bytes;
 use knot_api::documents::FieldConflict;
 use knot_engine::documents::{DocumentId, Scope};
 use knot_engine::{Etag, ReadError, Summary, Wall};
 use knot_node::handle::{DocumentJson, Handle, ServerEngine, Stopped};
 use tokio::task::JoinSet;
 
-use crate::api::conflicts;
-use crate::api::error::ApiError;
+use crate::documents::conflicts;
+use crate::documents::error::DocumentError;
 
 /// Damaged entries scanned per page.
 const DAMAGED_MAX: usize = 1_000;
@@ -159,7 +159,7 @@ impl Walk {
     }
 
     /// After an error, the same document is still next.
-    pub(super) async fn next(&mut self) -> Result<Option<(DocumentId, Visited)>, ApiError> {
+    pub(super) async fn next(&mut self) -> Result<Option<(DocumentId, Visited)>, DocumentError> {
         if self.left.is_empty() && self.has_more_names {
             let (range, after, limit) = (self.range.clone(), self.after.clone(), self.names_max + 1);
             let names = self.handle.query(move |engine, _| range.names(engine, after.as_deref(), limit)).await?;
@@ -180,7 +180,7 @@ impl Walk {
         self.left = names.into();
     }
 
-    async fn read_first(&mut self) -> Result<Visited, ApiError> {
+    async fn read_first(&mut self) -> Result<Visited, DocumentError> {
         if self.stored.is_empty() {
             let _permit = self.handle.value_permit().await?;
             self.stored = self.handle.stored_json(self.left.iter().map(summary_id)).await?;
@@ -230,7 +230,7 @@ impl Walk {
 }
 
 /// A closure in its place would keep the future that holds it from being `Send`.
-pub(in crate::api) fn summary_id(summary: &Summary) -> &DocumentId {
+pub(in crate::documents) fn summary_id(summary: &Summary) -> &DocumentId {
     &summary.id
 }
 

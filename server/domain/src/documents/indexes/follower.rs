@@ -8,7 +8,6 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockWriteGuard};
 use std::time::Duration;
 
 use knot_api::ExactValue;
-use knot_domain::collections::{COLLECTION_SETTINGS, Collections};
 use knot_engine::documents::{DocumentId, Scope};
 use knot_engine::{ReadError, Summary};
 use knot_node::handle::{ChangeStream, Handle, Stopped};
@@ -18,7 +17,8 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::sleep;
 
 use super::{Built, IndexState, Place};
-use crate::search::{Index, IndexedField};
+use crate::collections::{COLLECTION_SETTINGS, Collections};
+use crate::documents::search::{Index, IndexedField};
 
 /// The estimated memory of all indexes together.
 const BYTES_MAX: usize = 2 << 30;

@@ -6,8 +6,8 @@ use knot_node::handle::Handle;
 
 use super::walk::{Omitted, Visited, Walk};
 use super::{Budget, Listing, NAMES_AT_ONCE, write_entry};
-use crate::api::error::{ApiError, RequestError};
-use crate::search::{SortKey, SortOrder};
+use crate::documents::error::DocumentError;
+use crate::documents::search::{SortKey, SortOrder};
 
 const SCAN_BUDGET: Budget = Budget { documents: 1_000_000, bytes: 1 << 30 };
 /// An ordered page is in memory as a whole. Soft limit: the last document may exceed it.
@@ -66,7 +66,7 @@ pub(super) async fn scan(
     handle: &Handle,
     listing: &Listing,
     mut ranking: Option<&mut Ranking<'_>>,
-) -> Result<Scanned, ApiError> {
+) -> Result<Scanned, DocumentError> {
     let (range, with_values) = (listing.range.clone(), listing.is_selective() || ranking.is_some());
     if !with_values && range.prefix.is_empty() && range.keys.is_empty() {
         let of = range.clone();
@@ -84,7 +84,7 @@ pub(super) async fn scan(
     while let Some((id, visited)) = walk.next().await? {
         if budget.is_spent() {
             let Budget { documents, bytes } = SCAN_BUDGET;
-            return Err(RequestError::ScanTooLarge { documents, bytes }.into());
+            return Err(DocumentError::ScanTooLarge { documents, bytes });
         }
         budget.spend(&visited);
         match visited {

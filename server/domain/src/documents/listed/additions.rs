@@ -3,35 +3,36 @@
 //! The entry shows the leaf's total and its whole array. Writing those would erase what others have added since. So
 //! applying takes two steps: it writes the other fields, and then adds again what the leaf had added.
 
-use knot_domain::accounts::Caller;
-use knot_domain::leaves::RefusedChange;
-use knot_engine::documents::{Actor, AutomergeDocument, CHANGE_BYTES_MAX, DocumentId, Edit, IdempotencyKey};
+use knot_engine::documents::{Actor, AutomergeDocument, CHANGE_BYTES_MAX, DocumentId, Edit, IdempotencyKey, Ttl};
 use knot_engine::transfer::{Additions, Scan};
 use knot_engine::{EditError, EditRequest};
 use knot_formats::pointer::unescape;
+use knot_node::handle::Handle;
 use serde_json::{Value, json};
 
-use crate::api::error::ApiError;
-use crate::api::state::Api;
+use crate::accounts::Access;
+use crate::documents::DocumentWriter;
+use crate::documents::error::DocumentError;
+use crate::documents::write::{Deadline, Mode, WriteOptions};
 
 /// Of the elements in one change, as JSON. A change spends more on small values than JSON does.
 const APPEND_BYTES_MAX: usize = CHANGE_BYTES_MAX / 32;
 
 /// The cluster may have stored a push whose confirmation never reached the leaf.
 pub(super) async fn ensure_absent(
-    api: &Api,
+    handle: &Handle,
     id: &DocumentId,
     additions: &Additions,
     is_certain: bool,
-) -> Result<(), ApiError> {
+) -> Result<(), DocumentError> {
     let (id, (actor, first)) = (id.clone(), additions.first.clone());
-    let stored = api.handle.stored(id).await?;
+    let stored = handle.stored(id).await?;
     if !is_certain && stored.is_live() {
-        return Err(ApiError::PartlyStored);
+        return Err(DocumentError::PartlyStored);
     }
     let latest = move |scan: Scan<'_>| stored.greatest_seq::<AutomergeDocument>(scan, &Actor(actor.into()));
-    let latest = api.handle.with_scan(latest).await?.ok_or(EditError::Busy)?;
-    if latest < first { Ok(()) } else { Err(ApiError::PartlyStored) }
+    let latest = handle.with_scan(latest).await?.ok_or(EditError::Busy)?;
+    if latest < first { Ok(()) } else { Err(DocumentError::PartlyStored) }
 }
 
 /// `patched` is `current` with the entry's values. Each field with an addition gets the value to add to: the current
@@ -57,18 +58,24 @@ pub(super) fn leave_out(patched: &mut Value, current: &Value, additions: &Additi
 }
 
 pub(super) async fn write(
-    api: &Api,
-    by: &Caller,
+    writer: &DocumentWriter,
+    by: &Access,
     id: &DocumentId,
-    change: &RefusedChange,
+    number: u64,
     additions: &Additions,
-) -> Result<(), ApiError> {
+) -> Result<(), DocumentError> {
     let amounts = additions.amounts.iter().filter(|(_, by)| **by != 0);
     let increments = amounts.map(|(pointer, by)| Edit::Increment { pointer: pointer.clone(), by: *by });
     let appends = additions.elements.iter().flat_map(|(pointer, elements)| appends(pointer, elements));
     for (index, edit) in increments.chain(appends).collect::<Vec<_>>().into_iter().enumerate() {
-        let key = IdempotencyKey::new(json!(["refused", change.number, additions.first, index]).to_string().as_bytes());
-        api.handle.edit_once(by.editor(), EditRequest::new(id.clone(), edit), key).await??;
+        let key = IdempotencyKey::new(json!(["refused", number, additions.first, index]).to_string().as_bytes());
+        let options = WriteOptions {
+            mode: Mode::AnySize,
+            deadline: Deadline::Given(Ttl::Keep),
+            key: Some(key),
+            recreates: false,
+        };
+        writer.write(by, EditRequest::new(id.clone(), edit), options).await?;
     }
     Ok(())
 }

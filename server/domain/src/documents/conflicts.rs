@@ -5,7 +5,7 @@ use knot_engine::ReadError;
 use knot_engine::documents::{Conflict, DocumentId};
 use knot_node::handle::{DocumentJson, Handle, Stopped};
 
-pub(super) fn field_conflict(Conflict { pointer, values }: Conflict) -> FieldConflict {
+pub fn field_conflict(Conflict { pointer, values }: Conflict) -> FieldConflict {
     FieldConflict::new(pointer, values.into_iter().map(|side| ConflictSide::new(side.node, side.value)).collect())
 }
 

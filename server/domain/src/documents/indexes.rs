@@ -9,13 +9,13 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
-use knot_domain::collections::Collections;
 use knot_engine::documents::Scope;
 use knot_node::handle::Handle;
 use tokio::sync::{mpsc, oneshot};
 
 use self::follower::Follower;
-use crate::search::{Candidates, Filter, Index};
+use crate::collections::Collections;
+use crate::documents::search::{Candidates, Filter, Index};
 
 /// A query scans if the follower is further behind, or if this many queries already wait for it.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -37,8 +37,9 @@ struct Built {
     state: IndexState,
 }
 
+#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum IndexState {
+pub enum IndexState {
     /// Holds the last key that the build has read.
     Building(Option<String>),
     Ready,
@@ -46,12 +47,13 @@ pub(crate) enum IndexState {
     TooLarge,
 }
 
+#[doc(hidden)]
 #[derive(Debug)]
-pub(crate) struct IndexStatus {
-    pub(crate) scope: Scope,
-    pub(crate) state: IndexState,
-    pub(crate) documents: usize,
-    pub(crate) bytes: usize,
+pub struct IndexStatus {
+    pub scope: Scope,
+    pub state: IndexState,
+    pub documents: usize,
+    pub bytes: usize,
 }
 
 impl Indexes {
@@ -86,7 +88,8 @@ impl Indexes {
     }
 
     /// The indexes of a collection, for each scope that this server holds.
-    pub(crate) async fn status(&self, collection: &str) -> Vec<IndexStatus> {
+    #[doc(hidden)]
+    pub async fn status(&self, collection: &str) -> Vec<IndexStatus> {
         self.caught_up().await;
         let status = |((scope, _), Built { index, state }): (&Place, &Built)| IndexStatus {
             scope: scope.clone(),
@@ -98,7 +101,8 @@ impl Indexes {
     }
 
     /// The estimated memory of all indexes.
-    pub(crate) fn bytes(&self) -> usize {
+    #[doc(hidden)]
+    pub fn bytes(&self) -> usize {
         self.read().values().map(|built| built.index.bytes()).sum()
     }
 
@@ -114,7 +118,8 @@ impl Indexes {
 }
 
 impl IndexState {
-    pub(crate) const fn name(&self) -> &'static str {
+    #[doc(hidden)]
+    pub const fn name(&self) -> &'static str {
         match self {
             Self::Building(_) => "building",
             Self::Ready => "ready",

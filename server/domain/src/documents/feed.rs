@@ -1,0 +1,607 @@
+//! The change feed as resumable server-sent events: a snapshot of documents changed after `since`, then `snapshot-end`,
+//! then live changes.
+//!
+//! A reader gets `reset` if it lags too far or its position precedes a purged tombstone. A full snapshot ignores
+//! deletes from before it began, because its reader never saw those documents.
+//!
+//! It also gets `reset` if its grants have changed what it [may see](view), while it reads or since its position.
+//!
+//! With conditions or `conflicts=true`, a change of a document that does not match becomes a `leave`, if the reader [may hold it](result).
+//!
+//! The events are produced on demand, so a slow reader holds at most one chunk, one lookup of stored values
+//! and one document.
+
+mod position;
+mod result;
+mod view;
+
+use std::collections::VecDeque;
+use std::fmt::{self, Write as _};
+use std::io::Write as _;
+use std::mem;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use knot_api::ExactValue;
+use knot_api::changes::{ChangesQuery, DocumentChange, FeedEvent, FeedProgress, FeedReset};
+use knot_engine::documents::{COLLECTION_BYTES_MAX, DocumentId, NameError, Scope, is_label};
+use knot_engine::{ReadError, Summary};
+use knot_node::handle::{
+    ChangeStream, DocumentJson, FEED_EVENTS_MAX, Handle, Interrupt, Outbox, Position, Reader, Runs, ServerEngine,
+    Stopped,
+};
+use tokio::sync::broadcast::error::{RecvError, TryRecvError};
+use tokio::sync::watch;
+
+pub use self::position::{EventId, Since};
+use self::result::HeldResult;
+use self::view::View;
+use super::conflicts;
+use super::error::DocumentError;
+use super::holdings::Holdings;
+use super::list::{end_object, summary_id};
+use crate::accounts::{Access, KeySet, Permission};
+use crate::documents::search::Filter;
+
+const PAGE: usize = 512;
+/// Live changes queue up while the values of a snapshot's last page are read, so a longer page is never the last.
+const LAST_PAGE_OF_VALUES_MAX: usize = 16;
+/// Live changes per write.
+const BATCH: usize = 256;
+/// With this many damaged documents, any snapshot counts as incomplete.
+const DAMAGED_MAX: usize = 1_000;
+const RETRY_MS: u32 = 1_000;
+/// A snapshot whose conditions match nothing would otherwise look like a dead connection.
+const SILENT_DOCUMENTS_MAX: usize = 20_000;
+const SILENT_BYTES_MAX: usize = 16 << 20;
+
+/// The reader of a feed. Its rights can change while it reads.
+pub trait Subscriber: fmt::Debug + Send + Sync {
+    /// The time by which its right expires, in Unix milliseconds.
+    fn now(&self) -> i64;
+
+    /// What it may read now, and when that right expires. `None` ends the feed.
+    fn reauthorize(&self) -> BoxFuture<'_, Option<(Access, Option<i64>)>>;
+}
+
+#[derive(Debug)]
+pub struct FeedRequest {
+    pub query: ChangesQuery,
+    /// The values of `where`.
+    pub conditions: Vec<String>,
+    pub since: Since,
+    pub subscriber: Box<dyn Subscriber>,
+    pub heartbeat: Duration,
+    /// Ends the feed.
+    pub stopping: watch::Receiver<bool>,
+}
+
+/// Starts a feed of the documents that the caller may read.
+pub async fn open(holdings: &Holdings, access: Access, request: FeedRequest) -> Result<Feed, DocumentError> {
+    let FeedRequest { ref query, since, .. } = request;
+    let filter = Filter::parse(&request.conditions)?;
+    if query.collection.as_ref().is_some_and(|name| !is_label(name, COLLECTION_BYTES_MAX)) {
+        return Err(NameError::Collection.into());
+    }
+    if !may_follow(&access, query) {
+        return Err(DocumentError::denied(&access));
+    }
+    match &query.collection {
+        Some(collection) => holdings.ensure_collection(&Scope::Global, collection, false).await?,
+        None => holdings.ensure_all().await?,
+    }
+    let (handle, own) = (holdings.handle(), holdings.handle().clone());
+    let start = handle.query(move |engine, _| (engine.me().record.node, engine.sequence(), own.runs(engine)));
+    let (node, sequence, runs) = start.await?;
+    let mut feed = Feed::new(handle.clone(), access, runs, request, filter);
+    feed.out.buffer().extend_from_slice(format!("retry: {RETRY_MS}\n\n").as_bytes());
+    match since {
+        Since::Start => (feed.began, feed.held) = (sequence, HeldResult::EMPTY),
+        Since::Now => (feed.began, feed.cursor) = (sequence, sequence),
+        Since::After(EventId { view, .. }) if view != feed.view.tag() => feed.start_over(sequence, OTHER_VIEW),
+        Since::After(EventId { position, within, .. }) if feed.runs.holds(position, sequence) => {
+            (feed.began, feed.cursor) = (position.sequence, within.unwrap_or(position.sequence));
+        }
+        Since::After(EventId { position: Position { run, sequence: read }, .. }) => {
+            // Older versions used the server id as the run.
+            let is_ours = run.0 == node.0;
+            feed.start_over(
+                sequence,
+                if feed.runs.knows(run) || is_ours && read > sequence {
+                    "the id given is ahead of this server: it was restored"
+                } else if is_ours {
+                    "the id given is of an earlier version of knot, and may be from before this server was restored"
+                } else {
+                    "the id given is another server's, or from before this one lost or restored its data"
+                },
+            );
+        }
+    }
+    Ok(feed)
+}
+
+/// Whether the caller may open this feed. [`Feed::push_change`] checks each document.
+pub fn may_follow(access: &Access, query: &ChangesQuery) -> bool {
+    let (caller, collection) = (access.caller(), query.collection.as_deref());
+    let is_permitted = [Permission::ReadDocuments, Permission::ManageCluster].into_iter().any(|one| caller.may(one))
+        && caller.is_within_limits(true, collection)
+        && collection.is_none_or(|name| caller.may_read(name));
+    let readable = access.readable();
+    // An empty snapshot would pass for the absence of the forbidden documents.
+    let has_keys = |name| !readable.keys(name).intersection(&KeySet::starting_with(&query.prefix)).is_empty();
+    let is_granted = collection.map_or(!readable.is_empty(), has_keys);
+    is_permitted || is_granted && access.is_within_scopes(true, collection)
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    Snapshot,
+    Live,
+    Ended,
+}
+
+pub struct Feed {
+    handle: Handle,
+    stopping: watch::Receiver<bool>,
+    access: Access,
+    view: View,
+    subscriber: Box<dyn Subscriber>,
+    reader: Reader,
+    runs: Arc<Runs>,
+    query: ChangesQuery,
+    filter: Option<Filter>,
+    /// Only kept with a filter.
+    held: HeldResult,
+    /// The documents and bytes that the filter has rejected since the last heartbeat of the snapshot.
+    silent: (usize, usize),
+    /// Everything up to here has been sent.
+    cursor: u64,
+    /// Where the snapshot began or resumed. The reader needs no earlier delete.
+    began: u64,
+    /// The last purged tombstone, as of the latest page.
+    feed_start: u64,
+    phase: Phase,
+    /// The unsent rest of the current snapshot page.
+    page: VecDeque<Summary>,
+    /// The stored values of the first of `page`.
+    stored: VecDeque<Option<DocumentJson>>,
+    has_more: bool,
+    changes: ChangeStream,
+    /// The previous change, whose strings the next one reuses.
+    spare: DocumentChange,
+    out: Outbox,
+    /// The reader may have received a part of the first event in `out`.
+    is_sending: bool,
+}
+
+impl fmt::Debug for Feed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Feed").field("cursor", &self.cursor).field("phase", &self.phase).finish_non_exhaustive()
+    }
+}
+
+enum End {
+    /// Shutdown, or the reader lost access.
+    Closed,
+    /// The reader must reconnect.
+    Reset(&'static str),
+}
+
+impl From<Stopped> for End {
+    fn from(_: Stopped) -> Self {
+        Self::Closed
+    }
+}
+
+const OTHER_VIEW: &str = "the documents that you may read have changed";
+const TOO_SLOW: End = End::Reset("the reader is too slow: the change buffer overflowed");
+
+impl Feed {
+    fn new(handle: Handle, access: Access, runs: Arc<Runs>, request: FeedRequest, filter: Option<Filter>) -> Self {
+        let FeedRequest { query, subscriber, heartbeat, stopping, .. } = request;
+        let right = handle.rights().of(access.caller().user());
+        Self {
+            changes: subscribe(&handle, &access, &query),
+            reader: Reader::new(right, heartbeat, stopping.clone()),
+            view: View::new(&access, &query),
+            handle,
+            stopping,
+            access,
+            subscriber,
+            runs,
+            query,
+            filter,
+            held: HeldResult::UNKNOWN,
+            silent: (0, 0),
+            cursor: 0,
+            began: 0,
+            feed_start: 0,
+            phase: Phase::Snapshot,
+            page: VecDeque::new(),
+            stored: VecDeque::new(),
+            has_more: true,
+            spare: DocumentChange::default(),
+            out: Outbox::default(),
+            is_sending: false,
+        }
+    }
+
+    /// The next chunk of events, and the feed that follows it.
+    pub async fn next(mut self) -> Option<(Bytes, Self)> {
+        while self.out.is_empty() {
+            if let Err(end) = self.advance().await {
+                self.phase = Phase::Ended;
+                match end {
+                    End::Closed => return None,
+                    End::Reset(reason) => self.push_reset(reason, None),
+                }
+            }
+        }
+        // A slow reader may lose its right while it receives one document.
+        if self.is_check_due() && self.reauthorize().await.is_err() {
+            return None;
+        }
+        let chunk = self.out.next_chunk();
+        self.is_sending = !self.out.is_empty();
+        Some((chunk, self))
+    }
+
+    async fn advance(&mut self) -> Result<(), End> {
+        if *self.stopping.borrow() {
+            return Err(End::Closed);
+        }
+        if self.is_check_due() {
+            self.reauthorize().await?;
+        }
+        if self.phase == Phase::Ended && !self.out.is_empty() {
+            return Ok(());
+        }
+        match self.phase {
+            Phase::Snapshot => self.snapshot().await,
+            Phase::Live => self.live().await,
+            Phase::Ended => Err(End::Closed),
+        }
+    }
+
+    async fn snapshot(&mut self) -> Result<(), End> {
+        if self.page.is_empty() && self.has_more {
+            let cursor = self.cursor;
+            self.changes.seek(cursor);
+            let page = self.changes.next_page(PAGE).await?;
+            if cursor.max(self.began) < page.feed_start {
+                let sequence = self.handle.sequence().await?;
+                self.began = sequence;
+                // An empty reader has missed nothing.
+                if cursor > 0 {
+                    self.start_over(sequence, "the position is older than the history: later deletes were purged");
+                }
+                return Ok(());
+            }
+            self.page = page.changes.into_iter().filter(|summary| self.is_asked(&summary.id)).collect();
+            self.has_more = page.has_more || self.reads_values() && self.page.len() > LAST_PAGE_OF_VALUES_MAX;
+            self.feed_start = page.feed_start;
+        }
+        while !self.out.is_full() && !self.page.is_empty() {
+            if self.reads_values() && self.stored.is_empty() {
+                let _permit = self.handle.value_permit().await?;
+                self.stored = self.handle.stored_json(self.page.iter().map(summary_id)).await?;
+            }
+            let (Some(summary), stored) = (self.page.pop_front(), self.stored.pop_front().flatten()) else { break };
+            self.push_change(&summary, stored).await?;
+            if self.silent.0 >= SILENT_DOCUMENTS_MAX || self.silent.1 >= SILENT_BYTES_MAX {
+                self.silent = (0, 0);
+                self.push(Some(self.cursor), &FeedEvent::Heartbeat(FeedProgress::new(self.cursor)));
+            }
+        }
+        if self.page.is_empty() {
+            self.cursor = self.changes.cursor();
+        }
+        if self.page.is_empty() && !self.has_more {
+            self.phase = Phase::Live;
+            let mut progress = FeedProgress::new(self.cursor);
+            progress.incomplete = self.may_lack_documents().await?;
+            self.push(Some(self.cursor), &FeedEvent::SnapshotEnd(progress));
+        }
+        Ok(())
+    }
+
+    /// Whether the server's own state up to the cursor may lack documents that the reader has asked for.
+    async fn may_lack_documents(&mut self) -> Result<bool, Stopped> {
+        let cursor = self.cursor;
+        let state = self.handle.query(move |engine, now| {
+            let has_caught_up = engine.complete_from(now).is_some_and(|sequence| sequence <= cursor);
+            let damaged = engine.damaged(0, DAMAGED_MAX);
+            let is_unsure = !has_caught_up || damaged.len() == DAMAGED_MAX;
+            let damaged = damaged.into_iter().map(|entry| entry.document);
+            let hidden: Vec<_> =
+                damaged.filter(|id| id.as_ref().is_none_or(|id| engine.summary(id).is_none())).collect();
+            (is_unsure, hidden)
+        });
+        let (is_unsure, hidden) = state.await?;
+        Ok(is_unsure || hidden.iter().any(|id| id.as_ref().is_none_or(|id| self.is_asked(id))))
+    }
+
+    async fn live(&mut self) -> Result<(), End> {
+        let subscriber = &self.subscriber;
+        tokio::select! {
+            biased;
+            interrupt = self.reader.interrupted(|| subscriber.now()) => self.on_interrupt(interrupt).await,
+            summary = self.changes.recv() => self.on_live(summary).await,
+        }
+    }
+
+    async fn on_interrupt(&mut self, interrupt: Interrupt) -> Result<(), End> {
+        if interrupt == Interrupt::Shutdown {
+            return Err(End::Closed);
+        }
+        self.reauthorize().await?;
+        if interrupt == Interrupt::Heartbeat && self.phase == Phase::Live {
+            self.push(Some(self.cursor), &FeedEvent::Heartbeat(FeedProgress::new(self.cursor)));
+        }
+        Ok(())
+    }
+
+    fn is_check_due(&mut self) -> bool {
+        let subscriber = &self.subscriber;
+        self.reader.right.is_due(|| subscriber.now())
+    }
+
+    async fn reauthorize(&mut self) -> Result<(), End> {
+        let check = self.reader.right.begin_check();
+        let (access, expires_at) = self.subscriber.reauthorize().await.ok_or(End::Closed)?;
+        self.reader.right.confirm(check, expires_at);
+        let (view, may_continue) = (View::new(&access, &self.query), may_follow(&access, &self.query));
+        let had_grants = mem::replace(&mut self.access, access).has_grants();
+        // A reader that loses its last grant also gets the reset, as its last event.
+        let is_reset = view.tag() != self.view.tag() && (may_continue || had_grants);
+        if is_reset && self.phase == Phase::Ended {
+            return Err(End::Closed);
+        }
+        if is_reset {
+            self.change_view(view).await?;
+        }
+        if !may_continue {
+            self.phase = Phase::Ended;
+        }
+        if may_continue || is_reset { Ok(()) } else { Err(End::Closed) }
+    }
+
+    /// Begins a new snapshot. Unsent events must not outlive the right to them.
+    async fn change_view(&mut self, view: View) -> Result<(), End> {
+        if !view.covers(&self.view) {
+            // An event cannot be cut short. The reader resumes, and gets the reset then.
+            if self.is_sending {
+                return Err(End::Closed);
+            }
+            self.out = Outbox::default();
+        }
+        (self.view, self.changes) = (view, subscribe(&self.handle, &self.access, &self.query));
+        (self.phase, self.has_more, self.page, self.stored) = (Phase::Snapshot, true, VecDeque::new(), VecDeque::new());
+        let present = self.handle.sequence().await?;
+        self.start_over(present, OTHER_VIEW);
+        Ok(())
+    }
+
+    async fn on_live(&mut self, first: Result<Summary, RecvError>) -> Result<(), End> {
+        let mut summary = match first {
+            Ok(summary) => summary,
+            Err(RecvError::Closed) => return Err(End::Closed),
+            Err(RecvError::Lagged(_)) => return Err(TOO_SLOW),
+        };
+        for sent in 1..=BATCH {
+            self.push_change(&summary, None).await?;
+            if sent == BATCH || self.out.is_full() {
+                break;
+            }
+            match self.changes.try_recv() {
+                Ok(next) => summary = next,
+                Err(TryRecvError::Empty | TryRecvError::Closed) => break,
+                Err(TryRecvError::Lagged(_)) => return Err(TOO_SLOW),
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the query asks for the document, and the caller may read it.
+    fn is_asked(&self, id: &DocumentId) -> bool {
+        self.query.collection.as_deref().is_none_or(|name| name == id.collection())
+            && id.key().starts_with(&self.query.prefix)
+            && self.access.may_read(id)
+    }
+
+    /// Advances the cursor even if the change is filtered out. `stored` is its value, if that has been looked up.
+    async fn push_change(&mut self, summary: &Summary, stored: Option<DocumentJson>) -> Result<(), End> {
+        if self.is_asked(&summary.id) {
+            let mut change = describe(summary, mem::take(&mut self.spare));
+            change.expired = self.changes.has_expired(summary);
+            let needs_value = self.reads_values() && !summary.deleted;
+            let mut document = stored.filter(|_| needs_value);
+            let lacks_conflicts = |stored: &DocumentJson| self.query.conflicts && stored.may_conflict;
+            let must_read = needs_value && document.as_ref().is_none_or(lacks_conflicts);
+            let handle = must_read.then(|| self.handle.clone());
+            let permit = if let Some(handle) = &handle { Some(handle.value_permit().await?) } else { None };
+            if must_read {
+                document = read_value(&self.handle, summary, self.query.conflicts, &mut change).await?;
+            }
+            // The value may be newer than the change.
+            if let Some(newer) = document.as_ref().filter(|document| document.etag != summary.etag) {
+                change.etag = newer.etag.to_string();
+            }
+            let json = document.as_ref().map(|document| &document.json[..]);
+            if let Some(event) = self.event_for(summary, change, json) {
+                let value = json.filter(|_| self.query.values && matches!(event, FeedEvent::Change(_)));
+                let id = self.event_id(summary.sequence);
+                push(self.out.buffer(), Some(id), &event, value);
+                if let FeedEvent::Change(change) = event {
+                    self.spare = change;
+                }
+            }
+            drop(permit);
+        }
+        self.cursor = summary.sequence;
+        Ok(())
+    }
+
+    fn reads_values(&self) -> bool {
+        self.query.values || self.is_selective()
+    }
+
+    /// Whether documents can enter and leave the feed as they change.
+    const fn is_selective(&self) -> bool {
+        self.filter.is_some() || self.query.conflicts
+    }
+
+    /// `None` if the reader need not hear of the change.
+    fn event_for(&mut self, summary: &Summary, mut change: DocumentChange, json: Option<&[u8]>) -> Option<FeedEvent> {
+        if !self.is_selective() {
+            return Some(FeedEvent::Change(change));
+        }
+        // A damaged document cannot be judged. It returns to the feed when it is healed.
+        let matches = |json: &[u8]| match &self.filter {
+            _ if self.query.conflicts && change.conflicts.is_empty() => Some(false),
+            Some(filter) => Some(filter.matches(&ExactValue::parse(json).ok()?)),
+            None => Some(true),
+        };
+        if !change.deleted && matches(json?)? {
+            self.held.insert(&summary.id);
+            return Some(FeedEvent::Change(change));
+        }
+        // Up to where it began, a snapshot meets each document for the first time.
+        if summary.sequence <= self.began || !self.held.remove(&summary.id) {
+            self.silent = (self.silent.0 + 1, self.silent.1 + json.map_or(0, <[u8]>::len));
+            return None;
+        }
+        change.conflicts.clear();
+        Some(if change.deleted { FeedEvent::Change(change) } else { FeedEvent::Leave(change) })
+    }
+
+    fn event_id(&self, sequence: u64) -> EventId {
+        // A reader with conditions that resumes its snapshot needs no `leave` up to where that began.
+        let end = if self.is_selective() { self.began.max(self.feed_start) } else { self.feed_start };
+        let within = Some(sequence).filter(|sequence| (1..end).contains(sequence));
+        let position = self.runs.position(if within.is_some() { self.began } else { sequence });
+        EventId { position, within, view: self.view.tag() }
+    }
+
+    /// Restarts the snapshot. `present` is the last sequence number.
+    fn start_over(&mut self, present: u64, reason: &'static str) {
+        (self.cursor, self.began, self.held) = (0, present, HeldResult::EMPTY);
+        self.push_reset(reason, Some(0));
+    }
+
+    /// Without `sequence`, the reader keeps its last event id.
+    fn push_reset(&mut self, reason: &'static str, sequence: Option<u64>) {
+        let mut reset = FeedReset::default();
+        (reset.reason, reset.sequence, reset.buffer) = (reason.to_owned(), self.cursor, FEED_EVENTS_MAX);
+        self.push(sequence, &FeedEvent::Reset(reset));
+    }
+
+    fn push(&mut self, sequence: Option<u64>, event: &FeedEvent) {
+        let id = sequence.map(|sequence| self.event_id(sequence));
+        push(self.out.buffer(), id, event, None);
+    }
+}
+
+/// A snapshot of one collection skips the keys outside the readable range.
+fn subscribe(handle: &Handle, access: &Access, query: &ChangesQuery) -> ChangeStream {
+    let mut changes = handle.changes(0);
+    if let Some(collection) = &query.collection {
+        let keys = access.readable_keys(collection).intersection(&KeySet::starting_with(&query.prefix));
+        changes.narrow(collection, if keys.is_empty() { &query.prefix } else { keys.common_prefix() });
+    }
+    changes
+}
+
+/// Overwrites `change`, so that an event allocates nothing.
+fn describe(summary: &Summary, mut change: DocumentChange) -> DocumentChange {
+    let set = |text: &mut String, to: &dyn fmt::Display| {
+        text.clear();
+        let _ = write!(text, "{to}");
+    };
+    set(&mut change.scope, summary.id.scope());
+    set(&mut change.etag, &summary.etag);
+    summary.id.collection().clone_into(&mut change.collection);
+    summary.id.key().clone_into(&mut change.key);
+    (change.sequence, change.deleted) = (summary.sequence, summary.deleted);
+    change.conflicts.clear();
+    change
+}
+
+/// Marks `change` as a delete if the document is gone by now.
+async fn read_value(
+    handle: &Handle,
+    summary: &Summary,
+    with_conflicts: bool,
+    change: &mut DocumentChange,
+) -> Result<Option<DocumentJson>, End> {
+    let read = match handle.read_json(summary.id.clone()).await? {
+        Ok(document) if with_conflicts => conflicts::add(handle, &summary.id, document).await?,
+        read => read.map(|document| (document, Vec::new())),
+    };
+    match read {
+        Ok((document, conflicts)) => {
+            change.conflicts = conflicts;
+            return Ok(Some(document));
+        }
+        Err(ReadError::Gone { etag }) => {
+            let id = summary.id.clone();
+            let has_expired = move |engine: &ServerEngine, _| {
+                engine.summary(&id).is_some_and(|now| now.etag == etag && engine.has_expired(&now))
+            };
+            (change.etag, change.deleted) = (etag.to_string(), true);
+            change.expired = handle.query(has_expired).await?;
+        }
+        // Deleted and purged meanwhile.
+        Err(ReadError::NotFound) => change.deleted = true,
+        Err(ReadError::Busy) => return Err(End::Reset("too many reads are waiting")),
+        // Omit the value; a direct read reports the error.
+        Err(_) => {}
+    }
+    Ok(None)
+}
+
+/// `value` is compact JSON, and becomes the last field of the event.
+fn push(out: &mut Vec<u8>, id: Option<EventId>, event: &FeedEvent, value: Option<&[u8]>) {
+    // These writes cannot fail, and compact JSON has no line breaks.
+    let _ = writeln!(out, "event: {}", event.name());
+    if let Some(id) = id {
+        let _ = writeln!(out, "id: {id}");
+    }
+    out.extend_from_slice(b"data: ");
+    let _ = serde_json::to_writer(&mut *out, event);
+    out.pop();
+    end_object(out, value);
+    out.extend_from_slice(b"\n\n");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const RUN: &str = "00112233445566778899aabbccddeeff";
+
+    #[test]
+    fn a_copied_value_gives_the_bytes_of_the_declared_type() {
+        let (mut change, value) = (DocumentChange::default(), serde_json::json!({"a": [1.5, "\n"]}));
+        let (mut copied, mut typed) = (Vec::new(), Vec::new());
+        push(&mut copied, None, &FeedEvent::Change(change.clone()), Some(value.to_string().as_bytes()));
+        change.value = Some(value);
+        push(&mut typed, None, &FeedEvent::Change(change), None);
+        assert_eq!(copied, typed);
+    }
+
+    #[test]
+    fn an_event_is_framed_on_lines_of_its_own() {
+        let mut out = Vec::new();
+        let mut reset = FeedReset::default();
+        reset.reason = "a\nb".to_owned();
+        push(&mut out, EventId::parse(&format!("{RUN}-1")), &FeedEvent::Reset(reset), None);
+        let data = r#"{"buffer":0,"reason":"a\nb","sequence":0}"#;
+        assert_eq!(out, format!("event: reset\nid: {RUN}-1\ndata: {data}\n\n").as_bytes());
+        out.clear();
+        push(&mut out, None, &FeedEvent::Heartbeat(FeedProgress::new(7)), None);
+        assert_eq!(out, b"event: heartbeat\ndata: {\"sequence\":7}\n\n");
+    }
+}

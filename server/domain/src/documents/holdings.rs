@@ -1,0 +1,133 @@
+//! Which documents this server can answer for.
+//!
+//! A server holds the global documents and those of its zone. A leaf holds only what it has fetched: elsewhere, a
+//! missing document may well exist.
+
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use knot_engine::documents::{DocumentId, Scope};
+use knot_engine::membership::Status;
+use knot_engine::{EditError, EditRequest, Edited};
+use knot_node::handle::{Handle, ServerEngine};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::error::DocumentError;
+use crate::accounts::Refusal;
+
+/// A leaf's connection to its cluster.
+pub trait Upstream: Debug + Send + Sync {
+    /// `None` stands for a read of all collections.
+    fn ensure_fetched<'a>(&'a self, collection: Option<&'a str>, is_write: bool) -> BoxFuture<'a, Result<(), Refusal>>;
+
+    /// Waits while the cluster's version replaces a refused one.
+    fn ensure_replaced<'a>(&'a self, id: &'a DocumentId) -> BoxFuture<'a, Result<(), Refusal>>;
+
+    /// Call before a write.
+    fn confirmation(self: Arc<Self>) -> Box<dyn Confirmation>;
+}
+
+/// Tells when the cluster holds a leaf's write.
+pub trait Confirmation: Send + Sync {
+    /// False at the deadline.
+    fn confirmed<'a>(&'a self, id: &'a DocumentId, deadline: Instant) -> BoxFuture<'a, bool>;
+}
+
+/// Ask it before any access on behalf of a client. Clones are cheap.
+#[derive(Clone, Debug)]
+pub struct Holdings {
+    handle: Handle,
+    zone: Arc<str>,
+    leaf: Option<Leaf>,
+}
+
+#[derive(Clone, Debug)]
+struct Leaf {
+    upstream: Arc<dyn Upstream>,
+    stopping: watch::Receiver<bool>,
+}
+
+/// The wait for `w` on a leaf, which has no peers: the cluster counts as one other server.
+pub(super) struct ClusterWait {
+    confirmation: Box<dyn Confirmation>,
+    documents: Vec<DocumentId>,
+    replicas: usize,
+    deadline: Instant,
+    stopping: watch::Receiver<bool>,
+}
+
+impl Holdings {
+    pub(super) fn new(handle: Handle, zone: &str) -> Self {
+        Self { handle, zone: zone.into(), leaf: None }
+    }
+
+    pub(super) fn on_leaf(self, upstream: Arc<dyn Upstream>, stopping: watch::Receiver<bool>) -> Self {
+        Self { leaf: Some(Leaf { upstream, stopping }), ..self }
+    }
+
+    pub(super) const fn handle(&self) -> &Handle {
+        &self.handle
+    }
+
+    /// Refuses another zone's scope, and names that zone's servers.
+    pub async fn ensure_scope(&self, scope: &Scope) -> Result<(), DocumentError> {
+        let (Scope::Zone(zone), false) = (scope, scope.is_held_in(&self.zone)) else { return Ok(()) };
+        let inside = zone.to_string();
+        let urls = move |engine: &ServerEngine, _| {
+            let members = engine.members().filter(|it| it.status == Status::Alive && it.record.zone == inside);
+            members.map(|member| member.record.url.clone()).filter(|url| !url.is_empty()).collect()
+        };
+        Err(DocumentError::Elsewhere { zone: zone.to_string(), urls: self.handle.query(urls).await? })
+    }
+
+    /// For a read of all collections.
+    pub async fn ensure_all(&self) -> Result<(), DocumentError> {
+        let Some(Leaf { upstream, .. }) = &self.leaf else { return Ok(()) };
+        Ok(upstream.ensure_fetched(None, false).await?)
+    }
+
+    pub async fn ensure_collection(
+        &self,
+        scope: &Scope,
+        collection: &str,
+        is_write: bool,
+    ) -> Result<(), DocumentError> {
+        self.ensure_scope(scope).await?;
+        let Some(Leaf { upstream, .. }) = self.leaf.as_ref().filter(|_| *scope == Scope::Global) else { return Ok(()) };
+        Ok(upstream.ensure_fetched(Some(collection), is_write).await?)
+    }
+
+    pub async fn ensure_document(&self, id: &DocumentId, is_write: bool) -> Result<(), DocumentError> {
+        self.ensure_collection(id.scope(), id.collection(), is_write).await?;
+        let Some(Leaf { upstream, .. }) = &self.leaf else { return Ok(()) };
+        Ok(upstream.ensure_replaced(id).await?)
+    }
+
+    /// Takes the wait over from requests with equal `w` and `timeout`. `None` if the engine does all the waiting.
+    pub(super) fn take_wait(&self, requests: &mut [EditRequest]) -> Option<ClusterWait> {
+        let &EditRequest { replicas, timeout, .. } = requests.first().filter(|request| request.replicas > 0)?;
+        let Leaf { upstream, stopping } = self.leaf.clone()?;
+        requests.iter_mut().for_each(|request| request.replicas = 0);
+        let documents = requests.iter().map(|request| request.document.clone()).collect();
+        let (confirmation, deadline) = (upstream.confirmation(), Instant::now() + timeout);
+        Some(ClusterWait { confirmation, documents, replicas, deadline, stopping })
+    }
+}
+
+impl ClusterWait {
+    /// Takes one outcome for each request.
+    pub(super) async fn finish(mut self, outcomes: &mut [Result<Edited, EditError>]) {
+        for (id, outcome) in self.documents.iter().zip(outcomes) {
+            let Ok(edited) = outcome else { continue };
+            let is_held = tokio::select! {
+                biased;
+                is_held = self.confirmation.confirmed(id, self.deadline) => is_held,
+                _ = self.stopping.wait_for(|stop| *stop) => false,
+            };
+            edited.held_by = usize::from(is_held);
+            edited.replicated = edited.held_by >= self.replicas;
+        }
+    }
+}

@@ -1,0 +1,406 @@
+//! Lists a collection, optionally through a [query](crate::documents::search).
+//!
+//! A page has the form of [`DocumentPage`](knot_api::documents::DocumentPage). In key order it is streamed: a request
+//! buffers only [`CHUNK_BYTES`] plus the documents that its [`walk`] is reading. Any other order needs a [`scan()`].
+//!
+//! Grants split a request into one [`KeyRange`] for each readable prefix. A walk or scan sees one range at a time, and
+//! so needs to know nothing of grants. An index can narrow those ranges further: see [`plan`].
+
+mod plan;
+mod scan;
+mod visible;
+mod walk;
+
+use std::collections::{BTreeSet, VecDeque};
+use std::io::Write as _;
+use std::sync::Arc;
+use std::{fmt, mem};
+
+use bytes::Bytes;
+use knot_api::ExactValue;
+use knot_api::documents::{ListQuery, PAGE_ROWS_MAX};
+use knot_engine::ReadError;
+use knot_engine::documents::{DocumentId, Scope};
+use knot_formats::timestamp;
+use knot_node::handle::Handle;
+use serde::Serialize;
+use serde_json::Value;
+
+use self::scan::{Ranking, Scanned, scan};
+pub use self::visible::{VisibleCollection, collections};
+pub(super) use self::walk::summary_id;
+use self::walk::{Head, KeyRange, Omitted, Visited, Walk};
+use super::error::DocumentError;
+use super::holdings::Holdings;
+use super::indexes::Indexes;
+use crate::accounts::{Access, KeySet};
+use crate::documents::search::{Filter, Projection, SortOrder};
+
+pub const LIMIT_DEFAULT: usize = 100;
+/// Soft limit: the last document may exceed it.
+const PAGE_BYTES_MAX: usize = 4 << 20;
+pub const CHUNK_BYTES: usize = 64 << 10;
+/// Names that a query takes from the engine in one call.
+const NAMES_AT_ONCE: usize = 512;
+/// A page with conditions ends here, even if it has found nothing.
+const PAGE_BUDGET: Budget = Budget { documents: 100_000, bytes: 64 << 20 };
+
+#[derive(Debug)]
+pub struct ListRequest {
+    pub scope: Scope,
+    pub collection: String,
+    pub query: ListQuery,
+    /// The values of `where`.
+    pub conditions: Vec<String>,
+    /// Only these keys, unless it is empty.
+    pub keys: Vec<String>,
+}
+
+#[derive(Debug)]
+pub struct Listed {
+    pub json: PageJson,
+    /// The field whose index the list has used.
+    pub index: Option<String>,
+}
+
+/// The text of a page.
+#[derive(Debug)]
+pub enum PageJson {
+    Whole(Vec<u8>),
+    Streamed(Box<Page>),
+}
+
+/// One page of the documents that the caller may read.
+pub async fn list(
+    holdings: &Holdings,
+    indexes: &Indexes,
+    access: &Access,
+    ListRequest { scope, collection, query, conditions, keys }: ListRequest,
+) -> Result<Listed, DocumentError> {
+    holdings.ensure_collection(&scope, &collection, false).await?;
+    let handle = holdings.handle();
+    let ListQuery { prefix, after, limit, values, order, fields, count, conflicts, .. } = query;
+    let limit = limit.unwrap_or(if keys.is_empty() { LIMIT_DEFAULT } else { PAGE_ROWS_MAX });
+    if !(1..=PAGE_ROWS_MAX).contains(&limit) {
+        return Err(DocumentError::InvalidQuery(format!("limit must be 1 to {PAGE_ROWS_MAX}")));
+    }
+    let (filter, projection) = (Filter::parse(&conditions)?, fields.as_deref().map(Projection::parse).transpose()?);
+    let order = order.as_deref().map(SortOrder::parse).transpose()?;
+    let readable = access.readable_keys(&collection).intersection(&KeySet::starting_with(&prefix));
+    let whole =
+        KeyRange { scope, collection, prefix, keys: BTreeSet::new(), candidates: None, has_conflicts: conflicts };
+    let mut ranges = split(&whole, &readable, &keys);
+    let index = match &filter {
+        Some(filter) => plan::narrow(handle, indexes, &mut ranges, filter, count || order.is_some()).await?,
+        None => None,
+    };
+    let Some(range) = ranges.first().cloned() else {
+        let mut json = PAGE_START.to_vec();
+        end_page(&mut json, None, count.then_some(0), &Omitted::default())?;
+        return Ok(Listed { json: PageJson::Whole(json), index: None });
+    };
+    let listing = Listing { range, filter, projection, with_values: values.unwrap_or(true), with_count: count, limit };
+    let json = match order {
+        Some(order) => in_order(handle, (listing, ranges), &order, after).await?,
+        None => by_key(handle, (listing, ranges), after).await?,
+    };
+    // The choice of an index depends on documents that a caller with grants may not know of.
+    let index = index.filter(|_| access.readable_keys(&whole.collection).is_all());
+    Ok(Listed { json, index })
+}
+
+/// The readable parts of a collection, in key order. If the request names `keys`, only the parts that have some.
+fn split(collection: &KeyRange, readable: &KeySet, keys: &[String]) -> Vec<Arc<KeyRange>> {
+    let part = |prefix: &String| {
+        let within: BTreeSet<String> = keys.iter().filter(|key| key.starts_with(prefix)).cloned().collect();
+        (keys.is_empty() || !within.is_empty())
+            .then(|| Arc::new(KeyRange { prefix: prefix.clone(), keys: within, ..collection.clone() }))
+    };
+    readable.prefixes().iter().filter_map(part).collect()
+}
+
+/// Scans the ranges in turn. Each has its own budget.
+async fn scan_all(
+    handle: &Handle,
+    listing: &mut Listing,
+    ranges: &[Arc<KeyRange>],
+    mut ranking: Option<&mut Ranking<'_>>,
+) -> Result<Scanned, DocumentError> {
+    let (mut all, current) = (Scanned::default(), listing.range.clone());
+    for range in ranges {
+        listing.range = range.clone();
+        let scanned = scan(handle, listing, ranking.as_deref_mut()).await?;
+        all.count += scanned.count;
+        all.damaged.extend(scanned.damaged);
+    }
+    listing.range = current;
+    Ok(all)
+}
+
+async fn by_key(
+    handle: &Handle,
+    (mut listing, ranges): (Listing, Vec<Arc<KeyRange>>),
+    after: Option<String>,
+) -> Result<PageJson, DocumentError> {
+    let counted =
+        if listing.with_count { scan_all(handle, &mut listing, &ranges, None).await? } else { Scanned::default() };
+    let count = listing.with_count.then_some(counted.count);
+    let (names_max, budget) = if listing.is_selective() {
+        (NAMES_AT_ONCE, PAGE_BUDGET)
+    } else {
+        (listing.limit, Budget { documents: listing.limit, ..PAGE_BUDGET })
+    };
+    let with_values = listing.with_values || listing.is_selective();
+    let (walk, mut damaged) =
+        Walk::begin(handle, (listing.range.clone(), after.clone()), names_max, with_values).await?;
+    damaged.extend(counted.damaged);
+    let later = ranges.into_iter().skip(1).map(|range| (range, after.clone())).collect();
+    let json = PAGE_START.to_vec();
+    let mut page =
+        Page { listing, walk, later, budget, count, damaged, json, entries: 0, bytes: 0, last: None, is_done: false };
+    // An error in the first chunk can still fail the request.
+    page.advance().await?;
+    Ok(if page.is_done { PageJson::Whole(page.json) } else { PageJson::Streamed(Box::new(page)) })
+}
+
+async fn in_order(
+    handle: &Handle,
+    (mut listing, ranges): (Listing, Vec<Arc<KeyRange>>),
+    order: &SortOrder,
+    after: Option<String>,
+) -> Result<PageJson, DocumentError> {
+    let foreign = || DocumentError::InvalidQuery("`after` is not the `next` of a list with this order".to_owned());
+    let after = after.filter(|after| !after.is_empty()).map(|after| order.resume(&after).ok_or_else(foreign));
+    let mut ranking = Ranking::new(order, after.transpose()?, listing.limit);
+    let scanned = scan_all(handle, &mut listing, &ranges, Some(&mut ranking)).await?;
+    let (entries, next) = ranking.finish();
+    let mut json = [PAGE_START, &entries.join(&b',')].concat();
+    end_page(&mut json, next.as_deref(), listing.with_count.then_some(scanned.count), &scanned.damaged)?;
+    Ok(PageJson::Whole(json))
+}
+
+/// What a request asks for, apart from its order and position.
+struct Listing {
+    /// The range that is being read.
+    range: Arc<KeyRange>,
+    filter: Option<Filter>,
+    projection: Option<Projection>,
+    with_values: bool,
+    with_count: bool,
+    limit: usize,
+}
+
+impl Listing {
+    /// Whether a document must be read to tell if it is listed.
+    fn is_selective(&self) -> bool {
+        self.filter.is_some() || self.range.has_conflicts
+    }
+
+    fn parse_if_matching(&self, json: &[u8]) -> Result<Option<Value>, DocumentError> {
+        let value = ExactValue::parse(json).map_err(|_| ReadError::Unreadable)?;
+        Ok(Some(value).filter(|value| self.filter.as_ref().is_none_or(|filter| filter.matches(value))))
+    }
+
+    /// What an entry shows of a document. `value` is `json`, parsed.
+    fn shown(&self, json: Bytes, value: Value) -> Option<Bytes> {
+        let projected = |projection: &Projection| projection.apply(value).to_string().into();
+        self.with_values.then(|| self.projection.as_ref().map_or(json, projected))
+    }
+}
+
+/// How much a request may still read.
+#[derive(Clone, Copy, Debug)]
+struct Budget {
+    documents: usize,
+    bytes: usize,
+}
+
+impl Budget {
+    fn spend(&mut self, visited: &Visited) {
+        self.documents = self.documents.saturating_sub(1);
+        if let Visited::Live(_, Some(json)) = visited {
+            self.bytes = self.bytes.saturating_sub(json.len());
+        }
+    }
+
+    const fn is_spent(&self) -> bool {
+        self.documents == 0 || self.bytes == 0
+    }
+}
+
+/// A page in key order.
+pub struct Page {
+    listing: Listing,
+    walk: Walk,
+    /// The ranges after that of `walk`, each with the request's position.
+    later: VecDeque<(Arc<KeyRange>, Option<String>)>,
+    budget: Budget,
+    count: Option<usize>,
+    damaged: Omitted,
+    json: Vec<u8>,
+    entries: usize,
+    /// Of all entries.
+    bytes: usize,
+    /// Cursor for the next page.
+    last: Option<DocumentId>,
+    is_done: bool,
+}
+
+impl fmt::Debug for Page {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Page").field("last", &self.last).finish_non_exhaustive()
+    }
+}
+
+impl Page {
+    /// The next chunk of the text, and the page that follows it.
+    pub async fn next(mut self: Box<Self>) -> Option<(Bytes, Box<Self>)> {
+        if self.json.is_empty() && !self.is_done {
+            // Only fails on an empty page.
+            self.advance().await.ok()?;
+        }
+        let chunk = Bytes::from(mem::take(&mut self.json));
+        (!chunk.is_empty()).then_some((chunk, self))
+    }
+
+    /// Writes the next chunk. A failed read ends the page early.
+    async fn advance(&mut self) -> Result<(), DocumentError> {
+        let mut has_failed = false;
+        if self.last.is_none() {
+            self.skip_finished_ranges().await?;
+        }
+        while self.json.len() < CHUNK_BYTES && !self.is_complete() && !has_failed {
+            match self.add_next().await {
+                Ok(()) => {}
+                Err(error) if self.last.is_none() => return Err(error),
+                Err(_) => has_failed = true,
+            }
+        }
+        if has_failed || self.is_complete() {
+            let next = self.last.as_ref().filter(|_| has_failed || self.walk.has_more()).map(DocumentId::key);
+            // A count also lacks the damaged documents of the other pages.
+            self.damaged.keys.retain(|key| self.count.is_some() || next.is_none_or(|last| key.as_str() <= last));
+            end_page(&mut self.json, next, self.count, &self.damaged)?;
+            self.is_done = true;
+        }
+        Ok(())
+    }
+
+    fn is_complete(&self) -> bool {
+        let is_full = self.entries == self.listing.limit || self.bytes >= PAGE_BYTES_MAX;
+        is_full || self.budget.is_spent() || !self.walk.has_more()
+    }
+
+    async fn add_next(&mut self) -> Result<(), DocumentError> {
+        let Some((id, visited)) = self.walk.next().await? else { return self.skip_finished_ranges().await };
+        self.budget.spend(&visited);
+        let Listing { filter, projection, .. } = &self.listing;
+        match visited {
+            Visited::Live(head, Some(json)) if filter.is_some() || projection.is_some() => {
+                if let Some(value) = self.listing.parse_if_matching(&json)? {
+                    self.add(&id, &head, self.listing.shown(json, value));
+                }
+            }
+            Visited::Live(head, json) => self.add(&id, &head, json.filter(|_| self.listing.with_values)),
+            Visited::Damaged => drop(self.damaged.keys.insert(id.key().to_owned())),
+            Visited::Skipped => {}
+        }
+        self.last = Some(id);
+        self.skip_finished_ranges().await
+    }
+
+    /// Afterwards, the walk has more unless all ranges are finished.
+    async fn skip_finished_ranges(&mut self) -> Result<(), DocumentError> {
+        while !self.walk.has_more()
+            && let Some(next) = self.later.pop_front()
+        {
+            self.damaged.extend(self.walk.continue_with(next).await?);
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, id: &DocumentId, head: &Head, value: Option<Bytes>) {
+        if self.entries > 0 {
+            self.json.push(b',');
+        }
+        let start = self.json.len();
+        write_entry(&mut self.json, id.key(), head, value.as_deref());
+        (self.entries, self.bytes) = (self.entries + 1, self.bytes + self.json.len() - start);
+    }
+}
+
+const PAGE_START: &[u8] = b"{\"data\":[";
+
+fn end_page(
+    json: &mut Vec<u8>,
+    next: Option<&str>,
+    count: Option<usize>,
+    damaged: &Omitted,
+) -> Result<(), DocumentError> {
+    json.extend_from_slice(b"],\"next\":");
+    write(json, &next)?;
+    if !damaged.keys.is_empty() {
+        json.extend_from_slice(b",\"damaged\":");
+        write(json, &damaged.keys)?;
+    }
+    if damaged.has_unnamed {
+        json.extend_from_slice(b",\"incomplete\":true");
+    }
+    if let Some(count) = count {
+        json.extend_from_slice(b",\"count\":");
+        write(json, &count)?;
+    }
+    json.push(b'}');
+    Ok(())
+}
+
+/// Writes a [`ListedDocument`](knot_api::documents::ListedDocument) without parsing its value.
+fn write_entry(json: &mut Vec<u8>, key: &str, Head { etag, modified, conflicts }: &Head, value: Option<&[u8]>) {
+    json.extend_from_slice(b"{\"key\":");
+    // Writing to memory cannot fail.
+    let _ = serde_json::to_writer(&mut *json, key);
+    let _ = write!(json, r#","etag":"{etag}","modified":"{}""#, timestamp::rfc3339(*modified));
+    if !conflicts.is_empty() {
+        json.extend_from_slice(b",\"conflicts\":");
+        let _ = serde_json::to_writer(&mut *json, conflicts);
+    }
+    end_object(json, value);
+}
+
+/// Ends an open JSON object that has fields, with `value` as its last one.
+pub(super) fn end_object(json: &mut Vec<u8>, value: Option<&[u8]>) {
+    if let Some(value) = value {
+        json.extend_from_slice(b",\"value\":");
+        json.extend_from_slice(value);
+    }
+    json.push(b'}');
+}
+
+fn write(json: &mut Vec<u8>, value: &impl Serialize) -> Result<(), DocumentError> {
+    serde_json::to_writer(json, value).map_err(|_| ReadError::Unreadable.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use knot_api::documents::ListedDocument;
+    use knot_api::documents::{ConflictSide, FieldConflict};
+    use knot_engine::{Etag, Wall};
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn an_entry_has_the_bytes_of_its_declared_type() {
+        let (key, etag, modified) = ("a \"b\" \\ é", Etag([7; 16]), Wall(1_795_253_400_123));
+        let conflict = FieldConflict::new("/a".to_owned(), vec![ConflictSide::new("n".to_owned(), json!(1))]);
+        for (value, conflicts) in [(None, Vec::new()), (Some(json!({"a": [1.5, "\n"]})), vec![conflict])] {
+            let mut written = Vec::new();
+            let text = value.as_ref().map(ToString::to_string);
+            let head = Head { etag, modified, conflicts };
+            write_entry(&mut written, key, &head, text.as_deref().map(str::as_bytes));
+            let mut typed = ListedDocument::new(key.to_owned(), etag.to_string(), timestamp::rfc3339(modified), value);
+            typed.conflicts = head.conflicts;
+            assert_eq!(written, serde_json::to_vec(&typed).unwrap());
+        }
+    }
+}

@@ -1,0 +1,297 @@
+//! Edits that could not be merged, and wait for an operator to apply or dismiss them.
+//!
+//! A server lists the late edits that it could not replay. A leaf lists the changes that its cluster has refused. Each
+//! is an [`EditList`], and this module resolves the entries of both.
+//!
+//! An entry leaves its list only after its write is durable. Applying it again after a crash adds nothing twice.
+
+mod additions;
+
+use std::time::Duration;
+
+use knot_engine::documents::{DocumentId, Edit, Ttl, apply_merge_patch};
+use knot_engine::transfer::Additions;
+use knot_engine::{EditError, ReadError, UnplacedReason};
+use knot_formats::pointer::unescape;
+use knot_node::handle::Handle;
+use serde_json::{Map, Value, json};
+
+use super::error::DocumentError;
+use super::write::{Deadline, Mode, WriteOptions, check_right};
+use super::{DocumentWriter, large};
+use crate::accounts::Access;
+
+/// Reads of a document that other writers keep changing.
+const ATTEMPTS_MAX: usize = 8;
+/// The skipped entries whose reasons are reported.
+const REASONS_MAX: usize = 100;
+
+/// Numbered entries, from the oldest to the newest.
+pub trait EditList: Sync {
+    /// Which entries exist now.
+    fn extent(&self) -> impl Future<Output = Result<Extent, DocumentError>> + Send;
+
+    /// The first entry with a higher number.
+    fn next(&self, after: u64) -> impl Future<Output = Result<Option<ListedEdit>, DocumentError>> + Send;
+
+    /// Precedes the write of an entry's additions.
+    fn begin_additions(&self, _number: u64) -> impl Future<Output = Result<(), DocumentError>> + Send {
+        async { Ok(()) }
+    }
+
+    fn remove(&self, number: u64) -> impl Future<Output = Result<(), DocumentError>> + Send;
+}
+
+#[derive(Clone, Copy, Debug)]
+pub enum Extent {
+    /// The first so many.
+    Count(usize),
+    /// Those up to this number.
+    UpTo(u64),
+}
+
+#[derive(Debug)]
+pub struct ListedEdit {
+    pub number: u64,
+    /// Of the document, for messages.
+    pub name: String,
+    /// The error says why the entry can only be dismissed.
+    pub document: Result<DocumentId, DocumentError>,
+    /// `None` if the edits deleted the document.
+    pub(crate) value: Option<Value>,
+    pub(crate) content: Content,
+    /// The time to live that the edits gave the document.
+    pub(crate) ttl: Option<Duration>,
+    /// No edit said anything about the deadline.
+    pub(crate) keeps_deadline: bool,
+    /// Some of the edits are another author's, whose server or leaf may still deliver them.
+    pub(crate) awaits_author: bool,
+    /// The server may yet replay it.
+    pub(crate) is_pending: bool,
+}
+
+/// What the value of an entry means.
+#[derive(Debug)]
+pub(crate) enum Content {
+    /// It is a whole version, of which these fields count. Without any, all do.
+    Fields(Vec<String>),
+    /// It is a merge patch. The nulls in `nulls` are values, not removals. Unless `is_certain`, the document may hold
+    /// some of the `additions` without showing it.
+    Patch { nulls: Option<Value>, additions: Option<Additions>, is_certain: bool },
+}
+
+#[derive(Clone, Copy, Debug)]
+pub enum Resolution {
+    Apply,
+    Dismiss,
+}
+
+#[derive(Debug, Default)]
+pub struct Resolved {
+    pub resolved: u64,
+    pub skipped: u64,
+    /// The number, the document and the error of the first skipped entries.
+    pub reasons: Vec<(u64, String, DocumentError)>,
+}
+
+/// The late edits that this server could not replay.
+#[derive(Debug)]
+pub struct UnplacedEdits<'a>(pub &'a Handle);
+
+/// `None` if no entry has this number.
+pub async fn find(list: &impl EditList, number: u64) -> Result<Option<ListedEdit>, DocumentError> {
+    let Some(before) = number.checked_sub(1) else { return Ok(None) };
+    Ok(list.next(before).await?.filter(|entry| entry.number == number))
+}
+
+pub async fn resolve(
+    writer: &DocumentWriter,
+    by: &Access,
+    list: &impl EditList,
+    entry: &ListedEdit,
+    resolution: Resolution,
+) -> Result<(), DocumentError> {
+    if entry.is_pending {
+        return Err(DocumentError::EntryInProgress);
+    }
+    if matches!(resolution, Resolution::Apply) {
+        apply(writer, by, list, entry).await?;
+    }
+    list.remove(entry.number).await
+}
+
+/// Goes from oldest to newest, so the latest edit of a field wins. Entries that appear meanwhile were not meant.
+pub async fn resolve_all(
+    writer: &DocumentWriter,
+    by: &Access,
+    list: &impl EditList,
+    resolution: Resolution,
+) -> Result<Resolved, DocumentError> {
+    let (count, last) = match list.extent().await? {
+        Extent::Count(count) => (count, u64::MAX),
+        Extent::UpTo(last) => (usize::MAX, last),
+    };
+    let (mut outcome, mut after) = (Resolved::default(), 0);
+    for _ in 0..count {
+        let Some(entry) = list.next(after).await?.filter(|entry| entry.number <= last) else { break };
+        after = entry.number;
+        let result = match resolution {
+            Resolution::Apply if entry.awaits_author => Err(DocumentError::AwaitsAuthor),
+            Resolution::Apply | Resolution::Dismiss => resolve(writer, by, list, &entry, resolution).await,
+        };
+        let Err(error) = result else {
+            outcome.resolved += 1;
+            continue;
+        };
+        outcome.skipped += 1;
+        if outcome.reasons.len() < REASONS_MAX {
+            outcome.reasons.push((entry.number, entry.name, error));
+        }
+    }
+    Ok(outcome)
+}
+
+impl EditList for UnplacedEdits<'_> {
+    async fn extent(&self) -> Result<Extent, DocumentError> {
+        Ok(Extent::Count(self.0.history_status().await?.unplaced))
+    }
+
+    async fn next(&self, after: u64) -> Result<Option<ListedEdit>, DocumentError> {
+        Ok(self.0.next_unplaced(after).await?.map(|entry| ListedEdit {
+            number: entry.number,
+            name: entry.document.to_string(),
+            document: Ok(entry.document),
+            value: entry.value,
+            content: Content::Fields(entry.fields),
+            ttl: entry.ttl,
+            keeps_deadline: entry.keeps_deadline,
+            awaits_author: entry.awaits_author,
+            is_pending: entry.reason == UnplacedReason::Pending,
+        }))
+    }
+
+    async fn remove(&self, number: u64) -> Result<(), DocumentError> {
+        self.0.dismiss(number).await?.then_some(()).ok_or(DocumentError::NoEntry)
+    }
+}
+
+impl ListedEdit {
+    /// What applying makes of the document, apart from additions. `None` stands for no document.
+    fn wanted(&self, current: Option<Value>) -> Option<Value> {
+        let ours = self.value.as_ref()?;
+        Some(match (&self.content, current) {
+            (Content::Fields(fields), Some(current)) if !fields.is_empty() => overlay(current, ours, fields),
+            (Content::Fields(_), _) => ours.clone(),
+            (Content::Patch { nulls, additions, .. }, current) => {
+                let current = current.unwrap_or_else(|| json!({}));
+                let mut value = current.clone();
+                apply_merge_patch(&mut value, ours);
+                nulls.iter().for_each(|nulls| set_nulls(&mut value, nulls));
+                additions.iter().for_each(|additions| additions::leave_out(&mut value, &current, additions));
+                value
+            }
+        })
+    }
+}
+
+async fn apply(
+    writer: &DocumentWriter,
+    by: &Access,
+    list: &impl EditList,
+    entry: &ListedEdit,
+) -> Result<(), DocumentError> {
+    let id = &entry.document.clone()?;
+    // The reads below come before the write's own checks, and there may be nothing to write.
+    check_right(by, id)?;
+    writer.holdings.ensure_document(id, true).await?;
+    let Content::Patch { additions: Some(additions), is_certain, .. } = &entry.content else {
+        return rewrite(writer, by, id, entry).await;
+    };
+    additions::ensure_absent(writer.holdings.handle(), id, additions, *is_certain).await?;
+    rewrite(writer, by, id, entry).await?;
+    list.begin_additions(entry.number).await?;
+    additions::write(writer, by, id, entry.number, additions).await
+}
+
+/// Replaces the document with what the entry makes of its current value.
+async fn rewrite(
+    writer: &DocumentWriter,
+    by: &Access,
+    id: &DocumentId,
+    entry: &ListedEdit,
+) -> Result<(), DocumentError> {
+    let handle = writer.holdings.handle();
+    for _ in 0..ATTEMPTS_MAX {
+        let current = match handle.read(id.clone(), false).await? {
+            Ok(view) => Some(view),
+            Err(ReadError::NotFound | ReadError::Gone { .. }) => None,
+            Err(error) => return Err(error.into()),
+        };
+        let etag = current.as_ref().map(|view| view.summary.etag);
+        // An interrupted attempt has left only a part of the whole document.
+        let is_part = match (&current, entry.wanted(None)) {
+            (Some(view), Some(whole)) => large::is_interrupted(handle, view, &whole).await??,
+            _ => false,
+        };
+        let edit = match entry.wanted(current.map(|view| view.value).filter(|_| !is_part)) {
+            Some(value) => Edit::Put(value),
+            None if etag.is_some() => Edit::Delete,
+            None => return Ok(()),
+        };
+        let own = id.clone();
+        let left = handle.query(move |engine, now| engine.expires_in(&own, now)).await?;
+        let ttl = match (entry.ttl, etag.filter(|_| !is_part)) {
+            (Some(ttl), None) => Ttl::For(ttl),
+            // As with concurrent writes, the later deadline counts, and no deadline is the latest of all.
+            (Some(ttl), Some(_)) => left.filter(|left| *left < ttl).map_or(Ttl::Keep, |_| Ttl::For(ttl)),
+            (None, _) if entry.keeps_deadline => Ttl::Keep,
+            (None, _) => Ttl::Never,
+        };
+        let options = WriteOptions { mode: Mode::AnySize, deadline: Deadline::Given(ttl), ..WriteOptions::default() };
+        match writer.write(by, large::conditional(id, edit, etag), options).await {
+            Err(DocumentError::Edit(EditError::Precondition { .. })) => {}
+            written => return written.map(drop),
+        }
+    }
+    Err(EditError::Busy.into())
+}
+
+/// Gives `current` the values that `ours` has at `pointers`, and removes the fields that `ours` lacks.
+fn overlay(mut current: Value, ours: &Value, pointers: &[String]) -> Value {
+    for pointer in pointers {
+        let Some((parents, field)) = pointer.rsplit_once('/') else { continue };
+        let (mut path, field) = (parents.split('/').skip(1).map(unescape), unescape(field));
+        match ours.pointer(pointer) {
+            Some(value) => {
+                let parent =
+                    path.fold(&mut current, |parent, name| fields_of(parent).entry(name).or_insert(Value::Null));
+                fields_of(parent).insert(field, value.clone());
+            }
+            None => {
+                let parent = path.try_fold(&mut current, |parent, name| parent.get_mut(name));
+                if let Some(fields) = parent.and_then(Value::as_object_mut) {
+                    fields.remove(&field);
+                }
+            }
+        }
+    }
+    current
+}
+
+fn set_nulls(value: &mut Value, nulls: &Value) {
+    let Value::Object(fields) = nulls else {
+        *value = Value::Null;
+        return;
+    };
+    for (name, nulls) in fields {
+        set_nulls(fields_of(value).entry(name).or_insert(Value::Null), nulls);
+    }
+}
+
+/// Replaces any other value with an empty object first.
+fn fields_of(value: &mut Value) -> &mut Map<String, Value> {
+    if !value.is_object() {
+        *value = Value::Object(Map::new());
+    }
+    value.as_object_mut().expect("it is an object")
+}

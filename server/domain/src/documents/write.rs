@@ -1,0 +1,261 @@
+//! The one path by which a caller writes documents.
+//!
+//! ```text
+//! rights -> holdings -> deadline -> the engine, or a dry run -> audit -> the wait of a leaf
+//! ```
+//!
+//! A rule that refuses a write belongs into [`DocumentWriter::admit`]. A leaf's own writer has applied the rules to
+//! the changes that it pushes, and replication must not refuse them, so the hub checks only [`check_right`] again.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use knot_engine::documents::{AutomergeDocument, Document, DocumentId, Edit, IdempotencyKey, Scope, Ttl};
+use knot_engine::transfer::{StoredDocument, Transfer};
+use knot_engine::{EditError, EditOptions, EditRequest, Edited};
+use knot_formats::import::Counts;
+use knot_node::handle::{CausalContext, GroupOutcomes, Handle, Stopped};
+use tokio::sync::watch;
+
+use super::dry_run::DryRun;
+use super::error::DocumentError;
+use super::holdings::{Holdings, Upstream};
+use super::{DocumentWriter, large};
+use crate::accounts::{Access, Caller, OWN_COLLECTIONS};
+
+#[derive(Debug, Default)]
+pub struct WriteOptions<'a> {
+    pub mode: Mode<'a>,
+    pub deadline: Deadline,
+    /// A repeated request with this key changes nothing, and is not audited again.
+    pub key: Option<IdempotencyKey>,
+    /// See [`EditOptions::recreates`].
+    pub recreates: bool,
+}
+
+/// How the edits reach the engine, and who audits them.
+#[derive(Debug, Default)]
+pub enum Mode<'a> {
+    /// Each edit must fit into one change, and is audited by itself.
+    #[default]
+    Single,
+    /// Each edit can take [several changes](large). It is part of a restore or the like, which has its own audit entry.
+    AnySize,
+    /// The edits yield to other requests. Only the last can take several changes. `bytes` is their size as JSON. Call
+    /// [`DocumentWriter::audit_bulk`] after the last group.
+    Bulk { bytes: usize },
+    /// Like `Bulk`, but nothing is written.
+    DryRun(&'a mut DryRun),
+}
+
+/// What a write does to the document's deadline.
+#[derive(Clone, Copy, Debug, Default)]
+pub enum Deadline {
+    /// An existing document keeps it. A new one gets the collection's default.
+    #[default]
+    Kept,
+    /// The document gets the collection's default, or none.
+    Replaced,
+    Given(Ttl),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Written {
+    pub edited: Edited,
+    /// The counter after an increment in [`Mode::Single`].
+    pub total: Option<i64>,
+}
+
+/// One outcome for each edit, in order.
+pub type Outcomes = BoxFuture<'static, Result<Vec<Result<Written, DocumentError>>, Stopped>>;
+
+/// Whether the caller may create, change and delete the document.
+pub(crate) fn check_right(by: &Access, id: &DocumentId) -> Result<(), DocumentError> {
+    // A raw write could revive a revoked token or a deleted user.
+    if id.collection().starts_with(OWN_COLLECTIONS) {
+        return Err(DocumentError::Reserved);
+    }
+    if by.may_edit(id) { Ok(()) } else { Err(DocumentError::denied(by)) }
+}
+
+#[doc(hidden)]
+impl DocumentWriter {
+    /// Makes this the writer of a leaf. `stopping` ends its waits for the cluster.
+    #[must_use]
+    pub fn on_leaf(self, upstream: Arc<dyn Upstream>, stopping: watch::Receiver<bool>) -> Self {
+        Self { holdings: self.holdings.on_leaf(upstream, stopping), ..self }
+    }
+
+    pub const fn holdings(&self) -> &Holdings {
+        &self.holdings
+    }
+
+    /// [`DocumentWriter::write_all`] for one edit.
+    pub async fn write(
+        &self,
+        by: &Access,
+        request: EditRequest,
+        options: WriteOptions<'_>,
+    ) -> Result<Written, DocumentError> {
+        self.write_all(by, vec![request], options).await?.await?.pop().expect("each edit has an outcome")
+    }
+
+    /// Writes independent edits of one collection in order. Returns once a later write would follow them.
+    ///
+    /// An edit that is not admitted fails alone. If this server does not hold a document, all fail.
+    pub async fn write_all(
+        &self,
+        by: &Access,
+        mut requests: Vec<EditRequest>,
+        options: WriteOptions<'_>,
+    ) -> Result<Outcomes, DocumentError> {
+        let mut refusals = Vec::with_capacity(requests.len());
+        requests.retain(|request| {
+            refusals.push(Self::admit(by, request).err());
+            matches!(refusals.last(), Some(None))
+        });
+        for request in &requests {
+            self.holdings.ensure_document(&request.document, true).await?;
+        }
+        let (outcomes, totals) = self.perform(by.caller(), requests, options).await?;
+        Ok(Box::pin(async move {
+            let (mut outcomes, mut totals) = (outcomes.await?.into_iter(), totals.into_iter());
+            let outcome = |refusal: Option<DocumentError>| {
+                refusal.map_or(Ok(()), Err)?;
+                let total = totals.next().flatten();
+                Ok(Written { edited: outcomes.next().expect("each edit has an outcome")?, total })
+            };
+            Ok(refusals.into_iter().map(outcome).collect())
+        }))
+    }
+
+    /// Follows the rule for single edits, with one entry for the whole request.
+    pub async fn audit_bulk(&self, by: &Caller, scope: &Scope, collection: &str, counts: Counts) {
+        let Counts { created, changed, deleted, .. } = counts;
+        if created + changed > 0 && is_audited(by, false) || deleted > 0 && is_audited(by, true) {
+            let details =
+                format!("created {created}, changed {changed} and deleted {deleted} documents in {scope}/{collection}");
+            self.audit.record(by, "document.bulk", details, &[("collection", collection)]).await;
+        }
+    }
+}
+
+impl DocumentWriter {
+    /// The rules that can refuse one edit. The engine checks the limits of the result.
+    fn admit(by: &Access, request: &EditRequest) -> Result<(), DocumentError> {
+        check_right(by, &request.document)
+    }
+
+    /// Writes admitted edits. Also returns the totals of increments.
+    pub(super) async fn perform(
+        &self,
+        by: &Caller,
+        mut requests: Vec<EditRequest>,
+        WriteOptions { mode, deadline, key, recreates }: WriteOptions<'_>,
+    ) -> Result<(BoxFuture<'static, GroupOutcomes>, Vec<Option<i64>>), Stopped> {
+        let mut options = EditOptions::by(by.editor());
+        (options.key, options.recreates) = (key, recreates);
+        options.ttl = match (deadline, requests.first().map(|request| request.document.collection())) {
+            (Deadline::Given(ttl), _) => ttl,
+            (Deadline::Kept, Some(collection)) => self.default_ttl(collection, false).await?,
+            (Deadline::Replaced, Some(collection)) => self.default_ttl(collection, true).await?,
+            (Deadline::Kept | Deadline::Replaced, None) => Ttl::Keep,
+        };
+        let (handle, mut outcomes, mut totals) = (self.holdings.handle(), Vec::new(), Vec::new());
+        let wait = if matches!(mode, Mode::DryRun(_)) { None } else { self.holdings.take_wait(&mut requests) };
+        let mut pending = None;
+        match mode {
+            Mode::Single => {
+                for request in requests {
+                    let (outcome, total) = self.edit_single(by, request, options.clone()).await?;
+                    outcomes.push(outcome);
+                    totals.push(total);
+                }
+            }
+            Mode::AnySize => {
+                for request in requests {
+                    outcomes.push(large::write(handle, options.clone(), request).await?);
+                }
+            }
+            Mode::Bulk { bytes } => pending = Some(edit_group(handle, options, requests, bytes).await?),
+            Mode::DryRun(run) => outcomes = run.predict(handle, requests, options.ttl).await?,
+        }
+        let outcomes = async move {
+            let mut outcomes = if let Some(pending) = pending { pending.await? } else { outcomes };
+            if let Some(wait) = wait {
+                wait.finish(&mut outcomes).await;
+            }
+            Ok(outcomes)
+        };
+        Ok((outcomes.boxed(), totals))
+    }
+
+    async fn edit_single(
+        &self,
+        by: &Caller,
+        request: EditRequest,
+        mut options: EditOptions,
+    ) -> Result<(Result<Edited, EditError>, Option<i64>), Stopped> {
+        let (id, is_delete) = (request.document.clone(), request.edit == Edit::Delete);
+        options.reports_total = true;
+        let (outcome, total) = self.holdings.handle().edit_for_request(request, options).await?;
+        if outcome.as_ref().is_ok_and(|edited| edited.changed) && is_audited(by, is_delete) {
+            self.audit_edit(by, &id, is_delete).await;
+        }
+        Ok((outcome, total))
+    }
+
+    /// Stores a leaf's changes, which the hub has checked against `before`. Returns false if the leaf must retry.
+    pub(crate) async fn accept(
+        &self,
+        by: &Caller,
+        before: &StoredDocument,
+        changes: Vec<Bytes>,
+    ) -> Result<bool, Stopped> {
+        let handle = self.holdings.handle();
+        // The history cannot name the user for these, so the audit log does.
+        let is_anonymous = changes.iter().any(|change| AutomergeDocument::editor(change).is_none());
+        if !handle.transfer(before.id.clone(), Transfer::FromLeaf(changes)).await? {
+            return Ok(false);
+        }
+        let after = handle.summary(before.id.clone()).await?.filter(|after| Some(after.etag) != before.etag());
+        if let Some(after) = after.filter(|after| after.deleted || is_anonymous) {
+            self.audit_edit(by, &before.id, after.deleted).await;
+        }
+        Ok(true)
+    }
+
+    async fn audit_edit(&self, by: &Caller, id: &DocumentId, is_delete: bool) {
+        let (event, did) = if is_delete { ("document.delete", "deleted") } else { ("document.change", "changed") };
+        let (zone, within) = match id.scope() {
+            Scope::Global => (String::new(), String::new()),
+            Scope::Zone(zone) => (zone.to_string(), format!(" of zone {zone}")),
+        };
+        let details = format!("{did} the document {}/{}{within}", id.collection(), id.key());
+        let about = [("collection", id.collection()), ("key", id.key()), ("zone", &zone)];
+        self.audit.record(by, event, details, &about).await;
+    }
+}
+
+/// Edits by API tokens can be thousands a minute, so they appear only in the document's history.
+fn is_audited(by: &Caller, is_delete: bool) -> bool {
+    by.session().is_some() || is_delete && by.user().is_some()
+}
+
+/// Finishes a large edit before it returns, so that a later edit of the same document follows all its steps.
+async fn edit_group(
+    handle: &Handle,
+    options: EditOptions,
+    mut requests: Vec<EditRequest>,
+    bytes: usize,
+) -> Result<BoxFuture<'static, GroupOutcomes>, Stopped> {
+    let last = requests.pop_if(|last| large::is_large_edit(&last.edit));
+    let outcomes = handle.edit_group(options.clone(), requests, bytes).await?;
+    let Some(last) = last else { return Ok(outcomes) };
+    let mut outcomes = outcomes.await?;
+    CausalContext::depend_on(&last.document);
+    outcomes.push(large::write(handle, options, last).await?);
+    Ok(std::future::ready(Ok(outcomes)).boxed())
+}

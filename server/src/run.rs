@@ -1,37 +1,39 @@
 //! Assembles a server. A simulation runs several in one process.
 
+pub(crate) mod ports;
+pub(crate) mod services;
+pub(crate) mod shutdown;
+
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
-use knot_domain::accounts::{Accounts, Passwords};
-use knot_domain::certificates::SharedCertificate;
-use knot_domain::coordinator::{Task, coordinate};
-use knot_domain::leaves::{self, Hub, Origin, Report, Uplink};
+use knot_domain::accounts::Accounts;
+use knot_domain::coordinator::coordinate;
 use knot_domain::spaces::Spaces;
-use knot_engine::{Address, Corrupt, Limits, NodeKey, Seed, membership};
-use knot_http::api::{self, ApiState, Indexes, LeafRole};
+use knot_engine::{Address, Corrupt, NodeKey, Seed};
+use knot_http::api::{self, Indexes};
 pub use knot_http::api::{Reload, Reloaded};
-use knot_http::metrics::Metrics;
-use knot_http::serve::{self, Serving};
+use knot_http::serve;
 use knot_node::Stop;
 use knot_node::handle::Handle;
 pub use knot_node::handle::WallClock;
 use knot_node::net::{BoxedFuture, BoxedNetwork, Listener, Network};
 use knot_node::storage::{Storage, StorageError};
 use knot_node::tls::ServerTls;
-use knot_node::websocket::{Arrival, Dialer};
+use knot_node::websocket::Dialer;
 use knot_node::{Node, NodeOptions, OpenError};
-use tokio::sync::{mpsc, oneshot, watch};
-use tokio::task::{JoinError, JoinHandle, JoinSet};
+use tokio::sync::{oneshot, watch};
+use tokio::task::JoinSet;
 
-use crate::backups::ScheduledBackup;
-use crate::config::{self, ApiConfig, ClusterConfig, Config, Endpoint, HostPort, OriginConfig};
+use self::ports::{advertise, bind_cluster, listen, url};
+use self::services::{
+    accounts, cluster_name, coordinated, engine_config, serving, shared_certificate, start_leaf_role,
+};
+use self::shutdown::{drain, first_panic, stop_in_order};
+use crate::config::{ApiConfig, Config};
 use crate::simulated::Simulated;
 use crate::wiring::Wiring;
 
-pub(crate) const SHARED_WITHOUT_EFFECT: &str =
-    "`shared` in [server.tls] has no effect: it requires TLS and a cluster key";
 /// A server's environment.
 pub struct Platform<N> {
     /// The operating system's network, or a simulated one.
@@ -255,273 +257,6 @@ async fn run_server(
     }
     storage.close()?;
     Ok(stop)
-}
-
-/// Waits until one of `tasks` panics. A task may also finish.
-///
-/// The caller stops the server. Restarting only the task would reuse state that the panic may have left inconsistent.
-pub(crate) async fn first_panic(tasks: &mut JoinSet<()>) -> RunError {
-    while let Some(ended) = tasks.join_next().await {
-        if let Some(error) = ended.err().filter(JoinError::is_panic) {
-            return RunError::Panicked(error.to_string());
-        }
-    }
-    std::future::pending().await
-}
-
-/// Waits for shutdown, then gives load balancers time to notice.
-async fn drain(mut shutdown: watch::Receiver<bool>, handle: Handle, delay: Duration) {
-    // A dropped sender also means shutdown.
-    let _ = shutdown.wait_for(|stop| *stop).await;
-    if !delay.is_zero() {
-        tracing::info!(?delay, "draining: /readyz fails, and requests are still served");
-        handle.drain();
-        tokio::time::sleep(delay).await;
-    }
-}
-
-/// Drains HTTP requests before the driver leaves the cluster.
-async fn stop_in_order(
-    shutdown: impl Future<Output = ()>,
-    stopping: watch::Sender<bool>,
-    mut http: JoinHandle<()>,
-    leave: watch::Sender<bool>,
-    mut driving: JoinHandle<Stop>,
-) -> Result<Stop, RunError> {
-    let panicked = |error: JoinError| RunError::Panicked(error.to_string());
-    let stop = tokio::select! {
-        biased;
-        stop = &mut driving => Some(stop.map_err(panicked)?),
-        () = shutdown => None,
-        ended = &mut http => return Err(RunError::Panicked(format!("the HTTP server ended: {ended:?}"))),
-    };
-    stopping.send_replace(true);
-    http.await.map_err(panicked)?;
-    leave.send_replace(true);
-    match stop {
-        Some(stop) => Ok(stop),
-        None => driving.await.map_err(panicked),
-    }
-}
-
-/// Binds and releases the configured addresses.
-pub(crate) async fn check_addresses<N: Network>(network: &N, config: &Config) -> Result<(), RunError> {
-    let http = listen(network, &config.listen).await;
-    // Held as the server holds it, so that a cluster address cannot take the same port.
-    let _http = http.map_err(|source| RunError::Http { address: config.listen.to_string(), source })?;
-    if let Some(bind_addr) = config.cluster.as_ref().and_then(|cluster| cluster.bind_addr.as_ref()) {
-        let bound = bind_cluster(network, bind_addr).await;
-        bound.map_err(|source| RunError::Cluster { address: bind_addr.to_string(), source })?;
-    }
-    Ok(())
-}
-
-pub(crate) async fn listen<N: Network>(network: &N, at: &HostPort) -> std::io::Result<N::Listener> {
-    let mut failure = std::io::Error::new(std::io::ErrorKind::NotFound, "the name has no address");
-    for address in addresses(network, at).await? {
-        match network.listen(address).await {
-            Ok(listener) => return Ok(listener),
-            Err(error) => failure = error,
-        }
-    }
-    Err(failure)
-}
-
-/// Port 0 selects a port that is free for both TCP and UDP.
-pub(crate) async fn bind_cluster<N: Network>(
-    network: &N,
-    bind_addr: &HostPort,
-) -> std::io::Result<(N::Datagrams, N::Listener, SocketAddr)> {
-    let mut failure = std::io::Error::new(std::io::ErrorKind::NotFound, "the name has no address");
-    for address in addresses(network, bind_addr).await? {
-        for _ in 0..if address.port() == 0 { PORT_TRIES } else { 1 } {
-            let listener = match network.listen_for_servers(address).await {
-                Ok(listener) => listener,
-                Err(error) => {
-                    failure = error;
-                    continue;
-                }
-            };
-            let bound = listener.local_addr()?;
-            match network.bind(bound).await {
-                Ok(datagrams) => return Ok((datagrams, listener, bound)),
-                Err(error) => failure = error,
-            }
-        }
-    }
-    Err(failure)
-}
-
-const PORT_TRIES: usize = 16;
-
-pub(crate) async fn addresses<N: Network>(network: &N, of: &HostPort) -> std::io::Result<Vec<SocketAddr>> {
-    match of.ip() {
-        Some(ip) => Ok(vec![SocketAddr::new(ip, of.port())]),
-        None => network.resolve(&of.to_string()).await,
-    }
-}
-
-pub(crate) fn advertise(cluster: &ClusterConfig, bound: Option<SocketAddr>) -> Vec<Address> {
-    let configured: Vec<Address> = cluster.advertise_addr.iter().map(Address::from).collect();
-    let Some(bound) = bound.filter(|_| configured.is_empty()) else { return configured };
-    let ip = if bound.ip().is_unspecified() { config::first_address() } else { bound.ip() };
-    let address = Address::from(SocketAddr::new(ip, bound.port()).to_string().as_str());
-    if ip.is_loopback() && cluster.peers.iter().any(|peer| !peer.host().is_loopback()) {
-        tracing::warn!(
-            %address,
-            "no `advertise_addr` in [server.cluster], and this machine has no external address: advertising loopback, which peers cannot reach; set `advertise_addr`"
-        );
-    } else {
-        tracing::info!(%address, "no `advertise_addr` in [server.cluster]: advertising the detected address");
-    }
-    vec![address]
-}
-
-fn engine_config<N>(
-    config: &Config,
-    platform: &Platform<N>,
-    wiring: &Wiring,
-    url: &str,
-    advertised: &[Address],
-) -> knot_engine::Config {
-    let defaults = membership::Config::default();
-    let cluster = config.cluster.as_ref();
-    let mut tuned = knot_engine::Config {
-        node_key: platform.node_key.clone(),
-        name: config.name.clone(),
-        zone: config.zone.clone(),
-        addresses: advertised.to_vec(),
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-        url: url.to_owned(),
-        cluster_name: cluster_name(config),
-        cluster_keys: cluster.map(|cluster| cluster.keys.clone()),
-        membership: membership::Config {
-            failed_retention: cluster.map_or(defaults.failed_retention, |cluster| cluster.failed_retention),
-            ..defaults
-        },
-        limits: Limits::default(),
-    };
-    (wiring.tune)(&mut tuned);
-    tuned
-}
-
-fn shared_certificate(
-    config: &Config,
-    tls: Option<&ServerTls>,
-    accounts: &Arc<Accounts>,
-) -> Option<Arc<SharedCertificate>> {
-    if !config.shared_certificate {
-        return None;
-    }
-    let (Some(tls), Some(source), Some(_)) = (tls, config.tls.clone(), &config.cluster) else {
-        tracing::warn!("{SHARED_WITHOUT_EFFECT}");
-        return None;
-    };
-    Some(Arc::new(SharedCertificate::new(accounts.clone(), source, config.data_dir.clone(), tls.certificate.clone())))
-}
-
-fn cluster_name(config: &Config) -> String {
-    config.cluster.as_ref().map_or_else(|| "knot".to_owned(), |cluster| cluster.name.clone())
-}
-
-fn accounts<N>(
-    config: &Config,
-    platform: &Platform<N>,
-    wiring: &Wiring,
-    handle: &Handle,
-) -> Result<Arc<Accounts>, RunError> {
-    let passwords = Passwords::new(config.password_cost, wiring.hashes_inline)?;
-    let wall = platform.wall.clone();
-    let defect = wiring.hooks.as_ref().and_then(|hooks| hooks.defect);
-    let accounts = Accounts::new(handle.clone(), passwords, wall, &platform.seed, &config.zone);
-    let accounts = accounts.retaining(config.retention.clone(), config.login_history);
-    let accounts = accounts.adding_starter_records(wiring.adds_starter_records);
-    Ok(Arc::new(accounts.revealing_tokens(config.reveal_tokens).with(defect)))
-}
-
-fn start_leaf_role(
-    config: &Config,
-    platform: &Platform<BoxedNetwork>,
-    spaces: &Arc<Spaces>,
-    accounts: &Arc<Accounts>,
-    tasks: &mut JoinSet<()>,
-) -> LeafRole {
-    let Some(OriginConfig { server, token, collections, offline_login, .. }) = config.origin.clone() else {
-        let is_allowed = config.allow_leaf_nodes && config.cluster.iter().all(|cluster| cluster.allow_leaf_nodes);
-        let hub = Hub::new(accounts.clone(), is_allowed);
-        tasks.spawn(hub.clone().run());
-        return LeafRole::Hub(hub);
-    };
-    let origin = Origin { server: server.to_string(), token, collections: collections.clone() };
-    let dial = leaves::dial(platform.dialer.clone(), platform.network.clone());
-    let report =
-        Report { name: config.name.clone(), version: env!("CARGO_PKG_VERSION").to_owned(), spaces: Vec::new() };
-    let uplink = Uplink::new(accounts.clone(), origin, dial, report);
-    tasks.spawn(leaves::attach(uplink.clone(), accounts.clone(), spaces.clone(), offline_login));
-    tasks.spawn(uplink.clone().run());
-    LeafRole::Leaf { uplink, collections }
-}
-
-fn coordinated(config: &Config, accounts: &Arc<Accounts>) -> Vec<Arc<dyn Task>> {
-    let mut tasks: Vec<Arc<dyn Task>> = Vec::new();
-    if let Some(config) = config.backup.clone() {
-        tasks.push(Arc::new(ScheduledBackup { config, accounts: accounts.clone() }));
-    }
-    tasks
-}
-
-fn serving<N>(
-    config: &Config,
-    platform: &Platform<N>,
-    spaces: &Arc<Spaces>,
-    accounts: &Arc<Accounts>,
-    (leaf_role, indexes): (LeafRole, Indexes),
-    arrivals: mpsc::Sender<Arrival>,
-    stopping: watch::Receiver<bool>,
-) -> Serving {
-    let mut stream_prefixes = Vec::new();
-    for url in config.cluster.iter().flat_map(|cluster| &cluster.advertise_addr).filter_map(Endpoint::websocket) {
-        // A proxy may or may not strip the prefix.
-        stream_prefixes.extend([String::new(), url.prefix.clone()]);
-    }
-    let metrics = Arc::new(Metrics::default());
-    let state = ApiState {
-        handle: accounts.handle().clone(),
-        accounts: accounts.clone(),
-        spaces: spaces.clone(),
-        trusted_proxies: config.trusted_proxies.clone().into(),
-        token: platform.token.clone(),
-        name: config.name.as_str().into(),
-        zone: config.zone.as_str().into(),
-        version: env!("CARGO_PKG_VERSION").into(),
-        started: tokio::time::Instant::now(),
-        wall: platform.wall.clone(),
-        metrics: metrics.clone(),
-        certificate: platform.tls.as_ref().map(|tls| tls.certificate.clone()),
-        stopping,
-        reload: platform.reload.clone(),
-        stream_prefixes,
-        is_clustered: config.cluster.is_some(),
-        limits: api::Limits::default(),
-    };
-    let router = api::router_with(leaf_role, indexes, state);
-    Serving {
-        router,
-        tls: platform.tls.as_ref().map(|tls| tls.config.clone()),
-        arrivals: Some(arrivals),
-        metrics,
-        limits: serve::Limits::default(),
-    }
-}
-
-fn url(config: &Config, bound: SocketAddr) -> String {
-    if let Some(url) = &config.url {
-        return url.clone();
-    }
-    let scheme = if config.tls.is_some() { "https" } else { "http" };
-    let host =
-        if bound.ip().is_unspecified() { config::first_address().to_string() } else { config.listen.host().to_owned() };
-    format!("{scheme}://{}", HostPort::new(&host, bound.port()))
 }
 
 #[cfg(test)]

@@ -27,7 +27,9 @@ use tokio::task::JoinSet;
 
 use self::record::ServerRecord;
 use crate::config::{ApiConfig, Config, ConfigError, HostDefaults, HostPort, Loaded};
-use crate::run::{Platform, Reloaded, RunError, Running, check_addresses, first_panic, run_all};
+use crate::run::ports::check_addresses;
+use crate::run::shutdown::first_panic;
+use crate::run::{Platform, Reloaded, RunError, Running, run_all};
 use crate::{Stop, config};
 
 const CERTIFICATE_POLL: Duration = Duration::from_secs(5);

@@ -20,7 +20,9 @@ use super::server::ServerArgs;
 use crate::backups::{check_writable, read_passphrase};
 use crate::config::{Config, HostDefaults, Loaded};
 use crate::logging;
-use crate::run::{RunError, SHARED_WITHOUT_EFFECT, addresses, bind_cluster, check_addresses, listen};
+use crate::run::RunError;
+use crate::run::ports::{addresses, bind_cluster, check_addresses, listen};
+use crate::run::services::SHARED_WITHOUT_EFFECT;
 use crate::start::{StartError, covers, dialer, record, refuse_retired, wall};
 
 /// The issuer of every self-signed certificate of releases 4524b05 and 4847fd2.

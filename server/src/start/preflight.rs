@@ -16,7 +16,7 @@ use super::record::ServerRecord;
 use super::{dialer, seed, url_host, wall};
 use crate::config::{ClusterConfig, Config, Endpoint, HostPort, Loaded, TlsConfig};
 use crate::origin_check;
-use crate::run::{advertise, bind_cluster, listen};
+use crate::run::ports::{advertise, bind_cluster, listen};
 
 /// With `holds_ports`, peers probe back to the cluster port.
 pub(crate) async fn check(

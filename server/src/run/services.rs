@@ -1,0 +1,164 @@
+//! Builds each service of a server from the configuration. The lower crates never see the configuration itself.
+
+use std::sync::Arc;
+
+use knot_domain::accounts::{Accounts, Passwords};
+use knot_domain::certificates::SharedCertificate;
+use knot_domain::coordinator::Task;
+use knot_domain::leaves::{self, Hub, Origin, Report, Uplink};
+use knot_domain::spaces::Spaces;
+use knot_engine::{Address, Limits, membership};
+use knot_http::api::{self, ApiState, Indexes, LeafRole};
+use knot_http::metrics::Metrics;
+use knot_http::serve::{self, Serving};
+use knot_node::handle::Handle;
+use knot_node::net::BoxedNetwork;
+use knot_node::tls::ServerTls;
+use knot_node::websocket::Arrival;
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
+
+use super::{Platform, RunError};
+use crate::backups::ScheduledBackup;
+use crate::config::{Config, Endpoint, OriginConfig};
+use crate::wiring::Wiring;
+
+pub(crate) const SHARED_WITHOUT_EFFECT: &str =
+    "`shared` in [server.tls] has no effect: it requires TLS and a cluster key";
+
+pub(super) fn engine_config<N>(
+    config: &Config,
+    platform: &Platform<N>,
+    wiring: &Wiring,
+    url: &str,
+    advertised: &[Address],
+) -> knot_engine::Config {
+    let defaults = membership::Config::default();
+    let cluster = config.cluster.as_ref();
+    let mut tuned = knot_engine::Config {
+        node_key: platform.node_key.clone(),
+        name: config.name.clone(),
+        zone: config.zone.clone(),
+        addresses: advertised.to_vec(),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        url: url.to_owned(),
+        cluster_name: cluster_name(config),
+        cluster_keys: cluster.map(|cluster| cluster.keys.clone()),
+        membership: membership::Config {
+            failed_retention: cluster.map_or(defaults.failed_retention, |cluster| cluster.failed_retention),
+            ..defaults
+        },
+        limits: Limits::default(),
+    };
+    (wiring.tune)(&mut tuned);
+    tuned
+}
+
+pub(super) fn shared_certificate(
+    config: &Config,
+    tls: Option<&ServerTls>,
+    accounts: &Arc<Accounts>,
+) -> Option<Arc<SharedCertificate>> {
+    if !config.shared_certificate {
+        return None;
+    }
+    let (Some(tls), Some(source), Some(_)) = (tls, config.tls.clone(), &config.cluster) else {
+        tracing::warn!("{SHARED_WITHOUT_EFFECT}");
+        return None;
+    };
+    Some(Arc::new(SharedCertificate::new(accounts.clone(), source, config.data_dir.clone(), tls.certificate.clone())))
+}
+
+pub(super) fn cluster_name(config: &Config) -> String {
+    config.cluster.as_ref().map_or_else(|| "knot".to_owned(), |cluster| cluster.name.clone())
+}
+
+pub(super) fn accounts<N>(
+    config: &Config,
+    platform: &Platform<N>,
+    wiring: &Wiring,
+    handle: &Handle,
+) -> Result<Arc<Accounts>, RunError> {
+    let passwords = Passwords::new(config.password_cost, wiring.hashes_inline)?;
+    let wall = platform.wall.clone();
+    let defect = wiring.hooks.as_ref().and_then(|hooks| hooks.defect);
+    let accounts = Accounts::new(handle.clone(), passwords, wall, &platform.seed, &config.zone);
+    let accounts = accounts.retaining(config.retention.clone(), config.login_history);
+    let accounts = accounts.adding_starter_records(wiring.adds_starter_records);
+    Ok(Arc::new(accounts.revealing_tokens(config.reveal_tokens).with(defect)))
+}
+
+pub(super) fn start_leaf_role(
+    config: &Config,
+    platform: &Platform<BoxedNetwork>,
+    spaces: &Arc<Spaces>,
+    accounts: &Arc<Accounts>,
+    tasks: &mut JoinSet<()>,
+) -> LeafRole {
+    let Some(OriginConfig { server, token, collections, offline_login, .. }) = config.origin.clone() else {
+        let is_allowed = config.allow_leaf_nodes && config.cluster.iter().all(|cluster| cluster.allow_leaf_nodes);
+        let hub = Hub::new(accounts.clone(), is_allowed);
+        tasks.spawn(hub.clone().run());
+        return LeafRole::Hub(hub);
+    };
+    let origin = Origin { server: server.to_string(), token, collections: collections.clone() };
+    let dial = leaves::dial(platform.dialer.clone(), platform.network.clone());
+    let report =
+        Report { name: config.name.clone(), version: env!("CARGO_PKG_VERSION").to_owned(), spaces: Vec::new() };
+    let uplink = Uplink::new(accounts.clone(), origin, dial, report);
+    tasks.spawn(leaves::attach(uplink.clone(), accounts.clone(), spaces.clone(), offline_login));
+    tasks.spawn(uplink.clone().run());
+    LeafRole::Leaf { uplink, collections }
+}
+
+pub(super) fn coordinated(config: &Config, accounts: &Arc<Accounts>) -> Vec<Arc<dyn Task>> {
+    let mut tasks: Vec<Arc<dyn Task>> = Vec::new();
+    if let Some(config) = config.backup.clone() {
+        tasks.push(Arc::new(ScheduledBackup { config, accounts: accounts.clone() }));
+    }
+    tasks
+}
+
+pub(super) fn serving<N>(
+    config: &Config,
+    platform: &Platform<N>,
+    spaces: &Arc<Spaces>,
+    accounts: &Arc<Accounts>,
+    (leaf_role, indexes): (LeafRole, Indexes),
+    arrivals: mpsc::Sender<Arrival>,
+    stopping: watch::Receiver<bool>,
+) -> Serving {
+    let mut stream_prefixes = Vec::new();
+    for url in config.cluster.iter().flat_map(|cluster| &cluster.advertise_addr).filter_map(Endpoint::websocket) {
+        // A proxy may or may not strip the prefix.
+        stream_prefixes.extend([String::new(), url.prefix.clone()]);
+    }
+    let metrics = Arc::new(Metrics::default());
+    let state = ApiState {
+        handle: accounts.handle().clone(),
+        accounts: accounts.clone(),
+        spaces: spaces.clone(),
+        trusted_proxies: config.trusted_proxies.clone().into(),
+        token: platform.token.clone(),
+        name: config.name.as_str().into(),
+        zone: config.zone.as_str().into(),
+        version: env!("CARGO_PKG_VERSION").into(),
+        started: tokio::time::Instant::now(),
+        wall: platform.wall.clone(),
+        metrics: metrics.clone(),
+        certificate: platform.tls.as_ref().map(|tls| tls.certificate.clone()),
+        stopping,
+        reload: platform.reload.clone(),
+        stream_prefixes,
+        is_clustered: config.cluster.is_some(),
+        limits: api::Limits::default(),
+    };
+    let router = api::router_with(leaf_role, indexes, state);
+    Serving {
+        router,
+        tls: platform.tls.as_ref().map(|tls| tls.config.clone()),
+        arrivals: Some(arrivals),
+        metrics,
+        limits: serve::Limits::default(),
+    }
+}

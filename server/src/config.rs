@@ -5,6 +5,7 @@ mod backup;
 mod error;
 mod keys;
 mod origin;
+mod raw;
 mod reach;
 mod retention;
 mod settings;
@@ -34,8 +35,8 @@ pub use self::error::ConfigError;
 pub(crate) use self::keys::replace as replace_file;
 pub use self::keys::{ChangedKeys, KeyChange, KeyChangeError, change_keys};
 pub use self::origin::OriginConfig;
+use self::raw::{Raw, RawSettings, is_set};
 pub use self::retention::HISTORY;
-use self::settings::{Raw, Settings, is_set};
 pub use self::settings::{SETTINGS, Setting};
 pub use self::source::{known_variables, unknown_variables};
 pub use knot_domain::durations::parse_duration;
@@ -190,7 +191,7 @@ impl Config {
         host: &str,
     ) -> Result<(Loaded, ApiConfig), ConfigError> {
         let mut warnings = Vec::new();
-        let settings = Settings::gather(file, variables, &mut warnings)?;
+        let settings = RawSettings::gather(file, variables, &mut warnings)?;
         let home = variables.get("HOME").map(PathBuf::from);
         let config = build(&settings, home.as_deref(), host, &mut warnings)?;
         let host_defaults = HostDefaults {
@@ -241,7 +242,7 @@ pub fn host_name() -> String {
 }
 
 fn build(
-    settings: &Settings<'_>,
+    settings: &RawSettings<'_>,
     home: Option<&Path>,
     host: &str,
     warnings: &mut Vec<String>,
@@ -299,7 +300,7 @@ fn build(
     })
 }
 
-fn password_cost(settings: &Settings<'_>) -> Result<PasswordCost, ConfigError> {
+fn password_cost(settings: &RawSettings<'_>) -> Result<PasswordCost, ConfigError> {
     let defaults = PasswordCost::default();
     let number = |path: &str, bounds, default| settings.get(path).map_or(Ok(default), |raw| raw.number(bounds));
     let memory = PasswordCost::MEMORY_KIB_MIN..=PasswordCost::MEMORY_KIB_MAX;
@@ -309,7 +310,7 @@ fn password_cost(settings: &Settings<'_>) -> Result<PasswordCost, ConfigError> {
     })
 }
 
-fn server_variables(settings: &Settings<'_>) -> Result<ServerVariables, ConfigError> {
+fn server_variables(settings: &RawSettings<'_>) -> Result<ServerVariables, ConfigError> {
     let mut variables = ServerVariables::default();
     if let Some(raw) = settings.get("server.timezone") {
         variables.timezone = raw.check(time_zone)?;
@@ -355,7 +356,7 @@ fn network(text: &str) -> Result<IpNet, String> {
 }
 
 fn tls(
-    settings: &Settings<'_>,
+    settings: &RawSettings<'_>,
     listen: &HostPort,
     cert: Option<PathBuf>,
     key: Option<PathBuf>,
@@ -384,7 +385,7 @@ fn tls(
 }
 
 fn cluster(
-    settings: &Settings<'_>,
+    settings: &RawSettings<'_>,
     listen: &HostPort,
     ca_file: Option<PathBuf>,
     warnings: &mut Vec<String>,
@@ -465,7 +466,7 @@ fn pin(text: &str) -> Result<String, String> {
     Ok(digits.chunks(2).map(|byte| byte.iter().collect::<String>()).collect::<Vec<_>>().join(":"))
 }
 
-fn cluster_keys(settings: &Settings<'_>) -> Result<Option<KeyRing>, ConfigError> {
+fn cluster_keys(settings: &RawSettings<'_>) -> Result<Option<KeyRing>, ConfigError> {
     let parse = |text: &str| ClusterKey::new(text).map_err(|error| error.to_string());
     let several = match (settings.get("server.cluster.key"), settings.get("server.cluster.keys")) {
         (None, None) => return Ok(None),

@@ -1,7 +1,7 @@
 //! Settings of the HTTP API that the frozen [`Config`](super::Config) has no field for.
 
 use super::error::ConfigError;
-use super::settings::Settings;
+use super::raw::RawSettings;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ApiConfig {
@@ -9,7 +9,7 @@ pub(crate) struct ApiConfig {
     pub(crate) cors_origins: Vec<String>,
 }
 
-pub(super) fn read(settings: &Settings<'_>) -> Result<ApiConfig, ConfigError> {
+pub(super) fn read(settings: &RawSettings<'_>) -> Result<ApiConfig, ConfigError> {
     let cors_origins = settings.get("server.cors_origins").map_or(Ok(Vec::new()), |raw| raw.check_each(origin))?;
     Ok(ApiConfig { cors_origins })
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::error::ConfigError;
 use super::parse_duration;
-use super::settings::Settings;
+use super::raw::RawSettings;
 
 const INTERVAL: Duration = Duration::from_secs(86_400);
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
@@ -30,7 +30,7 @@ pub struct BackupConfig {
 }
 
 pub(super) fn read(
-    settings: &Settings<'_>,
+    settings: &RawSettings<'_>,
     dir: Option<PathBuf>,
     passphrase_file: Option<PathBuf>,
 ) -> Result<Option<BackupConfig>, ConfigError> {

@@ -10,7 +10,8 @@ use knot_node::websocket::OriginUrl;
 
 use super::error::ConfigError;
 use super::parse_duration;
-use super::settings::{SETTINGS, Settings, is_set};
+use super::raw::{RawSettings, is_set};
+use super::settings::SETTINGS;
 
 const OFFLINE_LOGIN: Duration = Duration::from_secs(14 * 24 * 3_600);
 const TOKEN_BYTES_MAX: usize = 256;
@@ -34,7 +35,7 @@ pub struct OriginConfig {
 }
 
 pub(super) fn read(
-    settings: &Settings<'_>,
+    settings: &RawSettings<'_>,
     ca_file: Option<PathBuf>,
     warnings: &mut Vec<String>,
 ) -> Result<Option<OriginConfig>, ConfigError> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use knot_engine::Retention;
 use knot_engine::documents::{COLLECTION_BYTES_MAX, is_label};
 
-use super::settings::Settings;
+use super::raw::RawSettings;
 use super::{ConfigError, parse_duration};
 
 /// The default of `[server] history`: 30 days.
@@ -13,7 +13,7 @@ pub const HISTORY: Duration = Duration::from_secs(30 * 86_400);
 const RETENTION_MIN: Duration = Duration::from_secs(1);
 const RETENTION_MAX: Duration = Duration::from_secs(36_500 * 86_400);
 
-pub(super) fn read(settings: &Settings<'_>) -> Result<Retention, ConfigError> {
+pub(super) fn read(settings: &RawSettings<'_>) -> Result<Retention, ConfigError> {
     const COLLECTIONS: &str = "server.collection_history";
     let mut retention = Retention::new(setting(settings, "server.history")?.unwrap_or(HISTORY));
     retention.expire_by_clock = settings.get("server.expire_by_clock").map_or(Ok(false), |raw| raw.flag())?;
@@ -26,7 +26,7 @@ pub(super) fn read(settings: &Settings<'_>) -> Result<Retention, ConfigError> {
     Ok(retention)
 }
 
-pub(super) fn setting(settings: &Settings<'_>, path: &str) -> Result<Option<Duration>, ConfigError> {
+pub(super) fn setting(settings: &RawSettings<'_>, path: &str) -> Result<Option<Duration>, ConfigError> {
     settings.get(path).map(|raw| raw.check(parse)).transpose()
 }
 

@@ -21,15 +21,18 @@ pub mod demo;
 mod doc;
 mod error;
 mod grants;
+mod group;
 mod init;
+mod input;
 mod leaf;
 mod local;
 mod login;
+mod named_record;
 mod netcheck;
 mod output;
 mod password;
-mod people;
 mod render;
+mod role;
 pub mod server;
 mod sessions;
 mod space;
@@ -38,6 +41,7 @@ mod store;
 mod template;
 mod token;
 mod typed;
+mod user;
 mod value;
 mod variable;
 mod versions;
@@ -156,14 +160,14 @@ enum Command {
         client: ClientArgs,
     },
     /// Manage users
-    #[command(subcommand, after_help = people::USER_EXAMPLES)]
-    User(people::UserCommand),
+    #[command(subcommand, after_help = user::EXAMPLES)]
+    User(user::UserCommand),
     /// Manage groups
-    #[command(subcommand, after_help = people::GROUP_EXAMPLES)]
-    Group(people::GroupCommand),
+    #[command(subcommand, after_help = group::EXAMPLES)]
+    Group(group::GroupCommand),
     /// Manage roles
-    #[command(subcommand, after_help = people::ROLE_EXAMPLES)]
-    Role(people::RoleCommand),
+    #[command(subcommand, after_help = role::EXAMPLES)]
+    Role(role::RoleCommand),
     /// Manage templates
     #[command(subcommand, after_help = template::EXAMPLES)]
     Template(template::TemplateCommand),
@@ -263,9 +267,9 @@ fn run(command: Command) -> Result<(), CliError> {
         Command::Netcheck(args) => block_on(netcheck::run(&args)),
         Command::Login(args) => block_on(login::login(&args)),
         Command::Logout { client } => block_on(login::logout(&client)),
-        Command::User(command) => block_on(people::user(command)),
-        Command::Group(command) => block_on(people::group(command)),
-        Command::Role(command) => block_on(people::role(command)),
+        Command::User(command) => block_on(user::run(command)),
+        Command::Group(command) => block_on(group::run(command)),
+        Command::Role(command) => block_on(role::run(command)),
         Command::Template(command) => block_on(template::run(command)),
         Command::Variable(command) => block_on(variable::run(command)),
         Command::Space(command) => block_on(space::run(command)),

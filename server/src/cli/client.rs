@@ -1,7 +1,9 @@
 //! The CLI's client. It adds local configuration, saved tokens and the CLI's messages to [`knot_client`].
 
-use std::fs::File;
-use std::io::{self, Read};
+mod args;
+mod error;
+mod request;
+
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -9,300 +11,26 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use clap::Args;
-use clap::builder::{OsStringValueParser, TypedValueParser};
 use hyper::header::ETAG;
 use hyper::{HeaderMap, Method, StatusCode};
 use knot_api::error::AuthFailure;
-use knot_client::{ApiRequest, ErrorKind, ErrorResponse, Failover, ServerUrl};
+use knot_client::{ErrorKind, ErrorResponse, Failover, ServerUrl};
 use knot_domain::accounts::Secret;
-use knot_http::api::BODY_BYTES_MAX;
-use knot_http::api::path::encode;
 use knot_http::json;
-use knot_node::storage::{ADMIN_TOKEN_FILE, SecretError, read_admin_token};
-use knot_node::text;
-use knot_node::tls::{CERT_FILE, TlsError};
-use rustls::CertificateError;
-use serde::Serialize;
+use knot_node::storage::{ADMIN_TOKEN_FILE, read_admin_token};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
+pub use self::args::ClientArgs;
+pub use self::error::ClientError;
+pub(super) use self::error::translate;
+pub use self::request::{Ask, Reply, with_query};
 use super::causal::CausalTokens;
 use super::connect::{Answer, Endpoint, LocalRouting};
-use super::error::Exit;
 use super::local::{Local, may_have_our_token};
-use super::output::printable;
 use super::sessions;
-use crate::config::ConfigError;
 
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
-const PROXY_HINT: &str = "check the proxy variable, or add the server to NO_PROXY";
-
-/// Connection options.
-#[derive(Args, Clone, Debug, Default)]
-#[command(next_help_heading = "Server")]
-pub struct ClientArgs {
-    /// Server URL, or several of one cluster separated by commas [default: from the local configuration]
-    #[arg(long, env = "KNOT_SERVER", value_name = "URL")]
-    pub server: Option<String>,
-    /// The token [default: <data_dir>/admin.token]
-    #[arg(long, env = "KNOT_TOKEN", value_name = "TOKEN", hide_env_values = true)]
-    pub token: Option<String>,
-    /// Data folder of the local server
-    #[arg(long, value_name = "PATH")]
-    pub data_dir: Option<PathBuf>,
-    /// Configuration file of the local server
-    #[arg(long, value_name = "FILE")]
-    pub config: Option<PathBuf>,
-    /// Extra PEM certificate to trust, besides the system's and <data_dir>/cert.pem
-    #[arg(long, env = "KNOT_CACERT", value_name = "FILE", value_parser = path_or_nothing())]
-    pub cacert: Option<PathBuf>,
-    /// Print JSON
-    #[arg(long)]
-    pub json: bool,
-}
-
-impl ClientArgs {
-    pub(super) fn ensure_one_server(&self) -> Result<(), ClientError> {
-        match &self.given().server {
-            Some(urls) if Endpoint::parse_list(urls)?.len() > 1 => Err(ClientError::SeveralServers),
-            Some(_) | None => Ok(()),
-        }
-    }
-
-    /// The servers to use, and how to reach them. Call it on the result of [`ClientArgs::given`].
-    pub(super) fn routing(&self, local: &Local) -> Result<LocalRouting, ClientError> {
-        let mut endpoints = Endpoint::parse_list(self.server.as_ref().unwrap_or(&local.url))?;
-        for endpoint in &mut endpoints {
-            if self.server.is_none() {
-                endpoint.local = local.listen.clone();
-                endpoint.uses_proxies = false;
-            }
-            if endpoint.is_local() {
-                endpoint.own_certificate = local.certificate.clone();
-            }
-        }
-        let mut trusted: Vec<PathBuf> = self.cacert.iter().cloned().collect();
-        let own = local.data_dir.join(CERT_FILE);
-        if endpoints.iter().any(|endpoint| endpoint.tls) && own.is_file() {
-            trusted.push(own);
-        }
-        Ok(LocalRouting { endpoints, trusted })
-    }
-
-    /// Treats empty variables as unset.
-    pub(super) fn given(&self) -> Self {
-        let given = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
-        Self {
-            server: given(&self.server),
-            token: given(&self.token),
-            cacert: self.cacert.clone().filter(|path| !path.as_os_str().is_empty()),
-            ..self.clone()
-        }
-    }
-}
-
-fn path_or_nothing() -> impl TypedValueParser<Value = PathBuf> {
-    OsStringValueParser::new().map(PathBuf::from)
-}
-
-/// A failed request.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum ClientError {
-    /// This text cannot be parsed as a server's URL.
-    #[error("`{0}` is not a server's URL such as http://127.0.0.1:3000")]
-    BadUrl(String),
-    /// The connection to a server failed.
-    #[error("cannot reach {url}: {source}")]
-    Unreachable {
-        /// The server's URL.
-        url: String,
-        /// The network error.
-        source: io::Error,
-    },
-    /// One of several servers gave no response to a write. It may have taken effect, so the client tried no other.
-    #[error("no response from {url}: {source}")]
-    Unanswered {
-        /// The server's URL.
-        url: String,
-        /// The network error.
-        source: io::Error,
-    },
-    /// Several URLs were given to a command that acts on one server.
-    #[error("this command acts on one server: give --server a single URL")]
-    SeveralServers,
-    /// The server's certificate failed verification.
-    #[error("cannot trust {url}: {source}")]
-    Untrusted {
-        /// The server's URL.
-        url: String,
-        /// The TLS error.
-        source: io::Error,
-    },
-    /// The URL says `https` and the server speaks plain HTTP, or the reverse.
-    #[error("the server at {url} does not speak {}", if url.starts_with("https:") { "TLS" } else { "HTTP" })]
-    WrongScheme {
-        /// The URL that was tried.
-        url: String,
-    },
-    /// The server answered with an error.
-    #[error("{error}")]
-    Refused {
-        /// The response's HTTP status.
-        status: StatusCode,
-        /// What went wrong, as a message for the user.
-        error: String,
-        /// What the user can do about it, if known.
-        hint: Option<String>,
-    },
-    /// The response is not what a knot server sends.
-    #[error("{url} does not answer like a knot server: {what}")]
-    Malformed {
-        /// The server's URL.
-        url: String,
-        /// What was wrong with the response.
-        what: String,
-    },
-    /// A part of the request is not valid in HTTP. Holds the name of that part.
-    #[error("{0} contains invalid characters")]
-    Unsendable(&'static str),
-    /// The HTTP proxy could not be used.
-    #[error("cannot use the proxy for {url}: {why}")]
-    Proxy {
-        /// The server's URL, not the proxy's.
-        url: String,
-        /// The cause, as a message for the user.
-        why: String,
-    },
-    /// The client's TLS setup failed.
-    #[error(transparent)]
-    Tls(#[from] TlsError),
-    /// The local admin token could not be read.
-    #[error(transparent)]
-    Token(#[from] SecretError),
-    /// The local configuration could not be loaded.
-    #[error(transparent)]
-    Config(#[from] ConfigError),
-}
-
-impl ClientError {
-    pub(super) fn exit(&self) -> Exit {
-        match self {
-            Self::BadUrl(_) | Self::SeveralServers | Self::Unsendable(_) | Self::Proxy { .. } | Self::Config(_) => {
-                Exit::Usage
-            }
-            Self::Unreachable { .. } | Self::Unanswered { .. } | Self::Untrusted { .. } | Self::WrongScheme { .. } => {
-                Exit::Unreachable
-            }
-            Self::Malformed { .. } | Self::Tls(_) | Self::Token(_) => Exit::Failure,
-            Self::Refused { status, .. } => match *status {
-                StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Exit::Denied,
-                StatusCode::NOT_FOUND | StatusCode::GONE => Exit::NotFound,
-                StatusCode::CONFLICT | StatusCode::PRECONDITION_FAILED => Exit::Conflict,
-                _ => Exit::Failure,
-            },
-        }
-    }
-
-    pub(super) fn hint(&self) -> Option<String> {
-        match self {
-            Self::Refused { hint, .. } => hint.clone(),
-            Self::Proxy { .. } => Some(PROXY_HINT.to_owned()),
-            Self::Unreachable { source, .. } if is_through_proxy(source) => Some(PROXY_HINT.to_owned()),
-            Self::Unreachable { source, .. } => Some(why_unreachable(source).to_owned()),
-            Self::Untrusted { source, .. } => Some(
-                match source.get_ref().and_then(|inner| inner.downcast_ref()) {
-                    Some(rustls::Error::InvalidCertificate(
-                        CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-                    )) => "use a host name that the certificate covers, or set `url` on the server and remove its certificate",
-                    _ => "pass the server's certificate with --cacert <data_dir>/cert.pem",
-                }
-                .to_owned(),
-            ),
-            Self::WrongScheme { url } => Some(match url.split_once("://") {
-                Some(("https", rest)) => format!("the server may not use TLS: try http://{rest}"),
-                Some((_, rest)) => format!("the server may require TLS: try https://{rest}"),
-                None => return None,
-            }),
-            Self::Unanswered { .. } => Some("the write may have been applied, so it was not sent to another server; check before you retry".to_owned()),
-            Self::BadUrl(_)
-            | Self::SeveralServers
-            | Self::Malformed { .. }
-            | Self::Unsendable(_)
-            | Self::Tls(_)
-            | Self::Token(_)
-            | Self::Config(_) => None,
-        }
-    }
-}
-
-/// Marks an I/O error that concerns the proxy.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-struct ProxyFailure(String);
-
-fn is_through_proxy(error: &io::Error) -> bool {
-    error.get_ref().is_some_and(|inner| inner.is::<ProxyFailure>())
-}
-
-fn why_unreachable(error: &io::Error) -> &'static str {
-    let kind = error.kind();
-    let has_closed = [io::ErrorKind::UnexpectedEof, io::ErrorKind::ConnectionReset, io::ErrorKind::BrokenPipe];
-    if kind == io::ErrorKind::TimedOut {
-        "the connection timed out: check the address, the firewall and the server's log"
-    } else if has_closed.contains(&kind) {
-        "the server closed the connection: it is overloaded or shutting down; check its log"
-    } else {
-        "is it running? start one with `knot server` or `knot demo`"
-    }
-}
-
-/// A request builder.
-#[derive(Clone, Debug)]
-pub struct Ask(ApiRequest);
-
-impl Ask {
-    /// `path` must be percent-encoded and may include a query.
-    #[must_use]
-    pub fn new(method: Method, path: String) -> Self {
-        Self(ApiRequest::new(method, path))
-    }
-
-    /// Sets the request's body. `kind` is its `Content-Type`.
-    #[must_use]
-    pub fn body(self, kind: &'static str, body: impl Into<Bytes>) -> Self {
-        Self(self.0.body(kind, body))
-    }
-
-    /// Sets the header if there is a value. Fails on invalid characters.
-    pub fn header(self, name: &'static str, value: Option<&str>) -> Result<Self, ClientError> {
-        let Some(value) = value else { return Ok(self) };
-        self.0.header(name, value).map(Self).map_err(translate)
-    }
-
-    /// Extends the response timeout.
-    #[must_use]
-    pub fn waiting(self, wait: Duration) -> Self {
-        Self(self.0.waiting(wait))
-    }
-
-    /// Appends the fields of `query` as parameters.
-    pub(super) fn parameters(self, query: &impl Serialize) -> Result<Self, ClientError> {
-        self.0.query(query).map(Self).map_err(translate)
-    }
-}
-
-/// A successful response.
-#[derive(Clone, Debug)]
-pub struct Reply {
-    /// The HTTP status, which tells for example a creation from an update.
-    pub status: StatusCode,
-    /// The document's etag, without quotes.
-    pub etag: Option<String>,
-    /// Null if empty.
-    pub body: Value,
-}
 
 #[derive(Clone, Copy, Debug)]
 enum Credential {
@@ -599,43 +327,6 @@ impl Client {
     }
 }
 
-pub(super) fn translate(error: knot_client::Error) -> ClientError {
-    use knot_client::Error;
-    match error {
-        Error::InvalidUrl(url) => ClientError::BadUrl(url),
-        Error::InvalidPart(part) => ClientError::Unsendable(part),
-        Error::Routing { url, source, .. } => match source.downcast() {
-            Ok(ours) => *ours,
-            Err(other) => ClientError::Unreachable { url: url.to_string(), source: io::Error::other(other) },
-        },
-        Error::Unreachable { url, source, .. } => ClientError::Unreachable { url: url.to_string(), source },
-        Error::Proxy { url, why, .. } => {
-            ClientError::Unreachable { url: url.to_string(), source: io::Error::other(ProxyFailure(why)) }
-        }
-        Error::Untrusted { url, source, .. } => ClientError::Untrusted { url: url.to_string(), source },
-        Error::WrongScheme(url) => ClientError::WrongScheme { url: url.to_string() },
-        Error::Interrupted { url, why, .. } | Error::Decode { url, why, .. } => {
-            ClientError::Malformed { url: url.to_string(), what: why }
-        }
-        Error::Refused(refusal) => refused(&refusal),
-        Error::OutcomeUnknown(cause) => translate(*cause),
-        Error::NoServer | Error::InvalidTls(_) | Error::Encode(_) | _ => ClientError::Unsendable("the request"),
-    }
-}
-
-fn refused(ErrorResponse { url, status, body, .. }: &ErrorResponse) -> ClientError {
-    let Some(body) = body else {
-        return ClientError::Refused { status: *status, error: format!("{url} answered {status}"), hint: None };
-    };
-    let hint = match body.urls.as_deref() {
-        _ if *status != StatusCode::MISDIRECTED_REQUEST => Some(body.hint.clone()).filter(|hint| !hint.is_empty()),
-        None => None,
-        Some([]) => Some("no live server is known in that zone: see `knot cluster members`".to_owned()),
-        Some(urls) => Some(format!("ask a server inside the zone with --server: {}", urls.join(" "))),
-    };
-    ClientError::Refused { status: *status, error: printable(&body.error), hint: hint.as_deref().map(printable) }
-}
-
 fn auth_failure(refusal: &ErrorResponse) -> Option<AuthFailure> {
     refusal.body.as_ref()?.auth_failure()
 }
@@ -650,56 +341,4 @@ fn warn_of_failover(Failover { from, error, to, .. }: Failover) {
 fn etag(headers: &HeaderMap) -> Option<String> {
     let tag = headers.get(ETAG)?.to_str().ok()?;
     Some(tag.trim_start_matches("W/").trim_matches('"').to_owned())
-}
-
-/// Appends the parameters that have values.
-#[must_use]
-pub fn with_query(path: &str, parameters: &[(&str, Option<String>)]) -> String {
-    let mut full = path.to_owned();
-    let mut separator = '?';
-    for (name, value) in parameters {
-        if let Some(value) = value {
-            full.push(separator);
-            full.push_str(name);
-            full.push('=');
-            full.push_str(&encode(value));
-            separator = '&';
-        }
-    }
-    full
-}
-
-/// Reads `@file`, stdin or literal text. Checks the size here, since a server's refusal can be lost when it closes the
-/// connection mid-upload.
-pub(super) fn body_of(argument: Option<&str>) -> io::Result<String> {
-    let body = match argument {
-        None | Some("-") => read_limited(io::stdin().lock())?,
-        Some(text) => match text.strip_prefix('@') {
-            Some(path) => read_limited(File::open(path)?)?,
-            None => text.as_bytes().to_vec(),
-        },
-    };
-    if body.len() > BODY_BYTES_MAX {
-        let why = format!("longer than {BODY_BYTES_MAX} bytes; split the document into several");
-        return Err(io::Error::new(io::ErrorKind::FileTooLarge, why));
-    }
-    let text = text::decode(&body).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
-    Ok(text.into_owned())
-}
-
-fn read_limited(from: impl Read) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    from.take(BODY_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
-    Ok(bytes)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn queries_are_encoded() {
-        let query = [("prefix", Some("a&b".to_owned())), ("after", None), ("limit", Some("5".to_owned()))];
-        assert_eq!(with_query("/x", &query), "/x?prefix=a%26b&limit=5");
-    }
 }

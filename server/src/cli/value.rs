@@ -3,8 +3,8 @@
 use knot_http::json;
 use serde_json::{Map, Value};
 
-use super::client::body_of;
 use super::error::CliError;
+use super::input::body_of;
 
 const ETAG_CHARACTERS: usize = 32;
 

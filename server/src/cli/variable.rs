@@ -10,8 +10,9 @@ use knot_api::templates::{VariableCreated, VariableList};
 use knot_domain::templates::TemplateVariable;
 use serde::Serialize;
 
-use super::client::{Client, ClientArgs, body_of};
+use super::client::{Client, ClientArgs};
 use super::error::CliError;
+use super::input::body_of;
 use super::output::{print, print_table, printable, table, yes_or_no};
 use super::typed::{NoFields, get, send};
 

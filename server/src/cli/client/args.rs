@@ -1,0 +1,79 @@
+//! The options with which a command chooses its servers, its token and the certificates that it trusts.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use clap::builder::{OsStringValueParser, TypedValueParser};
+use knot_node::tls::CERT_FILE;
+
+use super::error::ClientError;
+use crate::cli::connect::{Endpoint, LocalRouting};
+use crate::cli::local::Local;
+
+/// Connection options.
+#[derive(Args, Clone, Debug, Default)]
+#[command(next_help_heading = "Server")]
+pub struct ClientArgs {
+    /// Server URL, or several of one cluster separated by commas [default: from the local configuration]
+    #[arg(long, env = "KNOT_SERVER", value_name = "URL")]
+    pub server: Option<String>,
+    /// The token [default: <data_dir>/admin.token]
+    #[arg(long, env = "KNOT_TOKEN", value_name = "TOKEN", hide_env_values = true)]
+    pub token: Option<String>,
+    /// Data folder of the local server
+    #[arg(long, value_name = "PATH")]
+    pub data_dir: Option<PathBuf>,
+    /// Configuration file of the local server
+    #[arg(long, value_name = "FILE")]
+    pub config: Option<PathBuf>,
+    /// Extra PEM certificate to trust, besides the system's and <data_dir>/cert.pem
+    #[arg(long, env = "KNOT_CACERT", value_name = "FILE", value_parser = path_or_nothing())]
+    pub cacert: Option<PathBuf>,
+    /// Print JSON
+    #[arg(long)]
+    pub json: bool,
+}
+
+impl ClientArgs {
+    pub(in crate::cli) fn ensure_one_server(&self) -> Result<(), ClientError> {
+        match &self.given().server {
+            Some(urls) if Endpoint::parse_list(urls)?.len() > 1 => Err(ClientError::SeveralServers),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// The servers to use, and how to reach them. Call it on the result of [`ClientArgs::given`].
+    pub(in crate::cli) fn routing(&self, local: &Local) -> Result<LocalRouting, ClientError> {
+        let mut endpoints = Endpoint::parse_list(self.server.as_ref().unwrap_or(&local.url))?;
+        for endpoint in &mut endpoints {
+            if self.server.is_none() {
+                endpoint.local = local.listen.clone();
+                endpoint.uses_proxies = false;
+            }
+            if endpoint.is_local() {
+                endpoint.own_certificate = local.certificate.clone();
+            }
+        }
+        let mut trusted: Vec<PathBuf> = self.cacert.iter().cloned().collect();
+        let own = local.data_dir.join(CERT_FILE);
+        if endpoints.iter().any(|endpoint| endpoint.tls) && own.is_file() {
+            trusted.push(own);
+        }
+        Ok(LocalRouting { endpoints, trusted })
+    }
+
+    /// Treats empty variables as unset.
+    pub(in crate::cli) fn given(&self) -> Self {
+        let given = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
+        Self {
+            server: given(&self.server),
+            token: given(&self.token),
+            cacert: self.cacert.clone().filter(|path| !path.as_os_str().is_empty()),
+            ..self.clone()
+        }
+    }
+}
+
+fn path_or_nothing() -> impl TypedValueParser<Value = PathBuf> {
+    OsStringValueParser::new().map(PathBuf::from)
+}

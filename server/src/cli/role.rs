@@ -1,0 +1,147 @@
+//! `knot role`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use clap::Subcommand;
+use hyper::Method;
+use knot_api::grants::GrantRequest;
+use knot_api::roles::{PermissionList, RoleCreated, RoleDetails, RoleList, RoleRequest};
+use knot_api::{Success, build};
+
+use super::client::{Client, ClientArgs};
+use super::error::CliError;
+use super::grants::{self, GRANT_HELP};
+use super::named_record::{NamedRecord, print_names};
+use super::output::{number, print, print_table, printable, table};
+use super::typed::{get, send};
+
+#[derive(Debug, Subcommand)]
+pub(super) enum RoleCommand {
+    /// List roles
+    List {
+        #[command(flatten)]
+        client: ClientArgs,
+    },
+    /// Show a role's permissions and grants
+    Show {
+        /// The name or id
+        role: String,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
+    /// List all permissions
+    Permissions {
+        #[command(flatten)]
+        client: ClientArgs,
+    },
+    /// Create a role
+    Create {
+        /// The name
+        name: String,
+        /// Permission name or number (repeatable)
+        #[arg(long = "allow", value_name = "PERMISSION")]
+        allowed: Vec<String>,
+        #[arg(long = "grant", value_name = "GRANT", value_parser = grants::parse, help = GRANT_HELP)]
+        grants: Vec<GrantRequest>,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
+    /// Replace a role's permissions, its grants, or both
+    Update {
+        /// The name or id
+        role: String,
+        /// Permission name or number (repeatable)
+        #[arg(long = "allow", value_name = "PERMISSION", required_unless_present_any = ["grants", "no_grants"])]
+        allowed: Vec<String>,
+        #[arg(long = "grant", value_name = "GRANT", value_parser = grants::parse, help = GRANT_HELP)]
+        grants: Vec<GrantRequest>,
+        /// Remove all grants
+        #[arg(long, conflicts_with = "grants")]
+        no_grants: bool,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
+    /// Delete a role
+    Delete {
+        /// The name or id
+        role: String,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
+}
+
+pub(super) const EXAMPLES: &str = "EXAMPLES:
+  knot role permissions
+  knot role create Reader --allow 'Read Documents' --allow 'Use API Tokens'
+  knot role create 'To-do user' --grant 'write:todos/{user_id}:' --grant read:flags
+  knot role show Developer";
+
+pub(super) async fn run(command: RoleCommand) -> Result<(), CliError> {
+    match command {
+        RoleCommand::List { client } => {
+            let list = get::<RoleList>(&Client::from_args(&client)?, "/api/roles").await?;
+            print_names(&client, &list, list.roles.iter().map(|role| [&role.role_id, &role.name]))
+        }
+        RoleCommand::Permissions { client } => list_permissions(&client).await,
+        RoleCommand::Show { role, client } => {
+            let api = Client::from_args(&client)?;
+            let id = NamedRecord::Role.id(&api, &role).await?;
+            let role = get::<RoleDetails>(&api, &format!("/api/roles/{id}")).await?;
+            if client.json {
+                return print(role.json());
+            }
+            let known = permissions(&api).await?;
+            let named = |id: &u16| known.get(id).cloned().unwrap_or_else(|| id.to_string());
+            print(format_args!("{} ({id})", printable(&role.name)))?;
+            let granted = role.grants.iter().map(|grant| format!("grant {}", printable(&grants::text(grant))));
+            role.permissions.iter().map(named).chain(granted).try_for_each(|name| print(format_args!("  {name}")))
+        }
+        RoleCommand::Create { name, allowed, grants, client } => {
+            let api = Client::from_args(&client)?;
+            let permissions = Some(permission_ids(&api, &allowed).await?);
+            let grants = (!grants.is_empty()).then_some(grants);
+            let body = build!(RoleRequest { name: Some(name.clone()), permissions, grants });
+            let answer = send::<RoleCreated>(&api, Method::POST, "/api/roles", &body).await?;
+            answer.print_or(&client, format_args!("created the role {name} ({})", printable(&answer.role_id)))
+        }
+        RoleCommand::Update { role, allowed, grants, no_grants, client } => {
+            let api = Client::from_args(&client)?;
+            let id = NamedRecord::Role.id(&api, &role).await?;
+            let permissions = if allowed.is_empty() { None } else { Some(permission_ids(&api, &allowed).await?) };
+            let body = build!(RoleRequest { permissions, grants: (no_grants || !grants.is_empty()).then_some(grants) });
+            let answer = send::<Success>(&api, Method::PUT, &format!("/api/roles/{id}"), &body).await?;
+            answer.print_or(&client, format_args!("changed the role {role}"))
+        }
+        RoleCommand::Delete { role, client } => NamedRecord::Role.delete(&client, &role).await,
+    }
+}
+
+async fn list_permissions(args: &ClientArgs) -> Result<(), CliError> {
+    let list = get::<PermissionList>(&Client::from_args(args)?, "/api/permissions").await?;
+    if args.json {
+        return print(list.json());
+    }
+    let mut shown = table(&["ID", "NAME", "GROUP", "DESCRIPTION"]);
+    for permission in &list.permissions {
+        let texts = [&permission.name, &permission.group, &permission.description].map(|text| printable(text).into());
+        shown.add_row(std::iter::once(number(permission.id.to_string())).chain(texts).collect::<Vec<_>>());
+    }
+    print_table(shown)
+}
+
+/// Names by id.
+async fn permissions(client: &Client) -> Result<BTreeMap<u16, String>, CliError> {
+    let list = get::<PermissionList>(client, "/api/permissions").await?;
+    Ok(list.permissions.iter().map(|permission| (permission.id, printable(&permission.name))).collect())
+}
+
+async fn permission_ids(client: &Client, allowed: &[String]) -> Result<BTreeSet<u16>, CliError> {
+    let known = permissions(client).await?;
+    let find = |wanted: &String| {
+        let found =
+            known.iter().find(|(id, name)| id.to_string() == *wanted || name.to_lowercase() == wanted.to_lowercase());
+        let absent = || CliError::Absent(format!("no permission is named {wanted}; see `knot role permissions`"));
+        found.map(|(id, _)| *id).ok_or_else(absent)
+    };
+    allowed.iter().map(find).collect()
+}

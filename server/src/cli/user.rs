@@ -1,0 +1,224 @@
+//! `knot user`.
+
+use clap::{Args, Subcommand};
+use hyper::Method;
+use knot_api::users::{UserCreated, UserInfo, UserList, UserRequest, WhoAmI};
+use knot_api::{Success, build};
+use knot_domain::accounts::ADMINISTRATOR;
+use knot_http::api::path::encode;
+
+use super::client::{Client, ClientArgs, with_query};
+use super::error::CliError;
+use super::named_record::NamedRecord;
+use super::output::{print, print_pretty, print_table, printable, table, yes_or_no};
+use super::password::PasswordArgs;
+use super::typed::{NoFields, Received, get, send};
+
+#[derive(Debug, Subcommand)]
+pub(super) enum UserCommand {
+    /// List users
+    List {
+        /// Filter by name or email address
+        search: Option<String>,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
+    /// Show a user
+    Show {
+        /// Name, email or id
+        user: String,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
+    /// Create a user, prompting for the password
+    Create {
+        /// The name
+        username: String,
+        /// Grant all permissions
+        #[arg(long)]
+        admin: bool,
+        #[command(flatten)]
+        attributes: UserArgs,
+        #[command(flatten)]
+        password: PasswordArgs,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
+    /// Update the given fields of a user
+    Update {
+        /// Name, email or id
+        user: String,
+        /// New name
+        #[arg(long)]
+        username: Option<String>,
+        /// Whether the user may log in
+        #[arg(long)]
+        active: Option<bool>,
+        #[command(flatten)]
+        attributes: UserArgs,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
+    /// Set a password and end the user's other sessions
+    Password {
+        /// Name, email or id
+        user: String,
+        #[command(flatten)]
+        password: PasswordArgs,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
+    /// Delete a user, with their tokens and sessions
+    Delete {
+        /// Name, email or id
+        user: String,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
+    /// Restore admin access with a new password (run on the server)
+    #[command(after_help = RECOVER_EXAMPLES)]
+    Recover {
+        /// Name, email or id
+        user: String,
+        #[command(flatten)]
+        password: PasswordArgs,
+        #[command(flatten)]
+        client: ClientArgs,
+    },
+}
+
+/// User attributes.
+#[derive(Args, Debug)]
+pub(super) struct UserArgs {
+    /// The e-mail address
+    #[arg(long)]
+    email: Option<String>,
+    /// Role name or id (repeatable); replaces current roles
+    #[arg(long = "role", value_name = "ROLE")]
+    roles: Vec<String>,
+    /// Group name or id (repeatable); replaces current groups
+    #[arg(long = "group", value_name = "GROUP")]
+    groups: Vec<String>,
+    /// Default zone for new spaces
+    #[arg(long)]
+    zone: Option<String>,
+}
+
+pub(super) const EXAMPLES: &str = "EXAMPLES:
+  knot user create ann --admin --email ann@example.org
+  echo \"$PASSWORD\" | knot user create bob --role Developer --password-stdin
+  knot user list
+  knot user update bob --active false
+  knot user recover ann";
+const RECOVER_EXAMPLES: &str = "EXAMPLES:
+  knot user recover ann
+Use this if no administrator can log in. It requires the admin token, admin.token in the
+server's data folder.";
+
+pub(super) async fn run(command: UserCommand) -> Result<(), CliError> {
+    match command {
+        UserCommand::List { search, client } => list_users(search, &client).await,
+        UserCommand::Show { user, client } => {
+            let found = find_user(&Client::from_args(&client)?, &user).await?;
+            if client.json { print(found.json()) } else { print_pretty(found.json()) }
+        }
+        UserCommand::Create { username, admin, attributes, password, client } => {
+            let api = Client::from_args(&client)?;
+            let mut body = attributes.into_request(&api).await?;
+            if admin {
+                body.roles.get_or_insert_default().insert(ADMINISTRATOR.to_owned());
+            }
+            body.password = Some(password.ask_new(&format!("Password for {username}: "))?);
+            body.username = Some(username.clone());
+            let answer = send::<UserCreated>(&api, Method::POST, "/api/users", &body).await?;
+            answer.print_or(&client, format_args!("created the user {username} ({})", printable(&answer.user_id)))
+        }
+        UserCommand::Update { user, username, active, attributes, client } => {
+            let api = Client::from_args(&client)?;
+            let mut body = attributes.into_request(&api).await?;
+            (body.username, body.active) = (username, active);
+            update_user(&api, &client, &user, &body, "changed").await
+        }
+        UserCommand::Password { user, password, client } => {
+            let api = Client::from_args(&client)?;
+            let password = Some(password.ask_new(&format!("New password for {user}: "))?);
+            update_user(&api, &client, &user, &build!(UserRequest { password }), "set the password of").await
+        }
+        UserCommand::Delete { user, client } => {
+            let api = Client::from_args(&client)?;
+            let path = format!("/api/users/{}", find_user(&api, &user).await?.user_id);
+            let answer = send::<Success>(&api, Method::DELETE, &path, &NoFields {}).await?;
+            answer.print_or(&client, format_args!("deleted the user {user}"))
+        }
+        UserCommand::Recover { user, password, client } => {
+            let api = Client::with_admin_token(&client)?;
+            let mut roles = find_user(&api, &user).await?.roles.clone();
+            roles.insert(ADMINISTRATOR.to_owned());
+            let password = Some(password.ask_new(&format!("New password for {user}: "))?);
+            let body = build!(UserRequest { active: Some(true), roles: Some(roles), password });
+            update_user(&api, &client, &user, &body, "recovered").await
+        }
+    }
+}
+
+impl UserArgs {
+    async fn into_request(self, client: &Client) -> Result<UserRequest, CliError> {
+        let mut body = build!(UserRequest { email: self.email, zone: self.zone });
+        if !self.roles.is_empty() {
+            body.roles = Some(NamedRecord::Role.ids(client, &self.roles).await?);
+        }
+        if !self.groups.is_empty() {
+            body.groups = Some(NamedRecord::Group.ids(client, &self.groups).await?);
+        }
+        Ok(body)
+    }
+}
+
+async fn list_users(search: Option<String>, args: &ClientArgs) -> Result<(), CliError> {
+    let client = Client::from_args(args)?;
+    let list = get::<UserList>(&client, &with_query("/api/users", &[("q", search)])).await?;
+    if args.json {
+        return print(list.json());
+    }
+    let roles = NamedRecord::Role.names(&client).await?;
+    let mut shown = table(&["NAME", "E-MAIL", "ACTIVE", "ROLES", "ID"]);
+    for user in &list.users {
+        let held: Vec<&str> = user.roles.iter().map(|id| roles.get(id).unwrap_or(id).as_str()).collect();
+        shown.add_row(
+            [&user.username, &user.email, yes_or_no(user.active), &held.join(", "), &user.user_id].map(printable),
+        );
+    }
+    print_table(shown)
+}
+
+async fn update_user(
+    client: &Client,
+    args: &ClientArgs,
+    user: &str,
+    body: &UserRequest,
+    done: &str,
+) -> Result<(), CliError> {
+    let path = format!("/api/users/{}", find_user(client, user).await?.user_id);
+    send::<Success>(client, Method::PUT, &path, body).await?.print_or(args, format_args!("{done} the user {user}"))
+}
+
+async fn find_user(client: &Client, wanted: &str) -> Result<Received<UserInfo>, CliError> {
+    if wanted.len() == 32 && wanted.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return Ok(get(client, &format!("/api/users/{wanted}")).await?);
+    }
+    // A user renamed after a name conflict is indexed under the requested name.
+    let asked_for = wanted.rsplit_once('~').map_or(wanted, |(name, _)| name);
+    let is_match = |user: &&Received<UserInfo>| {
+        [&user.username, &user.email].iter().any(|name| name.to_lowercase() == wanted.to_lowercase())
+    };
+    let found = match get::<UserList<Received<UserInfo>>>(client, &format!("/api/users?q={}", encode(asked_for))).await
+    {
+        Ok(list) => list.users.iter().find(is_match).cloned(),
+        // Users without list permission can still look up themselves.
+        Err(refused) => {
+            let me = get::<WhoAmI<Received<UserInfo>>>(client, "/api/users/whoami").await?;
+            Some(me.user.as_ref().filter(is_match).cloned().ok_or(refused)?)
+        }
+    };
+    found.ok_or_else(|| CliError::Absent(format!("no user is named {wanted}; see `knot user list`")))
+}

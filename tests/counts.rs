@@ -16,12 +16,12 @@ use bytes::Bytes;
 use cap::Cap;
 use knot_engine::documents::{DocumentId, Edit, Scope};
 use knot_engine::{EditOptions, EditRequest, NodeKey, Query, Table, Wall, Write};
-use knot_server::config::{Config, Trust};
+use knot_server::config::{Settings, Trust};
 use knot_server::handle::{CausalContext, GROUP_EDITS, Handle};
 use knot_server::net::OsNetwork;
 use knot_server::storage::{Scan, Storage, StorageError};
 use knot_server::websocket::Dialer;
-use knot_server::{Platform, Running, run};
+use knot_server::{Platform, Running, run_server};
 use serde_json::json;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{oneshot, watch};
@@ -153,7 +153,7 @@ impl Server {
             folder.path().display(),
             support::KEY,
         );
-        let config = Config::parse(Some((Path::new("knot.toml"), &text)), &BTreeMap::new(), "n1").unwrap().config;
+        let settings = Settings::parse(Some((Path::new("knot.toml"), &text)), &BTreeMap::new(), "n1").unwrap();
         let store = Arc::<MemoryStore>::default();
         let platform = Platform {
             network: OsNetwork,
@@ -168,7 +168,7 @@ impl Server {
             simulated: None,
         };
         let ((ready, is_ready), (stop, stopped)) = (oneshot::channel(), watch::channel(false));
-        runtime.spawn(run(config, platform, ready, stopped));
+        runtime.spawn(run_server(settings, platform, ready, stopped));
         let running = runtime.block_on(is_ready).unwrap();
         Self { runtime, running, store, _stop: stop, _folder: folder, _turn: turn }
     }

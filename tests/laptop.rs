@@ -9,7 +9,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use knot_server::config::Config;
+use knot_server::config::Settings;
 use serde_json::{Value, json};
 use support::authority::Authority;
 use support::between::Between;
@@ -96,7 +96,7 @@ fn the_origin_section_is_validated() {
     const SERVER: &str = "server = \"https://knot-server.internal\"";
     let parse = |lines: &[&str]| {
         let text = format!("[server.origin]\n{}", lines.join("\n"));
-        Config::parse(Some((Path::new("knot.toml"), &text)), &BTreeMap::new(), "laptop")
+        Settings::parse(Some((Path::new("knot.toml"), &text)), &BTreeMap::new(), "laptop")
     };
     let config = parse(&[SERVER, TOKEN]).unwrap().config;
     assert_eq!((config.zone.as_str(), config.origin.unwrap().server.at.host.port()), ("leaf", 443));

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use knot_engine::documents::{DocumentId, Edit, Scope};
 use knot_engine::{EditRequest, Faults, NodeKey, Wall};
-use knot_server::config::{Config, Trust};
+use knot_server::config::{Settings, Trust};
 use knot_server::net::OsNetwork;
 use knot_server::simulated::Simulated;
 use knot_server::spaces::agent::Here;
@@ -17,7 +17,7 @@ use knot_server::spaces::spec::ContainerSpec;
 use knot_server::spaces::{Containers, Doing};
 use knot_server::storage::{JournaledStorage, Query, Scan, Storage, StorageError, Table, Write};
 use knot_server::websocket::Dialer;
-use knot_server::{Platform, RunError, Running, Stop, run, templates};
+use knot_server::{Platform, RunError, Running, Stop, run_server, templates};
 use serde_json::json;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
@@ -34,7 +34,7 @@ struct Server {
 
 impl Server {
     async fn start(storage: Arc<dyn Storage>, simulated: Option<Simulated>) -> Self {
-        let config = Config::parse(Some((Path::new("knot.toml"), CONFIG)), &BTreeMap::new(), "n1").unwrap().config;
+        let settings = Settings::parse(Some((Path::new("knot.toml"), CONFIG)), &BTreeMap::new(), "n1").unwrap();
         let platform = Platform {
             network: OsNetwork,
             storage,
@@ -48,7 +48,7 @@ impl Server {
             simulated,
         };
         let ((ready, is_ready), (stop, stopped)) = (oneshot::channel(), watch::channel(false));
-        let task = tokio::spawn(run(config, platform, ready, stopped));
+        let task = tokio::spawn(run_server(settings, platform, ready, stopped));
         Self { running: is_ready.await.unwrap(), task, stop }
     }
 

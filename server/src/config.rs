@@ -1,7 +1,9 @@
 //! Parses and validates `knot.toml`. Environment variables override the file, and every error names its source.
+//!
+//! [`Settings::load`] is the entry point.
 
-mod api;
 mod backup;
+mod cors;
 mod error;
 mod keys;
 mod origin;
@@ -11,7 +13,6 @@ mod retention;
 mod settings;
 mod source;
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -29,7 +30,6 @@ pub use knot_node::address::{CLUSTER_PORT, HTTP_PORT, HostPort, first_address};
 pub use knot_node::endpoint::{Endpoint, WebSocketUrl};
 pub use knot_node::tls::{TlsConfig, Trust};
 
-pub(crate) use self::api::ApiConfig;
 pub use self::backup::BackupConfig;
 pub use self::error::ConfigError;
 pub(crate) use self::keys::replace as replace_file;
@@ -37,8 +37,10 @@ pub use self::keys::{ChangedKeys, KeyChange, KeyChangeError, change_keys};
 pub use self::origin::OriginConfig;
 use self::raw::{Raw, RawSettings, is_set};
 pub use self::retention::HISTORY;
-pub use self::settings::{SETTINGS, Setting};
+pub use self::settings::{SETTINGS, Setting, Settings};
 pub use self::source::{known_variables, unknown_variables};
+#[expect(deprecated, reason = "keeps a released name at its path")]
+pub use crate::compat::Loaded;
 pub use knot_domain::durations::parse_duration;
 
 /// The name of the configuration file that is searched for if no path is given.
@@ -50,7 +52,7 @@ const KEYS_MAX: usize = 8;
 /// systemd kills a service 90 s after the stop signal.
 const SHUTDOWN_DELAY_MAX: Duration = Duration::from_secs(60);
 
-/// A validated configuration.
+/// The main part of [`Settings`]. Programs write it as a struct literal, so it cannot gain fields.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
     /// Where the HTTP API listens; `127.0.0.1:3000` by default.
@@ -130,19 +132,6 @@ pub struct ClusterConfig {
     pub allow_leaf_nodes: bool,
 }
 
-/// A configuration, with what was learned while loading it.
-#[derive(Clone, Debug)]
-pub struct Loaded {
-    /// The validated settings, after environment variables have overridden the file.
-    pub config: Config,
-    /// The file that was read, if any.
-    pub source: Option<PathBuf>,
-    /// Messages for the operator that do not prevent a start.
-    pub warnings: Vec<String>,
-    /// Which settings fell back to the host name.
-    pub host_defaults: HostDefaults,
-}
-
 /// Settings that defaulted to the host name. A restarted server keeps their previous values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HostDefaults {
@@ -153,55 +142,6 @@ pub struct HostDefaults {
 }
 
 impl Config {
-    /// Loads `file`, `KNOT_CONFIG` or the first existing path of [`candidates`], then applies `KNOT_*` variables.
-    pub fn load(file: Option<&Path>) -> Result<Loaded, ConfigError> {
-        Self::load_all(file).map(|(loaded, _)| loaded)
-    }
-
-    /// Like [`Config::load`], with the settings that have no field in it.
-    pub(crate) fn load_all(file: Option<&Path>) -> Result<(Loaded, ApiConfig), ConfigError> {
-        let variables = source::variables()?;
-        let home = variables.get("HOME").map(PathBuf::from);
-        let file = match file {
-            Some(file) => Some(file.to_owned()),
-            None => variables
-                .get("KNOT_CONFIG")
-                .map(|path| source::plain(path))
-                .filter(|path| !path.is_empty())
-                .map(PathBuf::from),
-        };
-        let source = file.or_else(|| candidates(home.as_deref()).into_iter().find(|p| p.is_file()));
-        let text = source.as_deref().map(source::read).transpose()?;
-        let given = source.as_deref().zip(text.as_deref());
-        Self::parse_all(given, &variables, &host_name())
-    }
-
-    /// [`Config::load`] without I/O. `HOME` expands `~/`, and `host` is the default zone and name.
-    pub fn parse(
-        file: Option<(&Path, &str)>,
-        variables: &BTreeMap<String, String>,
-        host: &str,
-    ) -> Result<Loaded, ConfigError> {
-        Self::parse_all(file, variables, host).map(|(loaded, _)| loaded)
-    }
-
-    fn parse_all(
-        file: Option<(&Path, &str)>,
-        variables: &BTreeMap<String, String>,
-        host: &str,
-    ) -> Result<(Loaded, ApiConfig), ConfigError> {
-        let mut warnings = Vec::new();
-        let settings = RawSettings::gather(file, variables, &mut warnings)?;
-        let home = variables.get("HOME").map(PathBuf::from);
-        let config = build(&settings, home.as_deref(), host, &mut warnings)?;
-        let host_defaults = HostDefaults {
-            zone: settings.get("server.zone").is_none() && config.origin.is_none(),
-            name: settings.get("server.name").is_none(),
-        };
-        let loaded = Loaded { config, source: file.map(|(path, _)| path.to_owned()), warnings, host_defaults };
-        Ok((loaded, api::read(&settings)?))
-    }
-
     /// The configured URL, else the listen address with `host` replacing a wildcard.
     #[must_use]
     pub fn url_at(&self, host: &str) -> String {

@@ -4,6 +4,7 @@
 
 mod backups;
 pub mod cli;
+mod compat;
 pub mod config;
 pub mod genkey;
 pub mod logging;
@@ -17,4 +18,6 @@ pub use knot_domain::{accounts, leaves, records, spaces, templates, zones};
 pub use knot_http::{api, build, metrics, serve};
 pub use knot_node::{Stop, handle, links, net, storage, tls, transitions, websocket};
 
-pub use self::run::{Platform, Reload, Reloaded, RunError, Running, run};
+#[expect(deprecated, reason = "keeps a released name at its path")]
+pub use self::compat::run;
+pub use self::run::{Platform, Reload, Reloaded, RunError, Running, run_server};

@@ -11,7 +11,7 @@ use knot_domain::accounts::Accounts;
 use knot_domain::coordinator::coordinate;
 use knot_domain::spaces::Spaces;
 use knot_engine::{Address, Corrupt, NodeKey, Seed};
-use knot_http::api::{self, Indexes};
+use knot_http::api::Indexes;
 pub use knot_http::api::{Reload, Reloaded};
 use knot_http::serve;
 use knot_node::Stop;
@@ -27,10 +27,12 @@ use tokio::task::JoinSet;
 
 use self::ports::{advertise, bind_cluster, listen, url};
 use self::services::{
-    accounts, cluster_name, coordinated, engine_config, serving, shared_certificate, start_leaf_role,
+    accounts, api_state, cluster_name, coordinated, engine_config, serving, shared_certificate, start_leaf_role,
 };
 use self::shutdown::{drain, first_panic, stop_in_order};
-use crate::config::{ApiConfig, Config};
+#[expect(deprecated, reason = "keeps a released name at its path")]
+pub use crate::compat::run;
+use crate::config::Settings;
 use crate::simulated::Simulated;
 use crate::wiring::Wiring;
 
@@ -134,18 +136,8 @@ impl From<OpenError> for RunError {
 }
 
 /// Runs until shutdown, retirement, storage failure or a panic in a background task. Sends `ready` once serving.
-pub async fn run<N: Network>(
-    config: Config,
-    platform: Platform<N>,
-    ready: oneshot::Sender<Running>,
-    shutdown: watch::Receiver<bool>,
-) -> Result<Stop, RunError> {
-    run_all((config, ApiConfig::default()), platform, ready, shutdown).await
-}
-
-/// Like [`run`], with the settings that have no field in [`Config`].
-pub(crate) async fn run_all<N: Network>(
-    config: (Config, ApiConfig),
+pub async fn run_server<N: Network>(
+    settings: Settings,
     platform: Platform<N>,
     ready: oneshot::Sender<Running>,
     shutdown: watch::Receiver<bool>,
@@ -153,27 +145,28 @@ pub(crate) async fn run_all<N: Network>(
     let Platform { network, storage, node_key, token, tls, dialer, seed, wall, reload, simulated } = platform;
     let network = BoxedNetwork::new(network);
     let platform = Platform { network, storage, node_key, token, tls, dialer, seed, wall, reload, simulated };
-    run_boxed(config, platform, ready, shutdown).await
+    run_boxed(settings, platform, ready, shutdown).await
 }
 
 /// Boxing compiles the future in this crate instead of in each caller.
 #[inline(never)]
 fn run_boxed(
-    config: (Config, ApiConfig),
+    settings: Settings,
     platform: Platform<BoxedNetwork>,
     ready: oneshot::Sender<Running>,
     shutdown: watch::Receiver<bool>,
 ) -> BoxedFuture<'static, Result<Stop, RunError>> {
-    Box::pin(run_server(config, platform, ready, shutdown))
+    Box::pin(assemble_and_run(settings, platform, ready, shutdown))
 }
 
-async fn run_server(
-    (config, api_config): (Config, ApiConfig),
+async fn assemble_and_run(
+    settings: Settings,
     platform: Platform<BoxedNetwork>,
     ready: oneshot::Sender<Running>,
     shutdown: watch::Receiver<bool>,
 ) -> Result<Stop, RunError> {
-    let wiring = platform.simulated.as_ref().map_or_else(|| Wiring::real(&config, &platform.dialer), Simulated::wiring);
+    let config = &settings.config;
+    let wiring = platform.simulated.as_ref().map_or_else(|| Wiring::real(config, &platform.dialer), Simulated::wiring);
     let network = platform.network.clone();
     let storage = platform.storage.clone();
     let http = listen(&network, &config.listen)
@@ -181,7 +174,7 @@ async fn run_server(
         .map_err(|source| RunError::Http { address: config.listen.to_string(), source })?;
     let http_addr =
         http.local_addr().map_err(|source| RunError::Http { address: config.listen.to_string(), source })?;
-    let url = url(&config, http_addr);
+    let url = url(config, http_addr);
     let mut advertised = Vec::new();
     let mut sockets = None;
     if let Some(cluster) = &config.cluster {
@@ -196,7 +189,7 @@ async fn run_server(
         advertised = advertise(cluster, bound);
     }
     let options = NodeOptions {
-        engine: engine_config(&config, &platform, &wiring, &url, &advertised),
+        engine: engine_config(&settings, &platform, &wiring, &url, &advertised),
         retention: config.retention.clone(),
         peers: config.cluster.iter().flat_map(|cluster| &cluster.peers).map(Address::from).collect(),
         compression: config.cluster.as_ref().is_some_and(|cluster| cluster.compression),
@@ -215,14 +208,14 @@ async fn run_server(
     }
     let (handle, arrivals) = (node.handle(), node.arrivals());
     let (stopping, stopped) = watch::channel(false);
-    let accounts = accounts(&config, &platform, &wiring, &handle)?;
+    let accounts = accounts(&settings, &platform, &wiring, &handle)?;
     if let Some(check) = wiring.origin_check {
         handle.netcheck().set_origin(check);
     }
     tasks.spawn(accounts.clone().follow());
     tasks.spawn(accounts.clone().keep());
-    let mut coordinated = coordinated(&config, &accounts);
-    if let Some(certificate) = shared_certificate(&config, platform.tls.as_ref(), &accounts) {
+    let mut coordinated = coordinated(&settings, &accounts);
+    if let Some(certificate) = shared_certificate(&settings, platform.tls.as_ref(), &accounts) {
         tasks.spawn(certificate.clone().follow());
         coordinated.push(certificate);
     }
@@ -233,14 +226,14 @@ async fn run_server(
     let spaces = Spaces::new(accounts.clone(), node_id, &config.zone, &url, platform.wall.clone());
     let spaces = Arc::new(spaces.with_server_variables(config.server_variables.clone()));
     if let Some(source) = wiring.containers {
-        tasks.spawn(spaces.clone().host(source, cluster_name(&config), config.cluster.is_none()));
+        tasks.spawn(spaces.clone().host(source, cluster_name(config), config.cluster.is_none()));
     }
     tasks.spawn(spaces.clone().serve_streams());
-    let leaf_role = start_leaf_role(&config, &platform, &spaces, &accounts, &mut tasks);
+    let leaf_role = start_leaf_role(&settings, &platform, &spaces, &accounts, &mut tasks);
     let (indexes, indexing) = Indexes::follow(handle.clone(), accounts.documents().collections().clone(), &config.zone);
     tasks.spawn(indexing);
-    let mut serving = serving(&config, &platform, &spaces, &accounts, (leaf_role, indexes), arrivals, stopped.clone());
-    serving.router = api::allow_origins(serving.router, &api_config.cors_origins);
+    let state = api_state(&settings, &platform, &spaces, &accounts, stopped.clone());
+    let serving = serving(&settings, &platform, state, leaf_role, indexes, arrivals);
     let http_task = tokio::spawn(serve::serve(http, serving, stopped));
     let shutdown = drain(shutdown, handle.clone(), config.shutdown_delay);
     let _ = ready.send(Running { handle, accounts, spaces, http: http_addr, url, advertised });

@@ -1,4 +1,4 @@
-//! Simulator hooks, passed only through [`run`](crate::run()). The binary cannot enable them.
+//! Simulator hooks, passed only through [`run_server`](crate::run_server). The binary cannot enable them.
 
 use std::fmt;
 use std::sync::Arc;

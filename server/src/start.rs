@@ -26,10 +26,12 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
 use self::record::ServerRecord;
-use crate::config::{ApiConfig, Config, ConfigError, HostDefaults, HostPort, Loaded};
+#[expect(deprecated, reason = "keeps a released name at its path")]
+pub use crate::compat::{start, start_loaded};
+use crate::config::{Config, ConfigError, HostPort, Settings};
 use crate::run::ports::check_addresses;
 use crate::run::shutdown::first_panic;
-use crate::run::{Platform, Reloaded, RunError, Running, run_all};
+use crate::run::{Platform, Reloaded, RunError, Running, run_server};
 use crate::{Stop, config};
 
 const CERTIFICATE_POLL: Duration = Duration::from_secs(5);
@@ -75,28 +77,11 @@ pub enum StartError {
 
 /// Runs until SIGTERM or Ctrl-C, then stops within 5 s of `shutdown_delay`.
 ///
-/// A second signal exits immediately. SIGHUP calls `reload` and
-/// applies the cluster keys.
-pub fn start(
-    config: Config,
-    reload: impl Fn() -> Result<Config, ConfigError> + Send + 'static,
-) -> Result<Stop, StartError> {
-    let as_set = |config| Loaded { config, source: None, warnings: Vec::new(), host_defaults: HostDefaults::default() };
-    start_loaded(as_set(config), move || reload().map(as_set))
-}
-
-/// Like [`start`], but an unset zone or name keeps its stored value.
-pub fn start_loaded(
-    loaded: Loaded,
-    reload: impl Fn() -> Result<Loaded, ConfigError> + Send + 'static,
-) -> Result<Stop, StartError> {
-    start_all((loaded, ApiConfig::default()), move || Ok((reload()?, ApiConfig::default())))
-}
-
-/// Like [`start_loaded`], with the settings that have no field in [`Config`].
-pub(crate) fn start_all(
-    loaded: (Loaded, ApiConfig),
-    reload: impl Fn() -> Result<(Loaded, ApiConfig), ConfigError> + Send + 'static,
+/// A second signal exits immediately. SIGHUP calls `reload` and applies the cluster keys. A zone or name that is not
+/// configured keeps its stored value.
+pub fn start_server(
+    settings: Settings,
+    reload: impl Fn() -> Result<Settings, ConfigError> + Send + 'static,
 ) -> Result<Stop, StartError> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let outcome = runtime.block_on(async {
@@ -107,7 +92,7 @@ pub(crate) fn start_all(
         tokio::select! {
             biased;
             error = first_panic(&mut signals) => Err(error.into()),
-            outcome = run_and_salvage(loaded, reload, hang_up, shutdown) => outcome,
+            outcome = run_and_salvage(settings, reload, hang_up, shutdown) => outcome,
         }
     });
     // Do not wait for a slow open. The next start recovers as after a crash.
@@ -138,12 +123,12 @@ fn stop_signals() -> io::Result<(watch::Receiver<bool>, JoinSet<()>)> {
 
 /// Restarts the server on damage, since opening the data salvages it.
 async fn run_and_salvage(
-    (mut loaded, api): (Loaded, ApiConfig),
-    reload: impl Fn() -> Result<(Loaded, ApiConfig), ConfigError> + Send + 'static,
+    mut settings: Settings,
+    reload: impl Fn() -> Result<Settings, ConfigError> + Send + 'static,
     mut hang_up: Signal,
     shutdown: watch::Receiver<bool>,
 ) -> Result<Stop, StartError> {
-    let folder = Arc::new(Folder::claim(&loaded.config.data_dir)?);
+    let folder = Arc::new(Folder::claim(&settings.config.data_dir)?);
     refuse_retired(folder.path())?;
     // Tracks reloaded keys, so that a restart does not revert them.
     let reloads = Arc::new(Mutex::new((reload, None)));
@@ -152,11 +137,11 @@ async fn run_and_salvage(
         let shared = reloads.clone();
         let reload = move || {
             let (reload, keys) = &mut *shared.lock().unwrap_or_else(PoisonError::into_inner);
-            let (wanted, api) = reload()?;
+            let wanted = reload()?;
             *keys = wanted.config.cluster.as_ref().map(|cluster| cluster.keys.clone()).or(keys.take());
-            Ok((wanted, api))
+            Ok(wanted)
         };
-        match Box::pin(open_and_run(&folder, (&loaded, &api), reload, hang_up, shutdown.clone())).await {
+        match Box::pin(open_and_run(&folder, settings.clone(), reload, hang_up, shutdown.clone())).await {
             Err(StartError::Run(RunError::Storage(StorageError::Corrupt(why)))) if salvages < SALVAGES_MAX => {
                 tracing::warn!("the stored data is damaged ({why}): restarting to salvage it");
             }
@@ -165,7 +150,7 @@ async fn run_and_salvage(
         salvages += 1;
         hang_up = signal(SignalKind::hangup())?;
         let keys = reloads.lock().unwrap_or_else(PoisonError::into_inner).1.take();
-        if let (Some(cluster), Some(keys)) = (&mut loaded.config.cluster, keys) {
+        if let (Some(cluster), Some(keys)) = (&mut settings.config.cluster, keys) {
             cluster.keys = keys;
         }
     }
@@ -179,33 +164,34 @@ pub(crate) fn refuse_retired(data_dir: &Path) -> Result<(), StartError> {
 
 async fn open_and_run(
     folder: &Arc<Folder>,
-    (loaded, api): (&Loaded, &ApiConfig),
-    reload: impl Fn() -> Result<(Loaded, ApiConfig), ConfigError> + Send + 'static,
+    mut settings: Settings,
+    reload: impl Fn() -> Result<Settings, ConfigError> + Send + 'static,
     hang_up: Signal,
     mut shutdown: watch::Receiver<bool>,
 ) -> Result<Stop, StartError> {
-    let (mut config, host_defaults) = (loaded.config.clone(), loaded.host_defaults);
+    let config = &settings.config;
     // Fail early: opening the data can be slow.
     if folder.has_key() {
         storage::node_key(folder.path())?;
     }
     let token = storage::admin_token(folder.path())?.into();
     storage::report_readers(folder.path());
-    let (tls, dialer) = (tls(&config)?, dialer(&config)?);
+    let (tls, dialer) = (tls(config)?, dialer(config)?);
     tokio::select! {
         biased;
         // DNS can be slow.
         _ = shutdown.wait_for(|stop| *stop) => return Ok(Stop::Asked),
-        checked = check_addresses(&OsNetwork, &config) => checked?,
+        checked = check_addresses(&OsNetwork, config) => checked?,
     }
     let Some(storage) = open(folder, config.cluster.is_some(), &mut shutdown).await? else { return Ok(Stop::Asked) };
     let (reload_sender, reload_requests) = mpsc::channel(1);
     let outcome = async {
         let node_key = storage::node_key(folder.path())?;
-        if let Some(why) = record::role_conflict(&config, &*storage)? {
+        if let Some(why) = record::role_conflict(&settings.config, &*storage)? {
             return Err(StartError::WrongRole(why));
         }
-        let record = ServerRecord::settle(&mut config, host_defaults, &node_key.node_id().to_string(), &*storage)?;
+        let node = node_key.node_id().to_string();
+        let record = ServerRecord::settle(&mut settings.config, settings.host_defaults, &node, &*storage)?;
         let platform = Platform {
             network: OsNetwork,
             storage: Arc::new(DeferredStart::new(storage.clone())),
@@ -220,11 +206,11 @@ async fn open_and_run(
         };
         let settled = record.clone();
         let reload = move || {
-            let (Loaded { mut config, host_defaults, .. }, api) = reload()?;
-            settled.apply(&mut config, host_defaults);
-            Ok((config, api))
+            let mut wanted = reload()?;
+            settled.apply(&mut wanted.config, wanted.host_defaults);
+            Ok(wanted)
         };
-        run_until_stopped((config, api.clone()), record, reload, (hang_up, reload_requests), platform, shutdown).await
+        run_until_stopped(settings, record, reload, hang_up, reload_requests, platform, shutdown).await
     }
     .await;
     // After a panic, the next start recovers as after a crash.
@@ -259,18 +245,20 @@ async fn open(
 }
 
 async fn run_until_stopped(
-    (config, api): (Config, ApiConfig),
+    settings: Settings,
     mut record: ServerRecord,
-    reload: impl Fn() -> Result<(Config, ApiConfig), ConfigError> + Send + 'static,
-    (mut hang_up, mut reload_requests): (Signal, mpsc::Receiver<oneshot::Sender<Result<Reloaded, String>>>),
+    reload: impl Fn() -> Result<Settings, ConfigError> + Send + 'static,
+    mut hang_up: Signal,
+    mut reload_requests: mpsc::Receiver<oneshot::Sender<Result<Reloaded, String>>>,
     platform: Platform<OsNetwork>,
     shutdown: watch::Receiver<bool>,
 ) -> Result<Stop, StartError> {
     let (ready, is_ready) = oneshot::channel();
+    let config = &settings.config;
     let token_file = config.data_dir.join(storage::ADMIN_TOKEN_FILE);
     let zone = config.zone.clone();
     let is_clustered = config.cluster.is_some();
-    let (mut current, current_api) = (config.clone(), api.clone());
+    let mut current = settings.clone();
     let (storage, shown) = (platform.storage.clone(), platform.tls.as_ref().map(|tls| tls.certificate.clone()));
     let mut tasks = JoinSet::new();
     tasks.spawn(async move {
@@ -283,10 +271,10 @@ async fn run_until_stopped(
         if let Some(certificate) = shown {
             warn_on_name_mismatch(&certificate, &url);
         }
-        tokio::task::block_in_place(|| record.keep_cluster(&*storage, &current.data_dir));
+        tokio::task::block_in_place(|| record.keep_cluster(&*storage, &current.config.data_dir));
         drop(storage);
         record.report_unreachable(&handle).await;
-        let admin_token = follow_admin_token(handle.clone(), current.data_dir.clone());
+        let admin_token = follow_admin_token(handle.clone(), current.config.data_dir.clone());
         let reloads = async move {
             loop {
                 let answer = tokio::select! {
@@ -295,7 +283,7 @@ async fn run_until_stopped(
                     else => return,
                 };
                 let outcome = match tokio::task::block_in_place(&reload) {
-                    Ok(wanted) => Ok(apply_reload(&handle, (&mut current, &current_api), wanted).await),
+                    Ok(wanted) => Ok(apply_reload(&handle, &mut current, &wanted).await),
                     Err(error) => {
                         tracing::error!("cannot reload the configuration: {error}");
                         Err(error.to_string())
@@ -312,7 +300,7 @@ async fn run_until_stopped(
     tokio::select! {
         biased;
         error = first_panic(&mut tasks) => Err(error.into()),
-        outcome = run_all((config, api), platform, ready, shutdown) => Ok(outcome?),
+        outcome = run_server(settings, platform, ready, shutdown) => Ok(outcome?),
     }
 }
 
@@ -382,14 +370,10 @@ async fn watch_certificate(certificate: Arc<Certificate>) {
     }
 }
 
-async fn apply_reload(
-    handle: &Handle,
-    (current, api): (&mut Config, &ApiConfig),
-    (wanted, wanted_api): (Config, ApiConfig),
-) -> Reloaded {
+async fn apply_reload(handle: &Handle, current: &mut Settings, wanted: &Settings) -> Reloaded {
     let keys = |config: &Config| config.cluster.as_ref().map(|cluster| cluster.keys.clone());
-    if let (Some(old), Some(new)) = (keys(current), keys(&wanted))
-        && let Some(cluster) = &mut current.cluster
+    if let (Some(old), Some(new)) = (keys(&current.config), keys(&wanted.config))
+        && let Some(cluster) = &mut current.config.cluster
         && old != new
     {
         let ids: Vec<_> = new.iter().map(|key| key.id().to_string()).collect();
@@ -398,7 +382,7 @@ async fn apply_reload(
             tracing::info!(keys = ids.join(", "), "reloaded the cluster keys, primary first");
         }
     }
-    if *current == wanted && *api == wanted_api {
+    if current.has_same_values(wanted) {
         tracing::info!("reloaded the configuration");
         Reloaded::Whole
     } else {

@@ -1,4 +1,4 @@
-//! The parts of a server that depend on where it runs. [`run`](crate::run()) chooses them once, at startup.
+//! The parts of a server that depend on where it runs. [`run_server`](crate::run_server) chooses them once, at startup.
 
 use std::sync::Arc;
 

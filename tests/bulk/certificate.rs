@@ -10,8 +10,8 @@ use knot_node::net::OsNetwork;
 use knot_node::storage::JournaledStorage;
 use knot_node::tls::{TlsConfig, Trust, server_tls};
 use knot_node::websocket::Dialer;
-use knot_server::config::Config;
-use knot_server::{Platform, run};
+use knot_server::config::Settings;
+use knot_server::{Platform, run_server};
 use support::authority::Authority;
 use support::{KEY, Server, Setup, wait_for};
 use tokio::sync::{oneshot, watch};
@@ -144,7 +144,7 @@ fn the_coordinator_renews_30_days_before_expiry() {
     let mut running = Vec::new();
     for (number, server) in (1..).zip(&mut servers) {
         let text = fs::read_to_string(server.config()).unwrap() + "[server.spaces]\nruntime = 'none'\n";
-        let config = Config::parse(Some((&server.config(), &text)), &BTreeMap::new(), "host").unwrap().config;
+        let settings = Settings::parse(Some((&server.config(), &text)), &BTreeMap::new(), "host").unwrap();
         let (tls, ahead_ms) = (server_tls(&TlsConfig::SelfSigned, &server.data_dir(), &[]).unwrap(), ahead_ms.clone());
         let now_ms = || i64::try_from(UNIX_EPOCH.elapsed().unwrap().as_millis()).unwrap();
         let platform = Platform {
@@ -159,7 +159,7 @@ fn the_coordinator_renews_30_days_before_expiry() {
             reload: None,
             simulated: None,
         };
-        runtime.spawn(run(config, platform, oneshot::channel().0, stopped.clone()));
+        runtime.spawn(run_server(settings, platform, oneshot::channel().0, stopped.clone()));
         running.push(tls.certificate);
     }
     let advance_to = |day: u64| ahead_ms.store((day * DAY_S * 1_000).try_into().unwrap(), Ordering::Relaxed);

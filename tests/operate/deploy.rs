@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::process::{Child, Command};
 
-use knot_server::config::Config;
+use knot_server::config::{Config, Settings};
 use serde_json::{Value, json};
 use support::authority::Authority;
 use support::{KEY, START_TIMEOUT, Server, Setup, free_port, wait_for};
@@ -149,7 +149,7 @@ fn every_panel_has_data_and_a_killed_server_raises_alerts() {
 }
 
 fn member_config(variables: &BTreeMap<String, String>) -> Config {
-    let loaded = Config::parse(None, variables, "host").unwrap();
+    let loaded = Settings::parse(None, variables, "host").unwrap();
     assert_eq!(loaded.warnings, [""; 0]);
     let cluster = loaded.config.cluster.as_ref().unwrap();
     assert!(cluster.peers.contains(&cluster.advertise_addr[0]), "{cluster:?}");

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::net::UnixDatagram;
 
-use knot_server::config::Config;
+use knot_server::config::{Config, Settings};
 use serde_json::json;
 use support::authority::Authority;
 use support::{KEY, START_TIMEOUT, Server, Setup, free_port, wait_for};
@@ -15,7 +15,7 @@ const CHECK: &str = "knot server --check";
 
 fn written(shell: &Shell) -> Config {
     let path = shell.path("knot.toml");
-    Config::parse(Some((&path, &fs::read_to_string(&path).unwrap())), &BTreeMap::new(), "host").unwrap().config
+    Settings::parse(Some((&path, &fs::read_to_string(&path).unwrap())), &BTreeMap::new(), "host").unwrap().config
 }
 
 #[test]

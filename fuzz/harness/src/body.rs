@@ -18,13 +18,13 @@ use bytes::Bytes;
 use http_body_util::BodyExt;
 use knot_engine::{Faults, NodeKey, Wall};
 use knot_server::api::{self, ApiState};
-use knot_server::config::{Config, Trust};
+use knot_server::config::{Settings, Trust};
 use knot_server::metrics::Metrics;
 use knot_server::net::{Datagrams, Listener, Network};
 use knot_server::simulated::Simulated;
 use knot_server::storage::{Query, Scan, Storage, StorageError, Write};
 use knot_server::websocket::Dialer;
-use knot_server::{Platform, run as run_server};
+use knot_server::{Platform, run_server};
 use knot_testkit::disk::{self, Disk};
 use serde_json::{Value, json};
 use tokio::io::DuplexStream;
@@ -77,7 +77,8 @@ impl Server {
     fn start() -> Self {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
         let variables = BTreeMap::from([("KNOT_LISTEN".to_owned(), "127.0.0.1:3000".to_owned())]);
-        let config = Config::parse(Some((Path::new("knot.toml"), "")), &variables, "fuzzed").expect("a configuration");
+        let settings =
+            Settings::parse(Some((Path::new("knot.toml"), "")), &variables, "fuzzed").expect("a configuration");
         let simulated = Simulated {
             commit_takes: Arc::new(|| Duration::ZERO),
             tune: Arc::new(|_| {}),
@@ -101,7 +102,7 @@ impl Server {
         let (shutdown, down) = watch::channel(false);
         let (stopping, stopped) = watch::channel(false);
         let (ready, running) = oneshot::channel();
-        runtime.spawn(run_server(config.config, platform, ready, down));
+        runtime.spawn(run_server(settings, platform, ready, down));
         let running = runtime.block_on(running).expect("the server starts");
         let router = runtime.block_on(async {
             api::router(ApiState {

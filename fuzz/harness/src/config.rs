@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use knot_server::config::{Config, SETTINGS};
+use knot_server::config::{SETTINGS, Settings};
 
 use crate::{Script, Target};
 
@@ -23,13 +23,13 @@ fn run(input: &[u8]) -> usize {
         variables.insert(name.to_owned(), String::from_utf8_lossy(script.bytes()).into_owned());
     }
     let text = String::from_utf8_lossy(script.rest());
-    match Config::parse(Some((Path::new("knot.toml"), &text)), &variables, "localhost") {
+    match Settings::parse(Some((Path::new("knot.toml"), &text)), &variables, "localhost") {
         Ok(loaded) => {
             let shown = format!("{:?}", loaded.config.cluster.as_ref().map(|cluster| &cluster.keys));
             assert!(!shown.contains(KEY), "a key is shown: {shown}");
             assert!(!loaded.config.url_at("localhost").is_empty());
-            let again = Config::parse(Some((Path::new("knot.toml"), &text)), &variables, "localhost");
-            assert_eq!(again.map(|again| again.config).ok(), Some(loaded.config), "parsing is deterministic");
+            let again = Settings::parse(Some((Path::new("knot.toml"), &text)), &variables, "localhost");
+            assert_eq!(again.ok().as_ref(), Some(&loaded), "parsing is deterministic");
             1 + loaded.warnings.len()
         }
         Err(error) => {

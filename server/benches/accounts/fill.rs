@@ -10,13 +10,13 @@ use knot_engine::{EditRequest, Wall};
 use knot_server::accounts::{
     ADMINISTRATOR, Caller, NewUser, PASSWORDS, Permissions, Secret, TOKENS, Token, USERS, User, Who,
 };
-use knot_server::config::Config;
+use knot_server::config::Settings;
 use knot_server::handle::Handle;
 use knot_server::net::OsNetwork;
 use knot_server::storage::{self, JournaledStorage};
 use knot_server::templates::Template;
 use knot_server::websocket::Dialer;
-use knot_server::{Platform, Running, run};
+use knot_server::{Platform, Running, run_server};
 use serde_json::Value;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
@@ -37,7 +37,7 @@ pub(crate) struct Filled {
 pub(crate) fn fill(config: &Path, data_dir: &Path) -> Filled {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("a runtime starts");
     runtime.block_on(async {
-        let config = Config::load(Some(config)).expect("the configuration is good").config;
+        let settings = Settings::load(Some(config)).expect("the configuration is good");
         let platform = Platform {
             network: OsNetwork,
             storage: Arc::new(JournaledStorage::open(data_dir).expect("the folder can be written")),
@@ -52,7 +52,7 @@ pub(crate) fn fill(config: &Path, data_dir: &Path) -> Filled {
         };
         let (ready, is_ready) = oneshot::channel();
         let (stop, stopped) = watch::channel(false);
-        let server = tokio::spawn(run(config, platform, ready, stopped));
+        let server = tokio::spawn(run_server(settings, platform, ready, stopped));
         let running = is_ready.await.expect("the server starts");
         let filled = write(&running).await;
         stop.send_replace(true);

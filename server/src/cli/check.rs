@@ -18,7 +18,7 @@ use super::error::CliError;
 use super::output::{print, print_table, table};
 use super::server::ServerArgs;
 use crate::backups::{check_writable, read_passphrase};
-use crate::config::{Config, HostDefaults, Loaded};
+use crate::config::{Config, HostDefaults, Settings};
 use crate::logging;
 use crate::run::RunError;
 use crate::run::ports::{addresses, bind_cluster, check_addresses, listen};
@@ -36,7 +36,7 @@ enum Outcome {
 
 pub(super) async fn run(args: &ServerArgs) -> Result<(), CliError> {
     quiet::install();
-    let Loaded { config, source, warnings, host_defaults } = Config::load(args.config.as_deref())?;
+    let Settings { config, source, warnings, host_defaults, .. } = Settings::load(args.config.as_deref())?;
     logging::parse_filter(std::env::var(logging::FILTER_VARIABLE).ok().as_deref().map(str::trim))?;
     let source = source.map_or_else(|| "no knot.toml found".to_owned(), |path| path.display().to_string());
     let mut checks = vec![("configuration", Outcome::Passed(source))];

@@ -16,7 +16,7 @@ use toml_edit::Value;
 
 use super::error::CliError;
 use super::output::print;
-use crate::config::{ClusterKey, Config, FILE_NAME, SETTINGS, host_name, replace_file};
+use crate::config::{ClusterKey, FILE_NAME, SETTINGS, Settings, host_name, replace_file};
 use crate::genkey::generate_key;
 
 pub(super) const EXAMPLES: &str = "EXAMPLES:
@@ -105,7 +105,7 @@ pub(super) fn run(args: InitArgs) -> Result<(), CliError> {
     }
     let text = choices.render();
     let home: BTreeMap<_, _> = std::env::var("HOME").map(|home| ("HOME".to_owned(), home)).into_iter().collect();
-    for warning in Config::parse(Some((&path, &text)), &home, &host_name())?.warnings {
+    for warning in Settings::parse(Some((&path, &text)), &home, &host_name())?.warnings {
         eprintln!("warning: {warning}");
     }
     let old = path.exists().then(|| fs::read(&path)).transpose().map_err(unwritable)?;

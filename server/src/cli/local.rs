@@ -6,7 +6,7 @@ use knot_node::tls::CERT_FILE;
 
 use super::client::{ClientArgs, ClientError};
 use super::connect::Endpoint;
-use crate::config::{Config, HostPort, TlsConfig};
+use crate::config::{Config, HostPort, Settings, TlsConfig};
 
 #[derive(Debug)]
 pub(super) struct Local {
@@ -21,10 +21,10 @@ pub(super) struct Local {
 impl Local {
     /// With `--server`, ignores an invalid configuration unless `--config` names it.
     pub(super) fn of(args: &ClientArgs) -> Result<Self, ClientError> {
-        let (config, folder, config_error) = match Config::load(args.config.as_deref()) {
+        let (config, folder, config_error) = match Settings::load(args.config.as_deref()) {
             Ok(loaded) => (loaded.config, loaded.source.and_then(|path| Some(path.parent()?.to_owned())), None),
             Err(error) if args.config.is_none() && args.server.is_some() => {
-                let defaults = Config::parse(None, &std::collections::BTreeMap::new(), "localhost")?.config;
+                let defaults = Settings::parse(None, &std::collections::BTreeMap::new(), "localhost")?.config;
                 (defaults, None, Some(error.to_string()))
             }
             Err(error) => return Err(error.into()),
@@ -90,7 +90,7 @@ mod tests {
     #[test]
     fn this_machines_server_is_reached_on_loopback() {
         let url = |text: &str| {
-            let config = Config::parse(Some((Path::new("k"), text)), &std::collections::BTreeMap::new(), "box");
+            let config = Settings::parse(Some((Path::new("k"), text)), &std::collections::BTreeMap::new(), "box");
             local_url(&config.expect("valid").config)
         };
         assert_eq!(url(""), "http://127.0.0.1:3000");

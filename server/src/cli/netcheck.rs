@@ -19,7 +19,7 @@ use super::error::CliError;
 use super::local::Local;
 use super::output::{print, print_streamed, printable};
 use super::typed::{Received, receive, request};
-use crate::config::Config;
+use crate::config::Settings;
 use crate::start::{preflight, wall};
 
 pub(super) const EXAMPLES: &str = "EXAMPLES:
@@ -157,7 +157,7 @@ async fn check(args: &NetcheckArgs) -> Result<RenderedReport, CliError> {
             result => return Ok(result?),
         }
     }
-    let mut loaded = Config::load(Some(file))?;
+    let mut loaded = Settings::load(Some(file))?;
     loaded.config.data_dir = data_dir;
     eprintln!("The server is not running: checking {}", file.display());
     loaded.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));

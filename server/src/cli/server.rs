@@ -6,9 +6,9 @@ use clap::Args;
 use knot_node::quiet;
 
 use super::error::CliError;
-use crate::config::{Config, LogFormat, SETTINGS};
+use crate::config::{LogFormat, SETTINGS, Settings};
 use crate::logging;
-use crate::start::start_all;
+use crate::start::start_server;
 
 /// The arguments of `knot server`.
 #[derive(Args, Clone, Debug)]
@@ -67,27 +67,27 @@ SETTINGS of knot.toml, the variable that overrides each, and its default:
 /// Loads the configuration and runs the server.
 pub fn main(args: &ServerArgs) -> Result<(), CliError> {
     quiet::install();
-    let (mut loaded, api) = Config::load_all(args.config.as_deref())?;
+    let mut settings = Settings::load(args.config.as_deref())?;
     if args.json {
-        loaded.config.log = LogFormat::Json;
+        settings.config.log = LogFormat::Json;
     }
-    logging::start(loaded.config.log, std::env::var(logging::FILTER_VARIABLE).ok().as_deref().map(str::trim))?;
-    match &loaded.source {
+    logging::start(settings.config.log, std::env::var(logging::FILTER_VARIABLE).ok().as_deref().map(str::trim))?;
+    match &settings.source {
         Some(path) => tracing::info!(file = %path.display(), "read the configuration"),
         None => tracing::info!("no knot.toml found: running standalone"),
     }
-    for warning in &loaded.warnings {
+    for warning in &settings.warnings {
         tracing::warn!("{warning}");
     }
     let config_file = args.config.clone();
-    let stop = start_all((loaded, api), move || Config::load_all(config_file.as_deref()))?;
+    let stop = start_server(settings, move || Settings::load(config_file.as_deref()))?;
     tracing::info!(?stop, "stopped");
     Ok(())
 }
 
 pub(super) fn downgrade(args: &DowngradeArgs) -> Result<(), CliError> {
     quiet::install();
-    let data_dir = Config::load(args.config.as_deref())?.config.data_dir;
+    let data_dir = Settings::load(args.config.as_deref())?.config.data_dir;
     knot_node::storage::downgrade_to(&data_dir, args.format)?;
     let (data_dir, format) = (data_dir.display().to_string(), args.format);
     if args.json {

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use knot_node::storage::write_whole;
 use toml_edit::{Array, DocumentMut, Item, Value};
 
-use super::{ClusterKey, Config, ConfigError, KeyRing, host_name, source};
+use super::{ClusterKey, ConfigError, KeyRing, Settings, host_name, source};
 
 /// One step of a key rotation, applied to the configuration file.
 #[derive(Clone, Debug)]
@@ -72,9 +72,9 @@ pub struct ChangedKeys {
     _lock: fs::File,
 }
 
-/// Edits the file that [`Config::load`] would read.
+/// Edits the file that [`Settings::load`] would read.
 pub fn change_keys(file: Option<&Path>, change: &KeyChange) -> Result<ChangedKeys, KeyChangeError> {
-    let loaded = Config::load(file)?;
+    let loaded = Settings::load(file)?;
     let path = loaded.source.ok_or(KeyChangeError::NoFile)?;
     for variable in ["KNOT_CLUSTER_KEY", "KNOT_CLUSTER_KEYS"] {
         if std::env::var_os(variable).is_some_and(|text| !text.is_empty()) {
@@ -87,7 +87,7 @@ pub fn change_keys(file: Option<&Path>, change: &KeyChange) -> Result<ChangedKey
     let text = source::read(&path)?;
     let changed = changed(&path, &text, change)?;
     // Validate before replacing the file.
-    let config = Config::parse(Some((&path, &changed)), &source::variables()?, &host_name())?.config;
+    let config = Settings::parse(Some((&path, &changed)), &source::variables()?, &host_name())?.config;
     let keys = config.cluster.ok_or_else(|| KeyChangeError::NoCluster(path.clone()))?.keys;
     replace(&path, &changed).map_err(failed)?;
     Ok(ChangedKeys { path, keys, _lock: guard })
@@ -226,7 +226,7 @@ mod tests {
         assert!(promoted.contains(&format!("keys = [\"{NEW}\", \"{OLD}\"]")), "{promoted}");
         let removed = after(&promoted, &KeyChange::Remove(id(OLD))).unwrap();
         assert!(removed.contains(&format!("keys = [\"{NEW}\"]")), "{removed}");
-        let config = Config::parse(Some((Path::new("knot.toml"), &removed)), &BTreeMap::new(), "box").unwrap().config;
+        let config = Settings::parse(Some((Path::new("knot.toml"), &removed)), &BTreeMap::new(), "box").unwrap().config;
         assert_eq!(config.cluster.unwrap().keys.first().id().to_string(), id(NEW));
     }
 

@@ -1,4 +1,109 @@
-//! The table of settings.
+//! Every configuration key: its row in [`SETTINGS`], and its value in [`Settings`].
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use super::raw::RawSettings;
+use super::{Config, ConfigError, HostDefaults, build, candidates, cors, host_name, source};
+
+/// A server's validated configuration, with what was learned while loading it.
+///
+/// Pass it to [`start_server`](crate::start::start_server) or [`run_server`](crate::run_server).
+///
+/// ```
+/// use std::{collections::BTreeMap, path::Path};
+///
+/// use knot_server::config::Settings;
+///
+/// let text = "[server]\nzone = 'au'\ncors_origins = ['https://app.example.com']";
+/// let settings = Settings::parse(Some((Path::new("knot.toml"), text)), &BTreeMap::new(), "host")?;
+/// assert_eq!(settings.config.zone, "au");
+/// assert_eq!(settings.cors_origins, ["https://app.example.com"]);
+/// # Ok::<(), knot_server::config::ConfigError>(())
+/// ```
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Settings {
+    /// The values of all keys that have no field of their own below.
+    pub config: Config,
+    /// The origins whose scripts may call the API. Each is written as a browser sends it, or is `*`.
+    pub cors_origins: Vec<String>,
+    /// The file that was read, if any.
+    pub source: Option<PathBuf>,
+    /// Messages for the operator that do not prevent a start.
+    pub warnings: Vec<String>,
+    /// Which settings fell back to the host name.
+    pub host_defaults: HostDefaults,
+}
+
+impl Settings {
+    /// Loads `file`, `KNOT_CONFIG` or the first existing path of [`candidates`], then applies `KNOT_*` variables.
+    pub fn load(file: Option<&Path>) -> Result<Self, ConfigError> {
+        let variables = source::variables()?;
+        let home = variables.get("HOME").map(PathBuf::from);
+        let file = match file {
+            Some(file) => Some(file.to_owned()),
+            None => variables
+                .get("KNOT_CONFIG")
+                .map(|path| source::plain(path))
+                .filter(|path| !path.is_empty())
+                .map(PathBuf::from),
+        };
+        let source = file.or_else(|| candidates(home.as_deref()).into_iter().find(|p| p.is_file()));
+        let text = source.as_deref().map(source::read).transpose()?;
+        Self::parse(source.as_deref().zip(text.as_deref()), &variables, &host_name())
+    }
+
+    /// [`Settings::load`] without I/O. `HOME` expands `~/`, and `host` is the default zone and name.
+    pub fn parse(
+        file: Option<(&Path, &str)>,
+        variables: &BTreeMap<String, String>,
+        host: &str,
+    ) -> Result<Self, ConfigError> {
+        let mut warnings = Vec::new();
+        let given = RawSettings::gather(file, variables, &mut warnings)?;
+        let home = variables.get("HOME").map(PathBuf::from);
+        let config = build(&given, home.as_deref(), host, &mut warnings)?;
+        Ok(Self {
+            cors_origins: given
+                .get("server.cors_origins")
+                .map_or(Ok(Vec::new()), |raw| raw.check_each(cors::origin))?,
+            source: file.map(|(path, _)| path.to_owned()),
+            warnings,
+            host_defaults: HostDefaults {
+                zone: given.get("server.zone").is_none() && config.origin.is_none(),
+                name: given.get("server.name").is_none(),
+            },
+            config,
+        })
+    }
+
+    /// The keys whose values a program loses if it keeps only [`Settings::config`].
+    pub(crate) fn keys_beyond_config(&self) -> impl Iterator<Item = &'static str> {
+        // Without `..`, a new field fails to compile until it is listed here.
+        let Self { cors_origins, config: _, source: _, warnings: _, host_defaults: _ } = self;
+        [("cors_origins", !cors_origins.is_empty())].into_iter().filter_map(|(key, is_set)| is_set.then_some(key))
+    }
+
+    /// Compares the values of all keys, and ignores where they came from.
+    pub(crate) fn has_same_values(&self, other: &Self) -> bool {
+        let (source, warnings) = (self.source.clone(), self.warnings.clone());
+        *self == Self { source, warnings, host_defaults: self.host_defaults, ..other.clone() }
+    }
+}
+
+/// All other keys get their defaults. The zone and the name count as configured.
+impl From<Config> for Settings {
+    fn from(config: Config) -> Self {
+        Self {
+            config,
+            cors_origins: Vec::new(),
+            source: None,
+            warnings: Vec::new(),
+            host_defaults: HostDefaults::default(),
+        }
+    }
+}
 
 /// A configuration key, with its environment variable.
 #[derive(Clone, Copy, Debug)]

@@ -1,12 +1,14 @@
+use std::collections::BTreeMap;
+
 use super::*;
 
-fn parse(text: &str) -> Result<Loaded, ConfigError> {
+fn parse(text: &str) -> Result<Settings, ConfigError> {
     parse_with(text, &[])
 }
 
-fn parse_with(text: &str, variables: &[(&str, &str)]) -> Result<Loaded, ConfigError> {
+fn parse_with(text: &str, variables: &[(&str, &str)]) -> Result<Settings, ConfigError> {
     let variables = variables.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
-    Config::parse(Some((Path::new("knot.toml"), text)), &variables, "box")
+    Settings::parse(Some((Path::new("knot.toml"), text)), &variables, "box")
 }
 
 fn refusal(text: &str) -> String {
@@ -46,7 +48,7 @@ fn the_cluster_page_example_parses_as_it_stands() {
 
 #[test]
 fn default_is_standalone_on_loopback() {
-    let loaded = Config::parse(None, &BTreeMap::new(), "box").expect("nothing can be wrong");
+    let loaded = Settings::parse(None, &BTreeMap::new(), "box").expect("nothing can be wrong");
     assert_eq!(loaded.config.listen.to_string(), "127.0.0.1:3000");
     assert_eq!(loaded.config.data_dir, Path::new("knot-data"));
     assert_eq!(loaded.config.tls, None);
@@ -264,7 +266,7 @@ fn a_file_is_read_however_an_editor_saved_it() {
     let path = dir.path().join("knot.toml");
     let read = |bytes: &[u8]| {
         std::fs::write(&path, bytes).expect("written");
-        Config::load(Some(&path)).map(|loaded| loaded.config.zone).map_err(|error| error.to_string())
+        Settings::load(Some(&path)).map(|loaded| loaded.config.zone).map_err(|error| error.to_string())
     };
     let text = "# Zoë\n[server]\nzone = \"au\"\n";
     let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
@@ -305,7 +307,7 @@ fn a_file_is_looked_for_in_the_documented_order() {
 
 #[test]
 fn a_file_that_was_named_must_be_there() {
-    let error = Config::load(Some(Path::new("/nowhere/knot.toml"))).expect_err("it is not there").to_string();
+    let error = Settings::load(Some(Path::new("/nowhere/knot.toml"))).expect_err("it is not there").to_string();
     assert!(error.starts_with("cannot read /nowhere/knot.toml: "), "{error}");
 }
 
@@ -370,4 +372,19 @@ fn a_wrong_retention_is_refused_with_its_line() {
         let refusal = refusal(text);
         assert!(refusal.contains(words) && refusal.starts_with("knot.toml:2:"), "{refusal}");
     }
+}
+
+#[test]
+fn a_reload_compares_the_values_of_all_keys_but_not_their_sources() {
+    let defaults = Settings::parse(None, &BTreeMap::new(), "box").unwrap();
+    assert!(defaults.has_same_values(&parse_with("[server]\nzone = 'box'", &[("KNOT_UNKNOWN", "x")]).unwrap()));
+    for changed in ["[server]\nzone = 'au'", "[server]\ncors_origins = ['*']"] {
+        assert!(!defaults.has_same_values(&parse(changed).unwrap()), "{changed}");
+    }
+}
+
+#[test]
+fn a_config_alone_has_the_defaults_of_the_other_keys() {
+    let defaults = parse("").unwrap();
+    assert!(defaults.has_same_values(&defaults.config.clone().into()));
 }

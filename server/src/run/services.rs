@@ -20,19 +20,20 @@ use tokio::task::JoinSet;
 
 use super::{Platform, RunError};
 use crate::backups::ScheduledBackup;
-use crate::config::{Config, Endpoint, OriginConfig};
+use crate::config::{Config, Endpoint, OriginConfig, Settings};
 use crate::wiring::Wiring;
 
 pub(crate) const SHARED_WITHOUT_EFFECT: &str =
     "`shared` in [server.tls] has no effect: it requires TLS and a cluster key";
 
 pub(super) fn engine_config<N>(
-    config: &Config,
+    settings: &Settings,
     platform: &Platform<N>,
     wiring: &Wiring,
     url: &str,
     advertised: &[Address],
 ) -> knot_engine::Config {
+    let config = &settings.config;
     let defaults = membership::Config::default();
     let cluster = config.cluster.as_ref();
     let mut tuned = knot_engine::Config {
@@ -55,10 +56,11 @@ pub(super) fn engine_config<N>(
 }
 
 pub(super) fn shared_certificate(
-    config: &Config,
+    settings: &Settings,
     tls: Option<&ServerTls>,
     accounts: &Arc<Accounts>,
 ) -> Option<Arc<SharedCertificate>> {
+    let config = &settings.config;
     if !config.shared_certificate {
         return None;
     }
@@ -74,11 +76,12 @@ pub(super) fn cluster_name(config: &Config) -> String {
 }
 
 pub(super) fn accounts<N>(
-    config: &Config,
+    settings: &Settings,
     platform: &Platform<N>,
     wiring: &Wiring,
     handle: &Handle,
 ) -> Result<Arc<Accounts>, RunError> {
+    let config = &settings.config;
     let passwords = Passwords::new(config.password_cost, wiring.hashes_inline)?;
     let wall = platform.wall.clone();
     let defect = wiring.hooks.as_ref().and_then(|hooks| hooks.defect);
@@ -89,12 +92,13 @@ pub(super) fn accounts<N>(
 }
 
 pub(super) fn start_leaf_role(
-    config: &Config,
+    settings: &Settings,
     platform: &Platform<BoxedNetwork>,
     spaces: &Arc<Spaces>,
     accounts: &Arc<Accounts>,
     tasks: &mut JoinSet<()>,
 ) -> LeafRole {
+    let config = &settings.config;
     let Some(OriginConfig { server, token, collections, offline_login, .. }) = config.origin.clone() else {
         let is_allowed = config.allow_leaf_nodes && config.cluster.iter().all(|cluster| cluster.allow_leaf_nodes);
         let hub = Hub::new(accounts.clone(), is_allowed);
@@ -111,30 +115,28 @@ pub(super) fn start_leaf_role(
     LeafRole::Leaf { uplink, collections }
 }
 
-pub(super) fn coordinated(config: &Config, accounts: &Arc<Accounts>) -> Vec<Arc<dyn Task>> {
+pub(super) fn coordinated(settings: &Settings, accounts: &Arc<Accounts>) -> Vec<Arc<dyn Task>> {
     let mut tasks: Vec<Arc<dyn Task>> = Vec::new();
-    if let Some(config) = config.backup.clone() {
+    if let Some(config) = settings.config.backup.clone() {
         tasks.push(Arc::new(ScheduledBackup { config, accounts: accounts.clone() }));
     }
     tasks
 }
 
-pub(super) fn serving<N>(
-    config: &Config,
+pub(super) fn api_state<N>(
+    settings: &Settings,
     platform: &Platform<N>,
     spaces: &Arc<Spaces>,
     accounts: &Arc<Accounts>,
-    (leaf_role, indexes): (LeafRole, Indexes),
-    arrivals: mpsc::Sender<Arrival>,
     stopping: watch::Receiver<bool>,
-) -> Serving {
+) -> ApiState {
+    let config = &settings.config;
     let mut stream_prefixes = Vec::new();
     for url in config.cluster.iter().flat_map(|cluster| &cluster.advertise_addr).filter_map(Endpoint::websocket) {
         // A proxy may or may not strip the prefix.
         stream_prefixes.extend([String::new(), url.prefix.clone()]);
     }
-    let metrics = Arc::new(Metrics::default());
-    let state = ApiState {
+    ApiState {
         handle: accounts.handle().clone(),
         accounts: accounts.clone(),
         spaces: spaces.clone(),
@@ -145,15 +147,26 @@ pub(super) fn serving<N>(
         version: env!("CARGO_PKG_VERSION").into(),
         started: tokio::time::Instant::now(),
         wall: platform.wall.clone(),
-        metrics: metrics.clone(),
+        metrics: Arc::new(Metrics::default()),
         certificate: platform.tls.as_ref().map(|tls| tls.certificate.clone()),
         stopping,
         reload: platform.reload.clone(),
         stream_prefixes,
         is_clustered: config.cluster.is_some(),
         limits: api::Limits::default(),
-    };
-    let router = api::router_with(leaf_role, indexes, state);
+    }
+}
+
+pub(super) fn serving<N>(
+    settings: &Settings,
+    platform: &Platform<N>,
+    state: ApiState,
+    leaf_role: LeafRole,
+    indexes: Indexes,
+    arrivals: mpsc::Sender<Arrival>,
+) -> Serving {
+    let metrics = state.metrics.clone();
+    let router = api::allow_origins(api::router_with(leaf_role, indexes, state), &settings.cors_origins);
     Serving {
         router,
         tls: platform.tls.as_ref().map(|tls| tls.config.clone()),

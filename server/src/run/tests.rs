@@ -18,9 +18,9 @@ use serde_json::json;
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
-use crate::config::{Config, Trust};
+use crate::config::{Settings, Trust};
 use crate::simulated::Simulated;
-use crate::{Platform, Running, run};
+use crate::{Platform, Running, run_server};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 const DAY_MS: i64 = 24 * 3_600_000;
@@ -48,8 +48,8 @@ impl Server {
         let wall = move || {
             Wall(1_800_000_000_000 + i64::try_from(began.elapsed().as_millis()).unwrap() + off.load(Ordering::Relaxed))
         };
-        let mut config = Config::parse(Some((Path::new("knot.toml"), text)), &BTreeMap::new(), "n1").unwrap().config;
-        config.retention.history = history;
+        let mut settings = Settings::parse(Some((Path::new("knot.toml"), text)), &BTreeMap::new(), "n1").unwrap();
+        settings.config.retention.history = history;
         let simulated = Simulated {
             commit_takes: Arc::new(|| Duration::from_millis(1)),
             tune: Arc::new(|_| {}),
@@ -72,7 +72,7 @@ impl Server {
         };
         let (ready, is_ready) = oneshot::channel();
         let (stop, stopped) = watch::channel(false);
-        tokio::spawn(run(config, platform, ready, stopped));
+        tokio::spawn(run_server(settings, platform, ready, stopped));
         Self { running: is_ready.await.unwrap(), clock_off_ms, _stop: stop }
     }
 

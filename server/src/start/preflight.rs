@@ -14,18 +14,18 @@ use rustls::pki_types::pem::PemObject;
 
 use super::record::ServerRecord;
 use super::{dialer, seed, url_host, wall};
-use crate::config::{ClusterConfig, Config, Endpoint, HostPort, Loaded, TlsConfig};
+use crate::config::{ClusterConfig, Config, Endpoint, HostPort, Settings, TlsConfig};
 use crate::origin_check;
 use crate::run::ports::{advertise, bind_cluster, listen};
 
 /// With `holds_ports`, peers probe back to the cluster port.
 pub(crate) async fn check(
-    loaded: Loaded,
+    settings: Settings,
     selection: &Selection,
     depth: Depth,
     holds_ports: bool,
 ) -> Result<Report, CheckError> {
-    let Loaded { mut config, host_defaults, .. } = loaded;
+    let Settings { mut config, host_defaults, .. } = settings;
     let node = ServerRecord::recall(&mut config, host_defaults);
     let party = Party { name: config.name.clone(), zone: config.zone.clone(), id: None };
     let mut own = Diagnosis::new(&party, &party);

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use knot_engine::storage::LOST_COMMITS_KEY;
 use knot_engine::{Instant, NodeKey, Table, Wall, Write, membership};
-use knot_server::config::{Config, Trust};
+use knot_server::config::{Settings, Trust};
 use knot_server::simulated::{self, Simulated};
 use knot_server::spaces::Containers;
 use knot_server::storage::{JournaledStorage, Storage, StorageError};
 use knot_server::websocket::Dialer;
-use knot_server::{Platform, RunError, run as serve};
+use knot_server::{Platform, RunError, run_server};
 use tokio::sync::{oneshot, watch};
 
 use super::Planted;
@@ -231,7 +231,7 @@ impl Host {
         let (ready, _) = oneshot::channel();
         let (stop, stopped) = watch::channel(false);
         self.machine.get().stop = Some(stop);
-        let ended = serve(self.config(), self.platform(process, storage), ready, stopped).await;
+        let ended = run_server(self.settings(), self.platform(process, storage), ready, stopped).await;
         self.wires.get().process_died(self.node, if ended.is_ok() { End::Clean } else { End::Killed });
         match ended {
             Err(RunError::Corrupt(why)) => self.wipe(&why.to_string()),
@@ -271,19 +271,19 @@ impl Host {
         self.findings.get().violation(invariant, now(), self.node, detail);
     }
 
-    fn config(&self) -> Config {
+    fn settings(&self) -> Settings {
         let name = &self.scenario.nodes[self.node].name;
         let address = self.wires.get().address(self.node).to_string();
         let text = config(&self.scenario, self.node, &address, |seed| self.scenario.nodes[seed].name.clone(), "");
         let text = self.machine.get().cluster_name.iter().fold(text, |text, name| format!("{text}name = '{name}'\n"));
         let text = self.laptop.as_ref().and_then(|laptop| laptop.get().config.clone()).unwrap_or(text);
         let file = std::path::Path::new("knot.toml");
-        let mut config =
-            Config::parse(Some((file, &text)), &BTreeMap::new(), name).expect("the configuration is right").config;
+        let mut settings =
+            Settings::parse(Some((file, &text)), &BTreeMap::new(), name).expect("the configuration is right");
         if let Some(retention) = self.scenario.bounds.retention() {
-            config.retention = retention;
+            settings.config.retention = retention;
         }
-        config
+        settings
     }
 
     fn platform(&self, process: Process, storage: JournaledStorage) -> Platform<SimNetwork> {

@@ -17,7 +17,7 @@ use super::remote::Remote;
 use crate::cli::client::ClientArgs;
 use crate::cli::error::CliError;
 use crate::cli::output::{print, printable};
-use crate::config::{ClusterConfig, Config, Loaded};
+use crate::config::{ClusterConfig, Settings};
 
 #[derive(Args, Debug)]
 #[command(group(ArgGroup::new("what").required(true)))]
@@ -118,7 +118,7 @@ fn write_values(args: RestoreArgs) -> Result<(), CliError> {
 }
 
 fn fill_folder(mut args: RestoreArgs) -> Result<(), CliError> {
-    let Loaded { config, host_defaults, .. } = Config::load(args.client.config.as_deref())?;
+    let Settings { config, host_defaults, .. } = Settings::load(args.client.config.as_deref())?;
     if config.origin.is_some() {
         return Err(usage("this is the configuration of a leaf; restore on a cluster server"));
     }

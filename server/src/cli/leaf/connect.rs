@@ -32,7 +32,7 @@ use crate::cli::error::CliError;
 use crate::cli::output::{print, printable};
 use crate::cli::password::PasswordArgs;
 use crate::cli::typed::{NoFields, encode};
-use crate::config::{Config, FILE_NAME, candidates, host_name};
+use crate::config::{FILE_NAME, Settings, candidates, host_name};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 const RESPONSE_BYTES_MAX: usize = 64 << 10;
@@ -72,7 +72,7 @@ pub(super) async fn run(args: &ConnectArgs) -> Result<(), CliError> {
     let path = args.config.clone().or_else(found).unwrap_or_else(|| FILE_NAME.into());
     let (draft, mut dropped) = draft(&path, args).map_err(|source| cannot_update(&path, source))?;
     let variables: BTreeMap<_, _> = home.map(|home| ("HOME".to_owned(), home)).into_iter().collect();
-    let loaded = Config::parse(Some((&path, &draft.to_string())), &variables, &host_name())?;
+    let loaded = Settings::parse(Some((&path, &draft.to_string())), &variables, &host_name())?;
     loaded.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
     let local_url = loaded.config.url_at("localhost");
     let (trust, selection) = loaded.config.origin.map(|origin| (origin.trust, origin.collections)).unwrap_or_default();

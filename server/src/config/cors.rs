@@ -1,21 +1,7 @@
-//! Settings of the HTTP API that the frozen [`Config`](super::Config) has no field for.
-
-use super::error::ConfigError;
-use super::raw::RawSettings;
-
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ApiConfig {
-    /// Each as a browser sends it, or `*`.
-    pub(crate) cors_origins: Vec<String>,
-}
-
-pub(super) fn read(settings: &RawSettings<'_>) -> Result<ApiConfig, ConfigError> {
-    let cors_origins = settings.get("server.cors_origins").map_or(Ok(Vec::new()), |raw| raw.check_each(origin))?;
-    Ok(ApiConfig { cors_origins })
-}
+//! Parses an entry of `cors_origins`.
 
 /// Browsers send an origin in lower case, without a slash and without the scheme's usual port.
-fn origin(text: &str) -> Result<String, String> {
+pub(super) fn origin(text: &str) -> Result<String, String> {
     if text == "*" {
         return Ok(text.to_owned());
     }

@@ -101,7 +101,7 @@ enum Command {
     /// Run a local three-server demo cluster
     #[command(after_help = demo::EXAMPLES)]
     Demo(demo::DemoArgs),
-    /// Convert a stopped server's data for the previous release
+    /// Convert a stopped server's data for release 0.1.0
     #[command(after_help = server::DOWNGRADE_EXAMPLES)]
     Downgrade(server::DowngradeArgs),
     /// Generate a cluster key

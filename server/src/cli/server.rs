@@ -27,7 +27,7 @@ pub(super) struct DowngradeArgs {
     /// The configuration [env: KNOT_CONFIG] [default: knot.toml in ., ~, ~/.config/knot or /etc/knot]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// The data format to write: 2 for release 4524b05, 3 for release 4847fd2
+    /// The data format to write: 2 for commit 4524b05, 3 for commit 4847fd2
     #[arg(long, value_name = "NUMBER", default_value_t = 2, value_parser = clap::value_parser!(u32).range(2..=3))]
     format: u32,
     /// Print JSON
@@ -39,7 +39,9 @@ pub(super) const DOWNGRADE_EXAMPLES: &str = "EXAMPLES:
   knot downgrade --format 3
   knot downgrade --config /etc/knot/knot.toml
 
-Stop the server first. Format 2 is possible until the server first drops history.";
+Stop the server first. Format 2 is possible until the server first drops history.
+Two releases have the version 0.1.0, so --format names their commits.
+Release 0.1.1 reads the current format, and needs no downgrade.";
 
 pub(super) fn after_help() -> String {
     let mut text = String::from(
@@ -93,6 +95,6 @@ pub(super) fn downgrade(args: &DowngradeArgs) -> Result<(), CliError> {
     if args.json {
         super::output::print(serde_json::json!({ "data_dir": data_dir, "format": format }))
     } else {
-        super::output::print(format!("The data in {data_dir} has format {format}. Start the previous release now."))
+        super::output::print(format!("The data in {data_dir} has format {format}. Start release 0.1.0 now."))
     }
 }

@@ -44,6 +44,7 @@ mod partition;
 mod queries;
 mod readme;
 mod recording;
+mod reference;
 mod render;
 mod responses;
 mod retries;

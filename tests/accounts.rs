@@ -6,39 +6,15 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use support::accounts::{PASSWORD, create_role, create_user, log_in};
 use support::cluster::{self, SPREAD_TIMEOUT};
-use support::{Client, Reply, Server, Setup, wait_for};
+use support::{Client, Server, Setup, wait_for};
 
 const ADMINISTRATOR: &str = "00000000000000000000000000000000";
-const PASSWORD: &str = "correct horse battery";
-
-fn post(client: &Client, path: &str, body: &Value) -> Reply {
-    client.request("POST", path, &[], Some(body.to_string().as_bytes()))
-}
 
 /// Uses cheap password hashing for speed.
 fn standalone() -> Setup {
-    cheap(Setup::new("n0", "au"))
-}
-
-fn cheap(mut setup: Setup) -> Setup {
-    setup.extra += "\n[server.accounts]\nargon2_memory_kib = 64\n";
-    setup
-}
-
-fn make_user(client: &Client, name: &str, roles: &[&str]) -> String {
-    let body = json!({"username": name, "email": format!("{name}@example.org"), "password": PASSWORD, "roles": roles});
-    post(client, "/api/users", &body).expect(201).json()["user_id"].as_str().unwrap().to_owned()
-}
-
-fn make_role(client: &Client, name: &str, permissions: &[u16]) -> String {
-    let body = json!({"name": name, "permissions": permissions});
-    post(client, "/api/roles", &body).expect(201).json()["role_id"].as_str().unwrap().to_owned()
-}
-
-fn log_in(client: &Client, name: &str) -> Client {
-    let reply = post(client, "/api/auth", &json!({"email": name, "password": PASSWORD})).expect(200);
-    client.with_token(reply.json()["token"].as_str())
+    Setup::new("n0", "au").with_cheap_hashes()
 }
 
 fn events(client: &Client) -> BTreeSet<String> {
@@ -53,11 +29,11 @@ fn setup_link_creates_the_first_admin() {
     let code = server.setup_code();
     let ask = |code: &str| {
         let body = json!({"code": code, "username": "ann", "email": "ann@example.org", "password": PASSWORD});
-        post(&nobody, "/api/auth/setup", &body)
+        nobody.post("/api/auth/setup", &body)
     };
     ask("guessed").expect_error(403, "no longer valid");
     let body = json!({"code": code, "username": "ann", "password": "short"});
-    post(&nobody, "/api/auth/setup", &body).expect_error(400, "at least 8 characters");
+    nobody.post("/api/auth/setup", &body).expect_error(400, "at least 8 characters");
     let made = ask(&code).expect(200);
     let cookie = made.header("set-cookie").unwrap().to_owned();
     for part in ["__Host-knot=", "; Path=/", "; Secure", "; HttpOnly", "; SameSite=Lax"] {
@@ -72,7 +48,7 @@ fn setup_link_creates_the_first_admin() {
 
 #[test]
 fn setup_link_works_on_every_member_and_nowhere_else() {
-    let servers = cluster::start(Setup::cluster(&["au", "gb"]).into_iter().map(cheap).collect());
+    let servers = cluster::start(Setup::cluster(&["au", "gb"]).into_iter().map(Setup::with_cheap_hashes).collect());
     let other_cluster_with_the_same_key = Server::start(Setup::cluster(&["au"]).remove(0));
     let code = servers[0].setup_code();
     let open =
@@ -86,14 +62,16 @@ fn setup_link_works_on_every_member_and_nowhere_else() {
         assert_eq!(open(&servers[1], &altered), 403, "{altered}");
     }
     let body = json!({"code": code, "username": "ann", "password": PASSWORD});
-    post(&servers[1].client().with_token(None), "/api/auth/setup", &body).expect(200);
+    servers[1].client().with_token(None).post("/api/auth/setup", &body).expect(200);
     assert_eq!(open(&servers[1], &code), 403);
     wait_for("the link is used up everywhere", SPREAD_TIMEOUT, || (open(&servers[0], &code) == 403).then_some(()));
 }
 
 #[test]
 fn ended_setup_links_stay_invalid_when_all_users_are_removed() {
-    for setups in [vec![standalone()], Setup::cluster(&["au", "gb"]).into_iter().map(cheap).collect()] {
+    for setups in
+        [vec![standalone()], Setup::cluster(&["au", "gb"]).into_iter().map(Setup::with_cheap_hashes).collect()]
+    {
         let mut servers: Vec<Server> = setups.into_iter().map(Server::start).collect();
         let codes: Vec<String> = servers.iter().map(Server::setup_code).collect();
         let open = |server: &Server, code: &str| server.client().get(&format!("/setup?code={code}")).status;
@@ -107,7 +85,7 @@ fn ended_setup_links_stay_invalid_when_all_users_are_removed() {
         let [with_ann, without_users] =
             ["ann.json", "none.json"].map(|name| servers[0].config().with_file_name(name).display().to_string());
         std::fs::write(&without_users, r#"{"knot_state": 1, "system": {}}"#).unwrap();
-        make_user(&servers[0].client(), "ann", &[ADMINISTRATOR]);
+        create_user(&servers[0].client(), "ann", &[ADMINISTRATOR]);
         state(&servers, &["get", "--out", &with_ann]);
         state(&servers, &["set", "--yes", "--file", &without_users]);
         for (server, code) in servers.iter().flat_map(|server| codes.iter().map(move |code| (server, code))) {
@@ -132,12 +110,12 @@ fn ended_setup_links_stay_invalid_when_all_users_are_removed() {
 #[test]
 fn a_server_offers_no_setup_until_it_has_met_its_peers() {
     for has_users in [true, false] {
-        let mut setups: Vec<Setup> = Setup::cluster(&["au", "gb"]).into_iter().map(cheap).collect();
+        let mut setups: Vec<Setup> = Setup::cluster(&["au", "gb"]).into_iter().map(Setup::with_cheap_hashes).collect();
         let (newcomer, mut founder) = (setups.remove(1), setups.remove(0));
         founder.cluster.as_mut().unwrap().peers.clear();
         let mut founder = Server::start(founder);
         if has_users {
-            make_user(&founder.client(), "ann", &[ADMINISTRATOR]);
+            create_user(&founder.client(), "ann", &[ADMINISTRATOR]);
         }
         founder.stop();
         let newcomer = Server::start(newcomer);
@@ -163,12 +141,12 @@ fn a_server_offers_no_setup_until_it_has_met_its_peers() {
 fn logout_and_password_change_end_sessions() {
     let server = Server::start(standalone());
     let machine = server.client();
-    let id = make_user(&machine, "ann", &[ADMINISTRATOR]);
+    let id = create_user(&machine, "ann", &[ADMINISTRATOR]);
     let nobody = machine.with_token(None);
     let wrong = json!({"email": "ann", "password": "wrong horse"});
-    post(&nobody, "/api/auth", &wrong).expect_error(401, "wrong name or password");
+    nobody.post("/api/auth", &wrong).expect_error(401, "wrong name or password");
     let unknown = json!({"email": "nobody@example.org", "password": "wrong horse"});
-    assert_eq!(post(&nobody, "/api/auth", &unknown).expect(401).text(), post(&nobody, "/api/auth", &wrong).text());
+    assert_eq!(nobody.post("/api/auth", &unknown).expect(401).text(), nobody.post("/api/auth", &wrong).text());
     let (one, two) = (log_in(&nobody, "ann@example.org"), log_in(&nobody, "ANN"));
     let sessions = one.get("/api/sessions").expect(200).json();
     assert_eq!(sessions.as_array().unwrap().len(), 2);
@@ -176,7 +154,7 @@ fn logout_and_password_change_end_sessions() {
     one.put(&format!("/api/users/{id}"), &json!({"password": PASSWORD})).expect(200);
     two.get("/api/users/whoami").expect_error(401, "log in");
     one.get("/api/users/whoami").expect(200);
-    post(&one, "/api/auth/logout", &json!({})).expect(200);
+    one.post("/api/auth/logout", &json!({})).expect(200);
     one.get("/api/users/whoami").expect(401);
     let of_no_user = nobody.with_token(Some(&format!("{}.secret", "0".repeat(32))));
     of_no_user.get("/api/users/whoami").expect(401);
@@ -189,10 +167,10 @@ fn logout_and_password_change_end_sessions() {
 fn cross_site_writes_are_rejected() {
     let server = Server::start(standalone());
     let machine = server.client();
-    make_user(&machine, "ann", &[ADMINISTRATOR]);
+    create_user(&machine, "ann", &[ADMINISTRATOR]);
     let nobody = machine.with_token(None);
     let body = json!({"email": "ann", "password": PASSWORD});
-    let set = post(&nobody, "/api/auth", &body).expect(200).header("set-cookie").unwrap().to_owned();
+    let set = nobody.post("/api/auth", &body).expect(200).header("set-cookie").unwrap().to_owned();
     let cookie = set.split(';').next().unwrap();
     let role = json!({"name": "Ops"}).to_string();
     let ask = |more: &[(&str, &str)]| {
@@ -211,9 +189,9 @@ fn roles_are_enforced() {
     let server = Server::start(standalone());
     let machine = server.client();
     let nobody = machine.with_token(None);
-    make_user(&machine, "root", &[ADMINISTRATOR]);
-    let clerk = make_role(&machine, "Clerk", &[0, 1001]);
-    let id = make_user(&machine, "eve", &[&clerk]);
+    create_user(&machine, "root", &[ADMINISTRATOR]);
+    let clerk = create_role(&machine, "Clerk", &[0, 1001]);
+    let id = create_user(&machine, "eve", &[&clerk]);
     let eve = log_in(&nobody, "eve");
     eve.get("/api/users").expect(200);
     for path in ["/api/cluster", "/api/audit-logs", "/api/cluster/status", "/api/tokens"] {
@@ -226,7 +204,7 @@ fn roles_are_enforced() {
     eve.get("/api/documents/knot.audit").expect_error(403, "permission");
     // No privilege escalation.
     let body = json!({"username": "mallory", "password": PASSWORD, "roles": [ADMINISTRATOR]});
-    post(&eve, "/api/users", &body).expect_error(403, "permissions that you do not have");
+    eve.post("/api/users", &body).expect_error(403, "permissions that you do not have");
     let root = machine.get("/api/users?q=root").json()["users"][0]["user_id"].as_str().unwrap().to_owned();
     eve.put(&format!("/api/users/{root}"), &json!({"password": "taken over"})).expect_error(403, "do not have");
     eve.delete(&format!("/api/users/{root}")).expect_error(403, "do not have");
@@ -239,15 +217,15 @@ fn roles_are_enforced() {
     eve.put(&format!("/api/users/{id}"), &json!({"max_spaces": 5})).expect_error(403, "Manage Users");
     machine.put(&format!("/api/users/{id}"), &json!({"active": false})).expect(200);
     eve.get("/api/users/whoami").expect(401);
-    post(&nobody, "/api/auth", &json!({"email": "eve", "password": PASSWORD})).expect(401);
+    nobody.post("/api/auth", &json!({"email": "eve", "password": PASSWORD})).expect(401);
 }
 
 #[test]
 fn the_change_feed_shows_only_what_its_reader_may_see() {
     let server = Server::start(standalone());
     let machine = server.client();
-    let reader = make_role(&machine, "Reader", &[1001]);
-    make_user(&machine, "eve", &[&reader]);
+    let reader = create_role(&machine, "Reader", &[1001]);
+    create_user(&machine, "eve", &[&reader]);
     machine.put("/api/documents/things/a", &json!({"n": 1})).expect(201);
     let eve = log_in(&machine.with_token(None), "eve");
     let (seen, _) = eve.changes("?values=true", &[]).snapshot();
@@ -262,19 +240,19 @@ fn the_change_feed_shows_only_what_its_reader_may_see() {
 fn last_admin_is_protected_and_names_are_unique() {
     let server = Server::start(standalone());
     let machine = server.client();
-    let ann = make_user(&machine, "ann", &[ADMINISTRATOR]);
+    let ann = create_user(&machine, "ann", &[ADMINISTRATOR]);
     let path = format!("/api/users/{ann}");
     machine.delete(&path).expect_error(409, "last administrator");
     machine.put(&path, &json!({"active": false})).expect_error(409, "last administrator");
     machine.put(&path, &json!({"roles": []})).expect_error(409, "last administrator");
     let body = json!({"username": "ANN", "password": PASSWORD});
-    post(&machine, "/api/users", &body).expect_error(409, "is taken");
+    machine.post("/api/users", &body).expect_error(409, "is taken");
     let body = json!({"username": "anne", "email": "Ann@Example.org", "password": PASSWORD});
-    post(&machine, "/api/users", &body).expect_error(409, "is taken");
-    make_user(&machine, "bob", &[ADMINISTRATOR]);
+    machine.post("/api/users", &body).expect_error(409, "is taken");
+    create_user(&machine, "bob", &[ADMINISTRATOR]);
     machine.delete(&path).expect(200);
     machine.get(&path).expect_error(404, "no such user");
-    make_user(&machine, "ann", &[]);
+    create_user(&machine, "ann", &[]);
     machine.delete(&format!("/api/roles/{ADMINISTRATOR}")).expect_error(409, "cannot be changed");
 }
 
@@ -285,15 +263,15 @@ fn passwords_are_unicode_normalized() {
     let machine = server.client();
     let nobody = machine.with_token(None);
     for (name, set) in ["ann", "bob"].into_iter().zip(FORMS) {
-        post(&machine, "/api/users", &json!({"username": name, "password": set})).expect(201);
+        machine.post("/api/users", &json!({"username": name, "password": set})).expect(201);
         for typed in FORMS {
-            post(&nobody, "/api/auth", &json!({"email": name, "password": typed})).expect(200);
+            nobody.post("/api/auth", &json!({"email": name, "password": typed})).expect(200);
         }
-        post(&nobody, "/api/auth", &json!({"email": name, "password": "creme brulee"})).expect(401);
+        nobody.post("/api/auth", &json!({"email": name, "password": "creme brulee"})).expect(401);
     }
     let emoji = "\u{1f468}\u{200d}\u{1f469}\u{200d}\u{1f467}".repeat(100);
-    post(&machine, "/api/users", &json!({"username": "eve", "password": emoji})).expect(201);
-    post(&nobody, "/api/auth", &json!({"email": "eve", "password": emoji})).expect(200);
+    machine.post("/api/users", &json!({"username": "eve", "password": emoji})).expect(201);
+    nobody.post("/api/auth", &json!({"email": "eve", "password": emoji})).expect(200);
 }
 
 #[test]
@@ -301,30 +279,30 @@ fn confusable_and_reserved_names_are_rejected() {
     let server = Server::start(standalone());
     let machine = server.client();
     let body = json!({"username": " Ann ", "email": "Zo\u{eb}@Example.org ", "password": PASSWORD});
-    post(&machine, "/api/users", &body).expect(201);
+    machine.post("/api/users", &body).expect(201);
     let listed = machine.get("/api/users?q=ann").json()["users"][0].clone();
     assert_eq!((&listed["username"], &listed["email"]), (&json!("Ann"), &json!("Zo\u{eb}@Example.org")));
     for login in ["ann", "ANN ", "zo\u{eb}@example.org", " ZOE\u{308}@EXAMPLE.ORG"] {
-        post(&machine.with_token(None), "/api/auth", &json!({"email": login, "password": PASSWORD})).expect(200);
+        machine.with_token(None).post("/api/auth", &json!({"email": login, "password": PASSWORD})).expect(200);
     }
     for (name, email) in [("ann ", ""), ("bob", "zoe\u{308}@example.org"), ("bob", "ZO\u{cb}@example.org ")] {
         let body = json!({"username": name, "email": email, "password": PASSWORD});
-        post(&machine, "/api/users", &body).expect_error(409, "is taken");
+        machine.post("/api/users", &body).expect_error(409, "is taken");
     }
     for name in ["knot", "admin.token", "System", "machine", ADMINISTRATOR] {
         let body = json!({"username": name, "password": PASSWORD});
-        post(&machine, "/api/users", &body).expect_error(400, "choose another name");
+        machine.post("/api/users", &body).expect_error(400, "choose another name");
     }
     let log = machine.get("/api/audit-logs?actor=ANN").expect(200).json();
     assert_eq!(log["items"][0]["event"], "user.login", "{log}");
-    make_role(&machine, "Web Team", &[]);
+    create_role(&machine, "Web Team", &[]);
     for name in ["web team", " Web  Team ", "Web\u{a0}Team", "Web\u{200b} Team", "administrator "] {
-        post(&machine, "/api/roles", &json!({"name": name})).expect_error(409, "is taken");
+        machine.post("/api/roles", &json!({"name": name})).expect_error(409, "is taken");
     }
-    post(&machine, "/api/roles", &json!({"name": "\u{202e}maeT beW"})).expect_error(400, "`name`");
+    machine.post("/api/roles", &json!({"name": "\u{202e}maeT beW"})).expect_error(400, "`name`");
     // 64 bytes once its accents are composed.
     let long = "e\u{301}".repeat(32);
-    let id = make_role(&machine, &long, &[]);
+    let id = create_role(&machine, &long, &[]);
     assert_eq!(machine.get(&format!("/api/roles/{id}")).json()["name"], "\u{e9}".repeat(32));
 }
 
@@ -332,12 +310,12 @@ fn confusable_and_reserved_names_are_rejected() {
 fn new_time_zones_are_validated() {
     let server = Server::start(standalone());
     let machine = server.client();
-    let id = make_user(&machine, "ann", &[]);
+    let id = create_user(&machine, "ann", &[]);
     let path = format!("/api/users/{id}");
     for unknown in ["Mars/Phobos", "Rome", "+02:00"] {
         machine.put(&path, &json!({"timezone": unknown})).expect_error(400, "Europe/Rome");
         let body = json!({"username": "bob", "password": PASSWORD, "timezone": unknown});
-        post(&machine, "/api/users", &body).expect_error(400, "`timezone`");
+        machine.post("/api/users", &body).expect_error(400, "`timezone`");
     }
     for (typed, stored) in [("europe/rome", "Europe/Rome"), ("America/New York", "America/New_York"), ("", "")] {
         machine.put(&path, &json!({"timezone": typed})).expect(200);
@@ -350,14 +328,14 @@ fn deleting_a_user_ends_sessions_and_frees_the_name() {
     let server = Server::start(standalone());
     let machine = server.client();
     let nobody = machine.with_token(None);
-    let id = make_user(&machine, "ann", &[]);
+    let id = create_user(&machine, "ann", &[]);
     let (one, two) = (log_in(&nobody, "ann"), log_in(&nobody, "ann"));
-    post(&one, "/api/auth/logout", &json!({})).expect(200);
+    one.post("/api/auth/logout", &json!({})).expect(200);
     two.get("/api/users/whoami").expect(200);
     machine.delete(&format!("/api/users/{id}")).expect(200);
     two.get("/api/users/whoami").expect_error(401, "log in");
     two.put(&format!("/api/users/{id}"), &json!({"timezone": "UTC"})).expect(401);
-    make_user(&machine, "ann", &[]);
+    create_user(&machine, "ann", &[]);
     two.get("/api/users/whoami").expect(401);
     log_in(&nobody, "ann@example.org").get("/api/users/whoami").expect(200);
 }
@@ -366,9 +344,9 @@ fn deleting_a_user_ends_sessions_and_frees_the_name() {
 fn tokens_are_shown_once_scoped_and_revocable() {
     let server = Server::start(standalone());
     let machine = server.client();
-    make_user(&machine, "ann", &[ADMINISTRATOR]);
+    create_user(&machine, "ann", &[ADMINISTRATOR]);
     let ann = log_in(&machine.with_token(None), "ann");
-    let make = |body: Value| post(&ann, "/api/tokens", &body).expect(201).json();
+    let make = |body: Value| ann.post("/api/tokens", &body).expect(201).json();
     let whole = make(json!({"name": "Leaf Test"}));
     assert_eq!(whole["token"].as_str().unwrap().len(), 44);
     let program = ann.with_token(whole["token"].as_str());
@@ -380,7 +358,7 @@ fn tokens_are_shown_once_scoped_and_revocable() {
     let reader = ann.with_token(make(json!({"name": "r", "scopes": ["read"]}))["token"].as_str());
     reader.get("/api/documents/things/a").expect(200);
     reader.put("/api/documents/things/a", &json!({})).expect_error(403, "scopes do not allow");
-    post(&reader, "/api/tokens", &json!({"name": "more"})).expect_error(403, "scopes do not allow");
+    reader.post("/api/tokens", &json!({"name": "more"})).expect_error(403, "scopes do not allow");
     let one = ann.with_token(make(json!({"name": "d", "scopes": ["documents:things"]}))["token"].as_str());
     one.put("/api/documents/things/b", &json!({})).expect(201);
     one.get("/api/documents/others").expect(403);
@@ -393,30 +371,30 @@ fn tokens_are_shown_once_scoped_and_revocable() {
     }
     one.get("/api/users").expect_error(403, "scopes do not allow");
     for bad in [json!({"name": ""}), json!({"name": "x", "scopes": ["all"]}), json!({"name": "x", "scope": []})] {
-        post(&ann, "/api/tokens", &bad).expect(400);
+        ann.post("/api/tokens", &bad).expect(400);
     }
     ann.delete(&format!("/api/tokens/{}", whole["token_id"].as_str().unwrap())).expect(200);
     program.get("/api/documents/things/a").expect(401);
     assert_eq!(ann.get("/api/tokens").json().as_array().unwrap().len(), 2);
-    post(&machine, "/api/tokens", &json!({"name": "x"})).expect_error(400, "does not belong to a user");
+    machine.post("/api/tokens", &json!({"name": "x"})).expect_error(400, "does not belong to a user");
 }
 
 #[test]
 fn revealing_a_token_requires_the_owners_password() {
     let mut setup = standalone();
-    setup.extra += "reveal_tokens = true\n";
+    setup.extra += "\n[server.accounts]\nreveal_tokens = true\n";
     let server = Server::start(setup);
     let machine = server.client();
-    let id = make_user(&machine, "ann", &[ADMINISTRATOR]);
-    make_user(&machine, "eve", &[ADMINISTRATOR]);
+    let id = create_user(&machine, "ann", &[ADMINISTRATOR]);
+    create_user(&machine, "eve", &[ADMINISTRATOR]);
     let (ann, eve) = (log_in(&machine.with_token(None), "ann"), log_in(&machine.with_token(None), "eve"));
     let refused = json!({"name": "x", "password": "wrong horse"});
-    post(&ann, "/api/tokens", &refused).expect_error(401, "wrong name or password");
-    let made = post(&ann, "/api/tokens", &json!({"name": "kept", "password": PASSWORD})).expect(201).json();
-    let once = post(&ann, "/api/tokens", &json!({"name": "once"})).expect(201).json();
+    ann.post("/api/tokens", &refused).expect_error(401, "wrong name or password");
+    let made = ann.post("/api/tokens", &json!({"name": "kept", "password": PASSWORD})).expect(201).json();
+    let once = ann.post("/api/tokens", &json!({"name": "once"})).expect(201).json();
     let reveal = |client: &Client, token: &Value, password: &str| {
         let path = format!("/api/tokens/{}/reveal", token["token_id"].as_str().unwrap());
-        post(client, &path, &json!({"password": password}))
+        client.post(&path, &json!({"password": password}))
     };
     let shown = reveal(&ann, &made, PASSWORD).expect(200);
     assert_eq!(shown.json()["token"], made["token"]);
@@ -457,28 +435,28 @@ fn revealing_a_token_requires_the_owners_password() {
 fn token_reveal_is_off_by_default() {
     let server = Server::start(standalone());
     let machine = server.client();
-    make_user(&machine, "ann", &[ADMINISTRATOR]);
+    create_user(&machine, "ann", &[ADMINISTRATOR]);
     let ann = log_in(&machine.with_token(None), "ann");
     let kept = json!({"name": "kept", "password": PASSWORD});
-    post(&ann, "/api/tokens", &kept).expect_error(409, "reveal_tokens = true");
-    let made = post(&ann, "/api/tokens", &json!({"name": "once"})).expect(201).json();
+    ann.post("/api/tokens", &kept).expect_error(409, "reveal_tokens = true");
+    let made = ann.post("/api/tokens", &json!({"name": "once"})).expect(201).json();
     let path = format!("/api/tokens/{}/reveal", made["token_id"].as_str().unwrap());
-    post(&ann, &path, &json!({"password": PASSWORD})).expect_error(409, "reveal_tokens = true");
+    ann.post(&path, &json!({"password": PASSWORD})).expect_error(409, "reveal_tokens = true");
 }
 
 #[test]
 fn failed_logins_are_throttled_without_locking_out_sessions() {
     let server = Server::start(standalone());
     let machine = server.client();
-    make_user(&machine, "ann", &[ADMINISTRATOR]);
+    create_user(&machine, "ann", &[ADMINISTRATOR]);
     let nobody = machine.with_token(None);
     let ann = log_in(&nobody, "ann");
     let wrong = json!({"email": "ann", "password": "guess guess"});
-    let slowed = (0..20).map(|_| post(&nobody, "/api/auth", &wrong)).find(|reply| reply.status == 429);
+    let slowed = (0..20).map(|_| nobody.post("/api/auth", &wrong)).find(|reply| reply.status == 429);
     let slowed = slowed.expect("slowed within 20 tries").expect_error(429, "try again in");
     assert!(slowed.header("retry-after").is_some());
     // Throttle the correct password too, or it could be detected. Existing sessions are exempt.
-    post(&nobody, "/api/auth", &json!({"email": "ann", "password": PASSWORD})).expect(429);
+    nobody.post("/api/auth", &json!({"email": "ann", "password": PASSWORD})).expect(429);
     ann.get("/api/users/whoami").expect(200);
     let mut cookie = String::from("__Host-knot=");
     let head = ann.head("GET", "/", &[]);
@@ -489,11 +467,11 @@ fn failed_logins_are_throttled_without_locking_out_sessions() {
 
 #[test]
 fn accounts_replicate() {
-    let setups: Vec<Setup> = Setup::cluster(&["au", "gb", "us"]).into_iter().map(cheap).collect();
+    let setups: Vec<Setup> = Setup::cluster(&["au", "gb", "us"]).into_iter().map(Setup::with_cheap_hashes).collect();
     let servers = cluster::start(setups);
     let clients: Vec<Client> = servers.iter().map(Server::client).collect();
     let nobody = |at: usize| clients[at].with_token(None);
-    make_user(&clients[0], "ann", &[ADMINISTRATOR]);
+    create_user(&clients[0], "ann", &[ADMINISTRATOR]);
     wait_for("the user is in gb", SPREAD_TIMEOUT, || (clients[1].get("/api/users").json()["count"] == 1).then_some(()));
     let ann = log_in(&nobody(1), "ann");
     let session = ann.clone().get("/api/users/whoami").expect(200).json()["user"]["username"].clone();
@@ -506,7 +484,7 @@ fn accounts_replicate() {
     wait_for("the session is in us", SPREAD_TIMEOUT, || {
         (elsewhere.get("/api/users/whoami").status == 200).then_some(())
     });
-    post(&elsewhere, "/api/auth/logout", &json!({})).expect(200);
+    elsewhere.post("/api/auth/logout", &json!({})).expect(200);
     wait_for("the session has ended in gb", Duration::from_secs(2), || {
         (ann.get("/api/users/whoami").status == 401).then_some(())
     });
@@ -518,22 +496,22 @@ fn templates_are_validated_unique_and_access_controlled() {
     let machine = server.client();
     let job = "image: alpine\nenvironment:\n  - REGISTRY=${{ .var.registry }}\n";
     let body = json!({"name": "php", "job": job, "zones": ["!gb"]});
-    let wrong = post(&machine, "/api/templates/validate", &body).expect(200).json();
+    let wrong = machine.post("/api/templates/validate", &body).expect(200).json();
     assert_eq!(wrong["valid"], false, "{wrong}");
     assert_eq!(wrong["errors"][0]["line"], 3, "{wrong}");
-    post(&machine, "/api/templates", &body).expect_error(400, "registry");
+    machine.post("/api/templates", &body).expect_error(400, "registry");
     let variable = json!({"name": "registry", "value": "registry.internal", "protected": true});
-    let made = post(&machine, "/api/templatevars", &variable).expect(201).json();
+    let made = machine.post("/api/templatevars", &variable).expect(201).json();
     let path = format!("/api/templatevars/{}", made["templatevar_id"].as_str().unwrap());
     assert_eq!(machine.get(&path).expect(200).json()["value"], "");
     machine.get("/api/documents/knot.template-variables").expect(403);
-    let made = post(&machine, "/api/templates", &body).expect(201).json();
+    let made = machine.post("/api/templates", &body).expect(201).json();
     let php = format!("/api/templates/{}", made["template_id"].as_str().unwrap());
-    post(&machine, "/api/templates", &json!({"name": "PHP", "job": "image: alpine"})).expect_error(409, "is taken");
-    post(&machine, "/api/templates", &json!({"name": "x", "jobs": ""})).expect_error(400, "unknown field `jobs`");
+    machine.post("/api/templates", &json!({"name": "PHP", "job": "image: alpine"})).expect_error(409, "is taken");
+    machine.post("/api/templates", &json!({"name": "x", "jobs": ""})).expect_error(400, "unknown field `jobs`");
     machine.put(&php, &json!({"zones": ["gb"]})).expect(200);
-    let role = make_role(&machine, "Developer", &[7]);
-    make_user(&machine, "eve", &[&role]);
+    let role = create_role(&machine, "Developer", &[7]);
+    create_user(&machine, "eve", &[&role]);
     let eve = log_in(&machine.with_token(None), "eve");
     // The template excludes this server's zone, au.
     assert_eq!(eve.get("/api/templates").expect(200).json()["count"], 0);

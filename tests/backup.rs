@@ -11,12 +11,12 @@ use std::time::Duration;
 
 use knot_server::storage::{JournaledStorage, Storage, StorageError, Table, Write, for_each_row};
 use serde_json::{Value, json};
-use support::cluster::{self, documents, wait_until_alive, wait_until_equal, wait_until_reads};
+use support::accounts::{PASSWORD, log_in, try_log_in};
+use support::cluster::{self, documents, status, wait_until_alive, wait_until_equal, wait_until_reads};
 use support::releases::{self, Commit, Release};
-use support::{Client, Reply, Server, Setup, wait_for};
+use support::{Client, Server, Setup, wait_for};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
-const PASSWORD: &str = "correct horse battery";
 const ANN: &str = "/api/documents/users/ann";
 
 /// The working folder of the commands.
@@ -67,25 +67,13 @@ fn standalone() -> (Server, Client) {
     (server, client)
 }
 
-fn post(client: &Client, path: &str, body: &Value) -> Reply {
-    client.request("POST", path, &[], Some(body.to_string().as_bytes()))
-}
-
 fn create_user(client: &Client, name: &str, role: &str) -> Client {
-    post(client, "/api/users", &json!({"username": name, "password": PASSWORD, "roles": [role]})).expect(201);
-    client.with_token(login(client, name).expect(200).json()["token"].as_str())
+    client.post("/api/users", &json!({"username": name, "password": PASSWORD, "roles": [role]})).expect(201);
+    log_in(client, name)
 }
 
 fn create_admin(client: &Client, name: &str) -> Client {
     create_user(client, name, &"0".repeat(32))
-}
-
-fn login(client: &Client, name: &str) -> Reply {
-    post(client, "/api/auth", &json!({"email": name, "password": PASSWORD}))
-}
-
-fn status(server: &Server) -> Value {
-    server.client().get("/api/cluster/status").expect(200).json()
 }
 
 fn files(dir: &Path) -> Vec<PathBuf> {
@@ -273,7 +261,7 @@ fn a_cluster_returns_with_its_zones_and_stays_separate() {
         assert_eq!(server.client().get(&local(server)).json(), json!({"zone": server.setup.zone}));
         assert_eq!(server.client().get(ANN).etag(), etag);
     }
-    login(&new[1].client(), "ann").expect(200);
+    try_log_in(&new[1].client(), "ann").expect(200);
 
     // Even the old name and key do not merge the data.
     new.truncate(1);
@@ -399,11 +387,11 @@ fn a_restored_cluster_opens_its_sealed_certificate() {
 #[test]
 fn a_leaf_refuses_backups() {
     let (origin, client) = standalone();
-    let token = post(&create_admin(&client, "ann"), "/api/tokens", &json!({"name": "laptop"})).expect(201).json();
+    let token = create_admin(&client, "ann").post("/api/tokens", &json!({"name": "laptop"})).expect(201).json();
     let extra = format!("[server.origin]\nserver = {:?}\ntoken = {}\n", origin.setup.url(), token["token"]);
     let leaf = Server::start(Setup { extra, ..Setup::new("laptop", "home") });
     for path in ["/api/backup", "/api/restore"] {
-        post(&leaf.client(), path, &json!({"documents": []})).expect_error(409, "a leaf cannot");
+        leaf.client().post(path, &json!({"documents": []})).expect_error(409, "a leaf cannot");
     }
 }
 
@@ -411,7 +399,7 @@ fn a_leaf_refuses_backups() {
 fn a_state_file_replaces_the_state() {
     let (shell, (from, source), (to, target)) = (Shell::new(), standalone(), standalone());
     let ann = create_admin(&source, "ann");
-    let token = post(&ann, "/api/tokens", &json!({"name": "ci"})).expect(201).json();
+    let token = ann.post("/api/tokens", &json!({"name": "ci"})).expect(201).json();
     source.put(ANN, &json!({"name": "Zoë", "big": u64::MAX, "list": [0.1, null], "deleted_at": 1})).expect(201);
     source.put("/api/zones/au/documents/local/one", &json!({})).expect(201);
     let bob = create_admin(&target, "bob");
@@ -438,13 +426,13 @@ fn a_state_file_replaces_the_state() {
     assert_eq!(shell.ok(&to, "state set -f state.json")["writes"], 0);
     let with_token = target.with_token(token["token"].as_str());
     assert_eq!(with_token.get(ANN).json(), source.get(ANN).json());
-    login(&target, "ann").expect(200);
-    login(&target, "bob").expect(401);
+    try_log_in(&target, "ann").expect(200);
+    try_log_in(&target, "bob").expect(401);
 
     // Users return, but ended sessions and revoked tokens do not.
     fs::write(shell.path("before"), before.to_string()).unwrap();
     shell.ok(&to, "state set < before");
-    login(&target, "bob").expect(200);
+    try_log_in(&target, "bob").expect(200);
     bob.get(ANN).expect(401);
     shell.ok(&to, "state set < state.json");
     with_token.get(ANN).expect(401);
@@ -492,14 +480,14 @@ fn a_terminal_is_asked_before_a_lock_out() {
         let output = command.stdin(fs::File::open(shell.path("answer")).unwrap()).output().unwrap();
         let text = String::from_utf8_lossy(&output.stdout);
         assert!(output.status.code() == Some(code) && text.contains("[y/N]"), "{}: {text}", output.status);
-        login(&client, "bob").expect(login_status);
+        try_log_in(&client, "bob").expect(login_status);
     }
 }
 
 #[test]
 fn a_restore_removes_the_last_administrator_only_when_confirmed() {
     let (shell, (server, client)) = (Shell::new(), standalone());
-    let created = post(&client, "/api/users", &json!({"username": "ann", "password": PASSWORD})).expect(201).json();
+    let created = client.post("/api/users", &json!({"username": "ann", "password": PASSWORD})).expect(201).json();
     shell.ok(&server, "backup create b");
     let ann = format!("/api/users/{}", created["user_id"].as_str().unwrap());
     client.put(&ann, &json!({"roles": ["0".repeat(32)]})).expect(200);
@@ -518,7 +506,7 @@ fn lock_outs_and_tokens_that_stay_revoked_are_named() {
     let ann = create_admin(&client, "ann");
     shell.ok(&server, "state get --out early");
     create_admin(&client, "bob");
-    let token = post(&ann, "/api/tokens", &json!({"name": "ci"})).expect(201).json();
+    let token = ann.post("/api/tokens", &json!({"name": "ci"})).expect(201).json();
     shell.ok(&server, "state get --out good");
     shell.ok(&server, "backup create b");
     shell.warns(&server, "state set --dry-run < early", "can no longer log in: bob\n");
@@ -528,19 +516,19 @@ fn lock_outs_and_tokens_that_stay_revoked_are_named() {
     }
     assert_eq!(shell.warns(&server, "backup restore b --all", "skipped the token")["skipped"], 1);
     client.with_token(token["token"].as_str()).get("/api/users").expect(401);
-    login(&client, "bob").expect(200);
+    try_log_in(&client, "bob").expect(200);
 }
 
 #[test]
 fn only_administrators_back_up_and_restore() {
     let (_server, client) = standalone();
-    let role = post(&client, "/api/roles", &json!({"name": "Ops", "permissions": [1000, 1001, 1002]})).expect(201);
+    let role = client.post("/api/roles", &json!({"name": "Ops", "permissions": [1000, 1001, 1002]})).expect(201);
     let (ann, operator) =
         (create_admin(&client, "ann"), create_user(&client, "bob", role.json()["role_id"].as_str().unwrap()));
-    let token = post(&ann, "/api/tokens", &json!({"name": "ci", "scopes": ["read"]})).expect(201).json();
+    let token = ann.post("/api/tokens", &json!({"name": "ci", "scopes": ["read"]})).expect(201).json();
     for path in ["/api/backup", "/api/restore"] {
         for (caller, status) in [(&operator, 403), (&client.with_token(token["token"].as_str()), 403), (&ann, 200)] {
-            post(caller, path, &json!({"documents": []})).expect(status);
+            caller.post(path, &json!({"documents": []})).expect(status);
         }
     }
     assert_eq!(client.get("/api/audit-logs?event=backup.create").json()["items"][0]["actor"], "ann");

@@ -4,15 +4,15 @@ use std::io::{BufReader, Write};
 use std::thread;
 
 use serde_json::{Value, json};
+use support::accounts::PASSWORD;
 use support::client::read_reply;
 use support::cluster::{self, SPREAD_TIMEOUT, wait_until_equal};
-use support::{Client, Reply, START_TIMEOUT, Server, Setup, wait_for};
+use support::{Client, Reply, START_TIMEOUT, Server, Setup, wait_for, wait_until};
 
 use crate::leaves::fixture;
 use crate::operate::shell::Shell;
 
 const HEADER: &str = "knot-causal";
-const PASSWORD: &str = "correct horse battery";
 const OTHER_KEY: &str = "vutsrqponmlkjihgfedcba9876543210";
 const DOC: &str = "/api/documents/c/k";
 const FORM: [(&str, &str); 2] =
@@ -195,7 +195,7 @@ fn trimmed_and_purged_writes_count_as_held() {
     let created = token(&client.put(gone, &json!({})));
     let purged = format!("{created},{}", token(&client.delete(gone)));
     wait_until_equal([&a, &b], SPREAD_TIMEOUT);
-    fixture::wait_until("the history is dropped", || {
+    wait_until("the history is dropped", || {
         let start = b.client().get(&format!("{DOC}/history?limit=1")).json()["start"].as_u64();
         start > Some(0) && [&a, &b].iter().all(|server| server.client().get(gone).status == 404)
     });

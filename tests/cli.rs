@@ -5,6 +5,7 @@ use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::thread::JoinHandle;
+use support::output::{err, out};
 
 use knot_server::config::TlsConfig;
 
@@ -17,14 +18,6 @@ fn knot(arguments: &[&str]) -> Command {
 fn run(arguments: &[&str]) -> Output {
     let empty = tempfile::tempdir().expect("a folder");
     knot(arguments).current_dir(empty.path()).output().expect("knot runs")
-}
-
-fn out(output: &Output) -> String {
-    String::from_utf8(output.stdout.clone()).expect("stdout is text")
-}
-
-fn err(output: &Output) -> String {
-    String::from_utf8(output.stderr.clone()).expect("stderr is text")
 }
 
 fn code(output: &Output) -> i32 {

@@ -19,7 +19,7 @@ use support::authority::Authority;
 use support::between::Between;
 use support::cluster::{self, SPREAD_TIMEOUT, wait_until_equal, wait_until_reads};
 use support::proxy::Proxy;
-use support::{START_TIMEOUT, Server, Setup, releases, wait_for};
+use support::{START_TIMEOUT, Server, Setup, TOKEN, releases, wait_for};
 use tokio::runtime::Runtime;
 use tokio::time::timeout;
 
@@ -32,12 +32,6 @@ mod documented {
     pub(super) async fn run(urls: &[String], token: &str) {
         example(urls, token).await.unwrap();
     }
-}
-
-const TOKEN: &str = "a-token-that-all-of-them-share";
-
-fn alone() -> Setup {
-    Setup { token: Some(TOKEN.to_owned()), ..Setup::new("n1", "au") }
 }
 
 fn start<const N: usize>(zones: [&str; N]) -> [Server; N] {
@@ -140,14 +134,14 @@ async fn exercise(client: &Client) {
 
 #[test]
 fn the_documented_example_runs() {
-    let server = Server::start(alone());
+    let server = Server::start(Setup::alone());
     run(documented::run(&[server.setup.url()], TOKEN));
     assert!(include_str!("../docs/client.md").contains(include_str!("../server/client/src/example.rs")));
 }
 
 #[test]
 fn documents_are_written_read_and_listed() {
-    let server = Server::start(alone());
+    let server = Server::start(Setup::alone());
     let client = client(&[&server]);
     run(async {
         exercise(&client).await;
@@ -178,7 +172,7 @@ fn documents_are_written_read_and_listed() {
 #[test]
 fn earlier_releases_work_with_the_client_and_the_commands() {
     releases::with_each(.., "the client", |release| {
-        let server = Server::start(Setup { binary: Some(release.binary.clone()), ..alone() });
+        let server = Server::start(Setup { binary: Some(release.binary.clone()), ..Setup::alone() });
         run(exercise(&client(&[&server])));
         let shell = Shell::on(&server);
         shell.expect("knot doc put c/k {}", 0, "c/k created");
@@ -195,7 +189,7 @@ fn earlier_releases_work_with_the_client_and_the_commands() {
 
 #[test]
 fn connections_are_reused_across_concurrent_and_cancelled_calls() {
-    let server = Server::start(alone());
+    let server = Server::start(Setup::alone());
     let proxy = Proxy::start(server.address());
     let client = Client::builder().server(format!("http://{}", proxy.address)).token(TOKEN).build().unwrap();
     run(async {
@@ -404,7 +398,7 @@ fn a_write_with_retries_counts_once_although_its_response_is_lost() {
 fn a_server_that_has_not_met_its_cluster_is_left_if_it_refuses_the_token() {
     let joining = Server::start(Setup { token: None, ..Setup::cluster(&["au"; 3]).remove(0) });
     wait_for("it is ready", START_TIMEOUT, || (joining.client().get("/readyz").status == 200).then_some(()));
-    let other = Server::start(alone());
+    let other = Server::start(Setup::alone());
     run(async {
         assert_eq!(failure(client(&[&joining]).collection("c").put("k", &json!({}))).await, ErrorKind::Unauthenticated);
         assert!(client(&[&joining, &other]).collection("c").put("k", &json!({})).await.unwrap().created);
@@ -452,7 +446,7 @@ fn tls_needs_a_trusted_certificate() {
     let signed = authority.sign("server", "127.0.0.1", |_| {});
     let runtime = runtime();
     for (tls, pem) in [(signed.toml(), Some(authority.file.clone())), ("use_tls = true".to_owned(), None)] {
-        let mut server = Server::prepare(Setup { tls: Some(tls), ..alone() });
+        let mut server = Server::prepare(Setup { tls: Some(tls), ..Setup::alone() });
         server.spawn();
         let ping = |builder: ClientBuilder| {
             runtime

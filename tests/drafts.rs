@@ -1,6 +1,7 @@
 //! Forms preserve input across logins and concurrent edits, without JavaScript.
 
 use serde_json::{Value, json};
+use support::accounts::PASSWORD;
 use support::{Client, Reply, Server, Setup};
 
 struct Browser {
@@ -52,8 +53,6 @@ impl Browser {
         self.server.client().get(&format!("/api/documents/{path}")).json()
     }
 }
-
-const PASSWORD: &str = "correct horse battery";
 
 fn plain(text: &str) -> String {
     let named = [("&#60;", "<"), ("&#62;", ">"), ("&#34;", "\""), ("&#39;", "'"), ("&#38;", "&")];
@@ -205,9 +204,7 @@ fn recreating_a_deleted_document_needs_confirmation() {
 fn conflicts_offer_both_values_in_every_form() {
     let mut browser = Browser::start();
     let machine = browser.server.client();
-    let post = |path: &str, body: Value| {
-        machine.request("POST", path, &[], Some(body.to_string().as_bytes())).expect(201).json()
-    };
+    let post = |path: &str, body: Value| machine.post(path, &body).expect(201).json();
     let group = post("/api/groups", json!({"name": "ops"}))["group_id"].clone();
     let user = post("/api/users", json!({"username": "bob", "password": PASSWORD}))["user_id"].clone();
     for (kind, id, field, theirs, mine) in [

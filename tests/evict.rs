@@ -10,7 +10,7 @@ use support::{Reply, Server, Setup, wait_for};
 
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
-fn post(server: &Server, path: &str, body: &Value) -> Reply {
+fn post_as_json(server: &Server, path: &str, body: &Value) -> Reply {
     let json = ("Content-Type", "application/json");
     server.client().request("POST", path, &[json], Some(body.to_string().as_bytes()))
 }
@@ -30,7 +30,7 @@ fn refused(server: &Server, by: &Server) -> String {
 fn an_evicted_server_is_refused_by_all_until_it_is_readmitted() {
     let mut servers = cluster::start(Setup::cluster(&["au", "gb", "us"]));
     let evict = json!({"name": "n2", "reason": "stolen"});
-    let answer = post(&servers[0], "/api/cluster/evict", &evict).expect(200).json();
+    let answer = post_as_json(&servers[0], "/api/cluster/evict", &evict).expect(200).json();
     assert_eq!((&answer["name"], &answer["status"]), (&json!("n2"), &json!("evicted")));
     let id = answer["id"].as_str().unwrap().to_owned();
     for server in &servers[..2] {
@@ -65,8 +65,8 @@ fn an_evicted_server_is_refused_by_all_until_it_is_readmitted() {
     }
 
     let readmit = json!({"id": id});
-    post(&servers[1], "/api/cluster/readmit", &readmit).expect(200);
-    post(&servers[1], "/api/cluster/readmit", &readmit).expect(404);
+    post_as_json(&servers[1], "/api/cluster/readmit", &readmit).expect(200);
+    post_as_json(&servers[1], "/api/cluster/readmit", &readmit).expect(404);
     for server in &servers[..2] {
         wait_for_status(server, "n2", "alive", RETRY_TIMEOUT);
     }
@@ -77,7 +77,7 @@ fn an_evicted_server_is_refused_by_all_until_it_is_readmitted() {
 #[test]
 fn eviction_target_is_validated() {
     let server = Server::start(Setup::cluster(&["au"]).remove(0));
-    let ask = |path: &str, body: Value| post(&server, path, &body);
+    let ask = |path: &str, body: Value| post_as_json(&server, path, &body);
     let me = server.client().get("/api/cluster/status").json()["id"].clone();
     assert!(ask("/api/cluster/evict", json!({"id": me})).expect(409).text().contains("cannot remove itself"));
     ask("/api/cluster/evict", json!({"name": "nobody"})).expect(404);

@@ -8,22 +8,12 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
+use support::accounts::{create_role, create_user, log_in};
 use support::cluster::{self, SPREAD_TIMEOUT};
-use support::{Client, Events, Reply, Server, Setup, wait_for};
+use support::{Client, Events, Server, Setup, wait_for};
 
-const PASSWORD: &str = "correct horse battery";
 /// 2 s plus slack. Must be below the 15 s heartbeat, which also rechecks access.
 const END_TIMEOUT: Duration = Duration::from_secs(6);
-
-fn post(client: &Client, path: &str, body: &Value) -> Reply {
-    client.request("POST", path, &[], Some(body.to_string().as_bytes()))
-}
-
-/// Uses cheap password hashing for speed.
-fn cheap(mut setup: Setup) -> Setup {
-    setup.extra += "\n[server.accounts]\nargon2_memory_kib = 64\n";
-    setup
-}
 
 fn put(client: &Client, key: &str) {
     assert!(matches!(client.put(&format!("/api/documents/things/{key}"), &json!({"key": key})).status, 200 | 201));
@@ -227,21 +217,6 @@ fn streamed_list_is_complete() {
     assert_eq!((names["data"].as_array().unwrap().len(), &names["next"]), (60, &Value::Null));
 }
 
-fn make_user(client: &Client, name: &str, roles: &[&str]) -> String {
-    let body = json!({"username": name, "email": format!("{name}@example.org"), "password": PASSWORD, "roles": roles});
-    post(client, "/api/users", &body).expect(201).json()["user_id"].as_str().unwrap().to_owned()
-}
-
-fn make_role(client: &Client, name: &str, permissions: &[u16]) -> String {
-    let body = json!({"name": name, "permissions": permissions});
-    post(client, "/api/roles", &body).expect(201).json()["role_id"].as_str().unwrap().to_owned()
-}
-
-fn log_in(client: &Client, name: &str) -> Client {
-    let reply = post(client, "/api/auth", &json!({"email": name, "password": PASSWORD})).expect(200);
-    client.with_token(reply.json()["token"].as_str())
-}
-
 /// Waits for the reader's credentials to replicate.
 fn at(server: &Server, reader: &Client) -> Client {
     let client = server.client().with_token(reader.token());
@@ -270,11 +245,11 @@ fn ends(servers: &[Server], reader: &Client, what: &str, deed: impl FnOnce()) {
 
 #[test]
 fn open_streams_end_with_the_right_to_read_on_every_server() {
-    let servers = cluster::start(Setup::cluster(&["au", "gb"]).into_iter().map(cheap).collect());
+    let servers = cluster::start(Setup::cluster(&["au", "gb"]).into_iter().map(Setup::with_cheap_hashes).collect());
     let machine = servers[0].client();
     let nobody = machine.with_token(None);
-    let role = make_role(&machine, "Reader", &[1001, 1003]);
-    let reader = |name: &str| (make_user(&machine, name, &[&role]), log_in(&nobody, name));
+    let role = create_role(&machine, "Reader", &[1001, 1003]);
+    let reader = |name: &str| (create_user(&machine, name, &[&role]), log_in(&nobody, name));
 
     let (id, ann) = reader("ann");
     ends(&servers, &ann, "a user is deactivated", || {
@@ -287,14 +262,14 @@ fn open_streams_end_with_the_right_to_read_on_every_server() {
         machine.put(&format!("/api/users/{id}"), &json!({"roles": []})).expect(200);
     });
     let (_, dan) = reader("dan");
-    ends(&servers, &dan, "a session ends", || drop(post(&dan, "/api/auth/logout", &json!({})).expect(200)));
+    ends(&servers, &dan, "a session ends", || drop(dan.post("/api/auth/logout", &json!({})).expect(200)));
     let (id, eve) = reader("eve");
     ends(&servers, &eve, "a password is changed", || {
         machine.put(&format!("/api/users/{id}"), &json!({"password": "another horse battery"})).expect(200);
     });
     let (_, fay) = reader("fay");
     let make = |body: &Value| {
-        let made = post(&fay, "/api/tokens", body).expect(201).json();
+        let made = fay.post("/api/tokens", body).expect(201).json();
         (format!("/api/tokens/{}", made["token_id"].as_str().unwrap()), nobody.with_token(made["token"].as_str()))
     };
     let (path, program) = make(&json!({"name": "revoked"}));
@@ -317,11 +292,11 @@ fn open_streams_end_with_the_right_to_read_on_every_server() {
 
 #[test]
 fn a_reader_that_loses_one_collection_keeps_the_others() {
-    let server = Server::start(cheap(Setup::new("n0", "au")));
+    let server = Server::start(Setup::new("n0", "au").with_cheap_hashes());
     let machine = server.client();
-    let clerk = make_role(&machine, "Clerk", &[0, 1001]);
-    let reader = make_role(&machine, "Reader", &[1001]);
-    let id = make_user(&machine, "ann", &[&clerk]);
+    let clerk = create_role(&machine, "Clerk", &[0, 1001]);
+    let reader = create_role(&machine, "Reader", &[1001]);
+    let id = create_user(&machine, "ann", &[&clerk]);
     let ann = log_in(&machine.with_token(None), "ann");
     let mut feed = ann.changes("", &[]);
     assert!(feed.snapshot().0.iter().any(|event| event.data["collection"] == "knot.users"));
@@ -334,7 +309,7 @@ fn a_reader_that_loses_one_collection_keeps_the_others() {
     let mut rounds = 0..;
     wait_for("the feed leaves out users", END_TIMEOUT, || {
         let name = format!("u{}", rounds.next()?);
-        let id = make_user(&machine, &name, &[]);
+        let id = create_user(&machine, &name, &[]);
         put(&machine, &name);
         let shown: Vec<_> = feed.by_ref().take_while(|event| event.data["key"] != name.as_str()).collect();
         shown.iter().all(|event| event.data["key"] != id.as_str()).then_some(())

@@ -10,10 +10,11 @@ mod releases;
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
+use support::accounts::{PASSWORD, log_in, standalone};
 use support::cluster::{self, SPREAD_TIMEOUT};
-use support::{Client, Reply, Server, Setup, wait_for};
+use support::{Client, Server, Setup, wait_for};
 
-use crate::leaves::fixture::{PASSWORD, create, knot, path};
+use crate::leaves::fixture::{create, knot, path};
 
 const SECRET: &str = "top-secret";
 const USE_TOKENS: u16 = 1003;
@@ -24,19 +25,6 @@ pub(crate) struct User {
     role: String,
     /// With a session.
     pub(crate) client: Client,
-}
-
-fn quick(mut setup: Setup) -> Setup {
-    setup.variables.push(("KNOT_ACCOUNTS_ARGON2_MEMORY_KIB", "8".to_owned()));
-    setup
-}
-
-fn start() -> Server {
-    Server::start(quick(Setup::new("n0", "au")))
-}
-
-fn post(client: &Client, path: &str, body: &Value) -> Reply {
-    client.request("POST", path, &[], Some(body.to_string().as_bytes()))
 }
 
 /// From `ACCESS COLLECTION PREFIX`.
@@ -63,16 +51,12 @@ impl User {
     /// Also returns the token's path.
     fn token(&self, scopes: &[&str], granted: &[&str]) -> (Client, String) {
         let wanted = json!({"name": "program", "scopes": scopes, "grants": grants(granted)});
-        let token = post(&self.client, "/api/tokens", &wanted).expect(201).json();
+        let token = self.client.post("/api/tokens", &wanted).expect(201).json();
         (
             self.client.with_token(token["token"].as_str()),
             format!("/api/tokens/{}", token["token_id"].as_str().unwrap()),
         )
     }
-}
-
-fn log_in(client: &Client, name: &str) -> Client {
-    client.with_token(Some(&create(client, "auth", "token", &json!({"email": name, "password": PASSWORD}))))
 }
 
 /// Writes `COLLECTION/KEY` documents that repeat their names.
@@ -96,7 +80,7 @@ fn keys(client: &Client, list: &str) -> Vec<String> {
 
 #[test]
 fn no_route_shows_or_changes_a_document_outside_the_grants() {
-    let server = start();
+    let server = standalone();
     let admin = server.client();
     let ann = User::new(&admin, "ann", &[USE_TOKENS], &["write todos {user_id}:", "read k*"]);
     let root = User::new(&admin, "root", &[0, 4, 5, 7, 9, 12, 1000, 1001, 1002, USE_TOKENS], &[]);
@@ -147,7 +131,7 @@ fn no_route_shows_or_changes_a_document_outside_the_grants() {
 
 #[test]
 fn a_grant_gives_single_documents_with_their_history_and_versions() {
-    let server = start();
+    let server = standalone();
     let admin = server.client();
     let ann = User::new(&admin, "ann", &[], &["write todos {user_id}:", "read app.* public/"]);
     let bob = User::new(&admin, "bob", &[], &["write todos {user_id}:"]);
@@ -194,7 +178,7 @@ fn a_grant_gives_single_documents_with_their_history_and_versions() {
 
 #[test]
 fn lists_counts_and_queries_equal_those_of_a_collection_with_only_the_granted_documents() {
-    let server = start();
+    let server = standalone();
     let admin = server.client();
     let granted = ["read all b:", "write al* d", "read all d:1", "read all none", "read * f:", "read all zz"];
     let ann = User::new(&admin, "ann", &[], &granted);
@@ -234,7 +218,7 @@ fn lists_counts_and_queries_equal_those_of_a_collection_with_only_the_granted_do
 
 #[test]
 fn a_bulk_write_refuses_each_record_outside_the_grants() {
-    let server = start();
+    let server = standalone();
     let admin = server.client();
     let ann = User::new(&admin, "ann", &[], &["write todos own:", "read todos"]);
     fill(&admin, &["todos/other:1"]);
@@ -261,7 +245,7 @@ fn a_bulk_write_refuses_each_record_outside_the_grants() {
 
 #[test]
 fn a_token_gets_what_its_user_its_scopes_and_its_grants_all_allow() {
-    let server = start();
+    let server = standalone();
     let admin = server.client();
     let ann = User::new(&admin, "ann", &[USE_TOKENS], &["write a x", "read b"]);
     let names = ["a/x1", "a/xy1", "a/y1", "b/x1", "b/y1", "c/x1"];
@@ -300,9 +284,9 @@ fn a_token_gets_what_its_user_its_scopes_and_its_grants_all_allow() {
     ann.client.put(&all_path, &json!({"scopes": [], "grants": grants(&["read c"])})).expect(200);
     ann.client.put(&all_path, &json!({"name": "renamed"})).expect(200);
     assert_eq!(rights(&all), "-----r");
-    post(&all, "/api/tokens", &json!({"name": "wider"})).expect(403);
+    all.post("/api/tokens", &json!({"name": "wider"})).expect(403);
 
-    let plain = post(&ann.client, "/api/tokens", &json!({"name": "zz"})).json();
+    let plain = ann.client.post("/api/tokens", &json!({"name": "zz"})).json();
     let listed = || ann.client.get("/api/tokens").json().as_array().unwrap().last().unwrap()["grants"].clone();
     assert_eq!(listed(), Value::Null);
     ann.client.put(&format!("/api/tokens/{}", plain["token_id"].as_str().unwrap()), &json!({"grants": []})).expect(200);
@@ -311,7 +295,7 @@ fn a_token_gets_what_its_user_its_scopes_and_its_grants_all_allow() {
 
 #[test]
 fn nobody_gives_or_takes_a_grant_without_holding_its_documents() {
-    let server = start();
+    let server = standalone();
     let admin = server.client();
     let manager = User::new(&admin, "manager", &[0, 5], &["write team.* t:", "read wiki", "write todos {user_id}:"]);
     let by = &manager.client;
@@ -329,9 +313,9 @@ fn nobody_gives_or_takes_a_grant_without_holding_its_documents() {
     .into_iter()
     .enumerate()
     {
-        post(by, "/api/roles", &json!({"name": format!("r{number}"), "grants": grants(&[grant])})).expect(status);
+        by.post("/api/roles", &json!({"name": format!("r{number}"), "grants": grants(&[grant])})).expect(status);
     }
-    post(by, "/api/roles", &json!({"name": "all", "permissions": [1001]})).expect(403);
+    by.post("/api/roles", &json!({"name": "all", "permissions": [1001]})).expect(403);
 
     let bob = User::new(&admin, "bob", &[], &["write todos {user_id}:"]);
     let eve = User::new(&admin, "eve", &[], &["read payroll"]);
@@ -341,7 +325,7 @@ fn nobody_gives_or_takes_a_grant_without_holding_its_documents() {
     by.put(&user, &json!({"password": "now it is mine"})).expect(403);
     by.delete(&user).expect(403);
     by.put(&format!("/api/users/{}", manager.id), &json!({"roles": [manager.role, eve.role]})).expect(403);
-    post(by, "/api/users", &json!({"username": "new", "password": PASSWORD, "roles": [eve.role]})).expect(403);
+    by.post("/api/users", &json!({"username": "new", "password": PASSWORD, "roles": [eve.role]})).expect(403);
     bob.client.put(&user, &json!({"timezone": "Europe/Rome"})).expect(200);
     let reader = User::new(&admin, "reader", &[], &["read wiki"]);
     by.put(&format!("/api/users/{}", reader.id), &json!({"active": false})).expect(200);
@@ -349,7 +333,7 @@ fn nobody_gives_or_takes_a_grant_without_holding_its_documents() {
 
 #[test]
 fn invalid_grants_are_refused_with_the_reason() {
-    let server = start();
+    let server = standalone();
     let many: Vec<String> = (0..65).map(|number| format!("read c{number}")).collect();
     for (granted, words) in [
         (grants(&["read knot.users"]), "system collections"),
@@ -362,13 +346,13 @@ fn invalid_grants_are_refused_with_the_reason() {
         (json!([{"collection": "a", "prefx": "p", "access": "read"}]), "prefx"),
         (json!([{"collection": "a"}]), "access"),
     ] {
-        post(&server.client(), "/api/roles", &json!({"name": "r", "grants": granted})).expect_error(400, words);
+        server.client().post("/api/roles", &json!({"name": "r", "grants": granted})).expect_error(400, words);
     }
 }
 
 #[test]
 fn concurrent_edits_of_a_role_merge_into_grants_that_were_written() {
-    let mut servers = cluster::start(Setup::cluster(&["au", "gb"]).into_iter().map(quick).collect());
+    let mut servers = cluster::start(Setup::cluster(&["au", "gb"]).into_iter().map(Setup::with_cheap_hashes).collect());
     let admin = servers[0].client();
     let users = [User::new(&admin, "ann", &[], &["read a x", "write gone"]), User::new(&admin, "bob", &[], &[])];
     cluster::wait_until_equal(&servers, SPREAD_TIMEOUT);
@@ -393,7 +377,7 @@ fn concurrent_edits_of_a_role_merge_into_grants_that_were_written() {
 
 #[test]
 fn the_command_line_edits_and_shows_grants() {
-    let server = start();
+    let server = standalone();
     knot(&server, "role create Todo --grant write:todos/{user_id}: --grant read:flags", 0);
     knot(&server, "role update Todo --allow 1003", 0);
     let shown = |server: &Server| -> BTreeSet<String> {

@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use knot_server::storage::{JournaledStorage, Query, Storage, Table, Write};
 use serde_json::{Value, json};
+use support::accounts::{PASSWORD, create_administrator, log_in};
 use support::cluster::{self, documents, wait_until_equal};
+use support::output::assert_has;
 use support::releases::{self, Commit, Release};
 use support::{Client, Reply, Server, Setup, wait_for};
 
@@ -19,7 +21,6 @@ const GONE: &str = "/api/documents/things/gone";
 const NEW: &str = "/api/documents/things/new";
 /// Enough for a trim: 100 versions stay, and at least a fifth of the log has to go.
 const EDITS: u64 = 160;
-const PASSWORD: &str = "correct horse battery";
 
 fn short(mut setup: Setup) -> Setup {
     let variables =
@@ -43,10 +44,6 @@ fn start(setups: Vec<Setup>) -> Vec<Server> {
 fn merge(server: &Server, path: &str, patch: &Value) {
     let reply = server.client().patch(path, "application/merge-patch+json", patch);
     assert!(matches!(reply.status, 200 | 201), "{}", reply.text());
-}
-
-fn post(client: &Client, path: &str, body: &Value) -> Reply {
-    client.request("POST", path, &[], Some(body.to_string().as_bytes()))
 }
 
 fn churn(server: &Server) {
@@ -97,27 +94,11 @@ fn knot(server: &Server, command: &str) -> (i32, String) {
     (output.status.code().unwrap(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
 }
 
-#[track_caller]
-fn assert_has(text: &str, words: &str) {
-    assert!(text.contains(words), "{words:?} is not in {text}");
-}
-
 fn metric(server: &Server, name: &str) -> u64 {
     let text = server.client().get("/metrics").text();
     text.lines()
         .find_map(|line| line.strip_prefix(name)?.trim().parse().ok())
         .unwrap_or_else(|| panic!("{name}: {text}"))
-}
-
-fn create_administrator(server: &Server) {
-    let ann = json!({"username": "ann", "password": PASSWORD, "roles": ["0".repeat(32)]});
-    post(&server.client(), "/api/users", &ann).expect(201);
-}
-
-fn log_in(server: &Server) -> Client {
-    let session =
-        post(&server.client(), "/api/auth", &json!({"email": "ann", "password": PASSWORD})).expect(200).json();
-    server.client().with_token(session["token"].as_str())
 }
 
 fn page(user: &Client, path: &str) -> String {
@@ -210,8 +191,8 @@ fn a_trimmed_history_says_where_it_begins_and_a_collection_may_keep_everything()
     assert_has(&text, "have been purged are not seen");
     let oldest = knot_http::api::rfc3339(knot_engine::Wall(rows[0]["time"].as_i64().unwrap()));
     assert_has(&knot(server, &format!("doc revert things --to {oldest} --dry-run")).1, "changed   hot  /n");
-    create_administrator(server);
-    let edge = page(&log_in(server), &format!("/documents/global/things/hot?before={}", start + 2));
+    create_administrator(&server.client(), "ann");
+    let edge = page(&log_in(&server.client(), "ann"), &format!("/documents/global/things/hot?before={}", start + 2));
     assert_has(&edge, "The history begins here");
     assert_eq!(edge.matches(">Diff</a>").count(), 1);
     client.put(GONE, &json!({"b": 2})).expect(201);
@@ -245,21 +226,21 @@ fn the_feed_resets_only_readers_that_may_have_missed_a_purged_delete() {
         assert_eq!(follow(since.as_ref().unwrap()).snapshot().0.len(), expected, "{since:?}");
     }
     // The account directory reaches the end of the feed although the last update is purged.
-    create_administrator(&servers[0]);
+    create_administrator(&servers[0].client(), "ann");
 }
 
 #[test]
 fn ended_sessions_revoked_tokens_and_logins_are_purged_and_the_rest_stays() {
     let server = Server::start(short(Setup::new("one", "au")));
-    create_administrator(&server);
-    let (machine, ann, ended) = (server.client(), log_in(&server), log_in(&server));
+    create_administrator(&server.client(), "ann");
+    let (machine, ann, ended) = (server.client(), log_in(&server.client(), "ann"), log_in(&server.client(), "ann"));
     let [kept, revoked] =
-        ["kept", "revoked"].map(|name| post(&ann, "/api/tokens", &json!({"name": name})).expect(201).json());
+        ["kept", "revoked"].map(|name| ann.post("/api/tokens", &json!({"name": name})).expect(201).json());
     let status_with = |token: &Value| machine.with_token(token["token"].as_str()).get("/api/users").status;
     assert_eq!([&kept, &revoked].map(status_with), [200, 200]);
     let id = revoked["token_id"].as_str().unwrap();
     assert!(ann.delete(&format!("/api/tokens/{id}")).status < 300);
-    post(&ended, "/api/auth/logout", &json!({})).expect(200);
+    ended.post("/api/auth/logout", &json!({})).expect(200);
 
     wait_until_purged(&server, &format!("/api/documents/knot.tokens/{id}"));
     wait_until_purged(&server, &format!("/api/documents/knot.uses/{id}"));
@@ -278,8 +259,8 @@ fn a_stopped_server_holds_trimming_back_until_it_returns_with_its_writes() {
     churn(&servers[0]);
     let awaited = wait_until_held_back(&servers[0]);
     assert_eq!(metric(&servers[0], r#"knot_history_held_back_by{server="n2",state="stopped"}"#), 1);
-    create_administrator(&servers[0]);
-    assert_has(&page(&log_in(&servers[0]), "/cluster-info"), awaited["remedy"].as_str().unwrap());
+    create_administrator(&servers[0].client(), "ann");
+    assert_has(&page(&log_in(&servers[0].client(), "ann"), "/cluster-info"), awaited["remedy"].as_str().unwrap());
     while_partitioned(&mut servers[2], write_own);
     servers[2].restart();
     wait_until_all_hold(&servers, &merged());
@@ -347,14 +328,14 @@ fn hold_trimming_back(old: &Release) {
 #[test]
 fn a_restored_server_repeats_its_writes_and_revives_nothing() {
     let mut servers = start(setups());
-    create_administrator(&servers[2]);
-    let ann = log_in(&servers[2]);
+    create_administrator(&servers[2].client(), "ann");
+    let ann = log_in(&servers[2].client(), "ann");
     let session = documents(&ann, "knot.sessions").pop_first().unwrap().0;
     let backup = tempfile::tempdir().unwrap();
     assert!(servers[2].stop().success());
     replace_folder(backup.path(), &servers[2].data_dir());
     servers[2].restart();
-    post(&ann, "/api/auth/logout", &json!({})).expect(200);
+    ann.post("/api/auth/logout", &json!({})).expect(200);
     churn(&servers[0]);
     wait_until_trimmed(&servers);
     servers.iter().for_each(|server| wait_until_purged(server, &format!("/api/documents/knot.sessions/{session}")));
@@ -410,11 +391,12 @@ fn a_force_left_server_returns_and_lists_what_it_cannot_place() {
     assert_eq!(metric(server, "knot_unplaced_edits"), 2);
 
     // Seeing the cluster is not enough to see values.
-    let role =
-        post(&server.client(), "/api/roles", &json!({"name": "Watchers", "permissions": [12]})).expect(201).json();
-    post(&server.client(), "/api/users", &json!({"username": "ann", "password": PASSWORD, "roles": [role["role_id"]]}))
+    let role = server.client().post("/api/roles", &json!({"name": "Watchers", "permissions": [12]})).expect(201).json();
+    server
+        .client()
+        .post("/api/users", &json!({"username": "ann", "password": PASSWORD, "roles": [role["role_id"]]}))
         .expect(201);
-    let watcher = log_in(server);
+    let watcher = log_in(&server.client(), "ann");
     assert_eq!(watcher.get("/api/cluster/unplaced").expect(200).json()["data"][0]["fields"], Value::Null);
     assert_has(&page(&watcher, "/cluster-info"), "global/things/gone");
     watcher.get(&path).expect(403);
@@ -444,7 +426,7 @@ fn a_server_with_unplaced_edits_does_not_leave() {
     let (code, text) = knot(server, "cluster leave --wait");
     assert_eq!(code, 6);
     assert_has(&text, "knot cluster unplaced list");
-    post(&server.client(), "/api/cluster/leave", &json!({})).expect_error(409, "unplaced edits (2)");
+    server.client().post("/api/cluster/leave", &json!({})).expect_error(409, "unplaced edits (2)");
     assert_eq!(knot(server, "cluster unplaced dismiss --all").0, 2);
     assert_eq!(knot(server, "cluster unplaced dismiss --all --yes"), (0, "2 dismissed\n".to_owned()));
     server.client().get(GONE).expect(404);
@@ -466,12 +448,13 @@ fn applying_an_unplaced_edit_changes_only_its_fields() {
     let number = |reason: &str| &rows.iter().find(|row| row["reason"] == reason).unwrap()["number"];
 
     // Managing the cluster is not enough to edit documents.
-    let role = post(&client, "/api/roles", &json!({"name": "Ops", "permissions": [1000]})).expect(201).json();
-    post(&client, "/api/users", &json!({"username": "ann", "password": PASSWORD, "roles": [role["role_id"]]}))
+    let role = client.post("/api/roles", &json!({"name": "Ops", "permissions": [1000]})).expect(201).json();
+    client
+        .post("/api/users", &json!({"username": "ann", "password": PASSWORD, "roles": [role["role_id"]]}))
         .expect(201);
-    let operator = log_in(server);
-    post(&operator, &format!("/api/cluster/unplaced/{}/apply", number("conflict")), &json!({})).expect(403);
-    let refused = post(&operator, "/api/cluster/unplaced/apply", &json!({})).expect(200).json();
+    let operator = log_in(&server.client(), "ann");
+    operator.post(&format!("/api/cluster/unplaced/{}/apply", number("conflict")), &json!({})).expect(403);
+    let refused = operator.post("/api/cluster/unplaced/apply", &json!({})).expect(200).json();
     assert_eq!([&refused["resolved"], &refused["skipped"]], [0, 2]);
     assert_eq!(refused["errors"][0]["error"], "permission denied");
 
@@ -490,15 +473,16 @@ fn grants_decide_which_unplaced_edits_an_operator_reads_and_applies() {
     let servers = cluster_with_unplaced_edits();
     let (server, client) = (&servers[2], servers[2].client());
     let grants = json!([{"collection": "things", "prefix": "ho", "access": "write"}]);
-    let role = post(&client, "/api/roles", &json!({"name": "Ops", "permissions": [1000], "grants": grants})).json();
-    post(&client, "/api/users", &json!({"username": "ann", "password": PASSWORD, "roles": [role["role_id"]]}))
+    let role = client.post("/api/roles", &json!({"name": "Ops", "permissions": [1000], "grants": grants})).json();
+    client
+        .post("/api/users", &json!({"username": "ann", "password": PASSWORD, "roles": [role["role_id"]]}))
         .expect(201);
-    let operator = log_in(server);
+    let operator = log_in(&server.client(), "ann");
     for row in settled_unplaced(server) {
         let status = if row["document"] == "global/things/hot" { 200 } else { 403 };
         let path = format!("/api/cluster/unplaced/{}", row["number"]);
         operator.get(&path).expect(status);
-        post(&operator, &format!("{path}/apply"), &json!({})).expect(status);
+        operator.post(&format!("{path}/apply"), &json!({})).expect(status);
     }
     assert_eq!(operator.get("/api/cluster/unplaced").json()["data"][0]["fields"], Value::Null);
 }
@@ -529,7 +513,7 @@ fn an_unplaced_edit_of_a_large_document_is_applied() {
 fn nested_fields_removals_and_deletes_are_applied_from_the_page() {
     const NESTED: &str = "/api/documents/things/nested";
     let mut servers = start(setups());
-    create_administrator(&servers[0]);
+    create_administrator(&servers[0].client(), "ann");
     merge(&servers[0], NESTED, &json!({"a/b": {"x~": 0, "old": 0}, "c": {"y": 0}}));
     wait_until_equal(&servers, TIMEOUT);
     assert!(servers[2].stop().success());
@@ -549,7 +533,7 @@ fn nested_fields_removals_and_deletes_are_applied_from_the_page() {
     wait_until("both edits are listed", || settled_unplaced(server).len() == 2);
     merge(server, NESTED, &json!({"a/b": {"theirs": true}, "c": "no object"}));
 
-    let ann = log_in(server);
+    let ann = log_in(&server.client(), "ann");
     assert_has(&page(&ann, "/cluster-info"), r#"action="/cluster-info/unplaced/apply""#);
     let first = format!("/cluster-info/unplaced/{}/apply", settled_unplaced(server)[0]["number"]);
     for (path, message) in [(first.as_str(), "Edit applied."), ("/cluster-info/unplaced/apply", "All edits applied.")] {
@@ -618,9 +602,9 @@ fn lose_changes(server: &Server, texts: &[&str]) {
 fn a_damaged_document_breaks_nothing_else_and_a_lost_revocation_stays_in_force() {
     let mut servers = start(vec![Setup::new("one", "au")]);
     let server = &mut servers[0];
-    create_administrator(server);
-    let (client, ended) = (server.client(), log_in(server));
-    post(&ended, "/api/auth/logout", &json!({})).expect(200);
+    create_administrator(&server.client(), "ann");
+    let (client, ended) = (server.client(), log_in(&server.client(), "ann"));
+    ended.post("/api/auth/logout", &json!({})).expect(200);
     merge(server, HOT, &json!({"n": "doomed"}));
     assert!(server.stop().success());
     lose_changes(server, &["doomed", "revoked_at", "user.create"]);
@@ -640,14 +624,14 @@ fn a_damaged_document_breaks_nothing_else_and_a_lost_revocation_stays_in_force()
         let list = client.get("/api/cluster/damaged").expect(200).json();
         list["data"].as_array().filter(|rows| rows.iter().filter(|row| row["state"] == "lost").count() == 3).cloned()
     });
-    post(&client, "/api/roles", &json!({"name": "Watchers"})).expect(201);
+    client.post("/api/roles", &json!({"name": "Watchers"})).expect(201);
     let list = client.get("/api/documents/things").expect(200).json();
     assert_eq!((&list["data"][0]["key"], &list["damaged"]), (&json!("gone"), &json!(["hot"])));
     let mut feed = client.changes("?collection=things&values=true", &[]);
     let (snapshot, end) = feed.snapshot();
     assert_eq!((snapshot.len(), &end.data["incomplete"]), (1, &json!(true)));
     assert_eq!(client.changes("?collection=things&prefix=g", &[]).snapshot().1.data.get("incomplete"), None);
-    log_in(server).get("/api/sessions").expect(200);
+    log_in(&server.client(), "ann").get("/api/sessions").expect(200);
     assert_has(&knot(server, "status").1, "damaged documents: 3");
     assert_has(&knot(server, "cluster damaged list").1, "global/things/hot");
     assert_eq!(metric(server, "knot_damaged_documents"), 3);

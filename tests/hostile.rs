@@ -14,7 +14,7 @@ use knot_engine::wire::{Differences, DocumentChanges, Frame, Root, Wanted};
 use knot_engine::{ChangeHash, Incarnation, NodeId, Sum};
 use parts::{Parts, unsigned};
 use serde_json::{Value, json};
-use support::cluster::{self, SPREAD_TIMEOUT, statuses, wait_until_equal, wait_until_reads};
+use support::cluster::{self, SPREAD_TIMEOUT, status, statuses, wait_until_equal, wait_until_reads};
 use support::intruder::Intruder;
 use support::{Server, Setup, wait_for};
 
@@ -29,10 +29,6 @@ fn three() -> Vec<Server> {
 
 fn victim() -> DocumentId {
     DocumentId::new(Scope::Global, "users", "ada").unwrap()
-}
-
-fn status(server: &Server) -> Value {
-    server.client().get("/api/cluster/status").expect(200).json()
 }
 
 fn node(server: &Server) -> NodeId {

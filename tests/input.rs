@@ -10,9 +10,7 @@ use support::{Client, Reply, STOP_TIMEOUT, Server, Setup, wait_for};
 const PATH: &str = "/api/documents/things/a";
 
 fn start() -> (Server, Client) {
-    let mut setup = Setup::new("n1", "au");
-    setup.extra += "\n[server.accounts]\nargon2_memory_kib = 64\n";
-    let server = Server::start(setup);
+    let server = Server::start(Setup::new("n1", "au").with_cheap_hashes());
     let client = server.client();
     (server, client)
 }
@@ -168,8 +166,7 @@ fn detects_disconnected_feed_readers() {
 #[test]
 fn server_urls_require_cluster_access() {
     let (_server, client) = start();
-    let post =
-        |client: &Client, path: &str, body: Value| client.request("POST", path, &[], Some(body.to_string().as_bytes()));
+    let post = |client: &Client, path: &str, body: Value| client.post(path, &body);
     let role = post(&client, "/api/roles", json!({"name": "reader", "permissions": [1001]})).expect(201).json();
     let user = json!({"username": "ann", "password": "correct horse battery", "roles": [role["role_id"]]});
     post(&client, "/api/users", user).expect(201);

@@ -15,9 +15,9 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::time::Instant;
 
 use serde_json::json;
-use support::{Server, Setup, say};
+use support::{Server, Setup, say, wait_until};
 
-use self::fixture::{Person, Space, World, eventually, image, log_in, template};
+use self::fixture::{Person, Space, World, image, log_in, template};
 use crate::leaves::fixture::{Cluster, wait_for_status};
 
 /// The name of a part of the test, and its function.
@@ -98,7 +98,7 @@ fn an_unprivileged_leaf_enters_its_own_space_offline() {
     ports::echo(&mut connection, b"through a script");
     assert!(space.processes(&podman).contains(RELAY));
     drop(connection);
-    eventually("the relay ends", || !space.processes(&podman).contains(RELAY));
+    wait_until("the relay ends", || !space.processes(&podman).contains(RELAY));
     endings::disconnect(&person, &space, &podman);
 
     let mut connection = ports::connect(address);

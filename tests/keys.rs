@@ -11,6 +11,7 @@ use serde_json::json;
 use support::cluster::{
     self, HEAL_TIMEOUT, JOIN_TIMEOUT, statuses, wait_for_status, wait_until_alive, wait_until_equal,
 };
+use support::output::expect_refusal;
 use support::{Client, Server, Setup, say, wait_for};
 
 const OLD: &str = "0123456789abcdefghijklmnopqrstuv";
@@ -171,13 +172,6 @@ fn keys(server: &Server, arguments: &[&str], input: &str) -> Output {
 fn stdout(output: &Output) -> String {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout.clone()).unwrap()
-}
-
-#[track_caller]
-fn expect_refusal(output: &Output, code: i32, words: &str) {
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(code), "{stderr}");
-    assert!(stderr.contains(words), "{words:?} is not in {stderr}");
 }
 
 #[test]

@@ -11,28 +11,25 @@ use std::time::Duration;
 
 use knot_server::config::Settings;
 use serde_json::{Value, json};
+use support::accounts::PASSWORD;
 use support::authority::Authority;
 use support::between::Between;
+use support::output::assert_has;
 use support::podman::{BUSYBOX, IMAGE, Podman};
 use support::{Client, Reply, Server, Setup, cluster, free_port, wait_for};
 
-const PASSWORD: &str = "correct horse battery";
 const TIMEOUT: Duration = Duration::from_secs(60);
 const CHEAP_HASHES: &str = "\n[server.accounts]\nargon2_memory_kib = 64\n";
 /// Use Spaces, Read Documents, Use API Tokens.
 const PERMISSIONS: [u16; 3] = [7, 1001, 1003];
 
-fn post(client: &Client, path: &str, body: &Value) -> Reply {
-    client.request("POST", path, &[], Some(body.to_string().as_bytes()))
-}
-
 fn create(client: &Client, path: &str, body: &Value, field: &str) -> String {
-    post(client, path, body).expect(201).json()[field].as_str().unwrap().to_owned()
+    client.post(path, body).expect(201).json()[field].as_str().unwrap().to_owned()
 }
 
 fn try_login(server: &Server, name: &str, password: &str) -> Reply {
     let body = json!({"email": format!("{name}@example.org"), "password": password});
-    post(&server.client().with_token(None), "/api/auth", &body)
+    server.client().with_token(None).post("/api/auth", &body)
 }
 
 fn login(server: &Server, name: &str) -> Client {
@@ -85,11 +82,6 @@ fn knot(server: &Server, arguments: &str, exit: i32) -> String {
     String::from_utf8(if output.stdout.is_empty() { output.stderr } else { output.stdout }).unwrap()
 }
 
-#[track_caller]
-fn assert_has(text: &str, words: &str) {
-    assert!(text.contains(words), "{words:?} is not in {text}");
-}
-
 #[test]
 fn the_origin_section_is_validated() {
     const TOKEN: &str = "token = \"dp2IlH_wQWIA_ad_UApHjAGYLZMcvn4vsH383N-AB2I=\"";
@@ -125,7 +117,7 @@ fn login_follows_the_cluster_password_and_works_offline() {
     let (path, new) = (format!("/api/users/{ann}"), json!({"password": "another password"}));
     leaf.client().put(&path, &new).expect_error(409, "read-only on a leaf");
     for path in ["/api/roles", "/api/groups", "/api/templates", "/api/templatevars"] {
-        post(&leaf.client(), path, &json!({"name": "local"})).expect_error(409, "read-only on a leaf");
+        leaf.client().post(path, &json!({"name": "local"})).expect_error(409, "read-only on a leaf");
     }
 
     origin.kill();
@@ -285,7 +277,7 @@ fn a_data_folder_keeps_its_role() {
 fn spaces_from_cluster_templates_run_on_the_leaf() {
     let mut origin = Server::start(standalone("origin"));
     let admin = origin.client();
-    post(&admin, "/api/templatevars", &json!({"name": "word", "value": "hello"})).expect(201);
+    admin.post("/api/templatevars", &json!({"name": "word", "value": "hello"})).expect(201);
     let script = format!("trap 'exit 0' TERM; while true; do {BUSYBOX} sleep 0.1; done");
     let job = format!("image: {IMAGE}\nnetwork: none\ncommand: [{BUSYBOX}, sh, -c, {script:?}]\n")
         + "environment:\n  - WORD=${{ .var.word }}\n";
@@ -299,17 +291,17 @@ fn spaces_from_cluster_templates_run_on_the_leaf() {
     let leaf = synced(Server::start(setup));
     wait_until(&leaf.client(), "/api/templates", "/count", 1);
     let (ann, web) = (login(&leaf, "ann"), json!({"name": "web", "template_id": local}));
-    post(&login(&origin, "ann"), "/api/spaces", &web).expect_error(409, "not allowed in zone au");
+    login(&origin, "ann").post("/api/spaces", &web).expect_error(409, "not allowed in zone au");
     let space = format!("/api/spaces/{}", create(&ann, "/api/spaces", &web, "space_id"));
     wait_until(&admin, "/api/leaves", "/data/0/spaces/0/name", "web");
     assert_eq!(admin.get("/api/spaces").json()["spaces"], json!([]));
 
     let Some(podman) = &podman else { return };
     origin.kill();
-    wait_for("a start", TIMEOUT, || (post(&ann, &format!("{space}/start"), &json!({})).status < 300).then_some(()));
+    wait_for("a start", TIMEOUT, || (ann.post(&format!("{space}/start"), &json!({})).status < 300).then_some(()));
     wait_until(&ann, &space, "/state", "running");
     assert_has(&podman.run(&["exec", &podman.run(&["ps", "--quiet"]), BUSYBOX, "env"]), "WORD=hello");
     origin.restart();
-    post(&ann, "/api/leaf/retry", &json!({})).expect(200);
+    ann.post("/api/leaf/retry", &json!({})).expect(200);
     wait_until(&admin, "/api/leaves", "/data/0/spaces/0/state", "running");
 }

@@ -18,10 +18,10 @@ use knot_engine::documents::{Actor, AutomergeDocument, Document, DocumentId, Edi
 use knot_engine::{NodeId, Wall};
 use serde_json::{Value, json};
 use support::cluster::wait_until_equal;
-use support::{Server, say};
+use support::{Server, say, wait_until};
 
 use self::fixture::{
-    Cluster, ManualLeaf, TIMEOUT, create, id, merge, path, wait_for_code, wait_for_status, wait_for_value, wait_until,
+    Cluster, ManualLeaf, TIMEOUT, create, id, merge, path, wait_for_code, wait_for_status, wait_for_value,
 };
 
 fn contains(bytes: &[u8], text: &str) -> bool {

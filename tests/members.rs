@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use support::cluster::{self, JOIN_TIMEOUT, member, members, wait_for_status, wait_until_alive};
+use support::output::{err, out};
 use support::{Server, Setup, free_port, wait_for};
 
 const FAILED_TIMEOUT: Duration = Duration::from_secs(30);
@@ -18,14 +19,6 @@ fn knot(server: &Server, arguments: &[&str]) -> Output {
     let mut command = Command::new(support::knot());
     command.args(arguments).arg("--config").arg(server.config()).env_clear().current_dir("/").stdin(Stdio::null());
     command.output().unwrap()
-}
-
-fn out(output: &Output) -> String {
-    String::from_utf8(output.stdout.clone()).unwrap()
-}
-
-fn err(output: &Output) -> String {
-    String::from_utf8(output.stderr.clone()).unwrap()
 }
 
 fn wait_for_report(server: &Server, words: &str) -> String {

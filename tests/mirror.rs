@@ -12,19 +12,14 @@ use knot_client::{Client, Error, ErrorKind, Field, Mirror, MirrorStatus, MirrorV
 use knot_engine::{Random, Seed};
 use serde_json::{Value, json};
 use support::cluster::{self, wait_until_equal};
-use support::{Server, Setup};
+use support::{Server, Setup, TOKEN};
 use tokio::time::timeout;
 
 use self::balancer::Balancer;
 
-pub(crate) const TOKEN: &str = "a-token-that-all-of-them-share";
 pub(crate) const PATIENCE: Duration = Duration::from_secs(90);
 
 type Documents = BTreeMap<String, Value>;
-
-pub(crate) fn alone() -> Setup {
-    Setup { token: Some(TOKEN.to_owned()), ..Setup::new("n1", "au") }
-}
 
 pub(crate) fn start<const N: usize>(zones: [&str; N]) -> [Server; N] {
     cluster::start(Setup::cluster(&zones)).try_into().unwrap()
@@ -32,9 +27,7 @@ pub(crate) fn start<const N: usize>(zones: [&str; N]) -> [Server; N] {
 
 /// Creates a user with an API token for the collection `c`. Returns the token, and a function that revokes it.
 pub(crate) fn api_token(server: &Server) -> (String, impl FnOnce() + use<>) {
-    let post = |client: &support::Client, path, body: Value| {
-        client.request("POST", path, &[], Some(body.to_string().as_bytes())).json()
-    };
+    let post = |client: &support::Client, path, body: Value| client.post(path, &body).json();
     let (admin, password) = (server.client(), "correct horse battery");
     post(&admin, "/api/users", json!({"username": "ann", "password": password, "roles": ["0".repeat(32)]}));
     let login = post(&admin.with_token(None), "/api/auth", json!({"email": "ann", "password": password}));
@@ -88,7 +81,7 @@ fn a_mirror_follows_writes_leaves_and_deletes_of_its_own_scope() {
     struct Flag {
         on: bool,
     }
-    let server = Server::start(alone());
+    let server = Server::start(Setup::alone());
     let (flags, on) = (client(&[&server]).collection("c"), json!({"on": true}));
     let in_zone = flags.clone().in_zone("au");
     run(async {
@@ -238,7 +231,7 @@ fn a_mirror_takes_no_snapshot_from_a_server_that_has_not_met_its_cluster() {
 
 #[test]
 fn a_mirror_ends_when_it_loses_access_or_outgrows_its_limit() {
-    let server = Server::start(alone());
+    let server = Server::start(Setup::alone());
     let (admin, (token, revoke)) = (client(&[&server]), api_token(&server));
     let limited = admin.with_token(&token).unwrap();
     run(async {

@@ -16,15 +16,15 @@ use knot_engine::NodeId;
 use knot_engine::seal::ClusterKey;
 use knot_netcheck::{Cause, Identity, Key, Path, Prober, Report, Target, Verdict};
 use serde_json::{Value, json};
+use support::accounts::{PASSWORD, log_in};
 use support::authority::Authority;
 use support::between::Between;
 use support::cluster::{self, JOIN_TIMEOUT};
 use support::releases::{self, Commit};
-use support::{Client, Cluster, Reply, Server, Setup, free_port, wait_for};
+use support::{Client, Cluster, Server, Setup, free_port, wait_for};
 
 const ROUTE: &str = "/api/cluster/netcheck";
 const OTHER_KEY: &str = "NDJuIFxrRbWLp6tKhVzyqNs5H5fCK1Cl";
-const PASSWORD: &str = "correct horse battery";
 const VIEW_CLUSTER_INFO: u8 = 12;
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(40);
 
@@ -64,16 +64,8 @@ fn wait_for_status(server: &Server, text: &str) -> String {
     })
 }
 
-fn post(client: &Client, path: &str, body: &Value) -> Reply {
-    client.request("POST", path, &[], Some(body.to_string().as_bytes()))
-}
-
 fn settings(setup: &mut Setup) -> &mut Cluster {
     setup.cluster.as_mut().unwrap()
-}
-
-fn address(server: &Server) -> &str {
-    &server.setup.cluster.as_ref().unwrap().address
 }
 
 /// A running `n0` without peers, and an unstarted `n1` that lists it.
@@ -83,17 +75,16 @@ fn running_and_new() -> (Server, Server) {
     (Server::start(running), Server::prepare(new))
 }
 
-fn log_in(server: &Server, role: &Value) -> Client {
-    post(&server.client(), "/api/users", &json!({"username": "ann", "password": PASSWORD, "roles": [role]}))
-        .expect(201);
-    let session = post(&server.client(), "/api/auth", &json!({"email": "ann", "password": PASSWORD})).expect(200);
-    server.client().with_token(session.json()["token"].as_str())
+fn log_in_with_role(server: &Server, role: &Value) -> Client {
+    server.client().post("/api/users", &json!({"username": "ann", "password": PASSWORD, "roles": [role]})).expect(201);
+    log_in(&server.client(), "ann")
 }
 
 #[test]
 fn a_healthy_cluster_is_well_until_a_server_dies() {
     let mut servers = cluster::start(Setup::cluster(&["au", "gb", "gb"]));
-    for (arguments, pairs) in [(&[][..], 2), (&["--all"], 6), (&["n1", "--thorough"], 1), (&[address(&servers[2])], 1)]
+    for (arguments, pairs) in
+        [(&[][..], 2), (&["--all"], 6), (&["n1", "--thorough"], 1), (&[servers[2].cluster_address()], 1)]
     {
         let report = expect(&servers[0], arguments, Verdict::Well, &[]);
         assert_eq!(report.pairs.len(), pairs);
@@ -123,7 +114,7 @@ fn a_configuration_is_checked_without_joining() {
     let good = new.setup.clone();
     assert!(expect(&new, &[], Verdict::Well, &[]).pairs[1].both_directions);
 
-    let taken = TcpListener::bind(address(&new)).unwrap();
+    let taken = TcpListener::bind(new.cluster_address()).unwrap();
     expect(&new, &[], Verdict::Unreachable, &[(Cause::PortTaken, "n1")]);
     drop(taken);
 
@@ -140,7 +131,7 @@ fn a_configuration_is_checked_without_joining() {
     check(&|setup| setup.extra = "name = \"other\"\n".to_owned(), Verdict::Unreachable, Cause::OtherCluster, "");
     check(&|setup| setup.tls = Some(misnamed.toml()), Verdict::Degraded, Cause::TlsWrongName, "n1");
     check(&|setup| setup.tls = Some(expired.toml()), Verdict::Degraded, Cause::TlsExpired, "n1");
-    let copied = address(&running).to_owned();
+    let copied = running.cluster_address().to_owned();
     check(&|setup| settings(setup).advertised = Some(copied.clone()), Verdict::Degraded, Cause::DuplicateAddress, "n1");
 
     assert_eq!(cluster::members(&running.client()).unwrap().len(), 1);
@@ -159,8 +150,8 @@ fn a_copy_of_a_server_is_not_well() {
 #[test]
 fn both_sides_name_an_eviction() {
     let mut servers = cluster::start(Setup::cluster(&["au", "gb"]));
-    post(&servers[0].client(), "/api/cluster/evict", &json!({"name": "n1"})).expect(200);
-    expect(&servers[0], &[address(&servers[1])], Verdict::Unreachable, &[(Cause::Evicted, "n1")]);
+    servers[0].client().post("/api/cluster/evict", &json!({"name": "n1"})).expect(200);
+    expect(&servers[0], &[servers[1].cluster_address()], Verdict::Unreachable, &[(Cause::Evicted, "n1")]);
     expect(&servers[1], &[], Verdict::Unreachable, &[(Cause::Evicted, "n1")]);
     servers[1].kill();
     expect(&servers[1], &[], Verdict::Unreachable, &[(Cause::Evicted, "n1")]);
@@ -220,7 +211,7 @@ async fn a_server_probes_only_the_caller_and_limits_its_rate() {
     let connect = async |key| {
         let key = Key::derive(&ClusterKey::new(key).unwrap().netcheck_secret());
         let prober = Prober::new(Some(key), Identity { id: "0".repeat(32), ..Identity::default() });
-        prober.connect(&Target::parse(address(&server)).unwrap()).await
+        prober.connect(&Target::parse(server.cluster_address()).unwrap()).await
     };
     assert!(connect(OTHER_KEY).await.is_none());
     let ask = async |requests: Vec<Value>| {
@@ -249,15 +240,15 @@ fn viewers_see_the_page_but_check_only_the_cluster() {
     let servers = cluster::start(setups);
     let admin = servers[0].client();
     let role =
-        post(&admin, "/api/roles", &json!({"name": "Viewer", "permissions": [VIEW_CLUSTER_INFO]})).expect(201).json();
-    let viewer = log_in(&servers[0], &role["role_id"]);
-    post(&viewer, ROUTE, &json!({"target": "<i>n1"})).expect(200);
-    post(&viewer, ROUTE, &json!({"target": format!("127.0.0.1:{}", free_port())})).expect(403);
-    post(&viewer, ROUTE, &json!({"hold_s": 1})).expect(403);
+        admin.post("/api/roles", &json!({"name": "Viewer", "permissions": [VIEW_CLUSTER_INFO]})).expect(201).json();
+    let viewer = log_in_with_role(&servers[0], &role["role_id"]);
+    viewer.post(ROUTE, &json!({"target": "<i>n1"})).expect(200);
+    viewer.post(ROUTE, &json!({"target": format!("127.0.0.1:{}", free_port())})).expect(403);
+    viewer.post(ROUTE, &json!({"hold_s": 1})).expect(403);
     for body in
         [json!({"target": "a b"}), json!({"target": "n0", "all": true}), json!({"hold_s": 3_601}), json!({"x": 1})]
     {
-        post(&admin, ROUTE, &body).expect(400);
+        admin.post(ROUTE, &body).expect(400);
     }
     let cookie = format!("__Host-knot={}", viewer.token().unwrap());
     let page = |path| viewer.with_token(None).request("GET", path, &[("cookie", &cookie)], None).expect(200).text();
@@ -284,10 +275,10 @@ fn captive_portal() -> String {
 #[test]
 fn a_leaf_checks_proxy_portal_certificate_and_token() {
     let origin = Server::start(Setup::new("origin", "au"));
-    post(&origin.client(), ROUTE, &json!({})).expect(409);
-    let ann = log_in(&origin, &json!("0".repeat(32)));
+    origin.client().post(ROUTE, &json!({})).expect(409);
+    let ann = log_in_with_role(&origin, &json!("0".repeat(32)));
     let [token, unfit] = ["leaf", "read"].map(|scope| {
-        post(&ann, "/api/tokens", &json!({"name": scope, "scopes": [scope]})).expect(201).json()["token"].clone()
+        ann.post("/api/tokens", &json!({"name": scope, "scopes": [scope]})).expect(201).json()["token"].clone()
     });
     let dir = tempfile::tempdir().unwrap();
     let authority = Authority::new(dir.path(), "authority");
@@ -314,7 +305,7 @@ fn a_leaf_checks_proxy_portal_certificate_and_token() {
     let mut good = leaf(&url, &token, &trust);
     expect(&good, &[], Verdict::Well, &[]);
     good.restart();
-    post(&good.client(), ROUTE, &json!({"thorough": true})).expect(400);
+    good.client().post(ROUTE, &json!({"thorough": true})).expect(400);
     assert_eq!(expect(&good, &["--hold", "1"], Verdict::Well, &[]).pairs[0].path, Some(Path::Wss));
 
     let cutting = Between::cutting_after(Duration::from_secs(4), origin.address());

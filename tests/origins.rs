@@ -15,7 +15,7 @@ fn start(origins: &str) -> Server {
     );
     let server = Server::start(setup);
     let ann = json!({"username": "ann", "email": "ann@example.org", "password": "correct horse battery", "roles": ["0".repeat(32)]});
-    server.client().request("POST", "/api/users", &[], Some(ann.to_string().as_bytes())).expect(201);
+    server.client().post("/api/users", &ann).expect(201);
     server
 }
 

@@ -12,7 +12,7 @@ fn start() -> (Server, Client) {
     (server, client)
 }
 
-fn post(client: &Client, path: &str, headers: &[(&str, &str)], body: &str) -> Reply {
+fn post_form(client: &Client, path: &str, headers: &[(&str, &str)], body: &str) -> Reply {
     client.request("POST", path, &[&[FORM], headers].concat(), Some(body.as_bytes()))
 }
 
@@ -20,7 +20,7 @@ fn post(client: &Client, path: &str, headers: &[(&str, &str)], body: &str) -> Re
 fn set_up(server: &Server, client: &Client) -> String {
     let code = server.setup_code().replace('=', "%3D");
     let body = format!("code={code}&username=ann&email=&password=correct+horse&again=correct+horse");
-    let reply = post(client, "/setup", &[SAME], &body).expect(303);
+    let reply = post_form(client, "/setup", &[SAME], &body).expect(303);
     assert_eq!(reply.header("location"), Some("/?done=welcome"));
     let cookie = reply.header("set-cookie").unwrap();
     assert!(cookie.contains("HttpOnly") && cookie.contains("Secure") && cookie.contains("SameSite=Lax"), "{cookie}");
@@ -37,7 +37,7 @@ fn login_redirects_back_to_the_requested_page() {
     }
     for (next, to) in [("/users", "/users"), ("//evil.example", "/"), ("https://evil.example", "/"), ("", "/")] {
         let body = format!("email=ann&password=correct+horse&next={next}");
-        assert_eq!(post(&client, "/login", &[SAME], &body).expect(303).header("location"), Some(to), "{next}");
+        assert_eq!(post_form(&client, "/login", &[SAME], &body).expect(303).header("location"), Some(to), "{next}");
     }
 }
 
@@ -47,10 +47,10 @@ fn forms_of_other_sites_change_nothing() {
     let cookie = set_up(&server, &client);
     let login = "email=ann&password=correct+horse";
     for headers in [&[][..], &[("sec-fetch-site", "cross-site")], &[("origin", "https://evil.example")]] {
-        post(&client, "/login", headers, login).expect(403);
-        post(&client, "/groups", &[headers, &[("cookie", &cookie)]].concat(), "name=theirs").expect(403);
+        post_form(&client, "/login", headers, login).expect(403);
+        post_form(&client, "/groups", &[headers, &[("cookie", &cookie)]].concat(), "name=theirs").expect(403);
     }
-    post(&client, "/groups", &[SAME, ("cookie", &cookie)], "name=ours").expect(303);
+    post_form(&client, "/groups", &[SAME, ("cookie", &cookie)], "name=ours").expect(303);
     let groups = client.request("GET", "/groups", &[("cookie", &cookie)], None).expect(200).text();
     assert!(groups.contains("ours") && !groups.contains("theirs"));
 }
@@ -127,12 +127,10 @@ fn marks(page: &str) -> String {
 
 fn log_in_with(server: &Server, client: &Client, name: &str, permissions: &[u16]) -> String {
     let machine = server.client();
-    let made = |path: &str, body: serde_json::Value| {
-        machine.request("POST", path, &[], Some(body.to_string().as_bytes())).expect(201).json()
-    };
+    let made = |path: &str, body: serde_json::Value| machine.post(path, &body).expect(201).json();
     let role = made("/api/roles", json!({"name": name, "permissions": permissions}))["role_id"].clone();
     made("/api/users", json!({"username": name, "password": "correct horse", "roles": [role]}));
-    let reply = post(client, "/login", &[SAME], &format!("email={name}&password=correct+horse")).expect(303);
+    let reply = post_form(client, "/login", &[SAME], &format!("email={name}&password=correct+horse")).expect(303);
     reply.header("set-cookie").unwrap().split(';').next().unwrap().to_owned()
 }
 
@@ -143,7 +141,7 @@ fn editing_templates_requires_permission() {
     let (user, nobody) = (log_in_with(&server, &client, "eve", &[7]), log_in_with(&server, &client, "bob", &[]));
     let job = "image:+alpine%0D%0Aports:%0D%0A++-+web%0D%0A";
     let form = |job: &str, more: &str| format!("{TEMPLATE}&active=on&job={job}{more}");
-    let send = |path: &str, cookie: &str, body: &str| post(&client, path, &[SAME, ("cookie", cookie)], body);
+    let send = |path: &str, cookie: &str, body: &str| post_form(&client, path, &[SAME, ("cookie", cookie)], body);
 
     let checked = send("/templates", &ann, &form(job, "&action=check")).expect(200).text();
     assert!(checked.contains("Line 3, ports[0]: is not a valid port."), "{checked}");
@@ -154,7 +152,7 @@ fn editing_templates_requires_permission() {
     for (cookie, status) in [(&user, 403), (&nobody, 403)] {
         send("/templates", cookie, &form("image:+alpine", "")).expect(status);
     }
-    post(&client, "/templates", &[("cookie", &ann)], &form("image:+alpine", "")).expect(403);
+    post_form(&client, "/templates", &[("cookie", &ann)], &form("image:+alpine", "")).expect(403);
 
     send(
         "/templates",
@@ -184,14 +182,14 @@ fn forms_preserve_concurrent_changes() {
     let ann = set_up(&server, &client);
     let machine = server.client();
     let made = |path: &str, body: serde_json::Value, id: &str| {
-        let reply = machine.request("POST", path, &[], Some(body.to_string().as_bytes())).expect(201).json();
+        let reply = machine.post(path, &body).expect(201).json();
         reply[id].as_str().unwrap().to_owned()
     };
     let group = made("/api/groups", json!({"name": "web"}), "group_id");
     let role = made("/api/roles", json!({"name": "Ops", "permissions": [0, 1]}), "role_id");
     let template = json!({"name": "php", "job": "image: alpine\n", "zones": ["au"]});
     let template = made("/api/templates", template, "template_id");
-    let send = |path: &str, body: &str| post(&client, path, &[SAME, ("cookie", &ann)], body);
+    let send = |path: &str, body: &str| post_form(&client, path, &[SAME, ("cookie", &ann)], body);
     let page = |path: &str| get(&client, &ann, path).expect(200).text();
 
     let (path, api) = (format!("/groups/{group}"), format!("/api/groups/{group}"));
@@ -243,7 +241,7 @@ fn a_protected_value_is_on_no_page() {
     let (server, client) = start();
     let ann = set_up(&server, &client);
     let manager = log_in_with(&server, &client, "eve", &[1]);
-    let send = |path: &str, cookie: &str, body: &str| post(&client, path, &[SAME, ("cookie", cookie)], body);
+    let send = |path: &str, cookie: &str, body: &str| post_form(&client, path, &[SAME, ("cookie", cookie)], body);
     send("/variables", &ann, "name=secret&value=s3cret&protected=on").expect(303);
     send("/variables", &ann, "name=registry&value=r.example&zones=").expect(303);
     send("/variables", &ann, "name=a+b&value=x").expect(400);
@@ -297,7 +295,7 @@ fn readmission_requires_cluster_management() {
     let client = server.client().with_token(None);
     let ann = set_up(&server, &client);
     let viewer = log_in_with(&server, &client, "eve", &[12]);
-    let send = |path: &str, cookie: &str, body: &str| post(&client, path, &[SAME, ("cookie", cookie)], body);
+    let send = |path: &str, cookie: &str, body: &str| post_form(&client, path, &[SAME, ("cookie", cookie)], body);
     // An unknown server is named by its id.
     let id = "5a".repeat(16);
     let evict = json!({"id": id, "reason": "stolen"}).to_string();
@@ -309,7 +307,7 @@ fn readmission_requires_cluster_management() {
     assert!(get(&client, &ann, &path).expect(200).text().contains("/readmit\""));
     assert!(!get(&client, &viewer, &path).expect(200).text().contains("<form method=\"post\" action=\"/cluster-info"));
     send(&format!("{path}/readmit"), &viewer, &format!("name={id}")).expect(403);
-    post(&client, &format!("{path}/readmit"), &[("cookie", &ann)], &format!("name={id}")).expect(403);
+    post_form(&client, &format!("{path}/readmit"), &[("cookie", &ann)], &format!("name={id}")).expect(403);
     assert!(send(&format!("{path}/readmit"), &ann, "name=other").expect(400).text().contains("name does not match"));
     send(&format!("{path}/explode"), &ann, &format!("name={id}")).expect(404);
     send(&format!("{path}/readmit"), &ann, &format!("name={id}")).expect(303);
@@ -333,16 +331,16 @@ fn stored_tokens_can_be_revealed() {
         let (_, rest) = page.split_once("<code id=\"token\" data-copy=\"token\">").unwrap_or_else(|| panic!("{page}"));
         rest.split('<').next().unwrap().to_owned()
     };
-    let made = post(&client, "/api-tokens", &headers, "name=kept&password=correct+horse").expect(201).text();
+    let made = post_form(&client, "/api-tokens", &headers, "name=kept&password=correct+horse").expect(201).text();
     assert!(made.contains("data-copy=\"token\"") && made.contains("stored encrypted"));
     let (_, rest) = made.split_once("action=\"/api-tokens/").unwrap();
     let (id, _) = rest.split_once("/reveal\"").unwrap();
     let path = format!("/api-tokens/{id}/reveal");
-    let shown = post(&client, &path, &headers, "password=correct+horse").expect(200).text();
+    let shown = post_form(&client, &path, &headers, "password=correct+horse").expect(200).text();
     assert_eq!(secret(&shown), secret(&made));
-    let wrong = post(&client, &path, &headers, "password=wrong+horse").expect(401).text();
+    let wrong = post_form(&client, &path, &headers, "password=wrong+horse").expect(401).text();
     assert!(wrong.contains("Wrong name or password") && !wrong.contains(&secret(&made)));
-    let once = post(&client, "/api-tokens", &headers, "name=once&password=").expect(201).text();
+    let once = post_form(&client, "/api-tokens", &headers, "name=once&password=").expect(201).text();
     assert!(once.contains("will not be shown again"));
 }
 
@@ -397,7 +395,7 @@ fn lists_sort_and_paginate() {
     let machine = server.client();
     for at in 0..250 {
         let body = json!({"name": format!("group {at:03}"), "max_spaces": 1_000 - at});
-        machine.request("POST", "/api/groups", &[], Some(body.to_string().as_bytes())).expect(201);
+        machine.post("/api/groups", &body).expect(201);
     }
     let names = |path: &str| {
         let page = get(&client, &cookie, path).expect(200).text();
@@ -428,7 +426,7 @@ fn loopback_login_works_without_secure_cookies() {
     set_up(&server, &client);
     let login = "email=ann&password=correct+horse";
     let origin = server.setup.url();
-    let reply = post(&client, "/login", &[SAME, ("origin", &origin)], login).expect(303);
+    let reply = post_form(&client, "/login", &[SAME, ("origin", &origin)], login).expect(303);
     let cookies = reply.headers.iter().filter(|(name, _)| name.eq_ignore_ascii_case("set-cookie"));
     let kept: Vec<&str> =
         cookies.map(|(_, cookie)| cookie.as_str()).filter(|cookie| !cookie.contains("Secure")).collect();
@@ -436,7 +434,7 @@ fn loopback_login_works_without_secure_cookies() {
     let cookie = kept[0].split(';').next().unwrap();
     get(&client, cookie, "/profile").expect(200);
     // The fallback cookie is never set over TLS or for remote hosts.
-    let reply = post(&client, "/login", &[SAME, ("origin", "https://knot.example")], login).expect(303);
+    let reply = post_form(&client, "/login", &[SAME, ("origin", "https://knot.example")], login).expect(303);
     assert!(reply.headers.iter().all(|(_, value)| !value.starts_with("knot-loopback")), "{reply:?}");
 }
 
@@ -446,11 +444,10 @@ fn failed_start_still_reports_space_creation() {
     let cookie = set_up(&server, &client);
     let template =
         json!({"name": "php", "platform": "docker", "job": "image: alpine", "active": true, "zones": ["au"]});
-    let made =
-        server.client().request("POST", "/api/templates", &[], Some(template.to_string().as_bytes())).expect(201);
+    let made = server.client().post("/api/templates", &template).expect(201);
     let id = made.json()["template_id"].as_str().unwrap().to_owned();
     let body = format!("template={id}&name=web&zone=au&start=on");
-    let reply = post(&client, "/spaces", &[SAME, ("cookie", &cookie)], &body);
+    let reply = post_form(&client, "/spaces", &[SAME, ("cookie", &cookie)], &body);
     // The space starts if this machine has a runtime.
     if reply.status != 303 {
         let page = reply.text();
@@ -466,7 +463,7 @@ fn a_stopped_space_is_on_its_owners_dashboard_and_has_no_notice_of_a_start() {
     let eve = log_in_with(&server, &client, "eve", &[7]);
     let example = server.client().get("/api/templates").json()["templates"][0]["template_id"].take();
     let form = format!("template={}&name=web&zone=au", example.as_str().unwrap());
-    let created = post(&client, "/spaces", &[SAME, ("cookie", &eve)], &form).expect(303);
+    let created = post_form(&client, "/spaces", &[SAME, ("cookie", &eve)], &form).expect(303);
     let path = created.header("location").unwrap().strip_suffix("?done=space-created").unwrap();
     assert!(get(&client, &eve, "/").text().contains("aria-label=\"Start web\""));
     assert!(!get(&client, &ann, "/").text().contains("data-space="), "a manager's dashboard lists only their spaces");
@@ -474,7 +471,7 @@ fn a_stopped_space_is_on_its_owners_dashboard_and_has_no_notice_of_a_start() {
         assert!(!get(&client, &eve, &format!("{path}?done={done}")).expect(200).text().contains("The space is"));
     }
     for (back, to) in [("dashboard", "/"), ("list", "/spaces"), ("//other", &format!("{path}?done=space-stopped"))] {
-        let reply = post(&client, &format!("{path}/stop?back={back}"), &[SAME, ("cookie", &eve)], "").expect(303);
+        let reply = post_form(&client, &format!("{path}/stop?back={back}"), &[SAME, ("cookie", &eve)], "").expect(303);
         assert_eq!(reply.header("location"), Some(to));
     }
     let [terminal, other] = [&format!("{path}/terminal"), path].map(|page| get(&client, &eve, page).expect(200));
@@ -500,7 +497,7 @@ fn conflicts_are_counted_and_listed_also_after_a_restart() {
     machine.request("POST", "/api/users", &[], Some(body.as_bytes())).expect(201);
     let listed = |server: &Server| {
         let client = server.client().with_token(None);
-        let login = post(&client, "/login", &[SAME], "email=ann&password=correct+horse").expect(303);
+        let login = post_form(&client, "/login", &[SAME], "email=ann&password=correct+horse").expect(303);
         let cookie = login.header("set-cookie").unwrap().split(';').next().unwrap().to_owned();
         support::wait_for("the conflict is listed", std::time::Duration::from_secs(60), || {
             let page = get(&client, &cookie, "/conflicts").expect(200).text();
@@ -541,7 +538,7 @@ fn the_page_resolves_each_conflict_of_a_removed_value_on_its_own() {
     let (machine, client) = (servers[0].client(), servers[0].client().with_token(None));
     let body = json!({"username": "ann", "password": "correct horse", "roles": ["0".repeat(32)]}).to_string();
     machine.request("POST", "/api/users", &[], Some(body.as_bytes())).expect(201);
-    let login = post(&client, "/login", &[SAME], "email=ann&password=correct+horse").expect(303);
+    let login = post_form(&client, "/login", &[SAME], "email=ann&password=correct+horse").expect(303);
     let cookie = login.header("set-cookie").unwrap().split(';').next().unwrap().to_owned();
     let page = "/documents/global/plans/trip";
     assert_eq!(get(&client, &cookie, page).expect(200).text().matches("Keep it removed").count(), 3);
@@ -550,7 +547,7 @@ fn the_page_resolves_each_conflict_of_a_removed_value_on_its_own() {
     {
         let etag = machine.get(path).header("etag").unwrap().trim_matches('"').to_owned();
         let form = format!("action=pick&etag={etag}&pointer={choice}");
-        post(&client, page, &[SAME, ("cookie", &cookie)], &form).expect(303);
+        post_form(&client, page, &[SAME, ("cookie", &cookie)], &form).expect(303);
         assert_eq!(machine.get(&format!("{path}?conflicts=true")).json()["conflicts"].as_array().unwrap().len(), left);
     }
     assert_eq!(machine.get(path).json(), json!({"car": {"n": 1}, "stops": [{"id": 2, "n": 1}]}));

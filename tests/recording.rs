@@ -121,7 +121,7 @@ fn replay_datagrams(server: &Server, recording: &Recording) -> usize {
     for some in recording.datagrams.chunks(AT_ONCE) {
         let before = dropped(&client, "datagram");
         for datagram in some {
-            socket.send_to(datagram, address(server)).unwrap();
+            socket.send_to(datagram, server.cluster_address()).unwrap();
         }
         wait_for("what was recorded is dropped and counted", SPREAD_TIMEOUT, || {
             (dropped(&client, "datagram") >= before + some.len() as u64).then_some(())
@@ -150,7 +150,7 @@ fn replay_streams(server: &Server, recording: &Recording) {
 
 /// Waits for a response between parts. Returns all bytes received.
 fn exchange(server: &Server, parts: &[&[u8]]) -> Vec<u8> {
-    let mut stream = TcpStream::connect(address(server)).unwrap();
+    let mut stream = TcpStream::connect(server.cluster_address()).unwrap();
     stream.set_read_timeout(Some(CLOSE_TIMEOUT)).unwrap();
     let mut answer = Vec::new();
     let (last, first) = parts.split_last().unwrap();
@@ -166,10 +166,6 @@ fn exchange(server: &Server, parts: &[&[u8]]) -> Vec<u8> {
         Err(error) => assert_eq!(error.kind(), ErrorKind::ConnectionReset, "the server closes it"),
     }
     answer
-}
-
-fn address(server: &Server) -> &str {
-    &server.setup.cluster.as_ref().unwrap().address
 }
 
 /// Sums the drop counters with this prefix.

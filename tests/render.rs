@@ -9,9 +9,9 @@ use std::process::{Child, Command};
 
 use serde_json::{Value, json};
 use support::cluster::wait_until_equal;
-use support::{Server, Setup, wait_for};
+use support::{Server, Setup, TOKEN, wait_for};
 
-use crate::mirror::{PATIENCE, TOKEN, alone, api_token, start};
+use crate::mirror::{PATIENCE, api_token, start};
 use crate::operate::shell::Shell;
 
 const MANUAL: &str = include_str!("../docs/render.md");
@@ -101,7 +101,7 @@ fn wait_for_end_of(shell: &Shell, name: &str) {
 
 #[test]
 fn the_file_is_replaced_only_if_it_differs_and_keeps_its_mode_owner_and_link() {
-    let server = Server::start(alone());
+    let server = Server::start(Setup::alone());
     let shell = with_template(&server, VALUE);
     let render = "knot render t --out link --exec 'cat link >> seen'";
     put(&server, "k", &json!({"v": "$(touch owned)"}));
@@ -134,7 +134,7 @@ fn the_file_is_replaced_only_if_it_differs_and_keeps_its_mode_owner_and_link() {
 
 #[test]
 fn a_failed_command_stays_owed_and_a_slow_one_is_stopped() {
-    let server = Server::start(alone());
+    let server = Server::start(Setup::alone());
     let shell = with_template(&server, "text");
     shell.expect("knot render t --out out --exec 'exit 7'", 1, "the command failed (exit status: 7)");
     let slow = "--exec 'trap \"\" TERM; sleep 600 & echo $! > pid; wait'";
@@ -156,7 +156,7 @@ fn a_failed_command_stays_owed_and_a_slow_one_is_stopped() {
 
 #[test]
 fn a_watch_retries_its_command_and_never_overlaps_it() {
-    let server = Server::start(alone());
+    let server = Server::start(Setup::alone());
     let shell = with_template(&server, VALUE);
     put(&server, "k", &json!({"v": "first"}));
     shell.run("mkfifo gate");
@@ -180,7 +180,7 @@ fn a_watch_retries_its_command_and_never_overlaps_it() {
 
 #[test]
 fn a_watch_follows_what_the_template_uses_and_keeps_the_last_good_file() {
-    let server = Server::start(alone());
+    let server = Server::start(Setup::alone());
     let shell = with_template(&server, "{{ doc('c', doc('c', 'choice').key).v }}");
     let watch = Background::start(&shell, "knot render t --out out --watch --exec 'cat out >> seen'");
     watch.wait_for_log("t:1:");
@@ -210,7 +210,7 @@ fn a_watch_follows_what_the_template_uses_and_keeps_the_last_good_file() {
 
 #[test]
 fn changes_that_never_pause_are_rendered() {
-    let server = Server::start(alone());
+    let server = Server::start(Setup::alone());
     let shell = with_template(&server, "{{ doc('c', 'k').v > 0 }}");
     put(&server, "k", &json!({"v": 0}));
     let _watch = Background::start(&shell, "knot render t --out out --watch --delay 500ms");
@@ -250,7 +250,7 @@ fn a_watch_outlasts_failovers_an_outage_and_an_empty_new_server() {
 
 #[test]
 fn a_watch_waits_for_its_server_refuses_damage_and_ends_without_access() {
-    let mut server = Server::start(alone());
+    let mut server = Server::start(Setup::alone());
     let shell = with_template(&server, "{{ docs('c') | length }}");
     let (token, revoke) = api_token(&server);
     for key in ["ann", "bob"] {

@@ -6,10 +6,10 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use serde_json::{Value, json};
+use support::accounts::PASSWORD;
 use support::releases::{self, Commit};
 use support::{START_TIMEOUT, Server, Setup, cluster, wait_for};
 
-const PASSWORD: &str = "correct horse battery";
 const TEMPLATE: &str = "name: php\njob: |\n  image: php:8.3\n";
 
 /// Commands that every release answers, each with a text of its output.

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
-use support::{Client, Server, Setup, wait_for};
+use support::accounts::standalone;
+use support::{Client, Server, wait_for};
 
 use crate::grants::User;
 
@@ -20,15 +21,6 @@ struct Printed {
     code: i32,
     out: String,
     err: String,
-}
-
-fn quick(mut setup: Setup) -> Setup {
-    setup.variables.push(("KNOT_ACCOUNTS_ARGON2_MEMORY_KIB", "8".to_owned()));
-    setup
-}
-
-fn start() -> Server {
-    Server::start(quick(Setup::new("n0", "au")))
 }
 
 fn user(server: &Server, name: &str) -> Client {
@@ -75,7 +67,7 @@ fn documents(server: &Server) -> Value {
 
 #[test]
 fn the_example_of_the_manual_prints_what_it_says() {
-    let server = start();
+    let server = standalone();
     let (admin, importer) = (server.client(), user(&server, "importer"));
     admin.put("/api/documents/users/ann", &json!({"email": "ann@example.org", "plan": "pro"})).expect(201);
     admin.put("/api/documents/users/bob", &json!({"plan": "free"})).expect(201);
@@ -96,7 +88,7 @@ fn the_example_of_the_manual_prints_what_it_says() {
 
 #[test]
 fn wrong_arguments_write_nothing_and_say_why() {
-    let server = start();
+    let server = standalone();
     let admin = server.client();
     admin.put(&path("a"), &json!({})).expect(201);
     for (arguments, code, words) in [
@@ -121,7 +113,7 @@ fn wrong_arguments_write_nothing_and_say_why() {
 
 #[test]
 fn a_revert_stays_within_its_prefix_zone_and_grants() {
-    let server = start();
+    let server = standalone();
     let (admin, url) = (server.client(), server.setup.url());
     let ann = User::new(&admin, "ann", &[], &["write c own", "read c shared"]).client;
     let zoned = "/api/zones/au/documents/c/own".to_owned();
@@ -145,7 +137,7 @@ fn a_revert_stays_within_its_prefix_zone_and_grants() {
 
 #[test]
 fn a_revert_finds_two_bad_writes_among_more_documents_than_one_page_holds() {
-    let server = start();
+    let server = standalone();
     let admin = server.client();
     let lines: String = (0..1_500).map(|at| json!({"key": format!("k{at}"), "value": {}}).to_string() + "\n").collect();
     let kind = [("content-type", "application/x-ndjson")];

@@ -25,11 +25,11 @@ use std::{fs, mem};
 use clap::Parser;
 use knot_server::config::parse_duration;
 use serde_json::json;
+use support::accounts::PASSWORD;
 use support::client::read_reply;
 use support::{Client, Reply, Server, Setup, cluster};
 
 const HOT: &str = "/api/documents/status/hot";
-const PASSWORD: &str = "correct horse battery";
 const IMPORT_BATCH: usize = 5_000;
 const WINDOWS_TO_BASELINE: u32 = 3;
 /// How long the killed server stays down.

@@ -7,19 +7,15 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use support::accounts::{PASSWORD, wait_for_login};
 use support::cluster::{self, SPREAD_TIMEOUT};
 use support::podman::{BUSYBOX, IMAGE, Podman};
 use support::{Client, Reply, Server, Setup, wait_for};
 
-const PASSWORD: &str = "correct horse battery";
 const USE_SPACES: u16 = 7;
 const TRANSFER_SPACES: u16 = 10;
 const SHARE_SPACES: u16 = 11;
 const CONTAINER_TIMEOUT: Duration = Duration::from_secs(90);
-
-fn post(client: &Client, path: &str, body: &Value) -> Reply {
-    client.request("POST", path, &[], Some(body.to_string().as_bytes()))
-}
 
 fn text(value: &Value) -> String {
     value.as_str().unwrap().to_owned()
@@ -39,18 +35,11 @@ fn servers(zones: &[(&str, &str)]) -> Vec<Server> {
 fn user(client: &Client, name: &str, facts: &Value) -> (String, Client) {
     let permissions = [USE_SPACES, TRANSFER_SPACES, SHARE_SPACES];
     let role = json!({"name": format!("of {name}"), "permissions": permissions});
-    let role = text(&post(client, "/api/roles", &role).expect(201).json()["role_id"]);
+    let role = text(&client.post("/api/roles", &role).expect(201).json()["role_id"]);
     let mut body = json!({"username": name, "password": PASSWORD, "roles": [role]});
     body.as_object_mut().unwrap().extend(facts.as_object().unwrap().clone());
-    let id = text(&post(client, "/api/users", &body).expect(201).json()["user_id"]);
-    (id, log_in(client, name))
-}
-
-/// Retries until the user has replicated.
-fn log_in(client: &Client, name: &str) -> Client {
-    let ask = || post(&client.with_token(None), "/api/auth", &json!({"email": name, "password": PASSWORD}));
-    let reply = wait_for("a login", SPREAD_TIMEOUT, || Some(ask()).filter(|reply| reply.status == 200));
-    client.with_token(reply.json()["token"].as_str())
+    let id = text(&client.post("/api/users", &body).expect(201).json()["user_id"]);
+    (id, wait_for_login(&client.with_token(None), name, SPREAD_TIMEOUT))
 }
 
 fn template(client: &Client, name: &str, more: &Value) -> String {
@@ -62,13 +51,13 @@ fn template(client: &Client, name: &str, more: &Value) -> String {
         "custom_fields": [{"name": "word", "description": "What to write"}],
     });
     body.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
-    text(&post(client, "/api/templates", &body).expect(201).json()["template_id"])
+    text(&client.post("/api/templates", &body).expect(201).json()["template_id"])
 }
 
 fn create_space(client: &Client, name: &str, template: &str, more: &Value) -> String {
     let mut body = json!({"name": name, "template_id": template});
     body.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
-    let made = || Some(post(client, "/api/spaces", &body)).filter(|reply| reply.status == 201);
+    let made = || Some(client.post("/api/spaces", &body)).filter(|reply| reply.status == 201);
     text(&wait_for("a space of a template that this server hears of", SPREAD_TIMEOUT, made).json()["space_id"])
 }
 
@@ -77,7 +66,7 @@ fn space(client: &Client, id: &str) -> Value {
 }
 
 fn act(client: &Client, id: &str, what: &str, body: &Value) -> Reply {
-    post(client, &format!("/api/spaces/{id}/{what}"), body)
+    client.post(&format!("/api/spaces/{id}/{what}"), body)
 }
 
 fn wait_for_state(client: &Client, id: &str, state: &str) -> Value {
@@ -133,11 +122,10 @@ fn only_start_fails_without_a_runtime() {
             "did you mean word?",
         ),
     ] {
-        post(&ann, "/api/spaces", &body).expect_error(status, said);
+        ann.post("/api/spaces", &body).expect_error(status, said);
     }
     create_space(&ann, "db", &small, &json!({}));
-    post(&ann, "/api/spaces", &json!({"name": "c", "template_id": small}))
-        .expect_error(409, "quota exceeded: 3 spaces");
+    ann.post("/api/spaces", &json!({"name": "c", "template_id": small})).expect_error(409, "quota exceeded: 3 spaces");
     // Unrelated users cannot see the space.
     bob.get(&format!("/api/spaces/{id}")).expect_error(404, "no such space");
     assert_eq!(bob.get("/api/spaces").expect(200).json()["count"], 0);
@@ -176,7 +164,7 @@ fn a_space_that_is_resident_is_a_stub_elsewhere() {
     let away = template(&gb, "away", &json!({"zones": ["!gb"]}));
     let id = create_space(&ann, "secret-name", &small, &json!({"resident": true, "note": "secret-note"}));
     assert_eq!(space(&ann, &id)["zone"], "gb");
-    let there = log_in(&us, "ann");
+    let there = wait_for_login(&us.with_token(None), "ann", SPREAD_TIMEOUT);
     let list = || there.get("/api/spaces").expect(200).json();
     let stub = wait_for("a stub", SPREAD_TIMEOUT, || list()["elsewhere"].get(0).cloned());
     let url = servers[0].setup.url();
@@ -185,10 +173,10 @@ fn a_space_that_is_resident_is_a_stub_elsewhere() {
     there.get(&format!("/api/spaces/{id}")).expect_error(421, "not in zone gb");
     act(&there, &id, "start", &json!({})).expect_error(421, "not in zone gb");
     let body = json!({"name": "b", "template_id": small, "zone": "gb", "resident": true});
-    post(&there, "/api/spaces", &body).expect_error(421, "not in zone gb");
+    there.post("/api/spaces", &body).expect_error(421, "not in zone gb");
     // A home zone does not override the template's zones.
     let body = json!({"name": "b", "template_id": away});
-    post(&ann, "/api/spaces", &body).expect_error(409, "template away is not allowed in zone gb");
+    ann.post("/api/spaces", &body).expect_error(409, "template away is not allowed in zone gb");
     // The name does not leak outside the zone.
     let log = || Some(us.get("/api/audit-logs?event=space.create").expect(200).json()).filter(|log| log["count"] == 1);
     wait_for("the entry in the log", SPREAD_TIMEOUT, log);

@@ -5,30 +5,11 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use support::accounts::{PASSWORD, create_administrator, log_in};
 use support::releases::{self, Commit};
 use support::{Client, Server, Setup, cluster};
 
-const PASSWORD: &str = "correct horse battery";
 const TIMEOUT: Duration = Duration::from_secs(60);
-
-fn quick(mut setup: Setup) -> Setup {
-    setup.extra += "\n[server.accounts]\nargon2_memory_kib = 64\n";
-    setup
-}
-
-fn post(client: &Client, path: &str, body: &Value) -> support::Reply {
-    client.request("POST", path, &[], Some(body.to_string().as_bytes()))
-}
-
-fn create_administrator(client: &Client, name: &str) {
-    post(client, "/api/users", &json!({"username": name, "password": PASSWORD, "roles": ["0".repeat(32)]})).expect(201);
-}
-
-fn log_in(server: &Server, name: &str) -> Client {
-    let nobody = server.client().with_token(None);
-    let login = post(&nobody, "/api/auth", &json!({"email": name, "password": PASSWORD})).expect(200).json();
-    nobody.with_token(login["token"].as_str())
-}
 
 /// The names of all roles, then of all templates.
 fn names(client: &Client) -> Vec<String> {
@@ -81,7 +62,7 @@ impl Cli {
 
 #[test]
 fn servers_that_each_get_a_first_account_share_one_role_and_template_which_stay_deleted() {
-    let mut servers = cluster::start(Setup::cluster(&["au", "gb"]).into_iter().map(quick).collect());
+    let mut servers = cluster::start(Setup::cluster(&["au", "gb"]).into_iter().map(Setup::with_cheap_hashes).collect());
     // The link tells that a server has met its cluster.
     for server in &servers {
         server.setup_code();
@@ -110,7 +91,7 @@ fn servers_that_each_get_a_first_account_share_one_role_and_template_which_stay_
 
 #[test]
 fn a_server_that_has_not_met_its_cluster_adds_nothing() {
-    let server = Server::start(quick(Setup::cluster(&["au", "gb", "us"]).remove(0)));
+    let server = Server::start(Setup::cluster(&["au", "gb", "us"]).remove(0).with_cheap_hashes());
     create_administrator(&server.client(), "ann");
     assert_eq!(names(&server.client()), ["Administrator"]);
 }
@@ -118,7 +99,8 @@ fn a_server_that_has_not_met_its_cluster_adds_nothing() {
 #[test]
 fn an_upgrade_adds_nothing() {
     releases::with_each(Commit::C4847fd2..Commit::C51b150e7, "an upgrade without starter records", |old| {
-        let mut server = Server::start(Setup { binary: Some(old.binary.clone()), ..quick(Setup::new("n1", "au")) });
+        let mut server =
+            Server::start(Setup { binary: Some(old.binary.clone()), ..Setup::new("n1", "au").with_cheap_hashes() });
         create_administrator(&server.client(), "ann");
         server.stop();
         server.configure(|setup| setup.binary = None);
@@ -130,7 +112,7 @@ fn an_upgrade_adds_nothing() {
 
 #[test]
 fn a_script_can_create_its_own_developer_role_unless_the_starter_is_in_use() {
-    let server = Server::start(quick(Setup::new("n1", "au")));
+    let server = Server::start(Setup::new("n1", "au").with_cheap_hashes());
     let cli = Cli::of(&server, &server.client());
     cli.run("user create ann --admin");
     cli.run("user create bob --role Developer");
@@ -144,12 +126,12 @@ fn a_script_can_create_its_own_developer_role_unless_the_starter_is_in_use() {
 
 #[test]
 fn developers_name_edit_and_show_their_spaces() {
-    let server = Server::start(quick(Setup::new("n1", "au")));
+    let server = Server::start(Setup::new("n1", "au").with_cheap_hashes());
     let machine = Cli::of(&server, &server.client());
     machine.run("user create ann --admin");
     let [bob, cyd] = ["bob", "cyd"].map(|name| {
         machine.run(&format!("user create {name} --role Developer"));
-        let cli = Cli::of(&server, &log_in(&server, name));
+        let cli = Cli::of(&server, &log_in(&server.client().with_token(None), name));
         cli.run("space create web --template alpine-example");
         cli
     });
@@ -160,7 +142,7 @@ fn developers_name_edit_and_show_their_spaces() {
     machine.fails("space show web", 2, "several spaces are named web");
 
     let fields = json!({"name": "php", "job": "image: php", "custom_fields": [{"name": "a"}, {"name": "b"}]});
-    post(&server.client(), "/api/templates", &fields).expect(201);
+    server.client().post("/api/templates", &fields).expect(201);
     bob.run("space create old --template php --field a=1 --field b=2 --description Shop");
     bob.run("space edit old --name new --field b=3 --note \u{1b}[2Jmine");
     bob.fails("space edit new", 2, "--name");

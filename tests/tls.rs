@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime};
 use serde_json::{Value, json};
 use support::authority::Authority;
 use support::cluster::{JOIN_TIMEOUT, SPREAD_TIMEOUT};
+use support::output::expect_refusal;
 use support::{START_TIMEOUT, Server, Setup, wait_for};
 
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(20);
@@ -25,13 +26,6 @@ fn json_output(output: &Output) -> Value {
     let message = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{:?}: {message}", output.status);
     serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{error}: {message}"))
-}
-
-#[track_caller]
-fn expect_refusal(output: &Output, code: i32, words: &str) {
-    let message = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(code), "{message}");
-    assert!(message.contains(words), "{words:?} is not in {message}");
 }
 
 fn start(setups: Vec<Setup>, cacert: Option<&Path>) -> Vec<Server> {

@@ -5,31 +5,19 @@ mod mixed;
 use std::process::{Command, Output};
 
 use serde_json::{Value, json};
+use support::accounts::{create_administrator, wait_for_login};
 use support::cluster::{self, SPREAD_TIMEOUT, wait_until_alive, wait_until_equal, wait_until_reads};
 use support::releases::{self, Commit, Release};
-use support::{Client, START_TIMEOUT, Server, Setup, wait_for};
+use support::{START_TIMEOUT, Server, Setup, wait_for};
 
 pub(crate) const MERGE: &str = "application/merge-patch+json";
 pub(crate) const INCREMENT: &str = "application/vnd.knot.increment+json";
-pub(crate) const PASSWORD: &str = "correct horse battery";
-
-fn create_user(server: &Server) {
-    let ann = json!({"username": "ann", "password": PASSWORD, "roles": ["0".repeat(32)]});
-    server.client().request("POST", "/api/users", &[], Some(ann.to_string().as_bytes())).expect(201);
-}
-
-fn log_in(server: &Server) -> Client {
-    let login = json!({"email": "ann", "password": PASSWORD}).to_string();
-    let session = wait_for("ann logs in", SPREAD_TIMEOUT, || {
-        let reply = server.client().request("POST", "/api/auth", &[], Some(login.as_bytes()));
-        (reply.status == 200).then(|| reply.json())
-    });
-    server.client().with_token(session["token"].as_str())
-}
 
 pub(crate) fn create_leaf_token(server: &Server) -> String {
     let wanted = json!({"name": "leaf", "scopes": ["leaf"]}).to_string();
-    let reply = log_in(server).request("POST", "/api/tokens", &[], Some(wanted.as_bytes())).expect(201);
+    let reply = wait_for_login(&server.client(), "ann", SPREAD_TIMEOUT)
+        .request("POST", "/api/tokens", &[], Some(wanted.as_bytes()))
+        .expect(201);
     reply.json()["token"].as_str().unwrap().to_owned()
 }
 
@@ -55,7 +43,7 @@ pub(crate) fn assert_nothing_is_quarantined(server: &Server) {
 
 /// Writes as a user, so that new servers record an editor.
 fn write(server: &Server, by: &str) {
-    let client = log_in(server);
+    let client = wait_for_login(&server.client(), "ann", SPREAD_TIMEOUT);
     let path = |key: &str| format!("/api/documents/things/{by}-{key}");
     client
         .put(&path("map"), &json!({"name": by, "tags": ["a", "b"], "nested": {"list": [{"n": 1}, 2.5, null]}}))
@@ -91,7 +79,7 @@ fn upgrade_one_after_another(old: &Release) {
     let mut setups = Setup::cluster(&["au", "au", "gb"]);
     setups.iter_mut().for_each(|setup| setup.binary = Some(old.binary.clone()));
     let mut servers = cluster::start(setups);
-    create_user(&servers[0]);
+    create_administrator(&servers[0].client(), "ann");
     write(&servers[0], "before");
     for index in 0..servers.len() {
         assert!(servers[index].stop().success());
@@ -118,7 +106,7 @@ fn old_data_survives_upgrade_and_downgrade() {
 fn releases_of_format_4_take_turns_on_one_folder() {
     releases::with_each(Commit::C51b150e7.., "an upgrade and a rollback without a conversion", |old| {
         let mut server = Server::start(Setup { binary: Some(old.binary.clone()), ..Setup::new("one", "au") });
-        create_user(&server);
+        create_administrator(&server.client(), "ann");
         let turns = [("old", None), ("new", Some(old.binary.clone())), ("back", None)];
         for (done, (by, next)) in turns.iter().enumerate() {
             write(&server, by);
@@ -135,7 +123,7 @@ fn upgrade_and_downgrade(old: &Release) {
     let mut setup = Setup::new("one", "au");
     setup.binary = Some(old.binary.clone());
     let mut server = Server::start(setup);
-    create_user(&server);
+    create_administrator(&server.client(), "ann");
     write(&server, "old");
     server.kill();
     server.setup.binary = None;

@@ -5,14 +5,14 @@ use support::{Client, Reply, START_TIMEOUT, Server, Setup, cluster, wait_for};
 
 use super::numbered;
 
-fn post(client: &Client, path: &str, body: &str) -> Reply {
+fn post_text(client: &Client, path: &str, body: &str) -> Reply {
     client.request("POST", &format!("/api/{path}"), &[], Some(body.as_bytes()))
 }
 
 /// Returns the answers and the summary.
 #[track_caller]
 fn write(client: &Client, query: &str, body: &str) -> (Vec<Value>, Value) {
-    let text = post(client, &format!("documents/things?{query}"), body).expect(200).text();
+    let text = post_text(client, &format!("documents/things?{query}"), body).expect(200).text();
     let mut answers: Vec<Value> = text.lines().map(|line| line.parse().unwrap()).collect();
     let summary = answers.pop().unwrap();
     (answers, summary)
@@ -42,10 +42,10 @@ fn each_line_is_answered_as_the_dry_run_predicts() {
     let etag = stored.etag().replace('"', "");
     assert_eq!(answers[1], json!({"line": 2, "index": 1, "key": "e", "status": 200, "etag": etag}));
     assert!(summary["done"] == false && stored.json()["n"] == 2, "{summary}");
-    post(&client, "documents/things", "name\nAnn").expect_error(400, "?key=");
-    post(&client, "documents/knot.users", "id\na").expect(403);
-    post(&client, "zones/uk/documents/things", "id\na").expect(421);
-    post(&client.with_token(None), "documents/things", "id\na").expect(401);
+    post_text(&client, "documents/things", "name\nAnn").expect_error(400, "?key=");
+    post_text(&client, "documents/knot.users", "id\na").expect(403);
+    post_text(&client, "zones/uk/documents/things", "id\na").expect(421);
+    post_text(&client.with_token(None), "documents/things", "id\na").expect(401);
 }
 
 #[test]
@@ -79,7 +79,7 @@ fn an_open_upload_is_answered_until_its_session_ends() {
     let server = Server::start(Setup { extra, ..Setup::new("one", "au") });
     let (machine, password) = (server.client(), "correct horse battery");
     let account = json!({"code": server.setup_code(), "username": "ann", "password": password});
-    let ann = machine.with_token(post(&machine, "auth/setup", &account.to_string()).json()["token"].as_str());
+    let ann = machine.with_token(post_text(&machine, "auth/setup", &account.to_string()).json()["token"].as_str());
     let mut stream = ann.connect().unwrap();
     write!(stream, "{}\r\n", ann.head("POST", "/api/documents/things", &[("content-length", "1000000")])).unwrap();
     let mut lines = BufReader::new(stream.try_clone().unwrap()).lines().map(Result::unwrap);
@@ -88,7 +88,7 @@ fn an_open_upload_is_answered_until_its_session_ends() {
         lines.find(|line| line.starts_with('{')).unwrap().parse::<Value>().unwrap()
     };
     assert_eq!(exchange()["status"], 201);
-    post(&ann, "auth/logout", "");
+    post_text(&ann, "auth/logout", "");
     let summary = wait_for("the upload ends", START_TIMEOUT, || Some(exchange()).filter(|line| line["done"] == false));
     assert_eq!(summary["error"], "authentication required");
     assert!(machine.get("/api/audit-logs?event=document.bulk").text().contains("created 1,"));

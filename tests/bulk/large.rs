@@ -5,6 +5,7 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use support::output::assert_has;
 use support::{Server, Setup, cluster, wait_for};
 
 use super::knot;
@@ -33,11 +34,6 @@ fn import(server: &Server, value: &Value, flags: &str, exit: i32) -> String {
 fn assert_holds(server: &Server, value: &Value) {
     // `assert_eq` would print megabytes.
     assert!(server.client().get(BIG).expect(200).json() == *value, "the document has another value");
-}
-
-#[track_caller]
-fn assert_has(text: &str, words: &str) {
-    assert!(text.contains(words), "{words:?} is not in {text}");
 }
 
 #[test]
@@ -184,7 +180,7 @@ fn a_complete_document_is_not_taken_for_an_interrupted_one() {
 fn a_creation_that_another_user_repeats_on_another_server_reads_as_one() {
     let mut servers = cluster::start(Setup::cluster(&["au"; 2]));
     let (admin, password) = (servers[1].client(), "correct horse battery");
-    let post = |route: &str, body: Value| admin.request("POST", route, &[], Some(body.to_string().as_bytes())).json();
+    let post = |route: &str, body: Value| admin.post(route, &body).json();
     let role = post("/api/roles", json!({"name": "editor", "permissions": [1001, 1002]}))["role_id"].take();
     post("/api/users", json!({"username": "ann", "email": "ann@example.org", "password": password, "roles": [role]}));
     let session = post("/api/auth", json!({"email": "ann", "password": password}))["token"].take();

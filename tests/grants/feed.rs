@@ -6,8 +6,9 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 use support::Events;
+use support::accounts::standalone;
 
-use super::{SECRET, USE_TOKENS, User, fill, grants, start};
+use super::{SECRET, USE_TOKENS, User, fill, grants};
 
 /// What a reader has built from the feed.
 #[derive(Default)]
@@ -38,7 +39,7 @@ impl Mirror {
 
 #[test]
 fn an_open_feed_is_reset_when_its_documents_change() {
-    let server = start();
+    let server = standalone();
     let admin = server.client();
     let ann = User::new(&admin, "ann", &[USE_TOKENS], &["read todos a:"]);
     fill(&admin, &["todos/a:1", "todos/b:1", &format!("todos/{SECRET}"), &format!("{SECRET}/a:1")]);
@@ -78,7 +79,7 @@ fn an_open_feed_is_reset_when_its_documents_change() {
 
 #[test]
 fn a_position_holds_only_under_the_grants_that_it_was_taken_with() {
-    let server = start();
+    let server = standalone();
     let admin = server.client();
     let ann = User::new(&admin, "ann", &[], &[]);
     fill(&admin, &["todos/a:1", "todos/b:1"]);
@@ -100,7 +101,7 @@ fn a_position_holds_only_under_the_grants_that_it_was_taken_with() {
 
 #[test]
 fn a_template_cannot_take_forbidden_documents_for_missing_ones() {
-    let server = start();
+    let server = standalone();
     let ann = User::new(&server.client(), "ann", &[], &["read rules allow-"]);
     ann.client.get("/api/changes?collection=rules&prefix=deny-").expect(403);
     let template = server.config().with_file_name("rules.j2");

@@ -2,16 +2,17 @@
 
 use knot_domain::leaves::wire::{Bucket, Pulled, Request, Response};
 use serde_json::json;
+use support::accounts::{log_in, standalone};
 use support::releases::{self, Commit};
-use support::{Server, Setup};
+use support::{Server, Setup, wait_until};
 
-use super::{SECRET, USE_TOKENS, User, fill, grants, keys, log_in, quick, start};
-use crate::leaves::fixture::{Cluster, ManualLeaf, id, merge, path, wait_for_code, wait_for_status, wait_until};
+use super::{SECRET, USE_TOKENS, User, fill, grants, keys};
+use crate::leaves::fixture::{Cluster, ManualLeaf, id, merge, path, wait_for_code, wait_for_status};
 
 fn leaf_setup(cluster: &Cluster, token: &str) -> Setup {
     let origin = cluster.addresses[0];
     let extra = format!("\n[server.origin]\nserver = 'http://{origin}'\ntoken = '{token}'\ncollections = ['*']\n");
-    quick(Setup { extra, ..Setup::new("laptop", "leaf") })
+    Setup { extra, ..Setup::new("laptop", "leaf") }.with_cheap_hashes()
 }
 
 fn wait_for_keys(leaf: &Server, expected: &[&str]) {
@@ -90,7 +91,7 @@ fn a_returning_server_does_not_act_on_its_old_grants() {
 
 #[tokio::test]
 async fn a_leaf_that_knows_no_grants_gets_nothing_whatever_it_asks() {
-    let server = start();
+    let server = standalone();
     let admin = server.client();
     let ann = User::new(&admin, "ann", &[USE_TOKENS, 1001], &[]);
     fill(&admin, &["todos/a:1", "todos/b:1"]);

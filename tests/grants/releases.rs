@@ -5,20 +5,20 @@ use support::cluster::{self, SPREAD_TIMEOUT};
 use support::releases::{self, Commit};
 use support::{Setup, wait_for};
 
-use super::{USE_TOKENS, User, fill, grants, post, quick};
+use super::{USE_TOKENS, User, fill, grants};
 use crate::leaves::fixture::path;
 
 #[test]
 fn an_earlier_release_denies_and_cannot_widen() {
     releases::with_each(..Commit::C51b150e7, "grants beside a release without them", |release| {
-        let mut setups: Vec<Setup> = Setup::cluster(&["au", "au"]).into_iter().map(quick).collect();
+        let mut setups: Vec<Setup> = Setup::cluster(&["au", "au"]).into_iter().map(Setup::with_cheap_hashes).collect();
         setups[1].binary = Some(release.binary.clone());
         let servers = cluster::start(setups);
         let (new, old) = (servers[0].client(), servers[1].client());
         let ann = User::new(&new, "ann", &[], &["write todos a:"]);
         let root = User::new(&new, "root", &[0, 1001, 1002, USE_TOKENS], &[]);
         let (token, token_path) = root.token(&[], &["read todos a:"]);
-        let later = post(&root.client, "/api/tokens", &json!({"name": "restricted later"})).json();
+        let later = root.client.post("/api/tokens", &json!({"name": "restricted later"})).json();
         let later_path = format!("/api/tokens/{}", later["token_id"].as_str().unwrap());
         root.client.put(&later_path, &json!({"grants": grants(&["read todos a:"])})).expect(200);
         let later = new.with_token(later["token"].as_str());
@@ -56,7 +56,7 @@ fn an_earlier_release_denies_and_cannot_widen() {
 #[test]
 fn each_release_with_grants_enforces_those_of_the_other() {
     releases::with_each(Commit::C51b150e7.., "grants beside an earlier release", |release| {
-        let mut setups: Vec<Setup> = Setup::cluster(&["au", "au"]).into_iter().map(quick).collect();
+        let mut setups: Vec<Setup> = Setup::cluster(&["au", "au"]).into_iter().map(Setup::with_cheap_hashes).collect();
         setups[1].binary = Some(release.binary.clone());
         let servers = cluster::start(setups);
         fill(&servers[0].client(), &["todos/a:1", "todos/a:2", "todos/b:1"]);

@@ -21,8 +21,8 @@ fn a_joiner_is_ready_only_once_it_serves_the_documents_and_users_of_its_peers() 
     let lines: String = (0..3_000).map(|id| format!("{{\"id\": \"{id}\"}}\n")).collect();
     let headers = [("content-type", "application/x-ndjson")];
     servers[0].client().request("POST", "/api/documents/many?key=id", &headers, Some(lines.as_bytes())).expect(200);
-    create_administrator(&servers[0]);
-    let session = log_in(&servers[0]);
+    create_administrator(&servers[0].client(), "ann");
+    let session = log_in(&servers[0].client(), "ann");
     wait_until_equal(&servers, TIMEOUT);
     joiner.restart();
     let ann = joiner.client().with_token(session.token());

@@ -6,9 +6,10 @@ use std::process::{Command, Stdio};
 
 use serde_json::json;
 use support::podman::BUSYBOX;
+use support::wait_until;
 use tokio_tungstenite::tungstenite::Message;
 
-use super::fixture::{ABROAD, HOST, Space, World, eventually, noise, spawn, template};
+use super::fixture::{ABROAD, HOST, Space, World, noise, spawn, template};
 use super::ports;
 
 pub(super) fn logs_are_read_and_followed(World { ann, .. }: &mut World) {
@@ -95,7 +96,7 @@ pub(super) fn a_shell_has_a_terminal_that_follows_the_window(World { ann, .. }: 
     // Ctrl-P recalls that line, and would be held back if it began Podman's sequence for detaching.
     let typed = terminal.text().matches("$(stty size)").count();
     terminal.stdin().write_all(b"\x10").unwrap();
-    eventually("the recalled line", || terminal.text().matches("$(stty size)").count() > typed);
+    wait_until("the recalled line", || terminal.text().matches("$(stty size)").count() > typed);
     let watch =
         b"\x15until [ \"$(stty size)\" = '41 132' ]; do sleep 0.1; done; sh -c 'echo re''sized; exec sleep 999'\r";
     terminal.stdin().write_all(watch).unwrap();
@@ -105,7 +106,7 @@ pub(super) fn a_shell_has_a_terminal_that_follows_the_window(World { ann, .. }: 
     // Ctrl-C goes to the program in the space, and the shell prompts again.
     let prompts = terminal.text().matches("# ").count();
     terminal.stdin().write_all(b"\x03").unwrap();
-    eventually("a prompt", || terminal.text().matches("# ").count() > prompts);
+    wait_until("a prompt", || terminal.text().matches("# ").count() > prompts);
     terminal.stdin().write_all(b"exit 3\r").unwrap();
     terminal.wait_for("code=3");
     terminal.expect(0);
@@ -157,9 +158,9 @@ pub(super) fn an_image_needs_no_shell(World { ann, podman, servers, .. }: &mut W
         let (_forward, address) = ports::forward(ann, "bare", 7);
         ports::echo(&mut ports::connect(address), b"no program helps");
         let sleeper = ann.knot(&["exec", "bare", "--", "/busybox-only", "sleep", "999"]);
-        eventually("the command runs", || bare.processes(podman).contains("sleep 999"));
+        wait_until("the command runs", || bare.processes(podman).contains("sleep 999"));
         drop(sleeper);
-        eventually("the command ends", || !bare.processes(podman).contains("sleep 999"));
+        wait_until("the command ends", || !bare.processes(podman).contains("sleep 999"));
     }
 }
 

@@ -4,10 +4,10 @@ use std::fs;
 use std::io::{ErrorKind, Read as _, Write as _};
 
 use serde_json::json;
-use support::Server;
 use support::podman::Podman;
+use support::{Server, wait_until};
 
-use super::fixture::{A_WHILE, ENTRY, HOST, Person, Space, World, eventually};
+use super::fixture::{A_WHILE, ENTRY, HOST, Person, Space, World};
 use super::ports;
 
 /// Each `sleep 80N` is found in another way. None of them ends on `SIGHUP`.
@@ -25,18 +25,18 @@ pub(super) fn disconnect(by: &Person, space: &Space, podman: &Podman) {
     cut.stdin().write_all(b"a part").unwrap();
     cut.wait_for("a part");
     drop(cut);
-    eventually("the reader has ended", || count("# reader") == 0);
+    wait_until("the reader has ended", || count("# reader") == 0);
     by.sh(&space.name, "test ! -e /tmp/complete");
     let family = by.knot(&["exec", &space.name, "--", "sh", "-c", FAMILY]);
-    eventually("all have started", || {
+    wait_until("all have started", || {
         let processes = space.processes(podman);
         (801..=804).all(|number| processes.lines().any(|line| line.starts_with(&format!("sleep {number}"))))
     });
     drop(family);
-    eventually("all have ended", || count("sleep 80") == 0);
+    wait_until("all have ended", || count("sleep 80") == 0);
     assert_eq!((count("sleep 700"), count("sleep 701")), (1, 1), "other streams keep their processes");
     drop(other);
-    eventually("the other has ended", || count("sleep 701") == 0);
+    wait_until("the other has ended", || count("sleep 701") == 0);
 }
 
 pub(super) fn a_disconnect_ends_what_the_stream_started(World { ann, web, podman, servers, .. }: &mut World) {
@@ -44,9 +44,9 @@ pub(super) fn a_disconnect_ends_what_the_stream_started(World { ann, web, podman
     // A shell puts its jobs into groups of their own.
     let mut shell = ann.knot(&["exec", "web", "--tty", "--", "sh", "-i"]);
     shell.stdin().write_all(b"(trap '' HUP; exec sleep $((800 + 5))) &\n").unwrap();
-    eventually("the job runs", || web.processes(podman).contains("sleep 805"));
+    wait_until("the job runs", || web.processes(podman).contains("sleep 805"));
     drop(shell);
-    eventually("the job ends", || !web.processes(podman).contains("sleep 805"));
+    wait_until("the job ends", || !web.processes(podman).contains("sleep 805"));
 
     let descriptors = |server: &Server| fs::read_dir(format!("/proc/{}/fd", server.pid())).unwrap().count();
     let (processes, before) = (web.processes(podman).lines().count(), servers.iter().map(descriptors).sum::<usize>());
@@ -54,7 +54,7 @@ pub(super) fn a_disconnect_ends_what_the_stream_started(World { ann, web, podman
         let (mut socket, _) = ann.open(web, &json!({"type": "exec", "command": ["true"]}));
         assert_eq!(socket.event(), json!({"type": "exit", "code": 0}));
     }
-    eventually("nothing is left", || {
+    wait_until("nothing is left", || {
         // Other activity opens a few files too.
         web.processes(podman).lines().count() <= processes
             && servers.iter().map(descriptors).sum::<usize>() < before + 8
@@ -65,7 +65,7 @@ pub(super) fn a_stalled_reader_blocks_the_writer(World { ann, web, podman, .. }:
     let flood = "while head -c 1048576 /dev/zero; do echo >> /tmp/megabytes; done # flood";
     let (mut socket, _) = ann.open(web, &json!({"type": "exec", "command": ["sh", "-c", flood]}));
     let mut last = 0;
-    eventually("the writer blocks", || {
+    wait_until("the writer blocks", || {
         std::thread::sleep(A_WHILE);
         socket.send(&json!({"type": "eof"}));
         let now: usize = ann.sh("web", "cat /tmp/megabytes | wc -l").trim().parse().unwrap();
@@ -74,7 +74,7 @@ pub(super) fn a_stalled_reader_blocks_the_writer(World { ann, web, podman, .. }:
         std::mem::replace(&mut last, now) == now && now > 0
     });
     drop(socket);
-    eventually("the writer ends", || !web.processes(podman).contains("# flood"));
+    wait_until("the writer ends", || !web.processes(podman).contains("# flood"));
 }
 
 pub(super) fn a_command_ends_after_a_restart_of_the_runtime(World { ann, web, podman, .. }: &mut World) {
@@ -82,8 +82,8 @@ pub(super) fn a_command_ends_after_a_restart_of_the_runtime(World { ann, web, po
     podman.stop_service();
     assert_ne!(sleeper.finish().code, Some(0));
     podman.start_service();
-    eventually("the command ends", || !web.processes(podman).contains("sleep 996"));
-    eventually("the runtime is found", || ann.knot(&["exec", "web", "--", "true"]).finish().code == Some(0));
+    wait_until("the command ends", || !web.processes(podman).contains("sleep 996"));
+    wait_until("the runtime is found", || ann.knot(&["exec", "web", "--", "true"]).finish().code == Some(0));
 }
 
 pub(super) fn streams_end_with_the_hosting_server(World { ann, web, podman, servers, .. }: &mut World) {
@@ -98,16 +98,16 @@ pub(super) fn streams_end_with_the_hosting_server(World { ann, web, podman, serv
     sleeper.expect_error(3, "the connection to the space's server was lost");
     ann.knot(&["logs", "web"]).expect_error(3, "the space's server");
     assert!(web.processes(podman).contains("sleep 995"));
-    eventually("a command ends with its input", || !web.processes(podman).contains("# parent"));
+    wait_until("a command ends with its input", || !web.processes(podman).contains("# parent"));
     assert!(web.processes(podman).contains("sleep 993"));
     servers[HOST].restart();
-    eventually("the abandoned command ends", || !web.processes(podman).contains("sleep 995"));
-    eventually("the abandoned child ends", || !web.processes(podman).contains("sleep 993"));
+    wait_until("the abandoned command ends", || !web.processes(podman).contains("sleep 995"));
+    wait_until("the abandoned child ends", || !web.processes(podman).contains("sleep 993"));
     assert!(web.processes(podman).contains("sleep 700"), "what a finished command has left running stays");
 
-    eventually("the servers are connected", || ann.knot(&["logs", "web"]).finish().code == Some(0));
+    wait_until("the servers are connected", || ann.knot(&["logs", "web"]).finish().code == Some(0));
     let sleeper = ann.sleeper("web", "994");
     assert!(servers[ENTRY].stop().success());
     sleeper.expect_error(3, "the server is shutting down");
-    eventually("the command ends", || !web.processes(podman).contains("sleep 994"));
+    wait_until("the command ends", || !web.processes(podman).contains("sleep 994"));
 }

@@ -5,7 +5,7 @@ use std::os::unix::fs::{PermissionsExt as _, symlink};
 
 use serde_json::json;
 
-use super::fixture::{Space, World, noise, post, spawn, template};
+use super::fixture::{Space, World, noise, spawn, template};
 
 pub(super) fn files_are_copied_both_ways(World { ann, web, .. }: &mut World) {
     let (home, data, long) = (ann.home.clone(), noise(3 << 20), "ü".repeat(100));
@@ -25,7 +25,7 @@ pub(super) fn files_are_copied_both_ways(World { ann, web, .. }: &mut World) {
     ann.sh("web", "ln -s /home /linked");
 
     let sleeper = ann.sleeper("web", "998");
-    post(&ann.client, &web.path("/stop"), &json!({})).expect(200);
+    ann.client.post(&web.path("/stop"), &json!({})).expect(200);
     web.wait_until(ann, "stopped");
     sleeper.expect_error(6, "the space was stopped");
     ann.knot(&["exec", "web", "--", "true"]).expect_error(6, "the space is not running");
@@ -78,7 +78,7 @@ pub(super) fn a_read_only_mount_stays_unchanged(World { ann, servers, job, .. }:
     let space = Space::create(ann, "sharing", &template_id, &json!({}));
     space.start(ann, Some("n1"));
     ann.knot(&["cp", "tool", "sharing:/shared"]).expect_error(1, "read-only");
-    post(&ann.client, &space.path("/stop"), &json!({})).expect(200);
+    ann.client.post(&space.path("/stop"), &json!({})).expect(200);
     space.wait_until(ann, "stopped");
     ann.knot(&["cp", "tool", "sharing:/shared/tool"]).expect_error(1, "read-only");
     assert_eq!(fs::read_dir(shared).unwrap().count(), 0);

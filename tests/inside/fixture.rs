@@ -11,12 +11,13 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use support::accounts::{PASSWORD, wait_for_login};
 use support::podman::{BUSYBOX, Podman};
-use support::{Client, Reply, Server, Setup, cluster, wait_for};
+use support::{Client, Reply, Server, Setup, cluster, wait_for, wait_until};
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use tokio_tungstenite::tungstenite::{self, HandshakeError, Message, WebSocket};
 
-use crate::leaves::fixture::{PASSWORD, TIMEOUT, create};
+use crate::leaves::fixture::{TIMEOUT, create};
 
 pub(super) const ENTRY: usize = 0;
 pub(super) const HOST: usize = 1;
@@ -26,15 +27,6 @@ pub(super) const ABROAD: usize = 2;
 const PERMISSIONS: [u16; 4] = [7, 10, 11, 1003];
 /// Writes two lines to the log, and echoes on port 7 of loopback.
 const MAIN: &str = "echo one; echo two >&2; trap 'exit 0' TERM; nc -ll -p 7 -e /bin/cat & wait";
-
-#[track_caller]
-pub(super) fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
-    wait_for(what, TIMEOUT, || condition().then_some(()));
-}
-
-pub(super) fn post(client: &Client, path: &str, body: &Value) -> Reply {
-    client.request("POST", path, &[], Some(body.to_string().as_bytes()))
-}
 
 /// The servers are dropped before Podman.
 pub(super) struct World {
@@ -85,9 +77,7 @@ fn person(server: &Server, name: &str, role: &str, home: &Path) -> Person {
 
 /// Returns the session.
 pub(super) fn log_in(server: &Server, name: &str) -> String {
-    let ask = || post(&server.client().with_token(None), "/api/auth", &json!({"email": name, "password": PASSWORD}));
-    let reply = wait_for("a login", TIMEOUT, || Some(ask()).filter(|reply| reply.status == 200));
-    reply.json()["token"].as_str().unwrap().to_owned()
+    wait_for_login(&server.client().with_token(None), name, TIMEOUT).token().unwrap().to_owned()
 }
 
 /// An image with busybox, and with these programs of this machine and their libraries. Returns the template's job.
@@ -146,12 +136,12 @@ impl Space {
     /// Retries until the server is known to have a runtime.
     pub(super) fn start(&self, by: &Person, node: Option<&str>) {
         let body = node.map_or_else(|| json!({}), |node| json!({"node": node}));
-        eventually("a start", || post(&by.client, &self.path("/start"), &body).status == 200);
+        wait_until("a start", || by.client.post(&self.path("/start"), &body).status == 200);
         self.wait_until(by, "running");
     }
 
     pub(super) fn wait_until(&self, by: &Person, state: &str) {
-        eventually(state, || {
+        wait_until(state, || {
             let space = by.client.get(&self.path("")).json();
             assert_ne!(space["state"], "failed", "{space}");
             space["state"] == state
@@ -190,7 +180,7 @@ impl Person {
     pub(super) fn at(&self, server: &Server, space: &Space) -> Self {
         let moved = Self::new(server, self.token().to_owned(), &self.home);
         let running = |reply: Reply| reply.status == 421 || reply.json()["state"] == "running";
-        eventually("the space has replicated", || running(moved.client.get(&space.path(""))));
+        wait_until("the space has replicated", || running(moved.client.get(&space.path(""))));
         moved
     }
 
@@ -306,7 +296,7 @@ impl Running {
 
     #[track_caller]
     pub(super) fn wait_for(&self, text: &str) {
-        eventually(text, || {
+        wait_until(text, || {
             let has_ended = self.readers.iter().all(JoinHandle::is_finished);
             let is_there = self.text().contains(text);
             assert!(is_there || !has_ended, "no {text:?} in {:?}", self.text());

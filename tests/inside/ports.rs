@@ -5,9 +5,9 @@ use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 
 use serde_json::json;
-use support::skip;
+use support::{skip, wait_until};
 
-use super::fixture::{ABROAD, Person, Running, Space, World, eventually, noise, spawn, template};
+use super::fixture::{ABROAD, Person, Running, Space, World, noise, spawn, template};
 use crate::leaves::fixture::TIMEOUT;
 
 /// Forwards a free port to an echo service, once that listens.
@@ -15,7 +15,7 @@ pub(super) fn forward(by: &Person, space: &str, port: u16) -> (Running, SocketAd
     let running = by.knot(&["forward", space, &format!("0:{port}")]);
     running.wait_for(&format!(" to port {port} of {space}\n"));
     let address = running.text().split(' ').nth(1).unwrap().parse().unwrap();
-    eventually("the service listens", || {
+    wait_until("the service listens", || {
         let mut connection = connect(address);
         connection.write_all(b"?").is_ok() && connection.read_exact(&mut [0]).is_ok()
     });
@@ -82,7 +82,7 @@ pub(super) fn ssh_and_rsync_use_the_stored_key(World { ann, has_ssh, .. }: &mut 
     fs::write(ann.home.join("config"), config + "    BatchMode yes\n    IdentitiesOnly yes\n").unwrap();
     let ssh = |key: &str, host: &str| spawn(ann.command("ssh").args(["-F", "config", "-i", key, host, "echo $USER"]));
     // The key reaches the hosting server a moment after the write.
-    let log_in = |key: &str| eventually("a login", || ssh(key, "web.knot").finish().stdout == b"root\n");
+    let log_in = |key: &str| wait_until("a login", || ssh(key, "web.knot").finish().stdout == b"root\n");
     store_key("first");
     log_in("first");
 
@@ -113,7 +113,7 @@ pub(super) fn the_streams_of_a_user_are_limited(World { ann, servers, web, .. }:
     let (people, open) = ([ann.clone(), ann.at(&servers[ABROAD], web)], json!({"type": "logs", "follow": true}));
     let mut sockets = Vec::new();
     // The streams of earlier parts may still be closing.
-    eventually("64 streams", || {
+    wait_until("64 streams", || {
         let (socket, event) = people[sockets.len() % 2].open(web, &open);
         sockets.extend((event["type"] == "ready").then_some(socket));
         // Any message keeps a stream open on a slow machine.
@@ -126,7 +126,7 @@ pub(super) fn the_streams_of_a_user_are_limited(World { ann, servers, web, .. }:
     assert_eq!(admin.open(web, &open).1["type"], "ready");
     drop(sockets);
     let mut again = Vec::new();
-    eventually("room for more", || {
+    wait_until("room for more", || {
         again.extend(Some(ann.open(web, &open)).filter(|(_, event)| event["type"] == "ready"));
         again.len() == 8
     });

@@ -1,8 +1,9 @@
 //! Who gets in, and for how long.
 
 use serde_json::json;
+use support::wait_until;
 
-use super::fixture::{ABROAD, ENTRY, HOST, Person, Space, World, eventually, post};
+use super::fixture::{ABROAD, ENTRY, HOST, Person, Space, World};
 
 pub(super) fn origins_and_scopes_are_checked(World { ann, web, servers, podman, .. }: &mut World) {
     let (cookie, bearer) = (format!("__Host-knot={}", ann.token()), format!("Bearer {}", ann.token()));
@@ -17,7 +18,7 @@ pub(super) fn origins_and_scopes_are_checked(World { ann, web, servers, podman, 
         assert_eq!(ann.upgrade(web, headers).err(), refusal, "{headers:?}");
     }
     let with_token = |scopes: &[&str]| {
-        let token = post(&ann.client, "/api/tokens", &json!({"name": "t", "scopes": scopes})).expect(201).json();
+        let token = ann.client.post("/api/tokens", &json!({"name": "t", "scopes": scopes})).expect(201).json();
         let person = Person::new(&servers[ENTRY], token["token"].as_str().unwrap().to_owned(), &ann.home);
         (person, format!("/api/tokens/{}", token["token_id"].as_str().unwrap()))
     };
@@ -31,11 +32,11 @@ pub(super) fn origins_and_scopes_are_checked(World { ann, web, servers, podman, 
     let (sleeper, at_host) = (full.sleeper("web", "997"), full.at(&servers[HOST], web));
     servers[ENTRY].signal("STOP");
     at_host.client.delete(&token).expect(200);
-    eventually("the command ends", || !web.processes(podman).contains("sleep 997"));
+    wait_until("the command ends", || !web.processes(podman).contains("sleep 997"));
     servers[ENTRY].signal("CONT");
     assert_ne!(sleeper.finish().code, Some(0));
     support::cluster::wait_until_alive(&*servers);
-    eventually("the servers are connected", || ann.knot(&["logs", "web"]).finish().code == Some(0));
+    wait_until("the servers are connected", || ann.knot(&["logs", "web"]).finish().code == Some(0));
 }
 
 pub(super) fn guests_enter_only_while_the_owner_admits_them(world: &mut World) {
@@ -43,7 +44,7 @@ pub(super) fn guests_enter_only_while_the_owner_admits_them(world: &mut World) {
     let World { ann, web, servers, podman, .. } = world;
     let (access, bearer) = (web.path("/access"), format!("Bearer {}", bob.token()));
     assert_eq!(bob.upgrade(web, &[("authorization", &bearer)]).err(), Some(404));
-    post(&ann.client, &web.path("/share"), &json!({"user_id": "bob"})).expect(200);
+    ann.client.post(&web.path("/share"), &json!({"user_id": "bob"})).expect(200);
     for command in [&["logs", "web"][..], &["shell", "web"], &["forward", "web", "0:7"], &["cp", "web:/etc", "etc"]] {
         bob.knot(command).expect_error(4, "shared this space with you, but not its inside");
     }
@@ -58,16 +59,16 @@ pub(super) fn guests_enter_only_while_the_owner_admits_them(world: &mut World) {
     sleeper.expect_error(4, "not its inside");
     admit();
     let owner = ann.sleeper("web", "996");
-    post(&ann.client, &web.path("/transfer"), &json!({"user_id": "bob"})).expect(200);
+    ann.client.post(&web.path("/transfer"), &json!({"user_id": "bob"})).expect(200);
     owner.expect_error(4, "you may no longer enter it");
     assert_eq!(bob.client.get(&access).json(), json!({"guests_may_enter": false, "may_enter": true}));
     let sleeper = bob.sleeper("web", "996");
     let second = Person::new(&servers[ENTRY], super::fixture::log_in(&servers[ENTRY], "bob"), &bob.home);
-    post(&bob.client, "/api/auth/logout", &json!({})).expect(200);
+    bob.client.post("/api/auth/logout", &json!({})).expect(200);
     sleeper.expect_error(4, "no longer valid");
-    eventually("the commands end", || !web.processes(podman).contains("sleep 996"));
+    wait_until("the commands end", || !web.processes(podman).contains("sleep 996"));
     // The choice does not return with the space.
-    post(&second.client, &web.path("/transfer"), &json!({"user_id": "ann"})).expect(200);
+    second.client.post(&web.path("/transfer"), &json!({"user_id": "ann"})).expect(200);
     assert_eq!(ann.client.get(&access).json()["guests_may_enter"], false);
 
     let log = servers[ENTRY].client().get("/api/audit-logs?max-items=1000").expect(200).text();

@@ -1,12 +1,10 @@
 //! A leaf loses nothing when it, its user or its cluster was away.
 
 use serde_json::json;
-use support::Server;
+use support::{Server, wait_until};
 use tempfile::TempDir;
 
-use super::fixture::{
-    Cluster, User, increment, knot, merge, path, wait_for_code, wait_for_status, wait_for_value, wait_until,
-};
+use super::fixture::{Cluster, User, increment, knot, merge, path, wait_for_code, wait_for_status, wait_for_value};
 use super::{is_on_disk, refused};
 
 fn back_up(server: &mut Server) -> TempDir {

@@ -15,11 +15,11 @@ use knot_node::net::OsNetwork;
 use knot_node::tls::Trust;
 use knot_node::websocket::Dialer;
 use serde_json::{Value, json};
+use support::accounts::PASSWORD;
 use support::between::Between;
-use support::{Client, Reply, Server, Setup, cluster, free_port, wait_for};
+use support::{Client, Reply, Server, Setup, cluster, free_port, wait_until};
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
-pub(crate) const PASSWORD: &str = "correct horse battery";
 
 /// A cluster with a proxy in front of each server, so that a test can cut or inspect connections.
 pub(crate) struct Cluster {
@@ -111,7 +111,7 @@ impl Cluster {
 }
 
 pub(crate) fn create(client: &Client, route: &str, field: &str, body: &Value) -> String {
-    let reply = client.request("POST", &format!("/api/{route}"), &[], Some(body.to_string().as_bytes()));
+    let reply = client.post(&format!("/api/{route}"), body);
     reply.json()[field].as_str().unwrap_or_else(|| panic!("{}", reply.text())).to_owned()
 }
 
@@ -137,11 +137,6 @@ pub(crate) fn knot(server: &Server, arguments: &str, exit: i32) -> String {
     let output = command.output().unwrap();
     assert_eq!(output.status.code(), Some(exit), "{output:?}");
     String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
-}
-
-/// Copies the files of a stopped server, replacing the folder `to`.
-pub(crate) fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
-    wait_for(what, TIMEOUT, || condition().then_some(()));
 }
 
 pub(crate) fn wait_for_status(leaf: &Server, field: &str, value: impl Into<Value>) {

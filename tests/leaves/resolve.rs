@@ -1,11 +1,11 @@
 //! Applying and dismissing a leaf's refused changes.
 
 use serde_json::{Value, json};
-use support::{Reply, Server};
+use support::accounts::PASSWORD;
+use support::{Reply, Server, wait_until};
 
 use super::fixture::{
-    Cluster, PASSWORD, User, create, increment, knot, merge, path, wait_for_code, wait_for_status, wait_for_value,
-    wait_until,
+    Cluster, User, create, increment, knot, merge, path, wait_for_code, wait_for_status, wait_for_value,
 };
 use super::refused;
 
@@ -18,12 +18,12 @@ fn refuse(cluster: &mut Cluster, (user, leaf): (&User, &Server), count: u64, edi
     edit();
     cluster.permit(user, READ);
     cluster.connect(0);
-    post(leaf, "/api/leaf/retry").expect(200);
+    post_empty(leaf, "/api/leaf/retry").expect(200);
     wait_for_status(leaf, "refused", count);
     wait_for_status(leaf, "synced", true);
 }
 
-fn post(leaf: &Server, path: &str) -> Reply {
+fn post_empty(leaf: &Server, path: &str) -> Reply {
     leaf.client().request("POST", path, &[], Some(b""))
 }
 
@@ -102,7 +102,7 @@ fn a_damaged_document_is_listed_as_far_as_it_is_intact() {
     wait_for_code(&leaf, "notes/a", 503);
     wait_until("the log is rebuilt", || leaf.client().get("/api/cluster/damaged").json()["data"][0]["state"] == "lost");
     cluster.connect(0);
-    post(&leaf, "/api/leaf/retry").expect(200);
+    post_empty(&leaf, "/api/leaf/retry").expect(200);
     wait_for_status(&leaf, "refused", 1);
     assert_eq!(refused(&leaf), json!({"a": {"intact": 1}}));
     assert!(knot(&leaf, "leaf refused", 0).contains("damaged"));
@@ -180,11 +180,11 @@ fn a_change_that_cannot_be_applied_stays_listed() {
     let session = create(&leaf.client(), "auth", "token", &json!({"email": "ann", "password": PASSWORD}));
     leaf.client().with_token(Some(&session)).request("POST", &apply(&leaf), &[], Some(b"")).expect(403);
     for number in ["0", "99", "x"] {
-        post(&leaf, &format!("/api/leaf/refused/{number}/apply")).expect(404);
+        post_empty(&leaf, &format!("/api/leaf/refused/{number}/apply")).expect(404);
     }
 
     // The admin token may write on the leaf, but the cluster refuses again.
-    assert_eq!(post(&leaf, "/api/leaf/refused/apply").json(), json!({"resolved": 2, "skipped": 0, "errors": []}));
+    assert_eq!(post_empty(&leaf, "/api/leaf/refused/apply").json(), json!({"resolved": 2, "skipped": 0, "errors": []}));
     wait_for_status(&leaf, "refused", 2);
     wait_for_status(&leaf, "synced", true);
     assert_eq!(refused(&leaf), listed);
@@ -193,7 +193,7 @@ fn a_change_that_cannot_be_applied_stays_listed() {
     leaf.configure(|setup| setup.extra = setup.extra.replace("'notes', ", ""));
     leaf.restart();
     knot(&leaf, "leaf disconnect", 0);
-    post(&leaf, &apply(&leaf)).expect_error(409, "does not sync");
+    post_empty(&leaf, &apply(&leaf)).expect_error(409, "does not sync");
     let output = knot(&leaf, "leaf refused apply --all", 1);
     assert!(output.contains("has not fetched") && output.contains("2 skipped and still listed"), "{output}");
     knot(&leaf, "leaf refused dismiss --all", 2);
@@ -226,7 +226,7 @@ fn refused_changes_are_applied_and_dismissed_from_the_page() {
     refuse(&mut cluster, (&ann, &leaf), 3, || write(&["a", "b", "c"]));
     cluster.permit(&ann, READ_AND_EDIT);
     let user = leaf.client().with_token(Some(&session));
-    super::fixture::wait_until("ann may edit", || user.put(&path("private/probe"), &json!({})).status == 201);
+    wait_until("ann may edit", || user.put(&path("private/probe"), &json!({})).status == 201);
     press(&format!("/leaf/{}/apply", number(&leaf, "a")), "Edit applied.");
     press("/leaf/apply", "All edits applied.");
     for key in ["a", "b", "c"] {

@@ -4,13 +4,11 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
 use knot_client::Client;
-use support::Server;
+use support::{Server, TOKEN};
 use tokio::io::{AsyncReadExt, copy};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-
-use super::TOKEN;
 
 pub(super) struct Balancer {
     address: SocketAddr,

@@ -2,9 +2,9 @@
 
 use knot_client::{Collection, Error, Field, KeyedDocument, Mirror, Query};
 use serde_json::json;
-use support::Server;
+use support::{Server, Setup};
 
-use super::{PATIENCE, alone, client, run};
+use super::{PATIENCE, client, run};
 
 async fn next_todos(todos: &Collection, owner: &str) -> Result<Vec<KeyedDocument>, Error> {
     let open = Query::new().matching(Field::new("owner").eq(owner)).matching(!Field::new("done").eq(true));
@@ -27,7 +27,7 @@ fn the_examples_of_queries_and_mirrors_run() {
         let example = text.split("```").nth(1).unwrap().strip_prefix("rust").unwrap();
         assert!(include_str!("documented.rs").contains(example), "{example}");
     }
-    let server = Server::start(alone());
+    let server = Server::start(Setup::alone());
     let documents = client(&[&server]).collection("c");
     run(async {
         documents.put("1", &json!({"owner": "ann", "title": "Pay", "due": 1})).await.unwrap();

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use knot_client::{ErrorKind, Query};
 use serde_json::json;
-use support::Server;
+use support::{Server, Setup};
 
-use super::{alone, client, keys, run, until};
+use super::{client, keys, run, until};
 
 #[test]
 fn a_document_written_with_a_ttl_leaves_the_mirror() {
-    let server = Server::start(alone());
+    let server = Server::start(Setup::alone());
     let (documents, empty) = (client(&[&server]).collection("c"), json!({}));
     run(async {
         for key in ["a", "b", "c"] {

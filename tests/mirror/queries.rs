@@ -3,10 +3,10 @@
 use knot_api::changes::FeedEvent;
 use knot_client::{Collection, Condition, Error, ErrorKind, Field, Query};
 use serde_json::{Value, json};
-use support::Server;
+use support::{Server, Setup};
 use tokio::time::timeout;
 
-use super::{PATIENCE, alone, client, run};
+use super::{PATIENCE, client, run};
 
 async fn keys(documents: &Collection, condition: Condition) -> String {
     let found = documents.find::<Value>(&Query::new().matching(condition)).all().await.unwrap();
@@ -15,7 +15,7 @@ async fn keys(documents: &Collection, condition: Condition) -> String {
 
 #[test]
 fn no_name_or_value_changes_the_meaning_of_a_condition() {
-    let server = Server::start(alone());
+    let server = Server::start(Setup::alone());
     let documents = client(&[&server]).collection("c");
     let texts =
         ["", "1", "true", "null", "in", "not", "a,b", "a.eq.b", "(a)]", "\"", "\\", "*", "\\*", "&x=%é\n", "-a"];
@@ -44,7 +44,7 @@ fn no_name_or_value_changes_the_meaning_of_a_condition() {
 
 #[test]
 fn queries_select_sort_count_and_follow() {
-    let server = Server::start(alone());
+    let server = Server::start(Setup::alone());
     let client = client(&[&server]);
     let (documents, n) = (client.collection("c"), || Field::new("in.n"));
     run(async {
@@ -83,7 +83,7 @@ fn queries_select_sort_count_and_follow() {
 
 #[test]
 fn many_keys_are_read_beyond_the_length_of_one_url() {
-    let server = Server::start(alone());
+    let server = Server::start(Setup::alone());
     let documents = client(&[&server]).collection("c");
     let key = |number: usize| format!("{number:04}{}", if number < 20 { "é".repeat(250) } else { String::new() });
     run(async {
@@ -98,7 +98,7 @@ fn many_keys_are_read_beyond_the_length_of_one_url() {
 
 #[test]
 fn a_damaged_document_is_an_error_and_not_a_gap() {
-    let mut server = Server::start(alone());
+    let mut server = Server::start(Setup::alone());
     let documents = client(&[&server]).collection("c");
     for key in ["ann", "bob"] {
         server.client().put(&format!("/api/documents/c/{key}"), &json!({"text": format!("this is {key}")})).expect(201);

@@ -12,7 +12,7 @@ use support::releases::{self, Commit};
 use support::{Server, Setup, wait_for};
 
 use super::firewalls::Lab;
-use super::{address, expect, netcheck, settings, wait_for_status};
+use super::{expect, netcheck, settings, wait_for_status};
 
 const LARGE: &str = "/api/documents/large/one";
 /// The documented limit.
@@ -82,7 +82,7 @@ fn a_stall_with_a_live_member_is_reported_until_it_ends() {
     let Some((lab, setups)) = Lab::new(&["au", "gb"]) else { return };
     let servers = cluster::start(setups);
     let body = json!({"code": servers[0].setup_code(), "username": "ann", "password": "correct horse battery"});
-    let login = super::post(&servers[0].client().with_token(None), "/api/auth/setup", &body).expect(200);
+    let login = servers[0].client().with_token(None).post("/api/auth/setup", &body).expect(200);
     let cookie = login.header("set-cookie").unwrap().split(';').next().unwrap();
     let cluster_info = || {
         let headers = [("cookie", cookie), ("accept", "text/html")];
@@ -263,7 +263,7 @@ fn a_replaced_member_is_not_a_duplicate_address() {
     cluster::wait_for_status(&servers[0], "n1", "failed", JOIN_TIMEOUT);
     let successor = Server::start(successor);
     cluster::wait_for_status(&servers[0], "n2", "alive", JOIN_TIMEOUT);
-    assert_eq!(address(&successor), address(&servers[1]));
+    assert_eq!(successor.cluster_address(), servers[1].cluster_address());
     let report = expect(&servers[0], &[], Verdict::Unreachable, &[(Cause::HostDown, "n1")]);
     assert!(report.problems[0].summary.contains("n2 now has its address"), "{report}");
 }

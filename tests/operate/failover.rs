@@ -13,7 +13,7 @@ use super::shell::Shell;
 fn one_login_works_on_all_servers_and_survives_failures() {
     let mut servers = cluster::start(Setup::cluster(&["au", "au", "gb"]));
     let ann = json!({"username": "ann", "password": "correct horse battery", "roles": ["0".repeat(32)]});
-    servers[0].client().request("POST", "/api/users", &[], Some(ann.to_string().as_bytes())).expect(201);
+    servers[0].client().post("/api/users", &ann).expect(201);
     let urls: Vec<String> = servers.iter().map(|server| server.setup.url()).collect();
     let (shell, knot) = (Shell::new(), format!("KNOT_SERVER='{}' knot", urls.join(", ")));
     shell.run(&format!("echo correct horse battery | knot login ann --server {}", urls[0]));

@@ -3,9 +3,9 @@
 use std::fs;
 
 use serde_json::{Value, json};
-use support::Server;
+use support::{Server, Setup};
 
-use super::{Shell, alone, blocks, put};
+use super::{Shell, blocks, put};
 
 fn render(shell: &Shell, template: impl AsRef<[u8]>, code: i32, words: &str) -> String {
     fs::write(shell.path("t"), template).unwrap();
@@ -14,7 +14,7 @@ fn render(shell: &Shell, template: impl AsRef<[u8]>, code: i32, words: &str) -> 
 
 #[test]
 fn the_first_example_and_its_error_are_as_documented() {
-    let server = Server::start(alone());
+    let server = Server::start(Setup::alone());
     let shell = Shell::on(&server);
     let printed = shell.run(blocks("sh")[0]);
     assert!(printed.ends_with(&format!("\n{}", blocks("text")[0])) && !printed.contains("10.0.0.9"), "{printed}");
@@ -24,7 +24,7 @@ fn the_first_example_and_its_error_are_as_documented() {
 
 #[test]
 fn templates_select_documents_and_keep_values_text() {
-    let server = Server::start(alone());
+    let server = Server::start(Setup::alone());
     let shell = Shell::on(&server);
     let odd = json!({"name": "a,b.eq.\"; } \\", "n": 2, "big": u64::MAX, "more": [null, 1.5, true, "<\n\u{2028}😀"]});
     put(&server, "odd", &odd);
@@ -66,7 +66,7 @@ fn templates_select_documents_and_keep_values_text() {
 
 #[test]
 fn errors_name_their_line_and_work_is_bounded() {
-    let server = Server::start(alone());
+    let server = Server::start(Setup::alone());
     let shell = Shell::on(&server);
     put(&server, "k", &json!({"v": 1}));
     let nested = "{% for a in range(9999) %}{% for b in range(9999) %}";
@@ -100,7 +100,7 @@ fn errors_name_their_line_and_work_is_bounded() {
 
 #[test]
 fn templates_from_windows_render() {
-    let server = Server::start(alone());
+    let server = Server::start(Setup::alone());
     let shell = Shell::on(&server);
     let text = "\u{feff}{% for n in [1] %}\r\n  {% if n %}\r\né{{ n }}\r\n  {% endif %}\r\n{% endfor %}\r\n";
     let wide: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();

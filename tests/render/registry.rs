@@ -7,9 +7,9 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use serde_json::json;
 use support::cluster::wait_until_equal;
-use support::{Client, Server, free_port, wait_for};
+use support::{Client, Server, Setup, TOKEN, free_port, wait_for};
 
-use super::{Background, PATIENCE, Shell, TOKEN, alone, blocks, put, read, start};
+use super::{Background, PATIENCE, Shell, blocks, put, read, start};
 
 const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/registry");
 const DOCUMENTED_PORTS: [u16; 3] = [8080, 9001, 9002];
@@ -98,7 +98,7 @@ fn nginx_follows_the_registry_while_a_server_is_killed() {
 
 #[test]
 fn nginx_reads_a_quoted_value_as_that_text() {
-    let servers = [Server::start(alone())];
+    let servers = [Server::start(Setup::alone())];
     let Some(registry) = Registry::prepare(&servers) else { return };
     let text = r#"a"; } server { \n \" # ' é \"#;
     put(&servers[0], "k", &json!({"v": text}));

@@ -6,10 +6,11 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 
 use serde_json::{Value, json};
+use support::accounts::standalone;
 use support::cluster::{self, SPREAD_TIMEOUT};
 use support::{Client, Setup};
 
-use super::{MERGE, column, documents, now, path, quick, revert, run, start, user};
+use super::{MERGE, column, documents, now, path, revert, run, user};
 
 fn add(client: &Client, key: &str, by: i64) {
     client.patch(&path(key), "application/vnd.knot.increment+json", &json!({"pointer": "/n", "by": by})).expect(200);
@@ -17,7 +18,7 @@ fn add(client: &Client, key: &str, by: i64) {
 
 #[test]
 fn what_another_user_has_built_on_stays_and_is_named() {
-    let server = start();
+    let server = standalone();
     let (ann, bob) = (user(&server, "ann"), user(&server, "bob"));
     for key in ["counter", "own", "repaired", "replaced", "recreated"] {
         bob.put(&path(key), &json!({"n": 10, "list": ["x", "y"], "text": "old"})).expect(201);
@@ -59,7 +60,7 @@ fn what_another_user_has_built_on_stays_and_is_named() {
 
 #[test]
 fn any_value_returns_exactly_and_its_text_stays_text() {
-    let server = start();
+    let server = standalone();
     let admin = server.client();
     let values = [
         json!({"a/b~\u{1b}[2J": null, "n": 1.0, "o": {}, "big": u64::MAX, "l": [null, {"x": null}]}),
@@ -82,7 +83,7 @@ fn any_value_returns_exactly_and_its_text_stays_text() {
 
 #[test]
 fn deadlines_stay_and_expired_documents_return_only_on_request() {
-    let server = start();
+    let server = standalone();
     let (admin, ann) = (server.client(), user(&server, "ann"));
     admin.put(&path("lease?ttl=1h"), &json!({"n": 0})).expect(201);
     admin.put(&path("short"), &json!({"n": 0})).expect(201);
@@ -103,7 +104,7 @@ fn deadlines_stay_and_expired_documents_return_only_on_request() {
 
 #[test]
 fn concurrent_changes_stay_and_the_revert_reaches_every_server() {
-    let mut servers = cluster::start(Setup::cluster(&["au", "au"]).into_iter().map(quick).collect());
+    let mut servers = cluster::start(Setup::cluster(&["au", "au"]).into_iter().map(Setup::with_cheap_hashes).collect());
     let (ann, bob) = (user(&servers[0], "ann"), user(&servers[0], "bob"));
     let [ann_there, bob_there] = [&ann, &bob].map(|user| servers[1].client().with_token(user.token()));
     // Winners are arbitrary, so several documents take each part.
@@ -166,7 +167,7 @@ fn relay(to: SocketAddr, before: impl FnMut(&str) + Send + 'static) -> String {
 
 #[test]
 fn a_write_during_the_revert_stays_and_is_named() {
-    let server = start();
+    let server = standalone();
     let admin = server.client();
     for key in ["changed", "deleted", "unread", "quiet"] {
         admin.put(&path(key), &json!({"by": "old"})).expect(201);

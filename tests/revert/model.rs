@@ -6,10 +6,11 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
+use support::accounts::standalone;
 use support::releases::{self, Commit};
 use support::{Client, Server, Setup};
 
-use super::{documents, now, path, quick, revert, user};
+use super::{documents, now, path, revert, user};
 
 const KEYS: usize = 24;
 const FIELDS: [&str; 4] = ["/a", "/b", "/inner/a", "/inner/b"];
@@ -117,13 +118,13 @@ fn check_laws(server: &Server, seed: u64) {
 
 #[test]
 fn reverts_agree_with_the_oracle() {
-    check_laws(&super::start(), 1);
+    check_laws(&standalone(), 1);
 }
 
 #[test]
 fn reverts_work_on_the_previous_release() {
     releases::with_each(Commit::C51b150e7.., "reverts", |release| {
-        let setup = Setup { binary: Some(release.binary.clone()), ..quick(Setup::new("n0", "au")) };
+        let setup = Setup { binary: Some(release.binary.clone()), ..Setup::new("n0", "au").with_cheap_hashes() };
         check_laws(&Server::start(setup), 3);
     });
 }

@@ -1,9 +1,10 @@
 //! The button that restores a version on the document page.
 
 use serde_json::json;
+use support::accounts::standalone;
 use support::{Client, Reply};
 
-use super::{path, start, user};
+use super::{path, user};
 use crate::grants::User;
 
 const PAGE: &str = "/documents/global/c/a";
@@ -27,7 +28,7 @@ fn press(client: &Client, site: &str, body: &str) -> Reply {
 
 #[test]
 fn the_page_restores_a_version_as_it_would_save_it() {
-    let server = start();
+    let server = standalone();
     let (admin, ann) = (server.client(), user(&server, "ann"));
     let reader = User::new(&admin, "reader", &[], &["read c"]).client;
     let value = || admin.get(&path("a")).json();

@@ -3,13 +3,12 @@
 use std::path::Path;
 
 use serde_json::{Value, json};
+use support::accounts::PASSWORD;
 use support::cluster::SPREAD_TIMEOUT;
 use support::podman::{BUSYBOX, IMAGE, Podman};
 use support::{Client, Server, skip, wait_for};
 
-use super::{
-    CONTAINER_TIMEOUT, PASSWORD, act, create_space, post, servers, space, template, text, user, wait_for_state,
-};
+use super::{CONTAINER_TIMEOUT, act, create_space, servers, space, template, text, user, wait_for_state};
 
 /// Where Podman looks for an init program.
 const INIT: &str = "/usr/libexec/podman/catatonit";
@@ -153,7 +152,7 @@ fn a_space_outlives_its_name_and_its_template(world: &World) -> String {
     wait_for("the deletion", SPREAD_TIMEOUT, || (world.servers[0].client().get(&path).status == 404).then_some(()));
     world.ann.put(&format!("/api/spaces/{id}"), &json!({"name": "site"})).expect(200);
     runs_with("web\nsite");
-    post(&world.ann, "/api/spaces", &json!({"name": "new", "template_id": template})).expect_error(404, "template");
+    world.ann.post("/api/spaces", &json!({"name": "new", "template_id": template})).expect_error(404, "template");
     id
 }
 
@@ -264,7 +263,7 @@ fn spaces_of_one_template_get_their_own_ports() {
 fn a_template_admits_a_group_by_id_and_hides_its_password() {
     let server = &servers(&[("au", "none")])[0];
     let admin = server.client();
-    let group = text(&post(&admin, "/api/groups", &json!({"name": "team"})).expect(201).json()["group_id"]);
+    let group = text(&admin.post("/api/groups", &json!({"name": "team"})).expect(201).json()["group_id"]);
     let (_, ann) = user(&admin, "ann", &json!({"groups": [group]}));
     let (_, bob) = user(&admin, "bob", &json!({}));
     let job = "image: php\nauth: {username: deploy, password: s3cret}\n";

@@ -79,6 +79,10 @@ impl Client {
         self.request("PUT", path, &[], Some(body.to_string().as_bytes()))
     }
 
+    pub fn post(&self, path: &str, body: &Value) -> Reply {
+        self.request("POST", path, &[], Some(body.to_string().as_bytes()))
+    }
+
     pub fn patch(&self, path: &str, kind: &str, body: &Value) -> Reply {
         self.request("PATCH", path, &[("content-type", kind)], Some(body.to_string().as_bytes()))
     }

@@ -36,7 +36,7 @@ pub fn wait_until_alive<'a>(servers: impl IntoIterator<Item = &'a Server>) {
 
 /// Waits until `server` would know `other` after a kill. A server stores its members up to a second after it meets them.
 pub fn wait_until_remembered(server: &Server, other: &Server) {
-    let address = &other.setup.cluster.as_ref().unwrap().address;
+    let address = other.cluster_address();
     let what = format!("{} has stored {address}", server.setup.name);
     wait_for(&what, JOIN_TIMEOUT, || super::is_on_disk(&server.data_dir(), address).then_some(()));
 }
@@ -61,6 +61,10 @@ pub fn members(client: &Client) -> Option<Vec<Value>> {
 
 pub fn member(client: &Client, name: &str) -> Option<Value> {
     members(client)?.into_iter().find(|member| member["name"] == name)
+}
+
+pub fn status(server: &Server) -> Value {
+    server.client().get("/api/cluster/status").expect(200).json()
 }
 
 pub fn scopes(client: &Client) -> Option<BTreeMap<String, Value>> {

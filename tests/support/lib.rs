@@ -3,6 +3,7 @@
 #![allow(missing_debug_implementations, reason = "nobody prints a server")]
 #![allow(clippy::unwrap_used, reason = "tests panic on failure")]
 
+pub mod accounts;
 pub mod authority;
 pub mod between;
 pub mod client;
@@ -11,6 +12,7 @@ pub mod intruder;
 pub mod load;
 #[cfg(target_os = "linux")]
 pub mod netns;
+pub mod output;
 #[cfg(target_os = "linux")]
 pub mod podman;
 pub mod proxy;
@@ -33,6 +35,9 @@ pub use self::skip::skip;
 pub const START_TIMEOUT: Duration = Duration::from_secs(30);
 pub const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 pub const KEY: &str = "0123456789abcdefghijklmnopqrstuv";
+/// The admin token of [`Setup::cluster`] and [`Setup::alone`].
+pub const TOKEN: &str = "a-token-that-all-of-them-share";
+const CONDITION_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(20);
 
 /// All files below `dir`, in order.
@@ -77,6 +82,11 @@ pub fn wait_for<T>(what: &str, timeout: Duration, mut condition: impl FnMut() ->
         assert!(Instant::now() < deadline, "{what}: not within {timeout:?}");
         std::thread::sleep(POLL);
     }
+}
+
+/// Like [`wait_for`], for a condition whose duration the test does not check.
+pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+    wait_for(what, CONDITION_TIMEOUT, || condition().then_some(()));
 }
 
 pub fn knot() -> PathBuf {
@@ -170,12 +180,17 @@ impl Setup {
         }
     }
 
+    /// A standalone server with the admin token [`TOKEN`].
+    pub fn alone() -> Self {
+        Self { token: Some(TOKEN.to_owned()), ..Self::new("n1", "au") }
+    }
+
     /// Servers `n0`, `n1`, ... with a shared key, token and seed list.
     pub fn cluster(zones: &[&str]) -> Vec<Self> {
         let addresses: Vec<String> = zones.iter().map(|_| format!("127.0.0.1:{}", free_port())).collect();
         let setup = |(index, zone): (usize, &&str)| {
             let mut setup = Self::new(&format!("n{index}"), zone);
-            setup.token = Some("a-token-that-all-of-them-share".to_owned());
+            setup.token = Some(TOKEN.to_owned());
             setup.cluster = Some(Cluster {
                 keys: vec![KEY.to_owned()],
                 address: addresses[index].clone(),
@@ -186,6 +201,12 @@ impl Setup {
             setup
         };
         zones.iter().enumerate().map(setup).collect()
+    }
+
+    /// Hashes passwords at the lowest cost, so that logins are fast.
+    pub fn with_cheap_hashes(mut self) -> Self {
+        self.variables.push(("KNOT_ACCOUNTS_ARGON2_MEMORY_KIB", "8".to_owned()));
+        self
     }
 
     pub fn url(&self) -> String {
@@ -358,6 +379,11 @@ impl Server {
 
     pub fn address(&self) -> SocketAddr {
         (self.setup.host, self.setup.port).into()
+    }
+
+    /// The address that peers dial. Panics for a standalone server.
+    pub fn cluster_address(&self) -> &str {
+        &self.setup.cluster.as_ref().unwrap().address
     }
 
     pub fn data_dir(&self) -> PathBuf {

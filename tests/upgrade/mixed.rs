@@ -4,12 +4,11 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use serde_json::{Value, json};
+use support::accounts::create_administrator;
 use support::releases::{self, Commit};
 use support::{START_TIMEOUT, Server, Setup, cluster, wait_for};
 
-use super::{
-    INCREMENT, MERGE, assert_nothing_is_quarantined, create_leaf_token, create_user, leaf_setup, wait_until_synced,
-};
+use super::{INCREMENT, MERGE, assert_nothing_is_quarantined, create_leaf_token, leaf_setup, wait_until_synced};
 
 const PATCH: &str = "application/json-patch+json";
 
@@ -118,7 +117,7 @@ impl Pair {
     /// `None` is today's binary.
     fn server_and_leaf(server: Option<PathBuf>, leaf: Option<PathBuf>) -> Self {
         let server = Server::start(Setup { binary: server, ..Setup::new("origin", "au") });
-        create_user(&server);
+        create_administrator(&server.client(), "ann");
         let setup = leaf_setup(&server.setup, &create_leaf_token(&server), &["mixed"]);
         let leaf = Server::start(Setup { binary: leaf, ..setup });
         wait_until_synced(&leaf);

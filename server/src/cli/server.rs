@@ -6,9 +6,9 @@ use clap::Args;
 use knot_node::quiet;
 
 use super::error::CliError;
-use crate::config::{Config, LogFormat, SETTINGS};
+use crate::config::{LogFormat, SETTINGS, Settings};
 use crate::logging;
-use crate::start::start_all;
+use crate::start::start_server;
 
 /// The arguments of `knot server`.
 #[derive(Args, Clone, Debug)]
@@ -27,7 +27,7 @@ pub(super) struct DowngradeArgs {
     /// The configuration [env: KNOT_CONFIG] [default: knot.toml in ., ~, ~/.config/knot or /etc/knot]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// The data format to write: 2 for release 4524b05, 3 for release 4847fd2
+    /// The data format to write: 2 for commit 4524b05, 3 for commit 4847fd2
     #[arg(long, value_name = "NUMBER", default_value_t = 2, value_parser = clap::value_parser!(u32).range(2..=3))]
     format: u32,
     /// Print JSON
@@ -39,7 +39,9 @@ pub(super) const DOWNGRADE_EXAMPLES: &str = "EXAMPLES:
   knot downgrade --format 3
   knot downgrade --config /etc/knot/knot.toml
 
-Stop the server first. Format 2 is possible until the server first drops history.";
+Stop the server first. Format 2 is possible until the server first drops history.
+Two releases have the version 0.1.0, so --format names their commits.
+Release 0.1.1 reads the current format, and needs no downgrade.";
 
 pub(super) fn after_help() -> String {
     let mut text = String::from(
@@ -67,32 +69,32 @@ SETTINGS of knot.toml, the variable that overrides each, and its default:
 /// Loads the configuration and runs the server.
 pub fn main(args: &ServerArgs) -> Result<(), CliError> {
     quiet::install();
-    let (mut loaded, api) = Config::load_all(args.config.as_deref())?;
+    let mut settings = Settings::load(args.config.as_deref())?;
     if args.json {
-        loaded.config.log = LogFormat::Json;
+        settings.config.log = LogFormat::Json;
     }
-    logging::start(loaded.config.log, std::env::var(logging::FILTER_VARIABLE).ok().as_deref().map(str::trim))?;
-    match &loaded.source {
+    logging::start(settings.config.log, std::env::var(logging::FILTER_VARIABLE).ok().as_deref().map(str::trim))?;
+    match &settings.source {
         Some(path) => tracing::info!(file = %path.display(), "read the configuration"),
         None => tracing::info!("no knot.toml found: running standalone"),
     }
-    for warning in &loaded.warnings {
+    for warning in &settings.warnings {
         tracing::warn!("{warning}");
     }
     let config_file = args.config.clone();
-    let stop = start_all((loaded, api), move || Config::load_all(config_file.as_deref()))?;
+    let stop = start_server(settings, move || Settings::load(config_file.as_deref()))?;
     tracing::info!(?stop, "stopped");
     Ok(())
 }
 
 pub(super) fn downgrade(args: &DowngradeArgs) -> Result<(), CliError> {
     quiet::install();
-    let data_dir = Config::load(args.config.as_deref())?.config.data_dir;
+    let data_dir = Settings::load(args.config.as_deref())?.config.data_dir;
     knot_node::storage::downgrade_to(&data_dir, args.format)?;
     let (data_dir, format) = (data_dir.display().to_string(), args.format);
     if args.json {
         super::output::print(serde_json::json!({ "data_dir": data_dir, "format": format }))
     } else {
-        super::output::print(format!("The data in {data_dir} has format {format}. Start the previous release now."))
+        super::output::print(format!("The data in {data_dir} has format {format}. Start release 0.1.0 now."))
     }
 }

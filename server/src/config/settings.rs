@@ -1,17 +1,109 @@
-//! The table of settings, and their raw values with source locations.
+//! Every configuration key: its row in [`SETTINGS`], and its value in [`Settings`].
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::ops::{Range, RangeInclusive};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use knot_domain::excerpt::Excerpt;
-use knot_domain::nearest::nearest;
-use toml::Spanned;
-use toml::de::{DeTable, DeValue};
+use super::raw::RawSettings;
+use super::{Config, ConfigError, HostDefaults, build, candidates, cors, host_name, source};
 
-use super::error::ConfigError;
-use super::source::{list, plain, typographic_hint, unknown_variable};
+/// A server's validated configuration, with what was learned while loading it.
+///
+/// Pass it to [`start_server`](crate::start::start_server) or [`run_server`](crate::run_server).
+///
+/// ```
+/// use std::{collections::BTreeMap, path::Path};
+///
+/// use knot_server::config::Settings;
+///
+/// let text = "[server]\nzone = 'au'\ncors_origins = ['https://app.example.com']";
+/// let settings = Settings::parse(Some((Path::new("knot.toml"), text)), &BTreeMap::new(), "host")?;
+/// assert_eq!(settings.config.zone, "au");
+/// assert_eq!(settings.cors_origins, ["https://app.example.com"]);
+/// # Ok::<(), knot_server::config::ConfigError>(())
+/// ```
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Settings {
+    /// The values of all keys that have no field of their own below.
+    pub config: Config,
+    /// The origins whose scripts may call the API. Each is written as a browser sends it, or is `*`.
+    pub cors_origins: Vec<String>,
+    /// The file that was read, if any.
+    pub source: Option<PathBuf>,
+    /// Messages for the operator that do not prevent a start.
+    pub warnings: Vec<String>,
+    /// Which settings fell back to the host name.
+    pub host_defaults: HostDefaults,
+}
+
+impl Settings {
+    /// Loads `file`, `KNOT_CONFIG` or the first existing path of [`candidates`], then applies `KNOT_*` variables.
+    pub fn load(file: Option<&Path>) -> Result<Self, ConfigError> {
+        let variables = source::variables()?;
+        let home = variables.get("HOME").map(PathBuf::from);
+        let file = match file {
+            Some(file) => Some(file.to_owned()),
+            None => variables
+                .get("KNOT_CONFIG")
+                .map(|path| source::plain(path))
+                .filter(|path| !path.is_empty())
+                .map(PathBuf::from),
+        };
+        let source = file.or_else(|| candidates(home.as_deref()).into_iter().find(|p| p.is_file()));
+        let text = source.as_deref().map(source::read).transpose()?;
+        Self::parse(source.as_deref().zip(text.as_deref()), &variables, &host_name())
+    }
+
+    /// [`Settings::load`] without I/O. `HOME` expands `~/`, and `host` is the default zone and name.
+    pub fn parse(
+        file: Option<(&Path, &str)>,
+        variables: &BTreeMap<String, String>,
+        host: &str,
+    ) -> Result<Self, ConfigError> {
+        let mut warnings = Vec::new();
+        let given = RawSettings::gather(file, variables, &mut warnings)?;
+        let home = variables.get("HOME").map(PathBuf::from);
+        let config = build(&given, home.as_deref(), host, &mut warnings)?;
+        Ok(Self {
+            cors_origins: given
+                .get("server.cors_origins")
+                .map_or(Ok(Vec::new()), |raw| raw.check_each(cors::origin))?,
+            source: file.map(|(path, _)| path.to_owned()),
+            warnings,
+            host_defaults: HostDefaults {
+                zone: given.get("server.zone").is_none() && config.origin.is_none(),
+                name: given.get("server.name").is_none(),
+            },
+            config,
+        })
+    }
+
+    /// The keys whose values a program loses if it keeps only [`Settings::config`].
+    pub(crate) fn keys_beyond_config(&self) -> impl Iterator<Item = &'static str> {
+        // Without `..`, a new field fails to compile until it is listed here.
+        let Self { cors_origins, config: _, source: _, warnings: _, host_defaults: _ } = self;
+        [("cors_origins", !cors_origins.is_empty())].into_iter().filter_map(|(key, is_set)| is_set.then_some(key))
+    }
+
+    /// Compares the values of all keys, and ignores where they came from.
+    pub(crate) fn has_same_values(&self, other: &Self) -> bool {
+        let (source, warnings) = (self.source.clone(), self.warnings.clone());
+        *self == Self { source, warnings, host_defaults: self.host_defaults, ..other.clone() }
+    }
+}
+
+/// All other keys get their defaults. The zone and the name count as configured.
+impl From<Config> for Settings {
+    fn from(config: Config) -> Self {
+        Self {
+            config,
+            cors_origins: Vec::new(),
+            source: None,
+            warnings: Vec::new(),
+            host_defaults: HostDefaults::default(),
+        }
+    }
+}
 
 /// A configuration key, with its environment variable.
 #[derive(Clone, Copy, Debug)]
@@ -22,11 +114,11 @@ pub struct Setting {
     pub variable: &'static str,
     /// A short description. A default is given in parentheses at the end.
     pub help: &'static str,
-    kind: Kind,
+    pub(super) kind: Kind,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+pub(super) enum Kind {
     Text,
     Flag,
     List,
@@ -94,268 +186,3 @@ pub const SETTINGS: &[Setting] = settings![
     "server.expire_by_clock" "KNOT_EXPIRE_BY_CLOCK" Flag "let a time to live also run while servers are down, by their wall clocks (false)",
     "server.backup.command" "KNOT_BACKUP_COMMAND" Text "shell command that receives each scheduled backup on its standard input (none)",
 ];
-
-#[derive(Clone, Debug)]
-pub(super) enum Location<'a> {
-    File { path: &'a Path, text: &'a str, span: Range<usize> },
-    Variable(&'static str),
-}
-
-impl Location<'_> {
-    pub(super) fn refuse(&self, setting: &str, message: &str, hint: Option<String>) -> ConfigError {
-        match self {
-            Self::File { path, text, span } => ConfigError::File {
-                excerpt: Box::new(Excerpt::new(path, text, span.clone(), format!("`{setting}`: {message}"), hint)),
-            },
-            Self::Variable(name) => ConfigError::Variable { name, message: message.to_owned() },
-        }
-    }
-
-    fn at(&self, span: Range<usize>) -> Self {
-        match self {
-            Self::File { path, text, .. } => Self::File { path, text, span },
-            Self::Variable(name) => Self::Variable(name),
-        }
-    }
-}
-
-/// Type-checked but not validated.
-#[derive(Clone, Debug)]
-pub(super) struct Raw<'a> {
-    setting: &'static Setting,
-    location: Location<'a>,
-    value: Value<'a>,
-}
-
-#[derive(Clone, Debug)]
-enum Value<'a> {
-    Text(Cow<'a, str>),
-    Flag(bool),
-    List(Vec<(Cow<'a, str>, Location<'a>)>),
-    Number(i64),
-}
-
-impl Raw<'_> {
-    pub(super) fn check<T>(&self, parse: impl FnOnce(&str) -> Result<T, String>) -> Result<T, ConfigError> {
-        match &self.value {
-            Value::Text(text) => parse(text).map_err(|message| self.location.refuse(self.name(), &message, None)),
-            Value::Flag(_) | Value::List(_) | Value::Number(_) => Err(self.mistyped()),
-        }
-    }
-
-    pub(super) fn check_each<T>(&self, parse: impl Fn(&str) -> Result<T, String>) -> Result<Vec<T>, ConfigError> {
-        match &self.value {
-            Value::List(items) => items
-                .iter()
-                .map(|(text, location)| parse(text).map_err(|message| location.refuse(self.name(), &message, None)))
-                .collect(),
-            Value::Text(_) | Value::Flag(_) | Value::Number(_) => Err(self.mistyped()),
-        }
-    }
-
-    pub(super) fn flag(&self) -> Result<bool, ConfigError> {
-        match self.value {
-            Value::Flag(flag) => Ok(flag),
-            Value::Text(_) | Value::List(_) | Value::Number(_) => Err(self.mistyped()),
-        }
-    }
-
-    pub(super) fn number(&self, bounds: RangeInclusive<u32>) -> Result<u32, ConfigError> {
-        let Value::Number(number) = self.value else { return Err(self.mistyped()) };
-        let number = u32::try_from(number).ok().filter(|number| bounds.contains(number));
-        let wrong = || format!("must be {} to {}", bounds.start(), bounds.end());
-        number.ok_or_else(|| self.location.refuse(self.name(), &wrong(), None))
-    }
-
-    fn name(&self) -> &'static str {
-        self.setting.path.rsplit('.').next().unwrap_or(self.setting.path)
-    }
-
-    fn mistyped(&self) -> ConfigError {
-        self.location.refuse(self.name(), self.setting.kind.expected(), None)
-    }
-}
-
-impl Kind {
-    fn expected(self) -> &'static str {
-        match self {
-            Self::Text => "must be a string",
-            Self::Flag => "must be true or false",
-            Self::List => "must be a list of strings",
-            Self::Texts => "must be a string or a list of strings",
-            Self::Number => "must be a whole number",
-            Self::Table => "must be a table of strings, such as jobs = \"1h\" or \"app.jobs\" = \"1h\"",
-        }
-    }
-}
-
-/// An empty list counts as unset.
-pub(super) fn is_set(raw: Option<&Raw<'_>>) -> bool {
-    raw.is_some_and(|raw| !matches!(&raw.value, Value::List(items) if items.is_empty()))
-}
-
-#[derive(Debug, Default)]
-pub(super) struct Settings<'a> {
-    given: BTreeMap<&'static str, Raw<'a>>,
-}
-
-impl<'a> Settings<'a> {
-    pub(super) fn gather(
-        file: Option<(&'a Path, &'a str)>,
-        variables: &'a BTreeMap<String, String>,
-        warnings: &mut Vec<String>,
-    ) -> Result<Self, ConfigError> {
-        let mut settings = Self::default();
-        if let Some((path, text)) = file {
-            let whole = Location::File { path, text, span: 0..0 };
-            let table = DeTable::parse(text).map_err(|error| {
-                let span = error.span().unwrap_or(0..0);
-                let excerpt =
-                    Excerpt::new(path, text, span.clone(), error.message().to_owned(), syntax_hint(text, span));
-                ConfigError::File { excerpt: Box::new(excerpt) }
-            })?;
-            settings.read_table("", table.get_ref(), &whole)?;
-        }
-        settings.read_variables(variables, warnings)?;
-        Ok(settings)
-    }
-
-    pub(super) fn get(&self, path: &str) -> Option<&Raw<'a>> {
-        debug_assert!(SETTINGS.iter().any(|setting| setting.path == path), "{path} is no setting");
-        self.given.get(path)
-    }
-
-    pub(super) fn incomplete(&self, path: &str, message: &str) -> ConfigError {
-        match self.given.get(path) {
-            Some(raw) => raw.location.refuse(raw.name(), message, None),
-            None => Location::Variable("KNOT_*").refuse(path, message, None),
-        }
-    }
-
-    fn read_table(&mut self, prefix: &str, table: &DeTable<'_>, whole: &Location<'a>) -> Result<(), ConfigError> {
-        for (key, value) in table {
-            let name = key.get_ref().as_ref();
-            let path = if prefix.is_empty() { name.to_owned() } else { format!("{prefix}.{name}") };
-            let location = whole.at(key.span());
-            if let Some(setting) = SETTINGS.iter().find(|setting| setting.path == path) {
-                self.read_value(setting, value, whole)?;
-            } else if is_section(&path) {
-                let Some(table) = value.get_ref().as_table() else {
-                    return Err(location.refuse(name, "must be a table", Some(format!("write [{path}]"))));
-                };
-                self.read_table(&path, table, whole)?;
-            } else {
-                return Err(unknown(prefix, name, &location));
-            }
-        }
-        Ok(())
-    }
-
-    fn read_value(
-        &mut self,
-        setting: &'static Setting,
-        value: &Spanned<DeValue<'_>>,
-        whole: &Location<'a>,
-    ) -> Result<(), ConfigError> {
-        let location = whole.at(value.span());
-        let name = setting.path.rsplit('.').next().unwrap_or(setting.path);
-        let mistyped = |at: &Spanned<DeValue<'_>>| {
-            let found = format!("{}, found {}", setting.kind.expected(), with_article(at.get_ref().type_str()));
-            whole.at(at.span()).refuse(name, &found, None)
-        };
-        let text = |at: &Spanned<DeValue<'_>>| {
-            at.get_ref().as_str().map(|text| Cow::Owned(text.to_owned())).ok_or_else(|| mistyped(at))
-        };
-        let value = match setting.kind {
-            Kind::Text => Value::Text(text(value)?),
-            Kind::Flag => Value::Flag(value.get_ref().as_bool().ok_or_else(|| mistyped(value))?),
-            Kind::Number => {
-                let number = value.get_ref().as_integer().ok_or_else(|| mistyped(value))?;
-                Value::Number(i64::from_str_radix(number.as_str(), number.radix()).map_err(|_| mistyped(value))?)
-            }
-            Kind::Table => {
-                let mut entries = Vec::new();
-                for (key, entry) in value.get_ref().as_table().ok_or_else(|| mistyped(value))? {
-                    let location = whole.at(key.span().start..entry.span().end);
-                    entries.push((Cow::Owned(format!("{}={}", key.get_ref(), text(entry)?)), location));
-                }
-                Value::List(entries)
-            }
-            Kind::Texts if value.get_ref().as_str().is_some() => Value::List(vec![(text(value)?, location.clone())]),
-            Kind::List | Kind::Texts => {
-                let items = value.get_ref().as_array().ok_or_else(|| mistyped(value))?;
-                let item = |at: &Spanned<DeValue<'_>>| Ok((text(at)?, whole.at(at.span())));
-                Value::List(items.iter().map(item).collect::<Result<_, ConfigError>>()?)
-            }
-        };
-        self.given.insert(setting.path, Raw { setting, location, value });
-        Ok(())
-    }
-
-    fn read_variables(
-        &mut self,
-        variables: &'a BTreeMap<String, String>,
-        warnings: &mut Vec<String>,
-    ) -> Result<(), ConfigError> {
-        for (name, value) in variables.iter().filter(|(name, _)| name.starts_with("KNOT_")) {
-            let Some(setting) = SETTINGS.iter().find(|setting| setting.variable == name) else {
-                warnings.extend(unknown_variable(name, value));
-                continue;
-            };
-            let location = Location::Variable(setting.variable);
-            let text = plain(value);
-            let refuse = || location.refuse(name, &format!("`{text}`: {}", setting.kind.expected()), None);
-            let value = match setting.kind {
-                Kind::Text => Value::Text(Cow::Borrowed(text)),
-                Kind::Number => Value::Number(text.parse().map_err(|_| refuse())?),
-                Kind::Flag => Value::Flag(match text.to_ascii_lowercase().as_str() {
-                    "true" | "1" | "yes" | "on" => true,
-                    "false" | "0" | "no" | "off" => false,
-                    _ => return Err(refuse()),
-                }),
-                Kind::List | Kind::Texts | Kind::Table => {
-                    Value::List(list(value).map(|item| (Cow::Borrowed(item), location.clone())).collect())
-                }
-            };
-            self.given.insert(setting.path, Raw { setting, location, value });
-        }
-        Ok(())
-    }
-}
-
-fn syntax_hint(text: &str, span: Range<usize>) -> Option<String> {
-    let start = text.floor_char_boundary(span.start.min(text.len()));
-    let (before, after) = text.split_at(start);
-    // The parser may report an error on the following line.
-    let line_start = before.trim_end_matches(['\r', '\n']).rfind('\n').map_or(0, |at| at + 1);
-    let line_end = after.find('\n').map_or(text.len(), |at| start + at);
-    let lines = text.get(line_start..line_end)?;
-    typographic_hint(lines)
-}
-
-fn is_section(path: &str) -> bool {
-    SETTINGS.iter().any(|setting| setting.path.strip_prefix(path).is_some_and(|rest| rest.starts_with('.')))
-}
-
-fn unknown(prefix: &str, name: &str, location: &Location<'_>) -> ConfigError {
-    let inside = if prefix.is_empty() { String::new() } else { format!("{prefix}.") };
-    let siblings = SETTINGS
-        .iter()
-        .map(|setting| setting.path)
-        .filter_map(|path| path.strip_prefix(inside.as_str()))
-        .filter_map(|rest| rest.split('.').next());
-    let section = if prefix.is_empty() { "at the top".to_owned() } else { format!("in [{prefix}]") };
-    let hint = match nearest(name, siblings) {
-        Some(near) => format!("did you mean `{near}`?"),
-        None => match SETTINGS.iter().find(|setting| setting.path.rsplit('.').next() == Some(name)) {
-            Some(elsewhere) => format!("did you mean `{}`?", elsewhere.path),
-            None => format!("see `knot server --help` for the valid keys {section}"),
-        },
-    };
-    location.refuse(name, &format!("unknown key {section}"), Some(hint))
-}
-
-fn with_article(noun: &str) -> String {
-    let article = if noun.starts_with(['a', 'e', 'i', 'o', 'u']) { "an" } else { "a" };
-    format!("{article} {noun}")
-}

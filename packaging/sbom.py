@@ -54,7 +54,7 @@ for crate in json.loads(cargo("metadata --format-version 1 --filter-platform hos
 
 # These vendored files begin with a comment that holds their package, version and licence.
 for file in ["xterm.js", "xterm-fit.js"]:
-    script = Path("server/http/static", file).read_text(encoding="utf-8")
+    script = Path("server/pages/static", file).read_text(encoding="utf-8")
     name, release, text = re.match(r"/\*! (\S+) ([\d.]+),.*?\n\n(.*?)\*/", script, re.S).groups()
     reference = f"pkg:npm/{name.replace('@', '%40')}@{release}"
     components[reference] = component(reference, name, release, "MIT")
@@ -62,7 +62,7 @@ for file in ["xterm.js", "xterm-fit.js"]:
     texts[text].append(name)
 Path(notices).write_text("".join(f"==== {', '.join(names)}\n\n{text}\n" for text, names in texts.items()))
 
-htmx_version = re.search(r"htmx ([\d.]+)", Path("server/http/static/htmx.js").read_text())[1]
+htmx_version = re.search(r"htmx ([\d.]+)", Path("server/pages/static/htmx.js").read_text())[1]
 htmx = f"pkg:npm/htmx.org@{htmx_version}"
 components[htmx] = component(htmx, "htmx.org", htmx_version, "0BSD")
 graph[root].add(htmx)

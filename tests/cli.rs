@@ -5,9 +5,9 @@ use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::thread::JoinHandle;
-use support::output::{err, out};
 
 use knot_server::config::TlsConfig;
+use support::output::{err, out};
 
 fn knot(arguments: &[&str]) -> Command {
     let mut command = Command::new(support::knot());

@@ -13,7 +13,7 @@ use knot_domain::accounts::{Accounts, Secret};
 use knot_domain::backup::{Backup, Encryption, TASK};
 use knot_domain::coordinator::{Run, Task};
 use knot_engine::Wall;
-use knot_http::api::rfc3339;
+use knot_formats::timestamp::rfc3339;
 use knot_node::handle::ServerEngine;
 use knot_node::net::BoxedFuture;
 use knot_node::{storage, text};

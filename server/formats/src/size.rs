@@ -1,10 +1,16 @@
-//! The limits of documents, checked on JSON values and texts before the engine sees them.
+//! The limits of requests and documents, which both clients and the server check before the engine sees a value.
+
+use std::time::Duration;
 
 use knot_engine::documents::{CHANGE_BYTES_MAX, DOCUMENT_BYTES_MAX, EditRefused, JSON_DEPTH_MAX, JSON_NODES_MAX};
 use serde_json::Value;
 
 /// Maximum request body size.
 pub const BODY_BYTES_MAX: usize = 1 << 20;
+/// Deadline for receiving a body.
+pub const BODY_TIMEOUT: Duration = Duration::from_secs(30);
+/// Documents per request of a restore.
+pub const RESTORES_MAX: usize = 1_000;
 /// Maximum JSON text of one document in a restore or an import. An escape takes six bytes for one.
 pub const DOCUMENT_TEXT_BYTES_MAX: usize = 6 * DOCUMENT_BYTES_MAX + (4 << 20);
 /// What a change spends on a field or element besides its content, at most.

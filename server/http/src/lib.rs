@@ -1,14 +1,16 @@
 //! The HTTP API, the pages and the metrics.
+//!
+//! This crate joins `knot-routes` and `knot-pages`, and offers what programs need of them.
 
 #![deny(missing_docs)]
 
 pub mod api;
-pub mod build;
-mod handler;
-mod leaf_role;
-pub mod metrics;
-pub mod serve;
-mod trimming;
-pub mod web;
+mod compat;
 
 pub use knot_formats::{differences, import, json};
+pub use knot_routes::{build, metrics, serve};
+
+/// The web interface.
+pub mod web {
+    pub use knot_pages::follow_conflicts;
+}

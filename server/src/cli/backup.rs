@@ -14,7 +14,7 @@ use indicatif::{DecimalBytes, ProgressBar, ProgressStyle};
 use knot_domain::accounts::Secret;
 use knot_domain::backup::{BackupError, BackupReader};
 use knot_engine::Wall;
-use knot_http::api::rfc3339;
+use knot_formats::timestamp::rfc3339;
 use serde_json::json;
 
 use self::files::{Source, ensure_complete, failure, is_standard, next_document, read_from, value_of, write_to};

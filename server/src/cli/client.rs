@@ -16,7 +16,7 @@ use hyper::{HeaderMap, Method, StatusCode};
 use knot_api::error::AuthFailure;
 use knot_client::{ErrorKind, ErrorResponse, Failover, ServerUrl};
 use knot_domain::accounts::Secret;
-use knot_http::json;
+use knot_formats::json;
 use knot_node::storage::{ADMIN_TOKEN_FILE, read_admin_token};
 use serde::de::DeserializeOwned;
 use serde_json::Value;

@@ -13,7 +13,7 @@ use knot_api::documents::{
 };
 use knot_client::{EventStream, EventStreamError, ServerEvent};
 use knot_engine::Wall;
-use knot_http::api::rfc3339;
+use knot_formats::timestamp::rfc3339;
 use serde::Deserialize;
 use serde_json::{Value, json};
 

@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io::{self, Read};
 
-use knot_http::api::BODY_BYTES_MAX;
+use knot_formats::size::BODY_BYTES_MAX;
 use knot_node::text;
 
 /// Reads `@file`, stdin or literal text. Checks the size here, since a server's refusal can be lost when it closes the

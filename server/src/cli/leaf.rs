@@ -7,11 +7,11 @@ use std::collections::BTreeSet;
 use clap::Subcommand;
 use hyper::Method;
 use knot_api::Success;
+use knot_api::documents::percent_encode;
 use knot_api::leaves::{LeafList, LeafStatus, RefusedPage};
 use knot_domain::leaves::{Leaf, RefusedChange};
 use knot_engine::Wall;
-use knot_http::api::path::encode;
-use knot_http::api::rfc3339;
+use knot_formats::timestamp::rfc3339;
 
 use super::client::{Client, ClientArgs};
 use super::cluster::recovery::{ConfirmedSelection, EntryList, Selection};
@@ -97,7 +97,7 @@ pub(super) async fn run(command: LeafCommand) -> Result<(), CliError> {
         }
         LeafCommand::Disconnect { leaf: Some(leaf), client } => {
             let api = Client::from_args(&client)?;
-            let path = format!("/api/leaves/{}", encode(&find_id(&api, &leaf).await?));
+            let path = format!("/api/leaves/{}", percent_encode(&find_id(&api, &leaf).await?));
             let answer = send::<Success>(&api, Method::DELETE, &path, &NoFields {}).await?;
             answer.print_or(&client, format_args!("disconnected the leaf {leaf} and revoked its token"))
         }

@@ -7,7 +7,7 @@ use clap::Args;
 use hyper::{Method, StatusCode};
 use knot_api::build;
 use knot_api::netcheck::NetcheckRequest;
-use knot_http::api::rfc3339;
+use knot_formats::timestamp::rfc3339;
 use knot_netcheck::{HOLD_MAX, Report, Verdict, with_progress};
 use knot_node::netcheck::{Depth, Selection};
 use knot_node::storage::NODE_KEY_FILE;

@@ -9,7 +9,7 @@ use hyper::Method;
 use knot_api::Success;
 use knot_api::templates::{TemplateCreated, TemplateFieldError, TemplateList, TemplateSummary, TemplateValidation};
 use knot_domain::templates::{FILE_BYTES_MAX, Template, read_file, to_toml, to_yaml};
-use knot_http::json;
+use knot_formats::json;
 use knot_node::text::decode;
 use serde_json::{Map, Value};
 

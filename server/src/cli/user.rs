@@ -2,10 +2,10 @@
 
 use clap::{Args, Subcommand};
 use hyper::Method;
+use knot_api::documents::percent_encode;
 use knot_api::users::{UserCreated, UserInfo, UserList, UserRequest, WhoAmI};
 use knot_api::{Success, build};
 use knot_domain::accounts::ADMINISTRATOR;
-use knot_http::api::path::encode;
 
 use super::client::{Client, ClientArgs, with_query};
 use super::error::CliError;
@@ -211,14 +211,15 @@ async fn find_user(client: &Client, wanted: &str) -> Result<Received<UserInfo>, 
     let is_match = |user: &&Received<UserInfo>| {
         [&user.username, &user.email].iter().any(|name| name.to_lowercase() == wanted.to_lowercase())
     };
-    let found = match get::<UserList<Received<UserInfo>>>(client, &format!("/api/users?q={}", encode(asked_for))).await
-    {
-        Ok(list) => list.users.iter().find(is_match).cloned(),
-        // Users without list permission can still look up themselves.
-        Err(refused) => {
-            let me = get::<WhoAmI<Received<UserInfo>>>(client, "/api/users/whoami").await?;
-            Some(me.user.as_ref().filter(is_match).cloned().ok_or(refused)?)
-        }
-    };
+    let found =
+        match get::<UserList<Received<UserInfo>>>(client, &format!("/api/users?q={}", percent_encode(asked_for))).await
+        {
+            Ok(list) => list.users.iter().find(is_match).cloned(),
+            // Users without list permission can still look up themselves.
+            Err(refused) => {
+                let me = get::<WhoAmI<Received<UserInfo>>>(client, "/api/users/whoami").await?;
+                Some(me.user.as_ref().filter(is_match).cloned().ok_or(refused)?)
+            }
+        };
     found.ok_or_else(|| CliError::Absent(format!("no user is named {wanted}; see `knot user list`")))
 }

@@ -1,6 +1,6 @@
 //! JSON input of `knot doc put` and `knot doc patch`.
 
-use knot_http::json;
+use knot_formats::json;
 use serde_json::{Map, Value};
 
 use super::error::CliError;

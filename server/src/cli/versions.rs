@@ -2,7 +2,7 @@
 
 use hyper::{Method, StatusCode};
 use knot_api::documents::ReadQuery;
-use knot_http::differences::{Difference, Differences};
+use knot_formats::differences::{Difference, Differences};
 use serde_json::{Value, json};
 
 use super::client::{Ask, Client, ClientArgs, ClientError};

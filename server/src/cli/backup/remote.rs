@@ -13,7 +13,7 @@ use knot_domain::accounts::OWN_COLLECTIONS;
 use knot_domain::backup::BackupReader;
 use knot_domain::durations::duration_text;
 use knot_engine::documents::{DocumentId, Scope};
-use knot_http::api::{BODY_BYTES_MAX, BODY_TIMEOUT, DOCUMENT_TEXT_BYTES_MAX, RESTORES_MAX};
+use knot_formats::size::{BODY_BYTES_MAX, BODY_TIMEOUT, DOCUMENT_TEXT_BYTES_MAX, RESTORES_MAX};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 

@@ -6,7 +6,7 @@ use knot_domain::backup::{BackupError, Manifest, is_global, is_operational};
 use knot_engine::archive::{ArchiveEntry, ClusterIdentity};
 use knot_engine::documents::{DocumentId, Scope};
 use knot_engine::{ClusterId, Wall};
-use knot_http::api::rfc3339;
+use knot_formats::timestamp::rfc3339;
 use knot_node::storage;
 use serde_json::json;
 

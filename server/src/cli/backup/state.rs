@@ -8,8 +8,8 @@ use clap::Subcommand;
 use knot_domain::accounts::{GROUPS, OWN_COLLECTIONS, PASSWORDS, PORTABLE, ROLES, USERS, is_portable, portable_value};
 use knot_engine::documents::{Actor, AutomergeDocument, Document, DocumentId, Edit, EditRefused, Scope};
 use knot_engine::{Boot, NodeId, Wall};
-use knot_http::api::check_document;
-use knot_http::json;
+use knot_formats::json;
+use knot_formats::size::check_document;
 use serde::Serialize;
 use serde_json::{Map, Value};
 

@@ -6,7 +6,7 @@ use std::mem;
 
 use knot_api::bulk::BulkRecord;
 use knot_engine::documents::Scope;
-use knot_http::import::{Entry, Parser, Problem, Record};
+use knot_formats::import::{Entry, Parser, Problem, Record};
 use tokio::sync::mpsc;
 
 use super::checkpoint::Checkpoint;

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::{fs, io};
 
-use knot_http::import::Counts;
+use knot_formats::import::Counts;
 use knot_node::storage::write_private;
 use serde::{Deserialize, Serialize};
 

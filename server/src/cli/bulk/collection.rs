@@ -7,8 +7,8 @@ use std::time::Duration;
 use hyper::Method;
 use knot_api::bulk::{self, BulkQuery, BulkSummary, JSON_LINES};
 use knot_api::documents::{ListQuery, PAGE_ROWS_MAX, collection_path};
-use knot_http::import::Counts;
-use knot_http::json;
+use knot_formats::import::Counts;
+use knot_formats::json;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 

@@ -5,7 +5,7 @@ use std::io::{IsTerminal, stdin};
 use clap::Args;
 use knot_api::bulk::{BulkQuery, BulkRecord};
 use knot_api::documents::EditQuery;
-use knot_http::import::Counts;
+use knot_formats::import::Counts;
 use serde_json::json;
 
 use super::batches::BATCH_RECORDS;

@@ -10,7 +10,7 @@ use clap::Args;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use knot_api::bulk::{BulkMode, BulkQuery};
 use knot_engine::documents::{COLLECTION_BYTES_MAX, is_label};
-use knot_http::import::{Counts, Decimal, Format, Options, Parser};
+use knot_formats::import::{Counts, Decimal, Format, Options, Parser};
 use serde_json::json;
 
 use super::batches::{Batch, Batcher, Destination, Source};

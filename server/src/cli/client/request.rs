@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::{Method, StatusCode};
+use knot_api::documents::percent_encode;
 use knot_client::ApiRequest;
-use knot_http::api::path::encode;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -67,7 +67,7 @@ pub fn with_query(path: &str, parameters: &[(&str, Option<String>)]) -> String {
             full.push(separator);
             full.push_str(name);
             full.push('=');
-            full.push_str(&encode(value));
+            full.push_str(&percent_encode(value));
             separator = '&';
         }
     }

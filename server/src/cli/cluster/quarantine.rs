@@ -5,7 +5,7 @@ use hyper::Method;
 use knot_api::build;
 use knot_api::quarantine::{DropOutcome, QuarantineList, QuarantinedChange, ReleaseOutcome, ReviewRequest};
 use knot_engine::Wall;
-use knot_http::api::rfc3339;
+use knot_formats::timestamp::rfc3339;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 

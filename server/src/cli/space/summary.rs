@@ -2,7 +2,7 @@
 
 use knot_api::spaces::{SpaceInfo, SpacePort, SpaceState};
 use knot_engine::Wall;
-use knot_http::api::rfc3339;
+use knot_formats::timestamp::rfc3339;
 
 use crate::cli::error::CliError;
 use crate::cli::output::{print_table, printable, table};

@@ -5,8 +5,8 @@ use std::time::Duration;
 use hyper::{Method, StatusCode};
 use knot_api::ExactValue;
 use knot_api::documents::{ConflictView, FieldConflict, HistoryPage, HistoryQuery, ReadQuery, document_path};
-use knot_http::api::BODY_BYTES_MAX;
-use knot_http::differences::Differences;
+use knot_formats::differences::Differences;
+use knot_formats::size::BODY_BYTES_MAX;
 use serde_json::Value;
 use tokio::sync::Semaphore;
 

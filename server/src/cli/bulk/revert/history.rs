@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use knot_api::documents::RecordedChange;
 use knot_engine::Wall;
-use knot_http::api::rfc3339;
+use knot_formats::timestamp::rfc3339;
 
 use super::report::Problem;
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use knot_api::cluster::MemberList;
 use knot_api::status::ServerStatus;
 use knot_engine::Wall;
-use knot_http::api::rfc3339;
+use knot_formats::timestamp::rfc3339;
 use serde_json::{Value, json};
 
 use super::RevertArgs;

@@ -1,0 +1,250 @@
+//! Page middleware: authentication, authorization, CSRF checks and security headers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::{Body, Bytes};
+use axum::extract::{Request, State};
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Redirect, Response};
+use knot_domain::accounts::Caller;
+use knot_node::handle::CausalContext;
+use knot_routes::api::error::ApiError;
+use knot_routes::api::guard::{RouteLabel, check, identify, is_safe, is_same_origin, run};
+use knot_routes::api::operation::Needs;
+use knot_routes::api::path::encode;
+use knot_routes::api::state::Shared;
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::form::{Fields, FormBudget, collect};
+use super::page::{PageError, Shell};
+use super::route::Page;
+use super::{causal, home, login};
+
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+    form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
+
+/// Separate, so anonymous clients cannot starve users.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct FormBudgets {
+    users: FormBudget,
+    anonymous: FormBudget,
+}
+
+#[derive(Clone)]
+pub(crate) struct Gate {
+    pub(crate) api: Shared,
+    pub(crate) page: Arc<Page>,
+    pub(crate) budgets: FormBudgets,
+}
+
+/// Runs the handler, or responds with an error or login page.
+pub(crate) async fn admit(State(gate): State<Gate>, mut request: Request, next: Next) -> Response {
+    let context = CausalContext::default();
+    let (is_write, is_https) = (!is_safe(request.method()), causal::is_https(request.headers()));
+    let admitted = Box::pin(authorize(&gate.api, &gate.page, &context, &mut request)).await;
+    let is_behind = matches!(admitted, Err(Refused(ApiError::PageBehind, _)));
+    let form = match &admitted {
+        // Never read cross-site forms.
+        Err(Refused(ApiError::CrossSite, _)) => Ok(BufferedForm::default()),
+        Ok(_) | Err(_) => BufferedForm::take(&gate, &mut request).await,
+    };
+    let mut response = match (admitted, form) {
+        (Ok(Some(shell)), Ok(form)) => {
+            let mut response = run(&context, request, next).await;
+            match response.extensions_mut().remove::<PageError>() {
+                Some(PageError(error)) => shell.refuse(&error, form.fields()),
+                None => response,
+            }
+        }
+        (Ok(Some(shell)), Err(error)) => shell.refuse(&error, Fields::default()),
+        (Ok(None), Ok(form)) if form.is_kept => {
+            let shell = Shell::bare(&gate.api, request.headers());
+            login::ask_again(&gate.api, shell, request.uri().path(), &form.fields())
+        }
+        (Ok(None), _) => to_login(request.method(), request.uri(), request.headers()),
+        (Err(Refused(error, shell)), form) => {
+            let shell = shell.unwrap_or_else(|| Shell::bare(&gate.api, request.headers()));
+            shell.refuse(&error, form.map(|form| form.fields()).unwrap_or_default())
+        }
+    };
+    if is_behind {
+        causal::forget(is_https, &mut response);
+    } else if is_write {
+        causal::remember(&gate.api, &context, is_https, &mut response).await;
+    }
+    response.extensions_mut().insert(RouteLabel(gate.page.path));
+    response
+}
+
+#[derive(Debug, Default)]
+struct BufferedForm {
+    bytes: Bytes,
+    is_kept: bool,
+    _permit: Option<OwnedSemaphorePermit>,
+}
+
+impl BufferedForm {
+    /// Buffers the body, leaving a copy in `request`.
+    async fn take(gate: &Gate, request: &mut Request) -> Result<Self, ApiError> {
+        let headers = request.headers().clone();
+        let is_known = request.extensions().get::<Caller>().is_some();
+        if is_safe(request.method()) || (!is_known && !is_same_origin(&headers)) {
+            return Ok(Self::default());
+        }
+        // Only authenticated users may queue for memory.
+        let permit = if is_known {
+            gate.budgets.users.take(&headers, gate.api.limits.body_timeout).await?
+        } else {
+            gate.budgets.anonymous.take(&headers, Duration::ZERO).await?
+        };
+        let bytes = collect(&gate.api, &headers, std::mem::take(request.body_mut())).await?;
+        *request.body_mut() = Body::from(bytes.clone());
+        let is_kept = gate.page.keeps_text && !headers.contains_key("hx-request");
+        Ok(Self { bytes, is_kept, _permit: permit })
+    }
+
+    fn fields(&self) -> Fields {
+        if self.is_kept { Fields::parse_bytes(&self.bytes).unwrap_or_default() } else { Fields::default() }
+    }
+}
+
+struct Refused(ApiError, Option<Shell>);
+
+impl From<ApiError> for Refused {
+    fn from(error: ApiError) -> Self {
+        Self(error, None)
+    }
+}
+
+/// Adds the shell and caller to the request. Returns `None` if a login is required.
+async fn authorize(
+    api: &Shared,
+    page: &Page,
+    context: &CausalContext,
+    request: &mut Request,
+) -> Result<Option<Shell>, Refused> {
+    let (method, uri) = (request.method().clone(), request.uri().clone());
+    let headers = request.headers().clone();
+    causal::wait(api, context, &headers).await?;
+    let access = identify(api, &method, &headers).await?;
+    let shell = Shell::new(api, access.as_ref(), &headers, &uri).await?;
+    request.extensions_mut().insert(shell.clone());
+    if page.needs == Needs::Nothing {
+        if !is_safe(&method) && !is_same_origin(&headers) {
+            return Err(Refused(ApiError::CrossSite, Some(shell)));
+        }
+        return Ok(Some(shell));
+    }
+    let Some(access) = access else { return Ok(None) };
+    let checked = check(access.caller(), page.needs, &method, &uri);
+    let is_granted = page.applies_grants && access.has_grants() && !access.readable().is_empty();
+    request.extensions_mut().insert(access.caller().clone());
+    request.extensions_mut().insert(access);
+    match checked {
+        Err(ApiError::Forbidden(_)) if is_granted => Ok(Some(shell)),
+        Ok(()) => Ok(Some(shell)),
+        Err(error) => Err(Refused(error, Some(shell))),
+    }
+}
+
+/// Redirects a GET of a form action, such as a reload, to the form's page.
+pub(crate) async fn wrong_method(State(api): State<Shared>, request: Request) -> Response {
+    if is_safe(request.method()) {
+        return Redirect::to(page_of_form(request.uri().path())).into_response();
+    }
+    home::error_page(&api, request.uri(), request.headers(), ApiError::WrongMethod).await
+}
+
+fn page_of_form(path: &str) -> &str {
+    // Tokens and sessions have no detail pages.
+    let list = ["/api-tokens", "/profile"].into_iter().find(|list| path.starts_with(list));
+    let above = path.rsplit_once('/').map(|(above, _)| above).filter(|above| !above.is_empty());
+    list.or(above).unwrap_or("/")
+}
+
+fn to_login(method: &Method, uri: &Uri, headers: &HeaderMap) -> Response {
+    let is_htmx = headers.contains_key("hx-request");
+    let here = uri.path_and_query().map_or("/", |path| path.as_str());
+    let shown = headers.get("hx-current-url").and_then(|url| url.to_str().ok()).and_then(path_of);
+    let back = if is_htmx { shown.unwrap_or("/") } else { here };
+    let back = if is_safe(method) || is_htmx { back } else { uri.path() };
+    let login = if back == "/" { "/login".to_owned() } else { format!("/login?next={}", encode(back)) };
+    if !is_htmx {
+        return Redirect::to(&login).into_response();
+    }
+    // Redirect the whole page, not the htmx fragment.
+    let location = HeaderValue::from_str(&login).unwrap_or(HeaderValue::from_static("/login"));
+    (StatusCode::UNAUTHORIZED, [("hx-redirect", location)]).into_response()
+}
+
+fn path_of(url: &str) -> Option<&str> {
+    let (_, rest) = url.split_once("://")?;
+    local_path(rest.find('/').and_then(|at| rest.get(at..)).unwrap_or("/"))
+}
+
+/// Prevents open redirects. Browsers treat backslashes as slashes and strip control characters.
+pub(crate) fn local_path(path: &str) -> Option<&str> {
+    let leads_elsewhere = path.starts_with("//") || path.contains('\\') || path.chars().any(char::is_control);
+    (path.starts_with('/') && !leads_elsewhere).then_some(path)
+}
+
+pub(crate) async fn secure(request: Request, next: Next) -> Response {
+    secured(next.run(request).await)
+}
+
+pub(crate) fn secured(mut response: Response) -> Response {
+    let headers = response.headers_mut();
+    headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
+    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    headers.insert(header::REFERRER_POLICY, HeaderValue::from_static("same-origin"));
+    headers.insert("cross-origin-opener-policy", HeaderValue::from_static("same-origin"));
+    headers.entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
+    response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_paths_of_this_server_are_followed() {
+        for path in ["/", "/users", "/documents/global/plans/a%2Fb?x=//y", "/a//b"] {
+            assert_eq!(local_path(path), Some(path));
+        }
+        for path in ["", "users", "//evil", "/\\evil", "https://evil", "/a\\b", "/\t/evil", "/a\nb", "javascript:x"] {
+            assert_eq!(local_path(path), None, "{path:?}");
+        }
+    }
+
+    #[test]
+    fn reloading_an_action_redirects_to_its_page() {
+        for (path, page) in [
+            ("/spaces/0a/start", "/spaces/0a"),
+            ("/users/0a/delete", "/users/0a"),
+            ("/api-tokens/0a/revoke", "/api-tokens"),
+            ("/profile/sessions/0a/end", "/profile"),
+            ("/profile/password", "/profile"),
+            ("/logout", "/"),
+        ] {
+            assert_eq!(page_of_form(path), page);
+        }
+    }
+
+    #[test]
+    fn login_redirect_preserves_the_url() {
+        let at = |method: Method, uri: &str, headers: &[(&'static str, &'static str)]| {
+            let headers: HeaderMap =
+                headers.iter().map(|(name, value)| (name.parse().unwrap(), HeaderValue::from_static(value))).collect();
+            let response = to_login(&method, &uri.parse().unwrap(), &headers);
+            let location = response.headers().get("location").or(response.headers().get("hx-redirect"));
+            location.and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned()
+        };
+        assert_eq!(at(Method::GET, "/", &[]), "/login");
+        assert_eq!(at(Method::GET, "/users?q=a", &[]), "/login?next=%2Fusers%3Fq%3Da");
+        assert_eq!(at(Method::POST, "/api-tokens", &[]), "/login?next=%2Fapi-tokens");
+        let htmx = [("hx-request", "true"), ("hx-current-url", "http://knot:3000/audit?actor=ann")];
+        assert_eq!(at(Method::GET, "/banner", &htmx), "/login?next=%2Faudit%3Factor%3Dann");
+    }
+}

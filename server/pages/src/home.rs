@@ -1,0 +1,112 @@
+//! The dashboard.
+
+use askama::Template;
+use axum::Extension;
+use axum::extract::State;
+use axum::http::{HeaderMap, Uri};
+use axum::response::{IntoResponse, Response};
+use knot_domain::accounts::{AuditFilter, Caller, Grants, Permission, Permissions};
+use knot_routes::api::error::ApiError;
+use knot_routes::api::state::Shared;
+
+use super::audit::Line;
+use super::form::Fields;
+use super::health::{self, MemberCounts};
+use super::moment::format_duration;
+use super::page::{LOGIN, PageError, Shell, show};
+use super::route::{Page, get, page};
+use super::spaces::OwnSpaces;
+
+const LAST: usize = 8;
+
+pub(crate) fn pages() -> Vec<Page> {
+    vec![page("/", LOGIN, get(home))]
+}
+
+pub(crate) struct PermissionGroup {
+    pub(crate) group: &'static str,
+    pub(crate) permissions: Vec<Permission>,
+}
+
+#[derive(Template)]
+#[template(path = "home.html")]
+struct Home {
+    shell: Shell,
+    spaces: Option<OwnSpaces>,
+    allowed: Vec<PermissionGroup>,
+    grants: Grants,
+    may_all: bool,
+    uptime: String,
+    documents: u64,
+    is_disk_full: bool,
+    quarantined: u64,
+    tally: Option<MemberCounts>,
+    audit: Option<Vec<Line>>,
+}
+
+pub(crate) fn grouped(permissions: impl Iterator<Item = Permission>) -> Vec<PermissionGroup> {
+    let mut groups: Vec<PermissionGroup> = Vec::new();
+    for permission in permissions {
+        match groups.last_mut() {
+            Some(last) if last.group == permission.group() => last.permissions.push(permission),
+            Some(_) | None => groups.push(PermissionGroup { group: permission.group(), permissions: vec![permission] }),
+        }
+    }
+    groups
+}
+
+async fn home(
+    State(api): State<Shared>,
+    Extension(shell): Extension<Shell>,
+    Extension(by): Extension<Caller>,
+) -> Result<Response, PageError> {
+    let (documents, is_disk_full, quarantined, summaries) = api
+        .handle
+        .query(|engine, _| {
+            let documents = engine.scopes().iter().map(|scope| scope.documents).sum();
+            (documents, engine.is_disk_full(), engine.quarantined_changes(), health::summaries(engine))
+        })
+        .await?;
+    let may_see = by.may(Permission::ClusterInfo) || by.may(Permission::ManageCluster);
+    let audit = if by.may(Permission::ViewAuditLogs) {
+        let (entries, _) = api.accounts.audit_log(&AuditFilter::default(), LAST).await.map_err(ApiError::from)?;
+        let now = api.accounts.now();
+        Some(entries.into_iter().map(|entry| Line::of(entry, now)).collect())
+    } else {
+        None
+    };
+    let spaces = OwnSpaces::of(&api, &by).await?;
+    let topics = match (&spaces, &audit) {
+        (Some(_), Some(_)) => "spaces,audit",
+        (Some(_), None) => "spaces",
+        (None, Some(_)) => "audit",
+        (None, None) => "nothing",
+    };
+    let shell = shell.watching(&[("watch", topics)]);
+    let grants = {
+        let directory = api.accounts.directory();
+        let user = by.user().and_then(|id| directory.user(id));
+        user.into_iter().flat_map(|user| directory.user_grants(user)).cloned().collect()
+    };
+    Ok(show(&Home {
+        shell,
+        spaces,
+        allowed: grouped(by.permissions.iter()),
+        grants,
+        may_all: by.permissions == Permissions::all(),
+        uptime: format_duration(api.started.elapsed()),
+        documents,
+        is_disk_full,
+        quarantined,
+        tally: (api.is_clustered && may_see).then(|| MemberCounts::of(&summaries)),
+        audit,
+    }))
+}
+
+pub(crate) async fn error_page(api: &Shared, uri: &Uri, headers: &HeaderMap, error: ApiError) -> Response {
+    let access = knot_routes::api::guard::identify(api, &axum::http::Method::GET, headers).await.ok().flatten();
+    match Shell::new(api, access.as_ref(), headers, uri).await {
+        Ok(shell) => super::guard::secured(shell.refuse(&error, Fields::default())),
+        Err(error) => error.into_response(),
+    }
+}

@@ -1,0 +1,113 @@
+//! Login and logout.
+
+use askama::Template;
+use axum::Extension;
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri, header};
+use axum::response::{AppendHeaders, IntoResponse, Redirect, Response};
+use knot_domain::accounts::{Caller, SESSION_MS, SessionKey};
+use knot_routes::api::auth::{cookie, expired_cookie, login_from};
+use knot_routes::api::guard::{LOOPBACK_COOKIE, Peer, is_loopback};
+use knot_routes::api::operation::Needs;
+use knot_routes::api::state::{Api, Shared};
+
+use super::form::{Fields, RESUME};
+use super::guard::local_path;
+use super::page::{LOGIN, PageError, Problem, Shell, show, show_as};
+use super::route::{Page, get, page, post};
+
+pub(crate) fn pages() -> Vec<Page> {
+    vec![page("/login", Needs::Nothing, get(form).post(log_in)), page("/logout", LOGIN, post(log_out))]
+}
+
+#[derive(Template)]
+#[template(path = "login.html")]
+struct LoginForm {
+    shell: Shell,
+    problem: Option<Problem>,
+    /// No users exist yet.
+    is_new: bool,
+    email: String,
+    next: String,
+    /// Target path of the carried form.
+    resume: String,
+    kept: Vec<(String, String)>,
+}
+
+impl LoginForm {
+    fn new(api: &Api, shell: Shell) -> Self {
+        Self {
+            shell,
+            problem: None,
+            is_new: api.accounts.directory().users().len() == 0,
+            email: String::new(),
+            next: String::new(),
+            resume: String::new(),
+            kept: Vec::new(),
+        }
+    }
+}
+
+async fn form(State(api): State<Shared>, Extension(shell): Extension<Shell>, uri: Uri) -> Result<Response, PageError> {
+    let next = Fields::of(&uri).text("next");
+    if shell.who.is_some() {
+        return Ok(Redirect::to(local_path(&next).unwrap_or("/")).into_response());
+    }
+    api.accounts.ready().await?;
+    Ok(show(&LoginForm { next, ..LoginForm::new(&api, shell) }))
+}
+
+/// Renders a login page that carries `form` back to `path`.
+pub(crate) fn ask_again(api: &Api, shell: Shell, path: &str, form: &Fields) -> Response {
+    let problem = Problem {
+        status: StatusCode::UNAUTHORIZED,
+        error: "Your session has ended.".to_owned(),
+        hint: "Log in to continue. Your input is preserved, except for passwords.".to_owned(),
+    };
+    let page = LoginForm { resume: path.to_owned(), kept: form.to_carry(), ..LoginForm::new(api, shell) };
+    show_as(problem.status, &LoginForm { problem: Some(problem), ..page })
+}
+
+async fn log_in(
+    State(api): State<Shared>,
+    Extension(shell): Extension<Shell>,
+    peer: Option<Extension<Peer>>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, PageError> {
+    let fields = Fields::read_login(&api, &headers, body).await?;
+    let (email, next, resume) = (fields.text("email"), fields.text("next"), fields.text(RESUME));
+    let from = login_from(&api, peer.as_deref(), &headers);
+    match api.accounts.login(&email, &fields.secret("password"), from).await {
+        Ok(key) => Ok(match local_path(&resume) {
+            // A 307 makes the browser repost the carried fields.
+            Some(path) => logged_in(&key, &headers, Redirect::temporary(path)),
+            None => logged_in(&key, &headers, Redirect::to(local_path(&next).unwrap_or("/"))),
+        }),
+        Err(error) => {
+            let problem = Problem::of(&error.into());
+            let page = LoginForm::new(&api, Shell { who: None, ..shell });
+            let page = LoginForm { email, next, resume, kept: fields.carried(), ..page };
+            Ok(show_as(problem.status, &LoginForm { problem: Some(problem), ..page }))
+        }
+    }
+}
+
+pub(crate) fn logged_in(key: &SessionKey, headers: &HeaderMap, to: Redirect) -> Response {
+    let is_plain = headers.get(header::ORIGIN).is_some_and(|origin| origin.as_bytes().starts_with(b"http://"));
+    let plain = (is_plain && is_loopback(headers)).then(|| loopback_cookie(key.text().reveal(), SESSION_MS / 1_000));
+    let cookies = [Some(cookie(key)), plain].into_iter().flatten().map(|cookie| (header::SET_COOKIE, cookie));
+    (AppendHeaders(cookies), to).into_response()
+}
+
+fn loopback_cookie(value: &str, seconds: i64) -> HeaderValue {
+    let text = format!("{LOOPBACK_COOKIE}={value}; Path=/; HttpOnly; SameSite=Lax; Max-Age={seconds}");
+    HeaderValue::from_str(&text).unwrap_or(HeaderValue::from_static(""))
+}
+
+async fn log_out(State(api): State<Shared>, Extension(by): Extension<Caller>) -> Result<Response, PageError> {
+    api.accounts.logout(&by).await?;
+    let cookies = [expired_cookie(), loopback_cookie("", 0)].map(|cookie| (header::SET_COOKIE, cookie));
+    Ok((AppendHeaders(cookies), Redirect::to("/login")).into_response())
+}

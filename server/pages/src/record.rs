@@ -1,0 +1,244 @@
+//! Generic create, edit and delete handlers.
+
+use askama::Template;
+use axum::Extension;
+use axum::body::Body;
+use axum::extract::{Path, State};
+use axum::http::HeaderMap;
+use axum::response::{IntoResponse, Redirect, Response};
+use knot_domain::accounts::{AccountError, Accounts, Caller, Directory, Refusal};
+use knot_domain::templates::Complaint;
+use knot_routes::api::error::{ApiError, RequestError};
+use knot_routes::api::state::Shared;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::form::Fields;
+use super::merge::{Baseline, Merged, Values, chosen, to_values, with};
+use super::page::{PageError, Problem, Shell, show_as};
+
+/// A record edited through a form with matching field names.
+pub(crate) trait Record: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 'static {
+    /// List path, such as `/groups`.
+    const PATH: &'static str;
+    /// Singular name, such as `group`.
+    const KIND: &'static str;
+
+    fn find(directory: &Directory, id: &str) -> Option<Self>;
+
+    /// The submitted values.
+    fn filled(fields: &Fields) -> Values;
+
+    /// The values visible in the form.
+    fn shown(&self) -> Values {
+        let on_form = Self::filled(&Fields::default());
+        to_values(self).into_iter().filter(|(name, _)| on_form.contains_key(name)).collect()
+    }
+
+    /// A placeholder if the field is secret.
+    fn placeholder(&self, _field: &str) -> Option<&'static str> {
+        None
+    }
+
+    fn page(
+        api: &Shared,
+        shell: Shell,
+        draft: Draft<Self>,
+    ) -> impl Future<Output = Result<impl Template + Send, ApiError>> + Send;
+
+    /// Updates a record, or creates one if `id` is `None`.
+    fn put(
+        accounts: &Accounts,
+        by: &Caller,
+        id: Option<&str>,
+        change: impl FnOnce(Self) -> Result<Self, Refusal> + Send,
+    ) -> impl Future<Output = Result<String, AccountError>> + Send;
+
+    fn delete(accounts: &Accounts, by: &Caller, id: &str) -> impl Future<Output = Result<(), AccountError>> + Send;
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Draft<R> {
+    /// `None` for a new record.
+    pub(crate) id: Option<String>,
+    /// Only the fields visible in the form.
+    pub(crate) record: R,
+    /// Serialized baseline.
+    pub(crate) was: String,
+    pub(crate) problem: Option<Problem>,
+    /// Stored values of disputed fields.
+    pub(crate) theirs: Values,
+    pub(crate) complaints: Vec<Complaint>,
+}
+
+impl<R: Record> Draft<R> {
+    pub(crate) fn of(id: Option<String>, record: R) -> Self {
+        let shown = record.shown();
+        let was = Baseline::of(&shown).text();
+        // Cannot fail: the values come from the same type.
+        let record = with(&R::default(), shown).unwrap_or_default();
+        Self { id, record, was, problem: None, theirs: Values::new(), complaints: Vec::new() }
+    }
+
+    /// Applies the submitted changes to the current record.
+    pub(crate) fn sent(id: Option<String>, stored: &R, was: &Baseline, mine: &Values) -> Result<Self, Refusal> {
+        let shown = stored.shown();
+        let Merged { changed, disputed } = Merged::new(was, mine, &shown, &to_values(stored));
+        let draft = Self::of(id, stored.clone());
+        let record = with(&draft.record, changed).map_err(invalid_field)?;
+        let theirs = shown.into_iter().filter(|(name, _)| disputed.contains(name));
+        let redact = |(name, value): (String, Value)| {
+            let value = stored.placeholder(&name).map_or(value, Value::from);
+            (name, value)
+        };
+        let theirs = theirs.map(redact).collect();
+        Ok(Self { record, theirs, ..draft })
+    }
+}
+
+impl<R: Serialize> Draft<R> {
+    pub(crate) fn theirs(&self, field: &str) -> Option<String> {
+        self.theirs.get(field).map(plain)
+    }
+
+    pub(crate) fn mine(&self, field: &str) -> String {
+        let record = to_values(&self.record);
+        let is_hidden = field == "value" && record.get("protected") == Some(&true.into());
+        if is_hidden { HIDDEN.to_owned() } else { record.get(field).map(plain).unwrap_or_default() }
+    }
+}
+
+pub(crate) const HIDDEN: &str = "a hidden value";
+
+pub(crate) fn plain(value: &Value) -> String {
+    let text = lines(value);
+    if text.is_empty() { "nothing".to_owned() } else { text }
+}
+
+fn lines(value: &Value) -> String {
+    match value {
+        Value::Array(items) => items.iter().map(lines).collect::<Vec<_>>().join("\n"),
+        Value::Object(fields) => {
+            fields.values().map(lines).filter(|text| !text.is_empty()).collect::<Vec<_>>().join(", ")
+        }
+        Value::String(text) => text.clone(),
+        Value::Null | Value::Bool(_) | Value::Number(_) => value.to_string(),
+    }
+}
+
+pub(crate) fn invalid_field(error: serde_json::Error) -> Refusal {
+    Refusal::Unfit(error.to_string())
+}
+
+pub(crate) async fn load<R: Record>(api: &Shared, id: &str) -> Result<R, ApiError> {
+    api.accounts.ready().await?;
+    Ok(R::find(&api.accounts.directory(), id).ok_or(Refusal::Unknown(R::KIND))?)
+}
+
+pub(crate) async fn show<R: Record>(api: &Shared, shell: Shell, draft: Draft<R>) -> Result<Response, PageError> {
+    let status = draft.problem.as_ref().map_or(axum::http::StatusCode::OK, |problem| problem.status);
+    Ok(show_as(status, &R::page(api, shell, draft).await?))
+}
+
+pub(crate) async fn form_new<R: Record>(
+    State(api): State<Shared>,
+    Extension(shell): Extension<Shell>,
+) -> Result<Response, PageError> {
+    api.accounts.ready().await?;
+    show(&api, shell, Draft::of(None, R::default())).await
+}
+
+pub(crate) async fn form_of<R: Record>(
+    State(api): State<Shared>,
+    Extension(shell): Extension<Shell>,
+    Path(id): Path<String>,
+) -> Result<Response, PageError> {
+    let record = load::<R>(&api, &id).await?;
+    show(&api, shell, Draft::of(Some(id), record)).await
+}
+
+pub(crate) async fn create<R: Record>(
+    State(api): State<Shared>,
+    Extension(shell): Extension<Shell>,
+    Extension(by): Extension<Caller>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, PageError> {
+    let fields = Fields::read(&api, &headers, body).await?;
+    save::<R>(&api, shell, &by, None, &fields).await
+}
+
+pub(crate) async fn change<R: Record>(
+    State(api): State<Shared>,
+    Extension(shell): Extension<Shell>,
+    Extension(by): Extension<Caller>,
+    Path(id): Path<String>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, PageError> {
+    let fields = Fields::read(&api, &headers, body).await?;
+    save::<R>(&api, shell, &by, Some(id), &fields).await
+}
+
+/// New records use the defaults as their baseline.
+pub(crate) fn baseline<R: Record>(id: Option<&str>, fields: &Fields) -> Result<Baseline, ApiError> {
+    match id {
+        None => Ok(Baseline::of(&R::default().shown())),
+        Some(_) => Ok(Baseline::read(fields).ok_or(RequestError::NoBaseline)?),
+    }
+}
+
+pub(crate) async fn save<R: Record>(
+    api: &Shared,
+    shell: Shell,
+    by: &Caller,
+    id: Option<String>,
+    fields: &Fields,
+) -> Result<Response, PageError> {
+    let (was, mine) = (baseline::<R>(id.as_deref(), fields)?, chosen(R::filled(fields), fields));
+    let change = |stored: R| {
+        let changed = Merged::new(&was, &mine, &stored.shown(), &to_values(&stored)).undisputed()?;
+        with(&stored, changed).map_err(invalid_field)
+    };
+    let error = if fields.is_resumed() {
+        None
+    } else {
+        let Err(error) = R::put(&api.accounts, by, id.as_deref(), change).await else {
+            let done = if id.is_none() { "created" } else { "changed" };
+            return Ok(Redirect::to(&format!("{}?done={}-{done}", R::PATH, R::KIND)).into_response());
+        };
+        Some(error)
+    };
+    let stored = match &id {
+        None => R::default(),
+        Some(id) => load::<R>(api, id).await?,
+    };
+    let draft = Draft::sent(id, &stored, &was, &mine)?;
+    let draft = match error {
+        Some(error) => refused(draft, error),
+        None => Draft { problem: Some(Problem::resumed()), ..draft },
+    };
+    show(api, shell, draft).await
+}
+
+fn refused<R>(draft: Draft<R>, error: AccountError) -> Draft<R> {
+    if let AccountError::Refused(Refusal::Complaints(complaints)) = error {
+        let hint = "Nothing was saved. Fix the errors below.";
+        return Draft { problem: Some(Problem::new("Some fields are invalid.", hint)), complaints, ..draft };
+    }
+    Draft { problem: Some(Problem::of(&error.into())), ..draft }
+}
+
+pub(crate) async fn remove<R: Record>(
+    State(api): State<Shared>,
+    Extension(shell): Extension<Shell>,
+    Extension(by): Extension<Caller>,
+    Path(id): Path<String>,
+) -> Result<Response, PageError> {
+    let Err(error) = R::delete(&api.accounts, &by, &id).await else {
+        return Ok(Redirect::to(&format!("{}?done={}-deleted", R::PATH, R::KIND)).into_response());
+    };
+    let record = load::<R>(&api, &id).await?;
+    show(&api, shell, refused(Draft::of(Some(id), record), error)).await
+}

@@ -1,0 +1,147 @@
+//! The JSON API, documented in `docs/http-api.md`.
+//!
+//! Each module declares its `Operation`s, which generate the routes, permission checks and OpenAPI document. `guard`
+//! authenticates requests and `error` maps errors to responses. Handlers are stateless.
+
+mod audit;
+pub mod auth;
+mod backup;
+pub mod body;
+mod bulk;
+pub mod causal;
+mod changes;
+pub mod cluster;
+pub mod collections;
+mod cors;
+mod detach;
+pub mod documents;
+pub mod error;
+mod etag;
+pub mod eviction;
+pub mod grants;
+pub mod guard;
+mod history;
+mod idempotency;
+mod ingress;
+mod inside;
+pub mod leaves;
+pub mod limits;
+pub mod list;
+pub mod member_status;
+mod netcheck;
+mod openapi;
+pub mod operation;
+pub mod path;
+mod quarantine;
+mod query;
+pub mod recovery;
+mod reload;
+mod roles;
+mod spaces;
+pub mod state;
+mod status;
+mod store;
+mod sync;
+mod templates;
+mod timeline;
+mod users;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::State;
+use axum::http::{HeaderMap, Uri};
+use axum::middleware::from_fn_with_state;
+use axum::response::{IntoResponse, Response};
+use futures_util::future::BoxFuture;
+use knot_domain::documents::Indexes;
+use knot_node::websocket;
+use serde_json::Value;
+
+pub use self::cors::allow_origins;
+use self::error::{ApiError, RequestError};
+pub(crate) use self::guard::Peer;
+use self::guard::admit;
+use self::operation::{Needs, Operation, get};
+pub use self::reload::{Reload, Reloaded};
+use self::state::{Api, ApiState, Shared};
+use crate::leaf_role::LeafRole;
+
+fn operations() -> Vec<Operation> {
+    let mut operations =
+        vec![get("/api/openapi.json", "Server", "Get the OpenAPI document", Needs::Nothing, describe).gives::<Value>()];
+    operations.extend(status::operations());
+    operations.extend(auth::operations());
+    operations.extend(users::operations());
+    operations.extend(roles::operations());
+    operations.extend(templates::operations());
+    operations.extend(spaces::operations());
+    operations.extend(inside::operations());
+    operations.extend(leaves::operations());
+    operations.extend(collections::operations());
+    operations.extend(documents::operations());
+    operations.extend(bulk::operations());
+    operations.extend(cluster::operations());
+    operations.extend(sync::operations());
+    operations.extend(netcheck::operations());
+    operations.extend(recovery::operations());
+    operations.extend(backup::operations());
+    operations.extend(store::operations());
+    operations.extend(audit::operations());
+    operations
+}
+
+async fn describe(State(api): State<Shared>) -> axum::Json<Value> {
+    axum::Json(api.openapi.clone())
+}
+
+/// The pages, which build on this crate.
+#[derive(Clone, Copy, Debug)]
+pub struct Pages {
+    pub router: fn(&Shared) -> Router<Shared>,
+    /// Shows an error to a browser.
+    pub error_page: for<'a> fn(&'a Shared, &'a Uri, &'a HeaderMap, ApiError) -> BoxFuture<'a, Response>,
+}
+
+/// Builds the router for the API and the pages.
+pub fn router(leaf_role: LeafRole, indexes: Indexes, state: ApiState, pages: Pages) -> Router {
+    let operations: Vec<Arc<Operation>> = operations().into_iter().map(Arc::new).collect();
+    let openapi = openapi::document(&operations, &state.version);
+    let streams: BTreeSet<String> =
+        state.stream_prefixes.iter().map(|prefix| format!("{prefix}{}", websocket::PATH)).collect();
+    let api: Shared = Arc::new(Api::new(state, openapi, leaf_role, indexes, pages));
+    // No guard: peers authenticate inside the stream.
+    let router =
+        streams.iter().fold(Router::new(), |router, path| router.route(path, axum::routing::get(cluster::stream)));
+    let router = operations.into_iter().fold(router, |router, operation| {
+        let guarded =
+            operation.handler.clone().layer(from_fn_with_state((Arc::clone(&api), Arc::clone(&operation)), admit));
+        // Keys may contain slashes.
+        router.route(&operation.path.replace("{key}", "{*key}"), guarded)
+    });
+    router
+        .route(websocket::LEAF_PATH, axum::routing::get(leaves::stream))
+        .merge((pages.router)(&api))
+        .fallback(ingress::not_found)
+        .method_not_allowed_fallback(async || ApiError::WrongMethod)
+        .layer(from_fn_with_state(Arc::clone(&api), ingress::observe))
+        .with_state(api)
+}
+
+pub(crate) fn head_timeout(limit: Duration) -> Vec<u8> {
+    ApiError::Request(RequestError::HeadTimeout(limit)).raw()
+}
+
+pub(crate) fn too_many_connections(limit: usize) -> Vec<u8> {
+    ApiError::TooManyConnections(limit).raw()
+}
+
+pub(crate) fn too_many_streams(limit: usize) -> impl IntoResponse {
+    ApiError::TooManyStreams(limit)
+}
+
+pub(crate) fn too_many_of_one_host(limit: usize) -> Vec<u8> {
+    ApiError::TooManyOfOneHost(limit).raw()
+}

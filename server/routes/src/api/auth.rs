@@ -1,0 +1,234 @@
+//! Login, initial setup, sessions and tokens.
+
+use axum::Extension;
+use axum::body::Body;
+use axum::extract::{Path, State};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use knot_api::auth::{LoggedIn, PasswordLogin, SessionInfo, SetupRequest};
+use knot_api::tokens::{RevealRequest, TokenCreated, TokenInfo, TokenRequest, TokenRevealed, TokenUpdate};
+use knot_api::{SecretText, Success, build};
+use knot_domain::accounts::{
+    Caller, LoginFrom, NewToken, NewUser, Permission, Refusal, SESSION_MS, Secret, Session, SessionKey, Token,
+    TokenChange,
+};
+use knot_engine::Wall;
+use knot_formats::timestamp;
+
+use super::error::{ApiError, RequestError};
+use super::guard::{self, Peer, SESSION_COOKIE};
+use super::operation::{Needs, Operation, get, post, put};
+use super::state::{Api, Shared};
+use super::users::SUCCESS;
+use super::{body, grants, operation};
+
+pub(super) fn operations() -> Vec<Operation> {
+    const TOKENS: Needs = Needs::OneOf(&[Permission::UseTokens]);
+    vec![
+        post("/api/auth", "Login", "Log in", Needs::Nothing, login).takes::<PasswordLogin>().gives::<LoggedIn>(),
+        post("/api/auth/setup", "Login", "Create the first admin account", Needs::Nothing, set_up)
+            .takes::<SetupRequest>()
+            .gives::<LoggedIn>(),
+        post("/api/auth/logout", "Login", "Log out", Needs::Login, logout).gives::<Success>(),
+        get("/api/sessions", "Login", "List your sessions", Needs::Login, sessions).gives::<Vec<SessionInfo>>(),
+        operation::delete(
+            "/api/sessions/{session_id}",
+            "Login",
+            "Revoke one of your sessions",
+            Needs::Login,
+            end_session,
+        )
+        .gives::<Success>(),
+        get("/api/tokens", "Tokens", "List your tokens", TOKENS, tokens).gives::<Vec<TokenInfo>>(),
+        post("/api/tokens", "Tokens", "Create a token and return its secret", TOKENS, create_token)
+            .takes::<TokenRequest>()
+            .gives::<TokenCreated>()
+            .status(201),
+        put("/api/tokens/{token_id}", "Tokens", "Update a token; omitted fields are unchanged", TOKENS, update_token)
+            .takes::<TokenUpdate>()
+            .gives::<Success>(),
+        post("/api/tokens/{token_id}/reveal", "Tokens", "Reveal a token with your password", TOKENS, reveal_token)
+            .takes::<RevealRequest>()
+            .gives::<TokenRevealed>(),
+        operation::delete("/api/tokens/{token_id}", "Tokens", "Revoke a token", TOKENS, revoke_token)
+            .gives::<Success>(),
+    ]
+}
+
+pub fn login_from(api: &Api, peer: Option<&Peer>, headers: &HeaderMap) -> LoginFrom {
+    let agent = headers.get(header::USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or_default();
+    LoginFrom {
+        address: guard::origin(api, peer, headers),
+        agent: agent.to_owned(),
+        session: guard::session_from_cookie(headers),
+    }
+}
+
+pub(super) fn secret_of(sent: &SecretText) -> Secret {
+    Secret::new(sent.reveal())
+}
+
+pub fn cookie(key: &SessionKey) -> HeaderValue {
+    let seconds = SESSION_MS / 1_000;
+    set_cookie(key.text().reveal(), seconds)
+}
+
+/// Clears the session cookie.
+pub fn expired_cookie() -> HeaderValue {
+    set_cookie("", 0)
+}
+
+fn set_cookie(value: &str, seconds: i64) -> HeaderValue {
+    let text = format!("{SESSION_COOKIE}={value}; Path=/; Secure; HttpOnly; SameSite=Lax; Max-Age={seconds}");
+    HeaderValue::from_str(&text).unwrap_or(HeaderValue::from_static(""))
+}
+
+async fn login(
+    State(api): State<Shared>,
+    peer: Option<Extension<Peer>>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, ApiError> {
+    let PasswordLogin { email, password, .. } = body::form(&api, &headers, body).await?;
+    let from = login_from(&api, peer.as_deref(), &headers);
+    let key = api.accounts.login(&email, &secret_of(&password), from).await?;
+    Ok(logged_in(&key))
+}
+
+async fn set_up(
+    State(api): State<Shared>,
+    peer: Option<Extension<Peer>>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, ApiError> {
+    let SetupRequest { code, username, email, password, .. } = body::form(&api, &headers, body).await?;
+    let new = NewUser { username, email, password: secret_of(&password), ..NewUser::default() };
+    let key = api.accounts.set_up(&secret_of(&code), new, login_from(&api, peer.as_deref(), &headers)).await?;
+    Ok(logged_in(&key))
+}
+
+fn logged_in(key: &SessionKey) -> Response {
+    let answer =
+        build!(LoggedIn { status: true, token: SecretText::new(key.text().reveal()), user_id: key.user.clone() });
+    (
+        [(header::SET_COOKIE, cookie(key)), (header::CACHE_CONTROL, HeaderValue::from_static("no-store"))],
+        axum::Json(answer),
+    )
+        .into_response()
+}
+
+async fn logout(State(api): State<Shared>, Extension(by): Extension<Caller>) -> Result<Response, ApiError> {
+    api.accounts.logout(&by).await?;
+    Ok(([(header::SET_COOKIE, expired_cookie())], SUCCESS).into_response())
+}
+
+async fn sessions(
+    State(api): State<Shared>,
+    Extension(by): Extension<Caller>,
+) -> Result<axum::Json<Vec<SessionInfo>>, ApiError> {
+    let user = by.user().ok_or(Refusal::Unknown("user"))?;
+    let info = |session: Session| {
+        build!(SessionInfo {
+            current: by.session() == Some(&session.id),
+            session_id: session.id,
+            ip: session.address,
+            user_agent: session.agent,
+            created_at: timestamp::rfc3339(Wall(session.created_at)),
+            expires_at: timestamp::rfc3339(Wall(session.expires_at)),
+        })
+    };
+    Ok(axum::Json(api.accounts.sessions(user).await?.into_iter().map(info).collect()))
+}
+
+async fn end_session(
+    State(api): State<Shared>,
+    Extension(by): Extension<Caller>,
+    Path(id): Path<String>,
+) -> Result<axum::Json<Success>, ApiError> {
+    let user = by.user().ok_or(Refusal::Unknown("user"))?;
+    api.accounts.revoke_session(&by, user, &id).await?;
+    Ok(SUCCESS)
+}
+
+async fn tokens(
+    State(api): State<Shared>,
+    Extension(by): Extension<Caller>,
+) -> Result<axum::Json<Vec<TokenInfo>>, ApiError> {
+    api.accounts.caught_up().await?;
+    let user = by.user().ok_or(Refusal::Unknown("user"))?;
+    let mut tokens: Vec<Token> = api.accounts.directory().tokens_of(user).cloned().collect();
+    tokens.sort_by_cached_key(|token| (token.name.to_lowercase(), token.id.clone()));
+    let revealable = api.accounts.revealable(user, &tokens).await?;
+    let mut infos = Vec::new();
+    for token in tokens {
+        let last_used = api.accounts.last_use(&token.id).await?.map(|at| timestamp::rfc3339(Wall(at)));
+        let grants = api.accounts.directory().token_grants(&token.id).map(grants::describe);
+        infos.push(build!(TokenInfo {
+            grants,
+            revealable: revealable.contains(&token.id),
+            token_id: token.id,
+            name: token.name,
+            scopes: token.scopes,
+            created_at: timestamp::rfc3339(Wall(token.created_at)),
+            expires_after: token.expires_at.map(|at| timestamp::rfc3339(Wall(at))),
+            last_used,
+        }));
+    }
+    Ok(axum::Json(infos))
+}
+
+async fn create_token(
+    State(api): State<Shared>,
+    Extension(by): Extension<Caller>,
+    peer: Option<Extension<Peer>>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, ApiError> {
+    let TokenRequest { name, scopes, grants, expires_in_s, password, .. } = body::form(&api, &headers, body).await?;
+    if by.user().is_none() {
+        return Err(RequestError::BadBody("the admin token does not belong to a user: log in to create a token").into());
+    }
+    let expires_at = expires_in_s.map(|seconds| api.accounts.now().saturating_add(i64::from(seconds) * 1_000));
+    let new = build!(NewToken { name, scopes, grants: grants::parse(grants)?, expires_at });
+    let (password, from) = (password.as_ref().map(secret_of), login_from(&api, peer.as_deref(), &headers));
+    let (token, secret) = api.accounts.issue_token(&by, new, password.as_ref().zip(Some(&from))).await?;
+    let answer = build!(TokenCreated { status: true, token_id: token.id, token: SecretText::new(secret.reveal()) });
+    let headers = [(header::CACHE_CONTROL, HeaderValue::from_static("no-store"))];
+    Ok((StatusCode::CREATED, headers, axum::Json(answer)).into_response())
+}
+
+async fn reveal_token(
+    State(api): State<Shared>,
+    Extension(by): Extension<Caller>,
+    Path(id): Path<String>,
+    peer: Option<Extension<Peer>>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<Response, ApiError> {
+    let RevealRequest { password, .. } = body::form(&api, &headers, body).await?;
+    let from = login_from(&api, peer.as_deref(), &headers);
+    let (token, secret) = api.accounts.reveal_token(&by, &id, &secret_of(&password), &from).await?;
+    let answer = build!(TokenRevealed { token_id: token.id, token: SecretText::new(secret.reveal()) });
+    Ok(([(header::CACHE_CONTROL, HeaderValue::from_static("no-store"))], axum::Json(answer)).into_response())
+}
+
+async fn update_token(
+    State(api): State<Shared>,
+    Extension(by): Extension<Caller>,
+    Path(id): Path<String>,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<axum::Json<Success>, ApiError> {
+    let TokenUpdate { name, scopes, grants, .. } = body::form(&api, &headers, body).await?;
+    api.accounts.change_token_with_grants(&by, &id, TokenChange { name, scopes }, grants::parse(grants)?).await?;
+    Ok(SUCCESS)
+}
+
+async fn revoke_token(
+    State(api): State<Shared>,
+    Extension(by): Extension<Caller>,
+    Path(id): Path<String>,
+) -> Result<axum::Json<Success>, ApiError> {
+    api.accounts.revoke_token(&by, &id).await?;
+    Ok(SUCCESS)
+}

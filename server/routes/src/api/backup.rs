@@ -1,0 +1,153 @@
+//! Streams backups and writes restored values.
+
+use std::io;
+
+use axum::Extension;
+use axum::body::{Body, Bytes};
+use axum::extract::State;
+use axum::http::{HeaderMap, Uri, header};
+use axum::response::{IntoResponse, Response};
+use knot_api::backup::{RestoreOutcome, RestoreRequest, SavedDocument};
+use knot_domain::accounts::{Caller, OWN_COLLECTIONS, Permission, Refusal, Restored};
+use knot_domain::backup::{Backup, BackupError};
+use knot_domain::collections::parse_ttl;
+use knot_domain::documents::error::DocumentError;
+use knot_domain::documents::write::{Deadline, Mode, WriteOptions};
+use knot_engine::documents::{DocumentId, Edit, Scope, Ttl};
+use knot_engine::{EditError, EditRequest};
+use knot_formats::size::RESTORES_MAX;
+use knot_node::handle::CausalContext;
+use knot_node::storage::StorageError;
+use serde_json::Value;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+
+use super::body;
+use super::cluster::{MANAGE, TAG};
+use super::error::ApiError;
+use super::operation::{Operation, post};
+use super::query::{self, NoQuery};
+use super::state::{Api, Shared};
+
+const MEDIA_TYPE: &str = "application/octet-stream";
+const CHUNKS_MAX: usize = 8;
+const CHUNK_BYTES_MAX: usize = 256 << 10;
+
+pub(super) fn operations() -> Vec<Operation> {
+    vec![
+        post("/api/backup", TAG, "Stream a backup of this server", MANAGE, create).gives_as::<String>(MEDIA_TYPE),
+        post("/api/restore", TAG, "Write saved documents and records", MANAGE, restore)
+            .takes::<RestoreRequest>()
+            .gives::<RestoreOutcome>(),
+    ]
+}
+
+async fn create(State(api): State<Shared>, Extension(by): Extension<Caller>, uri: Uri) -> Result<Response, ApiError> {
+    let NoQuery {} = query::parse(&uri)?;
+    ensure_allowed(&api, &by)?;
+    let backup = Backup::begin(&api.accounts).await.map_err(|error| {
+        tracing::warn!(%error, "cannot start a backup");
+        let is_busy = matches!(error, BackupError::Storage(StorageError::TooManySnapshots));
+        ApiError::NotReady(if is_busy { "too many backups are running" } else { "cannot read this server's data" })
+    })?;
+    api.accounts.note_about(&by, "backup.create", format!("read all data of {}", api.name), []).await;
+    let (sender, mut chunks) = mpsc::channel(CHUNKS_MAX);
+    tokio::task::spawn_blocking(move || {
+        let mut body = BodyWriter(sender);
+        if let Err(error) = backup.write(&mut body, None) {
+            tracing::warn!(%error, "a backup ended early");
+            let _ = body.0.blocking_send(Err(error));
+        }
+    });
+    let body = Body::from_stream(futures_util::stream::poll_fn(move |context| chunks.poll_recv(context)));
+    Ok(([(header::CONTENT_TYPE, MEDIA_TYPE), (header::CACHE_CONTROL, "no-store")], body).into_response())
+}
+
+async fn restore(
+    State(api): State<Shared>,
+    Extension(by): Extension<Caller>,
+    uri: Uri,
+    headers: HeaderMap,
+    body: Body,
+) -> Result<axum::Json<RestoreOutcome>, ApiError> {
+    let NoQuery {} = query::parse(&uri)?;
+    let (RestoreRequest { documents, .. }, _permit) = body::large_form(&api, &headers, body).await?;
+    ensure_allowed(&api, &by)?;
+    if documents.len() > RESTORES_MAX {
+        return Err(Refusal::Unfit(format!("more than {RESTORES_MAX} documents")).into());
+    }
+    let documents: Vec<_> = documents.into_iter().map(check).collect::<Result<_, _>>()?;
+    let mut writes = JoinSet::new();
+    for (id, value, ttl) in documents {
+        let (api, by) = (api.clone(), by.clone());
+        let write = async move { (restore_value(&api, &by, id.clone(), value, ttl).await, id) };
+        writes.spawn(CausalContext::current().scope(write));
+    }
+    let (mut outcome, mut example) = (RestoreOutcome::default(), None);
+    for (written, id) in writes.join_all().await {
+        match written {
+            Ok(Restored::Changed) => (outcome.changed, example) = (outcome.changed + 1, Some(id)),
+            Ok(Restored::StillRevoked) => outcome.skipped.push(id.to_string()),
+            Ok(_) => {}
+            Err(error) => outcome.failed.push(format!("{id}: {error}")),
+        }
+    }
+    if let Some(id) = example {
+        let details = format!("restored {id} and {} more", outcome.changed - 1);
+        api.accounts.note_about(&by, "backup.restore", details, []).await;
+    }
+    api.accounts.caught_up().await?;
+    Ok(axum::Json(outcome))
+}
+
+async fn restore_value(
+    api: &Api,
+    by: &Caller,
+    id: DocumentId,
+    value: Option<Value>,
+    ttl: Ttl,
+) -> Result<Restored, DocumentError> {
+    if id.collection().starts_with(OWN_COLLECTIONS) {
+        return Ok(api.accounts.restore_value(by, id, value).await?);
+    }
+    let options = WriteOptions { mode: Mode::AnySize, deadline: Deadline::Given(ttl), ..WriteOptions::default() };
+    let request = EditRequest::new(id, value.map_or(Edit::Delete, Edit::Put));
+    match api.documents.write(&api.access(by), request, options).await {
+        Err(DocumentError::Edit(EditError::NotFound | EditError::Gone)) => Ok(Restored::Unchanged),
+        written => Ok(if written?.edited.changed { Restored::Changed } else { Restored::Unchanged }),
+    }
+}
+
+/// Both routes reach password hashes and roles, so any lesser right could be escalated.
+fn ensure_allowed(api: &Api, by: &Caller) -> Result<(), Refusal> {
+    if api.leaf_role.uplink().is_ok() {
+        return Err(Refusal::NoBackupOnLeaf);
+    }
+    let missing: Vec<Permission> = Permission::ALL.iter().copied().filter(|needed| !by.may(*needed)).collect();
+    if missing.is_empty() { Ok(()) } else { Err(Refusal::AboveYou(missing)) }
+}
+
+fn check(saved: SavedDocument) -> Result<(DocumentId, Option<Value>, Ttl), ApiError> {
+    let scope = saved.zone.map_or(Scope::Global, |zone| Scope::Zone(zone.into()));
+    let id = DocumentId::new(scope, &saved.collection, &saved.key)?;
+    if saved.delete == saved.value.is_some() {
+        return Err(Refusal::Unfit(format!("{id} needs either `value` or `delete`")).into());
+    }
+    let ttl = saved.ttl.as_deref().map(parse_ttl).transpose().map_err(|why| Refusal::Invalid { field: "ttl", why })?;
+    Ok((id, saved.value.map(Value::Object), ttl.flatten().map_or(Ttl::Never, Ttl::For)))
+}
+
+/// The connection's write timeout bounds each wait.
+struct BodyWriter(mpsc::Sender<Result<Bytes, BackupError>>);
+
+impl io::Write for BodyWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let chunk = &bytes[..bytes.len().min(CHUNK_BYTES_MAX)];
+        let sent = self.0.blocking_send(Ok(Bytes::copy_from_slice(chunk)));
+        sent.map(|()| chunk.len()).map_err(|_| io::Error::other("the client disconnected"))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,111 @@
+//! Lists the collections that users have created, and changes their settings.
+
+use std::time::Duration;
+
+use axum::extract::{Request, State};
+use axum::http::Uri;
+use axum::{Extension, Json};
+use knot_api::build;
+use knot_api::documents::{
+    CollectionList, CollectionRequest, CollectionRow, CollectionView, CollectionsQuery, IndexProgress,
+};
+use knot_domain::accounts::{Access, AccountError, Caller, OWN_COLLECTIONS, Permission, Refusal};
+use knot_domain::collections::{CollectionSettings, parse_ttl};
+use knot_domain::documents::IndexStatus;
+use knot_domain::documents::list::collections;
+use knot_domain::documents::search::IndexedField;
+use knot_domain::durations::duration_text;
+use knot_engine::documents::Scope;
+
+use super::error::ApiError;
+use super::operation::{self as op, Needs, Operation};
+use super::query::NoQuery;
+use super::state::{Api, Shared};
+use super::{body, path, query};
+
+const SIZES_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(super) fn operations() -> [Operation; 3] {
+    const READS: Needs = Needs::OneOf(&[Permission::ReadDocuments]);
+    const EDITS: Needs = Needs::OneOf(&[Permission::EditDocuments]);
+    const ONE: &str = "/api/collections/{collection}";
+    [
+        op::get("/api/collections", "Documents", "List the collections", READS, list)
+            .query::<CollectionsQuery>()
+            .gives::<CollectionList>(),
+        op::get(ONE, "Documents", "Read a collection's settings", READS, show).gives::<CollectionView>(),
+        op::put(ONE, "Documents", "Replace a collection's indexes and default time to live", EDITS, replace)
+            .takes::<CollectionRequest>()
+            .gives::<CollectionView>(),
+    ]
+}
+
+/// Checks and saves the settings of a collection.
+pub async fn save(api: &Api, by: &Caller, name: &str, request: CollectionRequest) -> Result<(), ApiError> {
+    let mut settings = CollectionSettings::default();
+    for field in &request.indexes {
+        IndexedField::parse(field)?;
+    }
+    settings.indexes = request.indexes.into_iter().collect();
+    let invalid = |why| AccountError::from(Refusal::Invalid { field: "ttl", why });
+    settings.ttl = request.ttl.as_deref().map(parse_ttl).transpose().map_err(invalid)?.flatten();
+    Ok(api.documents.collections().put(by, name, settings).await?)
+}
+
+pub async fn view(api: &Api, name: &str) -> Result<CollectionView, ApiError> {
+    let CollectionSettings { indexes, ttl, .. } = api.documents.collections().get(name).await?;
+    let progress = |IndexStatus { scope, state, documents, bytes }| {
+        let zone = if let Scope::Zone(zone) = scope { Some(zone.to_string()) } else { None };
+        build!(IndexProgress { zone, state: state.name().to_owned(), documents, bytes })
+    };
+    Ok(build!(CollectionView {
+        name: name.to_owned(),
+        indexes: indexes.into_iter().collect(),
+        ttl: ttl.map(duration_text),
+        index_status: api.indexes.status(name).await.into_iter().map(progress).collect(),
+    }))
+}
+
+async fn show(State(api): State<Shared>, uri: Uri) -> Result<Json<CollectionView>, ApiError> {
+    query::parse::<NoQuery>(&uri)?;
+    Ok(Json(view(&api, &name_in(&uri)?).await?))
+}
+
+async fn replace(
+    State(api): State<Shared>,
+    Extension(by): Extension<Caller>,
+    request: Request,
+) -> Result<Json<CollectionView>, ApiError> {
+    let (parts, body) = request.into_parts();
+    query::parse::<NoQuery>(&parts.uri)?;
+    let name = name_in(&parts.uri)?;
+    save(&api, &by, &name, body::form(&api, &parts.headers, body).await?).await?;
+    Ok(Json(view(&api, &name).await?))
+}
+
+fn name_in(uri: &Uri) -> Result<String, ApiError> {
+    path::label(uri.path().rsplit('/').next().unwrap_or_default())
+}
+
+async fn list(
+    State(api): State<Shared>,
+    Extension(access): Extension<Access>,
+    uri: Uri,
+) -> Result<Json<CollectionList>, ApiError> {
+    let CollectionsQuery { sizes, .. } = query::parse(&uri)?;
+    api.documents.holdings().ensure_all().await?;
+    let sizes = if sizes == Some(false) { None } else { Some(api.handle.collection_sizes(SIZES_TIMEOUT).await?) };
+    let mut list = CollectionList::default();
+    for (scope, zone) in [(Scope::Global, None), (Scope::Zone(api.zone.clone()), Some(api.zone.to_string()))] {
+        for found in collections(&api.handle, &access, &scope).await? {
+            if !found.name.starts_with(OWN_COLLECTIONS) {
+                let mut row = CollectionRow::default();
+                row.bytes =
+                    sizes.as_ref().filter(|_| found.is_whole).and_then(|sizes| sizes.bytes(&scope, &found.name));
+                (row.name, row.zone, row.documents) = (found.name, zone.clone(), found.documents);
+                list.data.push(row);
+            }
+        }
+    }
+    Ok(Json(list))
+}

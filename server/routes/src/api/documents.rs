@@ -1,0 +1,345 @@
+//! One document: PUT, GET, PATCH, DELETE.
+
+use std::borrow::Cow;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::{Request, State};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
+use axum::response::{IntoResponse, Response};
+use knot_api::changes::ChangesQuery;
+use knot_api::documents::{
+    ConflictView, DocumentPage, EditQuery, INCREMENT, Increment, JSON_PATCH, ListQuery, MERGE_PATCH, PAGE_ROWS_MAX,
+    REPLICAS_MAX, ReadQuery, WriteResult,
+};
+use knot_domain::accounts::{Access, Permission};
+use knot_domain::collections::parse_ttl;
+use knot_domain::documents::conflicts::field_conflict;
+use knot_domain::documents::large::matches;
+use knot_domain::documents::write::{Deadline, Mode, WriteOptions, Written};
+use knot_engine::documents::{CHANGE_DEPS_MAX, DocumentId, Edit, Ttl};
+use knot_engine::membership::MEMBERS_MAX;
+use knot_engine::{ChangeHash, EditRequest, Edited, Etag, Precondition, ReadError};
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
+use serde_json::{Map, Value};
+
+use super::error::{ApiError, RequestError};
+use super::limits::{LIMIT_MAX, REPLICAS_TIMEOUT_DEFAULT, REPLICAS_TIMEOUT_MAX};
+use super::operation::{self as op, Needs, Operation};
+use super::path::{Resource, ensure_addressable, resource};
+use super::state::{Api, Shared};
+use super::{body, changes, etag, history, idempotency, list, query};
+
+const TAG: &str = "Documents";
+/// The seconds until a document expires, rounded up.
+pub(super) const EXPIRES_HEADER: HeaderName = HeaderName::from_static("knot-expires-in");
+
+// The OpenAPI document publishes the limits of `knot_api`, and the handlers enforce ours.
+const _: () = assert!(REPLICAS_MAX == MEMBERS_MAX && PAGE_ROWS_MAX == LIMIT_MAX);
+
+pub(super) fn operations() -> Vec<Operation> {
+    const C: Needs = Needs::Collection;
+    let mut operations = vec![
+        op::get(changes::PATH, TAG, "Stream changes as server-sent events", READS, changes::changes)
+            .takes_last_event_id()
+            .query::<ChangesQuery>()
+            .gives_as::<String>("text/event-stream"),
+    ];
+    let paths = [
+        ("/api/documents/{collection}", "/api/documents/{collection}/{key}"),
+        ("/api/zones/{zone}/documents/{collection}", "/api/zones/{zone}/documents/{collection}/{key}"),
+    ];
+    for (collection, document) in paths {
+        operations.extend([
+            op::get(collection, TAG, "List a collection", C, list::list).query::<ListQuery>().gives::<DocumentPage>(),
+            op::get(document, TAG, "Read a document or its history", C, get)
+                .conditional()
+                .query::<ReadQuery>()
+                .gives::<Map<String, Value>>()
+                .also(304),
+            op::put(document, TAG, "Create or replace a document", C, put)
+                .conditional()
+                .takes_idempotency_key()
+                .query::<EditQuery>()
+                .takes::<Map<String, Value>>()
+                .gives::<WriteResult>()
+                .also(201)
+                .also(202),
+            op::patch(document, TAG, "Patch a document", C, patch)
+                .conditional()
+                .takes_idempotency_key()
+                .query::<EditQuery>()
+                .takes_as::<Map<String, Value>>(MERGE_PATCH)
+                .takes_as::<JsonPatch>(JSON_PATCH)
+                .takes_as::<Increment>(INCREMENT)
+                .gives::<WriteResult>()
+                .also(201)
+                .also(202),
+            op::delete(document, TAG, "Delete a document", C, delete)
+                .conditional()
+                .query::<EditQuery>()
+                .gives::<WriteResult>()
+                .also(202),
+        ]);
+    }
+    operations
+}
+
+/// The feed also checks access per collection.
+const READS: Needs = Needs::OneOf(&[Permission::ReadDocuments, Permission::ManageCluster]);
+
+/// Describes the body of a JSON Patch.
+struct JsonPatch;
+
+impl JsonSchema for JsonPatch {
+    fn inline_schema() -> bool {
+        true
+    }
+
+    fn schema_name() -> Cow<'static, str> {
+        "JsonPatch".into()
+    }
+
+    /// With `items`, which means the same here, openapi-python-client generates a PATCH that fails for every media type.
+    fn json_schema(_: &mut SchemaGenerator) -> Schema {
+        json_schema!({"type": "array", "unevaluatedItems": {"type": "object"}})
+    }
+}
+
+pub(super) async fn put(State(api): State<Shared>, request: Request) -> Result<Response, ApiError> {
+    edit(&api, request, async |api, headers, body| Ok(Edit::Put(body::json(api, headers, body).await?))).await
+}
+
+pub(super) async fn patch(State(api): State<Shared>, request: Request) -> Result<Response, ApiError> {
+    edit(&api, request, async |api, headers, body| {
+        let kind = Patch::of(headers).ok_or(RequestError::PatchType)?;
+        let value = body::json(api, headers, body).await?;
+        Ok(match kind {
+            Patch::Merge => Edit::MergePatch(value),
+            Patch::Json => Edit::JsonPatch(value),
+            Patch::Increment => {
+                let Ok(Increment { pointer, by, .. }) = serde_json::from_value(value) else {
+                    return Err(
+                        RequestError::BadBody("send {\"pointer\": \"/visits\", \"by\": 1}, with an integer").into()
+                    );
+                };
+                Edit::Increment { pointer, by }
+            }
+        })
+    })
+    .await
+}
+
+pub(super) async fn delete(State(api): State<Shared>, request: Request) -> Result<Response, ApiError> {
+    edit(&api, request, async |_, _, _| Ok(Edit::Delete)).await
+}
+
+pub(super) async fn get(State(api): State<Shared>, uri: Uri, headers: HeaderMap) -> Result<Response, ApiError> {
+    match resource(uri.path())? {
+        Resource::Document(id) => read(&api, id, &uri, &headers).await,
+        Resource::History(id) => history::get(&api, id, &uri).await,
+    }
+}
+
+async fn edit(
+    api: &Api,
+    request: Request,
+    form: impl AsyncFnOnce(&Api, &HeaderMap, Body) -> Result<Edit, ApiError>,
+) -> Result<Response, ApiError> {
+    let (parts, body) = request.into_parts();
+    let Resource::Document(document) = resource(parts.uri.path())? else {
+        return Err(ApiError::HistoryIsReadOnly);
+    };
+    // Spares the client the upload of its body.
+    api.documents.holdings().ensure_scope(document.scope()).await?;
+    let key = if parts.method == Method::DELETE {
+        None
+    } else {
+        ensure_addressable(&document)?;
+        idempotency::key(&parts.headers)?
+    };
+    let query: EditQuery = query::parse(&parts.uri)?;
+    let deadline = deadline(&parts.method, &query)?;
+    // A default may change between two attempts.
+    let key = key.map(|key| if let Deadline::Given(ttl) = deadline { key.with_ttl(ttl) } else { key });
+    let (replicas, timeout) = durability(&query)?;
+    let precondition = etag::precondition(&parts.headers)?;
+    #[cfg(feature = "planted")]
+    let precondition = plant_unchecked_condition(api, &parts.method, precondition);
+    let edit = form(api, &parts.headers, body).await?;
+    if query.recreate && !matches!(edit, Edit::MergePatch(_) | Edit::Increment { .. }) {
+        return Err(RequestError::BadQuery("only a merge patch or an increment takes `recreate`".to_owned()).into());
+    }
+    let request = EditRequest { document, edit, precondition, replicas, timeout };
+    let Some(access) = parts.extensions.get::<Access>() else { return Err(ApiError::Unauthorized) };
+    let options = WriteOptions { mode: Mode::Single, deadline, key, recreates: query.recreate };
+    Ok(edited(api.documents.write(access, request, options).await?))
+}
+
+#[cfg(feature = "planted")]
+fn plant_unchecked_condition(api: &Api, method: &Method, precondition: Precondition) -> Precondition {
+    let is_planted = method == Method::PATCH && api.accounts.has(knot_node::hooks::Defect::ConditionUnchecked);
+    if is_planted { Precondition::default() } else { precondition }
+}
+
+fn deadline(method: &Method, query: &EditQuery) -> Result<Deadline, ApiError> {
+    let why = match (query.ttl.as_deref(), query.initial_ttl.as_deref().map(parse_ttl)) {
+        (Some(_), _) | (_, Some(_)) if method == Method::DELETE => "a delete takes no `ttl`".to_owned(),
+        (requested, None) => return ttl(requested, method == Method::PUT),
+        (Some(_), Some(_)) => "`ttl` cannot be combined with `initial_ttl`".to_owned(),
+        (None, Some(Ok(initial))) => return Ok(Deadline::Given(initial.map_or(Ttl::Keep, Ttl::IfNew))),
+        (None, Some(Err(why))) => format!("`initial_ttl` is not valid: {why}"),
+    };
+    Err(RequestError::BadQuery(why).into())
+}
+
+/// What a write does to the deadline. `requested` is its parameter `ttl`.
+pub(super) fn ttl(requested: Option<&str>, replaces: bool) -> Result<Deadline, ApiError> {
+    match requested.map(parse_ttl) {
+        None => Ok(if replaces { Deadline::Replaced } else { Deadline::Kept }),
+        Some(Ok(ttl)) => Ok(Deadline::Given(ttl.map_or(Ttl::Forever, Ttl::For))),
+        Some(Err(why)) => Err(RequestError::BadQuery(format!("`ttl` is not valid: {why}")).into()),
+    }
+}
+
+pub(super) fn durability(query: &EditQuery) -> Result<(usize, Duration), ApiError> {
+    let replicas = query.w.unwrap_or(0);
+    if replicas > MEMBERS_MAX {
+        return Err(RequestError::BadQuery(format!("w must be at most {MEMBERS_MAX}")).into());
+    }
+    let timeout = query.timeout.map_or(REPLICAS_TIMEOUT_DEFAULT, Duration::from_millis);
+    if timeout > REPLICAS_TIMEOUT_MAX {
+        return Err(
+            RequestError::BadQuery(format!("timeout must be at most {} ms", REPLICAS_TIMEOUT_MAX.as_millis())).into()
+        );
+    }
+    Ok((replicas, timeout))
+}
+
+pub(super) fn status(edited: &Edited) -> StatusCode {
+    if !edited.replicated {
+        StatusCode::ACCEPTED
+    } else if edited.created {
+        StatusCode::CREATED
+    } else {
+        StatusCode::OK
+    }
+}
+
+fn edited(Written { edited, total }: Written) -> Response {
+    let mut answer = WriteResult::default();
+    (answer.etag, answer.total) = (edited.etag.to_string(), total);
+    (answer.created, answer.changed, answer.held_by) = (edited.created, edited.changed, edited.held_by);
+    (status(&edited), [(header::ETAG, etag::header(edited.etag))], axum::Json(answer)).into_response()
+}
+
+async fn read(api: &Api, id: DocumentId, uri: &Uri, headers: &HeaderMap) -> Result<Response, ApiError> {
+    let ReadQuery { conflicts, at, .. } = query::parse(uri)?;
+    api.documents.holdings().ensure_document(&id, false).await?;
+    if let Some(at) = at {
+        if conflicts {
+            return Err(RequestError::BadQuery("`conflicts` cannot be combined with `at`".to_owned()).into());
+        }
+        let heads = heads(api, &id, &at).await?;
+        let view = api.handle.version(id, heads).await??;
+        return if view.deleted { Err(ApiError::VersionDeleted) } else { Ok(axum::Json(view.value).into_response()) };
+    }
+    let condition = etag::precondition(headers)?;
+    if condition.if_none_match.is_some()
+        && let Some(current) = current_etag(api, &id).await?
+    {
+        ensure_matches(&condition, current)?;
+        if let Some(response) = not_modified(&condition, current) {
+            return Ok(response);
+        }
+    }
+    let answer = if conflicts {
+        api.handle.read(id.clone(), true).await?.map(|view| {
+            let conflicts = view.conflicts.into_iter().map(field_conflict).collect();
+            let body = axum::Json(ConflictView::new(view.value, conflicts, view.summary.revived));
+            (view.summary.etag, true, body.into_response())
+        })
+    } else {
+        let document = api.handle.read_json(id.clone()).await?;
+        document.map(|document| (document.etag, document.may_expire, list::json_response(document.json.into())))
+    };
+    let (current, may_expire, mut body) = match answer {
+        Err(ReadError::NotFound) if condition.if_match.is_some() => {
+            return Err(ApiError::Edit(knot_engine::EditError::Precondition { current: None }));
+        }
+        answer => answer?,
+    };
+    ensure_matches(&condition, current)?;
+    if let Some(response) = not_modified(&condition, current) {
+        return Ok(response);
+    }
+    if may_expire && let Some(left) = api.handle.query(move |engine, now| engine.expires_in(&id, now)).await? {
+        let seconds = left.as_secs() + u64::from(left.subsec_nanos() > 0);
+        body.headers_mut().insert(EXPIRES_HEADER, seconds.into());
+    }
+    Ok(([(header::ETAG, etag::header(current))], body).into_response())
+}
+
+/// Resolves comma-separated change hashes or prefixes.
+pub async fn heads(api: &Api, id: &DocumentId, at: &str) -> Result<Vec<ChangeHash>, ApiError> {
+    const FORM: RequestError =
+        RequestError::BadAt("a version must be a change hash, or a prefix of at least four digits");
+    const SEVERAL: RequestError = RequestError::BadAt("the hash prefix matches several changes: send a longer prefix");
+    let names: Vec<String> = at.split(',').map(|name| name.trim().to_ascii_lowercase()).collect();
+    let is_name = |name: &String| name.len() >= 4 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
+    if names.len() > CHANGE_DEPS_MAX || !names.iter().all(is_name) {
+        return Err(FORM.into());
+    }
+    if let Ok(heads) = names.iter().map(|name| name.parse()).collect::<Result<Vec<ChangeHash>, _>>() {
+        return Ok(heads);
+    }
+    let history = api.handle.history(id.clone()).await??;
+    let resolve = |name: &String| {
+        let mut found = history.iter().filter(|change| change.hash.starts_with(name));
+        match (found.next(), found.next()) {
+            (Some(one), None) => one.hash.parse().map_err(|_| FORM.into()),
+            (None, _) => Err(ReadError::NoVersion.into()),
+            (Some(_), Some(_)) => Err(SEVERAL.into()),
+        }
+    };
+    names.iter().map(resolve).collect()
+}
+
+/// Uses only the index, so a 304 does not load the document.
+async fn current_etag(api: &Api, id: &DocumentId) -> Result<Option<Etag>, ApiError> {
+    let id = id.clone();
+    let summary = api.handle.summary(id).await?;
+    Ok(summary.filter(|summary| !summary.deleted).map(|summary| summary.etag))
+}
+
+/// `If-Match` takes precedence over `If-None-Match`.
+fn ensure_matches(condition: &Precondition, current: Etag) -> Result<(), ApiError> {
+    let is_other = condition.if_match.as_ref().is_some_and(|tags| !matches(tags, current));
+    if is_other { Err(ApiError::PreconditionFailed(current)) } else { Ok(()) }
+}
+
+fn not_modified(condition: &Precondition, current: Etag) -> Option<Response> {
+    let tags = condition.if_none_match.as_ref()?;
+    let same = matches(tags, current);
+    same.then(|| (StatusCode::NOT_MODIFIED, [(header::ETAG, etag::header(current))]).into_response())
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Patch {
+    Merge,
+    Json,
+    Increment,
+}
+
+impl Patch {
+    fn of(headers: &HeaderMap) -> Option<Self> {
+        let value = headers.get(header::CONTENT_TYPE).map(HeaderValue::to_str)?.ok()?;
+        let essence = value.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
+        match essence.as_str() {
+            MERGE_PATCH => Some(Self::Merge),
+            JSON_PATCH => Some(Self::Json),
+            INCREMENT => Some(Self::Increment),
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,636 @@
+//! Maps errors to HTTP statuses, messages and hints.
+
+mod causal;
+mod member;
+mod refused;
+mod request;
+
+use std::borrow::Cow;
+
+use axum::http::{HeaderName, HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use knot_api::error::{AuthFailure, ErrorBody};
+use knot_domain::accounts::{AccountError, Permission, Refusal};
+use knot_domain::documents::error::DocumentError;
+use knot_engine::documents::{EditRefused, JSON_DEPTH_MAX, JSON_NODES_MAX, NameError};
+use knot_engine::{EditError, Etag, ReadError, ReviewError};
+use knot_node::handle::{CausalError, Stopped};
+use serde_json::json;
+
+pub use self::member::MemberError;
+pub use self::request::RequestError;
+use super::etag;
+use super::operation::Needs;
+
+pub(super) const PATCH_TYPES: &str =
+    "application/merge-patch+json, application/json-patch+json, application/vnd.knot.increment+json";
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum ApiError {
+    Unauthorized,
+    /// The token may be valid on the servers that this one has not met.
+    UnauthorizedWhileJoining,
+    Forbidden(Needs),
+    /// The request is outside the token's scopes.
+    TokenLimited,
+    /// The document or collection is outside the grants of the caller's roles or token.
+    NotGranted,
+    CrossSite,
+    Refused(Refusal),
+    NoRoute,
+    WrongMethod,
+    /// A write to a `knot.` collection.
+    ReservedCollection,
+    HistoryIsReadOnly,
+    Request(RequestError),
+    Name(NameError),
+    Misdirected {
+        zone: String,
+        urls: Vec<String>,
+    },
+    /// `Misdirected` without URLs, for callers without cluster access.
+    HeldElsewhere,
+    /// The collection or key is `.` or `..`.
+    Unaddressable,
+    Edit(EditError),
+    Read(ReadError),
+    Review(ReviewError),
+    VersionDeleted,
+    /// `If-Match` failed on a GET.
+    PreconditionFailed(Etag),
+    Member(MemberError),
+    Causal(CausalError),
+    /// Like [`CausalError::Behind`], for a page that removes the token's cookie.
+    PageBehind,
+    /// Unknown unplaced edit or damaged document.
+    NoEntry,
+    EntryInProgress,
+    /// A refused change belongs to a collection that the leaf does not sync.
+    NotSelected,
+    /// The cluster has stored the first changes of a refused entry, so applying it would count them twice.
+    PartlyStored,
+    /// Applying all entries leaves out those that another server may still replay.
+    AwaitsAuthor,
+    NoWebSocket(String),
+    /// The stream into a space was requested without an upgrade.
+    NoSpaceWebSocket(String),
+    Stopping,
+    NotReady(&'static str),
+    BadConfig(String),
+    TooManyConnections(usize),
+    TooManyOfOneHost(usize),
+    TooManyStreams(usize),
+}
+
+impl From<RequestError> for ApiError {
+    fn from(error: RequestError) -> Self {
+        Self::Request(error)
+    }
+}
+
+impl From<MemberError> for ApiError {
+    fn from(error: MemberError) -> Self {
+        Self::Member(error)
+    }
+}
+
+impl From<CausalError> for ApiError {
+    fn from(error: CausalError) -> Self {
+        if error == CausalError::Stopped { Self::Stopping } else { Self::Causal(error) }
+    }
+}
+
+impl From<EditError> for ApiError {
+    fn from(error: EditError) -> Self {
+        Self::Edit(error)
+    }
+}
+
+impl From<ReadError> for ApiError {
+    fn from(error: ReadError) -> Self {
+        Self::Read(error)
+    }
+}
+
+impl From<ReviewError> for ApiError {
+    fn from(error: ReviewError) -> Self {
+        Self::Review(error)
+    }
+}
+
+impl From<NameError> for ApiError {
+    fn from(error: NameError) -> Self {
+        Self::Name(error)
+    }
+}
+
+impl From<Refusal> for ApiError {
+    fn from(error: Refusal) -> Self {
+        Self::Refused(error)
+    }
+}
+
+impl From<AccountError> for ApiError {
+    fn from(error: AccountError) -> Self {
+        match error {
+            AccountError::Refused(refusal) => Self::Refused(refusal),
+            AccountError::Edit(error) => Self::Edit(error),
+            AccountError::Read(error) => Self::Read(error),
+            AccountError::Elsewhere { zone, urls } => Self::Misdirected { zone, urls },
+            AccountError::Stopped => Self::Stopping,
+        }
+    }
+}
+
+impl From<DocumentError> for ApiError {
+    fn from(error: DocumentError) -> Self {
+        match error {
+            DocumentError::Forbidden => Self::Forbidden(Needs::Collection),
+            DocumentError::NotGranted => Self::NotGranted,
+            DocumentError::Reserved => Self::ReservedCollection,
+            DocumentError::Elsewhere { zone, urls } => Self::Misdirected { zone, urls },
+            DocumentError::Refused(refusal) => Self::Refused(refusal),
+            DocumentError::Name(error) => Self::Name(error),
+            DocumentError::Edit(error) => Self::Edit(error),
+            DocumentError::Read(error) => Self::Read(error),
+            DocumentError::Syntax(error) => error.into(),
+            DocumentError::InvalidQuery(why) => RequestError::BadQuery(why).into(),
+            DocumentError::ScanTooLarge { documents, bytes } => RequestError::ScanTooLarge { documents, bytes }.into(),
+            DocumentError::NoEntry => Self::NoEntry,
+            DocumentError::EntryInProgress => Self::EntryInProgress,
+            DocumentError::AwaitsAuthor => Self::AwaitsAuthor,
+            DocumentError::NotSelected => Self::NotSelected,
+            DocumentError::PartlyStored => Self::PartlyStored,
+            DocumentError::Stopped => Self::Stopping,
+        }
+    }
+}
+
+impl From<Stopped> for ApiError {
+    fn from(_: Stopped) -> Self {
+        Self::Stopping
+    }
+}
+
+/// Status, message and hint.
+pub type ErrorParts = (StatusCode, Cow<'static, str>, Cow<'static, str>);
+
+fn parts(status: StatusCode, error: impl Into<Cow<'static, str>>, hint: impl Into<Cow<'static, str>>) -> ErrorParts {
+    (status, error.into(), hint.into())
+}
+
+impl IntoResponse for ApiError {
+    fn into_response(self) -> Response {
+        let (status, body) = self.body();
+        let mut response = (status, axum::Json(body)).into_response();
+        for (name, value) in self.headers(status) {
+            response.headers_mut().insert(name, value);
+        }
+        response
+    }
+}
+
+impl ApiError {
+    /// A serialized response, for closing a connection before a request is parsed.
+    pub(super) fn raw(&self) -> Vec<u8> {
+        let (status, body) = self.body();
+        let body = json!(body).to_string();
+        let retry = if status == StatusCode::SERVICE_UNAVAILABLE { "retry-after: 5\r\n" } else { "" };
+        let length = body.len();
+        let head = format!(
+            "HTTP/1.1 {status}\r\ncontent-type: application/json\r\ncontent-length: {length}\r\nconnection: close\r\n{retry}\r\n"
+        );
+        [head, body].concat().into_bytes()
+    }
+
+    pub fn parts(&self) -> ErrorParts {
+        match self {
+            Self::Unauthorized | Self::UnauthorizedWhileJoining => parts(
+                StatusCode::UNAUTHORIZED,
+                "authentication required",
+                "log in, or send an API token as `Authorization: Bearer <token>`; the admin token is in the file `admin.token` in the server's data_dir",
+            ),
+            Self::Forbidden(needs) => parts(
+                StatusCode::FORBIDDEN,
+                "permission denied",
+                format!("this requires {}; ask an administrator for access", needed(*needs)),
+            ),
+            Self::TokenLimited => parts(
+                StatusCode::FORBIDDEN,
+                "the token's scopes do not allow this request",
+                "change the token's scopes, or create another token",
+            ),
+            Self::NotGranted => not_granted(),
+            Self::CrossSite => parts(
+                StatusCode::FORBIDDEN,
+                "cross-site request blocked: the origin is missing or does not match",
+                "submit the request from this server's pages; API clients should use a token instead of a cookie",
+            ),
+            Self::Refused(error) => refused::describe(error),
+            Self::NoRoute => parts(
+                StatusCode::NOT_FOUND,
+                "no such path",
+                "documents are at /api/documents/{collection}/{key}; the other paths are in docs/http-api.md",
+            ),
+            Self::WrongMethod => parts(StatusCode::METHOD_NOT_ALLOWED, "method not allowed", "see the Allow header"),
+            Self::ReservedCollection => parts(
+                StatusCode::FORBIDDEN,
+                "`knot.` collections are reserved and read-only",
+                "use the dedicated endpoints, such as /api/users or POST /api/cluster/evict; for your own documents, choose another collection name",
+            ),
+            Self::HistoryIsReadOnly => parts(
+                StatusCode::METHOD_NOT_ALLOWED,
+                "a document's history is read-only",
+                "if the key itself ends in /history, encode its last slash as %2F",
+            ),
+            Self::Name(error) => parts(
+                StatusCode::BAD_REQUEST,
+                error.to_string(),
+                "the path is /api/documents/{collection}/{key}, or /api/zones/{zone}/documents/{collection}/{key}",
+            ),
+            Self::Misdirected { zone, urls } => misdirected(zone, urls),
+            Self::HeldElsewhere => parts(
+                StatusCode::MISDIRECTED_REQUEST,
+                "this server does not hold that zone's documents",
+                "use a server in that zone; ask an administrator for its address",
+            ),
+            Self::Unaddressable => unaddressable(),
+            Self::Edit(error) => edit(error),
+            Self::Read(error) => read(error),
+            Self::Review(error) => review(error),
+            Self::VersionDeleted => version_deleted(),
+            Self::PreconditionFailed(_) => changed(),
+            Self::NoEntry => no_entry(),
+            Self::EntryInProgress => entry_in_progress(),
+            Self::NotSelected => not_selected(),
+            Self::PartlyStored => partly_stored(),
+            Self::AwaitsAuthor => awaits_author(),
+            Self::Stopping => parts(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "the server is shutting down",
+                "use another server, or retry after the restart",
+            ),
+            Self::NotReady(why) => {
+                parts(StatusCode::SERVICE_UNAVAILABLE, *why, "use another server; see the server log for details")
+            }
+            Self::BadConfig(why) => parts(
+                StatusCode::UNPROCESSABLE_ENTITY,
+                format!("the configuration was not reloaded: {why}"),
+                "fix the configuration file and retry",
+            ),
+            Self::TooManyConnections(limit) => parts(
+                StatusCode::SERVICE_UNAVAILABLE,
+                format!("too many connections: all {limit} are in use"),
+                "retry shortly or use another server; reuse connections with keep-alive",
+            ),
+            Self::TooManyOfOneHost(limit) => parts(
+                StatusCode::SERVICE_UNAVAILABLE,
+                format!("too many connections from this host (limit {limit})"),
+                "reuse connections with keep-alive; in a reverse proxy, limit the connections per upstream server",
+            ),
+            Self::TooManyStreams(limit) => parts(
+                StatusCode::SERVICE_UNAVAILABLE,
+                format!("too many event streams (limit {limit} per host)"),
+                "close unused change feeds and browser tabs, or use another server",
+            ),
+            Self::Member(error) => member::describe(error),
+            Self::Causal(error) => causal::describe(*error),
+            Self::PageBehind => causal::page_behind(),
+            Self::NoWebSocket(why) => no_peer_websocket(why),
+            Self::NoSpaceWebSocket(why) => no_space_websocket(why),
+            Self::Request(error) => request::describe(error),
+        }
+    }
+
+    fn body(&self) -> (StatusCode, ErrorBody) {
+        let (status, error, hint) = self.parts();
+        let mut body = ErrorBody::new(error, hint);
+        body.auth = self.auth_failure();
+        body.etag = self.current_etag().map(|state| state.map(|etag| etag.to_string()));
+        if let Self::Misdirected { urls, .. } = self {
+            body.urls = Some(urls.clone());
+        }
+        if let Self::Causal(error) = self {
+            body.causal = Some(causal::refusal(*error));
+        }
+        (status, body)
+    }
+
+    fn auth_failure(&self) -> Option<AuthFailure> {
+        if *self == Self::Refused(Refusal::WrongPassword) {
+            return Some(AuthFailure::WrongPassword);
+        }
+        if *self == Self::UnauthorizedWhileJoining {
+            return Some(AuthFailure::Joining);
+        }
+        (*self == Self::Unauthorized).then_some(AuthFailure::Required)
+    }
+
+    /// The ETag to retry with. `Some(None)` means the document does not exist.
+    fn current_etag(&self) -> Option<Option<Etag>> {
+        if let Self::Edit(EditError::Precondition { current }) = self {
+            return Some(*current);
+        }
+        if let Self::PreconditionFailed(etag) | Self::Read(ReadError::Gone { etag }) = self {
+            return Some(Some(*etag));
+        }
+        None
+    }
+
+    fn headers(&self, status: StatusCode) -> Vec<(HeaderName, HeaderValue)> {
+        let mut headers = Vec::new();
+        let mut add = |name, value| headers.push((name, HeaderValue::from_static(value)));
+        if self.auth_failure().is_some() {
+            add(header::WWW_AUTHENTICATE, "Bearer");
+        }
+        if *self == Self::HistoryIsReadOnly {
+            add(header::ALLOW, "GET,HEAD");
+        }
+        if matches!(self, Self::NoWebSocket(_) | Self::NoSpaceWebSocket(_)) {
+            add(header::UPGRADE, "websocket");
+            add(header::CONNECTION, "upgrade");
+        }
+        if *self == Self::Request(RequestError::ContentEncoding) {
+            add(header::ACCEPT_ENCODING, "identity");
+        }
+        if *self == Self::Request(RequestError::PatchType) {
+            add(HeaderName::from_static("accept-patch"), PATCH_TYPES);
+        }
+        if matches!(
+            self,
+            Self::Request(RequestError::BodyTooLong(_) | RequestError::BodyTimeout(_) | RequestError::BodyBroken)
+        ) {
+            add(header::CONNECTION, "close");
+        }
+        if matches!(
+            self,
+            Self::Edit(EditError::Busy)
+                | Self::Read(ReadError::Busy)
+                | Self::Review(ReviewError::Busy)
+                | Self::Causal(CausalError::Behind | CausalError::Busy)
+                | Self::PageBehind
+        ) {
+            add(header::RETRY_AFTER, "1");
+        } else if status == StatusCode::INSUFFICIENT_STORAGE {
+            add(header::RETRY_AFTER, "30");
+        } else if status == StatusCode::SERVICE_UNAVAILABLE {
+            add(header::RETRY_AFTER, "5");
+        }
+        if let Self::Refused(Refusal::TooManyTries { wait_s }) = self {
+            headers.push((header::RETRY_AFTER, HeaderValue::from(*wait_s)));
+        }
+        if let Some(Some(etag)) = self.current_etag() {
+            headers.push((header::ETAG, etag::header(etag)));
+        }
+        headers
+    }
+}
+
+fn needed(needs: Needs) -> String {
+    let titles = |permissions: &[Permission]| {
+        permissions.iter().map(|permission| permission.title()).collect::<Vec<_>>().join(" or ")
+    };
+    match needs {
+        Needs::Nothing | Needs::Login => "a login".to_owned(),
+        Needs::OneOf(permissions) => titles(permissions),
+        Needs::OwnOr(permission) => titles(&[permission]),
+        Needs::Collection => {
+            "Read Documents or Edit Documents (system collections require the matching management permission, and passwords are never readable)".to_owned()
+        }
+    }
+}
+
+fn no_peer_websocket(why: &str) -> ErrorParts {
+    parts(
+        StatusCode::UPGRADE_REQUIRED,
+        format!("this endpoint only accepts WebSockets from cluster members and leaves: {why}"),
+        "see docs/http-api.md for the client API",
+    )
+}
+
+fn no_space_websocket(why: &str) -> ErrorParts {
+    parts(
+        StatusCode::UPGRADE_REQUIRED,
+        format!("this endpoint only accepts WebSockets: {why}"),
+        "a proxy must pass on the headers Upgrade and Connection; see docs/inside-a-space.md",
+    )
+}
+
+fn not_granted() -> ErrorParts {
+    parts(
+        StatusCode::FORBIDDEN,
+        "permission denied: your grants do not allow this request",
+        "check the collection, the start of the key, and whether the grant allows writes; /api/users/whoami lists the grants of your roles, and /api/tokens those of your tokens",
+    )
+}
+
+fn misdirected(zone: &str, urls: &[String]) -> ErrorParts {
+    let hint = if urls.is_empty() {
+        "no server in that zone is reachable from this server".to_owned()
+    } else {
+        format!("use one of {}", urls.join(", "))
+    };
+    parts(
+        StatusCode::MISDIRECTED_REQUEST,
+        format!("this server is not in zone {zone}, and the zone's documents stay inside it"),
+        hint,
+    )
+}
+
+fn changed() -> ErrorParts {
+    parts(
+        StatusCode::PRECONDITION_FAILED,
+        "the If-Match or If-None-Match precondition failed",
+        "read the document again and retry with its current ETag, which this response includes if the document exists",
+    )
+}
+
+fn not_found() -> ErrorParts {
+    parts(StatusCode::NOT_FOUND, "no such document", "create it with PUT")
+}
+
+fn gone() -> ErrorParts {
+    parts(
+        StatusCode::GONE,
+        "the document is deleted",
+        "its history is readable until the retention period ends, and tells whether it has expired; PUT recreates the \
+         document, and so does a merge patch or an increment with `recreate=true`",
+    )
+}
+
+fn no_entry() -> ErrorParts {
+    parts(
+        StatusCode::NOT_FOUND,
+        "this server has no such entry",
+        "entry numbers are per server: see `knot cluster unplaced list` and `knot cluster damaged list`",
+    )
+}
+
+fn entry_in_progress() -> ErrorParts {
+    parts(
+        StatusCode::CONFLICT,
+        "this server is still waiting for the document from its peers",
+        "start the servers that are down, or force-leave them if they are permanently gone",
+    )
+}
+
+fn not_selected() -> ErrorParts {
+    parts(
+        StatusCode::CONFLICT,
+        "this leaf does not sync the collection",
+        "add it with `knot leaf connect URL --add-collection NAME`, and restart the leaf",
+    )
+}
+
+fn version_deleted() -> ErrorParts {
+    parts(
+        StatusCode::GONE,
+        "the document was deleted in this version",
+        "see the document's history for earlier versions",
+    )
+}
+
+fn awaits_author() -> ErrorParts {
+    parts(
+        StatusCode::CONFLICT,
+        "the entry has edits of another server or leaf, which delivers them itself if it returns",
+        "compare the entry with the document, and apply or dismiss it by its number",
+    )
+}
+
+fn partly_stored() -> ErrorParts {
+    parts(
+        StatusCode::CONFLICT,
+        "the cluster has received some or all of this change",
+        "compare the entry with the document, write what is missing, and dismiss the entry",
+    )
+}
+
+fn unaddressable() -> ErrorParts {
+    parts(
+        StatusCode::BAD_REQUEST,
+        "a key or collection cannot be `.` or `..`: browsers and proxies remove these from URLs",
+        "choose another name; documents that have such a name can still be read and deleted",
+    )
+}
+
+fn not_here() -> ErrorParts {
+    misdirected("of this document", &[])
+}
+
+fn unreadable() -> ErrorParts {
+    parts(
+        StatusCode::SERVICE_UNAVAILABLE,
+        "the stored document cannot be read: it is damaged on this server",
+        "retry or use another server while this server restores the document from its peers; `knot cluster damaged list` shows whether it is lost",
+    )
+}
+
+fn edit(error: &EditError) -> ErrorParts {
+    match error {
+        EditError::NotHeldHere => not_here(),
+        EditError::Refused(refused) => edit_refused(refused),
+        EditError::Precondition { .. } => changed(),
+        EditError::NotFound => not_found(),
+        EditError::Gone => gone(),
+        EditError::DiskFull => parts(
+            StatusCode::INSUFFICIENT_STORAGE,
+            error.to_string(),
+            "free disk space or use another server; reads still work, and writes resume automatically",
+        ),
+        EditError::Busy => parts(StatusCode::SERVICE_UNAVAILABLE, error.to_string(), "retry shortly"),
+        EditError::StorageFailed => parts(
+            StatusCode::SERVICE_UNAVAILABLE,
+            error.to_string(),
+            "the write may or may not have been stored; use another server and check this server's log",
+        ),
+        EditError::Unreadable => unreadable(),
+        EditError::Left => parts(StatusCode::SERVICE_UNAVAILABLE, error.to_string(), "use another server"),
+        _ => parts(StatusCode::INTERNAL_SERVER_ERROR, error.to_string(), "see the server log for details"),
+    }
+}
+
+fn edit_refused(refused: &EditRefused) -> ErrorParts {
+    let (status, hint) = match refused {
+        EditRefused::NotAnObject("an array") => (
+            StatusCode::BAD_REQUEST,
+            "wrap the array in an object: {\"value\": [...]}; if it is a JSON Patch, send it as application/json-patch+json (knot doc patch --json-patch)".into(),
+        ),
+        EditRefused::NotAnObject(_) => {
+            (StatusCode::BAD_REQUEST, Cow::from("wrap the value in an object: {\"value\": ...}"))
+        }
+        EditRefused::TooDeep => (StatusCode::BAD_REQUEST, format!("use at most {JSON_DEPTH_MAX} levels").into()),
+        EditRefused::TooManyNodes => {
+            (StatusCode::BAD_REQUEST, format!("use at most {JSON_NODES_MAX}, or split the document").into())
+        }
+        EditRefused::TooLarge => {
+            (StatusCode::BAD_REQUEST, "split the edit or the document".into())
+        }
+        EditRefused::DocumentTooLarge => {
+            (StatusCode::BAD_REQUEST, "the document is unchanged; split it, or remove fields first".into())
+        }
+        EditRefused::Patch(_) => (
+            StatusCode::BAD_REQUEST,
+            "a JSON Patch is an array of RFC 6902 operations; the document is unchanged".into(),
+        ),
+        EditRefused::PatchTest(_) => {
+            (StatusCode::CONFLICT, "the document is unchanged; read it again before retrying".into())
+        }
+        EditRefused::Increment(_) => {
+            (StatusCode::BAD_REQUEST, "the pointer (RFC 6901) must refer to a number or a new object field".into())
+        }
+        EditRefused::KeyReused => {
+            (StatusCode::UNPROCESSABLE_ENTITY, "the document is unchanged; use a new key for each edit".into())
+        }
+        EditRefused::PartlyReplayed => (
+            StatusCode::CONFLICT,
+            "do not repeat it with a new key; `knot cluster unplaced list` on the first server shows what is missing".into(),
+        ),
+        EditRefused::Number(_) => {
+            (StatusCode::BAD_REQUEST, "write it as a string, or keep it within 64 bits or a double".into())
+        }
+        _ => (StatusCode::BAD_REQUEST, "the document is unchanged".into()),
+    };
+    parts(status, refused.to_string(), hint)
+}
+
+fn read(error: &ReadError) -> ErrorParts {
+    match error {
+        ReadError::NotHeldHere => not_here(),
+        ReadError::NotFound => not_found(),
+        ReadError::Gone { .. } => gone(),
+        ReadError::Busy => parts(StatusCode::SERVICE_UNAVAILABLE, error.to_string(), "retry shortly"),
+        ReadError::Unreadable => unreadable(),
+        ReadError::NoVersion => parts(
+            StatusCode::NOT_FOUND,
+            error.to_string(),
+            "see the document's history for available versions; this version may be past its retention or not replicated yet",
+        ),
+        ReadError::NotApplied(_) => parts(
+            StatusCode::CONFLICT,
+            error.to_string(),
+            "read an earlier version; see GET /api/cluster/quarantine (knot cluster quarantine show) for details",
+        ),
+        ReadError::VersionTooLong => {
+            parts(StatusCode::UNPROCESSABLE_ENTITY, error.to_string(), "read an earlier version or the current version")
+        }
+        _ => parts(StatusCode::INTERNAL_SERVER_ERROR, error.to_string(), "see the server log for details"),
+    }
+}
+
+fn review(error: &ReviewError) -> ErrorParts {
+    const LISTED: &str = "see GET /api/cluster/quarantine (knot cluster quarantine list) for documents and changes";
+    match error {
+        ReviewError::NotHeldHere => not_here(),
+        ReviewError::NotFound | ReviewError::NotQuarantined => parts(StatusCode::NOT_FOUND, error.to_string(), LISTED),
+        ReviewError::Unreadable => unreadable(),
+        ReviewError::DiskFull => {
+            parts(StatusCode::INSUFFICIENT_STORAGE, error.to_string(), "nothing was changed; free disk space and retry")
+        }
+        ReviewError::Busy => parts(StatusCode::SERVICE_UNAVAILABLE, error.to_string(), "retry shortly"),
+        ReviewError::StorageFailed => {
+            parts(StatusCode::SERVICE_UNAVAILABLE, error.to_string(), "see the server log for details")
+        }
+        _ => parts(StatusCode::INTERNAL_SERVER_ERROR, error.to_string(), "see the server log for details"),
+    }
+}

@@ -1,0 +1,84 @@
+//! Applies grants to routes, and converts them for requests and responses.
+//!
+//! The guard asks [`check`] only about a request that the caller's permissions do not allow. A route that names one
+//! document is checked here. A route for many documents stays closed unless it is in [`FILTERING`].
+
+use axum::http::{Method, Uri};
+use knot_api::build;
+use knot_api::grants::{GrantInfo, GrantRequest};
+use knot_domain::accounts::{Access, Grant, Grants, Refusal};
+use knot_domain::documents::error::DocumentError;
+
+use super::changes;
+use super::error::ApiError;
+use super::guard::is_safe;
+use super::operation::{Needs, Operation};
+use super::path::{self, Resource};
+
+/// The routes whose handlers check each document against the caller's [`Access`].
+const FILTERING: [(Method, &str); 6] = [
+    (Method::GET, changes::PATH),
+    (Method::GET, "/api/collections"),
+    (Method::GET, "/api/documents/{collection}"),
+    (Method::POST, "/api/documents/{collection}"),
+    (Method::GET, "/api/zones/{zone}/documents/{collection}"),
+    (Method::POST, "/api/zones/{zone}/documents/{collection}"),
+];
+
+/// Whether grants can open this route.
+pub(super) fn apply_to(operation: &Operation) -> bool {
+    names_document(operation)
+        || FILTERING.iter().any(|(method, path)| (method, *path) == (&operation.method, operation.path))
+}
+
+fn names_document(operation: &Operation) -> bool {
+    operation.needs == Needs::Collection && operation.path.ends_with("/{collection}/{key}")
+}
+
+/// Decides a request that the caller's permissions and scopes have `refused`.
+pub(super) fn check(access: &Access, operation: &Operation, uri: &Uri, refused: ApiError) -> Result<(), ApiError> {
+    if !matches!(refused, ApiError::Forbidden(_) | ApiError::TokenLimited)
+        || !access.has_grants()
+        || !apply_to(operation)
+    {
+        return Err(refused);
+    }
+    let reads = is_safe(&operation.method);
+    let collection = match operation.needs {
+        Needs::Collection => Some(path::collection_of(uri.path())?),
+        Needs::Nothing | Needs::Login | Needs::OneOf(_) | Needs::OwnOr(_) => changes::collection_of(uri),
+    };
+    if !access.is_within_scopes(reads, collection.as_deref()) {
+        return Err(ApiError::TokenLimited);
+    }
+    let granted = if reads { access.readable() } else { access.writable() };
+    let is_granted = if names_document(operation) {
+        let (Resource::Document(id) | Resource::History(id)) = path::resource(uri.path())?;
+        granted.contains(id.collection(), id.key())
+    } else {
+        collection.map_or(!granted.is_empty(), |collection| !granted.keys(&collection).is_empty())
+    };
+    if is_granted { Ok(()) } else { Err(ApiError::NotGranted) }
+}
+
+/// The error for a document that the caller may not use.
+pub fn refusal(access: &Access) -> ApiError {
+    DocumentError::denied(access).into()
+}
+
+/// `None` if the request has no field `grants`.
+pub(super) fn parse(requested: Option<Vec<GrantRequest>>) -> Result<Option<Grants>, Refusal> {
+    let parse = |grant: &GrantRequest| Grant::new(&grant.collection, &grant.prefix, grant.access.as_str());
+    requested.map(|grants| grants.iter().map(parse).collect()).transpose()
+}
+
+pub(super) fn describe<'a>(grants: impl IntoIterator<Item = &'a Grant>) -> Vec<GrantInfo> {
+    let describe = |grant: &Grant| {
+        build!(GrantInfo {
+            collection: grant.collection().to_owned(),
+            prefix: grant.prefix().to_owned(),
+            access: grant.access().into(),
+        })
+    };
+    grants.into_iter().map(describe).collect()
+}

@@ -1,0 +1,149 @@
+//! Endpoint declarations: the single source for routing, permissions, metrics and OpenAPI.
+
+use axum::http::Method;
+use axum::routing::{self, MethodRouter};
+use knot_domain::accounts::Permission;
+use schemars::{JsonSchema, Schema, SchemaGenerator};
+
+use super::state::Shared;
+use crate::handler::{AnyHandler, HandlerFn};
+
+/// The authorization that a route requires.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Needs {
+    Nothing,
+    Login,
+    OneOf(&'static [Permission]),
+    /// The user in the path, or a caller with this permission.
+    OwnOr(Permission),
+    /// Read or edit access to the collection in the path.
+    Collection,
+}
+
+type SchemaOf = fn(&mut SchemaGenerator) -> Schema;
+
+#[derive(Clone, Debug)]
+pub(super) struct Operation {
+    pub(super) method: Method,
+    pub(super) path: &'static str,
+    pub(super) tag: &'static str,
+    pub(super) summary: &'static str,
+    pub(super) needs: Needs,
+    pub(super) query: Option<SchemaOf>,
+    pub(super) takes_idempotency_key: bool,
+    /// Takes `If-Match` and `If-None-Match`, and gives an `ETag`.
+    pub(super) is_conditional: bool,
+    pub(super) takes_last_event_id: bool,
+    /// Accepted media types and their schemas.
+    pub(super) bodies: Vec<(&'static str, SchemaOf)>,
+    pub(super) required: &'static [&'static str],
+    /// Success statuses, most common first.
+    pub(super) statuses: Vec<u16>,
+    pub(super) answer: Option<(&'static str, SchemaOf)>,
+    pub(super) handler: MethodRouter<Shared>,
+}
+
+const JSON: &str = "application/json";
+
+impl Operation {
+    fn new(
+        method: Method,
+        path: &'static str,
+        tag: &'static str,
+        summary: &'static str,
+        needs: Needs,
+        handler: MethodRouter<Shared>,
+    ) -> Self {
+        Self {
+            method,
+            path,
+            tag,
+            summary,
+            needs,
+            query: None,
+            takes_idempotency_key: false,
+            is_conditional: false,
+            takes_last_event_id: false,
+            bodies: Vec::new(),
+            required: &[],
+            statuses: vec![200],
+            answer: None,
+            handler,
+        }
+    }
+
+    pub(super) fn query<T: JsonSchema>(mut self) -> Self {
+        self.query = Some(SchemaGenerator::subschema_for::<T>);
+        self
+    }
+
+    pub(super) fn takes_idempotency_key(mut self) -> Self {
+        self.takes_idempotency_key = true;
+        self
+    }
+
+    pub(super) fn conditional(mut self) -> Self {
+        self.is_conditional = true;
+        self
+    }
+
+    pub(super) fn takes_last_event_id(mut self) -> Self {
+        self.takes_last_event_id = true;
+        self
+    }
+
+    /// Declares a JSON request body.
+    pub(super) fn takes<T: JsonSchema>(self) -> Self {
+        self.takes_as::<T>(JSON)
+    }
+
+    /// Adds an accepted media type.
+    pub(super) fn takes_as<T: JsonSchema>(mut self, media: &'static str) -> Self {
+        self.bodies.push((media, SchemaGenerator::subschema_for::<T>));
+        self
+    }
+
+    /// Requires fields that a shared schema leaves optional.
+    pub(super) fn requires(mut self, members: &'static [&'static str]) -> Self {
+        self.required = members;
+        self
+    }
+
+    /// Declares a JSON response body.
+    pub(super) fn gives<T: JsonSchema>(self) -> Self {
+        self.gives_as::<T>(JSON)
+    }
+
+    pub(super) fn gives_as<T: JsonSchema>(mut self, media: &'static str) -> Self {
+        self.answer = Some((media, SchemaGenerator::subschema_for::<T>));
+        self
+    }
+
+    /// Replaces the default status, 200.
+    pub(super) fn status(mut self, status: u16) -> Self {
+        self.statuses = vec![status];
+        self
+    }
+
+    /// Adds another success status.
+    pub(super) fn also(mut self, status: u16) -> Self {
+        self.statuses.push(status);
+        self
+    }
+}
+
+macro_rules! methods {
+    ($($name:ident $method:ident)+) => {
+        $(pub(super) fn $name<T>(
+            path: &'static str,
+            tag: &'static str,
+            summary: &'static str,
+            needs: Needs,
+            handler: impl HandlerFn<T>,
+        ) -> Operation {
+            Operation::new(Method::$method, path, tag, summary, needs, routing::$name(AnyHandler::new(handler)))
+        })+
+    };
+}
+
+methods! { get GET put PUT post POST patch PATCH delete DELETE }

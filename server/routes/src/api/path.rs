@@ -1,0 +1,139 @@
+//! Parses document and collection paths.
+//!
+//! Paths are split before percent-decoding, so `%2F` is never a separator. Within a key, `/` and `%2F` are equivalent,
+//! except that a trailing literal `/history` selects the history.
+
+use knot_engine::documents::{COLLECTION_BYTES_MAX, DocumentId, NameError, Scope, ZONE_BYTES_MAX, is_label};
+use percent_encoding::percent_decode_str;
+
+use super::error::{ApiError, RequestError};
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Resource {
+    Document(DocumentId),
+    History(DocumentId),
+}
+
+pub(super) fn resource(path: &str) -> Result<Resource, ApiError> {
+    let (scope, rest) = scope(path)?;
+    let (collection, key) = rest.split_once('/').ok_or(ApiError::NoRoute)?;
+    let collection = decode(collection)?;
+    match key.strip_suffix("/history") {
+        Some(key) if !key.is_empty() => Ok(Resource::History(DocumentId::new(scope, &collection, &decode(key)?)?)),
+        _ => Ok(Resource::Document(DocumentId::new(scope, &collection, &decode(key)?)?)),
+    }
+}
+
+/// Rejects `.` and `..`, which clients and proxies strip from paths even when encoded.
+pub fn ensure_addressable(id: &DocumentId) -> Result<(), ApiError> {
+    let is_removed = |name: &str| matches!(name, "." | "..");
+    if is_removed(id.collection()) || is_removed(id.key()) { Err(ApiError::Unaddressable) } else { Ok(()) }
+}
+
+pub(super) fn collection(path: &str) -> Result<(Scope, String), ApiError> {
+    let (scope, rest) = scope(path)?;
+    Ok((scope, label(rest)?))
+}
+
+pub(super) fn collection_of(path: &str) -> Result<String, ApiError> {
+    let (_, rest) = scope(path)?;
+    label(rest.split('/').next().unwrap_or_default())
+}
+
+pub fn label(text: &str) -> Result<String, ApiError> {
+    let collection = decode(text)?;
+    if is_label(&collection, COLLECTION_BYTES_MAX) { Ok(collection) } else { Err(NameError::Collection.into()) }
+}
+
+fn scope(path: &str) -> Result<(Scope, &str), ApiError> {
+    if let Some(rest) = path.strip_prefix("/api/documents/") {
+        return Ok((Scope::Global, rest));
+    }
+    let rest = path.strip_prefix("/api/zones/").ok_or(ApiError::NoRoute)?;
+    let (zone, rest) = rest.split_once('/').ok_or(ApiError::NoRoute)?;
+    let rest = rest.strip_prefix("documents/").ok_or(ApiError::NoRoute)?;
+    let zone = decode(zone)?;
+    if is_label(&zone, ZONE_BYTES_MAX) { Ok((Scope::Zone(zone.into()), rest)) } else { Err(NameError::Zone.into()) }
+}
+
+pub fn decode(text: &str) -> Result<String, ApiError> {
+    // `percent_decode_str` would keep a malformed escape as it is.
+    let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
+    if !text.split('%').skip(1).all(is_escape) {
+        return Err(RequestError::BadPath("a % in the path is not followed by two hexadecimal digits").into());
+    }
+    let decoded = percent_decode_str(text).decode_utf8();
+    Ok(decoded.map_err(|_| RequestError::BadPath("the path is not UTF-8 when decoded"))?.into_owned())
+}
+
+/// Percent-encodes all but RFC 3986 unreserved characters.
+pub fn encode(text: &str) -> String {
+    knot_api::documents::percent_encode(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn document(scope: Scope, collection: &str, key: &str) -> Resource {
+        Resource::Document(DocumentId::new(scope, collection, key).unwrap())
+    }
+
+    fn history(key: &str) -> Resource {
+        Resource::History(DocumentId::new(Scope::Global, "users", key).unwrap())
+    }
+
+    #[test]
+    fn keys_may_hold_slashes_plain_or_encoded() {
+        for path in ["/api/documents/users/a/b", "/api/documents/users/a%2Fb", "/api/documents/users/a%2fb"] {
+            assert_eq!(resource(path).unwrap(), document(Scope::Global, "users", "a/b"));
+        }
+        assert_eq!(resource("/api/documents/users/%C3%A9+x").unwrap(), document(Scope::Global, "users", "\u{e9}+x"));
+        assert_eq!(
+            resource("/api/zones/eu-1/documents/users/documents/x").unwrap(),
+            document(Scope::Zone("eu-1".into()), "users", "documents/x")
+        );
+    }
+
+    #[test]
+    fn a_plain_history_suffix_is_the_history() {
+        assert_eq!(resource("/api/documents/users/ann/history").unwrap(), history("ann"));
+        assert_eq!(resource("/api/documents/users/a/b/history").unwrap(), history("a/b"));
+        assert_eq!(resource("/api/documents/users/ann%2Fhistory/history").unwrap(), history("ann/history"));
+        assert_eq!(
+            resource("/api/documents/users/ann%2Fhistory").unwrap(),
+            document(Scope::Global, "users", "ann/history")
+        );
+        assert_eq!(resource("/api/documents/users/history").unwrap(), document(Scope::Global, "users", "history"));
+    }
+
+    #[test]
+    fn encoding_round_trips() {
+        let text = "a/b c?d&e=\u{e9}%+";
+        assert_eq!(decode(&encode(text)), Ok(text.to_owned()));
+        assert_eq!(encode(text), "a%2Fb%20c%3Fd%26e%3D%C3%A9%25%2B");
+        assert_eq!(encode("a/b c%\u{e9}.-_~"), "a%2Fb%20c%25%C3%A9.-_~");
+    }
+
+    #[test]
+    fn malformed_paths_are_refused() {
+        for path in [
+            "/api/documents/users/%",
+            "/api/documents/users/%2",
+            "/api/documents/users/%zz",
+            "/api/documents/users/%%41",
+            "/api/documents/users/%4%41",
+            "/api/documents/users/%FF",
+        ] {
+            assert!(matches!(resource(path), Err(ApiError::Request(RequestError::BadPath(_)))), "{path}");
+        }
+        let long = format!("/api/documents/users/{}", "k".repeat(513));
+        for path in
+            ["/api/documents/us%20ers/a", "/api/documents/users/%00", "/api/zones/a%2Fb/documents/users/a", &long]
+        {
+            assert!(matches!(resource(path), Err(ApiError::Name(_))), "{path}");
+        }
+        assert_eq!(collection("/api/documents/us%2Fers"), Err(NameError::Collection.into()));
+        assert_eq!(collection("/api/zones/uk/documents/users"), Ok((Scope::Zone("uk".into()), "users".to_owned())));
+    }
+}

@@ -1,0 +1,126 @@
+//! State shared by the API and page handlers.
+
+use std::fmt;
+use std::sync::Arc;
+
+use axum::http::HeaderValue;
+use ipnet::IpNet;
+use knot_domain::accounts::{Access, Accounts, Caller};
+use knot_domain::documents::{DocumentWriter, Indexes};
+use knot_domain::spaces::Spaces;
+use knot_engine::Wall;
+use knot_node::handle::{Handle, Stopped};
+use knot_node::tls::Certificate;
+use serde_json::Value;
+use tokio::sync::{Semaphore, watch};
+use tokio::time::Instant;
+
+use super::Pages;
+use super::limits::{BULK_ANSWER_BYTES_MAX, LARGE_UPLOADS_MAX, Limits};
+use super::reload::Reload;
+use crate::leaf_role::LeafRole;
+use crate::metrics::Metrics;
+use crate::trimming::Trimming;
+
+/// Dependencies of the handlers.
+#[derive(Clone)]
+pub struct ApiState {
+    /// The driver.
+    pub handle: Handle,
+    /// Users and permissions.
+    pub accounts: Arc<Accounts>,
+    /// Spaces.
+    pub spaces: Arc<Spaces>,
+    /// Proxies allowed to set `X-Forwarded-For`.
+    pub trusted_proxies: Arc<[IpNet]>,
+    /// The admin token.
+    pub token: Arc<str>,
+    /// Server name.
+    pub name: Arc<str>,
+    /// Server zone.
+    pub zone: Arc<str>,
+    /// Software version.
+    pub version: Arc<str>,
+    /// Startup time.
+    pub started: Instant,
+    /// Wall clock, for display.
+    pub wall: Arc<dyn Fn() -> Wall + Send + Sync>,
+    /// Request metrics.
+    pub metrics: Arc<Metrics>,
+    /// `None` without TLS.
+    pub certificate: Option<Arc<Certificate>>,
+    /// Becomes true at shutdown, which ends change feeds.
+    pub stopping: watch::Receiver<bool>,
+    /// Triggers a configuration reload.
+    pub reload: Option<Reload>,
+    /// Path prefixes of the advertised WebSocket addresses. Empty disables the endpoint.
+    pub stream_prefixes: Vec<String>,
+    /// False for a standalone server.
+    pub is_clustered: bool,
+    /// Timeouts.
+    pub limits: Limits,
+}
+
+impl fmt::Debug for ApiState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ApiState").field("name", &self.name).field("zone", &self.zone).finish_non_exhaustive()
+    }
+}
+
+pub struct Api {
+    state: ApiState,
+    /// Hash of the admin token.
+    pub(super) token: blake3::Hash,
+    pub(super) run_id: HeaderValue,
+    pub documents: DocumentWriter,
+    pub openapi: Value,
+    pub leaf_role: LeafRole,
+    pub indexes: Indexes,
+    pub(super) pages: Pages,
+    pub(super) bulk_answers: Arc<Semaphore>,
+    pub(super) large_uploads: Arc<Semaphore>,
+}
+
+impl Api {
+    pub(super) fn new(state: ApiState, openapi: Value, leaf_role: LeafRole, indexes: Indexes, pages: Pages) -> Self {
+        let bulk_answers = Arc::new(Semaphore::new(BULK_ANSWER_BYTES_MAX));
+        let large_uploads = Arc::new(Semaphore::new(LARGE_UPLOADS_MAX));
+        let (token, mut documents) = (blake3::hash(state.token.as_bytes()), state.accounts.documents().clone());
+        if let Ok(uplink) = leaf_role.uplink() {
+            documents = documents.on_leaf(uplink.clone(), state.stopping.clone());
+        }
+        let run_id = super::causal::run_id(&token, &state.name, (state.wall)());
+        Self { token, run_id, documents, openapi, leaf_role, indexes, pages, bulk_answers, large_uploads, state }
+    }
+
+    /// Adds the grants of the user's roles. A token with grants gets no document here, only from the guard.
+    pub fn access(&self, by: &Caller) -> Access {
+        self.accounts.directory().access(by.clone())
+    }
+
+    pub async fn trimming(&self) -> Result<Trimming, Stopped> {
+        let (accounts, wall) = (self.accounts.clone(), (self.wall)());
+        self.handle.query(move |engine, now| Trimming::of(engine, accounts.retention(), now, wall)).await
+    }
+}
+
+impl fmt::Debug for Api {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.state.fmt(f)
+    }
+}
+
+impl std::ops::Deref for Api {
+    type Target = ApiState;
+
+    fn deref(&self) -> &ApiState {
+        &self.state
+    }
+}
+
+pub type Shared = Arc<Api>;
+
+/// Waits until `shutdown` becomes true or closes.
+pub async fn stopped(shutdown: &mut watch::Receiver<bool>) {
+    let _ = shutdown.wait_for(|stop| *stop).await;
+}

@@ -1,0 +1,44 @@
+//! Request handlers without their types.
+//!
+//! axum wraps a handler in a dozen generic types, and for each of them the compiler proves again that the handler's
+//! future is `Send`. With one type for all handlers it does that once, which halves this crate's build time.
+
+use std::fmt;
+use std::sync::Arc;
+
+use axum::extract::Request;
+use axum::handler::Handler;
+use axum::response::Response;
+use futures_util::future::BoxFuture;
+
+use crate::api::state::Shared;
+
+type Answer = BoxFuture<'static, Response>;
+
+/// An `async fn` that takes axum's extractors `T`.
+pub trait HandlerFn<T>: Handler<T, Shared, Future = Answer> {}
+
+impl<T, H: Handler<T, Shared, Future = Answer>> HandlerFn<T> for H {}
+
+#[derive(Clone)]
+pub struct AnyHandler(Arc<dyn Fn(Request, Shared) -> Answer + Send + Sync>);
+
+impl AnyHandler {
+    pub fn new<T>(handler: impl HandlerFn<T>) -> Self {
+        Self(Arc::new(move |request, api| handler.clone().call(request, api)))
+    }
+}
+
+impl Handler<(), Shared> for AnyHandler {
+    type Future = Answer;
+
+    fn call(self, request: Request, api: Shared) -> Answer {
+        (self.0)(request, api)
+    }
+}
+
+impl fmt::Debug for AnyHandler {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("AnyHandler")
+    }
+}

@@ -1,0 +1,107 @@
+//! Trimming status for the API, metrics and pages.
+
+use std::time::Duration;
+
+use knot_engine::membership::Status;
+use knot_engine::{Address, Instant, NodeId, Retention, Wall};
+use knot_node::handle::ServerEngine;
+
+/// The overdue threshold is the retention, clamped to these bounds.
+const OVERDUE_MIN: Duration = Duration::from_secs(10);
+const OVERDUE_MAX: Duration = Duration::from_secs(24 * 3_600);
+
+/// How far this server has trimmed, and what it waits for. Counters reset on restart.
+#[derive(Debug, Default)]
+pub struct Trimming {
+    /// `None` means forever.
+    pub retention_s: Option<u64>,
+    pub held_back_s: u64,
+    pub overdue: bool,
+    /// Servers that are down come first.
+    pub held_back_by: Vec<Awaited>,
+    /// Present until a new or restored server has met its cluster.
+    pub joining: Option<Joining>,
+    pub trimmed_changes: u64,
+    pub purged_documents: u64,
+    pub healed_documents: u64,
+    pub unplaced: usize,
+    pub damaged: usize,
+}
+
+#[derive(Debug)]
+pub struct Awaited {
+    pub id: String,
+    /// Falls back to the id.
+    pub name: String,
+    /// `alive`, `stopped` or `failed`.
+    pub state: &'static str,
+    pub since: Wall,
+    pub remedy: String,
+}
+
+#[derive(Debug)]
+pub struct Joining {
+    /// The configured peers at which the server has met no member.
+    pub unmet_peers: Vec<String>,
+    pub remedy: String,
+}
+
+impl Trimming {
+    pub fn of(engine: &ServerEngine, retention: &Retention, now: Instant, wall: Wall) -> Self {
+        let status = engine.history_status(now);
+        let trims = retention.collections.values().chain([&retention.history]).any(|kept| *kept != Duration::MAX);
+        let held_back = if trims { status.held_back } else { Duration::ZERO };
+        let since = Wall(wall.0.saturating_sub(i64::try_from(held_back.as_millis()).unwrap_or(i64::MAX)));
+        // Ignore the normal latency of a round.
+        let awaited = status.held_back_by.iter().filter(|_| held_back.as_secs() > 0);
+        let mut held_back_by: Vec<Awaited> = awaited.map(|node| Awaited::of(engine, node, since)).collect();
+        held_back_by.sort_by_key(|server| server.state == "alive");
+        Self {
+            retention_s: (retention.history != Duration::MAX).then_some(retention.history.as_secs()),
+            held_back_s: held_back.as_secs(),
+            overdue: held_back >= retention.history.clamp(OVERDUE_MIN, OVERDUE_MAX),
+            held_back_by,
+            joining: status.unmet_seeds.as_deref().map(Joining::of),
+            trimmed_changes: status.trimmed_changes,
+            purged_documents: status.purged_documents,
+            healed_documents: status.healed_documents,
+            unplaced: status.unplaced,
+            damaged: status.damaged,
+        }
+    }
+}
+
+impl Joining {
+    fn of(unmet: &[Address]) -> Self {
+        let unmet_peers: Vec<String> = unmet.iter().map(Address::to_string).collect();
+        let remedy = if unmet_peers.is_empty() {
+            "list a running server in `peers`; if this is the only server, list its own address".to_owned()
+        } else {
+            format!("start or reconnect {}, or remove the address from `peers`", unmet_peers.join(", "))
+        };
+        Self { unmet_peers, remedy }
+    }
+}
+
+impl Awaited {
+    fn of(engine: &ServerEngine, node: &NodeId, held_back_since: Wall) -> Self {
+        let (member, missing) = (engine.member(node), engine.departures().get(node));
+        let name = member.as_ref().map(|member| member.record.name.clone());
+        let name =
+            name.or_else(|| missing.map(|missing| missing.record.name.clone())).unwrap_or_else(|| node.to_string());
+        let state = match member.map(|member| member.status) {
+            Some(Status::Alive | Status::Suspect) => "alive",
+            Some(Status::Left) => "stopped",
+            None if missing.is_some_and(|missing| missing.stopped) => "stopped",
+            Some(Status::Failed) | None => "failed",
+        };
+        let remedy = if state == "alive" {
+            format!("upgrade {name}; if it runs this version already, run `knot status` there")
+        } else {
+            // By id, because a new machine may have taken the name.
+            format!("start or reconnect {name}; if it is permanently gone: knot cluster force-leave --id {node}")
+        };
+        let since = missing.and_then(|missing| missing.since).unwrap_or(held_back_since);
+        Self { id: node.to_string(), name, state, since, remedy }
+    }
+}

@@ -9,7 +9,7 @@
 //! the sessions.
 
 mod access;
-mod administration;
+pub(crate) mod administration;
 pub(crate) mod authentication;
 pub(crate) mod caller;
 pub(crate) mod collections;
@@ -17,20 +17,19 @@ mod coverage;
 pub(crate) mod directory;
 pub(crate) mod error;
 pub(crate) mod grant;
+pub(crate) mod kind;
 pub(crate) mod kinds;
-mod maintenance;
+pub(crate) mod maintenance;
 mod names;
 mod password;
 pub(crate) mod permission;
 pub(crate) mod refusal;
 mod role;
 pub(crate) mod secret;
-mod service;
 mod session;
 mod throttle;
 mod time_zone;
 pub(crate) mod token;
-pub(crate) mod unicode;
 pub(crate) mod user;
 
 pub use self::access::Access;
@@ -41,7 +40,7 @@ pub use self::authentication::sessions::LoginFrom;
 pub use self::authentication::tokens::{NewToken, TokenChange};
 pub use self::caller::{Caller, Who};
 pub use self::collections::{
-    AUDIT, ELAPSED, FAILURES, GROUPS, OWN_COLLECTIONS, PASSWORDS, ROLES, SEALED, SESSIONS, TOKENS, USERS, USES,
+    FAILURES, GROUPS, OWN_COLLECTIONS, PASSWORDS, ROLES, SEALED, SESSIONS, TOKENS, USERS, USES,
 };
 pub use self::coverage::{Coverage, KeySet};
 pub use self::directory::{Directory, Limits, ROLES_MAX, USERS_MAX};
@@ -53,11 +52,12 @@ pub use self::permission::{Permission, Permissions};
 pub use self::refusal::Refusal;
 pub use self::role::{ADMINISTRATOR, Group, NAME_BYTES_MAX, Role};
 pub use self::secret::Secret;
-pub use self::service::Accounts;
 pub use self::session::{SESSION_MS, Session, SessionKey};
 pub use self::throttle::{HOST_TRIES_MAX, TRIES_MAX, Tries};
 pub use self::time_zone::time_zones;
 pub use self::token::{SCOPES_MAX, TOKEN_NAME_BYTES_MAX, TOKENS_A_USER_MAX, Token, TokenScope};
 pub use self::user::{EMAIL_BYTES_MAX, MEMBERSHIPS_MAX, TEXT_BYTES_MAX, USERNAME_CHARS_MAX, User};
-pub use crate::audit::{AuditEntry, AuditFilter};
+pub use crate::audit::{AUDIT, AuditEntry, AuditFilter};
+pub use crate::elapsed::ELAPSED;
+pub use crate::service::Accounts;
 pub use crate::templates::library::TEMPLATES_MAX;

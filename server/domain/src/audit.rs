@@ -6,12 +6,14 @@ use knot_node::handle::CausalContext;
 use serde_json::{Map, Value, json};
 
 use crate::accounts::caller::Caller;
-use crate::accounts::collections::AUDIT;
 use crate::accounts::error::AccountError;
-use crate::accounts::unicode::folded;
 use crate::clock::Clock;
 use crate::records::fields::{text, time};
 use crate::records::store::RecordStore;
+use crate::unicode::folded;
+
+/// Audit entries, under keys that sort newest first.
+pub const AUDIT: &str = "knot.audit";
 
 /// Entries scanned per request. A search may therefore return a short page.
 const SCANNED_MAX: usize = 5_000;

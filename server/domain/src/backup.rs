@@ -11,4 +11,4 @@ pub use self::frames::Encryption;
 pub use self::selection::{is_global, is_operational};
 
 /// The name of the coordinated task that writes a zone's scheduled backups.
-pub const TASK: &str = "backup";
+pub const TASK: &str = crate::coordinator::status::BACKUP_TASK;

@@ -14,11 +14,11 @@ use serde_json::Value;
 use crate::accounts::caller::Caller;
 use crate::accounts::collections::OWN_COLLECTIONS;
 use crate::accounts::error::AccountError;
+use crate::accounts::kind::{Index, Kind};
 use crate::accounts::refusal::Refusal;
 use crate::audit::AuditLog;
 use crate::durations::parse_duration;
-use crate::records::kind::{Index, Kind, TypedRecord};
-use crate::records::store::RecordStore;
+use crate::records::store::{RecordStore, TypedRecord};
 
 /// The system collection that holds the settings, by the name of their collection.
 pub const COLLECTION_SETTINGS: &str = "knot.collections";

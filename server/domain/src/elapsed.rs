@@ -11,11 +11,13 @@ use knot_node::handle::ServerEngine;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use crate::accounts::collections::ELAPSED;
 use crate::accounts::error::AccountError;
 use crate::clock::{Clock, millis};
 use crate::records::fields::{flag, text, time};
 use crate::records::store::RecordStore;
+
+/// By server id: `{"ms", "shown", "agreed", "ages"}`: its running time, its clock, and the ages of its documents.
+pub const ELAPSED: &str = "knot.elapsed";
 
 /// Maximum downtime counted per restart of a standalone server.
 const RESTART_MS: i64 = 24 * 3_600_000;

@@ -18,8 +18,11 @@ pub mod excerpt;
 mod fixture;
 pub mod leaves;
 pub mod records;
+mod registry;
+mod service;
 pub mod spaces;
 pub mod templates;
+mod unicode;
 
 #[doc(hidden)]
 pub use self::defects::GrantDefect;

@@ -5,9 +5,19 @@
 
 pub(crate) mod fields;
 pub(crate) mod follower;
-pub mod kind;
-pub mod registry;
 pub(crate) mod store;
 
 pub(crate) use knot_spaces::records::{difference, is_deleted};
 pub use knot_spaces::records::{patch, read};
+
+/// The declaration of a kind of replicated record.
+// Defined in a higher layer, because a declaration names permissions and the directory.
+pub mod kind {
+    pub use crate::accounts::kind::{Index, Kind, OwnedBy, Topic};
+}
+
+/// All kinds of replicated record.
+// Defined above every module that declares a kind.
+pub mod registry {
+    pub use crate::registry::{kind, kinds, topic};
+}

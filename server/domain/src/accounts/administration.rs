@@ -4,8 +4,8 @@
 //! [`users`], [`roles`] and [`restore`] do not use each other. [`setup`] creates the first administrator through
 //! [`users`], and owns the code of the setup link. [`starter`] has the role and the template of a new installation.
 
-pub(super) mod restore;
-pub(super) mod roles;
-pub(super) mod setup;
+pub(crate) mod restore;
+pub(crate) mod roles;
+pub(crate) mod setup;
 mod starter;
-pub(super) mod users;
+pub(crate) mod users;

@@ -11,11 +11,11 @@
 //! | [`sealed`] | stores tokens that their owner can reveal |
 //! | [`leaf_tokens`] | on a cluster server, checks the token of a leaf |
 
-pub(super) mod credentials;
+pub(crate) mod credentials;
 pub(crate) mod leaf_logins;
 pub(crate) mod leaf_tokens;
-pub(super) mod logins;
-pub(super) mod sealed;
-pub(super) mod sessions;
-pub(super) mod tokens;
-pub(super) mod uses;
+pub(crate) mod logins;
+pub(crate) mod sealed;
+pub(crate) mod sessions;
+pub(crate) mod tokens;
+pub(crate) mod uses;

@@ -14,13 +14,9 @@ pub const ROLES: &str = "knot.roles";
 pub const TOKENS: &str = "knot.tokens";
 /// By token id: `{"at", "watch"}`, the last use.
 pub const USES: &str = "knot.uses";
-/// By server id: `{"ms", "shown", "agreed", "ages"}`: its running time, its clock, and the ages of its documents.
-pub const ELAPSED: &str = "knot.elapsed";
 /// By token id: the secret of a revealable token, encrypted under its owner's password.
 pub const SEALED: &str = "knot.sealed";
 /// By `{user}.{digest}`: login sessions.
 pub const SESSIONS: &str = "knot.sessions";
 /// By user id: failed logins per hour and server.
 pub const FAILURES: &str = "knot.failures";
-/// Audit entries, under keys that sort newest first.
-pub const AUDIT: &str = "knot.audit";

@@ -14,12 +14,12 @@ use super::permission::{Permission, Permissions};
 use super::refusal::Refusal;
 use super::role::{ADMINISTRATOR, Group, Role, check_name};
 use super::token::{Token, TokenScope};
-use super::unicode::folded;
 use super::user::{User, check_username};
 use crate::records::fields::time;
 use crate::records::is_deleted;
-use crate::templates::{Template, TemplateVariable};
+use crate::unicode::folded;
 use knot_spaces::index::Known;
+use knot_spaces::templates::{Template, TemplateVariable};
 
 /// Limits local creation only; replicated users are always accepted.
 pub const USERS_MAX: usize = 1_000_000;

@@ -12,8 +12,8 @@ use serde_json::Value;
 
 use super::collections::OWN_COLLECTIONS;
 use super::refusal::Refusal;
-use super::unicode::has_bidi_controls;
 use crate::records::fields::{set, set_patch, set_value};
+use crate::unicode::has_bidi_controls;
 
 /// Per role or token. It limits each edit; concurrent edits can merge into more.
 pub const GRANTS_MAX: usize = 64;

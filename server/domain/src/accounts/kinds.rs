@@ -1,14 +1,19 @@
 //! The record kinds of accounts.
 
-use super::collections::{AUDIT, ELAPSED, FAILURES, GROUPS, PASSWORDS, ROLES, SEALED, SESSIONS, TOKENS, USERS, USES};
+use super::collections::{FAILURES, GROUPS, PASSWORDS, ROLES, SEALED, SESSIONS, TOKENS, USERS, USES};
 use super::directory::Directory;
-use super::permission::Permission::{ManageGroups, ManageRoles, ManageUsers, ViewAuditLogs};
-use crate::records::kind::{Index, Kind, OwnedBy, Topic};
-use crate::templates::kinds::TEMPLATE_PAGES;
+use super::kind::{Index, Kind, OwnedBy, Topic};
+use super::permission::Permission::{
+    ManageGroups, ManageRoles, ManageTemplates, ManageUsers, ManageVariables, UseSpaces, ViewAuditLogs,
+};
+use crate::audit::AUDIT;
+use crate::elapsed::ELAPSED;
 
 const ACCOUNT_PAGES: Topic = Topic::new("accounts", &[ManageUsers, ManageGroups, ManageRoles]);
 const PROFILE_PAGES: Topic = Topic { is_personal: true, ..Topic::new("own", &[]) };
 const AUDIT_PAGES: Topic = Topic::new("audit", &[ViewAuditLogs]);
+/// Declared here because a user's groups decide which templates the pages show.
+pub(crate) const TEMPLATE_PAGES: Topic = Topic::new("templates", &[UseSpaces, ManageTemplates, ManageVariables]);
 
 pub(crate) const KINDS: &[Kind] = &[
     Kind {

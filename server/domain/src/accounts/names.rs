@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::unicode::folded;
+use crate::unicode::folded;
 
 const SUFFIX_DIGITS: usize = 6;
 

@@ -9,7 +9,7 @@ use tokio::sync::Semaphore;
 
 use super::refusal::Refusal;
 use super::secret::Secret;
-use super::unicode::{password_forms, prepared_password};
+use crate::unicode::{password_forms, prepared_password};
 
 /// Counted in characters after normalization.
 pub const PASSWORD_CHARS_MIN: usize = 8;

@@ -2,8 +2,8 @@
 
 use super::grant::Grant;
 use super::permission::Permission;
-use crate::templates::Complaint;
 use knot_spaces::placement::Unplaceable;
+use knot_spaces::templates::Complaint;
 
 /// Why an operation was rejected. Nothing was written.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

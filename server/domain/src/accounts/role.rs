@@ -7,9 +7,9 @@ use serde_json::{Map, Value, json};
 
 use super::permission::{Permission, Permissions};
 use super::refusal::Refusal;
-use super::unicode::has_bidi_controls;
 use crate::records::fields::{self, number, set, text, time};
 use crate::records::is_deleted;
+use crate::unicode::has_bidi_controls;
 
 /// The built-in role with all permissions. It has no document and is immutable.
 pub const ADMINISTRATOR: &str = "00000000000000000000000000000000";

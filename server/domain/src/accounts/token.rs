@@ -12,9 +12,9 @@ use serde_json::{Value, json};
 use super::grant::{self, Grants};
 use super::refusal::Refusal;
 use super::secret::Secret;
-use super::unicode::tidy;
 use crate::records::fields::{self, flag, set, text, time};
 use crate::records::is_deleted;
+use crate::unicode::tidy;
 
 /// A name also needs at least one visible character.
 pub const TOKEN_NAME_BYTES_MAX: usize = 64;

@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use super::refusal::Refusal;
-use super::unicode::has_bidi_controls;
 use crate::records::fields::{self, flag, number, set, text, time};
 use crate::records::is_deleted;
+use crate::unicode::has_bidi_controls;
 
 /// Names are ASCII, so this is also their limit in bytes.
 pub const USERNAME_CHARS_MAX: usize = 64;

@@ -8,7 +8,7 @@ use chacha20poly1305::{ChaCha20Poly1305, KeyInit};
 
 use super::error::BackupError;
 use crate::accounts::Secret;
-use crate::accounts::unicode::prepared_password;
+use crate::unicode::prepared_password;
 
 pub(super) const FRAME_BYTES_MAX: usize = 1 << 30;
 const MAGIC: &[u8] = b"knot-backup";

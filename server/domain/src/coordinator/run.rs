@@ -2,8 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::accounts::kind::Kind;
 use crate::accounts::permission::Permission;
-use crate::records::kind::{Kind, TypedRecord};
+use crate::records::store::TypedRecord;
 
 /// By task, as `name` or `name/zone`.
 pub const TASKS: &str = "knot.tasks";

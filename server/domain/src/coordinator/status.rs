@@ -8,9 +8,10 @@ use knot_node::handle::ServerEngine;
 use super::offer::{Offers, live_members};
 use super::run::{Run, TASKS};
 use crate::accounts::AccountError;
-use crate::backup;
 use crate::records::store::RecordStore;
 
+/// The task that [`Coordination::zones_without_backup`] looks for.
+pub(crate) const BACKUP_TASK: &str = "backup";
 const RECORDED_MAX: usize = 1_024;
 
 /// The scheduled tasks as this server sees them.
@@ -69,7 +70,7 @@ pub(crate) async fn coordination(store: &RecordStore, offers: &Offers) -> Result
         }
         status.server = status.server.or(candidate);
     }
-    let has_backup = |zone: &String| status.tasks.contains_key(&format!("{}/{zone}", backup::TASK));
+    let has_backup = |zone: &String| status.tasks.contains_key(&format!("{BACKUP_TASK}/{zone}"));
     if zones.iter().any(has_backup) {
         status.zones_without_backup = zones.difference(&undecided).filter(|zone| !has_backup(zone)).cloned().collect();
     }

@@ -17,10 +17,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::selection::Selection;
+use crate::accounts::kind::{Index, Kind, Topic};
 use crate::accounts::{AccountError, Accounts, Caller, Permission, Refusal};
 use crate::clock::Clock;
 use crate::records;
-use crate::records::kind::{Index, Kind, Topic};
 use crate::records::store::RecordStore;
 
 /// The system collection that lists the cluster's leaves.

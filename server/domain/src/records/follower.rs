@@ -20,12 +20,12 @@ use tokio::sync::Notify;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::task::JoinSet;
 
-use super::registry;
 use crate::accounts::collections::TOKENS;
 use crate::accounts::directory::Directory;
 use crate::accounts::token::OWNER;
 use crate::clock::Clock;
 use crate::defects::{Defects, planted};
+use crate::registry;
 
 const PAGE: usize = 512;
 const READS_MAX: usize = 16;

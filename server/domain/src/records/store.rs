@@ -18,10 +18,11 @@ use data_encoding::HEXLOWER;
 use knot_engine::documents::{DocumentId, Edit, Scope};
 use knot_engine::{DocumentView, EditRequest, EtagMatch, Precondition, Random, ReadError, Seed, Summary};
 use knot_node::handle::{CausalContext, Handle, Stopped};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::follower::Follower;
-use super::kind::TypedRecord;
 use crate::accounts::caller::Caller;
 use crate::accounts::directory::Directory;
 use crate::accounts::error::AccountError;
@@ -36,6 +37,11 @@ pub(crate) struct RecordStore {
     write_lock: tokio::sync::Mutex<()>,
     random: Mutex<Random>,
     is_leaf: AtomicBool,
+}
+
+/// The type of a kind's records, for [`RecordStore::load`] and [`RecordStore::save`].
+pub(crate) trait TypedRecord: DeserializeOwned + Serialize + Default {
+    const COLLECTION: &'static str;
 }
 
 /// Serializes the read-modify-write operations of this server. Other servers can still write concurrently.

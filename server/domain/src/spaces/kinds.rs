@@ -1,7 +1,8 @@
 //! The record kinds of spaces.
 
+use crate::accounts::kind::{Index, Kind, Topic};
 use crate::accounts::permission::Permission::{ClusterInfo, ManageSpaces, UseSpaces};
-use crate::records::kind::{Index, Kind, Topic, TypedRecord};
+use crate::records::store::TypedRecord;
 use knot_spaces::index::{Facts, SERVERS, SPACE_STUBS, Stub};
 use knot_spaces::record::{SPACE_STATES, SPACES, SpaceRecord};
 

@@ -1,11 +1,11 @@
 //! The record kinds of templates.
 
 use crate::accounts::directory::Directory;
-use crate::accounts::permission::Permission::{ManageTemplates, ManageVariables, UseSpaces};
-use crate::records::kind::{Index, Kind, Topic, TypedRecord};
+use crate::accounts::kind::{Index, Kind};
+use crate::accounts::kinds::TEMPLATE_PAGES;
+use crate::accounts::permission::Permission::ManageTemplates;
+use crate::records::store::TypedRecord;
 use knot_spaces::templates::{TEMPLATE_VARIABLES, TEMPLATES, Template, TemplateVariable};
-
-pub(crate) const TEMPLATE_PAGES: Topic = Topic::new("templates", &[UseSpaces, ManageTemplates, ManageVariables]);
 
 pub(crate) const KINDS: &[Kind] = &[
     Kind {

@@ -10,11 +10,11 @@ use crate::accounts::error::AccountError;
 use crate::accounts::grant::{self, Grants};
 use crate::accounts::refusal::Refusal;
 use crate::accounts::role::{Group, Role};
-use crate::accounts::unicode::tidy;
 use crate::audit::AuditLog;
 use crate::clock::Clock;
 use crate::records::fields::deletion;
 use crate::records::store::RecordStore;
+use crate::unicode::tidy;
 
 /// Saves and deletes roles and groups.
 #[derive(Debug)]

@@ -19,9 +19,9 @@ use crate::accounts::directory::Directory;
 use crate::accounts::error::AccountError;
 use crate::accounts::permission::Permission::{ShareSpaces, TransferSpaces, UseSpaces, UseTokens};
 use crate::accounts::role::{ADMINISTRATOR, Role};
-use crate::accounts::unicode::folded;
 use crate::accounts::user::User;
 use crate::records::store::RecordStore;
+use crate::unicode::folded;
 
 const ROLE_ID: &str = "00000000000000000000000000000001";
 const TEMPLATE_ID: &str = "00000000000000000000000000000002";

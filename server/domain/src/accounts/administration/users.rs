@@ -20,12 +20,12 @@ use crate::accounts::refusal::Refusal;
 use crate::accounts::secret::Secret;
 use crate::accounts::time_zone::named_time_zone;
 use crate::accounts::token::Token;
-use crate::accounts::unicode::tidy;
 use crate::accounts::user::User;
 use crate::audit::AuditLog;
 use crate::clock::Clock;
 use crate::defects::{Defects, planted};
 use crate::records::store::RecordStore;
+use crate::unicode::tidy;
 
 /// The input of [`Accounts::create_user`](crate::accounts::Accounts::create_user).
 #[derive(Clone, Debug, Default)]

@@ -17,10 +17,10 @@ use crate::accounts::secret::Secret;
 use crate::accounts::session::SessionKey;
 use crate::accounts::throttle;
 use crate::accounts::throttle::Tries;
-use crate::accounts::unicode::folded;
 use crate::accounts::user::{EMAIL_BYTES_MAX, User};
 use crate::clock::Clock;
 use crate::records::store::RecordStore;
+use crate::unicode::folded;
 
 /// Turns a name and a password into a user or a session.
 #[derive(Debug)]

@@ -24,11 +24,11 @@ use crate::accounts::password::{PasswordCost, Passwords};
 use crate::accounts::refusal::Refusal;
 use crate::accounts::secret::Secret;
 use crate::accounts::token::Token;
-use crate::accounts::unicode::{password_forms, prepared_password};
 use crate::audit::AuditLog;
 use crate::clock::Clock;
 use crate::records::fields::{number, text};
 use crate::records::store::RecordStore;
+use crate::unicode::{password_forms, prepared_password};
 
 const SALT_BYTES: usize = 16;
 

@@ -15,12 +15,12 @@ use crate::accounts::permission::Permission;
 use crate::accounts::refusal::Refusal;
 use crate::accounts::secret::Secret;
 use crate::accounts::token::{OWNER, TOKENS_A_USER_MAX, Token};
-use crate::accounts::unicode::tidy;
 use crate::audit::AuditLog;
 use crate::clock::Clock;
 use crate::defects::{Defects, planted};
 use crate::records::fields::{set_patch, time};
 use crate::records::store::RecordStore;
+use crate::unicode::tidy;
 
 /// A token may have expired just after it authenticated the caller.
 const JUST_EXPIRED_MS: i64 = 1_000;

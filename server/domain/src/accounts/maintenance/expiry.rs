@@ -16,11 +16,11 @@ use tokio::time::Instant;
 
 use super::ages::Ages;
 use crate::accounts::authentication::uses::TokenUses;
-use crate::accounts::collections::{AUDIT, SEALED, SESSIONS, TOKENS, USES};
+use crate::accounts::collections::{SEALED, SESSIONS, TOKENS, USES};
 use crate::accounts::error::AccountError;
 use crate::accounts::session::SESSION_MS;
 use crate::accounts::token::Token;
-use crate::audit::LOGIN;
+use crate::audit::{AUDIT, LOGIN};
 use crate::clock::Clock;
 use crate::elapsed::Elapsed;
 use crate::records::fields::{text, time};

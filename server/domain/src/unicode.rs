@@ -17,7 +17,7 @@ pub(crate) fn prepared_password(typed: &str) -> String {
 
 /// The normalized form, then the forms that older versions may have hashed.
 #[must_use]
-pub(super) fn password_forms(typed: &str) -> Vec<String> {
+pub(crate) fn password_forms(typed: &str) -> Vec<String> {
     let mut forms = vec![prepared_password(typed)];
     for form in [typed.to_owned(), NFD.normalize(typed).into_owned()] {
         if !forms.contains(&form) {
@@ -29,7 +29,7 @@ pub(super) fn password_forms(typed: &str) -> Vec<String> {
 
 /// The stored form of a name.
 #[must_use]
-pub(super) fn tidy(name: &str) -> String {
+pub(crate) fn tidy(name: &str) -> String {
     NFC.normalize(name.trim()).into_owned()
 }
 
@@ -47,7 +47,7 @@ pub(crate) fn folded(name: &str) -> Cow<'_, str> {
 
 /// Detects bidirectional controls, which can spoof neighbouring text.
 #[must_use]
-pub(super) fn has_bidi_controls(name: &str) -> bool {
+pub(crate) fn has_bidi_controls(name: &str) -> bool {
     name.contains(|c: char| matches!(c, '\u{202A}'..='\u{202E}' | '\u{2066}'..='\u{2069}'))
 }
 

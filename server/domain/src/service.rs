@@ -16,31 +16,23 @@ use knot_node::hooks::Defect;
 use knot_spaces::templates::{Complaint, Template, TemplateVariable};
 use serde_json::Value;
 
-use super::access::Access;
-use super::administration::restore::{Restored, Restorer};
-use super::administration::roles::Roles;
-use super::administration::setup::Setup;
-use super::administration::users::{NewUser, UserChange, Users};
-use super::authentication::credentials::Credentials;
-use super::authentication::leaf_logins::LeafLogins;
-use super::authentication::leaf_tokens::LeafTokens;
-use super::authentication::logins::Logins;
-use super::authentication::sealed::SealedTokens;
-use super::authentication::sessions::{LoginFrom, Sessions};
-use super::authentication::tokens::{NewToken, TokenChange, Tokens};
-use super::authentication::uses::TokenUses;
-use super::caller::Caller;
-use super::directory::Directory;
-use super::error::AccountError;
-use super::grant::Grants;
-use super::maintenance::Maintenance;
-use super::password::Passwords;
-use super::refusal::Refusal;
-use super::role::{Group, Role};
-use super::secret::Secret;
-use super::session::{Session, SessionKey};
-use super::token::Token;
-use super::user::User;
+use crate::accounts::administration::restore::Restorer;
+use crate::accounts::administration::roles::Roles;
+use crate::accounts::administration::setup::Setup;
+use crate::accounts::administration::users::Users;
+use crate::accounts::authentication::credentials::Credentials;
+use crate::accounts::authentication::leaf_logins::LeafLogins;
+use crate::accounts::authentication::leaf_tokens::LeafTokens;
+use crate::accounts::authentication::logins::Logins;
+use crate::accounts::authentication::sealed::SealedTokens;
+use crate::accounts::authentication::sessions::Sessions;
+use crate::accounts::authentication::tokens::Tokens;
+use crate::accounts::authentication::uses::TokenUses;
+use crate::accounts::maintenance::Maintenance;
+use crate::accounts::{
+    Access, AccountError, Caller, Directory, Grants, Group, LoginFrom, NewToken, NewUser, Passwords, Refusal, Restored,
+    Role, Secret, Session, SessionKey, Token, TokenChange, User, UserChange,
+};
 use crate::audit::{AuditEntry, AuditFilter, AuditLog};
 use crate::clock::Clock;
 use crate::coordinator::Coordination;

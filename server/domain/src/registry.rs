@@ -4,10 +4,10 @@
 
 use serde_json::Value;
 
-use super::kind::{Kind, Topic};
 use crate::accounts::caller::Caller;
 use crate::accounts::collections::OWN_COLLECTIONS;
 use crate::accounts::directory::Directory;
+use crate::accounts::kind::{Kind, Topic};
 use crate::accounts::permission::Permission;
 
 const KINDS: &[&[Kind]] = &[
@@ -64,7 +64,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::records::kind::Index;
+    use crate::accounts::kind::Index;
 
     #[test]
     fn declarations_are_unambiguous() {

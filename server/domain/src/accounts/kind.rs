@@ -1,12 +1,10 @@
 //! The declaration of a kind of replicated record.
 
 use knot_engine::documents::Scope;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::accounts::directory::Directory;
-use crate::accounts::permission::{Permission, Permissions};
+use super::directory::Directory;
+use super::permission::{Permission, Permissions};
 
 /// How the server treats one system collection.
 #[derive(Clone, Copy, Debug)]
@@ -128,9 +126,4 @@ impl Topic {
     pub fn is_open_to(&self, granted: Permissions) -> bool {
         self.permissions.is_empty() || self.permissions.iter().any(|permission| granted.has(*permission))
     }
-}
-
-/// The type of a kind's records, for the `load` and `save` of the record store.
-pub(crate) trait TypedRecord: DeserializeOwned + Serialize + Default {
-    const COLLECTION: &'static str;
 }

@@ -5,9 +5,8 @@ use std::sync::Arc;
 use knot_node::handle::CausalContext;
 use serde_json::{Map, Value, json};
 
-use crate::accounts::caller::Caller;
-use crate::accounts::error::AccountError;
 use crate::clock::Clock;
+use crate::records::error::RecordError;
 use crate::records::fields::{text, time};
 use crate::records::store::RecordStore;
 use crate::unicode::folded;
@@ -101,6 +100,12 @@ impl AuditFilter {
     }
 }
 
+/// The identity that an entry names.
+pub(crate) trait AuditActor {
+    /// [`AuditEntry::actor`] and [`AuditEntry::actor_type`].
+    fn name_and_type(&self) -> (&str, &'static str);
+}
+
 /// Writes and searches the entries.
 #[derive(Clone, Debug)]
 pub(crate) struct AuditLog {
@@ -114,8 +119,14 @@ impl AuditLog {
     }
 
     /// Writes an audit entry. A failure is only logged, because the operation has already happened.
-    pub(crate) async fn record(&self, by: &Caller, event: &'static str, details: String, about: &[(&str, &str)]) {
-        let (actor, actor_type) = by.actor();
+    pub(crate) async fn record(
+        &self,
+        by: &impl AuditActor,
+        event: &'static str,
+        details: String,
+        about: &[(&str, &str)],
+    ) {
+        let (actor, actor_type) = by.name_and_type();
         let when = self.clock.now();
         let entry = AuditEntry {
             id: key(when, &self.store.fresh_id()),
@@ -134,7 +145,7 @@ impl AuditLog {
     }
 
     /// Writes an [`AuditEntry::system`]. Several servers may write the same one.
-    pub(crate) async fn record_system(&self, entry: &AuditEntry) -> Result<(), AccountError> {
+    pub(crate) async fn record_system(&self, entry: &AuditEntry) -> Result<(), RecordError> {
         self.store.merge(AUDIT, &entry.id, entry.document()).await
     }
 
@@ -143,7 +154,7 @@ impl AuditLog {
         &self,
         filter: &AuditFilter,
         limit: usize,
-    ) -> Result<(Vec<AuditEntry>, Option<String>), AccountError> {
+    ) -> Result<(Vec<AuditEntry>, Option<String>), RecordError> {
         let mut after = filter.after.clone();
         let (mut found, mut scanned) = (Vec::new(), 0);
         while scanned < SCANNED_MAX {
@@ -181,6 +192,7 @@ fn key(when: i64, mark: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::accounts::Caller;
     use crate::fixture::Fixture;
 
     #[test]

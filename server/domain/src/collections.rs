@@ -16,9 +16,10 @@ use crate::accounts::collections::OWN_COLLECTIONS;
 use crate::accounts::error::AccountError;
 use crate::accounts::kind::{Index, Kind};
 use crate::accounts::refusal::Refusal;
+use crate::accounts::store::IndexedStore;
 use crate::audit::AuditLog;
 use crate::durations::parse_duration;
-use crate::records::store::{RecordStore, TypedRecord};
+use crate::records::store::TypedRecord;
 
 /// The system collection that holds the settings, by the name of their collection.
 pub const COLLECTION_SETTINGS: &str = "knot.collections";
@@ -45,7 +46,7 @@ pub struct CollectionSettings {
 /// Reads and changes [`CollectionSettings`]. Clones are cheap.
 #[derive(Clone, Debug)]
 pub struct Collections {
-    store: Arc<RecordStore>,
+    store: Arc<IndexedStore>,
     audit: AuditLog,
 }
 
@@ -70,7 +71,7 @@ pub fn parse_ttl(text: &str) -> Result<Option<Duration>, String> {
 }
 
 impl Collections {
-    pub(crate) fn new(store: &Arc<RecordStore>, audit: &AuditLog) -> Self {
+    pub(crate) fn new(store: &Arc<IndexedStore>, audit: &AuditLog) -> Self {
         Self { store: store.clone(), audit: audit.clone() }
     }
 

@@ -7,9 +7,9 @@ use knot_engine::{EditError, EditOptions, EditRequest, Edited};
 use knot_node::handle::{Handle, Stopped};
 
 use crate::accounts::caller::Caller;
+use crate::accounts::store::IndexedStore;
 use crate::audit::AuditLog;
 use crate::collections::Collections;
-use crate::records::store::RecordStore;
 
 /// Names the caller in each change, and audits the edits that people make. It checks no permissions: see
 /// [`Caller::may_edit`]. Clones are cheap.
@@ -21,7 +21,7 @@ pub struct DocumentWriter {
 }
 
 impl DocumentWriter {
-    pub(crate) fn new(store: &Arc<RecordStore>, audit: &AuditLog) -> Self {
+    pub(crate) fn new(store: &Arc<IndexedStore>, audit: &AuditLog) -> Self {
         Self { handle: store.handle().clone(), audit: audit.clone(), collections: Collections::new(store, audit) }
     }
 

@@ -11,8 +11,8 @@ use knot_node::handle::ServerEngine;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use crate::accounts::error::AccountError;
 use crate::clock::{Clock, millis};
+use crate::records::error::RecordError;
 use crate::records::fields::{flag, text, time};
 use crate::records::store::RecordStore;
 
@@ -63,7 +63,7 @@ impl Elapsed {
     }
 
     /// The first call loads the count. Later calls store it with `ages`.
-    pub(crate) async fn advance(&self, ages: String) -> Result<(), AccountError> {
+    pub(crate) async fn advance(&self, ages: String) -> Result<(), RecordError> {
         let (shown, agreed) = (self.clock.now(), self.clock.is_agreed());
         let Some(count) = self.checkpoint() else {
             let node: Arc<str> = self.store.node_id().await?.into();
@@ -104,7 +104,7 @@ impl Elapsed {
     }
 
     /// Milliseconds by member. Values of peers are up to six hours old.
-    pub(crate) async fn by_server(&self) -> Result<BTreeMap<String, i64>, AccountError> {
+    pub(crate) async fn by_server(&self) -> Result<BTreeMap<String, i64>, RecordError> {
         let query = |engine: &ServerEngine, _| {
             let stored = engine.list(&Scope::Global, ELAPSED, "", None, SERVERS_MAX);
             let members =
@@ -123,12 +123,12 @@ impl Elapsed {
     }
 
     /// The milliseconds that a server last stored.
-    pub(crate) async fn stored_by(&self, node: &str) -> Result<Option<i64>, AccountError> {
+    pub(crate) async fn stored_by(&self, node: &str) -> Result<Option<i64>, RecordError> {
         Ok(self.store.read(ELAPSED, node).await?.and_then(|stored| time(&stored, "ms")))
     }
 
     /// The `ages` of the last [`Elapsed::advance`], also from an earlier run. Empty if there are none.
-    pub(crate) async fn stored_ages(&self) -> Result<String, AccountError> {
+    pub(crate) async fn stored_ages(&self) -> Result<String, RecordError> {
         let stored = self.store.read_intact(ELAPSED, &self.store.node_id().await?).await?;
         Ok(text(&stored.unwrap_or_default(), "ages"))
     }
@@ -167,7 +167,7 @@ mod tests {
     #[tokio::test]
     async fn a_restart_continues_the_count_and_adds_at_most_a_day() {
         let fixture = Fixture::start();
-        let (store, node) = (fixture.store(), fixture.store().node_id().await.unwrap());
+        let (store, node) = (fixture.records(), fixture.records().node_id().await.unwrap());
         let stopped_at = fixture.clock().now() - 30 * DAY;
         store.merge(ELAPSED, &node, json!({"ms": 5 * DAY, "shown": stopped_at})).await.unwrap();
         let elapsed = Elapsed::new(store, fixture.clock());

@@ -15,6 +15,7 @@ use tempfile::TempDir;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use crate::accounts::store::IndexedStore;
 use crate::accounts::{ADMINISTRATOR, Accounts, Caller, LoginFrom, NewUser, PasswordCost, Passwords, Secret};
 use crate::audit::AuditLog;
 use crate::clock::Clock;
@@ -73,8 +74,12 @@ impl Fixture {
         &self.accounts
     }
 
-    pub(crate) fn store(&self) -> &Arc<RecordStore> {
+    pub(crate) fn store(&self) -> &Arc<IndexedStore> {
         self.accounts.store()
+    }
+
+    pub(crate) fn records(&self) -> &Arc<RecordStore> {
+        self.store().records()
     }
 
     pub(crate) fn clock(&self) -> &Arc<Clock> {

@@ -3,6 +3,7 @@
 //! Reading never fails. Writing produces a minimal merge patch, which preserves unknown fields and concurrent edits of
 //! other fields.
 
+pub(crate) mod error;
 pub(crate) mod fields;
 pub(crate) mod follower;
 pub(crate) mod store;

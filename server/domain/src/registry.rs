@@ -1,34 +1,34 @@
 //! All kinds of replicated record, and the rules derived from them.
 //!
 //! To add a kind, declare a [`Kind`] in its own module (see `templates/kinds.rs`) and add a line to `KINDS`.
+//! `Accounts::new` hands that list down to the directory's indexer.
 
 use serde_json::Value;
 
 use crate::accounts::caller::Caller;
 use crate::accounts::collections::OWN_COLLECTIONS;
 use crate::accounts::directory::Directory;
-use crate::accounts::kind::{Kind, Topic};
+use crate::accounts::kind::{Kind, Kinds, Topic};
 use crate::accounts::permission::Permission;
 
-const KINDS: &[&[Kind]] = &[
-    // In loading order.
+pub(crate) const KINDS: Kinds = Kinds(&[
     crate::accounts::kinds::KINDS,
     crate::collections::KINDS,
     crate::templates::kinds::KINDS,
     crate::spaces::kinds::KINDS,
     crate::leaves::roster::KINDS,
     crate::coordinator::run::KINDS,
-];
+]);
 
 /// Every declared kind, in the order in which the directory loads them.
 pub fn kinds() -> impl Iterator<Item = &'static Kind> {
-    KINDS.iter().copied().flatten()
+    KINDS.iter()
 }
 
 /// `None` for user collections, and for system collections that declare no kind.
 #[must_use]
 pub fn kind(collection: &str) -> Option<&'static Kind> {
-    kinds().find(|kind| kind.collection == collection)
+    KINDS.of(collection)
 }
 
 /// Finds a topic that some kind notifies.

@@ -28,7 +28,9 @@ use crate::accounts::authentication::sealed::SealedTokens;
 use crate::accounts::authentication::sessions::Sessions;
 use crate::accounts::authentication::tokens::Tokens;
 use crate::accounts::authentication::uses::TokenUses;
+use crate::accounts::indexer::Indexer;
 use crate::accounts::maintenance::Maintenance;
+use crate::accounts::store::IndexedStore;
 use crate::accounts::{
     Access, AccountError, Caller, Directory, Grants, Group, LoginFrom, NewToken, NewUser, Passwords, Refusal, Restored,
     Role, Secret, Session, SessionKey, Token, TokenChange, User, UserChange,
@@ -41,8 +43,8 @@ use crate::coordinator::status::coordination;
 use crate::defects::Defects;
 use crate::documents::DocumentWriter;
 use crate::elapsed::Elapsed;
-use crate::records::follower::Follower;
 use crate::records::store::RecordStore;
+use crate::registry;
 use crate::templates::library::Library;
 
 /// The public operations on this server's records. Each method passes its call to the part that does the work.
@@ -50,7 +52,7 @@ use crate::templates::library::Library;
 pub struct Accounts {
     defects: Defects,
     clock: Arc<Clock>,
-    store: Arc<RecordStore>,
+    store: Arc<IndexedStore>,
     audit: AuditLog,
     documents: DocumentWriter,
     offers: Arc<Offers>,
@@ -75,11 +77,12 @@ impl Accounts {
     #[must_use]
     pub fn new(handle: Handle, passwords: Passwords, wall: WallClock, seed: &Seed, zone: &str) -> Self {
         let (defects, clock) = (Defects::default(), Arc::new(Clock::new(wall)));
-        let follower = Arc::new(Follower::new(handle.clone(), zone, &clock, &defects));
-        let store = Arc::new(RecordStore::new(handle.clone(), zone, &follower, seed));
-        let audit = AuditLog::new(&store, &clock);
-        let elapsed = Arc::new(Elapsed::new(&store, &clock));
-        let credentials = Arc::new(Credentials::new(&store, passwords));
+        let records = Arc::new(RecordStore::new(handle, zone, seed));
+        let indexer = Indexer::new(registry::KINDS, &records, &clock, &defects);
+        let store = Arc::new(IndexedStore::new(&records, indexer));
+        let audit = AuditLog::new(&records, &clock);
+        let elapsed = Arc::new(Elapsed::new(&records, &clock));
+        let credentials = Arc::new(Credentials::new(&records, passwords));
         let sessions = Arc::new(Sessions::new(&store, &clock, &audit, &credentials));
         let leaf_logins = Arc::new(LeafLogins::new(&store, &clock, &credentials));
         let logins = Arc::new(Logins::new(&store, &clock, &credentials, &sessions, &leaf_logins));
@@ -88,12 +91,12 @@ impl Accounts {
         let users = Arc::new(Users::new(&store, &clock, &audit, &credentials, &defects));
         Self {
             documents: DocumentWriter::new(&store, &audit),
-            offers: Arc::new(Offers::new(&store)),
+            offers: Arc::new(Offers::new(&records)),
             sealed: SealedTokens::new(&store, &clock, &audit, &credentials, &logins, &uses, &tokens),
             leaf_tokens: LeafTokens::new(&store, &clock, &credentials, &uses),
             roles: Roles::new(&store, &clock, &audit),
             setup: Setup::new(&store, &clock, &credentials, &sessions, &logins, &users),
-            restorer: Restorer::new(&store, &clock),
+            restorer: Restorer::new(&records, &clock),
             library: Library::new(&store, &clock, &audit),
             maintenance: Maintenance::new(&store, &clock, &audit, &elapsed, &uses, &defects),
             defects,
@@ -148,7 +151,7 @@ impl Accounts {
 
     /// Maintains the directory until shutdown.
     pub async fn follow(self: Arc<Self>) {
-        self.store.follower().run().await;
+        self.store.follow().await;
     }
 
     /// Runs maintenance until shutdown.
@@ -235,7 +238,7 @@ impl Accounts {
         filter: &AuditFilter,
         limit: usize,
     ) -> Result<(Vec<AuditEntry>, Option<String>), AccountError> {
-        self.audit.search(filter, limit).await
+        Ok(self.audit.search(filter, limit).await?)
     }
 }
 
@@ -569,7 +572,7 @@ impl Accounts {
         &self.clock
     }
 
-    pub(crate) fn store(&self) -> &Arc<RecordStore> {
+    pub(crate) fn store(&self) -> &Arc<IndexedStore> {
         &self.store
     }
 

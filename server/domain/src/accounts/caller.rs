@@ -5,6 +5,7 @@ use knot_engine::documents::Editor;
 use super::collections::OWN_COLLECTIONS;
 use super::permission::{Permission, Permissions};
 use super::token::TokenScope;
+use crate::audit::AuditActor;
 
 /// The identity behind a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -92,6 +93,12 @@ impl Caller {
         !collection.starts_with(OWN_COLLECTIONS)
             && self.may(Permission::EditDocuments)
             && self.is_within_limits(false, Some(collection))
+    }
+}
+
+impl AuditActor for Caller {
+    fn name_and_type(&self) -> (&str, &'static str) {
+        self.actor()
     }
 }
 

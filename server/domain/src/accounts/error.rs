@@ -4,6 +4,7 @@ use knot_engine::{EditError, ReadError};
 use knot_node::handle::Stopped;
 
 use super::refusal::Refusal;
+use crate::records::error::RecordError;
 
 /// Why an operation on records failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -33,5 +34,16 @@ pub enum AccountError {
 impl From<Stopped> for AccountError {
     fn from(_: Stopped) -> Self {
         Self::Stopped
+    }
+}
+
+impl From<RecordError> for AccountError {
+    fn from(error: RecordError) -> Self {
+        match error {
+            RecordError::InvalidKey => Refusal::Unknown("record").into(),
+            RecordError::Edit(error) => Self::Edit(error),
+            RecordError::Read(error) => Self::Read(error),
+            RecordError::Stopped => Self::Stopped,
+        }
     }
 }

@@ -127,3 +127,17 @@ impl Topic {
         self.permissions.is_empty() || self.permissions.iter().any(|permission| granted.has(*permission))
     }
 }
+
+/// The kinds that each module declares, in loading order.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Kinds(pub(crate) &'static [&'static [Kind]]);
+
+impl Kinds {
+    pub(crate) fn iter(self) -> impl Iterator<Item = &'static Kind> {
+        self.0.iter().copied().flatten()
+    }
+
+    pub(crate) fn of(self, collection: &str) -> Option<&'static Kind> {
+        self.iter().find(|kind| kind.collection == collection)
+    }
+}

@@ -20,12 +20,12 @@ use super::authentication::uses::{Due, TokenUses};
 use super::collections::USERS;
 use super::error::AccountError;
 use super::names::fallback_name;
+use super::store::IndexedStore;
 use crate::audit::{AuditEntry, AuditLog};
 use crate::clock::{Clock, NEVER_MS, offsets};
 use crate::defects::{Defects, planted};
 use crate::elapsed::Elapsed;
 use crate::leaves::roster::synced_collections;
-use crate::records::store::RecordStore;
 
 const ROUND: Duration = Duration::from_secs(5);
 /// One hour.
@@ -40,7 +40,7 @@ const COUNT_ROUND: u64 = 60;
 /// The periodic task. Records expire only if [`Maintenance::retaining`] sets limits.
 #[derive(Debug)]
 pub(crate) struct Maintenance {
-    store: Arc<RecordStore>,
+    store: Arc<IndexedStore>,
     clock: Arc<Clock>,
     audit: AuditLog,
     elapsed: Arc<Elapsed>,
@@ -51,7 +51,7 @@ pub(crate) struct Maintenance {
 
 impl Maintenance {
     pub(crate) fn new(
-        store: &Arc<RecordStore>,
+        store: &Arc<IndexedStore>,
         clock: &Arc<Clock>,
         audit: &AuditLog,
         elapsed: &Arc<Elapsed>,
@@ -81,7 +81,8 @@ impl Maintenance {
         let mut rounds = tokio::time::interval(ROUND);
         rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut due = Due::default();
-        let mut expiry = Expiry::new(&self.store, &self.clock, &self.elapsed, &self.uses, self.lifetimes.clone());
+        let mut expiry =
+            Expiry::new(self.store.records(), &self.clock, &self.elapsed, &self.uses, self.lifetimes.clone());
         for round in 0_u64.. {
             rounds.tick().await;
             match self.maintain(round, &mut due, &mut expiry).await {
@@ -136,7 +137,7 @@ impl Maintenance {
         let details = format!("renamed {} to {name}: another user claimed the name during a partition", user.username);
         let when = if user.username_at == NEVER_MS { user.updated_at } else { user.username_at };
         let entry = AuditEntry::system(&format!("renamed-{id}"), "user.rename", when, details, &[("user_id", id)]);
-        self.audit.record_system(&entry).await
+        Ok(self.audit.record_system(&entry).await?)
     }
 }
 

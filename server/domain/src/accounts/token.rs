@@ -21,7 +21,7 @@ pub const TOKEN_NAME_BYTES_MAX: usize = 64;
 /// The field that marks a token as removed for inactivity. Holds its last use, or 0.
 pub(super) const UNUSED: &str = "unused";
 /// Replaces the field `user` in a token with grants.
-pub(crate) const OWNER: &str = "owner";
+pub(super) const OWNER: &str = "owner";
 /// Per token.
 pub const SCOPES_MAX: usize = 32;
 /// Counts unrevoked tokens, and limits local creation only.

@@ -72,7 +72,7 @@ mod tests {
     #[tokio::test]
     async fn a_published_offer_counts_only_for_the_run_that_made_it() {
         let fixture = Fixture::start();
-        let (store, offers) = (fixture.store(), Offers::new(fixture.store()));
+        let (store, offers) = (fixture.store(), Offers::new(fixture.records()));
         let me = store.handle().query(|engine, _| engine.me().record.clone()).await.unwrap();
         assert!(offers.own().await.unwrap().is_none());
         offers.set_own(true, vec!["backup/gb".to_owned()]);

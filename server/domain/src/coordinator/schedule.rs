@@ -53,7 +53,8 @@ pub fn coordinate(
     let keys: Vec<String> = tasks.iter().map(key).collect();
     accounts.offers().set_own(is_allowed, keys.clone());
     let schedule = |(task, key)| {
-        let (store, clock, offers) = (accounts.store().clone(), accounts.clock().clone(), accounts.offers().clone());
+        let (store, clock, offers) =
+            (accounts.store().records().clone(), accounts.clock().clone(), accounts.offers().clone());
         Schedule { store, clock, offers, task, key }.run()
     };
     let schedules: Vec<_> = tasks.into_iter().zip(keys).filter(|_| is_allowed).map(schedule).collect();

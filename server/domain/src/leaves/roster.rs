@@ -18,10 +18,10 @@ use serde_json::{Value, json};
 
 use super::selection::Selection;
 use crate::accounts::kind::{Index, Kind, Topic};
+use crate::accounts::store::IndexedStore;
 use crate::accounts::{AccountError, Accounts, Caller, Permission, Refusal};
 use crate::clock::Clock;
 use crate::records;
-use crate::records::store::RecordStore;
 
 /// The system collection that lists the cluster's leaves.
 pub const LEAVES: &str = "knot.leaves";
@@ -109,7 +109,7 @@ impl Leaf {
     }
 
     /// The entries of this node id, by slot.
-    fn entries(&self, store: &RecordStore) -> Vec<(usize, Value)> {
+    fn entries(&self, store: &IndexedStore) -> Vec<(usize, Value)> {
         let directory = store.directory();
         let entry = |slot| Some((slot, directory.documents(LEAVES).get(&self.key(slot))?.clone()));
         (0..COPIES_MAX).filter_map(entry).collect()
@@ -119,7 +119,7 @@ impl Leaf {
 /// One session's entry. It counts as connected until `ended` names the session, or the server's run ends.
 #[derive(Debug)]
 pub(super) struct Listing {
-    store: Arc<RecordStore>,
+    store: Arc<IndexedStore>,
     clock: Arc<Clock>,
     pub(super) leaf: Leaf,
     /// `{server's boot}.{random}`.
@@ -219,7 +219,7 @@ impl Listing {
 }
 
 /// The patterns of the collections that leaves with a valid token sync.
-pub(crate) fn synced_collections(store: &RecordStore) -> BTreeSet<String> {
+pub(crate) fn synced_collections(store: &IndexedStore) -> BTreeSet<String> {
     let directory = store.directory();
     let may_return = |entry: &&Value| {
         entry["token_id"].as_str().and_then(|id| directory.token(id)).is_some_and(|token| token.revoked_at.is_none())
@@ -275,7 +275,7 @@ pub(super) async fn disconnect(accounts: &Accounts, by: &Caller, id: &str) -> Re
 }
 
 /// The boot ids of the live servers.
-async fn running(store: &RecordStore) -> Result<BTreeSet<String>, AccountError> {
+async fn running(store: &IndexedStore) -> Result<BTreeSet<String>, AccountError> {
     let running = |engine: &ServerEngine, _| -> BTreeSet<String> {
         let alive = engine.members().filter(|member| member.status == Status::Alive);
         alive.map(|member| member.record.boot.to_string()).collect()
@@ -296,6 +296,6 @@ fn clean(text: &str) -> String {
     text.chars().filter(|c| !c.is_control()).take(TEXT_CHARS_MAX).collect()
 }
 
-async fn write(store: &RecordStore, key: &str, edit: Edit) -> Result<(), AccountError> {
-    store.edit(LEAVES, key, edit, Precondition::default()).await
+async fn write(store: &IndexedStore, key: &str, edit: Edit) -> Result<(), AccountError> {
+    Ok(store.edit(LEAVES, key, edit, Precondition::default()).await?)
 }

@@ -340,12 +340,12 @@ impl Spaces {
             return Ok(());
         }
         if record.wanted != Wanted::Deleted {
-            return self.store.save(Scope::Global, &record.id, &Stub::of(record)).await;
+            return Ok(self.store.save(Scope::Global, &record.id, &Stub::of(record)).await?);
         }
         if self.store.read(SPACE_STUBS, &record.id).await?.as_ref().is_some_and(is_deleted) {
             return Ok(());
         }
-        self.store.merge(SPACE_STUBS, &record.id, json!({"deleted_at": self.clock.now()})).await
+        Ok(self.store.merge(SPACE_STUBS, &record.id, json!({"deleted_at": self.clock.now()})).await?)
     }
 
     /// The audit log is global, so it omits details of resident spaces.

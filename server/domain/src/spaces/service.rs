@@ -7,18 +7,18 @@ use knot_node::handle::WallClock;
 use tokio::sync::watch;
 
 use crate::accounts::Accounts;
+use crate::accounts::store::IndexedStore;
 use crate::audit::AuditLog;
 use crate::clock::Clock;
 use crate::coordinator::offer::Offers;
 use crate::defects::Defects;
-use crate::records::store::RecordStore;
 use knot_spaces::containers::Hosting;
 use knot_spaces::index::Facts;
 use knot_spaces::server_variables::ServerVariables;
 
 /// Creates, starts and lists spaces on behalf of callers, and runs those that are placed on this server.
 pub struct Spaces {
-    pub(super) store: Arc<RecordStore>,
+    pub(super) store: Arc<IndexedStore>,
     pub(super) clock: Arc<Clock>,
     pub(super) audit: AuditLog,
     pub(super) offers: Arc<Offers>,

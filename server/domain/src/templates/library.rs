@@ -14,11 +14,11 @@ use crate::accounts::directory::Directory;
 use crate::accounts::error::AccountError;
 use crate::accounts::permission::Permission;
 use crate::accounts::refusal::Refusal;
+use crate::accounts::store::IndexedStore;
 use crate::accounts::user::User;
 use crate::audit::AuditLog;
 use crate::clock::Clock;
 use crate::records::fields::deletion;
-use crate::records::store::RecordStore;
 
 /// Also limits variables.
 pub const TEMPLATES_MAX: usize = 100_000;
@@ -72,13 +72,13 @@ impl Directory {
 /// Saves and deletes templates and variables.
 #[derive(Debug)]
 pub(crate) struct Library {
-    store: Arc<RecordStore>,
+    store: Arc<IndexedStore>,
     clock: Arc<Clock>,
     audit: AuditLog,
 }
 
 impl Library {
-    pub(crate) fn new(store: &Arc<RecordStore>, clock: &Arc<Clock>, audit: &AuditLog) -> Self {
+    pub(crate) fn new(store: &Arc<IndexedStore>, clock: &Arc<Clock>, audit: &AuditLog) -> Self {
         Self { store: store.clone(), clock: clock.clone(), audit: audit.clone() }
     }
 

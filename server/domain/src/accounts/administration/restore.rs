@@ -14,6 +14,7 @@ use crate::accounts::refusal::Refusal;
 use crate::accounts::token::Token;
 use crate::accounts::user::User;
 use crate::clock::Clock;
+use crate::records::error::RecordError;
 use crate::records::fields::deletion;
 use crate::records::is_deleted;
 use crate::records::store::RecordStore;
@@ -77,7 +78,7 @@ impl Restorer {
         }
         let _lock = self.store.lock().await;
         let view = match self.store.view(id.collection(), id.key()).await {
-            Err(AccountError::Read(ReadError::Unreadable)) if id.collection() != TOKENS => None,
+            Err(RecordError::Read(ReadError::Unreadable)) if id.collection() != TOKENS => None,
             view => view?,
         };
         // A revocation may arrive after the read.

@@ -10,22 +10,22 @@ use crate::accounts::error::AccountError;
 use crate::accounts::grant::{self, Grants};
 use crate::accounts::refusal::Refusal;
 use crate::accounts::role::{Group, Role};
+use crate::accounts::store::IndexedStore;
 use crate::audit::AuditLog;
 use crate::clock::Clock;
 use crate::records::fields::deletion;
-use crate::records::store::RecordStore;
 use crate::unicode::tidy;
 
 /// Saves and deletes roles and groups.
 #[derive(Debug)]
 pub(crate) struct Roles {
-    store: Arc<RecordStore>,
+    store: Arc<IndexedStore>,
     clock: Arc<Clock>,
     audit: AuditLog,
 }
 
 impl Roles {
-    pub(crate) fn new(store: &Arc<RecordStore>, clock: &Arc<Clock>, audit: &AuditLog) -> Self {
+    pub(crate) fn new(store: &Arc<IndexedStore>, clock: &Arc<Clock>, audit: &AuditLog) -> Self {
         Self { store: store.clone(), clock: clock.clone(), audit: audit.clone() }
     }
 

@@ -24,8 +24,8 @@ use crate::accounts::refusal::Refusal;
 use crate::accounts::role::ADMINISTRATOR;
 use crate::accounts::secret::Secret;
 use crate::accounts::session::SessionKey;
+use crate::accounts::store::IndexedStore;
 use crate::clock::Clock;
-use crate::records::store::RecordStore;
 
 /// Lifetime of a setup link.
 pub const SETUP_MS: i64 = 3_600_000;
@@ -45,7 +45,7 @@ struct Issued {
 /// Issues and redeems setup codes.
 #[derive(Debug)]
 pub(crate) struct Setup {
-    store: Arc<RecordStore>,
+    store: Arc<IndexedStore>,
     clock: Arc<Clock>,
     credentials: Arc<Credentials>,
     sessions: Arc<Sessions>,
@@ -56,7 +56,7 @@ pub(crate) struct Setup {
 
 impl Setup {
     pub(crate) fn new(
-        store: &Arc<RecordStore>,
+        store: &Arc<IndexedStore>,
         clock: &Arc<Clock>,
         credentials: &Arc<Credentials>,
         sessions: &Arc<Sessions>,

@@ -19,8 +19,8 @@ use crate::accounts::directory::Directory;
 use crate::accounts::error::AccountError;
 use crate::accounts::permission::Permission::{ShareSpaces, TransferSpaces, UseSpaces, UseTokens};
 use crate::accounts::role::{ADMINISTRATOR, Role};
+use crate::accounts::store::IndexedStore;
 use crate::accounts::user::User;
-use crate::records::store::RecordStore;
 use crate::unicode::folded;
 
 const ROLE_ID: &str = "00000000000000000000000000000001";
@@ -40,7 +40,7 @@ volumes:
 ";
 
 /// Whether `user`, which is not stored yet, is the administrator with which the installation begins.
-pub(super) async fn are_due(store: &RecordStore, user: &User) -> Result<bool, AccountError> {
+pub(super) async fn are_due(store: &IndexedStore, user: &User) -> Result<bool, AccountError> {
     if !user.roles.contains(ADMINISTRATOR) || store.directory().has_had_users() {
         return Ok(false);
     }
@@ -48,7 +48,7 @@ pub(super) async fn are_due(store: &RecordStore, user: &User) -> Result<bool, Ac
 }
 
 /// Skips a kind of which the operator has created records already. The caller holds the write lock.
-pub(super) async fn write(store: &RecordStore) -> Result<(), AccountError> {
+pub(super) async fn write(store: &IndexedStore) -> Result<(), AccountError> {
     let (has_roles, has_templates) = {
         let directory = store.directory();
         (directory.roles().any(|role| role.id != ADMINISTRATOR), directory.templates().next().is_some())
@@ -77,7 +77,7 @@ pub(super) fn role_replaced_by(directory: &Directory, name: &str) -> Option<Role
 }
 
 async fn write_once(
-    store: &RecordStore,
+    store: &IndexedStore,
     collection: &str,
     key: &str,
     value: Option<Value>,
@@ -85,7 +85,7 @@ async fn write_once(
     if store.read(collection, key).await?.is_some() {
         return Ok(());
     }
-    store.merge_if(collection, key, value).await
+    Ok(store.merge_if(collection, key, value).await?)
 }
 
 fn role() -> Role {

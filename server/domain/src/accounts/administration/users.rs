@@ -18,13 +18,13 @@ use crate::accounts::error::AccountError;
 use crate::accounts::permission::Permission;
 use crate::accounts::refusal::Refusal;
 use crate::accounts::secret::Secret;
+use crate::accounts::store::IndexedStore;
 use crate::accounts::time_zone::named_time_zone;
 use crate::accounts::token::Token;
 use crate::accounts::user::User;
 use crate::audit::AuditLog;
 use crate::clock::Clock;
 use crate::defects::{Defects, planted};
-use crate::records::store::RecordStore;
 use crate::unicode::tidy;
 
 /// The input of [`Accounts::create_user`](crate::accounts::Accounts::create_user).
@@ -138,7 +138,7 @@ impl UserChange {
 /// Creates, changes and deletes users.
 #[derive(Debug)]
 pub(crate) struct Users {
-    store: Arc<RecordStore>,
+    store: Arc<IndexedStore>,
     clock: Arc<Clock>,
     audit: AuditLog,
     credentials: Arc<Credentials>,
@@ -148,7 +148,7 @@ pub(crate) struct Users {
 
 impl Users {
     pub(crate) fn new(
-        store: &Arc<RecordStore>,
+        store: &Arc<IndexedStore>,
         clock: &Arc<Clock>,
         audit: &AuditLog,
         credentials: &Arc<Credentials>,

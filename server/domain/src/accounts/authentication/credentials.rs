@@ -14,6 +14,7 @@ use crate::accounts::error::AccountError;
 use crate::accounts::password::{Passwords, Verdict};
 use crate::accounts::refusal::Refusal;
 use crate::accounts::secret::Secret;
+use crate::records::error::RecordError;
 use crate::records::fields::text;
 use crate::records::store::RecordStore;
 
@@ -56,14 +57,16 @@ impl Credentials {
         let mark = self.store.fresh_id();
         self.store.merge(PASSWORDS, user, json!({"hash": hash, "mark": mark})).await?;
         match but {
-            Some(session) => self.store.merge(SESSIONS, &format!("{user}.{session}"), json!({"password": mark})).await,
+            Some(session) => {
+                Ok(self.store.merge(SESSIONS, &format!("{user}.{session}"), json!({"password": mark})).await?)
+            }
             None => Ok(()),
         }
     }
 
     /// Removes the hash, and ends all of the user's sessions.
     pub(crate) async fn erase(&self, user: &str) -> Result<(), AccountError> {
-        self.store.merge(PASSWORDS, user, json!({"hash": null, "mark": self.store.fresh_id()})).await
+        Ok(self.store.merge(PASSWORDS, user, json!({"hash": null, "mark": self.store.fresh_id()})).await?)
     }
 
     /// Does the same work for an unknown user, to hide its absence.
@@ -83,8 +86,8 @@ impl Credentials {
         let unchanged = Precondition { if_match, ..Precondition::default() };
         match self.store.edit(PASSWORDS, user, Edit::MergePatch(json!({"hash": hash})), unchanged).await {
             // The old hash still works.
-            Ok(()) | Err(AccountError::Edit(_)) => Ok(()),
-            Err(error) => Err(error),
+            Ok(()) | Err(RecordError::Edit(_)) => Ok(()),
+            Err(error) => Err(error.into()),
         }
     }
 }

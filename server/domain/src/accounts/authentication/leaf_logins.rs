@@ -15,10 +15,10 @@ use crate::accounts::collections::PASSWORDS;
 use crate::accounts::error::AccountError;
 use crate::accounts::refusal::Refusal;
 use crate::accounts::secret::Secret;
+use crate::accounts::store::IndexedStore;
 use crate::accounts::user::User;
 use crate::clock::Clock;
 use crate::records::fields::{text, time};
-use crate::records::store::RecordStore;
 
 /// A leaf has one, or two while it changes owner.
 const VERIFIERS_MAX: usize = 16;
@@ -46,14 +46,14 @@ pub(crate) struct OnLeaf {
 /// Does nothing on a cluster server.
 #[derive(Debug)]
 pub(crate) struct LeafLogins {
-    store: Arc<RecordStore>,
+    store: Arc<IndexedStore>,
     clock: Arc<Clock>,
     credentials: Arc<Credentials>,
     leaf: OnceLock<OnLeaf>,
 }
 
 impl LeafLogins {
-    pub(crate) fn new(store: &Arc<RecordStore>, clock: &Arc<Clock>, credentials: &Arc<Credentials>) -> Self {
+    pub(crate) fn new(store: &Arc<IndexedStore>, clock: &Arc<Clock>, credentials: &Arc<Credentials>) -> Self {
         Self { store: store.clone(), clock: clock.clone(), credentials: credentials.clone(), leaf: OnceLock::new() }
     }
 

@@ -12,10 +12,10 @@ use crate::accounts::collections::{TOKENS, USERS};
 use crate::accounts::error::AccountError;
 use crate::accounts::grant::Grants;
 use crate::accounts::secret::Secret;
+use crate::accounts::store::IndexedStore;
 use crate::accounts::token::{Token, TokenScope, UNUSED};
 use crate::clock::Clock;
 use crate::records::fields::time;
-use crate::records::store::RecordStore;
 
 #[derive(Clone, Debug)]
 pub(crate) struct LeafAccess {
@@ -39,7 +39,7 @@ pub(crate) enum NoAccess {
 /// Unlike other clients, a leaf learns why its token is refused, so that it can decide whether to sign out.
 #[derive(Debug)]
 pub(crate) struct LeafTokens {
-    store: Arc<RecordStore>,
+    store: Arc<IndexedStore>,
     clock: Arc<Clock>,
     credentials: Arc<Credentials>,
     uses: Arc<TokenUses>,
@@ -47,7 +47,7 @@ pub(crate) struct LeafTokens {
 
 impl LeafTokens {
     pub(crate) fn new(
-        store: &Arc<RecordStore>,
+        store: &Arc<IndexedStore>,
         clock: &Arc<Clock>,
         credentials: &Arc<Credentials>,
         uses: &Arc<TokenUses>,

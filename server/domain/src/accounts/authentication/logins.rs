@@ -15,17 +15,17 @@ use crate::accounts::password::Verdict;
 use crate::accounts::refusal::Refusal;
 use crate::accounts::secret::Secret;
 use crate::accounts::session::SessionKey;
+use crate::accounts::store::IndexedStore;
 use crate::accounts::throttle;
 use crate::accounts::throttle::Tries;
 use crate::accounts::user::{EMAIL_BYTES_MAX, User};
 use crate::clock::Clock;
-use crate::records::store::RecordStore;
 use crate::unicode::folded;
 
 /// Turns a name and a password into a user or a session.
 #[derive(Debug)]
 pub(crate) struct Logins {
-    store: Arc<RecordStore>,
+    store: Arc<IndexedStore>,
     clock: Arc<Clock>,
     credentials: Arc<Credentials>,
     sessions: Arc<Sessions>,
@@ -35,7 +35,7 @@ pub(crate) struct Logins {
 
 impl Logins {
     pub(crate) fn new(
-        store: &Arc<RecordStore>,
+        store: &Arc<IndexedStore>,
         clock: &Arc<Clock>,
         credentials: &Arc<Credentials>,
         sessions: &Arc<Sessions>,
@@ -149,6 +149,6 @@ impl Logins {
         let past = known.as_object().into_iter().flatten().map(|(hour, _)| hour.clone());
         let mut patch: Map<String, Value> = past.map(|hour| (hour, Value::Null)).collect();
         patch.insert(hour.to_string(), json!({node: count}));
-        self.store.merge(FAILURES, user, patch.into()).await
+        Ok(self.store.merge(FAILURES, user, patch.into()).await?)
     }
 }

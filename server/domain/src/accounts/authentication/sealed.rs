@@ -23,11 +23,11 @@ use crate::accounts::error::AccountError;
 use crate::accounts::password::{PasswordCost, Passwords};
 use crate::accounts::refusal::Refusal;
 use crate::accounts::secret::Secret;
+use crate::accounts::store::IndexedStore;
 use crate::accounts::token::Token;
 use crate::audit::AuditLog;
 use crate::clock::Clock;
 use crate::records::fields::{number, text};
-use crate::records::store::RecordStore;
 use crate::unicode::{password_forms, prepared_password};
 
 const SALT_BYTES: usize = 16;
@@ -92,7 +92,7 @@ const NONCE: [u8; 12] = [0; 12];
 /// Creates and reveals revealable tokens. It is disabled at first.
 #[derive(Debug)]
 pub(crate) struct SealedTokens {
-    store: Arc<RecordStore>,
+    store: Arc<IndexedStore>,
     clock: Arc<Clock>,
     audit: AuditLog,
     credentials: Arc<Credentials>,
@@ -104,7 +104,7 @@ pub(crate) struct SealedTokens {
 
 impl SealedTokens {
     pub(crate) fn new(
-        store: &Arc<RecordStore>,
+        store: &Arc<IndexedStore>,
         clock: &Arc<Clock>,
         audit: &AuditLog,
         credentials: &Arc<Credentials>,

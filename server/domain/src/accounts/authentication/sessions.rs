@@ -12,6 +12,7 @@ use crate::accounts::error::AccountError;
 use crate::accounts::permission::Permission;
 use crate::accounts::refusal::Refusal;
 use crate::accounts::session::{SESSION_MS, Session, SessionKey};
+use crate::accounts::store::IndexedStore;
 use crate::accounts::user::User;
 use crate::audit::{AuditLog, LOGIN};
 use crate::clock::Clock;
@@ -35,7 +36,7 @@ pub struct LoginFrom {
 /// Begins, checks and ends sessions.
 #[derive(Debug)]
 pub(crate) struct Sessions {
-    store: Arc<RecordStore>,
+    store: Arc<IndexedStore>,
     clock: Arc<Clock>,
     audit: AuditLog,
     credentials: Arc<Credentials>,
@@ -43,7 +44,7 @@ pub(crate) struct Sessions {
 
 impl Sessions {
     pub(crate) fn new(
-        store: &Arc<RecordStore>,
+        store: &Arc<IndexedStore>,
         clock: &Arc<Clock>,
         audit: &AuditLog,
         credentials: &Arc<Credentials>,
@@ -138,7 +139,7 @@ impl Sessions {
     }
 
     async fn end(&self, user: &str, session: &str) -> Result<(), AccountError> {
-        self.store.merge(SESSIONS, &format!("{user}.{session}"), Session::revocation(self.clock.now())).await
+        Ok(self.store.merge(SESSIONS, &format!("{user}.{session}"), Session::revocation(self.clock.now())).await?)
     }
 }
 
@@ -154,7 +155,7 @@ mod tests {
         let ann = fixture.administrator("ann").await;
         let user = fixture.store().directory().user(ann.user().unwrap()).unwrap().clone();
         let passwords = Passwords::new(PasswordCost { memory_kib: 8, passes: 1 }, true).unwrap();
-        let credentials = Arc::new(Credentials::new(fixture.store(), passwords));
+        let credentials = Arc::new(Credentials::new(fixture.records(), passwords));
         let sessions = Sessions::new(fixture.store(), fixture.clock(), fixture.audit(), &credentials);
         let (mark, from) = (credentials.mark(&user.id).await.unwrap(), Fixture::login_from());
         let kept = sessions.begin(&user, mark.clone(), &from).await.unwrap();

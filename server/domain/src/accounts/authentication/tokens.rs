@@ -14,12 +14,12 @@ use crate::accounts::grant::{self, Grants};
 use crate::accounts::permission::Permission;
 use crate::accounts::refusal::Refusal;
 use crate::accounts::secret::Secret;
+use crate::accounts::store::IndexedStore;
 use crate::accounts::token::{OWNER, TOKENS_A_USER_MAX, Token};
 use crate::audit::AuditLog;
 use crate::clock::Clock;
 use crate::defects::{Defects, planted};
 use crate::records::fields::{set_patch, time};
-use crate::records::store::RecordStore;
 use crate::unicode::tidy;
 
 /// A token may have expired just after it authenticated the caller.
@@ -51,7 +51,7 @@ pub struct NewToken {
 /// Creates, checks, changes and revokes tokens.
 #[derive(Debug)]
 pub(crate) struct Tokens {
-    store: Arc<RecordStore>,
+    store: Arc<IndexedStore>,
     clock: Arc<Clock>,
     audit: AuditLog,
     uses: Arc<TokenUses>,
@@ -60,7 +60,7 @@ pub(crate) struct Tokens {
 
 impl Tokens {
     pub(crate) fn new(
-        store: &Arc<RecordStore>,
+        store: &Arc<IndexedStore>,
         clock: &Arc<Clock>,
         audit: &AuditLog,
         uses: &Arc<TokenUses>,
@@ -223,7 +223,7 @@ mod tests {
     async fn a_token_works_until_its_owner_revokes_it() {
         let fixture = Fixture::start();
         let (store, clock, audit) = (fixture.store(), fixture.clock(), fixture.audit());
-        let uses = Arc::new(TokenUses::new(store, clock, audit, &Arc::new(Elapsed::new(store, clock))));
+        let uses = Arc::new(TokenUses::new(store, clock, audit, &Arc::new(Elapsed::new(fixture.records(), clock))));
         let tokens = Tokens::new(store, clock, audit, &uses, &Defects::default());
         let (ann, expires_at) = (fixture.administrator("ann").await, Some(clock.now() + 3_600_000));
         let new = NewToken { name: "ci".to_owned(), expires_at, ..NewToken::default() };

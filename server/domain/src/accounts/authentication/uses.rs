@@ -15,12 +15,13 @@ use serde_json::{Value, json};
 
 use crate::accounts::collections::{TOKENS, USES};
 use crate::accounts::error::AccountError;
+use crate::accounts::store::IndexedStore;
 use crate::accounts::token::{Token, UNUSED};
 use crate::audit::{AuditEntry, AuditLog};
 use crate::clock::Clock;
 use crate::elapsed::{Count, Elapsed};
+use crate::records::error::RecordError;
 use crate::records::fields::{text, time};
-use crate::records::store::RecordStore;
 
 /// Includes an hour for rounding.
 const UNUSED_MS: i64 = (14 * 24 + 1) * HOUR_MS;
@@ -121,7 +122,7 @@ pub(crate) struct StoredToken {
 /// Owns `knot.uses`, and the field of a token that marks it as unused.
 #[derive(Debug)]
 pub(crate) struct TokenUses {
-    store: Arc<RecordStore>,
+    store: Arc<IndexedStore>,
     clock: Arc<Clock>,
     audit: AuditLog,
     elapsed: Arc<Elapsed>,
@@ -129,7 +130,7 @@ pub(crate) struct TokenUses {
 }
 
 impl TokenUses {
-    pub(crate) fn new(store: &Arc<RecordStore>, clock: &Arc<Clock>, audit: &AuditLog, elapsed: &Arc<Elapsed>) -> Self {
+    pub(crate) fn new(store: &Arc<IndexedStore>, clock: &Arc<Clock>, audit: &AuditLog, elapsed: &Arc<Elapsed>) -> Self {
         Self {
             store: store.clone(),
             clock: clock.clone(),
@@ -164,13 +165,17 @@ impl TokenUses {
         let at = now.div_euclid(HOUR_MS) * HOUR_MS;
         let Some(count) = self.elapsed.now() else {
             // Running time is not loaded yet. A later sweep adds the watch.
-            return if last.at == Some(at) { Ok(()) } else { self.store.merge(USES, id, json!({"at": at})).await };
+            return if last.at == Some(at) {
+                Ok(())
+            } else {
+                Ok(self.store.merge(USES, id, json!({"at": at})).await?)
+            };
         };
         if last.covers(&count, now) || !self.recent.is_first(id, count.ms.div_euclid(HOUR_MS)) {
             return Ok(());
         }
         let watch = Watch { node: count.node.to_string(), elapsed_ms: count.ms, of: Some(at) };
-        self.store.merge(USES, id, json!({"at": at, "watch": watch.to_string()})).await
+        Ok(self.store.merge(USES, id, json!({"at": at, "watch": watch.to_string()})).await?)
     }
 
     /// Removes the unused tokens. Also starts watching unwatched tokens.
@@ -189,7 +194,7 @@ impl TokenUses {
                 continue;
             }
             let last = match self.store.read(USES, &id).await {
-                Err(AccountError::Read(ReadError::Unreadable)) => continue,
+                Err(RecordError::Read(ReadError::Unreadable)) => continue,
                 value => Use::read(value?.as_ref()),
             };
             let unused_ms = match last.unused_ms(&elapsed) {
@@ -225,7 +230,7 @@ impl TokenUses {
         self.store.merge(TOKENS, id, json!({UNUSED: last.at.unwrap_or_default()})).await?;
         let details = format!("removed the token {:?}, which was not used for two weeks", token.name);
         let expired = AuditEntry::system(&format!("unused-{id}"), "token.expire", now, details, &[("token_id", id)]);
-        self.audit.record_system(&AuditEntry { zone: self.store.zone().to_owned(), ..expired }).await
+        Ok(self.audit.record_system(&AuditEntry { zone: self.store.zone().to_owned(), ..expired }).await?)
     }
 }
 

@@ -23,6 +23,7 @@ use crate::accounts::token::Token;
 use crate::audit::{AUDIT, LOGIN};
 use crate::clock::Clock;
 use crate::elapsed::Elapsed;
+use crate::records::error::RecordError;
 use crate::records::fields::{text, time};
 use crate::records::store::RecordStore;
 
@@ -208,12 +209,12 @@ impl Expiry {
 }
 
 /// Ignores that a document is gone, changed or damaged. If it still exists, it returns later in the feed.
-fn unless_outdated(outcome: Result<(), AccountError>) -> Result<(), AccountError> {
+fn unless_outdated(outcome: Result<(), RecordError>) -> Result<(), AccountError> {
     match outcome {
-        Err(AccountError::Edit(
+        Err(RecordError::Edit(
             EditError::NotFound | EditError::Gone | EditError::Precondition { .. } | EditError::Unreadable,
         )) => Ok(()),
-        outcome => outcome,
+        outcome => Ok(outcome?),
     }
 }
 

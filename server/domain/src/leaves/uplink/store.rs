@@ -132,7 +132,7 @@ impl Store {
     pub(super) fn new(accounts: &Accounts, selection: Selection, server: String) -> Self {
         Self {
             status: watch::Sender::new(Status { server, offline_since: Some(accounts.now()), ..Status::default() }),
-            records: accounts.store().clone(),
+            records: accounts.store().records().clone(),
             clock: accounts.clock().clone(),
             configured: selection,
             verdicts: watch::Sender::default(),

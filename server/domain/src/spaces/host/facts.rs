@@ -67,7 +67,7 @@ impl Spaces {
         if let Some(offer) = self.offers.own().await? {
             patch[offer::FIELD] = json!(offer);
         }
-        self.store.merge(SERVERS, &self.node_id, patch).await
+        Ok(self.store.merge(SERVERS, &self.node_id, patch).await?)
     }
 }
 

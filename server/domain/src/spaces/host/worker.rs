@@ -162,7 +162,7 @@ impl Worker {
             format!("stopped the space {} because of {}", record.name, stop.cause.words())
         };
         let entry = AuditEntry::system(&record.id, event, stop.at, details, &[("space_id", &record.id)]);
-        self.spaces.audit.record_system(&entry).await
+        Ok(self.spaces.audit.record_system(&entry).await?)
     }
 
     /// Tells users why the runtime has refused, if this server is the one that they are waiting for.
@@ -196,7 +196,7 @@ impl Worker {
         if patch.is_empty() {
             return Ok(());
         }
-        self.spaces.store.merge_in(self.record.scope(), SPACE_STATES, &self.key(), patch.into()).await
+        Ok(self.spaces.store.merge_in(self.record.scope(), SPACE_STATES, &self.key(), patch.into()).await?)
     }
 
     fn key(&self) -> String {

@@ -99,7 +99,7 @@ impl Spaces {
         if self.admitted_by(record).await? == wanted {
             return Ok(());
         }
-        self.store.merge_in(record.scope(), SPACES, &record.id, json!({ADMITTED_BY: wanted})).await
+        Ok(self.store.merge_in(record.scope(), SPACES, &record.id, json!({ADMITTED_BY: wanted})).await?)
     }
 
     pub(super) async fn admit(&self, by: &Caller, id: &str, open: &Open) -> Result<SpaceRecord, StreamError> {
@@ -122,13 +122,13 @@ impl Spaces {
         let (now, mut limits) = (self.clock.now(), None);
         if let Some(session) = &identity.session_id {
             let key = format!("{user}.{session}");
-            let stored = self.store.read(SESSIONS, &key).await?;
+            let stored = self.store.read(SESSIONS, &key).await.map_err(AccountError::from)?;
             if stored.and_then(|value| Session::read(&key, &value)).is_some_and(|session| !session.is_good(now)) {
                 return Err(ended());
             }
         }
         if let Some(token) = &identity.token_id
-            && let Some(stored) = self.store.read(TOKENS, token).await?
+            && let Some(stored) = self.store.read(TOKENS, token).await.map_err(AccountError::from)?
         {
             if time(&stored, "revoked_at").is_some() {
                 return Err(ended());

@@ -1,0 +1,114 @@
+//! Applies changed records to the [`Directory`] as their kinds declare, and tells open streams when rights may have
+//! changed.
+
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+
+use knot_engine::documents::{DocumentId, Scope};
+use knot_node::handle::Handle;
+use serde_json::Value;
+
+use super::collections::TOKENS;
+use super::directory::Directory;
+use super::kind::{Kind, Kinds};
+use super::token::OWNER;
+use crate::clock::Clock;
+use crate::defects::{Defects, planted};
+use crate::records::follower::RecordIndex;
+use crate::records::store::RecordStore;
+
+/// The only writer of the [`Directory`].
+#[derive(Debug)]
+pub(crate) struct Indexer {
+    kinds: Kinds,
+    handle: Handle,
+    own_scope: Scope,
+    clock: Arc<Clock>,
+    defects: Defects,
+    directory: RwLock<Directory>,
+}
+
+impl RecordIndex for Indexer {
+    fn collections(&self, is_deferred: bool) -> Vec<(Scope, &'static str)> {
+        let kinds = || self.kinds.iter().filter(|kind| kind.is_indexed() && kind.is_deferred == is_deferred);
+        let zonal = kinds().filter(|kind| kind.is_zonal).map(|kind| (self.own_scope.clone(), kind.collection));
+        kinds().map(|kind| (Scope::Global, kind.collection)).chain(zonal).collect()
+    }
+
+    fn is_indexed(&self, id: &DocumentId) -> bool {
+        self.kinds.of(id.collection()).is_some_and(|kind| kind.is_indexed_in(id.scope(), &self.own_scope))
+    }
+
+    fn apply(&self, id: &DocumentId, value: Option<Value>) {
+        let Some(kind) = self.kinds.of(id.collection()) else { return };
+        planted!(self.defects, NamesByArrival, let value = self.claimed_on_arrival(id.key(), value));
+        planted!(self.defects, DeletedSpaceReturns, let value = undeleted_space(value));
+        kind.apply(&mut self.directory_mut(), id.key(), value.as_ref());
+        self.note_rights(kind, id.key(), value.as_ref());
+    }
+
+    fn note_unindexed(&self, id: &DocumentId) {
+        // A record of an indexed kind arrives here if it is in a scope that the directory ignores.
+        if let Some(kind) = self.kinds.of(id.collection()).filter(|kind| !kind.is_indexed()) {
+            self.note_rights(kind, id.key(), None);
+        }
+    }
+
+    /// Only tokens: other indexed records are marked as deleted, so they are never purged.
+    fn purgeable(&self) -> Vec<DocumentId> {
+        self.directory().tokens().filter_map(|token| DocumentId::new(Scope::Global, TOKENS, &token.id).ok()).collect()
+    }
+
+    fn forget(&self, purged: &[DocumentId]) {
+        for id in purged {
+            self.directory_mut().set_token(id.key(), None);
+        }
+        self.handle.rights().note(None);
+    }
+}
+
+impl Indexer {
+    pub(crate) fn new(kinds: Kinds, records: &RecordStore, clock: &Arc<Clock>, defects: &Defects) -> Self {
+        Self {
+            kinds,
+            handle: records.handle().clone(),
+            own_scope: Scope::Zone(records.zone().into()),
+            clock: clock.clone(),
+            defects: defects.clone(),
+            directory: RwLock::default(),
+        }
+    }
+
+    pub(super) fn directory(&self) -> RwLockReadGuard<'_, Directory> {
+        self.directory.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn note_rights(&self, kind: &Kind, key: &str, value: Option<&Value>) {
+        if kind.affects_rights {
+            let token_owner = || value.filter(|_| kind.collection == TOKENS)?.get(OWNER)?.as_str();
+            self.handle.rights().note(kind.owner.user(key, value).or_else(token_owner));
+        }
+    }
+
+    fn directory_mut(&self) -> RwLockWriteGuard<'_, Directory> {
+        self.directory.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Planted bug: dates a user's name claim from the record's first arrival.
+    fn claimed_on_arrival(&self, id: &str, mut value: Option<Value>) -> Option<Value> {
+        if let Some(Value::Object(user)) = &mut value {
+            let known = self.directory().user(id).map(|user| user.username_at);
+            user.insert("username_at".to_owned(), known.unwrap_or_else(|| self.clock.now()).into());
+        }
+        value
+    }
+}
+
+/// Planted bug: ignores the deletion of a space.
+fn undeleted_space(mut value: Option<Value>) -> Option<Value> {
+    if let Some(Value::Object(record)) = &mut value
+        && record.contains_key("space_id")
+    {
+        record.remove("deleted_at");
+    }
+    value
+}

@@ -1,0 +1,124 @@
+//! The record store together with the [`Directory`].
+//!
+//! An operation that changes a record has five steps:
+//!
+//! ```text
+//! let (_lock, by) = &store.lock_for(by).await?;        // 1. lock, with the caller's current permissions
+//! let note = store.directory().documents(NOTES)...;    // 2. validate against the directory
+//! store.save(Scope::Global, &id, &note).await?;        // 3. write only the changed fields
+//! audit.record(by, "note.update", details, &[]).await; // 4. audit
+//! store.caught_up().await?;                            // 5. let the next request see the write
+//! ```
+
+use std::ops::Deref;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, RwLockReadGuard};
+
+use super::caller::Caller;
+use super::directory::Directory;
+use super::error::AccountError;
+use super::indexer::Indexer;
+use super::refusal::Refusal;
+use super::secret::Secret;
+use crate::records::store::{RecordStore, WriteLock};
+
+/// Adds the directory and callers to a [`RecordStore`], to which it dereferences. A part that needs neither takes the
+/// `RecordStore` itself.
+#[derive(Debug)]
+pub(crate) struct IndexedStore {
+    records: Arc<RecordStore>,
+    indexer: Indexer,
+    is_leaf: AtomicBool,
+}
+
+impl IndexedStore {
+    pub(crate) fn new(records: &Arc<RecordStore>, indexer: Indexer) -> Self {
+        Self { records: records.clone(), indexer, is_leaf: AtomicBool::new(false) }
+    }
+
+    pub(crate) fn records(&self) -> &Arc<RecordStore> {
+        &self.records
+    }
+
+    /// Maintains the directory until shutdown.
+    pub(crate) async fn follow(&self) {
+        self.records.follower().run(&self.indexer).await;
+    }
+
+    /// Hold the guard briefly: it blocks updates.
+    pub(crate) fn directory(&self) -> RwLockReadGuard<'_, Directory> {
+        self.indexer.directory()
+    }
+
+    /// Looks up the record that an update names. Without an id, the operation creates one.
+    pub(crate) fn find<T>(
+        &self,
+        id: Option<&str>,
+        kind: &'static str,
+        find: impl FnOnce(&Directory, &str) -> Option<T>,
+    ) -> Result<Option<T>, Refusal> {
+        id.map(|id| find(&self.directory(), id).ok_or(Refusal::Unknown(kind))).transpose()
+    }
+
+    /// Takes the write lock, waits for the directory, and refreshes the caller's permissions.
+    pub(crate) async fn lock_for(&self, by: &Caller) -> Result<(WriteLock<'_>, Caller), AccountError> {
+        let lock = self.lock().await;
+        self.caught_up().await?;
+        let permissions = match by.user() {
+            None => by.permissions,
+            Some(id) => {
+                let directory = self.directory();
+                let user = directory.user(id).filter(|user| user.active);
+                user.map(|user| directory.permissions(user)).unwrap_or_default()
+            }
+        };
+        Ok((lock, Caller { permissions, ..by.clone() }))
+    }
+
+    pub(crate) fn become_leaf(&self) {
+        self.is_leaf.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn is_leaf(&self) -> bool {
+        self.is_leaf.load(Ordering::Acquire)
+    }
+
+    /// Guards the writes of records that a leaf only mirrors.
+    pub(crate) fn refuse_on_leaf(&self) -> Result<(), Refusal> {
+        if self.is_leaf() { Err(Refusal::ReadOnlyOnLeaf) } else { Ok(()) }
+    }
+
+    pub(crate) fn fresh_secret(&self) -> Secret {
+        Secret::fresh(self.fresh_key())
+    }
+}
+
+impl Deref for IndexedStore {
+    type Target = RecordStore;
+
+    fn deref(&self) -> &RecordStore {
+        &self.records
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use crate::accounts::{ADMINISTRATOR, Permission, USERS};
+    use crate::fixture::Fixture;
+
+    #[tokio::test]
+    async fn a_caller_that_waited_for_the_lock_loses_revoked_permissions() {
+        let fixture = Fixture::start();
+        let (store, ann) = (fixture.store(), fixture.administrator("ann").await);
+        assert!(store.lock_for(&ann).await.unwrap().1.may(Permission::ManageUsers));
+        let lock = store.lock().await;
+        let demote = async {
+            store.merge(USERS, ann.user().unwrap(), json!({"roles": {ADMINISTRATOR: null}})).await.unwrap();
+            drop(lock);
+        };
+        let (locked, ()) = tokio::join!(store.lock_for(&ann), demote);
+        assert!(!locked.unwrap().1.may(Permission::ManageUsers));
+    }
+}

@@ -75,7 +75,8 @@ impl AuditEntry {
     }
 }
 
-/// Selects entries for [`Accounts::audit_log`](crate::accounts::Accounts::audit_log). An entry must meet every condition that is set.
+/// Selects entries for [`Accounts::audit_log`](crate::accounts::Accounts::audit_log). An entry must meet every
+/// condition that is set.
 #[derive(Clone, Debug, Default)]
 pub struct AuditFilter {
     /// Case-insensitive substring of the details, actor or event.

@@ -14,14 +14,15 @@ use std::time::Duration;
 
 use knot_engine::membership::Status;
 use knot_node::endpoint::Endpoint;
-use knot_node::handle::{ServerEngine, Stopped};
+use knot_node::handle::{Handle, ServerEngine, Stopped};
 use knot_node::net::BoxedFuture;
 use knot_node::tls::{Authority, Bundle, Certificate, TlsConfig, TlsError};
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 
 use self::vault::Vault;
-use crate::accounts::{AccountError, Accounts};
+use crate::accounts::AccountError;
+use crate::clock::Clock;
 use crate::coordinator::{Run, Task};
 
 const DAY_S: u64 = 24 * 3_600;
@@ -36,7 +37,8 @@ const FILES_INTERVAL: Duration = Duration::from_secs(60);
 /// Keeps this server on the cluster's shared certificate. Run [`SharedCertificate::follow`] on every server, and offer
 /// the value as a [`Task`] so that a coordinator renews the certificate.
 pub struct SharedCertificate {
-    accounts: Arc<Accounts>,
+    handle: Handle,
+    clock: Arc<Clock>,
     config: TlsConfig,
     data_dir: PathBuf,
     served: Arc<Certificate>,
@@ -71,16 +73,20 @@ enum CertificateError {
 }
 
 impl SharedCertificate {
-    /// `config` says whether this server brings certificate files. If it does not, it installs the shared certificate
-    /// in `data_dir` and reloads `served`.
-    pub fn new(accounts: Arc<Accounts>, config: TlsConfig, data_dir: PathBuf, served: Arc<Certificate>) -> Self {
-        Self { accounts, config, data_dir, served, state: Mutex::default() }
+    pub(crate) fn from_parts(
+        handle: Handle,
+        clock: Arc<Clock>,
+        config: TlsConfig,
+        data_dir: PathBuf,
+        served: Arc<Certificate>,
+    ) -> Self {
+        Self { handle, clock, config, data_dir, served, state: Mutex::default() }
     }
 
     /// Publishes, reseals and installs the certificate. Runs on every server.
     pub async fn follow(self: Arc<Self>) {
         let mut logged = None;
-        while self.accounts.handle().is_running() {
+        while self.handle.is_running() {
             let error = self.refresh(&mut *self.state.lock().await).await.err().map(|error| error.to_string());
             if error.is_some() && error != logged {
                 tracing::warn!(error, "cannot update the shared certificate; will retry");
@@ -91,7 +97,7 @@ impl SharedCertificate {
     }
 
     async fn refresh(&self, state: &mut State) -> Result<(), CertificateError> {
-        let handle = self.accounts.handle();
+        let handle = &self.handle;
         let vault = handle.query(|engine, _| Vault::of(engine)).await?;
         if vault != state.vault {
             state.stored = vault.bundles(handle).await?.into_iter().filter_map(Candidate::new).collect();
@@ -128,7 +134,7 @@ impl SharedCertificate {
 
     /// Describes the certificate in use.
     async fn renew(&self) -> Result<String, CertificateError> {
-        let (handle, state) = (self.accounts.handle(), &mut *self.state.lock().await);
+        let (handle, state) = (&self.handle, &mut *self.state.lock().await);
         self.refresh(state).await?;
         let (names, now_s) = (handle.query(|engine, _| names(engine)).await?, self.now_s());
         let valid = state.current.as_ref().filter(|current| current.is_valid(now_s));
@@ -153,7 +159,7 @@ impl SharedCertificate {
     }
 
     fn now_s(&self) -> u64 {
-        u64::try_from(self.accounts.now() / 1_000).unwrap_or_default()
+        u64::try_from(self.clock.now() / 1_000).unwrap_or_default()
     }
 }
 

@@ -5,9 +5,10 @@
 
 pub(crate) mod offer;
 pub(crate) mod run;
-mod schedule;
+pub(crate) mod schedule;
 pub(crate) mod status;
 
 pub use self::run::{Run, TASKS};
-pub use self::schedule::{Task, coordinate};
+pub use self::schedule::Task;
 pub use self::status::{Coordination, TaskStatus};
+pub use crate::wiring::coordinate;

@@ -8,7 +8,7 @@ mod dial;
 mod hub;
 #[doc(hidden)]
 pub mod link;
-mod local;
+pub(crate) mod local;
 pub(crate) mod roster;
 mod selection;
 mod status;
@@ -18,11 +18,12 @@ pub mod wire;
 
 pub use self::dial::dial;
 pub use self::hub::Hub;
-pub use self::local::attach;
+pub(crate) use self::hub::HubParts;
 pub use self::roster::{LEAVES, Leaf, LeafSpace, Report};
 pub use self::selection::{MIRRORED, Selection, SelectionError, ZONE};
 pub use self::status::{Login, LoginError, Problem, RefusedChange, RefusedEdit, Status, Warning};
 pub use self::uplink::{Dial, Origin, Receipt, Uplink, check, hold};
+pub use crate::wiring::attach;
 
 /// The WebSocket route. The token travels in the first message.
 pub const PATH: &str = "/api/leaves/stream";

@@ -23,6 +23,7 @@ mod service;
 pub mod spaces;
 pub mod templates;
 mod unicode;
+mod wiring;
 
 #[doc(hidden)]
 pub use self::defects::GrantDefect;

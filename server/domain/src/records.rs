@@ -1,4 +1,5 @@
-//! Typed views of documents.
+//! Typed views of documents in system collections. This is the lowest layer of the crate: it stores records of any
+//! kind, and knows nothing of users or permissions.
 //!
 //! Reading never fails. Writing produces a minimal merge patch, which preserves unknown fields and concurrent edits of
 //! other fields.

@@ -43,6 +43,7 @@ use crate::coordinator::status::coordination;
 use crate::defects::Defects;
 use crate::documents::DocumentWriter;
 use crate::elapsed::Elapsed;
+use crate::leaves::roster::synced_collections;
 use crate::records::store::RecordStore;
 use crate::registry;
 use crate::templates::library::Library;
@@ -62,7 +63,7 @@ pub struct Accounts {
     uses: Arc<TokenUses>,
     tokens: Arc<Tokens>,
     sealed: SealedTokens,
-    leaf_tokens: LeafTokens,
+    leaf_tokens: Arc<LeafTokens>,
     users: Arc<Users>,
     roles: Roles,
     setup: Setup,
@@ -93,12 +94,12 @@ impl Accounts {
             documents: DocumentWriter::new(&store, &audit),
             offers: Arc::new(Offers::new(&records)),
             sealed: SealedTokens::new(&store, &clock, &audit, &credentials, &logins, &uses, &tokens),
-            leaf_tokens: LeafTokens::new(&store, &clock, &credentials, &uses),
+            leaf_tokens: Arc::new(LeafTokens::new(&store, &clock, &credentials, &uses)),
             roles: Roles::new(&store, &clock, &audit),
             setup: Setup::new(&store, &clock, &credentials, &sessions, &logins, &users),
             restorer: Restorer::new(&records, &clock),
             library: Library::new(&store, &clock, &audit),
-            maintenance: Maintenance::new(&store, &clock, &audit, &elapsed, &uses, &defects),
+            maintenance: Maintenance::new(&store, &clock, &audit, &elapsed, &uses, synced_collections, &defects),
             defects,
             clock,
             store,
@@ -562,7 +563,7 @@ impl Accounts {
     }
 }
 
-/// The parts from which spaces, leaves and the coordinator are built.
+/// The parts that the module `wiring` passes on to spaces, leaves and the coordinator.
 impl Accounts {
     pub(crate) fn defects(&self) -> &Defects {
         &self.defects
@@ -588,7 +589,15 @@ impl Accounts {
         &self.leaf_logins
     }
 
-    pub(crate) fn leaf_tokens(&self) -> &LeafTokens {
+    pub(crate) fn logins(&self) -> &Arc<Logins> {
+        &self.logins
+    }
+
+    pub(crate) fn tokens(&self) -> &Arc<Tokens> {
+        &self.tokens
+    }
+
+    pub(crate) fn leaf_tokens(&self) -> &Arc<LeafTokens> {
         &self.leaf_tokens
     }
 }

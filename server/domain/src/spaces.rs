@@ -32,4 +32,5 @@ pub use self::limits::SPACES_MAX;
 pub use self::operations::{NewSpace, SpaceChange, Start};
 pub use self::servers::{Place, Servers};
 pub use self::service::Spaces;
+pub(crate) use self::service::SpacesParts;
 pub use self::view::{Away, View, Views};

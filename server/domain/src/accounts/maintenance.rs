@@ -6,6 +6,7 @@
 mod ages;
 mod expiry;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +19,7 @@ use serde_json::json;
 use self::expiry::{Expiry, Lifetimes};
 use super::authentication::uses::{Due, TokenUses};
 use super::collections::USERS;
+use super::directory::Directory;
 use super::error::AccountError;
 use super::names::fallback_name;
 use super::store::IndexedStore;
@@ -25,7 +27,6 @@ use crate::audit::{AuditEntry, AuditLog};
 use crate::clock::{Clock, NEVER_MS, offsets};
 use crate::defects::{Defects, planted};
 use crate::elapsed::Elapsed;
-use crate::leaves::roster::synced_collections;
 
 const ROUND: Duration = Duration::from_secs(5);
 /// One hour.
@@ -37,6 +38,10 @@ const COUNT_ROUNDS: u64 = 6 * TOKEN_ROUNDS;
 /// Early, so that short runs count.
 const COUNT_ROUND: u64 = 60;
 
+/// Returns the patterns of the collections that leaves sync. Their documents keep the whole retention even if
+/// they have a deadline.
+pub(crate) type SyncedCollections = fn(&Directory) -> BTreeSet<String>;
+
 /// The periodic task. Records expire only if [`Maintenance::retaining`] sets limits.
 #[derive(Debug)]
 pub(crate) struct Maintenance {
@@ -45,6 +50,7 @@ pub(crate) struct Maintenance {
     audit: AuditLog,
     elapsed: Arc<Elapsed>,
     uses: Arc<TokenUses>,
+    synced_collections: SyncedCollections,
     defects: Defects,
     lifetimes: Lifetimes,
 }
@@ -56,6 +62,7 @@ impl Maintenance {
         audit: &AuditLog,
         elapsed: &Arc<Elapsed>,
         uses: &Arc<TokenUses>,
+        synced_collections: SyncedCollections,
         defects: &Defects,
     ) -> Self {
         Self {
@@ -64,6 +71,7 @@ impl Maintenance {
             audit: audit.clone(),
             elapsed: elapsed.clone(),
             uses: uses.clone(),
+            synced_collections,
             defects: defects.clone(),
             lifetimes: Lifetimes { retention: Retention::new(Duration::MAX), login_history: None },
         }
@@ -98,7 +106,7 @@ impl Maintenance {
         let query = |engine: &ServerEngine, now| (has_lowest_id(engine), offsets(engine, now));
         let (has_lowest_id, offsets) = self.store.handle().query(query).await?;
         self.clock.compare(&offsets);
-        let synced = synced_collections(&self.store);
+        let synced = (self.synced_collections)(&self.store.directory());
         self.store.handle().look(move |engine, _| engine.keep_history_of(synced)).await?;
         expiry.advance_ages().await?;
         if round == 0 || round % COUNT_ROUNDS == COUNT_ROUND {

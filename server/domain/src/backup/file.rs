@@ -7,13 +7,13 @@ use std::io::{Read, Write};
 use flate2::Compression;
 use flate2::bufread::{DeflateDecoder, DeflateEncoder};
 use knot_engine::archive::{self, ArchiveEntry};
-use knot_node::handle::ServerEngine;
+use knot_node::handle::{Handle, ServerEngine};
 use knot_node::storage::StoreSnapshot;
 use serde::{Deserialize, Serialize};
 
 use super::error::BackupError;
 use super::frames::{Encryption, FRAME_BYTES_MAX, FrameReader, FrameWriter};
-use crate::accounts::{Accounts, Secret};
+use crate::accounts::Secret;
 
 const BLOCK_BYTES: usize = 256 << 10;
 const BLOCK_BYTES_MAX: usize = FRAME_BYTES_MAX / 2;
@@ -71,9 +71,8 @@ pub struct Backup {
 }
 
 impl Backup {
-    /// Takes a snapshot of the storage. Later writes do not enter the backup.
-    pub async fn begin(accounts: &Accounts) -> Result<Self, BackupError> {
-        let (handle, now) = (accounts.handle(), accounts.now());
+    /// `now` is in Unix milliseconds.
+    pub(crate) async fn take(handle: &Handle, now: i64) -> Result<Self, BackupError> {
         let manifest = handle
             .query(move |engine, at| {
                 let is_empty_joiner = engine.is_joining() && engine.sequence() == 0;

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use super::offer::{Offers, live_members};
 use super::run::{Run, TASKS};
-use crate::accounts::{AccountError, Accounts};
+use crate::accounts::AccountError;
 use crate::clock::Clock;
 use crate::records::store::RecordStore;
 
@@ -40,23 +40,22 @@ pub trait Task: Send + Sync {
     fn run(&self, last: Option<Run>) -> BoxedFuture<'_, Result<Option<String>, String>>;
 }
 
-/// Offers `tasks` and returns the future that runs them. Call it before the server publishes its facts.
-pub fn coordinate(
-    accounts: Arc<Accounts>,
+/// Offers `tasks` and returns the future that runs them.
+pub(crate) fn offer_and_run(
+    store: &Arc<RecordStore>,
+    clock: &Arc<Clock>,
+    offers: &Arc<Offers>,
     is_allowed: bool,
     tasks: Vec<Arc<dyn Task>>,
-) -> impl Future<Output = ()> + Send {
+) -> impl Future<Output = ()> + Send + use<> {
     let key = |task: &Arc<dyn Task>| match task.is_zonal() {
-        true => format!("{}/{}", task.name(), accounts.store().zone()),
+        true => format!("{}/{}", task.name(), store.zone()),
         false => task.name().to_owned(),
     };
     let keys: Vec<String> = tasks.iter().map(key).collect();
-    accounts.offers().set_own(is_allowed, keys.clone());
-    let schedule = |(task, key)| {
-        let (store, clock, offers) =
-            (accounts.store().records().clone(), accounts.clock().clone(), accounts.offers().clone());
-        Schedule { store, clock, offers, task, key }.run()
-    };
+    offers.set_own(is_allowed, keys.clone());
+    let schedule =
+        |(task, key)| Schedule { store: store.clone(), clock: clock.clone(), offers: offers.clone(), task, key }.run();
     let schedules: Vec<_> = tasks.into_iter().zip(keys).filter(|_| is_allowed).map(schedule).collect();
     async move {
         JoinSet::from_iter(schedules).join_all().await;

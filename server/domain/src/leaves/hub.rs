@@ -13,47 +13,66 @@ use knot_node::net::BoxedStream;
 
 use self::session::Services;
 use super::link::Link;
-use super::roster::{self, Leaf};
-use crate::accounts::{AccountError, Accounts, Caller};
+use super::roster::{Leaf, Roster};
+use crate::accounts::authentication::leaf_tokens::LeafTokens;
+use crate::accounts::authentication::logins::Logins;
+use crate::accounts::authentication::tokens::Tokens;
+use crate::accounts::store::IndexedStore;
+use crate::accounts::{AccountError, Caller};
+use crate::audit::AuditLog;
+use crate::clock::Clock;
+use crate::documents::DocumentWriter;
 
 /// Serves leaves on a cluster server.
 #[derive(Debug)]
-pub struct Hub(Services);
+pub struct Hub {
+    services: Services,
+    roster: Roster,
+}
+
+/// The lower parts that a [`Hub`] uses.
+pub(crate) struct HubParts {
+    pub(crate) store: Arc<IndexedStore>,
+    pub(crate) clock: Arc<Clock>,
+    pub(crate) audit: AuditLog,
+    pub(crate) logins: Arc<Logins>,
+    pub(crate) tokens: Arc<Tokens>,
+    pub(crate) leaf_tokens: Arc<LeafTokens>,
+    pub(crate) writer: DocumentWriter,
+}
 
 impl Hub {
-    /// Creates a hub; spawn [`Hub::run`] next. Unless `allows_leaves`, it refuses leaves with
-    /// [`Problem::Disabled`](super::Problem::Disabled).
-    #[must_use]
-    pub fn new(accounts: Arc<Accounts>, allows_leaves: bool) -> Arc<Self> {
-        Arc::new(Self(Services::new(accounts, allows_leaves)))
+    pub(crate) fn from_parts(parts: HubParts, allows_leaves: bool) -> Arc<Self> {
+        let roster = Roster::new(&parts.store, &parts.clock, &parts.audit, &parts.tokens);
+        Arc::new(Self { services: Services::new(parts, allows_leaves), roster })
     }
 
     /// Spawn it once. Dropping it ends all sessions.
     pub async fn run(self: Arc<Self>) {
-        let _ = self.0.feed.follow(&self.0.accounts).await;
+        let _ = self.services.feed.follow(&self.services.store).await;
     }
 
     /// Serves one leaf until its session ends or the hub stops. `from` is the leaf's address.
     pub async fn serve(self: Arc<Self>, stream: BoxedStream, from: IpAddr) {
         tokio::select! {
             biased;
-            () = self.0.feed.stopped() => {}
-            () = Box::pin(self.0.serve(Link::new(stream), from)) => {}
+            () = self.services.feed.stopped() => {}
+            () = Box::pin(self.services.serve(Link::new(stream), from)) => {}
         }
     }
 
     /// The sessions on this server.
     pub fn connected(&self) -> usize {
-        self.0.budgets.sessions()
+        self.services.budgets.sessions()
     }
 
     /// The cluster's leaves whose tokens are not revoked.
     pub async fn leaves(&self) -> Result<Vec<Leaf>, AccountError> {
-        roster::list(&self.0.accounts).await
+        self.roster.list().await
     }
 
     /// Revokes the leaf's token.
     pub async fn disconnect(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
-        roster::disconnect(&self.0.accounts, by, id).await
+        self.roster.disconnect(by, id).await
     }
 }

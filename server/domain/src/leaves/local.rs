@@ -3,26 +3,28 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use knot_node::handle::Handle;
 use knot_node::net::BoxedFuture;
 use tokio::sync::broadcast::error::RecvError;
 
 use super::{LeafSpace, Login, LoginError, Uplink};
 use crate::accounts::authentication::leaf_logins::{ClusterLogin, LeafLogins, OnLeaf};
-use crate::accounts::{Accounts, Caller, Refusal, Secret};
+use crate::accounts::{Caller, Refusal, Secret};
 use crate::spaces::{SPACE_STATES, SPACES, Spaces, View};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Switches `accounts` to leaf mode before it returns. Spawn the returned task.
-pub fn attach(
+/// Switches `logins` to leaf mode before it returns. Spawn the returned task.
+pub(crate) fn connect(
     uplink: Arc<Uplink>,
-    accounts: Arc<Accounts>,
+    handle: Handle,
+    logins: Arc<LeafLogins>,
     spaces: Arc<Spaces>,
     offline_login: Duration,
 ) -> BoxedFuture<'static, ()> {
-    accounts.leaf_logins().attach(OnLeaf { cluster: Box::new(Arc::downgrade(&uplink)), offline_login });
+    logins.attach(OnLeaf { cluster: Box::new(Arc::downgrade(&uplink)), offline_login });
     Box::pin(async move {
-        tokio::join!(follow_password(&uplink, accounts.leaf_logins()), report_spaces(&uplink, &accounts, &spaces));
+        tokio::join!(follow_password(&uplink, &logins), report_spaces(&uplink, &handle, &spaces));
     })
 }
 
@@ -73,8 +75,8 @@ async fn follow_password(uplink: &Uplink, logins: &LeafLogins) {
     }
 }
 
-async fn report_spaces(uplink: &Uplink, accounts: &Accounts, spaces: &Spaces) {
-    let mut changes = accounts.handle().subscribe();
+async fn report_spaces(uplink: &Uplink, handle: &Handle, spaces: &Spaces) {
+    let mut changes = handle.subscribe();
     while let Ok(views) = spaces.list(&Caller::machine()).await {
         let describe =
             |view: View| LeafSpace { state: view.state().to_owned(), name: view.record.name, template: view.template };

@@ -17,9 +17,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::selection::Selection;
+use crate::accounts::authentication::tokens::Tokens;
 use crate::accounts::kind::{Index, Kind, Topic};
 use crate::accounts::store::IndexedStore;
-use crate::accounts::{AccountError, Accounts, Caller, Permission, Refusal};
+use crate::accounts::{AccountError, Caller, Directory, Permission, Refusal};
+use crate::audit::AuditLog;
 use crate::clock::Clock;
 use crate::records;
 
@@ -132,13 +134,14 @@ pub(super) struct Listing {
 
 impl Listing {
     pub(super) fn new(
-        accounts: &Accounts,
+        store: &Arc<IndexedStore>,
+        clock: &Arc<Clock>,
         leaf: Leaf,
         session: String,
         run: Option<&str>,
         collections: Arc<Selection>,
     ) -> Self {
-        let (store, clock) = (accounts.store().clone(), accounts.clock().clone());
+        let (store, clock) = (store.clone(), clock.clone());
         Self { store, clock, leaf, session, run: run.map(clean), collections, slot: AtomicUsize::new(0) }
     }
 
@@ -219,8 +222,7 @@ impl Listing {
 }
 
 /// The patterns of the collections that leaves with a valid token sync.
-pub(crate) fn synced_collections(store: &IndexedStore) -> BTreeSet<String> {
-    let directory = store.directory();
+pub(crate) fn synced_collections(directory: &Directory) -> BTreeSet<String> {
     let may_return = |entry: &&Value| {
         entry["token_id"].as_str().and_then(|id| directory.token(id)).is_some_and(|token| token.revoked_at.is_none())
     };
@@ -229,49 +231,64 @@ pub(crate) fn synced_collections(store: &IndexedStore) -> BTreeSet<String> {
     selections.flatten().filter_map(Value::as_str).map(str::to_owned).collect()
 }
 
-pub(super) async fn list(accounts: &Accounts) -> Result<Vec<Leaf>, AccountError> {
-    accounts.ready().await?;
-    let running = running(accounts.store()).await?;
-    let (now, directory) = (accounts.now(), accounts.directory());
-    let entries = directory.documents(LEAVES);
-    let rank = |entry: &Value| (is_connected(entry, &running), entry["connected_at"].as_i64());
-    // An earlier run of the same leaf, unless it has proved to be a copy or has another name.
-    let is_replaced = |entry: &Value, by: &Value| {
-        if is_connected(entry, &running) {
-            let is_unproven = is_beside(by, &entry["session"]) && !is_beside(entry, &by["session"]);
-            is_unproven && is_connected(by, &running) && by["name"] == entry["name"]
-        } else {
-            rank(by) > rank(entry)
-        }
-    };
-    let read = |value: &Value| {
-        let leaf: Leaf = records::read(value);
-        directory.token(&leaf.token_id)?;
-        if (0..COPIES_MAX).filter_map(|slot| entries.get(&leaf.key(slot))).any(|other| is_replaced(value, other)) {
-            return None;
-        }
-        let username = directory.username(directory.user(&leaf.user_id)?).into_owned();
-        let connected = is_connected(value, &running);
-        Some(Leaf { username, connected, last_contact: if connected { now } else { leaf.last_contact }, ..leaf })
-    };
-    Ok(entries.values().filter_map(read).collect())
+/// Lists and disconnects the leaves of the cluster.
+#[derive(Debug)]
+pub(super) struct Roster {
+    store: Arc<IndexedStore>,
+    clock: Arc<Clock>,
+    audit: AuditLog,
+    tokens: Arc<Tokens>,
 }
 
-/// Copies of a leaf share its id, so this disconnects all of them.
-pub(super) async fn disconnect(accounts: &Accounts, by: &Caller, id: &str) -> Result<(), AccountError> {
-    let is_visible = |leaf: &Leaf| by.user() == Some(&leaf.user_id) || by.may(Permission::ManageUsers);
-    let named: Vec<_> = list(accounts).await?.into_iter().filter(|leaf| leaf.id == id && is_visible(leaf)).collect();
-    let leaf = named.iter().max_by_key(|leaf| leaf.last_contact).ok_or(Refusal::Unknown("leaf"))?;
-    let copies = named.iter().filter(|copy| copy.user_id == leaf.user_id);
-    for token_id in copies.map(|copy| copy.token_id.as_str()).collect::<BTreeSet<_>>() {
-        accounts.revoke_token(by, token_id).await?;
+impl Roster {
+    pub(super) fn new(store: &Arc<IndexedStore>, clock: &Arc<Clock>, audit: &AuditLog, tokens: &Arc<Tokens>) -> Self {
+        Self { store: store.clone(), clock: clock.clone(), audit: audit.clone(), tokens: tokens.clone() }
     }
-    let details = format!("disconnected the leaf {:?} of {}", leaf.name, leaf.username);
-    accounts.note_about(by, "leaf.disconnect", details, [("leaf_id", id), ("token_id", &leaf.token_id)]).await;
-    for (slot, _) in leaf.entries(accounts.store()) {
-        write(accounts.store(), &leaf.key(slot), Edit::Delete).await?;
+
+    pub(super) async fn list(&self) -> Result<Vec<Leaf>, AccountError> {
+        self.store.ready().await?;
+        let running = running(&self.store).await?;
+        let (now, directory) = (self.clock.now(), self.store.directory());
+        let entries = directory.documents(LEAVES);
+        let rank = |entry: &Value| (is_connected(entry, &running), entry["connected_at"].as_i64());
+        // An earlier run of the same leaf, unless it has proved to be a copy or has another name.
+        let is_replaced = |entry: &Value, by: &Value| {
+            if is_connected(entry, &running) {
+                let is_unproven = is_beside(by, &entry["session"]) && !is_beside(entry, &by["session"]);
+                is_unproven && is_connected(by, &running) && by["name"] == entry["name"]
+            } else {
+                rank(by) > rank(entry)
+            }
+        };
+        let read = |value: &Value| {
+            let leaf: Leaf = records::read(value);
+            directory.token(&leaf.token_id)?;
+            if (0..COPIES_MAX).filter_map(|slot| entries.get(&leaf.key(slot))).any(|other| is_replaced(value, other)) {
+                return None;
+            }
+            let username = directory.username(directory.user(&leaf.user_id)?).into_owned();
+            let connected = is_connected(value, &running);
+            Some(Leaf { username, connected, last_contact: if connected { now } else { leaf.last_contact }, ..leaf })
+        };
+        Ok(entries.values().filter_map(read).collect())
     }
-    Ok(())
+
+    /// Copies of a leaf share its id, so this disconnects all of them.
+    pub(super) async fn disconnect(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
+        let is_visible = |leaf: &Leaf| by.user() == Some(&leaf.user_id) || by.may(Permission::ManageUsers);
+        let named: Vec<_> = self.list().await?.into_iter().filter(|leaf| leaf.id == id && is_visible(leaf)).collect();
+        let leaf = named.iter().max_by_key(|leaf| leaf.last_contact).ok_or(Refusal::Unknown("leaf"))?;
+        let copies = named.iter().filter(|copy| copy.user_id == leaf.user_id);
+        for token_id in copies.map(|copy| copy.token_id.as_str()).collect::<BTreeSet<_>>() {
+            self.tokens.revoke(by, token_id).await?;
+        }
+        let details = format!("disconnected the leaf {:?} of {}", leaf.name, leaf.username);
+        self.audit.record(by, "leaf.disconnect", details, &[("leaf_id", id), ("token_id", &leaf.token_id)]).await;
+        for (slot, _) in leaf.entries(&self.store) {
+            write(&self.store, &leaf.key(slot), Edit::Delete).await?;
+        }
+        Ok(())
+    }
 }
 
 /// The boot ids of the live servers.

@@ -31,7 +31,9 @@ use super::roster::{LeafSpace, Report};
 use super::selection::Selection;
 use super::status::{Login, LoginError, Problem, RefusedChange, RefusedEdit, Status, Warning};
 use super::wire::{Greeting, Request};
-use crate::accounts::{AccountError, Accounts, Refusal, Secret};
+use crate::accounts::{AccountError, Refusal, Secret};
+use crate::clock::Clock;
+use crate::records::store::RecordStore;
 
 const BACKOFF_MIN_MS: u64 = 500;
 const BACKOFF_MAX_MS: u64 = 30_000;
@@ -99,12 +101,16 @@ pub async fn hold(dial: &Dial, server: &str, token: &Secret, duration: Duration)
 }
 
 impl Uplink {
-    /// Creates an uplink, which does nothing until [`Uplink::run`] is spawned.
-    #[must_use]
-    pub fn new(accounts: Arc<Accounts>, origin: Origin, dial: Dial, report: Report) -> Arc<Self> {
+    pub(crate) fn from_parts(
+        records: &Arc<RecordStore>,
+        clock: &Arc<Clock>,
+        origin: Origin,
+        dial: Dial,
+        report: Report,
+    ) -> Arc<Self> {
         let (logins, requests) = mpsc::channel(LOGINS_MAX);
         Arc::new(Self {
-            store: Store::new(&accounts, origin.collections.clone(), origin.server.clone()),
+            store: Store::new(records, clock, origin.collections.clone(), origin.server.clone()),
             origin,
             dial,
             report: watch::Sender::new(report),

@@ -6,7 +6,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 use knot_node::handle::WallClock;
 use tokio::sync::watch;
 
-use crate::accounts::Accounts;
 use crate::accounts::store::IndexedStore;
 use crate::audit::AuditLog;
 use crate::clock::Clock;
@@ -35,6 +34,15 @@ pub struct Spaces {
     progress: Mutex<BTreeMap<String, String>>,
 }
 
+/// The lower parts that [`Spaces`] uses.
+pub(crate) struct SpacesParts {
+    pub(crate) store: Arc<IndexedStore>,
+    pub(crate) clock: Arc<Clock>,
+    pub(crate) audit: AuditLog,
+    pub(crate) offers: Arc<Offers>,
+    pub(crate) defects: Defects,
+}
+
 impl std::fmt::Debug for Spaces {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Spaces").field("node_id", &self.node_id).finish_non_exhaustive()
@@ -42,15 +50,14 @@ impl std::fmt::Debug for Spaces {
 }
 
 impl Spaces {
-    /// `url` is this server's API. Spawn [`Spaces::host`] to run containers.
-    #[must_use]
-    pub fn new(accounts: Arc<Accounts>, node_id: String, zone: &str, url: &str, wall: WallClock) -> Self {
+    pub(crate) fn from_parts(parts: SpacesParts, node_id: String, zone: &str, url: &str, wall: WallClock) -> Self {
+        let SpacesParts { store, clock, audit, offers, defects } = parts;
         Self {
-            store: accounts.store().clone(),
-            clock: accounts.clock().clone(),
-            audit: accounts.audit().clone(),
-            offers: accounts.offers().clone(),
-            defects: accounts.defects().clone(),
+            store,
+            clock,
+            audit,
+            offers,
+            defects,
             node_id,
             zone: zone.into(),
             url: url.to_owned(),

@@ -10,10 +10,11 @@ use knot_node::ordered;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::accounts::{Accounts, OWN_COLLECTIONS};
+use crate::accounts::OWN_COLLECTIONS;
 use crate::leaves::catalog::{Catalog, fingerprint};
 use crate::leaves::selection::Share;
 use crate::leaves::wire::{BATCH_MAX, FromHub};
+use crate::records::store::RecordStore;
 use crate::templates::{TEMPLATE_VARIABLES, TEMPLATES};
 
 const PAGE: usize = 512;
@@ -62,10 +63,10 @@ impl Feed {
         self.catalog.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) async fn follow(&self, accounts: &Accounts) -> Result<(), Stopped> {
+    pub(super) async fn follow(&self, store: &RecordStore) -> Result<(), Stopped> {
         let _stop = StopGuard(&self.is_stopped);
         self.is_wanted.notified().await;
-        let handle = accounts.handle();
+        let handle = store.handle();
         let (mut stream, mut tombstones) = (handle.changes(0), BTreeSet::new());
         let (mut purges_seen, mut purge_at) = (0, Instant::now());
         loop {
@@ -81,7 +82,7 @@ impl Feed {
                 }
             }
             if affects_records {
-                accounts.caught_up().await?;
+                store.caught_up().await?;
                 handle.rights().note(None);
             }
             if !page.has_more && purge_at <= Instant::now() {

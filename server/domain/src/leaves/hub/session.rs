@@ -14,14 +14,17 @@ use knot_node::handle::ServerEngine;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::HubParts;
 use super::budget::{Budget, Budgets};
 use super::documents::{Documents, Requester, SLICE, Served, is_complete};
 use super::feed::Feed;
 use super::records::{self, Records};
-use crate::accounts::authentication::leaf_tokens::LeafAccess;
-use crate::accounts::{
-    Access, AccountError, Accounts, Coverage, Grants, LoginFrom, PASSWORD_BYTES_MAX, Refusal, Secret,
-};
+use crate::accounts::authentication::leaf_tokens::{LeafAccess, LeafTokens};
+use crate::accounts::authentication::logins::Logins;
+use crate::accounts::store::IndexedStore;
+use crate::accounts::{Access, AccountError, Coverage, Grants, LoginFrom, PASSWORD_BYTES_MAX, Refusal, Secret};
+use crate::audit::AuditLog;
+use crate::clock::Clock;
 use crate::defects::planted;
 use crate::leaves::link::{Link, decode_extended, malformed, timed_out};
 use crate::leaves::roster::{Leaf, Listing, Report};
@@ -51,9 +54,13 @@ const BYTE_COST_NS: u64 = 50;
 /// What all sessions share.
 #[derive(Debug)]
 pub(super) struct Services {
-    pub(super) accounts: Arc<Accounts>,
+    pub(super) store: Arc<IndexedStore>,
     pub(super) feed: Feed,
     pub(super) budgets: Budgets,
+    clock: Arc<Clock>,
+    audit: AuditLog,
+    logins: Arc<Logins>,
+    leaf_tokens: Arc<LeafTokens>,
     documents: Documents,
     records: Records,
     connections: watch::Sender<u64>,
@@ -93,10 +100,15 @@ struct Progress {
 }
 
 impl Services {
-    pub(super) fn new(accounts: Arc<Accounts>, allows_leaves: bool) -> Self {
+    pub(super) fn new(parts: HubParts, allows_leaves: bool) -> Self {
+        let HubParts { store, clock, audit, logins, leaf_tokens, writer, .. } = parts;
         Self {
-            documents: Documents::new(accounts.handle().clone(), accounts.documents().clone()),
-            accounts,
+            documents: Documents::new(store.handle().clone(), writer),
+            store,
+            clock,
+            audit,
+            logins,
+            leaf_tokens,
             feed: Feed::default(),
             budgets: Budgets::new(),
             records: Records::default(),
@@ -147,10 +159,10 @@ impl Services {
             return Err(Problem::Version);
         }
         // The leaf would take this server's gaps and outdated rights for the cluster's.
-        if self.accounts.handle().query(|engine, now| engine.is_returning() || engine.is_catching_up(now)).await? {
+        if self.store.handle().query(|engine, now| engine.is_returning() || engine.is_catching_up(now)).await? {
             return Err(Problem::Unreachable(NOT_SYNCED.to_owned()));
         }
-        let access = self.accounts.leaf_tokens().access(&Secret::new(hello.token.0).digest()).await??;
+        let access = self.leaf_tokens.access(&Secret::new(hello.token.0).digest()).await??;
         let budget = self.budgets.admit(&access.token.user).ok_or(Problem::Busy)?;
         drop(budget.turn().await);
         budget.charge(ACCOUNT_COST);
@@ -158,7 +170,7 @@ impl Services {
         let query = move |engine: &ServerEngine, _| {
             (engine.cluster(), engine.me().record.clone(), engine.member(&node).is_some(), live_runs(engine))
         };
-        let (cluster, me, is_member, runs) = self.accounts.handle().query(query).await?;
+        let (cluster, me, is_member, runs) = self.store.handle().query(query).await?;
         let rights = self.rights(cluster, &access, greeting.is_some());
         let readable = rights.readable.clone();
         let leaf = Leaf {
@@ -168,7 +180,7 @@ impl Services {
             token_name: access.token.name,
             server: me.name.clone(),
             address: from.to_string(),
-            connected_at: self.accounts.now(),
+            connected_at: self.clock.now(),
             ..Leaf::default()
         };
         let mut welcome = None;
@@ -183,9 +195,9 @@ impl Services {
                 readable: readable.clone(),
             });
         }
-        let session = format!("{}.{}", me.boot, self.accounts.store().fresh_id());
+        let session = format!("{}.{}", me.boot, self.store.fresh_id());
         let (run, selection) = (greeting.map(|greeting| greeting.run.as_str()), Arc::new(hello.collections));
-        let listing = Listing::new(&self.accounts, leaf, session, run, selection.clone());
+        let listing = Listing::new(&self.store, &self.clock, leaf, session, run, selection.clone());
         let by = Requester { access: access.documents, readable, node, selection };
         let session = HubSession { hub: self, by, from, listing, budget, rights: watch::Sender::new(rights), welcome };
         if is_member {
@@ -203,7 +215,7 @@ impl Services {
             username: access.documents.caller().actor().0.to_owned(),
             password_mark: access.password_mark.clone(),
             may_read: !readable.is_empty(),
-            records: records::sum(&self.records.visible_to(&self.accounts.directory(), &access.token.user)),
+            records: records::sum(&self.records.visible_to(&self.store.directory(), &access.token.user)),
         };
         Rights { grant, readable, token_grants: access.token_grants.clone() }
     }
@@ -248,10 +260,10 @@ impl Services {
             let is_purged = token_actor.map(|actor| engine.is_purged(&Scope::Global, &Actor(actor.into())));
             (engine.cluster(), is_complete(engine), is_purged)
         };
-        let Ok((cluster, is_complete, is_purged)) = self.accounts.handle().query(query).await else { return };
+        let Ok((cluster, is_complete, is_purged)) = self.store.handle().query(query).await else { return };
         let problem = if problem == TokenUnknown && is_purged == Some(true) { TokenDeleted } else { problem };
         // A new server knows no members yet, and would count as complete.
-        let has_users = self.accounts.directory().users().len() > 0;
+        let has_users = self.store.directory().users().len() > 0;
         let signs_out =
             matches!(problem, TokenDeleted | TokenRevoked | TokenExpired | TokenUnused | TokenScope | UserInactive)
                 || problem == TokenUnknown && is_complete && has_users;
@@ -264,17 +276,17 @@ impl Services {
 
 impl HubSession<'_> {
     async fn follow_rights(&self) -> Result<Infallible, Problem> {
-        let (accounts, leaf, cluster) = (&self.hub.accounts, &self.listing.leaf, self.rights.borrow().grant.cluster);
-        let mut right = accounts.handle().rights().of(Some(&leaf.user_id));
+        let (hub, leaf, cluster) = (self.hub, &self.listing.leaf, self.rights.borrow().grant.cluster);
+        let mut right = hub.store.handle().rights().of(Some(&leaf.user_id));
         let mut refresh_at = Instant::now() + REFRESH_INTERVAL;
         loop {
-            if timeout_at(refresh_at, right.changed(|| accounts.now())).await.is_err() {
+            if timeout_at(refresh_at, right.changed(|| hub.clock.now())).await.is_err() {
                 refresh_at = Instant::now() + REFRESH_INTERVAL;
                 self.listing.note_contact(false).await;
             }
             let check = right.begin_check();
-            let access = Box::pin(accounts.leaf_tokens().access(&leaf.token_id)).await??;
-            self.rights.send_replace(self.hub.rights(cluster, &access, self.welcome.is_some()));
+            let access = Box::pin(hub.leaf_tokens.access(&leaf.token_id)).await??;
+            self.rights.send_replace(hub.rights(cluster, &access, self.welcome.is_some()));
             right.confirm(check, access.token.expires_at);
         }
     }
@@ -325,7 +337,7 @@ impl HubSession<'_> {
     }
 
     fn requester(&self) -> Result<Requester, Problem> {
-        let (tokens, grants) = (self.hub.accounts.leaf_tokens(), self.rights.borrow().token_grants.clone());
+        let (tokens, grants) = (&self.hub.leaf_tokens, self.rights.borrow().token_grants.clone());
         let access = tokens.documents(&self.listing.leaf.user_id, grants.as_ref()).ok_or(Problem::UserInactive)?;
         let readable = holdable(&access, self.welcome.is_some());
         Ok(Requester { access, readable, node: self.by.node, selection: self.by.selection.clone() })
@@ -374,7 +386,7 @@ impl HubSession<'_> {
                 Served { work: ACCOUNT_COST, ..Response::Login(self.login(&name, password.0).await).into() }
             }
             Request::Records(held) => {
-                let records = hub.records.visible_to(&hub.accounts.directory(), &self.listing.leaf.user_id);
+                let records = hub.records.visible_to(&hub.store.directory(), &self.listing.leaf.user_id);
                 progress.rights.grant.records = records::sum(&records);
                 timed(records::difference(&records, held))
             }
@@ -412,7 +424,7 @@ impl HubSession<'_> {
     }
 
     async fn pong(&self, progress: &mut Progress) -> Result<Response, Problem> {
-        let is_earlier = self.hub.accounts.handle().query(|engine, _| engine.has_earlier_member()).await?;
+        let is_earlier = self.hub.store.handle().query(|engine, _| engine.has_earlier_member()).await?;
         progress.addendum = (self.welcome.is_some() && !is_earlier).then_some(Addendum::KeepsDeadlines);
         if progress.is_listed {
             let (is_copied, is_outdated) = self.listing.review().await?;
@@ -427,7 +439,7 @@ impl HubSession<'_> {
             let members = engine.members().filter(|member| member.is_expected());
             members.map(|member| member.record.url.clone()).take(SERVERS_MAX).collect()
         };
-        let servers: Vec<String> = self.hub.accounts.handle().query(urls).await?;
+        let servers: Vec<String> = self.hub.store.handle().query(urls).await?;
         let is_news = std::mem::replace(&mut progress.servers, servers.clone()) != servers;
         let leaves = u32::try_from(self.hub.budgets.sessions()).unwrap_or(u32::MAX);
         Ok(Response::Pong { leaves, servers: is_news.then_some(servers) })
@@ -453,16 +465,16 @@ impl HubSession<'_> {
     }
 
     async fn login(&self, name: &str, password: String) -> Result<Login, LoginError> {
-        let (accounts, user) = (&self.hub.accounts, &self.listing.leaf.user_id);
+        let (hub, user) = (self.hub, &self.listing.leaf.user_id);
         if password.len() > PASSWORD_BYTES_MAX
-            || accounts.directory().find_user(name).is_none_or(|named| named.id != *user)
+            || hub.store.directory().find_user(name).is_none_or(|named| named.id != *user)
         {
             return Err(LoginError::WrongPassword);
         }
-        let password_mark = accounts.leaf_tokens().password_mark(user).await.map_err(|_| LoginError::Offline)?;
+        let password_mark = hub.leaf_tokens.password_mark(user).await.map_err(|_| LoginError::Offline)?;
         let from = LoginFrom { address: self.from, agent: String::new(), session: None };
-        match accounts.authenticate(name, &Secret::new(password), &from).await {
-            Ok(user) => Ok(Login { user: user.id, password_mark }),
+        match hub.logins.verify(name, &Secret::new(password), &from).await {
+            Ok((user, _)) => Ok(Login { user: user.id, password_mark }),
             Err(AccountError::Refused(Refusal::TooManyTries { wait_s })) => Err(LoginError::TooManyTries { wait_s }),
             Err(AccountError::Refused(_)) => Err(LoginError::WrongPassword),
             Err(_) => Err(LoginError::Offline),
@@ -479,7 +491,7 @@ impl HubSession<'_> {
         let leaf = &self.listing.leaf;
         let details = format!("a leaf with the token {:?} {what}", leaf.token_name);
         let about = [("leaf_id", leaf.id.as_str()), ("token_id", &leaf.token_id), ("user_id", &leaf.user_id)];
-        Box::pin(self.hub.accounts.note_about(self.by.access.caller(), event, details, about)).await;
+        Box::pin(self.hub.audit.record(self.by.access.caller(), event, details, &about)).await;
     }
 }
 

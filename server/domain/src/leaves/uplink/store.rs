@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep};
 
 use super::reason::Reason;
 use super::resend;
-use crate::accounts::{AccountError, Accounts, Coverage};
+use crate::accounts::{AccountError, Coverage};
 use crate::clock::Clock;
 use crate::defects::planted;
 use crate::leaves::selection::Selection;
@@ -129,11 +129,11 @@ pub(super) struct Store {
 }
 
 impl Store {
-    pub(super) fn new(accounts: &Accounts, selection: Selection, server: String) -> Self {
+    pub(super) fn new(records: &Arc<RecordStore>, clock: &Arc<Clock>, selection: Selection, server: String) -> Self {
         Self {
-            status: watch::Sender::new(Status { server, offline_since: Some(accounts.now()), ..Status::default() }),
-            records: accounts.store().records().clone(),
-            clock: accounts.clock().clone(),
+            status: watch::Sender::new(Status { server, offline_since: Some(clock.now()), ..Status::default() }),
+            records: records.clone(),
+            clock: clock.clone(),
             configured: selection,
             verdicts: watch::Sender::default(),
             ping: Notify::new(),

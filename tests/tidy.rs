@@ -76,6 +76,35 @@ fn check(broken: impl Fn(&Source, &mut Vec<String>)) {
     assert!(complaints.is_empty(), "\n{}\n", complaints.join("\n"));
 }
 
+/// Checks that each module of `folder` uses only the modules before it in `layers`. `path` is the folder's path in
+/// Rust. `reexported` lists the released names that a lower module re-exports, each with the module that defines it.
+fn check_import_order(folder: &str, path: &str, layers: &[&str], reexported: &[(&str, &str)]) {
+    let order: Vec<&str> = layers.iter().flat_map(|layer| layer.split(' ')).collect();
+    check(|source, complaints| {
+        let Some(inside) = source.path.strip_prefix(folder).ok().filter(|_| source.is("rs")) else { return };
+        let (depth, first) = (inside.components().count(), inside.iter().next().unwrap().to_string_lossy());
+        let Some(own) = order.iter().position(|module| *module == first.trim_end_matches(".rs")) else {
+            return complaints.push("1: belongs to no layer".to_owned());
+        };
+        let higher = &order[own + 1..];
+        // A `pub use` keeps a released name in its place.
+        let code = source.code().take_while(|(_, line)| *line != "mod tests {");
+        for (number, line) in code.filter(|(_, line)| !line.trim_start().starts_with("pub use crate::")) {
+            for (at, path) in [path, &"super::".repeat(depth)].into_iter().flat_map(|path| line.match_indices(path)) {
+                let rest = &line[at + path.len()..];
+                let names = rest.split(|c: char| !c.is_alphanumeric());
+                let mut modules = names.take(if rest.starts_with('{') { usize::MAX } else { 1 });
+                if modules.any(|name| higher.contains(&name)) {
+                    complaints.push(format!("{number}: {} may not use {path}{rest}", order[own]));
+                }
+            }
+            for (name, home) in reexported.iter().filter(|(name, home)| higher.contains(home) && line.contains(name)) {
+                complaints.push(format!("{number}: {} may not use {name}, which belongs to {home}", order[own]));
+            }
+        }
+    });
+}
+
 #[test]
 fn files_are_short_enough_to_read() {
     check(|source, complaints| {
@@ -169,30 +198,29 @@ fn the_modules_of_the_simulator_import_in_one_direction() {
         "cli main lib",
     ];
     const SWARM: &str = "scenario draw history site clients checkers features timeline outcome";
-    let modules = LAYERS.join(" ");
-    for (folder, path, order) in [("sim/src", "crate::", &*modules), ("sim/src/swarm", "crate::swarm::", SWARM)] {
-        let order: Vec<&str> = order.split(' ').collect();
-        check(|source, complaints| {
-            let Some(inside) = source.path.strip_prefix(folder).ok().filter(|_| source.is("rs")) else { return };
-            let (depth, first) = (inside.components().count(), inside.iter().next().unwrap().to_string_lossy());
-            let Some(own) = order.iter().position(|module| *module == first.trim_end_matches(".rs")) else {
-                return complaints.push("1: belongs to no layer".to_owned());
-            };
-            // A `pub use` keeps a released name in its place.
-            let code = source.code().take_while(|(_, line)| *line != "mod tests {");
-            for (number, line) in code.filter(|(_, line)| !line.starts_with("pub use crate::")) {
-                for (at, path) in [path, &"super::".repeat(depth)].into_iter().flat_map(|path| line.match_indices(path))
-                {
-                    let rest = &line[at + path.len()..];
-                    let names = rest.split(|c: char| !c.is_alphanumeric());
-                    let mut modules = names.take(if rest.starts_with('{') { usize::MAX } else { 1 });
-                    if modules.any(|name| order[own + 1..].contains(&name)) {
-                        complaints.push(format!("{number}: {} may not use {path}{rest}", order[own]));
-                    }
-                }
-            }
-        });
-    }
+    check_import_order("sim/src", "crate::", &LAYERS, &[]);
+    check_import_order("sim/src/swarm", "crate::swarm::", &[SWARM], &[]);
+}
+
+#[test]
+fn the_layers_of_the_domain_import_in_one_direction() {
+    const LAYERS: [&str; 6] = [
+        "defects durations excerpt unicode",
+        "clock records audit elapsed",
+        "accounts",
+        "collections documents",
+        "templates coordinator spaces leaves backup certificates",
+        "registry service wiring fixture lib",
+    ];
+    const REEXPORTED: [(&str, &str); 6] = [
+        ("records::kind", "accounts"),
+        ("TEMPLATES_MAX", "templates"),
+        ("records::registry", "registry"),
+        ("Accounts", "service"),
+        ("coordinator::coordinate", "wiring"),
+        ("leaves::attach", "wiring"),
+    ];
+    check_import_order("server/domain/src", "crate::", &LAYERS, &REEXPORTED);
 }
 
 #[test]

@@ -7,15 +7,21 @@
 //! [`knot_spaces`] holds the records, the decisions and the runtime. [`Spaces`] checks permissions, writes the records
 //! and runs the reconciliation loop.
 
+mod access;
 mod condition;
 mod host;
 pub mod inside;
 pub(crate) mod kinds;
 mod limits;
+mod local;
 mod operations;
 mod servers;
 mod service;
+mod status;
+mod store;
 mod view;
+
+use std::sync::Arc;
 
 pub use knot_spaces::auto_stop::StopCause;
 pub use knot_spaces::containers::{Containers, Doing, Hosting};
@@ -32,5 +38,18 @@ pub use self::limits::SPACES_MAX;
 pub use self::operations::{NewSpace, SpaceChange, Start};
 pub use self::servers::{Place, Servers};
 pub use self::service::Spaces;
-pub(crate) use self::service::SpacesParts;
 pub use self::view::{Away, View, Views};
+use crate::accounts::store::IndexedStore;
+use crate::audit::AuditLog;
+use crate::clock::Clock;
+use crate::coordinator::offer::Offers;
+use crate::defects::Defects;
+
+/// The lower parts that [`Spaces`] uses.
+pub(crate) struct SpacesParts {
+    pub(crate) store: Arc<IndexedStore>,
+    pub(crate) clock: Arc<Clock>,
+    pub(crate) audit: AuditLog,
+    pub(crate) offers: Arc<Offers>,
+    pub(crate) defects: Defects,
+}

@@ -1,16 +1,18 @@
 //! What users see of a space besides its state: the reason, ports, last failure and coming stop.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use knot_spaces::auto_stop::StopCause;
-use knot_spaces::index::Facts;
 use knot_spaces::notes::{Failure, Notes, PlannedStop, Published};
 use knot_spaces::record::{Server, Shown, SpaceRecord, State, Wanted, shown};
 
-use super::servers::Servers;
-use super::service::Spaces;
+use super::local::LocalServer;
+use super::status::{lost_runtime, planned_stop};
 use super::view::View;
 use crate::accounts::Directory;
+use crate::accounts::store::IndexedStore;
+use crate::clock::Clock;
 use crate::templates::Template;
 
 /// The details of a [`View`].
@@ -58,10 +60,19 @@ pub struct AutoStop {
     pub cause: StopCause,
 }
 
-impl Spaces {
-    /// The details of a space that [`Spaces::read`] or [`Spaces::list`] has returned.
-    #[must_use]
-    pub fn condition(&self, view: &View) -> Condition {
+/// Explains the state of spaces.
+pub(super) struct Conditions {
+    store: Arc<IndexedStore>,
+    clock: Arc<Clock>,
+    local: Arc<LocalServer>,
+}
+
+impl Conditions {
+    pub(super) fn new(store: &Arc<IndexedStore>, clock: &Arc<Clock>, local: &Arc<LocalServer>) -> Self {
+        Self { store: store.clone(), clock: clock.clone(), local: local.clone() }
+    }
+
+    pub(super) fn of(&self, view: &View) -> Condition {
         let (directory, record) = (self.store.directory(), &view.record);
         let known = directory.spaces();
         let failures = known.failures(&record.id).map(|(_, failure)| failure);
@@ -85,61 +96,23 @@ impl Spaces {
         }
     }
 
-    /// When the server of a running space will stop it. It checks no permission.
-    #[must_use]
-    pub fn auto_stop(&self, space_id: &str) -> Option<AutoStop> {
+    pub(super) fn auto_stop(&self, space_id: &str) -> Option<AutoStop> {
         let directory = self.store.directory();
         self.coming_stop(&directory, directory.spaces().records().get(space_id)?)
     }
 
-    /// Why this server cannot control the spaces that it last saw running. `None` if it can, or if there are none.
-    #[must_use]
-    pub fn runtime_problem(&self) -> Option<String> {
+    pub(super) fn runtime_problem(&self) -> Option<String> {
         let directory = self.store.directory();
-        let (_, problem) = self.lost_runtime(&directory, &self.node_id)?;
+        let (_, problem) = lost_runtime(&self.local, &directory, self.local.node_id())?;
         let known = directory.spaces();
         let runs = |record| known.report(record).is_some_and(|it| matches!(it.state, State::Running | State::Stopping));
-        known.records().values().filter(|record| record.node_id == self.node_id).any(runs).then_some(problem)
-    }
-
-    /// As [`shown`], but a server without its runtime cannot tell whether a container runs.
-    pub(super) fn status(&self, directory: &Directory, servers: &Servers, record: &SpaceRecord) -> Shown {
-        let known = directory.spaces();
-        let report = known.report(record);
-        match shown(record, report, servers.state(&record.node_id)) {
-            Shown::Running | Shown::Stopping
-                if let Some((since, _)) = self.lost_runtime(directory, &record.node_id) =>
-            {
-                Shown::Unreachable { since: Some(since) }
-            }
-            Shown::Failed { error } => {
-                let failure = known.notes(record).and_then(|notes| notes.last_failure.as_ref());
-                let failure = failure.filter(|failure| report.is_some_and(|it| it.generation == failure.generation));
-                Shown::Failed { error: failure.map_or(error, |failure| failure.reason.clone()) }
-            }
-            shown @ (Shown::Pending
-            | Shown::Starting
-            | Shown::Running
-            | Shown::Stopping
-            | Shown::Stopped
-            | Shown::Unreachable { .. }
-            | Shown::Deleting
-            | Shown::Removed) => shown,
-        }
-    }
-
-    /// Since when and why a server has no runtime, as it last published.
-    fn lost_runtime(&self, directory: &Directory, node_id: &str) -> Option<(i64, String)> {
-        let own = if node_id == self.node_id { self.own_facts() } else { None };
-        let Facts { platform, missing, at, .. } = own.as_ref().or_else(|| directory.spaces().server(node_id))?;
-        let why = || if missing.is_empty() { "spaces are disabled in its configuration" } else { missing.as_str() };
-        platform.is_empty().then(|| (*at, why().to_owned()))
+        known.records().values().filter(|record| record.node_id == self.local.node_id()).any(runs).then_some(problem)
     }
 
     fn reason(&self, directory: &Directory, view: &View) -> Option<String> {
         let record = &view.record;
         let lost = || {
-            let (_, why) = self.lost_runtime(directory, &record.node_id)?;
+            let (_, why) = lost_runtime(&self.local, directory, &record.node_id)?;
             Some(format!("its server cannot reach its container runtime: {why}"))
         };
         let obstacle = || directory.spaces().notes(record).map(|it| it.obstacle.clone()).filter(|it| !it.is_empty());
@@ -167,13 +140,6 @@ impl Spaces {
         let remaining_ms = u64::try_from(at.saturating_sub(self.clock.now())).unwrap_or(0);
         Some(AutoStop { at, remaining: Duration::from_millis(remaining_ms), cause })
     }
-}
-
-/// The stop that the assigned server has planned for the record's start.
-pub(super) fn planned_stop(directory: &Directory, record: &SpaceRecord) -> Option<PlannedStop> {
-    let known = directory.spaces();
-    let report = known.report(record).filter(|report| report.is_of(record))?;
-    known.notes(record)?.auto_stop.filter(|stop| stop.generation == report.generation)
 }
 
 fn open_port(port: &Published, host: &str, template: Option<&Template>) -> OpenPort {

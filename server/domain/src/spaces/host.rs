@@ -3,7 +3,7 @@
 mod bugs;
 mod countdowns;
 mod facts;
-mod start;
+mod spec;
 mod worker;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,33 +12,33 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use knot_node::handle::Stopped;
-use tokio::sync::Semaphore;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, MissedTickBehavior};
 
 use self::countdowns::Countdowns;
-use self::worker::{Task, Worker};
-use super::condition::planned_stop;
-use super::service::Spaces;
-use crate::accounts::{AccountError, Directory};
-use crate::defects::planted;
+use self::facts::FactsPublisher;
+use self::worker::{Task, Workers};
+use super::SpacesParts;
+use super::local::LocalServer;
+use super::status::planned_stop;
+use super::store::SpaceStore;
+use crate::accounts::Directory;
+use crate::accounts::store::IndexedStore;
+use crate::defects::{Defects, planted};
 use knot_spaces::agent::{Container, Here, Knowledge, Reports, Seen, Step, decide, without_runtime};
 use knot_spaces::containers::{Containers, Hosting};
-use knot_spaces::index::with_outdated_stubs;
 use knot_spaces::record::{SPACES, SpaceRecord, State, Wanted};
 use knot_spaces::runtime::{Missing, Owner, Runtime, sockets};
+use knot_spaces::server_variables::ServerVariables;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(30);
 const DEBOUNCE: Duration = Duration::from_millis(50);
-const PULLS_MAX: usize = 4;
 /// Consecutive listing failures before pending starts fail.
 const LIST_FAILURES_MAX: u32 = 3;
-/// Minimum time between reports of storage size.
-const SIZES_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Where [`Spaces::host`] gets its container runtime.
+/// Where [`Spaces::host`](super::Spaces::host) gets its container runtime.
 #[derive(Clone, Debug)]
 pub enum Source {
     /// The path is the data directory, for size reports.
@@ -69,18 +69,31 @@ impl Sockets {
     }
 }
 
-struct Host {
-    spaces: Arc<Spaces>,
+/// The settings of one run of the loop.
+pub(super) struct HostOptions {
+    pub(super) source: Source,
+    /// Labels the containers.
+    pub(super) cluster: String,
+    /// The server publishes no facts.
+    pub(super) is_alone: bool,
+    pub(super) variables: ServerVariables,
+}
+
+/// Compares the runtime's containers with the records, and gives each space's steps to a worker.
+pub(super) struct Host {
+    store: Arc<IndexedStore>,
+    defects: Defects,
+    local: Arc<LocalServer>,
+    records: Arc<SpaceStore>,
+    workers: Arc<Workers>,
+    facts: FactsPublisher,
     source: Source,
     owner: Owner,
-    is_alone: bool,
-    started_at: i64,
     /// Starts requested before this run.
     missed: BTreeSet<(String, u64)>,
     /// Yields the space id and whether its steps succeeded.
     work: JoinSet<(String, bool)>,
     busy: BTreeSet<String>,
-    fetchers: Arc<Semaphore>,
     /// Spaces with local containers or volumes.
     here: BTreeSet<String>,
     is_idle: bool,
@@ -88,55 +101,47 @@ struct Host {
     /// Why the last listing failed. A runtime that is found again counts as missing until it lists its containers.
     list_error: Option<String>,
     countdowns: Countdowns,
-    is_published: bool,
-    counted_at: Option<Instant>,
 }
 
-impl Spaces {
-    /// Runs local spaces until shutdown. `cluster` labels their containers. If `is_alone`, the server publishes no
-    /// facts.
-    pub async fn host(self: Arc<Self>, source: Source, cluster: String, is_alone: bool) {
-        let host = Host {
-            owner: Owner { cluster, node_id: self.node_id.clone() },
-            is_alone,
-            started_at: self.clock.now(),
-            spaces: self,
+impl Host {
+    pub(super) fn new(
+        parts: &SpacesParts,
+        local: &Arc<LocalServer>,
+        records: &Arc<SpaceStore>,
+        options: HostOptions,
+    ) -> Self {
+        let SpacesParts { store, clock, offers, defects, .. } = parts;
+        let HostOptions { source, cluster, is_alone, variables } = options;
+        Self {
+            store: store.clone(),
+            defects: defects.clone(),
+            local: local.clone(),
+            records: records.clone(),
+            facts: FactsPublisher::new(store.records(), clock, offers, local, &source, is_alone),
+            countdowns: Countdowns::new(clock, local, &variables.timezone),
+            workers: Arc::new(Workers::new(store, clock, defects, local, records, variables)),
             source,
+            owner: Owner { cluster, node_id: local.node_id().to_owned() },
             missed: BTreeSet::new(),
             work: JoinSet::new(),
             busy: BTreeSet::new(),
-            fetchers: Arc::new(Semaphore::new(PULLS_MAX)),
             here: BTreeSet::new(),
             is_idle: false,
             list_failures: 0,
             list_error: None,
-            countdowns: Countdowns::new(),
-            is_published: false,
-            counted_at: None,
-        };
-        let _ = host.run().await;
-    }
-
-    async fn repair_stubs(&self) -> Result<(), AccountError> {
-        let outdated: Vec<SpaceRecord> = with_outdated_stubs(self.store.directory().spaces()).cloned().collect();
-        for record in outdated {
-            self.write_stub(&record).await?;
         }
-        Ok(())
     }
-}
 
-impl Host {
-    async fn run(mut self) -> Result<(), Stopped> {
-        self.spaces.store.ready().await?;
+    pub(super) async fn run(mut self) -> Result<(), Stopped> {
+        self.store.ready().await?;
         self.missed = {
-            let directory = self.spaces.store.directory();
+            let directory = self.store.directory();
             let records = directory.spaces().records().values();
             let asked = records.filter(|record| record.node_id == self.owner.node_id);
             asked.map(|record| (record.id.clone(), record.generation)).collect()
         };
-        let mut changes = self.spaces.store.handle().system_changes(0);
-        let mut transitions = self.spaces.store.handle().transitions().watch();
+        let mut changes = self.store.handle().system_changes(0);
+        let mut transitions = self.store.handle().transitions().watch();
         let mut ticks = tokio::time::interval(POLL_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut idle_until = Instant::now();
@@ -146,14 +151,14 @@ impl Host {
                     if self.is_idle && Instant::now() < idle_until {
                         continue;
                     }
-                    if let Err(error) = self.spaces.repair_stubs().await {
+                    if let Err(error) = self.records.repair_stubs().await {
                         tracing::debug!(%error, "cannot update space stubs; will retry");
                     }
                 }
                 change = changes.recv() => match change {
                     Ok(summary) if summary.id.collection() == SPACES => {
                         tokio::time::sleep(DEBOUNCE).await;
-                        self.spaces.store.caught_up().await?;
+                        self.store.caught_up().await?;
                         if !self.is_mine(summary.id.key()) {
                             continue;
                         }
@@ -162,7 +167,7 @@ impl Host {
                     Err(RecvError::Lagged(_)) => {}
                     Err(RecvError::Closed) => return Ok(()),
                 },
-                Ok(()) = transitions.changed(), if !self.is_published => {}
+                Ok(()) = transitions.changed(), if !self.facts.is_published() => {}
                 Some(done) = self.work.join_next() => {
                     let (space_id, is_done) = match done.map_err(JoinError::try_into_panic) {
                         Ok(done) => done,
@@ -175,33 +180,33 @@ impl Host {
                     if !is_done { continue }
                 }
             }
-            self.spaces.store.caught_up().await?;
+            self.store.caught_up().await?;
             self.reconcile().await?;
             idle_until = Instant::now() + IDLE_POLL_INTERVAL;
         }
     }
 
     fn is_mine(&self, space_id: &str) -> bool {
-        let directory = self.spaces.store.directory();
+        let directory = self.store.directory();
         let record = directory.spaces().records().get(space_id);
         self.here.contains(space_id) || record.is_some_and(|record| record.node_id == self.owner.node_id)
     }
 
     async fn reconcile(&mut self) -> Result<(), Stopped> {
         self.discover_runtime().await;
-        self.publish_facts().await?;
-        let hosting = self.spaces.hosting();
+        self.facts.publish(self.list_error.as_deref()).await?;
+        let hosting = self.local.hosting();
         let was_listed = self.list_error.is_none();
         let seen = self.inventory(&hosting).await;
         if was_listed != self.list_error.is_none() {
-            self.publish_facts().await?;
+            self.facts.publish(self.list_error.as_deref()).await?;
         }
         let Some(seen) = seen else { return Ok(()) };
-        let spaces = self.spaces.clone();
-        planted!(spaces.defects, SilentIsTakenOver, return bugs::take_over(self, seen, &hosting).await);
-        let directory = spaces.store.directory();
+        planted!(self.defects, SilentIsTakenOver, return bugs::take_over(self, seen, &hosting).await);
+        let store = self.store.clone();
+        let directory = store.directory();
         let (records, reports) = (directory.spaces().records(), directory.spaces().reports());
-        planted!(spaces.defects, StartIsRepeated, let reports = &bugs::forget(reports, &seen));
+        planted!(self.defects, StartIsRepeated, let reports = &bugs::forget(reports, &seen));
         self.act(&directory, records, reports, seen, &hosting);
         Ok(())
     }
@@ -222,7 +227,7 @@ impl Host {
         let mut tasks: BTreeMap<String, Vec<Task>> = BTreeMap::new();
         let steps = match &seen {
             Ok(here) => {
-                for (space_id, stop) in self.countdowns.advance(&self.spaces, directory, here, &self.missed) {
+                for (space_id, stop) in self.countdowns.advance(directory, here, &self.missed) {
                     tasks.entry(space_id).or_default().push(Task::Announce(stop));
                 }
                 decide(known, here)
@@ -287,7 +292,7 @@ impl Host {
                 self.list_failures += 1;
                 self.list_error = Some(error.to_string());
                 // Triggers runtime discovery.
-                self.spaces.hosting.send_replace(Hosting::Without(error.to_string()));
+                self.local.set_hosting(Hosting::Without(error.to_string()));
                 (self.list_failures >= LIST_FAILURES_MAX).then(|| Err(error.to_string()))
             }
         }
@@ -307,21 +312,20 @@ impl Host {
                 continue;
             }
             let containers = containers.iter().filter(|seen| seen.space_id == space_id).cloned().collect();
-            let (spaces, fetchers, hosting) = (self.spaces.clone(), self.fetchers.clone(), hosting.clone());
-            let worker = Worker { spaces, hosting, fetchers, record, containers };
+            let worker = self.workers.assign(hosting.clone(), record, containers);
             self.work.spawn(async move { (space_id, worker.run(tasks).await) });
         }
     }
 
     async fn discover_runtime(&self) {
-        if self.spaces.hosting().platform().is_some() {
+        if self.local.hosting().platform().is_some() {
             return;
         }
         let sockets = match &self.source {
             Source::Runtime(Sockets::None, _) => return,
             Source::Runtime(sockets, _) => sockets,
             Source::Simulated(containers) => {
-                self.spaces.hosting.send_replace(Hosting::On(containers.clone()));
+                self.local.set_hosting(Hosting::On(containers.clone()));
                 return;
             }
         };
@@ -336,7 +340,7 @@ impl Host {
             }
             Err(missing) => Hosting::Without(missing.to_string()),
         };
-        self.spaces.hosting.send_replace(hosting);
+        self.local.set_hosting(hosting);
     }
 }
 

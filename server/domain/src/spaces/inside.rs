@@ -20,19 +20,16 @@ mod slots;
 mod unfinished;
 mod warnings;
 
-use std::sync::{Arc, Mutex, PoisonError};
-
 use knot_api::inside::{Event, Reason};
 use knot_spaces::inside::InsideError;
-use tokio::sync::mpsc;
-use tokio::task::JoinSet;
 
+pub(super) use self::entry::EntryServer;
 pub use self::entry::{Entered, Incoming, Outgoing, Received};
-use self::link::Link;
+pub(super) use self::hosting::HostingServer;
+pub(super) use self::rights::EntryRights;
 pub use self::rights::{CHECK_INTERVAL, Entrant};
-use self::slots::Slots;
+pub(super) use self::slots::Slots;
 pub use self::slots::{STREAMS_A_USER_MAX, STREAMS_MAX};
-use super::service::Spaces;
 use crate::accounts::{AccountError, Refusal};
 
 /// Why a stream could not begin, or has ended early.
@@ -78,46 +75,5 @@ impl From<InsideError> for StreamError {
             InsideError::Failed(_) | InsideError::Runtime(_) | _ => Reason::Failed,
         };
         Self::new(reason, error.to_string())
-    }
-}
-
-/// What [`Spaces`] keeps for its streams.
-pub(super) struct Streams {
-    slots: Slots,
-    /// Streams that enter on the hosting server.
-    local: mpsc::Sender<Link>,
-    arrivals: Mutex<Option<mpsc::Receiver<Link>>>,
-}
-
-impl Streams {
-    pub(super) fn new() -> Self {
-        let (local, arrivals) = mpsc::channel(STREAMS_MAX);
-        Self { slots: Slots::default(), local, arrivals: Mutex::new(Some(arrivals)) }
-    }
-}
-
-impl Spaces {
-    /// Serves the streams into this server's containers until shutdown. Spawn it once.
-    pub async fn serve_streams(self: Arc<Self>) {
-        let local = self.streams.arrivals.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let (Some(mut local), Some(mut tunnels)) = (local, self.store.handle().take_tunnels()) else { return };
-        let run: Arc<str> = (self.wall)().0.unsigned_abs().to_string().into();
-        let mut tasks = JoinSet::new();
-        tasks.spawn(hosting::end_abandoned(self.clone(), run.clone()));
-        loop {
-            let link = tokio::select! {
-                biased;
-                Some(ended) = tasks.join_next() => {
-                    if let Err(error) = ended {
-                        tracing::error!(%error, "a stream into a space has failed, which is a bug in knot");
-                    }
-                    continue;
-                }
-                Some(tunnel) = tunnels.recv() => Link::over(tunnel),
-                Some(link) = local.recv() => link,
-                else => return,
-            };
-            tasks.spawn(Box::pin(hosting::serve(self.clone(), run.clone(), link)));
-        }
     }
 }

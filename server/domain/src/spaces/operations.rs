@@ -1,19 +1,24 @@
 //! User operations on spaces. They only write records; the assigned server acts on them.
 
+use std::sync::Arc;
+
 use knot_engine::documents::Scope;
 use serde_json::json;
 
+use super::access::Access;
 use super::limits::{compute_within_limits, unique, within_limits};
+use super::local::LocalServer;
 use super::servers::Servers;
-use super::service::Spaces;
+use super::status::status;
+use super::store::SpaceStore;
+use crate::accounts::store::IndexedStore;
 use crate::accounts::{AccountError, Caller, Directory, Permission, Refusal, User};
-use crate::records::is_deleted;
+use crate::clock::Clock;
 use crate::templates::Template;
-use knot_spaces::index::{SPACE_STUBS, Stub};
 use knot_spaces::placement::{Unplaceable, place};
 use knot_spaces::record::{CustomValue, SHARES_MAX, SPACE_STATES, SPACES, Server, Shown, SpaceRecord, Wanted};
 
-/// The input of [`Spaces::create`].
+/// The input of [`Spaces::create`](super::Spaces::create).
 #[derive(Clone, Debug, Default)]
 pub struct NewSpace {
     /// A DNS label that is unique among the owner's spaces, ignoring case.
@@ -47,7 +52,7 @@ pub struct SpaceChange {
     pub custom_fields: Option<Vec<CustomValue>>,
 }
 
-/// Where and whether [`Spaces::start`] starts a space.
+/// Where and whether [`Spaces::start`](super::Spaces::start) starts a space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Start<'a> {
     /// On the previous server, or else the least loaded. No-op if running.
@@ -58,44 +63,33 @@ pub enum Start<'a> {
     On(&'a str),
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Access {
-    /// The space is shared with the caller.
-    Guest,
-    Owner,
-    Manager,
+/// Checks the rights and quotas of each operation, then writes and audits it.
+pub(super) struct Operations {
+    store: Arc<IndexedStore>,
+    clock: Arc<Clock>,
+    local: Arc<LocalServer>,
+    records: Arc<SpaceStore>,
 }
 
-impl Access {
-    fn of(by: &Caller, record: &SpaceRecord) -> Option<Self> {
-        if by.may(Permission::ManageSpaces) {
-            return Some(Self::Manager);
-        }
-        let user = by.user().filter(|_| by.may(Permission::UseSpaces))?;
-        let access = if record.user_id == user { Self::Owner } else { Self::Guest };
-        record.is_for(user).then_some(access)
+impl Operations {
+    pub(super) fn new(
+        store: &Arc<IndexedStore>,
+        clock: &Arc<Clock>,
+        local: &Arc<LocalServer>,
+        records: &Arc<SpaceStore>,
+    ) -> Self {
+        Self { store: store.clone(), clock: clock.clone(), local: local.clone(), records: records.clone() }
     }
-}
 
-pub(super) fn may_see(by: &Caller, record: &SpaceRecord) -> bool {
-    Access::of(by, record).is_some()
-}
-
-pub(super) fn may_change(by: &Caller, record: &SpaceRecord) -> bool {
-    Access::of(by, record).is_some_and(|access| access > Access::Guest)
-}
-
-impl Spaces {
-    /// Creates a stopped space and returns its id.
-    pub async fn create(&self, by: &Caller, new: NewSpace) -> Result<String, AccountError> {
-        let servers = self.servers().await?;
+    pub(super) async fn create(&self, by: &Caller, new: NewSpace) -> Result<String, AccountError> {
+        let servers = self.records.servers().await?;
         let (_lock, by) = &self.store.lock_for(by).await?;
         let record = {
             let directory = self.store.directory();
             let owner = owner(by, &directory, new.user_id.as_deref())?;
             let template = directory.template(&new.template_id).ok_or(Refusal::Unknown("template"))?;
             let home = Some(owner.zone.clone()).filter(|zone| !zone.is_empty() && !self.store.is_leaf());
-            let zone = new.zone.or(home).unwrap_or_else(|| self.zone.to_string());
+            let zone = new.zone.or(home).unwrap_or_else(|| self.local.zone().to_owned());
             let is_theirs = by.may(Permission::ManageSpaces) || directory.may_use(by, template, &zone);
             check_zone(template, &zone, &servers)?;
             if !is_theirs {
@@ -123,15 +117,13 @@ impl Spaces {
         };
         self.ensure_here(&record.scope(), &servers)?;
         let details = format!("created the space {}", record.name);
-        self.write(&record).await?;
-        self.note(by, "space.create", details, &record).await;
+        self.records.write(&record).await?;
+        self.records.audit(by, "space.create", details, &record).await;
         self.store.caught_up().await?;
         Ok(record.id)
     }
 
-    /// Edits a space, for its owner or a caller with `ManageSpaces`. Custom fields that `change` omits keep their
-    /// values.
-    pub async fn change(&self, by: &Caller, id: &str, change: SpaceChange) -> Result<(), AccountError> {
+    pub(super) async fn change(&self, by: &Caller, id: &str, change: SpaceChange) -> Result<(), AccountError> {
         let (_lock, by) = &self.store.lock_for(by).await?;
         let mut record = self.editable(by, id).await?;
         record.name = change.name.unwrap_or(record.name);
@@ -151,27 +143,26 @@ impl Spaces {
                 None => record.custom_fields.push(field),
             }
         }
-        self.write(&record).await?;
-        self.note(by, "space.update", format!("changed the space {}", record.name), &record).await;
+        self.records.write(&record).await?;
+        self.records.audit(by, "space.update", format!("changed the space {}", record.name), &record).await;
         Ok(self.store.caught_up().await?)
     }
 
-    /// Assigns a server and records that the space should run. It returns before the container starts.
-    pub async fn start(&self, by: &Caller, id: &str, start: Start<'_>) -> Result<(), AccountError> {
-        let servers = self.servers().await?;
+    pub(super) async fn start(&self, by: &Caller, id: &str, start: Start<'_>) -> Result<(), AccountError> {
+        let servers = self.records.servers().await?;
         let (_lock, by) = &self.store.lock_for(by).await?;
-        let (mut record, access) = self.accessible(by, id).await?;
+        let (mut record, access) = self.records.accessible(by, id).await?;
         let node_id = {
             let directory = self.store.directory();
             let missing = if self.store.is_leaf() { Refusal::TemplateWithdrawn } else { Refusal::Unknown("template") };
             let template = directory.template_of(&record).ok_or(missing)?;
             // The only server that a leaf can name is the user's own machine.
             let may_know = by.may(Permission::ClusterInfo) || by.may(Permission::ManageSpaces) || self.store.is_leaf();
-            let shown = self.status(&directory, &servers, &record);
+            let shown = status(&self.local, &directory, &servers, &record);
             let bound = target_server(&directory, &record, &shown, template, start, &servers);
             let bound = bound.map_err(|refusal| if may_know { refusal } else { without_names(refusal) });
             let Some(requested) = bound? else { return Ok(()) };
-            let candidates = self.candidates(&directory, &servers, id);
+            let candidates = servers.candidates(&self.local, &directory, id);
             let placed = place(template, &record.zone, &candidates, requested.as_deref());
             let named = |error| if may_know { servers.named(error) } else { Unplaceable::without_names(error) };
             let node_id = placed.map_err(|error| Refusal::Unplaceable(named(error)))?.node_id.clone();
@@ -185,40 +176,36 @@ impl Spaces {
             record.start(&node_id, directory.spaces().last_generation(id));
             node_id
         };
-        self.write(&record).await?;
+        self.records.write(&record).await?;
         let details = format!("started the space {} on {}", record.name, servers.name(&node_id));
-        self.note(by, "space.start", details, &record).await;
+        self.records.audit(by, "space.start", details, &record).await;
         Ok(self.store.caught_up().await?)
     }
 
-    /// Keeps the volumes.
-    pub async fn stop(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
+    pub(super) async fn stop(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
         let (_lock, by) = &self.store.lock_for(by).await?;
-        let (mut record, _) = self.accessible(by, id).await?;
+        let (mut record, _) = self.records.accessible(by, id).await?;
         if record.wanted == Wanted::Stopped {
             return Ok(());
         }
         record.wanted = Wanted::Stopped;
-        self.write(&record).await?;
-        self.note(by, "space.stop", format!("stopped the space {}", record.name), &record).await;
+        self.records.write(&record).await?;
+        self.records.audit(by, "space.stop", format!("stopped the space {}", record.name), &record).await;
         Ok(self.store.caught_up().await?)
     }
 
-    /// Also deletes the volumes on every server.
-    pub async fn delete(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
+    pub(super) async fn delete(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
         let (_lock, by) = &self.store.lock_for(by).await?;
         let record = self.editable(by, id).await?;
         let now = self.clock.now();
         self.store.merge_in(record.scope(), SPACES, id, record.deletion(now)).await?;
-        self.write_stub(&SpaceRecord { wanted: Wanted::Deleted, ..record.clone() }).await?;
+        self.records.write_stub(&SpaceRecord { wanted: Wanted::Deleted, ..record.clone() }).await?;
         self.erase_last_lines(&record).await?;
-        self.note(by, "space.delete", format!("deleted the space {}", record.name), &record).await;
+        self.records.audit(by, "space.delete", format!("deleted the space {}", record.name), &record).await;
         Ok(self.store.caught_up().await?)
     }
 
-    /// Gives the space to the user with the id, name or e-mail address `to`, within that user's quotas. The caller
-    /// needs `ManageSpaces`, or must own the space and have `TransferSpaces`.
-    pub async fn transfer(&self, by: &Caller, id: &str, to: &str) -> Result<(), AccountError> {
+    pub(super) async fn transfer(&self, by: &Caller, id: &str, to: &str) -> Result<(), AccountError> {
         let (_lock, by) = &self.store.lock_for(by).await?;
         let mut record = self.editable_with(by, id, Permission::TransferSpaces).await?;
         let new_owner = {
@@ -239,14 +226,15 @@ impl Spaces {
             }
             directory.username(user).into_owned()
         };
-        self.write_guest_choice(&record, false).await?;
-        self.write(&record).await?;
-        self.note(by, "space.transfer", format!("transferred the space {} to {new_owner}", record.name), &record).await;
+        self.records.write_guest_choice(&record, false).await?;
+        self.records.write(&record).await?;
+        self.records
+            .audit(by, "space.transfer", format!("transferred the space {} to {new_owner}", record.name), &record)
+            .await;
         Ok(self.store.caught_up().await?)
     }
 
-    /// Lets another user view, start and stop the space.
-    pub async fn share(&self, by: &Caller, id: &str, with: &str) -> Result<(), AccountError> {
+    pub(super) async fn share(&self, by: &Caller, id: &str, with: &str) -> Result<(), AccountError> {
         let (_lock, by) = &self.store.lock_for(by).await?;
         let mut record = self.editable_with(by, id, Permission::ShareSpaces).await?;
         let name = {
@@ -261,13 +249,12 @@ impl Spaces {
             }
             directory.username(user).into_owned()
         };
-        self.write(&record).await?;
-        self.note(by, "space.share", format!("shared the space {} with {name}", record.name), &record).await;
+        self.records.write(&record).await?;
+        self.records.audit(by, "space.share", format!("shared the space {} with {name}", record.name), &record).await;
         Ok(self.store.caught_up().await?)
     }
 
-    /// `None` removes all shares.
-    pub async fn unshare(&self, by: &Caller, id: &str, with: Option<&str>) -> Result<(), AccountError> {
+    pub(super) async fn unshare(&self, by: &Caller, id: &str, with: Option<&str>) -> Result<(), AccountError> {
         let (_lock, by) = &self.store.lock_for(by).await?;
         let mut record = self.editable_with(by, id, Permission::ShareSpaces).await?;
         if let Some(with) = with {
@@ -277,9 +264,11 @@ impl Spaces {
         } else {
             record.shares.clear();
         }
-        self.write(&record).await?;
+        self.records.write(&record).await?;
         let with = with.unwrap_or("all users");
-        self.note(by, "space.unshare", format!("stopped sharing the space {} with {with}", record.name), &record).await;
+        self.records
+            .audit(by, "space.unshare", format!("stopped sharing the space {} with {with}", record.name), &record)
+            .await;
         Ok(self.store.caught_up().await?)
     }
 
@@ -296,20 +285,8 @@ impl Spaces {
         Ok(())
     }
 
-    async fn accessible(&self, by: &Caller, id: &str) -> Result<(SpaceRecord, Access), AccountError> {
-        let found = find(by, &self.store.directory(), id)?;
-        match found {
-            Found::Here(record, _) if record.wanted == Wanted::Deleted => Err(Refusal::Unknown("space").into()),
-            Found::Here(record, access) => Ok((*record, access)),
-            Found::Away(stub) => {
-                let urls = self.servers().await?.urls_in(&stub.zone);
-                Err(AccountError::Elsewhere { zone: stub.zone, urls })
-            }
-        }
-    }
-
     async fn editable(&self, by: &Caller, id: &str) -> Result<SpaceRecord, AccountError> {
-        match self.accessible(by, id).await? {
+        match self.records.accessible(by, id).await? {
             (_, Access::Guest) => Err(Refusal::AboveYou(vec![Permission::ManageSpaces]).into()),
             (record, Access::Owner | Access::Manager) => Ok(record),
         }
@@ -323,57 +300,12 @@ impl Spaces {
 
     fn ensure_here(&self, scope: &Scope, servers: &Servers) -> Result<(), AccountError> {
         match scope {
-            Scope::Zone(zone) if !scope.is_held_in(&self.zone) => {
+            Scope::Zone(zone) if !scope.is_held_in(self.local.zone()) => {
                 Err(AccountError::Elsewhere { zone: zone.to_string(), urls: servers.urls_in(zone) })
             }
             Scope::Zone(_) | Scope::Global => Ok(()),
         }
     }
-
-    async fn write(&self, record: &SpaceRecord) -> Result<(), AccountError> {
-        self.store.save(record.scope(), &record.id, record).await?;
-        self.write_stub(record).await
-    }
-
-    pub(super) async fn write_stub(&self, record: &SpaceRecord) -> Result<(), AccountError> {
-        if !record.resident {
-            return Ok(());
-        }
-        if record.wanted != Wanted::Deleted {
-            return Ok(self.store.save(Scope::Global, &record.id, &Stub::of(record)).await?);
-        }
-        if self.store.read(SPACE_STUBS, &record.id).await?.as_ref().is_some_and(is_deleted) {
-            return Ok(());
-        }
-        Ok(self.store.merge(SPACE_STUBS, &record.id, json!({"deleted_at": self.clock.now()})).await?)
-    }
-
-    /// The audit log is global, so it omits details of resident spaces.
-    pub(super) async fn note(&self, by: &Caller, event: &'static str, details: String, record: &SpaceRecord) {
-        let details = if record.resident { format!("{event} of a space in {}", record.zone) } else { details };
-        self.audit.record(by, event, details, &[("space_id", &record.id)]).await;
-    }
-}
-
-pub(super) enum Found {
-    /// May be deleted.
-    Here(Box<SpaceRecord>, Access),
-    /// Resident in another zone.
-    Away(Stub),
-}
-
-pub(super) fn find(by: &Caller, directory: &Directory, id: &str) -> Result<Found, Refusal> {
-    let known = directory.spaces();
-    if let Some(record) = known.records().get(id) {
-        let access = Access::of(by, record).ok_or(Refusal::Unknown("space"))?;
-        return Ok(Found::Here(Box::new(record.clone()), access));
-    }
-    let stub = known.stub(id).filter(|stub| may_see_stub(by, stub)).ok_or(Refusal::Unknown("space"))?;
-    Ok(Found::Away(stub.clone()))
-}
-
-pub(super) fn may_see_stub(by: &Caller, stub: &Stub) -> bool {
-    by.may(Permission::ManageSpaces) || (by.may(Permission::UseSpaces) && by.user() == Some(&stub.user_id))
 }
 
 /// Returns `None` if no start is needed, and `Some(None)` if any server will do.

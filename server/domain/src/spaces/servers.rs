@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use knot_engine::membership::Status;
-use knot_node::handle::{ServerEngine, Stopped};
+use knot_node::handle::{Handle, ServerEngine, Stopped};
 
-use super::service::Spaces;
+use super::local::LocalServer;
 use crate::accounts::Directory;
 use crate::templates::Platform;
 use knot_spaces::index::Facts;
 use knot_spaces::placement::{Candidate, Unplaceable, loads};
-use knot_spaces::record::{Server, Shown};
+use knot_spaces::record::Server;
 
 #[derive(Clone, Debug)]
 pub struct Member {
@@ -65,6 +65,45 @@ impl Servers {
     pub fn zones(&self) -> std::collections::BTreeSet<String> {
         self.0.values().map(|member| member.zone.clone()).collect()
     }
+
+    pub(super) async fn load(handle: &Handle, local: &LocalServer) -> Result<Self, Stopped> {
+        let wall_ms = local.machine_time_ms();
+        let query = move |engine: &ServerEngine, now| {
+            let members = engine.members().filter(|member| !engine.evicted().contains(&member.record.node));
+            let seen = members.map(|member| {
+                let since = now_before(wall_ms, knot_engine::Instant::since(now, member.since));
+                let server = match member.status {
+                    Status::Alive | Status::Suspect => Server::Alive,
+                    Status::Failed | Status::Left => Server::Silent(since),
+                };
+                let record = &member.record;
+                let (name, zone, url) = (record.name.clone(), record.zone.clone(), record.url.clone());
+                (record.node.to_string(), Member { name, zone, url, server })
+            });
+            Self(seen.collect())
+        };
+        handle.query(query).await
+    }
+
+    /// Loads exclude `space_id` itself.
+    pub(super) fn candidates(&self, local: &LocalServer, directory: &Directory, space_id: &str) -> Vec<Candidate> {
+        let units = |id: &str| directory.template_even_if_deleted(id).map_or(0, |template| template.compute_units);
+        let others = directory.spaces().records().values().filter(|record| record.id != space_id);
+        let mut loads = loads(others, units);
+        let candidate = |(node_id, member): (&String, &Member)| Candidate {
+            node_id: node_id.clone(),
+            name: member.name.clone(),
+            zone: member.zone.clone(),
+            is_alive: member.server == Server::Alive,
+            runtime: runtime_of(local, directory, node_id),
+            load: loads.remove(node_id.as_str()).unwrap_or_default(),
+        };
+        self.0.iter().map(candidate).collect()
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&String, &Member)> {
+        self.0.iter()
+    }
 }
 
 /// A server with its space counts.
@@ -84,72 +123,11 @@ pub struct Place {
     pub placed: usize,
 }
 
-impl Spaces {
-    /// Every member that is not evicted, by id. The counts omit spaces that are resident in other zones.
-    pub async fn places(&self) -> Result<BTreeMap<String, Place>, Stopped> {
-        let servers = self.servers().await?;
-        let directory = self.store.directory();
-        let known = directory.spaces();
-        let place = |(node_id, member): (&String, &Member)| {
-            let is_me = *node_id == self.node_id;
-            let facts = if is_me { self.own_facts() } else { known.server(node_id).cloned() };
-            let is_alive = member.server == Server::Alive;
-            let (name, zone) = (member.name.clone(), member.zone.clone());
-            (node_id.clone(), Place { name, zone, is_alive, facts, ..Place::default() })
-        };
-        let mut places: BTreeMap<String, Place> = servers.0.iter().map(place).collect();
-        for record in known.records().values() {
-            let Some(place) = places.get_mut(&record.node_id) else { continue };
-            let shown = self.status(&directory, &servers, record);
-            place.running += usize::from(shown == Shown::Running);
-            place.placed += usize::from(shown != Shown::Removed);
-        }
-        Ok(places)
+fn runtime_of(local: &LocalServer, directory: &Directory, node_id: &str) -> Option<Platform> {
+    if node_id == local.node_id() {
+        return local.hosting().platform();
     }
-
-    /// A snapshot of the membership as this server sees it.
-    pub async fn servers(&self) -> Result<Servers, Stopped> {
-        let wall = (self.wall)();
-        let query = move |engine: &ServerEngine, now| {
-            let members = engine.members().filter(|member| !engine.evicted().contains(&member.record.node));
-            let seen = members.map(|member| {
-                let since = now_before(wall.0, knot_engine::Instant::since(now, member.since));
-                let server = match member.status {
-                    Status::Alive | Status::Suspect => Server::Alive,
-                    Status::Failed | Status::Left => Server::Silent(since),
-                };
-                let record = &member.record;
-                let (name, zone, url) = (record.name.clone(), record.zone.clone(), record.url.clone());
-                (record.node.to_string(), Member { name, zone, url, server })
-            });
-            Servers(seen.collect())
-        };
-        self.store.handle().query(query).await
-    }
-
-    /// Loads exclude `space_id` itself.
-    #[must_use]
-    pub(super) fn candidates(&self, directory: &Directory, servers: &Servers, space_id: &str) -> Vec<Candidate> {
-        let units = |id: &str| directory.template_even_if_deleted(id).map_or(0, |template| template.compute_units);
-        let others = directory.spaces().records().values().filter(|record| record.id != space_id);
-        let mut loads = loads(others, units);
-        let candidate = |(node_id, member): (&String, &Member)| Candidate {
-            node_id: node_id.clone(),
-            name: member.name.clone(),
-            zone: member.zone.clone(),
-            is_alive: member.server == Server::Alive,
-            runtime: self.runtime_of(directory, node_id),
-            load: loads.remove(node_id.as_str()).unwrap_or_default(),
-        };
-        servers.0.iter().map(candidate).collect()
-    }
-
-    fn runtime_of(&self, directory: &Directory, node_id: &str) -> Option<Platform> {
-        if *node_id == self.node_id {
-            return self.hosting.borrow().platform();
-        }
-        directory.spaces().server(node_id).and_then(Facts::platform)
-    }
+    directory.spaces().server(node_id).and_then(Facts::platform)
 }
 
 fn now_before(now: i64, elapsed: std::time::Duration) -> i64 {

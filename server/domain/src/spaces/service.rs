@@ -1,72 +1,69 @@
-//! The state shared by space operations and the reconciliation loop.
+//! [`Spaces`] builds the parts, and passes each public call to one of them.
+//!
+//! A part owns its fields, and receives the lower parts that it uses when it is built. The contract of a public
+//! operation is documented here, and not repeated in its part.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
-use knot_node::handle::WallClock;
-use tokio::sync::watch;
-
-use crate::accounts::store::IndexedStore;
-use crate::audit::AuditLog;
-use crate::clock::Clock;
-use crate::coordinator::offer::Offers;
-use crate::defects::Defects;
+use knot_api::inside::{Open, SpaceAccess};
+use knot_node::handle::{Stopped, WallClock};
 use knot_spaces::containers::Hosting;
-use knot_spaces::index::Facts;
 use knot_spaces::server_variables::ServerVariables;
+
+use super::SpacesParts;
+use super::condition::{AutoStop, Condition, Conditions};
+use super::host::{Host, HostOptions, Source};
+use super::inside::{Entered, Entrant, EntryRights, EntryServer, HostingServer, Slots, StreamError};
+use super::local::LocalServer;
+use super::operations::{NewSpace, Operations, SpaceChange, Start};
+use super::servers::{Place, Servers};
+use super::store::SpaceStore;
+use super::view::{View, Viewer, Views};
+use crate::accounts::{AccountError, Caller};
 
 /// Creates, starts and lists spaces on behalf of callers, and runs those that are placed on this server.
 pub struct Spaces {
-    pub(super) store: Arc<IndexedStore>,
-    pub(super) clock: Arc<Clock>,
-    pub(super) audit: AuditLog,
-    pub(super) offers: Arc<Offers>,
-    pub(super) defects: Defects,
-    pub(super) node_id: String,
-    pub(super) zone: Arc<str>,
-    pub(super) url: String,
-    pub(super) wall: WallClock,
+    /// For the reconciliation loop, which [`Spaces::host`] builds.
+    parts: SpacesParts,
     variables: ServerVariables,
-    pub(super) hosting: watch::Sender<Hosting>,
-    pub(super) streams: super::inside::Streams,
-    own_facts: Mutex<Option<Facts>>,
-    /// Pull progress by space id.
-    progress: Mutex<BTreeMap<String, String>>,
-}
-
-/// The lower parts that [`Spaces`] uses.
-pub(crate) struct SpacesParts {
-    pub(crate) store: Arc<IndexedStore>,
-    pub(crate) clock: Arc<Clock>,
-    pub(crate) audit: AuditLog,
-    pub(crate) offers: Arc<Offers>,
-    pub(crate) defects: Defects,
+    local: Arc<LocalServer>,
+    records: Arc<SpaceStore>,
+    operations: Operations,
+    viewer: Viewer,
+    conditions: Arc<Conditions>,
+    rights: Arc<EntryRights>,
+    hosting_server: Arc<HostingServer>,
+    entry_server: EntryServer,
 }
 
 impl std::fmt::Debug for Spaces {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Spaces").field("node_id", &self.node_id).finish_non_exhaustive()
+        f.debug_struct("Spaces").field("node_id", &self.local.node_id()).finish_non_exhaustive()
     }
 }
 
+/// Startup and background tasks.
 impl Spaces {
     pub(crate) fn from_parts(parts: SpacesParts, node_id: String, zone: &str, url: &str, wall: WallClock) -> Self {
-        let SpacesParts { store, clock, audit, offers, defects } = parts;
+        let SpacesParts { store, clock, audit, .. } = &parts;
+        let local = Arc::new(LocalServer::new(node_id, zone, url, wall));
+        let records = Arc::new(SpaceStore::new(store, clock, audit, &local));
+        let conditions = Arc::new(Conditions::new(store, clock, &local));
+        let rights = Arc::new(EntryRights::new(store, clock, &local, &records));
+        let slots = Slots::default();
+        let hosting_server = Arc::new(HostingServer::new(store, &local, &conditions, &rights, &slots));
         Self {
-            store,
-            clock,
-            audit,
-            offers,
-            defects,
-            node_id,
-            zone: zone.into(),
-            url: url.to_owned(),
-            wall,
+            operations: Operations::new(store, clock, &local, &records),
+            viewer: Viewer::new(store, &local, &records),
+            entry_server: EntryServer::new(store.handle(), &local, &records, &rights, &slots, &hosting_server),
             variables: ServerVariables::default(),
-            hosting: watch::Sender::new(Hosting::Not),
-            streams: super::inside::Streams::new(),
-            own_facts: Mutex::default(),
-            progress: Mutex::default(),
+            parts,
+            local,
+            records,
+            conditions,
+            rights,
+            hosting_server,
         }
     }
 
@@ -85,26 +82,133 @@ impl Spaces {
     /// The latest result of looking for a container runtime.
     #[must_use]
     pub fn hosting(&self) -> Hosting {
-        self.hosting.borrow().clone()
+        self.local.hosting()
     }
 
-    pub(super) fn own_facts(&self) -> Option<Facts> {
-        self.own_facts.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    /// Runs local spaces until shutdown. `cluster` labels their containers. If `is_alone`, the server publishes no
+    /// facts.
+    pub async fn host(self: Arc<Self>, source: Source, cluster: String, is_alone: bool) {
+        let options = HostOptions { source, cluster, is_alone, variables: self.variables.clone() };
+        let _ = Host::new(&self.parts, &self.local, &self.records, options).run().await;
     }
 
-    pub(super) fn set_own_facts(&self, facts: &Facts) {
-        *self.own_facts.lock().unwrap_or_else(PoisonError::into_inner) = Some(facts.clone());
+    /// Serves the streams into this server's containers until shutdown. Spawn it once.
+    pub async fn serve_streams(self: Arc<Self>) {
+        self.hosting_server.clone().run().await;
+    }
+}
+
+/// Operations of users.
+impl Spaces {
+    /// Creates a stopped space and returns its id.
+    pub async fn create(&self, by: &Caller, new: NewSpace) -> Result<String, AccountError> {
+        self.operations.create(by, new).await
     }
 
-    pub(super) fn progress_of(&self, space_id: &str) -> Option<String> {
-        self.progress.lock().unwrap_or_else(PoisonError::into_inner).get(space_id).cloned()
+    /// Edits a space, for its owner or a caller with `ManageSpaces`. Custom fields that `change` omits keep their
+    /// values.
+    pub async fn change(&self, by: &Caller, id: &str, change: SpaceChange) -> Result<(), AccountError> {
+        self.operations.change(by, id, change).await
     }
 
-    pub(super) fn set_progress(&self, space_id: &str, text: Option<String>) {
-        let mut progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner);
-        match text {
-            Some(text) => progress.insert(space_id.to_owned(), text),
-            None => progress.remove(space_id),
-        };
+    /// Assigns a server and records that the space should run. It returns before the container starts.
+    pub async fn start(&self, by: &Caller, id: &str, start: Start<'_>) -> Result<(), AccountError> {
+        self.operations.start(by, id, start).await
+    }
+
+    /// Keeps the volumes.
+    pub async fn stop(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
+        self.operations.stop(by, id).await
+    }
+
+    /// Also deletes the volumes on every server.
+    pub async fn delete(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
+        self.operations.delete(by, id).await
+    }
+
+    /// Gives the space to the user with the id, name or e-mail address `to`, within that user's quotas. The caller
+    /// needs `ManageSpaces`, or must own the space and have `TransferSpaces`.
+    pub async fn transfer(&self, by: &Caller, id: &str, to: &str) -> Result<(), AccountError> {
+        self.operations.transfer(by, id, to).await
+    }
+
+    /// Lets another user view, start and stop the space.
+    pub async fn share(&self, by: &Caller, id: &str, with: &str) -> Result<(), AccountError> {
+        self.operations.share(by, id, with).await
+    }
+
+    /// `None` removes all shares.
+    pub async fn unshare(&self, by: &Caller, id: &str, with: Option<&str>) -> Result<(), AccountError> {
+        self.operations.unshare(by, id, with).await
+    }
+}
+
+/// Spaces and servers as users see them.
+impl Spaces {
+    /// The caller's own and shared spaces, or all spaces with `ManageSpaces`.
+    pub async fn list(&self, by: &Caller) -> Result<Views, AccountError> {
+        self.viewer.list(by).await
+    }
+
+    /// One space. Fails with [`AccountError::Elsewhere`] if it is resident in another zone.
+    pub async fn read(&self, by: &Caller, id: &str) -> Result<View, AccountError> {
+        self.viewer.read(by, id).await
+    }
+
+    /// The details of a space that [`Spaces::read`] or [`Spaces::list`] has returned.
+    #[must_use]
+    pub fn condition(&self, view: &View) -> Condition {
+        self.conditions.of(view)
+    }
+
+    /// When the server of a running space will stop it. It checks no permission.
+    #[must_use]
+    pub fn auto_stop(&self, space_id: &str) -> Option<AutoStop> {
+        self.conditions.auto_stop(space_id)
+    }
+
+    /// Why this server cannot control the spaces that it last saw running. `None` if it can, or if there are none.
+    #[must_use]
+    pub fn runtime_problem(&self) -> Option<String> {
+        self.conditions.runtime_problem()
+    }
+
+    /// Every member that is not evicted, by id. The counts omit spaces that are resident in other zones.
+    pub async fn places(&self) -> Result<BTreeMap<String, Place>, Stopped> {
+        self.viewer.places().await
+    }
+
+    /// A snapshot of the membership as this server sees it.
+    pub async fn servers(&self) -> Result<Servers, Stopped> {
+        self.records.servers().await
+    }
+}
+
+/// Streams into spaces.
+impl Spaces {
+    /// Fails unless the caller owns or manages the space, or is a guest whom the owner has admitted.
+    pub async fn check_entry(&self, by: &Caller, id: &str) -> Result<(), AccountError> {
+        self.rights.check_entry(by, id).await
+    }
+
+    /// Like [`Spaces::check_entry`], for a stream that is open. It also checks the scopes of the caller's token.
+    pub async fn check_stream(&self, by: &Caller, id: &str, open: &Open) -> Result<(), StreamError> {
+        self.rights.check_stream(by, id, open).await
+    }
+
+    /// Whether the owner admits guests, and whether the caller may enter. Fails unless the caller may see the space.
+    pub async fn access(&self, by: &Caller, id: &str) -> Result<SpaceAccess, AccountError> {
+        self.rights.access(by, id).await
+    }
+
+    /// Lets the users with whom the space is shared enter it, or no longer. Admitting needs the right to share.
+    pub async fn admit_guests(&self, by: &Caller, id: &str, admits: bool) -> Result<(), AccountError> {
+        self.rights.admit_guests(by, id, admits).await
+    }
+
+    /// Checks the request, writes the audit entry and connects to the space's server. While the stream is open, call
+    /// [`Spaces::check_stream`] every [`CHECK_INTERVAL`](super::inside::CHECK_INTERVAL).
+    pub async fn enter(&self, by: &Entrant, id: &str, open: &Open) -> Result<Entered, StreamError> {
+        self.entry_server.enter(by, id, open).await
     }
 }

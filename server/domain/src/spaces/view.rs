@@ -1,11 +1,19 @@
 //! Spaces as shown to users. Times are Unix milliseconds.
 
-use super::operations::{Found, find, may_change, may_see, may_see_stub};
-use super::servers::Servers;
-use super::service::Spaces;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use knot_node::handle::Stopped;
+
+use super::access::{Found, find, may_change, may_see, may_see_stub};
+use super::local::LocalServer;
+use super::servers::{Member, Place, Servers};
+use super::status::status;
+use super::store::SpaceStore;
+use crate::accounts::store::IndexedStore;
 use crate::accounts::{AccountError, Caller, Directory, Refusal};
 use knot_spaces::index::Stub;
-use knot_spaces::record::{Report, Shown, SpaceRecord, Wanted};
+use knot_spaces::record::{Report, Server, Shown, SpaceRecord, Wanted};
 
 /// A space as one caller sees it, with ids resolved to names.
 #[derive(Clone, Debug)]
@@ -87,11 +95,21 @@ impl View {
     }
 }
 
-impl Spaces {
-    /// The caller's own and shared spaces, or all spaces with `ManageSpaces`.
-    pub async fn list(&self, by: &Caller) -> Result<Views, AccountError> {
+/// Lists spaces and the servers that hold them.
+pub(super) struct Viewer {
+    store: Arc<IndexedStore>,
+    local: Arc<LocalServer>,
+    records: Arc<SpaceStore>,
+}
+
+impl Viewer {
+    pub(super) fn new(store: &Arc<IndexedStore>, local: &Arc<LocalServer>, records: &Arc<SpaceStore>) -> Self {
+        Self { store: store.clone(), local: local.clone(), records: records.clone() }
+    }
+
+    pub(super) async fn list(&self, by: &Caller) -> Result<Views, AccountError> {
         self.store.caught_up().await?;
-        let servers = self.servers().await?;
+        let servers = self.records.servers().await?;
         let directory = self.store.directory();
         let records = directory.spaces().records().values().filter(|record| may_see(by, record));
         let mut here: Vec<View> = records.map(|record| self.view(by, &directory, &servers, record)).collect();
@@ -102,10 +120,9 @@ impl Spaces {
         Ok(Views { here, away })
     }
 
-    /// One space. Fails with [`AccountError::Elsewhere`] if it is resident in another zone.
-    pub async fn read(&self, by: &Caller, id: &str) -> Result<View, AccountError> {
+    pub(super) async fn read(&self, by: &Caller, id: &str) -> Result<View, AccountError> {
         self.store.caught_up().await?;
-        let servers = self.servers().await?;
+        let servers = self.records.servers().await?;
         let directory = self.store.directory();
         match find(by, &directory, id)? {
             Found::Here(record, _) => {
@@ -119,19 +136,40 @@ impl Spaces {
         }
     }
 
+    pub(super) async fn places(&self) -> Result<BTreeMap<String, Place>, Stopped> {
+        let servers = self.records.servers().await?;
+        let directory = self.store.directory();
+        let known = directory.spaces();
+        let place = |(node_id, member): (&String, &Member)| {
+            let is_me = node_id == self.local.node_id();
+            let facts = if is_me { self.local.facts() } else { known.server(node_id).cloned() };
+            let is_alive = member.server == Server::Alive;
+            let (name, zone) = (member.name.clone(), member.zone.clone());
+            (node_id.clone(), Place { name, zone, is_alive, facts, ..Place::default() })
+        };
+        let mut places: BTreeMap<String, Place> = servers.iter().map(place).collect();
+        for record in known.records().values() {
+            let Some(place) = places.get_mut(&record.node_id) else { continue };
+            let shown = status(&self.local, &directory, &servers, record);
+            place.running += usize::from(shown == Shown::Running);
+            place.placed += usize::from(shown != Shown::Removed);
+        }
+        Ok(places)
+    }
+
     fn view(&self, by: &Caller, directory: &Directory, servers: &Servers, record: &SpaceRecord) -> View {
         let report = directory.spaces().report(record);
         let template = directory.template(&record.template_id);
         let name_of = |id: &String| (id.clone(), name_of(directory, id));
         View {
-            shown: self.status(directory, servers, record),
+            shown: status(&self.local, directory, servers, record),
             report: report.filter(|report| report.is_of(record)).cloned(),
             owner: name_of(&record.user_id).1,
             template: template.map(|template| directory.template_name(template).into_owned()).unwrap_or_default(),
             server: servers.name(&record.node_id).to_owned(),
             shares: record.shares.iter().filter(|(_, is_in)| **is_in).map(|(id, _)| name_of(id)).collect(),
             may_change: may_change(by, record),
-            progress: self.progress_of(&record.id).filter(|_| record.wanted == Wanted::Running),
+            progress: self.local.progress_of(&record.id).filter(|_| record.wanted == Wanted::Running),
             record: record.clone(),
         }
     }

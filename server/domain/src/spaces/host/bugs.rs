@@ -9,9 +9,9 @@ use super::Host;
 
 /// Acts as if the spaces of unreachable servers were placed on this one.
 pub(super) async fn take_over(host: &mut Host, seen: Result<Here, String>, hosting: &Hosting) -> Result<(), Stopped> {
-    let servers = host.spaces.servers().await?;
-    let spaces = host.spaces.clone();
-    let directory = spaces.store.directory();
+    let servers = host.records.servers().await?;
+    let store = host.store.clone();
+    let directory = store.directory();
     let known = directory.spaces();
     let mut records = known.records().clone();
     for record in records.values_mut().filter(|record| matches!(servers.state(&record.node_id), Server::Silent(_))) {

@@ -4,6 +4,7 @@
 //! start and stop the wrong run. It marks the stop as due in its own notes instead, which name the generation.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use knot_spaces::agent::{Container, Here, Seen};
@@ -13,9 +14,9 @@ use knot_spaces::record::{SpaceRecord, Wanted};
 use tokio::time::Instant;
 
 use crate::accounts::Directory;
-use crate::clock::millis;
-use crate::spaces::condition::planned_stop;
-use crate::spaces::service::Spaces;
+use crate::clock::{Clock, millis};
+use crate::spaces::local::LocalServer;
+use crate::spaces::status::planned_stop;
 
 /// A restarted server first compares clocks with its peers, and fetches changes of templates.
 const RESUME_DELAY: Duration = Duration::from_secs(30);
@@ -23,29 +24,38 @@ const RESUME_DELAY: Duration = Duration::from_secs(30);
 const DRIFT_MS_MAX: u64 = 2_000;
 
 pub(super) struct Countdowns {
+    clock: Arc<Clock>,
+    local: Arc<LocalServer>,
+    /// The server's, in which schedules apply.
+    timezone: String,
     started: Instant,
     /// By container id.
     running: BTreeMap<String, Countdown>,
 }
 
 impl Countdowns {
-    pub(super) fn new() -> Self {
-        Self { started: Instant::now(), running: BTreeMap::new() }
+    pub(super) fn new(clock: &Arc<Clock>, local: &Arc<LocalServer>, timezone: &str) -> Self {
+        Self {
+            clock: clock.clone(),
+            local: local.clone(),
+            timezone: timezone.to_owned(),
+            started: Instant::now(),
+            running: BTreeMap::new(),
+        }
     }
 
     /// Returns the spaces whose announced stop has to change. `missed` holds the starts that preceded this process.
     pub(super) fn advance(
         &mut self,
-        spaces: &Spaces,
         directory: &Directory,
         here: &Here,
         missed: &BTreeSet<(String, u64)>,
     ) -> Vec<(String, Option<PlannedStop>)> {
-        let (steady_ms, wall_ms) = (millis(self.started.elapsed()), spaces.clock.now());
+        let (steady_ms, wall_ms) = (millis(self.started.elapsed()), self.clock.now());
         let mut earlier = std::mem::take(&mut self.running);
         let mut changes = Vec::new();
         for seen in here.containers.iter().filter(|seen| seen.state == Container::Running) {
-            let Some(record) = current_record(spaces, directory, seen) else { continue };
+            let Some(record) = current_record(self.local.node_id(), directory, seen) else { continue };
             let announced = planned_stop(directory, record);
             let mut countdown = match earlier.remove(&seen.container_id) {
                 Some(countdown) => countdown,
@@ -55,7 +65,7 @@ impl Countdowns {
                 None if self.started.elapsed() < RESUME_DELAY => continue,
                 None => {
                     // The runtime stamps containers with the machine's uncorrected clock.
-                    let by_runtime = || (spaces.wall)().0.saturating_sub(seen.started_at);
+                    let by_runtime = || self.local.machine_time_ms().saturating_sub(seen.started_at);
                     let uptime_ms = announced.map_or_else(by_runtime, |stop| wall_ms.saturating_sub(stop.since));
                     let remaining_ms = announced.map(|stop| stop.at.saturating_sub(wall_ms));
                     Countdown::resume(seen.generation, steady_ms, uptime_ms, remaining_ms)
@@ -63,7 +73,7 @@ impl Countdowns {
             };
             let planned = match directory.template_of(record) {
                 Some(template) => {
-                    let limits = RunLimits::of(template, &spaces.server_variables().timezone);
+                    let limits = RunLimits::of(template, &self.timezone);
                     countdown.advance(&limits, steady_ms, wall_ms)
                 }
                 // A leaf has lost access to the template.
@@ -82,11 +92,11 @@ impl Countdowns {
 }
 
 /// The record, if it asks for this container to run here.
-fn current_record<'a>(spaces: &Spaces, directory: &'a Directory, seen: &Seen) -> Option<&'a SpaceRecord> {
+fn current_record<'a>(node_id: &str, directory: &'a Directory, seen: &Seen) -> Option<&'a SpaceRecord> {
     let known = directory.spaces();
     let record = known.records().get(&seen.space_id)?;
     let report = known.report(record).filter(|report| report.is_of(record))?;
-    (record.node_id == spaces.node_id && record.wanted == Wanted::Running && report.generation == seen.generation)
+    (record.node_id == node_id && record.wanted == Wanted::Running && report.generation == seen.generation)
         .then_some(record)
 }
 

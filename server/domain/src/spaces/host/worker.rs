@@ -2,20 +2,26 @@
 
 use std::sync::Arc;
 
-use knot_spaces::agent::{Container, Seen, Step};
+use knot_spaces::agent::{self, Container, Seen, Step};
 use knot_spaces::containers::{Containers, Hosting};
 use knot_spaces::notes::{Failure, Notes, PlannedStop};
 use knot_spaces::record::{ERROR_BYTES_MAX, Report, SPACE_STATES, SpaceRecord, State};
 use knot_spaces::records;
-use knot_spaces::runtime::RuntimeError;
+use knot_spaces::runtime::{Progress, RuntimeError, Start};
+use knot_spaces::server_variables::ServerVariables;
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 
-use super::start;
+use super::spec::Specs;
 use crate::accounts::AccountError;
-use crate::audit::AuditEntry;
-use crate::defects::planted;
-use crate::spaces::service::Spaces;
+use crate::accounts::store::IndexedStore;
+use crate::clock::Clock;
+use crate::defects::{Defects, planted};
+use crate::spaces::local::LocalServer;
+use crate::spaces::store::SpaceStore;
+
+const PULLS_MAX: usize = 4;
+const PROGRESS_CHARS_MAX: usize = 200;
 
 /// The tasks of a space run in order, until one fails.
 pub(super) enum Task {
@@ -25,21 +31,57 @@ pub(super) enum Task {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum StepError {
+enum StepError {
     #[error(transparent)]
     Account(#[from] AccountError),
     #[error(transparent)]
     Runtime(#[from] RuntimeError),
 }
 
+/// What all workers share.
+pub(super) struct Workers {
+    store: Arc<IndexedStore>,
+    clock: Arc<Clock>,
+    defects: Defects,
+    local: Arc<LocalServer>,
+    records: Arc<SpaceStore>,
+    specs: Specs,
+    /// Limits concurrent pulls.
+    fetchers: Semaphore,
+}
+
 /// One space, as it was when its tasks were planned.
 pub(super) struct Worker {
-    pub(super) spaces: Arc<Spaces>,
-    pub(super) hosting: Hosting,
-    /// Limits concurrent pulls.
-    pub(super) fetchers: Arc<Semaphore>,
-    pub(super) record: SpaceRecord,
-    pub(super) containers: Vec<Seen>,
+    shared: Arc<Workers>,
+    hosting: Hosting,
+    record: SpaceRecord,
+    containers: Vec<Seen>,
+}
+
+impl Workers {
+    pub(super) fn new(
+        store: &Arc<IndexedStore>,
+        clock: &Arc<Clock>,
+        defects: &Defects,
+        local: &Arc<LocalServer>,
+        records: &Arc<SpaceStore>,
+        variables: ServerVariables,
+    ) -> Self {
+        Self {
+            store: store.clone(),
+            clock: clock.clone(),
+            defects: defects.clone(),
+            local: local.clone(),
+            records: records.clone(),
+            specs: Specs::new(store, clock, local, variables),
+            fetchers: Semaphore::new(PULLS_MAX),
+        }
+    }
+
+    /// `containers` are those of the space.
+    pub(super) fn assign(self: &Arc<Self>, hosting: Hosting, record: SpaceRecord, containers: Vec<Seen>) -> Worker {
+        Worker { shared: self.clone(), hosting, record, containers }
+    }
 }
 
 impl Worker {
@@ -59,9 +101,9 @@ impl Worker {
     }
 
     /// Whether users still ask for the same.
-    pub(super) fn is_current(&self) -> bool {
-        planted!(self.spaces.defects, SilentIsTakenOver, return true);
-        let (directory, then) = (self.spaces.store.directory(), &self.record);
+    fn is_current(&self) -> bool {
+        planted!(self.shared.defects, SilentIsTakenOver, return true);
+        let (directory, then) = (self.shared.store.directory(), &self.record);
         let now = directory.spaces().records().get(&then.id);
         now.is_some_and(|now| {
             (&now.node_id, now.generation, now.wanted) == (&then.node_id, then.generation, then.wanted)
@@ -69,7 +111,7 @@ impl Worker {
     }
 
     /// Whether one of the space's containers has executed its command.
-    pub(super) fn has_run_here(&self, last_failure: Option<&Failure>) -> bool {
+    fn has_run_here(&self, last_failure: Option<&Failure>) -> bool {
         self.containers.iter().any(|seen| match seen.state {
             Container::Created => false,
             Container::Running => true,
@@ -78,12 +120,12 @@ impl Worker {
     }
 
     /// Publishes the report with the notes that belong to it. Skips the write if the desired state has changed.
-    pub(super) async fn report(&self, report: Report) -> Result<(), StepError> {
+    async fn report(&self, report: Report) -> Result<(), StepError> {
         if !self.is_current() {
             return Ok(());
         }
         let document = self.document().await?;
-        let report = Report { at: self.spaces.clock.now(), ..report };
+        let report = Report { at: self.shared.clock.now(), ..report };
         let (previous, mut notes) = (Report::read(&document), Notes::read(&document));
         if let Some(failure) = self.failure(&previous, &report).await? {
             notes.last_failure = Some(failure);
@@ -96,7 +138,7 @@ impl Worker {
         {
             notes.ports = runtime.published(&report.container_id).await?;
             notes.ports_of.clone_from(&report.container_id);
-            notes.host = if notes.ports.is_empty() { String::new() } else { host_of(&self.spaces.url) };
+            notes.host = if notes.ports.is_empty() { String::new() } else { host_of(self.shared.local.url()) };
         }
         if report.state == State::Removed {
             notes = Notes::default();
@@ -110,7 +152,7 @@ impl Worker {
             (Task::Announce(stop), _) => self.announce(stop).await?,
             (Task::Step(Step::Report { report, .. }), _) => self.report(report).await?,
             (Task::Step(Step::Start { generation, .. }), Some(runtime)) => {
-                return start::start(self, runtime, generation).await;
+                return self.start(runtime, generation).await;
             }
             (Task::Step(Step::Stop { space_id }), Some(runtime)) => self.explain(runtime.stop(&space_id).await).await?,
             (Task::Step(Step::Remove { space_id, with_volumes }), Some(runtime)) => {
@@ -120,6 +162,55 @@ impl Worker {
             (Task::Step(Step::Start { .. } | Step::Stop { .. } | Step::Remove { .. }), None) => {}
         }
         Ok(true)
+    }
+
+    /// Rechecks the desired state after each slow step. The next reconciliation reports success.
+    async fn start(&self, runtime: &dyn Containers, generation: u64) -> Result<bool, StepError> {
+        let Self { shared, record, .. } = self;
+        let as_run = SpaceRecord { generation, ..record.clone() };
+        let is_first_boot = self.is_first_boot();
+        let (spec, options) = match shared.specs.resolve(record, is_first_boot).await {
+            Ok(spec) => spec,
+            Err(wrong) => return self.fail(runtime, &as_run, &wrong).await,
+        };
+        self.report(agent::starting(&as_run)).await?;
+        let fetched = {
+            let _permit = shared.fetchers.acquire().await;
+            let mut progress = |progress: Progress| shared.local.set_progress(&record.id, Some(describe(&progress)));
+            let fetched = if self.is_current() { runtime.prepare(&spec, &mut progress).await } else { Ok(()) };
+            shared.local.set_progress(&record.id, None);
+            fetched
+        };
+        if let Err(error) = fetched {
+            return self.fail(runtime, &as_run, &error.to_string()).await;
+        }
+        shared.store.caught_up().await.map_err(AccountError::from)?;
+        if !self.is_current() {
+            return Ok(true);
+        }
+        match runtime.start_with(Start { space_id: &record.id, generation, spec: &spec }, &options).await {
+            Ok(_) => Ok(true),
+            Err(error) => self.fail(runtime, &as_run, &error.to_string()).await,
+        }
+    }
+
+    /// Also looks at the containers, because a start may follow a run before that run is reported.
+    fn is_first_boot(&self) -> bool {
+        let directory = self.shared.store.directory();
+        let failure = directory.spaces().notes(&self.record).and_then(|notes| notes.last_failure.as_ref());
+        !directory.spaces().has_run(&self.record.id) && !self.has_run_here(failure)
+    }
+
+    /// Stops the container of an earlier start first, because "failed" means that nothing runs.
+    async fn fail(&self, runtime: &dyn Containers, as_run: &SpaceRecord, error: &str) -> Result<bool, StepError> {
+        tracing::info!(space = as_run.id, error, "cannot start a space");
+        if self.containers.iter().any(|seen| seen.state == Container::Running)
+            && let Err(error) = runtime.stop(&as_run.id).await
+        {
+            tracing::warn!(space = as_run.id, %error, "cannot stop a failed space; will retry");
+        }
+        self.report(agent::failed(as_run, error)).await?;
+        Ok(false)
     }
 
     fn runtime(&self) -> Option<&dyn Containers> {
@@ -154,21 +245,14 @@ impl Worker {
         }
         self.note(|notes| notes.auto_stop = stop).await?;
         let Some(stop) = stop.filter(|stop| stop.is_due) else { return Ok(()) };
-        let (record, event) = (&self.record, "space.auto-stop");
-        // The audit log is global, so it omits details of resident spaces.
-        let details = if record.resident {
-            format!("{event} of a space in {}", record.zone)
-        } else {
-            format!("stopped the space {} because of {}", record.name, stop.cause.words())
-        };
-        let entry = AuditEntry::system(&record.id, event, stop.at, details, &[("space_id", &record.id)]);
-        Ok(self.spaces.audit.record_system(&entry).await?)
+        let details = format!("stopped the space {} because of {}", self.record.name, stop.cause.words());
+        self.shared.records.audit_system("space.auto-stop", stop.at, details, &self.record).await
     }
 
     /// Tells users why the runtime has refused, if this server is the one that they are waiting for.
     async fn explain(&self, outcome: Result<(), RuntimeError>) -> Result<(), StepError> {
         if let Err(error) = &outcome
-            && self.record.node_id == self.spaces.node_id
+            && self.record.node_id == self.shared.local.node_id()
         {
             let mut obstacle = error.to_string();
             obstacle.truncate(obstacle.floor_char_boundary(ERROR_BYTES_MAX));
@@ -185,7 +269,7 @@ impl Worker {
     }
 
     async fn document(&self) -> Result<Value, AccountError> {
-        let stored = self.spaces.store.read_in(self.record.scope(), SPACE_STATES, &self.key()).await?;
+        let stored = self.shared.store.read_in(self.record.scope(), SPACE_STATES, &self.key()).await?;
         Ok(stored.unwrap_or_else(|| json!({})))
     }
 
@@ -196,12 +280,23 @@ impl Worker {
         if patch.is_empty() {
             return Ok(());
         }
-        Ok(self.spaces.store.merge_in(self.record.scope(), SPACE_STATES, &self.key(), patch.into()).await?)
+        Ok(self.shared.store.merge_in(self.record.scope(), SPACE_STATES, &self.key(), patch.into()).await?)
     }
 
     fn key(&self) -> String {
-        format!("{}.{}", self.record.id, self.spaces.node_id)
+        format!("{}.{}", self.record.id, self.shared.local.node_id())
     }
+}
+
+fn describe(progress: &Progress) -> String {
+    let Progress { part, status, bytes } = progress;
+    let part = if part.is_empty() { String::new() } else { format!("{part}: ") };
+    let text = match bytes {
+        Some((done, all)) if *all > 0 => format!("{part}{status}, {done} of {all} bytes"),
+        Some(_) | None => format!("{part}{status}"),
+    };
+    // Untrusted text from a registry.
+    text.chars().filter(|c| !c.is_control()).take(PROGRESS_CHARS_MAX).collect()
 }
 
 /// Empty if the server has no URL.

@@ -1,16 +1,20 @@
 //! The entry server's end of a stream.
 
 use std::fmt;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use knot_api::inside::{Control, Event, Open, Reason, Terminal};
+use knot_node::handle::Handle;
 use knot_spaces::record::SpaceRecord;
 
 use super::StreamError;
+use super::hosting::HostingServer;
 use super::link::{FrameReader, FrameWriter, INPUT, JSON, Link, Request};
-use super::rights::Entrant;
-use super::slots::Slot;
-use crate::spaces::service::Spaces;
+use super::rights::{Entrant, EntryRights};
+use super::slots::{Slot, Slots};
+use crate::spaces::local::LocalServer;
+use crate::spaces::store::SpaceStore;
 
 /// All words of a command together. Linux allows 128 KiB for one.
 const COMMAND_BYTES_MAX: usize = 128 << 10;
@@ -83,15 +87,41 @@ impl Incoming {
     }
 }
 
-impl Spaces {
-    /// Checks the request, writes the audit entry and connects to the space's server. While the stream is open, call
-    /// [`Spaces::check_stream`] every [`CHECK_INTERVAL`](super::CHECK_INTERVAL).
-    pub async fn enter(&self, by: &Entrant, id: &str, open: &Open) -> Result<Entered, StreamError> {
+/// Opens streams for the users of this server.
+pub(in crate::spaces) struct EntryServer {
+    handle: Handle,
+    local: Arc<LocalServer>,
+    records: Arc<SpaceStore>,
+    rights: Arc<EntryRights>,
+    slots: Slots,
+    hosting: Arc<HostingServer>,
+}
+
+impl EntryServer {
+    pub(in crate::spaces) fn new(
+        handle: &Handle,
+        local: &Arc<LocalServer>,
+        records: &Arc<SpaceStore>,
+        rights: &Arc<EntryRights>,
+        slots: &Slots,
+        hosting: &Arc<HostingServer>,
+    ) -> Self {
+        Self {
+            handle: handle.clone(),
+            local: local.clone(),
+            records: records.clone(),
+            rights: rights.clone(),
+            slots: slots.clone(),
+            hosting: hosting.clone(),
+        }
+    }
+
+    pub(in crate::spaces) async fn enter(&self, by: &Entrant, id: &str, open: &Open) -> Result<Entered, StreamError> {
         let action = describe(open).map_err(|why| StreamError::new(Reason::Invalid, why))?;
-        let record = self.admit(&by.caller, id, open).await?;
-        let slot = self.streams.slots.take(by.caller.user())?;
+        let record = self.rights.admit(&by.caller, id, open).await?;
+        let slot = self.slots.take(by.caller.user())?;
         let Link { reader, mut writer, .. } = self.link_to_host(&record).await?;
-        self.note(&by.caller, "space.enter", format!("{action} the space {}", record.name), &record).await;
+        self.records.audit(&by.caller, "space.enter", format!("{action} the space {}", record.name), &record).await;
         let request = Request { space_id: record.id, identity: by.identity(), open: open.clone() };
         // If this fails, so does the first read.
         let _ = writer.send_json(&request).await;
@@ -105,15 +135,13 @@ impl Spaces {
         if record.node_id.is_empty() {
             return Err(StreamError::new(Reason::NotRunning, "the space has never been started"));
         }
-        if record.node_id == self.node_id {
-            let (near, far) = Link::pair();
-            self.streams.local.send(far).await.map_err(|_| unreachable(&"it is shutting down"))?;
-            return Ok(near);
+        if record.node_id == self.local.node_id() {
+            return self.hosting.connect_locally().await.ok_or_else(|| unreachable(&"it is shutting down"));
         }
         let host = record.node_id.parse().map_err(|_| unreachable(&"its id is invalid"))?;
         // Only the servers of a resident space's zone hold its record, so this one is in that zone too.
         let zone = record.resident.then_some(record.zone.as_str());
-        self.store.handle().open_tunnel(host, zone).await.map(Link::over).map_err(|error| unreachable(&error))
+        self.handle.open_tunnel(host, zone).await.map(Link::over).map_err(|error| unreachable(&error))
     }
 }
 

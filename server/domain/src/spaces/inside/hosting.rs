@@ -1,7 +1,7 @@
 //! The hosting server's end of a stream.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::TryStreamExt;
@@ -11,14 +11,19 @@ use knot_spaces::inside::{Channel, Chunk, Container, Input, Mark, Output, Proces
 use knot_spaces::record::Wanted;
 use knot_spaces::runtime::Runtime;
 use tokio::io::AsyncWriteExt;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, mpsc};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use super::StreamError;
 use super::link::{FrameReader, FrameWriter, INPUT, JSON, Link, Request};
+use super::rights::EntryRights;
+use super::slots::{STREAMS_MAX, Slots};
 use super::unfinished::Unfinished;
 use super::warnings::Warnings;
-use crate::spaces::service::Spaces;
+use crate::accounts::store::IndexedStore;
+use crate::spaces::condition::{AutoStop, Conditions};
+use crate::spaces::local::LocalServer;
 
 /// The entry server writes its audit entry before it sends the request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -35,8 +40,70 @@ const UNCHECKED_COPY: &str =
     "the image has no tar, so a file that changes now can cut the copy short; a copy from the stopped space is exact";
 const OUTPUT_CUT: &str = "the command did not read all its input, so Podman may have cut its output";
 
+/// Serves the streams into this server's containers.
+pub(in crate::spaces) struct HostingServer {
+    store: Arc<IndexedStore>,
+    local: Arc<LocalServer>,
+    conditions: Arc<Conditions>,
+    rights: Arc<EntryRights>,
+    slots: Slots,
+    /// Carries the streams that enter on this server.
+    pipes: mpsc::Sender<Link>,
+    arrivals: Mutex<Option<mpsc::Receiver<Link>>>,
+}
+
+impl HostingServer {
+    pub(in crate::spaces) fn new(
+        store: &Arc<IndexedStore>,
+        local: &Arc<LocalServer>,
+        conditions: &Arc<Conditions>,
+        rights: &Arc<EntryRights>,
+        slots: &Slots,
+    ) -> Self {
+        let (pipes, arrivals) = mpsc::channel(STREAMS_MAX);
+        Self {
+            store: store.clone(),
+            local: local.clone(),
+            conditions: conditions.clone(),
+            rights: rights.clone(),
+            slots: slots.clone(),
+            pipes,
+            arrivals: Mutex::new(Some(arrivals)),
+        }
+    }
+
+    /// Returns the entry server's end of a pipe in memory, or `None` during shutdown.
+    pub(super) async fn connect_locally(&self) -> Option<Link> {
+        let (near, far) = Link::pair();
+        self.pipes.send(far).await.ok().map(|()| near)
+    }
+
+    pub(in crate::spaces) async fn run(self: Arc<Self>) {
+        let pipes = self.arrivals.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let (Some(mut pipes), Some(mut tunnels)) = (pipes, self.store.handle().take_tunnels()) else { return };
+        let run: Arc<str> = self.local.machine_time_ms().unsigned_abs().to_string().into();
+        let mut tasks = JoinSet::new();
+        tasks.spawn(end_abandoned(self.clone(), run.clone()));
+        loop {
+            let link = tokio::select! {
+                biased;
+                Some(ended) = tasks.join_next() => {
+                    if let Err(error) = ended {
+                        tracing::error!(%error, "a stream into a space has failed, which is a bug in knot");
+                    }
+                    continue;
+                }
+                Some(tunnel) = tunnels.recv() => Link::over(tunnel),
+                Some(link) = pipes.recv() => link,
+                else => return,
+            };
+            tasks.spawn(Box::pin(serve(self.clone(), run.clone(), link)));
+        }
+    }
+}
+
 /// Serves one stream to its end.
-pub(super) async fn serve(spaces: Arc<Spaces>, run: Arc<str>, link: Link) {
+async fn serve(server: Arc<HostingServer>, run: Arc<str>, link: Link) {
     let Link { mut reader, mut writer, mut closed, is_local } = link;
     let Ok(Ok(frame)) = timeout(REQUEST_TIMEOUT, reader.next()).await else { return };
     let Ok(request) = serde_json::from_slice::<Request>(&frame[1..]) else {
@@ -44,31 +111,31 @@ pub(super) async fn serve(spaces: Arc<Spaces>, run: Arc<str>, link: Link) {
         return fail(&mut writer, StreamError::new(Reason::Invalid, why)).await;
     };
     let user = request.identity.user_id.as_deref();
-    let _slot = match (!is_local).then(|| spaces.streams.slots.take(user)).transpose() {
+    let _slot = match (!is_local).then(|| server.slots.take(user)).transpose() {
         Ok(slot) => slot,
         Err(error) => return fail(&mut writer, error).await,
     };
-    let generation = match await_right(&spaces, &request).await {
+    let generation = match await_right(&server, &request).await {
         Ok(generation) => generation,
         Err(error) => return fail(&mut writer, error).await,
     };
-    let name = Unfinished { space_id: request.space_id.clone(), run: run.to_string(), stream: spaces.store.fresh_id() };
+    let name = Unfinished { space_id: request.space_id.clone(), run: run.to_string(), stream: server.store.fresh_id() };
     // Nothing cancels this, because it would lose track of a process that is just starting.
-    let (channel, greeting) = match Box::pin(begin(&spaces, name.mark(), &request)).await {
+    let (channel, greeting) = match Box::pin(begin(&server, name.mark(), &request)).await {
         Ok(begun) => begun,
         Err(error) => return fail(&mut writer, error).await,
     };
     // Both stay open until the process has ended. It would take a closed input for a complete one.
     let Channel { mut input, mut output, process, .. } = channel;
-    let stream = Stream::new(&spaces, &request, process.as_ref(), generation);
+    let stream = Stream::new(&server, &request, process.as_ref(), generation);
     if stream.is_command() {
-        name.note(spaces.store.handle()).await;
+        name.note(server.store.handle()).await;
     }
     let outcome = tokio::select! {
         outcome = stream.copy_output(&mut output, greeting, &mut writer) => outcome,
         () = stream.copy_input(&mut reader, &mut input) => Err(disconnected()),
         () = &mut closed => Err(disconnected()),
-        error = spaces.right_lost(&request.identity, &request.space_id, &request.open) => Err(error),
+        error = server.rights.right_lost(&request.identity, &request.space_id, &request.open) => Err(error),
     };
     let end = async {
         // What a complete command has left running on purpose stays, even if the client has gone.
@@ -79,7 +146,7 @@ pub(super) async fn serve(spaces: Arc<Spaces>, run: Arc<str>, link: Link) {
         }
         drop((input, output));
         if stream.is_command() {
-            name.forget(spaces.store.handle()).await;
+            name.forget(server.store.handle()).await;
         }
     };
     match outcome.clone() {
@@ -99,13 +166,13 @@ pub(super) async fn serve(spaces: Arc<Spaces>, run: Arc<str>, link: Link) {
 }
 
 /// Ends the commands whose streams were cut by a restart of this server.
-pub(super) async fn end_abandoned(spaces: Arc<Spaces>, run: Arc<str>) {
-    if spaces.hosting.subscribe().wait_for(|hosting| hosting.platform().is_some()).await.is_err() {
+async fn end_abandoned(server: Arc<HostingServer>, run: Arc<str>) {
+    if server.local.watch_hosting().wait_for(|hosting| hosting.platform().is_some()).await.is_err() {
         return;
     }
-    let Ok(runtime) = runtime(&spaces) else { return };
+    let Ok(runtime) = runtime(&server) else { return };
     let Ok(listed) = runtime.list().await else { return };
-    let unfinished = Unfinished::of_other_runs(spaces.store.handle(), &run).await;
+    let unfinished = Unfinished::of_other_runs(server.store.handle(), &run).await;
     for seen in listed.containers {
         let marks: Vec<Mark> =
             unfinished.iter().filter(|it| it.space_id == seen.space_id).map(Unfinished::mark).collect();
@@ -115,7 +182,7 @@ pub(super) async fn end_abandoned(spaces: Arc<Spaces>, run: Arc<str>) {
         }
     }
     for command in unfinished {
-        command.forget(spaces.store.handle()).await;
+        command.forget(server.store.handle()).await;
     }
 }
 
@@ -132,8 +199,8 @@ fn disconnected() -> StreamError {
     StreamError::new(Reason::Unreachable, "the connection between the servers was lost")
 }
 
-fn runtime(spaces: &Spaces) -> Result<Runtime, StreamError> {
-    let found = match spaces.hosting() {
+fn runtime(server: &HostingServer) -> Result<Runtime, StreamError> {
+    let found = match server.local.hosting() {
         Hosting::On(containers) => containers.runtime().cloned().ok_or_else(|| "it is simulated".to_owned()),
         Hosting::Without(why) => Err(why),
         Hosting::Not => Err("it is starting, or hosts no spaces".to_owned()),
@@ -142,9 +209,9 @@ fn runtime(spaces: &Spaces) -> Result<Runtime, StreamError> {
 }
 
 /// Returns the channel, and the events that precede its output.
-async fn begin(spaces: &Spaces, mark: Mark, request: &Request) -> Result<(Channel, Vec<Event>), StreamError> {
-    let container = Container::of(&runtime(spaces)?, &request.space_id).await?;
-    let user = request.identity.user_id.as_ref().and_then(|id| spaces.store.directory().user(id).cloned());
+async fn begin(server: &HostingServer, mark: Mark, request: &Request) -> Result<(Channel, Vec<Event>), StreamError> {
+    let container = Container::of(&runtime(server)?, &request.space_id).await?;
+    let user = request.identity.user_id.as_ref().and_then(|id| server.store.directory().user(id).cloned());
     let user = user.unwrap_or_default();
     let (mut is_folder, mut notice) = (None, None);
     let channel = match &request.open {
@@ -175,11 +242,14 @@ async fn begin(spaces: &Spaces, mark: Mark, request: &Request) -> Result<(Channe
 }
 
 /// Returns the generation of the space, which each start raises.
-async fn await_right(spaces: &Spaces, Request { space_id, identity, open }: &Request) -> Result<u64, StreamError> {
+async fn await_right(
+    server: &HostingServer,
+    Request { space_id, identity, open }: &Request,
+) -> Result<u64, StreamError> {
     let deadline = Instant::now() + REPLICATION_TIMEOUT;
     loop {
-        let error = match spaces.admit_identity(identity, space_id, open).await {
-            Ok(record) if record.node_id == spaces.node_id => return Ok(record.generation),
+        let error = match server.rights.admit_identity(identity, space_id, open).await {
+            Ok(record) if record.node_id == server.local.node_id() => return Ok(record.generation),
             Ok(_) => StreamError::new(Reason::NotRunning, "the space has moved to another server"),
             Err(error) => error,
         };
@@ -196,7 +266,7 @@ fn window(terminal: Option<&Terminal>) -> Option<Window> {
 
 /// A stream that has begun.
 struct Stream<'a> {
-    spaces: &'a Spaces,
+    server: &'a HostingServer,
     request: &'a Request,
     process: Option<&'a Process>,
     /// Of the space, when the stream began.
@@ -209,9 +279,9 @@ struct Stream<'a> {
 }
 
 impl<'a> Stream<'a> {
-    fn new(spaces: &'a Spaces, request: &'a Request, process: Option<&'a Process>, generation: u64) -> Self {
+    fn new(server: &'a HostingServer, request: &'a Request, process: Option<&'a Process>, generation: u64) -> Self {
         Self {
-            spaces,
+            server,
             request,
             process,
             generation,
@@ -227,6 +297,10 @@ impl<'a> Stream<'a> {
 
     fn has_terminal(&self) -> bool {
         matches!(self.request.open, Open::Exec { terminal: Some(_), .. } | Open::Shell { terminal: Some(_) })
+    }
+
+    fn coming_stop(&self) -> Option<AutoStop> {
+        self.server.conditions.auto_stop(&self.request.space_id)
     }
 
     /// Returns the last event, unless the stream is cut.
@@ -263,7 +337,7 @@ impl<'a> Stream<'a> {
                     Some(_) => Ok(()),
                     None => break,
                 },
-                _ = ticks.tick(), if is_warned => match warnings.advance(self.spaces.auto_stop(&self.request.space_id)) {
+                _ = ticks.tick(), if is_warned => match warnings.advance(self.coming_stop()) {
                     Some(message) => writer.send_json(&Event::Notice { message }).await,
                     None => Ok(()),
                 },
@@ -290,7 +364,7 @@ impl<'a> Stream<'a> {
 
     async fn was_stopped(&self) -> bool {
         let Request { space_id, identity, open } = self.request;
-        let record = self.spaces.admit_identity(identity, space_id, open).await;
+        let record = self.server.rights.admit_identity(identity, space_id, open).await;
         record.is_ok_and(|record| record.wanted != Wanted::Running || record.generation != self.generation)
     }
 

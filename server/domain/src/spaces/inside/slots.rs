@@ -14,7 +14,7 @@ pub const STREAMS_A_USER_MAX: usize = 64;
 
 /// Open streams by user id. The admin token has the empty id.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Slots(Arc<Mutex<BTreeMap<String, usize>>>);
+pub(in crate::spaces) struct Slots(Arc<Mutex<BTreeMap<String, usize>>>);
 
 /// Counts until it is dropped.
 #[derive(Debug)]

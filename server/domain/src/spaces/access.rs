@@ -1,0 +1,54 @@
+//! Which callers may see and change a space.
+
+use knot_spaces::index::Stub;
+use knot_spaces::record::SpaceRecord;
+
+use crate::accounts::{Caller, Directory, Permission, Refusal};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Access {
+    /// The space is shared with the caller.
+    Guest,
+    Owner,
+    Manager,
+}
+
+impl Access {
+    fn of(by: &Caller, record: &SpaceRecord) -> Option<Self> {
+        if by.may(Permission::ManageSpaces) {
+            return Some(Self::Manager);
+        }
+        let user = by.user().filter(|_| by.may(Permission::UseSpaces))?;
+        let access = if record.user_id == user { Self::Owner } else { Self::Guest };
+        record.is_for(user).then_some(access)
+    }
+}
+
+pub(super) fn may_see(by: &Caller, record: &SpaceRecord) -> bool {
+    Access::of(by, record).is_some()
+}
+
+pub(super) fn may_change(by: &Caller, record: &SpaceRecord) -> bool {
+    Access::of(by, record).is_some_and(|access| access > Access::Guest)
+}
+
+pub(super) enum Found {
+    /// May be deleted.
+    Here(Box<SpaceRecord>, Access),
+    /// Resident in another zone.
+    Away(Stub),
+}
+
+pub(super) fn find(by: &Caller, directory: &Directory, id: &str) -> Result<Found, Refusal> {
+    let known = directory.spaces();
+    if let Some(record) = known.records().get(id) {
+        let access = Access::of(by, record).ok_or(Refusal::Unknown("space"))?;
+        return Ok(Found::Here(Box::new(record.clone()), access));
+    }
+    let stub = known.stub(id).filter(|stub| may_see_stub(by, stub)).ok_or(Refusal::Unknown("space"))?;
+    Ok(Found::Away(stub.clone()))
+}
+
+pub(super) fn may_see_stub(by: &Caller, stub: &Stub) -> bool {
+    by.may(Permission::ManageSpaces) || (by.may(Permission::UseSpaces) && by.user() == Some(&stub.user_id))
+}

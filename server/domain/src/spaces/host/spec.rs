@@ -1,0 +1,112 @@
+//! Resolves a space's template into the specification of its container.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::accounts::store::IndexedStore;
+use crate::accounts::{Directory, User};
+use crate::clock::Clock;
+use crate::spaces::local::LocalServer;
+use crate::templates::{self, Complaint, Template, TemplateVariable, effective};
+use knot_spaces::auto_stop::RunLimits;
+use knot_spaces::record::SpaceRecord;
+use knot_spaces::server_variables::ServerVariables;
+use knot_spaces::spec::{ContainerSpec, Options, container_with_options};
+
+/// How long a start waits for its template and owner to replicate.
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Fills templates with the facts of a space, its owner and this server.
+pub(super) struct Specs {
+    store: Arc<IndexedStore>,
+    clock: Arc<Clock>,
+    local: Arc<LocalServer>,
+    variables: ServerVariables,
+}
+
+impl Specs {
+    pub(super) fn new(
+        store: &Arc<IndexedStore>,
+        clock: &Arc<Clock>,
+        local: &Arc<LocalServer>,
+        variables: ServerVariables,
+    ) -> Self {
+        Self { store: store.clone(), clock: clock.clone(), local: local.clone(), variables }
+    }
+
+    /// Waits for the template and the owner to replicate. The error is for the user.
+    pub(super) async fn resolve(
+        &self,
+        record: &SpaceRecord,
+        is_first_boot: bool,
+    ) -> Result<(ContainerSpec, Options), String> {
+        let until = Instant::now() + REPLICATION_TIMEOUT;
+        loop {
+            let spec = self.resolve_now(&self.store.directory(), record, is_first_boot);
+            if let Some(spec) = spec {
+                return spec;
+            }
+            if Instant::now() >= until {
+                let error = "its template or owner is missing: check both, then start it again";
+                return Err(error.to_owned());
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn resolve_now(
+        &self,
+        directory: &Directory,
+        record: &SpaceRecord,
+        is_first_boot: bool,
+    ) -> Option<Result<(ContainerSpec, Options), String>> {
+        let template = directory.template_of(record)?;
+        let user = directory.user(&record.user_id)?;
+        if let Some(refusal) = RunLimits::of(template, &self.variables.timezone).refusal(self.clock.now()) {
+            return Some(Err(refusal));
+        }
+        let text =
+            |complaints: Vec<Complaint>| complaints.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
+        let facts = self.facts(directory, template, user, record, is_first_boot);
+        let spec = container_with_options(template, &facts).map_err(text);
+        Some(spec.map_err(|why| {
+            let may_be_protected = self.store.is_leaf() && why.contains("`.var.");
+            if may_be_protected { format!("{why}; leaves do not receive protected variables") } else { why }
+        }))
+    }
+
+    fn facts(
+        &self,
+        directory: &Directory,
+        template: &Template,
+        user: &User,
+        record: &SpaceRecord,
+        is_first_boot: bool,
+    ) -> templates::Facts {
+        let variables: Vec<TemplateVariable> = directory.variables().cloned().collect();
+        let server = &self.variables;
+        // An empty `TZ` would mean UTC.
+        let user_timezone = if user.timezone.is_empty() { &server.timezone } else { &user.timezone };
+        templates::Facts {
+            space_id: record.id.clone(),
+            space_name: record.name.clone(),
+            is_first_boot,
+            user_id: user.id.clone(),
+            username: directory.username(user).into_owned(),
+            email: user.email.clone(),
+            user_timezone: user_timezone.clone(),
+            template_id: template.id.clone(),
+            template_name: template.name.clone(),
+            server_url: self.local.url().to_owned(),
+            zone: self.local.zone().to_owned(),
+            server_timezone: server.timezone.clone(),
+            wildcard_domain: server.wildcard_domain.clone(),
+            base_image_registry: server.base_image_registry.clone(),
+            custom: record.custom(template),
+            variables: effective(&variables, self.local.zone()),
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! This server as a host of spaces. The reconciliation loop writes the state, and the other parts read it.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+
+use knot_node::handle::WallClock;
+use knot_spaces::containers::Hosting;
+use knot_spaces::index::Facts;
+use tokio::sync::watch;
+
+/// The identity of this server, and what only this process knows of its runtime.
+pub(super) struct LocalServer {
+    node_id: String,
+    zone: String,
+    url: String,
+    wall: WallClock,
+    hosting: watch::Sender<Hosting>,
+    /// A server without peers does not publish its facts, so they are only here.
+    facts: Mutex<Option<Facts>>,
+    /// Pull progress by space id.
+    progress: Mutex<BTreeMap<String, String>>,
+}
+
+impl LocalServer {
+    pub(super) fn new(node_id: String, zone: &str, url: &str, wall: WallClock) -> Self {
+        Self {
+            node_id,
+            zone: zone.to_owned(),
+            url: url.to_owned(),
+            wall,
+            hosting: watch::Sender::new(Hosting::Not),
+            facts: Mutex::default(),
+            progress: Mutex::default(),
+        }
+    }
+
+    pub(super) fn node_id(&self) -> &str {
+        &self.node_id
+    }
+
+    pub(super) fn zone(&self) -> &str {
+        &self.zone
+    }
+
+    /// The address of the API; may be empty.
+    pub(super) fn url(&self) -> &str {
+        &self.url
+    }
+
+    /// Unix milliseconds by the machine's clock, which no majority has corrected.
+    pub(super) fn machine_time_ms(&self) -> i64 {
+        (self.wall)().0
+    }
+
+    pub(super) fn hosting(&self) -> Hosting {
+        self.hosting.borrow().clone()
+    }
+
+    pub(super) fn watch_hosting(&self) -> watch::Receiver<Hosting> {
+        self.hosting.subscribe()
+    }
+
+    pub(super) fn set_hosting(&self, hosting: Hosting) {
+        self.hosting.send_replace(hosting);
+    }
+
+    pub(super) fn facts(&self) -> Option<Facts> {
+        self.facts.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(super) fn set_facts(&self, facts: &Facts) {
+        *self.facts.lock().unwrap_or_else(PoisonError::into_inner) = Some(facts.clone());
+    }
+
+    pub(super) fn progress_of(&self, space_id: &str) -> Option<String> {
+        self.progress.lock().unwrap_or_else(PoisonError::into_inner).get(space_id).cloned()
+    }
+
+    pub(super) fn set_progress(&self, space_id: &str, text: Option<String>) {
+        let mut progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner);
+        match text {
+            Some(text) => progress.insert(space_id.to_owned(), text),
+            None => progress.remove(space_id),
+        };
+    }
+}

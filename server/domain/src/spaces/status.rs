@@ -1,0 +1,48 @@
+//! Derives the state of a space from its record, its server's report and that server's facts.
+
+use knot_spaces::index::Facts;
+use knot_spaces::notes::PlannedStop;
+use knot_spaces::record::{Shown, SpaceRecord, shown};
+
+use super::local::LocalServer;
+use super::servers::Servers;
+use crate::accounts::Directory;
+
+/// As [`shown`], but a server without its runtime cannot tell whether a container runs.
+pub(super) fn status(local: &LocalServer, directory: &Directory, servers: &Servers, record: &SpaceRecord) -> Shown {
+    let known = directory.spaces();
+    let report = known.report(record);
+    match shown(record, report, servers.state(&record.node_id)) {
+        Shown::Running | Shown::Stopping if let Some((since, _)) = lost_runtime(local, directory, &record.node_id) => {
+            Shown::Unreachable { since: Some(since) }
+        }
+        Shown::Failed { error } => {
+            let failure = known.notes(record).and_then(|notes| notes.last_failure.as_ref());
+            let failure = failure.filter(|failure| report.is_some_and(|it| it.generation == failure.generation));
+            Shown::Failed { error: failure.map_or(error, |failure| failure.reason.clone()) }
+        }
+        shown @ (Shown::Pending
+        | Shown::Starting
+        | Shown::Running
+        | Shown::Stopping
+        | Shown::Stopped
+        | Shown::Unreachable { .. }
+        | Shown::Deleting
+        | Shown::Removed) => shown,
+    }
+}
+
+/// Since when and why a server has no runtime, as it last published.
+pub(super) fn lost_runtime(local: &LocalServer, directory: &Directory, node_id: &str) -> Option<(i64, String)> {
+    let own = if node_id == local.node_id() { local.facts() } else { None };
+    let Facts { platform, missing, at, .. } = own.as_ref().or_else(|| directory.spaces().server(node_id))?;
+    let why = || if missing.is_empty() { "spaces are disabled in its configuration" } else { missing.as_str() };
+    platform.is_empty().then(|| (*at, why().to_owned()))
+}
+
+/// The stop that the assigned server has planned for the record's start.
+pub(super) fn planned_stop(directory: &Directory, record: &SpaceRecord) -> Option<PlannedStop> {
+    let known = directory.spaces();
+    let report = known.report(record).filter(|report| report.is_of(record))?;
+    known.notes(record)?.auto_stop.filter(|stop| stop.generation == report.generation)
+}

@@ -1,0 +1,124 @@
+//! Finds and writes the records of spaces, with their stubs and audit entries.
+
+use std::sync::Arc;
+
+use knot_engine::documents::Scope;
+use knot_node::handle::Stopped;
+use knot_spaces::index::{SPACE_STUBS, Stub, with_outdated_stubs};
+use knot_spaces::record::{SPACES, SpaceRecord, Wanted};
+use serde_json::json;
+
+use super::access::{Access, Found, find};
+use super::local::LocalServer;
+use super::servers::Servers;
+use crate::accounts::store::IndexedStore;
+use crate::accounts::{AccountError, Caller, Refusal};
+use crate::audit::{AuditEntry, AuditLog};
+use crate::clock::Clock;
+use crate::records::fields::text;
+use crate::records::is_deleted;
+
+/// Whether guests may enter. The field holds the id of the owner, and counts only while that user owns the space. So it
+/// ends with a transfer even on a server of an earlier release, which keeps the field without knowing it.
+const ADMITTED_BY: &str = "guests_admitted_by";
+
+/// What operations, streams and the reconciliation loop have in common. Its writes check no permissions.
+pub(super) struct SpaceStore {
+    store: Arc<IndexedStore>,
+    clock: Arc<Clock>,
+    audit: AuditLog,
+    local: Arc<LocalServer>,
+}
+
+impl SpaceStore {
+    pub(super) fn new(
+        store: &Arc<IndexedStore>,
+        clock: &Arc<Clock>,
+        audit: &AuditLog,
+        local: &Arc<LocalServer>,
+    ) -> Self {
+        Self { store: store.clone(), clock: clock.clone(), audit: audit.clone(), local: local.clone() }
+    }
+
+    pub(super) async fn servers(&self) -> Result<Servers, Stopped> {
+        Servers::load(self.store.handle(), &self.local).await
+    }
+
+    /// Fails unless the space exists, this server stores it, and the caller may see it.
+    pub(super) async fn accessible(&self, by: &Caller, id: &str) -> Result<(SpaceRecord, Access), AccountError> {
+        let found = find(by, &self.store.directory(), id)?;
+        match found {
+            Found::Here(record, _) if record.wanted == Wanted::Deleted => Err(Refusal::Unknown("space").into()),
+            Found::Here(record, access) => Ok((*record, access)),
+            Found::Away(stub) => {
+                let urls = self.servers().await?.urls_in(&stub.zone);
+                Err(AccountError::Elsewhere { zone: stub.zone, urls })
+            }
+        }
+    }
+
+    pub(super) async fn write(&self, record: &SpaceRecord) -> Result<(), AccountError> {
+        self.store.save(record.scope(), &record.id, record).await?;
+        self.write_stub(record).await
+    }
+
+    pub(super) async fn write_stub(&self, record: &SpaceRecord) -> Result<(), AccountError> {
+        if !record.resident {
+            return Ok(());
+        }
+        if record.wanted != Wanted::Deleted {
+            return Ok(self.store.save(Scope::Global, &record.id, &Stub::of(record)).await?);
+        }
+        if self.store.read(SPACE_STUBS, &record.id).await?.as_ref().is_some_and(is_deleted) {
+            return Ok(());
+        }
+        Ok(self.store.merge(SPACE_STUBS, &record.id, json!({"deleted_at": self.clock.now()})).await?)
+    }
+
+    pub(super) async fn repair_stubs(&self) -> Result<(), AccountError> {
+        let outdated: Vec<SpaceRecord> = with_outdated_stubs(self.store.directory().spaces()).cloned().collect();
+        for record in outdated {
+            self.write_stub(&record).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn write_guest_choice(&self, record: &SpaceRecord, admits: bool) -> Result<(), AccountError> {
+        let wanted = if admits { record.user_id.as_str() } else { "" };
+        if self.admitted_by(record).await? == wanted {
+            return Ok(());
+        }
+        Ok(self.store.merge_in(record.scope(), SPACES, &record.id, json!({ADMITTED_BY: wanted})).await?)
+    }
+
+    pub(super) async fn admits_guests(&self, record: &SpaceRecord) -> Result<bool, AccountError> {
+        Ok(!record.user_id.is_empty() && self.admitted_by(record).await? == record.user_id)
+    }
+
+    async fn admitted_by(&self, record: &SpaceRecord) -> Result<String, AccountError> {
+        let stored = self.store.read_in(record.scope(), SPACES, &record.id).await?;
+        Ok(stored.map(|value| text(&value, ADMITTED_BY)).unwrap_or_default())
+    }
+
+    pub(super) async fn audit(&self, by: &Caller, event: &'static str, details: String, record: &SpaceRecord) {
+        self.audit.record(by, event, disclosed(event, details, record), &[("space_id", &record.id)]).await;
+    }
+
+    /// Audits an action of the server itself. `when` is in Unix milliseconds.
+    pub(super) async fn audit_system(
+        &self,
+        event: &str,
+        when: i64,
+        details: String,
+        record: &SpaceRecord,
+    ) -> Result<(), AccountError> {
+        let details = disclosed(event, details, record);
+        let entry = AuditEntry::system(&record.id, event, when, details, &[("space_id", &record.id)]);
+        Ok(self.audit.record_system(&entry).await?)
+    }
+}
+
+/// The audit log is global, so it omits details of resident spaces.
+fn disclosed(event: &str, details: String, record: &SpaceRecord) -> String {
+    if record.resident { format!("{event} of a space in {}", record.zone) } else { details }
+}

@@ -131,8 +131,8 @@ impl Uplink {
         }
         tokio::select! {
             biased;
-            _ = self.store.follow_edits() => {}
-            _ = self.store.erase_removed() => {}
+            _ = self.store.monitor.follow_edits() => {}
+            _ = self.store.removal.erase_removed() => {}
             () = Box::pin(self.stay_connected()) => {}
         }
     }
@@ -144,28 +144,28 @@ impl Uplink {
 
     /// The latest status. [`Uplink::refresh`] brings its count of unsent changes up to date.
     pub fn status(&self) -> Status {
-        self.store.status.borrow().clone()
+        self.store.monitor.status().clone()
     }
 
     /// Waits until the status accounts for every acknowledged write.
     pub async fn refresh(&self) -> Result<(), Stopped> {
         self.ready().await;
-        self.store.count_waiting().await
+        self.store.monitor.count_waiting().await
     }
 
     /// What the user should correct now. A leaf can have warnings while it is online.
     pub fn warnings(&self) -> Vec<Warning> {
-        self.store.observed().warnings.clone()
+        self.store.monitor.observed().warnings.clone()
     }
 
     /// The time since the leaf and its server were last known to hold the same documents.
     pub fn agreed_ago(&self) -> Option<Duration> {
-        self.store.observed().agreed_at.map(|at| at.elapsed())
+        self.store.monitor.observed().agreed_at.map(|at| at.elapsed())
     }
 
     /// Whether every selected collection can be read and written.
     pub fn has_fetched(&self) -> bool {
-        self.store.inspect(|saved| saved.has_fetched_all(&self.store.configured))
+        self.store.state.inspect(|saved| saved.has_fetched_all(self.store.state.configured()))
     }
 
     /// Refuses access to a global collection that is selected but not fetched, where a missing document may well
@@ -173,19 +173,20 @@ impl Uplink {
     pub async fn ensure_fetched(&self, collection: &str, is_write: bool) -> Result<(), Refusal> {
         self.ready().await;
         let (has_fetched, is_unreadable) =
-            self.store.inspect(|saved| (saved.has_fetched(collection), saved.is_unreadable));
-        if has_fetched || !self.store.selection().matches(collection) {
+            self.store.state.inspect(|saved| (saved.has_fetched(collection), saved.is_unreadable));
+        if has_fetched || !self.store.state.selection().matches(collection) {
             return Ok(());
         }
-        let is_withdrawn = is_unreadable || self.store.status.borrow().signed_out;
+        let is_withdrawn = is_unreadable || self.store.monitor.status().signed_out;
         if is_withdrawn && !is_write { Ok(()) } else { Err(Refusal::NotFetched(collection.to_owned())) }
     }
 
     /// Like [`Uplink::ensure_fetched`], for a read of all collections.
     pub async fn ensure_all_fetched(&self) -> Result<(), Refusal> {
         self.ready().await;
-        let is_withdrawn = self.store.inspect(|saved| saved.is_unreadable) || self.store.status.borrow().signed_out;
-        let patterns = self.store.configured.patterns();
+        let is_withdrawn =
+            self.store.state.inspect(|saved| saved.is_unreadable) || self.store.monitor.status().signed_out;
+        let patterns = self.store.state.configured().patterns();
         if self.has_fetched() || is_withdrawn || patterns.is_empty() {
             return Ok(());
         }
@@ -195,8 +196,8 @@ impl Uplink {
     /// Refuses access to a document between the removal of a refused version and the arrival of the cluster's.
     /// That takes one round trip, so it waits while the leaf is online.
     pub async fn ensure_replaced(&self, id: &DocumentId) -> Result<(), Refusal> {
-        let (mut verdicts, deadline) = (self.store.verdicts.subscribe(), Instant::now() + REPLACEMENT_TIMEOUT);
-        while self.store.inspect(|saved| saved.replaced.contains(id)) {
+        let (mut verdicts, deadline) = (self.store.monitor.verdicts(), Instant::now() + REPLACEMENT_TIMEOUT);
+        while self.store.state.inspect(|saved| saved.replaced.contains(id)) {
             if !self.status().online || !matches!(timeout_at(deadline, verdicts.changed()).await, Ok(Ok(()))) {
                 return Err(Refusal::NotFetched(format!("{}/{}", id.collection(), id.key())));
             }
@@ -205,12 +206,12 @@ impl Uplink {
     }
 
     pub(super) fn last_contact(&self) -> Option<i64> {
-        self.store.last_contact()
+        self.store.monitor.last_contact()
     }
 
     /// Subscribes to changes of the status.
     pub fn watch(&self) -> watch::Receiver<Status> {
-        self.store.status.subscribe()
+        self.store.monitor.watch()
     }
 
     /// Replaces the spaces that the leaf reports to the cluster. An unchanged list causes no new report.
@@ -242,15 +243,15 @@ impl Uplink {
 
     /// Lists entries numbered above `after`.
     pub async fn refused(&self, after: u64, limit: usize) -> Result<Vec<RefusedChange>, AccountError> {
-        Ok(self.store.refused(after, limit).await?.into_iter().map(|entry| entry.change).collect())
+        Ok(self.store.refused.list(after, limit).await?.into_iter().map(|entry| entry.change).collect())
     }
 
     /// The first entry numbered above `after`. If the leaf is still removing the entry's document, this waits for that:
     /// an edit that is applied to the old version would write nothing.
     pub async fn next_refused(&self, after: u64) -> Result<Option<RefusedEdit>, AccountError> {
         self.ready().await;
-        let _turn = self.store.discarding.lock().await;
-        Ok(self.store.refused(after, 1).await?.pop())
+        let _turn = self.store.removal.pause_discards().await;
+        Ok(self.store.refused.list(after, 1).await?.pop())
     }
 
     /// Whether the entry's additions can be written without counting twice.
@@ -263,19 +264,19 @@ impl Uplink {
     /// written, a new entry lists that part too.
     pub async fn begin_additions(&self, number: u64) -> Result<(), AccountError> {
         let last = self.last_refused().await;
-        self.store.amend(number, |entry| entry.certain_until = Some(last)).await
+        self.store.refused.amend(number, |entry| entry.certain_until = Some(last)).await
     }
 
     /// No entry so far has a higher number.
     pub async fn last_refused(&self) -> u64 {
         self.ready().await;
-        self.store.inspect(|saved| saved.last_refused)
+        self.store.state.inspect(|saved| saved.last_refused)
     }
 
     /// Deletes a refused change without applying it. Returns false if no entry has this number.
     pub async fn dismiss(&self, number: u64) -> Result<bool, AccountError> {
         self.ready().await;
-        self.store.dismiss(number).await
+        self.store.refused.dismiss(number).await
     }
 
     /// Removes the cluster's data and signs out until the token changes. Unsent changes become refused changes.
@@ -300,7 +301,7 @@ impl Uplink {
                     None
                 }),
             };
-            self.store.note_offline().await;
+            self.store.monitor.note_offline().await;
             while logins.try_recv().is_ok() {}
             drop(logins);
             let spread = |leaves| BACKOFF_MIN_MS + BACKOFF_A_LEAF_MS * u64::from(leaves);
@@ -322,7 +323,7 @@ impl Uplink {
         random: &mut Random,
         silent: &mut Vec<String>,
     ) -> Result<Option<u32>, AccountError> {
-        let (saved, Origin { server: first, token, .. }) = (self.store.saved(), &self.origin);
+        let (saved, Origin { server: first, token, .. }) = (self.store.state.get(), &self.origin);
         let is_known_token = saved.token == token.digest();
         if let Some(why) = saved.signed_out.filter(|_| is_known_token) {
             self.sign_out(why.clone()).await?;
@@ -342,7 +343,7 @@ impl Uplink {
         let greeting =
             Greeting { run, token_actor: saved.token_actor.filter(|_| is_known_token), last_push: saved.last_push };
         for server in &servers {
-            let selection = self.store.selection();
+            let selection = self.store.state.selection();
             let open = Connection::open(&self.dial, server, token, public, selection.clone(), Some(greeting.clone()));
             let opened = tokio::select! {
                 biased;
@@ -362,7 +363,7 @@ impl Uplink {
             if self.on_ended(ended, server).await? {
                 return Ok(None);
             }
-            self.store.note_offline().await;
+            self.store.monitor.note_offline().await;
             if leaves.is_some() {
                 return Ok(leaves);
             }
@@ -372,7 +373,8 @@ impl Uplink {
 
     /// Reports why a connection ended. Returns true if the leaf has signed out.
     async fn on_ended(&self, ended: Ended, server: &str) -> Result<bool, AccountError> {
-        let (saved, Ended { problem, cluster, signs_out, is_token_lost, is_push_lost }) = (self.store.saved(), ended);
+        let (saved, Ended { problem, cluster, signs_out, is_token_lost, is_push_lost }) =
+            (self.store.state.get(), ended);
         let is_known_token = saved.token == self.origin.token.digest();
         let is_unknown = problem == Problem::TokenUnknown && is_known_token;
         let is_foreign = is_unknown && cluster != saved.cluster;
@@ -380,15 +382,15 @@ impl Uplink {
         let is_renamed = signs_out && is_known_token && saved.cluster.is_some() && cluster != saved.cluster;
         // A cluster that calls a token in daily use unused has forgotten those days.
         let is_recent = |at: i64| at.abs_diff(self.store.clock.now()) < RECENT_CONTACT_MS;
-        let is_misjudged = problem == Problem::TokenUnused && self.store.last_contact().is_some_and(is_recent);
+        let is_misjudged = problem == Problem::TokenUnused && self.store.monitor.last_contact().is_some_and(is_recent);
         let is_restored = signs_out && is_known_token && !is_foreign && (is_token_lost || is_misjudged);
         if saved.signed_out.is_none()
             && (is_restored || is_foreign || is_renamed || is_push_lost || is_unknown && signs_out)
         {
-            self.store.save(|saved| saved.is_in_doubt = true).await?;
+            self.store.state.save(|saved| saved.is_in_doubt = true).await?;
         }
         if is_restored {
-            self.store.set_warning(Warning::Restored, saved.signed_out.is_none());
+            self.store.monitor.set_warning(Warning::Restored, saved.signed_out.is_none());
         } else if signs_out && is_known_token && !is_foreign {
             return self.sign_out(problem).await.map(|()| true);
         }
@@ -401,7 +403,7 @@ impl Uplink {
         } else if !matches!(problem, Problem::Unreachable(_)) && status.problem.as_ref() != Some(&problem) {
             // One is enough: several would replace each other, and fill the log.
             if !self.warnings().iter().any(|warning| matches!(warning, Warning::Failover { .. })) {
-                self.store.set_warning(Warning::Failover { server: server.to_owned(), problem }, true);
+                self.store.monitor.set_warning(Warning::Failover { server: server.to_owned(), problem }, true);
             }
         }
         Ok(false)
@@ -415,24 +417,25 @@ impl Uplink {
         logins: &mut mpsc::Receiver<LoginRequest>,
     ) -> Result<(Ended, Option<u32>), AccountError> {
         let is_renamed =
-            self.store.inspect(|saved| saved.cluster.is_some_and(|known| known != connection.grant.cluster));
-        self.store.save(|saved| saved.is_in_doubt |= connection.is_push_lost || is_renamed).await?;
-        let saved = self.store.saved();
+            self.store.state.inspect(|saved| saved.cluster.is_some_and(|known| known != connection.grant.cluster));
+        self.store.state.save(|saved| saved.is_in_doubt |= connection.is_push_lost || is_renamed).await?;
+        let saved = self.store.state.get();
         if saved.user.is_some_and(|user| user != connection.grant.user) {
             mirror::clear(&self.store).await?;
             // A restored cluster may have lost the account too. The sync then lists what it lacks.
             if !(saved.is_in_doubt && connection.grant.may_read) {
-                self.store.hold(Selection::default(), Some(&Reason::OtherUser)).await?;
+                self.store.removal.hold(Selection::default(), Some(&Reason::OtherUser)).await?;
             }
         }
         let (token, origin) = (self.origin.token.digest(), self.origin.server.clone());
         let token_actor = connection.token_actor.clone().or(saved.token_actor.filter(|_| saved.token == token));
         self.store
+            .state
             .save(|saved| {
                 (saved.token, saved.token_actor, saved.origin, saved.signed_out) = (token, token_actor, origin, None);
             })
             .await?;
-        self.store.observed().warnings.retain(|warning| *warning == Warning::Unreadable);
+        self.store.monitor.observed().warnings.retain(|warning| *warning == Warning::Unreadable);
         let (began, mut session) = (Instant::now(), UplinkSession::new(&self.store, connection, selection).await?);
         let Err(ended) = tokio::select! {
             biased;
@@ -448,13 +451,13 @@ impl Uplink {
         // A deleted or unknown token may have been revoked: the cluster keeps a revocation for only one day.
         let is_final = !matches!(why, Problem::TokenExpired | Problem::TokenUnused | Problem::TokenScope);
         let token = self.origin.token.digest();
-        self.store.save(|saved| (saved.token, saved.signed_out) = (token, Some(why.clone()))).await?;
-        self.store.note_offline().await;
-        self.store.update(|status| (status.signed_out, status.user, status.password_mark) = (true, None, None));
-        self.store.observed().warnings.clear();
+        self.store.state.save(|saved| (saved.token, saved.signed_out) = (token, Some(why.clone()))).await?;
+        self.store.monitor.note_offline().await;
+        self.store.monitor.update(|status| (status.signed_out, status.user, status.password_mark) = (true, None, None));
+        self.store.monitor.observed().warnings.clear();
         self.note_problem(why.clone());
         mirror::clear(&self.store).await?;
-        self.store.hold(Selection::default(), is_final.then_some(Reason::SignedOut(why)).as_ref()).await
+        self.store.removal.hold(Selection::default(), is_final.then_some(Reason::SignedOut(why)).as_ref()).await
     }
 
     fn note_problem(&self, problem: Problem) {
@@ -464,7 +467,7 @@ impl Uplink {
         if self.status().problem.as_ref() != Some(&problem) {
             tracing::warn!("this leaf is offline: {problem}; {}", problem.remedy());
         }
-        self.store.update(|status| status.problem = Some(problem));
+        self.store.monitor.update(|status| status.problem = Some(problem));
     }
 
     async fn origin_answers(&self) {
@@ -479,7 +482,7 @@ impl Uplink {
     async fn origin_returns(&self) {
         loop {
             sleep(RETURN_INTERVAL).await;
-            let is_idle = || self.status().synced || self.store.inspect(|saved| saved.is_unreadable);
+            let is_idle = || self.status().synced || self.store.state.inspect(|saved| saved.is_unreadable);
             if check(&self.dial, &self.origin.server, &self.origin.token).await.is_ok() && is_idle() {
                 return;
             }

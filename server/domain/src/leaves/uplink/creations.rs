@@ -41,17 +41,20 @@ pub(super) async fn note(
     };
     let creators = store.handle().with_scan(find).await?;
     let found = creators.iter().map(|(id, actor)| Creation { id: id.clone(), actor: actor.0.to_vec() });
-    store.save(|saved| saved.creations.extend(found.take(NOTED_MAX.saturating_sub(saved.creations.len())))).await?;
+    store
+        .state
+        .save(|saved| saved.creations.extend(found.take(NOTED_MAX.saturating_sub(saved.creations.len()))))
+        .await?;
     Ok(creators)
 }
 
 /// Reports the noted creations that were dropped, and forgets the others. No pull may be in progress.
 pub(super) async fn report_dropped(store: &Store, connection: &mut Connection) -> Result<(), Ended> {
-    let noted = store.inspect(|saved| saved.creations.clone());
+    let noted = store.state.inspect(|saved| saved.creations.clone());
     if noted.is_empty() {
         return Ok(());
     }
-    let documents = store.stored(noted.iter().map(|creation| creation.id.clone()).collect()).await?;
+    let documents = store.rows.stored(noted.iter().map(|creation| creation.id.clone()).collect()).await?;
     let find = move |scan: Scan<'_>| -> BTreeSet<Creation> {
         let is_dropped = |(creation, stored): &(Creation, StoredDocument)| {
             stored.greatest_seq::<AutomergeDocument>(scan, &Actor(creation.actor.clone().into())) == Some(0)
@@ -64,7 +67,7 @@ pub(super) async fn report_dropped(store: &Store, connection: &mut Connection) -
         let mut batch: Vec<Creation> = dropped.iter().take(BATCH_MAX).cloned().collect();
         batch.dedup_by(|next, earlier| next.id == earlier.id);
         if batch.is_empty() || !connection.report_dropped(batch.clone()).await? {
-            return Ok(store.save(|saved| saved.creations = dropped).await?);
+            return Ok(store.state.save(|saved| saved.creations = dropped).await?);
         }
         batch.iter().for_each(|creation| _ = dropped.remove(creation));
     }

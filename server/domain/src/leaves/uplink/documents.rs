@@ -115,10 +115,10 @@ impl<'a> Backlog<'a> {
             batch.into_iter().partition(|id| connection.readable.contains(id.collection(), id.key()));
         if !forbidden.is_empty() {
             let reason = if connection.grant.may_read { Reason::NotGranted } else { Reason::Unreadable };
-            for stored in self.store.stored(forbidden).await? {
+            for stored in self.store.rows.stored(forbidden).await? {
                 self.resume.remove(&stored.id);
                 if stored.unsent.is_some() {
-                    self.store.discard(&stored.id, &reason, false).await?;
+                    self.store.removal.discard(&stored.id, &reason, false).await?;
                 }
             }
         }
@@ -130,7 +130,7 @@ impl<'a> Backlog<'a> {
     }
 
     async fn pull(&mut self, connection: &mut Connection, batch: Vec<DocumentId>) -> Result<(Current, bool), Ended> {
-        let (store, node, stored) = (self.store, self.node, self.store.stored(batch).await?);
+        let (store, node, stored) = (self.store, self.node, self.store.rows.stored(batch).await?);
         let describe = move |scan: Scan<'_>| -> Vec<_> {
             stored.into_iter().map(|stored| (stored.holding::<AutomergeDocument>(scan, node), stored)).collect()
         };
@@ -187,7 +187,7 @@ impl<'a> Backlog<'a> {
                 }
             }
         }
-        store.note_pulled(|id| current.iter().any(|(pulled, _)| pulled == id)).await?;
+        store.removal.note_pulled(|id| current.iter().any(|(pulled, _)| pulled == id)).await?;
         self.settle_purged(&current).await?;
         for (stored, with_latest_actor) in purged {
             match creators.remove(&stored.id) {
@@ -209,8 +209,10 @@ impl<'a> Backlog<'a> {
         stored: StoredDocument,
         with_latest_actor: bool,
     ) -> Result<(), Ended> {
-        let (is_in_doubt, may_be_restored) =
-            self.store.inspect(|saved| (saved.is_in_doubt, run.is_none_or(|run| !saved.synced_runs.contains(&run))));
+        let (is_in_doubt, may_be_restored) = self
+            .store
+            .state
+            .inspect(|saved| (saved.is_in_doubt, run.is_none_or(|run| !saved.synced_runs.contains(&run))));
         if stored.is_live() && is_in_doubt {
             return self.replace(stored.id, &Reason::DeletedOrLost, true, false).await;
         }
@@ -229,11 +231,11 @@ impl<'a> Backlog<'a> {
     async fn settle_purged(&mut self, current: &Current) -> Result<(), Ended> {
         for (id, _) in current {
             let Some(PurgedEntry { number, is_delete }) = self.purged.remove(id) else { continue };
-            let stored = self.store.stored(vec![id.clone()]).await?;
+            let stored = self.store.rows.stored(vec![id.clone()]).await?;
             if stored.iter().any(StoredDocument::is_live) {
-                self.store.give_up(number, &Reason::NameReused).await?;
+                self.store.refused.give_up(number, &Reason::NameReused).await?;
             } else if is_delete {
-                self.store.dismiss(number).await?;
+                self.store.refused.dismiss(number).await?;
             }
         }
         Ok(())
@@ -265,7 +267,7 @@ impl<'a> Backlog<'a> {
     /// Discards a document. `is_new` then writes its value as a new document.
     async fn replace(&mut self, id: DocumentId, reason: &Reason, is_whole: bool, is_new: bool) -> Result<(), Ended> {
         let handle = self.store.handle();
-        if let Some(RefusedEdit { change: entry, ttl, .. }) = self.store.discard(&id, reason, is_whole).await? {
+        if let Some(RefusedEdit { change: entry, ttl, .. }) = self.store.removal.discard(&id, reason, is_whole).await? {
             let is_settled = match entry.value {
                 Some(value) if is_new => {
                     let precondition = Precondition { if_none_match: Some(EtagMatch::Any), ..Precondition::default() };
@@ -282,7 +284,7 @@ impl<'a> Backlog<'a> {
                 }
             };
             if is_settled {
-                self.store.dismiss(entry.number).await?;
+                self.store.refused.dismiss(entry.number).await?;
             }
         }
         self.defer(id);
@@ -335,6 +337,7 @@ impl<'a> Backlog<'a> {
                         // Changes that a server confirmed and then lost do not count as unsent.
                         let unsent = stored.unsent.map_or(0, |unsent| unsent.changes as usize);
                         store
+                            .removal
                             .discard_for_cluster(&stored.id, &Reason::Rejected(reason), unsent < total.unwrap_or(1))
                             .await?;
                         self.add_first(stored.id);
@@ -343,11 +346,11 @@ impl<'a> Backlog<'a> {
             }
             if latest.is_some() {
                 // A leaf with a full disk must still send its changes.
-                store.save(|saved| saved.last_push = latest).await.ok();
+                store.state.save(|saved| saved.last_push = latest).await.ok();
             }
         }
         store.handle().look(move |engine, _| confirmed.iter().for_each(|stored| engine.confirm(stored))).await?;
-        store.verdicts.send_replace(());
+        store.monitor.note_verdict();
         Ok(())
     }
 
@@ -379,7 +382,7 @@ impl<'a> Backlog<'a> {
     async fn on_lacking(&mut self, id: DocumentId, is_complete: bool) -> Result<(), Ended> {
         let since = self.lacking_since.remove(&id).filter(|_| is_complete).unwrap_or_else(Instant::now);
         if since.elapsed() >= LOST_AFTER {
-            self.store.discard_for_cluster(&id, &Reason::ChangesLost, true).await?;
+            self.store.removal.discard_for_cluster(&id, &Reason::ChangesLost, true).await?;
             self.add_first(id);
         } else {
             self.lacking_since.insert(id.clone(), since);

@@ -44,14 +44,14 @@ impl Mirror {
             self.0.extend(try_join_all(missing.into_iter().map(|record| write(store, record))).await?);
             let stale = BTreeSet::from_iter(stale);
             let stale = self.0.extract_if(.., |_, digest| stale.contains(digest)).map(|(id, _)| id).collect();
-            store.remove(stale, None).await?;
+            store.removal.remove(stale, None).await?;
         }
         Ok(store.records.caught_up().await?)
     }
 }
 
 pub(super) async fn clear(store: &Store) -> Result<(), AccountError> {
-    store.remove(Mirror::load(store).await?.0.into_keys().collect(), None).await?;
+    store.removal.remove(Mirror::load(store).await?.0.into_keys().collect(), None).await?;
     Ok(store.records.caught_up().await?)
 }
 

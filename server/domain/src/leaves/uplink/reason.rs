@@ -4,7 +4,7 @@ use crate::leaves::status::Problem;
 
 /// An entry stores only the text, so whatever depends on the reason is decided when the entry is written.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Reason {
+pub(crate) enum Reason {
     #[error("the document was deleted in the cluster")]
     Deleted,
     #[error("the cluster was restored from a backup, and has deleted a document of this name")]

@@ -19,7 +19,7 @@ impl Uplink {
     /// Call before a write: the receipt notices only the refusals that come after it.
     #[must_use]
     pub fn receipt(self: &Arc<Self>) -> Receipt {
-        Receipt { uplink: self.clone(), last_refused: self.store.inspect(|saved| saved.last_refused) }
+        Receipt { uplink: self.clone(), last_refused: self.store.state.inspect(|saved| saved.last_refused) }
     }
 }
 
@@ -28,12 +28,12 @@ impl Receipt {
     /// is not synced, or if the cluster has refused any change meanwhile, or at the deadline.
     pub async fn confirmed(&self, id: &DocumentId, deadline: Instant) -> bool {
         let store = &self.uplink.store;
-        let mut verdicts = store.verdicts.subscribe();
+        let mut verdicts = store.monitor.verdicts();
         // Under constant writes, something is always unsent. Each confirmation moves `before`, and pushes do not
         // overlap. So the push behind the third value began after the first value was seen, and included the write.
         // A replay writes the edit anew, so the count begins again.
         let (mut seen, mut looked_at) = (Vec::new(), None);
-        while store.selection().contains(id) {
+        while store.state.selection().contains(id) {
             let wanted = id.clone();
             let query = move |engine: &ServerEngine, now| {
                 let before = engine.unsent().get(&wanted).map(|unsent| unsent.before.clone());
@@ -41,7 +41,7 @@ impl Receipt {
                 (before, engine.history_status(now).unplaced > 0, has_replayed, now)
             };
             let Ok((before, is_replaying, has_replayed, now)) = store.handle().query(query).await else { break };
-            if store.inspect(|saved| saved.last_refused) != self.last_refused {
+            if store.state.inspect(|saved| saved.last_refused) != self.last_refused {
                 break;
             }
             looked_at = Some(now);

@@ -4,34 +4,15 @@
 //! keeps the user's own changes. Sending those merges as if the leaf had been offline, so counters stay counters and a
 //! repeated attempt adds nothing. If the cluster rejects them, the entry stays listed.
 
-use std::ops::Range;
-
 use bytes::Bytes;
-use knot_engine::documents::{Actor, AutomergeDocument, ChangeKind, Document, DocumentId};
-use knot_engine::transfer::{Holding, Scan, StoredDocument};
-use knot_engine::{Query, Table};
-use serde::{Deserialize, Serialize};
+use knot_engine::documents::{Actor, AutomergeDocument, ChangeKind, Document};
 
 use super::connection::{Connection, Ended, unexpected};
 use super::documents::{Backlog, last_push};
 use super::reason::Reason;
-use super::store::{Store, failed};
-use crate::accounts::AccountError;
+use super::store::Store;
+use super::store::kept::{self, Kept};
 use crate::leaves::wire::{Pushed, Request, Response, WINDOW_BYTES};
-
-/// Followed by the number of the refused change.
-const PREFIX: &[u8] = b"leaf/resend/";
-/// Of one document. Larger changes are only listed.
-const CHANGES_BYTES_MAX: usize = 16 << 20;
-
-#[derive(Serialize, Deserialize)]
-struct Kept {
-    user: Option<String>,
-    id: DocumentId,
-    changes: Vec<Bytes>,
-    /// An earlier author of the document. Once the cluster has purged it, a document of this name is another one.
-    origin: Option<Bytes>,
-}
 
 /// Why the cluster has not stored kept changes.
 enum Unsent {
@@ -60,7 +41,7 @@ impl Resend {
         if self.is_done || !connection.grant.may_read {
             return Ok(false);
         }
-        let Some((number, bytes)) = first_of(store, self.after + 1..u64::MAX).await? else {
+        let Some((number, bytes)) = kept::first_of(&store.rows, self.after + 1..u64::MAX).await? else {
             self.is_done = true;
             return Ok(false);
         };
@@ -68,56 +49,26 @@ impl Resend {
         let kept = postcard::from_bytes::<Kept>(&bytes).ok();
         let kept = kept.filter(|kept| kept.user.as_ref() == Some(&connection.grant.user));
         // Release 4847fd2 dismisses an entry without its changes.
-        let is_listed = store.is_listed(self.after).await?;
-        match kept.filter(|kept| is_listed && store.selection().contains(&kept.id)) {
+        let is_listed = store.refused.is_listed(self.after).await?;
+        match kept.filter(|kept| is_listed && store.state.selection().contains(&kept.id)) {
             Some(kept) => match send(connection, &kept).await? {
                 Ok(()) => {
                     let last = kept.changes.last().and_then(|chunk| last_push(&kept.id, chunk));
-                    store.save(|saved| saved.last_push = last).await?;
-                    store.dismiss(self.after).await?;
+                    store.state.save(|saved| saved.last_push = last).await?;
+                    store.refused.dismiss(self.after).await?;
                     backlog.add(kept.id);
                 }
                 Err(Unsent::Purged) => {
-                    store.give_up(self.after, &Reason::Deleted).await?;
+                    store.refused.give_up(self.after, &Reason::Deleted).await?;
                     backlog.add_purged(kept.id, self.after, kept.changes.last().is_some_and(is_delete));
                 }
-                Err(Unsent::Refused(reason)) => store.give_up(self.after, &reason).await?,
+                Err(Unsent::Refused(reason)) => store.refused.give_up(self.after, &reason).await?,
                 Err(Unsent::Later) => {}
             },
-            None => forget(store, self.after).await?,
+            None => kept::forget(&store.rows, self.after).await?,
         }
         Ok(true)
     }
-}
-
-/// Stores the unsent changes of a document beside the refused change `number`.
-pub(super) async fn keep(store: &Store, number: u64, stored: &StoredDocument) -> Result<(), AccountError> {
-    let (stored, user) = (stored.clone(), store.saved().user);
-    let node = store.handle().node_id().await?;
-    let export = move |scan: Scan<'_>| {
-        let before = Holding::at(stored.unsent.as_ref()?.before.clone());
-        let export = stored.export::<AutomergeDocument>(scan, &before, CHANGES_BYTES_MAX)?;
-        let mut changes = export.next.is_none().then_some(export.changes)?;
-        changes.retain(|chunk| AutomergeDocument::reread(chunk).is_ok_and(|it| it.actor.is_of_leaf(node, &stored.id)));
-        let origin = stored.holding::<AutomergeDocument>(scan, node)?.actors.into_iter().next();
-        let kept = (!changes.is_empty()).then_some(Kept { user, id: stored.id, changes, origin })?;
-        postcard::to_extend(&kept, Vec::new()).ok()
-    };
-    match store.handle().with_scan(export).await? {
-        Some(bytes) => store.write_bytes(key(number), Some(bytes.into())).await,
-        None => Ok(()),
-    }
-}
-
-pub(super) async fn forget(store: &Store, number: u64) -> Result<(), AccountError> {
-    let is_kept = first_of(store, number..number.saturating_add(1)).await?.is_some();
-    if is_kept { store.write_bytes(key(number), None).await } else { Ok(()) }
-}
-
-async fn first_of(store: &Store, numbers: Range<u64>) -> Result<Option<(u64, Bytes)>, AccountError> {
-    let query = Query { table: Table::Meta, start: key(numbers.start), end: key(numbers.end), bytes_max: 1 };
-    let scan = store.handle().with_storage(move |storage| storage.scan(&query)).await?.map_err(failed)?;
-    Ok(scan.entries.into_iter().next().and_then(|(key, bytes)| Some((u64::from_be_bytes(*key.last_chunk()?), bytes))))
 }
 
 async fn send(connection: &mut Connection, kept: &Kept) -> Result<Result<(), Unsent>, Ended> {
@@ -153,8 +104,4 @@ async fn send(connection: &mut Connection, kept: &Kept) -> Result<Result<(), Uns
 
 fn is_delete(chunk: &Bytes) -> bool {
     AutomergeDocument::reread(chunk).is_ok_and(|header| header.kind == ChangeKind::Delete)
-}
-
-fn key(number: u64) -> Bytes {
-    [PREFIX, &number.to_be_bytes()].concat().into()
 }

@@ -100,20 +100,20 @@ impl<'a> UplinkSession<'a> {
         self.report(&mut reports).await?;
         self.apply_grant().await?;
         creations::report_dropped(self.store, &mut self.connection).await?;
-        self.store.saved().replaced.into_iter().for_each(|id| self.backlog.add(id));
+        self.store.state.get().replaced.into_iter().for_each(|id| self.backlog.add(id));
         tracing::info!(server, user = self.connection.grant.username, "this leaf is online");
-        self.store.update(|status| {
+        self.store.monitor.update(|status| {
             (status.online, status.offline_since, status.problem) = (true, None, None);
             server.clone_into(&mut status.server);
         });
         loop {
             let is_busy = self.step().await?;
-            if self.store.selection() != self.selection {
+            if self.store.state.selection() != self.selection {
                 // Only a hello can narrow the selection.
                 self.has_synced = true;
                 return Err(Stopped.into());
             }
-            if !is_busy && self.backlog.progress_at.elapsed() > STALLED_AFTER && self.store.status.borrow().waiting > 0
+            if !is_busy && self.backlog.progress_at.elapsed() > STALLED_AFTER && self.store.monitor.status().waiting > 0
             {
                 return Err(Problem::Stalled.into());
             }
@@ -138,7 +138,8 @@ impl<'a> UplinkSession<'a> {
         if self.connection.is_grant_new {
             self.apply_grant().await?;
         }
-        if self.ping_at <= Instant::now() && self.backlog.retry_at.is_none() && self.store.status.borrow().waiting > 0 {
+        if self.ping_at <= Instant::now() && self.backlog.retry_at.is_none() && self.store.monitor.status().waiting > 0
+        {
             // A full disk may have refused the record of a confirmation. No event reports that.
             self.edited = None;
         }
@@ -154,13 +155,13 @@ impl<'a> UplinkSession<'a> {
             self.ping(&Request::Ping).await?;
         }
         if !has_worked {
-            for id in self.store.refuse_unplaced(|_| None).await? {
+            for id in self.store.refused.refuse_unplaced(|_| None).await? {
                 self.backlog.defer(id);
             }
         }
         if !has_worked || self.count_at <= Instant::now() {
             self.count_at = Instant::now() + COUNT_INTERVAL;
-            self.store.count_waiting().await?;
+            self.store.monitor.count_waiting().await?;
             self.note_fetched().await?;
         }
         let Connection { link, is_grant_new, changed, must_compare, .. } = &mut self.connection;
@@ -170,14 +171,14 @@ impl<'a> UplinkSession<'a> {
         if self.has_synced && link.has_progress {
             self.connection.patience = PATIENCE;
         }
-        let is_idle = !is_busy && self.backlog.retry_at.is_none() && self.store.status.borrow().waiting == 0;
+        let is_idle = !is_busy && self.backlog.retry_at.is_none() && self.store.monitor.status().waiting == 0;
         let is_behind = self.backlog.retry_at.is_some() && self.backlog.progress_at.elapsed() > STALLED_AFTER;
-        self.store.set_warning(Warning::Behind, is_behind);
+        self.store.monitor.set_warning(Warning::Behind, is_behind);
         let is_synced = is_idle && self.on_idle().await?;
         if is_synced && probed_at.is_some() {
-            self.store.observed().agreed_at = probed_at;
+            self.store.monitor.observed().agreed_at = probed_at;
         }
-        self.store.update(|status| {
+        self.store.monitor.update(|status| {
             status.synced = is_synced && status.waiting == 0;
             status.bytes_sent += sent;
             status.bytes_received += received;
@@ -191,24 +192,24 @@ impl<'a> UplinkSession<'a> {
         if !self.connection.grant.may_read {
             return Ok(self.selection.patterns().is_empty());
         }
-        let (was_in_doubt, runs) = (store.inspect(|saved| saved.is_in_doubt), self.connection.runs.clone());
-        let outcome = store.save(|saved| (saved.is_in_doubt, saved.synced_runs) = (false, runs)).await;
+        let (was_in_doubt, runs) = (store.state.inspect(|saved| saved.is_in_doubt), self.connection.runs.clone());
+        let outcome = store.state.save(|saved| (saved.is_in_doubt, saved.synced_runs) = (false, runs)).await;
         // Outdated runs only make the leaf list more, so a full disk need not end the session for them alone.
         if was_in_doubt {
             outcome?;
         }
-        if self.selection == store.configured {
+        if self.selection == *store.state.configured() {
             return Ok(true);
         }
-        store.hold(store.configured.clone(), Some(&Reason::Deselected)).await?;
+        store.removal.hold(store.state.configured().clone(), Some(&Reason::Deselected)).await?;
         Ok(false)
     }
 
     /// Opens the collections whose documents have all arrived.
     async fn note_fetched(&mut self) -> Result<(), Ended> {
-        if self.has_compared && !self.store.inspect(|saved| saved.has_fetched_all(&self.selection)) {
+        if self.has_compared && !self.store.state.inspect(|saved| saved.has_fetched_all(&self.selection)) {
             let incomplete: BTreeSet<&str> = self.backlog.awaited.iter().map(DocumentId::collection).collect();
-            self.store.note_fetched(&self.selection, incomplete.into_iter().map(str::to_owned).collect()).await?;
+            self.store.state.note_fetched(&self.selection, incomplete.into_iter().map(str::to_owned).collect()).await?;
         }
         Ok(())
     }
@@ -218,27 +219,30 @@ impl<'a> UplinkSession<'a> {
         let (store, grant) = (self.store, self.connection.grant.clone());
         let (user, mark) = (Some(grant.user), Some(grant.password_mark));
         store
+            .state
             .save(|saved| {
                 (saved.cluster, saved.user, saved.password_mark) = (Some(grant.cluster), user.clone(), mark.clone());
                 saved.is_unreadable = !grant.may_read;
             })
             .await?;
-        store.attribute_edits().await?;
-        store.set_warning(Warning::Unreadable, !grant.may_read && !store.configured.patterns().is_empty());
+        store.state.attribute_edits().await?;
+        store
+            .monitor
+            .set_warning(Warning::Unreadable, !grant.may_read && !store.state.configured().patterns().is_empty());
         if grant.may_read {
             let readable = &self.connection.readable;
-            if store.restrict(readable).await? {
+            if store.removal.restrict(readable).await? {
                 (self.comparison, self.has_compared, self.compare_at) = (None, false, Instant::now());
                 self.backlog.awaited.retain(|id| readable.contains(id.collection(), id.key()));
             }
-            store.hold(self.selection.clone(), Some(&Reason::Deselected)).await?;
+            store.removal.hold(self.selection.clone(), Some(&Reason::Deselected)).await?;
         } else {
             (self.comparison, self.has_compared) = (None, false);
             self.backlog.awaited.clear();
-            store.hold(Selection::default(), Some(&Reason::Unreadable)).await?;
+            store.removal.hold(Selection::default(), Some(&Reason::Unreadable)).await?;
         }
         self.mirror.sync(store, &mut self.connection).await?;
-        store.update(|status| (status.signed_out, status.user, status.password_mark) = (false, user, mark));
+        store.monitor.update(|status| (status.signed_out, status.user, status.password_mark) = (false, user, mark));
         Ok(())
     }
 
@@ -286,7 +290,7 @@ impl<'a> UplinkSession<'a> {
                     catalog.set(&summary.id, Some(fingerprint(summary.etag)));
                 }
             };
-            self.store.for_each_document(add).await?;
+            self.store.rows.for_each_document(add).await?;
             self.comparison = Some((catalog, vec![Bucket::default()]));
         }
         let Some((catalog, mut buckets)) = self.comparison.take().filter(|_| self.connection.grant.may_read) else {
@@ -304,7 +308,7 @@ impl<'a> UplinkSession<'a> {
             let (children, documents) = catalog.compare(share, bucket, theirs);
             buckets.extend(children);
             for id in documents {
-                if share.contains(&id) && !self.store.inspect(|saved| saved.has_fetched(id.collection())) {
+                if share.contains(&id) && !self.store.state.inspect(|saved| saved.has_fetched(id.collection())) {
                     self.backlog.awaited.insert(id.clone());
                 }
                 self.backlog.add(id);
@@ -323,21 +327,21 @@ impl<'a> UplinkSession<'a> {
     async fn ping(&mut self, request: &Request) -> Result<(), Ended> {
         let Response::Pong { leaves, servers } = self.connection.ping(request).await? else { return Err(unexpected()) };
         let now = self.store.clock.now();
-        self.store.observed().last_contact = Some(now);
-        self.store.set_warning(Warning::Copied, self.connection.is_copied);
+        self.store.monitor.observed().last_contact = Some(now);
+        self.store.monitor.set_warning(Warning::Copied, self.connection.is_copied);
         let keeps_deadlines = self.connection.keeps_deadlines;
-        if !self.connection.is_copied && self.store.inspect(|saved| saved.keeps_deadlines) != keeps_deadlines {
-            self.store.save(|saved| saved.keeps_deadlines = keeps_deadlines).await.ok();
-            self.store.attribute_edits().await?;
+        if !self.connection.is_copied && self.store.state.inspect(|saved| saved.keeps_deadlines) != keeps_deadlines {
+            self.store.state.save(|saved| saved.keeps_deadlines = keeps_deadlines).await.ok();
+            self.store.state.attribute_edits().await?;
         }
         let interval = if self.connection.link.has_progress { PING_INTERVAL } else { HEARTBEAT };
         (self.leaves, self.ping_at) = (leaves, Instant::now() + interval);
         if let Some(servers) = servers {
-            self.store.update(|status| status.servers.clone_from(&servers));
-            self.store.save(|saved| saved.servers = servers).await?;
+            self.store.monitor.update(|status| status.servers.clone_from(&servers));
+            self.store.state.save(|saved| saved.servers = servers).await?;
         }
-        if self.store.saved().last_contact.is_none_or(|at| at.abs_diff(now) > CONTACT_MS) {
-            self.store.save(|saved| saved.last_contact = Some(now)).await.ok();
+        if self.store.state.get().last_contact.is_none_or(|at| at.abs_diff(now) > CONTACT_MS) {
+            self.store.state.save(|saved| saved.last_contact = Some(now)).await.ok();
         }
         Ok(())
     }

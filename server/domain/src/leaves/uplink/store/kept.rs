@@ -1,0 +1,66 @@
+//! The changes that the leaf keeps beside a refused change, in order to [resend](crate::leaves::uplink::resend) them.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use knot_engine::documents::{AutomergeDocument, Document, DocumentId};
+use knot_engine::transfer::{Holding, Scan, StoredDocument};
+use knot_engine::{Query, Table};
+use serde::{Deserialize, Serialize};
+
+use super::rows::{Rows, failed};
+use crate::accounts::AccountError;
+
+/// Followed by the number of the refused change.
+const PREFIX: &[u8] = b"leaf/resend/";
+/// Of one document. Larger changes are only listed.
+const CHANGES_BYTES_MAX: usize = 16 << 20;
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Kept {
+    pub(crate) user: Option<String>,
+    pub(crate) id: DocumentId,
+    pub(crate) changes: Vec<Bytes>,
+    /// An earlier author of the document. Once the cluster has purged it, a document of this name is another one.
+    pub(crate) origin: Option<Bytes>,
+}
+
+/// Stores the unsent changes of a document beside the refused change `number`.
+pub(super) async fn keep(
+    rows: &Rows,
+    number: u64,
+    user: Option<String>,
+    stored: &StoredDocument,
+) -> Result<(), AccountError> {
+    let stored = stored.clone();
+    let node = rows.handle().node_id().await?;
+    let export = move |scan: Scan<'_>| {
+        let before = Holding::at(stored.unsent.as_ref()?.before.clone());
+        let export = stored.export::<AutomergeDocument>(scan, &before, CHANGES_BYTES_MAX)?;
+        let mut changes = export.next.is_none().then_some(export.changes)?;
+        changes.retain(|chunk| AutomergeDocument::reread(chunk).is_ok_and(|it| it.actor.is_of_leaf(node, &stored.id)));
+        let origin = stored.holding::<AutomergeDocument>(scan, node)?.actors.into_iter().next();
+        let kept = (!changes.is_empty()).then_some(Kept { user, id: stored.id, changes, origin })?;
+        postcard::to_extend(&kept, Vec::new()).ok()
+    };
+    match rows.handle().with_scan(export).await? {
+        Some(bytes) => rows.write_bytes(key(number), Some(bytes.into())).await,
+        None => Ok(()),
+    }
+}
+
+pub(crate) async fn forget(rows: &Rows, number: u64) -> Result<(), AccountError> {
+    let is_kept = first_of(rows, number..number.saturating_add(1)).await?.is_some();
+    if is_kept { rows.write_bytes(key(number), None).await } else { Ok(()) }
+}
+
+/// The first row with one of these numbers, and its number.
+pub(crate) async fn first_of(rows: &Rows, numbers: Range<u64>) -> Result<Option<(u64, Bytes)>, AccountError> {
+    let query = Query { table: Table::Meta, start: key(numbers.start), end: key(numbers.end), bytes_max: 1 };
+    let scan = rows.handle().with_storage(move |storage| storage.scan(&query)).await?.map_err(failed)?;
+    Ok(scan.entries.into_iter().next().and_then(|(key, bytes)| Some((u64::from_be_bytes(*key.last_chunk()?), bytes))))
+}
+
+fn key(number: u64) -> Bytes {
+    [PREFIX, &number.to_be_bytes()].concat().into()
+}

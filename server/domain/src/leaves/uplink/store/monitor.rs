@@ -1,0 +1,126 @@
+//! The status and warnings that a leaf shows, and the signals on which its requests wait.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use knot_node::handle::{Handle, ServerEngine, Stopped};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use super::saved::SavedState;
+use crate::leaves::status::{Status, Warning};
+
+const COUNT_PAUSE: Duration = Duration::from_millis(50);
+
+/// What only this run knows.
+#[derive(Debug, Default)]
+pub(crate) struct Observed {
+    pub(crate) warnings: Vec<Warning>,
+    /// Unix milliseconds of the last pong.
+    pub(crate) last_contact: Option<i64>,
+    /// When the leaf and its server last held the same documents.
+    pub(crate) agreed_at: Option<Instant>,
+}
+
+/// Publishes the [`Status`], and keeps its count of unsent changes current.
+pub(crate) struct Monitor {
+    handle: Handle,
+    state: Arc<SavedState>,
+    status: watch::Sender<Status>,
+    verdicts: watch::Sender<()>,
+    observed: Mutex<Observed>,
+}
+
+impl Monitor {
+    pub(super) fn new(handle: &Handle, state: &Arc<SavedState>, status: Status) -> Self {
+        Self {
+            handle: handle.clone(),
+            state: state.clone(),
+            status: watch::Sender::new(status),
+            verdicts: watch::Sender::default(),
+            observed: Mutex::default(),
+        }
+    }
+
+    /// Hold the guard briefly: it blocks updates.
+    pub(crate) fn status(&self) -> watch::Ref<'_, Status> {
+        self.status.borrow()
+    }
+
+    pub(crate) fn watch(&self) -> watch::Receiver<Status> {
+        self.status.subscribe()
+    }
+
+    /// Changes when the cluster has confirmed, refused or replaced changes.
+    pub(crate) fn verdicts(&self) -> watch::Receiver<()> {
+        self.verdicts.subscribe()
+    }
+
+    pub(crate) fn note_verdict(&self) {
+        self.verdicts.send_replace(());
+    }
+
+    pub(crate) fn update(&self, change: impl FnOnce(&mut Status)) {
+        self.status.send_if_modified(|status| {
+            let before = status.clone();
+            change(status);
+            *status != before
+        });
+    }
+
+    pub(crate) fn observed(&self) -> MutexGuard<'_, Observed> {
+        self.observed.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Adds or removes a warning. It replaces another one with the same code.
+    pub(crate) fn set_warning(&self, warning: Warning, applies: bool) {
+        let warnings = &mut self.observed().warnings;
+        if applies && warnings.contains(&warning) {
+            return;
+        }
+        warnings.retain(|known| known.code() != warning.code());
+        if applies {
+            tracing::warn!("{warning}; {}", warning.remedy());
+            warnings.push(warning);
+        }
+    }
+
+    /// Unix milliseconds.
+    pub(crate) fn last_contact(&self) -> Option<i64> {
+        let stored = self.state.inspect(|saved| saved.last_contact);
+        self.observed().last_contact.or(stored)
+    }
+
+    pub(crate) async fn note_offline(&self) {
+        if self.status.borrow().online {
+            // Not the current time: the machine may have slept for days.
+            let since = self.last_contact();
+            self.set_warning(Warning::Copied, false);
+            self.update(|status| (status.online, status.synced, status.offline_since) = (false, false, since));
+            self.state.save(|saved| saved.last_contact = since).await.ok();
+        }
+    }
+
+    pub(crate) async fn follow_edits(&self) -> Result<(), Stopped> {
+        loop {
+            let mut changes = self.handle.subscribe();
+            self.count_waiting().await?;
+            sleep(COUNT_PAUSE).await;
+            let _ = changes.recv().await;
+        }
+    }
+
+    pub(crate) async fn count_waiting(&self) -> Result<(), Stopped> {
+        let (selection, status) = (self.state.selection(), self.status.clone());
+        let count = move |engine: &ServerEngine, now| {
+            let unsent = engine.unsent().iter().filter(|(id, _)| selection.contains(id));
+            let waiting = unsent.map(|(_, unsent)| u64::from(unsent.changes)).sum::<u64>()
+                + engine.history_status(now).unplaced as u64;
+            status.send_if_modified(|status| {
+                status.synced &= waiting == 0;
+                std::mem::replace(&mut status.waiting, waiting) != waiting
+            });
+        };
+        self.handle.query(count).await
+    }
+}

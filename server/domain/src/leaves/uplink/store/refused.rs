@@ -1,0 +1,187 @@
+//! The list of refused changes: edits that the cluster will not store, and that wait for the user.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use knot_engine::documents::DocumentId;
+use knot_engine::{ReadError, Table, UnplacedReason};
+use knot_node::storage::{Query, Storage, StorageError, for_each_row};
+use serde_json::json;
+
+use super::edits::{Edits, unplaced_fields};
+use super::kept;
+use super::monitor::Monitor;
+use super::rows::{Rows, failed};
+use super::saved::{SavedState, Source};
+use crate::accounts::AccountError;
+use crate::clock::Clock;
+use crate::leaves::status::{RefusedChange, RefusedEdit};
+use crate::leaves::uplink::reason::Reason;
+use crate::leaves::wire::WINDOW_BYTES;
+
+/// Followed by the number of the entry.
+const REFUSED: &[u8] = b"leaf/refused/";
+
+/// Adds, lists and dismisses the entries. Their numbers only rise.
+pub(crate) struct RefusedList {
+    rows: Rows,
+    clock: Arc<Clock>,
+    state: Arc<SavedState>,
+    monitor: Arc<Monitor>,
+    /// Keeps an amendment from restoring an entry that is being dismissed.
+    dismissing: tokio::sync::Mutex<()>,
+}
+
+impl RefusedList {
+    pub(super) fn new(rows: &Rows, clock: &Arc<Clock>, state: &Arc<SavedState>, monitor: &Arc<Monitor>) -> Self {
+        Self {
+            rows: rows.clone(),
+            clock: clock.clone(),
+            state: state.clone(),
+            monitor: monitor.clone(),
+            dismissing: tokio::sync::Mutex::default(),
+        }
+    }
+
+    pub(crate) async fn list(&self, after: u64, limit: usize) -> Result<Vec<RefusedEdit>, AccountError> {
+        let mut entries: Vec<RefusedEdit> = Vec::new();
+        while entries.len() < limit {
+            let start = refused_key(entries.last().map_or(after, |last| last.change.number).saturating_add(1));
+            let query = Query { table: Table::Meta, start, end: refused_key(u64::MAX), bytes_max: WINDOW_BYTES };
+            let scan = self.rows.handle().with_storage(move |storage| storage.scan(&query)).await?.map_err(failed)?;
+            for (_, bytes) in scan.entries.iter().take(limit - entries.len()) {
+                entries.push(serde_json::from_slice(bytes).map_err(|_| ReadError::Unreadable)?);
+            }
+            if scan.complete {
+                break;
+            }
+        }
+        Ok(entries)
+    }
+
+    pub(crate) async fn is_listed(&self, number: u64) -> Result<bool, AccountError> {
+        Ok(self.list(number.saturating_sub(1), 1).await?.iter().any(|entry| entry.change.number == number))
+    }
+
+    pub(crate) async fn dismiss(&self, number: u64) -> Result<bool, AccountError> {
+        let _turn = self.dismissing.lock().await;
+        let exists = self.is_listed(number).await?;
+        if exists {
+            kept::forget(&self.rows, number).await?;
+            self.rows.write(refused_key(number), None).await?;
+            self.monitor.update(|status| status.refused = status.refused.saturating_sub(1));
+        }
+        Ok(exists)
+    }
+
+    /// Stops resending an entry, and replaces its reason.
+    pub(crate) async fn give_up(&self, number: u64, reason: &Reason) -> Result<(), AccountError> {
+        self.amend(number, |entry| entry.change.reason = reason.to_string()).await?;
+        kept::forget(&self.rows, number).await
+    }
+
+    /// Changes an entry, unless it was dismissed.
+    pub(crate) async fn amend(&self, number: u64, change: impl FnOnce(&mut RefusedEdit)) -> Result<(), AccountError> {
+        let _turn = self.dismissing.lock().await;
+        let entry = self.list(number.saturating_sub(1), 1).await?.pop();
+        let Some(mut entry) = entry.filter(|entry| entry.change.number == number) else { return Ok(()) };
+        change(&mut entry);
+        self.rows.write(refused_key(number), Some(json!(entry))).await
+    }
+
+    /// Lists the engine's unplaced edits as refused. Returns the documents of pending edits, for which `reason` has
+    /// none.
+    pub(crate) async fn refuse_unplaced<'a>(
+        &self,
+        reason: impl Fn(&DocumentId) -> Option<&'a Reason>,
+    ) -> Result<Vec<DocumentId>, AccountError> {
+        self.withdraw_interrupted().await?;
+        let (mut pending, mut after) = (Vec::new(), 0);
+        while let Some(entry) = self.rows.handle().next_unplaced(after).await? {
+            after = entry.number;
+            let why = match reason(&entry.document) {
+                Some(reason) => reason,
+                None if entry.awaits_author => &Reason::OfAnotherAuthor,
+                None if entry.reason == UnplacedReason::Deleted => &Reason::Deleted,
+                None if entry.reason == UnplacedReason::Conflict => &Reason::Conflict,
+                None => {
+                    pending.push(entry.document);
+                    continue;
+                }
+            };
+            let deadline = (entry.ttl, entry.keeps_deadline);
+            self.refuse(&entry.document, Source::Unplaced(after), why, unplaced_fields(&entry), deadline).await?;
+            self.rows.handle().dismiss(after).await?;
+        }
+        Ok(pending)
+    }
+
+    pub(super) async fn refuse(
+        &self,
+        id: &DocumentId,
+        source: Source,
+        reason: &Reason,
+        edits: Option<Edits>,
+        (ttl, keeps_deadline): (Option<Duration>, bool),
+    ) -> Result<RefusedEdit, AccountError> {
+        self.state
+            .save(|saved| (saved.last_refused, saved.last_source) = (saved.last_refused + 1, Some(source)))
+            .await?;
+        let (collection, key) = (id.collection().to_owned(), id.key().to_owned());
+        let (value, nulls, additions) =
+            edits.map_or((None, None, None), |edits| (Some(edits.patch), edits.nulls, edits.additions));
+        let change = RefusedChange {
+            number: self.state.get().last_refused,
+            collection,
+            key,
+            reason: reason.to_string(),
+            at: self.clock.now(),
+            value,
+        };
+        let certain_until = (*reason == Reason::ReceivedBefore).then_some(0);
+        let awaits_author = *reason == Reason::OfAnotherAuthor;
+        let stored = RefusedEdit { change, nulls, additions, certain_until, awaits_author, ttl, keeps_deadline };
+        self.rows.write(refused_key(stored.change.number), Some(json!(stored))).await?;
+        tracing::warn!(document = id.to_string(), reason = stored.change.reason, "a change is listed as refused");
+        self.monitor.update(|status| status.refused += 1);
+        self.monitor.note_verdict();
+        Ok(stored)
+    }
+
+    /// Removes the last entry if a crash came between listing its edits and removing them. They would otherwise be
+    /// listed again or sent, and applying the entry would count an increment twice.
+    pub(super) async fn withdraw_interrupted(&self) -> Result<(), AccountError> {
+        let (source, entry) = self.state.inspect(|saved| (saved.last_source.clone(), saved.last_refused));
+        let is_there = match source {
+            None => return Ok(()),
+            Some(Source::Document { id, etag }) => {
+                self.rows.stored(vec![id]).await?[0].etag().is_some_and(|held| held.to_string() == etag)
+            }
+            Some(Source::Unplaced(number)) => self
+                .rows
+                .handle()
+                .next_unplaced(number.saturating_sub(1))
+                .await?
+                .is_some_and(|next| next.number == number),
+        };
+        if is_there {
+            self.dismiss(entry).await?;
+        }
+        self.state.save(|saved| saved.last_source = None).await
+    }
+}
+
+/// The number of stored entries, and the number of the last one.
+pub(super) fn count(storage: &dyn Storage) -> Result<(u64, u64), StorageError> {
+    let (mut count, mut last) = (0, 0);
+    for_each_row(storage, (Table::Meta, refused_key(0), refused_key(u64::MAX)), |key, _| {
+        (count, last) = (count + 1, key.last_chunk().copied().map_or(0, u64::from_be_bytes));
+        Ok::<_, StorageError>(())
+    })?;
+    Ok((count, last))
+}
+
+fn refused_key(number: u64) -> Bytes {
+    [REFUSED, &number.to_be_bytes()].concat().into()
+}

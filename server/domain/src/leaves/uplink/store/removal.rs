@@ -1,0 +1,266 @@
+//! Removes the cluster's documents from the leaf, and erases them from its files. A document's unsent edits are listed
+//! as refused before the document is removed.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use knot_engine::documents::{Actor, AutomergeDocument, DocumentId};
+use knot_engine::transfer::{Scan, StoredDocument, Transfer};
+use knot_engine::{EditError, ReadError};
+use knot_node::handle::Stopped;
+use serde_json::Value;
+use tokio::sync::{Mutex, MutexGuard, Notify};
+use tokio::time::sleep;
+
+use super::edits::EditReader;
+use super::kept;
+use super::monitor::Monitor;
+use super::refused::RefusedList;
+use super::rows::Rows;
+use super::saved::{Saved, SavedState, Source};
+use crate::accounts::{AccountError, Coverage};
+use crate::defects::planted;
+use crate::leaves::selection::Selection;
+use crate::leaves::status::{Problem, RefusedEdit};
+use crate::leaves::uplink::reason::Reason;
+use crate::leaves::wire::BATCH_MAX;
+
+/// Present while the files may hold removed rows.
+pub(super) const ERASE: &[u8] = b"leaf/erase";
+const ERASE_PAUSE: Duration = Duration::from_secs(5);
+/// A concurrent edit makes a removal fail.
+const REMOVAL_TRIES: usize = 16;
+/// Replaced documents are pulled first, so only failing pulls let them exceed one batch.
+const REPLACED_MAX: usize = 8 * BATCH_MAX;
+
+/// Removes documents when the leaf loses the right to them, or when the cluster's version replaces them.
+pub(crate) struct Removal {
+    rows: Rows,
+    reader: EditReader,
+    state: Arc<SavedState>,
+    monitor: Arc<Monitor>,
+    refused: Arc<RefusedList>,
+    /// Held from listing edits until their document is removed. Applying them in between would write nothing.
+    discarding: Mutex<()>,
+    has_removed: Notify,
+    /// Rises before and after each batch of removals.
+    removals: AtomicU64,
+}
+
+impl Removal {
+    pub(super) fn new(
+        rows: &Rows,
+        reader: EditReader,
+        state: &Arc<SavedState>,
+        monitor: &Arc<Monitor>,
+        refused: &Arc<RefusedList>,
+    ) -> Self {
+        Self {
+            rows: rows.clone(),
+            reader,
+            state: state.clone(),
+            monitor: monitor.clone(),
+            refused: refused.clone(),
+            discarding: Mutex::default(),
+            has_removed: Notify::new(),
+            removals: AtomicU64::new(0),
+        }
+    }
+
+    /// Waits for a running [`Removal::discard`]. No other begins until the guard is dropped.
+    pub(crate) async fn pause_discards(&self) -> MutexGuard<'_, ()> {
+        self.discarding.lock().await
+    }
+
+    /// Wakes [`Removal::erase_removed`] for rows that an earlier run has removed.
+    pub(super) fn resume_erasing(&self) {
+        self.has_removed.notify_one();
+    }
+
+    /// Removes the cluster's documents outside `kept`. Without a reason, documents with unsent changes stay.
+    pub(crate) async fn hold(&self, kept: Selection, reason: Option<&Reason>) -> Result<(), AccountError> {
+        let held = self.state.get().held;
+        if held == kept {
+            return Ok(());
+        }
+        self.state
+            .save(|saved| {
+                saved.fetched = saved.fetched.as_ref().map(|fetched| fetched.intersection(&kept));
+                saved.last_push.take_if(|_| kept.patterns().is_empty());
+            })
+            .await?;
+        self.note_pulled(|id| !kept.contains(id)).await?;
+        let is_lost = |id: &DocumentId| held.contains(id) && !kept.contains(id);
+        let mut lost = Vec::new();
+        self.rows.for_each_document(|summary| lost.extend(Some(summary.id).filter(is_lost))).await?;
+        self.remove(lost, reason).await?;
+        if reason.is_some() {
+            self.refused.refuse_unplaced(|id| reason.filter(|_| is_lost(id))).await?;
+            self.state.save(|saved| saved.held = kept).await?;
+        }
+        Ok(self.monitor.count_waiting().await?)
+    }
+
+    /// Removes the cluster's documents outside `readable`. A collection that gains documents counts as unfetched again.
+    /// Returns whether anything has changed. The next session completes an interrupted call.
+    pub(crate) async fn restrict(&self, readable: &Coverage) -> Result<bool, AccountError> {
+        let Saved { held, readable: old, .. } = self.state.get();
+        let old = old.unwrap_or_else(Coverage::all);
+        if old == *readable {
+            return Ok(false);
+        }
+        let has = |coverage: &Coverage, id: &DocumentId| coverage.contains(id.collection(), id.key());
+        let is_lost = |id: &DocumentId| held.contains(id) && has(&old, id) && !has(readable, id);
+        self.note_pulled(is_lost).await?;
+        let mut lost = Vec::new();
+        self.rows.for_each_document(|summary| lost.extend(Some(summary.id).filter(is_lost))).await?;
+        planted!(grants, LostDocumentsKept, let lost = Vec::new());
+        self.remove(lost, Some(&Reason::NotGranted)).await?;
+        self.refused.refuse_unplaced(|id| is_lost(id).then_some(&Reason::NotGranted)).await?;
+        self.state
+            .save(|saved| {
+                saved.fetched = saved.fetched.as_ref().map(|fetched| fetched.without_gains(&old, readable));
+                saved.readable = (!readable.is_all()).then(|| readable.clone());
+            })
+            .await?;
+        self.monitor.count_waiting().await?;
+        Ok(true)
+    }
+
+    /// Also erases the documents from the files. While the cluster is in doubt, confirmed edits count as unsent.
+    pub(crate) async fn remove(&self, ids: Vec<DocumentId>, reason: Option<&Reason>) -> Result<(), AccountError> {
+        let mut has_removed = false;
+        for batch in ids.chunks(BATCH_MAX) {
+            let mut batch = self.rows.stored(batch.to_vec()).await?;
+            let doubtful = self.doubtful(&batch).await?;
+            let is_clean = |stored: &StoredDocument| stored.unsent.is_none() && !doubtful.contains(&stored.id);
+            batch.retain(|stored| reason.is_some() || is_clean(stored));
+            if !batch.is_empty() && !std::mem::replace(&mut has_removed, true) {
+                self.note_removal().await?;
+            }
+            let (clean, edited): (Vec<_>, Vec<_>) = batch.into_iter().partition(is_clean);
+            let forgotten = try_join_all(clean.iter().map(|stored| self.forget(stored))).await?;
+            let rest = clean.into_iter().zip(forgotten).filter(|(_, is_done)| !is_done).map(|(stored, _)| stored);
+            for stored in rest.chain(edited).collect::<Vec<_>>() {
+                self.discard(&stored.id, reason.ok_or(EditError::Busy)?, doubtful.contains(&stored.id)).await?;
+            }
+        }
+        if has_removed {
+            self.note_removal().await?;
+            self.has_removed.notify_one();
+        }
+        Ok(())
+    }
+
+    /// Forgets a document and returns the entry for its edits. `is_whole` lists the whole value, even without
+    /// unsent changes.
+    pub(crate) async fn discard(
+        &self,
+        id: &DocumentId,
+        reason: &Reason,
+        is_whole: bool,
+    ) -> Result<Option<RefusedEdit>, AccountError> {
+        let _turn = self.discarding.lock().await;
+        self.refused.withdraw_interrupted().await?;
+        for _ in 0..REMOVAL_TRIES {
+            let stored = self.rows.stored(vec![id.clone()]).await?.swap_remove(0);
+            let mut entry = None;
+            if let Some(etag) = stored.etag().filter(|_| is_whole || stored.unsent.is_some()) {
+                // Nobody has chosen to delete a document that has expired, and this is its last copy.
+                let is_last_copy = matches!(reason, Reason::Deleted | Reason::NameReused)
+                    && self.reader.may_have_expired(&stored).await?;
+                let (edits, reason) = match self.reader.edits(&stored, is_whole || is_last_copy).await {
+                    Err(AccountError::Read(ReadError::Unreadable)) => {
+                        (self.reader.intact_edits(stored.clone()).await?, Reason::Damaged(Box::new(reason.clone())))
+                    }
+                    edits => (edits?, reason.clone()),
+                };
+                let source = Source::Document { id: id.clone(), etag: etag.to_string() };
+                let listed = self
+                    .refused
+                    .refuse(id, source, &reason, edits, self.reader.deadline_of(stored.clone()).await?)
+                    .await?;
+                if !is_whole && self.state.inspect(|saved| saved.signed_out == Some(Problem::UserInactive)) {
+                    kept::keep(&self.rows, listed.change.number, self.state.get().user, &stored).await?;
+                }
+                entry = Some(listed);
+            }
+            if self.forget(&stored).await? {
+                self.state
+                    .save(|saved| {
+                        saved.last_source = None;
+                        // The cluster will never have this push, and that says nothing about later restores.
+                        saved.last_push.take_if(|push| is_whole && push.id == *id);
+                    })
+                    .await?;
+                return Ok(entry);
+            }
+            if let Some(entry) = entry {
+                self.refused.dismiss(entry.change.number).await?;
+            }
+        }
+        Err(EditError::Busy.into())
+    }
+
+    /// Discards a document that the cluster may hold. It counts as unfetched until [`Removal::note_pulled`].
+    pub(crate) async fn discard_for_cluster(
+        &self,
+        id: &DocumentId,
+        reason: &Reason,
+        is_whole: bool,
+    ) -> Result<(), AccountError> {
+        if self.state.inspect(|saved| saved.replaced.len() < REPLACED_MAX) {
+            self.state.save(|saved| saved.replaced.extend([id.clone()])).await?;
+        }
+        self.discard(id, reason, is_whole).await.map(drop)
+    }
+
+    pub(crate) async fn note_pulled(&self, is_pulled: impl Fn(&DocumentId) -> bool) -> Result<(), AccountError> {
+        if self.state.inspect(|saved| saved.replaced.iter().any(&is_pulled)) {
+            self.state.save(|saved| saved.replaced.retain(|id| !is_pulled(id))).await?;
+            self.monitor.note_verdict();
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn erase_removed(&self) -> Result<(), Stopped> {
+        loop {
+            self.has_removed.notified().await;
+            let removals = self.removals.load(Ordering::Relaxed);
+            match self.rows.handle().with_storage(|storage| storage.erase_removed()).await? {
+                Ok(()) if removals != self.removals.load(Ordering::Relaxed) => {}
+                Ok(()) => drop(self.rows.write(ERASE.into(), None).await),
+                Err(error) => tracing::warn!(%error, "cannot erase removed data; the next start retries"),
+            }
+            sleep(ERASE_PAUSE).await;
+        }
+    }
+
+    /// The documents that this leaf has edited, if the cluster may have lost those edits.
+    async fn doubtful(&self, batch: &[StoredDocument]) -> Result<BTreeSet<DocumentId>, Stopped> {
+        if !self.state.inspect(|saved| saved.is_in_doubt) {
+            return Ok(BTreeSet::new());
+        }
+        let (batch, node) = (batch.to_vec(), self.rows.handle().node_id().await?);
+        let find = move |scan: Scan<'_>| {
+            let is_edited = |stored: &StoredDocument| {
+                let latest = stored.holding::<AutomergeDocument>(scan, node).and_then(|mut held| held.actors.pop());
+                latest.is_some_and(|actor| Actor(actor).is_of_leaf(node, &stored.id))
+            };
+            batch.into_iter().filter(is_edited).map(|stored| stored.id).collect()
+        };
+        self.rows.handle().with_scan(find).await
+    }
+
+    async fn note_removal(&self) -> Result<(), AccountError> {
+        self.removals.fetch_add(1, Ordering::Relaxed);
+        self.rows.write(ERASE.into(), Some(Value::Null)).await
+    }
+
+    async fn forget(&self, stored: &StoredDocument) -> Result<bool, Stopped> {
+        self.rows.handle().transfer(stored.id.clone(), Transfer::Forget(stored.etag())).await
+    }
+}

@@ -1,0 +1,142 @@
+//! What the uplink remembers across restarts. It is one row, which each change rewrites.
+
+use std::collections::BTreeSet;
+use std::sync::{Mutex, PoisonError};
+
+use knot_engine::documents::{DocumentId, Editor};
+use knot_engine::{Boot, ClusterId};
+use knot_node::handle::{ServerEngine, Stopped};
+use knot_node::storage::LEAF_STATE_KEY;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::rows::Rows;
+use crate::accounts::{AccountError, Coverage};
+use crate::leaves::selection::Selection;
+use crate::leaves::status::Problem;
+use crate::leaves::wire::{Creation, LastPush};
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Saved {
+    /// The configured server that `servers` belong to.
+    pub(crate) origin: String,
+    pub(crate) servers: Vec<String>,
+    pub(crate) cluster: Option<ClusterId>,
+    /// A digest.
+    pub(crate) token: String,
+    pub(crate) user: Option<String>,
+    pub(crate) password_mark: Option<String>,
+    pub(crate) signed_out: Option<Problem>,
+    pub(crate) last_contact: Option<i64>,
+    /// The collections that may contain cluster data.
+    pub(super) held: Selection,
+    /// The documents in `held` that may be the cluster's. `None` is all of them.
+    pub(super) readable: Option<Coverage>,
+    /// The collections that were compared with the cluster since they were last removed. Release 4847fd2 wrote none.
+    pub(super) fetched: Option<Selection>,
+    /// The collections in `fetched` that still wait for some of their documents.
+    incomplete: BTreeSet<String>,
+    /// Documents that were discarded to make way for the cluster's version, which has not arrived.
+    pub(crate) replaced: BTreeSet<DocumentId>,
+    /// The user may read no document.
+    pub(crate) is_unreadable: bool,
+    /// The cluster may have lost changes that it had confirmed. The next complete sync settles that.
+    pub(crate) is_in_doubt: bool,
+    /// Runs of servers that were in the cluster when it held all that the leaf held. A restore from a copy of the data
+    /// folder leaves no trace but a new run.
+    pub(crate) synced_runs: Vec<Boot>,
+    /// All members of the cluster understood a change that says it keeps the deadline.
+    pub(crate) keeps_deadlines: bool,
+    pub(crate) token_actor: Option<Vec<u8>>,
+    pub(crate) last_push: Option<LastPush>,
+    pub(crate) last_refused: u64,
+    /// Where the edits of the entry `last_refused` come from, as long as they may still be there.
+    pub(super) last_source: Option<Source>,
+    /// The [creations](crate::leaves::uplink::creations) that a pull may have dropped.
+    pub(crate) creations: BTreeSet<Creation>,
+}
+
+/// What holds edits before they are listed as refused.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) enum Source {
+    Document { id: DocumentId, etag: String },
+    Unplaced(u64),
+}
+
+impl Saved {
+    /// Whether a document that the leaf lacks was also absent from the cluster.
+    pub(crate) fn has_fetched(&self, collection: &str) -> bool {
+        self.fetched.as_ref().is_some_and(|fetched| fetched.matches(collection))
+            && !self.incomplete.contains(collection)
+    }
+
+    pub(crate) fn has_fetched_all(&self, selection: &Selection) -> bool {
+        self.fetched.as_ref().is_some_and(|fetched| fetched.covers_all(selection)) && self.incomplete.is_empty()
+    }
+}
+
+/// Holds [`Saved`] in memory, and changes it only after the change is durable.
+pub(crate) struct SavedState {
+    rows: Rows,
+    configured: Selection,
+    saved: Mutex<Saved>,
+}
+
+impl SavedState {
+    pub(super) fn new(rows: &Rows, configured: Selection) -> Self {
+        Self { rows: rows.clone(), configured, saved: Mutex::default() }
+    }
+
+    /// Sets the value that was read at startup. It writes nothing.
+    pub(super) fn restore(&self, saved: Saved) {
+        *self.saved.lock().unwrap_or_else(PoisonError::into_inner) = saved;
+    }
+
+    /// The collections that the configuration selects.
+    pub(crate) fn configured(&self) -> &Selection {
+        &self.configured
+    }
+
+    pub(crate) fn get(&self) -> Saved {
+        self.saved.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn inspect<T>(&self, read: impl FnOnce(&Saved) -> T) -> T {
+        read(&self.saved.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// The collections to sync. Those that are no longer configured stay until the cluster has their changes.
+    pub(crate) fn selection(&self) -> Selection {
+        self.inspect(|saved| self.configured.union(&saved.held))
+    }
+
+    /// Calls must not overlap.
+    pub(crate) async fn save(&self, change: impl FnOnce(&mut Saved)) -> Result<(), AccountError> {
+        let mut saved = self.get();
+        change(&mut saved);
+        if saved != self.get() {
+            self.rows.write(LEAF_STATE_KEY.into(), Some(json!(saved))).await?;
+            *self.saved.lock().unwrap_or_else(PoisonError::into_inner) = saved;
+        }
+        Ok(())
+    }
+
+    /// Records a finished comparison of `selection`. `incomplete` names the collections with documents left to pull.
+    pub(crate) async fn note_fetched(
+        &self,
+        selection: &Selection,
+        incomplete: BTreeSet<String>,
+    ) -> Result<(), AccountError> {
+        self.save(|saved| (saved.fetched, saved.incomplete) = (Some(selection.clone()), incomplete)).await
+    }
+
+    pub(crate) async fn attribute_edits(&self) -> Result<(), Stopped> {
+        let Saved { user, keeps_deadlines, .. } = self.get();
+        let attribute = move |engine: &mut ServerEngine, _| {
+            engine.become_leaf(user.as_deref().and_then(Editor::new));
+            engine.note_earlier_cluster(!keeps_deadlines);
+        };
+        self.rows.handle().look(attribute).await
+    }
+}

@@ -5,13 +5,14 @@ use std::sync::Arc;
 use knot_node::handle::CausalContext;
 use serde_json::{Map, Value, json};
 
-use crate::accounts::caller::Caller;
-use crate::accounts::collections::AUDIT;
-use crate::accounts::error::AccountError;
-use crate::accounts::unicode::folded;
 use crate::clock::Clock;
+use crate::records::error::RecordError;
 use crate::records::fields::{text, time};
 use crate::records::store::RecordStore;
+use crate::unicode::folded;
+
+/// Audit entries, under keys that sort newest first.
+pub const AUDIT: &str = "knot.audit";
 
 /// Entries scanned per request. A search may therefore return a short page.
 const SCANNED_MAX: usize = 5_000;
@@ -74,7 +75,8 @@ impl AuditEntry {
     }
 }
 
-/// Selects entries for [`Accounts::audit_log`](crate::accounts::Accounts::audit_log). An entry must meet every condition that is set.
+/// Selects entries for [`Accounts::audit_log`](crate::accounts::Accounts::audit_log). An entry must meet every
+/// condition that is set.
 #[derive(Clone, Debug, Default)]
 pub struct AuditFilter {
     /// Case-insensitive substring of the details, actor or event.
@@ -99,6 +101,12 @@ impl AuditFilter {
     }
 }
 
+/// The identity that an entry names.
+pub(crate) trait AuditActor {
+    /// [`AuditEntry::actor`] and [`AuditEntry::actor_type`].
+    fn name_and_type(&self) -> (&str, &'static str);
+}
+
 /// Writes and searches the entries.
 #[derive(Clone, Debug)]
 pub(crate) struct AuditLog {
@@ -112,8 +120,14 @@ impl AuditLog {
     }
 
     /// Writes an audit entry. A failure is only logged, because the operation has already happened.
-    pub(crate) async fn record(&self, by: &Caller, event: &'static str, details: String, about: &[(&str, &str)]) {
-        let (actor, actor_type) = by.actor();
+    pub(crate) async fn record(
+        &self,
+        by: &impl AuditActor,
+        event: &'static str,
+        details: String,
+        about: &[(&str, &str)],
+    ) {
+        let (actor, actor_type) = by.name_and_type();
         let when = self.clock.now();
         let entry = AuditEntry {
             id: key(when, &self.store.fresh_id()),
@@ -132,7 +146,7 @@ impl AuditLog {
     }
 
     /// Writes an [`AuditEntry::system`]. Several servers may write the same one.
-    pub(crate) async fn record_system(&self, entry: &AuditEntry) -> Result<(), AccountError> {
+    pub(crate) async fn record_system(&self, entry: &AuditEntry) -> Result<(), RecordError> {
         self.store.merge(AUDIT, &entry.id, entry.document()).await
     }
 
@@ -141,7 +155,7 @@ impl AuditLog {
         &self,
         filter: &AuditFilter,
         limit: usize,
-    ) -> Result<(Vec<AuditEntry>, Option<String>), AccountError> {
+    ) -> Result<(Vec<AuditEntry>, Option<String>), RecordError> {
         let mut after = filter.after.clone();
         let (mut found, mut scanned) = (Vec::new(), 0);
         while scanned < SCANNED_MAX {
@@ -179,6 +193,7 @@ fn key(when: i64, mark: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::accounts::Caller;
     use crate::fixture::Fixture;
 
     #[test]

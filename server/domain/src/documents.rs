@@ -43,9 +43,9 @@ use self::holdings::Holdings;
 pub use self::indexes::Indexes;
 #[doc(hidden)]
 pub use self::indexes::{IndexState, IndexStatus};
+use crate::accounts::store::IndexedStore;
 use crate::audit::AuditLog;
 use crate::collections::Collections;
-use crate::records::store::RecordStore;
 
 /// Names the caller in each change, and audits the edits that people make. Clones are cheap.
 #[derive(Clone, Debug)]
@@ -56,7 +56,7 @@ pub struct DocumentWriter {
 }
 
 impl DocumentWriter {
-    pub(crate) fn new(store: &Arc<RecordStore>, audit: &AuditLog) -> Self {
+    pub(crate) fn new(store: &Arc<IndexedStore>, audit: &AuditLog) -> Self {
         let holdings = Holdings::new(store.handle().clone(), store.zone());
         Self { holdings, audit: audit.clone(), collections: Collections::new(store, audit) }
     }

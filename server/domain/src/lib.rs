@@ -18,8 +18,12 @@ pub mod excerpt;
 mod fixture;
 pub mod leaves;
 pub mod records;
+mod registry;
+mod service;
 pub mod spaces;
 pub mod templates;
+mod unicode;
+mod wiring;
 
 #[doc(hidden)]
 pub use self::defects::GrantDefect;

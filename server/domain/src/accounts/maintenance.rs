@@ -6,6 +6,7 @@
 mod ages;
 mod expiry;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,14 +19,14 @@ use serde_json::json;
 use self::expiry::{Expiry, Lifetimes};
 use super::authentication::uses::{Due, TokenUses};
 use super::collections::USERS;
+use super::directory::Directory;
 use super::error::AccountError;
 use super::names::fallback_name;
+use super::store::IndexedStore;
 use crate::audit::{AuditEntry, AuditLog};
 use crate::clock::{Clock, NEVER_MS, offsets};
 use crate::defects::{Defects, planted};
 use crate::elapsed::Elapsed;
-use crate::leaves::roster::synced_collections;
-use crate::records::store::RecordStore;
 
 const ROUND: Duration = Duration::from_secs(5);
 /// One hour.
@@ -37,25 +38,31 @@ const COUNT_ROUNDS: u64 = 6 * TOKEN_ROUNDS;
 /// Early, so that short runs count.
 const COUNT_ROUND: u64 = 60;
 
+/// Returns the patterns of the collections that leaves sync. Their documents keep the whole retention even if
+/// they have a deadline.
+pub(crate) type SyncedCollections = fn(&Directory) -> BTreeSet<String>;
+
 /// The periodic task. Records expire only if [`Maintenance::retaining`] sets limits.
 #[derive(Debug)]
 pub(crate) struct Maintenance {
-    store: Arc<RecordStore>,
+    store: Arc<IndexedStore>,
     clock: Arc<Clock>,
     audit: AuditLog,
     elapsed: Arc<Elapsed>,
     uses: Arc<TokenUses>,
+    synced_collections: SyncedCollections,
     defects: Defects,
     lifetimes: Lifetimes,
 }
 
 impl Maintenance {
     pub(crate) fn new(
-        store: &Arc<RecordStore>,
+        store: &Arc<IndexedStore>,
         clock: &Arc<Clock>,
         audit: &AuditLog,
         elapsed: &Arc<Elapsed>,
         uses: &Arc<TokenUses>,
+        synced_collections: SyncedCollections,
         defects: &Defects,
     ) -> Self {
         Self {
@@ -64,6 +71,7 @@ impl Maintenance {
             audit: audit.clone(),
             elapsed: elapsed.clone(),
             uses: uses.clone(),
+            synced_collections,
             defects: defects.clone(),
             lifetimes: Lifetimes { retention: Retention::new(Duration::MAX), login_history: None },
         }
@@ -81,7 +89,8 @@ impl Maintenance {
         let mut rounds = tokio::time::interval(ROUND);
         rounds.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut due = Due::default();
-        let mut expiry = Expiry::new(&self.store, &self.clock, &self.elapsed, &self.uses, self.lifetimes.clone());
+        let mut expiry =
+            Expiry::new(self.store.records(), &self.clock, &self.elapsed, &self.uses, self.lifetimes.clone());
         for round in 0_u64.. {
             rounds.tick().await;
             match self.maintain(round, &mut due, &mut expiry).await {
@@ -97,7 +106,7 @@ impl Maintenance {
         let query = |engine: &ServerEngine, now| (has_lowest_id(engine), offsets(engine, now));
         let (has_lowest_id, offsets) = self.store.handle().query(query).await?;
         self.clock.compare(&offsets);
-        let synced = synced_collections(&self.store);
+        let synced = (self.synced_collections)(&self.store.directory());
         self.store.handle().look(move |engine, _| engine.keep_history_of(synced)).await?;
         expiry.advance_ages().await?;
         if round == 0 || round % COUNT_ROUNDS == COUNT_ROUND {
@@ -136,7 +145,7 @@ impl Maintenance {
         let details = format!("renamed {} to {name}: another user claimed the name during a partition", user.username);
         let when = if user.username_at == NEVER_MS { user.updated_at } else { user.username_at };
         let entry = AuditEntry::system(&format!("renamed-{id}"), "user.rename", when, details, &[("user_id", id)]);
-        self.audit.record_system(&entry).await
+        Ok(self.audit.record_system(&entry).await?)
     }
 }
 

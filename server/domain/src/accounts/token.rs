@@ -12,16 +12,16 @@ use serde_json::{Value, json};
 use super::grant::{self, Grants};
 use super::refusal::Refusal;
 use super::secret::Secret;
-use super::unicode::tidy;
 use crate::records::fields::{self, flag, set, text, time};
 use crate::records::is_deleted;
+use crate::unicode::tidy;
 
 /// A name also needs at least one visible character.
 pub const TOKEN_NAME_BYTES_MAX: usize = 64;
 /// The field that marks a token as removed for inactivity. Holds its last use, or 0.
 pub(super) const UNUSED: &str = "unused";
 /// Replaces the field `user` in a token with grants.
-pub(crate) const OWNER: &str = "owner";
+pub(super) const OWNER: &str = "owner";
 /// Per token.
 pub const SCOPES_MAX: usize = 32;
 /// Counts unrevoked tokens, and limits local creation only.

@@ -1,12 +1,10 @@
 //! The declaration of a kind of replicated record.
 
 use knot_engine::documents::Scope;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::accounts::directory::Directory;
-use crate::accounts::permission::{Permission, Permissions};
+use super::directory::Directory;
+use super::permission::{Permission, Permissions};
 
 /// How the server treats one system collection.
 #[derive(Clone, Copy, Debug)]
@@ -130,7 +128,16 @@ impl Topic {
     }
 }
 
-/// The type of a kind's records, for the `load` and `save` of the record store.
-pub(crate) trait TypedRecord: DeserializeOwned + Serialize + Default {
-    const COLLECTION: &'static str;
+/// The kinds that each module declares, in loading order.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Kinds(pub(crate) &'static [&'static [Kind]]);
+
+impl Kinds {
+    pub(crate) fn iter(self) -> impl Iterator<Item = &'static Kind> {
+        self.0.iter().copied().flatten()
+    }
+
+    pub(crate) fn of(self, collection: &str) -> Option<&'static Kind> {
+        self.iter().find(|kind| kind.collection == collection)
+    }
 }

@@ -16,31 +16,25 @@ use knot_node::hooks::Defect;
 use knot_spaces::templates::{Complaint, Template, TemplateVariable};
 use serde_json::Value;
 
-use super::access::Access;
-use super::administration::restore::{Restored, Restorer};
-use super::administration::roles::Roles;
-use super::administration::setup::Setup;
-use super::administration::users::{NewUser, UserChange, Users};
-use super::authentication::credentials::Credentials;
-use super::authentication::leaf_logins::LeafLogins;
-use super::authentication::leaf_tokens::LeafTokens;
-use super::authentication::logins::Logins;
-use super::authentication::sealed::SealedTokens;
-use super::authentication::sessions::{LoginFrom, Sessions};
-use super::authentication::tokens::{NewToken, TokenChange, Tokens};
-use super::authentication::uses::TokenUses;
-use super::caller::Caller;
-use super::directory::Directory;
-use super::error::AccountError;
-use super::grant::Grants;
-use super::maintenance::Maintenance;
-use super::password::Passwords;
-use super::refusal::Refusal;
-use super::role::{Group, Role};
-use super::secret::Secret;
-use super::session::{Session, SessionKey};
-use super::token::Token;
-use super::user::User;
+use crate::accounts::administration::restore::Restorer;
+use crate::accounts::administration::roles::Roles;
+use crate::accounts::administration::setup::Setup;
+use crate::accounts::administration::users::Users;
+use crate::accounts::authentication::credentials::Credentials;
+use crate::accounts::authentication::leaf_logins::LeafLogins;
+use crate::accounts::authentication::leaf_tokens::LeafTokens;
+use crate::accounts::authentication::logins::Logins;
+use crate::accounts::authentication::sealed::SealedTokens;
+use crate::accounts::authentication::sessions::Sessions;
+use crate::accounts::authentication::tokens::Tokens;
+use crate::accounts::authentication::uses::TokenUses;
+use crate::accounts::indexer::Indexer;
+use crate::accounts::maintenance::Maintenance;
+use crate::accounts::store::IndexedStore;
+use crate::accounts::{
+    Access, AccountError, Caller, Directory, Grants, Group, LoginFrom, NewToken, NewUser, Passwords, Refusal, Restored,
+    Role, Secret, Session, SessionKey, Token, TokenChange, User, UserChange,
+};
 use crate::audit::{AuditEntry, AuditFilter, AuditLog};
 use crate::clock::Clock;
 use crate::coordinator::Coordination;
@@ -49,8 +43,9 @@ use crate::coordinator::status::coordination;
 use crate::defects::Defects;
 use crate::documents::DocumentWriter;
 use crate::elapsed::Elapsed;
-use crate::records::follower::Follower;
+use crate::leaves::roster::synced_collections;
 use crate::records::store::RecordStore;
+use crate::registry;
 use crate::templates::library::Library;
 
 /// The public operations on this server's records. Each method passes its call to the part that does the work.
@@ -58,7 +53,7 @@ use crate::templates::library::Library;
 pub struct Accounts {
     defects: Defects,
     clock: Arc<Clock>,
-    store: Arc<RecordStore>,
+    store: Arc<IndexedStore>,
     audit: AuditLog,
     documents: DocumentWriter,
     offers: Arc<Offers>,
@@ -68,7 +63,7 @@ pub struct Accounts {
     uses: Arc<TokenUses>,
     tokens: Arc<Tokens>,
     sealed: SealedTokens,
-    leaf_tokens: LeafTokens,
+    leaf_tokens: Arc<LeafTokens>,
     users: Arc<Users>,
     roles: Roles,
     setup: Setup,
@@ -83,11 +78,12 @@ impl Accounts {
     #[must_use]
     pub fn new(handle: Handle, passwords: Passwords, wall: WallClock, seed: &Seed, zone: &str) -> Self {
         let (defects, clock) = (Defects::default(), Arc::new(Clock::new(wall)));
-        let follower = Arc::new(Follower::new(handle.clone(), zone, &clock, &defects));
-        let store = Arc::new(RecordStore::new(handle.clone(), zone, &follower, seed));
-        let audit = AuditLog::new(&store, &clock);
-        let elapsed = Arc::new(Elapsed::new(&store, &clock));
-        let credentials = Arc::new(Credentials::new(&store, passwords));
+        let records = Arc::new(RecordStore::new(handle, zone, seed));
+        let indexer = Indexer::new(registry::KINDS, &records, &clock, &defects);
+        let store = Arc::new(IndexedStore::new(&records, indexer));
+        let audit = AuditLog::new(&records, &clock);
+        let elapsed = Arc::new(Elapsed::new(&records, &clock));
+        let credentials = Arc::new(Credentials::new(&records, passwords));
         let sessions = Arc::new(Sessions::new(&store, &clock, &audit, &credentials));
         let leaf_logins = Arc::new(LeafLogins::new(&store, &clock, &credentials));
         let logins = Arc::new(Logins::new(&store, &clock, &credentials, &sessions, &leaf_logins));
@@ -96,14 +92,14 @@ impl Accounts {
         let users = Arc::new(Users::new(&store, &clock, &audit, &credentials, &defects));
         Self {
             documents: DocumentWriter::new(&store, &audit),
-            offers: Arc::new(Offers::new(&store)),
+            offers: Arc::new(Offers::new(&records)),
             sealed: SealedTokens::new(&store, &clock, &audit, &credentials, &logins, &uses, &tokens),
-            leaf_tokens: LeafTokens::new(&store, &clock, &credentials, &uses),
+            leaf_tokens: Arc::new(LeafTokens::new(&store, &clock, &credentials, &uses)),
             roles: Roles::new(&store, &clock, &audit),
             setup: Setup::new(&store, &clock, &credentials, &sessions, &logins, &users),
-            restorer: Restorer::new(&store, &clock),
+            restorer: Restorer::new(&records, &clock),
             library: Library::new(&store, &clock, &audit),
-            maintenance: Maintenance::new(&store, &clock, &audit, &elapsed, &uses, &defects),
+            maintenance: Maintenance::new(&store, &clock, &audit, &elapsed, &uses, synced_collections, &defects),
             defects,
             clock,
             store,
@@ -156,7 +152,7 @@ impl Accounts {
 
     /// Maintains the directory until shutdown.
     pub async fn follow(self: Arc<Self>) {
-        self.store.follower().run().await;
+        self.store.follow().await;
     }
 
     /// Runs maintenance until shutdown.
@@ -245,7 +241,7 @@ impl Accounts {
         filter: &AuditFilter,
         limit: usize,
     ) -> Result<(Vec<AuditEntry>, Option<String>), AccountError> {
-        self.audit.search(filter, limit).await
+        Ok(self.audit.search(filter, limit).await?)
     }
 }
 
@@ -569,7 +565,7 @@ impl Accounts {
     }
 }
 
-/// The parts from which spaces, leaves and the coordinator are built.
+/// The parts that the module `wiring` passes on to spaces, leaves and the coordinator.
 impl Accounts {
     pub(crate) fn defects(&self) -> &Defects {
         &self.defects
@@ -579,7 +575,7 @@ impl Accounts {
         &self.clock
     }
 
-    pub(crate) fn store(&self) -> &Arc<RecordStore> {
+    pub(crate) fn store(&self) -> &Arc<IndexedStore> {
         &self.store
     }
 
@@ -595,7 +591,15 @@ impl Accounts {
         &self.leaf_logins
     }
 
-    pub(crate) fn leaf_tokens(&self) -> &LeafTokens {
+    pub(crate) fn logins(&self) -> &Arc<Logins> {
+        &self.logins
+    }
+
+    pub(crate) fn tokens(&self) -> &Arc<Tokens> {
+        &self.tokens
+    }
+
+    pub(crate) fn leaf_tokens(&self) -> &Arc<LeafTokens> {
         &self.leaf_tokens
     }
 }

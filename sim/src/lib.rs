@@ -9,7 +9,7 @@
 //!
 //! Imports go one way: scenario, models, runners, reports, CLI. `tests/tidy.rs` has the order of the modules.
 //!
-//! The logic of replication and membership is in the engine. Runs are deterministic: nothing depends on real time, threads or hash order.
+//! Runs are deterministic: nothing depends on real time, threads or hash order.
 
 #![deny(missing_docs)]
 

@@ -105,25 +105,29 @@ impl Server {
         runtime.spawn(run_server(settings, platform, ready, down));
         let running = runtime.block_on(running).expect("the server starts");
         let router = runtime.block_on(async {
-            api::router(ApiState {
-                handle: running.handle,
-                accounts: running.accounts,
-                spaces: running.spaces,
-                trusted_proxies: [].into(),
-                token: TOKEN.into(),
-                name: "fuzzed".into(),
-                zone: "fuzzed".into(),
-                version: "0".into(),
-                started: tokio::time::Instant::now(),
-                wall: Arc::new(|| Wall(1)),
-                metrics: Arc::new(Metrics::default()),
-                stopping: stopped,
-                stream_prefixes: Vec::new(),
-                is_clustered: true,
-                certificate: None,
-                reload: None,
-                limits: api::Limits::default(),
-            })
+            api::router_with(
+                api::LeafRole::None,
+                api::Indexes::default(),
+                ApiState {
+                    handle: running.handle,
+                    accounts: running.accounts,
+                    spaces: running.spaces,
+                    trusted_proxies: [].into(),
+                    token: TOKEN.into(),
+                    name: "fuzzed".into(),
+                    zone: "fuzzed".into(),
+                    version: "0".into(),
+                    started: tokio::time::Instant::now(),
+                    wall: Arc::new(|| Wall(1)),
+                    metrics: Arc::new(Metrics::default()),
+                    stopping: stopped,
+                    stream_prefixes: Vec::new(),
+                    is_clustered: true,
+                    certificate: None,
+                    reload: None,
+                    limits: api::Limits::default(),
+                },
+            )
         });
         Self { runtime, router, inputs: 0, _shutdown: shutdown, _stopping: stopping }
     }

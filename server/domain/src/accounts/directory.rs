@@ -4,6 +4,8 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
+use knot_spaces::index::Known;
+use knot_spaces::templates::{Template, TemplateVariable};
 use serde_json::Value;
 
 use super::access::Access;
@@ -18,8 +20,6 @@ use super::user::{User, check_username};
 use crate::records::fields::time;
 use crate::records::is_deleted;
 use crate::unicode::folded;
-use knot_spaces::index::Known;
-use knot_spaces::templates::{Template, TemplateVariable};
 
 /// Limits local creation only; replicated users are always accepted.
 pub const USERS_MAX: usize = 1_000_000;

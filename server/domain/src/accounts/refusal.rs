@@ -1,9 +1,10 @@
 //! Client errors of operations on records.
 
-use super::grant::Grant;
-use super::permission::Permission;
 use knot_spaces::placement::Unplaceable;
 use knot_spaces::templates::Complaint;
+
+use super::grant::Grant;
+use super::permission::Permission;
 
 /// Why an operation was rejected. Nothing was written.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

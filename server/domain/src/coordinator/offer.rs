@@ -4,12 +4,12 @@ use std::sync::{Arc, OnceLock};
 
 use knot_engine::membership::{Record, Status};
 use knot_node::handle::{ServerEngine, Stopped};
+use knot_spaces::index::SERVERS;
 use serde::{Deserialize, Serialize};
 
 use crate::accounts::AccountError;
 use crate::records;
 use crate::records::store::RecordStore;
-use knot_spaces::index::SERVERS;
 
 pub(crate) const FIELD: &str = "coordinator";
 

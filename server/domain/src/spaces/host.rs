@@ -12,6 +12,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use knot_node::handle::Stopped;
+use knot_spaces::agent::{Container, Here, Knowledge, Reports, Seen, Step, decide, without_runtime};
+use knot_spaces::containers::{Containers, Hosting};
+use knot_spaces::record::{SPACES, SpaceRecord, State, Wanted};
+use knot_spaces::runtime::{Missing, Owner, Runtime, sockets};
+use knot_spaces::server_variables::ServerVariables;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, MissedTickBehavior};
@@ -26,11 +31,6 @@ use super::store::SpaceStore;
 use crate::accounts::Directory;
 use crate::accounts::store::IndexedStore;
 use crate::defects::{Defects, planted};
-use knot_spaces::agent::{Container, Here, Knowledge, Reports, Seen, Step, decide, without_runtime};
-use knot_spaces::containers::{Containers, Hosting};
-use knot_spaces::record::{SPACES, SpaceRecord, State, Wanted};
-use knot_spaces::runtime::{Missing, Owner, Runtime, sockets};
-use knot_spaces::server_variables::ServerVariables;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(30);

@@ -1,10 +1,11 @@
 //! The record kinds of spaces.
 
+use knot_spaces::index::{Facts, SERVERS, SPACE_STUBS, Stub};
+use knot_spaces::record::{SPACE_STATES, SPACES, SpaceRecord};
+
 use crate::accounts::kind::{Index, Kind, Topic};
 use crate::accounts::permission::Permission::{ClusterInfo, ManageSpaces, UseSpaces};
 use crate::records::store::TypedRecord;
-use knot_spaces::index::{Facts, SERVERS, SPACE_STUBS, Stub};
-use knot_spaces::record::{SPACE_STATES, SPACES, SpaceRecord};
 
 const SPACE_PAGES: Topic = Topic::new("spaces", &[UseSpaces, ManageSpaces]);
 

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use knot_engine::documents::Scope;
+use knot_spaces::placement::{Unplaceable, place};
+use knot_spaces::record::{CustomValue, SHARES_MAX, SPACE_STATES, SPACES, Server, Shown, SpaceRecord, Wanted};
 use serde_json::json;
 
 use super::access::Access;
@@ -15,8 +17,6 @@ use crate::accounts::store::IndexedStore;
 use crate::accounts::{AccountError, Caller, Directory, Permission, Refusal, User};
 use crate::clock::Clock;
 use crate::templates::Template;
-use knot_spaces::placement::{Unplaceable, place};
-use knot_spaces::record::{CustomValue, SHARES_MAX, SPACE_STATES, SPACES, Server, Shown, SpaceRecord, Wanted};
 
 /// The input of [`Spaces::create`](super::Spaces::create).
 #[derive(Clone, Debug, Default)]

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use knot_engine::membership::Status;
 use knot_node::handle::{Handle, ServerEngine, Stopped};
+use knot_spaces::index::Facts;
+use knot_spaces::placement::{Candidate, Unplaceable, loads};
+use knot_spaces::record::Server;
 
 use super::local::LocalServer;
 use crate::accounts::Directory;
 use crate::templates::Platform;
-use knot_spaces::index::Facts;
-use knot_spaces::placement::{Candidate, Unplaceable, loads};
-use knot_spaces::record::Server;
 
 #[derive(Clone, Debug)]
 pub struct Member {

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use knot_node::handle::Stopped;
+use knot_spaces::index::Stub;
+use knot_spaces::record::{Report, Server, Shown, SpaceRecord, Wanted};
 
 use super::access::{Found, find, may_change, may_see, may_see_stub};
 use super::local::LocalServer;
@@ -12,8 +14,6 @@ use super::status::status;
 use super::store::SpaceStore;
 use crate::accounts::store::IndexedStore;
 use crate::accounts::{AccountError, Caller, Directory, Refusal};
-use knot_spaces::index::Stub;
-use knot_spaces::record::{Report, Server, Shown, SpaceRecord, Wanted};
 
 /// A space as one caller sees it, with ids resolved to names.
 #[derive(Clone, Debug)]

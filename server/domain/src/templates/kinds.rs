@@ -1,11 +1,12 @@
 //! The record kinds of templates.
 
+use knot_spaces::templates::{TEMPLATE_VARIABLES, TEMPLATES, Template, TemplateVariable};
+
 use crate::accounts::directory::Directory;
 use crate::accounts::kind::{Index, Kind};
 use crate::accounts::kinds::TEMPLATE_PAGES;
 use crate::accounts::permission::Permission::ManageTemplates;
 use crate::records::store::TypedRecord;
-use knot_spaces::templates::{TEMPLATE_VARIABLES, TEMPLATES, Template, TemplateVariable};
 
 pub(crate) const KINDS: &[Kind] = &[
     Kind {

@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use knot_engine::documents::Scope;
 use knot_node::handle::{ServerEngine, Stopped};
+use knot_spaces::containers::Hosting;
+use knot_spaces::index::{Facts, SERVERS};
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -16,8 +18,6 @@ use crate::coordinator::offer::{self, Offers};
 use crate::records::store::RecordStore;
 use crate::spaces::local::LocalServer;
 use crate::templates::Platform;
-use knot_spaces::containers::Hosting;
-use knot_spaces::index::{Facts, SERVERS};
 
 /// Minimum time between reports of storage size.
 const SIZES_INTERVAL: Duration = Duration::from_secs(600);

@@ -3,6 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use knot_spaces::auto_stop::RunLimits;
+use knot_spaces::record::SpaceRecord;
+use knot_spaces::server_variables::ServerVariables;
+use knot_spaces::spec::{ContainerSpec, Options, container_with_options};
 use tokio::time::Instant;
 
 use crate::accounts::store::IndexedStore;
@@ -10,10 +14,6 @@ use crate::accounts::{Directory, User};
 use crate::clock::Clock;
 use crate::spaces::local::LocalServer;
 use crate::templates::{self, Complaint, Template, TemplateVariable, effective};
-use knot_spaces::auto_stop::RunLimits;
-use knot_spaces::record::SpaceRecord;
-use knot_spaces::server_variables::ServerVariables;
-use knot_spaces::spec::{ContainerSpec, Options, container_with_options};
 
 /// How long a start waits for its template and owner to replicate.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(60);

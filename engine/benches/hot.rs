@@ -15,8 +15,8 @@ use knot_engine::documents::{Actor, AutomergeDocument, Document, DocumentId, Edi
 use knot_engine::seal::{ClusterKey, Datagrams};
 use knot_engine::session::{self, Role, Session};
 use knot_engine::{
-    Boot, ClusterId, Config, EditRequest, Engine, Event, Faults, Limits, NodeId, NodeKey, Output, PeerIdentity,
-    Recovered, StorageEvent, Wall, membership,
+    Boot, ClusterId, Config, EditOptions, EditRequest, Engine, Event, Faults, Limits, NodeId, NodeKey, Output,
+    PeerIdentity, Recovered, StorageEvent, Wall, membership,
 };
 use serde_json::{Value, json};
 
@@ -309,7 +309,7 @@ fn writes<D: Document>() -> f64 {
         },
         |request| {
             let Some(request) = request.take() else { return };
-            engine.edit(request, Wall(0), now);
+            engine.edit_with(request, EditOptions::default(), Wall(0), now);
             assert!(drain(&mut engine), "the edit is answered");
         },
     )

@@ -13,8 +13,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use knot_engine::documents::{Actor, AutomergeDocument, Document, DocumentId, Edit, Scope};
 use knot_engine::{
-    Address, Boot, Config, EditRequest, Engine, Faults, Instant, Limits, NodeId, NodeKey, Output, Recovered,
-    SessionEvent, SessionId, StorageEvent, Table, Wall, membership,
+    Address, Boot, Config, EditOptions, EditRequest, Engine, Faults, Instant, Limits, NodeId, NodeKey, Output,
+    Recovered, SessionEvent, SessionId, StorageEvent, Table, Wall, membership,
 };
 use serde_json::{Value, json};
 
@@ -106,7 +106,7 @@ fn import(documents: usize) -> Vec<u8> {
         let requests: Vec<_> = numbers.map(|number| EditRequest::new(id(number), Edit::Put(user(number)))).collect();
         let pushes = timed(&mut create_ns, || {
             for request in requests {
-                author.edit(request, Wall(1_800_000_000_000), now);
+                author.edit_with(request, EditOptions::default(), Wall(1_800_000_000_000), now);
             }
             deliver(&mut author, answers, now);
             drain(&mut author, Some(&mut rows), now)
@@ -181,7 +181,7 @@ fn deliver(node: &mut Node, frames: Vec<Bytes>, now: Instant) {
         node.handle_session(SESSION, SessionEvent::Frame(frame), now);
     }
     node.handle_session(SESSION, SessionEvent::Writable { queued: 0 }, now);
-    if node.poll_timeout().is_some_and(|(due, _)| due <= now) {
+    if node.poll_deadline().is_some_and(|(due, _)| due <= now) {
         node.handle_timeout(now);
     }
 }

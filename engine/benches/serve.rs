@@ -10,8 +10,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use knot_engine::documents::{DocumentId, Edit, ModelDocument, Scope};
 use knot_engine::{
-    Address, Config, EditRequest, Engine, Event, Faults, Instant, Limits, NodeKey, Output, Query, Recovered,
-    SessionEvent, SessionId, StorageEvent, Table, Wall, membership,
+    Address, Config, EditOptions, EditRequest, Engine, Event, Faults, Instant, Limits, NodeKey, Output, Query,
+    Recovered, SessionEvent, SessionId, StorageEvent, Table, Wall, membership,
 };
 use serde_json::json;
 
@@ -110,7 +110,7 @@ fn run(changes: u32) {
     let id = DocumentId::new(Scope::Global, "users", "ada").expect("a valid name");
     for count in 0..changes {
         let edit = Edit::MergePatch(json!({ "count": count }));
-        server.edit(EditRequest::new(id.clone(), edit), Wall(1), now);
+        server.edit_with(EditRequest::new(id.clone(), edit), EditOptions::default(), Wall(1), now);
         drain(&mut server, &mut disk, now);
     }
     (disk.read, disk.largest) = (0, 0);

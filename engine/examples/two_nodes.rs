@@ -10,8 +10,8 @@ use bytes::Bytes;
 use knot_engine::documents::{AutomergeDocument, DocumentId, Edit, NameError, Scope};
 use knot_engine::membership::{self, Closed};
 use knot_engine::{
-    Address, Config, DocumentView, EditRequest, Engine, Event, Faults, Instant, Limits, NodeKey, Output, Query,
-    Recovered, SessionEvent, SessionId, StorageEvent, Table, Wall,
+    Address, Config, DocumentView, EditOptions, EditRequest, Engine, Event, Faults, Instant, Limits, NodeKey, Output,
+    Query, Recovered, SessionEvent, SessionId, StorageEvent, Table, Wall,
 };
 use serde_json::{Value, json};
 
@@ -212,7 +212,7 @@ pub(crate) fn replicate() -> Result<(Value, Duration), NameError> {
     let written = world.now;
     let put = EditRequest::new(document.clone(), Edit::Put(json!({"name": "Ann", "visits": 1})));
     if let Some(writer) = world.nodes.first_mut() {
-        writer.engine.edit(put, Wall(1_790_000_000_000), written);
+        writer.engine.edit_with(put, EditOptions::default(), Wall(1_790_000_000_000), written);
     }
     let arrived = |world: &World| world.nodes.iter().all(|node| node.engine.summary(&document).is_some());
     world.run_until(arrived, Duration::from_secs(10));

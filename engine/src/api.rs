@@ -152,7 +152,7 @@ pub enum StorageEvent {
     LoadFailed(LoadId),
 }
 
-/// The input of [`Engine::edit`](crate::Engine::edit).
+/// The input of [`Engine::edit_with`](crate::Engine::edit_with).
 #[derive(Clone, Debug)]
 pub struct EditRequest {
     /// Its scope must be one that this node holds.
@@ -181,7 +181,8 @@ impl EditRequest {
 pub struct EditOptions {
     /// The user to name in the history.
     pub editor: Option<Editor>,
-    /// See [`Engine::edit_once`](crate::Engine::edit_once).
+    /// Identifies a request that the client may send again, to any node. If this node holds the first attempt, the edit
+    /// succeeds without a change, and its preconditions are not checked again.
     pub key: Option<IdempotencyKey>,
     /// Takes effect where [`Engine::expire_documents`](crate::Engine::expire_documents) was called. A delete ignores it.
     pub ttl: Ttl,
@@ -197,6 +198,12 @@ impl EditOptions {
     #[must_use]
     pub fn by(editor: Option<Editor>) -> Self {
         Self { editor, ..Self::default() }
+    }
+
+    /// Sets [`EditOptions::key`].
+    #[must_use]
+    pub fn with_key(self, key: IdempotencyKey) -> Self {
+        Self { key: Some(key), ..self }
     }
 }
 
@@ -392,7 +399,7 @@ pub struct HistoryEntry {
     pub deps: Vec<String>,
     /// The author, in hexadecimal.
     pub node: String,
-    /// As passed to [`Engine::edit_by`](crate::Engine::edit_by).
+    /// As passed in [`EditOptions::editor`].
     pub editor: Option<String>,
     /// In hexadecimal.
     pub actor: String,
@@ -466,7 +473,7 @@ pub enum ReviewError {
 /// A response or notification.
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// Answers [`Engine::edit`](crate::Engine::edit).
+    /// Answers [`Engine::edit_with`](crate::Engine::edit_with).
     Edited(EditId, Result<Edited, EditError>),
     /// Answers [`Engine::read`](crate::Engine::read).
     Read(ReadId, Result<DocumentView, ReadError>),

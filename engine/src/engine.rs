@@ -35,7 +35,7 @@ use bytes::Bytes;
 
 use crate::api::{EditId, EditOptions, EditRequest, Event, Output, ReadId, Review, SessionEvent, StorageEvent};
 use crate::config::{Config, FULL_BACKOFF, MEMBERS_SAVE};
-use crate::documents::{Document, DocumentId, Edit, Editor, IdempotencyKey, Scope, Ttl};
+use crate::documents::{Document, DocumentId, Edit, Scope, Ttl};
 use crate::drain;
 use crate::faults::{Faults, planted};
 use crate::identity::{Address, Boot, ChangeHash, ClusterId, Incarnation, NodeId, SessionId};
@@ -68,7 +68,8 @@ use self::sessions::Sessions;
 /// ```
 /// use knot_engine::documents::{AutomergeDocument, DocumentId, Edit, Scope};
 /// use knot_engine::{
-///     Config, EditRequest, Engine, Event, Faults, Instant, Limits, NodeKey, Output, Recovered, StorageEvent, Wall,
+///     Config, EditOptions, EditRequest, Engine, Event, Faults, Instant, Limits, NodeKey, Output, Recovered,
+///     StorageEvent, Wall,
 /// };
 ///
 /// let config = Config {
@@ -87,7 +88,8 @@ use self::sessions::Sessions;
 /// let mut engine = Engine::<AutomergeDocument>::new(config, Recovered::new(false), seed, Faults::default(), now);
 ///
 /// let id = DocumentId::new(Scope::Global, "notes", "first")?;
-/// engine.edit(EditRequest::new(id.clone(), Edit::Put(serde_json::json!({"city": "Perth"}))), Wall(0), now);
+/// let request = EditRequest::new(id.clone(), Edit::Put(serde_json::json!({"city": "Perth"})));
+/// engine.edit_with(request, EditOptions::default(), Wall(0), now);
 /// // Nobody sees the document before it is durable.
 /// assert_eq!(engine.summary(&id), None);
 ///
@@ -304,12 +306,6 @@ impl<D: Document> Engine<D> {
         self.settle(now);
     }
 
-    /// Like [`Engine::poll_deadline`], with a coarser reason.
-    #[must_use]
-    pub fn poll_timeout(&self) -> Option<(Instant, TimerKind)> {
-        self.poll_deadline().map(|(at, reason)| (at, reason.into()))
-    }
-
     /// When to call [`Engine::handle_timeout`], and why.
     #[must_use]
     pub fn poll_deadline(&self) -> Option<(Instant, TimeoutReason)> {
@@ -402,30 +398,7 @@ impl<D: Document> Engine<D> {
         result
     }
 
-    /// Answered by [`Event::Edited`]. `wall` only labels the change.
-    pub fn edit(&mut self, request: EditRequest, wall: Wall, now: Instant) -> EditId {
-        self.edit_by(request, None, wall, now)
-    }
-
-    /// Like [`Engine::edit`], recording `editor` in the history.
-    pub fn edit_by(&mut self, request: EditRequest, editor: Option<Editor>, wall: Wall, now: Instant) -> EditId {
-        self.edit_with(request, EditOptions::by(editor), wall, now)
-    }
-
-    /// Like [`Engine::edit_by`], for a request that the client may send again, to any node. If this node holds the first
-    /// attempt, the edit succeeds without a change, and its preconditions are not checked again.
-    pub fn edit_once(
-        &mut self,
-        request: EditRequest,
-        editor: Option<Editor>,
-        key: IdempotencyKey,
-        wall: Wall,
-        now: Instant,
-    ) -> EditId {
-        self.edit_with(request, EditOptions { key: Some(key), ..EditOptions::by(editor) }, wall, now)
-    }
-
-    /// Like [`Engine::edit`], with any of the [`EditOptions`].
+    /// Writes a document. Answered by [`Event::Edited`]. `wall` only labels the change.
     pub fn edit_with(&mut self, request: EditRequest, options: EditOptions, wall: Wall, now: Instant) -> EditId {
         self.last_request += 1;
         let id = EditId(self.last_request);

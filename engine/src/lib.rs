@@ -4,7 +4,7 @@
 //! writes and timeouts. A server drives it with real sockets and disks, a simulator with virtual ones.
 //!
 //! ```text
-//!   handle_datagram  handle_session  handle_storage  handle_verdict  handle_timeout   edit  read
+//!   handle_datagram  handle_session  handle_storage  handle_verdict  handle_timeout   edit_with  read
 //!                                        |
 //!        membership -- sessions -- repair -- push -- replica (index, log, documents)
 //!                                        |
@@ -18,6 +18,7 @@
 mod api;
 pub mod causal;
 mod circuit;
+mod compat;
 mod config;
 pub mod documents;
 mod drain;

@@ -12,8 +12,8 @@ use cap::Cap;
 use knot_engine::documents::{DocumentId, Edit, ModelDocument, Scope};
 use knot_engine::transfer::Transfer;
 use knot_engine::{
-    Config, EditRequest, Engine, Faults, Instant, Limits, NodeKey, Output, Recovered, StorageEvent, Table, Wall,
-    membership,
+    Config, EditOptions, EditRequest, Engine, Faults, Instant, Limits, NodeKey, Output, Recovered, StorageEvent, Table,
+    Wall, membership,
 };
 use serde_json::json;
 
@@ -60,7 +60,7 @@ impl<'a> Node<'a> {
     }
 
     fn edit(&mut self, number: usize, edit: Edit) {
-        self.engine.edit(EditRequest::new(id(number), edit), Wall(0), self.now);
+        self.engine.edit_with(EditRequest::new(id(number), edit), EditOptions::default(), Wall(0), self.now);
         self.settle();
     }
 

@@ -7,8 +7,8 @@ use knot_engine::documents::{Document, DocumentId};
 use knot_engine::membership::{self, BUCKETS, Records};
 use knot_engine::seal::ClusterKey;
 use knot_engine::{
-    Address, ChangeHash, Config, EditId, EditRequest, Engine, Faults, HistoryStatus, Instant, NodeId, NodeKey, ReadId,
-    Recovered, Seed, SessionId, Table, Wall,
+    Address, ChangeHash, Config, EditId, EditOptions, EditRequest, Engine, Faults, HistoryStatus, Instant, NodeId,
+    NodeKey, ReadId, Recovered, Seed, SessionId, Table, Wall,
 };
 
 use crate::disk::{Disk, Folder, Image};
@@ -182,7 +182,7 @@ impl<D: Document> Running<D> {
     }
 
     pub(crate) fn ask(&mut self, request: EditRequest, operation: u32, wall: Wall, local: Instant) -> EditId {
-        let edit = self.engine.edit(request, wall, local);
+        let edit = self.engine.edit_with(request, EditOptions::default(), wall, local);
         self.tally.edits += 1;
         self.edits.insert(edit, operation);
         edit

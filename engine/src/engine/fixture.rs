@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::context::{Context, context};
+use crate::api::EditOptions;
 use crate::documents::{DocumentId, Edit, ModelDocument, Scope};
 use crate::membership::{self, Record};
 use crate::wire::Frame;
@@ -63,7 +64,12 @@ impl Fixture {
     }
 
     pub(super) fn write(&mut self, document: DocumentId, now: Instant) {
-        self.0.edit(EditRequest::new(document, Edit::Put(serde_json::json!({ "n": 1 }))), Wall(0), now);
+        self.0.edit_with(
+            EditRequest::new(document, Edit::Put(serde_json::json!({ "n": 1 }))),
+            EditOptions::default(),
+            Wall(0),
+            now,
+        );
         self.persist(now);
     }
 

@@ -168,13 +168,6 @@ impl<D: Document> Engine<D> {
         states?.into_iter().min()
     }
 
-    /// The earlier name of [`Engine::in_sync_with`].
-    #[deprecated = "use `in_sync_with`"]
-    #[must_use]
-    pub fn step_with(&self, peer: NodeId) -> Option<InSync> {
-        self.in_sync_with(peer)
-    }
-
     /// The latest time at which this server held exactly what `peer` has reported, taking the earliest of their shared
     /// scopes. The peer has everything that this server had then. Times at which edits awaited their replay do
     /// not count.

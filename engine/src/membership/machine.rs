@@ -393,13 +393,6 @@ impl Membership {
         self.record(node).filter(|_| !self.evicted.contains(node))
     }
 
-    /// The earlier name of [`Self::admitted`].
-    #[deprecated = "use `admitted`"]
-    #[must_use]
-    pub fn let_in(&self, node: &NodeId) -> Option<&Record> {
-        self.admitted(node)
-    }
-
     /// A member's accuser, and whether its connection was refused.
     #[must_use]
     pub fn accusation(&self, node: &NodeId) -> (Option<NodeId>, bool) {

@@ -9,9 +9,9 @@ use knot_engine::documents::{Document, DocumentId, Edit, ModelDocument};
 use knot_engine::membership::{self, BUCKETS, Closed, Message, Record};
 use knot_engine::wire::{DocumentChanges, Frame, WIRE_VERSION};
 use knot_engine::{
-    Address, BatchId, Boot, Config, EditId, EditRequest, Edited, Engine, Event, Faults, HistoryEntry, Incarnation,
-    Instant, Job, Limits, LoadId, NodeId, NodeKey, Output, PeerIdentity, Query, ReadError, Recovered, Seed,
-    SessionEvent, SessionId, Step, StorageEvent, Table, Wall, Write,
+    Address, BatchId, Boot, Config, EditId, EditOptions, EditRequest, Edited, Engine, Event, Faults, HistoryEntry,
+    Incarnation, Instant, Job, Limits, LoadId, NodeId, NodeKey, Output, PeerIdentity, Query, ReadError, Recovered,
+    Seed, SessionEvent, SessionId, Step, StorageEvent, Table, Wall, Write,
 };
 use serde_json::{Value, json};
 
@@ -261,7 +261,7 @@ impl<D: Document> TestNode<D> {
 
     /// Submits an edit and settles. Get the result from [`Self::edited`].
     pub fn edit(&mut self, request: EditRequest) -> EditId {
-        let id = self.engine.edit(request, Wall(1), self.now);
+        let id = self.engine.edit_with(request, EditOptions::default(), Wall(1), self.now);
         self.settle();
         id
     }
@@ -311,7 +311,7 @@ impl<D: Document> TestNode<D> {
     /// Advances the clock, firing each timer on the way.
     pub fn wait(&mut self, time: Duration) {
         let end = self.now + time;
-        while let Some((at, _)) = self.engine.poll_timeout().filter(|(at, _)| *at <= end) {
+        while let Some((at, _)) = self.engine.poll_deadline().filter(|(at, _)| *at <= end) {
             self.now = self.now.max(at);
             self.engine.handle_timeout(self.now);
             self.settle();

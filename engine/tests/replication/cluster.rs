@@ -7,8 +7,8 @@ use bytes::Bytes;
 use knot_engine::documents::{AutomergeDocument, DocumentId, Edit};
 use knot_engine::membership::Closed;
 use knot_engine::{
-    Address, EditError, EditRequest, Edited, Engine, Event, Faults, Instant, Limits, Output, ReadError, Recovered,
-    Retention, SessionEvent, SessionId, StorageEvent, Table, Wall,
+    Address, EditError, EditOptions, EditRequest, Edited, Engine, Event, Faults, Instant, Limits, Output, ReadError,
+    Recovered, Retention, SessionEvent, SessionId, StorageEvent, Table, Wall,
 };
 use knot_testkit::disk::{Disk, apply, scan};
 use knot_testkit::node;
@@ -144,7 +144,7 @@ impl Cluster {
             if is_done(self) {
                 return;
             }
-            let due = |(at, node): (usize, &Node)| Some((node.engine.poll_timeout()?.0, at));
+            let due = |(at, node): (usize, &Node)| Some((node.engine.poll_deadline()?.0, at));
             let Some((at, node)) = self.nodes.iter().enumerate().filter_map(due).min().filter(|(at, _)| *at <= end)
             else {
                 self.now = end;
@@ -157,7 +157,12 @@ impl Cluster {
     }
 
     pub(super) fn edit(&mut self, node: usize, id: &DocumentId, edit: Edit) -> Result<Edited, EditError> {
-        self.nodes[node].engine.edit(EditRequest::new(id.clone(), edit), Wall(1), self.now);
+        self.nodes[node].engine.edit_with(
+            EditRequest::new(id.clone(), edit),
+            EditOptions::default(),
+            Wall(1),
+            self.now,
+        );
         self.answer(node, |event| if let Event::Edited(_, answer) = event { Some(answer) } else { None })
     }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use knot_engine::documents::{DocumentId, Edit, IdempotencyKey, Scope};
-use knot_engine::{EditRequest, Wall};
+use knot_engine::{EditOptions, EditRequest, Wall};
 use knot_testkit::id;
 use serde_json::{Value, json};
 
@@ -23,7 +23,12 @@ fn apart(nodes: usize, first: Value) -> Cluster {
 
 fn attempt(cluster: &mut Cluster, node: usize, edit: &Edit) {
     let request = EditRequest::new(board(), edit.clone());
-    cluster.nodes[node].engine.edit_once(request, None, IdempotencyKey::new(b"k"), Wall(1), cluster.now);
+    cluster.nodes[node].engine.edit_with(
+        request,
+        EditOptions::default().with_key(IdempotencyKey::new(b"k")),
+        Wall(1),
+        cluster.now,
+    );
     cluster.run(0);
 }
 

@@ -1,7 +1,7 @@
 //! Late increments count once, however many there are and whatever interrupts their replay.
 
 use knot_engine::documents::{DocumentId, Edit, IDEMPOTENCY_KEYS_KEPT, IdempotencyKey, Scope};
-use knot_engine::{EditRequest, Event, Table, Wall};
+use knot_engine::{EditOptions, EditRequest, Event, Table, Wall};
 use knot_testkit::{Disk, id};
 use serde_json::json;
 
@@ -19,9 +19,14 @@ fn count(cluster: &mut Cluster, node: usize, numbers: std::ops::Range<usize>, is
         let request = EditRequest::new(page(), Edit::Increment { pointer: "/visits".into(), by: 1 });
         let engine = &mut cluster.nodes[node].engine;
         if is_keyed {
-            engine.edit_once(request, None, IdempotencyKey::new(&number.to_le_bytes()), Wall(1), cluster.now);
+            engine.edit_with(
+                request,
+                EditOptions::default().with_key(IdempotencyKey::new(&number.to_le_bytes())),
+                Wall(1),
+                cluster.now,
+            );
         } else {
-            engine.edit(request, Wall(1), cluster.now);
+            engine.edit_with(request, EditOptions::default(), Wall(1), cluster.now);
         }
         cluster.answer(node, |event| if let Event::Edited(_, answer) = event { Some(answer) } else { None }).unwrap();
     }

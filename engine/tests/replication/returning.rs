@@ -2,7 +2,9 @@
 
 use knot_engine::archive::{self, ArchiveEntry};
 use knot_engine::documents::{AutomergeDocument, DocumentId, Edit, EditRefused, Editor, IdempotencyKey, Scope};
-use knot_engine::{EditRequest, Engine, Event, Faults, Limits, ReadError, Recovered, Table, UnplacedReason, Wall};
+use knot_engine::{
+    EditOptions, EditRequest, Engine, Event, Faults, Limits, ReadError, Recovered, Table, UnplacedReason, Wall,
+};
 use knot_testkit::disk::{apply, scan};
 use knot_testkit::draw::Draw;
 use knot_testkit::{Disk, id, node};
@@ -24,7 +26,12 @@ fn add(cluster: &mut Cluster, node: usize, id: &DocumentId, pointer: &str, by: i
 /// Adds 1 to `/n`, always with the same key.
 fn add_once(cluster: &mut Cluster, node: usize, id: &DocumentId) {
     let request = EditRequest::new(id.clone(), Edit::Increment { pointer: "/n".into(), by: 1 });
-    cluster.nodes[node].engine.edit_once(request, None, IdempotencyKey::new(b"k"), Wall(1), cluster.now);
+    cluster.nodes[node].engine.edit_with(
+        request,
+        EditOptions::default().with_key(IdempotencyKey::new(b"k")),
+        Wall(1),
+        cluster.now,
+    );
     cluster.run(0);
 }
 
@@ -420,7 +427,7 @@ fn a_retry_carries_out_a_listed_request_and_not_a_replayed_one_of_the_same_run()
     let once = |cluster: &mut Cluster, node: usize, operation: &Value| {
         let request = EditRequest::new(ann.clone(), Edit::JsonPatch(json!([operation])));
         let key = IdempotencyKey::new(operation.to_string().as_bytes());
-        cluster.nodes[node].engine.edit_once(request, None, key, Wall(1), cluster.now);
+        cluster.nodes[node].engine.edit_with(request, EditOptions::default().with_key(key), Wall(1), cluster.now);
         cluster.run(0);
     };
     let append = |path: &str, value: Value| json!({"op": "add", "path": format!("{path}/-"), "value": value});
@@ -449,7 +456,12 @@ fn no_retry_succeeds_while_a_part_of_its_request_is_only_listed() {
         let send = |cluster: &mut Cluster, node: usize| {
             let request = EditRequest::new(ann.clone(), Edit::JsonPatch(patch.clone()));
             cluster.nodes[node].events.clear();
-            cluster.nodes[node].engine.edit_once(request, None, IdempotencyKey::new(b"key"), Wall(1), cluster.now);
+            cluster.nodes[node].engine.edit_with(
+                request,
+                EditOptions::default().with_key(IdempotencyKey::new(b"key")),
+                Wall(1),
+                cluster.now,
+            );
             cluster.answer(node, |event| if let Event::Edited(_, answer) = event { Some(answer) } else { None })
         };
         cluster.patch(0, &ann, json!({"orders": [1, 2], "notes": [], "wide": {}}));
@@ -472,7 +484,12 @@ fn the_correction_of_a_retry_does_not_undo_a_delete() {
     cluster.edit(0, &list, Edit::JsonPatch(json!([{"op": "add", "path": "/items/-", "value": "a"}]))).unwrap();
     for node in 0..2 {
         let request = EditRequest::new(list.clone(), Edit::Put(json!({"items": ["a", "b"]})));
-        cluster.nodes[node].engine.edit_once(request, None, IdempotencyKey::new(b"k"), Wall(1), cluster.now);
+        cluster.nodes[node].engine.edit_with(
+            request,
+            EditOptions::default().with_key(IdempotencyKey::new(b"k")),
+            Wall(1),
+            cluster.now,
+        );
     }
     cluster.converge();
     cluster.partition(&[1]);
@@ -502,10 +519,9 @@ fn a_late_removal_of_a_retried_element_is_replayed_or_listed() {
     let append = |cluster: &mut Cluster, node: usize, id: &DocumentId, job: u32| {
         let request =
             EditRequest::new(id.clone(), Edit::JsonPatch(json!([{"op": "add", "path": "/jobs/-", "value": job}])));
-        cluster.nodes[node].engine.edit_once(
+        cluster.nodes[node].engine.edit_with(
             request,
-            None,
-            IdempotencyKey::new(&job.to_be_bytes()),
+            EditOptions::default().with_key(IdempotencyKey::new(&job.to_be_bytes())),
             Wall(1),
             cluster.now,
         );
@@ -660,7 +676,12 @@ fn a_replay_keeps_counters_and_editors() {
     let start = Edit::MergePatch(json!({"stats": {}, "rows": [{"votes": 1}], "ratio": 1.0}));
     let increments = pointers.map(|pointer| ("bob", Edit::Increment { pointer: pointer.into(), by: 1 }));
     for (editor, edit) in [("cat", start)].into_iter().chain(increments) {
-        cluster.nodes[1].engine.edit_by(EditRequest::new(ann.clone(), edit), Editor::new(editor), Wall(1), cluster.now);
+        cluster.nodes[1].engine.edit_with(
+            EditRequest::new(ann.clone(), edit),
+            EditOptions::by(Editor::new(editor)),
+            Wall(1),
+            cluster.now,
+        );
         cluster.run(0);
     }
     leave_behind(&mut cluster, &[1], &ann);

@@ -74,7 +74,7 @@ fn dialing_an_alias_of_a_peer_keeps_the_session() {
 
         let mut retries = 0;
         while retries < 3 {
-            let next = node.engine.poll_timeout().map_or(node.now, |(at, _)| at);
+            let next = node.engine.poll_deadline().map_or(node.now, |(at, _)| at);
             node.now = next.max(node.now + Duration::from_millis(1));
             assert!(node.now < Instant::ZERO + Duration::from_secs(600), "seeds must be retried");
             let sessions = dials(&mut node);

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use knot_engine::documents::{Actor, AutomergeDocument, Document, DocumentId, Edit, Editor, Scope};
 use knot_engine::wire::{DocumentChanges, Frame};
-use knot_engine::{DocumentView, EditRequest, Event, Limits, Table, Wall};
+use knot_engine::{DocumentView, EditOptions, EditRequest, Event, Limits, Table, Wall};
 use knot_testkit::disk::chunks;
 use knot_testkit::{Disk, TestNode, id};
 use serde_json::json;
@@ -151,7 +151,7 @@ fn a_history_page_loads_only_its_range() {
     edit(&mut node, &document, 300);
     let delete = EditRequest::new(document.clone(), Edit::Delete);
     let ann = Editor::new("ann");
-    node.engine.edit_by(delete, ann, Wall(1), node.now);
+    node.engine.edit_with(delete, EditOptions::by(ann), Wall(1), node.now);
     node.settle();
     let mut part = |changes: std::ops::Range<u32>| {
         node.load_bytes.clear();

@@ -11,8 +11,8 @@ use knot_engine::membership::{BUCKETS, Closed, Message, Record, STARTS_MAX, Stan
 use knot_engine::seal::Datagrams;
 use knot_engine::wire::{Differences, DocumentChanges, DocumentHeads, Frame, Packet, Root, Wanted};
 use knot_engine::{
-    Address, Boot, CIRCUIT_PIECE_BYTES, ChangeHash, CircuitId, EditRequest, Incarnation, Limits, NodeId, NodeKey,
-    PeerIdentity, SessionEvent, SessionId, Span, Step, Sum, Wall,
+    Address, Boot, CIRCUIT_PIECE_BYTES, ChangeHash, CircuitId, EditOptions, EditRequest, Incarnation, Limits, NodeId,
+    NodeKey, PeerIdentity, SessionEvent, SessionId, Span, Step, Sum, Wall,
 };
 use knot_testkit::{TestNode, id};
 use serde_json::json;
@@ -180,7 +180,7 @@ impl Play {
         let until = self.node.now + wait;
         // The bound catches a timer that never advances.
         for _ in 0..10_000 {
-            let next = self.node.engine.poll_timeout().map(|(at, _)| at).filter(|at| *at <= until);
+            let next = self.node.engine.poll_deadline().map(|(at, _)| at).filter(|at| *at <= until);
             self.node.now = next.unwrap_or(until).max(self.node.now);
             self.node.engine.handle_timeout(self.node.now);
             self.node.settle();
@@ -357,12 +357,22 @@ impl Play {
             }
             2 => {
                 let edit = Edit::Delete;
-                self.node.engine.edit(EditRequest::new(document, edit), Wall(1), self.node.now);
+                self.node.engine.edit_with(
+                    EditRequest::new(document, edit),
+                    EditOptions::default(),
+                    Wall(1),
+                    self.node.now,
+                );
             }
             _ => {
                 self.edits += 1;
                 let edit = Edit::MergePatch(json!({ "own": self.edits }));
-                self.node.engine.edit(EditRequest::new(document, edit), Wall(1), self.node.now);
+                self.node.engine.edit_with(
+                    EditRequest::new(document, edit),
+                    EditOptions::default(),
+                    Wall(1),
+                    self.node.now,
+                );
             }
         }
         self.node.settle();

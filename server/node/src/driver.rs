@@ -266,7 +266,7 @@ impl Driver {
                 workers.finish().await;
                 return stop;
             }
-            let wake = self.engine.poll_timeout().map(|(at, _)| at).into_iter();
+            let wake = self.engine.poll_deadline().map(|(at, _)| at).into_iter();
             let wake = wake.chain(self.leaving.poll_timeout()).chain(self.pacing.poll_timeout());
             let wake = wake.chain(self.observers.poll_timeout()).min();
             let wake = wake.map(|at| self.origin + Duration::from_micros(at.as_micros()));

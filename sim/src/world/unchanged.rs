@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use knot_engine::documents::{Document, Edit, Scope};
-use knot_engine::{EditId, EditRequest, Edited};
+use knot_engine::{EditId, EditOptions, EditRequest, Edited};
 use serde_json::json;
 
 use super::World;
@@ -56,7 +56,7 @@ fn submit_noop_edit<D: Document>(world: &mut World<D>, node: usize) {
     let Some(summary) = there.filter(|_| is_shared && running.fenced.is_none()) else { return };
     let mut request = EditRequest::new(summary.id, Edit::MergePatch(json!({})));
     request.replicas = 1;
-    let edit = running.engine.edit(request, wall, local);
+    let edit = running.engine.edit_with(request, EditOptions::default(), wall, local);
     running.tally.edits += 1;
     world.answers.unchanged = Some(Asked { node, edit, answer: None });
     world.drain(process);

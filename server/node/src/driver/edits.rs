@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use knot_engine::causal::CausalToken;
 use knot_engine::documents::{DocumentId, Editor};
-use knot_engine::{EditError, EditId, EditRequest, Edited, Instant, Wall};
+use knot_engine::{EditError, EditId, EditOptions, EditRequest, Edited, Instant, Wall};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use crate::handle::{EditAnswer, EditGroup, IssuedToken, ServerEngine, SingleEdit};
@@ -56,7 +56,7 @@ impl PendingEdits {
         wall: Wall,
         now: Instant,
     ) {
-        self.add(engine.edit_by(request, editor, wall, now), Waiter::Command(answer));
+        self.add(engine.edit_with(request, EditOptions::by(editor), wall, now), Waiter::Command(answer));
     }
 
     pub(super) fn handle_single(&mut self, edit: SingleEdit, engine: &mut ServerEngine, wall: Wall, now: Instant) {

@@ -26,8 +26,7 @@ pub(crate) struct EditAnswer {
 }
 
 impl Handle {
-    /// Like [`Handle::edit_by`], but a repeated request with this `key` changes nothing. See
-    /// [`Engine::edit_once`](knot_engine::Engine::edit_once).
+    /// Like [`Handle::edit_by`], but a repeated request with this `key` changes nothing.
     pub async fn edit_once(
         &self,
         editor: Option<Editor>,

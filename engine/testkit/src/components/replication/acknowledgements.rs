@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use knot_engine::documents::{DocumentId, Edit, Scope};
 use knot_engine::wire::{Frame, Root};
-use knot_engine::{EditId, EditRequest, Event, Instant, Limits, SessionId, Sum, Wall};
+use knot_engine::{EditId, EditOptions, EditRequest, Event, Instant, Limits, SessionId, Sum, Wall};
 use serde_json::json;
 
 use crate::components::fixtures::note;
@@ -130,7 +130,7 @@ impl Model {
         let request =
             EditRequest { replicas, timeout, ..EditRequest::new(target.clone(), Edit::Put(json!({ "a": 1 }))) };
         let now = self.server.now;
-        self.server.engine.edit(request, Wall(1), now)
+        self.server.engine.edit_with(request, EditOptions::default(), Wall(1), now)
     }
 
     /// A no-op edit counts peers with a matching root.

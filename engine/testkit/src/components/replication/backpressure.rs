@@ -2,7 +2,7 @@
 
 use knot_engine::documents::{Edit, Scope};
 use knot_engine::wire::Frame;
-use knot_engine::{EditRequest, Limits, SessionEvent, SessionId, Sum, Wall};
+use knot_engine::{EditOptions, EditRequest, Limits, SessionEvent, SessionId, Sum, Wall};
 use serde_json::json;
 
 use crate::components::fixtures::note;
@@ -25,7 +25,7 @@ pub(super) fn run(draw: &mut Draw) -> Checked {
         };
         let now = server.now;
         let edit = EditRequest::new(note(None, "k"), Edit::Put(json!({ "k": request })));
-        server.engine.edit(edit, Wall(1), now);
+        server.engine.edit_with(edit, EditOptions::default(), Wall(1), now);
         slow_down(&mut server);
         let pushed = recipients(&mut server, |frame| matches!(frame, Frame::Push { .. }));
         let expected = if queued <= most { vec![slow, quick] } else { vec![quick] };

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use knot_engine::documents::Edit;
 use knot_engine::wire::Frame;
-use knot_engine::{EditRequest, Event, Limits, NodeId, Wall, eviction_of};
+use knot_engine::{EditOptions, EditRequest, Event, Limits, NodeId, Wall, eviction_of};
 use serde_json::json;
 
 use crate::components::{Checked, check};
@@ -52,7 +52,7 @@ impl Evictions {
     fn set_evicted(&mut self, node: NodeId, out: bool) {
         let edit = if out { Edit::Put(json!({})) } else { Edit::Delete };
         let now = self.server.now;
-        self.server.engine.edit(EditRequest::new(eviction_of(&node), edit), Wall(1), now);
+        self.server.engine.edit_with(EditRequest::new(eviction_of(&node), edit), EditOptions::default(), Wall(1), now);
         self.server.settle();
         if out {
             self.evicted.insert(node)

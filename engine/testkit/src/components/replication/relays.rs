@@ -6,7 +6,7 @@ use std::time::Duration;
 use knot_engine::documents::{Actor, Document, DocumentId, Edit, ModelDocument};
 use knot_engine::membership::Record;
 use knot_engine::wire::{DocumentChanges, Frame};
-use knot_engine::{Address, Boot, EditRequest, Instant, Limits, NodeId, SessionId, Span, Wall};
+use knot_engine::{Address, Boot, EditOptions, EditRequest, Instant, Limits, NodeId, SessionId, Span, Wall};
 use serde_json::json;
 
 use crate::components::fixtures::{Generated, note};
@@ -56,7 +56,12 @@ pub(super) fn run(draw: &mut Draw, seed: u64) -> Checked {
         let replicas = draw.index(4);
         let edit = EditRequest::new(document.id.clone(), Edit::Put(json!({ "k": 1 })));
         let now = cluster.server.now;
-        cluster.server.engine.edit(EditRequest { replicas, timeout: TIMEOUT, ..edit }, Wall(1), now);
+        cluster.server.engine.edit_with(
+            EditRequest { replicas, timeout: TIMEOUT, ..edit },
+            EditOptions::default(),
+            Wall(1),
+            now,
+        );
         cluster.answer_for(TIMEOUT);
         let is_recipient = |record: &Record| zone.is_none_or(|zone| record.zone == zone);
         return cluster.check(&document.id, is_recipient, FANOUT.max(replicas + SPARE));
@@ -83,7 +88,7 @@ fn write_large(draw: &mut Draw) -> Checked {
     for number in 0..LARGE {
         let edit = EditRequest::new(note(None, &format!("large-{number}")), large.clone());
         let now = server.now;
-        server.engine.edit(edit, Wall(1), now);
+        server.engine.edit_with(edit, EditOptions::default(), Wall(1), now);
         server.settle();
         most = most.max(waits(&server)?);
     }
@@ -115,7 +120,7 @@ fn write_many(draw: &mut Draw) -> Checked {
     for number in 0..WAITING {
         let edit = EditRequest::new(note(None, &format!("k{number}")), Edit::Put(json!({ "k": 1 })));
         let now = server.now;
-        server.engine.edit(edit, Wall(1), now);
+        server.engine.edit_with(edit, EditOptions::default(), Wall(1), now);
         server.settle();
         most = most.max(server.depth("relays").ok_or("unknown queue")?);
     }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use knot_engine::documents::{DocumentId, Edit};
 use knot_engine::{
-    ChangeHash, EditError, EditRequest, Event, HistoryEntry, Limits, ReadError, ReadId, Review, ReviewError, Reviewed,
-    Wall,
+    ChangeHash, EditError, EditOptions, EditRequest, Event, HistoryEntry, Limits, ReadError, ReadId, Review,
+    ReviewError, Reviewed, Wall,
 };
 use serde_json::json;
 
@@ -229,7 +229,7 @@ impl Reviews {
         let now = self.server.now;
         let number = self.server.engine.sequence();
         let edit = EditRequest::new(note(None, "another"), Edit::Put(json!({ "k": number })));
-        let edit = self.server.engine.edit(edit, Wall(1), now);
+        let edit = self.server.engine.edit_with(edit, EditOptions::default(), Wall(1), now);
         self.server.settle();
         let answer = self.server.events.drain(..).find_map(|event| {
             let Event::Edited(id, answer) = event else { return None };
@@ -262,7 +262,7 @@ impl Reviews {
         self.server.faults.sync_fails = true;
         let now = self.server.now;
         let edit = EditRequest::new(self.written.id.clone(), Edit::Put(json!({ "k": draw.between(0, u64::MAX) })));
-        let edit = self.server.engine.edit(edit, Wall(1), now);
+        let edit = self.server.engine.edit_with(edit, EditOptions::default(), Wall(1), now);
         // The review arrives either before or after the failure is known.
         if draw.chance(500) {
             self.server.settle();

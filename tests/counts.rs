@@ -17,7 +17,7 @@ use cap::Cap;
 use knot_engine::documents::{DocumentId, Edit, Scope};
 use knot_engine::{EditOptions, EditRequest, NodeKey, Query, Table, Wall, Write};
 use knot_server::config::{Settings, Trust};
-use knot_server::handle::{CausalContext, GROUP_EDITS, Handle};
+use knot_server::handle::{CausalContext, GROUP_EDITS, Handle, Submission};
 use knot_server::net::OsNetwork;
 use knot_server::storage::{Scan, Storage, StorageError};
 use knot_server::websocket::Dialer;
@@ -93,7 +93,7 @@ fn a_single_edit_overtakes_waiting_groups() {
             let requests = (0..GROUP_EDITS).map(|edit| put(&key(edit), group)).collect();
             groups.push(handle.edit_group(EditOptions::default(), requests, 0).await.unwrap());
         }
-        handle.edit_and_cover(put("single", 0), EditOptions::default()).await.unwrap().unwrap();
+        handle.edit_with(put("single", 0), EditOptions::default()).await.unwrap().unwrap();
         for (group, outcomes) in groups.into_iter().enumerate() {
             let outcomes: Vec<_> = outcomes.await.unwrap().into_iter().map(Result::unwrap).collect();
             let flags: Vec<_> = outcomes.iter().map(|edited| (edited.created, edited.changed)).collect();
@@ -112,13 +112,10 @@ async fn token_after(handle: &Handle, received: &[String], keys: &[&str], value:
     handle.await_tokens(&context, received.to_vec()).await.unwrap();
     for request in keys.iter().map(|key| put(key, value)) {
         let edit = async {
-            if is_early {
-                handle.edit_and_cover(request, EditOptions::default()).await
-            } else {
-                handle.edit(request).await
-            }
+            let submission = if is_early { Submission::Covered } else { Submission::Queued };
+            handle.submit(request, submission(EditOptions::default())).await
         };
-        context.clone().scope(edit).await.unwrap().unwrap();
+        context.clone().scope(edit).await.unwrap().outcome.unwrap();
     }
     let token = handle.issue_token(&context).await.unwrap();
     assert!(!token.is_empty);

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use knot_engine::documents::{DocumentId, Edit, Scope};
-use knot_engine::{EditRequest, Faults, NodeKey, Wall};
+use knot_engine::{EditOptions, EditRequest, Faults, NodeKey, Wall};
 use knot_server::config::{Settings, Trust};
 use knot_server::net::OsNetwork;
 use knot_server::simulated::Simulated;
@@ -53,7 +53,10 @@ impl Server {
     }
 
     async fn write(&self) -> bool {
-        let edit = self.running.handle.edit(EditRequest::new(document(), Edit::Put(json!({"n": 1}))));
+        let edit = self
+            .running
+            .handle
+            .edit_with(EditRequest::new(document(), Edit::Put(json!({"n": 1}))), EditOptions::default());
         tokio::time::timeout(TIMEOUT, edit).await.expect("the write hangs").is_ok_and(|edited| edited.is_ok())
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use knot_engine::documents::{DocumentId, Edit, Scope};
-use knot_engine::{EditRequest, Wall};
+use knot_engine::{EditOptions, EditRequest, Wall};
 use knot_server::accounts::{
     ADMINISTRATOR, Caller, NewUser, PASSWORDS, Permissions, Secret, TOKENS, Token, USERS, User, Who,
 };
@@ -144,7 +144,11 @@ async fn write_all(handle: &Handle, documents: impl Iterator<Item = (DocumentId,
         let handle = handle.clone();
         writes.spawn(async move {
             let edit = EditRequest::new(id, Edit::Put(value));
-            handle.edit(edit).await.expect("the server runs").expect("the document is taken");
+            handle
+                .edit_with(edit, EditOptions::default())
+                .await
+                .expect("the server runs")
+                .expect("the document is taken");
         });
     }
     writes.join_all().await;

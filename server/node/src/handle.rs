@@ -34,6 +34,8 @@ pub use self::causal::{CausalContext, CausalError, IssuedToken};
 pub use self::changes::ChangeStream;
 pub use self::conflicts::{Conflicted, Conflicts};
 pub(crate) use self::edits::{EditAnswer, SingleEdit};
+#[doc(hidden)]
+pub use self::edits::{Submission, Submitted};
 pub(crate) use self::groups::EditGroup;
 pub use self::groups::{GROUP_BYTES, GROUP_EDITS, GroupOutcomes};
 pub use self::positions::{Position, Runs};
@@ -167,25 +169,6 @@ impl Handle {
     #[must_use]
     pub fn is_draining(&self) -> bool {
         self.draining.get().is_some()
-    }
-
-    /// Returns once the edit is durable and the requested peers have acknowledged it or timed out.
-    pub async fn edit(&self, request: EditRequest) -> Result<Result<Edited, EditError>, Stopped> {
-        self.edit_by(None, request).await
-    }
-
-    /// Like [`Handle::edit`], but records `editor` in the history.
-    pub async fn edit_by(
-        &self,
-        editor: Option<Editor>,
-        request: EditRequest,
-    ) -> Result<Result<Edited, EditError>, Stopped> {
-        let document = request.document.clone();
-        let command = |answer| match editor {
-            Some(editor) => Command::EditBy(editor, request, answer),
-            None => Command::Edit(request, answer),
-        };
-        self.ask(command).await.inspect(|outcome| CausalContext::record_edit(&document, outcome))
     }
 
     /// Reads a document's current value. With `conflicts`, the view also lists its conflicting values.

@@ -4,6 +4,7 @@
 #![deny(missing_docs)]
 
 pub mod address;
+mod compat;
 mod discovery;
 mod driver;
 pub mod endpoint;

@@ -73,7 +73,7 @@ pub enum OpenError {
 ///
 /// use knot_engine::documents::{DocumentId, Edit, Scope};
 /// use knot_engine::seal::ClusterKey;
-/// use knot_engine::{Address, Config, EditRequest, Limits, NodeKey, Retention, Wall, membership};
+/// use knot_engine::{Address, Config, EditOptions, EditRequest, Limits, NodeKey, Retention, Wall, membership};
 /// use knot_node::net::{BoxedNetwork, Listener, Network, OsNetwork};
 /// use knot_node::storage::{JournaledStorage, Storage};
 /// use knot_node::tls::Trust;
@@ -99,7 +99,8 @@ pub enum OpenError {
 ///
 ///     // The outer error means that the node has stopped, the inner one that it refused the request.
 ///     let ann = DocumentId::new(Scope::Global, "users", "ann")?;
-///     writer.edit(EditRequest::new(ann.clone(), Edit::Put(json!({"city": "Perth"})))).await??;
+///     let request = EditRequest::new(ann.clone(), Edit::Put(json!({"city": "Perth"})));
+///     writer.edit_with(request, EditOptions::default()).await??;
 /// #   let arrival = async {
 ///     assert_eq!(changes.recv().await?.id, ann);
 /// #   Ok::<(), Box<dyn Error>>(()) };

@@ -9,7 +9,7 @@ use std::time::Duration;
 use knot_domain::accounts::{Accounts, AuditFilter, Caller, LoginFrom, NewUser, SESSIONS, Secret, TOKENS, Token, USES};
 use knot_domain::leaves::{self, Dial, Hub, Problem};
 use knot_engine::documents::{DocumentId, Edit, Scope};
-use knot_engine::{EditRequest, Faults, NodeKey, Wall};
+use knot_engine::{EditOptions, EditRequest, Faults, NodeKey, Wall};
 use knot_node::net::{BoxedStream, OsNetwork};
 use knot_node::storage::RedbStorage;
 use knot_node::websocket::Dialer;
@@ -148,7 +148,13 @@ async fn tokens_are_removed_after_two_weeks_without_use_whatever_the_clock_shows
     // A use arrives from a partitioned server.
     let uses = DocumentId::new(Scope::Global, USES, &token.id).unwrap();
     let used_elsewhere = Edit::MergePatch(json!({"at": 1_800_000_000_000_i64 + 9 * DAY_MS}));
-    server.running.handle.edit(EditRequest::new(uses, used_elsewhere)).await.unwrap().unwrap();
+    server
+        .running
+        .handle
+        .edit_with(EditRequest::new(uses, used_elsewhere), EditOptions::default())
+        .await
+        .unwrap()
+        .unwrap();
     assert!(server.accepts(&unused).await);
     server.accounts().caught_up().await.unwrap();
     assert_eq!(server.tokens_of(&ann).len(), 2);

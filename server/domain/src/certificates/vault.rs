@@ -9,7 +9,7 @@ use data_encoding::BASE64;
 use knot_engine::documents::{DocumentId, Edit, Scope};
 use knot_engine::seal::KeyId;
 use knot_engine::{EditError, EditRequest, ReadError, Summary};
-use knot_node::handle::{Handle, ServerEngine};
+use knot_node::handle::{Handle, ServerEngine, Submission};
 use knot_node::tls::Bundle;
 use serde_json::{Value, json};
 
@@ -62,7 +62,8 @@ impl Vault {
             let key = format!("{}{key}{suffix}", prefix(bundle));
             let id = DocumentId::new(Scope::Global, SEALED, &key).expect("a valid name");
             if self.records.iter().all(|record| record.id != id) {
-                handle.edit(EditRequest::new(id, Edit::Put(seal(secret, bundle)))).await??;
+                let request = EditRequest::new(id, Edit::Put(seal(secret, bundle)));
+                handle.submit(request, Submission::InOrder(None)).await?.outcome?;
             }
         }
         Ok(())
@@ -86,7 +87,8 @@ impl Vault {
     async fn delete_where(&self, handle: &Handle, is_due: impl Fn(&Summary) -> bool) -> Result<(), AccountError> {
         let due: Vec<&Summary> = self.records.iter().filter(|record| is_due(record)).collect();
         for record in due {
-            match handle.edit(EditRequest::new(record.id.clone(), Edit::Delete)).await? {
+            let request = EditRequest::new(record.id.clone(), Edit::Delete);
+            match handle.submit(request, Submission::InOrder(None)).await?.outcome {
                 Ok(_) | Err(EditError::Gone) => {}
                 Err(error) => return Err(error.into()),
             }

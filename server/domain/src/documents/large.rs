@@ -101,7 +101,8 @@ pub(super) async fn is_interrupted(
     let precondition = Precondition { if_match: Some(EtagMatch::OneOf(Vec::new())), if_none_match: None };
     let retry =
         EditRequest { precondition, ..EditRequest::new(summary.id.clone(), Edit::Put(Plan::creation(target).0)) };
-    Ok(match handle.edit_once(None, retry, creation_key(target, creation.deps.clone())).await? {
+    let options = EditOptions::default().with_key(creation_key(target, creation.deps.clone()));
+    Ok(match handle.edit_with(retry, options).await? {
         Ok(_) => Ok(true),
         Err(EditError::Precondition { .. }) => Ok(false),
         Err(error) => Err(error),

@@ -16,7 +16,7 @@ use knot_engine::documents::{AutomergeDocument, Document, DocumentId, Edit, Idem
 use knot_engine::transfer::{StoredDocument, Transfer};
 use knot_engine::{EditError, EditOptions, EditRequest, Edited};
 use knot_formats::import::Counts;
-use knot_node::handle::{CausalContext, GroupOutcomes, Handle, Stopped};
+use knot_node::handle::{CausalContext, GroupOutcomes, Handle, Stopped, Submission, Submitted};
 use tokio::sync::watch;
 
 use super::dry_run::DryRun;
@@ -200,7 +200,8 @@ impl DocumentWriter {
     ) -> Result<(Result<Edited, EditError>, Option<i64>), Stopped> {
         let (id, is_delete) = (request.document.clone(), request.edit == Edit::Delete);
         options.reports_total = true;
-        let (outcome, total) = self.holdings.handle().edit_for_request(request, options).await?;
+        let Submitted { outcome, total, .. } =
+            self.holdings.handle().submit(request, Submission::Covered(options)).await?;
         if outcome.as_ref().is_ok_and(|edited| edited.changed) && is_audited(by, is_delete) {
             self.audit_edit(by, &id, is_delete).await;
         }

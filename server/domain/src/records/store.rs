@@ -6,7 +6,7 @@ use std::sync::{Mutex, PoisonError};
 use data_encoding::HEXLOWER;
 use knot_engine::documents::{DocumentId, Edit, Scope};
 use knot_engine::{DocumentView, EditRequest, EtagMatch, Precondition, Random, ReadError, Seed, Summary};
-use knot_node::handle::{CausalContext, Handle, Stopped};
+use knot_node::handle::{CausalContext, Handle, Stopped, Submission};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -206,7 +206,8 @@ impl RecordStore {
         patch: Value,
     ) -> Result<(), RecordError> {
         let document = document(scope, collection, key)?;
-        self.handle.edit(EditRequest::new(document, Edit::MergePatch(patch))).await??;
+        let request = EditRequest::new(document, Edit::MergePatch(patch));
+        self.handle.submit(request, Submission::InOrder(None)).await?.outcome?;
         Ok(())
     }
 
@@ -218,7 +219,8 @@ impl RecordStore {
         precondition: Precondition,
     ) -> Result<(), RecordError> {
         let document = document(Scope::Global, collection, key)?;
-        self.handle.edit(EditRequest { precondition, ..EditRequest::new(document, edit) }).await??;
+        let request = EditRequest { precondition, ..EditRequest::new(document, edit) };
+        self.handle.submit(request, Submission::InOrder(None)).await?.outcome?;
         Ok(())
     }
 

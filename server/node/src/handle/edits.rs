@@ -1,11 +1,34 @@
-//! Single edits that carry more than a [`Command`](super::Command) can: any of the [`EditOptions`], or a causal token.
+//! The one path of a single edit to the driver.
 
 use knot_engine::causal::CausalToken;
-use knot_engine::documents::{Editor, IdempotencyKey};
+use knot_engine::documents::Editor;
 use knot_engine::{EditError, EditOptions, EditRequest, Edited};
 use tokio::sync::oneshot;
 
-use super::{CausalContext, Handle, IssuedToken, Stopped};
+use super::{CausalContext, Command, Handle, IssuedToken, Stopped};
+
+/// The options of an edit, and how it reaches the driver.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum Submission {
+    /// As a [`Command`], so the driver takes it in order with reads and queries. A command holds only an editor.
+    InOrder(Option<Editor>),
+    /// Through the queue of edits, which commands can overtake.
+    Queued(EditOptions),
+    /// Like `Queued`, and the driver returns the request's causal token with the outcome. Unless the request makes
+    /// further edits, [`Handle::issue_token`] then needs no second call to the driver.
+    Covered(EditOptions),
+}
+
+/// The result of [`Handle::submit`].
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Submitted {
+    /// What the edit did, or why the engine refused it.
+    pub outcome: Result<Edited, EditError>,
+    /// See [`EditOptions::reports_total`].
+    pub total: Option<i64>,
+}
 
 #[derive(Debug)]
 pub(crate) struct SingleEdit {
@@ -26,64 +49,43 @@ pub(crate) struct EditAnswer {
 }
 
 impl Handle {
-    /// Like [`Handle::edit_by`], but a repeated request with this `key` changes nothing.
-    pub async fn edit_once(
-        &self,
-        editor: Option<Editor>,
-        request: EditRequest,
-        key: IdempotencyKey,
-    ) -> Result<Result<Edited, EditError>, Stopped> {
-        let mut options = EditOptions::by(editor);
-        options.key = Some(key);
-        self.edit_with(request, options).await
-    }
-
-    /// Like [`Handle::edit`], with any of the [`EditOptions`].
+    /// Writes a document. Returns once the edit is durable and the requested peers have acknowledged it or timed out.
     pub async fn edit_with(
         &self,
         request: EditRequest,
         options: EditOptions,
     ) -> Result<Result<Edited, EditError>, Stopped> {
-        Ok(self.submit(request, options, None).await?.0)
+        Ok(self.submit(request, Submission::Queued(options)).await?.outcome)
     }
 
-    /// Like [`Handle::edit_with`], for a request that makes one edit.
-    ///
-    /// The driver returns the request's causal token with the outcome. Unless the request makes further edits,
-    /// [`Handle::issue_token`] then needs no second call to the driver.
-    pub async fn edit_and_cover(
-        &self,
-        request: EditRequest,
-        options: EditOptions,
-    ) -> Result<Result<Edited, EditError>, Stopped> {
-        Ok(self.edit_for_request(request, options).await?.0)
-    }
-
-    /// Like [`Handle::edit_and_cover`], and also returns the total of an increment that asks for it.
+    /// The implementation of [`Handle::edit_with`], with the choices that only the server's own crates need.
     #[doc(hidden)]
-    pub async fn edit_for_request(
-        &self,
-        request: EditRequest,
-        options: EditOptions,
-    ) -> Result<(Result<Edited, EditError>, Option<i64>), Stopped> {
-        self.submit(request, options, CausalContext::before_first_edit()).await
-    }
-
-    async fn submit(
-        &self,
-        request: EditRequest,
-        options: EditOptions,
-        received: Option<CausalToken>,
-    ) -> Result<(Result<Edited, EditError>, Option<i64>), Stopped> {
+    pub async fn submit(&self, request: EditRequest, submission: Submission) -> Result<Submitted, Stopped> {
+        let (options, received) = match submission {
+            Submission::InOrder(editor) => return self.submit_command(request, editor).await,
+            Submission::Queued(options) => (options, None),
+            Submission::Covered(options) => (options, CausalContext::before_first_edit()),
+        };
         // A handle without a driver has only commands, and its user keeps no deadlines.
         if self.queues.is_none() && options.key.is_none() {
-            return Ok((self.edit_by(options.editor, request).await?, None));
+            return self.submit_command(request, options.editor).await;
         }
         let (document, (answer, answered)) = (request.document.clone(), oneshot::channel());
         let edit = SingleEdit { request, options, token: received.clone(), answer };
         self.queues.as_ref().ok_or(Stopped)?.edits.send(edit).await.map_err(|_| Stopped)?;
         let EditAnswer { outcome, token, total } = answered.await.map_err(|_| Stopped)?;
         CausalContext::record_covered_edit(&document, &outcome, received.zip(token));
-        Ok((outcome, total))
+        Ok(Submitted { outcome, total })
+    }
+
+    async fn submit_command(&self, request: EditRequest, editor: Option<Editor>) -> Result<Submitted, Stopped> {
+        let document = request.document.clone();
+        let command = |answer| match editor {
+            Some(editor) => Command::EditBy(editor, request, answer),
+            None => Command::Edit(request, answer),
+        };
+        let outcome = self.ask(command).await?;
+        CausalContext::record_edit(&document, &outcome);
+        Ok(Submitted { outcome, total: None })
     }
 }

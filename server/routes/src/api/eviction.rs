@@ -8,7 +8,7 @@ use knot_api::build;
 use knot_api::cluster::{EvictionRequest, MemberOutcome};
 use knot_engine::documents::Edit;
 use knot_engine::{EditRequest, NodeId, Precondition, eviction_of};
-use knot_node::handle::ServerEngine;
+use knot_node::handle::{ServerEngine, Submission};
 use serde_json::{Map, Value};
 
 use super::body;
@@ -125,6 +125,6 @@ async fn parse_request(
 async fn change(api: &Shared, node: NodeId, edit: Edit) -> Result<(), ApiError> {
     let (document, precondition) = (eviction_of(&node), Precondition::default());
     let request = EditRequest { document, edit, precondition, replicas: 0, timeout: REPLICAS_TIMEOUT_DEFAULT };
-    api.handle.edit(request).await??;
+    api.handle.submit(request, Submission::InOrder(None)).await?.outcome?;
     Ok(())
 }

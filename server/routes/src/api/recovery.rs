@@ -16,6 +16,7 @@ use knot_domain::documents::listed::Resolution;
 use knot_engine::documents::{DocumentId, Edit, Scope};
 use knot_engine::{DamageKind, Damaged, EditRequest, Unplaced, UnplacedReason};
 use knot_formats::timestamp::rfc3339;
+use knot_node::handle::Submission;
 
 use self::resolve::{delete_all, post_apply, post_apply_all};
 pub use self::resolve::{describe_resolved, resolve_all, resolve_unplaced};
@@ -126,7 +127,7 @@ pub async fn dismiss_damaged(api: &Api, by: &Caller, number: &str) -> Result<Res
         // The lost change may have been a revocation, so fail closed. The write also clears the entry.
         Some(id) => {
             let revoked = Edit::Put(Token::revocation(api.accounts.now()));
-            api.handle.edit(EditRequest::new(id, revoked)).await??;
+            api.handle.submit(EditRequest::new(id, revoked), Submission::InOrder(None)).await?.outcome?;
         }
         None => dismiss(api, number).await?,
     }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use knot_engine::documents::{DocumentId, Edit, Scope};
 use knot_engine::{EditError, EditRequest, EtagMatch, Precondition, ReadError};
+use knot_node::handle::Submission;
 use knot_spaces::templates::{TEMPLATE_VARIABLES, TEMPLATES};
 use serde_json::{Value, json};
 
@@ -107,7 +108,7 @@ impl Restorer {
     }
 
     async fn write(&self, by: &Caller, request: EditRequest) -> Result<Restored, AccountError> {
-        match self.store.handle().edit_by(by.editor(), request).await? {
+        match self.store.handle().submit(request, Submission::InOrder(by.editor())).await?.outcome {
             Err(EditError::NotFound | EditError::Gone) => Ok(Restored::Unchanged),
             edited => Ok(if edited?.changed { Restored::Changed } else { Restored::Unchanged }),
         }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::future::try_join_all;
 use knot_engine::EditRequest;
 use knot_engine::documents::{DocumentId, Edit, Scope};
+use knot_node::handle::Submission;
 use serde_json::{Map, Value};
 
 use super::connection::{Connection, Ended, unexpected};
@@ -62,6 +63,7 @@ async fn write(store: &Store, record: Record) -> Result<(DocumentId, u64), Ended
     let id = DocumentId::new(Scope::Global, &record.collection, &record.key).map_err(malformed)?;
     let mut fields: Map<String, Value> = serde_json::from_str(&record.json).map_err(malformed)?;
     fields.insert(DIGEST.to_owned(), record.digest.to_string().into());
-    store.handle().edit(EditRequest::new(id.clone(), Edit::Put(fields.into()))).await?.map_err(AccountError::from)?;
+    let request = EditRequest::new(id.clone(), Edit::Put(fields.into()));
+    store.handle().submit(request, Submission::InOrder(None)).await?.outcome.map_err(AccountError::from)?;
     Ok((id, record.digest))
 }

@@ -1,4 +1,17 @@
 //! The client side of the driver, the task that owns the engine.
+//!
+//! [`Handle`] passes each call to a part that owns its state:
+//!
+//! | Part | Owns |
+//! |---|---|
+//! | `Channels` | the commands, the queues of edits, and the feeds |
+//! | `Window` | the room for bulk edits in flight |
+//! | `TokenWaiters` | the limit on requests that wait for a causal token |
+//! | `StoredValues` | reads that bypass the engine, and the documents that lack a stored value |
+//! | `Meter` | the sizes of collections |
+//!
+//! The other parts in this table reach the driver through `Channels`. [`ChangeStream`], [`Conflicts`] and the backfill
+//! call the methods of a handle, like any client. Only this file uses the handle's fields.
 
 mod admin_token;
 mod backfill;
@@ -16,20 +29,25 @@ mod selection;
 mod sizes;
 mod values;
 
+use std::collections::VecDeque;
 use std::fmt;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use knot_engine::documents::{AutomergeDocument, DocumentId, Editor};
 use knot_engine::seal::KeyRing;
 use knot_engine::transfer::{Scan, Transfer};
 use knot_engine::{
-    ChangeHash, DocumentView, EditError, EditRequest, Edited, Engine, HistoryEntry, NodeId, ReadError, Review,
-    ReviewError, Reviewed, Summary, VersionView,
+    ChangeHash, DocumentView, EditError, EditOptions, EditRequest, Edited, Engine, HistoryEntry, NodeId, ReadError,
+    Review, ReviewError, Reviewed, StoredValue, Summary, VersionView,
 };
 use tokio::sync::{Semaphore, SemaphorePermit, broadcast, mpsc, oneshot, watch};
 
 pub use self::admin_token::follow_admin_token;
+use self::backfill::Backfill;
+use self::causal::TokenWaiters;
 pub use self::causal::{CausalContext, CausalError, IssuedToken};
 pub use self::changes::ChangeStream;
 pub use self::conflicts::{Conflicted, Conflicts};
@@ -37,17 +55,21 @@ pub(crate) use self::edits::{EditAnswer, SingleEdit};
 #[doc(hidden)]
 pub use self::edits::{Submission, Submitted};
 pub(crate) use self::groups::EditGroup;
+use self::groups::Window;
 pub use self::groups::{GROUP_BYTES, GROUP_EDITS, GroupOutcomes};
 pub use self::positions::{Position, Runs};
+use self::queues::Channels;
 pub(crate) use self::queues::DriverQueues;
 pub use self::reader::{Interrupt, Outbox, Reader};
 pub use self::rights::Rights;
 pub use self::sizes::CollectionSizes;
+use self::sizes::Meter;
 pub use self::values::DocumentJson;
+use self::values::StoredValues;
 pub(crate) use self::values::ValueGate;
 use crate::links::Links;
 use crate::netcheck::Netcheck;
-use crate::storage::Storage;
+use crate::storage::{Storage, StoreStats};
 use crate::transitions::Transitions;
 use crate::tunnels::{Switchboard, Tunnel, TunnelError};
 
@@ -112,10 +134,7 @@ pub struct Stopped;
 /// Sends commands to the driver. Cheap to clone. Calls fail with [`Stopped`] after shutdown.
 #[derive(Clone, Debug)]
 pub struct Handle {
-    commands: mpsc::Sender<Command>,
-    /// `None` without a driver.
-    queues: Option<Arc<queues::Queues>>,
-    feed: broadcast::Sender<Summary>,
+    channels: Channels,
     links: Links,
     netcheck: Netcheck,
     transitions: Transitions,
@@ -125,23 +144,20 @@ pub struct Handle {
     runs: Arc<OnceLock<Arc<Runs>>>,
     admin_token: Arc<watch::Sender<Option<blake3::Hash>>>,
     values: Arc<Semaphore>,
-    window: Arc<Semaphore>,
-    meter: Arc<sizes::Meter>,
+    window: Window,
+    meter: Arc<Meter>,
     conflicts: Conflicts,
-    stored_values: Arc<values::StoredValues>,
-    causal_waiters: Arc<Semaphore>,
+    stored_values: Arc<StoredValues>,
+    token_waiters: TokenWaiters,
 }
 
 impl Handle {
     /// Returns a handle with the ends of its channels that a driver serves.
     #[doc(hidden)]
     pub fn new() -> (Self, mpsc::Receiver<Command>, broadcast::Sender<Summary>) {
-        let (commands, receiver) = mpsc::channel(COMMANDS_MAX);
-        let (feed, _) = broadcast::channel(FEED_EVENTS_MAX);
+        let (channels, receiver, feed) = Channels::new();
         let handle = Self {
-            commands,
-            queues: None,
-            feed: feed.clone(),
+            channels,
             links: Links::default(),
             netcheck: Netcheck::default(),
             transitions: Transitions::default(),
@@ -151,11 +167,11 @@ impl Handle {
             runs: Arc::default(),
             admin_token: Arc::default(),
             values: Arc::new(Semaphore::new(VALUES_MAX)),
-            window: Arc::new(Semaphore::new(groups::WINDOW_SLOTS.into())),
+            window: Window::new(),
             meter: Arc::default(),
             conflicts: Conflicts::default(),
             stored_values: Arc::default(),
-            causal_waiters: Arc::new(Semaphore::new(causal::WAITERS_MAX)),
+            token_waiters: TokenWaiters::new(),
         };
         (handle, receiver, feed)
     }
@@ -171,9 +187,93 @@ impl Handle {
         self.draining.get().is_some()
     }
 
+    /// Writes a document. Returns once the edit is durable and the requested peers have acknowledged it or timed out.
+    pub async fn edit_with(
+        &self,
+        request: EditRequest,
+        options: EditOptions,
+    ) -> Result<Result<Edited, EditError>, Stopped> {
+        Ok(self.submit(request, Submission::Queued(options)).await?.outcome)
+    }
+
+    /// The implementation of [`Handle::edit_with`], with the choices that only the server's own crates need.
+    #[doc(hidden)]
+    pub async fn submit(&self, request: EditRequest, submission: Submission) -> Result<Submitted, Stopped> {
+        edits::submit(&self.channels, request, submission).await
+    }
+
+    /// Waits for room and submits independent edits in order. `bytes` is their size as JSON. All share `options`.
+    ///
+    /// Groups run in the order of their submission. Other requests can overtake a group until its outcomes are known.
+    pub async fn edit_group(
+        &self,
+        options: EditOptions,
+        requests: Vec<EditRequest>,
+        bytes: usize,
+    ) -> Result<BoxFuture<'static, GroupOutcomes>, Stopped> {
+        self.window.submit(&self.channels, options, requests, bytes).await
+    }
+
+    /// Adds `tokens` to `context`, and waits up to five seconds until this server durably holds what they cover.
+    ///
+    /// A token with the prefix `~` is awaited, but not added. An old token then takes no room from later writes.
+    pub async fn await_tokens(&self, context: &CausalContext, tokens: Vec<String>) -> Result<(), CausalError> {
+        self.token_waiters.await_tokens(&self.channels, context, tokens).await
+    }
+
+    /// Returns a token that covers the tokens and the finished edits of `context`.
+    pub async fn issue_token(&self, context: &CausalContext) -> Result<IssuedToken, Stopped> {
+        causal::issue_token(&self.channels, context).await
+    }
+
     /// Reads a document's current value. With `conflicts`, the view also lists its conflicting values.
     pub async fn read(&self, id: DocumentId, conflicts: bool) -> Result<Result<DocumentView, ReadError>, Stopped> {
-        self.ask(|answer| Command::Read(id, conflicts, answer)).await
+        self.channels.ask(|answer| Command::Read(id, conflicts, answer)).await
+    }
+
+    /// Like [`Handle::read`], but returns the value as JSON. It needs the engine only if the value is not stored.
+    pub async fn read_json(&self, id: DocumentId) -> Result<Result<DocumentJson, ReadError>, Stopped> {
+        if let Some(stored) = self.stored_json(std::iter::once(&id)).await?.pop_front().flatten() {
+            return Ok(Ok(stored));
+        }
+        Ok(self.read(id, false).await?.and_then(|view| {
+            let json = serde_json::to_vec(&view.value).map_err(|_| ReadError::Unreadable)?.into();
+            let Summary { id, etag, modified, changes, .. } = view.summary;
+            self.note_loaded(id);
+            Ok(DocumentJson { etag, modified, json, may_expire: true, may_conflict: changes > 1 })
+        }))
+    }
+
+    /// The stored values of the first of `ids`, in order: at least one, and up to about 64 KiB. For each `None`, call
+    /// [`Handle::read_json`].
+    pub async fn stored_json(
+        &self,
+        ids: impl Iterator<Item = &DocumentId>,
+    ) -> Result<VecDeque<Option<DocumentJson>>, Stopped> {
+        self.stored_values.serve(&self.channels, ids).await
+    }
+
+    /// Stores missing values until shutdown. Without it, some reads always need the engine.
+    pub async fn backfill_values(self) {
+        Backfill::new(&self, &self.stored_values).run().await;
+    }
+
+    /// `None` if the store has no figures, or is not open.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn store_stats(&self) -> Option<StoreStats> {
+        self.stored_values.store_stats()
+    }
+
+    /// The number of documents that were read from stored values since the start.
+    #[must_use]
+    pub fn stored_reads(&self) -> u64 {
+        self.stored_values.served()
+    }
+
+    /// Returns earlier sizes if a scan takes longer than `wait`.
+    pub async fn collection_sizes(&self, wait: Duration) -> Result<Arc<CollectionSizes>, Stopped> {
+        self.meter.sizes(&self.channels, wait).await
     }
 
     /// Oldest first.
@@ -187,7 +287,7 @@ impl Handle {
         id: DocumentId,
         changes: Range<u32>,
     ) -> Result<Result<Vec<HistoryEntry>, ReadError>, Stopped> {
-        self.ask(|answer| Command::History(id, changes, answer)).await
+        self.channels.ask(|answer| Command::History(id, changes, answer)).await
     }
 
     /// Reads a document as of `heads`.
@@ -196,12 +296,12 @@ impl Handle {
         id: DocumentId,
         heads: Vec<ChangeHash>,
     ) -> Result<Result<VersionView, ReadError>, Stopped> {
-        self.ask(|answer| Command::Version(id, heads, answer)).await
+        self.channels.ask(|answer| Command::Version(id, heads, answer)).await
     }
 
     /// Reviews quarantined changes. Returns once the result is durable.
     pub async fn review(&self, id: DocumentId, review: Review) -> Result<Result<Vec<Reviewed>, ReviewError>, Stopped> {
-        self.ask(|answer| Command::Review(id, review, answer)).await
+        self.channels.ask(|answer| Command::Review(id, review, answer)).await
     }
 
     /// Like [`Handle::query`], but `look` may change the engine.
@@ -209,12 +309,7 @@ impl Handle {
         &self,
         look: impl FnOnce(&mut ServerEngine, knot_engine::Instant) -> T + Send + 'static,
     ) -> Result<T, Stopped> {
-        self.ask(|answer| {
-            Command::Look(Box::new(move |engine, now| {
-                let _ = answer.send(look(engine, now));
-            }))
-        })
-        .await
+        self.channels.look(look).await
     }
 
     /// Removes an unplaced edit or a damage report. Returns whether there was one with this number.
@@ -224,7 +319,7 @@ impl Handle {
 
     /// Returns whether the whole transfer is durable.
     pub async fn transfer(&self, id: DocumentId, transfer: Transfer) -> Result<bool, Stopped> {
-        self.ask(|answer| Command::Transfer(id, transfer, answer)).await
+        self.channels.ask(|answer| Command::Transfer(id, transfer, answer)).await
     }
 
     /// Runs `job` on a thread that may block. It must not write the engine's rows.
@@ -232,7 +327,7 @@ impl Handle {
         &self,
         job: impl FnOnce(&dyn Storage) -> T + Send + 'static,
     ) -> Result<T, Stopped> {
-        self.ask(|answer| Command::Storage(Box::new(move |storage| drop(answer.send(job(storage)))))).await
+        self.channels.with_storage(job).await
     }
 
     /// Like [`Handle::with_storage`], for the methods of [`StoredDocument`](knot_engine::transfer::StoredDocument).
@@ -245,18 +340,34 @@ impl Handle {
 
     /// Replaces the cluster keys and closes streams that use a removed key.
     pub async fn set_keys(&self, keys: KeyRing) -> Result<(), Stopped> {
-        self.commands.send(Command::SetKeys(keys)).await.map_err(|_| Stopped)
+        self.channels.send(Command::SetKeys(keys)).await
     }
 
     /// Leaves the cluster and stops the server. `retire` also removes it from the expected members.
     pub async fn leave(&self, retire: bool) -> Result<(), Stopped> {
-        self.commands.send(Command::Leave(retire)).await.map_err(|_| Stopped)
+        self.channels.send(Command::Leave(retire)).await
     }
 
     /// Future updates in sequence order, buffered up to [`FEED_EVENTS_MAX`].
     #[must_use]
     pub fn subscribe(&self) -> broadcast::Receiver<Summary> {
-        self.feed.subscribe()
+        self.channels.subscribe()
+    }
+
+    /// Opens a stream of the updates after `cursor`.
+    pub fn changes(&self, cursor: u64) -> ChangeStream {
+        ChangeStream::new(self.clone(), cursor, self.subscribe())
+    }
+
+    /// Like [`Handle::changes`], for a follower of the `knot.` collections, which a write to another collection should
+    /// not wake. Pages are complete. Live updates include all of those collections, and only a few of the others.
+    pub fn system_changes(&self, cursor: u64) -> ChangeStream {
+        ChangeStream::new(self.clone(), cursor, self.channels.subscribe_to_system())
+    }
+
+    /// Whether a recent live update was an expiry.
+    fn was_expiry(&self, sequence: u64) -> bool {
+        self.channels.was_expiry(sequence)
     }
 
     /// The open streams to peers, and recent connection problems.
@@ -331,12 +442,34 @@ impl Handle {
     /// Whether the node still accepts commands.
     #[must_use]
     pub fn is_running(&self) -> bool {
-        !self.commands.is_closed()
+        self.channels.is_open()
     }
 
-    async fn ask<T>(&self, command: impl FnOnce(oneshot::Sender<T>) -> Command) -> Result<T, Stopped> {
-        let (answer, answered) = oneshot::channel();
-        self.commands.send(command(answer)).await.map_err(|_| Stopped)?;
-        answered.await.map_err(|_| Stopped)
+    /// How many requests the driver has taken from all handles. A group of edits counts once.
+    #[must_use]
+    pub fn requests_handled(&self) -> u64 {
+        self.channels.requests_handled()
+    }
+
+    /// Call it before cloning the handle.
+    pub(crate) fn open_queues(&mut self) -> DriverQueues {
+        self.channels.open_queues()
+    }
+
+    pub(crate) fn value_gate(&self, storage: Arc<dyn Storage>) -> ValueGate {
+        self.stored_values.gate(storage)
+    }
+
+    /// Answers for at least one of `ids`, if there are any.
+    async fn look_up_values(
+        &self,
+        ids: impl Iterator<Item = &DocumentId>,
+    ) -> Result<VecDeque<Option<StoredValue>>, Stopped> {
+        self.stored_values.find(&self.channels, ids).await
+    }
+
+    /// The engine has read a document that may lack a stored value.
+    fn note_loaded(&self, id: DocumentId) {
+        self.stored_values.note_loaded(id);
     }
 }

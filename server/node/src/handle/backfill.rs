@@ -2,26 +2,21 @@
 //!
 //! The engine stores the value of a document that is in its cache. Documents get there in two ways:
 //!
-//! - A read has missed the stored value, and notes the document in [`Loaded`].
+//! - A read has missed the stored value, and [notes](StoredValues::note_loaded) the document.
 //! - A throttled scan follows the change feed at a distance. A document that is edited again moves ahead in the feed,
 //!   so the scan meets only quiet ones.
 //!
 //! Both hand documents to the engine in groups, so that their values share one commit.
 
-use std::collections::BTreeSet;
-use std::mem;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use knot_engine::documents::DocumentId;
 use knot_engine::{ReadError, Summary};
-use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
+use super::values::StoredValues;
 use super::{Handle, ServerEngine, Stopped};
 
-/// Further documents are left to the scan, or to their next read.
-const LOADED_MAX: usize = 1_024;
 /// How long a group gathers documents. They must still be in the cache afterwards.
 const GATHER: Duration = Duration::from_millis(20);
 /// Bounds the time on the engine's task.
@@ -36,60 +31,47 @@ const REST: u32 = 4;
 /// When the scan returns to documents that the engine was too busy for.
 const RETRY: Duration = Duration::from_secs(60);
 
-/// Documents that the engine has just read because they have no stored value.
-#[derive(Debug, Default)]
-pub(super) struct Loaded {
-    documents: Mutex<BTreeSet<DocumentId>>,
-    has_some: Notify,
+/// The background task. It reads through the handle, like any client.
+pub(super) struct Backfill<'a> {
+    handle: &'a Handle,
+    values: &'a StoredValues,
 }
 
-impl Handle {
-    /// Stores missing values until shutdown. Without it, some reads always need the engine.
-    pub async fn backfill_values(self) {
+impl<'a> Backfill<'a> {
+    pub(super) const fn new(handle: &'a Handle, values: &'a StoredValues) -> Self {
+        Self { handle, values }
+    }
+
+    /// Runs until the node stops.
+    pub(super) async fn run(&self) {
         let _ = tokio::try_join!(self.store_loaded(), self.scan());
     }
 
-    pub(super) fn note_loaded(&self, id: DocumentId) {
-        if !self.stored_values.is_open() {
-            return;
-        }
-        let Loaded { documents, has_some } = &self.stored_values.loaded;
-        let mut documents = documents.lock().unwrap_or_else(PoisonError::into_inner);
-        if documents.is_empty() {
-            has_some.notify_one();
-        }
-        if documents.len() < LOADED_MAX {
-            documents.insert(id);
-        }
-    }
-
     async fn store_loaded(&self) -> Result<(), Stopped> {
-        let Loaded { documents, has_some } = &self.stored_values.loaded;
         loop {
-            has_some.notified().await;
+            self.values.await_loaded().await;
             sleep(GATHER).await;
-            let loaded = mem::take(&mut *documents.lock().unwrap_or_else(PoisonError::into_inner));
-            self.store_values(loaded.into_iter().collect()).await?;
+            self.store_values(self.values.take_loaded()).await?;
         }
     }
 
     async fn scan(&self) -> Result<(), Stopped> {
         let (mut cursor, mut retry) = (0, None);
         loop {
-            let until = self.sequence().await?;
+            let until = self.handle.sequence().await?;
             sleep(QUIET).await;
             if let Some((from, _)) = retry.take_if(|(_, at)| *at <= Instant::now()) {
                 cursor = from;
             }
-            while cursor < until && self.stored_values.has_spare_room() {
+            while cursor < until && self.values.has_spare_room() {
                 let begun = Instant::now();
                 let read = move |engine: &ServerEngine, _| {
                     (!engine.is_disk_full()).then(|| engine.changes_since(cursor, PAGE))
                 };
-                let Some(mut page) = self.query(read).await? else { break };
+                let Some(mut page) = self.handle.query(read).await? else { break };
                 page.retain(|summary| summary.sequence <= until);
                 let end = page.last().filter(|_| page.len() == PAGE).map_or(until, |last| last.sequence);
-                page.retain(|summary| !summary.deleted && self.stored_values.lacks(&summary.id));
+                page.retain(|summary| !summary.deleted && self.values.lacks(&summary.id));
                 sleep(begun.elapsed() * REST).await;
                 if !self.fill(page).await? {
                     retry.get_or_insert((cursor, Instant::now() + RETRY));
@@ -106,11 +88,11 @@ impl Handle {
             let (begun, mut group) = (Instant::now(), Vec::new());
             while let Some(Summary { id, sequence, .. }) = left.next_if(|_| begun.elapsed() < GATHER) {
                 // A client's read may have been faster.
-                if !self.stored_values.lacks(&id) {
+                if !self.values.lacks(&id) {
                     continue;
                 }
-                let _permit = self.value_permit().await?;
-                match self.read(id, false).await? {
+                let _permit = self.handle.value_permit().await?;
+                match self.handle.read(id, false).await? {
                     Ok(view) if view.summary.sequence == sequence => group.push(view.summary.id),
                     Err(ReadError::Busy) => is_complete = false,
                     // The scan meets the document again if it has changed, or when it is healed.
@@ -127,7 +109,7 @@ impl Handle {
     async fn store_values(&self, mut documents: Vec<DocumentId>) -> Result<bool, Stopped> {
         let mut is_complete = true;
         while !documents.is_empty() {
-            if !self.stored_values.has_spare_room() {
+            if !self.values.has_spare_room() {
                 return Ok(false);
             }
             let store = move |engine: &mut ServerEngine, now| {
@@ -140,7 +122,7 @@ impl Handle {
                 }
                 (documents, is_complete)
             };
-            (documents, is_complete) = self.look(store).await?;
+            (documents, is_complete) = self.handle.look(store).await?;
         }
         Ok(is_complete)
     }

@@ -3,6 +3,10 @@
 //! A request has one [`CausalContext`]. [`Handle::await_tokens`] fills it with what the client sent, and waits until
 //! this server holds that. Inside [`CausalContext::scope`], every edit through a [`Handle`] adds its document, so no
 //! route can forget one. [`Handle::issue_token`] then returns the token for the response.
+//!
+//! [`Handle`]: super::Handle
+//! [`Handle::await_tokens`]: super::Handle::await_tokens
+//! [`Handle::issue_token`]: super::Handle::issue_token
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,12 +15,14 @@ use std::time::Duration;
 use knot_engine::causal::{CausalToken, DOCUMENTS_COVERED, InvalidToken};
 use knot_engine::documents::DocumentId;
 use knot_engine::{EditError, Edited, Etag};
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
-use super::{Handle, ServerEngine, Stopped};
+use super::queues::Channels;
+use super::{ServerEngine, Stopped};
 
 /// Requests that wait at once. Further requests fail without waiting, so waiters cannot occupy all connections.
-pub(super) const WAITERS_MAX: usize = 256;
+const WAITERS_MAX: usize = 256;
 /// Covers a push, and the repair that replaces a lost push.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 /// Not in the alphabet of tokens.
@@ -145,11 +151,21 @@ impl CausalContext {
     }
 }
 
-impl Handle {
-    /// Adds `tokens` to `context`, and waits up to five seconds until this server durably holds what they cover.
-    ///
-    /// A token with the prefix `~` is awaited, but not added. An old token then takes no room from later writes.
-    pub async fn await_tokens(&self, context: &CausalContext, tokens: Vec<String>) -> Result<(), CausalError> {
+/// Limits the requests that wait for the writes of their tokens. Clones share the limit.
+#[derive(Clone, Debug)]
+pub(super) struct TokenWaiters(Arc<Semaphore>);
+
+impl TokenWaiters {
+    pub(super) fn new() -> Self {
+        Self(Arc::new(Semaphore::new(WAITERS_MAX)))
+    }
+
+    pub(super) async fn await_tokens(
+        &self,
+        channels: &Channels,
+        context: &CausalContext,
+        tokens: Vec<String>,
+    ) -> Result<(), CausalError> {
         let began = Instant::now();
         let open = move |engine: &mut ServerEngine, now| {
             let (mut carried, mut awaited) = (Vec::new(), Vec::new());
@@ -164,12 +180,12 @@ impl Handle {
             engine.remove_held(&mut missing, now);
             Ok::<_, InvalidToken>((received, missing))
         };
-        let (received, mut missing) = self.look(open).await??;
+        let (received, mut missing) = channels.look(open).await??;
         context.set_received(received);
         if missing.is_empty() {
             return Ok(());
         }
-        let _waiter = self.causal_waiters.try_acquire().map_err(|_| CausalError::Busy)?;
+        let _waiter = self.0.try_acquire().map_err(|_| CausalError::Busy)?;
         while !missing.is_empty() {
             if !pause(began).await {
                 return Err(CausalError::Behind);
@@ -178,34 +194,33 @@ impl Handle {
                 engine.remove_held(&mut missing, now);
                 missing
             };
-            missing = self.look(check).await?;
+            missing = channels.look(check).await?;
         }
         Ok(())
     }
+}
 
-    /// Returns a token that covers the tokens and the finished edits of `context`.
-    pub async fn issue_token(&self, context: &CausalContext) -> Result<IssuedToken, Stopped> {
-        if let Some(token) = context.state().sealed.clone() {
-            return Ok(token);
-        }
-        let (began, mut state, mut is_late) = (Instant::now(), context.state().clone(), false);
-        loop {
-            let cover = move |engine: &mut ServerEngine, now| {
-                let State { received: token, written, .. } = &mut state;
-                written.retain(|(document, etag)| !engine.cover(token, document, *etag, now));
-                let text = (written.is_empty() || is_late).then(|| engine.seal_token(token));
-                (state, text)
-            };
-            let text;
-            (state, text) = self.look(cover).await?;
-            if let Some(text) = text {
-                if let Some((document, _)) = state.written.front() {
-                    tracing::warn!(%document, "a causal token omits a document whose history does not load");
-                }
-                return Ok(IssuedToken { text, is_empty: state.received.is_empty() });
+pub(super) async fn issue_token(channels: &Channels, context: &CausalContext) -> Result<IssuedToken, Stopped> {
+    if let Some(token) = context.state().sealed.clone() {
+        return Ok(token);
+    }
+    let (began, mut state, mut is_late) = (Instant::now(), context.state().clone(), false);
+    loop {
+        let cover = move |engine: &mut ServerEngine, now| {
+            let State { received: token, written, .. } = &mut state;
+            written.retain(|(document, etag)| !engine.cover(token, document, *etag, now));
+            let text = (written.is_empty() || is_late).then(|| engine.seal_token(token));
+            (state, text)
+        };
+        let text;
+        (state, text) = channels.look(cover).await?;
+        if let Some(text) = text {
+            if let Some((document, _)) = state.written.front() {
+                tracing::warn!(%document, "a causal token omits a document whose history does not load");
             }
-            is_late = !pause(began).await;
+            return Ok(IssuedToken { text, is_empty: state.received.is_empty() });
         }
+        is_late = !pause(began).await;
     }
 }
 

@@ -8,15 +8,11 @@
 //! access checks, and an [`Outbox`](super::Outbox) if they receive values.
 
 use knot_engine::Summary;
-use knot_engine::documents::DocumentId;
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 
 use super::selection::{Selection, Wanted};
 use super::{Handle, ServerEngine, Stopped};
-
-/// Lookups per call into the driver.
-const LOOKUPS_MAX: usize = 512;
 
 /// A cursor over this server's document updates, in the order of their sequence numbers.
 #[derive(Debug)]
@@ -173,30 +169,9 @@ async fn with_expiries(
     handle.query(query).await
 }
 
-impl Handle {
-    /// Opens a stream of the updates after `cursor`.
-    pub fn changes(&self, cursor: u64) -> ChangeStream {
-        ChangeStream::new(self.clone(), cursor, self.subscribe())
-    }
-
-    /// Returns the `documents` that are no longer in the index.
-    pub async fn purged_among(&self, documents: &[DocumentId]) -> Result<Vec<DocumentId>, Stopped> {
-        let mut purged = Vec::new();
-        for part in documents.chunks(LOOKUPS_MAX) {
-            let mut part = part.to_vec();
-            let query = move |engine: &ServerEngine, _| {
-                part.retain(|id| engine.summary(id).is_none());
-                part
-            };
-            purged.extend(self.query(query).await?);
-        }
-        Ok(purged)
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use knot_engine::documents::Scope;
+    use knot_engine::documents::{DocumentId, Scope};
     use knot_engine::{Etag, Wall};
 
     use super::*;

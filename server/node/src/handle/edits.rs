@@ -5,7 +5,8 @@ use knot_engine::documents::Editor;
 use knot_engine::{EditError, EditOptions, EditRequest, Edited};
 use tokio::sync::oneshot;
 
-use super::{CausalContext, Command, Handle, IssuedToken, Stopped};
+use super::queues::Channels;
+use super::{CausalContext, Command, IssuedToken, Stopped};
 
 /// The options of an edit, and how it reaches the driver.
 #[derive(Debug)]
@@ -16,11 +17,11 @@ pub enum Submission {
     /// Through the queue of edits, which commands can overtake.
     Queued(EditOptions),
     /// Like `Queued`, and the driver returns the request's causal token with the outcome. Unless the request makes
-    /// further edits, [`Handle::issue_token`] then needs no second call to the driver.
+    /// further edits, issuing the token then needs no second call to the driver.
     Covered(EditOptions),
 }
 
-/// The result of [`Handle::submit`].
+/// The result of [`Handle::submit`](super::Handle::submit).
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Submitted {
@@ -48,44 +49,39 @@ pub(crate) struct EditAnswer {
     pub(crate) total: Option<i64>,
 }
 
-impl Handle {
-    /// Writes a document. Returns once the edit is durable and the requested peers have acknowledged it or timed out.
-    pub async fn edit_with(
-        &self,
-        request: EditRequest,
-        options: EditOptions,
-    ) -> Result<Result<Edited, EditError>, Stopped> {
-        Ok(self.submit(request, Submission::Queued(options)).await?.outcome)
+pub(super) async fn submit(
+    channels: &Channels,
+    request: EditRequest,
+    submission: Submission,
+) -> Result<Submitted, Stopped> {
+    let (options, received) = match submission {
+        Submission::InOrder(editor) => return submit_command(channels, request, editor).await,
+        Submission::Queued(options) => (options, None),
+        Submission::Covered(options) => (options, CausalContext::before_first_edit()),
+    };
+    // A handle without a driver has only commands, and its user keeps no deadlines.
+    if !channels.has_queues() && options.key.is_none() {
+        return submit_command(channels, request, options.editor).await;
     }
+    let (document, (answer, answered)) = (request.document.clone(), oneshot::channel());
+    let edit = SingleEdit { request, options, token: received.clone(), answer };
+    channels.send_edit(edit).await?;
+    let EditAnswer { outcome, token, total } = answered.await.map_err(|_| Stopped)?;
+    CausalContext::record_covered_edit(&document, &outcome, received.zip(token));
+    Ok(Submitted { outcome, total })
+}
 
-    /// The implementation of [`Handle::edit_with`], with the choices that only the server's own crates need.
-    #[doc(hidden)]
-    pub async fn submit(&self, request: EditRequest, submission: Submission) -> Result<Submitted, Stopped> {
-        let (options, received) = match submission {
-            Submission::InOrder(editor) => return self.submit_command(request, editor).await,
-            Submission::Queued(options) => (options, None),
-            Submission::Covered(options) => (options, CausalContext::before_first_edit()),
-        };
-        // A handle without a driver has only commands, and its user keeps no deadlines.
-        if self.queues.is_none() && options.key.is_none() {
-            return self.submit_command(request, options.editor).await;
-        }
-        let (document, (answer, answered)) = (request.document.clone(), oneshot::channel());
-        let edit = SingleEdit { request, options, token: received.clone(), answer };
-        self.queues.as_ref().ok_or(Stopped)?.edits.send(edit).await.map_err(|_| Stopped)?;
-        let EditAnswer { outcome, token, total } = answered.await.map_err(|_| Stopped)?;
-        CausalContext::record_covered_edit(&document, &outcome, received.zip(token));
-        Ok(Submitted { outcome, total })
-    }
-
-    async fn submit_command(&self, request: EditRequest, editor: Option<Editor>) -> Result<Submitted, Stopped> {
-        let document = request.document.clone();
-        let command = |answer| match editor {
-            Some(editor) => Command::EditBy(editor, request, answer),
-            None => Command::Edit(request, answer),
-        };
-        let outcome = self.ask(command).await?;
-        CausalContext::record_edit(&document, &outcome);
-        Ok(Submitted { outcome, total: None })
-    }
+async fn submit_command(
+    channels: &Channels,
+    request: EditRequest,
+    editor: Option<Editor>,
+) -> Result<Submitted, Stopped> {
+    let document = request.document.clone();
+    let command = |answer| match editor {
+        Some(editor) => Command::EditBy(editor, request, answer),
+        None => Command::Edit(request, answer),
+    };
+    let outcome = channels.ask(command).await?;
+    CausalContext::record_edit(&document, &outcome);
+    Ok(Submitted { outcome, total: None })
 }

@@ -3,12 +3,15 @@
 //! Groups wait in a queue of their own, and the driver serves all other requests between two of them. A single write
 //! can still share a commit with bulk edits, so a window limits how many of them are in flight.
 
+use std::sync::Arc;
+
 use futures_util::future::BoxFuture;
 use knot_engine::causal::DOCUMENTS_COVERED;
 use knot_engine::{EditError, EditOptions, EditRequest, Edited};
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
-use super::{CausalContext, Handle, Stopped};
+use super::queues::Channels;
+use super::{CausalContext, Stopped};
 
 /// A group is full at this many edits, or at [`GROUP_BYTES`].
 pub const GROUP_EDITS: usize = 128;
@@ -16,7 +19,7 @@ pub const GROUP_EDITS: usize = 128;
 pub const GROUP_BYTES: usize = 64 << 10;
 
 /// The window, across all requests. Well below the engine's limits.
-pub(super) const WINDOW_SLOTS: u16 = 8_192;
+const WINDOW_SLOTS: u16 = 8_192;
 const SLOT_BYTES: usize = 1 << 10;
 /// For an edit that waits only for the disk. A full window is then 1,024 edits, and a few milliseconds of work.
 const LOCAL_SLOTS: usize = 8;
@@ -36,33 +39,40 @@ pub(crate) struct EditGroup {
     pub(crate) answer: oneshot::Sender<Vec<Result<Edited, EditError>>>,
 }
 
-impl Handle {
-    /// Waits for room and submits independent edits in order. `bytes` is their size as JSON. All share `options`.
-    ///
-    /// Groups run in the order of their submission. Other requests can overtake a group until its outcomes are known.
-    pub async fn edit_group(
+/// The room for bulk edits in flight. Clones share it.
+#[derive(Clone, Debug)]
+pub(super) struct Window(Arc<Semaphore>);
+
+impl Window {
+    pub(super) fn new() -> Self {
+        Self(Arc::new(Semaphore::new(WINDOW_SLOTS.into())))
+    }
+
+    pub(super) async fn submit(
         &self,
+        channels: &Channels,
         options: EditOptions,
         requests: Vec<EditRequest>,
         bytes: usize,
     ) -> Result<BoxFuture<'static, GroupOutcomes>, Stopped> {
         let (slots, requests) = if requests.iter().any(|request| request.replicas > 0) {
-            self.query(move |engine, _| {
-                let loads = requests.iter().filter(|request| engine.summary(&request.document).is_some()).count();
-                (requests.len().max(bytes / SLOT_BYTES) + loads * LOAD_SLOTS, requests)
-            })
-            .await?
+            channels
+                .look(move |engine, _| {
+                    let loads = requests.iter().filter(|request| engine.summary(&request.document).is_some()).count();
+                    (requests.len().max(bytes / SLOT_BYTES) + loads * LOAD_SLOTS, requests)
+                })
+                .await?
         } else {
             ((requests.len() * LOCAL_SLOTS).max(bytes / SLOT_BYTES), requests)
         };
         let slots = u16::try_from(slots).unwrap_or(u16::MAX).min(WINDOW_SLOTS);
-        let room = self.window.clone().acquire_many_owned(slots.into()).await.map_err(|_| Stopped)?;
+        let room = self.0.clone().acquire_many_owned(slots.into()).await.map_err(|_| Stopped)?;
         for request in requests.iter().skip(requests.len().saturating_sub(DOCUMENTS_COVERED)) {
             CausalContext::depend_on(&request.document);
         }
         let (answer, answered) = oneshot::channel();
         let group = EditGroup { options, requests, room, answer };
-        self.queues.as_ref().ok_or(Stopped)?.groups.send(group).await.map_err(|_| Stopped)?;
+        channels.send_group(group).await?;
         Ok(Box::pin(async { answered.await.map_err(|_| Stopped) }))
     }
 }

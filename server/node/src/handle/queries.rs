@@ -11,6 +11,9 @@ use knot_engine::{Damaged, HistoryStatus, Instant, NodeId, Summary, Unplaced};
 
 use super::{Handle, ServerEngine, Stopped};
 
+/// Lookups per call into the driver.
+const LOOKUPS_MAX: usize = 512;
+
 impl Handle {
     /// Runs `query` on the driver's task. Keep it short: it blocks the engine.
     pub async fn query<T: Send + 'static>(
@@ -73,5 +76,19 @@ impl Handle {
     /// Up to `limit` damage reports with numbers above `after`.
     pub async fn damaged(&self, after: u64, limit: usize) -> Result<Vec<Damaged>, Stopped> {
         self.query(move |engine, _| engine.damaged(after, limit)).await
+    }
+
+    /// Returns the `documents` that are no longer in the index.
+    pub async fn purged_among(&self, documents: &[DocumentId]) -> Result<Vec<DocumentId>, Stopped> {
+        let mut purged = Vec::new();
+        for part in documents.chunks(LOOKUPS_MAX) {
+            let mut part = part.to_vec();
+            let query = move |engine: &ServerEngine, _| {
+                part.retain(|id| engine.summary(id).is_none());
+                part
+            };
+            purged.extend(self.query(query).await?);
+        }
+        Ok(purged)
     }
 }

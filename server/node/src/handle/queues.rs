@@ -1,14 +1,15 @@
-//! The channels between a [`Handle`] and its driver, beside the commands and the feed.
+//! The channels between a [`Handle`](super::Handle) and its driver.
 //!
-//! [`Command`](super::Command) is public and cannot grow, so newer kinds of requests have channels of their own.
+//! [`Command`] is public and cannot grow, so newer kinds of requests have channels of their own.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use knot_engine::{RecentExpiries, Summary};
-use tokio::sync::{broadcast, mpsc};
+use knot_engine::{Instant, RecentExpiries, Summary};
+use tokio::sync::{broadcast, mpsc, oneshot};
 
-use super::{COMMANDS_MAX, ChangeStream, EditGroup, Handle, SingleEdit};
+use super::{COMMANDS_MAX, Command, EditGroup, FEED_EVENTS_MAX, ServerEngine, SingleEdit, Stopped};
+use crate::storage::Storage;
 
 /// Updates of other collections that the feed of system documents skips in a row. This bounds the part of the index
 /// that a follower reads to catch up.
@@ -16,11 +17,19 @@ const SKIPPED_MAX: usize = 255;
 /// Updates that a follower of system documents may lag behind before it has to read the index.
 const SYSTEM_EVENTS_MAX: usize = 2_048;
 
-/// The handle's ends.
+/// The handle's ends. The other parts of a handle reach the driver only through them.
+#[derive(Clone, Debug)]
+pub(super) struct Channels {
+    commands: mpsc::Sender<Command>,
+    /// `None` without a driver.
+    queues: Option<Arc<Queues>>,
+    feed: broadcast::Sender<Summary>,
+}
+
 #[derive(Debug)]
-pub(super) struct Queues {
-    pub(super) edits: mpsc::Sender<SingleEdit>,
-    pub(super) groups: mpsc::Sender<EditGroup>,
+struct Queues {
+    edits: mpsc::Sender<SingleEdit>,
+    groups: mpsc::Sender<EditGroup>,
     system_feed: broadcast::Sender<Summary>,
     expiries: Arc<Mutex<RecentExpiries>>,
     handled: Arc<AtomicU64>,
@@ -37,29 +46,15 @@ pub(crate) struct DriverQueues {
     handled: Arc<AtomicU64>,
 }
 
-impl Handle {
-    /// Like [`Handle::changes`], for a follower of the `knot.` collections, which a write to another collection should
-    /// not wake. Pages are complete. Live updates include all of those collections, and only a few of the others.
-    pub fn system_changes(&self, cursor: u64) -> ChangeStream {
-        let feed = self.queues.as_ref().map_or(&self.feed, |queues| &queues.system_feed);
-        ChangeStream::new(self.clone(), cursor, feed.subscribe())
+impl Channels {
+    /// Also returns the driver's ends of the commands and the feed.
+    pub(super) fn new() -> (Self, mpsc::Receiver<Command>, broadcast::Sender<Summary>) {
+        let (commands, receiver) = mpsc::channel(COMMANDS_MAX);
+        let (feed, _) = broadcast::channel(FEED_EVENTS_MAX);
+        (Self { commands, queues: None, feed: feed.clone() }, receiver, feed)
     }
 
-    /// How many requests the driver has taken from all handles. A group of edits counts once.
-    #[must_use]
-    pub fn requests_handled(&self) -> u64 {
-        self.queues.as_ref().map_or(0, |queues| queues.handled.load(Ordering::Relaxed))
-    }
-
-    /// Whether a recent live update was an expiry.
-    pub(super) fn was_expiry(&self, sequence: u64) -> bool {
-        let expiries =
-            self.queues.as_ref().map(|queues| queues.expiries.lock().unwrap_or_else(PoisonError::into_inner));
-        expiries.is_some_and(|expiries| expiries.contains(sequence))
-    }
-
-    /// Call it before cloning the handle.
-    pub(crate) fn open_queues(&mut self) -> DriverQueues {
+    pub(super) fn open_queues(&mut self) -> DriverQueues {
         let (edits, waiting_edits) = mpsc::channel(COMMANDS_MAX);
         let (groups, waiting_groups) = mpsc::channel(COMMANDS_MAX);
         let (system_feed, handled) = (broadcast::Sender::new(SYSTEM_EVENTS_MAX), Arc::<AtomicU64>::default());
@@ -73,6 +68,72 @@ impl Handle {
         };
         self.queues = Some(Arc::new(queues));
         DriverQueues { edits: waiting_edits, groups: waiting_groups, system_feed, expiries, skipped: 0, handled }
+    }
+
+    pub(super) const fn has_queues(&self) -> bool {
+        self.queues.is_some()
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        !self.commands.is_closed()
+    }
+
+    pub(super) async fn send(&self, command: Command) -> Result<(), Stopped> {
+        self.commands.send(command).await.map_err(|_| Stopped)
+    }
+
+    pub(super) async fn send_edit(&self, edit: SingleEdit) -> Result<(), Stopped> {
+        self.queues.as_ref().ok_or(Stopped)?.edits.send(edit).await.map_err(|_| Stopped)
+    }
+
+    pub(super) async fn send_group(&self, group: EditGroup) -> Result<(), Stopped> {
+        self.queues.as_ref().ok_or(Stopped)?.groups.send(group).await.map_err(|_| Stopped)
+    }
+
+    /// Sends a command, and waits for its answer.
+    pub(super) async fn ask<T>(&self, command: impl FnOnce(oneshot::Sender<T>) -> Command) -> Result<T, Stopped> {
+        let (answer, answered) = oneshot::channel();
+        self.commands.send(command(answer)).await.map_err(|_| Stopped)?;
+        answered.await.map_err(|_| Stopped)
+    }
+
+    /// Runs `look` on the driver's task.
+    pub(super) fn look<T: Send + 'static>(
+        &self,
+        look: impl FnOnce(&mut ServerEngine, Instant) -> T + Send + 'static,
+    ) -> impl Future<Output = Result<T, Stopped>> {
+        self.ask(|answer| {
+            Command::Look(Box::new(move |engine, now| {
+                let _ = answer.send(look(engine, now));
+            }))
+        })
+    }
+
+    /// Runs `job` on a thread that may block.
+    pub(super) fn with_storage<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(&dyn Storage) -> T + Send + 'static,
+    ) -> impl Future<Output = Result<T, Stopped>> {
+        self.ask(|answer| Command::Storage(Box::new(move |storage| drop(answer.send(job(storage))))))
+    }
+
+    pub(super) fn subscribe(&self) -> broadcast::Receiver<Summary> {
+        self.feed.subscribe()
+    }
+
+    pub(super) fn subscribe_to_system(&self) -> broadcast::Receiver<Summary> {
+        self.queues.as_ref().map_or(&self.feed, |queues| &queues.system_feed).subscribe()
+    }
+
+    pub(super) fn requests_handled(&self) -> u64 {
+        self.queues.as_ref().map_or(0, |queues| queues.handled.load(Ordering::Relaxed))
+    }
+
+    /// Whether a recent live update was an expiry.
+    pub(super) fn was_expiry(&self, sequence: u64) -> bool {
+        let expiries =
+            self.queues.as_ref().map(|queues| queues.expiries.lock().unwrap_or_else(PoisonError::into_inner));
+        expiries.is_some_and(|expiries| expiries.contains(sequence))
     }
 }
 
@@ -102,6 +163,7 @@ mod tests {
     use knot_engine::{Etag, Wall};
 
     use super::*;
+    use crate::handle::Handle;
 
     #[test]
     fn the_system_feed_has_every_system_update_and_few_others() {

@@ -10,7 +10,8 @@ use knot_engine::{Query, Recovered, Table};
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout};
 
-use super::{Handle, Stopped};
+use super::Stopped;
+use super::queues::Channels;
 use crate::storage::{Scan, Storage, StorageError, for_each_row};
 
 const PAGE_BYTES: usize = 256 << 10;
@@ -37,28 +38,29 @@ pub(super) struct Meter {
     latest: watch::Sender<Arc<CollectionSizes>>,
 }
 
-impl Handle {
+impl Meter {
     /// Returns earlier sizes if a scan takes longer than `wait`.
-    pub async fn collection_sizes(&self, wait: Duration) -> Result<Arc<CollectionSizes>, Stopped> {
-        timeout(wait, self.refresh_sizes()).await.unwrap_or(Ok(()))?;
-        Ok(self.meter.latest.borrow().clone())
+    pub(super) async fn sizes(&self, channels: &Channels, wait: Duration) -> Result<Arc<CollectionSizes>, Stopped> {
+        timeout(wait, self.refresh(channels)).await.unwrap_or(Ok(()))?;
+        Ok(self.latest.borrow().clone())
     }
 
-    async fn refresh_sizes(&self) -> Result<(), Stopped> {
-        let sequence = self.sequence().await?;
-        let mut scanned = self.meter.scanned.clone().lock_owned().await;
-        let (begun, latest) = (Instant::now(), self.meter.latest.clone());
+    async fn refresh(&self, channels: &Channels) -> Result<(), Stopped> {
+        let sequence = channels.look(|engine, _| engine.sequence()).await?;
+        let mut scanned = self.scanned.clone().lock_owned().await;
+        let (begun, latest) = (Instant::now(), self.latest.clone());
         if scanned.is_some_and(|(seen, rest_until)| seen >= sequence || begun < rest_until) {
             return Ok(());
         }
-        self.with_storage(move |storage| match measure(storage) {
-            Ok(sizes) => {
-                latest.send_replace(Arc::new(sizes));
-                *scanned = Some((sequence, begun + begun.elapsed().saturating_sub(QUICK) * REST));
-            }
-            Err(error) => tracing::debug!(%error, "cannot measure the collections"),
-        })
-        .await
+        channels
+            .with_storage(move |storage| match measure(storage) {
+                Ok(sizes) => {
+                    latest.send_replace(Arc::new(sizes));
+                    *scanned = Some((sequence, begun + begun.elapsed().saturating_sub(QUICK) * REST));
+                }
+                Err(error) => tracing::debug!(%error, "cannot measure the collections"),
+            })
+            .await
     }
 }
 

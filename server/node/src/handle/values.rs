@@ -3,25 +3,29 @@
 //! The driver publishes through a [`ValueGate`] how far the engine's index has come. A read takes a stored value up to
 //! that position, and otherwise asks the engine. The [backfill](super::backfill) then stores the missing value.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
+use std::mem;
 use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
 use bytes::Bytes;
 use knot_engine::documents::DocumentId;
-use knot_engine::{Etag, ReadError, StoredValue, Summary, ValueLocator, Wall};
+use knot_engine::{Etag, StoredValue, ValueLocator, Wall};
+use tokio::sync::Notify;
 
-use super::backfill::Loaded;
-use super::{Handle, ServerEngine, Stopped};
+use super::queues::Channels;
+use super::{ServerEngine, Stopped};
 use crate::storage::{Storage, StoreStats, ValueLookup};
 
-/// Documents per call of [`Handle::stored_json`].
+/// Documents per call of [`StoredValues::find`].
 const LOOKUPS_MAX: usize = 512;
 /// Soft limit of such a call: the last value may exceed it.
 const LOOKUP_BYTES_MAX: usize = 64 << 10;
 /// So few lookups cost less than a handoff to another thread.
 const INLINE_LOOKUPS_MAX: usize = 16;
+/// Further documents are left to the backfill's scan, or to their next read.
+const LOADED_MAX: usize = 1_024;
 
 /// A live document with its value as text.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,17 +58,83 @@ pub(super) struct StoredValues {
     /// Values up to this sequence number may be served. Zero allows none.
     sequence: AtomicU64,
     served: AtomicU64,
-    pub(super) loaded: Loaded,
+    /// Documents that the engine has just read because they have no stored value.
+    loaded: Mutex<BTreeSet<DocumentId>>,
+    has_loaded: Notify,
 }
 
 impl StoredValues {
+    pub(super) fn gate(self: &Arc<Self>, storage: Arc<dyn Storage>) -> ValueGate {
+        ValueGate { values: self.clone(), storage, is_kept: false }
+    }
+
+    /// Like [`StoredValues::find`], and counts the values as served.
+    pub(super) async fn serve(
+        self: &Arc<Self>,
+        channels: &Channels,
+        ids: impl Iterator<Item = &DocumentId>,
+    ) -> Result<VecDeque<Option<DocumentJson>>, Stopped> {
+        let found = self.find(channels, ids).await?;
+        self.served.fetch_add(found.iter().flatten().count() as u64, Ordering::Relaxed);
+        Ok(found.into_iter().map(|value| value.map(DocumentJson::from)).collect())
+    }
+
+    /// Answers for at least one of `ids`, if there are any.
+    pub(super) async fn find(
+        self: &Arc<Self>,
+        channels: &Channels,
+        ids: impl Iterator<Item = &DocumentId>,
+    ) -> Result<VecDeque<Option<StoredValue>>, Stopped> {
+        let ids: Vec<DocumentId> = ids.take(LOOKUPS_MAX).cloned().collect();
+        if ids.len() <= INLINE_LOOKUPS_MAX || !self.is_open() {
+            let found = self.look_up(&ids, false);
+            if !found.is_empty() || ids.is_empty() {
+                return Ok(found);
+            }
+        }
+        let values = self.clone();
+        channels.with_storage(move |_| values.look_up(&ids, true)).await
+    }
+
+    pub(super) fn served(&self) -> u64 {
+        self.served.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn store_stats(&self) -> Option<StoreStats> {
+        self.storage.get()?.upgrade()?.stats()
+    }
+
+    /// The engine has read a document that has no stored value.
+    pub(super) fn note_loaded(&self, id: DocumentId) {
+        if !self.is_open() {
+            return;
+        }
+        let mut documents = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
+        if documents.is_empty() {
+            self.has_loaded.notify_one();
+        }
+        if documents.len() < LOADED_MAX {
+            documents.insert(id);
+        }
+    }
+
+    /// Waits until [`StoredValues::take_loaded`] has a document.
+    pub(super) async fn await_loaded(&self) {
+        self.has_loaded.notified().await;
+    }
+
+    pub(super) fn take_loaded(&self) -> Vec<DocumentId> {
+        let loaded = mem::take(&mut *self.loaded.lock().unwrap_or_else(PoisonError::into_inner));
+        loaded.into_iter().collect()
+    }
+
     /// `None` while no value may be served.
     fn open(&self) -> Option<(Arc<dyn Storage>, &ValueLocator, u64)> {
         let sequence = Some(self.sequence.load(Ordering::Acquire)).filter(|sequence| *sequence > 0)?;
         Some((self.storage.get()?.upgrade()?, self.locator.get()?, sequence))
     }
 
-    pub(super) fn is_open(&self) -> bool {
+    fn is_open(&self) -> bool {
         self.sequence.load(Ordering::Acquire) > 0
     }
 
@@ -129,64 +199,5 @@ impl ValueGate {
 impl Drop for ValueGate {
     fn drop(&mut self) {
         self.values.sequence.store(0, Ordering::Release);
-    }
-}
-
-impl Handle {
-    /// Like [`Handle::read`], but returns the value as JSON. It needs the engine only if the value is not stored.
-    pub async fn read_json(&self, id: DocumentId) -> Result<Result<DocumentJson, ReadError>, Stopped> {
-        if let Some(stored) = self.stored_json(std::iter::once(&id)).await?.pop_front().flatten() {
-            return Ok(Ok(stored));
-        }
-        Ok(self.read(id, false).await?.and_then(|view| {
-            let json = serde_json::to_vec(&view.value).map_err(|_| ReadError::Unreadable)?.into();
-            let Summary { id, etag, modified, changes, .. } = view.summary;
-            self.note_loaded(id);
-            Ok(DocumentJson { etag, modified, json, may_expire: true, may_conflict: changes > 1 })
-        }))
-    }
-
-    /// The stored values of the first of `ids`, in order: at least one, and up to about 64 KiB. For each `None`, call
-    /// [`Handle::read_json`].
-    pub async fn stored_json(
-        &self,
-        ids: impl Iterator<Item = &DocumentId>,
-    ) -> Result<VecDeque<Option<DocumentJson>>, Stopped> {
-        let found = self.look_up_values(ids).await?;
-        self.stored_values.served.fetch_add(found.iter().flatten().count() as u64, Ordering::Relaxed);
-        Ok(found.into_iter().map(|value| value.map(DocumentJson::from)).collect())
-    }
-
-    /// `None` if the store has no figures, or is not open.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn store_stats(&self) -> Option<StoreStats> {
-        self.stored_values.storage.get()?.upgrade()?.stats()
-    }
-
-    /// The number of documents that were read from stored values since the start.
-    #[must_use]
-    pub fn stored_reads(&self) -> u64 {
-        self.stored_values.served.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn value_gate(&self, storage: Arc<dyn Storage>) -> ValueGate {
-        ValueGate { values: self.stored_values.clone(), storage, is_kept: false }
-    }
-
-    /// Answers for at least one of `ids`, if there are any.
-    pub(super) async fn look_up_values(
-        &self,
-        ids: impl Iterator<Item = &DocumentId>,
-    ) -> Result<VecDeque<Option<StoredValue>>, Stopped> {
-        let ids: Vec<DocumentId> = ids.take(LOOKUPS_MAX).cloned().collect();
-        if ids.len() <= INLINE_LOOKUPS_MAX || !self.stored_values.is_open() {
-            let found = self.stored_values.look_up(&ids, false);
-            if !found.is_empty() || ids.is_empty() {
-                return Ok(found);
-            }
-        }
-        let values = self.stored_values.clone();
-        self.with_storage(move |_| values.look_up(&ids, true)).await
     }
 }

@@ -260,8 +260,7 @@ impl Healing {
     /// Whether the scope has doubtful documents.
     pub(crate) fn has_doubts(&self, index: &Index, scope: &Scope) -> bool {
         let (Some(first), Some(last)) = (self.doubtful.first(), self.doubtful.last()) else { return false };
-        let global = index.key_prefix(&Scope::Global, &[]);
-        let is_global = |key: &DocKey| key.0.starts_with(&global);
+        let is_global = |key: &DocKey| index.is_in_scope(key, &Scope::Global);
         if *scope == Scope::Global {
             self.doubtful.range(..=lost_commits_of(index, scope)).next_back().is_some_and(is_global)
         } else {
@@ -336,8 +335,7 @@ impl Healing {
 
     /// Documents of a zone that this node has left go with the present zone's.
     fn of_scope(&self, index: &Index, is_global: bool) -> impl Iterator<Item = (&DocKey, &Damage)> {
-        let global = index.key_prefix(&Scope::Global, &[]);
-        self.damaged.iter().filter(move |(key, _)| key.0.starts_with(&global) == is_global)
+        self.damaged.iter().filter(move |(key, _)| index.is_in_scope(key, &Scope::Global) == is_global)
     }
 
     /// Concludes a leaf's report again, now that the leaf has all that its cluster has. Returns whether the document
@@ -455,7 +453,7 @@ impl Healing {
         let mut keys = vec![key];
         if is_lost_commits(&key) {
             let is_plain = |id: &DocumentId| !is_system(id.collection());
-            let reports = self.of_scope(index, key == lost_commits_of(index, &Scope::Global));
+            let reports = self.of_scope(index, index.is_in_scope(&key, &Scope::Global));
             let accepted =
                 reports.filter(|(_, it)| it.is_only_doubtful() && it.document.as_ref().is_some_and(is_plain));
             keys.extend(accepted.map(|(key, _)| *key));
@@ -488,7 +486,7 @@ pub(crate) fn is_lost_commits(key: &DocKey) -> bool {
 
 /// Of the last full sync. A zone that this node has left has none.
 fn has_witness(cx: &Context<'_, impl Document>, key: &DocKey) -> bool {
-    let is_its = |scope: &&Scope| key.0.starts_with(&cx.store.index().key_prefix(scope, &[]));
+    let is_its = |scope: &&Scope| cx.store.index().is_in_scope(key, scope);
     let scopes = cx.store.author.scopes();
     scopes.iter().find(is_its).and_then(|scope| cx.retained.scope(scope)).is_some_and(|state| state.has_witness())
 }

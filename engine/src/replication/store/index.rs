@@ -110,6 +110,11 @@ impl Index {
         self.totals.tag(scope)
     }
 
+    /// Whether `key` belongs to `scope`. The index need not hold the document.
+    pub(crate) fn is_in_scope(&self, key: &DocKey, scope: &Scope) -> bool {
+        key.0.starts_with(&self.scope_tag(scope))
+    }
+
     pub(super) fn trust_clock_from(&mut self, uptime_ms: u64) {
         self.catalog.trust_clock_from(uptime_ms);
     }

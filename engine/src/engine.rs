@@ -23,6 +23,7 @@ mod sessions;
 mod timeouts;
 mod values;
 mod views;
+mod witnesses;
 
 pub use self::eviction::{EVICTED, eviction_of};
 pub use self::timeouts::{TimeoutReason, TimerKind};

@@ -9,6 +9,7 @@ use std::time::Duration;
 use super::context::Context;
 use super::handover::Handover;
 use super::repair::{self, CatchUp, FullSync, Repair};
+use super::witnesses::{Claims, Witnesses};
 use crate::documents::{Document, DocumentId, Scope};
 use crate::faults::{Faults, planted};
 use crate::identity::{NodeId, SessionId};
@@ -17,7 +18,7 @@ use crate::replication::{ActorRange, DocKey, RANGES_MAX, Replica, Report, Synced
 use crate::retention::Retention;
 use crate::time::Instant;
 use crate::wire::history::HistoryMessage;
-use crate::wire::{Frame, Root, Wanted};
+use crate::wire::{Frame, Root};
 
 const SWEEP_STEP: Duration = Duration::from_millis(5);
 /// Doubles after each failed full sync.
@@ -32,10 +33,6 @@ const REPORTS_PER_ROUND: u32 = 8;
 ///
 /// That release would trim the notes away, so it gets no rounds, and nobody trims until it is upgraded.
 const KEEPS_NOTES: (NodeId, u64) = (NodeId([0; 16]), 0);
-/// A report entry: the sender has never fetched the receiver's data of this scope. Earlier releases ignore it.
-const IS_STRANGER: (NodeId, u64) = (NodeId([0xff; 16]), 0);
-/// Likewise: the sender has doubtful documents in this scope.
-const HAS_DOUBTS: (NodeId, u64) = (NodeId([0xfe; 16]), 0);
 
 pub(super) enum InEvent {
     Enable(Retention),
@@ -90,8 +87,7 @@ pub(super) struct Retainer {
     /// A key without a peer addresses all peers.
     announcements: BTreeMap<(Option<NodeId>, Scope), Announcement>,
     handover: Handover,
-    /// For each scope, whether this node had doubtful documents after the last event.
-    had_doubts: [bool; 2],
+    witnesses: Witnesses,
 }
 
 #[derive(Debug, Default)]
@@ -106,9 +102,6 @@ struct Peer {
     report: Report,
     /// Its reports carry [`KEEPS_NOTES`].
     keeps_notes: bool,
-    /// Its latest report carries [`IS_STRANGER`], and [`HAS_DOUBTS`].
-    is_stranger: bool,
-    has_doubts: bool,
     /// The scope's `syncs_wanted` when the last complete sync began.
     synced: u64,
     failures: u32,
@@ -163,8 +156,7 @@ impl Retainer {
                 Some(false) => {}
             }
         }
-        let has_doubts = cx.scopes.each_ref().map(|scope| cx.replica.has_doubts(scope));
-        if std::mem::replace(&mut self.had_doubts, has_doubts) != has_doubts {
+        if self.witnesses.take_changed_doubts(cx) {
             self.report_at = Some(now);
         }
         if self.sweep_at.is_none() && cx.replica.is_sweeping() {
@@ -193,43 +185,8 @@ impl Retainer {
         self.handover.relies_on(peer) || !self.is_current_release(peer)
     }
 
-    /// Whether to ignore a request. A doubt does not replicate, so a stranger would serve doubtful documents.
-    pub(super) fn withholds(&self, cx: &Context<'_, impl Document>, peer: NodeId, wanted: &Wanted) -> bool {
-        let is_withheld = |scope: &Scope| cx.replica.has_doubts(scope) && self.is_stranger(peer, scope);
-        match wanted {
-            Wanted::Range { scope, .. } => is_withheld(scope),
-            Wanted::Documents { documents, .. } => {
-                cx.scopes.iter().any(|scope| is_withheld(scope) && documents.iter().any(|(id, _)| id.scope() == scope))
-            }
-        }
-    }
-
-    /// Whether a peer [withholds](Self::withholds) a scope that this node has fetched from no other server either.
-    pub(super) fn is_kept_waiting(
-        &self,
-        replica: &Replica<impl Document>,
-        is_connected: impl Fn(NodeId) -> bool,
-    ) -> bool {
-        let has_no_source = |scope| replica.scope_state(scope).is_some_and(|state| state.sources().is_empty());
-        self.peers.iter().any(|((scope, node), peer)| peer.has_doubts && is_connected(*node) && has_no_source(scope))
-    }
-
-    /// The report of a zone follows the global one. Release 4524b05 sends neither.
-    fn is_stranger(&self, peer: NodeId, scope: &Scope) -> bool {
-        let reports = || self.peers.contains_key(&(Scope::Global, peer));
-        self.peers.get(&(scope.clone(), peer)).map_or_else(reports, |peer| peer.is_stranger)
-    }
-
-    /// Whether the peer can confirm this node's doubtful documents.
-    fn is_witness(&self, peer: NodeId, scope: &Scope) -> bool {
-        !self.is_stranger(peer, scope) && self.peers.get(&(scope.clone(), peer)).is_none_or(|peer| !peer.has_doubts)
-    }
-
-    fn has_witness(&self, cx: &Context<'_, impl Document>, scope: &Scope) -> bool {
-        // A node that has lost its id with its data is a stranger to all. The peers of its first sync hold what is left.
-        let is_first_run = cx.membership.me().record.incarnation.starts == 1;
-        let is_starting_over = is_first_run && cx.replica.is_healing() && !cx.replica.has_doubts(scope);
-        cx.holders(scope).iter().any(|(peer, _)| is_starting_over || self.is_witness(*peer, scope))
+    pub(super) const fn witnesses(&self) -> &Witnesses {
+        &self.witnesses
     }
 
     /// Whether the zone has members, and this node has never fetched what they hold.
@@ -293,6 +250,7 @@ impl Retainer {
         }
         self.update_members(cx);
         self.peers.retain(|(_, peer), _| cx.sessions.of(*peer).is_some());
+        self.witnesses.retain(|peer| cx.sessions.of(peer).is_some());
         cx.replica.advance_rounds(is_joining, now);
         cx.replica.review_listed(now, cx.stats);
         self.report_at = Some(now);
@@ -309,6 +267,7 @@ impl Retainer {
         }
         for scope in cx.scopes.clone() {
             cx.replica.end_comparing_purged(&scope, peer);
+            self.witnesses.forget(peer, &scope);
             self.peers.remove(&(scope, peer));
         }
         self.send_progress(cx, &Scope::Global, &[(peer, session)]);
@@ -331,13 +290,12 @@ impl Retainer {
         match message {
             HistoryMessage::Progress { root, mut report, purged } => {
                 let keeps_notes = report.pop_if(|last| *last == KEEPS_NOTES).is_some();
+                self.witnesses.handle_report(peer, &scope, &mut report);
                 let known = self.peers.entry((scope.clone(), peer)).or_default();
-                known.is_stranger = report.pop_if(|last| *last == IS_STRANGER).is_some();
-                known.has_doubts = report.pop_if(|last| *last == HAS_DOUBTS).is_some();
                 if !std::mem::replace(&mut known.keeps_notes, keeps_notes) && keeps_notes {
                     self.send_progress(cx, &scope, &[from]);
                 }
-                if self.is_witness(peer, &scope) {
+                if self.witnesses.is_witness(peer, &scope) {
                     cx.replica.on_witness(&scope);
                 }
                 if cx.replica.scope_state(&scope).is_some_and(|state| ![0, state.purged().digest()].contains(&purged)) {
@@ -447,7 +405,7 @@ impl Retainer {
             let is_unsure = is_joining && cx.holders(&scope).is_empty() && cx.replica.is_healing();
             if wanted > 0 && may_place && !is_unsure && self.is_synced(cx, repair, &scope, wanted) {
                 self.place_after = now + PLACE_INTERVAL;
-                let has_witness = self.has_witness(cx, &scope);
+                let has_witness = self.witnesses.has_witness(cx, &scope);
                 cx.replica.on_synced(&scope, Synced { wanted, has_witness }, now, cx.stats);
             }
         }
@@ -501,7 +459,7 @@ impl Retainer {
         }
         for ([keeps_notes, is_stranger], peers) in groups.into_iter().rev() {
             let mut report = if keeps_notes { rounds.clone() } else { Report::new() };
-            report.extend(has_doubts.then_some(HAS_DOUBTS).into_iter().chain(is_stranger.then_some(IS_STRANGER)));
+            Claims { is_stranger, has_doubts }.append_to(&mut report);
             report.push(KEEPS_NOTES);
             send_history(cx, &peers, scope, &HistoryMessage::Progress { root, report, purged });
         }

@@ -146,7 +146,7 @@ impl<D: Document> Engine<D> {
                 let body = repair::Request::Compare { scope, prefix, sums };
                 self.run_repair(repair::InEvent::Request { peer, session, request, body }, now);
             }
-            Frame::Want { wanted, .. } if self.retainer.withholds(&context!(self), peer, &wanted) => {
+            Frame::Want { wanted, .. } if self.retainer.witnesses().withholds(&context!(self), peer, &wanted) => {
                 self.stats.dropped("request of a stranger for doubtful documents");
             }
             Frame::Want { request, wanted } => {

@@ -247,7 +247,7 @@ impl<D: Document> Engine<D> {
     #[must_use]
     pub fn first_sync(&self, now: Instant) -> Option<u64> {
         let is_connected = |peer| self.sessions.of(peer).is_some();
-        self.joining.first_sync(now).filter(|_| !self.retainer.is_kept_waiting(&self.replica, is_connected))
+        self.joining.first_sync(now).filter(|_| !self.retainer.witnesses().is_kept_waiting(&self.replica, is_connected))
     }
 
     /// Whether this node knows that its cluster may hold data which it lacks: its [first sync](Engine::first_sync) is

@@ -1,0 +1,102 @@
+//! Decides which peers can confirm doubtful documents, and which must not receive them.
+//!
+//! A store that has lost commits holds *doubtful* documents: they look intact, but a lost commit may have changed them.
+//! Each [retention](super::retention) report says whether its sender has such documents, and whether it is a *stranger*,
+//! which has never fetched the receiver's data. A peer that says neither is a *witness*, and a full sync with it ends
+//! the doubts.
+
+use std::collections::BTreeMap;
+
+use super::context::Context;
+use crate::documents::{Document, Scope};
+use crate::identity::NodeId;
+use crate::replication::{Replica, Report};
+use crate::wire::Wanted;
+
+/// A report entry: the sender has never fetched the receiver's data of this scope. Earlier releases ignore it.
+const IS_STRANGER: (NodeId, u64) = (NodeId([0xff; 16]), 0);
+/// Likewise: the sender has doubtful documents in this scope.
+const HAS_DOUBTS: (NodeId, u64) = (NodeId([0xfe; 16]), 0);
+
+#[derive(Debug, Default)]
+pub(super) struct Witnesses {
+    /// Peers that have reported in their current session.
+    peers: BTreeMap<(Scope, NodeId), Claims>,
+    /// For each scope, whether this node had doubtful documents after the last event.
+    had_doubts: [bool; 2],
+}
+
+/// What a report says about its sender.
+#[derive(Debug)]
+pub(super) struct Claims {
+    pub(super) is_stranger: bool,
+    pub(super) has_doubts: bool,
+}
+
+impl Claims {
+    pub(super) fn append_to(self, report: &mut Report) {
+        report.extend(self.has_doubts.then_some(HAS_DOUBTS).into_iter().chain(self.is_stranger.then_some(IS_STRANGER)));
+    }
+}
+
+impl Witnesses {
+    /// Takes the peer's [`Claims`] from the end of its report.
+    pub(super) fn handle_report(&mut self, peer: NodeId, scope: &Scope, report: &mut Report) {
+        let is_stranger = report.pop_if(|last| *last == IS_STRANGER).is_some();
+        let has_doubts = report.pop_if(|last| *last == HAS_DOUBTS).is_some();
+        self.peers.insert((scope.clone(), peer), Claims { is_stranger, has_doubts });
+    }
+
+    pub(super) fn forget(&mut self, peer: NodeId, scope: &Scope) {
+        self.peers.remove(&(scope.clone(), peer));
+    }
+
+    pub(super) fn retain(&mut self, is_connected: impl Fn(NodeId) -> bool) {
+        self.peers.retain(|(_, peer), _| is_connected(*peer));
+    }
+
+    /// Whether this node's doubts about a scope have begun or ended since the last call.
+    pub(super) fn take_changed_doubts(&mut self, cx: &Context<'_, impl Document>) -> bool {
+        let has_doubts = cx.scopes.each_ref().map(|scope| cx.replica.has_doubts(scope));
+        std::mem::replace(&mut self.had_doubts, has_doubts) != has_doubts
+    }
+
+    /// Whether to ignore a request. A doubt does not replicate, so a stranger would serve doubtful documents.
+    pub(super) fn withholds(&self, cx: &Context<'_, impl Document>, peer: NodeId, wanted: &Wanted) -> bool {
+        let is_withheld = |scope: &Scope| cx.replica.has_doubts(scope) && self.is_stranger(peer, scope);
+        match wanted {
+            Wanted::Range { scope, .. } => is_withheld(scope),
+            Wanted::Documents { documents, .. } => {
+                cx.scopes.iter().any(|scope| is_withheld(scope) && documents.iter().any(|(id, _)| id.scope() == scope))
+            }
+        }
+    }
+
+    /// Whether a peer [withholds](Self::withholds) a scope that this node has fetched from no other server either.
+    pub(super) fn is_kept_waiting(
+        &self,
+        replica: &Replica<impl Document>,
+        is_connected: impl Fn(NodeId) -> bool,
+    ) -> bool {
+        let has_no_source = |scope| replica.scope_state(scope).is_some_and(|state| state.sources().is_empty());
+        self.peers.iter().any(|((scope, node), peer)| peer.has_doubts && is_connected(*node) && has_no_source(scope))
+    }
+
+    /// The report of a zone follows the global one. Release 4524b05 sends neither.
+    fn is_stranger(&self, peer: NodeId, scope: &Scope) -> bool {
+        let reports = || self.peers.contains_key(&(Scope::Global, peer));
+        self.peers.get(&(scope.clone(), peer)).map_or_else(reports, |peer| peer.is_stranger)
+    }
+
+    /// Whether the peer can confirm this node's doubtful documents.
+    pub(super) fn is_witness(&self, peer: NodeId, scope: &Scope) -> bool {
+        !self.is_stranger(peer, scope) && self.peers.get(&(scope.clone(), peer)).is_none_or(|peer| !peer.has_doubts)
+    }
+
+    pub(super) fn has_witness(&self, cx: &Context<'_, impl Document>, scope: &Scope) -> bool {
+        // A node that has lost its id with its data is a stranger to all. The peers of its first sync hold what is left.
+        let is_first_run = cx.membership.me().record.incarnation.starts == 1;
+        let is_starting_over = is_first_run && cx.replica.is_healing() && !cx.replica.has_doubts(scope);
+        cx.holders(scope).iter().any(|(peer, _)| is_starting_over || self.is_witness(*peer, scope))
+    }
+}

@@ -118,11 +118,11 @@ pub fn salvage<E>(
             continue;
         }
         let report = report.map(|(_, value)| Damage::read(&value).unwrap_or_default());
-        let is_hidden = report.as_ref().is_some_and(|report| !report.is_readable);
+        let is_hidden = report.as_ref().is_some_and(|report| !report.is_readable());
         let is_doubtful = report.as_ref().is_some_and(Damage::is_only_doubtful);
         let Some(Ok((_, record))) = record.as_ref().map(|(key, value)| DocumentRecord::read(key, value)) else {
             if is_hidden || record.is_some() || !rows.is_empty() {
-                found(Salvaged::Certain(ArchiveEntry::Damaged(report.and_then(|report| report.document))))?;
+                found(Salvaged::Certain(ArchiveEntry::Damaged(report.and_then(Damage::into_document))))?;
             }
             continue;
         };

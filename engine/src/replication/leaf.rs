@@ -103,7 +103,7 @@ impl Leaf {
         key: DocKey,
         last: ChangeHash,
     ) {
-        let Some(open) = open.get(&key).filter(|open| store.author.tracks(open.id().collection())) else { return };
+        let Some(open) = open.get(&key).filter(|open| store.author().tracks(open.id().collection())) else { return };
         let before = open.record().map(|record| record.heads.clone()).unwrap_or_default();
         let known = self.unsent.get(open.id()).cloned().unwrap_or(Unsent { changes: 0, before, last });
         let unsent = Unsent { changes: known.changes.saturating_add(1), last, ..known };
@@ -158,7 +158,7 @@ impl Leaf {
         };
         self.set_unsent(cx.store, key, open.id().clone(), None);
         // The document may return without this run's latest changes, whose numbers must not be reused.
-        cx.store.author.renew_actors();
+        cx.store.renew_actors();
         cx.retained.clear(cx.store, cx.open, key);
         cx.open.remove_record(cx.store, key, true);
         recovery.healing.end(cx, key);
@@ -175,7 +175,7 @@ pub(crate) fn recreate(
 ) {
     let mut others: BTreeSet<Actor> = cx.open.log(&key).into_iter().flat_map(Log::actors).cloned().collect();
     if others.remove(creator) {
-        recovery.rebuilds.start(cx, key, Cause::Purged(others, Some(ticket)));
+        recovery.start_rebuild(cx, key, Cause::Purged(others, Some(ticket)));
     } else {
         cx.store.outbox.delivered(Some(ticket), 1, false);
     }

@@ -28,30 +28,38 @@ pub(crate) mod replay;
 pub(crate) mod scrub;
 pub(crate) mod unplaced;
 
+use bytes::Bytes;
+
 use self::damage::Healing;
 pub(crate) use self::damage::RowCounts;
 use self::dropped::DroppedChanges;
 use self::late::Bases;
-use self::rebuild::{Rebuilds, Rebuilt};
+use self::rebuild::{Rebuild, Rebuilds, Rebuilt};
 use self::scrub::Scrub;
 use self::unplaced::UnplacedEdits;
 use super::open::Documents;
-use super::open::queue::Cause;
+use super::open::queue::{Cause, Incoming};
 use super::retention::Retained;
 use super::retention::purge::Dropped;
 use super::store::Store;
 use super::store::batch::Completion;
 use super::store::records::{Corrupt, DocKey};
-use crate::documents::{Document, DocumentId};
+use crate::api::{Etag, LoadId};
+use crate::causal::Dot;
+use crate::documents::{Actor, Document, DocumentId};
 use crate::retention::HistoryStatus;
+use crate::stats::Stats;
+use crate::time::Instant;
 
-/// Each field owns its state. The methods here are those that involve several.
+/// Each field is a part with private state. A step that involves several parts is a method here.
+///
+/// The replica routes completions, tasks and queries straight to the three visible parts.
 #[derive(Debug, Default)]
 pub(crate) struct Recovery {
-    pub(crate) bases: Bases,
-    pub(crate) rebuilds: Rebuilds,
+    bases: Bases,
+    rebuilds: Rebuilds,
+    dropped: DroppedChanges,
     pub(crate) unplaced: UnplacedEdits,
-    pub(crate) dropped: DroppedChanges,
     pub(crate) healing: Healing,
     pub(crate) scrub: Scrub,
 }
@@ -86,6 +94,70 @@ impl Recovery {
         HistoryStatus { unplaced: self.unplaced.len(), damaged: self.healing.len(), healed_documents, ..status }
     }
 
+    /// A peer has a higher base of the document.
+    pub(crate) fn note_outranked(&mut self, key: DocKey) {
+        self.bases.note_outranked(key);
+    }
+
+    /// Whether repair must request the whole document, to get the base.
+    pub(crate) fn is_outranked(&self, store: &Store, document: &DocumentId) -> bool {
+        self.bases.is_outranked(store, document)
+    }
+
+    /// Takes a part of a peer's base. A base with a purged actor is refused.
+    pub(crate) fn admit_part(
+        &mut self,
+        cx: &mut Context<'_, impl Document>,
+        key: DocKey,
+        incoming: &Incoming,
+        stats: &mut Stats,
+    ) {
+        if let Some(purged) = self.bases.admit_part(cx, key, incoming, stats) {
+            self.refuse_purged(cx, key, (&purged, incoming), stats);
+        }
+    }
+
+    /// Refuses a change of a purged actor, and tells its sender of the purge.
+    pub(crate) fn refuse_purged(
+        &mut self,
+        cx: &mut Context<'_, impl Document>,
+        key: DocKey,
+        change: (&Actor, &Incoming),
+        stats: &mut Stats,
+    ) {
+        late::refuse_purged(cx, &mut self.healing, key, change, stats);
+    }
+
+    /// The heads of a state that a rebuild has dropped.
+    pub(crate) fn dropped_dots_of(&self, edited: Etag) -> Option<Vec<Dot>> {
+        self.dropped.dots_of(edited)
+    }
+
+    /// Starts the rebuild of a damaged log.
+    pub(crate) fn start_salvage(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey) {
+        damage::start_salvage(cx, &mut self.rebuilds, key);
+    }
+
+    pub(crate) fn start_rebuild(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey, cause: Cause) {
+        self.rebuilds.start(cx, key, cause);
+    }
+
+    /// Returns the job that rebuilds the log.
+    pub(crate) fn on_rebuild_loaded(
+        &mut self,
+        cx: &Context<'_, impl Document>,
+        load: (DocKey, LoadId),
+        rows: Vec<(Bytes, Bytes)>,
+        now: Instant,
+    ) -> Option<Rebuild> {
+        self.rebuilds.on_loaded(cx, load, rows, now)
+    }
+
+    /// The load of a rebuild has failed.
+    pub(crate) fn end_rebuild_load(&mut self, load: LoadId) -> Cause {
+        self.rebuilds.end_load(load)
+    }
+
     /// Removes a document that holds changes of purged actors, or rebuilds it without them.
     pub(crate) fn drop_purged(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey) {
         match cx.retained.drop_purged(cx.store, cx.open, key) {
@@ -105,7 +177,7 @@ impl Recovery {
     ) {
         // This run's actor may have changes that are not in the new log, and must not use their numbers again.
         if !new.left_out.is_empty() || !new.late_actors.is_empty() || !matches!(cause, Cause::Base(..)) {
-            cx.store.author.renew_actors();
+            cx.store.renew_actors();
         }
         if let Some((etag, dots)) = new.old_state.take() {
             new.left_out.iter().for_each(|(_, header)| self.dropped.add(header));

@@ -123,7 +123,7 @@ impl<D: Document> Replica<D> {
     }
 
     pub(crate) fn become_leaf(&mut self, editor: Option<Editor>) {
-        self.store.author.become_leaf(editor);
+        self.store.become_leaf(editor);
     }
 
     pub(crate) fn compact_after(&mut self, changes: usize, kept: usize) {

@@ -139,7 +139,7 @@ impl StoredRetained {
             *jumped_ms = self.timeline.clock_ms(Instant::ZERO).saturating_add(1).min(*jumped_ms);
             store.trust_clock_from(*jumped_ms);
         }
-        let author = &store.author;
+        let author = store.author();
         let state = |scope: Scope| {
             let mut purged = self.purged.remove(&scope).unwrap_or_default();
             purged.take_unsaved();
@@ -247,13 +247,13 @@ impl<D: Document> Retained<D> {
     pub(crate) fn set_members(&mut self, store: &mut Store, scope: &Scope, members: BTreeSet<NodeId>) {
         // A retired member may keep running and purge documents. New actors mark later edits as unseen by it.
         if self.scopes.get_mut(scope).is_some_and(|state| state.rounds.set_members(members, store.sequence())) {
-            store.author.renew_actors();
+            store.renew_actors();
         }
     }
 
     pub(crate) fn collect(&mut self, store: &mut Store, scope: &Scope, report: &Report, now: Instant) {
         let Some(ScopeState { rounds, sources, .. }) = self.scopes.get_mut(scope) else { return };
-        rounds.collect(report, store.author.node(), self.timeline.clock_ms(now));
+        rounds.collect(report, store.author().node(), self.timeline.clock_ms(now));
         if rounds.fetched().all(|node| sources.contains(&node)) {
             return;
         }

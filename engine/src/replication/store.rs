@@ -38,7 +38,7 @@ use self::records::{DocKey, DocumentRecord, change_key};
 use crate::RecentExpiries;
 use crate::api::{BatchId, Event, Summary};
 use crate::config::Limits;
-use crate::documents::DocumentId;
+use crate::documents::{DocumentId, Editor};
 use crate::faults::{Faults, planted};
 use crate::identity::NodeId;
 use crate::sometimes;
@@ -47,7 +47,8 @@ use crate::time::{Instant, Wall};
 
 #[derive(Debug)]
 pub(crate) struct Store {
-    pub(crate) author: Author,
+    author: Author,
+    /// Every part queues its effects here, and the replica drains them. The outbox keeps its own state private.
     pub(crate) outbox: Outbox,
     limits: Limits,
     faults: Faults,
@@ -130,6 +131,19 @@ impl Store {
         self.index = new_index(&self.author, secret, Records::default(), self.faults);
         // Pending deliveries belong to the old cluster.
         self.outbox.fail_deliveries();
+    }
+
+    pub(crate) const fn author(&self) -> &Author {
+        &self.author
+    }
+
+    /// Call after discarding changes that may be this node's. Their sequence numbers must not name other changes.
+    pub(crate) fn renew_actors(&mut self) {
+        self.author.renew_actors();
+    }
+
+    pub(crate) fn become_leaf(&mut self, editor: Option<Editor>) {
+        self.author.become_leaf(editor);
     }
 
     pub(crate) const fn limits(&self) -> &Limits {
@@ -379,12 +393,12 @@ impl Store {
         self.index.set_verified(key, verified);
     }
 
-    /// Returns the number of newly trimmed changes.
     /// Deadlines whose terms started before this uptime no longer go by the wall clock.
     pub(crate) fn trust_clock_from(&mut self, uptime_ms: u64) {
         self.index.trust_clock_from(uptime_ms);
     }
 
+    /// Returns the number of newly trimmed changes.
     pub(crate) fn set_base(&mut self, key: &DocKey, base: Rank) -> u32 {
         self.index.set_base(key, base)
     }

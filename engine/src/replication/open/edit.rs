@@ -114,7 +114,7 @@ impl<D: Document> Documents<D> {
     ) -> Result<Option<Edited>, EditError> {
         let (Some(once), Some(open)) = (once, self.cache.get(key)) else { return Ok(None) };
         let (State::Ready(document), Some(record)) = (open.state(), &open.record) else { return Ok(None) };
-        let is_repeated = document.has_applied(edit, store.author.editor_of(&open.id, by), once)?;
+        let is_repeated = document.has_applied(edit, store.author().editor_of(&open.id, by), once)?;
         Ok(is_repeated.then(|| unchanged(&record.heads)))
     }
 
@@ -310,7 +310,7 @@ impl<D: Document> Documents<D> {
             // The content holds displaced changes and must be rebuilt. They may be local, so switch to new actors.
             open.drop_content();
             open.unapplied.retain(|(order, _)| !demoted.contains(order));
-            store.author.renew_actors();
+            store.renew_actors();
         }
         sometimes!("changed during trial", !authored && open.is_in_job());
         sometimes!("changed during load", !authored && open.awaits_rows());

@@ -42,7 +42,7 @@ const DOUBTS_AT_ONCE_MAX: usize = 8_192;
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Damage {
     number: u64,
-    pub(crate) document: Option<DocumentId>,
+    document: Option<DocumentId>,
     /// Former heads still missing; empty if unknown.
     heads: Vec<ChangeHash>,
     changes: u32,
@@ -51,7 +51,7 @@ pub(crate) struct Damage {
     detached: Vec<Bytes>,
     is_salvaged: bool,
     is_lost: bool,
-    pub(crate) is_readable: bool,
+    is_readable: bool,
     /// A leaf has no peers, but has just pulled its cluster's version.
     #[serde(skip)]
     is_pulled: bool,
@@ -69,6 +69,14 @@ impl Damage {
     /// `None` removes the row.
     fn write(key: &DocKey, damage: Option<&Self>) -> Write {
         meta_write(DAMAGED, &key.0, damage.map(|damage| (damage, damage.is_doubtful)).as_ref())
+    }
+
+    pub(crate) fn into_document(self) -> Option<DocumentId> {
+        self.document
+    }
+
+    pub(crate) const fn is_readable(&self) -> bool {
+        self.is_readable
     }
 
     /// None of the document's rows is known to be damaged.
@@ -165,7 +173,7 @@ impl Healing {
         let older = index.updated_after(0).filter(|(_, record)| record.sequence <= doubted_until).map(|(key, _)| key);
         // Without its record, a document does not tell whether its last changes are lost.
         let without_record = self.damaged.keys().filter(|key| !index.contains(key)).copied();
-        let scopes = cx.store.author.scopes().map(|scope| lost_commits_of(index, &scope));
+        let scopes = cx.store.author().scopes().map(|scope| lost_commits_of(index, &scope));
         for key in older.chain(without_record).chain(scopes).collect::<Vec<_>>() {
             let known = self.damaged.get(&key).cloned();
             let mut damage = known.unwrap_or_else(|| Damage {
@@ -354,7 +362,7 @@ impl Healing {
         let is_confirmed = damage.is_doubtful && has_witness(cx, &key);
         match &damage.document {
             Some(id) if damage.is_salvaged => {
-                let (from, origin) = (Some(cx.store.author.node()), Origin::Repair);
+                let (from, origin) = (Some(cx.store.author().node()), Origin::Repair);
                 let detached = damage.detached.into_iter().map(|chunk| Incoming { chunk, ticket: None, from, origin });
                 cx.open.push_incoming(key, id, detached);
                 cx.open.append_task(&key, Task::EndHealing);
@@ -424,7 +432,7 @@ impl Healing {
             cx.store.outbox.notify(Notice::Lost { document: damage.document.clone(), changes: damage.missing });
         }
         if let Some(document) = damage.document.as_ref().filter(|_| !before.is_salvaged) {
-            let [global, zone] = cx.store.author.scopes();
+            let [global, zone] = cx.store.author().scopes();
             cx.retained.want_sync(if *document.scope() == global { &global } else { &zone });
         }
         self.insert(key, damage);
@@ -487,12 +495,12 @@ pub(crate) fn is_lost_commits(key: &DocKey) -> bool {
 /// Of the last full sync. A zone that this node has left has none.
 fn has_witness(cx: &Context<'_, impl Document>, key: &DocKey) -> bool {
     let is_its = |scope: &&Scope| cx.store.index().is_in_scope(key, scope);
-    let scopes = cx.store.author.scopes();
+    let scopes = cx.store.author().scopes();
     scopes.iter().find(is_its).and_then(|scope| cx.retained.scope(scope)).is_some_and(|state| state.has_witness())
 }
 
 /// Starts the rebuild of a damaged log. Without peers, the snapshot is loaded first: it may replace damaged changes.
-pub(crate) fn start_salvage(cx: &mut Context<'_, impl Document>, rebuilds: &mut Rebuilds, key: DocKey) {
+pub(super) fn start_salvage(cx: &mut Context<'_, impl Document>, rebuilds: &mut Rebuilds, key: DocKey) {
     if cx.open.get(&key).is_some_and(|open| is_alone_in(cx, open.id().scope())) {
         cx.store.outbox.load(Snapshot::of(&key), LoadPurpose::Salvage(key));
         cx.open.begin_rewrite(&key);

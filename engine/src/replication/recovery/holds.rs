@@ -22,7 +22,7 @@ const WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// The documents with pending unplaced edits of this server.
 #[derive(Debug, Default)]
-pub(crate) struct Holds {
+pub(super) struct Holds {
     documents: BTreeMap<DocumentId, Hold>,
     /// The ends of the holds that requests wait for.
     awaited: BTreeSet<(Instant, DocKey)>,
@@ -64,23 +64,23 @@ impl Holds {
         }
     }
 
-    pub(crate) fn contains(&self, document: &DocumentId) -> bool {
+    pub(super) fn contains(&self, document: &DocumentId) -> bool {
         self.documents.contains_key(document)
     }
 
-    pub(crate) fn poll_timeout(&self) -> Option<Instant> {
+    pub(super) fn poll_timeout(&self) -> Option<Instant> {
         self.awaited.first().map(|(until, _)| *until)
     }
 
     /// A document whose hold has ended while requests wait for it.
-    pub(crate) fn pop_ended(&mut self, now: Instant) -> Option<DocKey> {
+    pub(super) fn pop_ended(&mut self, now: Instant) -> Option<DocKey> {
         self.poll_timeout().filter(|until| *until <= now)?;
         self.awaited.pop_first().map(|(_, key)| key)
     }
 
     /// Returns whether the first waiter of the document must go on waiting. Once the hold is over, the replay takes its
     /// place.
-    pub(crate) fn holds_back(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey, now: Instant) -> bool {
+    pub(super) fn holds_back(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey, now: Instant) -> bool {
         planted!(cx.store.faults(), ReplayUnawaited, return false);
         let Some(open) = cx.open.get(&key) else { return false };
         let may_replay = |_: &&Hold| !cx.store.is_failed() && !cx.store.index().is_hidden(&key);

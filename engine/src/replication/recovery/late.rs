@@ -92,7 +92,7 @@ pub(crate) fn may_reuse_name(cx: &Context<'_, impl Document>, key: &DocKey, inco
 }
 
 /// Refuses a change of a purged actor, and tells its sender of the purge.
-pub(crate) fn refuse_purged(
+pub(super) fn refuse_purged(
     cx: &mut Context<'_, impl Document>,
     healing: &mut Healing,
     key: DocKey,
@@ -100,7 +100,7 @@ pub(crate) fn refuse_purged(
     stats: &mut Stats,
 ) {
     stats.dropped("change of a purged document");
-    if incoming.from == Some(cx.store.author.node()) {
+    if incoming.from == Some(cx.store.author().node()) {
         healing.end(cx, key);
     } else if let (Some(_), Some(open)) = (incoming.from, cx.open.get(&key)) {
         let ranges = number_of(actor).map(|number| (number, number)).into_iter().collect();

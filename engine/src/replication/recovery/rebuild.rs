@@ -335,7 +335,7 @@ impl Rebuilds {
         Some(Rebuild {
             key,
             genesis,
-            node: cx.store.author.node(),
+            node: cx.store.author().node(),
             record,
             rows,
             cause,

@@ -184,7 +184,7 @@ impl Entry {
 
 #[derive(Debug, Default)]
 pub(crate) struct UnplacedEdits {
-    pub(crate) holds: Holds,
+    holds: Holds,
     entries: BTreeMap<u64, Entry>,
     /// The new states that await storage, in the order of their completions. `None` removes an entry.
     saving: VecDeque<Option<Entry>>,
@@ -485,6 +485,25 @@ impl UnplacedEdits {
             keeps_deadline: entry.edits.keeps_deadline,
         };
         entries.take(limit).map(shown).collect()
+    }
+
+    /// Whether requests for the document wait for a replay.
+    pub(crate) fn is_held(&self, document: &DocumentId) -> bool {
+        self.holds.contains(document)
+    }
+
+    /// See [`Holds::holds_back`].
+    pub(crate) fn holds_back(&mut self, cx: &mut Context<'_, impl Document>, key: DocKey, now: Instant) -> bool {
+        self.holds.holds_back(cx, key, now)
+    }
+
+    pub(crate) fn poll_hold_timeout(&self) -> Option<Instant> {
+        self.holds.poll_timeout()
+    }
+
+    /// A document whose hold has ended while requests wait for it.
+    pub(crate) fn pop_ended_hold(&mut self, now: Instant) -> Option<DocKey> {
+        self.holds.pop_ended(now)
     }
 }
 

@@ -121,7 +121,7 @@ impl<D: Document> Replica<D> {
             let hash = latest.filter_map(|at| log.hash(at)).find(|hash| etag(&[**hash]) == edited)?;
             dots_of(log, &[*hash])
         });
-        let dots = own.or_else(|| self.recovery.dropped.dots_of(edited?));
+        let dots = own.or_else(|| self.recovery.dropped_dots_of(edited?));
         if let Some((edited, dots)) = edited.zip(dots) {
             return Covered::State(edited, dots);
         }
@@ -134,7 +134,7 @@ impl<D: Document> Replica<D> {
     pub(crate) fn holds(&mut self, state: &CoveredState, now: Instant, stats: &mut Stats) -> bool {
         let scope = match state.zone {
             None => Scope::Global,
-            Some(tag) if tag == zone_tag(self.store.author.zone()) => Scope::Zone(self.store.author.zone().into()),
+            Some(tag) if tag == zone_tag(self.store.author().zone()) => Scope::Zone(self.store.author().zone().into()),
             Some(_) => return true,
         };
         let keys: Vec<DocKey> = self.index().range(&scope, &state.name).map(|(key, _)| *key).collect();

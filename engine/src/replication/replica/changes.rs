@@ -30,9 +30,7 @@ impl<D: Document> Replica<D> {
     pub(super) fn admit(&mut self, key: DocKey, incoming: Incoming, now: Instant, stats: &mut Stats) -> bool {
         if is_part(&incoming.chunk) {
             let (recovery, mut cx) = self.recovery();
-            if let Some(purged) = recovery.bases.admit_part(&mut cx, key, &incoming, stats) {
-                late::refuse_purged(&mut cx, &mut recovery.healing, key, (&purged, &incoming), stats);
-            }
+            recovery.admit_part(&mut cx, key, &incoming, stats);
             return true;
         }
         let Ok(header) = D::header(&incoming.chunk) else {
@@ -43,7 +41,7 @@ impl<D: Document> Replica<D> {
         planted!(self.store.faults(), TombstoneDropped if self.skip_delete(&header, incoming.ticket), return true);
         let (recovery, mut cx) = self.recovery();
         if cx.open.get(&key).is_some_and(|open| cx.retained.is_purged(open.id().scope(), &header.actor)) {
-            late::refuse_purged(&mut cx, &mut recovery.healing, key, (&header.actor, &incoming), stats);
+            recovery.refuse_purged(&mut cx, key, (&header.actor, &incoming), stats);
             return true;
         }
         let may_reuse_name = late::may_reuse_name(&cx, &key, &incoming);
@@ -135,7 +133,7 @@ impl<D: Document> Replica<D> {
         now: Instant,
         stats: &mut Stats,
     ) -> Result<Edited, EditError> {
-        let author = &self.store.author;
+        let author = self.store.author();
         let actor = leaf::actor(author, name, self.open.log(&key))
             .or_else(|| self.retained.numbered_actor(&self.store, &self.open, &key))
             .unwrap_or_else(|| author.hashed_actor(name, self.store.faults()));

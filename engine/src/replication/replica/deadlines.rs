@@ -84,7 +84,7 @@ impl<D: Document> Replica<D> {
 
     /// Only the cluster deletes a leaf's documents.
     pub(crate) const fn is_leaf(&self) -> bool {
-        self.store.author.is_leaf()
+        self.store.author().is_leaf()
     }
 }
 

@@ -50,7 +50,7 @@ impl<D: Document> Replica<D> {
             sometimes!("edit refused while full");
             return Err(EditError::DiskFull);
         }
-        if !self.store.author.holds(&request.document) {
+        if !self.store.author().holds(&request.document) {
             return Err(EditError::NotHeldHere);
         }
         let crowded = self.store.is_crowded();
@@ -68,7 +68,7 @@ impl<D: Document> Replica<D> {
         }
         let (index, key) = (self.index(), self.index().key(document));
         let is_unknown = !index.contains(&key) && !index.is_hidden(&key) && self.open.get(&key).is_none();
-        if is_unknown && !self.recovery.unplaced.holds.contains(document) {
+        if is_unknown && !self.recovery.unplaced.is_held(document) {
             return self.store.outbox.event(Event::Read(id, Err(ReadError::NotFound)));
         }
         self.open.push_waiter(key, document, Waiter::Read { id, conflicts });
@@ -76,7 +76,7 @@ impl<D: Document> Replica<D> {
     }
 
     fn admits_read(&self, document: &DocumentId) -> Result<(), ReadError> {
-        if !self.store.author.holds(document) {
+        if !self.store.author().holds(document) {
             return Err(ReadError::NotHeldHere);
         }
         if self.waiting() >= self.store.limits().waiters {
@@ -146,7 +146,7 @@ impl<D: Document> Replica<D> {
             self.store.outbox.begin_delivery(ticket, parts);
         }
         for DocumentChanges { document, changes } in changes {
-            let held = self.store.author.holds(&document);
+            let held = self.store.author().holds(&document);
             planted!(self.store.faults(), ForeignTaken, let held = true);
             let named = document.check().is_ok();
             planted!(self.store.faults(), NameUnchecked, let named = true);

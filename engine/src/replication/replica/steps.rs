@@ -7,7 +7,7 @@ use crate::documents::{Document, DocumentId};
 use crate::replication::leaf;
 use crate::replication::open::queue::{Task, Waiter};
 use crate::replication::open::{Request, Step};
-use crate::replication::recovery::{Context, damage};
+use crate::replication::recovery::Context;
 use crate::replication::store::records::DocKey;
 use crate::stats::Stats;
 use crate::time::Instant;
@@ -55,7 +55,7 @@ impl<D: Document> Replica<D> {
 
     fn step_request(&mut self, key: DocKey, now: Instant, stats: &mut Stats) -> bool {
         let (recovery, mut cx) = self.recovery();
-        if recovery.unplaced.holds.holds_back(&mut cx, key, now) {
+        if recovery.unplaced.holds_back(&mut cx, key, now) {
             // The changes that the replay waits for must not queue behind the request.
             return self.open.yield_to_incoming(&key);
         }
@@ -138,7 +138,7 @@ impl<D: Document> Replica<D> {
         }
         let (recovery, mut cx) = self.recovery();
         if recovery.healing.needs_salvage(&key) {
-            damage::start_salvage(&mut cx, &mut recovery.rebuilds, key);
+            recovery.start_salvage(&mut cx, key);
         } else if cx.retained.has_purged_actor(cx.open, &key) {
             recovery.drop_purged(&mut cx, key);
         } else if let Some(task) = self.open.pop_task(&key) {
@@ -175,7 +175,7 @@ impl<D: Document> Replica<D> {
             }
             Task::StartTrim { target } => cx.retained.start_trim(cx.store, key, target),
             Task::CommitTrim => cx.retained.commit_trim(cx.store, cx.open, key),
-            Task::Rebuild(cause) => recovery.rebuilds.start(cx, key, cause),
+            Task::Rebuild(cause) => recovery.start_rebuild(cx, key, cause),
             Task::EndHealing => recovery.healing.end_healing(cx, key),
             Task::RewriteRecord => cx.open.rewrite_record(cx.store, key),
             Task::Recompute => recovery.scrub.recompute(cx, key),

@@ -123,7 +123,7 @@ impl<D: Document> Replica<D> {
         let must_renew = true;
         planted!(self.store.faults(), GenerationKept, let must_renew = false);
         if must_renew {
-            self.store.author.renew_actors();
+            self.store.renew_actors();
         }
         self.open.forget_value_rows();
         lost.iter().for_each(|key| self.open.on_refused(&mut self.store, key));
@@ -249,11 +249,11 @@ impl<D: Document> Replica<D> {
             }
             LoadPurpose::Salvage(key) => {
                 let (recovery, mut cx) = self.recovery();
-                recovery.rebuilds.start(&mut cx, key, Cause::Damage(Snapshot::read(&key, &rows).map(Box::new)));
+                recovery.start_rebuild(&mut cx, key, Cause::Damage(Snapshot::read(&key, &rows).map(Box::new)));
             }
             LoadPurpose::Rebuild(key) => {
                 let (recovery, cx) = self.recovery();
-                if let Some(rebuild) = recovery.rebuilds.on_loaded(&cx, (key, load), rows, now) {
+                if let Some(rebuild) = recovery.on_rebuild_loaded(&cx, (key, load), rows, now) {
                     self.hand_off(key, Work::Rebuild(Box::new(rebuild)));
                 }
             }
@@ -280,7 +280,7 @@ impl<D: Document> Replica<D> {
             LoadPurpose::Serve(number) => self.readers.serves.on_load_failed(number),
             LoadPurpose::Trim(_) => self.retained.abandon_trim(),
             LoadPurpose::Rebuild(key) => {
-                let cause = self.recovery.rebuilds.end_load(load);
+                let cause = self.recovery.end_rebuild_load(load);
                 self.on_rebuilt(key, (cause, Err(NotRebuilt::Unusable)), stats);
             }
             LoadPurpose::Scrub => self.recovery.scrub.skip(),

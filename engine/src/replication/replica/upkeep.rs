@@ -132,15 +132,15 @@ impl<D: Document> Replica<D> {
 impl<D: Document> Replica<D> {
     /// A peer has a higher base of the document.
     pub(crate) fn note_outranked(&mut self, document: &DocumentId) {
-        self.recovery.bases.note_outranked(self.store.index().key(document));
+        self.recovery.note_outranked(self.store.index().key(document));
     }
 
     pub(crate) fn is_outranked(&self, document: &DocumentId) -> bool {
-        self.recovery.bases.is_outranked(&self.store, document)
+        self.recovery.is_outranked(&self.store, document)
     }
 
     pub(crate) fn is_replaying(&self, id: &DocumentId) -> bool {
-        self.recovery.unplaced.holds.contains(id) || self.store.is_replacing(&self.index().key(id))
+        self.recovery.unplaced.is_held(id) || self.store.is_replacing(&self.index().key(id))
     }
 
     pub(crate) fn is_healing(&self) -> bool {
@@ -184,7 +184,7 @@ impl<D: Document> Replica<D> {
             }
         }
         // Only its uplink knows when a leaf's document is current.
-        if !self.store.author.is_leaf() {
+        if !self.store.author().is_leaf() {
             self.place_where(scope, |id| id.scope() == scope, now, stats);
         }
     }
@@ -234,11 +234,11 @@ impl<D: Document> Replica<D> {
     }
 
     pub(crate) fn poll_hold_timeout(&self) -> Option<Instant> {
-        self.recovery.unplaced.holds.poll_timeout()
+        self.recovery.unplaced.poll_hold_timeout()
     }
 
     pub(crate) fn end_holds(&mut self, now: Instant, stats: &mut Stats) {
-        while let Some(key) = self.recovery.unplaced.holds.pop_ended(now) {
+        while let Some(key) = self.recovery.unplaced.pop_ended_hold(now) {
             self.advance(key, now, stats);
         }
     }

@@ -79,7 +79,7 @@ impl<D: Document> Replica<D> {
             !record.deleted
                 && !is_system(record.id.collection())
                 && !self.index().is_hidden(key)
-                && !self.recovery.unplaced.holds.contains(&record.id)
+                && !self.recovery.unplaced.is_held(&record.id)
         })
     }
 

@@ -112,12 +112,13 @@ impl<D: Document> Retained<D> {
         let stable = state.rounds.stable_everywhere();
         let stable_before = std::mem::replace(&mut state.sweep.stable_before, stable).min(stable);
         // The first member purges and announces it. The rest wait, to avoid duplicate announcements.
-        let (stable, delay) = if state.rounds.is_first(store.author.node()) { (stable, 0) } else { (stable_before, 3) };
+        let (stable, delay) =
+            if state.rounds.is_first(store.author().node()) { (stable, 0) } else { (stable_before, 3) };
         let expired = |collection: Arc<str>| {
             let age = retention.of(&collection).saturating_add(retention.round() * delay);
             (collection, 1..=stable.min(timeline.older_than(age)))
         };
-        let collections = store.index().with_tombstones(scope).filter(|collection| !store.author.tracks(collection));
+        let collections = store.index().with_tombstones(scope).filter(|collection| !store.author().tracks(collection));
         state.sweep.tombstones = collections.map(expired).collect();
         if D::COMPACTS {
             state.sweep.long.get_or_insert(Bound::Unbounded);
@@ -200,7 +201,7 @@ impl<D: Document> Retained<D> {
             // Nothing more expires in a document that is no longer edited, so it gets a last attempt.
             let backoff = if record.sequence <= position { 1 } else { 2_u32.saturating_pow(marks.attempts) };
             let may_retry = target.saturating_sub(marks.tried) >= backoff;
-            let may_trim = record.quarantined == 0 && !store.author.tracks(record.id.collection());
+            let may_trim = record.quarantined == 0 && !store.author().tracks(record.id.collection());
             if may_trim && may_retry && gain > kept.slack.max((record.changes - record.base.changes) / TRIM_SHARE) {
                 return Some((*key, Task::StartTrim { target }));
             }

@@ -197,12 +197,12 @@ impl<D: Document> Retained<D> {
         let are_actors_known = log.actors().all(|actor| state.purged.contains(actor));
         // Another server made these edits and this one found them in a backup, so they are not its to list.
         let is_inherited = record.sequence <= self.timeline.inherited()
-            && log.actors().all(|actor| actor.node() != Some(store.author.node()));
+            && log.actors().all(|actor| actor.node() != Some(store.author().node()));
         // A purge names only actors that it has seen, so it has seen their first changes.
         let is_first = |head: &ChangeHash| log.author_of(head).is_some_and(|(_, seq)| seq == 1);
         let is_seen = state.rounds.is_confirmed(record.sequence) || is_inherited || record.heads.iter().all(is_first);
         let has_ended = |actor: &Actor| number_of(actor).map(end_of).is_some_and(|end| state.purged.covers((end, end)));
-        let is_own = |actor: &Actor| actor.is_of(store.author.node(), &store.genesis(&record.id));
+        let is_own = |actor: &Actor| actor.is_of(store.author().node(), &store.genesis(&record.id));
         let is_late = log.actors().any(|actor| has_ended(actor) && is_own(actor));
         let has_no_news = record.deleted || is_seen && !is_late || store.index().is_hidden(&key);
         if !(are_actors_known && has_no_news) {
@@ -237,7 +237,7 @@ impl<D: Document> Retained<D> {
         // A peer may be purging this tombstone now. A new actor shows that the purge did not see this edit.
         let old = || self.timeline.older_than(retention.of(document.id().collection()) / 2);
         let may_be_purged = document.record().is_some_and(|record| record.deleted && record.sequence <= old());
-        let used = actors.used_in(document.log()?, store.author.generation()).filter(|_| !may_be_purged);
+        let used = actors.used_in(document.log()?, store.author().generation()).filter(|_| !may_be_purged);
         Some(used.unwrap_or_else(|| actors.unused()))
     }
 

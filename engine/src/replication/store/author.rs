@@ -53,8 +53,7 @@ impl Author {
         self.generation
     }
 
-    /// Call after discarding changes that may be this node's. Their sequence numbers must not name other changes.
-    pub(crate) fn renew_actors(&mut self) {
+    pub(super) fn renew_actors(&mut self) {
         self.generation += 1;
     }
 
@@ -66,7 +65,7 @@ impl Author {
         Actor::new(self.node, &boot, name, self.generation)
     }
 
-    pub(crate) fn become_leaf(&mut self, editor: Option<Editor>) {
+    pub(super) fn become_leaf(&mut self, editor: Option<Editor>) {
         self.role = Role::Leaf(editor);
     }
 
